@@ -49,6 +49,7 @@ import (
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/tasklog"
 	"sauh.dev/sauh/internal/agent/voting"
+	"sauh.dev/sauh/internal/agent/vzdump"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/cluster/certs"
@@ -126,6 +127,7 @@ type Member struct {
 	leaving atomic.Bool
 
 	// Backups.
+	BackupRuns       *vzdump.Service
 	BackupEngine     backup.Engine
 	CaptureVM        capture.Capturer
 	CaptureContainer capture.Capturer

@@ -4,9 +4,11 @@ import (
 	"path/filepath"
 
 	"sauh.dev/sauh/internal/agent/backups"
+	"sauh.dev/sauh/internal/agent/capture"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/restore"
+	"sauh.dev/sauh/internal/agent/vzdump"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/core/access"
@@ -31,6 +33,12 @@ func (m *Member) wireBackups(a *Agent) {
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Tasks: a.Tasks,
 		Engine: m.backupEngine, Lease: m.Liveness, Profile: m.Storages.Profile,
 		Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
+	})
+	m.BackupRuns = vzdump.New(vzdump.Deps{
+		Node: m.Name, Cluster: m.Cluster.Name, Store: m.Store, Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks,
+		Processes: m.Processes, Hooks: m.Hooks, Starter: m.Starter, Storages: m.Storages, Catalog: m.Backups,
+		Engine:    m.BackupEngine,
+		Capturers: map[model.GuestKind]capture.Capturer{model.VM: m.CaptureVM, model.CT: m.CaptureContainer},
 	})
 	m.Restores = restore.New(restore.Deps{
 		Node: m.Name, Dir: filepath.Join(a.Opts.Paths.State, "restores"), Log: m.Log, Store: m.Store,

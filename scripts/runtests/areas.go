@@ -26,6 +26,7 @@ func labAreas() []labArea {
 		{"storage", "", lab("compare", "nfs", "storage*")},
 		{"ceph", "", lab("ceph*")},
 		{"containers", "", lab("ct*")},
+		{"backup", "", lab("backup*")},
 		{"recover", "", lab("recover", "replace")},
 		{"upgrade", "", lab("upgrade")},
 		{"size", "", lab("size", "witness")},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -88,7 +89,9 @@ func (r *run) lock(ctx context.Context, id model.VMID) (held context.Context, un
 	}
 }
 
-func (b *guestBackup) editor() state.GuestEditor { return state.GuestEditor{Node: b.Node, Store: b.Store} }
+func (b *guestBackup) editor() state.GuestEditor {
+	return state.GuestEditor{Node: b.Node, Store: b.Store}
+}
 
 // check reads the configuration, and refuses a guest that cannot be backed up now.
 func (b *guestBackup) check(ctx context.Context) (err error) {
@@ -127,7 +130,6 @@ func (b *guestBackup) store(ctx context.Context, captured func(context.Context) 
 	if err := b.lockConfig(ctx); err != nil {
 		return res, err
 	}
-	running := b.Processes.Get(b.id) != nil
 	request := backup.BackupRequest{WriteOptions: b.writeOptions(b.id, b.conf.Name())}
 	var c *capture.Capture
 	if request.Manifest, err = b.manifest(ctx); err == nil {
@@ -138,6 +140,7 @@ func (b *guestBackup) store(ctx context.Context, captured func(context.Context) 
 	}
 	if err = captured(ctx); err == nil {
 		request.Disks, request.Exports = c.Disks, c.Exports
+		slices.SortFunc(request.Disks, func(a, b backup.Disk) int { return strings.Compare(a.Device, b.Device) })
 		if c.Tree != nil {
 			request.Tree = &backup.Tree{Root: c.Tree.Root, Exclude: append(c.Tree.Exclude, b.o.ExcludePaths...)}
 		}
@@ -146,32 +149,26 @@ func (b *guestBackup) store(ctx context.Context, captured func(context.Context) 
 	if len(res.Incremental) > 0 {
 		b.logf("read only the changes of %s", strings.Join(res.Incremental, ", "))
 	}
-	return res, b.finish(ctx, c, res, running, err)
+	return res, b.finish(ctx, c, res, err)
 }
 
 // finish ends the capture and unlocks the configuration. It returns the error of the backup.
-func (b *guestBackup) finish(ctx context.Context, c *capture.Capture, res backup.Result, ran bool, failure error) error {
-	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+func (b *guestBackup) finish(ctx context.Context, c *capture.Capture, res backup.Result, failure error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*cleanupTimeout)
 	defer cancel()
-	if err := c.End(cleanup, failure == nil); err != nil {
-		if failure != nil { // End knows why a capture broke, whereas the worker saw only a read error
-			return fmt.Errorf("%w; %w", failure, err)
+	if written := failure == nil; c.Check != nil {
+		if failure = c.Check(ctx, failure); failure != nil && written {
+			failure = errors.Join(failure, b.discard(ctx, res.Info))
 		}
-		b.logf("WARN: the guest stays locked until its capture can be released: %v", err)
-		return nil
 	}
-	err := b.unlockConfig(ctx)
-	_, managed := b.Resources.States()[b.id]
-	switch {
-	case err == nil || failure != nil:
-		return failure
-	case ran || !managed:
-		b.logf("WARN: the guest stays locked until the cluster has quorum: %v", err)
-		return nil
+	err := c.End(ctx, failure == nil)
+	if err == nil {
+		err = b.unlockConfig(ctx)
 	}
-	// HA may have started this guest on another node while its disks were read.
-	return errors.Join(fmt.Errorf("discarded the backup, because this node may have lost the guest meanwhile: %w", err),
-		b.discard(cleanup, res.Info))
+	if err != nil && !errors.Is(err, model.ErrNotFound) { // HA may have recovered the guest on another node
+		b.logf("WARN: the guest stays locked until the node has cleaned up: %v", err)
+	}
+	return failure
 }
 
 func (b *guestBackup) discard(ctx context.Context, created backup.Info) error {

@@ -35,7 +35,6 @@ type Deps struct {
 	Files         state.Guests
 	Tasks         guest.Tasks
 	Processes     *guest.Table
-	Resources     *guest.Resources
 	Hooks         *guest.Hooks
 	Starter       *lifecycle.Starter
 	Storages      *storages.Service
@@ -44,7 +43,7 @@ type Deps struct {
 	Capturers     map[model.GuestKind]capture.Capturer
 	// ClusterDump returns the cluster's configuration for a target that is encrypted or not.
 	ClusterDump func(ctx context.Context, encrypted bool) ([]byte, error)
-	// Notify is called once at the end of each run.
+	// Notify is called once at the end of each run. It may be nil.
 	Notify func(ctx context.Context, o vzdump.Options, upid string, outcomes []vzdump.Outcome, err error)
 }
 
@@ -72,7 +71,9 @@ func New(d Deps) *Service {
 func (s *Service) SelectBackups(ctx context.Context, sel vzdump.Selection) ([]model.VMID, error) {
 	var all, members []model.VMID
 	for _, g := range s.Files.List() {
-		all = append(all, g.ID)
+		if len(sel.VMIDs) > 0 || g.Config.Lock() != "create" { // such a guest has no data yet, or is a boot test
+			all = append(all, g.ID)
+		}
 	}
 	if sel.Pool != "" {
 		users, err := state.Read(ctx, s.Store, state.AccessKeys()[0])
@@ -127,7 +128,9 @@ func (s *Service) Run(ctx context.Context, o vzdump.Options) (upid string, err e
 		r := &run{Service: s, o: o, task: t}
 		err := r.all(backup.WithLog(ctx, t.Logf), ids)
 		s.Tasks.AwaitCache(ctx)
-		s.Notify(context.WithoutCancel(ctx), o, t.UPID(), r.outcomes, err)
+		if s.Notify != nil {
+			s.Notify(context.WithoutCancel(ctx), o, t.UPID(), r.outcomes, err)
+		}
 		return err
 	})
 }

@@ -195,6 +195,7 @@ func (f *Fake) Backend() server.Backend {
 		Power:         powerRole{f},
 		Doctor:        doctorRole{f},
 		Import:        importRole{f},
+		BackupRuns:    backupRunsRole{f},
 		Restores:      restoresRole{f},
 		Appliances:    appliancesRole{f},
 		BackupCatalog: backupCatalogRole{f},

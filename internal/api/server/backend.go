@@ -25,6 +25,7 @@ type Backend struct {
 	CloudInit     api.CloudInit
 	Edits         api.GuestEdits
 	Import        api.GuestImport
+	BackupRuns    api.BackupRuns
 	Restores      api.Restores
 	Tasks         api.Tasks
 	Doctor        api.Doctor

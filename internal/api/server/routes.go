@@ -6,6 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server/access"
+	"sauh.dev/sauh/internal/api/server/backup"
 	"sauh.dev/sauh/internal/api/server/bulk"
 	"sauh.dev/sauh/internal/api/server/ceph"
 	"sauh.dev/sauh/internal/api/server/cluster"
@@ -58,6 +59,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	memberOnly := slices.Concat(
 		policy.Apply(guest.NewLifecycle(b.Guests, b.Access, b.Storages, owned, haResources.Find, restore).Routes()),
 		restore.Routes(),
+		backup.NewRuns(b.BackupRuns, backup.NoDefaults{}).Routes(),
 		guest.NewPower(b.Disks, b.Power, owned).Routes(),
 		guest.NewMonitor(b.Monitor, reads, owned).Routes(),
 		guest.NewAgent(b.Agent, polls, reads, owned).Routes(),

@@ -61,7 +61,10 @@ func splitByNode(ctx context.Context, c *client.Client, params map[string]string
 			return nil, err
 		}
 		for _, m := range p.Members {
-			pool = append(pool, m.VMID)
+			_, name, _ := strings.Cut(m.ID, "/")
+			if id, err := model.ParseVMID(name); err == nil { // other members are storages
+				pool = append(pool, id)
+			}
 		}
 	}
 	selected, missing := o.Select(all, pool)
