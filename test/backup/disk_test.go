@@ -47,7 +47,8 @@ func newDisk(b *testing.B, sizeMiB int) *disk {
 	binary.BigEndian.PutUint64(seed[:], testutil.Seed(b))
 	dir := b.TempDir()
 	d := &disk{dir + "/disk.raw", dir + "/disk.qcow2", sizeMiB, rand.NewChaCha8(seed)}
-	run(b, "qemu-img", "create", "-f", "qcow2", "-o", "data_file_raw=on,data_file="+d.raw, d.qcow2, fmt.Sprint(sizeMiB, "M"))
+	run(b, "qemu-img", "create", "-f", "qcow2", "-o", "data_file_raw=on,data_file="+d.raw, d.qcow2,
+		fmt.Sprint(sizeMiB, "M"))
 	run(b, "qemu-img", "bitmap", "--add", "-g", fmt.Sprint(changeSize), d.qcow2, bitmap)
 
 	f := testutil.Value(os.OpenFile(d.raw, os.O_WRONLY, 0))(b)

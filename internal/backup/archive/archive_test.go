@@ -275,7 +275,8 @@ func TestAVerificationEndsWithTheFileThatItWasOf(t *testing.T) {
 	d := openAt(t, t.TempDir())
 	volume, path := write(t, d, vm(0), backup.WriteOptions{})
 	verify := func(state string) {
-		testutil.Must(t, d.Annotate(t.Context(), volume, backup.Annotation{Verification: &backup.Verification{State: state}}))
+		change := backup.Annotation{Verification: &backup.Verification{State: state}}
+		testutil.Must(t, d.Annotate(t.Context(), volume, change))
 	}
 	listed := func() *backup.Verification { return testutil.Value(d.List(t.Context()))(t)[0].Verification }
 	verify(backup.Passed)
@@ -387,7 +388,8 @@ func TestAFullTargetFailsTheBackupAndKeepsNothingOfIt(t *testing.T) {
 		var fs syscall.Statfs_t
 		testutil.Must(t, syscall.Statfs(parent, &fs))
 		needed := roundUp(testutil.Value(os.Stat(path))(t).Size(), fs.Bsize) + fs.Bsize
-		testutil.Must(t, os.WriteFile(filepath.Join(parent, "filler"), make([]byte, int64(fs.Bavail)*fs.Bsize-needed), 0o600))
+		filler := make([]byte, int64(fs.Bavail)*fs.Bsize-needed)
+		testutil.Must(t, os.WriteFile(filepath.Join(parent, "filler"), filler, 0o600))
 		wantFull(vm(1))
 		backuptest.WantDisks(t, d, earlier, disks())
 	})

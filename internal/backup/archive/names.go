@@ -20,7 +20,6 @@ const (
 	clusterFormat = "sauh-config"
 )
 
-//nolint:gochecknoglobals // constants
 var (
 	formatPattern = regexp.MustCompile(`^(.+)\.(tgz|(?:vma|tar)(?:\.(?:zst|gz|lzo|bz2))?|dump)$`)
 	guestPattern  = regexp.MustCompile(`^vzdump-(?:qemu|lxc|openvz)-([1-9][0-9]{2,8})-(.+)$`)

@@ -24,7 +24,6 @@ import (
 // protects writers on file systems whose locks do not reach other nodes, and exceeds any plausible clock difference.
 const abandonedAfter = time.Hour
 
-//nolint:gochecknoglobals // constants
 var (
 	partialPattern = regexp.MustCompile(`^\.(.+)\.([0-9a-f]{8})\.partial$`)
 	// companionDraftPattern matches the temporary names of sys.WritePublicFile.

@@ -139,6 +139,7 @@ func TestMaintenanceRemovesOnlyStrayFilesOfItsOwn(t *testing.T) {
 }
 
 func TestAnArchiveDoesNotStayInThePageCache(t *testing.T) {
+	testutil.Slow(t, "flushes 96 MiB to the disk")
 	d := openAt(t, t.TempDir())
 	testutil.Must(t, d.create())
 	var fs unix.Statfs_t

@@ -17,7 +17,7 @@ import (
 )
 
 // maxClusterDump bounds the memory for a file that only has the name of a backup of the cluster.
-const maxClusterDump = 256 << 20
+const maxClusterDump = 64 << 20
 
 func (d *directory) Manifest(ctx context.Context, volume string) (backup.Manifest, error) {
 	a, err := d.find(volume)
@@ -61,7 +61,8 @@ func (d *directory) Read(ctx context.Context, volume string, dst backup.Destinat
 		return err
 	}
 	if len(dst.Disks) > 0 && a.typ != backup.VM || dst.Tree != nil && a.typ != backup.Container {
-		return model.Errorf(model.ErrInvalid, "%s is a backup of type %s, which does not fit the destination", a.file, a.typ)
+		return model.Errorf(model.ErrInvalid, "%s is a backup of type %s, which does not fit the destination",
+			a.file, a.typ)
 	}
 	return d.readAll(ctx, a, func(plain io.Reader) error {
 		switch a.typ {

@@ -123,7 +123,14 @@ func (h rawHeader) number(at int) int64 { return int64(binary.BigEndian.Uint32(h
 
 func (h rawHeader) uuid() []byte { return h[uuidAt:timeAt] }
 
-func (h rawHeader) time() time.Time { return time.Unix(int64(binary.BigEndian.Uint64(h[timeAt:])), 0) }
+// time is zero if it is absurd, since JSON has no years beyond 9999.
+func (h rawHeader) time() time.Time {
+	const limit = 1 << 37 // the year 6325
+	if seconds := binary.BigEndian.Uint64(h[timeAt:]); seconds < limit {
+		return time.Unix(int64(seconds), 0)
+	}
+	return time.Time{}
+}
 
 // blob follows the pointer at an offset.
 func (h rawHeader) blob(pointerAt int) (data []byte, ok bool) {

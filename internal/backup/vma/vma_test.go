@@ -252,6 +252,13 @@ func TestDamageIsExplained(t *testing.T) {
 	testutil.WantError(t, err, model.ErrInvalid, "VMA version 2 is not supported")
 }
 
+func TestAnAbsurdTimeIsUnknown(t *testing.T) {
+	r := testutil.Value(NewReader(bytes.NewReader(patched(encoded(t), 32, 24, "\x7f"))))(t)
+	if !r.Time.IsZero() {
+		t.Errorf("got %v", r.Time)
+	}
+}
+
 func TestEveryTruncationIsDetectedAndAReadErrorIsNotBlamedOnTheArchive(t *testing.T) {
 	archive, broken := interleaved(t), errors.New("broken")
 	for boundary := 0; boundary < len(archive); boundary += 512 {
