@@ -126,6 +126,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			Heartbeats: m.Heartbeats, Configured: files.Resources, Methods: files.Fencing.MethodsOf,
 		})},
 		Notifications: m.Notifications,
+		BackupJobs:    m.BackupJobs,
 
 		Rules:   files.Rules,
 		Fencing: files.Fencing,

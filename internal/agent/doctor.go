@@ -129,6 +129,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	n.Name, n.Agent, n.Member, n.Firewall = m.Name, true, true, m.NodeFilter.Problem()
 	n.Store = storeFacts(m.storeStatus(a.Opts.Paths))
 	n.Settings = append(m.ConfigFiles.Complaints(), unknownKeys(a.Opts.Paths, m.Name)...)
+	n.Settings = append(n.Settings, m.BackupJobs.Complaints()...)
 	n.Rivals = m.Generation.Rivals()
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/addresses"
+	"sauh.dev/sauh/internal/agent/backupjobs"
 	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/agent/capture"
 	"sauh.dev/sauh/internal/agent/cephadmin"
@@ -133,6 +134,7 @@ type Member struct {
 	CaptureContainer capture.Capturer
 	Backups          *backups.Catalog
 	Restores         *restore.Service
+	BackupJobs       *backupjobs.Service
 
 	// High availability.
 	Heartbeats *fencing.Heartbeats
@@ -320,6 +322,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Build(), a.Cfg.WebURL, a.Host) })
 	m.Routines.Go(func() { m.Renewer().Run(m.Ctx) })
 	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeats, which load the stored alarms
+	m.Routines.Go(func() { m.BackupJobs.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Power.StartOnBoot(m.Ctx) })
 	a.Current.Store(m)
 	a.wg.Go(func() { a.watchGeneration(m) })

@@ -53,9 +53,10 @@ import (
 
 // Wire creates all components on an open store, each from those before it. Nothing runs yet.
 //
-// Six dependencies point the other way: the storages check new Ceph storages and new backup repositories, the process
-// table starts the watchers of a guest, a rollback starts its guest, a start adopts replicas, and the health checks
-// wait for a network change. They are closures over m, which are not called before Wire has returned.
+// Some dependencies point the other way: the storages check new Ceph storages and new backup repositories, the process
+// table starts the watchers of a guest, a rollback starts its guest, a start adopts replicas, the health checks wait
+// for a network change, and metrics and purges use the backup jobs. They are closures over m, which are not called
+// before Wire has returned.
 func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
 	m.wireState(a, times)
@@ -207,6 +208,7 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Metrics = metrics.New(metrics.Deps{
 		Log: m.Log, Version: a.Opts.Version.Version, Paths: paths, Files: m.Guests, Processes: m.Processes,
 		Storages: m.Storages, Quorate: m.Store.Quorate, History: m.History,
+		BackupJobs: func() ([]api.BackupJob, error) { return m.BackupJobs.BackupJobs() },
 	})
 	m.Balloons = qemuvm.NewBalloons(qemuvm.BalloonsDeps{
 		Log: m.Log, Files: m.Guests, Processes: m.Processes, Memory: hostinfo.Memory,
@@ -267,8 +269,9 @@ func (m *Member) wireConfiguration(a *Agent) {
 	m.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Creator: m.Creator, Starter: m.Starter,
 		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy,
-		HoldSyncs: m.ActiveSyncs.Hold,
-		Forget:    m.Metrics.Forget, Protect: m.HAFiles.Resources.HAAdd,
+		HoldSyncs:            m.ActiveSyncs.Hold,
+		RemoveFromBackupJobs: func(ctx context.Context, id model.VMID) error { return m.BackupJobs.RemoveGuest(ctx, id) },
+		Forget:               m.Metrics.Forget, Protect: m.HAFiles.Resources.HAAdd,
 	})
 	m.Disks = diskadmin.New(diskadmin.Deps{
 		Node: m.Name, Log: m.Log, Files: m.Guests, Roster: m.Roster, Store: m.Store, Quorate: m.Store.Quorate,

@@ -1,8 +1,10 @@
 package agent
 
 import (
+	"context"
 	"path/filepath"
 
+	"sauh.dev/sauh/internal/agent/backupjobs"
 	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/agent/capture"
 	"sauh.dev/sauh/internal/agent/disks"
@@ -13,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
+	core "sauh.dev/sauh/internal/core/vzdump"
 )
 
 // wireBackups creates the components that back up and restore guests.
@@ -37,8 +40,17 @@ func (m *Member) wireBackups(a *Agent) {
 	m.BackupRuns = vzdump.New(vzdump.Deps{
 		Node: m.Name, Cluster: m.Cluster.Name, Store: m.Store, Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks,
 		Processes: m.Processes, Hooks: m.Hooks, Starter: m.Starter, Storages: m.Storages, Catalog: m.Backups,
-		Engine:    m.BackupEngine,
-		Capturers: map[model.GuestKind]capture.Capturer{model.VM: m.CaptureVM, model.CT: m.CaptureContainer},
+		Engine:      m.BackupEngine,
+		Capturers:   map[model.GuestKind]capture.Capturer{model.VM: m.CaptureVM, model.CT: m.CaptureContainer},
+		ClusterDump: a.Recovery.ClusterDump,
+		Notify: func(ctx context.Context, o core.Options, upid string, outcomes []core.Outcome, err error) {
+			m.BackupJobs.Notify(ctx, o, upid, outcomes, err)
+		},
+	})
+	m.BackupJobs = backupjobs.New(backupjobs.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
+		Task: a.Tasks.Task, Start: m.BackupRuns.Run, Resolve: m.Backups.Resolve, Engine: m.BackupEngine,
+		Post: m.Notifications.Post, Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
 	})
 	m.Restores = restore.New(restore.Deps{
 		Node: m.Name, Dir: filepath.Join(a.Opts.Paths.State, "restores"), Log: m.Log, Store: m.Store,

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/textfile"
+	"sauh.dev/sauh/internal/core/vzdump"
 )
 
 // Warnings implements configfs.Warner.
@@ -103,16 +104,28 @@ func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) 
 		for _, text := range warnings {
 			add(doctor.SettingIgnored, strings.TrimPrefix(text, "user.cfg, "))
 		}
+	case file == vzdump.JobsFile:
+		jobs, _ := vzdump.ParseJobs(data) // backupjobs reports the errors
+		for _, text := range jobs.Ignored() {
+			add(doctor.SettingIgnored, text)
+		}
+	case file == vzdump.DefaultsFile:
+		_, warnings, err := vzdump.ParseDefaults(data)
+		if err != nil {
+			add(doctor.BackupsIgnored, "no backup runs until the file is corrected: "+err.Error())
+		}
+		for _, text := range warnings {
+			add(doctor.SettingIgnored, text)
+		}
 	case c.rule(file) != nil || isNodeConfig(file):
 		for _, loss := range append(ignoredIn(file, data), c.danglingIn(file, data)...) {
 			add(doctor.SettingIgnored, loss.Warning())
 		}
-	case file == "jobs.cfg", file == "vzdump.cron":
+	case file == "vzdump.cron":
 		text, _ := textfile.Sections(data) // what is not text has no jobs
 		if backupJob.Match(text) {
-			add(doctor.BackupsIgnored, "no backup will run, because Sauh does not back up guests")
-		} else if setting.Match(text) && file == "jobs.cfg" {
-			add(doctor.SettingIgnored, "the file has no effect: Sauh does not run these jobs")
+			add(doctor.BackupsIgnored, "no backup will run from this file; create each job with 'sauh backup job create', "+
+				"then delete the file")
 		}
 	case state.IsStray(c.Mirror.Snapshot(), model.ConfigPrefix+file):
 		add(doctor.SettingIgnored, "the file has no effect: it was stored before Sauh ran containers; move it out of "+
@@ -160,8 +173,6 @@ func ignoredIn(file string, data []byte) (out []pveconf.Loss) {
 // whyUnread says why a file that Sauh does not read has no effect, or returns "" if nobody would expect one.
 func whyUnread(file string) string {
 	switch dir := path.Dir(file); {
-	case file == "vzdump.conf":
-		return "Sauh does not back up guests"
 	case file == "status.cfg":
 		return "Sauh does not push to metric servers; let Prometheus read its metrics instead"
 	case file == "virtual-guest/cpu-models.conf":

@@ -34,7 +34,7 @@ func (c *Service) cleaner(file string) func([]byte) ([]byte, error) {
 	key := model.ConfigPrefix + file
 	_, _, isGuest := c.guestFile(file)
 	switch {
-	case isGuest, file == "datacenter.cfg", isNodeConfig(file):
+	case isGuest, file == "datacenter.cfg", file == "vzdump.conf", isNodeConfig(file):
 		return textfile.Settings
 	case c.rule(file) == nil:
 		return nil

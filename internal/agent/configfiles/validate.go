@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/vzdump"
 )
 
 // fileRule judges a configuration file that was written by hand; a file that is not there is empty. What it said before is not judged again.
@@ -52,6 +53,10 @@ func (c *Service) rule(path string) fileRule {
 		return plain(judgeDatacenter)
 	case key == state.ReplicationCfgKey:
 		return plain(c.Replication.ValidateFile)
+	case path == vzdump.JobsFile:
+		return plain(checkJobs)
+	case path == vzdump.DefaultsFile:
+		return plain(func(_, next []byte) error { _, _, err := vzdump.ParseDefaults(next); return err })
 	case key == notify.ConfigKey, key == notify.SecretsKey:
 		return plain(func(_, next []byte) error { return notify.ValidateFile(c.Mirror.Snapshot(), key, next) })
 	case key == cephadmin.ConfKey:
@@ -76,4 +81,14 @@ func judgeDatacenter(old, next []byte) error {
 	}
 	before, _ := pveconf.ParseDatacenter(old) // an unreadable file has no values
 	return d.Check(before)
+}
+
+// checkJobs refuses new errors. A section that was invalid before may stay.
+func checkJobs(old, next []byte) error {
+	jobs, err := vzdump.ParseJobs(next)
+	if err != nil {
+		return err
+	}
+	before, _ := vzdump.ParseJobs(old) // an unreadable file has no sections
+	return jobs.CheckEdit(before)
 }

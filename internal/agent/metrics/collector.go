@@ -52,14 +52,15 @@ type measured struct {
 
 // Deps are the dependencies of [Collector].
 type Deps struct {
-	Log       *slog.Logger
-	Version   string
-	Paths     nodeconfig.Paths
-	Files     state.Guests
-	Processes *guest.Table
-	Storages  *storages.Service
-	Quorate   func() bool
-	History   *history.Book
+	Log        *slog.Logger
+	Version    string
+	Paths      nodeconfig.Paths
+	Files      state.Guests
+	Processes  *guest.Table
+	Storages   *storages.Service
+	Quorate    func() bool
+	History    *history.Book
+	BackupJobs func() ([]api.BackupJob, error)
 }
 
 // Collector reads what this node, its guests and its storages use, and keeps it. It implements api.Measurements.

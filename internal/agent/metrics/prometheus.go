@@ -68,6 +68,13 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 	is := map[bool]float64{true: 1}
 	send("sauh_build_info", "Version of the running agent.", prometheus.GaugeValue, 1, []string{"version"}, []string{m.Version})
 	send("sauh_cluster_quorate", "Whether this node has quorum, which is required for changes.", prometheus.GaugeValue, is[m.Quorate()], nil, nil)
+	jobs, _ := m.BackupJobs() // doctor reports a file that cannot be read
+	for _, j := range jobs {
+		if j.Enabled {
+			send("sauh_backup_job_last_success_timestamp_seconds", "Start of the job's latest run without a failure; 0 if none.",
+				prometheus.GaugeValue, float64(j.LastSuccess), []string{"id"}, []string{strings.ToValidUTF8(j.ID, "?")})
+		}
+	}
 	if merged, err := sys.DefaultKSM.Read(); err == nil { // not every kernel has it
 		send("sauh_node_merging", "Whether KSM is active.", prometheus.GaugeValue, is[merged.Active], nil, nil)
 		send("sauh_node_merging_saved_bytes", "Memory saved by KSM.", prometheus.GaugeValue, float64(merged.Saved), nil, nil)

@@ -1,8 +1,9 @@
 // Package notify stores the notification configuration, and delivers notifications by webhook, SMTP and Gotify.
 //
 // One node, the sender, derives notifications from the store and from periodic runs of doctor. It queues them in the
-// store, so that another node continues if it fails. Delivery is at least once. No other component calls this one or
-// waits for it, and it does nothing until a matcher has a target.
+// store, so that another node continues if it fails. Delivery is at least once. The results of backups are events, which
+// their nodes add to the queue with [Service.Post]. No component waits for a delivery, and nothing is done until a
+// matcher has a target.
 //
 // Start reading with [Service.Run].
 package notify

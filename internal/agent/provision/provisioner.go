@@ -27,6 +27,8 @@ type ProvisionerDeps struct {
 	Unprotect func(ctx context.Context, sid string, purge bool) error
 	// RemoveReplication removes the guest's replication jobs if purge is set, and otherwise fails if there are any.
 	RemoveReplication func(ctx context.Context, id model.VMID, purge bool) error
+	// RemoveFromBackupJobs removes the guest from the lists of all backup jobs.
+	RemoveFromBackupJobs func(ctx context.Context, id model.VMID) error
 	// HoldSyncs interrupts the guest's replication until release is called.
 	HoldSyncs func(ctx context.Context, id model.VMID) (release func(), err error)
 	// Forget deletes the guest's metrics history.
@@ -79,6 +81,11 @@ func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyR
 			return err
 		}
 		o.Forget(id) // the next guest of this number is another one
+		if r.Purge { // last, so that a guest that is not destroyed is still backed up
+			if err := o.RemoveFromBackupJobs(ctx, id); err != nil {
+				t.Logf("WARN: the guest is still listed in backup jobs (%v); remove it with 'sauh backup job set'", err)
+			}
+		}
 		return nil
 	})
 }

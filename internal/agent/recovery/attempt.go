@@ -2,7 +2,9 @@ package recovery
 
 import (
 	"bytes"
+	"cmp"
 	"context"
+	"crypto/x509"
 	"fmt"
 	"maps"
 	"slices"
@@ -28,7 +30,9 @@ type Source struct {
 	Dump    dump.Dump
 	Cluster model.Cluster
 	CA      certs.Pair
-	Nodes   []model.Node // by name
+	// formerCA has signed the certificates of Nodes if CA is new, and is nil otherwise.
+	formerCA *x509.Certificate
+	Nodes    []model.Node // by name
 
 	snap       mirror.Snapshot
 	generation generation.Generation
@@ -36,7 +40,7 @@ type Source struct {
 
 // NewSource checks that a dump has the records that a cluster needs.
 func NewSource(d dump.Dump) (*Source, error) {
-	s := &Source{Dump: d, snap: mirror.SnapshotOf(d.KVs, d.Revision)}
+	s := &Source{Dump: d}
 	unusable := func(what string, err error) error {
 		if err == nil {
 			err = model.ErrNotFound
@@ -44,6 +48,13 @@ func NewSource(d dump.Dump) (*Source, error) {
 		return model.Errorf(model.ErrInvalid, "the configuration is incomplete (%s: %v); "+
 			"run `sauh cluster restore` with another backup or snapshot", what, err)
 	}
+	if d.NoSecrets {
+		var err error
+		if s.Dump, s.formerCA, err = withNewSecrets(d, time.Now()); err != nil {
+			return nil, unusable("the cluster CA", err)
+		}
+	}
+	s.snap = mirror.SnapshotOf(s.Dump.KVs, d.Revision)
 	cluster, err := mirror.Get[model.Cluster](s.snap, model.ClusterKey)
 	if s.Cluster = cluster.Value; err != nil || s.Cluster.UUID == "" {
 		return nil, unusable("the cluster's record", err)
@@ -162,6 +173,13 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 	if p.Reachable, refusal = a.checkNetwork(ctx); refusal != nil {
 		p.Refusal = refusal.Error()
 	}
+	if a.formerCA != nil {
+		p.Warnings = append(p.Warnings, withoutSecretsWarning)
+		if len(p.Reachable)+len(a.Survivors) > 0 {
+			p.Refusal = "a backup without secrets cannot be restored while other nodes of the cluster remain; run " +
+				"`sauh cluster recover` on one of them, or restore a file from `sauh cluster backup` there"
+		}
+	}
 	for _, name := range a.Survivors {
 		// An outdated configuration may lack the node. The refusal then says where to recover.
 		if name == a.Self.Name || !hasNode(a.Nodes, name) && !a.outdated {
@@ -272,7 +290,7 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 	if a.answered == nil {
 		a.answered = map[string]Status{}
 	}
-	asker := Asker{Cluster: a.Cluster.UUID, CA: a.CA.Cert, Slowdown: a.Profile.Slowdown}
+	asker := Asker{Cluster: a.Cluster.UUID, CA: cmp.Or(a.formerCA, a.CA.Cert), Slowdown: a.Profile.Slowdown}
 	contacts, newest, newestOn := asker.askAll(ctx, nodes), statusOf(a.snap), ""
 	for i := 0; i < len(nodes); i++ {
 		name, c := nodes[i].Name, contacts[i]

@@ -70,14 +70,22 @@ func (s *Service) Backup(ctx context.Context, snapshot string) (api.ConfigBackup
 		}
 		return encode(d)
 	}
+	d, err := s.current(ctx)
+	if err != nil {
+		return api.ConfigBackup{}, err
+	}
+	return encode(d)
+}
+
+func (s *Service) current(ctx context.Context) (dump.Dump, error) {
 	m, err := s.Member()
 	if err == nil && m.Quorate() {
 		err = m.CatchUp(ctx)
 	}
 	if err != nil {
-		return api.ConfigBackup{}, err
+		return dump.Dump{}, err
 	}
-	return encode(m.dump())
+	return m.dump(), nil
 }
 
 // attempt prepares a new generation from d. m is the running member, or nil.

@@ -42,7 +42,8 @@ const (
 // old: they cause no snapshot, and a restore drops them.
 func transient(key string) bool {
 	return hasPrefix(key, model.LivePrefix, model.IntentPrefix, model.HAStatusPrefix, model.HACommandPrefix,
-		model.HANodePrefix, model.HAHistoryPrefix, model.HARehearsals, model.ReplicationPrefix) || perStore(key)
+		model.HANodePrefix, model.HAHistoryPrefix, model.HARehearsals, model.ReplicationPrefix,
+		model.BackupJobPrefix) || perStore(key)
 }
 
 // perStore reports whether a key means nothing in another store.

@@ -90,6 +90,8 @@ type Fake struct {
 	SnapshotValues map[string]string
 	// Firewalls are the texts of the firewalls' files.
 	Firewalls map[firewall.Owner][]byte
+	// BackupJobs is the text of jobs.cfg.
+	BackupJobs []byte
 	// Notifications is empty at first.
 	Notifications Notifications
 	// Packets is the firewall log.
@@ -212,6 +214,7 @@ func (f *Fake) Backend() server.Backend {
 		Notes:         surroundingsRole{f},
 		Firewalls:     firewallsRole{f},
 		Notifications: notificationsRole{f},
+		BackupJobs:    backupJobsRole{f},
 		FirewallLog:   firewallsRole{f},
 		System:        newSystemRole(f),
 		NodeDisks:     newNodeDisksRole(f),

@@ -73,6 +73,8 @@ type Backend struct {
 	TaskRunner    api.TaskRunner
 	// Containers runs commands and copies files in containers.
 	Containers api.Containers
+	// BackupJobs also has the defaults of backup runs.
+	BackupJobs api.BackupJobs
 	// Notifications also reports failing targets to doctor.
 	Notifications api.Notifications
 	// Login lets somebody log in to this node: user without being asked, or whoever gives his name and password if that is "".

@@ -469,12 +469,9 @@ GET /cluster/sdn/zones?type=bogus
 GET /cluster/sdn/zones/z1
 GET /cluster/sdn/vnets/v1/subnets
 POST /cluster/sdn/zones zone=z1&type=simple
-GET /cluster/backup
-GET /cluster/backup/nightly
 GET /cluster/acme/account
 GET /cluster/acme/plugins/dns
 GET /cluster/metrics/server/influx
-GET /cluster/backup-info/not-backed-up
 GET /cluster/config/qdevice
 GET /cluster/mapping/pci
 GET /cluster/mapping/pci/gpu

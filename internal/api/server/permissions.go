@@ -26,6 +26,7 @@ POST /sauh/cluster/join
 POST /sauh/cluster/leave
 POST /sauh/cluster/destroy
 POST /sauh/cluster/backup
+POST /sauh/nodes/{node}/backup/extract
 GET /sauh/cluster/recover
 POST /sauh/cluster/recover
 POST /sauh/cluster/restore
@@ -134,6 +135,8 @@ func ownChecks() map[string]access.Check {
 		"DELETE" + st + "content/{volume}": allocate,
 		"DELETE" + st + "prunebackups":     allocate,
 	})
+	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
+	checks["GET /cluster/backup-info"] = audit
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
 		checks[pattern] = access.RootOnly{}

@@ -59,7 +59,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 	memberOnly := slices.Concat(
 		policy.Apply(guest.NewLifecycle(b.Guests, b.Access, b.Storages, owned, haResources.Find, restore).Routes()),
 		restore.Routes(),
-		backup.NewRuns(b.BackupRuns, backup.NoDefaults{}).Routes(),
+		backup.NewRuns(b.BackupRuns, b.BackupJobs).Routes(),
 		guest.NewPower(b.Disks, b.Power, owned).Routes(),
 		guest.NewMonitor(b.Monitor, reads, owned).Routes(),
 		guest.NewAgent(b.Agent, polls, reads, owned).Routes(),
@@ -110,7 +110,8 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		metrics.New(b.Measurements, owned).Routes(),
 		firewall.New(b.Firewalls, owned).Routes(),
 		firewall.NewLog(b.FirewallLog, owned).Routes(),
-		notify.New(b.Notifications, b.Cluster, b.Replications).Routes(),
+		backup.NewJobs(b.BackupJobs).Routes(),
+		notify.New(b.Notifications, b.Cluster, b.Replications, b.BackupJobs).Routes(),
 		unsupported.Routes(),
 	)
 	for _, rt := range memberOnly {

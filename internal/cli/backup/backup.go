@@ -15,5 +15,6 @@ func Commands(env *command.Env) []*cobra.Command {
 		createCommand(env),
 		restoreCommand(env), verifyCommand(env),
 		listBackups(env), showBackup(env), setBackup(env), removeBackup(env), pruneBackups(env),
+		jobCommand(env), uncoveredCommand(env), extractCommand(env),
 	)}
 }

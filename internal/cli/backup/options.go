@@ -94,7 +94,7 @@ func (f optionFlags) newParams(cmd *cobra.Command, guests []string) (map[string]
 		params["vmid"] = strings.Join(guests, ",")
 	}
 	if params["vmid"]+params["pool"]+params["exclude"] == "" && params["all"] != "1" {
-		return nil, command.UsageError(cmd, "specify guest IDs, --pool or --all")
+		return nil, command.UsageError(cmd, "select the guests by their IDs, or with --pool or --all")
 	}
 	if params["compress"] == "" {
 		params["compress"] = "zstd"

@@ -1,7 +1,8 @@
 // Package dump is the file format for a copy of the store: configuration snapshots, backups and caches.
 //
 // A dump is gzip-compressed JSON, one object per line, so that zcat and jq can read it: a header, one line per key in
-// key order, and the SHA-256 sum of all lines before the last. It contains the cluster's secrets unencrypted.
+// key order, and the SHA-256 sum of all lines before the last. It contains the cluster's secrets unencrypted,
+// unless its header says that it has none.
 //
 // Invariant: [Read] returns exactly what [Write] was given, or an error. It never returns part of a dump.
 package dump
@@ -52,6 +53,8 @@ type Header struct {
 	Release  string `json:"release"`  // the version of Sauh that took it
 	Time     int64  `json:"time"`     // Unix seconds
 	Revision int64  `json:"revision"` // of the store
+	// NoSecrets means that the keys with secrets were left out.
+	NoSecrets bool `json:"no_secrets,omitempty"`
 }
 
 // Dump is the store's keys at one revision.

@@ -91,7 +91,7 @@ func clusterSigns() []sign {
 		complained(NotificationsFail),
 		complained(ConfigUnreadable), complained(RuleIdle), complained(BeaconsOff), complained(BeaconsUnheard),
 		complained(GuestsOrphaned),
-		configured(SettingIgnored), configured(BackupsIgnored), configured(SSHKeyInvalid),
+		configured(SettingIgnored), configured(BackupsIgnored), configured(BackupFails), configured(SSHKeyInvalid),
 		{
 			NotLookedAt, cluster(func(c *Cluster) { c.Unseen = []Unseen{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",
 			cluster(func(c *Cluster) { c.Unseen = []Unseen{} }),

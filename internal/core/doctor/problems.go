@@ -42,6 +42,7 @@ const (
 	ConfigUnreadable  Code = "config-unreadable"
 	SettingIgnored    Code = "setting-ignored"
 	BackupsIgnored    Code = "backups-ignored"
+	BackupFails       Code = "backup-fails"
 	SSHKeyInvalid     Code = "ssh-key-invalid"
 	RuleIdle          Code = "rule-idle"
 	BeaconsOff        Code = "beacons-off"
@@ -321,8 +322,14 @@ func Problems() []Problem {
 		},
 		{
 			BackupsIgnored, Warning,
-			"Backup jobs are configured, but no backup will run.",
-			"Back up the guests with another tool, then delete the file from /etc/sauh/cluster.",
+			"A backup job is configured, but cannot run.",
+			"Correct the job with 'sauh backup job set', or the reported line in /etc/sauh/cluster. " +
+				"Replace the lines of vzdump.cron by 'sauh backup job create', then delete that file.",
+		},
+		{
+			BackupFails, Warning,
+			"The last run of a backup job failed.",
+			"Read the log of its vzdump task in 'sauh task list', remove the cause, and run 'sauh backup job run ID'.",
 		},
 		{
 			SSHKeyInvalid, Warning,

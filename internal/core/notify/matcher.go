@@ -78,7 +78,7 @@ func (e Entry) matches(n Notification, at time.Time) (bool, error) {
 
 // UnknownTypes returns the notification types that a matcher names, but that neither Sauh nor Proxmox VE has.
 func (e Entry) UnknownTypes() (unknown []string) {
-	known := append(Types(), "vzdump", "package-updates", "system-mail")
+	known := append(Types(), "package-updates", "system-mail")
 	for _, rule := range e.Values["match-field"] {
 		if types, ok := strings.CutPrefix(rule, "exact:"+FieldType+"="); ok {
 			unknown = append(unknown, slices.DeleteFunc(commaList(types), func(t string) bool { return slices.Contains(known, t) })...)

@@ -43,10 +43,11 @@ const (
 	Replication = "replication"
 	DoubleRun   = "double-run"
 	Doctor      = "doctor"
+	Backup      = "vzdump"
 )
 
 // Types lists the values of [FieldType] that matchers see.
-func Types() []string { return []string{Fencing, Failover, Replication, DoubleRun, Doctor} }
+func Types() []string { return []string{Fencing, Failover, Replication, DoubleRun, Doctor, Backup} }
 
 // Notification is one message.
 type Notification struct {

@@ -42,3 +42,9 @@ func (s Section) WithComment(text string) (Section, error) {
 	_, err := out.comment()
 	return out, err
 }
+
+// Comment returns the text that [Section.WithComment] has stored.
+func (s Section) Comment() string {
+	v, _ := s.Get("comment")
+	return decodeText(v)
+}

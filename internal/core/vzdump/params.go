@@ -102,7 +102,7 @@ func parseSettings(params map[string]string) (Options, error) {
 	if r.has("bwlimit") {
 		o.BandwidthKiB = new(r.integer("bwlimit", 0, math.MaxInt64>>10))
 	}
-	if _, err := ParseProperties("prune-backups", o.Prune); o.Prune != "" {
+	if _, err := ParseRetention(o.Prune); o.Prune != "" {
 		r.keep(err)
 	}
 	r.keep(checkNotesTemplate(o.NotesTemplate))
@@ -235,7 +235,7 @@ func (r *reader) compression() (name string, threads int) {
 	case "zstd":
 		return "zstd", int(zstd)
 	case "lzo":
-		r.fail("compress", "Sauh reads lzo archives but does not write them; use zstd, which is as fast")
+		r.fail("compress", "Sauh reads lzo archives but does not write them; use zstd")
 	default:
 		r.fail("compress", "unknown value %q; use zstd, gzip, or 0 for none", value)
 	}
@@ -290,7 +290,7 @@ func (r *reader) notification() Notification {
 		FailureOnly:      r.oneOf("mailnotification", "always", "failure") == "failure",
 	}
 	const targets = "Sauh has no sendmail and notifies its notification targets instead; add an SMTP target and a " +
-		"matcher with 'sauh notify'"
+		"matcher with 'sauh notification'"
 	if len(n.MailTo) > 0 {
 		r.ignore("mailto", targets)
 	} else if n.NotificationMode == "legacy-sendmail" {

@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/recent"
 	"sauh.dev/sauh/internal/api/rest"
-	"sauh.dev/sauh/internal/api/server/render"
 	"sauh.dev/sauh/internal/core/access"
 )
 
@@ -44,7 +43,6 @@ func (h *Resources) Routes() []rest.Route {
 		rest.Handle("GET /nodes", h.nodes),
 		rest.MemberOnly(rest.Handle("GET /cluster/resources", h.resources,
 			rest.OneOf("type", "vm", "storage", "node", "sdn"))),
-		rest.MemberOnly(rest.Handle("GET /cluster/backup-info/not-backed-up", h.notBackedUp)),
 	}
 }
 
@@ -217,21 +215,4 @@ func poolResources(c *rest.Call, book *access.Book) []rest.Object {
 		}
 	}
 	return out
-}
-
-// notBackedUp are all guests, since there are no backup jobs.
-func (h *Resources) notBackedUp(ctx context.Context, c *rest.Call) (any, error) {
-	guests, err := h.recentGuests(ctx)
-	if err != nil {
-		return nil, err
-	}
-	out := []rest.Object{}
-	for _, rows := range guests {
-		for _, g := range render.VisibleGuests(c, rows.Guests) {
-			o := rest.Object{"vmid": g.VMID, "type": g.Kind().Type()}
-			rest.SetNonEmpty(o, "name", g.Name)
-			out = append(out, o)
-		}
-	}
-	return out, nil
 }

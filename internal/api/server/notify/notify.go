@@ -28,11 +28,12 @@ type Handler struct {
 	notifications api.Notifications
 	cluster       api.Cluster
 	replications  api.Replications
+	backups       api.BackupJobs
 }
 
 // New returns a handler that uses the given dependencies.
-func New(notifications api.Notifications, cluster api.Cluster, replications api.Replications) *Handler {
-	return &Handler{notifications: notifications, cluster: cluster, replications: replications}
+func New(notifications api.Notifications, cluster api.Cluster, replications api.Replications, backups api.BackupJobs) *Handler {
+	return &Handler{notifications: notifications, cluster: cluster, replications: replications, backups: backups}
 }
 
 // Routes returns the routes that h serves.
@@ -242,6 +243,12 @@ func (h *Handler) fieldValues(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	for _, job := range jobs {
 		if c.Who.On("/vms/" + job.Guest.String())["VM.Audit"] {
+			add(notify.FieldJob, job.ID, job.Values["comment"])
+		}
+	}
+	if c.Who.Has("/", "Sys.Audit") {
+		backups, _ := h.backups.BackupJobs() // an unreadable file has no jobs to suggest
+		for _, job := range backups {
 			add(notify.FieldJob, job.ID, job.Values["comment"])
 		}
 	}

@@ -11,7 +11,7 @@ import (
 // lastStartTime is the end of the year 9999.
 const lastStartTime = 253402300799
 
-// scheduleRoutes preview the schedules of jobs. Replication jobs are the only ones that have a schedule.
+// scheduleRoutes preview the schedules of jobs.
 func scheduleRoutes() []rest.Route {
 	return []rest.Route{
 		rest.Handle("GET /cluster/jobs", func(context.Context, *rest.Call) (any, error) {

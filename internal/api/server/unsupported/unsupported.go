@@ -9,7 +9,6 @@ import (
 
 // emptyLists are lists of such things; whatever they are filtered by, they are empty.
 const emptyLists = `/nodes/{node}/aplinfo
-/cluster/backup
 /cluster/mapping/dir
 /cluster/mapping/pci
 /cluster/mapping/usb
@@ -24,8 +23,7 @@ const emptyLists = `/nodes/{node}/aplinfo
 /cluster/metrics/server`
 
 // absent are single things of this kind, each with the words in which clients look for "does not exist".
-const absent = `/cluster/backup/{id} backup job '{id}' does not exist
-/cluster/mapping/dir/{id} mapping '{id}' does not exist
+const absent = `/cluster/mapping/dir/{id} mapping '{id}' does not exist
 /cluster/mapping/pci/{id} mapping '{id}' does not exist
 /cluster/mapping/usb/{id} mapping '{id}' does not exist
 /cluster/sdn/vnets/{vnet} sdn '{vnet}' does not exist

@@ -1,0 +1,40 @@
+package backupjobs
+
+import (
+	"fmt"
+
+	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+// Complaints reports the enabled jobs that cannot run or whose last run failed.
+func (s *Service) Complaints() (out []doctor.Complaint) {
+	add := func(code doctor.Code, format string, args ...any) {
+		out = append(out, doctor.Complaint{Code: code, Text: fmt.Sprintf(format, args...)})
+	}
+	f, err := jobsIn(s.Mirror.Snapshot())
+	if err != nil {
+		add(doctor.BackupsIgnored, "no backup job runs: %v", err)
+	}
+	for _, err := range f.Unreadable() {
+		add(doctor.BackupsIgnored, "%s: %v", vzdump.JobsFile, err)
+	}
+	jobs, _ := s.BackupJobs() // it has the same error
+	if len(jobs) == 0 {
+		return out
+	}
+	inv, invErr := s.BackupInventory()
+	for _, j := range jobs {
+		if invErr != nil {
+			j.Err = invErr
+		}
+		switch _, err := inv.Options(j.Job); {
+		case !j.Enabled && j.Err == nil:
+		case err != nil:
+			add(doctor.BackupsIgnored, "backup job %s cannot run: %v", j.ID, err)
+		case j.LastStatus != "" && j.LastStatus != vzdump.StatusOK && j.LastStatus != vzdump.StatusRunning:
+			add(doctor.BackupFails, "backup job %s: %s", j.ID, j.LastStatus)
+		}
+	}
+	return out
+}
