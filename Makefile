@@ -148,7 +148,7 @@ fmt: setup-lint setup-web ## format the code
 setup: ## install the packages that demo and test require (root)
 	@scripts/setup.sh run
 
-setup-storages: # Ceph, ZFS, LVM and an NFS server, for the tests and `sauh bench storage`
+setup-storages: # Ceph, ZFS, LVM, and NFS, SFTP and S3 servers, for the tests and `sauh bench storage`
 	@scripts/setup.sh storages
 
 setup-images: # mmdebstrap, for `sauh image build`

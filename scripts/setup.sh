@@ -4,7 +4,7 @@
 #
 #   setup.sh lab       QEMU, LXC and the other packages for the lab (apt)
 #   setup.sh run       lab, and the packages for the tests (apt)
-#   setup.sh storages  Ceph, ZFS, LVM and an NFS server, which the storage tests use, and restic for a benchmark (apt)
+#   setup.sh storages  Ceph, ZFS, LVM, restic, and NFS, SFTP and S3 servers, for tests and benchmarks (apt, conda-forge)
 #   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
 #   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
 #   setup.sh clients   run, fence_pve and, on Debian 12, Packer, for `make clients-test` (apt)
@@ -18,6 +18,7 @@ cd "$(dirname "$0")/.."
 GO=${GO:-go}
 GOLANGCI_VERSION=v2.15.0
 NODE_VERSION=22
+MINIO_VERSION=2025.01.20.14.49.07
 CACHE=${SAUH_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sauh}
 TOOLS=$CACHE/tools
 
@@ -134,7 +135,25 @@ STUDY='ffmpeg pandoc librsvg2-bin weasyprint fonts-liberation fonts-dejavu-core'
 # Keep an existing OpenZFS installation: the zfs-fuse package would replace it.
 install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
 
+# The tests of backup repositories start these servers themselves, on loopback.
+repository_servers() {
+	if debian && [ -n "$(missing openssh-server)" ] && [ "$(id -u)" = 0 ]; then
+		say "creating /etc/ssh/sshd_not_to_be_run, so that installing OpenSSH's server does not start it"
+		install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
+	fi
+	install_missing openssh-server
+	if [ -x "$CACHE/minio/bin/minio" ]; then
+		return
+	elif command -v micromamba >/dev/null; then
+		say "installing MinIO $MINIO_VERSION from conda-forge into $CACHE/minio"
+		micromamba create -q -y -p "$CACHE/minio" -c conda-forge "minio-server=$MINIO_VERSION" >/dev/null
+	else
+		say "the S3 tests are skipped without MinIO: install micromamba, or copy MinIO to $CACHE/minio/bin/minio"
+	fi
+}
+
 storages() {
+	repository_servers
 	install_missing $CEPH $NFS $DISKS lvm2 thin-provisioning-tools btrfs-progs curl restic
 	install_zfs
 	install_missing qemu-block-extra qemu-system-modules-spice

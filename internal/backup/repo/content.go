@@ -37,7 +37,8 @@ func (t *target) fetch(ctx context.Context, id content.ID) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	}
-	data, err = decrypt(t.repo.ContentReader().ContentFormat().Encryptor().Decrypt, data, hash[len(hash)-aes.BlockSize:])
+	encryptor := t.repo.ContentReader().ContentFormat().Encryptor()
+	data, err = decrypt(encryptor.Decrypt, data, hash[len(hash)-aes.BlockSize:])
 	if err == nil && info.CompressionHeaderID != content.NoCompression {
 		out := &limitedBuffer{data: make([]byte, 0, info.OriginalLength)}
 		err = compression.DecompressByHeader(out, bytes.NewReader(data))

@@ -70,7 +70,7 @@ func (t *target) collect(ctx context.Context, rewriting *bool) error {
 				}
 				*rewriting = true
 				if err := errors.Join(maintenance.Run(ctx, p, safety), context.Cause(ctx)); err != nil {
-					return fmt.Errorf("free unused data in repository %s: %w; "+
+					return fmt.Errorf("free unused data in repository %s: %w; if this recurs for a week, "+
 						"verify its backups, and delete the corrupt ones", t.store.location, err)
 				}
 				*rewriting = false

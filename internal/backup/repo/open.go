@@ -207,9 +207,10 @@ type storeKey struct{}
 
 // register makes kopia take its storage from the context, so that no secret is written to its configuration file.
 var register = sync.OnceFunc(func() { //nolint:gochecknoglobals // kopia's registry is global
-	blob.AddSupportedStorage(storeType, struct{}{}, func(ctx context.Context, _ *struct{}, _ bool) (blob.Storage, error) {
+	fromContext := func(ctx context.Context, _ *struct{}, _ bool) (blob.Storage, error) {
 		return ctx.Value(storeKey{}).(*store), nil
-	})
+	}
+	blob.AddSupportedStorage(storeType, struct{}{}, fromContext)
 })
 
 func (t *target) openKopia(ctx context.Context) error {
@@ -234,7 +235,8 @@ func (t *target) openKopia(ctx context.Context) error {
 	}
 	t.repo = opened.(kopia.DirectRepository)
 	if !t.repo.ContentReader().SupportsContentCompression() {
-		return errors.Join(t.store.explain(refusef("its format is too old: create a new repository")), t.repo.Close(ctx))
+		err := t.store.explain(refusef("its format is too old: create a new repository"))
+		return errors.Join(err, t.repo.Close(ctx))
 	}
 	return nil
 }

@@ -13,7 +13,6 @@ import (
 
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/storage"
 )
 
 // readers is the number of concurrent reads, which hide the latency of a remote target.
@@ -130,7 +129,7 @@ func (r *imageReader) skip(ctx context.Context, s span) bool {
 	zero := r.zero[key(s)]
 	if zero {
 		r.done += s.Length
-		storage.Progress(ctx, r.done, r.total)
+		operationOf(ctx).progress(ctx, r.done, r.total)
 	}
 	return zero
 }
@@ -192,6 +191,6 @@ func (r *imageReader) copy(ctx context.Context, s span) error {
 		}
 	}
 	r.done += s.Length
-	storage.Progress(ctx, r.done, r.total)
+	operationOf(ctx).progress(ctx, r.done, r.total)
 	return context.Cause(ctx)
 }

@@ -220,7 +220,7 @@ func (t *target) runWithReserve(ctx context.Context, f func(context.Context, *ca
 	if !errors.Is(err, storage.ErrNoSpace) {
 		return err
 	}
-	if err := t.store.run(ctx, func(ctx context.Context) error { return t.store.DeleteBlob(ctx, reserveBlob) }); err != nil {
+	if err := t.store.DeleteBlob(ctx, reserveBlob); err != nil {
 		return err
 	}
 	return t.run(ctx, f)

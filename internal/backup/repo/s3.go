@@ -87,7 +87,8 @@ func (b *bucket) translate(err error) error {
 		return blob.ErrBlobNotFound
 	case status == http.StatusRequestedRangeNotSatisfiable:
 		return blob.ErrInvalidRange
-	case status == http.StatusInsufficientStorage, strings.Contains(code, "QuotaExceeded"):
+	case status == http.StatusInsufficientStorage, strings.Contains(code, "QuotaExceeded"),
+		strings.Contains(response.Message, "no space left on device"):
 		return storage.ErrNoSpace
 	case status == http.StatusForbidden, status == http.StatusUnauthorized:
 		return refusef("access denied (%s): check access-key, secret-key, the bucket's policy and the clock", code)

@@ -90,6 +90,7 @@ func (s *store) request(ctx context.Context, attempt func() error) error {
 		switch {
 		case err == nil, errors.Is(err, blob.ErrBlobNotFound), errors.Is(err, blob.ErrInvalidRange),
 			errors.Is(err, blob.ErrBlobAlreadyExists):
+			operationOf(ctx).alive(ctx)
 			return err
 		case ctx.Err() != nil:
 			return context.Cause(ctx)
@@ -113,12 +114,12 @@ func (s *store) explain(err error) error {
 	switch {
 	case errors.Is(err, storage.ErrNoSpace):
 		return model.Errorf(storage.ErrNoSpace, "no space left for repository %s: add space, or delete backups "+
-			"(their space is freed by maintenance, after a day or more)", s.location)
+			"(maintenance frees their space over several days)", s.location)
 	case errors.As(err, new(refusal)):
 		return fmt.Errorf("repository %s: %w", s.location, err)
 	default:
-		return model.Errorf(model.ErrUnavailable,
-			"repository %s is not available: %v; check the target and the connection to it, then retry", s.location, err)
+		return model.Errorf(model.ErrUnavailable, "repository %s is not available: %v; "+
+			"check the target and the connection to it, then retry", s.location, err)
 	}
 }
 
@@ -133,6 +134,10 @@ func (s *store) get(ctx context.Context, id blob.ID, offset, length int64) (data
 func (s *store) GetBlob(ctx context.Context, id blob.ID, offset, length int64, out blob.OutputBuffer) error {
 	out.Reset()
 	data, err := s.get(ctx, id, offset, length)
+	if id == format.KopiaRepositoryBlobID && errors.Is(err, blob.ErrBlobNotFound) {
+		err = s.explain(errNoRepository())
+		operationOf(ctx).fail(err)
+	}
 	if err != nil {
 		return err
 	}

@@ -12,13 +12,11 @@ import (
 
 	"github.com/kopia/kopia/fs"
 	kopia "github.com/kopia/kopia/repo"
-	"github.com/kopia/kopia/repo/content"
 	"github.com/kopia/kopia/repo/object"
 	"github.com/kopia/kopia/snapshot"
 
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/storage"
 )
 
 const (
@@ -192,7 +190,7 @@ func (p *pass) writeDisk(ctx context.Context, d backup.Disk) (err error) {
 	w := &imageWriter{
 		writer: p.writer, image: p.src.Images[d.Device], size: d.Size,
 		threads:  min(cmp.Or(max(p.options.Threads, 0), runtime.GOMAXPROCS(0)), maxThreads),
-		progress: func(offset int64) { storage.Progress(ctx, before+offset, total) },
+		progress: func(offset int64) { operationOf(ctx).progress(ctx, before+offset, total) },
 	}
 	if p.options.Threads > maxThreads && before == 0 {
 		backup.Logf(ctx, "using %d threads, the limit for a repository", maxThreads)
@@ -275,48 +273,4 @@ func (p *pass) commit(ctx context.Context, root *snapshot.DirEntry) error {
 	}
 	p.result.Info = c.info(p.record)
 	return writeBatch(ctx, p.writer.session, entries)
-}
-
-// checkReferences returns errStale if garbage collection has marked something that the backup needs. What a listed
-// parent refers to is safe.
-func (p *pass) checkReferences(ctx context.Context, c *catalog, root object.ID) error {
-	// seen has the segments that need no check.
-	seen := map[object.ID]bool{}
-	listed := c.records()
-	for _, parent := range p.parents {
-		if now, ok := listed[parent.name()]; ok && now.root == parent.root {
-			for _, s := range parent.segments {
-				seen[s.Object] = true
-			}
-		}
-	}
-	var check func(id object.ID) error
-	check = func(id object.ID) error {
-		if contentID, _, direct := id.ContentID(); direct {
-			info, err := p.target.repo.ContentInfo(ctx, contentID)
-			if errors.Is(err, content.ErrContentNotFound) || err == nil && info.Deleted {
-				return errStale
-			}
-			return err
-		}
-		if seen[id] {
-			return nil
-		}
-		seen[id] = true
-		index, _ := id.IndexObjectID()
-		if err := check(index); err != nil {
-			return err
-		}
-		spans, err := p.target.spans(ctx, id, -1, 0)
-		for i := 0; err == nil && i < len(spans); i++ {
-			err = check(spans[i].Object)
-		}
-		return err
-	}
-	for _, f := range slices.Concat(p.record.Files, p.record.Disks, []part{{Object: root}}) {
-		if err := check(f.Object); err != nil {
-			return err
-		}
-	}
-	return nil
 }
