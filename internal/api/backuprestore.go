@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -15,8 +14,6 @@ type Restores interface {
 	RestoreBackup(ctx context.Context, r GuestRestoreRequest) (upid string, err error)
 	// VerifyBackup starts a task that reads a backup, and fails if it is corrupt or does not boot.
 	VerifyBackup(ctx context.Context, r VerifyRequest) (upid string, err error)
-	// FindBackup is BackupCatalog.Find.
-	FindBackup(ctx context.Context, volid string) (backup.Info, error)
 	// BackupConfig returns the configuration file in a guest's backup.
 	BackupConfig(ctx context.Context, archive string) (string, error)
 }

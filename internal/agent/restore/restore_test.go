@@ -68,7 +68,9 @@ func (n *vmNode) save(conf string, devices ...string) string {
 	return "dumps:" + result.Info.Name
 }
 
-func (n *vmNode) fileOf(volid string) string { return filepath.Join(n.dumps, "dump", filepath.Base(volid)) }
+func (n *vmNode) fileOf(volid string) string {
+	return filepath.Join(n.dumps, "dump", filepath.Base(volid))
+}
 
 // wait returns the log and the error of a task.
 func (n *vmNode) wait(upid string, err error) (string, error) {
@@ -370,6 +372,7 @@ func (n *vmNode) sweep() {
 // A restore is cut off from the store at each of its transactions, before or after that takes effect. It then cannot
 // clean up, like an agent that was killed there.
 func TestAnInterruptedRestoreLeavesTheOldOrTheNewGuest(t *testing.T) {
+	testutil.Slow(t, "sets up a node for each step")
 	for _, id := range []model.VMID{100, 200} {
 		for step := 0; ; step++ {
 			n := newVMNode(t)

@@ -25,7 +25,6 @@ import (
 // Catalog finds backups and records their attributes.
 type Catalog interface {
 	Resolve(ctx context.Context, archive string) (at backup.Location, name string, err error)
-	Find(ctx context.Context, volid string) (backup.Info, error)
 	Annotate(ctx context.Context, volid string, a backup.Annotation) error
 }
 
@@ -93,11 +92,6 @@ func (s *Service) RestoreBackup(ctx context.Context, r api.GuestRestoreRequest) 
 		return s.activate(ctx, j, t.Logf)
 	}
 	return s.Tasks.Start(ctx, r.Kind.TaskType("restore"), r.VMID, "restore", run)
-}
-
-// FindBackup implements api.Restores.
-func (s *Service) FindBackup(ctx context.Context, volid string) (backup.Info, error) {
-	return s.Catalog.Find(ctx, volid)
 }
 
 // BackupConfig implements api.Restores.

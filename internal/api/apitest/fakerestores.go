@@ -6,7 +6,6 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -51,10 +50,6 @@ func (r restoresRole) VerifyBackup(ctx context.Context, q api.VerifyRequest) (st
 	}
 	err := r.f.call("Restores.VerifyBackup", "%s boot %t timeout %s storage %q", q.Volume, q.Boot, q.Timeout, q.Storage)
 	return r.f.task(ctx, "verify", 100, false), err
-}
-
-func (restoresRole) FindBackup(context.Context, string) (backup.Info, error) {
-	return backup.Info{Type: backup.VM, VMID: 100}, nil
 }
 
 func (r restoresRole) BackupConfig(_ context.Context, archive string) (string, error) {

@@ -96,6 +96,8 @@ POST /nodes/{node}/startall
 POST /nodes/{node}/stopall
 POST /nodes/{node}/suspendall
 POST /nodes/{node}/migrateall
+GET /nodes/{node}/vzdump/extractconfig
+POST /sauh/nodes/{node}/storage/{storage}/verify
 GET /sauh/guests/addresses
 `
 

@@ -31,7 +31,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		members     = rest.NewMembers(b.Peers)
 		owned       = rest.NewOwnerCheck(b.Guests, b.Peers)
 		policy      = guest.NewPolicy(b.Guests, b.Options)
-		restore     = guest.NewRestore(b.Restores, b.Guests, b.Access, b.Storages, policy)
+		restore     = guest.NewRestore(b.Restores, b.BackupCatalog, b.Guests, b.Access, b.Storages, policy)
 		haResources = ha.NewResources(b.HA, b.Services)
 		haStatus    = ha.NewStatus(b.Alarms, b.HA, b.Cluster, members)
 		login       = access.NewLogin(b.Access, b.Cluster, b.OpenID, opts.loginClock, opts.Logger)

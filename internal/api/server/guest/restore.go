@@ -26,6 +26,7 @@ const (
 // Restore serves what reads a guest's backup: restoring, verifying, and showing its configuration.
 type Restore struct {
 	restores api.Restores
+	catalog  api.BackupCatalog
 	guests   api.Guests
 	accounts api.Access
 	storages api.Storages
@@ -35,12 +36,13 @@ type Restore struct {
 // NewRestore returns a handler that uses the given dependencies.
 func NewRestore(
 	restores api.Restores,
+	catalog api.BackupCatalog,
 	guests api.Guests,
 	accounts api.Access,
 	storages api.Storages,
 	policy *Policy,
 ) *Restore {
-	return &Restore{restores, guests, accounts, storages, policy}
+	return &Restore{restores, catalog, guests, accounts, storages, policy}
 }
 
 // Routes returns the routes that h serves. A restore is a request to [Lifecycle].
@@ -131,7 +133,7 @@ func (h *Restore) mayRead(ctx context.Context, c *rest.Call, archive string) err
 	if err := c.Who.NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
 		return err // before the answer can tell which backups exist
 	}
-	info, err := h.restores.FindBackup(ctx, archive)
+	info, err := h.catalog.Find(ctx, archive)
 	if err != nil {
 		return err
 	}
@@ -215,7 +217,7 @@ func (h *Restore) mayBoot(ctx context.Context, c *rest.Call, volume string, p ap
 	if c.Who.ID() == access.Root {
 		return nil
 	}
-	info, err := h.restores.FindBackup(ctx, volume)
+	info, err := h.catalog.Find(ctx, volume)
 	if err != nil {
 		return err
 	}
