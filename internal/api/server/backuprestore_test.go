@@ -43,6 +43,7 @@ acl:1:/vms/200:ann@pve:PVEVMAdmin:
 acl:1:/storage/nas:joe@pve,ann@pve:PVEDatastoreUser:
 acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:
 `)
+	f.AddBackups()
 	backups, err := f.Backend().BackupCatalog.List(t.Context(), "nas")
 	testutil.Must(t, err)
 	volume := "nas:" + backups[slices.IndexFunc(backups, func(b backup.Info) bool { return b.VMID == 100 })].Name
