@@ -124,12 +124,14 @@ func setup(env *testscript.Env) error {
 
 // fakeCommand changes the agent: fail METHOD KIND TEXT (fail METHOD: no more), taskfail TYPE TEXT, says TYPE LINE, exits CODE TEXT, held, released, needless, killed SIGNAL, unfinished, endless, stopped VMID, holds VMID, noquorum, alone, alarm SID TEXT,
 // disarmed, cutoff, one, second FREE, unused, roomy, empty, well TYPE, measured, unmeasured, minority, along SID, blocked SID, disarm-node NODE, noplan,
-// sound, group ID NODES, dropped RULE WHY, container, await CALL; calls prints what was asked of it.
+// sound, group ID NODES, dropped RULE WHY, container, backups, await CALL; calls prints what was asked of it.
 func fakeCommand(ts *testscript.TestScript, neg bool, args []string) {
 	f := ts.Value(fakeKey{}).(*apitest.Fake)
 	switch args[0] {
 	case "container":
 		f.AddContainer()
+	case "backups":
+		f.AddBackups()
 	case "await":
 		await(ts, f, args[1])
 	case "calls":

@@ -83,11 +83,18 @@ func TestTheExamplesOfThePvesmManual(t *testing.T) {
 		{"set local --disable 0", ok, `^$`},
 		{"set local --shared 1", ok, `^$`},
 		{"set local --content iso", ok, `^$`},
-		{"set local --prune-backups keep-last=3", ok, `^warning: prune-backups is stored but has no effect: this version creates no backups`},
+		{"set local --prune-backups keep-last=3", ok, `^$`},
 		{"set local --prune-backups keep-all=1", ok, `^$`},
-		{"set local --bwlimit restore=10240", ok, `warning: bwlimit .* restore limits nothing`},
+		{"set local --bwlimit restore=10240", ok, `^$`},
 		{"set local --content-dirs iso=../etc", refused, `content-dirs: .* is not valid`},
 		{"set myspace --format qcow2", refused, `storage type lvm has no option format`},
+		{"set local --prune-backups keep-all=1,keep-last=3", refused, `cannot be set together`},
+		{"prune-backups local", refused, `storage set local --content iso,backup`},
+		{"set local --content backup", ok, `^$`},
+		{"list local --content backup", ok, `^$`},
+		{"prune-backups local --keep-last 1 --dry-run", ok, `^No backups found\n$`},
+		{"prune-backups local", ok, `^$`},
+		{"extractconfig local:backup/vzdump-qemu-100.vma", refused, `does not exist`},
 		{"remove local", ok, `^$`},
 
 		{"scan lvm", ok, `^pve\n`},
@@ -101,8 +108,6 @@ func TestTheExamplesOfThePvesmManual(t *testing.T) {
 		{"scan cifs 10.0.0.11 --username anna", refused, `type cifs is not supported`},
 		{"scan iscsi 10.10.10.1:3260", refused, `type iscsi is not supported`},
 		{"scan pbs 10.0.0.12 a@pbs", refused, `type pbs is not supported`},
-		{"prune-backups local", refused, `no backups`},
-		{"extractconfig local:backup/vzdump-qemu-100.vma", refused, `no backups`},
 	} {
 		args := strings.Fields(strings.ReplaceAll(c.line, "DIR", dir))
 		for i := range args {

@@ -1,0 +1,84 @@
+package backups_test
+
+import (
+	"context"
+	"slices"
+	"sync"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestMain(m *testing.M) { agenttest.Main(m) }
+
+// engine stands in for one repository, because opening a real one derives a key each time.
+type engine struct {
+	backup.Engine
+
+	mu       sync.Mutex
+	password string
+	calls    []string
+	// during runs in List and Maintain, and decides their result.
+	during func(context.Context) error
+}
+
+func (e *engine) open(ctx context.Context, call string, at backup.Location) error {
+	e.mu.Lock()
+	e.calls = append(e.calls, call)
+	if e.password == "" && call == "Init" {
+		e.password = at.Repository.Password
+	}
+	wrong, during := e.password != at.Repository.Password, e.during
+	e.mu.Unlock()
+	switch {
+	case wrong:
+		return backup.ErrPassword
+	case during != nil:
+		return during(ctx)
+	}
+	return nil
+}
+
+func (e *engine) Init(ctx context.Context, at backup.Location) error { return e.open(ctx, "Init", at) }
+
+func (e *engine) Maintain(ctx context.Context, at backup.Location) error {
+	return e.open(ctx, "Maintain", at)
+}
+
+func (e *engine) List(ctx context.Context, at backup.Location) ([]backup.Info, error) {
+	return []backup.Info{{Name: "backup/vm/100/a", Type: backup.VM, VMID: 100}}, e.open(ctx, "List", at)
+}
+
+func (e *engine) Delete(ctx context.Context, at backup.Location, _ ...string) error {
+	return e.open(ctx, "Delete", at)
+}
+
+func (e *engine) set(during func(context.Context) error) {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	e.during = during
+}
+
+func (e *engine) count(call string) int {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	return len(slices.DeleteFunc(slices.Clone(e.calls), func(c string) bool { return c != call }))
+}
+
+func s3Params() map[string]string {
+	return map[string]string{
+		"type": "kopia", "backend": "s3", "endpoint": "s3.invalid", "bucket": "backups", "access-key": "id",
+		"secret-key": "s3-secret", "password": "repository-secret",
+	}
+}
+
+// withRepository returns a node with the repository vault.
+func withRepository(t *testing.T) (*agenttest.Node, *engine) {
+	t.Helper()
+	n, e := agenttest.NewNode(t), &engine{}
+	n.Member.BackupEngine = e
+	testutil.Must(t, n.Member.Storages.AddStorage(t.Context(), "vault", s3Params()))
+	return n, e
+}

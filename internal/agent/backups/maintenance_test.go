@@ -1,0 +1,82 @@
+package backups_test
+
+import (
+	"context"
+	"errors"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/backups"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+type lease struct{ lapsed, othersOffline atomic.Bool }
+
+func (l *lease) Valid() (uint64, bool) { return 1, !l.lapsed.Load() }
+
+func (l *lease) Online(string) bool { return !l.othersOffline.Load() }
+
+func TestMaintenanceRunsDailyAndSoonerAfterADeletionOrAFailure(t *testing.T) {
+	n, e := withRepository(t)
+	catalog, now := n.Member.Backups, time.Now()
+	catalog.Lease = &lease{}
+	after := func(d time.Duration, runs int) (err error) {
+		t.Helper()
+		n.Sync()
+		now = now.Add(d)
+		if err = catalog.Maintain(t.Context(), "vault", now); e.count("Maintain") != runs {
+			t.Fatalf("got %d runs (%v), want %d", e.count("Maintain"), err, runs)
+		}
+		return err
+	}
+	testutil.Must(t, errors.Join(after(0, 1), after(23*time.Hour, 1), after(time.Hour, 2)))
+	testutil.Must(t, n.Run(catalog.StartDelete(t.Context(), "vault:backup/vm/100/a")))
+	testutil.Must(t, errors.Join(after(time.Minute, 2), after(time.Hour, 3), after(time.Hour, 3)))
+
+	e.set(func(context.Context) error { return errors.New("the server is down") })
+	if after(24*time.Hour, 4) == nil {
+		t.Error("the failure is not reported")
+	}
+	e.set(nil)
+	testutil.Must(t, errors.Join(after(time.Minute, 4), after(time.Hour, 5), after(time.Hour, 5)))
+}
+
+func TestOnlyOneNodeMaintainsARepository(t *testing.T) {
+	n, e := withRepository(t)
+	first, second := &lease{}, &lease{}
+	n.Member.Backups.Lease = first
+	deps := n.Member.Backups.Deps
+	deps.Node, deps.Lease = "n2", second
+	other := backups.New(deps)
+
+	e.set(func(ctx context.Context) error { <-ctx.Done(); return ctx.Err() })
+	ended := make(chan error, 1)
+	go func() { ended <- n.Member.Backups.Maintain(t.Context(), "vault", time.Now()) }()
+	testutil.Eventually(t, "the first node maintains", func() bool { return e.count("Maintain") == 1 })
+	e.set(nil)
+	n.Sync()
+	testutil.Must(t, other.Maintain(t.Context(), "vault", time.Now().Add(48*time.Hour)))
+	if e.count("Maintain") != 1 {
+		t.Fatal("two nodes maintain at once")
+	}
+	testutil.Value(other.List(t.Context(), "vault"))(t) // it must not wait for the lock
+
+	first.lapsed.Store(true)
+	if <-ended == nil {
+		t.Error("a run without a lease succeeded")
+	}
+}
+
+func TestAnInterruptedMaintenanceIsTakenOver(t *testing.T) {
+	n, e := withRepository(t)
+	l := &lease{}
+	n.Member.Backups.Lease = l
+	n.Put("backup/maintenance/vault", `{"node":"n2","started":1}`)
+	for runs, offline := range []bool{false, true} {
+		l.othersOffline.Store(offline)
+		if err := n.Member.Backups.Maintain(t.Context(), "vault", time.Unix(2, 0)); err != nil || e.count("Maintain") != runs {
+			t.Errorf("holder offline %t: %d runs, %v", offline, e.count("Maintain"), err)
+		}
+	}
+}
