@@ -150,7 +150,7 @@ func TestProtectionIsLimitedAndPreventsDeletion(t *testing.T) {
 func TestDestroyingAGuestKeepsItsBackups(t *testing.T) {
 	n, _ := withArchives(t, "", archiveName(100, 1))
 	testutil.Must(t, n.Create(100))
-	testutil.Must(t, n.Run(n.Member.Provisioner.Destroy(t.Context(), 100, api.DestroyOptions{Purge: true, Unreferenced: true})))
+	testutil.Must(t, n.Run(n.Member.Provisioner.Destroy(t.Context(), 100, api.DestroyRequest{Purge: true, Lost: true})))
 	wantArchives(t, n, archiveName(100, 1))
 }
 

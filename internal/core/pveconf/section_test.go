@@ -189,7 +189,7 @@ func TestStoragesAreReadTyped(t *testing.T) {
 			ID: "old", Type: "nfs", Path: "/mnt/pve/old", Server: "10.0.0.9", Export: "/vol1", Shared: true, LateWrites: true, Disable: true,
 			Content: []string{"images"},
 		},
-		{ID: "older", Type: "cifs", Unsupported: `storage type "cifs" is not supported by this version; use one of dir, nfs, zfspool, lvm, lvmthin, rbd`},
+		{ID: "older", Type: "cifs", Unsupported: `storage type "cifs" is not supported by this version; use one of dir, nfs, zfspool, lvm, lvmthin, rbd, kopia`},
 		{ID: "tank", Type: "zfspool", Pool: "tank/vms", Sparse: true, Content: []string{"images", "rootdir"}},
 		{ID: "local-lvm", Type: "lvmthin", Group: "pve", ThinPool: "data", Content: []string{"images", "rootdir"}},
 		{ID: "slow", Type: "lvm", Group: "slow", SafeRemove: true, Content: []string{"images"}},

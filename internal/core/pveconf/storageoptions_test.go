@@ -13,7 +13,7 @@ func TestFileOptionsAreReadAndInvalidValuesCountAsAbsent(t *testing.T) {
 	for options, want := range map[string]pveconf.FileOptions{
 		"format qcow2;preallocation falloc":                 {Format: "qcow2", Preallocation: "falloc"},
 		"format vmdk;preallocation lots":                    {},
-		"content-dirs iso=cds/,snippets=/a/b,backup=bak":    {ISODir: "cds", SnippetDir: "a/b"},
+		"content-dirs iso=cds/,snippets=/a/b,backup=bak":    {ISODir: "cds", SnippetDir: "a/b", BackupDir: "bak"},
 		"content-dirs iso=../etc":                           {},
 		"content-dirs iso=cds,vztmpl=snippets":              {ISODir: "cds", TemplateDir: "snippets/vztmpl"},
 		"content-dirs iso=snippets":                         {},
@@ -76,12 +76,11 @@ pbs: vault
 		"storage loud: is-mountpoint: unknown option; write it as is_mountpoint",
 		`storage loud: format: "qcow3" is not valid; use raw or qcow2`,
 		"storage loud: content-dirs: disks are always in the directory images; move them there",
-		"storage loud: prune-backups: this version creates no backups and deletes none",
 		"storage loud: colour: storage type dir has no such option",
 		"storage tank: shared: storage type zfspool has no such option",
 		"storage fast: data-pool: new disks store their data in the pool itself",
 		`storage vault: it stays inactive: storage type "pbs" is not supported by this version; use one of dir, nfs, ` +
-			"zfspool, lvm, lvmthin, rbd",
+			"zfspool, lvm, lvmthin, rbd, kopia",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)
