@@ -157,6 +157,7 @@ func further() map[string]func(*rest.Call) error {
 
 		"GET /nodes/{node}/storage/{storage}/content/{volume}":    storage.MayUseVolume("Datastore.Audit"),
 		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": storage.MayUseVolume("Datastore.Allocate"),
+		"PUT /nodes/{node}/storage/{storage}/content/{volume}":    storage.MayUseVolume("Datastore.Allocate"),
 
 		"POST /sauh/nodes/{node}/drain":   mayMigrateAll,
 		"POST /sauh/ha/fence-test/{node}": mayTestFencing,
