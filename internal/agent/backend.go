@@ -139,7 +139,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Emptying: maintenance.NewDrain(maintenance.DrainDeps{
 			Node: m.Name, Roster: m.Roster, Liveness: m.Liveness, Locks: m.Tasks.Locks, Queue: m.Queue,
 			Processes: m.Processes, Migrations: m.MigrationSource, Tasks: a.Tasks, Picture: seen.Picture,
-			Managed: m.Worker.Resources, Maintain: nodes.Maintenance,
+			Managed: m.Worker.Resources, Maintain: nodes.Maintenance, Interrupt: m.Tasks.Interrupt,
 		}),
 	}
 }

@@ -35,6 +35,15 @@ func (g Tasks) Start(ctx context.Context, typ string, id model.VMID, what string
 	return upid, err
 }
 
+// Interrupt is Locks.Interrupt, and returns when this node's lists show the guest without the holder's lock.
+func (g Tasks) Interrupt(ctx context.Context, id model.VMID, by string) error {
+	if g.Locks.Cancel(id, by) == nil {
+		return nil
+	}
+	defer g.AwaitCache(ctx)
+	return g.Locks.Interrupt(ctx, id, by)
+}
+
 // followPatience is how long a task or an answer waits for this node's copy of the store: it takes milliseconds if the store follows at all.
 const followPatience = time.Second
 

@@ -88,6 +88,7 @@ func (w *Worker) Run(ctx context.Context) {
 			var more []ha.Action
 			state, more = state.Step(now, ev)
 			w.noteLeave(state, now, ev)
+			w.cancelUnguarded(ev)
 			w.starts.endUnless(state.ToStart)
 			return append(actions, more...)
 		},
@@ -106,6 +107,20 @@ func (w *Worker) noteLeave(state ha.Worker, now time.Duration, ev ha.Event) {
 	w.leave.May, w.leave.Why = may, why
 	if v, ok := ev.(ha.LocalView); ok {
 		w.leave.Revision, w.leave.Lonely = v.Revision, may && !(v.Quorate && v.LeaseValid)
+	}
+}
+
+// cancelUnguarded ends the backups of stopped HA resources when the lease is lost. The guard does not stop their
+// readers, and another node may start the guests.
+func (w *Worker) cancelUnguarded(ev ha.Event) {
+	v, ok := ev.(ha.LocalView)
+	if !ok || v.LeaseValid {
+		return
+	}
+	for id := range v.Resources {
+		if _, runs := v.Processes[id]; !runs {
+			w.Locks.Cancel(id, "HA: this node has lost its lease")
+		}
 	}
 }
 
@@ -362,6 +377,10 @@ func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
 		return err
 	}
 	defer leave()
+	tasks := guest.Tasks{Locks: w.Locks, Store: w.Store, Mirror: w.Mirror}
+	if err := tasks.Interrupt(ctx, a.VMID, "HA: migration to "+a.Target); err != nil {
+		return err
+	}
 	r := api.MigrateRequest{Target: a.Target, Online: online}
 	if a.Kind == ha.KindContainer {
 		r.Online, r.Restart = false, online

@@ -278,6 +278,11 @@ func (o *Power) end(ctx context.Context, operation string, id model.VMID, r api.
 	if wanted && !o.Quorate() {
 		return "", state.WriteError("request that "+o.Files.Kind(id).SID(id)+" be stopped", store.ErrNoQuorum)
 	}
+	if r.SkipLock {
+		if err := o.Tasks.Interrupt(ctx, id, operation); err != nil {
+			return "", err
+		}
+	}
 	return o.Tasks.Start(ctx, file.Kind().TaskType(operation), id, "stop", func(ctx context.Context, t *task.Task) error {
 		return o.LeaveStopped(ctx, id, t.Logf, func() error {
 			if p == nil {

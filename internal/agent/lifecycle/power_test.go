@@ -214,8 +214,9 @@ func TestAStopOverrulesAShutdown(t *testing.T) {
 
 func TestALockedGuestIsLeftAloneUnlessSomebodyInsists(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
-	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nlock: backup\n")
+	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")
 	q := n.MachineOf(true)
+	n.HoldForBackup(100)
 	power := n.Member.Backend.Power
 	_, err := power.Reset(t.Context(), 100, api.PowerRequest{})
 	testutil.WantError(t, err, model.ErrBusy, "VM is locked (backup)")

@@ -21,6 +21,9 @@ func (o *Power) RestartForDisks(ctx context.Context, id model.VMID, p *guest.Pro
 	if !o.Quorate() {
 		return state.WriteError("restart the guest", store.ErrNoQuorum)
 	}
+	if err := o.Tasks.Interrupt(ctx, id, "restart after the loss of its disks"); err != nil {
+		return err
+	}
 	if err := o.checkRestartable(id, p); err != nil {
 		return err
 	}

@@ -35,6 +35,8 @@ type DrainDeps struct {
 	Picture    func() ha.Picture
 	Managed    func() (func(model.VMID) bool, error)
 	Maintain   func(ctx context.Context, node string, on bool) error
+	// Interrupt is guest.Tasks.Interrupt.
+	Interrupt func(ctx context.Context, id model.VMID, by string) error
 }
 
 // Drain has all guests that run here leave while they run. It puts the node into maintenance, by which HA moves its resources and sends
@@ -200,6 +202,9 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 		target, why := e.Picture().Leaves(id, refused)
 		if target == "" {
 			return errors.New(why)
+		}
+		if err := e.Interrupt(ctx, id, "drain of node "+e.Node); err != nil {
+			return err
 		}
 		r := api.MigrateRequest{Target: target, Online: !restart, Restart: restart}
 		upid, err := e.Migrations.Begin(ctx, id, r, func(context.Context, *task.Task) error { return nil })

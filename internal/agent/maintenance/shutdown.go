@@ -253,12 +253,17 @@ func (e *Shutdown) drain(ctx context.Context, end ha.NodeEnd, t *task.Task) erro
 
 // giveUpCopies cancels what copies disks: that may take hours, in which its guests are locked, and takes itself back.
 func (e *Shutdown) giveUpCopies(ctx context.Context, t *task.Task) {
+	copies := []string{"qmclone", "qmmove", "vzclone", "move_volume", "vzdump", "qmrestore", "vzrestore", "verify"}
 	all, err := e.Tasks.ListTasks(ctx)
 	for _, c := range all {
-		if err != nil || c.End != 0 || !slices.Contains([]string{"qmclone", "qmmove", "vzclone", "move_volume"}, c.Type) {
+		if err != nil || c.End != 0 || !slices.Contains(copies, c.Type) {
 			continue
 		}
-		t.Logf("canceling %s of guest %s: node shutdown does not wait for disk copies", c.Type, c.ID)
+		what := c.Type
+		if c.ID != "" {
+			what += " of guest " + c.ID
+		}
+		t.Logf("canceling %s: node shutdown does not wait for disk copies", what)
 		err = e.Tasks.CancelTask(ctx, c.UPID)
 	}
 	if err != nil {
@@ -325,6 +330,9 @@ func (e *Shutdown) stopAll(ctx context.Context, t *task.Task, which func() func(
 	begun := map[model.VMID]bool{}
 	for ctx.Err() == nil {
 		concerned := which()
+		for id := range e.Locks.Holders() { // a backup may have started since giveUpCopies
+			e.Locks.Cancel(id, "node shutdown")
+		}
 		left := e.last(concerned)
 		for id, p := range left {
 			if begun[id] {

@@ -451,6 +451,15 @@ func TestANodeThatEndsDoesNotWaitForCopiesOfDisks(t *testing.T) {
 	}
 }
 
+func TestANodeThatEndsInterruptsBackups(t *testing.T) {
+	n := newEndingNode(t)
+	backup := n.HoldForBackup(300)
+	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
+	if diff := cmp.Diff([]string{"stopped"}, n.diary()); diff != "" || backup.Err() == nil {
+		t.Errorf("the backup ends with %v; %s", backup.Err(), diff)
+	}
+}
+
 func TestGuestsEndInTheOppositeOrder(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "startup: order=1\n")

@@ -63,7 +63,7 @@ func (p Picture) departure(g *Guest, m place.Move) Departure {
 		d.Reason = "the HA resource is in the error state"
 	case st.moving() && st.Node == g.Node:
 		d.To, d.Reason, d.Restart = st.Target, st.Reason, st.State == StatusRelocate
-	case g.Lock != "":
+	case g.locked():
 		d.Reason = "the guest configuration is locked (" + g.Lock + ")"
 	case m.To == "" || !g.movesTo(m.To) || exhausted(g, st):
 		d.Reason = cmp.Or(p.Stays(g.VMID), g.Node+" is not online")

@@ -287,6 +287,9 @@ func DeadLock(lock string) bool {
 	return false
 }
 
+// locked reports whether a guest's lock prevents even a move that is necessary. The worker interrupts a backup for one.
+func (g Guest) locked() bool { return g.Lock != "" && g.Lock != pveconf.LockBackup }
+
 // move takes a guest from its fenced node, unless a migration must be decided first.
 func (d *decision) move(g placed) {
 	id := g.guest.VMID

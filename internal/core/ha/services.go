@@ -511,7 +511,7 @@ func (d *decision) admit(g *Guest, next *Status) {
 func (d *decision) take(m place.Move) {
 	p := d.placing()
 	g := p.guests[m.SID]
-	if g == nil || d.undecided(*g) || !d.isHA(g.VMID) || !g.movesTo(m.To) || g.Lock != "" {
+	if g == nil || d.undecided(*g) || !d.isHA(g.VMID) || !g.movesTo(m.To) || g.locked() {
 		return
 	}
 	st, from, to := d.view.Statuses[g.VMID], d.nodes[g.Node], d.nodes[m.To]
@@ -522,7 +522,7 @@ func (d *decision) take(m place.Move) {
 	case len(from.lostOf(g)) > 0 || len(to.lostOf(g)) > 0 || to.doubts(g) != "": // see flee
 	case to.shun != "" || to.quarantined && from.leaving == "" && d.content(m):
 	case d.gaveUp(g, st) || exhausted(g, st) || d.patience(g, st):
-	case from.leaving == "" && d.entangled(m.SID):
+	case from.leaving == "" && (g.Lock != "" || d.entangled(m.SID)):
 	case len(m.With) == 0 && (d.full(m.From) || d.full(m.To)): // those that must be together move together
 	default:
 		why := m.Reason

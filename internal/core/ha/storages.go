@@ -96,7 +96,7 @@ func (d *decision) flee(n *node, g *Guest, st StatusRecord) {
 		d.stranded(n, g, st)
 		return
 	}
-	if g.Lock != "" || d.patience(g, st) || d.full(n.Name) {
+	if g.locked() || d.patience(g, st) || d.full(n.Name) {
 		return
 	}
 	var known time.Duration

@@ -60,6 +60,16 @@ func TestGuestsLeaveANodeThatLostTheirStorageOnceTheOthersHadTheTimeToSayTheSame
 	s.happened()
 }
 
+func TestABackupDoesNotKeepAGuestOnANodeThatLostItsStorage(t *testing.T) {
+	s := onEach(t)
+	g := s.guests[103]
+	g.Lock = pveconf.LockBackup
+	s.guests[103] = g
+	s.loses("nas", "n3")
+	s.run(ha.DefaultParams().FleeAfter + 2*second)
+	s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n1 started runs")
+}
+
 func TestNobodyMovesWhenAllNodesLoseTheStorage(t *testing.T) {
 	s := onEach(t)
 	s.loses("nas", "n2")

@@ -330,12 +330,26 @@ func TestALockedGuestIsTakenOverAndNotMovedByChoice(t *testing.T) {
 	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n1"})
 	s.run(second)
 	s.happened("start vm:100 on n3", "refused vm:100: the guest configuration is locked (backup)")
-	s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
-	s.run(5 * second)
-	s.is("vm:100 n3 started runs")
 	s.die("n3")
 	s.run(15 * second)
 	s.is("vm:100 n1 started runs")
+}
+
+func TestOnlyTheLockOfABackupGivesWayToMaintenance(t *testing.T) {
+	for lock, node := range map[string]string{"backup": "n1", "snapshot": "n3"} {
+		s := newStage(t, "n1", "n2", "n3")
+		s.guest(100, "n3", pveconf.HAStarted)
+		g := s.guests[100]
+		g.Lock = lock
+		s.guests[100] = g
+		s.run(second)
+		s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{Maintenance: true})
+		s.run(5 * second)
+		s.is("vm:100 " + node + " started runs")
+		s.store.set(model.HARequestPrefix+"n3", ha.NodeRequest{})
+		s.run(time.Minute)
+		s.is("vm:100 " + node + " started runs") // the return can wait for the backup
+	}
 }
 
 func TestAGuestInErrorIsNotTakenOver(t *testing.T) {
