@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"syscall"
+	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -96,7 +96,20 @@ func Release(ctx context.Context, disks []Disk) error {
 // Disconnect makes all reads fail, also those of other processes that have the connections.
 func (v *View) Disconnect() {
 	for _, e := range v.Exports {
-		_, _ = e.Conn.CloseRead(), e.Conn.CloseWrite() // they fail only if it is closed
+		control(e.Conn, func(fd int) {
+			_ = unix.Shutdown(fd, unix.SHUT_RDWR) // at worst the peer is gone already
+			// QEMU notices that only when the socket has room again. The reader then gets a reply that is too short.
+			for buffer, n := make([]byte, 64<<10), 1; n > 0; {
+				n, _, _ = unix.Recvfrom(fd, buffer, unix.MSG_DONTWAIT)
+			}
+		})
+	}
+}
+
+// control calls f with the descriptor of conn, unless that is closed.
+func control(conn *net.UnixConn, f func(fd int)) {
+	if raw, err := conn.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { f(int(fd)) })
 	}
 }
 
@@ -120,12 +133,8 @@ func (v *View) HeldUp(ctx context.Context) bool {
 func (v *View) unread() (sum int) {
 	const handshake = 4096
 	for _, e := range v.Exports {
-		raw, err := e.Conn.SyscallConn()
-		if err != nil {
-			continue
-		}
-		_ = raw.Control(func(fd uintptr) { // fails only if it is closed
-			if n, _ := unix.IoctlGetInt(int(fd), unix.SIOCINQ); n > handshake {
+		control(e.Conn, func(fd int) {
+			if n, _ := unix.IoctlGetInt(fd, unix.SIOCINQ); n > handshake {
 				sum += n
 			}
 		})
@@ -145,9 +154,9 @@ func (v *View) Broken(ctx context.Context) string {
 		}
 		defer image.Close() //nolint:errcheck // it was only read
 		defer context.AfterFunc(ctx, image.Break)()
-		_, err = image.Read(make([]byte, 512), 0)
+		_, err = image.Status(nbd.Allocation, 0, image.Size())
 		var refusal *nbd.Error
-		return errors.As(err, &refusal) && refusal.Errno == uint32(syscall.EPERM) // as QEMU reports a broken snapshot
+		return errors.As(err, &refusal) && strings.Contains(refusal.Text, "Permission denied") // a broken snapshot
 	})
 	if i < 0 {
 		return ""

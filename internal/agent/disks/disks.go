@@ -46,6 +46,7 @@ type Process interface {
 	End(ctx context.Context) error
 	GiveSocket(ctx context.Context, socket *os.File, name string) error
 	Running() bool
+	Done() <-chan struct{}
 	// Capture is what NoteCapture has recorded last, by this agent or an earlier one.
 	Capture() qemu.Capture
 	NoteCapture(c qemu.Capture) error

@@ -53,7 +53,7 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 		ctx = context.WithoutCancel(ctx)
 		defer allowSyncs()
 		if in.Live != nil {
-			if err := in.End(ctx, stored); err != nil && m.Running() {
+			if err := in.End(ctx, stored); err != nil && !m.exited() {
 				return fmt.Errorf("end the capture of guest %s, which will be retried: %w", r.ID, err)
 			}
 		}
@@ -150,8 +150,8 @@ func (m machine) unquiesce(ctx context.Context, c qemu.Capture, logf Logf) qemu.
 // releaseCapture removes what a backup or a clone has left. p is nil for a guest that is not a running VM. It is
 // idempotent.
 func (s *Service) releaseCapture(ctx context.Context, id model.VMID, p Process, logf Logf) error {
-	if p != nil && p.Capture().Active && p.Running() {
-		if err := (machine{p}).releaseCapture(ctx, logf); err != nil && p.Running() {
+	if p != nil && p.Capture().Active && !(machine{p}).exited() {
+		if err := (machine{p}).releaseCapture(ctx, logf); err != nil && !(machine{p}).exited() {
 			return err
 		}
 	}
@@ -211,7 +211,7 @@ func readTPM(ctx context.Context, path string) ([]byte, error) {
 
 // explain is capture.Live.Explain for a guest that may have stopped.
 func (in *instant) explain(ctx context.Context, m machine, err error) error {
-	if err = in.Explain(ctx, err); err != nil && ctx.Err() == nil && !m.Running() {
+	if err = in.Explain(ctx, err); err != nil && ctx.Err() == nil && m.exited() {
 		return fmt.Errorf("guest %s stopped while its disks were being read; retry: %w", m.Spec().VMID, err)
 	}
 	return err

@@ -26,6 +26,16 @@ func (m machine) Execute(ctx context.Context, command string, args, out any) err
 	return m.do(ctx, command, args, out)
 }
 
+// exited reports whether QEMU has ended, also if its handle has been closed since.
+func (m machine) exited() bool {
+	select {
+	case <-m.Done():
+		return true
+	default:
+		return !m.Running()
+	}
+}
+
 // nodeOf is the block node of a volume that the machine may write, "" if it has none.
 func (m machine) nodeOf(volume string) string {
 	for _, d := range m.Spec().Disks {

@@ -2,6 +2,7 @@ package maintenance_test
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"strings"
 	"testing"
@@ -64,20 +65,19 @@ func TestADrainInterruptsABackup(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := agenttest.NewAPINode(t, 100)
 		n.Put(model.GuestConfigKey("n1", 100), "memory: 1024\n")
-		ended := n.AddRunning(100)
+		n.AddRunning(100)
 		backup := n.HoldForBackup(100)
 		e := n.Member.Backend.Emptying.(*maintenance.Drain)
 		picture := e.Picture()
 		e.Picture = func() ha.Picture { return picture }
-		interrupt := e.Interrupt
+		interrupt, migrate := e.Interrupt, errors.New("the migration would begin")
 		e.Interrupt = func(ctx context.Context, id model.VMID, by string) error {
-			defer ended() // the test's process cannot migrate
-			return interrupt(ctx, id, by)
+			return errors.Join(interrupt(ctx, id, by), migrate)
 		}
 		send := func(ctx context.Context, task *task.Task) error { return e.Send(ctx, 100, task) }
 		err := n.Run(e.Tasks.Start(t.Context(), "migrateall", "n1", send))
-		if backup.Err() == nil || err != nil && strings.Contains(err.Error(), "backup") {
-			t.Errorf("the backup ends with %v, and the migration with %v", backup.Err(), err)
+		if !errors.Is(err, migrate) || backup.Err() == nil || n.GuestConfig(100)["lock"] != "" {
+			t.Errorf("the backup ends with %v, and the drain with %v", backup.Err(), err)
 		}
 	})
 }
