@@ -192,9 +192,7 @@ func (h *Restore) mayHave(ctx context.Context, c *rest.Call, pool string, p api.
 	}
 	for _, key := range slices.Sorted(maps.Keys(p.Values)) {
 		value, needed := p.Values[key], need
-		base, _, _ := pveconf.SplitIndex(key)
-		renewed := key == "vmgenid" || namesVolume(base) && !isCDROM(key, value)
-		if old, had := p.Replaced[key]; had && (old == value || renewed) || key == "unprivileged" {
+		if key == "unprivileged" || p.Replaced != nil && isKept(key, p.Replaced[key], value) {
 			needed = func(string) error { return nil }
 		}
 		if err := maySetKey(c, needed, volumeOwner(c, pool), key, value); err != nil {
@@ -210,6 +208,15 @@ func (h *Restore) mayHave(ctx context.Context, c *rest.Call, pool string, p api.
 		return err
 	}
 	return h.policy.mayTag(ctx, c, p.Replaced["tags"], p.Values["tags"])
+}
+
+// isKept reports whether a restore leaves a setting as it is, apart from what every restore renews.
+func isKept(key, old, restored string) bool {
+	if base, _, _ := pveconf.SplitIndex(key); namesVolume(base) && old != "" {
+		return old == restored || !isCDROM(key, old) && !isCDROM(key, restored) ||
+			strings.Contains(old, "cloudinit") && strings.Contains(restored, ":cloudinit")
+	}
+	return old == restored || key == "vmgenid" || key == "description" // which lists the disks that were omitted
 }
 
 // mayBoot checks a boot test: its guest uses memory and storage like another copy of the guest in the backup.
