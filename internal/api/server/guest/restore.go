@@ -214,7 +214,7 @@ func (h *Restore) mayHave(ctx context.Context, c *rest.Call, pool string, p api.
 func isKept(key, old, restored string) bool {
 	if base, _, _ := pveconf.SplitIndex(key); namesVolume(base) && old != "" {
 		return old == restored || !isCDROM(key, old) && !isCDROM(key, restored) ||
-			strings.Contains(old, "cloudinit") && strings.Contains(restored, ":cloudinit")
+			strings.Contains(old, ":cloudinit") && strings.Contains(restored, ":cloudinit")
 	}
 	return old == restored || key == "vmgenid" || key == "description" // which lists the disks that were omitted
 }
