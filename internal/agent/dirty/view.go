@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"slices"
-	"strings"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -154,9 +153,10 @@ func (v *View) Broken(ctx context.Context) string {
 		}
 		defer image.Close() //nolint:errcheck // it was only read
 		defer context.AfterFunc(ctx, image.Break)()
-		_, err = image.Status(nbd.Allocation, 0, image.Size())
+		_, err = image.Read(make([]byte, 512), 0)
 		var refusal *nbd.Error
-		return errors.As(err, &refusal) && strings.Contains(refusal.Text, "Permission denied") // a broken snapshot
+		// A broken snapshot fails with EACCES, which NBD reports as EINVAL. The disk's own errors are EIO.
+		return errors.As(err, &refusal) && refusal.Errno == uint32(unix.EINVAL)
 	})
 	if i < 0 {
 		return ""

@@ -1,0 +1,249 @@
+//go:build room
+
+package labtest
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// slowBackup starts a backup to the storage nas that lasts for minutes, and returns its task when data is being read.
+func (g *guest) slowBackup(node string) string { return g.backupAt(node, 100) }
+
+func (g *guest) backupAt(node string, bandwidthKiB int) (upid string) {
+	r := g.r
+	r.t.Helper()
+	params := map[string]string{"vmid": g.id.String(), "storage": "nas", "bwlimit": strconv.Itoa(bandwidthKiB)}
+	upid, err := r.API(node).StartBackup(r.ctx(patience), node, params)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	r.Eventually("the backup reads the disks", patience, func() error {
+		task, err := r.API(node).Task(r.ctx(patience), upid)
+		if err == nil && task.End != 0 {
+			r.t.Fatalf("the backup has ended: %s", task.ExitStatus)
+		}
+		if err == nil && task.Progress == nil {
+			err = fmt.Errorf("the task is %+v", task)
+		}
+		return err
+	})
+	return upid
+}
+
+// backupWorkers lists the processes that move a node's backup data.
+func (r *room) backupWorkers(node string) ([]int, error) {
+	return sys.Cgroup(filepath.Join(r.Cgroup(node), "sauh", "backup")).Procs()
+}
+
+// cloneWriters lists the processes through which a node's agent writes the volumes of a clone.
+func (r *room) cloneWriters(node string) (pids []int, err error) {
+	all, err := r.unitPIDs(node, agentUnit)
+	for _, pid := range all {
+		if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); string(name) == "qemu-nbd\n" {
+			pids = append(pids, pid)
+		}
+	}
+	return pids, err
+}
+
+// suspend stops the processes that find returns for a node, until resume is called.
+func (r *room) suspend(node string, find func(string) ([]int, error)) (resume func()) {
+	r.t.Helper()
+	var pids []int
+	r.Eventually("there is a process to stop", patience, func() (err error) {
+		if pids, err = find(node); err == nil && len(pids) == 0 {
+			err = model.ErrNotFound
+		}
+		return err
+	})
+	signal := func(sig syscall.Signal) {
+		for _, pid := range pids {
+			_ = syscall.Kill(pid, sig) // it may have exited
+		}
+	}
+	r.stopped = append(r.stopped, pids...)
+	signal(syscall.SIGSTOP)
+	return func() { signal(syscall.SIGCONT) }
+}
+
+// mustWriteMore waits for enough records to reach blocks that the guest has not written since the capture began.
+func (l *ledger) mustWriteMore() {
+	const records = 2 * 64 << 10 / 512
+	l.g.r.t.Helper()
+	for want := l.Acknowledged() + records; l.Acknowledged() < want; {
+		l.MustGoOn(patience)
+	}
+}
+
+// mustBeReleased waits until a running guest has no lock, and its QEMU has nothing of a capture.
+func (g *guest) mustBeReleased(node string) {
+	r := g.r
+	r.t.Helper()
+	r.Eventually("the guest is released", patience, func() error {
+		if row, err := g.FindAt(node); err != nil || row.Lock != "" || row.Status != "running" {
+			return fmt.Errorf("%+v: %w", row, err)
+		}
+		conn, err := g.monitor(r.ctx(patience), node)
+		if err != nil {
+			return err
+		}
+		defer conn.Close()
+		var nodes json.RawMessage
+		err = conn.Execute(r.ctx(patience), "query-named-block-nodes", map[string]bool{"flat": true}, &nodes)
+		if strings.Contains(string(nodes), "copy-before-write") || strings.Contains(string(nodes), "scratch") {
+			err = fmt.Errorf("QEMU has %s", nodes)
+		}
+		return err
+	})
+}
+
+// mustBeOfOneInstant compares the ledgers on the two raw disks of a stopped copy of a twin guest. The second disk may
+// lack the last record.
+func (r *room) mustBeOfOneInstant(id model.VMID) {
+	r.t.Helper()
+	var records [2]int
+	for i := range records {
+		count := fmt.Sprintf("tail -c +%d /srv/nas/images/%d/vm-%[2]d-disk-%d.raw | grep -ao SAUHLEDG | wc -l", 32<<20+1, id, i)
+		records[i], _ = strconv.Atoi(r.Shell("n1", count))
+	}
+	if ahead := records[0] - records[1]; records[1] == 0 || ahead < 0 || ahead > 1 {
+		r.t.Errorf("the disks of guest %d have %d and %d records", id, records[0], records[1])
+	}
+}
+
+func TestBackupAndCloneAreOfOneInstantAndNeverStallTheGuest(t *testing.T) {
+	r := open(t)
+	r.Must("n1", "storage set nas --content images,backup")
+	g := r.Guest(160)
+	g.twin, g.params = true, map[string]string{"virtio1": "nas:0.125,format=raw"}
+	l := g.On("n1").Ledger()
+	l.mustWriteMore()
+
+	before := time.Now()
+	upid := g.backupAt("n1", 4096)
+	resume := r.suspend("n1", r.backupWorkers)
+	l.mustWriteMore()
+	r.Refused("n1", "vm stop 160", "VM is locked (backup)")
+	resume()
+	if err := r.API("n1").WaitTask(r.ctx(patience), upid, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+	g.mustBeReleased("n1")
+
+	cloned := make(chan reply, 1)
+	go func() { cloned <- r.Sauh("n1", "vm clone 160 161 --bwlimit 4096") }()
+	resume = r.suspend("n1", r.cloneWriters)
+	l.mustWriteMore()
+	resume()
+	if a := <-cloned; a.code != 0 {
+		t.Fatal(a)
+	}
+	r.mustBeOfOneInstant(161)
+
+	g.slowBackup("n1")
+	r.Signal("n1", agentUnit, syscall.SIGKILL)
+	l.mustWriteMore()
+	r.AgentsAnswer("n1")
+	g.mustBeReleased("n1")
+	l.MustBeWhole()
+
+	volumes := r.backupsOn("nas")
+	if len(volumes) != 1 {
+		t.Fatalf("the backups are %q", volumes)
+	}
+	r.Must("n1", "qm stop 160")
+	r.Must("n1", "qmrestore "+volumes[0]+" 162 --storage nas")
+	r.mustBeOfOneInstant(162)
+	r.Must("n1", "qm start 162") // with the address of the original
+	g.MustAnswer(patience)
+	if lost, _ := l.MustBeWholeUntil(before); lost == 0 {
+		t.Error("the backup has what the guest wrote after its start")
+	}
+}
+
+func TestBackupGivesWayToHA(t *testing.T) {
+	r := open(t)
+	r.Must("n1", "storage set nas --content images,backup")
+	g := r.Guest(163).On("n3").Protected()
+	interrupted := func(node, upid, by string) {
+		t.Helper()
+		if err := r.API(node).WaitTask(r.ctx(patience), upid, nil, nil); err == nil || !strings.Contains(err.Error(), by) {
+			t.Errorf("the backup ended with %v, want an interruption by %q", err, by)
+		}
+	}
+
+	upid := g.slowBackup("n3")
+	r.suspend("n3", r.backupWorkers) // so that it does not notice the crash
+	crashed := g.QEMU()
+	if err := syscall.Kill(crashed.pid, syscall.SIGKILL); err != nil {
+		t.Fatal(err)
+	}
+	interrupted("n3", upid, "HA: start")
+	g.MustBeRidOf(crashed)
+	g.mustBeReleased("n3")
+	g.MustAnswer(patience)
+
+	l := g.Ledger()
+	g.slowBackup("n3")
+	cut := r.PowerOff("n3")
+	g.MustStartElsewhere("n3", cut)
+	g.MustAnswer(patience)
+	row, err := g.Find()
+	if err != nil {
+		t.Fatal(err)
+	}
+	g.mustBeReleased(row.Node)
+
+	upid = g.slowBackup(row.Node)
+	r.Must("n1", "node drain "+row.Node)
+	interrupted(row.Node, upid, "HA: migration")
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+
+	if row, err = g.Find(); err != nil {
+		t.Fatal(err)
+	}
+	upid = g.slowBackup(row.Node)
+	r.Must("n1", "ha set vm:163 --state stopped")
+	interrupted(row.Node, upid, "HA: stop")
+	g.MustBe("stopped", row.Node, patience)
+	if volumes := r.backupsOn("nas"); len(volumes) > 0 {
+		t.Errorf("interrupted backups are listed: %q", volumes)
+	}
+}
+
+func TestBackupOnAHungNodeDoesNotKeepAStoppedGuestFromStarting(t *testing.T) {
+	r := open(t)
+	r.Must("n1", "storage set nas --content images,backup")
+	g := r.Guest(164).On("n3").Protected()
+	r.Must("n1", "vm stop 164")
+	g.MustBe("stopped", "n3", patience)
+	upid := g.slowBackup("n3")
+	resume := r.suspend("n3", r.backupWorkers)
+	hung := r.Signal("n3", agentUnit, syscall.SIGSTOP)
+	r.Eventually("the guest is requested to start", patience, func() error {
+		if a := r.Sauh("n1", "ha set vm:164 --state started"); a.code != 0 { // n3 may have led the store
+			return fmt.Errorf("%s", a)
+		}
+		return nil
+	})
+	g.MustStartElsewhere("n3", hung)
+	g.MustAnswer(patience)
+	resume()
+	r.Signal("n3", agentUnit, syscall.SIGCONT)
+	r.AllWell()
+	if err := r.API("n3").WaitTask(r.ctx(patience), upid, nil, nil); err == nil || len(r.backupsOn("nas")) > 0 {
+		t.Errorf("the backup ended with %v, and the storage has %q", err, r.backupsOn("nas"))
+	}
+}
