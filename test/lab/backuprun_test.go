@@ -118,7 +118,7 @@ func TestBackupToAFullTargetFailsAndPrunesNothing(t *testing.T) {
 		sum := r.randomDisk(4)
 		volume := r.newBackup("n1", "150 --storage "+storage)
 		r.randomDisk(64)
-		r.Refused("n1", "backup create 150 --keep-last 1 --storage "+storage, "full")
+		r.Refused("n1", "backup create 150 --keep-last 1 --storage "+storage, "no space left")
 		if diff := cmp.Diff([]string{volume}, r.backupsOn(storage)); diff != "" {
 			t.Errorf("backups on the full storage (-want +got):\n%s", diff)
 		}
