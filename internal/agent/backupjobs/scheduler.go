@@ -36,6 +36,8 @@ type scheduler struct {
 	outbox []notify.Notification
 	// offline has the time since when each node has been offline.
 	offline map[string]time.Time
+	// caughtUp means that the mirror has been current since the agent started or regained quorum.
+	caughtUp bool
 }
 
 func newScheduler(s *Service) *scheduler {
@@ -66,7 +68,16 @@ func (s *Service) Run(ctx context.Context) {
 func (l *scheduler) step(ctx context.Context, now time.Time) error {
 	if !l.Quorate() {
 		clear(l.offline)
+		l.caughtUp = false
 		return nil
+	}
+	if !l.caughtUp {
+		brief, cancel := context.WithTimeout(ctx, storeTimeout)
+		defer cancel()
+		if err := state.AwaitCached(brief, l.Store, l.Mirror, JobsKey); err != nil {
+			return err
+		}
+		l.caughtUp = true
 	}
 	l.collect(ctx, now)
 	errs := []error{l.record(ctx)}

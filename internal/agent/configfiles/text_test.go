@@ -170,3 +170,12 @@ func TestSecondFactorsInAnotherFormatAreRefused(t *testing.T) {
 	err := write(agenttest.NewNode(t), "priv/tfa.cfg", `{"users":{"joe@pve":{"totp":[{"id":"a"}]}}}`)
 	testutil.WantErrorWith(t, err, model.ErrInvalid, "add the second factors again")
 }
+
+func TestInvalidBackupSettingsAreRefused(t *testing.T) {
+	n := agenttest.NewNode(t)
+	for path, text := range map[string]string{
+		"jobs.cfg": "vzdump: nightly\n\tmode quick\n\tschedule daily\n\tall 1\n", "vzdump.conf": "# defaults\nmode: quick\n",
+	} {
+		testutil.WantError(t, write(n, path, text), model.ErrInvalid, "line 2: mode")
+	}
+}

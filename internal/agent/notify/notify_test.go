@@ -355,3 +355,15 @@ func TestEventsWaitWhileTheConfigurationIsDamaged(t *testing.T) {
 		t.Error("a matcher with an unknown target is accepted")
 	}
 }
+
+func TestANotificationThatAnotherNodePostsIsSentOnce(t *testing.T) {
+	c := newCluster(t)
+	sender, other := c.node("n1").start(), c.node("n2")
+	n := core.Notification{Time: time.Now().Unix(), Severity: core.Info, Title: "unrouted"}
+	testutil.Must(t, other.Post(t.Context(), n))
+	c.configure(sender)
+	testutil.Must(t, state.AwaitCached(t.Context(), c.store, other.Mirror, notify.ConfigKey))
+	n.Title = "backup successful"
+	testutil.Eventually(t, "the notification is queued", func() bool { return other.Post(t.Context(), n) == nil })
+	c.expect(sender, n.Title)
+}

@@ -395,7 +395,12 @@ func TestAGuestThatIsNotDestroyedKeepsHAAndItsCopies(t *testing.T) {
 	testutil.WantError(t, purge(), model.ErrBusy, "guest 100 is busy (start); wait for the operation to finish")
 	stays()
 	unlock()
+	const backupJob = "vzdump: nightly\n\tschedule daily\n\tvmid "
+	n.Put(model.ConfigPrefix+"jobs.cfg", backupJob+"100,101\n")
 	testutil.Must(t, purge())
+	if got := n.Get(model.ConfigPrefix + "jobs.cfg"); got != backupJob+"101\n" {
+		t.Errorf("the backup jobs are %q", got)
+	}
 	if file, ha, copies := n.Get(model.GuestConfigKey("n1", 100)), n.Get(state.HAResourcesKey), n.Get(state.ReplicationCfgKey); file != "" || ha != "" || !strings.Contains(copies, "remove_job full") {
 		t.Errorf("the guest has %q, HA %q, replication %q", file, ha, copies)
 	}

@@ -83,7 +83,7 @@ func (c Cluster) Annotate(g *Guest) {
 	pool := c.annotateAccess(g)
 	for _, job := range append(c.Sections("jobs.cfg"), c.cronJobs()...) {
 		if backsUp(job, g, pool) {
-			g.lose("backup job "+job.ID, "create it again with `sauh backup job create`")
+			g.lose("backup job "+job.ID, "copy it to /etc/sauh/cluster/jobs.cfg, or run `sauh backup job create`")
 		}
 	}
 	if file := "firewall/" + id + ".fw"; strings.TrimSpace(c[file]) != "" && strings.Contains(string(g.File), "firewall=1") {
