@@ -144,7 +144,7 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 	previous := p.Clone()
 	switch {
 	case missed:
-		p.Miss(now.Location())
+		p.Miss(time.Unix(record.Value.Next, 0))
 	case due:
 		inv, err := l.BackupInventory()
 		if err != nil {

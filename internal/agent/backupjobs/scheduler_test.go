@@ -74,7 +74,7 @@ func simulate(t *testing.T, settings string, test func(c *cluster)) {
 }
 
 func (c *cluster) put(key, value string) {
-	testutil.Value(c.store.Txn(c.t.Context(), store.Txn{Then: []store.Op{store.Put(key, []byte(value))}}))(c.t)
+	testutil.Must(c.t, state.EditRecord(c.t.Context(), c.store, "put", key, func([]byte) ([]byte, error) { return []byte(value), nil }))
 }
 
 func (c *cluster) locked(f func()) {

@@ -36,7 +36,7 @@ type Plan struct {
 	Schedule string `json:"schedule,omitempty"`
 	Next     int64  `json:"next,omitempty"`
 	Derived  int64  `json:"derived,omitempty"`
-	// Due is the latest value of Next that has passed.
+	// Due is the latest value of Next for which a run was started.
 	Due int64 `json:"due,omitempty"`
 
 	// Start is when the latest run began, and User who started it, or "" for the schedule.
@@ -88,7 +88,9 @@ func (p *Plan) Tick(j Job, now time.Time) (due, missed bool) {
 	default:
 		recent := j.Event.Next(now.Add(-lateLimit))
 		due = j.RepeatMissed || j.Event.Every() > 0 || !recent.IsZero() && !recent.After(now)
-		missed, p.Due = !due, p.Next
+		if missed = !due; due {
+			p.Due = p.Next
+		}
 	}
 	p.Schedule, p.Derived, p.Next = j.Values["schedule"], now.Unix(), 0
 	next := j.Event.Next(now)
@@ -108,10 +110,10 @@ func repeats(j Job, next, due time.Time) bool {
 	return same && j.Event.Next(next).Sub(next) > time.Hour
 }
 
-// Miss records that the run at Due did not start.
-func (p *Plan) Miss(zone *time.Location) {
-	p.Start, p.User, p.Parts = p.Due, "", nil
-	p.Problems = []string{"the run at " + time.Unix(p.Due, 0).In(zone).Format("2006-01-02 15:04 MST") + " was missed, " +
+// Miss records that the run at a time of the schedule did not start.
+func (p *Plan) Miss(at time.Time) {
+	p.Start, p.User, p.Parts = at.Unix(), "", nil
+	p.Problems = []string{"the run at " + at.Format("2006-01-02 15:04 MST") + " was missed, " +
 		"because the cluster was down or had no quorum; set repeat-missed to catch up on such runs"}
 }
 
