@@ -25,7 +25,8 @@ GET /cluster/backup
 GET /cluster/backup/nightly/included_volumes
 GET /cluster/backup-info
 GET /cluster/backup-info/not-backed-up
-PUT /cluster/backup/nightly exclude=100&delete=fleecing,exclude-path,comment,mode
+PUT /cluster/backup/nightly exclude=100
+PUT /cluster/backup/nightly all=1&exclude=100&delete=fleecing,exclude-path,comment,mode
 PUT /cluster/backup/nightly delete=color
 PUT /cluster/backup/nightly delete=schedule
 PUT /cluster/backup/failing enabled=0

@@ -5,6 +5,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/backup"
 	"sauh.dev/sauh/internal/api/server/guest"
 	"sauh.dev/sauh/internal/api/server/storage"
 	"sauh.dev/sauh/internal/core/access"
@@ -136,7 +137,6 @@ func ownChecks() map[string]access.Check {
 		"DELETE" + st + "prunebackups":     allocate,
 	})
 	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
-	checks["GET /cluster/backup-info"] = audit
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
 		checks[pattern] = access.RootOnly{}
@@ -158,6 +158,10 @@ func further() map[string]func(*rest.Call) error {
 		"GET /nodes/{node}/storage/{storage}/content/{volume}":    storage.MayUseVolume("Datastore.Audit"),
 		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": storage.MayUseVolume("Datastore.Allocate"),
 		"PUT /nodes/{node}/storage/{storage}/content/{volume}":    storage.MayUseVolume("Datastore.Allocate"),
+
+		"POST /cluster/backup":              backup.MayEditJob,
+		"PUT /cluster/backup/{id}":          backup.MayEditJob,
+		"GET /nodes/{node}/vzdump/defaults": backup.MaySeeDefaults,
 
 		"POST /sauh/nodes/{node}/drain":   mayMigrateAll,
 		"POST /sauh/ha/fence-test/{node}": mayTestFencing,

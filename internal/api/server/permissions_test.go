@@ -82,6 +82,7 @@ GET /nodes/{node}/disks
 GET /nodes/{node}/scan
 GET /nodes/{node}/storage/{storage}/import-metadata
 GET /cluster/ceph
+GET /nodes/{node}/vzdump/defaults
 GET /cluster/jobs
 GET /cluster/jobs/schedule-analyze
 GET /cluster/notifications

@@ -86,7 +86,7 @@ func (j Job) Changed(set map[string]string, remove []string) Job {
 		remove = append([]string{"all", "exclude", "pool"}, remove...)
 	case set["pool"] != "" && values["pool"] == "":
 		remove = append([]string{"all", "exclude", "vmid"}, remove...)
-	case all, set["exclude"] != "" && values["pool"] == "":
+	case all:
 		remove = append([]string{"vmid", "pool"}, remove...)
 	}
 	for _, key := range remove {

@@ -153,16 +153,23 @@ func mayUseTarget(who *access.Rights, j vzdump.Job, inv vzdump.Inventory) error 
 	return who.Need(targetPath(params), "Datastore.Allocate")
 }
 
-// checkChange checks the permissions for changing a job's settings to those of next, and that it can run. A job that
-// could not run before may still be changed, so that it can be disabled or repaired step by step.
-func checkChange(c *rest.Call, changed map[string]string, before, next vzdump.Job, inv vzdump.Inventory) error {
-	if err := cmp.Or(maySetOptions(c.Who, changed), mayUseTarget(c.Who, next, inv)); err != nil {
+// MayEditJob checks the permissions for the options that a request sets or removes. The handler checks the job's target.
+func MayEditJob(c *rest.Call) error {
+	changed := rest.Settings(c.Args)
+	for _, key := range pveconf.SplitList(c.Args["delete"]) {
+		changed[key] = c.Args[key]
+	}
+	if err := maySetOptions(c.Who, changed); err != nil || changed["pool"] == "" {
 		return err
 	}
-	if pool := changed["pool"]; pool != "" {
-		if err := c.Who.Need("/pool/"+pool, "VM.Backup"); err != nil {
-			return err
-		}
+	return c.Who.Need("/pool/"+changed["pool"], "VM.Backup")
+}
+
+// checkChange checks that the user may use next's target, and that next can run. A job that could not run before may
+// still be changed, so that it can be disabled or repaired step by step.
+func checkChange(c *rest.Call, before, next vzdump.Job, inv vzdump.Inventory) error {
+	if err := mayUseTarget(c.Who, next, inv); err != nil {
+		return err
 	}
 	_, err := inv.Options(next)
 	if before.Values != nil && err != nil {
@@ -198,7 +205,7 @@ func (h *Jobs) create(ctx context.Context, c *rest.Call) (any, error) {
 	values["enabled"] = cmp.Or(values["enabled"], "1")
 	empty := vzdump.Job{ID: cmp.Or(c.Args["id"], "backup-"+strings.ToLower(rand.Text()[:12]))}
 	j := empty.Changed(values, nil)
-	if err := checkChange(c, values, empty, j, inv); err != nil {
+	if err := checkChange(c, empty, j, inv); err != nil {
 		return nil, err
 	}
 	if err := h.jobs.EditBackupJobs(ctx, func(f *vzdump.JobFile) error { return f.Add(j) }); err != nil {
@@ -227,12 +234,11 @@ func (h *Jobs) update(ctx context.Context, c *rest.Call) (any, error) {
 		if err != nil {
 			return err
 		}
-		changed, err := withRemoved(values, remove, before)
-		if err != nil {
+		if err := checkRemoved(values, remove, before); err != nil {
 			return err
 		}
 		next = before.Changed(values, remove)
-		return cmp.Or(mayUseTarget(c.Who, before, inv), f.Set(next), checkChange(c, changed, before, next, inv))
+		return cmp.Or(mayUseTarget(c.Who, before, inv), f.Set(next), checkChange(c, before, next, inv))
 	})
 	if err == nil {
 		warnAbout(c, next, inv)
@@ -240,19 +246,18 @@ func (h *Jobs) update(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, err
 }
 
-// withRemoved returns values with an empty value for each setting that is removed from j.
-func withRemoved(values map[string]string, remove []string, j vzdump.Job) (map[string]string, error) {
-	changed, known := maps.Clone(values), vzdump.JobParams()
+// checkRemoved accepts the known settings, and the unknown ones that j has.
+func checkRemoved(values map[string]string, remove []string, j vzdump.Job) error {
+	known := vzdump.JobParams()
 	for _, key := range remove {
 		_, stored := j.Values[key]
 		if _, both := values[key]; both {
-			return nil, model.Invalidf("delete", "unable to set and delete '%s' at the same time", key)
+			return model.Invalidf("delete", "unable to set and delete '%s' at the same time", key)
 		} else if _, ok := known[key]; !ok && !stored {
-			return nil, model.Invalidf("delete", "unknown option '%s'", key)
+			return model.Invalidf("delete", "unknown option '%s'", key)
 		}
-		changed[key] = ""
 	}
-	return changed, nil
+	return nil
 }
 
 func (h *Jobs) run(ctx context.Context, c *rest.Call) (any, error) {
@@ -335,12 +340,24 @@ func (h *Jobs) uncovered(_ context.Context, c *rest.Call) (any, error) {
 	return out, nil
 }
 
+func maySeeTarget(c *rest.Call, params map[string]string) error {
+	return c.Who.NeedAny(targetPath(params), "Datastore.Audit", "Datastore.AllocateSpace")
+}
+
+// MaySeeDefaults checks access to the storage that a request names. The handler checks the default storage.
+func MaySeeDefaults(c *rest.Call) error {
+	if c.Args["storage"] == "" {
+		return nil
+	}
+	return maySeeTarget(c, c.Args)
+}
+
 func (h *Jobs) defaults(_ context.Context, c *rest.Call) (any, error) {
 	set, err := h.jobs.WithBackupDefaults(map[string]string{"storage": c.Args["storage"]})
 	if err != nil {
 		return nil, err
 	}
-	if err := c.Who.NeedAny(targetPath(set), "Datastore.Audit", "Datastore.AllocateSpace"); err != nil {
+	if err := maySeeTarget(c, set); err != nil {
 		return nil, err
 	}
 	inv, err := h.jobs.BackupInventory()
