@@ -176,6 +176,6 @@ func TestInvalidBackupSettingsAreRefused(t *testing.T) {
 	for path, text := range map[string]string{
 		"jobs.cfg": "vzdump: nightly\n\tmode quick\n\tschedule daily\n\tall 1\n", "vzdump.conf": "# defaults\nmode: quick\n",
 	} {
-		testutil.WantError(t, write(n, path, text), model.ErrInvalid, "line 2: mode")
+		testutil.WantError(t, write(n, path, text), model.ErrInvalid, `line 2: mode: unknown value "quick"; use one of snapshot, suspend, stop`)
 	}
 }
