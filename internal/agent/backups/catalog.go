@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
@@ -36,11 +37,11 @@ type Deps struct {
 	Profile lease.Params
 }
 
-// Lease says which nodes are alive.
+// Lease says which nodes have a lease.
 type Lease interface {
 	// Valid is about this node.
 	Valid() (epoch uint64, ok bool)
-	Online(node string) bool
+	Verdict(node string) (lease.Verdict, time.Duration)
 }
 
 // Catalog implements api.BackupCatalog. It is safe for concurrent use.

@@ -33,7 +33,7 @@ const (
 
 // maintenance is the record of a target. It is also the lock that allows one run at a time.
 type maintenance struct {
-	// Node holds the lock while it is online.
+	// Node holds the lock while its lease lasts.
 	Node string `json:"node,omitempty"`
 	// Started is when the last run began, in Unix seconds.
 	Started int64 `json:"started,omitempty"`
@@ -42,12 +42,19 @@ type maintenance struct {
 }
 
 // due reports whether self, which is not maintaining the target, should start now.
-func (m maintenance) due(now time.Time, self string, online func(node string) bool) bool {
-	if m.Node != "" {
-		return m.Node == self || !online(m.Node) // the run was interrupted
-	}
+func (m maintenance) due(now time.Time, self string, gone func(node string) bool) bool {
 	age := now.Sub(time.Unix(m.Started, 0)).Abs() // a wrong clock must not postpone it for good
+	if m.Node != "" {
+		// An interrupted run is repeated. After a day, its node has timed out or no longer uses the storage.
+		return m.Node == self || gone(m.Node) || age >= maintenanceInterval
+	}
 	return age >= maintenanceInterval || m.Wanted && age >= maintenanceGap
+}
+
+// isGone reports whether a node's lease has certainly expired.
+func (c *Catalog) isGone(node string) bool {
+	verdict, _ := c.Lease.Verdict(node)
+	return verdict.May
 }
 
 func (c *Catalog) maintenanceKey(st pveconf.Storage) string {
@@ -120,7 +127,7 @@ var errNotDue = errors.New("maintenance is not due")
 func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error {
 	st, err := c.Storages.BackupStorage(id)
 	seen, _ := mirror.Get[maintenance](c.Mirror.Snapshot(), c.maintenanceKey(st))
-	if _, leased := c.Lease.Valid(); err != nil || !leased || !seen.Value.due(now, c.Node, c.Lease.Online) {
+	if _, leased := c.Lease.Valid(); err != nil || !leased || !seen.Value.due(now, c.Node, c.isGone) {
 		return nil //nolint:nilerr // see above
 	}
 	at, err := c.Storages.BackupLocation(ctx, st)
@@ -128,7 +135,7 @@ func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error 
 		return nil //nolint:nilerr // the storage's status reports it, and another node may reach it
 	}
 	err = c.editMaintenance(ctx, st, func(m *maintenance) error {
-		if !m.due(now, c.Node, c.Lease.Online) {
+		if !m.due(now, c.Node, c.isGone) {
 			return errNotDue
 		}
 		*m = maintenance{Node: c.Node, Started: now.Unix()}

@@ -8,19 +8,22 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/backups"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/testutil"
 )
 
-type lease struct{ lapsed, othersOffline atomic.Bool }
+type leases struct{ lapsed, othersOffline atomic.Bool }
 
-func (l *lease) Valid() (uint64, bool) { return 1, !l.lapsed.Load() }
+func (l *leases) Valid() (uint64, bool) { return 1, !l.lapsed.Load() }
 
-func (l *lease) Online(string) bool { return !l.othersOffline.Load() }
+func (l *leases) Verdict(string) (lease.Verdict, time.Duration) {
+	return lease.Verdict{May: l.othersOffline.Load()}, 0
+}
 
 func TestMaintenanceRunsDailyAndSoonerAfterADeletionOrAFailure(t *testing.T) {
 	n, e := withRepository(t)
 	catalog, now := n.Member.Backups, time.Now()
-	catalog.Lease = &lease{}
+	catalog.Lease = &leases{}
 	after := func(d time.Duration, runs int) (err error) {
 		t.Helper()
 		n.Sync()
@@ -44,7 +47,7 @@ func TestMaintenanceRunsDailyAndSoonerAfterADeletionOrAFailure(t *testing.T) {
 
 func TestOnlyOneNodeMaintainsARepository(t *testing.T) {
 	n, e := withRepository(t)
-	first, second := &lease{}, &lease{}
+	first, second := &leases{}, &leases{}
 	n.Member.Backups.Lease = first
 	deps := n.Member.Backups.Deps
 	deps.Node, deps.Lease = "n2", second
@@ -55,12 +58,12 @@ func TestOnlyOneNodeMaintainsARepository(t *testing.T) {
 	go func() { ended <- n.Member.Backups.Maintain(t.Context(), "vault", time.Now()) }()
 	testutil.Eventually(t, "the first node maintains", func() bool { return e.count("Maintain") == 1 })
 	e.set(nil)
+	testutil.Must(t, n.Run(other.StartDelete(t.Context(), "vault:backup/vm/100/a"))) // it must not wait for the lock
 	n.Sync()
-	testutil.Must(t, other.Maintain(t.Context(), "vault", time.Now().Add(48*time.Hour)))
+	testutil.Must(t, other.Maintain(t.Context(), "vault", time.Now().Add(2*time.Hour)))
 	if e.count("Maintain") != 1 {
 		t.Fatal("two nodes maintain at once")
 	}
-	testutil.Value(other.List(t.Context(), "vault"))(t) // it must not wait for the lock
 
 	first.lapsed.Store(true)
 	if <-ended == nil {
@@ -70,7 +73,7 @@ func TestOnlyOneNodeMaintainsARepository(t *testing.T) {
 
 func TestAnInterruptedMaintenanceIsTakenOver(t *testing.T) {
 	n, e := withRepository(t)
-	l := &lease{}
+	l := &leases{}
 	n.Member.Backups.Lease = l
 	n.Put("backup/maintenance/vault", `{"node":"n2","started":1}`)
 	for runs, offline := range []bool{false, true} {

@@ -3,8 +3,10 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"io"
+	"path"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -13,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -60,10 +63,14 @@ func storageList(env *command.Env) *cobra.Command {
 				if s.Reason != "" {
 					active += ": " + s.Reason
 				}
-				rows = append(rows, []string{
+				space := []string{units.FormatBytes(s.Total), units.FormatBytes(s.Used), units.FormatBytes(s.Available), s.Path}
+				if server := cmp.Or(s.Keys["endpoint"], s.Keys["server"]); s.Type == pveconf.TypeKopia && server != "" {
+					place := path.Join("/", s.Keys["bucket"], s.Keys["prefix"], s.Keys["path"])
+					space = []string{"", "", "", s.Keys["backend"] + "://" + server + place} // it reports no capacity
+				}
+				rows = append(rows, append([]string{
 					s.Storage, s.Type, s.Content, output.YesNo(s.Shared), output.YesNo(s.LateWrites), active,
-					units.FormatBytes(s.Total), units.FormatBytes(s.Used), units.FormatBytes(s.Available), s.Path,
-				})
+				}, space...))
 			}
 			output.Table(w, rows...)
 		})
@@ -82,7 +89,11 @@ func storageContent(env *command.Env) *cobra.Command {
 		return out.Print(vols, func(w io.Writer) {
 			rows := [][]string{{"VOLUME", "GUEST", "FORMAT", "SIZE", "USED"}}
 			for _, v := range vols {
-				rows = append(rows, []string{v.ID, output.Number(int(v.VMID)), string(v.Format), units.FormatBytes(v.Size), units.FormatBytes(v.Used)})
+				used := units.FormatBytes(v.Used)
+				if v.Content == storage.Backup {
+					used = "" // not known
+				}
+				rows = append(rows, []string{v.ID, output.Number(int(v.VMID)), string(v.Format), units.FormatBytes(v.Size), used})
 			}
 			output.Table(w, rows...)
 		})

@@ -3,7 +3,7 @@ package pveconf
 import (
 	"cmp"
 	"encoding/base64"
-	"net"
+	"net/netip"
 	"path"
 	"regexp"
 	"slices"
@@ -58,7 +58,20 @@ var (
 	bucketName = regexp.MustCompile(`^[a-zA-Z0-9][a-zA-Z0-9._-]{1,61}[a-zA-Z0-9]$`)
 )
 
-func isHost(s string) bool { return hostName.MatchString(s) || net.ParseIP(s) != nil }
+func isHost(s string) bool {
+	_, err := netip.ParseAddr(s)
+	return err == nil || hostName.MatchString(s)
+}
+
+// isEndpoint accepts a host with an optional port. An IPv6 address needs brackets and a port.
+func isEndpoint(s string) bool {
+	if _, err := netip.ParseAddrPort(s); err == nil {
+		return true
+	}
+	host, port, hasPort := strings.Cut(s, ":")
+	_, err := strconv.ParseUint(port, 10, 16)
+	return hostName.MatchString(host) && (!hasPort || err == nil)
+}
 
 func (st *Storage) readRepository() error {
 	s := st.Section
@@ -99,11 +112,7 @@ func (st *Storage) readS3() error {
 	r.Prefix, _ = s.Get("prefix")
 	r.Region, _ = s.Get("region")
 	r.AccessKey, _ = s.Get("access-key")
-	host, port, err := net.SplitHostPort(r.Endpoint)
-	if err != nil {
-		host, port = r.Endpoint, "443"
-	}
-	if _, err := strconv.ParseUint(port, 10, 16); err != nil || !isHost(host) {
+	if !isEndpoint(r.Endpoint) {
 		return s.invalid("endpoint", "storage %s requires a host and an optional port without https://, such as "+
 			"s3.example.com:9000", st.ID)
 	}
