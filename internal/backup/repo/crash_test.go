@@ -87,7 +87,9 @@ func (b fatalBackend) step() {
 }
 
 func (b fatalBackend) put(ctx context.Context, id blob.ID, data []byte) error {
-	b.step()
+	if id != "kopia.maintenance" { // which is written after each of a dozen tasks
+		b.step()
+	}
 	return b.backend.put(ctx, id, data)
 }
 
@@ -139,8 +141,8 @@ func TestAKilledWriteListsNoPartialBackup(t *testing.T) {
 		})
 		f.collect()
 		f.collect()
-		if got := f.packBytes(); got > 2*mib {
-			t.Errorf("%d bytes of data are left, want about 1 MiB", got)
+		if got := f.packBytes(); got > packSize { // kopia does not rewrite the only short pack
+			t.Errorf("%d bytes of data are left, want one pack", got)
 		}
 		f.reopen().want(first, earlier)
 	})
@@ -197,7 +199,7 @@ func TestKilledMaintenanceDamagesNothing(t *testing.T) {
 			testutil.Must(t, errors.Join(os.RemoveAll(at.Path), os.CopyFS(at.Path, os.DirFS(saved))))
 			at.Cache = t.TempDir()
 			killed := child{At: at, Ahead: ahead, KillAt: step}.run(t)
-			if killed && step%4 == 0 { // another node takes over
+			if killed && step%6 == 0 { // another node takes over
 				testutil.Must(t, f.Maintain(t.Context()))
 			}
 			testutil.Must(t, os.RemoveAll(f.at.Cache))

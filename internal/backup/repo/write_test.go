@@ -15,14 +15,13 @@ import (
 
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/backuptest"
-	"sauh.dev/sauh/internal/backup/repo/repotest"
 	"sauh.dev/sauh/internal/testutil"
 )
 
 // This pins the parts of kopia's storage format that the package writes itself: kopia's garbage collection and its
 // reader must understand the layout, the manifests, the directory and both levels of indexes.
 func TestKopiaKeepsAndReadsAnIncrementalBackupWithoutItsParent(t *testing.T) {
-	f := newFixture(t, repotest.Directory(t, ""))
+	f := newDirectoryFixture(t)
 	const size = 2*segmentSize + chunkSize + 512
 	image := backuptest.NewImage(size).Fill(1, 0, packSize+4*mib).Fill(2, size-1000, 1000)
 	parent := f.write(100, 0, image)
