@@ -29,8 +29,10 @@ func (m *Member) wireBackups(a *Agent) {
 	vms := disks.VMCapturer{
 		Disks: m.DiskOps, Managed: func(id model.VMID) bool { return m.Resources.States()[id] != "" },
 	}
-	m.CaptureVM = vms
-	m.CaptureContainer = lxcct.Capturer{Disks: m.containerDisks(), Scratch: m.DiskOps.Scratch(), Idle: vms}
+	m.CaptureVM = capture.BesideSyncs{Capturer: vms, Syncs: m.ActiveSyncs}
+	m.CaptureContainer = capture.BesideSyncs{
+		Capturer: lxcct.Capturer{Disks: m.containerDisks(), Scratch: m.DiskOps.Scratch(), Idle: vms}, Syncs: m.ActiveSyncs,
+	}
 	m.DiskOps.ReleaseContainer = m.CaptureContainer.Release
 	m.Backups = backups.New(backups.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Tasks: a.Tasks,

@@ -247,3 +247,35 @@ func TestBackupOnAHungNodeDoesNotKeepAStoppedGuestFromStarting(t *testing.T) {
 		t.Errorf("the backup ended with %v, and the storage has %q", err, r.backupsOn("nas"))
 	}
 }
+
+func TestBackupLetsReplicationContinue(t *testing.T) {
+	r := open(t)
+	r.ownStorage()
+	r.Must("n1", "storage set nas --content images,backup")
+	g := r.Guest(165)
+	g.storage, g.twin, g.params = "own", true, map[string]string{"virtio1": "own:1"}
+	l := g.On("n1").Ledger()
+	job := map[string]string{"target": "n2", "schedule": "every 2s"}
+	if err := r.API("n1").AddReplication(r.ctx(patience), "165-0", job); err != nil {
+		t.Fatal(err)
+	}
+	r.SyncedAfter("165-0", 0)
+	g.Protected()
+
+	upid := g.backupAt("n1", 4096)
+	resume := r.suspend("n1", r.backupWorkers)
+	r.SyncedAfter("165-0", r.SyncedAfter("165-0", time.Now().Unix()).Sync)
+	resume()
+	if err := r.API("n1").WaitTask(r.ctx(patience), upid, nil, nil); err != nil {
+		t.Fatal(err)
+	}
+
+	g.slowBackup("n1")
+	synced := time.Now()
+	r.SyncedAfter("165-0", synced.Unix())
+	r.PowerOff("n1")
+	_, _ = l.running.Stop()
+	g.MustBe("running", "n2", patience)
+	g.MustAnswer(patience)
+	l.MustBeWholeUntil(synced)
+}

@@ -42,19 +42,17 @@ type Disk struct {
 	Shared bool
 	// Scratch makes an empty file of a size, in bytes, for what the guest overwrites while the disk is read. release is called when QEMU has it open, or never will.
 	Scratch func(ctx context.Context, size int64) (path string, release func(), err error)
+	// Socket is a private path for the NBD server of a [View]. Replication needs it to read the disk meanwhile.
+	Socket string
 
-	// The other fields are for a storage daemon, which has no devices and cannot be passed a socket.
-
-	// Under is the child of Node. A view goes between the two, and Give makes another node that child. Give is
-	// idempotent.
+	// Under and Give are for a storage daemon, which has no devices. Under is the child of Node. A view goes between the
+	// two, and Give makes another node that child. Give is idempotent.
 	Under string
 	Give  func(ctx context.Context, node string) error
-	// Socket is a private path at which the daemon may create a unix socket.
-	Socket string
-}
 
-// viewed is the node whose content a view has.
-func (d Disk) viewed() string { return cmp.Or(d.Under, d.Node) }
+	// captured selects the nodes of a [View] instead of replication's, which go on top of them.
+	captured bool
+}
 
 const (
 	// granularity is how much a bit of a bitmap stands for: a cluster of qcow2.
@@ -63,15 +61,37 @@ const (
 	patience = 5
 	// quick bounds a question to QEMU.
 	quick = 10 * time.Second
-	// What QEMU calls the export, the socket, and the bitmap that is exported.
+	// export names the socket in QEMU, and a Tracker's export.
 	export = "sauh-view"
-	asked  = "sauh-asked"
+	// capturedPrefix begins the names of a View's nodes.
+	capturedPrefix = "cap-"
 )
 
 // The nodes that make a view on a moment: the disk before it is written, what was overwritten, and both together.
-func (d Disk) before() string  { return "rep-before-" + d.Device }
-func (d Disk) scratch() string { return "rep-scratch-" + d.Device }
-func (d Disk) view() string    { return "rep-view-" + d.Device }
+func (d Disk) before() string  { return d.nodeName("before") }
+func (d Disk) scratch() string { return d.nodeName("scratch") }
+func (d Disk) view() string    { return d.nodeName("view") }
+
+func (d Disk) nodeName(role string) string {
+	if d.captured {
+		return capturedPrefix + role + "-" + d.Device
+	}
+	return "rep-" + role + "-" + d.Device
+}
+
+// asked is the bitmap that is exported.
+func (d Disk) asked() string {
+	if d.captured {
+		return "sauh-changes"
+	}
+	return "sauh-asked"
+}
+
+// capture returns the disk as a [View] uses it.
+func (d Disk) capture() Disk {
+	d.captured = true
+	return d
+}
 
 func (d Disk) do(ctx context.Context, command string, args, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, quick)
@@ -102,23 +122,42 @@ type node struct {
 	} `json:"image"`
 }
 
-// look returns the disk's node, and whether there is a view.
-func (d Disk) look(ctx context.Context) (own node, viewed bool, err error) {
+// graph is what QEMU has of a disk.
+type graph struct {
+	node
+	// viewed reports whether there is a view, and below is the node whose content a view has.
+	viewed bool
+	below  string
+	// shared tells replication that the NBD server belongs to a [View].
+	shared bool
+}
+
+func (d Disk) look(ctx context.Context) (graph, error) {
 	var all []node
 	if err := d.do(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &all); err != nil {
-		return own, false, err
+		return graph{}, err
 	}
-	i := slices.IndexFunc(all, func(n node) bool { return n.Name == d.Node })
-	if i < 0 {
-		return own, false, model.Errorf(model.ErrBusy, "the guest no longer has disk %s", d.Device)
+	g := graph{below: cmp.Or(d.Under, d.Node)}
+	for _, n := range all {
+		switch n.Name {
+		case d.Node:
+			g.node = n
+		case d.before(), d.scratch():
+			g.viewed = true
+		case d.capture().before():
+			g.below = n.Name
+		}
+		g.shared = g.shared || !d.captured && strings.HasPrefix(n.Name, capturedPrefix)
 	}
-	viewed = slices.ContainsFunc(all, func(n node) bool { return n.Name == d.before() || n.Name == d.scratch() })
-	return all[i], viewed, nil
+	if g.Name == "" {
+		return graph{}, model.Errorf(model.ErrBusy, "the guest no longer has disk %s", d.Device)
+	}
+	return g, nil
 }
 
 // Marks are the moments since which changes are known. A bitmap is named after the moment and its id.
 func (d Disk) Marks(ctx context.Context) (all []storage.Mark, err error) {
-	n, _, err := d.look(ctx)
+	n, err := d.look(ctx)
 	for _, b := range n.Bitmaps {
 		if snapshot, id, ok := strings.Cut(b.Name, "."); ok && b.Recording && !b.Inconsistent {
 			all = append(all, storage.Mark{Snapshot: snapshot, ID: id})
@@ -213,7 +252,7 @@ func (d Disk) prepare(ctx context.Context) error {
 	if err := d.Release(ctx); err != nil { // of an agent that died
 		return err
 	}
-	own, _, err := d.look(ctx)
+	own, err := d.look(ctx)
 	if err != nil {
 		return err
 	}
@@ -227,7 +266,7 @@ func (d Disk) prepare(ctx context.Context) error {
 	}
 	return d.do(ctx, "blockdev-add", map[string]any{
 		"discard": discard,
-		"driver":  "copy-before-write", "node-name": d.before(), "file": d.viewed(), "target": d.scratch(), "on-cbw-error": "break-snapshot", "cbw-timeout": patience,
+		"driver":  "copy-before-write", "node-name": d.before(), "file": own.below, "target": d.scratch(), "on-cbw-error": "break-snapshot", "cbw-timeout": patience,
 	}, nil)
 }
 
@@ -263,11 +302,11 @@ func (d Disk) give(ctx context.Context, node string) error {
 
 // Release ends the view on a moment. It is idempotent.
 func (d Disk) Release(ctx context.Context) error {
-	_, viewed, err := d.look(ctx)
-	if err != nil || !viewed {
+	g, err := d.look(ctx)
+	if err != nil || !g.viewed {
 		return err
 	}
-	if err := errors.Join(d.endServer(ctx), d.unless(ctx, "blockdev-del", map[string]string{"node-name": d.view()}), d.give(ctx, d.viewed())); err != nil {
+	if err := errors.Join(d.endServer(ctx), d.unless(ctx, "blockdev-del", map[string]string{"node-name": d.view()}), d.give(ctx, g.below)); err != nil {
 		return err
 	}
 	for _, n := range []string{d.before(), d.scratch()} {
@@ -275,17 +314,10 @@ func (d Disk) Release(ctx context.Context) error {
 			return err
 		}
 	}
-	if _, viewed, err = d.look(ctx); err == nil && viewed {
+	if g, err = d.look(ctx); err == nil && g.viewed {
 		err = model.Errorf(model.ErrBusy, "QEMU has not released the temporary snapshot of disk %s", d.Device)
 	}
 	return err
-}
-
-func (d Disk) endServer(ctx context.Context) error {
-	return errors.Join(
-		d.unless(ctx, "nbd-server-stop", nil),
-		d.unless(ctx, "block-dirty-bitmap-remove", map[string]string{"node": d.Node, "name": asked}),
-	)
 }
 
 // Send writes to w what has changed between two moments, as storage.Changes; from "" is all of the disk. to is the moment that Keep has begun last.
@@ -299,7 +331,7 @@ func (d Disk) Send(ctx context.Context, from, to string, w io.Writer) (err error
 		if c.From, err = d.mark(ctx, from); err != nil {
 			return err
 		}
-		question, since = nbd.Dirty(asked), bitmapOf(c.From)
+		question, since = nbd.Dirty(d.asked()), bitmapOf(c.From)
 	}
 	image, err := d.open(ctx, since, question)
 	if err != nil {

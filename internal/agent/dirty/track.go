@@ -74,7 +74,7 @@ func (v *View) commit(ctx context.Context) error {
 		if !v.tracks(d) {
 			continue
 		}
-		own, _, err := d.look(ctx)
+		own, err := d.look(ctx)
 		if err != nil {
 			return err
 		}

@@ -3,7 +3,6 @@ package dirty
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
 	"slices"
 	"time"
@@ -11,13 +10,15 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/storage/nbd"
-	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // View is the disks of one QEMU process at one instant, for a backup or a clone. It lasts until End or [Release].
 type View struct {
 	// Exports are in the order of the disks.
 	Exports []Export
+	// HoldSyncs ends the disks' replication until release is called, because its views go on top of this one. The
+	// caller of Open sets it if the disks can be replicated that way.
+	HoldSyncs func(context.Context) (release func(), err error)
 
 	disks []Disk
 	track string
@@ -39,7 +40,12 @@ type Export struct {
 // Open starts a view. still runs begin while the guest writes nothing. If track is not "", changes are tracked under
 // that name from one view to the next. After an error, the caller calls [Release].
 func Open(ctx context.Context, disks []Disk, track string, still func(begin func(context.Context) error) error) (*View, error) {
+	disks = slices.Clone(disks)
+	for i, d := range disks {
+		disks[i] = d.capture()
+	}
 	v := &View{disks: disks, track: track, Exports: make([]Export, len(disks))}
+	v.HoldSyncs = func(context.Context) (func(), error) { return func() {}, nil }
 	if err := Release(ctx, disks); err != nil {
 		return nil, err
 	}
@@ -48,14 +54,14 @@ func Open(ctx context.Context, disks []Disk, track string, still func(begin func
 	}
 	bases := make([]string, len(disks))
 	for i, d := range disks {
-		own, _, err := d.look(ctx)
+		own, err := d.look(ctx)
 		if err != nil {
 			return nil, err
 		}
 		e := &v.Exports[i]
-		e.Name, e.Size = d.Device, own.Image.Size
-		if base, ok := v.base(d, own); ok {
-			bases[i], e.Bitmap, e.Base = base.name(), asked, base.mark
+		e.Name, e.Size = d.view(), own.Image.Size
+		if base, ok := v.base(d, own.node); ok {
+			bases[i], e.Bitmap, e.Base = base.name(), d.asked(), base.mark
 		}
 	}
 	conns, err := serve(ctx, disks, bases)
@@ -72,17 +78,28 @@ func (v *View) End(ctx context.Context, stored bool) error {
 	for _, e := range v.Exports {
 		e.Conn.Close()
 	}
-	var err error
+	release, err := v.HoldSyncs(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
 	if stored {
 		err = v.commit(ctx)
 	}
 	return errors.Join(err, Release(ctx, v.disks))
 }
 
-// Release removes what a view has left in QEMU, whichever agent began it. It is idempotent.
+// Release removes what a view has left in QEMU, whichever agent began it, and replication's views on top of it. No
+// sync may be running. It is idempotent.
 func Release(ctx context.Context, disks []Disk) error {
 	for _, d := range disks {
+		d.captured = false
 		if err := d.Release(ctx); err != nil {
+			return err
+		}
+	}
+	for _, d := range disks {
+		if err := d.capture().Release(ctx); err != nil {
 			return err
 		}
 		if err := d.unless(ctx, "block-dirty-bitmap-remove", d.bitmap(pending)); err != nil {
@@ -146,6 +163,11 @@ func (v *View) Broken(ctx context.Context) string {
 	v.Disconnect()
 	ctx, cancel := context.WithTimeout(ctx, quick)
 	defer cancel()
+	release, err := v.HoldSyncs(ctx)
+	if err != nil {
+		return ""
+	}
+	defer release()
 	i := slices.IndexFunc(v.disks, func(d Disk) bool {
 		image, err := d.open(ctx, "", nbd.Allocation)
 		if err != nil {
@@ -162,88 +184,4 @@ func (v *View) Broken(ctx context.Context) string {
 		return ""
 	}
 	return v.disks[i].Device
-}
-
-// serve exports the views of disks and returns a connection for each. The export of a disk with a bitmap in bitmaps
-// has a copy of it, which does not change while it is read.
-func serve(ctx context.Context, disks []Disk, bitmaps []string) (conns []*net.UnixConn, err error) {
-	if len(disks) == 0 {
-		return nil, nil
-	}
-	for _, d := range disks {
-		if err := d.endServer(ctx); err != nil {
-			return nil, err
-		}
-	}
-	if conns, err = disks[0].startServer(ctx, len(disks)); err != nil {
-		return nil, err
-	}
-	for i, d := range disks {
-		if err := d.export(ctx, bitmaps[i]); err != nil {
-			closeAll(conns)
-			return nil, err
-		}
-	}
-	return conns, nil
-}
-
-// startServer starts an NBD server that only the returned connections can reach.
-func (d Disk) startServer(ctx context.Context, n int) ([]*net.UnixConn, error) {
-	if d.Socket != "" {
-		if err := d.listen(ctx, "unix", map[string]string{"path": d.Socket}, n); err != nil {
-			return nil, err
-		}
-		return nbd.Dial(ctx, d.Socket, n)
-	}
-	socket, conns, err := nbd.Listen(ctx, n)
-	if err != nil {
-		return nil, fmt.Errorf("create socket: %w", err)
-	}
-	defer socket.Close()
-	if err = d.QEMU.GiveSocket(ctx, socket, export); err == nil {
-		err = d.listen(ctx, "fd", map[string]string{"str": export}, n)
-	}
-	if err != nil {
-		closeAll(conns)
-		return nil, err
-	}
-	return conns, nil
-}
-
-func (d Disk) listen(ctx context.Context, kind string, address map[string]string, n int) error {
-	server := map[string]any{
-		"addr": map[string]any{"type": kind, "data": address}, "max-connections": n, "handshake-max-seconds": 0,
-	}
-	err := d.do(ctx, "nbd-server-start", server, nil)
-	if refusal := new(qmp.Error); errors.As(err, &refusal) { // the option is from QEMU 10.0
-		delete(server, "handshake-max-seconds")
-		err = d.do(ctx, "nbd-server-start", server, nil)
-	}
-	return err
-}
-
-func (d Disk) export(ctx context.Context, bitmap string) error {
-	what := map[string]any{"type": "nbd", "id": export + "-" + d.Device, "name": d.Device, "node-name": d.view()}
-	if bitmap != "" {
-		if err := d.transaction(ctx, d.copyBitmap(bitmap, asked, false)); err != nil {
-			return err
-		}
-		what["bitmaps"] = []any{d.bitmap(asked)}
-	}
-	return d.do(ctx, "block-export-add", what, nil)
-}
-
-// open serves the disk's view to this process only.
-func (d Disk) open(ctx context.Context, bitmap, question string) (*nbd.Conn, error) {
-	conns, err := serve(ctx, []Disk{d}, []string{bitmap})
-	if err != nil {
-		return nil, err
-	}
-	return nbd.Open(ctx, conns[0], d.Device, question)
-}
-
-func closeAll(conns []*net.UnixConn) {
-	for _, c := range conns {
-		c.Close()
-	}
 }

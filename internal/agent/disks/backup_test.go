@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/nbd"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -150,6 +151,59 @@ func TestABitmapIsReplacedOnlyByAStoredBackup(t *testing.T) {
 	if len(marks) > 0 || err != nil {
 		t.Errorf("replication sees %v, %v", marks, err)
 	}
+}
+
+func TestReplicationContinuesDuringACapture(t *testing.T) {
+	b := newBench(t)
+	b.guest(100, storage.QCOW2, storage.Raw)
+	b.set(100, "virtio1", "nas:100/vm-100-disk-1.raw,backup=0")
+	b.start(100)
+	b.backUp("repo", true)
+	b.set(100, "lock", pveconf.LockBackup)
+	c := b.capture(capture.Request{Track: "repo"})
+	image, p := b.connect(c.Exports[firstDisk]), b.process(100)
+	var volumes []dirty.Volume
+	for _, d := range p.Spec().Disks {
+		volumes = append(volumes, dirty.Volume{Disk: dirty.Disk{
+			QEMU: p, Device: d.ID, Object: d.Object(), Node: d.Node(), Socket: p.Spec().NBDSocket(),
+			Scratch: func(ctx context.Context, size int64) (string, func(), error) {
+				return b.storages["nas"].(*dir.Driver).Scratch(ctx, d.Volume, size)
+			},
+		}})
+	}
+	sync := func(from, to string, value int) {
+		t.Helper()
+		b.write(100, value)
+		b.must(dirty.Keep(t.Context(), volumes, nil, to, func(begin func(context.Context) error) error {
+			return b.Keep(t.Context(), 100, nil, to, begin)
+		}))
+		b.runs(100)
+		b.write(100, 99)
+		for i, v := range volumes {
+			var sent bytes.Buffer
+			b.must(v.Send(t.Context(), from, to, &sent))
+			if !bytes.Contains(sent.Bytes(), bytes.Repeat([]byte{byte(value + i)}, 64<<10)) {
+				t.Errorf("sync %s lacks what was written to %s before it", to, v.Device)
+			}
+		}
+		b.starts(image, 1)
+	}
+	sync("", "one", 10)
+	b.must(errors.Join(volumes[0].Release(t.Context()), volumes[1].Release(t.Context())))
+	b.guestIO("write 512k 4k")
+	zeroes := make([]byte, 4096)
+	if _, err := image.Read(zeroes, 512<<10); err != nil || zeroes[0] != 0 {
+		t.Errorf("after a sync, the capture has a later write: %v", err)
+	}
+	sync("one", "two", 20)
+
+	b.adopt(100) // with both views in place
+	b.must(b.Settle(t.Context(), 100, t.Logf))
+	_ = c.End(t.Context(), false) // its agent is gone
+	b.viewless(100)
+	b.unlocked(100)
+	b.stop(100)
+	b.holds(100, 99)
 }
 
 func TestOnlyTheBitmapsOfTheLatestStoragesAreKept(t *testing.T) {

@@ -36,7 +36,7 @@ func (m machine) writes(d disk) bool {
 }
 
 func (m machine) viewOf(d qemu.Disk) dirty.Disk {
-	return dirty.Disk{QEMU: m, Device: d.ID, Object: d.Object(), Node: d.Node()}
+	return dirty.Disk{QEMU: m, Device: d.ID, Object: d.Object(), Node: d.Node(), Socket: m.Spec().NBDSocket()}
 }
 
 // captureLive captures disks that m writes. Nothing is left after an error.
@@ -44,14 +44,15 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 	if err := s.checkResponsive(ctx, r.ID, 1); err != nil {
 		return nil, err
 	}
-	allowSyncs, err := s.HoldSyncs(ctx, r.ID) // QEMU has one NBD server, and a disk has one view
+	holdSyncs := func(ctx context.Context) (func(), error) { return s.HoldSyncs(ctx, r.ID) }
+	allowSyncs, err := holdSyncs(ctx)
 	if err != nil {
 		return nil, err
 	}
+	defer allowSyncs()
 	in := &instant{index: map[string]int{}}
 	in.end = func(ctx context.Context, stored bool) error {
 		ctx = context.WithoutCancel(ctx)
-		defer allowSyncs()
 		if in.Live != nil {
 			if err := in.End(ctx, stored); err != nil && !m.exited() {
 				return fmt.Errorf("end the capture of guest %s, which will be retried: %w", r.ID, err)
@@ -92,7 +93,7 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 		return nil, err
 	}
 	in.view, err = dirty.Open(ctx, viewed, r.Track, func(begin func(context.Context) error) error {
-		return m.quiesce(ctx, r.Config, r.Pause || len(all) > 1, r.Logf, func() (err error) {
+		return m.quiesce(ctx, mayFreeze(r.Config, m), r.Pause || len(all) > 1, r.Logf, func() (err error) {
 			if err = begin(ctx); err == nil && tpmPath != "" {
 				in.tpm, err = readTPM(ctx, tpmPath)
 			}
@@ -102,13 +103,14 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 	if err != nil {
 		return nil, err
 	}
+	in.view.HoldSyncs = holdSyncs
 	in.Live = capture.Watch(ctx, in.view, space)
 	return in, nil
 }
 
-// quiesce runs f while the guest's file systems are frozen, if it allows that, and while it is paused, if pause is set.
-// Both are recorded first, so that the next agent can undo them.
-func (m machine) quiesce(ctx context.Context, conf *pveconf.Guest, pause bool, logf Logf, f func() error) (err error) {
+// quiesce runs f while the guest's file systems are frozen and while it is paused, as far as requested. Both are
+// recorded first, so that the next agent can undo them.
+func (m machine) quiesce(ctx context.Context, freeze, pause bool, logf Logf, f func() error) (err error) {
 	status, err := m.responds(ctx)
 	if err != nil {
 		return err
@@ -117,12 +119,14 @@ func (m machine) quiesce(ctx context.Context, conf *pveconf.Guest, pause bool, l
 		logf("the guest is not running (%s), so its file systems are captured as they are", status)
 		return f()
 	}
-	c := qemu.Capture{Active: true, Frozen: mayFreeze(conf, m), Paused: pause}
+	c := qemu.Capture{Active: true, Frozen: freeze || m.Capture().Frozen, Paused: pause} // a thaw may have failed
 	if err := m.NoteCapture(c); err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, m.NoteCapture(m.unquiesce(ctx, c, logf))) }()
-	c.Frozen = c.Frozen && hold(ctx, agentOf(m), logf)
+	if freeze {
+		c.Frozen = hold(ctx, agentOf(m), logf)
+	}
 	if pause {
 		short, cancel := context.WithTimeout(ctx, pauseTimeout)
 		defer cancel()

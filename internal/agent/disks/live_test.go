@@ -57,7 +57,7 @@ func (b *bench) viewless(id model.VMID) {
 	b.t.Helper()
 	var nodes json.RawMessage
 	b.must(b.process(id).Execute(b.t.Context(), "query-named-block-nodes", map[string]bool{"flat": true}, &nodes))
-	for _, left := range []string{"rep-", "clone-", "sauh-pending", "sauh-asked"} {
+	for _, left := range []string{"rep-", "cap-", "clone-", "sauh-pending", "sauh-asked", "sauh-changes"} {
 		if strings.Contains(string(nodes), `"`+left) {
 			b.t.Errorf("QEMU has %s: %s", left, nodes)
 		}

@@ -15,14 +15,14 @@ import (
 // Keep makes snapshots of some of a guest's volumes, all at one moment, of which the guest's file does not know: whoever asks for them deletes them. with belongs to the same
 // moment, nil for nothing. A guest that runs with several of them stands still meanwhile, under the lock of a snapshot, so that it goes on also if the agent ends. Its own file systems
 // are not written out first: what is kept is what a power cut would leave. Those of a container are, and stay frozen
-// meanwhile. The caller holds the guest's lock.
+// meanwhile. The caller holds the guest's lock, or has borrowed it from a backup.
 func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, name string, with func(context.Context) error) error {
 	quiet := func(string, ...any) {}
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
 	}
-	if err := unlocked(conf); err != nil {
+	if err := unlocked(conf, pveconf.LockBackup); err != nil {
 		return err
 	}
 	all := slices.DeleteFunc(disksOf(conf), func(d disk) bool { return !slices.Contains(volumes, d.volume) })
@@ -39,6 +39,15 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 	if h == nil {
 		return model.Errorf(model.ErrBusy, "guest %s has stopped", id)
 	}
+	take := func() error {
+		if err := s.takeAll(ctx, all, name, quiet); err != nil || with == nil {
+			return err
+		}
+		return with(ctx)
+	}
+	if conf.Lock() == pveconf.LockBackup {
+		return keepDuringBackup(ctx, h, take)
+	}
 	held, err := held(ctx, vmOf(h))
 	if err != nil {
 		return err
@@ -54,16 +63,25 @@ func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, nam
 	}
 	resume, err := h.pause(ctx)
 	if err == nil {
-		err = s.takeAll(ctx, all, name, quiet)
-		if err == nil && with != nil {
-			err = with(ctx)
-		}
-		err = errors.Join(err, resume())
+		err = errors.Join(take(), resume())
 	}
 	if err != nil {
 		return errors.Join(err, s.undoSnapshot(ctx, id, h, held, quiet))
 	}
 	return s.unlock(ctx, id, "finish the snapshot", func(*pveconf.Guest) error { return nil })
+}
+
+// keepDuringBackup pauses a guest for take without the lock of a snapshot. A VM's pause is recorded like the backup's
+// own, and a container thaws by itself when the agent exits.
+func keepDuringBackup(ctx context.Context, h holder, take func() error) error {
+	if m, ok := h.(machine); ok {
+		return m.quiesce(ctx, false, true, func(string, ...any) {}, take)
+	}
+	resume, err := h.pause(ctx)
+	if err != nil {
+		return err
+	}
+	return errors.Join(take(), resume())
 }
 
 // makeWay deletes what replication has made of a volume since a snapshot: some storages go back to their newest alone.

@@ -2,6 +2,7 @@ package replication
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -15,16 +16,18 @@ const holdTimeout = time.Minute
 func (v *ActiveSyncs) Hold(ctx context.Context, id model.VMID) (release func(), err error) {
 	v.mu.Lock()
 	if v.held == nil {
-		v.held = map[model.VMID]bool{}
+		v.held = map[model.VMID]int{}
 	}
-	v.held[id] = true
+	v.held[id]++
 	cycle, running := v.cycles[id]
 	v.mu.Unlock()
-	release = func() {
+	release = sync.OnceFunc(func() {
 		v.mu.Lock()
 		defer v.mu.Unlock()
-		delete(v.held, id)
-	}
+		if v.held[id]--; v.held[id] == 0 {
+			delete(v.held, id)
+		}
+	})
 	if !running {
 		return release, nil
 	}
@@ -41,11 +44,33 @@ func (v *ActiveSyncs) Hold(ctx context.Context, id model.VMID) (release func(), 
 	return nil, err
 }
 
+// Lend lets the guest's syncs run without its lock, which the caller holds. After takeBack, the caller ends the last
+// of them with Hold before it unlocks.
+func (v *ActiveSyncs) Lend(id model.VMID) (takeBack func()) {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.lent == nil {
+		v.lent = map[model.VMID]bool{}
+	}
+	v.lent[id] = true
+	return func() {
+		v.mu.Lock()
+		defer v.mu.Unlock()
+		delete(v.lent, id)
+	}
+}
+
+func (v *ActiveSyncs) isLent(id model.VMID) bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	return v.lent[id]
+}
+
 // track records a running sync, which end interrupts, until done is called. It fails while the guest is held.
 func (v *ActiveSyncs) track(id model.VMID, end context.CancelCauseFunc) (done func(), err error) {
 	v.mu.Lock()
 	defer v.mu.Unlock()
-	if v.held[id] {
+	if v.held[id] > 0 {
 		return nil, errWanted
 	}
 	if v.cycles == nil {

@@ -31,7 +31,8 @@ type ActiveSyncs struct {
 	sure map[model.VMID]bool // whose QEMU has no other view, of an earlier agent or one that did not end; guarded by mu
 
 	cycles map[model.VMID]view // every running sync, with or without a view; guarded by mu
-	held   map[model.VMID]bool // see Hold; guarded by mu
+	held   map[model.VMID]int  // see Hold; guarded by mu
+	lent   map[model.VMID]bool // see Lend; guarded by mu
 }
 
 type view struct {
@@ -139,7 +140,7 @@ func (s *replicaSource) live(volume string, on replicate.Storage, beside scratch
 		return &dirty.State{Storage: on, Read: func(ctx context.Context) ([]byte, error) { return beside.ReadRaw(ctx, volume, qemu.TPMStateSize) }}, nil
 	}
 	return dirty.Volume{Storage: on, Disk: dirty.Disk{
-		QEMU: p, Device: d.ID, Object: d.Object(), Node: d.Node(),
+		QEMU: p, Device: d.ID, Object: d.Object(), Node: d.Node(), Socket: p.Spec().NBDSocket(),
 		Scratch: func(ctx context.Context, size int64) (string, func(), error) {
 			return beside.Scratch(ctx, volume, size)
 		},

@@ -496,7 +496,7 @@ func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []s
 			return err
 		}
 	}
-	if !s.locked {
+	if !s.locked && !s.Views.isLent(id) {
 		unlock, err := s.Tasks.Locks.TryLock(id, guest.LockReplication)
 		if err != nil {
 			s.busy = true

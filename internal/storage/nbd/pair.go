@@ -1,6 +1,7 @@
 package nbd
 
 import (
+	"cmp"
 	"context"
 	"net"
 	"os"
@@ -10,29 +11,41 @@ import (
 // Pair makes a socket that a server can be handed to listen on, and a connection that waits there to be accepted. Nobody else can connect: the socket has no name
 // any more. The caller closes its own copy of the socket as soon as the server has it, so that a server that ends is noticed.
 func Pair(ctx context.Context) (socket *os.File, conn net.Conn, err error) {
-	socket, conns, err := Listen(ctx, 1)
+	socket, conns, err := Listen(ctx, "", 1)
 	if err != nil {
 		return nil, nil, err
 	}
 	return socket, conns[0], nil
 }
 
-// Listen is Pair with n connections.
-func Listen(ctx context.Context, n int) (socket *os.File, conns []*net.UnixConn, err error) {
-	place, err := os.MkdirTemp("", "sauh-nbd-")
+// Listen is Pair with n connections. If path is not "", the socket replaces that file and keeps the name, so that this
+// user can connect again.
+func Listen(ctx context.Context, path string, n int) (socket *os.File, conns []*net.UnixConn, err error) {
+	parent := ""
+	if path != "" {
+		parent = filepath.Dir(path)
+	}
+	place, err := os.MkdirTemp(parent, "nbd")
 	if err != nil {
 		return nil, nil, err
 	}
 	defer os.RemoveAll(place) //nolint:errcheck // at worst an empty directory stays
-	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: filepath.Join(place, "s"), Net: "unix"})
+	name := filepath.Join(place, "s")
+	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: name, Net: "unix"})
 	if err != nil {
 		return nil, nil, err
 	}
 	defer l.Close() //nolint:errcheck // the socket has a copy
+	if path != "" {
+		if err := cmp.Or(os.Chmod(name, 0o600), os.Rename(name, path)); err != nil {
+			return nil, nil, err
+		}
+		name = path
+	}
 	if socket, err = l.File(); err != nil {
 		return nil, nil, err
 	}
-	if conns, err = Dial(ctx, l.Addr().String(), n); err != nil {
+	if conns, err = Dial(ctx, name, n); err != nil {
 		socket.Close()
 		return nil, nil, err
 	}

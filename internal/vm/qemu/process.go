@@ -350,7 +350,7 @@ func (p *Process) Cleanup() error {
 // removeFiles removes what a process left, the state file last, so that a
 // clean-up that is cut short is found again. Logs of the serial port stay: they tell why a guest ended.
 func removeFiles(runDir string, id model.VMID) error {
-	files := []string{suffixQMP, suffixSpare, suffixAgent, suffixVNC, "serial0", "serial1", "serial2", "serial3", suffixState}
+	files := []string{suffixQMP, suffixSpare, suffixAgent, suffixNBD, suffixVNC, "serial0", "serial1", "serial2", "serial3", suffixState}
 	for _, suffix := range files {
 		if err := os.Remove(runFile(runDir, id, suffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return fmt.Errorf("clean up guest %s: %w", id, err)

@@ -195,6 +195,7 @@ const (
 	suffixQMP   = "qmp"  // the agent's monitor
 	suffixSpare = "qmp2" // a monitor for people
 	suffixAgent = "qga"
+	suffixNBD   = "nbd"
 	suffixVNC   = "vnc"
 	suffixState = "json"
 	suffixLock  = "lock"
@@ -217,6 +218,9 @@ func (s Spec) SerialSocket(n int) string {
 
 // AgentSocket is the path of the guest agent's port, which is there with GuestAgent.
 func (s Spec) AgentSocket() string { return runFile(s.RunDir, s.VMID, suffixAgent) }
+
+// NBDSocket is where QEMU serves the disks during a backup or a clone.
+func (s Spec) NBDSocket() string { return runFile(s.RunDir, s.VMID, suffixNBD) }
 
 // DisplaySocket is where the display speaks VNC, which is there with Display.
 func (s Spec) DisplaySocket() string { return runFile(s.RunDir, s.VMID, suffixVNC) }
