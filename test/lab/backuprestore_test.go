@@ -89,6 +89,24 @@ func TestBackupRestoresByteForByteToOtherStorages(t *testing.T) {
 	}
 }
 
+func TestBackupIsRestoredToCephAndNFS(t *testing.T) {
+	r := open(t)
+	r.bothTargets("/srv/nas/targets")
+	r.startCeph()
+	r.startNFS("n3", neverAway)
+	r.Must("n1", "qm create 150 --scsi0 nas:0.0625,format=raw")
+	sum := r.randomDisk(8)
+	volume := r.newBackup("n1", "150 --storage files")
+	for _, storage := range []string{"fast", "vms"} {
+		r.Must("n1", "backup restore "+volume+" 152 --force --storage "+storage)
+		r.Must("n1", "backup restore "+volume+" 152 --force --storage "+storage)
+		if list := r.Must("n1", "pvesm list "+storage).out; strings.Count(list, storage+":") != 1 {
+			t.Errorf("want one volume, got\n%s", list)
+		}
+		r.mustRestoreTo(r.newBackup("n1", "152 --storage repo"), sum)
+	}
+}
+
 func TestBackupRestoreFaultsLeaveTheOldGuest(t *testing.T) {
 	r := open(t)
 	r.bothTargets("/srv/nas/targets")
