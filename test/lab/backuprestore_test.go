@@ -151,7 +151,7 @@ func TestBackupRestoreFaultsLeaveTheOldGuest(t *testing.T) {
 
 	r.smallStorage(32)
 	for _, volume := range []string{file, repo} {
-		r.mustFail("backup restore "+volume+" --force --storage small", "no space")
+		r.mustFail("backup restore "+volume+" --force --storage small", "is full")
 		if left := r.Shell("n1", "find /srv/small -type f -name '*vm-*'"); left != "" {
 			t.Errorf("left on the full storage: %s", left)
 		}
