@@ -15,6 +15,7 @@ import (
 )
 
 func TestABackupForAnUnencryptedStorageHasNoSecretsAndIsRestored(t *testing.T) {
+	testutil.Slow(t, "waits for the leases of the lost cluster")
 	if !isolated(t) {
 		return
 	}

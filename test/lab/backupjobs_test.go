@@ -82,14 +82,24 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 			t.Fatalf("of %q, pruning has kept %q", created, kept)
 		}
 	}
-	r.Must("n3", "backup extract "+volumes("sauh-config", listed)[0]+" /run/extracted.gz")
-	if got := r.Shell("n3", "zcat /run/extracted.gz; rm /run/extracted.gz"); !strings.Contains(got, "182.conf") ||
-		strings.Contains(got, "PRIVATE KEY") {
-		t.Error("the configuration lacks a guest, or has a secret")
+	mustExtract := func(node, volume string, secrets bool) {
+		r.Must(node, "backup extract "+volume+" /run/extracted.gz")
+		got := r.Shell(node, "zcat /run/extracted.gz; rm /run/extracted.gz")
+		if !strings.Contains(got, "182.conf") || strings.Contains(got, "PRIVATE KEY") != secrets {
+			t.Errorf("%s lacks a guest, or does not have secrets = %t", volume, secrets)
+		}
 	}
+	mustExtract("n3", volumes("sauh-config", listed)[0], false)
+
+	r.Shell("n2", "echo 'long password' | sauh storage add kopia sealed --path /run/sealed --nodes n2 --password-file -")
+	r.Must("n2", "backup job set pooled --storage sealed --node n2")
+	r.Must("n2", "backup job run pooled")
+	listed = r.Must("n2", "backup list --storage sealed").out
+	mustExtract("n2", regexp.MustCompile(`sealed:backup/config/\S+`).FindString(listed), true)
+
 	r.Must("n1", "backup job remove pooled")
 	for _, line := range []string{
-		"vm destroy 181", "vm destroy 182", "api delete /pools/saved",
+		"storage remove sealed", "vm destroy 181", "vm destroy 182", "api delete /pools/saved",
 		"api delete /cluster/notifications/matchers/jobs", "api delete /cluster/notifications/endpoints/webhook/jobs",
 	} {
 		r.Must("n1", line)

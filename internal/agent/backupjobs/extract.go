@@ -20,7 +20,8 @@ func (s *Service) ExtractClusterBackup(ctx context.Context, volume string) (api.
 		return api.ConfigBackup{}, err
 	}
 	if m.Type != backup.Cluster {
-		return api.ConfigBackup{}, model.Invalidf("volume", "%s is the backup of a guest; use 'sauh backup restore' for it", volume)
+		return api.ConfigBackup{}, model.Invalidf("volume",
+			"%s is the backup of a guest; use 'sauh backup restore' for it", volume)
 	}
 	return api.ConfigBackup{Filename: path.Base(name), Data: m.Files[backup.ClusterDump]}, nil
 }

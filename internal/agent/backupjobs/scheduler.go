@@ -30,8 +30,8 @@ const (
 // scheduler is the state of [Service.Run]. Only its goroutine uses the fields.
 type scheduler struct {
 	*Service
-	// own has this node's progress of the parts that this agent has started or found unfinished, by job, until the store
-	// has their results.
+	// own has this node's progress of the parts that this agent has started or found unfinished, by job, until the
+	// store has their results.
 	own    map[string]*vzdump.Progress
 	outbox []notify.Notification
 	// offline has the time since when each node has been offline.
@@ -92,7 +92,9 @@ func (l *scheduler) step(ctx context.Context, now time.Time) error {
 
 // write stores value, or deletes the key if it is nil, unless the key has changed since snap. It writes nothing if the
 // key has that value.
-func (l *scheduler) write(ctx context.Context, snap mirror.Snapshot, key string, value []byte, more ...store.Cond) error {
+func (l *scheduler) write(
+	ctx context.Context, snap mirror.Snapshot, key string, value []byte, more ...store.Cond,
+) error {
 	old, exists := snap.Get(key)
 	if exists == (value != nil) && bytes.Equal(old.Value, value) {
 		return nil
@@ -126,7 +128,9 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 	snap := l.Mirror.Snapshot()
 	record, _ := mirror.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record is replaced
 	p := record.Value.Clone()
-	if p.Planner != l.Node && p.Planner != "" && l.online(p.Planner) {
+	// Nodes without leases see each other as offline, so such a node takes over only to start a run.
+	mayTakeOver := !l.online(p.Planner) && (l.Online(l.Node) || p.Next != 0 && now.Unix() >= p.Next)
+	if p.Planner != l.Node && p.Planner != "" && !mayTakeOver {
 		return nil
 	}
 	p.Planner = l.Node
@@ -151,7 +155,8 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 			j.Err = err
 		}
 		if busy := p.Busy(v); len(busy) > 0 {
-			l.Log.Warn("backup job is still running, and is not started again on these nodes", "job", j.ID, "nodes", busy)
+			l.Log.Warn("backup job is still running, and is not started again on these nodes", "job", j.ID, "nodes",
+				busy)
 		}
 		p.Begin(j, inv, v, l.Node, rand.Text(), now)
 	}

@@ -280,7 +280,8 @@ func TestADisabledJobRunsOnlyOnRequest(t *testing.T) {
 		c.until(11)
 		tasks := testutil.Value(c.nodes["n3"].RunBackupJob(api.WithUser(c.t.Context(), "joe@pve"), "j"))(c.t)
 		want := []api.BackupJobTask{
-			{Node: "n1", UPID: "UPID:n1:0:joe@pve"}, {Node: "n2", Error: "the node is offline, and did not back up guest 101"},
+			{Node: "n1", UPID: "UPID:n1:0:joe@pve"},
+			{Node: "n2", Error: "the node is offline, and did not back up guest 101"},
 		}
 		if !slices.Equal(tasks, want) {
 			c.t.Errorf("got %+v", tasks)
@@ -306,5 +307,23 @@ func TestTheRecordsOfARemovedJobAreDeleted(t *testing.T) {
 		if err != nil || len(left) != 1 || !strings.HasSuffix(left[0].Key, "/broken") {
 			c.t.Errorf("got %+v, %v", left, err)
 		}
+	})
+}
+
+func TestNodesThatSeeEachOtherAsOfflineRunAJobOnce(t *testing.T) {
+	simulate(t, "pool web", func(c *cluster) {
+		c.locked(func() { c.offline = map[string]bool{"n1": true, "n2": true, "n3": true} })
+		c.until(1)
+		before := c.mem.Revision()
+		if c.until(9); c.mem.Revision() != before {
+			c.t.Error("the nodes compete for the plan")
+		}
+		c.until(11)
+		c.locked(func() {
+			if runs := strings.Join(c.runs, ", "); strings.Count(runs, "[100]") != 1 ||
+				strings.Count(runs, "[101]") != 1 {
+				c.t.Errorf("the runs are %q", runs)
+			}
+		})
 	})
 }

@@ -133,7 +133,10 @@ func (s *Service) BackupJobs() (jobs []api.BackupJob, err error) {
 	for _, j := range f.Jobs() {
 		record, _ := mirror.Get[vzdump.Plan](snap, planKey(j.ID)) // the planner replaces a damaged record
 		p := record.Value
-		row := api.BackupJob{Job: j, LastRun: p.Start, LastSuccess: p.LastSuccess, LastStatus: p.Status(s.view(snap, j.ID))}
+		row := api.BackupJob{
+			Job: j, LastRun: p.Start, LastSuccess: p.LastSuccess,
+			LastStatus: p.Status(s.view(snap, j.ID)),
+		}
 		if row.LastStatus == vzdump.StatusOK {
 			row.LastSuccess = p.Start
 		}
@@ -300,7 +303,8 @@ func tasksOf(p vzdump.Plan, v vzdump.View) (tasks []api.BackupJobTask, complete 
 		case seen.Part == part.ID && seen.Done:
 			t.Error = seen.Error
 		default:
-			t.Error = cmp.Or(part.Lost, "the node has not started the backup yet; upgrade it if it runs an earlier release")
+			t.Error = cmp.Or(part.Lost,
+				"the node has not started the backup yet; upgrade it if it runs an earlier release")
 			complete = complete && part.Lost != ""
 		}
 		tasks = append(tasks, t)

@@ -16,12 +16,13 @@ import (
 )
 
 // withoutSecretsWarning is what a restore says about a backup without secrets.
-const withoutSecretsWarning = "this backup is from an unencrypted storage and has no secrets, so the cluster gets a new " +
-	"certificate authority: reinstall the other nodes before you reconnect them, and then set the passwords, API tokens " +
-	"and second factors of users, and the credentials of storages, Ceph, realms, fence devices and notification targets again"
+const withoutSecretsWarning = "this backup is from an unencrypted storage and has no secrets, so the cluster gets a " +
+	"new certificate authority: reinstall the other nodes before you reconnect them, and then set the passwords, " +
+	"API tokens and second factors of users, and the credentials of storages, Ceph, realms, fence devices and " +
+	"notification targets again"
 
-// ClusterDump returns the configuration for a backup job, in the format that [Service.Restore] reads. Only a dump for an
-// encrypted target has the secrets: with them, whoever can read the storage would be root on every node.
+// ClusterDump returns the configuration for a backup job, in the format that [Service.Restore] reads. Only a dump for
+// an encrypted target has the secrets: with them, whoever can read the storage would be root on every node.
 func (s *Service) ClusterDump(ctx context.Context, encrypted bool) ([]byte, error) {
 	d, err := s.current(ctx)
 	if err != nil {
@@ -37,13 +38,14 @@ func (s *Service) ClusterDump(ctx context.Context, encrypted bool) ([]byte, erro
 func withoutSecrets(d dump.Dump) dump.Dump {
 	d.NoSecrets = true
 	d.KVs = slices.DeleteFunc(slices.Clone(d.KVs), func(kv store.KV) bool {
-		return kv.Key != state.CACertKey && hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey)
+		return kv.Key != state.CACertKey &&
+			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey)
 	})
 	return d
 }
 
-// withNewSecrets gives a dump without secrets those that a cluster cannot start without. It also returns the certificate
-// of the former CA, by which the former nodes can still be recognized.
+// withNewSecrets gives a dump without secrets those that a cluster cannot start without. It also returns the
+// certificate of the former CA, by which the former nodes can still be recognized.
 func withNewSecrets(d dump.Dump, now time.Time) (_ dump.Dump, former *x509.Certificate, err error) {
 	i := slices.IndexFunc(d.KVs, func(kv store.KV) bool { return kv.Key == state.CACertKey })
 	if i < 0 {

@@ -27,7 +27,8 @@ func (r backupJobsRole) BackupJobs() (jobs []api.BackupJob, err error) {
 			row.NextRun = Start + 3600
 		}
 		if j.ID == "failing" {
-			row.LastRun, row.LastSuccess, row.LastStatus = Start, Start-86400, "node n2: guest 101: no space left on device"
+			row.LastRun, row.LastSuccess, row.LastStatus = Start, Start-86400,
+				"node n2: guest 101: no space left on device"
 		}
 		jobs = append(jobs, row)
 	}
@@ -40,8 +41,12 @@ func (r backupJobsRole) BackupInventory() (vzdump.Inventory, error) {
 	r.f.mu.Lock()
 	defer r.f.mu.Unlock()
 	inv := vzdump.Inventory{
-		Nodes: []string{"n1", "n2", "n3"}, Guests: map[model.VMID]vzdump.Guest{}, Pools: map[string][]model.VMID{"web": {100}},
-		Storages: map[string]vzdump.Storage{"local": {Backups: true}, "nas": {Backups: true, Retention: "keep-last=3"}, "tank": {}},
+		Nodes: []string{"n1", "n2", "n3"}, Guests: map[model.VMID]vzdump.Guest{},
+		Pools: map[string][]model.VMID{"web": {100}},
+		Storages: map[string]vzdump.Storage{
+			"local": {Backups: true}, "nas": {Backups: true, Retention: "keep-last=3"},
+			"tank": {},
+		},
 	}
 	for _, g := range r.f.Guests {
 		text := "name: " + g.Name + "\nscsi0: tank:vm-" + g.VMID.String() + "-disk-0\nscsi1: tank:scratch,backup=0\n"

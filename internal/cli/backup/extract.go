@@ -16,8 +16,8 @@ import (
 func extractCommand(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "extract VOLUME FILE", Short: "Save a backup of the cluster configuration to a file",
-		Long: "'sauh cluster restore' reads the file. FILE must not exist; use - for standard output. A backup from a\n" +
-			"repository contains the cluster's secrets, and one from an unencrypted storage does not.",
+		Long: "'sauh cluster restore' reads the file. FILE must not exist; use - for standard output. A backup from\n" +
+			"a repository contains the cluster's secrets, and one from an unencrypted storage does not.",
 		Example: "  sauh backup extract backups:backup/config/0/2026-01-02T03:04:05Z /root/cluster.gz",
 		Args:    command.Args("VOLUME", "FILE"),
 	}

@@ -31,9 +31,18 @@ func addJobFlags(cmd *cobra.Command) optionFlags {
 		command.Setting{Flag: "vmid", Key: "vmid", Help: "comma-separated list of the guests to back up"},
 		command.Setting{Flag: "node", Key: "node", Help: "back up only the guests that are on this node"},
 		command.Setting{Flag: "comment", Key: "comment", Help: "comment"},
-		command.Setting{Flag: "disable", Key: "disable", Help: "disable the job; use --disable=false to enable it", Bool: true},
-		command.Setting{Flag: "repeat-missed", Key: "repeat-missed", Help: "catch up on a run that a node has missed", Bool: true},
-		command.Setting{Flag: "notify", Key: "mailnotification", Help: "when to notify: always or failure (default: always)"},
+		command.Setting{
+			Flag: "disable", Key: "disable", Help: "disable the job; use --disable=false to enable it",
+			Bool: true,
+		},
+		command.Setting{
+			Flag: "repeat-missed", Key: "repeat-missed", Help: "catch up on a run that a node has missed",
+			Bool: true,
+		},
+		command.Setting{
+			Flag: "notify", Key: "mailnotification",
+			Help: "when to notify: always or failure (default: always)",
+		},
 	)
 }
 
@@ -76,8 +85,8 @@ func jobSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set ID", Short: "Update or disable a backup job", Args: command.Args("ID"),
 		Long: "The --keep flags together replace the job's retention, and a new selection replaces the old one.",
-		Example: "  sauh backup job set nightly --keep-daily 7 --keep-weekly 4\n  sauh backup job set nightly --disable\n" +
-			"  sauh backup job set nightly --delete bwlimit",
+		Example: "  sauh backup job set nightly --keep-daily 7 --keep-weekly 4\n" +
+			"  sauh backup job set nightly --disable\n  sauh backup job set nightly --delete bwlimit",
 	}
 	flags := addJobFlags(cmd)
 	remove := cmd.Flags().StringSlice("delete", nil, "comma-separated list of settings to reset to their defaults")
@@ -164,7 +173,8 @@ func jobRow(f map[string]string) []string {
 
 func jobList(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "list", Short: "List backup jobs and their last results", Example: "  sauh backup job list", Args: command.Args(),
+		Use: "list", Short: "List backup jobs and their last results", Example: "  sauh backup job list",
+		Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {

@@ -73,7 +73,8 @@ func (j Job) Params() map[string]string {
 	return params
 }
 
-// Changed returns the job with settings set and removed. As in Proxmox VE, a new selection replaces one of another kind.
+// Changed returns the job with settings set and removed. As in Proxmox VE, a new selection replaces one of another
+// kind.
 func (j Job) Changed(set map[string]string, remove []string) Job {
 	values := map[string]string{}
 	maps.Copy(values, j.Values)

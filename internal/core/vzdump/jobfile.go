@@ -22,8 +22,8 @@ const JobType = "vzdump"
 // header matches every line that is meant to start a section.
 var header = regexp.MustCompile(`^([^\s:#]+)[ \t]*:[ \t]*(.*?)[ \t]*$`)
 
-// JobFile is the content of [JobsFile]. Each section is read by itself, so that a broken one does not affect the others,
-// and an edit rewrites only the section that it changes. The zero value is an empty file.
+// JobFile is the content of [JobsFile]. Each section is read by itself, so that a broken one does not affect the
+// others, and an edit rewrites only the section that it changes. The zero value is an empty file.
 type JobFile struct {
 	blocks []block
 }
@@ -53,7 +53,8 @@ func ParseJobs(data []byte) (JobFile, error) {
 		b := readBlock(lines[start:end], start)
 		if b.job != nil && seen[b.id] {
 			b.job, b.syntax = nil, &model.InvalidError{
-				Param: "section", Line: b.section.Line, Msg: "job " + b.id + " is already defined; rename or remove one of the two",
+				Param: "section", Line: b.section.Line,
+				Msg: "job " + b.id + " is already defined; rename or remove one of the two",
 			}
 		}
 		seen[b.id] = seen[b.id] || b.job != nil
@@ -190,7 +191,8 @@ func (f JobFile) Ignored() (warnings []string) {
 				warnings = append(warnings, "job "+b.id+": "+w)
 			}
 		case b.typ != "" && b.syntax == nil:
-			warnings = append(warnings, fmt.Sprintf("%s: %s has no effect: Sauh runs only jobs of type %s", b.typ, b.id, JobType))
+			warnings = append(warnings,
+				fmt.Sprintf("%s: %s has no effect: Sauh runs only jobs of type %s", b.typ, b.id, JobType))
 		}
 	}
 	return warnings
@@ -284,7 +286,8 @@ func (f *JobFile) RemoveGuest(id model.VMID) error {
 // set rewrites the lines of the settings in which j differs from the block's job.
 func (b *block) set(j Job) error {
 	if paths := j.Values[ExcludePath]; textfile.PlainSpaces(paths) != paths {
-		return model.Invalidf(ExcludePath, "%s cannot store special spaces or invisible characters; match them with *", JobsFile)
+		return model.Invalidf(ExcludePath, "%s cannot store special spaces or invisible characters; match them with *",
+			JobsFile)
 	}
 	s, err := b.section, error(nil)
 	for key := range b.job.Values {

@@ -46,7 +46,8 @@ func parseJobs(t *testing.T, text string) vzdump.JobFile {
 
 func TestABrokenSectionDoesNotAffectTheOtherJobs(t *testing.T) {
 	want := map[string]string{
-		"comment": "café: 100%", "schedule": "21:00", "exclude": "101,102", "exclude-path": "/a b\n/c", "repeat-missed": "1",
+		"comment": "café: 100%", "schedule": "21:00", "exclude": "101,102", "exclude-path": "/a b\n/c",
+		"repeat-missed": "1",
 	}
 	for name, text := range textvariants.Encodings(jobsText) {
 		jobs := parseJobs(t, text).Jobs()
@@ -72,13 +73,22 @@ func TestAnEditChangesOnlyItsOwnLines(t *testing.T) {
 		edit     func(*vzdump.JobFile) error
 		replaced []string
 	}{
-		"set":    {change("listed", "mode=stop vmid=100;103"), []string{"\tvmid 100,101\n", "\tvmid 100,103\n\tmode stop\n"}},
+		"set": {
+			change("listed", "mode=stop vmid=100;103"),
+			[]string{"\tvmid 100,101\n", "\tvmid 100,103\n\tmode stop\n"},
+		},
 		"select": {change("listed", "pool=web"), []string{"\tvmid 100,101\n", "\tpool web\n"}},
 		"delete": {
 			change("nightly", "", "exclude-path", "exclude"),
-			[]string{"\t# the large ones\n\texclude 101,102\n\texclude-path /a b\n\texclude-path /c\n", "", "-missed\n", "-missed\n\tall 1\n"},
+			[]string{
+				"\t# the large ones\n\texclude 101,102\n\texclude-path /a b\n\texclude-path /c\n", "", "-missed\n",
+				"-missed\n\tall 1\n",
+			},
 		},
-		"remove": {func(f *vzdump.JobFile) error { return f.Remove("broken") }, []string{"vzdump: broken\n\tschedule daily\nenabled 0\n\n", ""}},
+		"remove": {
+			func(f *vzdump.JobFile) error { return f.Remove("broken") },
+			[]string{"vzdump: broken\n\tschedule daily\nenabled 0\n\n", ""},
+		},
 		"add": {
 			func(f *vzdump.JobFile) error { return f.Add(vzdump.NewJob("new", params("all=1 schedule=daily"))) },
 			[]string{"# the end\n", "# the end\n\nvzdump: new\n\tschedule daily\n\tall 1\n"},

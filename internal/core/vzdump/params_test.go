@@ -41,7 +41,8 @@ func TestEveryParameterOfTheSchemaIsKnown(t *testing.T) {
 func TestParametersBecomeOptions(t *testing.T) {
 	for text, want := range map[string]vzdump.Options{
 		"vmid=101,100;101": {
-			Selection: vzdump.Selection{VMIDs: []model.VMID{100, 101}}, Storage: "local", Mode: vzdump.Snapshot, IONice: 7,
+			Selection: vzdump.Selection{VMIDs: []model.VMID{100, 101}}, Storage: "local", Mode: vzdump.Snapshot,
+			IONice:       7,
 			ExcludePaths: []string{"/tmp/?*", "/var/tmp/?*", "/var/run/?*.pid"}, Remove: true, LockWait: 3 * time.Hour,
 			StopWait: 10 * time.Minute, Notification: vzdump.Notification{NotificationMode: "auto", MailTo: []string{}},
 		},
@@ -65,8 +66,10 @@ func TestParametersBecomeOptions(t *testing.T) {
 func TestAnInvalidParameterIsNamed(t *testing.T) {
 	for text, param := range map[string]string{
 		"": "vmid", "all=0": "vmid", "vmid=abc": "vmid", "vmid=100 all=1": "all", "vmid=100 pool=p": "pool",
-		"vmid=100 exclude=101": "exclude", "all=maybe": "all", "all=1 compress=lzo": "compress", "all=1 stdout=1": "stdout",
-		"all=1 mode=fast": "mode", "all=1 ionice=9": "ionice", "all=1 bwlimit=-1": "bwlimit", "all=1 dumpdir=b": "dumpdir",
+		"vmid=100 exclude=101": "exclude", "all=maybe": "all", "all=1 compress=lzo": "compress",
+		"all=1 stdout=1":  "stdout",
+		"all=1 mode=fast": "mode", "all=1 ionice=9": "ionice", "all=1 bwlimit=-1": "bwlimit",
+		"all=1 dumpdir=b":              "dumpdir",
 		"all=1 dumpdir=/b storage=nas": "dumpdir", "all=1 storage=../x": "storage", "all=1 fleecing=nas": "fleecing",
 		"all=1 prune-backups=keep-last=x": "prune-backups", "all=1 notes-template={{name}}": "notes-template",
 		`all=1 notes-template=a\tb`: "notes-template", "all=1 performance=fast=1": "performance",
@@ -86,7 +89,8 @@ func TestAParameterWithoutEffectGivesAWarning(t *testing.T) {
 		"mailnotification=failure notification-mode=notification-system", "maxfiles=3", "color=red", "all=1",
 	} {
 		o, err := vzdump.ParseOptions(params("pool=p " + text))
-		if key, _, _ := strings.Cut(text, "="); err != nil || len(o.Warnings) != 1 || !strings.HasPrefix(o.Warnings[0], key) {
+		if key, _, _ := strings.Cut(text, "="); err != nil || len(o.Warnings) != 1 ||
+			!strings.HasPrefix(o.Warnings[0], key) {
 			t.Errorf("%s: got %q, %v", text, o.Warnings, err)
 		}
 	}
@@ -94,7 +98,8 @@ func TestAParameterWithoutEffectGivesAWarning(t *testing.T) {
 
 func TestNotesAreExpandedOnce(t *testing.T) {
 	v := vzdump.NotesValues{Cluster: "demo", Node: "n1", GuestName: `{{node}}\n`, VMID: 100}
-	if got := vzdump.ExpandNotes(`{{guestname}} {{vmid}}\n{{cluster}}/{{node}} \\n`, v); got != "{{node}}\\n 100\ndemo/n1 \\n" {
+	if got := vzdump.ExpandNotes(`{{guestname}} {{vmid}}\n{{cluster}}/{{node}} \\n`,
+		v); got != "{{node}}\\n 100\ndemo/n1 \\n" {
 		t.Errorf("got %q", got)
 	}
 	const text = "C:\\new\nline"
@@ -122,7 +127,8 @@ func TestParametersTakePrecedenceOverTheStorageAndTheDefaults(t *testing.T) {
 			t.Errorf("%s: %s", text, diff)
 		}
 	}
-	if _, _, err := vzdump.ParseDefaults([]byte("\nmode: quick\n")); err == nil || !strings.HasPrefix(err.Error(), "line 2: mode") {
+	if _, _, err := vzdump.ParseDefaults([]byte("\nmode: quick\n")); err == nil ||
+		!strings.HasPrefix(err.Error(), "line 2: mode") {
 		t.Errorf("got %v", err)
 	}
 }

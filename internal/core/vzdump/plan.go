@@ -165,7 +165,8 @@ func (p *Plan) Begin(j Job, inv Inventory, v View, self, id string, now time.Tim
 	})
 	if len(nodes) == 0 {
 		if len(busy) == 0 {
-			p.Problems = append(p.Problems, "the cluster configuration was not backed up: no node that can use the storage is online")
+			p.Problems = append(p.Problems,
+				"the cluster configuration was not backed up: no node that can use the storage is online")
 		}
 		return
 	}

@@ -43,10 +43,13 @@ func TestEachTimeOfAScheduleIsDueOnce(t *testing.T) {
 }
 
 func TestANotificationSummarizesTheRun(t *testing.T) {
-	n := vzdump.Report{Node: "n1", JobID: "nightly", UPID: "UPID:n1", Error: "1 of 2 backups failed: disk full", Outcomes: []vzdump.Outcome{
-		{Volume: "nas:backup/config", Size: 2048, Duration: time.Second},
-		{VMID: 100, Name: "web\tx", Duration: time.Minute, Error: "disk full"},
-	}}.Notification()
+	n := vzdump.Report{
+		Node: "n1", JobID: "nightly", UPID: "UPID:n1", Error: "1 of 2 backups failed: disk full",
+		Outcomes: []vzdump.Outcome{
+			{Volume: "nas:backup/config", Size: 2048, Duration: time.Second},
+			{VMID: 100, Name: "web\tx", Duration: time.Minute, Error: "disk full"},
+		},
+	}.Notification()
 	const want = `Job: nightly
 Task: UPID:n1
 
@@ -62,7 +65,8 @@ VMID  Name                   Status  Time  Size     Backup
 	if diff := cmp.Diff(want, n.Message); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff(params("type=vzdump hostname=n1 job-id=nightly"), n.Fields); diff != "" || n.Severity != "error" {
+	if diff := cmp.Diff(params("type=vzdump hostname=n1 job-id=nightly"), n.Fields); diff != "" ||
+		n.Severity != "error" {
 		t.Error(n.Severity, diff)
 	}
 }

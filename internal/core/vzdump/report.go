@@ -81,7 +81,8 @@ func (r Report) writeTable(b *strings.Builder) {
 	for _, o := range r.Outcomes {
 		total.Size, total.Duration = total.Size+o.Size, total.Duration+o.Duration
 	}
-	fmt.Fprintf(b, "\nTotal running time: %s\nTotal size: %s\n\n", total.Duration.Round(time.Second), units.FormatBytes(total.Size))
+	fmt.Fprintf(b, "\nTotal running time: %s\nTotal size: %s\n\n", total.Duration.Round(time.Second),
+		units.FormatBytes(total.Size))
 	w := tabwriter.NewWriter(b, 0, 0, 2, ' ', 0)
 	fmt.Fprintln(w, "VMID\tName\tStatus\tTime\tSize\tBackup")
 	for _, o := range r.Outcomes {

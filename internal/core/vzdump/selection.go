@@ -75,7 +75,8 @@ func (inv Inventory) WithDefaults(params map[string]string) (map[string]string, 
 	if inv.DefaultsErr != nil {
 		return nil, model.Errorf(model.ErrInvalid, "correct /etc/sauh/cluster/%s: %v", DefaultsFile, inv.DefaultsErr)
 	}
-	return WithDefaults(params, inv.Defaults, func(storage string) string { return inv.Storages[storage].Retention }), nil
+	return WithDefaults(params, inv.Defaults, func(storage string) string { return inv.Storages[storage].Retention }),
+		nil
 }
 
 // Options returns the options of a job's runs, or the reason why it cannot run.

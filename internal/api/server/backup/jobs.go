@@ -43,7 +43,8 @@ func (h *Jobs) Routes() []rest.Route {
 		rest.Handle("GET /cluster/backup-info/not-backed-up", h.uncovered),
 		rest.OnNode("GET /nodes/{node}/vzdump/defaults", h.defaults, rest.Text("storage")),
 		// POST, so that the audit log shows who has obtained the cluster's secrets.
-		rest.AllowReadOnly(rest.OnNode("POST /sauh/nodes/{node}/backup/extract", h.extract, rest.Required(rest.Text("volume")))),
+		rest.AllowReadOnly(rest.OnNode("POST /sauh/nodes/{node}/backup/extract", h.extract,
+			rest.Required(rest.Text("volume")))),
 	}
 }
 
@@ -94,7 +95,8 @@ func jobObject(j api.BackupJob, inv vzdump.Inventory) rest.Object {
 	if j.All {
 		o["all"] = 1
 	}
-	for key, unix := range map[string]int64{"next-run": j.NextRun, "last-run": j.LastRun, "last-success": j.LastSuccess} {
+	times := map[string]int64{"next-run": j.NextRun, "last-run": j.LastRun, "last-success": j.LastSuccess}
+	for key, unix := range times {
 		if unix != 0 {
 			o[key] = unix
 		}
@@ -153,7 +155,8 @@ func mayUseTarget(who *access.Rights, j vzdump.Job, inv vzdump.Inventory) error 
 	return who.Need(targetPath(params), "Datastore.Allocate")
 }
 
-// MayEditJob checks the permissions for the options that a request sets or removes. The handler checks the job's target.
+// MayEditJob checks the permissions for the options that a request sets or removes. The handler checks the job's
+// target.
 func MayEditJob(c *rest.Call) error {
 	changed := rest.Settings(c.Args)
 	for _, key := range pveconf.SplitList(c.Args["delete"]) {
@@ -173,7 +176,8 @@ func checkChange(c *rest.Call, before, next vzdump.Job, inv vzdump.Inventory) er
 	}
 	_, err := inv.Options(next)
 	if before.Values != nil && err != nil {
-		if _, known := inv.Options(vzdump.NewJob(before.ID, before.Values)); known != nil && known.Error() == err.Error() {
+		if _, known := inv.Options(vzdump.NewJob(before.ID, before.Values)); known != nil &&
+			known.Error() == err.Error() {
 			return nil
 		}
 	}
@@ -311,7 +315,10 @@ func guestVolumes(g vzdump.Guest) rest.Object {
 			"reason": cmp.Or(d.Excluded, reason), "leaf": 1,
 		})
 	}
-	o := rest.Object{"id": g.ID, "type": g.Config.Kind().Type(), "children": volumes, "leaf": rest.Bit(len(volumes) == 0)}
+	o := rest.Object{
+		"id": g.ID, "type": g.Config.Kind().Type(), "children": volumes,
+		"leaf": rest.Bit(len(volumes) == 0),
+	}
 	rest.SetNonEmpty(o, "name", g.Config.Name())
 	return o
 }
