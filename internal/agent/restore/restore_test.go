@@ -180,7 +180,8 @@ args: -x
 	r.Storage, r.Authorize = "nas", func(_ context.Context, p api.RestorePlan) error { authorized = p; return nil }
 	log, err := n.restore(r)
 	testutil.Must(t, err)
-	wantText(t, log, "WARN: ide2: local:iso/debian.iso does not exist", "NOTE: scsi1 (local-lvm:vm-100-disk-2) is not in the backup")
+	wantText(t, log, "WARN: ide2: local:iso/debian.iso does not exist",
+		"NOTE: scsi1 (local-lvm:vm-100-disk-2) is not in the backup")
 	got := n.GuestConfig(200)
 	if id := got["vmgenid"]; id == genID || id != authorized.Values["vmgenid"] {
 		t.Errorf("vmgenid is %q, want the new one that was authorized", id)
@@ -227,7 +228,8 @@ func TestASecondCopyWarnsOfItsMACAddressUnlessItIsUnique(t *testing.T) {
 
 func TestAReplacedGuestKeepsOnlyTheDisksThatTheBackupLacks(t *testing.T) {
 	n := newVMNode(t)
-	testutil.Must(t, n.Create(100, "scsi0", "nas:0.001,format=qcow2", "scsi1", "nas:0.001,format=qcow2", "ide2", "nas:cloudinit"))
+	testutil.Must(t, n.Create(100, "scsi0", "nas:0.001,format=qcow2", "scsi1", "nas:0.001,format=qcow2",
+		"ide2", "nas:cloudinit"))
 	testutil.Must(t, n.Member.DiskOps.Snapshot(t.Context(), 100, disks.SnapshotRequest{Name: "one"}, t.Logf))
 	n.Put(model.ReplicationPrefix+"100-0", `{"sync":1}`)
 	n.Put(model.ReplicationPrefix+"1000-0", `{"sync":1}`)
@@ -240,7 +242,8 @@ func TestAReplacedGuestKeepsOnlyTheDisksThatTheBackupLacks(t *testing.T) {
 	testutil.Must(t, err)
 	const kept, restored = "nas:100/vm-100-disk-1.qcow2", "nas:100/vm-100-disk-2.raw"
 	want := "name: saved\nscsi0: " + restored + ",size=1M\ncpu: kvm64\nunused0: " + kept + "\n"
-	if diff := cmp.Diff([]string{want, kept, restored}, append([]string{n.Get(model.GuestConfigKey("n1", 100))}, n.Volumes("nas")...)); diff != "" {
+	got := append([]string{n.Get(model.GuestConfigKey("n1", 100))}, n.Volumes("nas")...)
+	if diff := cmp.Diff([]string{want, kept, restored}, got); diff != "" {
 		t.Error(diff)
 	}
 	n.wantDisk("100/vm-100-disk-2.raw", "drive-scsi0")
@@ -256,7 +259,8 @@ func TestAReplacedGuestKeepsOnlyTheDisksThatTheBackupLacks(t *testing.T) {
 
 func TestARestoredTemplateCannotBeReplacedWhileItHasLinkedClones(t *testing.T) {
 	n := newVMNode(t)
-	r := api.GuestRestoreRequest{VMID: 100, Archive: n.save("template: 1\n"+oneDisk, "drive-scsi0"), Force: true, Start: true}
+	volid := n.save("template: 1\n"+oneDisk, "drive-scsi0")
+	r := api.GuestRestoreRequest{VMID: 100, Archive: volid, Force: true, Start: true}
 	_, err := n.restore(r)
 	wantError(t, err, "backup of a template")
 	r.Start = false
@@ -480,7 +484,8 @@ vga: qxl
 	})
 	wantError(t, err, "denied")
 	want := map[string]string{
-		"boot": "order=scsi0", "cpu": "kvm64", "name": "boot-test", "reboot": "0", "scsi0": "nas:1,size=1M", "serial0": "socket",
+		"boot": "order=scsi0", "cpu": "kvm64", "name": "boot-test", "reboot": "0",
+		"scsi0": "nas:1,size=1M", "serial0": "socket",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

@@ -96,7 +96,7 @@ func (vms) awaitBoot(ctx context.Context, p *guest.Process, logf guest.Logf) (st
 	case vm.Agent != nil:
 		return "", notBootedError("the guest agent did not answer in time; " + watch.describe())
 	case !watch.booted(steadyTime):
-		return "", notBootedError(watch.describe())
+		return "", notBootedError("when the timeout expired, " + watch.describe())
 	case watch.wrote == 0:
 		logf("WARN: the system wrote nothing to its disks, so it may be a rescue shell; a guest agent gives a certain result")
 	}
@@ -153,7 +153,8 @@ type cpuActivity struct {
 	user bool
 }
 
-var cpuRegisters = regexp.MustCompile(`(?s)\b[RE]IP=([0-9a-f]+) [RE]FL=([0-9a-f]+) .*? CPL=(\d) .*?HLT=(\d).*?CR0=([0-9a-f]+)`)
+var cpuRegisters = regexp.MustCompile(
+	`(?s)\b[RE]IP=([0-9a-f]+) [RE]FL=([0-9a-f]+) .*? CPL=(\d) .*?HLT=(\d).*?CR0=([0-9a-f]+)`)
 
 // parseRegisters reads the output of the monitor command "info registers -a".
 func parseRegisters(text string) (a cpuActivity) {
@@ -215,9 +216,9 @@ func (w *bootWatch) booted(readOnly time.Duration) bool {
 func (w *bootWatch) describe() string {
 	switch {
 	case w.kernel == 0:
-		return "no operating system started: the vCPUs ran only firmware or a boot loader"
+		return "no operating system had started: the vCPUs ran only firmware or a boot loader"
 	case !w.isAlive():
-		return "an operating system started, but its vCPUs neither idle nor run programs, as after a kernel panic"
+		return "a kernel had started, but its vCPUs neither idled nor ran programs, as after a kernel panic"
 	case w.wrote != 0:
 		return fmt.Sprintf("an operating system started, wrote to its disks and was still alive %s later",
 			(w.alive - w.wrote).Round(time.Second))

@@ -37,7 +37,7 @@ func TestABootNeedsASystemThatStaysAlive(t *testing.T) {
 		booted  bool
 		says    string
 	}{
-		{"fFfffffffffffffff", false, "no operating system started"},
+		{"fFfffffffffffffff", false, "no operating system had started"},
 		{"fkuUii", true, "wrote to its disks"},
 		{"fkuUi", false, "wrote to its disks"},
 		{"fkuUiik", false, "kernel panic"},

@@ -36,7 +36,8 @@ func (r restoresRole) RestoreBackup(ctx context.Context, q api.GuestRestoreReque
 	if err := q.Authorize(ctx, p); err != nil {
 		return "", err
 	}
-	err := r.f.call("Restores.RestoreBackup", "%s %d from %s %s storage %q pool %q force %t unique %t start %t HA %t limit %d",
+	err := r.f.call("Restores.RestoreBackup",
+		"%s %d from %s %s storage %q pool %q force %t unique %t start %t HA %t limit %d",
 		q.Kind.Noun(), q.VMID, q.Archive, sorted(q.Params), q.Storage, q.Pool, q.Force, q.Unique, q.Start, q.HAManaged,
 		q.Bandwidth.KiB)
 	return r.f.task(ctx, q.Kind.TaskType("restore"), q.VMID, false), err

@@ -43,7 +43,8 @@ contain are kept as unused. On a terminal, the command asks for confirmation; el
 	f.BoolVar(&r.HAManaged, "ha", false, "make the guest HA-managed")
 	f.BoolVar(&r.Force, "force", false, "replace an existing guest without asking")
 	f.BoolVarP(&r.Force, "yes", "y", false, "same as --force")
-	limit := f.Uint32("bwlimit", 0, "bandwidth limit in KiB/s; 0 means no limit (default: that of the storages or the cluster)")
+	limit := f.Uint32("bwlimit", 0,
+		"bandwidth limit in KiB/s; 0 means no limit (default: that of the storages or the cluster)")
 	lenient := f.Bool("ignore-unpack-errors", false, "skip files of a container's archive that cannot be created")
 	set := f.StringArray("set", nil, "override a guest option as KEY=VALUE; can be repeated")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) (err error) {
@@ -166,7 +167,8 @@ A VM with a guest agent has booted when the agent answers. For other guests, the
 	f := cmd.Flags()
 	node := f.String("node", client.LocalNode, "node that reads the backup and runs the temporary guest")
 	f.BoolVar(&r.Boot, "boot", false, "also start the backup in a temporary guest")
-	f.DurationVar(&r.Timeout, "timeout", 0, "time that the guest has to boot (default "+api.DefaultBootTimeout.String()+")")
+	f.DurationVar(&r.Timeout, "timeout", 0,
+		"time that the guest has to boot (default "+api.DefaultBootTimeout.String()+")")
 	f.StringVar(&r.Storage, "target-storage", "", "storage for the temporary guest (default: where each disk was)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		switch r.Volume = args[0]; {
