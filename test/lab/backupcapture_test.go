@@ -114,7 +114,8 @@ func (r *room) mustBeOfOneInstant(id model.VMID) {
 	r.t.Helper()
 	var records [2]int
 	for i := range records {
-		count := fmt.Sprintf("tail -c +%d /srv/nas/images/%d/vm-%[2]d-disk-%d.raw | grep -ao SAUHLEDG | wc -l", 32<<20+1, id, i)
+		file := fmt.Sprintf("/srv/nas/images/%d/vm-%[1]d-disk-%d.raw", id, i)
+		count := fmt.Sprintf("tail -c +%d %s | grep -ao SAUHLEDG | wc -l", 32<<20+1, file)
 		records[i], _ = strconv.Atoi(r.Shell("n1", count))
 	}
 	if ahead := records[0] - records[1]; records[1] == 0 || ahead < 0 || ahead > 1 {

@@ -58,7 +58,9 @@ const (
 )
 
 // Reserve returns the space for a capture. fleecing is as in [Request]. Free must follow.
-func (s Scratch) Reserve(ctx context.Context, id model.VMID, fleecing string, logf func(string, ...any)) (*Space, error) {
+func (s Scratch) Reserve(
+	ctx context.Context, id model.VMID, fleecing string, logf func(string, ...any),
+) (*Space, error) {
 	if err := s.Free(ctx, id); err != nil {
 		return nil, err
 	}
@@ -210,7 +212,8 @@ func (sp *Space) allocate(ctx context.Context, size int64) (string, error) {
 func (s Scratch) capacity(context.Context) (storage.Capacity, error) {
 	var st unix.Statfs_t
 	err := unix.Statfs(s.Dir, &st)
-	return storage.Capacity{Total: int64(st.Blocks) * st.Bsize, Available: int64(st.Bavail) * st.Bsize}, err //nolint:gosec // below 8 EiB
+	total, free := int64(st.Blocks), int64(st.Bavail) //nolint:gosec // below 8 EiB
+	return storage.Capacity{Total: total * st.Bsize, Available: free * st.Bsize}, err
 }
 
 func (sp *Space) watch(

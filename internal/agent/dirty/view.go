@@ -39,7 +39,9 @@ type Export struct {
 
 // Open starts a view. still runs begin while the guest writes nothing. If track is not "", changes are tracked under
 // that name from one view to the next. After an error, the caller calls [Release].
-func Open(ctx context.Context, disks []Disk, track string, still func(begin func(context.Context) error) error) (*View, error) {
+func Open(
+	ctx context.Context, disks []Disk, track string, still func(begin func(context.Context) error) error,
+) (*View, error) {
 	disks = slices.Clone(disks)
 	for i, d := range disks {
 		disks[i] = d.capture()

@@ -28,6 +28,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qga/qgatest"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
 const firstDisk = "drive-virtio0"
@@ -154,6 +155,7 @@ func TestABitmapIsReplacedOnlyByAStoredBackup(t *testing.T) {
 }
 
 func TestReplicationContinuesDuringACapture(t *testing.T) {
+	testutil.Slow(t, "starts QEMU")
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
 	b.set(100, "virtio1", "nas:100/vm-100-disk-1.raw,backup=0")
@@ -232,11 +234,21 @@ func TestABitmapIsTrustedOnlyWhileItHasAllChanges(t *testing.T) {
 		trusted bool
 		do      func() error
 	}{
-		{"snapshot", true, func() error { return b.Snapshot(ctx, 100, disks.SnapshotRequest{Name: "one", Memory: true}, t.Logf) }},
+		{"snapshot", true, func() error {
+			return b.Snapshot(ctx, 100, disks.SnapshotRequest{Name: "one", Memory: true}, t.Logf)
+		}},
 		{"clone", true, func() error { return b.Clone(ctx, 100, disks.CloneRequest{NewID: 101}, t.Logf) }},
 		{"rollback", false, func() error { return b.Rollback(ctx, 100, "one", true, t.Logf) }},
 		{"resize", false, func() error { return b.Resize(ctx, 100, "virtio0", disks.Size{Bytes: 2 << 20}, t.Logf) }},
-		{"move", false, func() error { return b.Move(ctx, 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf) }},
+		{"move", false, func() error {
+			return b.Move(ctx, 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf)
+		}},
+		{"replacement", false, func() error {
+			p := b.process(100)
+			with := p.Spec()
+			qmptest.Eject(t, with.SpareSocket())
+			return errors.Join(p.Change(ctx, with.Without("virtio0"), "virtio0"), p.Change(ctx, with, "virtio0"))
+		}},
 		{"restart", false, func() error { b.stop(100); return b.Start(ctx, 100, nil, t.Logf) }},
 		{"sharing", false, func() error { b.files[102] = b.files[100]; return nil }},
 	} {

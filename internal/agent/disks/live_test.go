@@ -124,7 +124,8 @@ func TestACancelledCloneReleasesItsSourceWhileTheCopyHangs(t *testing.T) {
 		<-t.Context().Done()
 	}))
 	defer cancel()
-	if err := b.Clone(ctx, 100, disks.CloneRequest{NewID: 101}, func(string, ...any) {}); !errors.Is(err, context.Canceled) {
+	err := b.Clone(ctx, 100, disks.CloneRequest{NewID: 101}, func(string, ...any) {})
+	if !errors.Is(err, context.Canceled) {
 		t.Errorf("error %v", err)
 	}
 	b.viewless(100)
