@@ -37,6 +37,8 @@ func (t *target) fetch(ctx context.Context, id content.ID) ([]byte, error) {
 	case err != nil:
 		return nil, err
 	}
+	t.store.decoders <- struct{}{}
+	defer func() { <-t.store.decoders }()
 	encryptor := t.repo.ContentReader().ContentFormat().Encryptor()
 	data, err = decrypt(encryptor.Decrypt, data, hash[len(hash)-aes.BlockSize:])
 	if err == nil && info.CompressionHeaderID != content.NoCompression {

@@ -14,7 +14,7 @@ import (
 )
 
 // readSize is the largest read from an image.
-const readSize = 4 * chunkSize
+const readSize = 8 * chunkSize
 
 // imageWriter stores one image. It reads in one goroutine, and compresses and encrypts in others.
 type imageWriter struct {

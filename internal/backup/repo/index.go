@@ -11,7 +11,7 @@ import (
 // An image is a kopia object with two levels of indexes: it consists of segments, and a segment of chunks.
 const (
 	// chunkSize is the unit of deduplication, and what a backup reads for the smallest change.
-	chunkSize = 256 << 10
+	chunkSize = 128 << 10
 	// segmentSize is what one index of chunks covers. An incremental backup reads and writes only those that changed.
 	segmentSize = 64 << 20
 	// maxPiece is the size of the zeroes in an empty segment, and the size at which an index is split.

@@ -73,7 +73,11 @@ func newStore(at backup.Repository, set settings) (*store, error) {
 	if at.Password == "" {
 		return nil, model.Invalidf("password", "a repository requires a password")
 	}
-	s := &store{settings: set, slots: make(chan struct{}, uploads)}
+	s := &store{
+		settings: set,
+		slots:    make(chan struct{}, uploads),
+		decoders: make(chan struct{}, min(runtime.GOMAXPROCS(0), maxThreads)),
+	}
 	var err error
 	switch {
 	case at.S3 != nil:

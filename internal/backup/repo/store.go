@@ -21,11 +21,11 @@ const (
 	// attempts is how often a request is made. The pause between attempts doubles.
 	attempts = 4
 	// uploads limits the concurrent writes, each of which holds a copy of a pack.
-	uploads = 3
+	uploads = 2
 
 	// reserveBlob occupies space that a deletion or maintenance can use when the target is full. kopia ignores it.
 	reserveBlob blob.ID = "reserve"
-	// reserveSize holds the index entries that mark about 60 GiB of chunks as deleted.
+	// reserveSize holds the index entries that mark about 30 GiB of chunks as deleted.
 	reserveSize = 8 << 20
 )
 
@@ -76,7 +76,8 @@ type store struct {
 	backend  backend
 	location string
 	settings settings
-	slots    chan struct{}
+	// slots limits the uploads, and decoders the reads that decrypt at once, for which kopia takes 8 MiB each.
+	slots, decoders chan struct{}
 }
 
 // request makes attempts until one has a result. If none has, it ends the operation.

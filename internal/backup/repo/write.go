@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// maxThreads keeps a backup's memory below 256 MiB.
-	maxThreads = 4
+	// maxThreads keeps an operation's memory below 256 MiB. Each needs a pack and kopia's buffers, about 30 MiB.
+	maxThreads = 3
 	// maxPasses is how often a backup starts before it gives up.
 	maxPasses = 3
 	// imageSuffix is added to a device to name its file in the snapshot.

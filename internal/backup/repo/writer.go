@@ -15,7 +15,7 @@ import (
 )
 
 // flushAfter is the number of contents after which a session writes its index, which is in memory until then.
-const flushAfter = 32 << 10
+const flushAfter = 64 << 10
 
 // writer adds objects to a session. It is safe for concurrent use.
 type writer struct {
