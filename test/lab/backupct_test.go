@@ -49,9 +49,8 @@ func (c *dataContainer) mustKeepWriting() {
 func (c *dataContainer) backUp(storage string) (volume, log string) {
 	c.r.t.Helper()
 	a := c.r.Must("n1", fmt.Sprintf("backup create %s --storage %s", c.id, storage))
-	log = a.out + a.err
-	c.r.t.Log(log)
-	return regexp.MustCompile(storage + `:backup/\S+`).FindString(log), log
+	upid := regexp.MustCompile(`UPID:[^"\s]+`).FindString(c.r.Must("n1", "api get /nodes/n1/tasks typefilter=vzdump limit=1").out)
+	return regexp.MustCompile(storage + `:backup/\S+`).FindString(a.out), c.r.Must("n1", "task log "+upid).out
 }
 
 // mustBeRestored checks a running copy of a writing container.
@@ -85,13 +84,13 @@ func TestBackupOfARunningContainerRestores(t *testing.T) {
 	}
 	r.Must("n2", "ct stop 201")
 
-	if _, log := c.backUp("repo"); strings.Contains(log, "incremental") {
-		t.Error("the first backup is incremental")
+	if _, log := c.backUp("repo"); strings.Contains(log, "only the changes") {
+		t.Errorf("the first backup is incremental:\n%s", log)
 	}
 	c.write("second", 1<<20)
 	images, log := c.backUp("repo")
-	if !strings.Contains(log, "incremental") {
-		t.Error("the second backup is not incremental")
+	if !strings.Contains(log, "only the changes of rootfs, mp0") {
+		t.Errorf("the second backup is not incremental:\n%s", log)
 	}
 	c.mustKeepWriting()
 	r.Must("n1", "ct snapshot 200 after")
@@ -114,14 +113,14 @@ func TestBackupOfARunningContainerRestores(t *testing.T) {
 	}
 }
 
-// beginSlowBackup returns the task of a backup that is reading and cannot end by itself.
+// beginSlowBackup returns the task of a backup that has begun to read.
 func (c *dataContainer) beginSlowBackup(options string) string {
 	c.r.t.Helper()
 	out := c.r.Must("n1", "api post /nodes/n1/vzdump vmid=200 storage=nas "+options).out
 	upid := regexp.MustCompile(`UPID:[^"\s]+`).FindString(out)
 	c.r.Eventually("the backup reads", patience, func() error {
-		if c.r.Shell("n1", "pgrep -f 'agent backu[p]' && pgrep -f '\"nb[d]\"'; true") == "" {
-			return errors.New(c.r.Must("n1", "task log "+upid).out)
+		if log := c.r.Must("n1", "task log "+upid).out; !strings.Contains(log, "creating archive") {
+			return errors.New(log)
 		}
 		return nil
 	})
@@ -130,12 +129,9 @@ func (c *dataContainer) beginSlowBackup(options string) string {
 
 func (c *dataContainer) mustFailCleanly(upid, reason string) {
 	c.r.t.Helper()
-	c.r.Eventually("the backup has failed", patience, func() error {
-		if log := c.r.Must("n3", "task log "+upid).out; !strings.Contains(log, reason) {
-			return errors.New(log)
-		}
-		return nil
-	})
+	if a := c.r.Sauh("n3", "task wait "+upid); a.code == 0 || !strings.Contains(a.out+a.err, reason) {
+		c.r.t.Errorf("want a failure with %q: %s", reason, a)
+	}
 	c.mustBeReleased()
 }
 
