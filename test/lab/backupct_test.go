@@ -129,8 +129,15 @@ func (c *dataContainer) beginSlowBackup(options string) string {
 
 func (c *dataContainer) mustFailCleanly(upid, reason string) {
 	c.r.t.Helper()
-	if a := c.r.Sauh("n3", "task wait "+upid); a.code == 0 || !strings.Contains(a.out+a.err, reason) {
-		c.r.t.Errorf("want a failure with %q: %s", reason, a)
+	var log string
+	c.r.Eventually("the backup has failed", patience, func() error {
+		if log = c.r.Sauh("n3", "task log "+upid).out; !strings.Contains(log, "ERROR") {
+			return errors.New(log)
+		}
+		return nil
+	})
+	if !strings.Contains(log, reason) {
+		c.r.t.Errorf("the log lacks %q:\n%s", reason, log)
 	}
 	c.mustBeReleased()
 }
