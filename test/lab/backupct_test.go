@@ -118,25 +118,26 @@ func (c *dataContainer) beginSlowBackup(options string) string {
 	c.r.t.Helper()
 	out := c.r.Must("n1", "api post /nodes/n1/vzdump vmid=200 storage=nas "+options).out
 	upid := regexp.MustCompile(`UPID:[^"\s]+`).FindString(out)
-	c.r.Eventually("the backup reads", patience, func() error {
-		if log := c.r.Must("n1", "task log "+upid).out; !strings.Contains(log, "creating archive") {
+	if log := c.awaitLog(upid, "creating archive|ERROR"); strings.Contains(log, "ERROR") {
+		c.r.t.Fatal(log)
+	}
+	return upid
+}
+
+func (c *dataContainer) awaitLog(upid, pattern string) (log string) {
+	c.r.t.Helper()
+	c.r.Eventually("the task's log matches "+pattern, patience, func() error {
+		if log = c.r.Sauh("n1", "task log "+upid).out; !regexp.MustCompile(pattern).MatchString(log) {
 			return errors.New(log)
 		}
 		return nil
 	})
-	return upid
+	return log
 }
 
 func (c *dataContainer) mustFailCleanly(upid, reason string) {
 	c.r.t.Helper()
-	var log string
-	c.r.Eventually("the backup has failed", patience, func() error {
-		if log = c.r.Sauh("n3", "task log "+upid).out; !strings.Contains(log, "ERROR") {
-			return errors.New(log)
-		}
-		return nil
-	})
-	if !strings.Contains(log, reason) {
+	if log := c.awaitLog(upid, "TASK"); !strings.Contains(log, reason) {
 		c.r.t.Errorf("the log lacks %q:\n%s", reason, log)
 	}
 	c.mustBeReleased()
@@ -217,8 +218,15 @@ func TestBackupOfAProxmoxContainerRestores(t *testing.T) {
 	privileged := r.proxmoxArchive(102, config, "")
 	raw := r.proxmoxArchive(103, config+"unprivileged: 1\nlxc.mount.entry: /etc host none bind 0 0\n", "")
 	bind := r.proxmoxArchive(104, config+"unprivileged: 1\nmp2: /etc,mp=/host\n", "")
-	broken := r.proxmoxArchive(105, config+"unprivileged: 1\n", "rm -f tree/sbin/init; ln -s /bin/false tree/sbin/init")
+	broken := r.proxmoxArchive(105, config+"unprivileged: 1\n",
+		`rm tree/sbin/init; printf "#!/bin/sh\nsleep 3\n" >tree/sbin/init; chmod +x tree/sbin/init`)
 	r.Must("n1", "storage set nas --content images,rootdir,vztmpl,backup")
+	mustFail := func(line, reason string) { // Refused does not allow warnings before the error
+		t.Helper()
+		if a := r.Sauh("n1", line); a.code != 1 || !strings.Contains(a.err, reason) {
+			t.Errorf("want an error with %q, got %s", reason, a)
+		}
+	}
 
 	t.Log(r.Must("n1", "pct restore 200 "+plain+" --storage nas --start"))
 	c := &dataContainer{r: r, id: 200}
@@ -228,8 +236,8 @@ func TestBackupOfAProxmoxContainerRestores(t *testing.T) {
 	r.Must("n1", "ct stop 200")
 	before := r.Must("n1", "pct config 200").out + r.Must("n1", "storage content nas").out
 	r.onHost("truncate -s -100 " + filepath.Join(r.NAS(), "dump", filepath.Base(plain)))
-	r.Refused("n1", "pct restore 200 "+plain+" --storage nas --force", "truncated", "was not changed")
-	r.Refused("n1", "pct restore 200 "+bind+" --force --rootfs nas:0.01", "full", "was not changed")
+	mustFail("pct restore 200 "+plain+" --storage nas --force", "is corrupt")
+	mustFail("pct restore 200 "+bind+" --force --rootfs nas:0.01", "is full")
 	after := r.Must("n1", "pct config 200").out + r.Must("n1", "storage content nas").out
 	if volumes := regexp.MustCompile(`\S*vm-\d+-disk\S*`); !slices.Equal(volumes.FindAllString(before, -1),
 		volumes.FindAllString(after, -1)) {
@@ -250,5 +258,5 @@ func TestBackupOfAProxmoxContainerRestores(t *testing.T) {
 			"403 Permission check failed (only root@pam")
 	}
 	joe.gets("POST /nodes/n1/lxc vmid=201&restore=1&storage=nas&unprivileged=1&ostemplate="+privileged, "200 OK")
-	r.Refused("n1", "backup verify --boot --target-storage nas "+broken, "did not boot")
+	mustFail("backup verify --boot --target-storage nas "+broken, "did not boot")
 }

@@ -78,7 +78,7 @@ func (s *session) begin(ctx context.Context) error {
 				return err
 			}
 		}
-		if volumes[i].Socket = export.Socket; !s.Tree {
+		if volumes[i].Socket, volumes[i].Export = export.Socket, export.Name; !s.Tree {
 			s.result.Disks, s.result.Exports[v.Key] = append(s.result.Disks, disk), export
 		}
 	}

@@ -49,8 +49,9 @@ type export struct {
 
 	// overlay keeps all writes in memory, and opens the image read-only.
 	overlay bool
-	// socket is connected to an NBD server whose export named Key replaces the image. It requires overlay.
-	socket *os.File
+	// socket is connected to an NBD server whose export remoteName replaces the image. It requires overlay.
+	socket     *os.File
+	remoteName string
 }
 
 func newExport(dir, key string, img Image, readOnly bool) export {

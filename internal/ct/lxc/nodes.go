@@ -47,7 +47,7 @@ func (e export) blockdevs(ctx context.Context, inherit func(*os.File) (string, e
 		top = passThrough(e.Key, disk.Node())
 	}
 	if e.socket != nil {
-		top["backing"], err = nbdNode(e.socket, e.Key, inherit)
+		top["backing"], err = nbdNode(e.socket, e.remoteName, inherit)
 	} else {
 		disk.Direct = qemu.ProbeDirect(e.Image.Path)
 		nodes, err = qemu.Blockdevs(ctx, disk, inherit)

@@ -16,8 +16,9 @@ type TreeVolume struct {
 	// Key and Path are those of its [Mount].
 	Key, Path string
 	Image     Image
-	// Socket, for [ViewTree], may be connected to an NBD server whose export named Key is read instead of Image.
+	// Socket, for [ViewTree], may be connected to an NBD server whose Export is read instead of Image.
 	Socket *os.File
+	Export string
 }
 
 // ViewTree calls f with a read-only tree of volumes, of which the first is the root file system. The owners are the
@@ -59,7 +60,7 @@ func (t *tree) with(ctx context.Context, dir string, volumes []TreeVolume, f fun
 	}
 	v, view := volumes[0], t.unshift
 	e := volumeExport(dir, v.Key, v.Image, false)
-	e.overlay, e.socket = view, v.Socket
+	e.overlay, e.socket, e.remoteName = view, v.Socket, v.Export
 	return withMount(ctx, e, !view, func(mount, _ *os.File) error {
 		if t.sources == nil {
 			t.sources = map[string]*os.File{}
