@@ -124,8 +124,17 @@ func (v VMCapturer) Release(ctx context.Context, id model.VMID) error {
 }
 
 // undoBackup removes the lock of a backup that was interrupted. The capture of a VM is released already.
-func (s *Service) undoBackup(ctx context.Context, id model.VMID, kind model.GuestKind) error {
-	if kind == model.CT && s.ReleaseContainer != nil {
+func (s *Service) undoBackup(ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process) error {
+	if p != nil && p.Spec().Paused && !conf.Freeze() { // the stop mode starts a VM paused
+		status, err := machine{p}.responds(ctx)
+		if status == "prelaunch" {
+			err = machine{p}.resume(ctx)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if conf.Kind() == model.CT && s.ReleaseContainer != nil {
 		if err := s.ReleaseContainer(ctx, id); err != nil {
 			return err
 		}

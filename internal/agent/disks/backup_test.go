@@ -438,6 +438,22 @@ func TestFileSystemsAreFrozenForTheInstantOnly(t *testing.T) {
 	b.viewless(100)
 }
 
+func TestAVMThatAnInterruptedBackupStartedPausedIsResumed(t *testing.T) {
+	testutil.Slow(t, "starts QEMU")
+	b := newBench(t)
+	b.guest(100, storage.Raw)
+	plain := b.files[100] + "lock: backup\n"
+	b.files[100] = plain + "freeze: 1\n"
+	b.start(100)
+	b.must(b.Settle(t.Context(), 100, t.Logf))
+	if s, err := b.process(100).Status(t.Context()); err != nil || s.Running {
+		t.Errorf("a guest that is configured to start paused is %+v, %v", s, err)
+	}
+	b.files[100] = plain
+	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.runs(100)
+}
+
 func TestTheReaderOfAStoppedHAGuestDoesNotKeepItFromStarting(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)

@@ -42,7 +42,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 			thaw(context.WithoutCancel(ctx), p, logf)
 		}
 	case pveconf.LockBackup:
-		err = s.undoBackup(ctx, id, conf.Kind())
+		err = s.undoBackup(ctx, id, conf, p)
 	case LockDelete:
 		err = s.finishDelete(ctx, id, false, logf)
 	case LockRollback:
