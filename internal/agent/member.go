@@ -309,6 +309,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.FirewallLog.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Replication.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Backups.Run(m.Ctx) })
+	m.Routines.Go(func() { m.BackupRuns.ResumeRestarts(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.KeepKeys(m.Ctx) })
 	m.Routines.Go(func() { m.Storages.UnmountRemoved(m.Ctx, m.Log) })

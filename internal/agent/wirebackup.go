@@ -14,7 +14,9 @@ import (
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	core "sauh.dev/sauh/internal/core/vzdump"
 )
 
@@ -45,6 +47,7 @@ func (m *Member) wireBackups(a *Agent) {
 		Engine:      m.BackupEngine,
 		Capturers:   map[model.GuestKind]capture.Capturer{model.VM: m.CaptureVM, model.CT: m.CaptureContainer},
 		ClusterDump: a.Recovery.ClusterDump,
+		Restarts:    filepath.Join(a.Opts.Paths.Run, "backup-restarts"), Log: m.Log, HAStatus: m.haStatusForBackups,
 		Notify: func(ctx context.Context, o core.Options, upid string, outcomes []core.Outcome, err error) {
 			m.BackupJobs.Notify(ctx, o, upid, outcomes, err)
 		},
@@ -64,3 +67,14 @@ func (m *Member) wireBackups(a *Agent) {
 }
 
 func (m *Member) backupEngine() backup.Engine { return m.BackupEngine }
+
+func (m *Member) haStatusForBackups(id model.VMID) vzdump.HAStatus {
+	requested, managed := m.Resources.States()[id]
+	if !managed || !m.Worker.Armed() {
+		return vzdump.HAStatus{}
+	}
+	state := m.Worker.View().Statuses[id].State
+	return vzdump.HAStatus{
+		Managed: true, Leaving: requested != pveconf.HAStarted || state == ha.StatusMigrate || state == ha.StatusRelocate,
+	}
+}

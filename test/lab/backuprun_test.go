@@ -157,3 +157,46 @@ func TestBackupInStopModeRestartsTheGuestAndRunsTheScript(t *testing.T) {
 	g.Migrate("n1", "n2", true)
 	g.MustAnswer(patience)
 }
+
+func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
+	r := open(t)
+	c := newWritingContainer(r, "nas")
+	for i, interrupt := range []func(upid string){
+		func(upid string) { r.Must("n1", "task cancel "+upid) },
+		func(string) { r.Signal("n1", agentUnit, syscall.SIGKILL) },
+		func(string) { r.Must("n1", "ha relocate ct:200 --to n2") },
+	} {
+		if i == 2 {
+			r.Must("n1", "ha add ct:200")
+			r.Eventually("the guard has the container", patience, func() error {
+				if !r.Guest(200).marked("n1") {
+					return errors.New("its cgroup is not marked")
+				}
+				return nil
+			})
+		}
+		params := map[string]string{"vmid": "200", "storage": "nas", "mode": "stop", "bwlimit": "1"}
+		upid, err := r.API("n1").StartBackup(r.ctx(patience), "n1", params)
+		if err != nil {
+			t.Fatal(err)
+		}
+		waitFor := func(status string) {
+			t.Helper()
+			r.Eventually("the container is "+status, patience, func() error {
+				got, conf := r.Sauh("n3", "pct status 200"), r.Sauh("n3", "pct config 200").out
+				if !strings.Contains(got.out, status) || strings.Contains(conf, "lock:") != (status == "stopped") {
+					return errors.New(got.String() + conf)
+				}
+				return nil
+			})
+		}
+		waitFor("stopped")
+		interrupt(upid)
+		waitFor("running")
+		r.AllWell()
+	}
+	c.mustHaveData("n2")
+	if left := r.backupsOn("nas"); len(left) > 0 {
+		t.Errorf("interrupted backups are listed: %v", left)
+	}
+}

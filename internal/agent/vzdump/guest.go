@@ -34,6 +34,8 @@ type guestBackup struct {
 	conf *pveconf.Guest
 	// target is the new backup, once it exists.
 	target string
+	// down is why the guest does not run again after the mode stop.
+	down error
 }
 
 // guest backs up one guest.
@@ -56,7 +58,7 @@ func (r *run) guest(ctx context.Context, id model.VMID) (res backup.Result, err 
 		}
 		unlock() // HA does not wait for a script
 		b.hookOrWarn(ctx, "backup-abort")
-		return res, err
+		return res, errors.Join(err, b.down)
 	}
 	b.target = r.volume(res.Info.Name)
 	if r.at.Dump != "" {
@@ -64,6 +66,9 @@ func (r *run) guest(ctx context.Context, id model.VMID) (res backup.Result, err 
 	}
 	if err := b.hook(ctx, "backup-end"); err != nil {
 		r.logf("WARN: the backup is complete, but %v", err)
+	}
+	if b.down != nil {
+		return res, fmt.Errorf("%s is complete, but %w", r.volume(res.Info.Name), b.down)
 	}
 	return res, nil
 }
@@ -126,7 +131,7 @@ func unlocked(id model.VMID, conf *pveconf.Guest) error {
 
 // store locks the configuration, captures the guest and writes the backup. captured is called when the guest may
 // change again.
-func (b *guestBackup) store(ctx context.Context, captured func(context.Context) error) (res backup.Result, err error) {
+func (b *guestBackup) store(ctx context.Context, captured func()) (res backup.Result, err error) {
 	if err := b.lockConfig(ctx); err != nil {
 		return res, err
 	}
@@ -138,14 +143,13 @@ func (b *guestBackup) store(ctx context.Context, captured func(context.Context) 
 	if err != nil {
 		return res, errors.Join(err, b.unlockConfig(ctx))
 	}
-	if err = captured(ctx); err == nil {
-		request.Disks, request.Exports = c.Disks, c.Exports
-		slices.SortFunc(request.Disks, func(a, b backup.Disk) int { return strings.Compare(a.Device, b.Device) })
-		if c.Tree != nil {
-			request.Tree = &backup.Tree{Root: c.Tree.Root, Exclude: append(c.Tree.Exclude, b.o.ExcludePaths...)}
-		}
-		res, err = b.Engine.Backup(b.loggingProgress(ctx), b.at, request)
+	captured()
+	request.Disks, request.Exports = c.Disks, c.Exports
+	slices.SortFunc(request.Disks, func(a, b backup.Disk) int { return strings.Compare(a.Device, b.Device) })
+	if c.Tree != nil {
+		request.Tree = &backup.Tree{Root: c.Tree.Root, Exclude: append(c.Tree.Exclude, b.o.ExcludePaths...)}
 	}
+	res, err = b.Engine.Backup(b.loggingProgress(ctx), b.at, request)
 	if len(res.Incremental) > 0 {
 		b.logf("read only the changes of %s", strings.Join(res.Incremental, ", "))
 	}

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"slices"
 	"strings"
 	"sync"
@@ -30,21 +31,31 @@ const TaskType = "vzdump"
 // Deps are the dependencies of [Service].
 type Deps struct {
 	Node, Cluster string
-	Store         store.Store
-	Quorate       func() bool
-	Files         state.Guests
-	Tasks         guest.Tasks
-	Processes     *guest.Table
-	Hooks         *guest.Hooks
-	Starter       *lifecycle.Starter
-	Storages      *storages.Service
-	Catalog       *backups.Catalog
-	Engine        backup.Engine
-	Capturers     map[model.GuestKind]capture.Capturer
+	// Restarts is a directory that survives the agent, but not a reboot.
+	Restarts  string
+	Log       *slog.Logger
+	Store     store.Store
+	Quorate   func() bool
+	Files     state.Guests
+	Tasks     guest.Tasks
+	Processes *guest.Table
+	Hooks     *guest.Hooks
+	Starter   *lifecycle.Starter
+	Storages  *storages.Service
+	Catalog   *backups.Catalog
+	Engine    backup.Engine
+	Capturers map[model.GuestKind]capture.Capturer
+	HAStatus  func(model.VMID) HAStatus
 	// ClusterDump returns the cluster's configuration for a target that is encrypted or not.
 	ClusterDump func(ctx context.Context, encrypted bool) ([]byte, error)
 	// Notify is called once at the end of each run. It may be nil.
 	Notify func(ctx context.Context, o vzdump.Options, upid string, outcomes []vzdump.Outcome, err error)
+}
+
+// HAStatus is what HA wants of a guest.
+type HAStatus struct {
+	// Managed is set if HA starts the guest, and Leaving if it wants it to stop or to move.
+	Managed, Leaving bool
 }
 
 // Service implements api.BackupRuns.

@@ -5,15 +5,17 @@ import (
 	"errors"
 	"fmt"
 	"sync"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/lifecycle"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-func nothing(context.Context) error { return nil }
+func nothing() {}
 
 // inMode stores the guest, after shutting it down if the mode asks for that. A VM is started again paused, captured
 // before its first instruction and resumed, so it is down only for a restart. A container is down until the backup is
@@ -23,95 +25,126 @@ func (b *guestBackup) inMode(ctx context.Context) (backup.Result, error) {
 	if p == nil || b.o.Mode != vzdump.Stop {
 		return b.store(ctx, nothing)
 	}
-	restarted := sync.OnceFunc(b.Tasks.Locks.Restarting(b.id))
+	if err := b.checkRestartable(ctx, p); err != nil {
+		return backup.Result{}, err
+	}
+	if err := b.setRestart(b.id, stopping); err != nil {
+		return backup.Result{}, err
+	}
+	defer func() {
+		if b.task.Stopping().Err() == nil { // otherwise the next agent completes the restart
+			b.clearRestart(b.id)
+		}
+	}()
+	restarted := b.hideFromHA(ctx)
 	defer restarted()
 	if err := b.shutDown(ctx, p); err != nil {
 		return backup.Result{}, err
 	}
-	if b.conf.Kind() == model.CT {
-		res, err := b.store(ctx, nothing)
-		return res, b.afterRestart(err, b.restart(ctx, false))
-	}
-	if err := b.restart(ctx, true); err != nil {
-		restarted()
-		b.logf("WARN: %v", err)
+	if b.conf.Kind() == model.CT || ctx.Err() != nil {
+		defer b.restart(ctx, false)
 		return b.store(ctx, nothing)
 	}
+	b.restart(ctx, true)
 	restarted()
-	resume := sync.OnceValue(func() error { return b.resume(ctx) })
-	res, err := b.store(ctx, func(context.Context) error { return resume() })
-	if err != nil {
-		_ = resume() // also if the capture failed; the first error matters
-	}
-	return res, err
+	resume := sync.OnceFunc(func() { b.resume(ctx) })
+	defer resume()
+	return b.store(ctx, resume)
 }
 
-// afterRestart keeps a complete backup, even if the guest did not start again.
-func (b *guestBackup) afterRestart(backupErr, restartErr error) error {
-	if backupErr == nil && restartErr != nil {
-		b.logf("WARN: %v", restartErr)
-		return nil
-	}
-	return errors.Join(backupErr, restartErr)
-}
-
-func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
+func (b *guestBackup) checkRestartable(ctx context.Context, p *guest.Process) error {
 	if p.Paused(ctx) {
 		return model.Errorf(model.ErrBusy, "a paused guest cannot shut down; resume it, or use the mode snapshot")
 	}
 	if err := b.Starter.Startable(ctx, b.id); err != nil {
 		return fmt.Errorf("the guest was left running because it would fail to start again: %w", err)
 	}
-	if err := b.hook(ctx, "pre-stop"); err != nil {
-		return err
-	}
-	b.logf("shutting down the guest")
-	b.Hooks.PreStop(ctx, b.id, b.logf)
-	if err := p.Shutdown(ctx, b.o.StopWait); err != nil {
-		return fmt.Errorf("%w; use the mode snapshot, or raise stopwait", err)
-	}
-	cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-	defer cancel()
-	if err := p.WaitCleaned(cleanup); err != nil {
-		return fmt.Errorf("the guest shut down and was not started again: %w", err)
-	}
-	return nil
+	return b.hook(ctx, "pre-stop")
 }
 
-// restart starts the guest, also after the user has cancelled the task. It leaves that to HA or to the node's shutdown
-// if they have interrupted the backup.
-func (b *guestBackup) restart(ctx context.Context, paused bool) error {
-	var interrupted *guest.InterruptedError
-	if errors.As(context.Cause(ctx), &interrupted) {
-		return nil
+// hideFromHA keeps HA from taking the shutdown for a crash until done is called. HA cannot interrupt the backup
+// meanwhile, so the backup gives way by itself when the HA manager wants the guest to move or to stop.
+func (b *guestBackup) hideFromHA(ctx context.Context) (done func()) {
+	const checkEvery = time.Second
+	show := b.Tasks.Locks.Restarting(b.id)
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for state.Sleep(ctx, checkEvery); ctx.Err() == nil; state.Sleep(ctx, checkEvery) {
+			if b.HAStatus(b.id).Leaving {
+				b.Tasks.Locks.Cancel(b.id, "HA")
+			}
+		}
+	})
+	return sync.OnceFunc(func() {
+		cancel()
+		wg.Wait()
+		show()
+	})
+}
+
+func interrupted(ctx context.Context) bool {
+	var by *guest.InterruptedError
+	return errors.As(context.Cause(ctx), &by)
+}
+
+// shutDown also waits if the user cancels the task: a guest that has been asked to shut down must be started again.
+func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
+	wait, cancel := context.WithCancel(b.task.Stopping())
+	defer cancel()
+	b.logf("shutting down the guest")
+	b.Hooks.PreStop(ctx, b.id, b.logf)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	defer context.AfterFunc(ctx, func() {
+		if interrupted(ctx) {
+			cancel()
+		}
+	})()
+	if err := p.Shutdown(wait, b.o.StopWait); err != nil {
+		b.logf("WARN: if the guest still shuts down, start it with `%s start %s`", b.conf.Kind().Command(), b.id)
+		return fmt.Errorf("%w; use the mode snapshot, or raise stopwait", err)
+	}
+	return errors.Join(p.WaitCleaned(b.task.Stopping()), b.setRestart(b.id, starting))
+}
+
+// restart starts the guest, also after the backup has failed or was cancelled. It leaves that to HA if HA has
+// interrupted the backup.
+func (b *guestBackup) restart(ctx context.Context, paused bool) {
+	if interrupted(ctx) && b.HAStatus(b.id).Managed || b.task.Stopping().Err() != nil {
+		return
 	}
 	ctx = context.WithoutCancel(ctx)
 	b.hookOrWarn(ctx, "pre-restart")
 	b.logf("starting the guest")
 	if err := b.Starter.Start(ctx, lifecycle.Request{ID: b.id, Paused: paused, Log: b.logf}); err != nil {
-		return fmt.Errorf("the guest shut down but failed to start: %w", err)
-	}
-	if !paused {
+		b.down = fmt.Errorf("the guest shut down but failed to start: %w", err)
+	} else if !paused {
 		b.hookOrWarn(ctx, "post-restart")
 	}
-	return nil
 }
 
-func (b *guestBackup) resume(ctx context.Context) error {
+func (b *guestBackup) resume(ctx context.Context) {
 	p := b.Processes.Get(b.id)
 	if p == nil {
-		return nil
+		return
 	}
-	control, err := p.Control()
-	if err == nil {
-		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
-		defer cancel()
-		err = control.Resume(cleanup)
+	if err := resume(ctx, p); err != nil {
+		b.down = fmt.Errorf("the guest is still paused: %w; run `sauh vm resume %s`", err, b.id)
+		return
 	}
-	if err != nil {
-		return fmt.Errorf("resume the guest: %w; run `sauh vm resume %s`", err, b.id)
-	}
+	b.clearRestart(b.id)
 	b.logf("the guest is running again")
 	b.hookOrWarn(ctx, "post-restart")
-	return nil
+}
+
+func resume(ctx context.Context, p *guest.Process) error {
+	control, err := p.Control()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	return control.Resume(ctx)
 }

@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // Local runs operations in this process.
@@ -56,7 +57,8 @@ func (Local) Annotate(ctx context.Context, at backup.Location, name string, a ba
 // Delete implements backup.Engine. It tries all names, and returns the errors of all.
 func (Local) Delete(ctx context.Context, at backup.Location, names ...string) error {
 	return with(ctx, at, func(t backup.Target) (err error) {
-		for _, name := range names {
+		for i, name := range names {
+			storage.Progress(ctx, int64(i), int64(len(names)))
 			if ctx.Err() != nil {
 				return errors.Join(err, context.Cause(ctx))
 			}

@@ -115,7 +115,9 @@ func (p Process) call(ctx context.Context, r request) (outcome, error) {
 				if done = m.Progress.Done; r.Op != opMaintain {
 					stall.Reset(limit)
 				}
-				storage.Progress(ctx, done, m.Progress.Total)
+				if r.Op != opDelete { // it counts backups, not bytes
+					storage.Progress(ctx, done, m.Progress.Total)
+				}
 			}
 		case <-stall.C:
 			return c.cancel(model.Errorf(model.ErrUnavailable, "no progress for %s; check that storage %s and the "+
