@@ -132,31 +132,39 @@ func TestBackupPruneSurvivesAnAgentKillAndAPowerCut(t *testing.T) {
 	}
 }
 
-// interruptPrune freezes the worker of a prune on n1 as soon as it has changed dir, injects the fault, and waits for the
-// agent to return.
+// interruptPrune stops the worker of a prune on n1 as soon as it has changed dir, injects the fault, and waits for the
+// agent to return. Until then, the worker runs only between two looks.
 func (r *room) interruptPrune(storage, dir string, fault func()) {
 	r.t.Helper()
-	root := fmt.Sprintf("/proc/%d/root", r.Node("n1").PID)
-	workers := root + "/sys/fs/cgroup/sauh/backup/"
+	dir = fmt.Sprintf("/proc/%d/root%s", r.Node("n1").PID, dir)
 	files := func() (n int) {
-		_ = filepath.WalkDir(root+dir, func(string, fs.DirEntry, error) error { n++; return nil })
+		_ = filepath.WalkDir(dir, func(string, fs.DirEntry, error) error { n++; return nil })
 		return n
 	}
-	before := files()
+	isWorker := func(pid int) bool {
+		command, _ := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
+		return strings.Contains(string(command), "\x00agent\x00backup")
+	}
+	before, worker := files(), &os.Process{Pid: -1}
 	prune := r.Exec(r.t.Context(), "n1", "sauh", "backup", "prune", "--keep-last", "1", "--storage", storage)
 	testutil.Must(r.t, prune.Start())
 	testutil.Must(r.t, testutil.Poll(time.Millisecond, patience, func() error {
-		if files() == before {
-			return errors.New("the prune has not begun")
+		if !isWorker(worker.Pid) {
+			pids := r.Node("n1").PIDs
+			i := slices.IndexFunc(pids, isWorker)
+			if i < 0 {
+				return errors.New("no worker is running")
+			}
+			worker = testutil.Value(os.FindProcess(pids[i]))(r.t)
 		}
-		return os.WriteFile(workers+"cgroup.freeze", []byte("1"), 0)
+		if err := worker.Signal(syscall.SIGSTOP); err != nil || files() != before {
+			return err
+		}
+		return errors.Join(errors.New("the prune has not begun"), worker.Signal(syscall.SIGCONT))
 	}))
-	if len(testutil.Value(os.ReadFile(workers+"cgroup.procs"))(r.t)) == 0 {
-		r.t.Fatal("the prune was over before the fault")
-	}
 	fault()
+	_ = worker.Kill() // a stopped worker does not notice that its agent is gone
 	r.AgentsAnswer("n1")
-	r.Shell("n1", "f=/sys/fs/cgroup/sauh/backup/cgroup.freeze; [ ! -e $f ] || echo 0 >$f")
 	if prune.Wait() == nil {
 		r.t.Error("the interrupted prune reported success")
 	}

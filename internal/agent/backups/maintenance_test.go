@@ -78,7 +78,8 @@ func TestAnInterruptedMaintenanceIsTakenOver(t *testing.T) {
 	n.Put("backup/maintenance/vault", `{"node":"n2","started":1}`)
 	for runs, offline := range []bool{false, true} {
 		l.othersOffline.Store(offline)
-		if err := n.Member.Backups.Maintain(t.Context(), "vault", time.Unix(2, 0)); err != nil || e.count("Maintain") != runs {
+		err := n.Member.Backups.Maintain(t.Context(), "vault", time.Unix(2, 0))
+		if err != nil || e.count("Maintain") != runs {
 			t.Errorf("holder offline %t: %d runs, %v", offline, e.count("Maintain"), err)
 		}
 	}

@@ -64,7 +64,8 @@ func TestARefusedRepositoryChangesNothing(t *testing.T) {
 	change := func(c api.StorageChange) error { return n.Member.Storages.ChangeStorage(t.Context(), "vault", c) }
 	wrong := api.StorageChange{Set: map[string]string{"password": "another", "disable": "1"}}
 	testutil.WantErrorWith(t, change(wrong), model.ErrInvalid, "wrong password")
-	testutil.WantErrorWith(t, change(api.StorageChange{Delete: []string{"password"}}), model.ErrInvalid, "requires the password")
+	deleted := api.StorageChange{Delete: []string{"password"}}
+	testutil.WantErrorWith(t, change(deleted), model.ErrInvalid, "requires the password")
 	e.set(func(context.Context) error { return storage.Away("connection refused") })
 	moved := api.StorageChange{Set: map[string]string{"endpoint": "other.invalid"}}
 	testutil.WantErrorWith(t, change(moved), model.ErrUnavailable, "connection refused")
@@ -92,7 +93,8 @@ func TestALocalRepositoryIsCreatedOnlyOnceOnEachNode(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrUnavailable, "not available")
 
 	unmounted := map[string]string{"type": "kopia", "path": t.TempDir(), "is_mountpoint": "1", "password": "secret"}
-	testutil.WantErrorWith(t, n.Member.Storages.AddStorage(t.Context(), "usb", unmounted), model.ErrUnavailable, "nothing is mounted")
+	err = n.Member.Storages.AddStorage(t.Context(), "usb", unmounted)
+	testutil.WantErrorWith(t, err, model.ErrUnavailable, "nothing is mounted")
 	if e.count("Init") != 1 {
 		t.Errorf("%d repositories were created", e.count("Init"))
 	}
@@ -139,5 +141,6 @@ func TestAnS3RepositoryIsAddedWithItsCertificate(t *testing.T) {
 	testutil.Must(t, n.Member.Storages.AddStorage(t.Context(), "vault", params))
 	testutil.Value(n.Member.Backups.List(t.Context(), "vault"))(t)
 	wrong := api.StorageChange{Set: map[string]string{"password": "another"}}
-	testutil.WantErrorWith(t, n.Member.Storages.ChangeStorage(t.Context(), "vault", wrong), model.ErrInvalid, "wrong password")
+	err := n.Member.Storages.ChangeStorage(t.Context(), "vault", wrong)
+	testutil.WantErrorWith(t, err, model.ErrInvalid, "wrong password")
 }

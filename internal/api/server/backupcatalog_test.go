@@ -21,10 +21,12 @@ func TestBackupsRequireTheStorageOrTheirGuest(t *testing.T) {
 	const space, guest = "/storage/nas:Datastore.AllocateSpace", "/vms/100:VM.Backup"
 	const allocate, audit = "/storage/nas:Datastore.Allocate", "/storage/nas:Datastore.Audit"
 	for _, line := range []string{
-		"GET " + backupOf100, "PUT " + backupOf100 + " protected=1", "DELETE " + backupOf100, "DELETE " + nasPrune + "?vmid=100",
+		"GET " + backupOf100, "PUT " + backupOf100 + " protected=1", "DELETE " + backupOf100,
+		"DELETE " + nasPrune + "?vmid=100",
 	} {
 		for grants, refusal := range map[string]string{
-			space + " " + guest: "", allocate: "", space + " /vms/101:VM.Backup": "VM.Backup", audit + " " + guest: "Permission check failed",
+			space + " " + guest: "", allocate: "", space + " /vms/101:VM.Backup": "VM.Backup",
+			audit + " " + guest: "Permission check failed",
 		} {
 			b.grant(t, strings.Fields(grants))
 			b.want(t, "joe@pve", line, refusal, grants)
@@ -47,7 +49,8 @@ func TestConfigurationBackupsAndRepositoryLocationsAreOnlyForRoot(t *testing.T) 
 	const config = nasContent + "/nas:backup/config"
 	for _, line := range []string{
 		"GET " + config, "PUT " + config + " notes=x", "DELETE " + config, "DELETE " + nasPrune + "?type=config",
-		"POST /storage storage=vault&type=kopia&backend=s3", "PUT /storage/nas endpoint=s3.invalid", "PUT /storage/nas password=x",
+		"POST /storage storage=vault&type=kopia&backend=s3",
+		"PUT /storage/nas endpoint=s3.invalid", "PUT /storage/nas password=x",
 	} {
 		b.want(t, "joe@pve", line, "root", "an administrator")
 		b.want(t, access.Root, line, "", "root")
@@ -67,7 +70,8 @@ func TestFailingBackupsDoNotHideOtherContent(t *testing.T) {
 	b.grant(t, nil)
 	b.f.Fail["BackupCatalog.List"] = errors.New("not responding")
 	got := sendAs(b.srv, access.Root, "GET", nasContent, "")
-	if !strings.Contains(got.Body.String(), "vm-100-disk-0") || !strings.Contains(got.Header().Get(api.WarningHeader), "not responding") {
+	warning := got.Header().Get(api.WarningHeader)
+	if !strings.Contains(got.Body.String(), "vm-100-disk-0") || !strings.Contains(warning, "not responding") {
 		t.Errorf("got %v %s", got.Header(), got.Body)
 	}
 	if got := sendAs(b.srv, access.Root, "GET", nasContent+"?content=backup", ""); got.Code == 200 {

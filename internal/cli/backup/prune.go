@@ -31,7 +31,8 @@ func pruneBackups(env *command.Env) *cobra.Command {
 	rules := retentionFlags(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		f, err := filter(args)
-		typ, known := map[string]string{"": "", "vm": "qemu", "qemu": "qemu", "ct": "lxc", "lxc": "lxc", "config": "config"}[*kind]
+		types := map[string]string{"": "", "vm": "qemu", "qemu": "qemu", "ct": "lxc", "lxc": "lxc", "config": "config"}
+		typ, known := types[*kind]
 		switch {
 		case err != nil:
 			return err

@@ -20,14 +20,16 @@ const (
 
 func TestRepositoriesAreReadAndWrittenUnchanged(t *testing.T) {
 	for options, shared := range map[string]bool{
-		"path /backups": false, "path /backups;shared 1;is_mountpoint yes": true, s3Options + ";tls 0": true, sftpOptions: true,
+		"path /backups": false, "path /backups;shared 1;is_mountpoint yes": true,
+		s3Options + ";tls 0": true, sftpOptions: true,
 	} {
 		text := repositorySection(options)
 		all := testutil.Value(pveconf.ParseStorages(text))(t)
 		if st := all[0]; st.Shared != shared || st.LateWrites || st.Content[0] != "backup" || st.Unsupported != "" {
 			t.Errorf("%s: got %+v", options, st)
 		}
-		if got := testutil.Value(pveconf.PrintStorages(all))(t); strings.TrimSpace(string(got)) != strings.TrimSpace(string(text)) {
+		got := testutil.Value(pveconf.PrintStorages(all))(t)
+		if strings.TrimSpace(string(got)) != strings.TrimSpace(string(text)) {
 			t.Errorf("%s is written as %q", options, got)
 		}
 		if ignored := pveconf.IgnoredStorageSettings(text); len(ignored) > 0 {

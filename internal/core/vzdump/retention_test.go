@@ -52,7 +52,7 @@ func TestRetentionMarksAsProxmoxVEDoes(t *testing.T) {
 		{"hours", "keep-hourly=2", "-2026-01-01T09 +2026-01-01T10 +2026-01-02T10"},
 		{"days without backups do not count", "keep-daily=2", "-2026-01-01T10 -2026-01-05T09 +2026-01-05T10 +2026-03-01T10"},
 		{"days are local", "keep-daily=2", "+2026-01-01T23 +2026-01-02T01"},
-		{"a covered day is skipped", "keep-last=1,keep-daily=1", "-2026-01-01T10 +2026-01-02T10 -2026-01-03T09 +2026-01-03T10"},
+		{"covered days", "keep-last=1,keep-daily=1", "-2026-01-01T10 +2026-01-02T10 -2026-01-03T09 +2026-01-03T10"},
 		{"weeks begin on Monday", "keep-weekly=2", "-2026-01-10T10 +2026-01-11T10 +2026-01-12T10"},
 		{"a week spans two years", "keep-weekly=2", "+2025-12-28T10 -2025-12-29T10 +2026-01-04T10"},
 		{"months", "keep-monthly=2", "-2024-01-31T10 -2025-01-01T10 +2025-01-31T10 +2026-01-01T10"},
@@ -94,7 +94,9 @@ func TestRetentionProperties(t *testing.T) {
 	random := rand.New(rand.NewPCG(testutil.Seed(t), 0))
 	count := func() int { return max(0, random.IntN(7)-3) }
 	for range 500 {
-		r := vzdump.Retention{Last: count(), Hourly: count(), Daily: count(), Weekly: count(), Monthly: count(), Yearly: count()}
+		r := vzdump.Retention{
+			Last: count(), Hourly: count(), Daily: count(), Weekly: count(), Monthly: count(), Yearly: count(),
+		}
 		if parsed, err := vzdump.ParseRetention(r.String()); err != nil || parsed != r {
 			t.Fatalf("%s is read back as %s, %v", r, parsed, err)
 		}
@@ -123,7 +125,8 @@ func TestRetentionProperties(t *testing.T) {
 				mixed = append(mixed, b)
 			}
 			later := b.Time.Add(time.Second)
-			mixed = append(mixed, vzdump.Candidate{VMID: 100, Time: later, Protected: true}, vzdump.Candidate{VMID: 101, Time: later})
+			mixed = append(mixed, vzdump.Candidate{VMID: 100, Time: later, Protected: true},
+				vzdump.Candidate{VMID: 101, Time: later})
 		}
 		random.Shuffle(len(mixed), func(i, j int) { mixed[i], mixed[j] = mixed[j], mixed[i] })
 		for i, mark := range vzdump.MarkBackups(mixed, r, time.UTC) {

@@ -23,7 +23,9 @@ const (
 
 func (h *Storages) backupRoutes() []rest.Route {
 	const at = " /nodes/{node}/storage/{storage}/"
-	prune := []rest.Param{rest.Text("prune-backups"), rest.NoSchema(rest.OneOf("type", "qemu", "lxc", "config")), rest.VMID()}
+	prune := []rest.Param{
+		rest.Text("prune-backups"), rest.NoSchema(rest.OneOf("type", "qemu", "lxc", "config")), rest.VMID(),
+	}
 	return []rest.Route{
 		rest.OnNode("PUT"+at+"content/{volume...}", h.annotate, rest.MaxText("notes", maxNotes), rest.Flag("protected")),
 		rest.OnNode("GET"+at+"prunebackups", h.planPrune, prune...),
@@ -137,7 +139,9 @@ func (h *Storages) deleteBackup(ctx context.Context, c *rest.Call, volid string)
 }
 
 func pruneRequest(c *rest.Call) (api.PruneRequest, error) {
-	r := api.PruneRequest{Storage: c.Args["storage"], Retention: c.Args["prune-backups"], Type: backup.Type(c.Args["type"])}
+	r := api.PruneRequest{
+		Storage: c.Args["storage"], Retention: c.Args["prune-backups"], Type: backup.Type(c.Args["type"]),
+	}
 	if c.Args.Has("vmid") {
 		r.VMID = c.Args.VMID()
 	}
@@ -181,8 +185,8 @@ func (h *Storages) prune(ctx context.Context, c *rest.Call) (any, error) {
 	return h.backups.StartPrune(ctx, r)
 }
 
-// MayUseVolume requires a privilege on the storage for a volume that is no backup. A backup takes the right to allocate,
-// and the handler then checks its guest.
+// MayUseVolume requires a privilege on the storage for a volume that is not a backup. For a backup, it requires the
+// privilege to allocate, and the handler checks the guest.
 func MayUseVolume(privilege string) func(*rest.Call) error {
 	return func(c *rest.Call) error {
 		path := "/storage/" + c.Args["storage"]
