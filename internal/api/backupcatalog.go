@@ -65,6 +65,7 @@ func MarkBackups(
 	candidates := make([]vzdump.Candidate, len(all))
 	for i, b := range all {
 		candidates[i] = vzdump.Candidate{Type: string(b.Type), VMID: b.VMID, Time: b.Time, Protected: b.Protected}
+		candidates[i].Corrupt = b.Verification != nil && b.Verification.State == backup.Failed
 	}
 	marked := make([]MarkedBackup, len(all))
 	for i, m := range vzdump.MarkBackups(candidates, r, zone) {

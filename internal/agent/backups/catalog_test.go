@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"testing"
 
@@ -16,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/vzdump"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -99,12 +101,25 @@ func TestPruneDeletesOnlyWhatIsSelectedAndNotKept(t *testing.T) {
 		a(100, 1), a(100, 1)+".protected", a(100, 2), a(100, 3), a(101, 1), a(101, 2), renamed, config1, config2)
 	catalog := n.Member.Backups
 
-	testutil.Must(t, catalog.Prune(t.Context(), "nas", "", backup.VM, 100, t.Logf))
+	testutil.Must(t, n.Run(catalog.StartPrune(t.Context(), api.PruneRequest{Storage: "nas", VMID: 100})))
 	wantArchives(t, n, config1, config2, renamed, a(100, 1), a(100, 3), a(101, 1), a(101, 2))
 	testutil.Must(t, n.Run(catalog.StartPrune(t.Context(), api.PruneRequest{Storage: "nas"})))
 	wantArchives(t, n, config1, config2, renamed, a(100, 1), a(100, 3), a(101, 2))
 	testutil.Must(t, n.Run(catalog.StartPrune(t.Context(), api.PruneRequest{Storage: "nas", WithCluster: true})))
 	wantArchives(t, n, config2, renamed, a(100, 1), a(100, 3), a(101, 2))
+}
+
+func TestPruningAfterABackupKeepsItAndThoseFromTheFuture(t *testing.T) {
+	a := archiveName
+	n, dump := withArchives(t, "", a(100, 1), a(100, 2), a(100, 3), a(100, 4), a(101, 1))
+	created, log := testutil.Value(n.Member.Backups.Find(t.Context(), "nas:backup/"+a(100, 2)))(t), ""
+	logf := func(format string, args ...any) { log += fmt.Sprintf(format, args...) }
+	at := backup.Location{Storage: dump, Dump: dump}
+	testutil.Must(t, n.Member.Backups.PruneAfter(t.Context(), at, vzdump.Retention{Last: 1}, created, logf))
+	wantArchives(t, n, a(100, 2), a(100, 3), a(100, 4), a(101, 1))
+	if !strings.Contains(log, "WARN: 2 backup(s) are dated after") {
+		t.Errorf("no warning in %q", log)
+	}
 }
 
 func TestAMissingOrInvalidRetentionDeletesNothing(t *testing.T) {
@@ -114,9 +129,6 @@ func TestAMissingOrInvalidRetentionDeletesNothing(t *testing.T) {
 		n, _ := withArchives(t, options, archiveName(100, 1), archiveName(100, 2))
 		_, err := n.Member.Backups.StartPrune(t.Context(), api.PruneRequest{Storage: "nas"})
 		testutil.WantErrorWith(t, err, model.ErrInvalid, want)
-		if err := n.Member.Backups.Prune(t.Context(), "nas", "", backup.VM, 100, t.Logf); (err == nil) != (options == "") {
-			t.Errorf("%q: got %v", options, err)
-		}
 		wantArchives(t, n, archiveName(100, 1), archiveName(100, 2))
 	}
 }

@@ -37,25 +37,33 @@ func (c *Catalog) Retention(storage, text string) (r vzdump.Retention, set bool,
 	return r, set, err
 }
 
-// Prune deletes the backups of a type and a guest that the retention does not keep. A retention of "" is the storage's;
-// if that has none, all backups are kept. A zero type or guest selects all guests.
-func (c *Catalog) Prune(
-	ctx context.Context, storage, retention string, typ backup.Type, vmid model.VMID, logf func(string, ...any),
+// PruneAfter prunes the older backups of the guest that has just got the backup created. It never deletes that one,
+// nor those with a later time, which a wrong clock or time zone can cause.
+func (c *Catalog) PruneAfter(
+	ctx context.Context, at backup.Location, r vzdump.Retention, created backup.Info, logf func(string, ...any),
 ) error {
-	r, _, err := c.Retention(storage, retention)
-	if err != nil || r.KeepsAll() {
-		return err
+	if r.KeepsAll() {
+		return nil
 	}
-	at, err := c.Locate(ctx, storage)
-	if err != nil {
-		return err
+	later := map[string]bool{}
+	err := c.prune(ctx, at, r, created.Name, func(b backup.Info) bool {
+		same := b.Type == created.Type && b.VMID == created.VMID
+		if same && b.Name != created.Name && b.Time.After(created.Time) {
+			later[b.Name] = true
+		}
+		return same && !later[b.Name]
+	}, logf)
+	if len(later) > 0 {
+		logf("WARN: %d backup(s) are dated after the new one and were not pruned; check the clocks and time zones",
+			len(later))
 	}
-	return c.PruneAt(ctx, at, r, api.PruneRequest{Type: typ, VMID: vmid}.Selects, logf)
+	return err
 }
 
-// PruneAt is Prune for any location, such as a directory that is no storage.
-func (c *Catalog) PruneAt(
-	ctx context.Context, at backup.Location, r vzdump.Retention, selects func(backup.Info) bool, logf func(string, ...any),
+// prune deletes the selected backups that r does not keep, except the one named spared.
+func (c *Catalog) prune(
+	ctx context.Context, at backup.Location, r vzdump.Retention, spared string, selects func(backup.Info) bool,
+	logf func(string, ...any),
 ) error {
 	logf("prune backups with retention: %s", r)
 	for try := 1; ; try++ {
@@ -65,7 +73,7 @@ func (c *Catalog) PruneAt(
 		}
 		var names []string
 		for _, b := range api.MarkBackups(all, r, selects, time.Local) {
-			if b.Mark == vzdump.Remove {
+			if b.Mark == vzdump.Remove && b.Name != spared {
 				names = append(names, b.Name)
 			}
 		}
@@ -127,6 +135,6 @@ func (c *Catalog) StartPrune(ctx context.Context, req api.PruneRequest) (string,
 		if err != nil {
 			return err
 		}
-		return c.PruneAt(ctx, at, r, req.Selects, t.Logf)
+		return c.prune(ctx, at, r, "", req.Selects, t.Logf)
 	})
 }

@@ -138,16 +138,14 @@ func (r *run) prune(ctx context.Context, created backup.Info) {
 }
 
 func (r *run) pruneLike(ctx context.Context, created backup.Info) error {
-	if r.o.Storage != "" {
-		return r.Catalog.Prune(ctx, r.o.Storage, r.o.Prune, created.Type, created.VMID, r.logf)
-	}
 	retention, err := vzdump.ParseRetention(r.o.Prune)
-	if err != nil || retention.KeepsAll() {
+	if r.o.Storage != "" {
+		retention, _, err = r.Catalog.Retention(r.o.Storage, r.o.Prune)
+	}
+	if err != nil {
 		return err
 	}
-	return r.Catalog.PruneAt(ctx, r.at, retention, func(i backup.Info) bool {
-		return i.Type == created.Type && i.VMID == created.VMID
-	}, r.logf)
+	return r.Catalog.PruneAfter(ctx, r.at, retention, created, r.logf)
 }
 
 func (r *run) writeOptions(id model.VMID, name string) backup.WriteOptions {

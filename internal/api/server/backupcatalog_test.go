@@ -36,9 +36,11 @@ func TestBackupsRequireTheStorageOrTheirGuest(t *testing.T) {
 	for _, line := range []string{"DELETE " + nasPrune, "DELETE " + nasContent + "/nas:100/vm-100-disk-0.qcow2"} {
 		b.want(t, "joe@pve", line, "Datastore.Allocate", "only the guest")
 	}
-	got := sendAs(b.srv, "joe@pve", "GET", nasContent+"?content=backup", "").Body.String()
-	if strings.Count(got, `"vmid":100`) != 3 || strings.Count(got, `"volid"`) != 3 {
-		t.Errorf("the guest's user sees %s", got)
+	for _, path := range []string{nasContent + "?content=backup", nasPrune} {
+		got := sendAs(b.srv, "joe@pve", "GET", path, "").Body.String()
+		if strings.Count(got, `"vmid":100`) != 3 || strings.Count(got, `"volid"`) != 3 {
+			t.Errorf("the guest's user sees %s", got)
+		}
 	}
 }
 

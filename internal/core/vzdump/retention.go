@@ -39,11 +39,27 @@ type Candidate struct {
 	// Time is zero for a renamed archive.
 	Time      time.Time
 	Protected bool
+	// Corrupt is set if the backup failed its verification.
+	Corrupt bool
 }
 
 // MarkBackups returns the mark of each backup, by the rules of Proxmox VE. Hours, days, ISO weeks, months and years are
-// those of zone. Protected and renamed backups are kept and do not count.
+// those of zone. Protected and renamed backups are kept and do not count. A corrupt backup expires like any
+// other, but never displaces an intact one.
 func MarkBackups(backups []Candidate, r Retention, zone *time.Location) []Mark {
+	marks, intact := markAll(backups, r, zone), slices.Clone(backups)
+	for i, b := range intact {
+		intact[i].Protected = b.Protected || b.Corrupt // so that it does not count
+	}
+	for i, mark := range markAll(intact, r, zone) {
+		if mark == Keep {
+			marks[i] = Keep
+		}
+	}
+	return marks
+}
+
+func markAll(backups []Candidate, r Retention, zone *time.Location) []Mark {
 	type guest struct {
 		typ  string
 		vmid model.VMID

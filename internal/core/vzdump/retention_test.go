@@ -43,12 +43,14 @@ func TestParseRetention(t *testing.T) {
 
 func TestRetentionMarksAsProxmoxVEDoes(t *testing.T) {
 	zone := time.FixedZone("", 2*3600)
-	// A backup is written as its expected mark (+ keep, - remove, ! protected) and its time in zone.
+	// A backup is written as its expected mark (+ keep, - remove, ! protected) and its time in zone,
+	// followed by x if it is corrupt.
 	for _, c := range []struct{ name, retention, backups string }{
 		{"all", "keep-all=1", "+2026-01-01T10 !2026-01-02T10 +2026-01-03T10"},
 		{"last", "keep-last=2", "-2026-01-01T10 +2026-01-02T10 +2026-01-03T10"},
 		{"protected ones do not count", "keep-last=1", "-2026-01-01T10 +2026-01-02T10 !2026-01-03T10"},
 		{"nor cover their day", "keep-daily=1", "-2026-01-01T10 +2026-01-02T10 !2026-01-02T11"},
+		{"corrupt ones displace none", "keep-last=1", "-2026-01-01T10 +2026-01-02T10 -2026-01-03T10x +2026-01-04T10x"},
 		{"hours", "keep-hourly=2", "-2026-01-01T09 +2026-01-01T10 +2026-01-02T10"},
 		{"days without backups do not count", "keep-daily=2", "-2026-01-01T10 -2026-01-05T09 +2026-01-05T10 +2026-03-01T10"},
 		{"days are local", "keep-daily=2", "+2026-01-01T23 +2026-01-02T01"},
@@ -65,8 +67,9 @@ func TestRetentionMarksAsProxmoxVEDoes(t *testing.T) {
 		var backups []vzdump.Candidate
 		var want []vzdump.Mark
 		for b := range strings.FieldsSeq(c.backups) {
+			b, corrupt := strings.CutSuffix(b, "x")
 			at := testutil.Value(time.ParseInLocation("2006-01-02T15", b[1:], zone))(t)
-			backups = append(backups, vzdump.Candidate{Type: "qemu", VMID: 100, Time: at.UTC(), Protected: b[0] == '!'})
+			backups = append(backups, vzdump.Candidate{VMID: 100, Time: at.UTC(), Protected: b[0] == '!', Corrupt: corrupt})
 			want = append(want, map[byte]vzdump.Mark{'+': vzdump.Keep, '-': vzdump.Remove, '!': vzdump.Protected}[b[0]])
 		}
 		got := vzdump.MarkBackups(backups, testutil.Value(vzdump.ParseRetention(c.retention))(t), zone)

@@ -162,6 +162,9 @@ func (h *Storages) planPrune(ctx context.Context, c *rest.Call) (any, error) {
 	marked, err := h.backups.PlanPrune(ctx, r)
 	rows := []rest.Object{}
 	for _, b := range marked {
+		if api.MayUseBackup(c.Who, r.Storage, b.Info) != nil {
+			continue
+		}
 		o := rest.Object{"volid": r.Storage + ":" + b.Name, "type": string(b.Type), "mark": string(b.Mark), "ctime": 0}
 		if !b.Time.IsZero() {
 			o["ctime"] = b.Time.Unix()
