@@ -24,7 +24,7 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 	go func() { _ = server.Serve(l) }()
 	t.Cleanup(func() { _ = server.Close() })
 	r.Must("n1", "notification target add webhook jobs --url http://"+l.Addr().String())
-	r.Must("n1", "notification matcher add jobs --target jobs --match-field exact:job-id=pooled")
+	r.Must("n1", "notification matcher add pooled --target jobs --match-field exact:job-id=pooled")
 	r.Must("n1", "storage set nas --content images,rootdir,vztmpl,backup")
 	r.Must("n1", "pool create saved")
 	r.Must("n1", "api post /nodes/n1/qemu vmid=181 name=first memory=64 virtio0=nas:0.01 pool=saved")
@@ -100,7 +100,7 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 	r.Must("n1", "backup job remove pooled")
 	for _, line := range []string{
 		"storage remove sealed", "vm destroy 181", "vm destroy 182", "api delete /pools/saved",
-		"api delete /cluster/notifications/matchers/jobs", "api delete /cluster/notifications/endpoints/webhook/jobs",
+		"api delete /cluster/notifications/matchers/pooled", "api delete /cluster/notifications/endpoints/webhook/jobs",
 	} {
 		r.Must("n1", line)
 	}
