@@ -154,10 +154,6 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 		if err != nil {
 			j.Err = err
 		}
-		if busy := p.Busy(v); len(busy) > 0 {
-			l.Log.Warn("backup job is still running, and is not started again on these nodes", "job", j.ID, "nodes",
-				busy)
-		}
 		p.Begin(j, inv, v, l.Node, rand.Text(), now)
 	}
 	jobs, _ := snap.Get(JobsKey)

@@ -255,12 +255,15 @@ func TestANodeThatIsStillRunningAJobDoesNotStartItAgain(t *testing.T) {
 	simulate(t, "all 1", func(c *cluster) {
 		c.locked(func() { c.duration["n2"] = 12 * time.Minute })
 		c.until(21)
-		c.expect("10 n1 [100] config, 10 n2 [101 102], 20 n1 [100] config", "n1 info, n1 info", "running")
+		c.expect("10 n1 [100] config, 10 n2 [101 102], 20 n1 [100] config", "n1 error, n1 info, n1 info", "running")
 		if _, err := c.nodes["n3"].RunBackupJob(c.t.Context(), "j"); !errors.Is(err, model.ErrBusy) {
 			c.t.Errorf("a manual run: %v", err)
 		}
 		c.until(29)
-		c.expect("", "n2 info", "OK")
+		c.expect("", "n2 info", "node n2 skipped this run")
+		if j := c.job(); j.LastSuccess != 0 {
+			c.t.Errorf("got %+v", j)
+		}
 	})
 }
 

@@ -91,7 +91,7 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 		{"user.cfg", "acl:1:/vms/100:@ghosts:PVEVMUser:\n", "line 1: group 'ghosts' does not exist"},
 		{"user.cfg", "group:ops:ghost@pve::\n", "line 1: user 'ghost@pve' does not exist"},
 		{"jobs.cfg", "\ufeffvzdump: nightly\r\n\tall 1\r\n\tschedule daily\r\n\ttmpdir /x\r\n", "job nightly: tmpdir has no effect"},
-		{"vzdump.conf", "pigz: 4\r\n", "pigz has no effect"},
+		{"vzdump.conf", "tmpdir: /x\r\n", "tmpdir has no effect"},
 		{"jobs.cfg", "realm-sync: a\n\trealm corp\n", "runs only jobs of type vzdump"},
 		{"vzdump.cron", "0 2 * * * root vzdump --all 1\n", "no backup will run"},
 		{"status.cfg", "influxdb: a\n", "metric servers"},

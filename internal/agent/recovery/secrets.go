@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
+	"path"
+	"regexp"
 	"slices"
 	"time"
 
@@ -18,8 +20,8 @@ import (
 // withoutSecretsWarning is what a restore says about a backup without secrets.
 const withoutSecretsWarning = "this backup is from an unencrypted storage and has no secrets, so the cluster gets a " +
 	"new certificate authority: reinstall the other nodes before you reconnect them, and then set the passwords, " +
-	"API tokens and second factors of users, and the credentials of storages, Ceph, realms, fence devices and " +
-	"notification targets again"
+	"API tokens and second factors of users, and the credentials of storages, Ceph, realms, fence devices, " +
+	"notification targets and the HTTP proxy again"
 
 // ClusterDump returns the configuration for a backup job, in the format that [Service.Restore] reads. Only a dump for
 // an encrypted target has the secrets: with them, whoever can read the storage would be root on every node.
@@ -35,12 +37,27 @@ func (s *Service) ClusterDump(ctx context.Context, encrypted bool) ([]byte, erro
 	return file.Data, err
 }
 
+var (
+	proxyUser = regexp.MustCompile(`(?im)^([ \t#]*http_proxy[ \t]*:[ \t]*(?:\w+://)?).*@`)
+	clientKey = regexp.MustCompile(`(?im)^[ \t#]*client-key\b.*\n?`)
+)
+
+// withoutSecrets removes the cluster's credentials. What users have put into guests' settings and into the URLs and
+// headers of webhooks stays.
 func withoutSecrets(d dump.Dump) dump.Dump {
 	d.NoSecrets = true
 	d.KVs = slices.DeleteFunc(slices.Clone(d.KVs), func(kv store.KV) bool {
 		return kv.Key != state.CACertKey &&
 			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey)
 	})
+	for i, kv := range d.KVs {
+		switch path.Base(kv.Key) { // which includes the last valid copy that HA keeps
+		case "datacenter.cfg":
+			d.KVs[i].Value = proxyUser.ReplaceAll(kv.Value, []byte("$1"))
+		case "domains.cfg":
+			d.KVs[i].Value = clientKey.ReplaceAll(kv.Value, nil)
+		}
+	}
 	return d
 }
 

@@ -82,7 +82,7 @@ func New(d Deps) *Service {
 func (s *Service) SelectBackups(ctx context.Context, sel vzdump.Selection) ([]model.VMID, error) {
 	var all, members []model.VMID
 	for _, g := range s.Files.List() {
-		if len(sel.VMIDs) > 0 || g.Config.Lock() != "create" { // such a guest has no data yet, or is a boot test
+		if sel.Admits(g.Config) {
 			all = append(all, g.ID)
 		}
 	}

@@ -5,6 +5,9 @@ import "strings"
 // LockBackup is the lock in the configuration of a guest that is being backed up.
 const LockBackup = "backup"
 
+// LockCreate is the lock of a guest that has no data yet, or exists only for a boot test.
+const LockCreate = "create"
+
 // BackupDisk is a disk or a mount point, and whether a backup contains it.
 type BackupDisk struct {
 	Disk

@@ -222,13 +222,13 @@ func (r *reader) target() (storage, dumpDir string) {
 
 func (r *reader) compression() (name string, threads int) {
 	zstd, pigz := r.integer("zstd", 0, maxThreads), r.integer("pigz", 0, maxThreads)
-	if pigz > 0 {
-		r.ignore("pigz", "gzip uses one thread; use compress=zstd for several")
+	if pigz == 1 { // in Proxmox VE, half of the cores
+		pigz = 0
 	}
 	switch value := r.values["compress"]; value {
 	case "0":
 	case "gzip":
-		return value, 0
+		return value, int(pigz)
 	case "1":
 		r.warnings = append(r.warnings, "compress=1 selects zstd, because Sauh does not write lzo")
 		fallthrough

@@ -84,7 +84,7 @@ func TestAnInvalidParameterIsNamed(t *testing.T) {
 
 func TestAParameterWithoutEffectGivesAWarning(t *testing.T) {
 	for _, text := range []string{
-		"tmpdir=/t", "pigz=2", "mailto=a@example.com", "notification-mode=legacy-sendmail", "fleecing=enabled=0",
+		"tmpdir=/t", "mailto=a@example.com", "notification-mode=legacy-sendmail", "fleecing=enabled=0",
 		"performance=max-workers=4", "performance=pbs-entries-max=9", "pbs-change-detection-mode=data", "compress=1",
 		"mailnotification=failure notification-mode=notification-system", "maxfiles=3", "color=red", "all=1",
 	} {
@@ -130,5 +130,13 @@ func TestParametersTakePrecedenceOverTheStorageAndTheDefaults(t *testing.T) {
 	if _, _, err := vzdump.ParseDefaults([]byte("\nmode: quick\n")); err == nil ||
 		!strings.HasPrefix(err.Error(), "line 2: mode") {
 		t.Errorf("got %v", err)
+	}
+}
+
+func TestPigzSetsTheThreadsOfGzip(t *testing.T) {
+	for pigz, want := range map[string]int{"0": 0, "1": 0, "3": 3} {
+		if o, err := vzdump.ParseOptions(params("all=1 compress=gzip zstd=8 pigz=" + pigz)); err != nil || o.Threads != want {
+			t.Errorf("pigz=%s: got %d threads, %v", pigz, o.Threads, err)
+		}
 	}
 }

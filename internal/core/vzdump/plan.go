@@ -124,8 +124,8 @@ type View struct {
 	Online   func(node string) bool
 }
 
-// Busy returns the nodes that are still working on the latest run, in order.
-func (p Plan) Busy(v View) (nodes []string) {
+// busy returns the nodes that are still working on the latest run, in order.
+func (p Plan) busy(v View) (nodes []string) {
 	for _, node := range slices.Sorted(maps.Keys(p.Parts)) {
 		if part, seen := p.Parts[node], v.Progress[node]; seen.Part == part.ID && !seen.Done && v.Online(node) {
 			nodes = append(nodes, node)
@@ -134,17 +134,20 @@ func (p Plan) Busy(v View) (nodes []string) {
 	return nodes
 }
 
-// Begin starts a run with a unique id. A busy node is not given a new part; it keeps the one that it has. One online
+// Begin starts a run with a unique id. A busy node is not given a new part; it keeps the one that it has,
+// and the run counts as failed. One online
 // node also backs up the cluster's configuration, and self, which is known to run jobs, is preferred for it.
 func (p *Plan) Begin(j Job, inv Inventory, v View, self, id string, now time.Time) {
-	busy, before := p.Busy(v), p.Parts
+	busy, before := p.busy(v), p.Parts
 	p.Start, p.User, p.Parts, p.Problems = now.Unix(), "", map[string]Part{}, nil
 	for _, node := range busy {
 		p.Parts[node] = before[node]
+		p.Problems = append(p.Problems,
+			"node "+node+" skipped this run, because it was still working on an earlier one; schedule the job less often")
 	}
 	o, err := inv.Options(j)
 	if err != nil {
-		p.Problems = []string{"the job cannot run: " + err.Error()}
+		p.Problems = append(p.Problems, "the job cannot run: "+err.Error())
 		return
 	}
 	guests, missing := inv.Select(j)

@@ -12,6 +12,11 @@ import (
 // Empty reports whether s names no guests.
 func (s Selection) Empty() bool { return len(s.VMIDs) == 0 && s.Pool == "" && !s.All }
 
+// Admits reports whether s may select a guest. One that is still being created must be named to be selected.
+func (s Selection) Admits(conf *pveconf.Guest) bool {
+	return len(s.VMIDs) > 0 || conf.Lock() != pveconf.LockCreate
+}
+
 // Select returns the selected guests in ascending order. guests are all guests of the cluster, and pool are the members
 // of s.Pool. missing are the guests that s.VMIDs names but that do not exist; report them as failures.
 func (s Selection) Select(guests, pool []model.VMID) (selected, missing []model.VMID) {
@@ -45,9 +50,6 @@ type Guest struct {
 	// Config is shared, and must not be changed.
 	Config *pveconf.Guest
 }
-
-// unfinished reports whether the guest is still being created or restored, or exists only for a boot test.
-func (g Guest) unfinished() bool { return g.Config.Lock() == "create" }
 
 // Storage is what a job needs to know of its target.
 type Storage struct {
@@ -116,7 +118,7 @@ func (inv Inventory) Options(j Job) (Options, error) {
 func (inv Inventory) Select(j Job) (guests []Guest, missing []model.VMID) {
 	selected, missing := j.Select(slices.Collect(maps.Keys(inv.Guests)), inv.Pools[j.Pool])
 	for _, id := range selected {
-		if g := inv.Guests[id]; (j.Node == "" || j.Node == g.Node) && (len(j.VMIDs) > 0 || !g.unfinished()) {
+		if g := inv.Guests[id]; (j.Node == "" || j.Node == g.Node) && j.Admits(g.Config) {
 			guests = append(guests, g)
 		}
 	}
@@ -126,7 +128,7 @@ func (inv Inventory) Select(j Job) (guests []Guest, missing []model.VMID) {
 // Uncovered returns the guests that no enabled job can back up, in ascending order.
 func (inv Inventory) Uncovered(jobs []Job) []Guest {
 	left := maps.Clone(inv.Guests)
-	maps.DeleteFunc(left, func(_ model.VMID, g Guest) bool { return g.unfinished() })
+	maps.DeleteFunc(left, func(_ model.VMID, g Guest) bool { return g.Config.Lock() == pveconf.LockCreate })
 	for _, j := range jobs {
 		o, err := inv.Options(j)
 		if err != nil || !j.Enabled {
