@@ -45,6 +45,7 @@ func (m *Member) wireBackups(a *Agent) {
 		Node: m.Name, Cluster: m.Cluster.Name, Store: m.Store, Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks,
 		Processes: m.Processes, Hooks: m.Hooks, Starter: m.Starter, Storages: m.Storages, Catalog: m.Backups,
 		Engine:      m.BackupEngine,
+		Disks:       m.DiskOps,
 		Capturers:   map[model.GuestKind]capture.Capturer{model.VM: m.CaptureVM, model.CT: m.CaptureContainer},
 		ClusterDump: a.Recovery.ClusterDump,
 		Restarts:    filepath.Join(a.Opts.Paths.Run, "backup-restarts"), Log: m.Log, HAStatus: m.haStatusForBackups,

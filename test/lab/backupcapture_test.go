@@ -176,7 +176,7 @@ func TestBackupAndCloneAreOfOneInstantAndNeverStallTheGuest(t *testing.T) {
 func TestBackupGivesWayToHA(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "storage set nas --content images,backup")
-	g := r.Guest(163).On("n3").Protected()
+	g := r.Guest(163).On("n3")
 	interrupted := func(node, upid, by string) {
 		t.Helper()
 		if err := r.API(node).WaitTask(r.ctx(patience), upid, nil, nil); err == nil || !strings.Contains(err.Error(), by) {
@@ -185,6 +185,7 @@ func TestBackupGivesWayToHA(t *testing.T) {
 	}
 
 	upid := g.slowBackup("n3")
+	g.Protected()                    // which lets the backup continue
 	r.suspend("n3", r.backupWorkers) // so that it does not notice the crash
 	crashed := g.QEMU()
 	if err := syscall.Kill(crashed.pid, syscall.SIGKILL); err != nil {

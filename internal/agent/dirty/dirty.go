@@ -271,13 +271,14 @@ func (d Disk) prepare(ctx context.Context) error {
 }
 
 func (d Disk) addScratch(ctx context.Context, size int64) error {
-	path, release, err := d.Scratch(ctx, size)
+	path, release, err := d.Scratch(ctx, storage.RoundUp(size, granularity)) // aligned for direct I/O
 	if err != nil {
 		return err
 	}
 	defer release()
 	// The guest's flushes would otherwise wait for the scratch image, and fail with it.
-	cache := map[string]bool{"no-flush": true}
+	// Without flushes, only direct I/O reports a failed write, after which a backup would read wrong data.
+	cache := map[string]bool{"no-flush": true, "direct": d.captured && qemu.ProbeDirect(path)}
 	file := append(qemu.ImageFile(path), qemu.Option{Name: "cache", Value: cache})
 	return d.QEMU.Plug(ctx, "blockdev-add", map[string]any{
 		"driver": "raw", "node-name": d.scratch(), "size": size, "file": file, "cache": cache,

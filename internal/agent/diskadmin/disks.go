@@ -67,7 +67,7 @@ type settling struct {
 func (g *Service) RecoverInterrupted(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	wg.Go(func() { g.freeScratch(ctx) })
+	wg.Go(func() { g.sweepBackups(ctx) })
 	all := map[model.VMID]*settling{}
 	for ctx.Err() == nil {
 		for _, f := range g.Files.List() {
@@ -82,7 +82,7 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 			entry := g.Processes.Get(f.ID)
 			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Cloned() || p.Capture().Active) { // the guest may be paused, or its file systems frozen
 				s.next, s.patience = time.Time{}, 0
-			} else if !disks.Unsettled(f.Config, entry != nil) {
+			} else if !g.Disks.Unsettled(f.ID, f.Config, entry != nil) {
 				continue
 			}
 			if f.Node != g.Node || time.Now().Before(s.next) {
@@ -102,11 +102,11 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 	}
 }
 
-// freeScratch deletes the scratch volumes that interrupted backups have left, until ctx ends.
-func (g *Service) freeScratch(ctx context.Context) {
+// sweepBackups deletes what interrupted backups have left on this node, until ctx ends.
+func (g *Service) sweepBackups(ctx context.Context) {
 	for ctx.Err() == nil {
 		pause := settlePace
-		for _, id := range g.Disks.Scratch().Left() {
+		for _, id := range g.Disks.BackupsLeft() {
 			if p := qemuvm.Of(g.Processes.Get(id)); g.Processes.Unknown(id) != nil || p != nil && p.Capture().Active {
 				continue // QEMU may have them open
 			}
@@ -114,7 +114,7 @@ func (g *Service) freeScratch(ctx context.Context) {
 			if err != nil {
 				continue
 			}
-			if err := g.Disks.Scratch().Free(ctx, id); err != nil {
+			if err := g.Disks.SweepBackup(ctx, id); err != nil {
 				g.Log.Warn("cannot clean up after an interrupted backup yet", "vmid", id, "err", err)
 				pause = 30 * settlePace
 			}

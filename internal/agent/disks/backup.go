@@ -139,5 +139,5 @@ func (s *Service) undoBackup(ctx context.Context, id model.VMID, conf *pveconf.G
 			return err
 		}
 	}
-	return s.unlock(ctx, id, "remove the lock of a backup", func(*pveconf.Guest) error { return nil })
+	return s.UnlockAfterBackup(ctx, id)
 }

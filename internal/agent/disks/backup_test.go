@@ -97,6 +97,31 @@ func (b *bench) set(id model.VMID, key, value string) {
 	b.must(b.Edit(b.t.Context(), id, "test", func(conf *pveconf.Guest) error { return conf.Set(key, value) }))
 }
 
+func (b *bench) lockForBackup(id model.VMID) {
+	b.t.Helper()
+	_, err := b.LockForBackup(b.t.Context(), id)
+	b.must(err)
+}
+
+func TestOnlyThisNodesOwnBackupLockIsRemoved(t *testing.T) {
+	b := newBench(t)
+	b.guest(100)
+	b.lockForBackup(100)
+	b.must(b.SweepBackup(t.Context(), 100))
+	b.must(b.Settle(t.Context(), 100, t.Logf))
+	b.unlocked(100)
+
+	b.lockForBackup(100)
+	b.must(b.Remove(t.Context(), 100)) // HA recovers it elsewhere
+	b.must(b.SweepBackup(t.Context(), b.BackupsLeft()[0]))
+	b.guest(100)
+	b.set(100, "lock", pveconf.LockBackup) // it is back, and a script locks it
+	b.must(b.Settle(t.Context(), 100, t.Logf))
+	if _, err := b.LockForBackup(t.Context(), 100); !errors.Is(err, model.ErrBusy) || b.Unsettled(100, b.conf(100), false) {
+		t.Errorf("a backup under the lock %q: %v", b.conf(100).Lock(), err)
+	}
+}
+
 func TestACaptureKeepsItsInstantWhileTheGuestWrites(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2, storage.Raw)
@@ -161,7 +186,7 @@ func TestReplicationContinuesDuringACapture(t *testing.T) {
 	b.set(100, "virtio1", "nas:100/vm-100-disk-1.raw,backup=0")
 	b.start(100)
 	b.backUp("repo", true)
-	b.set(100, "lock", pveconf.LockBackup)
+	b.lockForBackup(100)
 	c := b.capture(capture.Request{Track: "repo"})
 	image, p := b.connect(c.Exports[firstDisk]), b.process(100)
 	var volumes []dirty.Volume
@@ -428,7 +453,7 @@ func TestFileSystemsAreFrozenForTheInstantOnly(t *testing.T) {
 	asked(freeze, thaw)
 
 	// An agent dies at the instant.
-	b.set(100, "lock", pveconf.LockBackup)
+	b.lockForBackup(100)
 	b.must(errors.Join(b.process(100).NoteCapture(recorded), b.process(100).Execute(t.Context(), "stop", nil, nil)))
 	b.adopt(100)
 	b.must(b.Settle(t.Context(), 100, t.Logf))
@@ -442,14 +467,15 @@ func TestAVMThatAnInterruptedBackupStartedPausedIsResumed(t *testing.T) {
 	testutil.Slow(t, "starts QEMU")
 	b := newBench(t)
 	b.guest(100, storage.Raw)
-	plain := b.files[100] + "lock: backup\n"
-	b.files[100] = plain + "freeze: 1\n"
+	b.set(100, "freeze", "1")
+	b.lockForBackup(100)
 	b.start(100)
 	b.must(b.Settle(t.Context(), 100, t.Logf))
 	if s, err := b.process(100).Status(t.Context()); err != nil || s.Running {
 		t.Errorf("a guest that is configured to start paused is %+v, %v", s, err)
 	}
-	b.files[100] = plain
+	b.set(100, "freeze", "0")
+	b.lockForBackup(100)
 	b.must(b.Settle(t.Context(), 100, t.Logf))
 	b.runs(100)
 }
@@ -479,7 +505,7 @@ func TestTheReaderOfAStoppedHAGuestDoesNotKeepItFromStarting(t *testing.T) {
 
 func TestTheLockOfAContainersBackupGoesWhenItsCaptureIsReleased(t *testing.T) {
 	b, _ := containerBench(t)
-	b.set(200, "lock", pveconf.LockBackup)
+	b.lockForBackup(200)
 	busy := errors.New("still mounted")
 	b.ReleaseContainer = func(context.Context, model.VMID) error { return busy }
 	if err := b.Settle(t.Context(), 200, t.Logf); !errors.Is(err, busy) || b.conf(200).Lock() == "" {

@@ -91,7 +91,7 @@ type Service struct {
 	Containers Containers
 	// ReleaseContainer is the containers' capture.Capturer.Release. It may be nil.
 	ReleaseContainer func(ctx context.Context, id model.VMID) error
-	// ScratchDir is capture.Scratch.Dir.
+	// ScratchDir is capture.Scratch.Dir. It also has the records of this node's backup locks.
 	ScratchDir string
 	// Storage opens a storage that this node may use.
 	Storage func(name string) (storage.Driver, error)

@@ -100,7 +100,7 @@ func (s *Service) Unlock(ctx context.Context, id model.VMID, logf Logf) error {
 // Unsettled reports whether a guest's file has something for Settle, if nobody works on it.
 func Unsettled(conf *pveconf.Guest, running bool) bool {
 	switch conf.Lock() {
-	case LockSnapshot, LockDelete, LockSuspending, pveconf.LockBackup:
+	case LockSnapshot, LockDelete, LockSuspending:
 		return true
 	case LockRollback:
 		return !running

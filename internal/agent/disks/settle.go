@@ -42,6 +42,9 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 			thaw(context.WithoutCancel(ctx), p, logf)
 		}
 	case pveconf.LockBackup:
+		if !s.ownsBackupLock(id, conf) {
+			return nil
+		}
 		err = s.undoBackup(ctx, id, conf, p)
 	case LockDelete:
 		err = s.finishDelete(ctx, id, false, logf)

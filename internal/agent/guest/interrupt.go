@@ -2,13 +2,15 @@ package guest
 
 import (
 	"context"
+	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // LockBackup holds a guest while it is backed up.
-const LockBackup = "backup"
+const LockBackup = pveconf.LockBackup
 
 // interruptTimeout is how long an interrupted operation may take to release its guest. It covers a few QMP commands
 // and one write to the store.
@@ -29,6 +31,10 @@ type interruptible struct {
 	cancel context.CancelCauseFunc
 	// restarting is set while the holder itself stops or starts the guest.
 	restarting bool
+	// borrowers are waited for before the holder unlocks or restarts the guest.
+	borrowers sync.WaitGroup
+	// unlocking refuses new borrowers.
+	unlocking bool
 }
 
 // TryLockInterruptible is TryLock for a long operation that must never delay HA, a drain or a node shutdown. They end
@@ -39,11 +45,32 @@ func (l *Locks) TryLockInterruptible(ctx context.Context, id model.VMID, what st
 		return nil, nil, err
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
+	holder := &interruptible{cancel: cancel}
 	l.mu.Lock()
-	l.yielding[id] = &interruptible{cancel: cancel}
+	l.yielding[id] = holder
 	l.mu.Unlock()
 	l.Released() // HA may have seen the guest as busy
-	return ctx, func() { unlock(); cancel(nil) }, nil
+	return ctx, func() {
+		l.mu.Lock()
+		holder.unlocking = true
+		l.mu.Unlock()
+		holder.borrowers.Wait()
+		unlock()
+		cancel(nil)
+	}, nil
+}
+
+// TryLockOrBorrow is TryLock for a short operation that does not disturb a backup. If an interruptible holder has the
+// lock, it keeps it, and does not unlock or restart the guest until the operation has ended.
+func (l *Locks) TryLockOrBorrow(id model.VMID, what string) (unlock func(), err error) {
+	l.mu.Lock()
+	if holder := l.yielding[id]; holder != nil && !holder.restarting && !holder.unlocking {
+		defer l.mu.Unlock()
+		holder.borrowers.Add(1)
+		return holder.borrowers.Done, nil
+	}
+	l.mu.Unlock()
+	return l.TryLock(id, what)
 }
 
 // Restarting declares that the holder of an interruptible lock stops and starts the guest itself, so that HA does not
@@ -51,10 +78,14 @@ func (l *Locks) TryLockInterruptible(ctx context.Context, id model.VMID, what st
 func (l *Locks) Restarting(id model.VMID) (done func()) {
 	set := func(restarting bool) {
 		l.mu.Lock()
-		if holder := l.yielding[id]; holder != nil {
+		holder := l.yielding[id]
+		if holder != nil {
 			holder.restarting = restarting
 		}
 		l.mu.Unlock()
+		if holder != nil && restarting {
+			holder.borrowers.Wait()
+		}
 		l.Released()
 	}
 	set(true)

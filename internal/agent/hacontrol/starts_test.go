@@ -48,7 +48,7 @@ func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
-	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nlock: create\n")
+	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nlock: backup\n")
 	for range 40 {
 		tryStart(n, ha.FailConfigLocked)
 	}
@@ -70,7 +70,7 @@ func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 		}
 		return strings.Contains(text, want)
 	}
-	for _, want := range []string{"a test", "attempt 1: VM is locked (create)", "attempt 32, as before: VM is locked (create)", "attempt 41: "} {
+	for _, want := range []string{"a test", "attempt 1: VM is locked (backup)", "attempt 32, as before: VM is locked (backup)", "attempt 41: "} {
 		testutil.Eventually(t, "the log says "+want, func() bool { return read(want) })
 	}
 	if lines := strings.Count(text, "\n"); lines > 20 {
@@ -117,7 +117,7 @@ func TestHAsAttemptsToStartAGuestEndWithTheMembership(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
-	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nlock: create\n")
+	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nlock: backup\n")
 	tryStart(n, ha.FailConfigLocked)
 	*n.Lease = agenttest.HeldLease{Real: n.Member.Liveness} // without a lease nobody knows whether the guest is still to start here
 	ctx, end := context.WithCancel(t.Context())

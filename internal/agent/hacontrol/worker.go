@@ -212,9 +212,9 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.SetStatus:
 		return setStatus(ctx, w.Store, a)
 	case ha.Acknowledge:
-		return w.underLock(ctx, a.VMID, "HA: enable protection", func() (int64, error) { return w.doAcknowledge(ctx, a) })
+		return w.besideBackup(a.VMID, "HA: enable protection", func() (int64, error) { return w.doAcknowledge(ctx, a) })
 	case ha.Unacknowledge:
-		return w.underLock(ctx, a.VMID, guest.LockUnprotect, func() (int64, error) { return w.doUnacknowledge(ctx, a) })
+		return w.besideBackup(a.VMID, guest.LockUnprotect, func() (int64, error) { return w.doUnacknowledge(ctx, a) })
 	case ha.Start:
 		return w.underLock(ctx, a.VMID, "HA: start", func() (int64, error) { return 0, w.doStart(ctx, a) })
 	case ha.Stop:
@@ -244,6 +244,16 @@ func (w *Worker) underLock(ctx context.Context, id model.VMID, what string, f fu
 		return 0, err
 	}
 	unlock, err := w.Locks.TryLock(id, what)
+	if err != nil {
+		return 0, err
+	}
+	defer unlock()
+	return f()
+}
+
+// besideBackup is underLock for what lets a backup continue.
+func (w *Worker) besideBackup(id model.VMID, what string, f func() (int64, error)) (int64, error) {
+	unlock, err := w.Locks.TryLockOrBorrow(id, what)
 	if err != nil {
 		return 0, err
 	}

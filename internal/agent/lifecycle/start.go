@@ -61,6 +61,8 @@ func NewStarter(d StarterDeps) *Starter {
 
 // diskRecovery is what a start needs from the disk operations.
 type diskRecovery interface {
+	// Unsettled reports whether a configuration has something for Settle.
+	Unsettled(id model.VMID, conf *pveconf.Guest, running bool) bool
 	// Settle completes or undoes a disk operation that was interrupted.
 	Settle(ctx context.Context, id model.VMID, logf disks.Logf) error
 	// Restore loads saved memory into a guest that waits for it, and resumes the guest.
@@ -351,7 +353,7 @@ func (s *Starter) launch(ctx context.Context, id model.VMID, p planned, o guest.
 // start holds the guest's lock, so nobody works on it; a QEMU that a fenced node has frozen may still hold an image.
 func (s *Starter) settleDisks(ctx context.Context, r Request, o guest.Ownership) (guest.Ownership, error) {
 	conf, err := o.Parse()
-	if err != nil || !disks.Unsettled(conf, false) {
+	if err != nil || !s.Disks.Unsettled(r.ID, conf, false) {
 		return o, nil //nolint:nilerr // the start says it better
 	}
 	if err := s.claimStorages(ctx, r, conf, o.Storages); err != nil {

@@ -10,7 +10,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/capture"
-	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
@@ -109,24 +108,13 @@ func (b *guestBackup) check(ctx context.Context) (err error) {
 	if b.conf, err = b.editor().Read(ctx, b.id); err != nil {
 		return err
 	}
-	if err := unlocked(b.id, b.conf); err != nil {
+	if err := b.Disks.CheckBackup(b.id, b.conf); err != nil {
 		return err
 	}
 	if b.o.Protected && b.o.Storage != "" {
 		return b.Catalog.CheckProtectedLimit(ctx, b.o.Storage, b.id)
 	}
 	return nil
-}
-
-// unlocked accepts a hibernated guest, and the lock of a backup that was interrupted: its operation holds the guest.
-func unlocked(id model.VMID, conf *pveconf.Guest) error {
-	switch lock := conf.Lock(); lock {
-	case "", disks.LockSuspended, pveconf.LockBackup:
-		return nil
-	default:
-		return model.Errorf(model.ErrBusy, "%s is locked (%s); wait for that operation, or run `%s unlock %s` if none "+
-			"is running", conf.Kind().Noun(), lock, conf.Kind().Command(), id)
-	}
 }
 
 // store locks the configuration, captures the guest and writes the backup. captured is called when the guest may
@@ -186,24 +174,17 @@ func (b *guestBackup) discard(ctx context.Context, created backup.Info) error {
 
 // lockConfig also reads the configuration that is saved.
 func (b *guestBackup) lockConfig(ctx context.Context) error {
-	return b.editor().Edit(ctx, b.id, "lock guest "+b.id.String(), func(conf *pveconf.Guest) error {
-		b.conf = conf.Clone()
-		if err := unlocked(b.id, conf); err != nil || conf.Lock() != "" {
-			return err
-		}
-		return conf.Set("lock", pveconf.LockBackup)
-	})
+	conf, err := b.Disks.LockForBackup(ctx, b.id)
+	if err == nil {
+		b.conf = conf
+	}
+	return err
 }
 
 func (b *guestBackup) unlockConfig(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
 	defer cancel()
-	return b.editor().Edit(ctx, b.id, "unlock guest "+b.id.String(), func(conf *pveconf.Guest) error {
-		if conf.Lock() == pveconf.LockBackup {
-			conf.Delete("lock")
-		}
-		return nil
-	})
+	return b.Disks.UnlockAfterBackup(ctx, b.id)
 }
 
 func (b *guestBackup) captureRequest() capture.Request {

@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/agent/capture"
+	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/state"
@@ -43,6 +44,7 @@ type Deps struct {
 	Starter   *lifecycle.Starter
 	Storages  *storages.Service
 	Catalog   *backups.Catalog
+	Disks     *disks.Service
 	Engine    backup.Engine
 	Capturers map[model.GuestKind]capture.Capturer
 	HAStatus  func(model.VMID) HAStatus

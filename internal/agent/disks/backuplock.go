@@ -1,0 +1,105 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// Users and their scripts set `lock: backup` too. This node therefore keeps a record of each one that it sets, and
+// removes no other.
+
+const lockRecordSuffix = ".lock"
+
+func (s *Service) lockRecord(id model.VMID) string {
+	return filepath.Join(s.ScratchDir, id.String()+lockRecordSuffix)
+}
+
+func (s *Service) ownsBackupLock(id model.VMID, conf *pveconf.Guest) bool {
+	if conf.Lock() != pveconf.LockBackup {
+		return false
+	}
+	_, err := os.Stat(s.lockRecord(id))
+	return err == nil
+}
+
+// Unsettled is the function of that name, and also reports the lock of one of this node's backups.
+func (s *Service) Unsettled(id model.VMID, conf *pveconf.Guest, running bool) bool {
+	return Unsettled(conf, running) || s.ownsBackupLock(id, conf)
+}
+
+// CheckBackup refuses a locked guest, unless it is hibernated or has the lock of a backup that was interrupted.
+func (s *Service) CheckBackup(id model.VMID, conf *pveconf.Guest) error {
+	if lock := conf.Lock(); lock != "" && lock != LockSuspended && !s.ownsBackupLock(id, conf) {
+		return model.Errorf(model.ErrBusy, "%s is locked (%s); wait for that operation, or run `%s unlock %s` if none "+
+			"is running", conf.Kind().Noun(), lock, conf.Kind().Command(), id)
+	}
+	return nil
+}
+
+// LockForBackup sets `lock: backup` unless the guest is hibernated, and returns the configuration as it was before.
+// The caller holds the guest's lock.
+func (s *Service) LockForBackup(ctx context.Context, id model.VMID) (before *pveconf.Guest, err error) {
+	err = s.Files.Edit(ctx, id, "lock guest "+id.String(), func(conf *pveconf.Guest) error {
+		before = conf.Clone()
+		if err := s.CheckBackup(id, conf); err != nil || conf.Lock() != "" {
+			return err
+		}
+		if err := os.MkdirAll(s.ScratchDir, 0o700); err != nil {
+			return err
+		}
+		return errors.Join(sys.WriteFile(s.lockRecord(id), nil), conf.Set("lock", pveconf.LockBackup))
+	})
+	return before, err
+}
+
+// UnlockAfterBackup undoes LockForBackup.
+func (s *Service) UnlockAfterBackup(ctx context.Context, id model.VMID) error {
+	err := s.Files.Edit(ctx, id, "unlock guest "+id.String(), func(conf *pveconf.Guest) error {
+		if s.ownsBackupLock(id, conf) {
+			conf.Delete("lock")
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	return s.removeLockRecord(id)
+}
+
+func (s *Service) removeLockRecord(id model.VMID) error {
+	if err := os.Remove(s.lockRecord(id)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// BackupsLeft lists the guests for SweepBackup.
+func (s *Service) BackupsLeft() []model.VMID {
+	ids := s.Scratch().Left()
+	entries, _ := os.ReadDir(s.ScratchDir) // it exists after the first backup
+	for _, e := range entries {
+		name, isRecord := strings.CutSuffix(e.Name(), lockRecordSuffix)
+		if id, err := model.ParseVMID(name); isRecord && err == nil {
+			ids = append(ids, id)
+		}
+	}
+	return ids
+}
+
+// SweepBackup deletes the scratch volumes of an interrupted backup, and the record of a lock that is gone, also if the
+// guest has left this node. The caller holds the guest's lock, and QEMU has no view.
+func (s *Service) SweepBackup(ctx context.Context, id model.VMID) error {
+	conf, err := s.Files.Read(ctx, id)
+	if errors.Is(err, model.ErrNotFound) || err == nil && conf.Lock() != pveconf.LockBackup {
+		err = s.removeLockRecord(id)
+	}
+	return errors.Join(err, s.Scratch().Free(ctx, id))
+}
