@@ -110,6 +110,10 @@ func (g *Service) sweepBackups(ctx context.Context) {
 			if p := qemuvm.Of(g.Processes.Get(id)); g.Processes.Unknown(id) != nil || p != nil && p.Capture().Active {
 				continue // QEMU may have them open
 			}
+			if f, err := g.Files.Own(id); err == nil && f.Config.Lock() == pveconf.LockBackup &&
+				g.Disks.Unsettled(id, f.Config, false) {
+				continue // Settle comes first, and needs the same lock
+			}
 			ctx, unlock, err := g.Tasks.Locks.TryLockInterruptible(ctx, id, "cleanup of an interrupted backup")
 			if err != nil {
 				continue

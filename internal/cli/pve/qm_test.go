@@ -87,11 +87,11 @@ func qmExamples() map[string]string {
 			qm config 400 => scsi3: local:400/vm-400-disk-0.\w+,discard=on,size=1G
 			qm move_disk 300 unused0 --target-vmid 400
 			qm disk unlink 400 --idlist scsi3 --idlist unused0 --force
-			qm set 300 --lock create
+			qm set 300 --lock backup
 			! qm resize 300 scsi0 +1G => VM is locked
 			qm resize 300 scsi0 +1G --skiplock
 			qm unlock 300
-			qm set 300 --lock create
+			qm set 300 --lock backup
 			! qm destroy 300 --purge => VM is locked
 			qm destroy 300 --purge --skiplock 1
 			! qm status 300 => 300
