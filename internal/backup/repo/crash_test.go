@@ -208,6 +208,8 @@ func TestKilledMaintenanceDamagesNothing(t *testing.T) {
 			return killed
 		})
 	}
+	f.collect()
+	f.want(kept, image)
 	if got := f.packBytes(); got > before-packSize {
 		t.Errorf("%d of %d bytes of data are left, want a pack less", got, before)
 	}
