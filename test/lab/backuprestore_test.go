@@ -227,6 +227,14 @@ func TestBackupBootTestTellsWhatBoots(t *testing.T) {
 		return errors.Join(err, errors.New("no guest runs"))
 	})
 	qemu := r.Guest(temporary.VMID).cgroup("n1")
+	pids, err := qemu.Procs()
+	testutil.Must(t, err)
+	argv, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pids[0]))
+	testutil.Must(t, err)
+	if links := r.Shell("n1", "ip link"); !bytes.Contains(argv, []byte("virtio-net")) ||
+		bytes.Contains(argv, []byte("netdev")) || strings.Contains(links, "tap") {
+		t.Errorf("want a NIC without a backend, got %q and the interfaces\n%s", argv, links)
+	}
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
 	r.AgentsAnswer("n1")
 	r.AllWell()

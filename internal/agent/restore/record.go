@@ -19,9 +19,6 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// LockCreate is the lock in the placeholder of a guest that is being restored, and in the guest of a boot test.
-const LockCreate = "create"
-
 // record is what the cleanup needs to know of a restore. It is on disk before what it describes exists.
 type record struct {
 	VMID model.VMID `json:"vmid"`
@@ -63,7 +60,7 @@ func (r *record) mark(conf *pveconf.Guest) error {
 	if r.test {
 		what = "This temporary guest tests whether a backup boots."
 	}
-	return errors.Join(conf.Set("description", what+" ("+r.Token+")"), conf.Set("lock", LockCreate))
+	return errors.Join(conf.Set("description", what+" ("+r.Token+")"), conf.Set("lock", pveconf.LockCreate))
 }
 
 func (r *record) marks(file []byte) bool { return bytes.Contains(file, []byte(r.Token)) }

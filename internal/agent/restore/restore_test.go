@@ -485,7 +485,7 @@ vga: qxl
 	wantError(t, err, "denied")
 	want := map[string]string{
 		"boot": "order=scsi0", "cpu": "kvm64", "name": "boot-test", "reboot": "0",
-		"scsi0": "nas:1,size=1M", "serial0": "socket",
+		"net0": "virtio=BC:24:11:00:00:01", "scsi0": "nas:1,size=1M", "serial0": "socket",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)

@@ -26,6 +26,8 @@ func (vms) isolate(j *job) error {
 		switch family, _, _ := pveconf.SplitIndex(key); {
 		case slices.Contains(strings.Fields(testedKeys), key):
 		case slices.ContainsFunc(j.volumes, func(v volume) bool { return v.key == key }):
+		case family == "net":
+			err = disconnect(j.conf, key)
 		case family == "serial": // the guest may have its console there
 			err = j.conf.Set(key, "socket")
 		default:
@@ -40,6 +42,17 @@ func (vms) isolate(j *job) error {
 	}
 	// With reboot=0, a crash that resets the machine ends it, and is not mistaken for a boot in progress.
 	return errors.Join(j.conf.Set("name", "boot-test"), j.conf.Set("reboot", "0"))
+}
+
+// disconnect keeps a NIC as hardware, which guests depend on, but without its bridge and its network boot. In a guest
+// with pveconf.LockCreate, such a NIC is connected to nothing.
+func disconnect(conf *pveconf.Guest, key string) error {
+	value, _ := conf.Get(key)
+	nic, err := pveconf.ParseNet(key, value)
+	if err != nil {
+		return err
+	}
+	return errors.Join(removeDevice(conf, key), conf.Set(key, nic.Model+"="+nic.MAC))
 }
 
 const (

@@ -35,6 +35,9 @@ const Start = 1767323045
 
 // Fake is a node of a cluster. Set the exported fields before it is used, or inside Change; the methods of its roles change them.
 type Fake struct {
+	// SinceBackup are the settings that a guest has got since its backup was created.
+	SinceBackup map[string]string
+
 	changes atomic.Int64
 
 	Cluster   api.ClusterStatus

@@ -2,6 +2,7 @@ package apitest
 
 import (
 	"context"
+	"maps"
 	"path"
 	"strings"
 
@@ -29,10 +30,9 @@ func (r restoresRole) RestoreBackup(ctx context.Context, q api.GuestRestoreReque
 			return "", model.Errorf(model.ErrExists, "unable to restore %s %s - it already exists", q.Kind.Noun(), q.VMID)
 		}
 		p.Replaced = savedGuest(q.Kind, "").Values
+		r.f.Change(func() { maps.Copy(p.Replaced, r.f.SinceBackup) })
 	}
-	for key, value := range q.Params {
-		p.Values[key] = value
-	}
+	maps.Copy(p.Values, q.Params)
 	if err := q.Authorize(ctx, p); err != nil {
 		return "", err
 	}

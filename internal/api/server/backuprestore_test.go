@@ -82,6 +82,22 @@ acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
 		}
 	}
+	for _, tc := range []struct{ key, value, overrides, want string }{
+		{"hookscript", "nas:snippets/a", "", "only root can set 'hookscript'"},
+		{"cpulimit", "1", "", "VM.Config.CPU), to remove 'cpulimit'"},
+		{"scsi0", "nas:100/vm-100-disk-0.raw,mbps=10", "", "VM.Config.Disk"},
+		{"scsi0", "none,media=cdrom", "", "VM.Config.Disk"},
+		{"scsi0", "nas:100/vm-100-disk-0.raw,size=8G", "", "200 OK"},
+		{"scsi1", "nas:100/vm-100-disk-1.raw", "", "200 OK"},
+		{"parent", "one", "", "200 OK"},
+		{"description", "a", "&description=b", "VM.Config.Options"},
+	} {
+		f.Change(func() { f.SinceBackup = map[string]string{tc.key: tc.value} })
+		r := ask(t, srv, vm+"vmid=100&force=1"+tc.overrides, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		if !strings.Contains(r.status, tc.want) {
+			t.Errorf("%+v: got %s", tc, r.status)
+		}
+	}
 	for _, line := range []string{vm + "vmid=200", verify, extract + volume} {
 		r := ask(t, srv, line, "Authorization: PVEAPIToken=ann@pve!tk="+tokenSecret)
 		if !strings.Contains(r.status, "(/vms/100, VM.Backup)") {

@@ -243,6 +243,7 @@ func (s *Spec) addNICs(g *pveconf.Guest, r Resolver) error {
 		if c.Queues > 1 && n.Queues == 0 {
 			s.note("%s: queues has no effect on this NIC model: use virtio", n.ID)
 		}
+		n.Isolated = n.Bridge == "" && g.Lock() == pveconf.LockCreate // the guest of a boot test
 		s.NICs = append(s.NICs, n)
 	}
 	return nil

@@ -13,6 +13,10 @@ const virtioNet = "virtio-net-pci"
 
 // NICParts are what card n is made of, in the order in which they are added: the node's end, then the device.
 func (s Spec) NICParts(n NIC) []Part {
+	if n.Isolated {
+		device := slices.DeleteFunc(s.nicDevice(n), func(o Option) bool { return o.Name == "netdev" })
+		return []Part{{KindDevice, device}}
+	}
 	return []Part{{KindBackend, s.nicBackend(n)}, {KindDevice, s.nicDevice(n)}}
 }
 

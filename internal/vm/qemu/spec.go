@@ -171,6 +171,8 @@ type NIC struct {
 	MAC    string `json:"mac"`
 	// Bridge is where the tap belongs; "" gives the guest QEMU's own user network.
 	Bridge string `json:"bridge,omitempty"`
+	// Isolated connects a NIC without a bridge to nothing: its link is up, and QEMU drops what it sends.
+	Isolated bool `json:"isolated,omitempty"`
 	// Tap is the interface, which exists and is a port of Bridge before Start.
 	Tap string `json:"tap,omitempty"`
 	// MTU is what a virtio card tells the guest, and the tap's; 0 leaves both alone.

@@ -190,14 +190,8 @@ func (h *Restore) mayHave(ctx context.Context, c *rest.Call, pool string, p api.
 			return err
 		}
 	}
-	for _, key := range slices.Sorted(maps.Keys(p.Values)) {
-		value, needed := p.Values[key], need
-		if key == "unprivileged" || p.Replaced != nil && isKept(key, p.Replaced[key], value) {
-			needed = func(string) error { return nil }
-		}
-		if err := maySetKey(c, needed, volumeOwner(c, pool), key, value); err != nil {
-			return err
-		}
+	if err := mayChange(c, need, volumeOwner(c, pool), p); err != nil {
+		return err
 	}
 	if p.Firewall {
 		if err := need("VM.Config.Network"); err != nil {
@@ -210,13 +204,52 @@ func (h *Restore) mayHave(ctx context.Context, c *rest.Call, pool string, p api.
 	return h.policy.mayTag(ctx, c, p.Replaced["tags"], p.Values["tags"])
 }
 
+// mayChange checks the settings that a restore sets, and those that it removes from the replaced guest.
+func mayChange(c *rest.Call, need func(privilege string) error, owner model.VMID, p api.RestorePlan) error {
+	for _, key := range slices.Sorted(maps.Keys(p.Values)) {
+		value, needed := p.Values[key], need
+		if key == "unprivileged" || p.Replaced != nil && !c.Args.Has(key) && isKept(key, p.Replaced[key], value) {
+			needed = func(string) error { return nil }
+		}
+		if err := maySetKey(c, needed, owner, key, value); err != nil {
+			return err
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(p.Replaced)) {
+		base, _, _ := pveconf.SplitIndex(key)
+		_, stays := p.Values[key]
+		// Volumes that the backup lacks are kept as unused. A lock and a parent snapshot are not settings.
+		if stays || namesVolume(base) || key == "lock" || !pveconf.KeysOf(p.Kind).Settable(key) {
+			continue
+		}
+		if err := maySetKey(c, need, owner, key, ""); err != nil {
+			return fmt.Errorf("%w, to remove '%s' from the guest", err, key)
+		}
+	}
+	return nil
+}
+
 // isKept reports whether a restore leaves a setting as it is, apart from what every restore renews.
 func isKept(key, old, restored string) bool {
-	if base, _, _ := pveconf.SplitIndex(key); namesVolume(base) && old != "" {
-		return old == restored || !isCDROM(key, old) && !isCDROM(key, restored) ||
-			strings.Contains(old, ":cloudinit") && strings.Contains(restored, ":cloudinit")
+	if key == "vmgenid" || key == "description" { // which lists the disks that were omitted
+		return true
 	}
-	return old == restored || key == "vmgenid" || key == "description" // which lists the disks that were omitted
+	was, err := pveconf.ParseDisk(key, old)
+	is, err2 := pveconf.ParseDisk(key, restored)
+	if base, _, _ := pveconf.SplitIndex(key); !namesVolume(base) || err != nil || err2 != nil ||
+		was.CDROM && !strings.HasSuffix(was.Volume, ":cloudinit") {
+		return old == restored
+	}
+	return slices.Equal(diskOptions(was), diskOptions(is))
+}
+
+// diskOptions lists the options of a disk that do not describe its volume, such as its rate limits.
+func diskOptions(d pveconf.Disk) (options []string) {
+	for _, p := range d.Props.Without("file", "volume", "format", "size") {
+		options = append(options, p.Key+"="+p.Value)
+	}
+	slices.Sort(options)
+	return options
 }
 
 // mayBoot checks a boot test: its guest uses memory and storage like another copy of the guest in the backup.
