@@ -49,7 +49,8 @@ func (c *dataContainer) mustKeepWriting() {
 func (c *dataContainer) backUp(storage string) (volume, log string) {
 	c.r.t.Helper()
 	a := c.r.Must("n1", fmt.Sprintf("backup create %s --storage %s", c.id, storage))
-	upid := regexp.MustCompile(`UPID:[^"\s]+`).FindString(c.r.Must("n1", "api get /nodes/n1/tasks typefilter=vzdump limit=1").out)
+	latest := c.r.Must("n1", "api get /nodes/n1/tasks typefilter=vzdump limit=1").out
+	upid := regexp.MustCompile(`UPID:[^"\s]+`).FindString(latest)
 	return regexp.MustCompile(storage + `:backup/\S+`).FindString(a.out), c.r.Must("n1", "task log "+upid).out
 }
 
@@ -245,7 +246,8 @@ func TestBackupOfAProxmoxContainerRestores(t *testing.T) {
 	}
 
 	r.Must("n1", "pct restore 200 "+privileged+" --force --unprivileged 1 --storage nas --rootfs 0.25 --start")
-	if got := c.sh("cat /srv/file; grep /srv /proc/mounts; echo $(cat /proc/self/uid_map)"); got != "served\n0 100000 65536" {
+	got := c.sh("cat /srv/file; grep /srv /proc/mounts; echo $(cat /proc/self/uid_map)")
+	if got != "served\n0 100000 65536" {
 		t.Errorf("with one volume: got %q", got)
 	}
 
@@ -259,4 +261,7 @@ func TestBackupOfAProxmoxContainerRestores(t *testing.T) {
 	}
 	joe.gets("POST /nodes/n1/lxc vmid=201&restore=1&storage=nas&unprivileged=1&ostemplate="+privileged, "200 OK")
 	mustFail("backup verify --boot --target-storage nas "+broken, "did not boot")
+	rescue := r.proxmoxArchive(106, config,
+		`printf "#!/bin/sh\necho maintenance\n" >tree/bin/systemctl; chmod +x tree/bin/systemctl`)
+	mustFail("backup verify --boot --target-storage nas "+rescue, "emergency mode")
 }

@@ -131,7 +131,8 @@ func TestFilesSurviveInBothDirectionsWithGNUTar(t *testing.T) {
 	conf := t.TempDir()
 	shell(t, conf, "mkdir -p etc/vzdump; echo 'hostname: a' > etc/vzdump/pct.conf; : > etc/vzdump/pct.fw", nil)
 	ours := archiveOf(t, from)
-	theirs := shell(t, from, "tar cf - "+tarFlags+" -C "+conf+" ./etc/vzdump/pct.conf ./etc/vzdump/pct.fw -C "+from+" ./", nil)
+	theirs := shell(t, from, "tar cf - "+tarFlags+" -C "+conf+" ./etc/vzdump/pct.conf ./etc/vzdump/pct.fw -C "+
+		from+" ./", nil)
 	for name, archive := range map[string][]byte{"ours": ours, "GNU tar's": theirs} {
 		files, err := tree.Files(bytes.NewReader(archive))
 		must(t, err)
@@ -172,11 +173,13 @@ func TestExclusionsMatchAsInGNUTar(t *testing.T) {
 		if pattern[0] == '/' {
 			option = "--anchored --exclude='." + pattern + "'"
 		}
-		if diff := cmp.Diff(list(shell(t, dir, "tar cf - "+option+" ./", nil)), list(archiveOf(t, dir, pattern))); diff != "" {
+		want := list(shell(t, dir, "tar cf - "+option+" ./", nil))
+		if diff := cmp.Diff(want, list(archiveOf(t, dir, pattern))); diff != "" {
 			t.Errorf("%s (-GNU tar +got):\n%s", pattern, diff)
 		}
 	}
-	if got := list(archiveOf(t, dir, "/tmp/", "/srv/1/")); slices.Contains(got, "./tmp/\n") || !slices.Contains(got, "./srv/1\n") {
+	got := list(archiveOf(t, dir, "/tmp/", "/srv/1/"))
+	if slices.Contains(got, "./tmp/\n") || !slices.Contains(got, "./srv/1\n") {
 		t.Errorf("a trailing slash must match only directories: %q", got)
 	}
 }

@@ -38,7 +38,8 @@ func pctCommand(env *command.Env) *cobra.Command {
 			example: "200 local:vztmpl/debian.tar.zst --hostname web --rootfs nas:8 --net0 name=eth0,bridge=vmbr0,ip=dhcp",
 		},
 		{
-			name: "restore", args: "VMID OSTEMPLATE", call: pctCreate, do: pctRestore, short: "Restore a container from a backup",
+			name: "restore", args: "VMID OSTEMPLATE", call: pctCreate, do: pctRestore,
+			short:   "Restore a container from a backup",
 			example: "200 local:backup/vzdump-lxc-200-2026_01_02-03_04_05.tar.zst --storage nas",
 		},
 		{
