@@ -90,7 +90,7 @@ func TestBackupOfARunningContainerRestores(t *testing.T) {
 	}
 	c.write("second", 1<<20)
 	images, log := c.backUp("repo")
-	if !strings.Contains(log, "only the changes of rootfs, mp0") {
+	if !strings.Contains(log, "only the changes of mp0, rootfs") {
 		t.Errorf("the second backup is not incremental:\n%s", log)
 	}
 	c.mustKeepWriting()
