@@ -17,8 +17,8 @@ import (
 	"sauh.dev/sauh/internal/ct/lxc"
 )
 
-// testedContainerKeys are the settings that the container of a boot test keeps, besides its volumes. None has an
-// effect outside it.
+// testedContainerKeys are the settings that the container of a boot test keeps, besides its volumes. Only lxc.idmap
+// has an effect outside it.
 const testedContainerKeys = "arch console cores cpulimit entrypoint env hostname memory nameserver ostype " +
 	"searchdomain swap timezone tty lxc.idmap lxc.init.cwd lxc.init.gid lxc.init.uid lxc.signal.halt"
 
@@ -33,8 +33,12 @@ func (containers) isolate(j *job) error {
 			errs = append(errs, conf.Set(key, value))
 		}
 	}
+	ownMap := !slices.ContainsFunc(c.Raw, mapsNodeIDs)
+	if !ownMap {
+		j.note("lxc.idmap gives the container users or groups of the node, so it is tested with the default map")
+	}
 	for _, p := range c.Raw {
-		if slices.Contains(kept, p.Key) && (c.Unprivileged || p.Key != "lxc.idmap") {
+		if slices.Contains(kept, p.Key) && (ownMap || p.Key != "lxc.idmap") {
 			errs = append(errs, conf.AddRaw(p.Key, p.Value))
 		}
 	}
@@ -46,6 +50,12 @@ func (containers) isolate(j *job) error {
 	}
 	j.conf = conf
 	return errors.Join(errs...)
+}
+
+// mapsNodeIDs reports whether p is an ID range that is invalid or begins below the IDs of containers.
+func mapsNodeIDs(p pveconf.Prop) bool {
+	r, err := lxc.ParseIDRange(p.Value)
+	return p.Key == "lxc.idmap" && (err != nil || r.Host < lxc.DefaultIDMap()[0].Host)
 }
 
 // systemdInterval is the time between two questions to a container's systemd.
