@@ -97,6 +97,7 @@ POST /nodes/{node}/startall
 POST /nodes/{node}/stopall
 POST /nodes/{node}/suspendall
 POST /nodes/{node}/migrateall
+POST /nodes/{node}/vzdump
 GET /nodes/{node}/vzdump/extractconfig
 POST /sauh/nodes/{node}/storage/{storage}/verify
 GET /sauh/guests/addresses

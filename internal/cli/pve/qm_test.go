@@ -123,7 +123,7 @@ func qmExamples() map[string]string {
 			qm set 100 -spice_enhancements foldersharing=1,videostreaming=all => has no effect
 			qm create 101 --hostpci0 01:00 => no PCI passthrough
 			qm create 102 --storage local --bwlimit 1000 => storage has no effect
-			! qm create 103 --archive local:backup/vzdump-qemu-100.vma.zst --storage local => does not exist
+			! qm create 103 --archive local:backup/vzdump-qemu-100.vma.zst --storage local => does not allow content type backup
 			! qm enroll-efi-keys 100 => cannot add certificates
 			! qm remote-migrate 100 100 host=far --target-bridge 1 => to another cluster
 			! qm vncproxy 100 => does not serve VNC
