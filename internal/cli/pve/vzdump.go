@@ -14,7 +14,7 @@ const vzdumpCall = "POST /nodes/{node}/vzdump"
 
 func vzdumpCommand(env *command.Env) *cobra.Command {
 	return newCommand(env, pveCommand{
-		args: "[VMID...]", call: vzdumpCall, short: "Back up guests of this node",
+		args: "VMID...", call: vzdumpCall, short: "Back up guests of this node",
 		example: "100 101 --storage backups --compress zstd", options: "node", own: []string{"node"}, do: runVZDump,
 	}, "vzdump", "vzdump")
 }
