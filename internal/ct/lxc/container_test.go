@@ -422,3 +422,13 @@ func TestAFailedStartSaysWhyAndLeavesNothing(t *testing.T) {
 		t.Error("the start has created the guest's cgroup")
 	}
 }
+
+func TestAContainerIsNotRunningAfterItsCleanup(t *testing.T) {
+	p := start(t, newSpec(t))
+	testutil.Must(t, p.Stop(t.Context(), 0))
+	<-p.Done()
+	testutil.Must(t, errors.Join(p.Cleanup(), p.Close()))
+	if p.Running() {
+		t.Error("it is reported as running")
+	}
+}
