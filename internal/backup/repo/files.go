@@ -2,6 +2,7 @@ package repo
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -58,6 +59,8 @@ type files struct {
 	layout atomic.Pointer[sharded.Parameters]
 	// durable has the directories whose entries in their parents have been synced.
 	durable sync.Map
+	// writing has a channel for each blob that is being written, which is closed when the write has ended.
+	writing sync.Map
 }
 
 // call runs one request. It abandons a request that hangs, because a system call cannot be interrupted.
@@ -264,7 +267,11 @@ func ignoreMissing(err error) error {
 
 func (f *files) put(ctx context.Context, id blob.ID, data []byte) error {
 	return f.do(ctx, func(sys fileSystem) error {
-		if err := f.present(sys); err != nil {
+		ended := make(chan struct{})
+		f.writing.Store(id, ended)
+		defer close(ended)
+		defer f.writing.CompareAndDelete(id, ended)
+		if err := cmp.Or(ctx.Err(), f.present(sys)); err != nil {
 			return err
 		}
 		name, err := f.locate(sys, id)
@@ -330,6 +337,9 @@ func writeFile(sys fileSystem, name string, data []byte, replace bool) error {
 
 func (f *files) remove(ctx context.Context, id blob.ID) error {
 	return f.do(ctx, func(sys fileSystem) error {
+		if ended, ok := f.writing.Load(id); ok {
+			<-ended.(chan struct{}) // an abandoned write would create the blob again
+		}
 		name, err := f.locate(sys, id)
 		if err != nil {
 			return err
