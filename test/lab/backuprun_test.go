@@ -164,7 +164,7 @@ func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
 	for i, interrupt := range []func(upid string){
 		func(upid string) { r.Must("n1", "task cancel "+upid) },
 		func(string) { r.Signal("n1", agentUnit, syscall.SIGKILL) },
-		func(string) { r.Must("n1", "ha relocate ct:200 --to n2") },
+		func(string) { r.Must("n1", "ha maintenance on n1") },
 	} {
 		if i == 2 {
 			r.Must("n1", "ha add ct:200")
@@ -195,7 +195,11 @@ func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
 		waitFor("running")
 		r.AllWell()
 	}
-	c.mustHaveData("n2")
+	moved, err := r.Guest(200).Find()
+	if err != nil || moved.Node == "n1" {
+		t.Fatalf("the container is on %s, which is in maintenance (%v)", moved.Node, err)
+	}
+	c.mustHaveData(moved.Node)
 	if left := r.backupsOn("nas"); len(left) > 0 {
 		t.Errorf("interrupted backups are listed: %v", left)
 	}
