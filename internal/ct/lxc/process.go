@@ -130,15 +130,7 @@ func (p *Process) Started() time.Time { return p.state.Started }
 func (p *Process) Done() <-chan struct{} { return p.done }
 
 // Running reports whether the storage daemon still runs. It is the last process to exit.
-func (p *Process) Running() bool {
-	ended := p.daemon.Ended() // it is false again once the cleanup has closed the descriptor
-	select {
-	case <-p.done:
-		return false
-	default:
-		return !ended
-	}
-}
+func (p *Process) Running() bool { return !p.daemon.Ended() }
 
 // Close detaches from the container, which keeps running. It thaws frozen file systems.
 func (p *Process) Close() error {

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"sync/atomic"
 
 	"golang.org/x/sys/unix"
 )
@@ -14,6 +15,8 @@ import (
 // never comes to mean another process. The caller closes it.
 type PidFD struct {
 	file *os.File
+	// ended keeps the result for Ended after Close.
+	ended atomic.Bool
 }
 
 // OpenPidFD refers to the process that has the number pid now. A process that
@@ -25,7 +28,7 @@ func OpenPidFD(pid int) (*PidFD, error) {
 	} else if err != nil {
 		return nil, fmt.Errorf("open process %d: %w", pid, err)
 	}
-	return &PidFD{os.NewFile(uintptr(fd), fmt.Sprintf("pidfd of %d", pid))}, nil
+	return &PidFD{file: os.NewFile(uintptr(fd), fmt.Sprintf("pidfd of %d", pid))}, nil
 }
 
 // Wait returns nil when the process ended, without reaping it, and an error with
@@ -41,13 +44,16 @@ func (p *PidFD) Wait() error {
 }
 
 // Ended reports whether the process is gone or a zombie.
+// After Close, it reports whether it had ended by then.
 func (p *PidFD) Ended() bool {
-	raw, err := p.file.SyscallConn()
-	if err != nil {
-		return false
+	if raw, err := p.file.SyscallConn(); err == nil {
+		_ = raw.Control(func(fd uintptr) { // it fails only after Close
+			if readable(int(fd)) {
+				p.ended.Store(true)
+			}
+		})
 	}
-	ended := false
-	return raw.Control(func(fd uintptr) { ended = readable(int(fd)) }) == nil && ended
+	return p.ended.Load()
 }
 
 func readable(fd int) bool {
@@ -57,4 +63,7 @@ func readable(fd int) bool {
 }
 
 // Close ends a Wait that is going on.
-func (p *PidFD) Close() error { return p.file.Close() }
+func (p *PidFD) Close() error {
+	p.Ended()
+	return p.file.Close()
+}
