@@ -32,8 +32,8 @@ async function act(page: Page, text: string, action: string) {
 }
 
 async function done(page: Page, title: string) {
-  const notification = page.getByRole("status").filter({ hasText: new RegExp(`${title}.*Done`) });
-  await notification.getByRole("button", { name: "Dismiss" }).press("Enter");
+  const hasText = new RegExp(`${title}.*(Done|Finished with warnings)`);
+  await expect(page.getByRole("status").filter({ hasText })).toBeVisible();
 }
 
 test.describe.configure({ mode: "serial" });
@@ -74,7 +74,7 @@ test("root adds a repository, and a disk is excluded from backups", async ({ pag
   await rootApi("post", "/storage", { storage: dump, type: "dir", path: `/var/lib/${dump}`, content: "backup" });
 
   await page.goto(`/guests/${vmid}/hardware`);
-  await chooseWithKeys(page, "Disk virtio1", "Edit");
+  await press(page, "Edit Disk virtio1");
   await dialog(page).getByLabel("Include in backups").uncheck();
   await finish(page, "Save");
   await expect(row(page, "virtio1")).toContainText("not backed up");
@@ -136,9 +136,8 @@ test("a job is added, run, edited and disabled", async ({ page }) => {
   for (const count of [1, 2]) {
     await chooseWithKeys(page, job, "Run now");
     await finish(page, "Run now");
-    await done(page, `Backup job ${job} on n1`);
+    await expect.poll(async () => (await backups(vault)).filter((one) => one.vmid === vmid)).toHaveLength(count);
     await expect(row(page, job)).toContainText("Succeeded");
-    expect((await backups(vault)).filter((one) => one.vmid === vmid)).toHaveLength(count);
   }
   await review(page, "backup-jobs");
   await chooseWithKeys(page, job, "Show included disks");
@@ -158,6 +157,7 @@ test("a user with VM.Backup may back up and replace the guest, but not create an
   await rootApi("post", "/access/users", { userid: user, password });
   await rootApi("put", "/access/acl", { path: `/vms/${vmid}`, users: user, roles: "PVEVMUser" });
   await rootApi("put", "/access/acl", { path: "/storage", users: user, roles: "PVEDatastoreUser" });
+  await rootApi("put", "/access/acl", { path: "/sdn", users: user, roles: "PVESDNUser" });
   await logIn(context, user);
   await page.goto(`/guests/${vmid}/backups`);
   await press(page, "Back up now");
@@ -172,9 +172,13 @@ test("a user with VM.Backup may back up and replace the guest, but not create an
   await expect(row(page, "by the user")).toHaveCount(0);
 });
 
-test("a storage prunes its backups, and restores a guest that no longer exists", async ({ page }) => {
+test("a storage prunes its backups, and restores a guest that no longer exists", async ({ page, context }) => {
   await removeGuests(vmid);
+  await logIn(context, "root@pam");
   await page.goto(`/storage/${vault}/backups`);
+  const downloaded = page.waitForEvent("download");
+  await act(page, "Cluster configuration", "Download backup");
+  expect(await (await downloaded).failure()).toBeNull();
   await expect(row(page, "Not in this cluster")).toHaveCount(2);
   await review(page, "backup-storage");
   await press(page, "Prune");

@@ -1,6 +1,7 @@
 import { Group, Text } from "@mantine/core";
 import {
   IconCopy,
+  IconDownload,
   IconFileText,
   IconPencil,
   IconRestore,
@@ -12,7 +13,8 @@ import {
 import type { ReactNode } from "react";
 import { Link } from "wouter";
 
-import { api, type Can, guestAcl, useCan, useResources, waitTask } from "@/api";
+import { api, type Can, guestAcl, path, useCan, useResources, waitTask } from "@/api";
+import { downloadConfig } from "@/features/cluster/download";
 import { t } from "@/i18n";
 import {
   type Action,
@@ -44,7 +46,11 @@ function Verified({ result }: { result?: Verification }) {
   const [tone, label] = verificationState(result);
   const badge = <Status tone={tone}>{label}</Status>;
   return result.upid ? (
-    <Link href={href.task(result.upid)} title={formatTime(result.time)} style={{ textDecoration: "none" }}>
+    <Link
+      href={href.task(result.upid)}
+      title={formatTime(result.time)}
+      style={{ display: "flex", textDecoration: "none" }}
+    >
       {badge}
     </Link>
   ) : (
@@ -84,6 +90,12 @@ function actionsOf(backup: Backup, can: Can, guestExists: boolean): Action[] {
       hidden: cluster || !mayRestore,
       onClick: () => openDialog(<RestoreDialog backup={backup} />),
     },
+    {
+      label: t("Download backup"),
+      icon: IconDownload,
+      hidden: !cluster,
+      onClick: () => void downloadConfig(path`/sauh/nodes/${backup.node}/backup/extract`, { volume: backup.volid }),
+    },
     { label: t("Verify"), icon: IconRosetteDiscountCheck, onClick: () => openDialog(<VerifyDialog backup={backup} />) },
     {
       label: t("Show configuration"),
@@ -121,7 +133,17 @@ export function BackupTable({ backups, origin, empty }: Props) {
   const { guests } = useResources();
   const existing = new Set(guests.map(({ vmid }) => vmid));
   const columns: Column<Backup>[] = [
-    { title: t("Time"), sort: ({ ctime }) => ctime ?? 0, render: ({ ctime }) => formatTime(ctime) },
+    {
+      title: t("Time"),
+      sort: ({ ctime }) => ctime ?? 0,
+      // A renamed archive has no time.
+      render: (backup) =>
+        backup.ctime ? (
+          formatTime(backup.ctime)
+        ) : (
+          <span style={{ overflowWrap: "anywhere" }}>{backupName(backup)}</span>
+        ),
+    },
     origin,
     {
       title: t("Notes"),

@@ -1,19 +1,17 @@
 import { IconCircleCheck } from "@tabler/icons-react";
 
-import { type Guest, holds, useGet, useResources } from "@/api";
+import { holds, useResources } from "@/api";
 import { t } from "@/i18n";
 import { AddButton, DataTable, Empty, GuestLink, Loaded, Page, Paged, Panel } from "@/ui";
 
 import JobDialog from "./JobDialog";
-import { useJobs, useMayEditJobs } from "./jobs";
+import { useJobs, useMayEditJobs, useUncovered } from "./jobs";
 import { JobTable } from "./JobTable";
 import { NoStorage } from "./NoStorage";
 import { useTargets } from "./options";
 
 function Uncovered({ mayAdd }: { mayAdd: boolean }) {
-  const query = useGet<Pick<Guest, "vmid" | "type">[]>("/cluster/backup-info/not-backed-up", undefined, {
-    poll: 15_000,
-  });
+  const query = useUncovered();
   const vmids = query.data?.map(({ vmid }) => vmid) ?? [];
   const add = mayAdd && vmids.length > 0 && (
     <AddButton secondary label={t("Add job for these guests")} dialog={<JobDialog vmids={vmids} />} />

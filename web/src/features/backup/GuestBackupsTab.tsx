@@ -12,14 +12,16 @@ import BackupDialog from "./BackupDialog";
 import { type Backup, sourceName, useGuestBackups } from "./backups";
 import { BackupTable } from "./BackupTable";
 import JobDialog from "./JobDialog";
-import { covers, isEnabled, useJobs, useMayEditJobs } from "./jobs";
+import { covers, isEnabled, useJobs, useMayEditJobs, useUncovered } from "./jobs";
 import { NoStorage } from "./NoStorage";
 import { useTargets } from "./options";
 
 function Coverage({ guest, mayAdd }: { guest: Guest; mayAdd: boolean }) {
-  const jobs = useJobs().data?.filter((job) => isEnabled(job) && covers(job, guest));
+  const jobs = useJobs().data?.filter((job) => isEnabled(job) && !job.problem && covers(job, guest));
+  // The server also knows whether a job's storage is available to the guest's node.
+  const uncovered = useUncovered().data?.some(({ vmid }) => vmid === guest.vmid);
   if (!jobs) return null;
-  if (jobs.length === 0) {
+  if (uncovered || jobs.length === 0) {
     const add = mayAdd && (
       <Button variant="default" onClick={() => openDialog(<JobDialog vmids={[guest.vmid]} />)}>
         {t("Add job")}

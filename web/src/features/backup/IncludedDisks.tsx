@@ -19,7 +19,8 @@ function Disks({ guest }: { guest: IncludedGuest }) {
     <Stack gap={6}>
       {guest.children.map(({ id, name, included, reason }) => (
         <Text key={id} size="sm" style={{ overflowWrap: "anywhere" }}>
-          <Status tone={included ? "good" : "warn"}>{included ? t("Included") : t("Excluded")}</Status> {name}
+          <Status tone={included ? "good" : "warn"}>{included ? t("Included") : t("Excluded")}</Status>{" "}
+          {id.replace(/^\d+:/, "")} · {name}
           {!included && ` (${reason})`}
         </Text>
       ))}

@@ -57,6 +57,12 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
       start: false,
       bwlimit: "" as number | string,
     },
+    validate: {
+      vmid: (id, { action }) =>
+        action === "new" && resources.guests.some((guest) => guest.vmid === id)
+          ? t("Another guest has this ID.")
+          : null,
+    },
   });
 
   const nodes = resources.storages
@@ -125,7 +131,7 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
       {replaced ? (
         <Notice tone="warn" title={running ? t("The guest is running. Shut it down or stop it first.") : undefined}>
           {t(
-            "This permanently replaces the configuration and disks of {{name}}, and deletes its snapshots. If the restore fails, the guest stays as it is.",
+            "This permanently replaces the configuration and disks of {{name}}, and deletes its snapshots. Disks that are not in the backup become unused disks. If the restore fails, the guest stays as it is.",
             { name: guestLabel(replaced) },
           )}
         </Notice>
@@ -155,7 +161,7 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
       />
       <Checkbox
         label={t("Generate new MAC addresses")}
-        description={t("Use this if the original guest still exists. Static IP addresses stay the same.")}
+        description={!replaced && t("Use this if the original guest still exists. Static IP addresses stay the same.")}
         {...form.getInputProps("unique", { type: "checkbox" })}
       />
       {mayStart && (

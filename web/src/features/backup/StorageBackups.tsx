@@ -1,7 +1,7 @@
 import { Button, Text, TextInput } from "@mantine/core";
 import { IconArchive, IconScissors } from "@tabler/icons-react";
 
-import { type Guest, guestLabel, useCan, useGet, useResources } from "@/api";
+import { type Guest, guestAcl, guestLabel, useCan, useGet, useResources } from "@/api";
 import { placePath, type StorageConfig } from "@/features/storage/storages";
 import { t } from "@/i18n";
 import { type Column, Empty, GuestLink, Loaded, openDialog, Panel, useUrlState } from "@/ui";
@@ -12,11 +12,13 @@ import { PruneDialog } from "./PruneDialog";
 import { describeRetention } from "./retention";
 
 function Subject({ backup, guest }: { backup: Backup; guest?: Guest }) {
+  const can = useCan();
   if (guest) return <GuestLink vmid={guest.vmid} tab="backups" />;
+  const absent = backup.vmid !== undefined && can(guestAcl({ vmid: backup.vmid }), "VM.Audit");
   return (
     <>
       {subjectName(backup)}
-      {backup.subtype !== "config" && (
+      {absent && (
         <Text size="xs" c="dimmed">
           {t("Not in this cluster")}
         </Text>
@@ -35,7 +37,7 @@ export default function StorageBackups({ config, node }: { config: StorageConfig
   const guestOf = ({ subtype, vmid }: Entry) => guests.get(`${subtype}/${vmid}`);
   const matches = (entry: Entry) => {
     const guest = guestOf(entry);
-    const terms = [subjectName(entry), guest && guestLabel(guest), entry.notes].join(" ");
+    const terms = [subjectName(entry), guest && guestLabel(guest), entry.notes, entry.volid].join(" ");
     return terms.toLowerCase().includes(filter.trim().toLowerCase());
   };
   const origin: Column<Backup> = {

@@ -37,8 +37,7 @@ export type Backup = Entry & Source;
 
 export const backupPath = (backup: Backup) => placePath(backup) + path`/content/${backup.volid}`;
 
-export const sourceName = ({ storage, node, shared }: Source) =>
-  shared ? storage : t("{{storage}} on {{node}}", { storage, node });
+export const sourceName = ({ storage, node, shared }: Source) => (shared ? storage : `${storage} (${node})`);
 
 export function subjectName({ subtype, vmid }: Pick<Entry, "subtype" | "vmid">): string {
   if (subtype === "config") return t("Cluster configuration");

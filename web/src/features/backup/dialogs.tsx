@@ -2,7 +2,7 @@
 import { Checkbox, NativeSelect, SimpleGrid, Text, Textarea } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, path, useCan, useGet } from "@/api";
+import { api, guestAcl, path, useCan, useGet } from "@/api";
 import { useDiskStorages } from "@/features/hardware/choices";
 import { placePath } from "@/features/storage/storages";
 import { t } from "@/i18n";
@@ -41,7 +41,9 @@ export function NotesDialog({ backup }: { backup: Backup }) {
 }
 
 export function VerifyDialog({ backup }: { backup: Backup }) {
-  const mayBoot = useCan().anywhere("VM.Allocate") && backup.subtype !== "config";
+  const can = useCan();
+  const acl = guestAcl({ vmid: backup.vmid ?? 0 });
+  const mayBoot = backup.subtype !== "config" && can(acl, "VM.Allocate") && can(acl, "VM.PowerMgmt");
   const storages = useDiskStorages(backup.node, typeOf(backup));
   const form = useForm({ initialValues: { boot: false, timeout: "" as number | string, "target-storage": "" } });
   const title = t("Verify {{name}}", { name: backupName(backup) });
@@ -79,10 +81,13 @@ export function VerifyDialog({ backup }: { backup: Backup }) {
         <SimpleGrid cols={{ base: 1, xs: 2 }}>
           <NativeSelect
             label={t("Storage for the copy")}
-            data={[{ value: "", label: t("Automatic") }, ...storages.map(({ value, label }) => ({ value, label }))]}
+            data={[
+              { value: "", label: t("Same as in the backup") },
+              ...storages.map(({ value, label }) => ({ value, label })),
+            ]}
             {...form.getInputProps("target-storage")}
           />
-          <NumberInput label={t("Boot timeout (s)")} placeholder={t("Default")} {...form.getInputProps("timeout")} />
+          <NumberInput label={t("Boot timeout (s)")} placeholder="300" {...form.getInputProps("timeout")} />
         </SimpleGrid>
       )}
     </FormDialog>

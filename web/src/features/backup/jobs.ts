@@ -43,6 +43,15 @@ export function useJobs() {
   return useGet<Job[]>("/cluster/backup", undefined, { enabled: useCan()("/", "Sys.Audit") });
 }
 
+/** The guests that no enabled job can back up. It needs Sys.Audit, like useJobs. */
+export function useUncovered() {
+  const enabled = useCan()("/", "Sys.Audit");
+  return useGet<Pick<Guest, "vmid" | "type">[]>("/cluster/backup-info/not-backed-up", undefined, {
+    poll: 15_000,
+    enabled,
+  });
+}
+
 export function useMayEditJobs(): boolean {
   return useCan()("/", "Sys.Modify");
 }

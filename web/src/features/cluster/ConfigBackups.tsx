@@ -1,26 +1,15 @@
 import { Button } from "@mantine/core";
 import { IconDownload, IconHistory } from "@tabler/icons-react";
 
-import { api, useGet, useIsRoot, useSession } from "@/api";
+import { useGet, useIsRoot, useSession } from "@/api";
 import type { ConfigSnapshot } from "@/api/wire";
 import { t } from "@/i18n";
-import { DataTable, Empty, formatBytes, formatTime, Loaded, notifyError, Panel, Status } from "@/ui";
+import { DataTable, Empty, formatBytes, formatTime, Loaded, Panel, Status } from "@/ui";
+
+import { downloadConfig } from "./download";
 
 /** Saves a snapshot, or the current configuration, as a file. */
-async function download(snapshot?: string) {
-  try {
-    const { filename, data } = await api.post<{ filename: string; data: string }>("/sauh/cluster/backup", { snapshot });
-    const bytes = Uint8Array.from(atob(data), (char) => char.charCodeAt(0));
-    const link = document.createElement("a");
-    link.href = URL.createObjectURL(new Blob([bytes], { type: "application/gzip" }));
-    link.download = filename;
-    link.click();
-    // The browser reads the file after the click has returned.
-    setTimeout(() => URL.revokeObjectURL(link.href), 60_000);
-  } catch (error) {
-    notifyError(t("Download backup"), error);
-  }
-}
+const download = (snapshot?: string) => downloadConfig("/sauh/cluster/backup", { snapshot });
 
 export function ConfigBackups() {
   const query = useGet<ConfigSnapshot[]>("/sauh/cluster/snapshots", undefined, { poll: 60_000, live: false });

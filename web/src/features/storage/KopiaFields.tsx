@@ -72,7 +72,9 @@ function Sftp(props: Props) {
       </SimpleGrid>
       <TextInput
         label={t("Host key")}
-        description={t("The server's public key, such as the content of its /etc/ssh/ssh_host_ed25519_key.pub.")}
+        description={t(
+          "The server's public key or its SHA256 fingerprint. Leave it empty to see the one that the server presents.",
+        )}
         placeholder="ssh-ed25519 AAAA…"
         spellCheck={false}
         {...form.getInputProps("host-key")}
@@ -103,6 +105,13 @@ export function Kopia(props: Props) {
         {...form.getInputProps("backend")}
       />
       {Fields && <Fields {...props} />}
+      {!editing && (
+        <Notice tone="warn" title={t("Keep the password outside the cluster")}>
+          {t(
+            "It encrypts the backups and cannot be recovered. To restore on a new cluster, add the same location there with the same password.",
+          )}
+        </Notice>
+      )}
       <SimpleGrid cols={editing ? 1 : twoColumns}>
         <PasswordInput
           label={t("Repository password")}
@@ -111,13 +120,6 @@ export function Kopia(props: Props) {
         />
         {!editing && <PasswordInput label={t("Repeat the password")} {...secret(props, "passwordAgain")} />}
       </SimpleGrid>
-      {!editing && (
-        <Notice tone="warn" title={t("Keep the password outside the cluster")}>
-          {t(
-            "It encrypts the backups and cannot be recovered. To restore on a new cluster, add the same location there with the same password.",
-          )}
-        </Notice>
-      )}
     </>
   );
 }

@@ -70,8 +70,8 @@ const fieldsByType: Record<string, { required: (keyof Values)[]; optional: (keyo
     optional: ["prefix", "region", "ca-cert"],
   },
   "kopia/sftp": {
-    required: ["backend", "server", "sshUser", "path", "host-key", "password"],
-    optional: ["port", "ssh-key", "ssh-password"],
+    required: ["backend", "server", "sshUser", "path", "password"],
+    optional: ["port", "host-key", "ssh-key", "ssh-password"],
   },
 };
 

@@ -27,6 +27,7 @@ export function taskName(type: string, id?: string): string {
     vzdump: () => t("Backup"),
     verify: () => t("Verify backup"),
     prunebackups: () => t("Prune backups"),
+    backupgc: () => t("Free backup space"),
     vzcreate: () => t("Create container"),
     move_volume: () => t("Move disk"),
     push_file: () => t("Upload file"),
@@ -92,7 +93,8 @@ export function taskName(type: string, id?: string): string {
 
 /** The guest that a task concerns, if any. */
 export function taskGuest(task: { type: string; id: string }): number | undefined {
-  return /^(qm|vz|ha|resize|move_volume|push_file|pull_file|fail|setaside)/.test(task.type) && /^\d+$/.test(task.id)
+  return /^(qm|vz|ha|resize|move_volume|push_file|pull_file|fail|setaside|verify)/.test(task.type) &&
+    /^\d+$/.test(task.id)
     ? Number(task.id)
     : undefined;
 }

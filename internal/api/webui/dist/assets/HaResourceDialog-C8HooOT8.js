@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-CZ4_hN1p.js";

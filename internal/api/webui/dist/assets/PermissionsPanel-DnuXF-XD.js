@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-BZeO-l6U.js";
