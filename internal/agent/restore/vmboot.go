@@ -79,8 +79,10 @@ func (vms) awaitBoot(ctx context.Context, p *guest.Process, logf guest.Logf) (st
 	var unreadable error
 	began := time.Now()
 	for ; ctx.Err() == nil; state.Sleep(ctx, sampleInterval) {
-		if !p.Running() {
+		select {
+		case <-p.Done():
 			return "", notBootedError("the VM reset or powered off; " + watch.describe())
+		default:
 		}
 		if vm.Agent != nil && ping(ctx, vm) == nil {
 			return "the guest agent answered", nil
@@ -104,7 +106,7 @@ func (vms) awaitBoot(ctx context.Context, p *guest.Process, logf guest.Logf) (st
 	switch err := ctx.Err(); {
 	case errors.Is(err, context.Canceled):
 		return "", context.Cause(ctx)
-	case watch.now == 0:
+	case watch.now == 0 || time.Since(began)-watch.now > steadyTime: // old samples prove nothing
 		return "", errors.Join(errors.New("cannot read the state of the VM"), unreadable)
 	case vm.Agent != nil:
 		return "", notBootedError("the guest agent did not answer in time; " + watch.describe())
