@@ -28,7 +28,11 @@ type GuestBusyError struct {
 }
 
 func (e *GuestBusyError) Error() string {
-	return fmt.Sprintf("guest %s is busy (%s); wait for the operation to finish", e.VMID, e.What)
+	text := fmt.Sprintf("guest %s is busy (%s); wait for the operation to finish", e.VMID, e.What)
+	if e.What == "backup" { // it may take hours
+		text += ", or find it with `sauh task list` and stop it with `sauh task cancel`"
+	}
+	return text
 }
 
 func (e *GuestBusyError) Unwrap() error { return model.ErrBusy }

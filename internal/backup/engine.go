@@ -12,7 +12,7 @@ type Engine interface {
 	// Init prepares a location for its first use. It creates a repository, or checks the password of an existing one.
 	Init(ctx context.Context, at Location) error
 	List(ctx context.Context, at Location) ([]Info, error)
-	Backup(ctx context.Context, at Location, r BackupRequest) (Result, error)
+	Backup(ctx context.Context, at Location, r Request) (Result, error)
 	Manifest(ctx context.Context, at Location, name string) (Manifest, error)
 	// Restore returns when all data is durable. An empty request verifies the backup.
 	Restore(ctx context.Context, at Location, name string, r RestoreRequest) error
@@ -63,8 +63,8 @@ type SFTP struct {
 	HostKey string
 }
 
-// BackupRequest is a [Source] whose disks are not yet open.
-type BackupRequest struct {
+// Request is a [Source] whose disks are not yet open.
+type Request struct {
 	Manifest
 	// Exports has the content of each of Disks, by device. A Disk.Size of 0 is the size of its export.
 	Exports map[string]Export

@@ -106,7 +106,7 @@ func mark(n int) string { return fmt.Sprint("backup-", n) }
 
 func (p *place) backup(what string, e backup.Export) float64 {
 	p.backups++
-	r := backup.BackupRequest{
+	r := backup.Request{
 		Manifest: backup.Manifest{
 			Type: backup.VM, VMID: 100, Time: time.Now().Add(time.Duration(p.backups) * time.Second),
 			Files: map[string][]byte{backup.VMConfig: []byte("name: benchmark\n")},

@@ -13,7 +13,7 @@ import (
 )
 
 func TestBackupHowTo(t *testing.T) {
-	const page, documented, actual = "backup.md", "/mnt/nas/backups", "/srv/nas/backups"
+	const page, documented, actual = "backup.md", "/mnt/nas", "/srv/nas"
 	addRepository := func(p procedure) {
 		p.run("n1", []string{"echo correct-horse | " + p.Command(documented, actual)})
 	}
@@ -25,7 +25,7 @@ func TestBackupHowTo(t *testing.T) {
 		writes := g.Ledger()
 		p := r.HowTo(page, "Add a backup storage")
 		addRepository(p)
-		p.Step("n1")
+		p.Step("n1", documented, actual)
 
 		p = r.HowTo(page, "Back up a guest")
 		volume = strings.Fields(p.Step("n2"))[1]
@@ -62,8 +62,8 @@ func TestBackupHowTo(t *testing.T) {
 			t.Errorf("want the protected backup and the newest one, got\n%s", list)
 		}
 
-		_, name, _ := strings.Cut(r.newBackup("n1", "100 --storage nas"), ":backup/")
-		r.HowTo(page, "Move in from Proxmox VE").Step("n3", "ARCHIVE", "/srv/nas/dump/"+name)
+		_, name, _ := strings.Cut(r.newBackup("n1", "100 --storage archives"), ":backup/")
+		r.HowTo(page, "Move in from Proxmox VE").Step("n3", "ARCHIVE", "/srv/nas/archives/dump/"+name)
 		if conf := r.Must("n1", "vm config 300").out; !strings.Contains(conf, g.name()) {
 			t.Errorf("the guest from the archive has the configuration\n%s", conf)
 		}

@@ -199,6 +199,9 @@ func TestARepositoryIsListedOnceUntilItChanges(t *testing.T) {
 		if got := e.count("List"); got != i+1 {
 			t.Fatalf("step %d: %d listings", i, got)
 		}
+		if _, announced := n.Member.Mirror.Snapshot().Get(model.BackupChangePrefix + "vault"); i == 1 && !announced {
+			t.Error("the other nodes do not learn of the change")
+		}
 	}
 }
 

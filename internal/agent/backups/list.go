@@ -120,7 +120,16 @@ func (c *Catalog) Changed(storage string) {
 	ctx, cancel := context.WithTimeout(context.Background(), announceTimeout)
 	defer cancel()
 	key := model.BackupChangePrefix + storage
-	if _, err := c.Store.Txn(ctx, store.Txn{Then: []store.Op{store.Put(key, []byte(c.Node))}}); err == nil {
-		_ = state.AwaitCached(ctx, c.Store, c.Mirror, key) // after either failure, the listings expire by themselves
+	last, err := state.Read(ctx, c.Store, key)
+	if err == nil {
+		_, err = c.Store.Txn(ctx, store.Txn{
+			If: []store.Cond{{Key: key, Revision: last.ModRevision}}, Then: []store.Op{store.Put(key, []byte(c.Node))},
+		})
+	}
+	if err == nil || errors.Is(err, store.ErrConflict) { // another node's announcement has the same effect
+		err = state.AwaitCached(ctx, c.Store, c.Mirror, key)
+	}
+	if err != nil {
+		c.Log.Warn("other nodes may list a change of backups late", "storage", storage, "err", err)
 	}
 }

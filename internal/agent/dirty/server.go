@@ -137,6 +137,6 @@ func (d Disk) unexport(ctx context.Context) error {
 
 func closeAll(conns []*net.UnixConn) {
 	for _, c := range conns {
-		c.Close()
+		_ = c.Close()
 	}
 }

@@ -78,7 +78,7 @@ func Open(
 func (v *View) End(ctx context.Context, stored bool) error {
 	v.Disconnect()
 	for _, e := range v.Exports {
-		e.Conn.Close()
+		_ = e.Conn.Close()
 	}
 	release, err := v.HoldSyncs(ctx)
 	if err != nil {

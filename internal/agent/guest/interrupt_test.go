@@ -16,7 +16,8 @@ func TestAnInterruptibleHolderGivesWayOnlyWhenInterrupted(t *testing.T) {
 	testutil.Must(t, err)
 	context.AfterFunc(ctx, unlock)
 	_, err = l.TryLock(100, "snapshot")
-	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (backup); wait for the operation to finish")
+	testutil.WantError(t, err, model.ErrBusy, "guest 100 is busy (backup); wait for the operation to finish, "+
+		"or find it with `sauh task list` and stop it with `sauh task cancel`")
 	done := l.Restarting(100)
 	if l.Blockers()[100] != LockBackup {
 		t.Error("HA would take the holder's restart for a crash")

@@ -2,7 +2,9 @@ package restore
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"strings"
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -98,6 +100,9 @@ func (j *job) driver(key, name string) (storage.Driver, error) {
 	drv, err := j.storages.Driver(name)
 	if err == nil {
 		err = j.storages.Accepts(name, j.content())
+	}
+	if invalid := new(model.InvalidError); errors.As(err, &invalid) {
+		err = errors.New(strings.TrimSuffix(invalid.Msg, "; use another storage"))
 	}
 	switch {
 	case err == nil:

@@ -227,7 +227,7 @@ func (s *Service) warnOfDuplicateMACs(j *job) {
 	for _, nic := range j.conf.Nets() {
 		same := func(other pveconf.Net) bool { return nic.MAC != "" && strings.EqualFold(other.MAC, nic.MAC) }
 		for _, g := range s.Files.List() {
-			if g.ID != j.VMID && g.Err == nil && slices.ContainsFunc(g.Config.Nets(), same) {
+			if g.ID != j.VMID && g.Err == nil && g.Config.Lock() != pveconf.LockCreate && slices.ContainsFunc(g.Config.Nets(), same) {
 				j.warn("%s: guest %s has the same MAC address %s; do not run both, or restore with --unique",
 					nic.Key, g.ID, nic.MAC)
 			}

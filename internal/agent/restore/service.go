@@ -86,7 +86,9 @@ func (s *Service) RestoreBackup(ctx context.Context, r api.GuestRestoreRequest) 
 		return "", err
 	}
 	run := func(ctx context.Context, t *task.Task) error {
-		if err := s.restore(ctx, k, j, t.Logf); err != nil {
+		if err := s.restore(ctx, k, j, t.Logf); errors.Is(err, context.Canceled) {
+			return fmt.Errorf("the restore was cancelled: %w", err)
+		} else if err != nil {
 			return err
 		}
 		return s.activate(ctx, j, t.Logf)

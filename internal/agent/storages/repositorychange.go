@@ -146,7 +146,7 @@ func (s *Service) connect(ctx context.Context, st pveconf.Storage, keys secrets,
 	if err != nil {
 		return err
 	}
-	defer os.RemoveAll(cache)
+	defer func() { _ = os.RemoveAll(cache) }()
 	ctx, cancel := context.WithTimeout(ctx, s.Profile.Stretch(connectTimeout))
 	defer cancel()
 	at := repositoryAt(st, keys, cache)

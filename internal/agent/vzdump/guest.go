@@ -53,7 +53,7 @@ func (r *run) guest(ctx context.Context, id model.VMID) (res backup.Result, err 
 	}
 	if err != nil {
 		if ctx.Err() != nil {
-			err = context.Cause(ctx)
+			err = causeOf(ctx)
 		}
 		unlock() // HA does not wait for a script
 		b.hookOrWarn(ctx, "backup-abort")
@@ -88,7 +88,7 @@ func (r *run) lock(ctx context.Context, id model.VMID) (held context.Context, un
 		case <-timeout:
 			return nil, nil, err
 		case <-ctx.Done():
-			return nil, nil, context.Cause(ctx)
+			return nil, nil, causeOf(ctx)
 		}
 	}
 }
@@ -123,7 +123,7 @@ func (b *guestBackup) store(ctx context.Context, captured func()) (res backup.Re
 	if err := b.lockConfig(ctx); err != nil {
 		return res, err
 	}
-	request := backup.BackupRequest{WriteOptions: b.writeOptions(b.id, b.conf.Name())}
+	request := backup.Request{WriteOptions: b.writeOptions(b.id, b.conf.Name())}
 	var c *capture.Capture
 	if request.Manifest, err = b.manifest(ctx); err == nil {
 		c, err = b.Capturers[b.conf.Kind()].Begin(ctx, b.captureRequest())

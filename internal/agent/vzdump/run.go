@@ -80,7 +80,7 @@ func (r *run) each(ctx context.Context, ids []model.VMID) (err error) {
 		}
 		r.record(ctx, id, func(ctx context.Context) (backup.Result, error) { return r.guest(ctx, id) })
 	}
-	return context.Cause(ctx)
+	return causeOf(ctx)
 }
 
 // limited applies the run's bandwidth limit and I/O priority.
@@ -162,7 +162,7 @@ func (r *run) cluster(ctx context.Context) (backup.Result, error) {
 	if err != nil {
 		return backup.Result{}, err
 	}
-	return r.Engine.Backup(ctx, r.at, backup.BackupRequest{
+	return r.Engine.Backup(ctx, r.at, backup.Request{
 		Manifest: backup.Manifest{
 			Type: backup.Cluster, Time: r.nextTime(ctx, 0), Files: map[string][]byte{backup.ClusterDump: dump},
 		},

@@ -129,7 +129,9 @@ func (s *Service) Run(ctx context.Context, o vzdump.Options) (upid string, err e
 	}
 	// A job's failure belongs in a task and a notification, whereas a user wants the error at once.
 	if o.JobID == "" && !o.Empty() {
-		if _, err := s.locate(ctx, o); err != nil {
+		if _, err := s.locate(ctx, o); errors.Is(err, model.ErrNotFound) {
+			return "", fmt.Errorf("%w; choose a storage from `sauh storage list` with --storage", err)
+		} else if err != nil {
 			return "", err
 		}
 	}
@@ -168,7 +170,7 @@ func (s *Service) takeTurn(ctx context.Context, o vzdump.Options, t *task.Task) 
 			return nil, err
 		}
 	default:
-		t.Logf("waiting for the backup in progress: %s", other)
+		t.Logf("NOTE: waiting for the backup in progress: %s", other)
 	}
 	select {
 	case s.turn <- struct{}{}:
@@ -176,7 +178,7 @@ func (s *Service) takeTurn(ctx context.Context, o vzdump.Options, t *task.Task) 
 		select {
 		case s.turn <- struct{}{}:
 		case <-ctx.Done():
-			return nil, context.Cause(ctx)
+			return nil, causeOf(ctx)
 		case <-time.After(o.LockWait):
 			return nil, model.Errorf(model.ErrBusy, "another backup is still running on node %s after %s; wait for it, "+
 				"or raise lockwait", s.Node, o.LockWait)
@@ -202,6 +204,14 @@ func (s *Service) nextTime(ctx context.Context, id model.VMID) time.Time {
 	}
 	s.times[id] = time.Now().Truncate(time.Second)
 	return s.times[id]
+}
+
+// causeOf returns why ctx has ended, or nil.
+func causeOf(ctx context.Context) error {
+	if err := context.Cause(ctx); !errors.Is(err, context.Canceled) {
+		return err
+	}
+	return errors.New("the backup was cancelled")
 }
 
 // summarize returns the error of a run with these outcomes.

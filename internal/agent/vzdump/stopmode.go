@@ -88,19 +88,24 @@ func interrupted(ctx context.Context) bool {
 	return errors.As(context.Cause(ctx), &by)
 }
 
-// shutDown also waits if the user cancels the task: a guest that has been asked to shut down must be started again.
+// cancelGrace is how long a cancelled backup still waits for the shutdown that it has requested.
+const cancelGrace = 30 * time.Second
+
+// shutDown waits a little longer if the user cancels the task, so that a guest that is shutting down is started again.
 func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
 	wait, cancel := context.WithCancel(b.task.Stopping())
 	defer cancel()
-	b.logf("shutting down the guest")
+	b.logf("shutting down the guest, which may take up to %s (stopwait)", b.o.StopWait)
 	b.Hooks.PreStop(ctx, b.id, b.logf)
 	if ctx.Err() != nil {
 		return context.Cause(ctx)
 	}
 	defer context.AfterFunc(ctx, func() {
-		if interrupted(ctx) {
-			cancel()
+		if !interrupted(ctx) {
+			b.logf("waiting up to %s for the shutdown, to start the guest again", cancelGrace)
+			state.Sleep(wait, cancelGrace)
 		}
+		cancel()
 	})()
 	if err := p.Shutdown(wait, b.o.StopWait); err != nil {
 		b.logf("WARN: if the guest still shuts down, start it with `%s start %s`", b.conf.Kind().Command(), b.id)

@@ -96,7 +96,7 @@ func (c *Client) BackupPlaces(ctx context.Context, f BackupFilter) (places []Bac
 		return nil, nil, skipped[0]
 	case f.Storage != "":
 		return nil, nil, model.Errorf(model.ErrNotFound, "no storage %s with content type backup is enabled%s; "+
-			"check `sauh storage list`, and add the content type with `sauh storage set %[1]s --content TYPES,backup`",
+			"check its name and its content types with `sauh storage list`",
 			f.Storage, strings.TrimSuffix(" on node "+f.Node, " on node "))
 	}
 	return places, skipped, nil

@@ -104,7 +104,8 @@ func (d *directory) find(volume string) (entry, error) {
 		d.path)
 	n, ok := parseName(volume)
 	if !ok {
-		return entry{}, notFound
+		return entry{}, fmt.Errorf("%w; the name of an archive must end in .vma or .tar, followed by .zst, .gz or .lzo "+
+			"if it is compressed", notFound)
 	}
 	stat, err := os.Stat(d.join(n.file))
 	if isAbsent(err) || err == nil && !stat.Mode().IsRegular() {

@@ -74,7 +74,7 @@ func (Local) Maintain(ctx context.Context, at backup.Location) error {
 }
 
 // Backup implements backup.Engine.
-func (Local) Backup(ctx context.Context, at backup.Location, r backup.BackupRequest) (res backup.Result, err error) {
+func (Local) Backup(ctx context.Context, at backup.Location, r backup.Request) (res backup.Result, err error) {
 	src := backup.Source{Manifest: r.Manifest, Images: map[string]backup.Image{}, Tree: r.Tree}
 	src.Disks = slices.Clone(r.Disks)
 	flow := newFlow(ctx)

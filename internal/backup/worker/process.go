@@ -50,7 +50,7 @@ func (p Process) List(ctx context.Context, at backup.Location) ([]backup.Info, e
 }
 
 // Backup implements backup.Engine.
-func (p Process) Backup(ctx context.Context, at backup.Location, r backup.BackupRequest) (backup.Result, error) {
+func (p Process) Backup(ctx context.Context, at backup.Location, r backup.Request) (backup.Result, error) {
 	o, err := p.call(ctx, request{Op: opBackup, At: at, Backup: r})
 	return o.Result, err
 }
@@ -212,7 +212,7 @@ func (c *child) stop() {
 	}
 	_ = syscall.Kill(-c.pid, syscall.SIGKILL) // it may have exited just now
 	go func() {
-		for range c.messages { //nolint:revive // lets the reader reach the end
+		for range c.messages { // lets the reader reach the end
 		}
 	}()
 	select {

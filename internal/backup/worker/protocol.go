@@ -32,7 +32,7 @@ type request struct {
 	Name       string
 	Names      []string
 	Annotation backup.Annotation
-	Backup     backup.BackupRequest
+	Backup     backup.Request
 	Restore    backup.RestoreRequest
 	Bandwidth  int64
 

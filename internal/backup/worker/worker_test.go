@@ -59,8 +59,8 @@ func rawImage(t *testing.T, data bool) string {
 	return f.Name()
 }
 
-func request(image string) backup.BackupRequest {
-	return backup.BackupRequest{
+func request(image string) backup.Request {
+	return backup.Request{
 		Manifest: backup.Manifest{
 			Type: backup.VM, VMID: 100, Time: time.Unix(1767323045, 0),
 			Files: map[string][]byte{backup.VMConfig: []byte("memory: 512\n")},

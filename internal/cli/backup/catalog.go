@@ -176,7 +176,7 @@ func removeBackup(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "remove BACKUP", Short: "Delete a backup", Args: command.Args("BACKUP"),
 		Long: "Other backups are not affected, even incremental ones. A repository frees the space during its\n" +
-			"maintenance, a day or more later.",
+			"maintenance, about a week later.",
 		Example: "  sauh backup remove " + exampleBackup,
 	}
 	node := holderFlag(cmd)

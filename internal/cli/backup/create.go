@@ -26,6 +26,7 @@ func createCommand(env *command.Env) *cobra.Command {
 			"  sauh backup create 100 --storage backups --notes 'before the upgrade' --protected",
 	}
 	flags := addOptionFlags(cmd)
+	noWait := cmd.Flags().Bool("no-wait", false, "print the task IDs and return without waiting")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		params, err := flags.newParams(cmd, args)
 		if err != nil {
@@ -35,7 +36,7 @@ func createCommand(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return create(ctx, env, c, byNode)
+		return create(ctx, env, c, byNode, *noWait)
 	})
 	return cmd
 }
@@ -90,12 +91,16 @@ func splitByNode(ctx context.Context, c *client.Client, params map[string]string
 }
 
 // create runs the nodes' backups at the same time, and follows one after the other.
-func create(ctx context.Context, env *command.Env, c *client.Client, byNode map[string]map[string]string) error {
+func create(ctx context.Context, env *command.Env, c *client.Client, byNode map[string]map[string]string,
+	noWait bool,
+) error {
 	var failures []error
 	tasks := map[string]string{}
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {
 		upid, err := c.StartBackup(ctx, node, byNode[node])
 		switch {
+		case err == nil && noWait:
+			env.Say("%s", upid)
 		case err == nil:
 			tasks[node] = upid
 		case len(byNode) == 1:

@@ -89,7 +89,7 @@ func restoreTarget(cmd *cobra.Command, args []string) (archive string, kind mode
 		return "", "", 0, command.UsageError(cmd, "%s is a backup of the cluster configuration; see 'sauh cluster restore'",
 			archive)
 	case !path.IsAbs(archive) && !strings.Contains(archive, ":"):
-		return "", "", 0, command.UsageError(cmd, "%s is neither a file nor a volume ID; see 'sauh backup list'", archive)
+		return "", "", 0, command.UsageError(cmd, "%s is neither a file nor a volume ID from 'sauh backup list'", archive)
 	case len(args) > 1:
 		number = args[1]
 	case number == "":
@@ -173,7 +173,7 @@ A VM with a guest agent has booted when the agent answers. For other guests, the
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		switch r.Volume = args[0]; {
 		case !strings.Contains(r.Volume, ":backup/"):
-			return command.UsageError(cmd, "%s is not the volume ID of a backup; see 'sauh backup list'", r.Volume)
+			return command.UsageError(cmd, "%s is not the volume ID of a backup from 'sauh backup list'", r.Volume)
 		case !r.Boot && (f.Changed("timeout") || r.Storage != ""):
 			return command.UsageError(cmd, "--timeout and --target-storage require --boot")
 		case f.Changed("timeout") && r.Timeout < time.Second:

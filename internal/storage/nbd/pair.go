@@ -58,7 +58,7 @@ func Dial(ctx context.Context, path string, n int) (conns []*net.UnixConn, err e
 		conn, err := new(net.Dialer).DialUnix(ctx, "unix", nil, &net.UnixAddr{Name: path, Net: "unix"})
 		if err != nil {
 			for _, c := range conns {
-				c.Close()
+				_ = c.Close()
 			}
 			return nil, err
 		}

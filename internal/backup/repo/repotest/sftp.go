@@ -83,7 +83,7 @@ func StartSFTP(t testing.TB, o Options) *Server {
 		ctx, stop = context.WithCancel(context.Background())
 		running.Go(func() {
 			<-ctx.Done()
-			listener.Close()
+			_ = listener.Close()
 		})
 		running.Go(func() {
 			for conn, err := listener.AcceptTCP(); err == nil; conn, err = listener.AcceptTCP() {
@@ -106,7 +106,7 @@ func StartSFTP(t testing.TB, o Options) *Server {
 }
 
 func serveSSH(ctx context.Context, t testing.TB, conn *net.TCPConn, dir string) {
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	socket, err := conn.File()
 	if err != nil {
 		t.Error(err)
