@@ -251,6 +251,8 @@ func TestARestoreRepeatsNoRollbackAndDeletesNoClone(t *testing.T) {
 	rolledBack, cloned := model.GuestConfigKey("n9", 100), model.GuestConfigKey("n9", 101)
 	n1.put(rolledBack, "lock: rollback\nparent: old\n\n[old]\nmemory: 64\n")
 	n1.put(cloned, "lock: clone\nsnapstate: prepare\nvirtio0: local:101/vm-101-disk-0.raw\n")
+	backedUp := model.GuestConfigKey("n9", 102)
+	n1.put(backedUp, "lock: backup\nmemory: 64\n")
 	ticketKeys := string(state.NewTicketKeys(time.Now()))
 	n1.put(state.TicketKeysKey, ticketKeys)
 	backup := testutil.Value(n1.Backup(ctx, ""))(t).Data
@@ -267,6 +269,9 @@ func TestARestoreRepeatsNoRollbackAndDeletesNoClone(t *testing.T) {
 		if disks.Unsettled(conf, false) || len(conf.Keys()) == 0 || !strings.Contains(strings.Join(plan.Warnings, "\n"), want) {
 			t.Errorf("%s is %q, and the warnings are %q", key, n2.get(key), plan.Warnings)
 		}
+	}
+	if got := n2.get(backedUp); got != "memory: 64\n" {
+		t.Errorf("a guest that was being backed up is restored as %q", got)
 	}
 	if now := n2.get(state.TicketKeysKey); now == ticketKeys || now == "" {
 		t.Error("the backup's ticket keys were not replaced")

@@ -164,9 +164,14 @@ func TestBackupInStopModeNeverLeavesAContainerStopped(t *testing.T) {
 	for i, interrupt := range []func(upid string){
 		func(upid string) { r.Must("n1", "task cancel "+upid) },
 		func(string) { r.Signal("n1", agentUnit, syscall.SIGKILL) },
+		func(string) {
+			r.Must("n1", "node drain n1")
+			r.Must("n1", "ha maintenance off n1")
+			r.Must("n1", "pct migrate 200 n1 --restart") // it is refused unless the drain has moved the container
+		},
 		func(string) { r.Must("n1", "ha maintenance on n1") },
 	} {
-		if i == 2 {
+		if i == 3 {
 			r.Must("n1", "ha add ct:200")
 			r.Eventually("the guard has the container", patience, func() error {
 				if !r.Guest(200).marked("n1") {

@@ -90,6 +90,13 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 		return err
 	}
 	t.Logf("%s is in maintenance mode: no guests are placed on it, and HA migrates its resources away", e.Node)
+	for id := range e.Locks.Holders() { // a container that is down for its backup starts again, and is then migrated
+		if e.Processes.Get(id) == nil {
+			if err := e.Locks.Interrupt(ctx, id, "drain"); err != nil {
+				return err
+			}
+		}
+	}
 	open := time.AfterFunc(gathering, func() { e.Queue.SetBudget(b) })
 	defer open.Stop()
 	ctx, cancel := context.WithCancel(ctx)

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/core/generation"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // next returns the generation that the attempt starts at the time now.
@@ -74,6 +75,11 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 // newer data, so they are left to the administrator, with a warning.
 func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
 	lock, current := g.Config.Lock(), !a.Restore && !a.Damaged && g.Node == a.Self.Name
+	if !current && lock == pveconf.LockBackup { // no node has the record by which it would remove this lock
+		conf := g.Config.Clone()
+		conf.Delete("lock")
+		return conf.Bytes(), ""
+	}
 	if current || lock != disks.LockRollback && lock != disks.LockClone || !disks.Unsettled(g.Config, false) {
 		return g.Raw, ""
 	}

@@ -23,6 +23,9 @@ const (
 	starting = "starting"
 )
 
+// retryEvery is the interval between attempts to start such a guest.
+const retryEvery = 2 * time.Second
+
 func (s *Service) setRestart(id model.VMID, phase string) error {
 	if err := os.MkdirAll(s.Restarts, 0o700); err != nil {
 		return err
@@ -38,7 +41,6 @@ func (s *Service) clearRestart(id model.VMID) {
 
 // ResumeRestarts starts the guests that an earlier agent has shut down for a backup. It returns when they run.
 func (s *Service) ResumeRestarts(ctx context.Context) {
-	const retryEvery = 2 * time.Second
 	files, _ := os.ReadDir(s.Restarts) // it exists only after a backup in the mode stop
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -89,7 +91,7 @@ func (s *Service) completeRestart(ctx context.Context, id model.VMID, phase stri
 		if err := p.WaitCleaned(ctx); err != nil {
 			return err
 		}
-	case p.Paused(ctx):
+	case s.Files.Kind(id) == model.VM: // it may not have run yet
 		return resume(ctx, p)
 	default:
 		return nil

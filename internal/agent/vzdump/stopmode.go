@@ -83,15 +83,17 @@ func (b *guestBackup) hideFromHA(ctx context.Context) (done func()) {
 	})
 }
 
-func interrupted(ctx context.Context) bool {
+// leftToHA reports whether the backup was interrupted, and HA decides whether and where the guest starts.
+func (b *guestBackup) leftToHA(ctx context.Context) bool {
 	var by *guest.InterruptedError
-	return errors.As(context.Cause(ctx), &by)
+	return errors.As(context.Cause(ctx), &by) && b.HAStatus(b.id).Managed
 }
 
-// cancelGrace is how long a cancelled backup still waits for the shutdown that it has requested.
-const cancelGrace = 30 * time.Second
+// cancelGrace is how long a cancelled backup still waits for the shutdown that it has requested. It is shorter than the
+// time for which an interruption waits.
+const cancelGrace = 20 * time.Second
 
-// shutDown waits a little longer if the user cancels the task, so that a guest that is shutting down is started again.
+// shutDown waits a little longer if the backup is cancelled, so that a guest that is shutting down is started again.
 func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
 	wait, cancel := context.WithCancel(b.task.Stopping())
 	defer cancel()
@@ -101,7 +103,7 @@ func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
 		return context.Cause(ctx)
 	}
 	defer context.AfterFunc(ctx, func() {
-		if !interrupted(ctx) {
+		if !b.leftToHA(ctx) {
 			b.logf("waiting up to %s for the shutdown, to start the guest again", cancelGrace)
 			state.Sleep(wait, cancelGrace)
 		}
@@ -111,19 +113,27 @@ func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
 		b.logf("WARN: if the guest still shuts down, start it with `%s start %s`", b.conf.Kind().Command(), b.id)
 		return fmt.Errorf("%w; use the mode snapshot, or raise stopwait", err)
 	}
-	return errors.Join(p.WaitCleaned(b.task.Stopping()), b.setRestart(b.id, starting))
+	if err := b.setRestart(b.id, starting); err != nil { // the next agent would restart the guest once more
+		b.Log.Warn("cannot update the record of a restart", "vmid", b.id, "err", err)
+	}
+	return p.WaitCleaned(b.task.Stopping())
 }
 
 // restart starts the guest, also after the backup has failed or was cancelled. It leaves that to HA if HA has
 // interrupted the backup.
 func (b *guestBackup) restart(ctx context.Context, paused bool) {
-	if interrupted(ctx) && b.HAStatus(b.id).Managed || b.task.Stopping().Err() != nil {
+	if b.leftToHA(ctx) || b.task.Stopping().Err() != nil {
 		return
 	}
 	ctx = context.WithoutCancel(ctx)
 	b.hookOrWarn(ctx, "pre-restart")
 	b.logf("starting the guest")
-	if err := b.Starter.Start(ctx, lifecycle.Request{ID: b.id, Paused: paused, Log: b.logf}); err != nil {
+	start := func() error { return b.Starter.Start(ctx, lifecycle.Request{ID: b.id, Paused: paused, Log: b.logf}) }
+	err := start()
+	for stopping := b.task.Stopping(); errors.Is(err, model.ErrNoQuorum) && stopping.Err() == nil; err = start() {
+		state.Sleep(stopping, retryEvery)
+	}
+	if err != nil {
 		b.down = fmt.Errorf("the guest shut down but failed to start: %w", err)
 	} else if !paused {
 		b.hookOrWarn(ctx, "post-restart")
