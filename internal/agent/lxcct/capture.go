@@ -250,7 +250,7 @@ func mountView(
 		const orderly = 2 * time.Second
 		close(release)
 		defer time.AfterFunc(orderly, kill).Stop()
-		_ = <-ended // nothing was written, so no error matters
+		<-ended //nolint:errcheck // nothing was written, so no error matters
 	}), nil
 }
 
