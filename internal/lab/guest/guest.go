@@ -30,7 +30,7 @@ const (
 // The guest's ports.
 const (
 	EchoPort   = 7    // UDP: every datagram comes back
-	HTTPPort   = 80   // /stream, /video, /file, /hash, /dirty, /disk, /cd, /stats, and the faults /agent, /panic, /hang
+	HTTPPort   = 80   // /stream, /video, /file, /hash, /dirty, /disk, /blocks, /cd, /stats, and the faults /agent, /panic, /hang
 	LedgerPort = 7000 // TCP: see the ledger's protocol in DESIGN.md
 	VideoPort  = 7001 // UDP: the source port of the video
 )

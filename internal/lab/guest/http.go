@@ -7,6 +7,8 @@ import (
 	"net/url"
 	"strconv"
 	"time"
+
+	"sauh.dev/sauh/internal/lab/integrity"
 )
 
 // Limits of what a request may ask for.
@@ -46,6 +48,7 @@ func (g *Guest) Handler() http.Handler {
 	mux.HandleFunc("GET /stats", g.stats)
 	mux.HandleFunc("GET /disk", g.diskSpeed)
 	mux.HandleFunc("GET /cd", readCD)
+	mux.Handle("POST "+integrity.Path, &integrity.Server{Boot: g.boot.String()})
 	mux.HandleFunc("GET /agent", g.setAgent)
 	mux.HandleFunc("GET /panic", g.fault(g.faults.Panic))
 	mux.HandleFunc("GET /hang", g.fault(g.faults.Hang))

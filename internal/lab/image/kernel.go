@@ -25,6 +25,7 @@ func wantedModules() []string {
 		"virtio_balloon",         // gives memory back
 		"pvpanic", "pvpanic_pci", // says that the kernel panicked
 		"scsi_common", "scsi_mod", "virtio_scsi", "cdrom", "sr_mod", // a CD, such as cloud-init's
+		"sd_mod", // SCSI disks
 	}
 }
 
