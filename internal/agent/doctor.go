@@ -6,8 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 	"time"
 
@@ -21,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/lvmfilter"
 	"sauh.dev/sauh/internal/host/sys"
@@ -109,6 +112,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		return m.lookAtStorages(ctx, stores)
 	}})
 	looks = append(looks, doctor.Containers(countContainers(m.Guests.Local()), countContainers(m.Guests.List())))
+	looks = append(looks, m.defectLooks()...)
 	if _, ours := m.Mirror.Snapshot().Get(cephadmin.ConfKey); ours {
 		looks = append(looks, doctor.Look{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return lookAtCeph(ctx, ceph.DefaultConf) }})
 	}
@@ -135,6 +139,32 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason
 	}
 	return n
+}
+
+// exposed is a running guest that QEMU serves.
+type exposed interface {
+	Exposures(context.Context) ([]qemubug.Exposure, error)
+}
+
+// defectLooks check each running guest for QEMU defects.
+func (m *Member) defectLooks() (looks []doctor.Look) {
+	running := m.Processes.List()
+	for _, id := range slices.Sorted(maps.Keys(running)) {
+		g, ok := running[id].Instance.(exposed)
+		if !ok {
+			continue
+		}
+		look := func(ctx context.Context) (func(*core.Node), error) {
+			all, err := g.Exposures(ctx)
+			return func(n *core.Node) {
+				for _, e := range all {
+					n.AddExposure(id, e)
+				}
+			}, err
+		}
+		looks = append(looks, doctor.Look{What: "QEMU of guest " + id.String(), Do: look})
+	}
+	return looks
 }
 
 func countContainers(guests []state.Guest) (n int) {

@@ -8,6 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/ct/lxc"
 )
 
@@ -65,6 +66,11 @@ var _ guest.Controller = instance{}
 func (i instance) Running() bool { return i.c.Running() }
 
 func (i instance) Done() <-chan struct{} { return i.c.Done() }
+
+// Exposures lists the QEMU defects that concern the container's volumes.
+func (i instance) Exposures(ctx context.Context) ([]qemubug.Exposure, error) {
+	return i.c.Exposures(ctx)
+}
 
 func (i instance) Info() guest.Info {
 	s := i.c.Spec()

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"slices"
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
@@ -98,6 +99,11 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 				return nil, err
 			}
 			logf("applied %s to the running guest", key)
+			for _, line := range p.Spec().Overrides() {
+				if strings.HasPrefix(line, key+":") {
+					logf("NOTE: %s", line)
+				}
+			}
 		default:
 			if why := PendingReason(p.Spec(), conf, key); why != "" {
 				logf("%s is pending until the next start: %s", key, why)

@@ -39,6 +39,9 @@ func (m *Monitors) CommandLine(ctx context.Context, id model.VMID, snapshot stri
 	}
 	rt := m.Runtime
 	spec, err := rt.withDefaultKeyboard(qemu.FromConfig(ctx, id, conf, rt.Paths.QEMURun(), accel.Name, rt.Resolver(set)))
+	if err == nil {
+		spec, err = forInstalledQEMU(ctx, spec)
+	}
 	if err != nil {
 		return nil, err
 	}

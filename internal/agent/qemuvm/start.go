@@ -17,6 +17,13 @@ import (
 // StartSpec makes the taps, starts the process and gives it its share of the processors; nothing is left when it fails. What the guest asks
 // for and can run without is no error: it is said.
 func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgroup, say guest.Logf) (*guest.Process, error) {
+	spec, err := forInstalledQEMU(ctx, spec)
+	if err != nil {
+		return nil, err
+	}
+	for _, line := range spec.Overrides() {
+		say("NOTE: %s", line)
+	}
 	if err := LimitMemory(group, spec, spec.MemoryMiB); err != nil {
 		return nil, err
 	}

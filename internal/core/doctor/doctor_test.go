@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/core/qemubug"
 )
 
 func now() time.Time { return time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC) }
@@ -308,6 +310,27 @@ func guestSigns() []sign {
 		{FirewallFailed, first(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft", first(func(*Node) {})},
 		{GuestsCutOff, first(func(n *Node) { n.CutOff = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier", first(func(*Node) {})},
 		{QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program", first(func(n *Node) { n.QEMU.Accel = "tcg" })},
+		{
+			QEMURestart, first(exposed(qemubug.QCOW2Discard, qemubug.NeedsRestart)), "n1",
+			"guest 100: image corruption when a discard or zero write frees a qcow2 cluster during a write to it " +
+				"(QEMU 10.0.2; fixed in 10.0.11)",
+			first(func(*Node) {}),
+		},
+		{
+			QEMUDefect, first(exposed(qemubug.SCSICancelHang, qemubug.Open)), "n1",
+			"guest 100: hang when the guest cancels a slow virtio-scsi request (QEMU 10.0.2; fixed in 10.0.7)",
+			first(func(*Node) {}),
+		},
+		{
+			QEMUMinorDefect, first(exposed(qemubug.PostcopyStuck, qemubug.Open)), "n1",
+			"guest 100: unreported failure when a migration cannot switch to post-copy (QEMU 10.0.2; fixed in 10.0.5)",
+			first(func(*Node) {}),
+		},
+		{
+			QEMUWorkaround, first(exposed(qemubug.GraphHang, qemubug.Avoided)), "n1",
+			"guest 100: Sauh ignores iothread=1 because of a defect in QEMU 10.0.2 (hang; fixed in 10.0.10)",
+			first(func(*Node) {}),
+		},
 		{QEMUOld, first(func(n *Node) { n.QEMU.Stays = "QEMU 7.2 is too old" }), "n1", "QEMU 7.2 is too old", first(func(n *Node) { n.QEMU.Version = "8.0" })},
 		{
 			KVMMissing, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Reason = "tcg", "there is no /dev/kvm" }), "n1", "there is no /dev/kvm",

@@ -112,6 +112,8 @@ type Node struct {
 	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
 	// Containers is nil if the node did not check them.
 	Containers *Containers `json:"containers,omitempty"`
+	// Defects are the QEMU defects that concern its running guests.
+	Defects []Defect `json:"qemu_defects,omitempty"`
 	// Settings are complaints about agent.json, the cluster's files and those of the node's guests.
 	Settings []Complaint `json:"settings,omitempty"`
 }

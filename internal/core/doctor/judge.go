@@ -43,6 +43,7 @@ func Judge(f Facts) []Finding {
 	}
 	out.clocks(f.Nodes)
 	out.paths(f.Nodes)
+	out.defects(f.Nodes)
 	for _, n := range f.Nodes {
 		out.node(n)
 		out.network(n)
@@ -69,7 +70,7 @@ func (f *findings) node(n Node) {
 		f.add(n.Name, n.Store.Code, "%s", n.Store.Text)
 	}
 	for _, c := range n.Settings {
-		if slices.ContainsFunc(Problems(), func(p Problem) bool { return p.Code == c.Code }) { // a newer node has more
+		if c.Code.known() {
 			f.add("", c.Code, "%s", c.Text)
 		}
 	}

@@ -71,6 +71,10 @@ const (
 	FirewallFailed    Code = "firewall-failed"
 	QEMUMissing       Code = "qemu-missing"
 	QEMUOld           Code = "qemu-old"
+	QEMURestart       Code = "qemu-restart"
+	QEMUDefect        Code = "qemu-defect"
+	QEMUMinorDefect   Code = "qemu-minor-defect"
+	QEMUWorkaround    Code = "qemu-workaround"
 	QEMUsDiffer       Code = "qemus-differ"
 	KVMMissing        Code = "kvm-missing"
 	KVMUndecided      Code = "kvm-undecided"
@@ -101,6 +105,11 @@ const (
 	CephFilling       Code = "ceph-filling"
 	NotificationsFail Code = "notifications-fail"
 )
+
+// known reports whether this release has the problem. A newer node has more.
+func (c Code) known() bool {
+	return slices.ContainsFunc(Problems(), func(p Problem) bool { return p.Code == c })
+}
 
 // Complaint is a problem that was found elsewhere.
 type Complaint struct {
@@ -421,6 +430,28 @@ func Problems() []Problem {
 			VhostRegions, Warning,
 			"vhost-net has too few memory regions, so guests with memory hotplug run without it and have slower NICs.",
 			"Put `options vhost max_mem_regions=509` into a file in /etc/modprobe.d, and reboot the node.",
+		},
+		{
+			QEMURestart, Warning,
+			"Guests that an earlier release started run without the workaround for a QEMU defect.",
+			"Live-migrate each VM to an upgraded node, or run 'sauh vm reboot VMID' or 'sauh ct reboot VMID'. " +
+				"A reboot inside a VM is not enough.",
+		},
+		{
+			QEMUDefect, Warning,
+			"Guests can trigger a QEMU defect that no setting avoids.",
+			"Install a QEMU with the fix (Debian 13 has one, Debian 12 and its backports do not), " +
+				"then restart or live-migrate the guests.",
+		},
+		{
+			QEMUWorkaround, Note,
+			"Disk settings are overridden to avoid a QEMU defect.",
+			"To get them back, install a QEMU with the fix (Debian 13 has one), then restart or live-migrate the guests.",
+		},
+		{
+			QEMUMinorDefect, Note,
+			"Guests can trigger a QEMU defect in rare circumstances.",
+			"When your distribution has a QEMU with the fix, install it, then restart or live-migrate the guests.",
 		},
 		{
 			QEMUOld, Warning,

@@ -23,3 +23,6 @@ func (v Version) String() string { return fmt.Sprintf("%d.%d.%d", v.Major, v.Min
 func (v Version) Compare(o Version) int {
 	return cmp.Or(cmp.Compare(v.Major, o.Major), cmp.Compare(v.Minor, o.Minor), cmp.Compare(v.Micro, o.Micro))
 }
+
+// Known reports whether v is not the zero value.
+func (v Version) Known() bool { return v != Version{} }

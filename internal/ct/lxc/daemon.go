@@ -18,8 +18,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -46,6 +48,8 @@ type export struct {
 	Written int64 `json:"written,omitempty"`
 	// Redirectable means that the top node only passes requests on; see [Process.Redirect].
 	Redirectable bool `json:"redirectable,omitempty"`
+	// QEMU is the version of the daemon; unknown if an earlier release started it.
+	QEMU qemubug.Version `json:"qemu,omitzero"`
 
 	// overlay keeps all writes in memory, and opens the image read-only.
 	overlay bool
@@ -66,7 +70,8 @@ type daemon struct {
 	output  *os.File
 }
 
-// newDaemon prepares the command. monitor is the daemon's end of its QMP socket, which it takes over.
+// newDaemon prepares the command, and records its version in exports.
+// monitor is the daemon's end of its QMP socket, which it takes over.
 func newDaemon(
 	ctx context.Context, dir string, exports []export, monitor *os.File, listens bool,
 ) (_ *daemon, err error) {
@@ -89,7 +94,13 @@ func newDaemon(
 		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
 		return inherited(len(cmd.ExtraFiles) - 1), nil
 	}
-	for _, e := range exports {
+	version, err := qemu.ProgramVersion(ctx, DaemonBinary)
+	if err != nil {
+		return nil, err
+	}
+	for i := range exports {
+		e := &exports[i]
+		e.QEMU = qemubug.Parse(version)
 		nodes, err := e.blockdevs(ctx, inherit)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", e.Key, err)

@@ -25,11 +25,16 @@ func passThrough(key, child string) map[string]any {
 	return map[string]any{"driver": "raw", "node-name": nodeName(key), "file": child, "discard": "unmap"}
 }
 
+func (e export) disk() qemu.Disk {
+	return qemu.Disk{
+		ID: e.Key, Path: e.Image.Path, Format: e.Image.Format, ReadOnly: e.ReadOnly || e.overlay, Discard: true,
+		QEMU: e.QEMU,
+	}
+}
+
 // blockdevs returns the values of the daemon's --blockdev options.
 func (e export) blockdevs(ctx context.Context, inherit func(*os.File) (string, error)) (nodes []string, err error) {
-	disk := qemu.Disk{
-		ID: e.Key, Path: e.Image.Path, Format: e.Image.Format, ReadOnly: e.ReadOnly || e.overlay, Discard: true,
-	}
+	disk := e.disk()
 	var top map[string]any
 	switch {
 	case e.overlay:

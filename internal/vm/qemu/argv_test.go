@@ -49,6 +49,7 @@ func fullSpec() Spec {
 
 func TestArgvIsWhatTheGoldenFilesSay(t *testing.T) {
 	for name, s := range map[string]Spec{"small": smallSpec(), "disks": diskSpec(), "full": fullSpec()} {
+		s = s.ForQEMU(debian13)
 		t.Run(name, func(t *testing.T) { golden.Check(t, "testdata/"+name+".golden", oneOptionALine(Argv(s))) })
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -21,6 +22,9 @@ func Blockdevs(ctx context.Context, d Disk, inherit func(*os.File) (string, erro
 		})
 	}
 	for _, part := range parts {
+		if d.Discard && qemubug.FUSEZeroLoss.Affects(d.QEMU) {
+			part.Argument.set("discard", "unmap") // ignoring discards would drop every zero write
+		}
 		text, err := lender{0, inherit, inherit}.nodes(ctx, []byte(asJSON(part.Argument)), false)
 		if err != nil {
 			return nil, err
@@ -29,3 +33,6 @@ func Blockdevs(ctx context.Context, d Disk, inherit func(*os.File) (string, erro
 	}
 	return out, nil
 }
+
+// RegularFile reports whether the image is a file of this node, and not a device or on a server.
+func (d Disk) RegularFile() bool { return !isRemote(d.Path) && fileDriver(d) == "file" }

@@ -25,7 +25,7 @@ const (
 
 // WithDisk is s with disk d, in the place of the one with its id if there is one.
 func (s Spec) WithDisk(d Disk) Spec {
-	s.Disks = slices.Clone(s.Disks)
+	s.Disks, d.QEMU = slices.Clone(s.Disks), s.QEMU
 	if i := slices.IndexFunc(s.Disks, func(o Disk) bool { return o.ID == d.ID }); i >= 0 {
 		d.BootIndex = s.Disks[i].BootIndex // the firmware was told at the start
 		d.Names = s.Disks[i].Names

@@ -118,7 +118,7 @@ func (s *Spec) noteDisk(c pveconf.Disk, d Disk) {
 	if c.AIO != "" && c.AIO != d.aio() {
 		s.note("%s: aio=%s is not available for this disk; using aio=threads", d.ID, c.AIO)
 	}
-	if c.IOThread && family(d) != "virtio" && (family(d) != "scsi" || s.SCSIController != scsiSingle) {
+	if c.IOThread && !s.threaded(d) {
 		s.note("%s: iothread has no effect on this controller: use virtio[n], or scsihw: %s", d.ID, scsiSingle)
 	}
 	if len(c.Serial) > 20 && family(d) != "scsi" {

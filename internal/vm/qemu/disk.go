@@ -38,7 +38,7 @@ func (s Spec) onController(d Disk) []Part {
 		return nodes(d)
 	}
 	var parts []Part
-	if d.IOThread && family(d) == "virtio" {
+	if d.safe().IOThread && family(d) == "virtio" {
 		parts = append(parts, ioThread(d.ID))
 	}
 	return append(append(parts, nodes(d)...), Part{KindDevice, s.diskDevice(d)})
@@ -93,7 +93,7 @@ func (s Spec) controller(d Disk) []Part {
 	if n := cmp.Or(d.Queues, s.queues()); n > 0 {
 		device = append(device, Option{"num_queues", n})
 	}
-	if !d.IOThread {
+	if !d.safe().IOThread {
 		return []Part{{KindDevice, device}}
 	}
 	return []Part{ioThread(id), {KindDevice, append(device, Option{"iothread", "iothread-" + id})}}
@@ -132,7 +132,7 @@ func (s Spec) diskDevice(d Disk) Argument {
 	if family(d) != "virtio" {
 		return a
 	}
-	if d.IOThread {
+	if d.safe().IOThread {
 		a = append(a, Option{"iothread", "iothread-" + d.ID})
 	}
 	if n := s.queues(); n > 0 {
@@ -224,6 +224,7 @@ func nodes(d Disk) []Part {
 	if d.Empty() {
 		return nil
 	}
+	d = d.safe()
 	discard := "ignore"
 	if d.Discard {
 		discard = "unmap"

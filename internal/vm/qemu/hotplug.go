@@ -52,7 +52,7 @@ func (p *Process) changeInPlace(ctx context.Context, now, next Spec, id string) 
 	if err := p.keep(next, id); err != nil {
 		return err
 	}
-	if err := p.set(ctx, next, id); err != nil {
+	if err := p.guardFirstLimit(ctx, now, next, id, func() error { return p.set(ctx, next, id) }); err != nil {
 		if !refused(err) {
 			return err
 		}
@@ -86,7 +86,8 @@ func (p *Process) plug(ctx context.Context, without, next Spec, id string) error
 		}
 		return errors.Join(err, p.keep(without, ""))
 	}
-	if err := p.apply(ctx, next.settingsOf(id)); err != nil {
+	configure := func() error { return p.apply(ctx, next.settingsOf(id)) }
+	if err := p.guardFirstLimit(ctx, without, next, id, configure); err != nil {
 		return err
 	}
 	return p.keep(next, "")
@@ -271,6 +272,7 @@ func (p *Process) reopen(ctx context.Context, d Disk) error {
 	var there []struct {
 		Name string `json:"node-name"`
 		File string `json:"file"`
+		Base string `json:"backing_file"`
 	}
 	if err := p.Execute(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &there); err != nil {
 		return err
@@ -283,8 +285,35 @@ func (p *Process) reopen(ctx context.Context, d Disk) error {
 		if n.Name == d.node("file") {
 			options[0].set("filename", n.File)
 		}
+		if n.Name == options[1].text("node-name") && n.Base != "" { // QEMU reopens a linked clone only with its base
+			base, err := p.backingNode(ctx, n.Name)
+			if err != nil {
+				return err
+			}
+			options[1] = append(options[1], Option{"backing", base})
+		}
 	}
 	return p.Execute(ctx, "blockdev-reopen", map[string]any{"options": options}, nil)
+}
+
+// backingNode returns the name that QEMU has given to the backing image of a device's block node.
+func (p *Process) backingNode(ctx context.Context, name string) (string, error) {
+	type node struct {
+		Name    string `json:"node-name"`
+		Backing *node  `json:"backing"` // also the child of a filter
+	}
+	var devices []*node
+	if err := p.Execute(ctx, "query-blockstats", nil, &devices); err != nil {
+		return "", err
+	}
+	for _, n := range devices {
+		for ; n.Backing != nil; n = n.Backing {
+			if n.Name == name {
+				return n.Backing.Name, nil
+			}
+		}
+	}
+	return "", model.Errorf(model.ErrNotFound, "QEMU reports no backing image for %s", name)
 }
 
 // load puts the medium of d into its drive, whatever is there, and whether or not the guest has locked the tray.
@@ -333,6 +362,7 @@ func (p *Process) Look(ctx context.Context) error {
 		}
 		now = now.Without(id)
 	}
+	err = errors.Join(err, p.endLimitPause(ctx))
 	if err != nil || changing == "" && len(now.plugged()) == len(s.plugged()) {
 		return err
 	}
@@ -343,7 +373,7 @@ func (p *Process) Look(ctx context.Context) error {
 func (p *Process) Agrees(ctx context.Context) (bool, error) {
 	there, err := p.devices(ctx)
 	missing := slices.ContainsFunc(p.Spec().plugged(), func(id string) bool { return !slices.Contains(there, id) })
-	return p.underWay() == "" && !missing, err
+	return p.underWay() == "" && !missing && !p.state().LimitPaused, err
 }
 
 // plugged are the disks, cards, processors and modules that are devices of the machine.

@@ -58,6 +58,7 @@ func TestConfigurationsBecomeTheCommandLinesOfTheGoldenFiles(t *testing.T) {
 				if err != nil {
 					t.Fatal(err)
 				}
+				s = s.ForQEMU(debian13)
 				golden.Check(t, "testdata/machines/"+name+"."+accel+".golden", oneOptionALine(Argv(s))+commands(t, s)+notes(s))
 				text, err := json.Marshal(s)
 				if err != nil {

@@ -49,6 +49,7 @@ type Process struct {
 	cloned bool
 	// clonePaused is what ClonePaused says.
 	clonePaused bool
+	limitPaused bool
 }
 
 // Facts are what is known of a process since its start.
@@ -75,6 +76,7 @@ func watch(st state, conn *qmp.Conn, reap func()) (*Process, error) {
 		return nil, fmt.Errorf("process %d: %w", facts.PID, os.ErrProcessDone)
 	}
 	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, capture: st.Capture, cloned: st.Cloned, clonePaused: st.ClonePaused, facts: facts, pidfd: pidfd, done: make(chan struct{}), dialing: make(chan struct{}, 1), conn: conn}
+	p.limitPaused = st.LimitPaused
 	p.wg.Go(func() {
 		if pidfd.Wait() == nil {
 			p.endOthers()
@@ -152,7 +154,7 @@ func (p *Process) NoteClonePaused(is bool) error {
 func (p *Process) state() state {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return state{p.spec, p.facts, p.changing, p.move, p.capture, p.cloned, p.clonePaused}
+	return state{p.spec, p.facts, p.changing, p.move, p.capture, p.cloned, p.clonePaused, p.limitPaused}
 }
 
 func (p *Process) write(st state) error {
@@ -162,7 +164,7 @@ func (p *Process) write(st state) error {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.spec, p.changing, p.move, p.cloned, p.clonePaused = st.Spec, st.Changing, st.Move, st.Cloned, st.ClonePaused
-	p.capture = st.Capture
+	p.capture, p.limitPaused = st.Capture, st.LimitPaused
 	return nil
 }
 

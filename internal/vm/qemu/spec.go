@@ -6,6 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -99,6 +100,9 @@ type Spec struct {
 	Incoming bool `json:"incoming,omitempty"`
 	// Paused starts without running the guest (-S); QMP cont runs it.
 	Paused bool `json:"paused,omitempty"`
+	// QEMU is the version for which workarounds are chosen; see ForQEMU. It is unknown for a process that an earlier
+	// release started.
+	QEMU qemubug.Version `json:"qemu,omitzero"`
 	// Notes are sentences for whoever starts the guest: what it has not got although its configuration asks for it.
 	Notes []string `json:"-"`
 }
@@ -158,6 +162,9 @@ type Disk struct {
 	// WError and RError are what happens on an I/O error.
 	WError string `json:"werror"`
 	RError string `json:"rerror"`
+	// QEMU is Spec.QEMU. The other fields keep what the configuration asks for, so that a migration to a fixed version
+	// restores it.
+	QEMU qemubug.Version `json:"qemu,omitzero"`
 	// Limits hold the disk to a speed; see Throttle.
 	Limits pveconf.Limits `json:"limits,omitzero"`
 	// BootIndex is the place in the boot order, 0 for none.

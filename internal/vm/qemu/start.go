@@ -51,6 +51,8 @@ type state struct {
 	Cloned bool `json:"cloned,omitempty"`
 	// ClonePaused is set while a clone keeps the guest paused.
 	ClonePaused bool `json:"clone_paused,omitempty"`
+	// LimitPaused is set while the guest is paused for a disk's first I/O limit.
+	LimitPaused bool `json:"limit_paused,omitempty"`
 }
 
 // Start runs QEMU detached: in a session of its own, as the guest's user with no way back, inside

@@ -24,13 +24,18 @@ var (
 // QEMUVersion returns the version of this node's QEMU, "10.0.2". Without QEMU
 // the error satisfies errors.Is(err, model.ErrUnavailable).
 func QEMUVersion(ctx context.Context) (string, error) { //nolint:revive // qemu.Version would read as this package's
-	out, err := ask(ctx, "--version")
+	return ProgramVersion(ctx, Binary)
+}
+
+// ProgramVersion is QEMUVersion for any of QEMU's programs.
+func ProgramVersion(ctx context.Context, program string) (string, error) {
+	out, err := askProgram(ctx, program, "--version")
 	if err != nil {
 		return "", err
 	}
 	m := versionText.FindSubmatch(out)
 	if m == nil {
-		return "", model.Errorf(model.ErrUnavailable, "cannot parse the output of %s --version: %.80q", Binary, out)
+		return "", model.Errorf(model.ErrUnavailable, "cannot parse the output of %s --version: %.80q", program, out)
 	}
 	return string(m[1]), nil
 }
@@ -41,7 +46,11 @@ var answers sync.Map //nolint:gochecknoglobals // the programs of a node are the
 // ask runs QEMU for what it prints, once for each program: QEMU needs a tenth of a second of a processor to say anything, just when a guest
 // that moves needs it.
 func ask(ctx context.Context, args ...string) ([]byte, error) {
-	path, err := exec.LookPath(Binary)
+	return askProgram(ctx, Binary, args...)
+}
+
+func askProgram(ctx context.Context, name string, args ...string) ([]byte, error) {
+	path, err := exec.LookPath(name)
 	if err != nil {
 		return nil, notInstalled()
 	}
@@ -58,7 +67,7 @@ func ask(ctx context.Context, args ...string) ([]byte, error) {
 	cmd.Stderr = &stderr
 	out, err := cmd.Output()
 	if err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "%s %s: %v %s", Binary, strings.Join(args, " "), err, bytes.TrimSpace(stderr.Bytes()))
+		return nil, model.Errorf(model.ErrUnavailable, "%s %s: %v %s", name, strings.Join(args, " "), err, bytes.TrimSpace(stderr.Bytes()))
 	}
 	answers.Store(question, out)
 	return out, nil

@@ -1,0 +1,33 @@
+package lxc
+
+import (
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/core/qemubug"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestQCOW2VolumesIgnoreDiscardsWhereThatIsSafer(t *testing.T) {
+	for version, want := range map[string]struct {
+		unmap  bool
+		states []qemubug.State
+	}{
+		"7.2.22":  {true, []qemubug.State{qemubug.Open, qemubug.Open}}, // zero writes arrive as discards
+		"10.0.2":  {false, []qemubug.State{qemubug.Avoided}},
+		"10.0.13": {true, nil},
+	} {
+		e := export{Key: "rootfs", Image: Image{"/srv/a.qcow2", storage.QCOW2}, QEMU: qemubug.Parse(version)}
+		nodes := strings.Join(testutil.Value(e.blockdevs(t.Context(), nil))(t), " ")
+		var states []qemubug.State
+		for _, x := range e.exposures(Spec{}, e.QEMU) {
+			states = append(states, x.State)
+		}
+		if strings.Contains(nodes, "unmap") != want.unmap || !cmp.Equal(states, want.states) {
+			t.Errorf("QEMU %s: got %s with states %v, want %+v", version, nodes, states, want)
+		}
+	}
+}

@@ -1,0 +1,243 @@
+package qemu
+
+import (
+	"encoding/json"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/core/qemubug"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+var debian12, debian13 = qemubug.Parse("10.0.2"), qemubug.Parse("10.0.13")
+
+const linkedVolume = "nas:9/base-9-disk-0.raw/100/vm-100-disk-0.qcow2"
+
+func installed(t *testing.T, program string) qemubug.Version {
+	t.Helper()
+	if _, err := exec.LookPath(program); err != nil {
+		t.Skip(err)
+	}
+	return qemubug.Parse(testutil.Value(ProgramVersion(t.Context(), program))(t))
+}
+
+func tool(t *testing.T, name string, args ...string) error {
+	if out, err := exec.CommandContext(t.Context(), name, args...).CombinedOutput(); err != nil {
+		return fmt.Errorf("%s: %w: %s", name, err, out)
+	}
+	return nil
+}
+
+// qcow2Disk creates a disk with discard=on. A linked one has a sparse base with data in the first 4 KiB.
+func qcow2Disk(t *testing.T, dir string, linked bool) Disk {
+	t.Helper()
+	d := extraDisk("virtio1", filepath.Join(dir, "disk.qcow2"))
+	d.Format, d.Discard, d.DetectZeroes = storage.QCOW2, true, "unmap"
+	args := []string{"create", "-f", "qcow2"}
+	if linked {
+		base := filepath.Join(dir, "base.raw")
+		testutil.Must(t, os.WriteFile(base, slices.Repeat([]byte{9}, 4096), 0o644))
+		testutil.Must(t, os.Truncate(base, 1<<20))
+		d.Volume, args = linkedVolume, append(args, "-F", "raw", "-b", base)
+	}
+	testutil.Must(t, tool(t, "qemu-img", append(args, d.Path, "1M")...))
+	return d
+}
+
+// qemuIO runs commands on the disk's block nodes, with blkdebug between them, and then checks the image.
+func qemuIO(t *testing.T, d Disk, commands ...string) error {
+	parts := nodes(d)
+	top := parts[1].Argument
+	top.set("file", Argument{{"driver", "blkdebug"}, {"image", parts[0].Argument}})
+	var args []string
+	for _, c := range commands {
+		args = append(args, "-c", c)
+	}
+	if err := tool(t, "qemu-io", append(args, "json:"+asJSON(top))...); err != nil {
+		return err
+	}
+	return tool(t, "qemu-img", "check", d.Path)
+}
+
+func TestQCOW2SurvivesARequestDuringAnAllocatingWrite(t *testing.T) {
+	v := installed(t, "qemu-io")
+	for name, c := range map[string]struct {
+		request string
+		linked  bool
+	}{
+		"discard":                  {request: "discard 0 64k"},
+		"zero write":               {request: "aio_write -z -u 0 64k"},
+		"zero write beside it":     {request: "aio_write -z -u 0 4k"},
+		"detected zeroes":          {request: "aio_write -P 0 0 4k"},
+		"zeroes on a linked clone": {request: "aio_write -P 0 0 4k", linked: true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			affected := qemubug.QCOW2Discard.Affects(v)
+			if name == "discard" && !affected {
+				t.Skip("a fixed QEMU makes this synchronous discard wait for the suspended write")
+			}
+			race := func(assumed qemubug.Version) error {
+				d := qcow2Disk(t, t.TempDir(), c.linked)
+				d.QEMU = assumed
+				var commands []string
+				if !c.linked { // a zero cluster that keeps its allocation
+					commands = []string{"write 0 64k", "write -z 0 64k"}
+				}
+				commands = append(commands, "break write_aio A", "aio_write -P 7 8k 4k", "wait_break A", c.request,
+					"resume A", "aio_flush", "write -P 8 128k 64k", "read -P 0 0 4k", "read -P 8 128k 64k")
+				if strings.HasSuffix(c.request, " 4k") { // the two requests do not overlap
+					commands = append(commands, "read -P 7 8k 4k")
+				}
+				return qemuIO(t, d, commands...)
+			}
+			testutil.Must(t, race(v))
+			testutil.Must(t, race(qemubug.Version{}))
+			if err := race(debian13); (err != nil) != affected {
+				t.Errorf("QEMU %s without the workaround: %v; the table says affected=%v", v, err, affected)
+			}
+		})
+	}
+}
+
+// This fails with discard-no-unref, which would otherwise avoid the defect too.
+func TestDiscardsLeaveQCOW2SnapshotsIntact(t *testing.T) {
+	v := installed(t, "qemu-io")
+	d := qcow2Disk(t, t.TempDir(), false)
+	d.QEMU = v
+	testutil.Must(t, qemuIO(t, d, "write -P 7 0 128k"))
+	testutil.Must(t, tool(t, "qemu-img", "snapshot", "-c", "before", d.Path))
+	testutil.Must(t, qemuIO(t, d, "discard 0 64k", "write -z -u 64k 64k", "read -P 0 64k 64k"))
+	testutil.Must(t, tool(t, "qemu-img", "snapshot", "-a", "before", d.Path))
+	testutil.Must(t, qemuIO(t, d, "read -P 7 0 128k"))
+}
+
+func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
+	config := func(scsi, virtio string) Spec {
+		return testutil.Value(fromText(t, "scsihw: virtio-scsi-single\nscsi0: nas:100/a.qcow2"+scsi+
+			"\nvirtio0: nas:100/b.raw,discard=on"+virtio+"\n"))(t)
+	}
+	asked := config(",discard=on,iothread=1,aio=native", ",iothread=1,aio=io_uring")
+	old := asked.ForQEMU(debian12)
+	if diff := cmp.Diff(Argv(config("", "").ForQEMU(debian13)), Argv(old)); diff != "" || len(old.Overrides()) != 5 {
+		t.Errorf("overrides %q, arguments (-want +got):\n%s", old.Overrides(), diff)
+	}
+	for _, d := range asked.Disks {
+		if way := old.WayTo(old.WithDisk(d), d.ID); way != Same {
+			t.Errorf("the unchanged %s counts as changed: %v", d.ID, way)
+		}
+	}
+	raw, _ := old.Disk("virtio0")
+	if target := argv(nodes(raw.At("nas:100/c.qcow2", "/c.qcow2", storage.QCOW2))); mentions(target, "unmap") {
+		t.Errorf("a move's target passes discards on: %s", target)
+	}
+
+	var migrated Spec
+	testutil.Must(t, json.Unmarshal(testutil.Value(json.Marshal(old))(t), &migrated))
+	migrated = migrated.ForQEMU(debian13)
+	args := Argv(migrated)
+	for _, want := range []string{"iothread=iothread-virtioscsi0", "iothread=iothread-virtio0", "native", "io_uring"} {
+		if !mentions(args, want) || mentions(args, `"ignore"`) || migrated.Overrides() != nil {
+			t.Errorf("want %s and discards on a fixed QEMU: %s", want, args)
+		}
+	}
+}
+
+func TestOnlyGuestsWithTheTriggerAreAtRisk(t *testing.T) {
+	for _, c := range []struct {
+		config, version string
+		want            []*qemubug.Defect
+	}{
+		{"virtio0: nas:100/a.qcow2,discard=on,iothread=1\nide2: none,media=cdrom", "10.0.2", nil},
+		{"virtio0: nas:100/a.qcow2,discard=on,iothread=1", "10.0.13", []*qemubug.Defect{qemubug.MirrorResetAbort}},
+		{"virtio0: " + linkedVolume, "10.0.2", []*qemubug.Defect{qemubug.QCOW2ZeroLoss}},
+		{"sata0: nas:100/a.raw", "7.2.22", []*qemubug.Defect{qemubug.TrimHang}},
+		{"scsi0: nas:100/a.raw\nscsihw: virtio-scsi-pci", "10.0.2", []*qemubug.Defect{qemubug.SCSICancelHang}},
+		{"scsi0: nas:100/a.raw\nscsihw: lsi", "10.0.2", nil},
+	} {
+		v := qemubug.Parse(c.version)
+		var got []*qemubug.Defect
+		for _, e := range testutil.Value(fromText(t, c.config+"\n"))(t).ForQEMU(v).Exposures(v) {
+			if e.State != qemubug.Avoided {
+				got = append(got, e.Defect)
+			}
+		}
+		if diff := cmp.Diff(c.want, got); diff != "" {
+			t.Errorf("%q on %s (-want +got):\n%s", c.config, v, diff)
+		}
+	}
+}
+
+func TestAProcessOfAnEarlierReleaseIsProtectedOrReported(t *testing.T) {
+	if !qemubug.GraphHang.Affects(installed(t, Binary)) {
+		t.Skip("needs an affected QEMU")
+	}
+	for _, name := range []string{"plain", "linked", "iothread"} {
+		t.Run(name, func(t *testing.T) {
+			b := newBench(t)
+			d := qcow2Disk(t, b.runDir, name == "linked")
+			d.IOThread = name == "iothread"
+			s := b.spec(100).WithDisk(d)
+			p := b.start(t, s.ForQEMU(debian13))
+			testutil.Must(t, p.keep(s, ""))
+			p.Close()
+
+			p = b.adopt(t, 100)
+			testutil.Must(t, p.ApplyWorkarounds(t.Context()))
+			reported := slices.ContainsFunc(testutil.Value(p.Exposures(t.Context()))(t), func(e qemubug.Exposure) bool {
+				return e.Defect == qemubug.QCOW2Discard && e.State == qemubug.NeedsRestart
+			})
+			for _, c := range []string{"write -P 7 64k 64k", "discard 64k 64k"} {
+				line := map[string]string{"command-line": fmt.Sprintf("qemu-io -d %s %q", d.Backend(), c)}
+				testutil.Must(t, p.Execute(t.Context(), "human-monitor-command", line, nil))
+			}
+			testutil.Must(t, p.Quit(t.Context()))
+			if discarded := qemuIO(t, d, "read -P 7 64k 64k") != nil; discarded != d.IOThread || reported != discarded {
+				t.Errorf("discarded=%v and reported=%v, want both %v", discarded, reported, d.IOThread)
+			}
+		})
+	}
+}
+
+func TestOnlyTheFirstIOLimitPausesAGuestWithAnIOThread(t *testing.T) {
+	b := newBench(t)
+	s := b.spec(100).ForQEMU(debian13)
+	s.Paused, s.Disks[0].IOThread = false, true
+	p := b.start(t, s)
+	events := testutil.Value(p.QMP(t.Context()))(t).Subscribe(t.Context())
+	d := s.Disks[0]
+	for range 2 {
+		d.Limits.IOPS.PerSecond += 100
+		testutil.Must(t, p.Change(t.Context(), s.WithDisk(d), d.ID))
+	}
+	testutil.Must(t, p.Powerdown(t.Context())) // marks the end of the events
+	var got []string
+	for ev := range events {
+		if got = append(got, ev.Name); ev.Name == "POWERDOWN" {
+			break
+		}
+	}
+	if diff := cmp.Diff([]string{"STOP", "RESUME", "POWERDOWN"}, got); diff != "" {
+		t.Errorf("events (-want +got):\n%s", diff)
+	}
+
+	// An agent is killed during the pause.
+	testutil.Must(t, p.noteLimitPaused(true))
+	testutil.Must(t, p.Execute(t.Context(), "stop", nil, nil))
+	p.Close()
+	p = b.adopt(t, 100)
+	if testutil.Value(p.Agrees(t.Context()))(t) {
+		t.Error("the next agent sees nothing to recover")
+	}
+	testutil.Must(t, p.Look(t.Context()))
+	if !testutil.Value(p.Status(t.Context()))(t).Running {
+		t.Error("the guest stays paused")
+	}
+}
