@@ -14,7 +14,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"slices"
 	"strings"
 	"time"
@@ -22,15 +21,15 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// QEMU is a guest's; see qemu.Process.
+// QEMU is a guest's; see qemu.Process. That of a VM is also a block.SocketTaker.
 type QEMU interface {
 	Execute(ctx context.Context, command string, args, out any) error
 	Plug(ctx context.Context, command string, args any) error
-	GiveSocket(ctx context.Context, socket *os.File, name string) error
 }
 
 // Disk is one that a running guest writes.
@@ -42,7 +41,7 @@ type Disk struct {
 	Shared bool
 	// Scratch makes an empty file of a size, in bytes, for what the guest overwrites while the disk is read. release is called when QEMU has it open, or never will.
 	Scratch func(ctx context.Context, size int64) (path string, release func(), err error)
-	// Socket is a private path for the NBD server of a [View]. Replication needs it to read the disk meanwhile.
+	// Socket is a private path for the NBD server, which a [View] and replication share.
 	Socket string
 
 	// Under and Give are for a storage daemon, which has no devices. Under is the child of Node. A view goes between the
@@ -55,14 +54,10 @@ type Disk struct {
 }
 
 const (
-	// granularity is how much a bit of a bitmap stands for: a cluster of qcow2.
-	granularity = 64 << 10
 	// patience is how long a write of the guest waits for the file of what it overwrites, in seconds. Then the view breaks.
 	patience = 5
 	// quick bounds a question to QEMU.
 	quick = 10 * time.Second
-	// export names the socket in QEMU, and a Tracker's export.
-	export = "sauh-view"
 	// capturedPrefix begins the names of a View's nodes.
 	capturedPrefix = "cap-"
 )
@@ -99,55 +94,33 @@ func (d Disk) do(ctx context.Context, command string, args, out any) error {
 	return d.QEMU.Execute(ctx, command, args, out)
 }
 
-// unless does what QEMU may refuse because it is done already.
-func (d Disk) unless(ctx context.Context, command string, args any) error {
-	err := d.do(ctx, command, args, nil)
-	var refusal *qmp.Error
-	if errors.As(err, &refusal) {
-		return nil
-	}
-	return err
-}
+func (d Disk) block() block.Monitor { return block.Of(d.QEMU) }
 
-// node is what QEMU says of one.
-type node struct {
-	Name    string `json:"node-name"`
-	Bitmaps []struct {
-		Name         string `json:"name"`
-		Recording    bool   `json:"recording"`
-		Inconsistent bool   `json:"inconsistent"`
-	} `json:"dirty-bitmaps"`
-	Image struct {
-		Size int64 `json:"virtual-size"`
-	} `json:"image"`
-}
+func (d Disk) bitmap(name string) block.Bitmap { return block.Bitmap{Node: d.Node, Name: name} }
 
 // graph is what QEMU has of a disk.
 type graph struct {
-	node
+	block.Node
 	// viewed reports whether there is a view, and below is the node whose content a view has.
 	viewed bool
 	below  string
-	// shared tells replication that the NBD server belongs to a [View].
-	shared bool
 }
 
 func (d Disk) look(ctx context.Context) (graph, error) {
-	var all []node
-	if err := d.do(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &all); err != nil {
+	all, err := d.block().Nodes(ctx)
+	if err != nil {
 		return graph{}, err
 	}
 	g := graph{below: cmp.Or(d.Under, d.Node)}
 	for _, n := range all {
 		switch n.Name {
 		case d.Node:
-			g.node = n
+			g.Node = n
 		case d.before(), d.scratch():
 			g.viewed = true
 		case d.capture().before():
 			g.below = n.Name
 		}
-		g.shared = g.shared || !d.captured && strings.HasPrefix(n.Name, capturedPrefix)
 	}
 	if g.Name == "" {
 		return graph{}, model.Errorf(model.ErrBusy, "the guest no longer has disk %s", d.Device)
@@ -159,7 +132,7 @@ func (d Disk) look(ctx context.Context) (graph, error) {
 func (d Disk) Marks(ctx context.Context) (all []storage.Mark, err error) {
 	n, err := d.look(ctx)
 	for _, b := range n.Bitmaps {
-		if snapshot, id, ok := strings.Cut(b.Name, "."); ok && b.Recording && !b.Inconsistent {
+		if snapshot, id, ok := strings.Cut(b.Name, "."); ok && b.Current() {
 			all = append(all, storage.Mark{Snapshot: snapshot, ID: id})
 		}
 	}
@@ -190,17 +163,17 @@ func (d Disk) Forget(ctx context.Context, snapshot string) error {
 	if err != nil {
 		return err
 	}
-	return d.do(ctx, "block-dirty-bitmap-remove", map[string]string{"node": d.Node, "name": bitmapOf(m)}, nil)
+	return d.block().Apply(ctx, d.bitmap(bitmapOf(m)).Remove())
 }
 
 // Keep begins a moment: from now on Send can read the disks of a guest as they are now, until Release is called, and changes since then are known, until Forget. States are read.
 // After an error there may be something to release. still runs begin, and sees to it that the guest writes nothing meanwhile: without that each disk is of a moment of its own.
 func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string, still func(begin func(context.Context) error) error) error {
 	var all []Disk
-	var bitmaps []action
+	var bitmaps []block.Action
 	for _, d := range disks {
 		all = append(all, d.Disk)
-		bitmaps = append(bitmaps, d.addBitmap(bitmapOf(storage.Mark{Snapshot: snapshot, ID: rand.Text()}), true))
+		bitmaps = append(bitmaps, d.bitmap(bitmapOf(storage.Mark{Snapshot: snapshot, ID: rand.Text()})).Add())
 	}
 	return insert(ctx, all, still, func(ctx context.Context) error {
 		for _, x := range states {
@@ -211,7 +184,7 @@ func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string,
 		if len(all) == 0 {
 			return nil
 		}
-		return all[0].transaction(ctx, bitmaps)
+		return all[0].block().Transaction(ctx, bitmaps...)
 	})
 }
 
@@ -240,7 +213,8 @@ func insert(
 		return err
 	}
 	for _, d := range disks {
-		if err := d.do(ctx, "blockdev-add", map[string]string{"driver": "snapshot-access", "node-name": d.view(), "file": d.before()}, nil); err != nil {
+		access := map[string]any{"driver": "snapshot-access", "node-name": d.view(), "file": d.before()}
+		if err := d.block().AddNode(ctx, access); err != nil {
 			return err
 		}
 	}
@@ -264,14 +238,14 @@ func (d Disk) prepare(ctx context.Context) error {
 	if d.Under != "" {
 		discard = "unmap"
 	}
-	return d.do(ctx, "blockdev-add", map[string]any{
+	return d.block().AddNode(ctx, map[string]any{
 		"discard": discard,
 		"driver":  "copy-before-write", "node-name": d.before(), "file": own.below, "target": d.scratch(), "on-cbw-error": "break-snapshot", "cbw-timeout": patience,
-	}, nil)
+	})
 }
 
 func (d Disk) addScratch(ctx context.Context, size int64) error {
-	path, release, err := d.Scratch(ctx, storage.RoundUp(size, granularity)) // aligned for direct I/O
+	path, release, err := d.Scratch(ctx, storage.RoundUp(size, block.Granularity)) // aligned for direct I/O
 	if err != nil {
 		return err
 	}
@@ -307,11 +281,11 @@ func (d Disk) Release(ctx context.Context) error {
 	if err != nil || !g.viewed {
 		return err
 	}
-	if err := errors.Join(d.endServer(ctx), d.unless(ctx, "blockdev-del", map[string]string{"node-name": d.view()}), d.give(ctx, g.below)); err != nil {
+	if err := errors.Join(d.unexport(ctx), d.block().RemoveNode(ctx, d.view()), d.give(ctx, g.below)); err != nil {
 		return err
 	}
 	for _, n := range []string{d.before(), d.scratch()} {
-		if err := d.unless(ctx, "blockdev-del", map[string]string{"node-name": n}); err != nil {
+		if err := d.block().RemoveNode(ctx, n); err != nil {
 			return err
 		}
 	}
@@ -336,9 +310,9 @@ func (d Disk) Send(ctx context.Context, from, to string, w io.Writer) (err error
 	}
 	image, err := d.open(ctx, since, question)
 	if err != nil {
-		return errors.Join(err, d.endServer(context.WithoutCancel(ctx)))
+		return errors.Join(err, d.unexport(context.WithoutCancel(ctx)))
 	}
-	defer func() { err = errors.Join(err, d.endServer(context.WithoutCancel(ctx))) }()
+	defer func() { err = errors.Join(err, d.unexport(context.WithoutCancel(ctx))) }()
 	defer image.Close() //nolint:errcheck // it was only read
 	if _, err := sendParts(ctx, image, c, question, w); err != nil {
 		return fmt.Errorf("read disk %s: %w", d.Device, err)

@@ -3,20 +3,11 @@ package dirty
 import (
 	"context"
 	"errors"
-	"fmt"
 	"net"
-	"slices"
-	"time"
 
 	"sauh.dev/sauh/internal/storage/nbd"
-	"sauh.dev/sauh/internal/vm/qmp"
+	"sauh.dev/sauh/internal/vm/block"
 )
-
-// A QEMU process has one NBD server. While there is a [View], the server is the view's, and replication only adds an
-// export to it.
-
-// exportPoll is the time between two checks whether QEMU has removed an export.
-const exportPoll = 5 * time.Millisecond
 
 // serve exports the views of disks and returns a connection for each. The export of a disk with a bitmap in bitmaps
 // has a copy of it, which does not change while it is read.
@@ -25,75 +16,34 @@ func serve(ctx context.Context, disks []Disk, bitmaps []string) (conns []*net.Un
 		return nil, nil
 	}
 	for _, d := range disks {
-		if err := d.endServer(ctx); err != nil {
+		if err := d.unexport(ctx); err != nil {
 			return nil, err
 		}
 	}
-	if conns, err = disks[0].connect(ctx, len(disks)); err != nil {
+	if conns, err = disks[0].block().Connect(ctx, disks[0].Socket, len(disks)); err != nil {
 		return nil, err
 	}
 	for i, d := range disks {
 		if err := d.export(ctx, bitmaps[i]); err != nil {
-			closeAll(conns)
+			block.CloseAll(conns)
 			return nil, err
 		}
 	}
 	return conns, nil
 }
 
-// connect returns n connections to the NBD server, which it starts unless it belongs to a view below d's.
-func (d Disk) connect(ctx context.Context, n int) ([]*net.UnixConn, error) {
-	g, err := d.look(ctx)
-	switch {
-	case err != nil:
-		return nil, err
-	case g.shared:
-		return nbd.Dial(ctx, d.Socket, n)
-	case d.Give != nil:
-		if err := d.listen(ctx, "unix", map[string]string{"path": d.Socket}); err != nil {
-			return nil, err
-		}
-		return nbd.Dial(ctx, d.Socket, n)
-	}
-	path := "" // only a view's server is shared
-	if d.captured {
-		path = d.Socket
-	}
-	socket, conns, err := nbd.Listen(ctx, path, n)
-	if err != nil {
-		return nil, fmt.Errorf("create socket: %w", err)
-	}
-	defer socket.Close()
-	if err = d.QEMU.GiveSocket(ctx, socket, export); err == nil {
-		err = d.listen(ctx, "fd", map[string]string{"str": export})
-	}
-	if err != nil {
-		closeAll(conns)
-		return nil, err
-	}
-	return conns, nil
-}
-
-func (d Disk) listen(ctx context.Context, kind string, address map[string]string) error {
-	server := map[string]any{"addr": map[string]any{"type": kind, "data": address}, "handshake-max-seconds": 0}
-	err := d.do(ctx, "nbd-server-start", server, nil)
-	if refusal := new(qmp.Error); errors.As(err, &refusal) { // the option is from QEMU 10.0
-		delete(server, "handshake-max-seconds")
-		err = d.do(ctx, "nbd-server-start", server, nil)
-	}
-	return err
-}
+func (d Disk) exportID() string { return "export-" + d.view() }
 
 // export adds an export that has the name of the view's node.
 func (d Disk) export(ctx context.Context, bitmap string) error {
-	what := map[string]any{"type": "nbd", "id": "export-" + d.view(), "node-name": d.view()}
+	e := block.Export{ID: d.exportID(), Node: d.view()}
 	if bitmap != "" {
-		if err := d.transaction(ctx, d.copyBitmap(bitmap, d.asked(), false)); err != nil {
+		if err := d.block().Transaction(ctx, d.bitmap(bitmap).CopyTo(d.asked(), false)...); err != nil {
 			return err
 		}
-		what["bitmaps"] = []any{d.bitmap(d.asked())}
+		e.Bitmaps = []block.Bitmap{d.bitmap(d.asked())}
 	}
-	return d.do(ctx, "block-export-add", what, nil)
+	return d.block().Export(ctx, e)
 }
 
 // open serves the disk's view to this process only.
@@ -105,38 +55,7 @@ func (d Disk) open(ctx context.Context, bitmap, question string) (*nbd.Conn, err
 	return nbd.Open(ctx, conns[0], d.view(), question)
 }
 
-// endServer undoes serve. It is idempotent.
-func (d Disk) endServer(ctx context.Context) error {
-	g, err := d.look(ctx)
-	if g.shared {
-		err = d.unexport(ctx)
-	} else if err == nil {
-		err = d.unless(ctx, "nbd-server-stop", nil)
-	}
-	return errors.Join(err, d.unless(ctx, "block-dirty-bitmap-remove", d.bitmap(d.asked())))
-}
-
-// unexport returns when the disk's export is gone.
+// unexport undoes serve for one disk. It is idempotent.
 func (d Disk) unexport(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, quick)
-	defer cancel()
-	type exported struct {
-		ID string `json:"id"`
-	}
-	own := exported{"export-" + d.view()}
-	if err := d.unless(ctx, "block-export-del", map[string]string{"id": own.ID, "mode": "hard"}); err != nil {
-		return err
-	}
-	for ; ; time.Sleep(exportPoll) {
-		var all []exported
-		if err := d.do(ctx, "query-block-exports", nil, &all); err != nil || !slices.Contains(all, own) {
-			return err
-		}
-	}
-}
-
-func closeAll(conns []*net.UnixConn) {
-	for _, c := range conns {
-		_ = c.Close()
-	}
+	return errors.Join(d.block().Unexport(ctx, d.exportID()), d.block().RemoveBitmap(ctx, d.bitmap(d.asked())))
 }

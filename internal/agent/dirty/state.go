@@ -9,6 +9,7 @@ import (
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
 )
 
 // State is a small volume for replicate.Cycle that another program than QEMU writes, as a TPM does: nobody knows what has changed in it, so each cycle sends all. [Keep] reads it.
@@ -52,9 +53,9 @@ func (s *State) SendSince(_ context.Context, volume, _, to string, w io.Writer) 
 		return model.Errorf(storage.ErrNotFound, "the content of %s at %s is no longer known", volume, to)
 	}
 	out, err := storage.WriteChanges(w, storage.Changes{To: s.at, Size: int64(len(s.content))})
-	zeroes := make([]byte, granularity)
-	for at := 0; at < len(s.content) && err == nil; at += granularity {
-		part := s.content[at:min(at+granularity, len(s.content))]
+	zeroes := make([]byte, block.Granularity)
+	for at := 0; at < len(s.content) && err == nil; at += block.Granularity {
+		part := s.content[at:min(at+block.Granularity, len(s.content))]
 		if !bytes.Equal(part, zeroes[:len(part)]) {
 			err = out.Part(int64(at), part)
 		}

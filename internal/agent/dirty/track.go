@@ -6,6 +6,8 @@ import (
 	"net/url"
 	"strconv"
 	"strings"
+
+	"sauh.dev/sauh/internal/vm/block"
 )
 
 const (
@@ -44,25 +46,25 @@ func (v *View) tracks(d Disk) bool { return v.track != "" && !d.Shared }
 
 // beginTracking adds the bitmaps for the next backup.
 func (v *View) beginTracking(ctx context.Context) error {
-	var actions []action
+	var actions []block.Action
 	for i, d := range v.disks {
 		if v.tracks(d) {
 			v.Exports[i].Mark = rand.Text()
-			actions = append(actions, d.addBitmap(pending, true))
+			actions = append(actions, d.bitmap(pending).Add())
 		}
 	}
 	if len(actions) == 0 {
 		return nil
 	}
-	return v.disks[0].transaction(ctx, actions)
+	return v.disks[0].block().Transaction(ctx, actions...)
 }
 
 // base returns the bitmap that has all writes since the track's last stored backup. Bitmaps are not persistent and
 // belong to the block node, so none survives a restart, a migration, a rollback, or a moved or replaced disk.
-func (v *View) base(d Disk, own node) (trackBitmap, bool) {
+func (v *View) base(d Disk, own block.Node) (trackBitmap, bool) {
 	for _, have := range own.Bitmaps {
 		if b, ok := parseTrack(have.Name); ok && v.tracks(d) && b.track == escapeTrack(v.track) {
-			return b, have.Recording && !have.Inconsistent && b.size == strconv.FormatInt(own.Image.Size, 10)
+			return b, have.Current() && b.size == strconv.FormatInt(own.Image.Size, 10)
 		}
 	}
 	return trackBitmap{}, false
@@ -79,42 +81,19 @@ func (v *View) commit(ctx context.Context) error {
 			return err
 		}
 		next := trackBitmap{escapeTrack(v.track), strconv.FormatInt(v.Exports[i].Size, 10), v.Exports[i].Mark}
-		actions, kept := d.copyBitmap(pending, next.name(), true), 1
+		actions, kept := d.bitmap(pending).CopyTo(next.name(), true), 1
 		for _, have := range own.Bitmaps { // QEMU lists the newest first
 			switch b, ok := parseTrack(have.Name); {
 			case !ok:
 			case b.track == next.track || kept == maxTracks:
-				actions = append(actions, action{"block-dirty-bitmap-remove", d.bitmap(have.Name)})
+				actions = append(actions, d.bitmap(have.Name).Remove())
 			default:
 				kept++
 			}
 		}
-		if err := d.transaction(ctx, actions); err != nil {
+		if err := d.block().Transaction(ctx, actions...); err != nil {
 			return err
 		}
 	}
 	return nil
-}
-
-// action is a part of a QMP transaction.
-type action struct {
-	Type string         `json:"type"`
-	Data map[string]any `json:"data"`
-}
-
-func (d Disk) transaction(ctx context.Context, actions []action) error {
-	return d.do(ctx, "transaction", map[string]any{"actions": actions}, nil)
-}
-
-func (d Disk) bitmap(name string) map[string]any { return map[string]any{"node": d.Node, "name": name} }
-
-func (d Disk) addBitmap(name string, recording bool) action {
-	data := d.bitmap(name)
-	data["granularity"], data["disabled"] = granularity, !recording
-	return action{"block-dirty-bitmap-add", data}
-}
-
-func (d Disk) copyBitmap(from, to string, recording bool) []action {
-	merge := map[string]any{"node": d.Node, "target": to, "bitmaps": []string{from}}
-	return []action{d.addBitmap(to, recording), {"block-dirty-bitmap-merge", merge}}
 }

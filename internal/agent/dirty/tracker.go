@@ -5,28 +5,22 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
-	"sauh.dev/sauh/internal/vm/qmp"
+	"sauh.dev/sauh/internal/vm/block"
 )
-
-// Daemon is the QEMU storage daemon that serves a container's volumes.
-type Daemon interface {
-	Execute(ctx context.Context, command string, args, out any) error
-}
 
 // Tracker copies a volume that is in use, in passes: the first sends all data, and each later one what was written
 // since the previous pass began. Writes never wait for it. The copy is consistent only after a pass during which
 // nothing wrote. One daemon serves one pass at a time.
 type Tracker struct {
-	Daemon Daemon
+	// Daemon is the QEMU storage daemon that serves a container's volumes.
+	Daemon block.Executor
 	// Node is the volume's block node.
 	Node string
 	// Dir is a private directory in which the daemon may open files and create a socket.
@@ -39,24 +33,12 @@ const (
 	sending = "sauh-sending"
 )
 
-func (t Tracker) do(ctx context.Context, command string, args any) error {
-	ctx, cancel := context.WithTimeout(ctx, quick)
-	defer cancel()
-	return t.Daemon.Execute(ctx, command, args, nil)
-}
+// passExport is the ID of the export that a pass reads.
+const passExport = "sauh-view"
 
-// undo runs a command that the daemon refuses if there is nothing to undo.
-func (t Tracker) undo(ctx context.Context, command string, args any) error {
-	err := t.do(context.WithoutCancel(ctx), command, args)
-	if refusal := new(qmp.Error); errors.As(err, &refusal) {
-		return nil
-	}
-	return err
-}
+func (t Tracker) block() block.Monitor { return block.Of(t.Daemon) }
 
-func (t Tracker) bitmap(name string) map[string]any {
-	return map[string]any{"node": t.Node, "name": name}
-}
+func (t Tracker) bitmap(name string) block.Bitmap { return block.Bitmap{Node: t.Node, Name: name} }
 
 func (t Tracker) overlay() string { return "copy-" + t.Node }
 
@@ -65,21 +47,17 @@ func (t Tracker) overlay() string { return "copy-" + t.Node }
 func (t Tracker) addOverlay(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, quick)
 	defer cancel()
-	var all []node
-	if err := t.Daemon.Execute(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &all); err != nil {
+	bytes, err := t.block().Size(ctx, t.Node)
+	if err != nil {
 		return err
-	}
-	i := slices.IndexFunc(all, func(n node) bool { return n.Name == t.Node })
-	if i < 0 {
-		return fmt.Errorf("the storage daemon has no block node %s", t.Node)
 	}
 	file := filepath.Join(t.Dir, t.overlay())
 	defer os.Remove(file) //nolint:errcheck // the daemon keeps it open, and the directory goes with the container
-	size := strconv.FormatInt(all[i].Image.Size, 10)
+	size := strconv.FormatInt(bytes, 10)
 	if _, err := sys.Output(ctx, "qemu-img", "create", "-q", "-f", "qcow2", file, size); err != nil {
 		return err
 	}
-	return t.do(ctx, "blockdev-add", map[string]any{
+	return t.block().AddNode(ctx, map[string]any{
 		"driver": "qcow2", "node-name": t.overlay(), "read-only": true, "backing": t.Node,
 		"file": map[string]string{"driver": "file", "filename": file},
 	})
@@ -93,9 +71,7 @@ func (t Tracker) SendAll(ctx context.Context, w io.Writer) (int64, error) {
 	if err := t.addOverlay(ctx); err != nil {
 		return 0, err
 	}
-	add := t.bitmap(tracked)
-	add["granularity"] = granularity
-	if err := t.do(ctx, "block-dirty-bitmap-add", add); err != nil {
+	if err := t.block().Apply(ctx, t.bitmap(tracked).Add()); err != nil {
 		return 0, err
 	}
 	return t.send(ctx, nbd.Allocation, nil, w)
@@ -104,40 +80,25 @@ func (t Tracker) SendAll(ctx context.Context, w io.Writer) (int64, error) {
 // SendChanges is SendAll for what was written since the previous pass began. After an error, only SendAll can
 // complete the copy.
 func (t Tracker) SendChanges(ctx context.Context, w io.Writer) (int64, error) {
-	add := t.bitmap(sending)
-	add["granularity"], add["disabled"] = granularity, true
-	merge := map[string]any{"node": t.Node, "target": sending, "bitmaps": []string{tracked}}
 	// One transaction, so that each write is in this pass or in the next.
-	err := t.do(ctx, "transaction", map[string]any{"actions": []map[string]any{
-		{"type": "block-dirty-bitmap-add", "data": add},
-		{"type": "block-dirty-bitmap-merge", "data": merge},
-		{"type": "block-dirty-bitmap-clear", "data": t.bitmap(tracked)},
-	}})
-	if err != nil {
+	actions := append(t.bitmap(tracked).CopyTo(sending, false), t.bitmap(tracked).Clear())
+	if err := t.block().Transaction(ctx, actions...); err != nil {
 		return 0, err
 	}
-	return t.send(ctx, nbd.Dirty(sending), []string{sending}, w)
+	return t.send(ctx, nbd.Dirty(sending), []block.Bitmap{t.bitmap(sending)}, w)
 }
 
-func (t Tracker) send(ctx context.Context, question string, bitmaps []string, w io.Writer) (sent int64, err error) {
+func (t Tracker) send(ctx context.Context, question string, bitmaps []block.Bitmap, w io.Writer) (_ int64, err error) {
 	defer func() { err = errors.Join(err, t.endPass(ctx)) }()
-	socket := filepath.Join(t.Dir, "copy.nbd")
-	address := map[string]any{"type": "unix", "data": map[string]string{"path": socket}}
-	if err := t.do(ctx, "nbd-server-start", map[string]any{"addr": address, "max-connections": 1}); err != nil {
-		return 0, err
-	}
-	what := map[string]any{"type": "nbd", "id": export, "name": export, "node-name": t.overlay()}
-	if bitmaps != nil {
-		what["bitmaps"] = bitmaps
-	}
-	if err := t.do(ctx, "block-export-add", what); err != nil {
-		return 0, err
-	}
-	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+	conns, err := t.block().Connect(ctx, filepath.Join(t.Dir, "copy.nbd"), 1)
 	if err != nil {
 		return 0, fmt.Errorf("connect to the storage daemon: %w", err)
 	}
-	image, err := nbd.Open(ctx, conn, export, question)
+	defer block.CloseAll(conns)
+	if err := t.block().Export(ctx, block.Export{ID: passExport, Node: t.overlay(), Bitmaps: bitmaps}); err != nil {
+		return 0, err
+	}
+	image, err := nbd.Open(ctx, conns[0], t.overlay(), question)
 	if err != nil {
 		return 0, err
 	}
@@ -146,11 +107,13 @@ func (t Tracker) send(ctx context.Context, question string, bitmaps []string, w 
 }
 
 func (t Tracker) endPass(ctx context.Context) error {
-	return errors.Join(t.undo(ctx, "nbd-server-stop", nil), t.undo(ctx, "block-dirty-bitmap-remove", t.bitmap(sending)))
+	ctx = context.WithoutCancel(ctx)
+	return errors.Join(t.block().Unexport(ctx, passExport), t.block().RemoveBitmap(ctx, t.bitmap(sending)))
 }
 
 // End stops tracking, also if an earlier agent began it. It is idempotent.
 func (t Tracker) End(ctx context.Context) error {
-	return errors.Join(t.endPass(ctx), t.undo(ctx, "blockdev-del", map[string]string{"node-name": t.overlay()}),
-		t.undo(ctx, "block-dirty-bitmap-remove", t.bitmap(tracked)))
+	ctx = context.WithoutCancel(ctx)
+	return errors.Join(t.endPass(ctx), t.block().RemoveNode(ctx, t.overlay()),
+		t.block().RemoveBitmap(ctx, t.bitmap(tracked)))
 }

@@ -62,7 +62,7 @@ func Open(
 		}
 		e := &v.Exports[i]
 		e.Name, e.Size = d.view(), own.Image.Size
-		if base, ok := v.base(d, own.node); ok {
+		if base, ok := v.base(d, own.Node); ok {
 			bases[i], e.Bitmap, e.Base = base.name(), d.asked(), base.mark
 		}
 	}
@@ -104,7 +104,7 @@ func Release(ctx context.Context, disks []Disk) error {
 		if err := d.capture().Release(ctx); err != nil {
 			return err
 		}
-		if err := d.unless(ctx, "block-dirty-bitmap-remove", d.bitmap(pending)); err != nil {
+		if err := d.block().RemoveBitmap(ctx, d.bitmap(pending)); err != nil {
 			return err
 		}
 	}

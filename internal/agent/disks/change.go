@@ -100,14 +100,14 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 	if want.More {
 		size += now
 	}
-	if storage.RoundUp(size, block) < now {
+	if storage.RoundUp(size, sizeUnit) < now {
 		return "", 0, model.Invalidf("size", "%s is already %s; shrinking disks is not supported because it would truncate the file system", key, units.FormatBytes(now))
 	}
 	return d.volume, size, nil
 }
 
-// block is what the size of a raw image must be a multiple of for QEMU to open it past the kernel's cache: a page at most.
-const block = 4 * units.KiB
+// sizeUnit is what the size of a raw image must be a multiple of for QEMU to open it past the kernel's cache: a page at most.
+const sizeUnit = 4 * units.KiB
 
 // Resize makes a disk larger, and for a container also its file system. A guest that runs sees it at once.
 // The guest's file has the size that was asked for, in whole KiB; the volume may have a little more.
@@ -125,9 +125,9 @@ func (s *Service) Resize(ctx context.Context, id model.VMID, key string, want Si
 		return err
 	}
 	if conf.Kind() == model.CT {
-		err = s.growContainer(ctx, id, h, volume, storage.RoundUp(size, block))
+		err = s.growContainer(ctx, id, h, volume, storage.RoundUp(size, sizeUnit))
 	} else {
-		err = s.grow(ctx, vmOf(h), volume, storage.RoundUp(size, block))
+		err = s.grow(ctx, vmOf(h), volume, storage.RoundUp(size, sizeUnit))
 	}
 	if err != nil {
 		return err

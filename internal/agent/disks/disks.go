@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -63,7 +64,7 @@ type Process interface {
 type Mover interface {
 	Moving() *qemu.Move
 	BeginMove(ctx context.Context, to qemu.Disk) error
-	MoveJob(ctx context.Context) (qemu.Job, error)
+	MoveJob(ctx context.Context) (block.Job, error)
 	HoldMove(ctx context.Context) error
 	EndMove(ctx context.Context) (exchanged bool, err error)
 	DropMove(ctx context.Context) error

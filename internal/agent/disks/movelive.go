@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -83,9 +84,9 @@ func (s *Service) fill(ctx context.Context, p Process, key string, logf Logf) er
 		switch {
 		case err != nil:
 			return err
-		case job.Status == "ready":
+		case job.Status == block.Ready:
 			return nil
-		case job.Status == "concluded" || job.Status == "":
+		case job.Status == block.Concluded || job.Status == "":
 			return fmt.Errorf("copy failed: %s", job.Error)
 		}
 		if job.Status != qemu.Following {

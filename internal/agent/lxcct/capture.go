@@ -274,7 +274,3 @@ type storageDaemon struct{ diskContainer }
 func (d storageDaemon) Plug(ctx context.Context, command string, args any) error {
 	return d.Execute(ctx, command, args, nil)
 }
-
-func (storageDaemon) GiveSocket(context.Context, *os.File, string) error {
-	return errors.ErrUnsupported
-}

@@ -133,7 +133,7 @@ func travels(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.Stor
 		return out, err
 	}
 	src, err := sourceOf(ctx, d, set)
-	out.Size, out.Used, out.Discard = src.Size, min(src.Used, src.Size), d.Discard
+	out.Size, out.Used, out.Discard = src.Size, min(src.Used, src.Size), true
 	return out, err
 }
 

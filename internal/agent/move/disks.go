@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -26,7 +27,7 @@ type Disk struct {
 	Size    int64  `json:"size"` // bytes
 	// Used is how many bytes of data the disk has; 0 if that is unknown.
 	Used int64 `json:"used,omitempty"`
-	// Discard says that the target's QEMU turns the zeroes that it receives into holes.
+	// Discard says that zeroes become holes at the target. Sources of version 0.1.0 set it only with discard=on.
 	Discard bool `json:"discard,omitempty"`
 	// Since names what the target has of the disk already: its content at a moment after [NoteWrites]. "" is nothing.
 	Since string `json:"since,omitempty"`
@@ -82,19 +83,18 @@ func (m monitor) takeDisks(ctx context.Context, q QEMU, host string, disks []Dis
 	if err != nil {
 		return "", err
 	}
-	server := map[string]any{"addr": map[string]any{"type": "fd", "data": map[string]any{"str": disksSocket}}}
+	credentials := ""
 	if key != "" {
 		if err := m.putDiskKeys(ctx, q, key, "server"); err != nil {
 			return "", err
 		}
-		server["tls-creds"] = disksKeys
+		credentials = disksKeys
 	}
-	if err := m.do(ctx, "nbd-server-start", server, nil); err != nil {
+	if err := m.block().ServeRemote(ctx, disksSocket, credentials); err != nil {
 		return "", err
 	}
 	for _, d := range disks {
-		err := m.do(ctx, "block-export-add", map[string]any{"type": "nbd", "id": copyNode + d.Node, "node-name": d.Node, "name": d.Node, "writable": true}, nil)
-		if err != nil {
+		if err := m.block().Export(ctx, block.Export{ID: copyNode + d.Node, Node: d.Node, Writable: true}); err != nil {
 			return "", err
 		}
 	}
@@ -103,7 +103,7 @@ func (m monitor) takeDisks(ctx context.Context, q QEMU, host string, disks []Dis
 
 // keepDisks ends what takeDisks began: from now on nobody but this process writes to the disks.
 func (m monitor) keepDisks(ctx context.Context) error {
-	return errors.Join(m.unless(ctx, "nbd-server-stop", nil), m.unless(ctx, "object-del", map[string]any{"id": disksKeys}))
+	return errors.Join(m.block().StopServer(ctx), m.unless(ctx, "object-del", map[string]any{"id": disksKeys}))
 }
 
 // mirror begins to copy disks to where the target takes them. What the guest writes is done when it is on both sides.
@@ -113,49 +113,54 @@ func (m monitor) mirror(ctx context.Context, q QEMU, disks []Disk, to PrepareAns
 			return err
 		}
 	}
+	var known, whole []block.Mirror
 	for _, d := range disks {
 		node := map[string]any{
-			"driver": "nbd", "node-name": copyNode + d.Node, "export": d.Node, "discard": "unmap", "open-timeout": 5,
+			"driver": "nbd", "node-name": copyNode + d.Node, "export": d.Node, "open-timeout": 5,
 			"server": map[string]any{"type": "inet", "host": to.Host, "port": to.DisksPort},
 		}
 		if key != "" {
 			node["tls-creds"] = disksKeys
 		}
-		if err := m.do(ctx, "blockdev-add", node, nil); err != nil {
+		if err := m.block().AddNode(ctx, node); err != nil {
+			return err
+		}
+		job := block.Mirror{
+			ID: copyJob + d.Node, Source: d.Node, Target: node, Version: m.Version(), Synchronous: true,
+			Bandwidth: (bandwidth + int64(len(disks)) - 1) / int64(len(disks)),
+			Paused:    func(f func() error) error { return m.paused(ctx, f) },
+		}
+		if d.Since != "" {
+			known = append(known, job)
+		} else {
+			whole = append(whole, job)
+		}
+	}
+	late, err := m.catchUp(ctx, known)
+	if err != nil {
+		return err
+	}
+	for _, job := range append(whole, late...) {
+		if err := m.startMirror(ctx, job); err != nil {
 			return err
 		}
 	}
-	return m.begin(ctx, disks, (bandwidth+int64(len(disks))-1)/int64(len(disks)))
+	return nil
 }
 
-// copy starts the copy of a disk: "full" is all of it, "none" only what is written from now on.
-func (m monitor) copy(ctx context.Context, d Disk, sync string, bandwidth int64) error {
-	job := map[string]any{
-		"job-id": copyJob + d.Node, "device": d.Node, "target": copyNode + d.Node, "sync": sync, "copy-mode": "write-blocking", "auto-dismiss": false,
-	}
-	return m.do(ctx, "blockdev-mirror", qmp.LimitMirror(job, bandwidth), nil)
-}
+// mirrorStartTimeout is how long the target may take for the first 16 MiB of a disk.
+const mirrorStartTimeout = time.Minute
 
-type job struct {
-	ID     string `json:"id"`
-	Status string `json:"status"`
-	Done   int64  `json:"current-progress"`
-	Total  int64  `json:"total-progress"`
-	Error  string `json:"error"`
+func (m monitor) startMirror(ctx context.Context, job block.Mirror) error {
+	ctx, cancel := context.WithTimeoutCause(ctx, mirrorStartTimeout, fmt.Errorf("the target did not accept the first "+
+		"data within %s; check its storage and the network", mirrorStartTimeout))
+	defer cancel()
+	return m.block().StartMirror(ctx, job)
 }
 
 // copies are the jobs that copy disks.
-func (m monitor) copies(ctx context.Context) (ours []job, err error) {
-	var all []job
-	if err := m.do(ctx, "query-jobs", nil, &all); err != nil {
-		return nil, err
-	}
-	for _, j := range all {
-		if strings.HasPrefix(j.ID, copyJob) {
-			ours = append(ours, j)
-		}
-	}
-	return ours, nil
+func (m monitor) copies(ctx context.Context) ([]block.Job, error) {
+	return m.block().Jobs(ctx, copyJob)
 }
 
 // endCopies ends copies that are whole because the guest stands still. It fails unless each of n has written all that the guest wrote.
@@ -167,81 +172,21 @@ func (m monitor) endCopies(ctx context.Context, n int) error {
 	if len(all) != n {
 		return fmt.Errorf("only %d of %d disks are being mirrored", len(all), n)
 	}
-	for _, j := range all {
-		if j.Status != "ready" {
-			return fmt.Errorf("disk mirror is in state %s: %s", j.Status, j.Error)
-		}
-		if err := m.do(ctx, "block-job-cancel", map[string]any{"device": j.ID}, nil); err != nil { // which ends a job that is ready in order
-			return err
-		}
-	}
-	for ended := 0; ended < n; {
-		if all, err = m.copies(ctx); err != nil {
-			return err
-		}
-		ended = 0
-		for _, j := range all {
-			if j.Error != "" {
-				return fmt.Errorf("disk mirror failed: %s", j.Error)
-			}
-			if j.Status == "concluded" {
-				ended++
-			}
-		}
-		if err := sleep(ctx, jobPace); ended < n && err != nil {
-			return err
-		}
-	}
-	return nil
+	return m.block().Detach(ctx, all)
 }
-
-// jobPace is how often a job is looked at whose end a guest waits for.
-const jobPace = 2 * time.Millisecond
 
 // dropCopies ends all copies at once, whole or not, and forgets them. It may be called again.
 func (m monitor) dropCopies(ctx context.Context) error {
 	if err := m.breakCopies(ctx); err != nil {
 		return err
 	}
-	for {
-		all, err := m.copies(ctx)
-		if err != nil {
-			return err
-		}
-		if len(all) == 0 {
-			break
-		}
-		for _, j := range all {
-			if err := m.endJob(ctx, j); err != nil {
-				return err
-			}
-		}
-		if err := sleep(ctx, jobPace); err != nil {
-			return err
-		}
-	}
-	var nodes []struct {
-		Name string `json:"node-name"`
-	}
-	if err := m.do(ctx, "query-named-block-nodes", map[string]any{"flat": true}, &nodes); err != nil {
+	if err := m.block().DropAll(ctx, copyJob); err != nil {
 		return err
 	}
-	for _, n := range nodes {
-		if strings.HasPrefix(n.Name, copyNode) {
-			if err := m.unless(ctx, "blockdev-del", map[string]any{"node-name": n.Name}); err != nil {
-				return err
-			}
-		}
+	if err := m.block().RemoveNodes(ctx, copyNode); err != nil {
+		return err
 	}
 	return m.unless(ctx, "object-del", map[string]any{"id": disksKeys})
-}
-
-// endJob ends a job at once, or forgets one that has ended.
-func (m monitor) endJob(ctx context.Context, j job) error {
-	if j.Status == "concluded" {
-		return m.unless(ctx, "job-dismiss", map[string]any{"id": j.ID})
-	}
-	return m.unless(ctx, "block-job-cancel", map[string]any{"device": j.ID, "force": true})
 }
 
 // breakCopies breaks the connections to the target's disks, also while QEMU waits for them and takes no other command. If the target is silent and they stand, then a copy does not end
@@ -276,7 +221,10 @@ func (s *source) mirror(ctx context.Context, how migrate.Mirror) error {
 	if err := m.dropCopies(ctx); err != nil { // of an earlier migration
 		return err
 	}
-	if err := m.mirror(ctx, s.qemu, s.written, s.to, s.key, how.Bandwidth); err != nil {
+	starting, cancel := context.WithCancel(ctx) // the start waits for the target
+	defer cancel()
+	defer context.AfterFunc(s.user, cancel)()
+	if err := m.mirror(starting, s.qemu, s.written, s.to, s.key, how.Bandwidth); err != nil {
 		return err
 	}
 	s.subscribe(ctx) // not earlier: the guest may have stood still for a moment, which is no switch
@@ -310,13 +258,13 @@ func (s *source) lookAtDisks(ctx context.Context) []migrate.Event {
 	seen := migrate.Mirrored{Ready: len(all) == len(s.written)}
 	total, clearing := int64(0), false
 	for _, j := range all {
-		if j.Status == "concluded" || j.Status == "aborting" {
+		if j.Status == block.Concluded || j.Status == block.Aborting {
 			return []migrate.Event{migrate.Failed{Reason: "disk mirror failed: " + j.Error}}
 		}
 		seen.Copied += j.Done
 		total += j.Total
-		seen.Ready = seen.Ready && j.Status == "ready"
-		clearing = clearing || j.Done == 0 && j.Status == "running"
+		seen.Ready = seen.Ready && j.Status == block.Ready
+		clearing = clearing || j.Done == 0 && j.Status == block.Running
 	}
 	seen.Left = total - seen.Copied
 	if s.Progress != nil && s.state.Phase == migrate.PhaseDisks {

@@ -192,14 +192,15 @@ func TestAQEMUWhoseGuestHasLeftEndsByItself(t *testing.T) {
 func TestADiskMayTakeLongToBeClearedWhileTheTargetIsAlive(t *testing.T) {
 	in(t, ownDisks(func(w *world) {
 		clearing, began, source := 5*time.Minute, time.Now(), w.nodes[nodeA].process()
-		source.Handle("query-jobs", func(json.RawMessage) (any, error) {
-			if !slices.Contains(source.Commands(), "blockdev-mirror") {
-				return []any{}, nil
-			}
+		noProgress := func(json.RawMessage) (any, error) {
 			if time.Since(began) >= clearing {
 				source.Handle("query-jobs", nil)
 			}
 			return []any{map[string]any{"id": "copy-drive-virtio0", "status": "running", "current-progress": 0, "total-progress": 2}}, nil
+		}
+		source.Handle("block-job-change", func(json.RawMessage) (any, error) { // the last command of the start
+			source.Handle("query-jobs", noProgress)
+			return nil, nil
 		})
 		w.migrate(w.ctx)
 		if err := <-w.result; err != nil || time.Since(began) < clearing {

@@ -3,9 +3,11 @@ package move
 import (
 	"context"
 	"encoding/json"
+	"errors"
 
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -26,6 +28,23 @@ func (m monitor) do(ctx context.Context, command string, args, out any) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	return m.Execute(ctx, command, args, out)
+}
+
+func (m monitor) block() block.Monitor { return block.Of(m.Conn) }
+
+// paused runs f while the guest is paused. If the agent exits meanwhile, resolving the migration resumes the guest.
+func (m monitor) paused(ctx context.Context, f func() error) error {
+	status, err := m.status(ctx)
+	if err != nil {
+		return err
+	}
+	if status != "running" {
+		return f()
+	}
+	if err = m.do(ctx, "stop", nil, nil); err == nil {
+		err = f()
+	}
+	return errors.Join(err, m.cont(context.WithoutCancel(ctx)))
 }
 
 func (m monitor) status(ctx context.Context) (string, error) {

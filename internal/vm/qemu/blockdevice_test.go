@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/block"
 )
 
 // blockVolume is like a logical volume of one extent: a link below /dev to a device that only root may open.
@@ -49,7 +50,7 @@ func TestACDOnABlockDeviceCanBeRead(t *testing.T) {
 	p := b.start(t, s)
 	defer kill(t, p)
 	for _, d := range s.Disks[1:] {
-		size, err := NodeSize(t.Context(), p.current(), d.Node())
+		size, err := block.Of(p).Size(t.Context(), d.Node())
 		if err != nil || size != 4<<20 {
 			t.Errorf("%s has %d bytes: %v", d.ID, size, err)
 		}

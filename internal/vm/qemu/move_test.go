@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/block"
 )
 
 // The image's lock goes with the guest: both processes have it open, and only
@@ -92,11 +93,7 @@ func move(t *testing.T, source, target *Process) {
 
 func sizeOf(t *testing.T, p *Process, node string) int64 {
 	t.Helper()
-	conn, err := p.QMP(t.Context())
-	if err != nil {
-		t.Fatal(err)
-	}
-	size, err := NodeSize(t.Context(), conn, node)
+	size, err := block.Of(p).Size(t.Context(), node)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -121,8 +118,8 @@ func TestADiskMovesToALongerVolume(t *testing.T) {
 		waited = waited || job.Status == Following
 		return err == nil && job.Status == "ready"
 	})
-	if late, err := p.followsLate(t.Context()); err != nil || waited != late {
-		t.Errorf("the guest waits for the new image only at the end: %v, want %v, %v", waited, late, err)
+	if late := p.current().Version().AtLeast(8, 2); waited != late {
+		t.Errorf("the guest waits for the new image only at the end: %v, want %v", waited, late)
 	}
 	if err := p.HoldMove(t.Context()); err != nil {
 		t.Fatal(err)

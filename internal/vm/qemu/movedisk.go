@@ -5,11 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/vm/qmp"
+	"sauh.dev/sauh/internal/vm/block"
 )
 
 // Move is a disk on its way to another image while the guest writes to it. The process's record keeps it, so that a later agent knows.
@@ -20,16 +19,8 @@ type Move struct {
 	Held bool `json:"held,omitempty"`
 }
 
-// Job is how far a move is.
-type Job struct {
-	// Status is QEMU's: "running", "ready" when only what the guest writes is left, "pending", "concluded"; "" for no job. Between the first two it may be Following.
-	Status string `json:"status"`
-	Done   int64  `json:"current-progress"` // bytes
-	Total  int64  `json:"total-progress"`
-	Error  string `json:"error"`
-}
-
-// Following is the Status of a move whose guest waits for the new image, too, until both are the same.
+// Following is the status of a move between block.Running and block.Ready: the guest's writes wait for the new image
+// too, until both images are identical.
 const Following = "following"
 
 // At is d on another image.
@@ -79,16 +70,32 @@ func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 			return err
 		}
 	}
-	mode := "write-blocking"
-	if late, err := p.followsLate(ctx); err != nil {
+	conn, err := p.QMP(ctx)
+	if err != nil {
 		return err
-	} else if late {
-		mode = "background"
 	}
-	return p.Execute(ctx, "blockdev-mirror", qmp.LimitMirror(map[string]any{
-		"job-id": moveJob(to), "device": from.Node(), "target": to.Node(), "sync": "full", "copy-mode": mode,
-		"auto-finalize": false, "auto-dismiss": false,
-	}, storage.Bandwidth(ctx)), nil)
+	return block.Of(p).StartMirror(ctx, block.Mirror{
+		ID: moveJob(to), Source: from.Node(), Target: topNode(begun), Version: conn.Version(),
+		Bandwidth: storage.Bandwidth(ctx), Switch: true,
+		Paused: func(f func() error) error {
+			if err := p.hold(ctx, to); err != nil {
+				return err
+			}
+			if err := errors.Join(f(), p.unhold(ctx, *p.Moving())); err != nil {
+				return err
+			}
+			return p.noteMove(&Move{To: to})
+		},
+	})
+}
+
+// topNode returns the options of the node d.Node().
+func topNode(d Disk) map[string]any {
+	parts, options := nodes(d), map[string]any{}
+	for _, o := range parts[len(parts)-1].Argument {
+		options[o.Name] = o.Value
+	}
+	return options
 }
 
 // begun is to as BeginMove opens it. like is a block node of the disk's length.
@@ -97,90 +104,30 @@ func (p *Process) begun(ctx context.Context, to Disk, like string) (Disk, error)
 	if to.Format != storage.Raw || to.Bytes > 0 {
 		return to, nil
 	}
-	conn, err := p.QMP(ctx)
-	if err == nil {
-		to.Bytes, err = NodeSize(ctx, conn, like) // a volume may be longer than was asked for, and QEMU takes none for a mirror that is
-	}
+	var err error
+	to.Bytes, err = block.Of(p).Size(ctx, like) // a volume may be longer than requested, and a mirror needs equal sizes
 	return to, err
 }
 
-// NodeSize is how many bytes a block node has. model.ErrNotFound; errors otherwise as Execute.
-func NodeSize(ctx context.Context, conn *qmp.Conn, name string) (int64, error) {
-	var all []struct {
-		Name  string `json:"node-name"`
-		Image struct {
-			Size int64 `json:"virtual-size"`
-		} `json:"image"`
-	}
-	if err := conn.Execute(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &all); err != nil {
-		return 0, err
-	}
-	for _, n := range all {
-		if n.Name == name {
-			return n.Image.Size, nil
-		}
-	}
-	return 0, model.Errorf(model.ErrNotFound, "QEMU has no block node %s", name)
-}
-
-// followsLate reports that QEMU can have the guest wait for the new image at the end of the copy only.
-func (p *Process) followsLate(ctx context.Context) (bool, error) {
-	conn, err := p.QMP(ctx)
-	return err == nil && conn.Version().AtLeast(8, 2), err
-}
-
-// writeBoth has what the guest writes done only when it is in both images, and reports whether they are the same.
-func (p *Process) writeBoth(ctx context.Context, m Move) (same bool, err error) {
-	if late, err := p.followsLate(ctx); err != nil || !late {
-		return true, err
-	}
-	var all []struct {
-		Device string `json:"device"`
-		Same   bool   `json:"actively-synced"`
-	}
-	if err := p.Execute(ctx, "query-block-jobs", nil, &all); err != nil {
-		return false, err
-	}
-	for _, j := range all {
-		if j.Device == moveJob(m.To) && j.Same {
-			return true, nil
-		}
-	}
-	// The guest now waits for the rest, so the bandwidth limit ends.
-	err = p.Execute(ctx, "block-job-set-speed", map[string]any{"device": moveJob(m.To), "speed": 0}, nil)
-	if err != nil {
-		return false, err
-	}
-	return false, p.Execute(ctx, "block-job-change", map[string]any{"id": moveJob(m.To), "type": "mirror", "copy-mode": "write-blocking"}, nil)
-}
-
 // MoveJob says how far the move is, and has the guest wait for the new image as soon as that has caught up. Errors as Execute.
-func (p *Process) MoveJob(ctx context.Context) (Job, error) {
+func (p *Process) MoveJob(ctx context.Context) (block.Job, error) {
 	m := p.Moving()
 	if m == nil {
-		return Job{}, nil
+		return block.Job{}, nil
 	}
-	type named struct {
-		ID string `json:"id"`
-		Job
+	job, err := block.Of(p).Job(ctx, moveJob(m.To))
+	if err != nil || job.Status != block.Ready {
+		return job, err
 	}
-	var all []named
-	err := p.Execute(ctx, "query-jobs", nil, &all)
-	i := slices.IndexFunc(all, func(j named) bool { return j.ID == moveJob(m.To) })
-	if err != nil || i < 0 {
-		return Job{}, err
+	conn, err := p.QMP(ctx)
+	if err != nil {
+		return block.Job{}, err
 	}
-	job := all[i].Job
-	if job.Status == "ready" {
-		same, err := p.writeBoth(ctx, *m)
-		if err != nil {
-			return Job{}, err
-		}
-		if !same {
-			job.Status = Following
-		}
+	identical, err := block.Of(p).Synchronize(ctx, job.ID, conn.Version())
+	if !identical {
+		job.Status = Following
 	}
-	return job, nil
+	return job, err
 }
 
 // HoldMove has the guest stand still and returns when both images are the same, on their storages, too. The job is ready before.
@@ -189,23 +136,29 @@ func (p *Process) HoldMove(ctx context.Context) error {
 	if m == nil {
 		return model.Errorf(model.ErrNotFound, "guest %s has no disk move in progress", p.vmid)
 	}
-	status, err := p.Status(ctx)
+	begun, err := p.begun(ctx, m.To, m.To.Node())
 	if err != nil {
 		return err
 	}
-	if status.Running {
-		if err := p.noteMove(&Move{To: m.To, Held: true}); err != nil {
-			return err
-		}
-		if err := p.Execute(ctx, "stop", nil, nil); err != nil {
-			return err
-		}
-	}
-	if err := p.jobDo(ctx, "job-complete", m.To); err != nil {
+	if err := p.hold(ctx, m.To); err != nil {
 		return err
 	}
-	_, err = p.awaitJob(ctx, "pending")
-	return err
+	if err := block.Of(p).Complete(ctx, moveJob(m.To)); err != nil {
+		return err
+	}
+	return block.Of(p).Reopen(ctx, topNode(begun))
+}
+
+// hold pauses a running guest for a move. It records that first, so that the next agent resumes the guest.
+func (p *Process) hold(ctx context.Context, to Disk) error {
+	status, err := p.Status(ctx)
+	if err != nil || !status.Running {
+		return err
+	}
+	if err := p.noteMove(&Move{To: to, Held: true}); err != nil {
+		return err
+	}
+	return p.Execute(ctx, "stop", nil, nil)
 }
 
 // EndMove gives the device the new image and lets the guest go on. HoldMove was done, by this process or an earlier one; what was done already
@@ -216,10 +169,8 @@ func (p *Process) EndMove(ctx context.Context) (exchanged bool, err error) {
 		return true, nil
 	}
 	job, err := p.MoveJob(ctx)
-	if err == nil && job.Status == "pending" {
-		if err = p.jobDo(ctx, "job-finalize", m.To); err == nil {
-			job, err = p.awaitJob(ctx, "concluded")
-		}
+	if err == nil && job.Status == block.Pending {
+		job, err = block.Of(p).Finalize(ctx, job.ID)
 	}
 	if job.Error != "" {
 		return false, fmt.Errorf("QEMU cannot switch to the new image of %s: %s", m.To.ID, job.Error)
@@ -252,7 +203,7 @@ func (p *Process) settleMoved(ctx context.Context, to Disk) error {
 	if err != nil {
 		return err
 	}
-	if err := p.dismiss(ctx, to); err != nil {
+	if err := block.Of(p).Drop(ctx, moveJob(to)); err != nil {
 		return err
 	}
 	s.Disks = slices.Clone(s.Disks)
@@ -268,20 +219,7 @@ func (p *Process) DropMove(ctx context.Context) error {
 	if m == nil {
 		return nil
 	}
-	job, err := p.MoveJob(ctx)
-	if err != nil {
-		return err
-	}
-	if job.Status != "" && job.Status != "concluded" {
-		err := p.Execute(ctx, "block-job-cancel", map[string]any{"device": moveJob(m.To), "force": true}, nil)
-		if err != nil && !refused(err) { // it may have ended by itself
-			return err
-		}
-		if _, err := p.awaitJob(ctx, "concluded"); err != nil && !errors.Is(err, errJob) {
-			return err
-		}
-	}
-	if err := p.dismiss(ctx, m.To); err != nil {
+	if err := block.Of(p).Drop(ctx, moveJob(m.To)); err != nil {
 		return err
 	}
 	if err := p.unhold(ctx, *m); err != nil {
@@ -293,43 +231,10 @@ func (p *Process) DropMove(ctx context.Context) error {
 	return p.noteMove(nil)
 }
 
-// unhold lets a guest go on that HoldMove has stopped.
+// unhold lets a guest go on that hold has paused.
 func (p *Process) unhold(ctx context.Context, m Move) error {
 	if !m.Held {
 		return nil
 	}
 	return p.Continue(ctx)
-}
-
-func (p *Process) jobDo(ctx context.Context, command string, d Disk) error {
-	return p.Execute(ctx, command, map[string]string{"id": moveJob(d)}, nil)
-}
-
-// dismiss has QEMU forget a job that has ended, if it knows it.
-func (p *Process) dismiss(ctx context.Context, d Disk) error {
-	var refusal *qmp.Error
-	if err := p.jobDo(ctx, "job-dismiss", d); err != nil && !errors.As(err, &refusal) {
-		return err
-	}
-	return nil
-}
-
-// errJob: the job ended before it came so far.
-var errJob = errors.New("the disk copy was aborted")
-
-// awaitJob waits until the job has come to a state, or has ended.
-func (p *Process) awaitJob(ctx context.Context, status string) (Job, error) {
-	for {
-		job, err := p.MoveJob(ctx)
-		switch {
-		case err != nil:
-			return job, err
-		case job.Status == status && job.Error == "":
-			return job, nil
-		case job.Status == "concluded" || job.Status == "":
-			return job, fmt.Errorf("%w: %s", errJob, job.Error)
-		case !pause(ctx, 5*time.Millisecond):
-			return job, ctx.Err()
-		}
-	}
 }

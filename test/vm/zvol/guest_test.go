@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/zfs"
-	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/test/vm/nested"
 )
 
@@ -139,7 +139,7 @@ func TestADiskMovesToAnotherZvolWhileItsGuestWrites(t *testing.T) {
 	g := nested.Start(t, file(t, d, from.ID))
 	g.More(t, 100)
 	must(t, g.BeginMove(ctx, g.Spec().Disks[0].At(to.ID, file(t, d, to.ID), to.Format)))
-	for job := (qemu.Job{}); job.Status != "ready"; <-time.After(100 * time.Millisecond) {
+	for job := (block.Job{}); job.Status != "ready"; <-time.After(100 * time.Millisecond) {
 		job, err = g.MoveJob(ctx)
 		must(t, err)
 		if job.Error != "" {

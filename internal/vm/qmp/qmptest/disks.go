@@ -98,6 +98,7 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 		JobID  string `json:"job-id"`
 		Device string `json:"device"`
 		Force  bool   `json:"force"`
+		Speed  int64  `json:"speed"`
 		Sync   string `json:"sync"`
 		Server struct {
 			Port string `json:"port"`
@@ -149,8 +150,22 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 			q.copy.status, q.copy.lacks = "ready", r.disks[q.remote.Name] != r.disks[q.Name]
 			break
 		}
-		r.wg.Add(1)
-		go q.fill(q.copy, a.Sync)
+		if a.Speed != 1 { // which lets nothing through until the job is resumed with another speed
+			r.wg.Add(1)
+			go q.fill(q.copy, a.Sync)
+		}
+	case "blockdev-reopen", "block-job-set-speed", "block-job-change":
+	case "job-pause", "job-resume":
+		c := q.copyLocked()
+		if c == nil || c.status == "concluded" {
+			return nil, true, refuse("Job '%s' cannot accept the command", a.ID)
+		}
+		c.status = "paused"
+		if command == "job-resume" {
+			c.status = "running"
+			r.wg.Add(1)
+			go q.fill(c, "full")
+		}
 	case "query-jobs":
 		return q.jobsLocked(), true, nil
 	case "block-job-cancel":
