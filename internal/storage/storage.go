@@ -10,6 +10,7 @@ package storage
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -95,11 +96,21 @@ type Allocation struct {
 
 	// Data is how many bytes the copy is known to take on a thin storage.
 	Data int64
-	// Mirrored says that QEMU writes all Size bytes, including the zeroes. That fully allocates a volume in a thin pool.
+	// Mirrored says that QEMU writes all Size bytes, including the zeroes. A driver that cannot turn those into
+	// holes requires space for all of them, and returns [MirrorDoesNotFit] otherwise.
 	Mirrored bool
 	// Unreadable says that no guest can read the volume before the copy is complete, not even after a crash. A driver
 	// then need not clear the first Size bytes.
 	Unreadable bool
+}
+
+// MirrorDoesNotFit adds the reason and the remedies to an ErrNoSpace for the whole size of a mirrored volume.
+func MirrorDoesNotFit(err error) error {
+	if !errors.Is(err, ErrNoSpace) {
+		return err
+	}
+	return fmt.Errorf("%w; on this storage, a raw disk takes its full size if it is copied while its guest runs, so you "+
+		"can also stop the guest first", err)
 }
 
 // ContentOf returns the content type of a guest's volumes: RootDir for a container, and Images otherwise.

@@ -26,6 +26,7 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 	}
 	ctx, cancel := storage.WhileAdvancing(ctx, copyPatience)
 	defer cancel()
+	a.Mirrored = true
 	v, err := s.emptyLike(ctx, d.volume, r.Storage, a)
 	if err != nil {
 		return err

@@ -173,3 +173,30 @@ func TestADiskIsCopiedToALongerVolumeWhileItsGuestWrites(t *testing.T) {
 	b.holds(100, 10)
 	b.holds(101, 1)
 }
+
+// thinPool has room for a disk's data, but not for its zeroes.
+type thinPool struct{ *dir.Driver }
+
+func (p thinPool) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
+	if a.Mirrored {
+		return storage.Volume{}, storage.ErrNoSpace
+	}
+	return p.Driver.Allocate(ctx, a)
+}
+
+func TestALiveMoveDoesNotOverfillAThinPool(t *testing.T) {
+	b := newBench(t)
+	b.guest(100, storage.Raw)
+	b.storages["fast"] = thinPool{b.storages["fast"].(*dir.Driver)}
+	b.start(100)
+	r := disks.MoveRequest{Disk: "virtio0", Storage: "fast", Delete: true}
+	if err := b.Move(t.Context(), 100, r, t.Logf); !errors.Is(err, storage.ErrNoSpace) {
+		t.Fatalf("got %v", err)
+	}
+	b.runs(100)
+	b.onlyVolumes(100, 1)
+	b.must(b.Clone(t.Context(), 100, disks.CloneRequest{NewID: 101, Storage: "fast"}, t.Logf)) // it skips zeroes
+	b.stop(100)
+	b.move(100, r)
+	b.holds(100, 1)
+}

@@ -13,6 +13,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
@@ -235,6 +237,11 @@ func (d *Driver) createImage(ctx context.Context, part string, a storage.Allocat
 		mode = "falloc"
 	}
 	if a.Format == storage.Raw && mode == "off" {
+		if a.Mirrored && !punchesHoles(part) {
+			if err := d.fits(a.Size); err != nil {
+				return storage.MirrorDoesNotFit(err)
+			}
+		}
 		return d.translate("create volume", os.Truncate(part, a.Size))
 	}
 	if mode != "off" {
@@ -287,4 +294,14 @@ func syncFile(path string) error {
 	}
 	defer f.Close()
 	return f.Sync()
+}
+
+// punchesHoles reports whether the file system of an empty file can deallocate ranges. NFS before 4.2 cannot.
+func punchesHoles(empty string) bool {
+	f, err := os.OpenFile(empty, os.O_WRONLY, 0)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	return unix.Fallocate(int(f.Fd()), unix.FALLOC_FL_PUNCH_HOLE|unix.FALLOC_FL_KEEP_SIZE, 0, sizeUnit) == nil
 }

@@ -32,15 +32,14 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		if d.cfg.ThinPool == "" {
 			return d.allocateThick(ctx, a)
 		}
-		need := a.ThinNeed()
-		if a.Mirrored {
-			need = a.Size
-		}
 		var size int64
 		name, err := d.name(ctx, a, func(g group, name string) error {
 			size = storage.RoundUp(a.Size, g.extent)
-			if err := d.admit(ctx, g, need); err != nil {
+			if err := d.admit(ctx, g, a.ThinNeed()); err != nil {
 				return err
+			}
+			if err := d.fits(g, size); a.Mirrored && err != nil {
+				return storage.MirrorDoesNotFit(err)
 			}
 			return d.create(ctx, name, size)
 		})

@@ -32,6 +32,8 @@ func open(t *testing.T, cfg lvm.Config) storage.Driver {
 
 func suite(thinPool string) storagetest.Setup {
 	return storagetest.Setup{
+		StoresZeroes: true,
+
 		Deactivate: func(path string) error {
 			_, err := run("lvchange", "--activate", "n", path)
 			return err

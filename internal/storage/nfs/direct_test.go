@@ -41,6 +41,8 @@ func rounds(all int) int {
 
 func TestWithoutTheKernel(t *testing.T) {
 	storagetest.Run(t, storagetest.Setup{
+		StoresZeroes: true,
+
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
 			export := nfs3test.Export(t)
 			return direct(t, export), direct(t, export)

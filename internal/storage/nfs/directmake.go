@@ -44,6 +44,11 @@ func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	if err := d.fits(ctx, a.ThinNeed()); err != nil {
 		return storage.Volume{}, err
 	}
+	if a.Mirrored && a.Format == storage.Raw { // NFSv3 cannot punch holes
+		if err := d.fits(ctx, a.Size); err != nil {
+			return storage.Volume{}, storage.MirrorDoesNotFit(err)
+		}
+	}
 	return d.make(ctx, a, func(part string) error {
 		if a.Format == storage.QCOW2 {
 			return d.qemuImg(ctx, nil, "create", "-q", "-f", "qcow2", d.url(part), strconv.FormatInt(a.Size, 10))

@@ -47,6 +47,8 @@ type Setup struct {
 	Parallel bool
 	// Thick says that volumes reserve their space.
 	Thick bool
+	// StoresZeroes says that zeroes written to a raw volume take space.
+	StoresZeroes bool
 }
 
 func (s Setup) formats() []storage.Format {
@@ -507,6 +509,13 @@ func overcommit(t *testing.T, s Setup) {
 			}
 		}
 		noError(t, d.Delete(t.Context(), v.ID))
+		v, err = d.Allocate(t.Context(), storage.Allocation{VMID: guest, Format: f, Size: size, Mirrored: true})
+		if s.StoresZeroes && f == storage.Raw {
+			wantErr(t, "a volume that a mirror would fill", err, storage.ErrNoSpace)
+		} else {
+			noError(t, err)
+			noError(t, d.Delete(t.Context(), v.ID))
+		}
 		a.Data = size
 		_, err = d.Allocate(t.Context(), a)
 		wantErr(t, "a volume for more data than fits", err, storage.ErrNoSpace)

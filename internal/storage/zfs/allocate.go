@@ -29,7 +29,12 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 		if err != nil {
 			return storage.Volume{}, err
 		}
-		return d.make(ctx, a, max(a.Data, d.need(l, a.Size, a.Size)), func(part string) error { return d.create(ctx, part, a.Size) })
+		create := func(part string) error { return d.create(ctx, part, a.Size) }
+		if _, fuse := l.(files); fuse && a.Mirrored { // zfs-fuse cannot punch holes
+			v, err := d.make(ctx, a, a.Size, create)
+			return v, storage.MirrorDoesNotFit(err)
+		}
+		return d.make(ctx, a, max(a.Data, d.need(l, a.Size, a.Size)), create)
 	})
 }
 

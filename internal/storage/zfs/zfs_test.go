@@ -42,6 +42,8 @@ func TestVolumesPassTheSuite(t *testing.T) {
 		off = nil
 	}
 	storagetest.Run(t, storagetest.Setup{
+		StoresZeroes: true,
+
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
 			cfg := Config{Name: "store", Pool: place(t)}
 			return driver(t, cfg), driver(t, cfg)
