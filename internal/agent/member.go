@@ -11,9 +11,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/addresses"
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/backupjobs"
 	"sauh.dev/sauh/internal/agent/backups"
-	"sauh.dev/sauh/internal/agent/capture"
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/diskadmin"
@@ -88,7 +88,7 @@ type Member struct {
 	ConfigFiles *configfiles.Service
 
 	// Running guests.
-	ActiveSyncs *replication.ActiveSyncs
+	Arbiters    *arbiter.Guests
 	Tasks       guest.Tasks
 	Resources   *guest.Resources
 	Hooks       *guest.Hooks
@@ -128,13 +128,11 @@ type Member struct {
 	leaving atomic.Bool
 
 	// Backups.
-	BackupRuns       *vzdump.Service
-	BackupEngine     backup.Engine
-	CaptureVM        capture.Capturer
-	CaptureContainer capture.Capturer
-	Backups          *backups.Catalog
-	Restores         *restore.Service
-	BackupJobs       *backupjobs.Service
+	BackupRuns   *vzdump.Service
+	BackupEngine backup.Engine
+	Backups      *backups.Catalog
+	Restores     *restore.Service
+	BackupJobs   *backupjobs.Service
 
 	// High availability.
 	Heartbeats *fencing.Heartbeats

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/addresses"
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/diskadmin"
@@ -96,8 +97,8 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 		Caches: filepath.Join(a.Opts.Paths.State, "backup-cache"), Engine: m.backupEngine,
 		Admit: func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
 	})
-	m.ActiveSyncs = new(replication.ActiveSyncs)
-	locks := guest.NewLocks(guest.LocksDeps{Released: m.kick, Before: m.ActiveSyncs.Cancel})
+	m.Arbiters = new(arbiter.Guests)
+	locks := guest.NewLocks(guest.LocksDeps{Released: m.kick, Before: m.Arbiters.EndView})
 	m.Tasks = guest.Tasks{Locks: locks, List: a.Tasks, Store: m.Store, Mirror: m.Mirror}
 	m.Resources = guest.NewResources(guest.ResourcesDeps{
 		Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Quorate: m.Store.Quorate,
@@ -157,7 +158,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
 		ScratchDir: paths.Scratch(), Hold: m.Storages.Hold, Containers: m.containerDisks(),
 		Now: time.Now, NewUUID: state.NewUUID, NewMAC: func() string { return state.RandomMAC(m.datacenter()) },
-		HoldSyncs:    m.ActiveSyncs.Hold,
+		Arbiters:     m.Arbiters,
 		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
 			Files: files, Storages: m.Storages, Processes: m.Processes, Protector: m.Protector,
@@ -242,7 +243,7 @@ func (m *Member) wireMigration(a *Agent) {
 	m.Replication = replication.NewScheduler(replication.SchedulerDeps{
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Files: m.Guests,
 		Storages: m.Storages, Quorate: m.Store.Quorate, Tasks: m.Tasks, Disks: m.DiskOps, Processes: m.Processes,
-		Peers: m.Peers, Replicas: m.Replicas, Views: m.ActiveSyncs,
+		Peers: m.Peers, Replicas: m.Replicas, Arbiters: m.Arbiters,
 	})
 	m.Leftovers = migration.NewLeftovers(migration.LeftoversDeps{
 		Dir: paths.Leftovers(), Node: m.Name, Log: m.Log, Store: m.Store, Storages: m.Storages, Locks: m.Tasks.Locks,
@@ -270,7 +271,7 @@ func (m *Member) wireConfiguration(a *Agent) {
 	m.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Creator: m.Creator, Starter: m.Starter,
 		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy,
-		HoldSyncs:            m.ActiveSyncs.Hold,
+		Arbiters:             m.Arbiters,
 		RemoveFromBackupJobs: func(ctx context.Context, id model.VMID) error { return m.BackupJobs.RemoveGuest(ctx, id) },
 		Forget:               m.Metrics.Forget, Protect: m.HAFiles.Resources.HAAdd,
 	})

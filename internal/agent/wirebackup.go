@@ -31,11 +31,8 @@ func (m *Member) wireBackups(a *Agent) {
 	vms := disks.VMCapturer{
 		Disks: m.DiskOps, Managed: func(id model.VMID) bool { return m.Resources.States()[id] != "" },
 	}
-	m.CaptureVM = capture.BesideSyncs{Capturer: vms, Syncs: m.ActiveSyncs}
-	m.CaptureContainer = capture.BesideSyncs{
-		Capturer: lxcct.Capturer{Disks: m.containerDisks(), Scratch: m.DiskOps.Scratch(), Idle: vms}, Syncs: m.ActiveSyncs,
-	}
-	m.DiskOps.ReleaseContainer = m.CaptureContainer.Release
+	containers := lxcct.Capturer{Disks: m.containerDisks(), Scratch: m.DiskOps.Scratch(), Idle: vms}
+	m.DiskOps.ReleaseContainer = containers.Release
 	m.Backups = backups.New(backups.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Tasks: a.Tasks,
 		Engine: m.backupEngine, Lease: m.Liveness, Profile: m.Storages.Profile,
@@ -46,7 +43,8 @@ func (m *Member) wireBackups(a *Agent) {
 		Processes: m.Processes, Hooks: m.Hooks, Starter: m.Starter, Storages: m.Storages, Catalog: m.Backups,
 		Engine:      m.BackupEngine,
 		Disks:       m.DiskOps,
-		Capturers:   map[model.GuestKind]capture.Capturer{model.VM: m.CaptureVM, model.CT: m.CaptureContainer},
+		Capturers:   map[model.GuestKind]capture.Capturer{model.VM: vms, model.CT: containers},
+		Arbiters:    m.Arbiters,
 		ClusterDump: a.Recovery.ClusterDump,
 		Restarts:    filepath.Join(a.Opts.Paths.Run, "backup-restarts"), Log: m.Log, HAStatus: m.haStatusForBackups,
 		Notify: func(ctx context.Context, o core.Options, upid string, outcomes []core.Outcome, err error) {
@@ -62,7 +60,7 @@ func (m *Member) wireBackups(a *Agent) {
 		Node: m.Name, Dir: filepath.Join(a.Opts.Paths.State, "restores"), Log: m.Log, Store: m.Store,
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Storages: m.Storages, Volumes: m.Volumes,
 		Processes: m.Processes, Resources: m.Resources, Creator: m.Creator, Starter: m.Starter, Disks: m.DiskOps,
-		Catalog: m.Backups, Engine: m.BackupEngine, HoldSyncs: m.ActiveSyncs.Hold, Protect: m.HAFiles.Resources.HAAdd,
+		Catalog: m.Backups, Engine: m.BackupEngine, Arbiters: m.Arbiters, Protect: m.HAFiles.Resources.HAAdd,
 		Forget: m.Metrics.Forget,
 	})
 }

@@ -54,7 +54,7 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 		Retry: nodestatus.RetryInterval, Renew: times.Renew, Activate: m.Storages.Activate,
 		NetworkChanging: func() bool { return m.Network.Applying() },
 		Settled:         func(id model.VMID, p *guest.Process) error { return guest.CheckNotMigrating(m.Guests, id, p) },
-		Panics:          nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.ActiveSyncs.OutOfSpace,
+		Panics:          nodestatus.PanicRecords{Dir: paths.QEMURun()}, NoSpace: m.Arbiters.OutOfSpace,
 		LostLocks: sys.HasLostLocks,
 		Restart: func(ctx context.Context, id model.VMID, p *guest.Process, why string) error {
 			return m.Power.RestartForDisks(ctx, id, p, why)

@@ -9,6 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
@@ -16,10 +17,9 @@ import (
 type View struct {
 	// Exports are in the order of the disks.
 	Exports []Export
-	// HoldSyncs ends the disks' replication until release is called, because its views go on top of this one. The
-	// caller of Open sets it if the disks can be replicated that way.
-	HoldSyncs func(context.Context) (release func(), err error)
 
+	// syncs keeps replication away while the view ends, because its views go on top of this one.
+	syncs *arbiter.Disks
 	disks []Disk
 	track string
 }
@@ -40,14 +40,14 @@ type Export struct {
 // Open starts a view. still runs begin while the guest writes nothing. If track is not "", changes are tracked under
 // that name from one view to the next. After an error, the caller calls [Release].
 func Open(
-	ctx context.Context, disks []Disk, track string, still func(begin func(context.Context) error) error,
+	ctx context.Context, syncs *arbiter.Disks, disks []Disk, track string,
+	still func(begin func(context.Context) error) error,
 ) (*View, error) {
 	disks = slices.Clone(disks)
 	for i, d := range disks {
 		disks[i] = d.capture()
 	}
-	v := &View{disks: disks, track: track, Exports: make([]Export, len(disks))}
-	v.HoldSyncs = func(context.Context) (func(), error) { return func() {}, nil }
+	v := &View{syncs: syncs, disks: disks, track: track, Exports: make([]Export, len(disks))}
 	if err := Release(ctx, disks); err != nil {
 		return nil, err
 	}
@@ -80,7 +80,7 @@ func (v *View) End(ctx context.Context, stored bool) error {
 	for _, e := range v.Exports {
 		_ = e.Conn.Close()
 	}
-	release, err := v.HoldSyncs(ctx)
+	release, err := v.syncs.Exclusive(ctx)
 	if err != nil {
 		return err
 	}
@@ -165,7 +165,7 @@ func (v *View) Broken(ctx context.Context) string {
 	v.Disconnect()
 	ctx, cancel := context.WithTimeout(ctx, quick)
 	defer cancel()
-	release, err := v.HoldSyncs(ctx)
+	release, err := v.syncs.Exclusive(ctx)
 	if err != nil {
 		return ""
 	}

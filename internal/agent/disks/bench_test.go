@@ -12,6 +12,7 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -93,7 +94,7 @@ func newBench(t *testing.T) *bench {
 			return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
 		},
 		Unresponsive: func(context.Context, []string) []string { return nil },
-		HoldSyncs:    func(context.Context, model.VMID) (func(), error) { return func() {}, nil },
+		Arbiters:     new(arbiter.Guests),
 		Shared:       func(name string) bool { return name == "nas" },
 		UserOf:       b.userOf,
 		Now:          func() time.Time { return time.Unix(1767323045, 0) },

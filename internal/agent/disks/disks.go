@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
@@ -102,9 +103,8 @@ type Service struct {
 	UserOf func(volume string, except model.VMID) string
 	// Unresponsive returns those of the storages that do not respond before ctx ends.
 	Unresponsive func(ctx context.Context, storages []string) []string
-	// HoldSyncs interrupts the guest's replication until release is called.
-	HoldSyncs func(ctx context.Context, id model.VMID) (release func(), err error)
-	Now       func() time.Time
+	Arbiters     *arbiter.Guests
+	Now          func() time.Time
 	// Hold keeps storages configured until release is called. It may be nil.
 	Hold func(ctx context.Context, what string, storages ...string) (release func(), err error)
 	// NewUUID and NewMAC give a guest an identity of its own.

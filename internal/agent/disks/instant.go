@@ -44,8 +44,8 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 	if err := s.checkResponsive(ctx, r.ID, 1); err != nil {
 		return nil, err
 	}
-	holdSyncs := func(ctx context.Context) (func(), error) { return s.HoldSyncs(ctx, r.ID) }
-	allowSyncs, err := holdSyncs(ctx)
+	syncs := s.Arbiters.Of(r.ID)
+	allowSyncs, err := syncs.Exclusive(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -92,7 +92,7 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 	if err := m.NoteCapture(qemu.Capture{Active: true}); err != nil {
 		return nil, err
 	}
-	in.view, err = dirty.Open(ctx, viewed, r.Track, func(begin func(context.Context) error) error {
+	in.view, err = dirty.Open(ctx, syncs, viewed, r.Track, func(begin func(context.Context) error) error {
 		return m.quiesce(ctx, mayFreeze(r.Config, m), r.Pause || len(all) > 1, r.Logf, func() (err error) {
 			if err = begin(ctx); err == nil && tpmPath != "" {
 				in.tpm, err = readTPM(ctx, tpmPath)
@@ -103,7 +103,6 @@ func (s *Service) captureLive(ctx context.Context, m machine, all []disk, r capt
 	if err != nil {
 		return nil, err
 	}
-	in.view.HoldSyncs = holdSyncs
 	in.Live = capture.Watch(ctx, in.view, space)
 	return in, nil
 }

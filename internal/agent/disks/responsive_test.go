@@ -124,13 +124,16 @@ func TestARollbackInterruptsASyncOrLeavesTheGuestRunning(t *testing.T) {
 	}
 	b.wantRunning(100)
 
-	b.HoldSyncs = func(context.Context, model.VMID) (func(), error) {
+	var done func()
+	done, err := b.Arbiters.Of(100).BeginSync(func(error) {
 		pool.busy = false
-		return func() { pool.busy = true }, nil
-	}
+		done()
+	})
+	b.must(err)
 	b.must(b.Rollback(t.Context(), 100, "one", false, t.Logf))
 	b.holds(100, 1)
-	if b.unlocked(100); !pool.busy {
+	b.unlocked(100)
+	if _, err := b.Arbiters.Of(100).BeginSync(func(error) {}); err != nil {
 		t.Error("replication is still held")
 	}
 }

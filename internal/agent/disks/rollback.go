@@ -62,7 +62,7 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	if err := s.CheckRollback(ctx, id, name); err != nil {
 		return err
 	}
-	release, err := s.HoldSyncs(ctx, id)
+	release, err := s.Arbiters.Of(id).Exclusive(ctx)
 	if err != nil {
 		return err
 	}

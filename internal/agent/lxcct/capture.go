@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/capture"
 	"sauh.dev/sauh/internal/agent/dirty"
 	"sauh.dev/sauh/internal/agent/disks"
@@ -151,7 +152,8 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if s.Pause {
 		s.Logf("the container is not suspended: freezing its file systems for an instant gives the same result")
 	}
-	view, err := dirty.Open(ctx, all, s.Track, func(begin func(context.Context) error) error {
+	syncs := new(arbiter.Disks) // a container's syncs do not use its storage daemon, so the view never waits for them
+	view, err := dirty.Open(ctx, syncs, all, s.Track, func(begin func(context.Context) error) error {
 		return s.whileFrozen(ctx, begin)
 	})
 	if err != nil {

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/state"
@@ -29,8 +30,7 @@ type ProvisionerDeps struct {
 	RemoveReplication func(ctx context.Context, id model.VMID, purge bool) error
 	// RemoveFromBackupJobs removes the guest from the lists of all backup jobs.
 	RemoveFromBackupJobs func(ctx context.Context, id model.VMID) error
-	// HoldSyncs interrupts the guest's replication until release is called.
-	HoldSyncs func(ctx context.Context, id model.VMID) (release func(), err error)
+	Arbiters             *arbiter.Guests
 	// Forget deletes the guest's metrics history.
 	Forget func(model.VMID)
 }
@@ -57,7 +57,7 @@ func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyR
 		}
 	}
 	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("destroy"), id, "destroy", func(ctx context.Context, t *task.Task) error {
-		release, err := o.HoldSyncs(ctx, id) // ZFS does not delete a volume that it is sending
+		release, err := o.Arbiters.Of(id).Exclusive(ctx) // ZFS does not delete a volume that it is sending
 		if err != nil {
 			return err
 		}

@@ -12,10 +12,6 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-var ErrFull = errFull
-
-var ErrWanted = errWanted
-
 var Failed = failed
 
 type ReplicaRequest = replicaRequest
@@ -51,13 +47,3 @@ func (r *Scheduler) Volumes(job pveconf.Replication) ([]string, []string, error)
 }
 
 func (r *Scheduler) Wg() *sync.WaitGroup { return &r.wg }
-
-func (v *ActiveSyncs) Begin(id model.VMID, end context.CancelCauseFunc) func(gone bool) {
-	return v.begin(id, end)
-}
-
-func (v *ActiveSyncs) Settled(id model.VMID) bool { return v.settled(id) }
-
-func (v *ActiveSyncs) Track(id model.VMID, end context.CancelCauseFunc) (func(), error) {
-	return v.track(id, end)
-}

@@ -5,10 +5,9 @@ import (
 	"errors"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/testutil"
@@ -19,7 +18,7 @@ func TestDestroyingAGuestEndsItsSyncFirst(t *testing.T) {
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "cores: 1\n")
 	ctx, end := context.WithCancelCause(t.Context())
-	done := testutil.Value(n.Member.ActiveSyncs.Track(100, end))(t)
+	done := testutil.Value(n.Member.Arbiters.Of(100).BeginSync(end))(t)
 	var existed atomic.Bool
 	go func() {
 		<-ctx.Done()
@@ -28,7 +27,7 @@ func TestDestroyingAGuestEndsItsSyncFirst(t *testing.T) {
 		done()
 	}()
 	testutil.Must(t, n.DestroyGuest(100))
-	if !existed.Load() || !errors.Is(context.Cause(ctx), replication.ErrWanted) {
+	if !existed.Load() || !errors.Is(context.Cause(ctx), arbiter.ErrWanted) {
 		t.Errorf("the sync was not ended first: %v", context.Cause(ctx))
 	}
 }
@@ -37,22 +36,10 @@ func TestNoSyncStartsWhileItsGuestIsHeld(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: own:100/vm-100-disk-0.qcow2,size=1G\n")
-	defer testutil.Value(n.Member.ActiveSyncs.Hold(t.Context(), 100))(t)()
+	defer testutil.Value(n.Member.Arbiters.Of(100).Exclusive(t.Context()))(t)()
 	job := pveconf.Replication{ID: "100-0", Guest: 100, Target: "n2"}
 	_, err := n.Member.Replication.Sync(t.Context(), job, false, t.Logf)
-	if state := n.Member.Replication.State(job.ID); !errors.Is(err, replication.ErrWanted) || state.Failures > 0 {
+	if state := n.Member.Replication.State(job.ID); !errors.Is(err, arbiter.ErrWanted) || state.Failures > 0 {
 		t.Errorf("got %v with %d failures", err, state.Failures)
 	}
-}
-
-func TestASyncThatDoesNotEndRefusesTheOperation(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		var syncs replication.ActiveSyncs
-		done := testutil.Value(syncs.Track(100, func(error) {}))(t)
-		if _, err := syncs.Hold(t.Context(), 100); !errors.Is(err, model.ErrBusy) {
-			t.Errorf("got %v", err)
-		}
-		done()
-		testutil.Value(syncs.Track(100, func(error) {}))(t)
-	})
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/dirty"
@@ -24,94 +23,8 @@ type scratcher interface {
 	ReadRaw(ctx context.Context, volid string, most int64) ([]byte, error)
 }
 
-// ActiveSyncs are the guests whose disks are being read as they were at a moment.
-type ActiveSyncs struct {
-	mu   sync.Mutex
-	all  map[model.VMID]view // guarded by mu
-	sure map[model.VMID]bool // whose QEMU has no other view, of an earlier agent or one that did not end; guarded by mu
-
-	cycles map[model.VMID]view // every running sync, with or without a view; guarded by mu
-	held   map[model.VMID]int  // see Hold; guarded by mu
-	lent   map[model.VMID]bool // see Lend; guarded by mu
-}
-
-type view struct {
-	end  context.CancelCauseFunc
-	done chan struct{}
-}
-
-var (
-	// errWanted ends a cycle for the sake of an operation on the guest.
-	errWanted = errors.New("another operation needs the guest; its disks will be synced afterwards")
-	// errFull ends one that takes the space that the guest needs.
-	errFull = errors.New("the guest's storage is full, and a sync needs space for blocks that the guest overwrites meanwhile; free up space")
-)
-
-// begin notes that a view is made; end breaks off what reads it. The caller holds the guest's lock until there is a view, and says in the end whether it is gone.
-func (v *ActiveSyncs) begin(id model.VMID, end context.CancelCauseFunc) (ended func(gone bool)) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.all == nil {
-		v.all = map[model.VMID]view{}
-	}
-	done := make(chan struct{})
-	v.all[id] = view{end, done}
-	return func(gone bool) {
-		v.settle(id, gone)
-		v.mu.Lock()
-		delete(v.all, id)
-		v.mu.Unlock()
-		close(done)
-	}
-}
-
-// settle notes whether the guest's QEMU is known to have no view.
-func (v *ActiveSyncs) settle(id model.VMID, gone bool) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	if v.sure == nil {
-		v.sure = map[model.VMID]bool{}
-	}
-	v.sure[id] = gone
-}
-
-func (v *ActiveSyncs) settled(id model.VMID) bool {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	return v.sure[id]
-}
-
-// viewPatience is how long an operation waits for the end of a view. After that QEMU itself says what does not go.
+// viewPatience bounds the removal of a view.
 const viewPatience = 10 * time.Second
-
-// Cancel ends a view for an operation: what that does with a disk would find QEMU's nodes in other places than it left them.
-func (v *ActiveSyncs) Cancel(id model.VMID) {
-	done := v.end(id, errWanted)
-	if done == nil {
-		return
-	}
-	timer := time.NewTimer(viewPatience)
-	defer timer.Stop()
-	select {
-	case <-done:
-	case <-timer.C:
-	}
-}
-
-// OutOfSpace ends a view whose file takes the space that the guest needs now. It does not wait.
-func (v *ActiveSyncs) OutOfSpace(id model.VMID) { v.end(id, errFull) }
-
-// end breaks a view off; done says that it is gone.
-func (v *ActiveSyncs) end(id model.VMID, why error) (done <-chan struct{}) {
-	v.mu.Lock()
-	defer v.mu.Unlock()
-	now, ok := v.all[id]
-	if !ok {
-		return nil
-	}
-	now.end(why)
-	return now.done
-}
 
 // live is a volume as the guest's QEMU knows it, or what its TPM keeps. model.ErrBusy while the guest is off.
 func (s *replicaSource) live(volume string, on replicate.Storage, beside scratcher) (replicate.Storage, error) {
@@ -179,7 +92,7 @@ func (s *replicaSource) sort(volumes []string) (all liveVolumes, err error) {
 
 // keepLive begins a view of all disks as they are at one moment, which release ends. The caller holds the guest's lock.
 func (s *replicaSource) keepLive(ctx context.Context, all liveVolumes, name string) error {
-	ended := s.Views.begin(s.guest, s.end)
+	ended := s.Arbiters.Of(s.guest).BeginView(s.end)
 	s.release = func() {
 		gone := true
 		for _, v := range all.disks {
@@ -246,7 +159,7 @@ func (r *Scheduler) endLeft(ctx context.Context, job pveconf.Replication) {
 		}
 		gone := r.endAll(ctx, job)
 		unlock()
-		r.Views.settle(job.Guest, gone)
+		r.Arbiters.Of(job.Guest).SetClean(gone)
 		if !gone {
 			state.Sleep(ctx, leftPause)
 		}

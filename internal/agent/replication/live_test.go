@@ -7,8 +7,8 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/guest"
-	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -19,7 +19,7 @@ func TestAnOperationOnAGuestEndsTheCopyOfItsDiskFirst(t *testing.T) {
 	n := agenttest.NewNode(t)
 	locks := n.Member.Replication.Tasks.Locks
 	ctx, end := context.WithCancelCause(t.Context())
-	ended := n.Member.Replication.Views.Begin(100, end)
+	ended := n.Member.Arbiters.Of(100).BeginView(end)
 	free, err := locks.TryLock(100, guest.LockReplication)
 	testutil.Must(t, err)
 	free()
@@ -35,23 +35,8 @@ func TestAnOperationOnAGuestEndsTheCopyOfItsDiskFirst(t *testing.T) {
 	free, err = locks.TryLock(100, "snapshot")
 	testutil.Must(t, err)
 	defer free()
-	if !gone || !errors.Is(context.Cause(ctx), replication.ErrWanted) {
+	if !gone || !errors.Is(context.Cause(ctx), arbiter.ErrWanted) {
 		t.Errorf("the disk is still read as it was: %v", context.Cause(ctx))
-	}
-}
-
-func TestAGuestWithoutSpaceEndsTheCopyThatTakesIt(t *testing.T) {
-	var v replication.ActiveSyncs
-	v.OutOfSpace(100) // no copy, nothing to end
-	ctx, end := context.WithCancelCause(t.Context())
-	ended := v.Begin(100, end)
-	v.OutOfSpace(100)
-	if !errors.Is(context.Cause(ctx), replication.ErrFull) {
-		t.Errorf("the copy goes on: %v", context.Cause(ctx))
-	}
-	ended(false)
-	if v.Settled(100) {
-		t.Error("a view that did not end is forgotten")
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/dirty"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
@@ -49,7 +50,7 @@ type SchedulerDeps struct {
 	Processes *guest.Table
 	Peers     *peer.Client
 	Replicas  *Replicas
-	Views     *ActiveSyncs
+	Arbiters  *arbiter.Guests
 }
 
 // Scheduler runs the jobs of replication.cfg whose guests this node has.
@@ -96,7 +97,7 @@ func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
 	if !r.mine(job) {
 		return
 	}
-	if r.Live(job.Guest) && !r.Views.settled(job.Guest) {
+	if r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() {
 		r.endLeft(ctx, job)
 		return
 	}
@@ -231,7 +232,7 @@ func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bo
 func (r *Scheduler) copyOnce(ctx context.Context, job pveconf.Replication, locked bool, volumes []string, to replicate.Far, logf func(string, ...any)) (at time.Time, busy bool, err error) {
 	reading, end := context.WithCancelCause(ctx)
 	defer end(nil)
-	done, err := r.Views.track(job.Guest, end)
+	done, err := r.Arbiters.Of(job.Guest).BeginSync(end)
 	if err != nil {
 		return at, true, err
 	}
@@ -251,7 +252,7 @@ func (r *Scheduler) copyOnce(ctx context.Context, job pveconf.Replication, locke
 	if err != nil && why != nil && !errors.Is(why, context.Canceled) {
 		err = why
 	}
-	return at, err != nil && (source.busy || errors.Is(err, errWanted)), err
+	return at, err != nil && (source.busy || errors.Is(err, arbiter.ErrWanted)), err
 }
 
 // failed is how a job went whose cycle on a node broke off. The copies are of what the guest had on the node of its last cycle, whose names may be other disks' on this one.
@@ -496,7 +497,7 @@ func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []s
 			return err
 		}
 	}
-	if !s.locked && !s.Views.isLent(id) {
+	if !s.locked && !s.Arbiters.Of(id).Shared() {
 		unlock, err := s.Tasks.Locks.TryLock(id, guest.LockReplication)
 		if err != nil {
 			s.busy = true

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/lifecycle"
@@ -47,8 +48,7 @@ type Deps struct {
 	Disks     *disks.Service
 	Catalog   Catalog
 	Engine    backup.Engine
-	// HoldSyncs interrupts the guest's replication until release is called.
-	HoldSyncs func(ctx context.Context, id model.VMID) (release func(), err error)
+	Arbiters  *arbiter.Guests
 	// Protect adds an HA resource.
 	Protect func(ctx context.Context, r api.HAResource) error
 	// Forget deletes the guest's metrics history.
@@ -112,7 +112,7 @@ func (s *Service) restore(ctx context.Context, k kind, j *job, logf guest.Logf) 
 	err := s.write(ctx, k, j, rec, logf)
 	if err == nil {
 		var release func()
-		if release, err = s.HoldSyncs(ctx, j.VMID); err == nil { // ZFS does not delete a volume that it is sending
+		if release, err = s.Arbiters.Of(j.VMID).Exclusive(ctx); err == nil { // ZFS does not delete a volume that it is sending
 			defer release()
 			err = s.commit(ctx, j, rec, logf)
 		}

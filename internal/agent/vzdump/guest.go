@@ -126,7 +126,11 @@ func (b *guestBackup) store(ctx context.Context, captured func()) (res backup.Re
 	request := backup.Request{WriteOptions: b.writeOptions(b.id, b.conf.Name())}
 	var c *capture.Capture
 	if request.Manifest, err = b.manifest(ctx); err == nil {
-		c, err = b.Capturers[b.conf.Kind()].Begin(ctx, b.captureRequest())
+		// Replication continues: a backup can take hours, and HA does not recover a guest from old replicas.
+		err = b.Arbiters.Of(b.id).Share(ctx, func() (err error) {
+			c, err = b.Capturers[b.conf.Kind()].Begin(ctx, b.captureRequest())
+			return err
+		})
 	}
 	if err != nil {
 		return res, errors.Join(err, b.unlockConfig(ctx))
@@ -153,7 +157,7 @@ func (b *guestBackup) finish(ctx context.Context, c *capture.Capture, res backup
 			failure = errors.Join(failure, b.discard(ctx, res.Info))
 		}
 	}
-	err := c.End(ctx, failure == nil)
+	err := b.Arbiters.Of(b.id).Unshare(ctx, func() error { return c.End(ctx, failure == nil) })
 	if err == nil {
 		err = b.unlockConfig(ctx)
 	}

@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/agent/capture"
 	"sauh.dev/sauh/internal/agent/disks"
@@ -47,6 +48,7 @@ type Deps struct {
 	Disks     *disks.Service
 	Engine    backup.Engine
 	Capturers map[model.GuestKind]capture.Capturer
+	Arbiters  *arbiter.Guests
 	HAStatus  func(model.VMID) HAStatus
 	// ClusterDump returns the cluster's configuration for a target that is encrypted or not.
 	ClusterDump func(ctx context.Context, encrypted bool) ([]byte, error)
