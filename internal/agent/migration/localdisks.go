@@ -57,7 +57,7 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 			return nil, stays(d.ID, d.Volume, "it is too large for a cloud-init drive; stop the guest and recreate the drive")
 		}
 		if medium { // the target writes its content; QEMU copies nothing
-			one.Used = 0
+			one.Used, one.Discard = 0, false
 		}
 		out = append(out, one)
 	}
