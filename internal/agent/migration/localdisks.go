@@ -134,6 +134,7 @@ func travels(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.Stor
 	}
 	src, err := sourceOf(ctx, d, set)
 	out.Size, out.Used, out.Discard = src.Size, min(src.Used, src.Size), true
+	out.HidesBase = d.HidesBase()
 	return out, err
 }
 

@@ -29,6 +29,8 @@ type Disk struct {
 	Used int64 `json:"used,omitempty"`
 	// Discard says that zeroes become holes at the target. Sources of version 0.1.0 set it only with discard=on.
 	Discard bool `json:"discard,omitempty"`
+	// HidesBase is block.Mirror.HidesBase. Only the source needs it.
+	HidesBase bool `json:"-"`
 	// Since names what the target has of the disk already: its content at a moment after [NoteWrites]. "" is nothing.
 	Since string `json:"since,omitempty"`
 	// Medium: the guest only reads it. The target makes one with the content that comes with the request, and QEMU copies nothing.
@@ -127,6 +129,7 @@ func (m monitor) mirror(ctx context.Context, q QEMU, disks []Disk, to PrepareAns
 		}
 		job := block.Mirror{
 			ID: copyJob + d.Node, Source: d.Node, Target: node, Version: m.Version(), Synchronous: true,
+			HidesBase: d.HidesBase,
 			Bandwidth: (bandwidth + int64(len(disks)) - 1) / int64(len(disks)),
 			Paused:    func(f func() error) error { return m.paused(ctx, f) },
 		}

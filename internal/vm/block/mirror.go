@@ -33,7 +33,10 @@ type Mirror struct {
 	// Identical says that the target already has the content of the source, so only new writes are copied. The caller
 	// has paused the guest.
 	Identical bool
-	// Paused runs f while the guest is paused. Only some QEMU versions need it.
+	// HidesBase says that Source is a raw node above an image that may have a backing file. It must be small, because
+	// it is copied while the guest is paused.
+	HidesBase bool
+	// Paused runs f while the guest is paused. Most mirrors start without it.
 	Paused func(f func() error) error
 }
 
@@ -49,6 +52,9 @@ func changesMode(v qmp.Version) bool { return v.AtLeast(8, 2) }
 // StartMirror starts a mirror. It may wait for the target to take the first data. After an error, the caller drops the
 // job. DESIGN.md explains the sequence.
 func (m Monitor) StartMirror(ctx context.Context, j Mirror) error {
+	if j.HidesBase && !j.Identical {
+		return j.Paused(func() error { return m.copyAndStart(ctx, j) })
+	}
 	version := qemubug.Version(j.Version)
 	if j.Identical || !qemubug.MirrorStartLoss.Affects(version) && !qemubug.MirrorStartCrash.Affects(version) {
 		if err := m.Reopen(ctx, j.target("unmap", "unmap")); err != nil {
@@ -69,6 +75,18 @@ func (m Monitor) StartMirror(ctx context.Context, j Mirror) error {
 		return j.Paused(both)
 	}
 	return both()
+}
+
+// copyAndStart copies the source with a backup job, which also reads what seems unallocated, and mirrors new writes.
+func (m Monitor) copyAndStart(ctx context.Context, j Mirror) error {
+	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	defer cancel()
+	args := map[string]any{"device": j.Source, "target": j.Target["node-name"], "sync": "full"}
+	if err := m.copy(ctx, j.ID, args); err != nil {
+		return fmt.Errorf("copy %s: %w", j.Source, err)
+	}
+	j.Identical = true
+	return m.StartMirror(ctx, j)
 }
 
 // startSlowly starts a mirror that stops after one buffer, and returns when it records all writes.

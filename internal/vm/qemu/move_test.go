@@ -134,3 +134,23 @@ func TestADiskMovesToALongerVolume(t *testing.T) {
 		t.Errorf("it does not grow: %v", err)
 	}
 }
+
+func TestTheEFIDiskOfALinkedCloneMovesWithTheDataOfItsBase(t *testing.T) {
+	b, ctx := newBench(t), t.Context()
+	s, from := b.spec(100), qcow2Disk(t, b.runDir, true)
+	from.ID, from.Bytes = efiDisk, 512<<10
+	s.Disks = append(s.Disks, from)
+	p := b.start(t, s)
+	testutil.Must(t, p.Continue(ctx))
+	file := filepath.Join(b.runDir, "moved.raw")
+	testutil.Must(t, os.WriteFile(file, make([]byte, 1<<20), 0o600))
+	testutil.Must(t, p.BeginMove(ctx, from.At("store:moved", file, storage.Raw)))
+	testutil.Eventually(t, "the disk is copied", func() bool {
+		return testutil.Value(p.MoveJob(ctx))(t).Status == block.Ready
+	})
+	testutil.Must(t, p.HoldMove(ctx))
+	if !testutil.Value(p.EndMove(ctx))(t) || !testutil.Value(p.Status(ctx))(t).Running {
+		t.Error("the guest does not run on the new image")
+	}
+	testutil.Must(t, tool(t, "qemu-io", "-rU", "-f", "raw", "-c", "read -P 9 0 4k", file))
+}

@@ -35,6 +35,10 @@ func (d Disk) At(volume, path string, format storage.Format) Disk {
 	return d
 }
 
+// HidesBase is block.Mirror.HidesBase for d. Other disks get a raw node above their image only as the target of a copy,
+// which has no backing file.
+func (d Disk) HidesBase() bool { return d.ID == efiDisk && d.Format == storage.QCOW2 }
+
 // moveJob names the block job of a move.
 func moveJob(d Disk) string { return "move-" + d.ID }
 
@@ -76,7 +80,7 @@ func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 	}
 	return block.Of(p).StartMirror(ctx, block.Mirror{
 		ID: moveJob(to), Source: from.Node(), Target: topNode(begun), Version: conn.Version(),
-		Bandwidth: storage.Bandwidth(ctx), Switch: true,
+		Bandwidth: storage.Bandwidth(ctx), Switch: true, HidesBase: from.HidesBase(),
 		Paused: func(f func() error) error {
 			if err := p.hold(ctx, to); err != nil {
 				return err
