@@ -28,7 +28,7 @@ func labAreas() []labArea {
 		{"containers", "", lab("ct*")},
 		{"backup", "", lab("backup*")},
 		{"recover", "", lab("recover", "replace")},
-		{"upgrade", "", lab("upgrade")},
+		{"upgrade", "", lab("upgrade", "upgradedisks")},
 		{"size", "", lab("size", "witness")},
 		{"up", "", lab("up")},
 		{"study", "", lab("study")},

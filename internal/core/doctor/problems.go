@@ -440,7 +440,7 @@ func Problems() []Problem {
 		{
 			QEMUDefect, Warning,
 			"Guests can trigger a QEMU defect that no setting avoids.",
-			"Install a QEMU with the fix (Debian 13 has one, Debian 12 and its backports do not), " +
+			"Install a QEMU with the fix (Debian 13 has one; the backport for Debian 12 stays at 10.0.2), " +
 				"then restart or live-migrate the guests.",
 		},
 		{

@@ -16,7 +16,7 @@ type Defect struct {
 	// Fixed lists the releases with the fix in ascending order. A stable release covers the rest of its branch, and
 	// an X.Y.0 release covers all later branches too.
 	Fixed []Version
-	// Commit is the hash or the subject of the fix in QEMU's repository.
+	// Commit is the hash of the fix in QEMU's repository, or else its subject or the file that it changes.
 	Commit string
 	// Workaround is what Sauh does on an affected version; empty if it can only report the defect.
 	Workaround string

@@ -20,6 +20,11 @@ var (
 		Fixed: []Version{{10, 0, 11}, {11, 1, 0}}, Commit: "b8bfb1478d, 1d47eb6898",
 		Workaround: "ignores discards on qcow2",
 	}
+	// QCOW2ZeroUnmap lets explicit zero writes reach QCOW2Discard despite its workaround.
+	QCOW2ZeroUnmap = &Defect{
+		Effect: "image corruption", Trigger: "a zero write frees a qcow2 cluster during a write, despite discard=ignore",
+		Fixed: []Version{{10, 0, 0}}, Commit: "block/io.c",
+	}
 	QCOW2ZeroLoss = &Defect{
 		Effect: "lost zero write", Trigger: "a qcow2 linked clone zeroes part of a cluster during the first write to it",
 		Fixed: QCOW2Discard.Fixed, Commit: "1d47eb6898",
@@ -37,7 +42,7 @@ var (
 	}
 	FUSEZeroLoss = &Defect{
 		Effect: "lost zero write", Trigger: "a container zeroes blocks of a volume that is not a raw file",
-		Fixed: []Version{{8, 0, 0}}, Commit: "block/fuse: Let PUNCH_HOLE write zeroes",
+		Fixed: []Version{{8, 0, 0}}, Commit: "block/export/fuse.c",
 	}
 	IDEReset = &Defect{
 		Effect: "overwritten boot sector", Trigger: "the guest resets an IDE or SATA disk during a write",
@@ -99,7 +104,7 @@ const (
 // All returns the table, beginning with the defects that damage data.
 func All() []*Defect {
 	return []*Defect{
-		MirrorStartLoss, QCOW2Discard, QCOW2ZeroLoss, NativeShortRead, FUSEWrite, FUSEZeroLoss, IDEReset,
+		MirrorStartLoss, QCOW2Discard, QCOW2ZeroUnmap, QCOW2ZeroLoss, NativeShortRead, FUSEWrite, FUSEZeroLoss, IDEReset,
 		MirrorStartCrash, DrainAbort, GraphHang, URingStall, FirstLimitCrash,
 		SCSICancelHang, TrimHang, NFSHang, MirrorResetAbort, CephQueryHang, PostcopyStuck,
 	}

@@ -92,7 +92,9 @@ func (s Spec) Exposures(v qemubug.Version) []qemubug.Exposure {
 		add(s.threaded(d), threadDefect(v), setting)
 		add(d.aioDefect() != nil, d.aioDefect(), setting)
 
-		ata := writable && (family(d) == "ide" || family(d) == "sata") // which offer TRIM even without discard=on
+		ata := writable && (family(d) == "ide" || family(d) == "sata")       // which offer TRIM even without discard=on
+		zeroes := writable && (family(d) == "virtio" || family(d) == "scsi") // which have a command for zero writes
+		add(zeroes && d.Format == storage.QCOW2, qemubug.QCOW2ZeroUnmap, qemubug.Open)
 		add(d.linkedQCOW2(), qemubug.QCOW2ZeroLoss, qemubug.Open)
 		add(ata, qemubug.IDEReset, qemubug.Open)
 		add(ata, qemubug.TrimHang, qemubug.Open)

@@ -98,6 +98,9 @@ func TestQCOW2SurvivesARequestDuringAnAllocatingWrite(t *testing.T) {
 				}
 				return qemuIO(t, d, commands...)
 			}
+			if strings.Contains(c.request, "-u") && qemubug.QCOW2ZeroUnmap.Affects(v) {
+				t.Skipf("QEMU %s has no safe setting for this request", v)
+			}
 			testutil.Must(t, race(v))
 			testutil.Must(t, race(qemubug.Version{}))
 			if err := race(debian13); (err != nil) != affected {
@@ -158,6 +161,7 @@ func TestOnlyGuestsWithTheTriggerAreAtRisk(t *testing.T) {
 		{"virtio0: nas:100/a.qcow2,discard=on,iothread=1\nide2: none,media=cdrom", "10.0.2", nil},
 		{"virtio0: nas:100/a.qcow2,discard=on,iothread=1", "10.0.13", []*qemubug.Defect{qemubug.MirrorResetAbort}},
 		{"virtio0: " + linkedVolume, "10.0.2", []*qemubug.Defect{qemubug.QCOW2ZeroLoss}},
+		{"virtio0: nas:100/a.qcow2", "7.2.22", []*qemubug.Defect{qemubug.QCOW2ZeroUnmap}},
 		{"sata0: nas:100/a.raw", "7.2.22", []*qemubug.Defect{qemubug.TrimHang}},
 		{"scsi0: nas:100/a.raw\nscsihw: virtio-scsi-pci", "10.0.2", []*qemubug.Defect{qemubug.SCSICancelHang}},
 		{"scsi0: nas:100/a.raw\nscsihw: lsi", "10.0.2", nil},
