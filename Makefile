@@ -42,7 +42,7 @@ uninstall: ## remove the files of make install; configuration and data stay (roo
 web: setup-web ## build the web UI that bin/sauh embeds, after a change in web/ (needs Node.js)
 	npm --prefix web run build
 
-demo: setup build ## run the demo: three nodes, six live migrations, two power cuts, and a report (root)
+demo: setup build ## run the demo: three nodes, seven live migrations (one of a local disk), two power cuts, and a report (root)
 	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
 
 study: setup-study build ## run all experiments and write a report and slides to out/study (root); STUDY_FLAGS=--quick

@@ -41,7 +41,11 @@ func TestAStudyFromBeforeContainersResumesAndGainsThem(t *testing.T) {
 			added = append(added, e.Name)
 		}
 	}
-	if want := []string{"container-migration", "container-recovery", "container-availability"}; !slices.Equal(added, want) {
+	want := []string{
+		"container-migration", "container-recovery", "container-availability",
+		"container-integrity-migration", "container-integrity-recovery",
+	}
+	if !slices.Equal(added, want) {
 		t.Errorf("a quick run has %v, want %v", added, want)
 	}
 }

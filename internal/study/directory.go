@@ -90,7 +90,7 @@ func openStudy(o Options) (*result.Study, error) {
 		Format: result.Format, ID: strings.ToLower(rand.Text()[:8]), Language: cmp.Or(o.Language, "en"), Settings: settings,
 		Begin: time.Now().Truncate(time.Second), Environment: result.Environment{Host: journal.DescribeHost(o.Version)},
 	}
-	if o.Preset != nil {
+	if s.BothWorkloads = o.Preset == nil; o.Preset != nil {
 		s.Preset = o.Preset.Name
 	}
 	return s, nil
@@ -130,6 +130,7 @@ func merge(s *result.Study, site testbed.Site, specs []result.Spec) (todo []*res
 		}
 	}
 	for _, spec := range specs {
+		s.BothWorkloads = s.BothWorkloads || spec.Load == result.Scattered
 		e := s.Find(spec.Name)
 		if e == nil {
 			e = &result.Experiment{}

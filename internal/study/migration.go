@@ -45,6 +45,9 @@ func (r *runner) migration(ctx context.Context) error {
 				return err
 			}
 		}
+		if e.Load == result.Scattered {
+			return r.migrateScattered(ctx, g, load, t)
+		}
 		if err := r.migrateAll(ctx, g, load, t); err != nil {
 			return err
 		}
@@ -132,7 +135,7 @@ func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *worklo
 		return m, err
 	}
 	// The sampling would put Sauh at a disadvantage against the baseline, and a stress test has no pauses.
-	detailed := !e.Baseline && e.Kind != result.Stress && !e.Container
+	detailed := !e.Baseline && e.Kind != result.Stress && !e.Container && e.Load != result.Scattered
 	measureLoad := load.watch(t)
 	var source, target func() []testbed.Usage
 	if detailed {

@@ -72,6 +72,16 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	if o.Image != "" { // each needs four times the memory, and minutes to boot
 		crowd = 3
 	}
+	// The integrity workload has experiments of its own, so that it does not affect the times of the others.
+	integrity := func(migration, recovery string, s result.Storage, container bool) {
+		spec := result.Spec{Kind: result.Migration, Storage: s.Name, Container: container, Load: result.Scattered, Runs: pick(2, 1)}
+		spec.Name = migration
+		if all = append(all, spec); s.Shared || s.Replicated {
+			spec.Name, spec.Kind, spec.Fault, spec.Fencing = recovery, result.Recovery, result.PowerCut, recommended
+			all = append(all, spec)
+		}
+	}
+	compared := func(s result.Storage) bool { return o.Cluster != nil || slices.Contains(o.Storages, s.Name) }
 	containers := func(name string, s result.Storage) {
 		all = append(all, result.Spec{
 			Name: name + "-migration", Kind: result.Migration, Container: true, Storage: s.Name, Load: result.Writes, Runs: pick(5, 2),
@@ -88,11 +98,16 @@ func plan(site testbed.Site, o Options) []result.Spec {
 		Fencing: recommended, Seconds: pick(300, 60), Runs: 1,
 	}
 	all = append(all, availability)
+	if !compared(storages[0]) {
+		integrity("migration-integrity", "recovery-integrity", storages[0], false)
+	}
 	containers("container", storages[0])
 	availability.Name, availability.Container = "container-availability", true
-	all = append(all, availability, result.Spec{Name: "ksm", Kind: result.KSM, Storage: base, Guests: crowd, Runs: 1})
+	all = append(all, availability)
+	integrity("container-integrity-migration", "container-integrity-recovery", storages[0], true)
+	all = append(all, result.Spec{Name: "ksm", Kind: result.KSM, Storage: base, Guests: crowd, Runs: 1})
 	for _, s := range storages {
-		if o.Cluster == nil && !slices.Contains(o.Storages, s.Name) {
+		if !compared(s) {
 			continue
 		}
 		name := "storage-" + s.Name
@@ -106,8 +121,10 @@ func plan(site testbed.Site, o Options) []result.Spec {
 			recoveries(s.Name, pveconf.FenceCeph)
 		}
 		all = append(all, result.Spec{Name: name + "-io", Kind: result.IO, Storage: s.Name, Runs: pick(5, 2)})
+		integrity(name+"-integrity-migration", name+"-integrity-recovery", s, false)
 		if s.Name != base && (!o.Quick || o.Only != nil) {
 			containers("container-"+name, s)
+			integrity("container-"+name+"-integrity-migration", "container-"+name+"-integrity-recovery", s, true)
 		}
 	}
 	for i := range all {
@@ -116,16 +133,18 @@ func plan(site testbed.Site, o Options) []result.Spec {
 	return all
 }
 
-// choose keeps the experiments whose names begin with the words of one of only.
+// choose keeps the experiments whose names begin with the words of one of only, or that answer that question.
 func choose(all []result.Spec, only []string) ([]result.Spec, error) {
 	if only == nil {
 		return all, nil
 	}
-	selects := func(name string, s result.Spec) bool { return strings.HasPrefix(s.Name+"-", name+"-") }
+	selects := func(name string, s result.Spec) bool {
+		return strings.HasPrefix(s.Name+"-", name+"-") || s.Question() == name
+	}
 	for _, name := range only {
 		if !slices.ContainsFunc(all, func(s result.Spec) bool { return selects(name, s) }) {
 			return nil, model.Invalidf("only", "no experiment is named %q: use quorum, migration, recovery, storage, container, "+
-				"ksm, or a name that --list prints; --storage adds the experiments of other storages", name)
+				"integrity, ksm, or a name that --list prints; --storage adds the experiments of other storages", name)
 		}
 	}
 	return slices.DeleteFunc(all, func(s result.Spec) bool {
@@ -159,6 +178,9 @@ func estimate(s result.Spec) time.Duration {
 	}[s.Kind]
 	if s.Container && s.Kind == result.Recovery { // it needs no time to boot
 		seconds -= 10
+	}
+	if s.Load == result.Scattered { // a guest of its own, and the check
+		seconds += 10
 	}
 	if s.Baseline || s.Load == result.Download {
 		seconds *= 2

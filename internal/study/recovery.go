@@ -32,20 +32,26 @@ func (r *runner) recovery(ctx context.Context) error {
 		if err = errors.Join(err, recordWriters(t, watch.Stop(), f.Cut)); err != nil {
 			return err
 		}
-		return r.checkBystanders(ctx, g)
+		return r.checkBystanders(ctx, g, t)
 	})
 }
 
 // checkBystanders checks that the guests on the other nodes still respond, and have lost no write.
-func (r *runner) checkBystanders(ctx context.Context, failed *testbed.Guest) error {
+func (r *runner) checkBystanders(ctx context.Context, failed *testbed.Guest, t *result.Trial) error {
 	for _, g := range r.bed.Bystanders(failed) {
-		if err := r.bed.AwaitResponse(ctx, g); err != nil {
-			return err
+		var own result.Trial
+		err := r.bed.AwaitResponse(ctx, g)
+		if err == nil {
+			err = r.bed.StartLedger(ctx, g)
 		}
-		if err := r.bed.StartLedger(ctx, g); err != nil {
-			return err
+		if err == nil {
+			err = r.checkLedger(ctx, g, &own)
 		}
-		if err := r.checkLedger(ctx, g, &result.Trial{}); err != nil {
+		if err != nil { // the verdict must see its loss, or that it was not checked
+			delete(t.Values, result.Lost)
+			for name, v := range own.Values {
+				t.Set(name, t.Values[name]+v)
+			}
 			return err
 		}
 	}
@@ -66,7 +72,7 @@ func (r *runner) prepareFault(ctx context.Context, g *testbed.Guest) (string, er
 	return node, testbed.Sleep(ctx, wait)
 }
 
-// failover injects a fault, waits for the recovery, checks the ledger and repairs the fault. Of several failovers in
+// failover injects a fault, waits for the recovery, checks the data and repairs the fault. Of several failovers in
 // one trial, the slowest is recorded.
 func (r *runner) failover(
 	ctx context.Context, g *testbed.Guest, fault result.Fault, node string, t *result.Trial, during func(time.Duration) error,
@@ -88,7 +94,7 @@ func (r *runner) failover(
 		t.Set(result.StartS, (f.Started - f.Fenced).Seconds())
 		t.Set(result.BootS, (f.Answered - f.Started).Seconds())
 	}
-	if err := r.checkLedger(ctx, g, t); err != nil {
+	if err := r.checkData(ctx, g, t); err != nil {
 		return f, err
 	}
 	f.PowerOn = r.bed.Now()

@@ -233,8 +233,11 @@ func (r *runner) performOnBed(ctx context.Context) error {
 func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 	e := r.experiment
 	spec := testbed.GuestSpec{Storage: e.Storage, MemoryMiB: r.MemoryMiB, Container: e.Container}
+	spec.Integrity = e.Load == result.Scattered
 	if r.preset.Bystander && e.InjectsFaults() {
 		spec.Slot, spec.Calm = 1, true
+	} else if r.preset.Bystander && spec.Integrity {
+		spec.Slot = 3 // after the twin's: the journal tells ledgers apart by their guest
 	}
 	g, err := r.bed.Guest(ctx, spec, e.Baseline && !e.Container)
 	if err != nil {
@@ -244,7 +247,7 @@ func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 	if e.Fencing != "" {
 		return g, r.bed.SetFencing(ctx, e.Fencing)
 	}
-	if r.preset.Bystander {
+	if r.preset.Bystander && spec.Slot == 0 {
 		return g, r.bed.Protect(ctx, g)
 	}
 	return g, nil

@@ -65,7 +65,10 @@ func TestTheManualNamesEveryExperiment(t *testing.T) {
 func TestOnlySelectsByWholeWords(t *testing.T) {
 	o := labOptions(t)
 	o.Quick, o.Only = true, []string{"storage-nfs", "ksm", "recovery-hang-ipmi"}
-	want := []string{"recovery-hang-ipmi", "ksm", "storage-nfs-migration", "storage-nfs-recovery", "storage-nfs-io"}
+	want := []string{
+		"recovery-hang-ipmi", "ksm", "storage-nfs-migration", "storage-nfs-recovery", "storage-nfs-io",
+		"storage-nfs-integrity-migration", "storage-nfs-integrity-recovery",
+	}
 	if diff := cmp.Diff(want, names(t, o)); diff != "" {
 		t.Error(diff)
 	}
@@ -73,6 +76,23 @@ func TestOnlySelectsByWholeWords(t *testing.T) {
 		o.Only = []string{"ksm", bad}
 		if _, _, err := o.experiments(); !errors.Is(err, model.ErrInvalid) {
 			t.Errorf("%q: got %v", bad, err)
+		}
+	}
+}
+
+func TestAReleasedStudyIsResumedWithTheIntegrityExperiments(t *testing.T) {
+	o := labOptions(t)
+	o.Only = []string{"integrity"}
+	site, specs, err := o.experiments()
+	testutil.Must(t, err)
+	s := testutil.Value(result.Load("report/testdata"))(t)
+	// A migration and a recovery, of a VM and a container, on four storages.
+	if todo := merge(s, site, specs); len(todo) != 16 {
+		t.Errorf("got %v", names(t, o))
+	}
+	for _, v := range s.Verdicts() {
+		if v.Loss().Outcome == result.Met {
+			t.Errorf("%s meets the criterion before they have run", v.Storage)
 		}
 	}
 }

@@ -53,6 +53,8 @@ func TestContainerStudyInTheLab(t *testing.T) {
 	mustHaveMeasured(t, s, "container-migration", result.RestartDowntimeMS, result.TotalMS, result.Acknowledged)
 	mustHaveMeasured(t, s, "container-recovery", result.RecoveryS, result.BootS, result.Writers, result.Acknowledged)
 	mustHaveMeasured(t, s, "container-availability", result.UptimePct, result.RestartDowntimeMS, result.RecoveryS)
+	mustHaveMeasured(t, s, "container-integrity-migration", result.IntegrityAcknowledged)
+	mustHaveMeasured(t, s, "container-integrity-recovery", result.IntegrityAcknowledged, result.RecoveryS)
 	if c := s.Verdicts()[0].Criteria; c[1].Outcome != result.NotMeasured || c[3].Outcome != result.Met {
 		t.Errorf("the criteria are %+v", c)
 	}
@@ -72,7 +74,8 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 	study := func() string {
 		t.Helper()
 		text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil, append(inRoom, strings.Fields("study run --cluster --address 10.10.1.200/24 "+
-			"--runs 1 --only container-migration,container-recovery --faults bmc --node n2 --yes --fence-config "+fenceFile+
+			"--runs 1 --only container-migration,container-recovery,container-integrity --faults bmc --node n2 --yes "+
+			"--fence-config "+fenceFile+
 			" --out "+out+" --guest-binary "+testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t))...)...)
 		if code != 0 {
 			t.Fatalf("exit status %d:\n%s", code, text)
@@ -88,6 +91,9 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 	s := testutil.Value(result.Load(out))(t)
 	mustHaveMeasured(t, s, "container-migration", result.RestartDowntimeMS, result.Acknowledged)
 	mustHaveMeasured(t, s, "container-recovery", result.RecoveryS, result.Acknowledged)
+	if loss := s.Verdicts()[0].Loss(); loss.Outcome != result.Met || len(loss.Workloads) != 2 {
+		t.Errorf("the verdict on data loss is %+v", loss)
+	}
 	for _, list := range []string{"ct list", "ha status", "storage content nas"} {
 		if text := u.lab("exec n1 -- sauh " + list); strings.Contains(text, "9000") || strings.Contains(text, "sauh-study") {
 			t.Errorf("the study left something:\n%s", text)

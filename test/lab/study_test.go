@@ -196,7 +196,7 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 		case strings.Contains(line, "ACTION: reconnect"):
 			u.lab("link n2 all up")
 		}
-	}, "--only migration-idle,quorum-link,recovery-cable,recovery-hang,storage-tank-recovery --faults bmc,manual --node n2")
+	}, "--only migration-idle,quorum-link,recovery-cable,recovery-hang,storage-tank-integrity --faults bmc,manual --node n2")
 	if code != 0 {
 		t.Fatalf("exit status %d:\n%s", code, text)
 	}
@@ -211,7 +211,8 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	mustHaveMeasured(t, s, "quorum-link", result.MajorityPct)
 	mustHaveMeasured(t, s, "recovery-cable", result.DetectionS, result.FencingS, result.BootS)
 	mustHaveMeasured(t, s, "recovery-hang", result.RecoveryS, result.Acknowledged)
-	mustHaveMeasured(t, s, "storage-tank-recovery", result.RecoveryS, result.Lost, result.LostS)
+	mustHaveMeasured(t, s, "storage-tank-integrity-migration", result.DowntimeMS, result.IntegrityAcknowledged)
+	mustHaveMeasured(t, s, "storage-tank-integrity-recovery", result.RecoveryS, result.Lost, result.LostS, result.IntegrityLost)
 	if log := testutil.Value(os.ReadFile(filepath.Join(out, "logs", "n1.log")))(t); len(log) < 2 {
 		t.Error("the log of n1 is empty")
 	}

@@ -20,11 +20,12 @@ func demoCommand(version model.Version) *cobra.Command {
 		Use:   "demo",
 		Short: "Demonstrate and measure live migration and HA recovery",
 		Long: `Start a three-node lab, create a cluster, migrate a running guest back and forth, power off two
-nodes, and write a report of the probe measurements. Requires root and takes a few minutes.
+nodes, migrate a guest with a sparse 200 GiB local disk, and write a report of the probe
+measurements. Requires root and takes a few minutes.
 
 The exit status is 0 if quorum availability was 100 %, every migration had less than 1 s of
-downtime, both recoveries took less than 2 minutes, no acknowledged write was lost, no stream was
-interrupted and every step completed. Otherwise it is 1.`,
+downtime, both recoveries took less than 2 minutes, no acknowledged write was lost, no block was
+corrupt, no stream was interrupted and every step completed. Otherwise it is 1.`,
 		Example: "  sudo sauh lab demo\n  sudo sauh lab demo --keep --out /tmp/demo",
 		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {

@@ -52,9 +52,9 @@ func studyRun(env *command.Env) *cobra.Command {
 		Use:   "run --out DIR",
 		Short: "Run the experiments in a lab or on your cluster",
 		Long: `Measure quorum under faults, live migration under load, HA recovery, the storage types,
-containers and KSM, and write a report, slides and the raw data to DIR. By default the experiments
-run in a three-node lab on this host, which requires root. With --cluster they run on the cluster
-of 'sauh login'.
+containers, disk integrity and KSM, and write a report, slides and the raw data to DIR. By default
+the experiments run in a three-node lab on this host, which requires root. With --cluster they run
+on the cluster of 'sauh login'.
 
 On two cores, --quick takes about 15 minutes; --list estimates the time. To resume an interrupted
 run, repeat the command.
@@ -113,7 +113,7 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 	f := cmd.Flags()
 	f.StringVar(&o.Out, "out", "", "directory for the results; a study in it is resumed")
 	f.BoolVar(&o.Quick, "quick", false, "use fewer repetitions and a shorter fault schedule")
-	f.StringSliceVar(&o.Only, "only", nil, "run only these: quorum, migration, recovery, storage, container, ksm, or names from --list")
+	f.StringSliceVar(&o.Only, "only", nil, "run only these: quorum, migration, recovery, storage, container, integrity, ksm, or names from --list")
 	f.BoolVar(&list, "list", false, "list the experiments instead of running them")
 	f.IntVar(&o.Runs, "runs", 0, "repetitions of each experiment (default: depends on the experiment)")
 	f.StringVar(&o.Language, "lang", "", "language of the report: en or id (default: en)")
@@ -217,7 +217,10 @@ func renderStudy(ctx context.Context, env *command.Env, out *command.Printer, di
 		fmt.Fprintln(w)
 		output.Table(w, rows...)
 		fmt.Fprintln(w)
-		if restarts := result.Observed(result.RestartDowntimeMS, s.Experiments...); restarts.N > 0 {
+		for _, remark := range report.LossRemarks(s) {
+			fmt.Fprintln(w, output.Escape(remark))
+		}
+		if restarts := s.Restarts(); restarts.N > 0 {
 			fmt.Fprintf(w, "The downtime criterion does not apply to containers, which migrate with a restart: up to %s.\n",
 				journal.Value(&restarts.Max, "ms"))
 		}

@@ -22,6 +22,9 @@ type Run struct {
 	Migrations []Migration
 	// SetupMigrations are Sauh's live migrations that place a guest before a power cut. They have no bare-QMP twin.
 	SetupMigrations []Move
+	// LocalMigrations are the live migrations that copy a local disk under the integrity workload.
+	LocalMigrations []Move
+	Integrity       []IntegrityCheck
 	Transfers       []Transfer
 	Failovers       []Failover
 	Ledger          []LedgerCheck
@@ -233,6 +236,22 @@ type LedgerCheck struct {
 
 // OK says that nothing is missing or wrong.
 func (c LedgerCheck) OK() bool { return c.Err == "" && c.Lost == 0 && c.Wrong == 0 }
+
+// IntegrityCheck is one comparison of a disk with what the integrity workload has acknowledged since the previous one.
+type IntegrityCheck struct {
+	Guest     string `json:"guest"`
+	After     string `json:"after"` // the experiment and trial
+	DiskBytes int64  `json:"disk_bytes"`
+	// Acknowledged counts writes, and Lost those after the instant that the disk holds.
+	Acknowledged int `json:"acknowledged"`
+	Lost         int `json:"lost"`
+	// Corrupt counts blocks. It is 0 if the disk is as it was at some instant, even if later writes are lost.
+	Corrupt int `json:"corrupt"`
+	// Detail describes the first corrupt blocks.
+	Detail string `json:"detail,omitempty"`
+	// Err is why the disk could not be compared. The counts then mean nothing.
+	Err string `json:"error,omitempty"`
+}
 
 // Poll is one question to a node whether it is quorate.
 type Poll struct {

@@ -21,6 +21,9 @@ type summary struct {
 	Failures        []Failure   `json:"failures"`
 	Warnings        []Failure   `json:"warnings"`
 	SetupMigrations []migration `json:"setup_migrations"`
+
+	LocalMigrations []migration      `json:"local_migrations"`
+	Integrity       []IntegrityCheck `json:"integrity"`
 }
 
 type migration struct {
@@ -54,12 +57,16 @@ func Summary(r *Run) ([]byte, error) {
 		Migrations: []migration{}, Failovers: []failover{}, Failures: append([]Failure{}, r.Failures...),
 		Begin: r.Begin.Format(time.RFC3339), Seconds: round(r.Length.Seconds(), 1),
 		Warnings: append([]Failure{}, r.Warnings...), SetupMigrations: []migration{},
+		LocalMigrations: []migration{}, Integrity: append([]IntegrityCheck{}, r.Integrity...),
 	}
 	for _, m := range r.Migrations {
 		s.Migrations = append(s.Migrations, summarizeMigration(m))
 	}
 	for _, m := range r.SetupMigrations {
 		s.SetupMigrations = append(s.SetupMigrations, summarizeMigration(Migration{Sauh: m}))
+	}
+	for _, m := range r.LocalMigrations {
+		s.LocalMigrations = append(s.LocalMigrations, summarizeMigration(Migration{Sauh: m}))
 	}
 	for _, f := range r.Failovers {
 		s.Failovers = append(s.Failovers, summarizeFailover(f))

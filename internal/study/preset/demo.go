@@ -29,7 +29,7 @@ import (
 
 const (
 	demoMemoryMiB = 256
-	// moves is the number of the demo's migrations.
+	// moves is the number of the demo's migrations on shared storage.
 	moves = 6
 	// The demo's guests, as the journal calls them: one migrates, and the other loses its node.
 	movingName, failingName = "guest 100", "guest 101"
@@ -40,21 +40,24 @@ const (
 // ErrVerdict means that the demo ran, and a target was missed or an experiment failed.
 var ErrVerdict = errors.New("the demo did not meet its targets")
 
-// Demo runs six migrations and two power cuts in the lab, prints a table, and writes the report, also of a run that
-// failed or was interrupted. Errors: ErrVerdict; any other means that no report was written.
+// Demo runs six migrations, two power cuts and the migration of a local disk in the lab, prints a table, and writes the
+// report, also of a run that failed or was interrupted.
+// Errors: ErrVerdict; any other means that no report was written.
 func Demo(ctx context.Context, o study.Options) error {
 	cut := func(name, fencing string, leader bool) result.Spec {
 		return result.Spec{
 			Name: name, Kind: result.Recovery, Storage: sharedDirectory, Fault: result.PowerCut, Fencing: fencing, Leader: leader, Runs: 1,
+			Load: result.Scattered,
 		}
 	}
-	o.MemoryMiB = demoMemoryMiB
+	o.MemoryMiB, o.Storages = demoMemoryMiB, []string{"local"}
 	o.Preset = &study.Preset{
 		Name: "demo", Bystander: true, OptionalBaseline: true, AfterTrial: addFenceReason,
 		Experiments: []result.Spec{
 			{Name: "migration-transfers", Kind: result.Migration, Storage: sharedDirectory, Load: result.Transfers, Baseline: true, Runs: moves},
 			cut("recovery-power-redfish", pveconf.FenceRedfish, false),
 			cut("recovery-leader-lease", result.FenceLease, true),
+			{Name: "storage-local-integrity-migration", Kind: result.Migration, Storage: "local", Load: result.Scattered, Runs: 1},
 		},
 	}
 	out, err := run(ctx, o)

@@ -29,7 +29,7 @@ const (
 // judge makes the verdicts from what was measured. Nothing measured is not met.
 func judge(r *journal.Run) []journal.Parameter {
 	return []journal.Parameter{
-		judgeStability(r.Polls), judgeMigration(r), judgeFailover(r.Failovers), judgeLedger(r.Ledger),
+		judgeStability(r.Polls), judgeMigration(r), judgeFailover(r.Failovers), judgeData(r),
 	}
 }
 
@@ -97,9 +97,12 @@ func judgeMigration(r *journal.Run) journal.Parameter {
 	}
 	median, longest := checkMedian(sauh), checkLongest(slices.Concat(paired, r.SetupMigrations))
 	longest.Pass = longest.Pass && len(paired) >= moves
+	local := checkLongest(r.LocalMigrations)
+	local.Name = "downtime with a local disk"
 	p := parameter("live migration", "every downtime < 1000 ms, no stream or download broken", "median gap", "ms",
-		median.Measured, median, longest, checkRatio(sauh, hand), checkTransfers(r.Transfers))
-	p.Decisive = &journal.Figure{What: "longest downtime", Measured: longest.Measured, Unit: "ms"}
+		median.Measured, median, longest, checkRatio(sauh, hand), checkTransfers(r.Transfers), local)
+	all := checkLongest(slices.Concat(paired, r.SetupMigrations, r.LocalMigrations))
+	p.Decisive = &journal.Figure{What: "longest downtime", Measured: all.Measured, Unit: "ms"}
 	return p
 }
 
@@ -233,7 +236,31 @@ func checkRecovery(f journal.Failover) journal.Check {
 	return c
 }
 
-func judgeLedger(checks []journal.LedgerCheck) journal.Parameter {
+func judgeData(r *journal.Run) journal.Parameter {
+	ledger, blocks := checkLedger(r.Ledger), checkIntegrity(r.Integrity)
+	return parameter("data integrity", "0 acknowledged records missing or wrong", "missing or wrong", "records",
+		ledger.Measured, ledger, blocks)
+}
+
+// checkIntegrity needs a completed check after the migration of the local disk, and after each power cut.
+func checkIntegrity(checks []journal.IntegrityCheck) journal.Check {
+	c := journal.Check{Name: "scattered writes lost, and blocks corrupt", Target: "0"}
+	acknowledged, lost, corrupt, completed := 0, 0, 0, 0
+	for _, i := range checks {
+		if i.Err == "" && i.Acknowledged > 0 {
+			acknowledged, lost, corrupt, completed = acknowledged+i.Acknowledged, lost+i.Lost, corrupt+i.Corrupt, completed+1
+		}
+	}
+	expected := max(len(checks), expectedFail+1)
+	c.Note = fmt.Sprintf("%d writes acknowledged, %d lost, %d blocks corrupt, %d of %d comparisons completed",
+		acknowledged, lost, corrupt, completed, expected)
+	if completed == expected || lost+corrupt > 0 {
+		c.Measured, c.Pass = number(float64(lost+corrupt)), lost+corrupt == 0
+	}
+	return c
+}
+
+func checkLedger(checks []journal.LedgerCheck) journal.Check {
 	acknowledged, lost, wrong := journal.Totals(checks)
 	c := journal.Check{Name: "acknowledged records that are missing or wrong", Target: "0", Unit: "records"}
 	unreadable, afterFaults := 0, 0
@@ -252,7 +279,7 @@ func judgeLedger(checks []journal.LedgerCheck) journal.Parameter {
 		c.Measured = number(float64(lost + wrong))
 	}
 	c.Pass = acknowledged > 0 && lost+wrong == 0 && unreadable == 0 && afterFaults >= expectedFail
-	return parameter("data integrity", "0 acknowledged records missing or wrong", "missing or wrong", "records", c.Measured, c)
+	return c
 }
 
 // middle is the median: of an even number the mean of the two in the middle.

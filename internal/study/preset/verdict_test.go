@@ -48,8 +48,10 @@ func goodRun() *journal.Run {
 	return &journal.Run{
 		Polls:      []journal.Poll{{Quorate: true}, {InFault: true}, {Quorate: true, InFault: true}},
 		Migrations: pairs(sixTimes(150), sixTimes(140)), Transfers: transfers(true),
-		Failovers: failovers([2]float64{10.4, 13}, [2]float64{10.9, 14}),
-		Ledger:    []journal.LedgerCheck{{Guest: movingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 20}},
+		Failovers:       failovers([2]float64{10.4, 13}, [2]float64{10.9, 14}),
+		LocalMigrations: []journal.Move{{End: 1, Gap: milli(300)}},
+		Integrity:       []journal.IntegrityCheck{{Acknowledged: 9}, {Acknowledged: 9}, {Acknowledged: 9}},
+		Ledger:          []journal.LedgerCheck{{Guest: movingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 10}, {Guest: failingName, Acknowledged: 20}},
 	}
 }
 
@@ -114,6 +116,14 @@ func TestEachTargetIsMissedByItsOwnFault(t *testing.T) {
 		"one failover not looked after": {func(r *journal.Run) { r.Ledger = r.Ledger[:2] }, []string{"data integrity"}},
 		"no ledger":                     {func(r *journal.Run) { r.Ledger = nil }, []string{"data integrity"}},
 		"nothing acknowledged":          {func(r *journal.Run) { clearAcknowledged(r.Ledger) }, []string{"data integrity"}},
+
+		"no local disk":          {func(r *journal.Run) { r.LocalMigrations = nil }, []string{"live migration"}},
+		"a slow local disk":      {func(r *journal.Run) { r.LocalMigrations[0].Gap = time.Second }, []string{"live migration"}},
+		"a scattered write lost": {func(r *journal.Run) { r.Integrity[1].Lost = 1 }, []string{"data integrity"}},
+		"a corrupt block":        {func(r *journal.Run) { r.Integrity[0].Corrupt = 1 }, []string{"data integrity"}},
+		"an unreadable disk":     {func(r *journal.Run) { r.Integrity[0].Err = "x" }, []string{"data integrity"}},
+		"no scattered write":     {func(r *journal.Run) { r.Integrity[0].Acknowledged = 0 }, []string{"data integrity"}},
+		"a disk not checked":     {func(r *journal.Run) { r.Integrity = r.Integrity[1:] }, []string{"data integrity"}},
 	} {
 		r := goodRun()
 		tt.change(r)
@@ -177,6 +187,7 @@ func TestASlowRunPassesWithTheReleasedChecks(t *testing.T) {
 		"- longest gap = 700 ms, pass true",
 		"- median gap, compared with the same move by hand = 2 ×, pass true",
 		"- streams and downloads broken or with a wrong hash = 0, pass true",
+		"- downtime with a local disk = 300 ms, pass true",
 		"failover = 17 s, pass true",
 		"- worker: power cut → QEMU started elsewhere = 5 s, pass true",
 		"- worker: power cut → guest answers = 25 s, pass true",
@@ -184,6 +195,7 @@ func TestASlowRunPassesWithTheReleasedChecks(t *testing.T) {
 		"- manager and leader: power cut → guest answers = 40 s, pass true",
 		"data integrity = 0 records, pass true",
 		"- acknowledged records that are missing or wrong = 0 records, pass true",
+		"- scattered writes lost, and blocks corrupt = 0, pass true",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("(-want +got):\n%s", diff)

@@ -78,9 +78,12 @@ func newDocument(s *result.Study) *document {
 		{"recovery", d.recovery},
 		{"storage", d.storage},
 		{"container", d.container},
+		{result.IntegrityWorkload, d.integrity},
 		{"ksm", d.ksm},
 	} {
-		all := s.Select(func(e *result.Experiment) bool { return e.Question() == q.name })
+		all := s.Select(func(e *result.Experiment) bool {
+			return e.Question() == q.name || q.name == result.IntegrityWorkload && scatters(e)
+		})
 		if len(all) == 0 {
 			continue
 		}
@@ -167,7 +170,7 @@ func (d *document) summary(questions []section) section {
 			case c.Unit == "%":
 				text = d.percent(*c.Measured, 2)
 			case c.Unit == "writes":
-				text = d.t("%s of %s lost", "%s dari %s hilang", *c.Measured, float64(c.N))
+				text = d.lossCell(c)
 			default:
 				text = d.number(*c.Measured) + " " + c.Unit
 			}
@@ -178,7 +181,11 @@ func (d *document) summary(questions []section) section {
 		}
 		rows = append(rows, append(row, d.mark(v.Outcome)+d.outcome(v.Outcome)))
 	}
-	if restarts := result.Observed(result.RestartDowntimeMS, d.study.Experiments...); restarts.N > 0 {
+	if d.study.BothWorkloads {
+		remark += d.t(" Data loss is judged by two workloads, and counts as measured only after a recovery.",
+			" Kehilangan data dinilai dengan dua beban, dan baru dianggap terukur setelah ada pemulihan.")
+	}
+	if restarts := d.study.Restarts(); restarts.N > 0 {
 		remark += " " + d.restartRemark(restarts)
 	}
 	sec.table(d.t("Verdict on the four criteria", "Penilaian terhadap empat kriteria"), d.t(
@@ -186,7 +193,7 @@ func (d *document) summary(questions []section) section {
 			"downtime, the slowest recovery, and the acknowledged writes that were lost.",
 		"Empat kriteria untuk setiap penyimpanan: persentase pemeriksaan dengan kuorum saat operasi normal, waktu henti "+
 			"migrasi terlama, pemulihan terlama, dan penulisan terkonfirmasi yang hilang.")+remark, rows)
-	var items []string
+	items := d.lossRemarks()
 	for _, q := range questions {
 		items = append(items, q.title+" "+q.answer[0])
 	}

@@ -60,7 +60,7 @@ func (d *document) method() section {
 	}
 	sec.table(d.t("Storage configuration", "Konfigurasi penyimpanan"), d.t("Storage configuration.", "Konfigurasi penyimpanan."), d.storages())
 	rows := [][]string{{d.t("Term", "Istilah"), d.t("How it is measured", "Cara pengukuran")}}
-	for _, def := range d.definitions() {
+	for _, def := range d.definitions(d.ran(scatters)) {
 		rows = append(rows, []string{def.Term, def.Text})
 	}
 	sec.table("", d.t("Definitions.", "Definisi."), rows)
@@ -151,10 +151,10 @@ func (d *document) storages() [][]string {
 }
 
 // Definitions say in English how each figure is measured.
-func Definitions() []journal.Definition { return language{}.definitions() }
+func Definitions() []journal.Definition { return language{}.definitions(true) }
 
-func (l language) definitions() []journal.Definition {
-	return []journal.Definition{
+func (l language) definitions(integrity bool) []journal.Definition {
+	all := []journal.Definition{
 		{Term: "Ping", Text: l.t(
 			"A UDP echo request every 10 ms, whether or not the previous one was answered. Unlike ICMP, the reply comes from "+
 				"a program in the guest. Requests that wait in a queue while the guest is paused are late, not lost.",
@@ -182,10 +182,10 @@ func (l language) definitions() []journal.Definition {
 				"menyatakan node itu offline, fencing hingga node itu di-fence, start hingga QEMU baru berjalan, dan boot hingga "+
 				"balasan tiba. Dua tahap pertama diperiksa setiap 100 ms.")},
 		{Term: l.t("Lost writes", "Penulisan hilang"), Text: l.t(
-			"A client sends 20 numbered records per second. The guest writes each one synchronously, and then acknowledges it. "+
+			"The ledger: a client sends 20 numbered records per second. The guest writes each one synchronously, and then acknowledges it. "+
 				"Afterwards, every acknowledged record is compared with the disk. A record with other content, as a second "+
 				"writer would leave it, counts as lost too.",
-			"Klien mengirim 20 record bernomor per detik. Guest menulis setiap record secara sinkron, lalu mengonfirmasinya. "+
+			"Ledger: klien mengirim 20 record bernomor per detik. Guest menulis setiap record secara sinkron, lalu mengonfirmasinya. "+
 				"Setelah itu, setiap record terkonfirmasi dibandingkan dengan isi disk. Record yang isinya berbeda, misalnya "+
 				"akibat proses penulis kedua, juga dihitung hilang.")},
 		{Term: l.t("Writers", "Proses penulis"), Text: l.t(
@@ -194,6 +194,19 @@ func (l language) definitions() []journal.Definition {
 			"Proses QEMU milik guest di semua node yang tidak dibekukan, dihitung setiap 50 ms selama gangguan. Hanya lab yang "+
 				"dapat menghitungnya; pada klaster lain, proses penulis kedua akan terungkap oleh record dan alarm guest ganda.")},
 	}
+	if !integrity {
+		return all
+	}
+	return append(all, journal.Definition{Term: l.t("Integrity workload", "Beban integritas"), Text: l.t(
+		"Parallel writers overwrite, zero, discard and flush blocks that are scattered over a sparse disk with old data. "+
+			"A container uses a file. After each migration or power cut, the guest reads these blocks and the old data "+
+			"back, and each is compared with what the acknowledgments allow. "+
+			"After a restart, only flushed writes must be present.",
+		"Beberapa penulis paralel menimpa, menolkan, membuang (discard), dan mem-flush blok yang tersebar pada disk sparse "+
+			"berisi data lama. Kontainer memakai sebuah berkas. Setelah setiap migrasi atau pemadaman, guest membaca kembali "+
+			"blok tersebut beserta data lama, dan masing-masing dibandingkan dengan isi yang sah menurut konfirmasi. "+
+			"Setelah guest dimulai ulang, hanya penulisan yang sudah "+
+			"di-flush yang wajib ada.")})
 }
 
 // ran reports whether a matching experiment has a trial.
@@ -247,6 +260,9 @@ func (d *document) threats() section {
 		d.count(fewest, "trial", "percobaan"))
 	add(true, "One guest was measured at a time. Failures of disks and of storage servers were not tested.",
 		"Pengukuran dilakukan pada satu guest dalam satu waktu. Kegagalan disk dan server penyimpanan tidak diuji.")
+	add(!s.BothWorkloads, "%s", "%s", d.ledgerOnly())
+	add(!s.Lab() && d.ran(scatters), "The integrity workload had a small disk, and can miss defects that need a large one.",
+		"Beban integritas memakai disk kecil, sehingga dapat melewatkan cacat yang hanya muncul pada disk besar.")
 	add(s.Resumed > 0, "The study was interrupted and resumed, so conditions can differ between its parts.",
 		"Studi ini sempat terhenti lalu dilanjutkan, sehingga kondisi antarbagiannya dapat berbeda.")
 	add(len(env.Earlier) > 0, "Earlier parts ran with other software: %s.", "Bagian sebelumnya dijalankan dengan perangkat lunak lain: %s.",

@@ -118,7 +118,7 @@ func (d *document) answerStorage(sec *section, all []compared) {
 	for _, v := range d.study.Verdicts() {
 		if i := slices.IndexFunc(all, func(c compared) bool { return c.Name == v.Storage }); i >= 0 && v.Outcome == result.Met {
 			met = append(met, all[i].label)
-		} else if i >= 0 && lostWrites(all[i].experiments...) > 0 {
+		} else if i >= 0 && v.Loss().Outcome == result.Missed {
 			lossy = append(lossy, all[i].label)
 		}
 	}
@@ -130,9 +130,12 @@ func (d *document) answerStorage(sec *section, all []compared) {
 		answer += " " + d.t("%s lost acknowledged writes.", "%s kehilangan penulisan yang sudah terkonfirmasi.", d.join(lossy))
 	}
 	sec.say(answer)
+	if !d.study.BothWorkloads {
+		sec.say(d.t("Data loss was judged only by the ledger.", "Kehilangan data hanya dinilai dengan ledger."))
+	}
 	for _, c := range all {
 		others := d.study.Select(func(e *result.Experiment) bool {
-			onEach := slices.Contains(c.experiments, e) || strings.HasPrefix(e.Name, "container-storage-")
+			onEach := slices.Contains(c.experiments, e) || strings.HasPrefix(e.Name, "container-storage-") || scatters(e)
 			return e.Storage == c.Name && len(e.Trials) > 0 && !onEach
 		})
 		if len(others) > 0 && !slices.Contains(met, c.label) {

@@ -57,6 +57,11 @@ const (
 	Wrong        = "wrong"
 	LostS        = "lost_s"
 
+	IntegrityAcknowledged = "integrity_acknowledged"
+	IntegrityLost         = "integrity_lost"
+	IntegrityCorrupt      = "integrity_corrupt"
+	IntegrityDiskGiB      = "integrity_disk_gib"
+
 	SyncWriteMS    = "sync_write_ms"
 	SyncWriteP99MS = "sync_write_p99_ms"
 	RandomReadMS   = "random_read_ms"
@@ -209,4 +214,9 @@ func (e *Experiment) Typical(name string) (best *Trial) {
 		}
 	}
 	return best
+}
+
+// Restarts describes the downtime of the containers' migrations, without those under the integrity workload.
+func (s *Study) Restarts() Stats {
+	return Observed(RestartDowntimeMS, s.Select(func(e *Experiment) bool { return e.Load != Scattered })...)
 }

@@ -40,6 +40,9 @@ type Study struct {
 	Seconds     float64       `json:"seconds"`
 	Resumed     int           `json:"resumed"`
 	Experiments []*Experiment `json:"experiments"`
+	// BothWorkloads: data loss is judged by the integrity workload as well as by the ledger. The benchmarks and the
+	// results of release 0.1.0 have only the ledger.
+	BothWorkloads bool `json:"both_workloads,omitempty"`
 }
 
 // Settings must stay the same when a study is resumed.
@@ -153,6 +156,8 @@ const (
 	Writes = "writes"
 	// Transfers is a constant-rate stream and a series of rate-limited downloads.
 	Transfers = "transfers"
+	// Scattered is the integrity workload: parallel writers on a second, used disk. A recovery can have it, too.
+	Scattered = "scattered"
 )
 
 // Spec says what an experiment does.
@@ -184,8 +189,11 @@ type Spec struct {
 	Guests int `json:"guests,omitempty"`
 }
 
-// Question is the first word of the name.
+// Question is the first word of the name, or IntegrityWorkload for an experiment that exists only for that workload.
 func (s Spec) Question() string {
+	if s.Load == Scattered && strings.Contains(s.Name, "-integrity") {
+		return IntegrityWorkload
+	}
 	question, _, _ := strings.Cut(s.Name, "-")
 	return question
 }

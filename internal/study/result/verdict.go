@@ -38,10 +38,13 @@ type Criterion struct {
 	Target string `json:"target"`
 	Unit   string `json:"unit"`
 	// Measured is the share of quorate polls, the longest downtime, the slowest recovery, or the number of
-	// acknowledged writes that were lost or wrong. N counts the polls, migrations, recoveries or writes.
+	// acknowledged writes that were lost or wrong, where a corrupt block counts as one.
+	// N counts the polls, migrations, recoveries or writes.
 	Measured *float64 `json:"measured"`
 	N        int      `json:"n"`
 	Outcome  Outcome  `json:"outcome"`
+	// Workloads are the parts of the criterion on data loss: the ledger, then the integrity workload if the study has it.
+	Workloads []Evidence `json:"workloads,omitempty"`
 }
 
 // Verdict judges one storage.
@@ -54,10 +57,12 @@ type Verdict struct {
 	Criteria []Criterion `json:"criteria"`
 }
 
+// Loss is the criterion on data loss.
+func (v Verdict) Loss() Criterion { return v.Criteria[3] }
+
 // Verdicts judges each storage that has an experiment.
 func (s *Study) Verdicts() []Verdict {
 	all := []Verdict{}
-	order := []Outcome{Met, NotMeasured, Inconclusive, Missed}
 	for _, storage := range s.Environment.Storages {
 		on := s.Select(func(e *Experiment) bool { return e.Storage == storage.Name })
 		if len(on) == 0 {
@@ -67,10 +72,10 @@ func (s *Study) Verdicts() []Verdict {
 			judgeQuorum(on),
 			judgeLongest(Criterion{Name: "downtime", Target: "< 1000", Unit: "ms"}, on, DowntimeMS, DowntimeLimitMS, migrates),
 			judgeLongest(Criterion{Name: "recovery", Target: "< 120", Unit: "s"}, on, RecoveryS, RecoveryLimitS, failsOver),
-			judgeLoss(on),
+			s.judgeLoss(on),
 		}}
 		for _, c := range v.Criteria {
-			v.Outcome = order[max(slices.Index(order, v.Outcome), slices.Index(order, c.Outcome))]
+			v.Outcome = worse(v.Outcome, c.Outcome)
 		}
 		all = append(all, v)
 	}
@@ -101,24 +106,15 @@ func failsOver(e *Experiment) bool {
 // judgeLongest compares the largest value of a metric with its limit. Every trial of a relevant experiment must yield it.
 func judgeLongest(c Criterion, all []*Experiment, metric string, limit float64, relevant func(*Experiment) bool) Criterion {
 	stats := Observed(metric, all...)
+	// The integrity experiments load the disk on purpose. They can miss the limit, but otherwise do not change the figure.
+	timed := slices.DeleteFunc(slices.Clone(all), func(e *Experiment) bool { return e.Question() == IntegrityWorkload })
+	if own := Observed(metric, timed...); own.N > 0 && stats.Max < limit {
+		stats = own
+	}
 	gaps := failedWithout(all, metric, relevant)
 	c.N, c.Outcome = stats.N, outcome(stats.Max < limit, gaps)
 	if stats.N > 0 {
 		c.Measured = &stats.Max
-	} else if !gaps {
-		c.Outcome = NotMeasured
-	}
-	return c
-}
-
-// judgeLoss needs a guest that lost its node: migrations alone would acquit asynchronous replication.
-func judgeLoss(all []*Experiment) Criterion {
-	c := Criterion{Name: "data_loss", Target: "0", Unit: "writes", N: int(Observed(Acknowledged, all...).Sum)}
-	lost := Observed(Lost, all...).Sum + Observed(Wrong, all...).Sum
-	gaps := failedWithout(all, Lost, (*Experiment).InjectsFaults)
-	c.Outcome = outcome(lost == 0, gaps)
-	if lost > 0 || c.N > 0 && Observed(RecoveryS, all...).N > 0 {
-		c.Measured = &lost
 	} else if !gaps {
 		c.Outcome = NotMeasured
 	}
@@ -144,4 +140,9 @@ func outcome(within, gaps bool) Outcome {
 		return Inconclusive
 	}
 	return Met
+}
+
+func worse(a, b Outcome) Outcome {
+	order := []Outcome{Met, NotMeasured, Inconclusive, Missed}
+	return order[max(slices.Index(order, a), slices.Index(order, b))]
 }

@@ -10,6 +10,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"net/netip"
 	"os"
 	"os/exec"
@@ -56,6 +57,8 @@ type machines interface {
 	api(node string) *client.Client
 	// command runs `sauh args...` in a network from which the guests are reachable.
 	command(ctx context.Context, args ...string) *exec.Cmd
+	// dial opens a TCP connection from that network.
+	dial(ctx context.Context, address string) (net.Conn, error)
 	usage(ctx context.Context, node string) (Usage, error)
 	saveLogs(ctx context.Context, dir string) error
 }
@@ -89,6 +92,8 @@ type volume struct {
 	templates string
 	// containers: it holds the volumes of containers, on the user's cluster.
 	containers bool
+	// freeBytes is the lesser of the two nodes' free space, on the user's cluster.
+	freeBytes int64
 }
 
 // identity is a guest's place in the cluster and its network.

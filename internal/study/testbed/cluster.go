@@ -238,13 +238,15 @@ func (c *Cluster) chooseStorages(ctx context.Context) error {
 	}
 	var usable []string
 	for _, s := range all {
-		if !holds(s, storage.Images) || !slices.ContainsFunc(there, func(o api.StorageInfo) bool { return o.Storage == s.Storage && o.Active }) {
+		other := slices.IndexFunc(there, func(o api.StorageInfo) bool { return o.Storage == s.Storage && o.Active })
+		if !holds(s, storage.Images) || other < 0 {
 			continue
 		}
 		usable = append(usable, s.Storage)
 		v := volume{id: s.Storage, staging: staging, templates: templates, containers: holds(s, storage.RootDir), Storage: result.Storage{
 			Name: s.Storage, Type: s.Type, Shared: s.Shared, Replicated: s.Type == "zfspool", Options: publicOptions(s.Keys),
 		}}
+		v.freeBytes = min(s.Available, there[other].Available)
 		if slices.Contains(c.ClusterConfig.Storages, s.Storage) || c.ClusterConfig.Storages == nil && (v.Shared || v.Replicated) {
 			c.volumes = append(c.volumes, v)
 		}
@@ -287,6 +289,10 @@ func (c *Cluster) api(node string) *client.Client { return c.clients[node] }
 func (c *Cluster) command(ctx context.Context, args ...string) *exec.Cmd {
 	self, _ := os.Executable() // the command reports an empty path
 	return exec.CommandContext(ctx, self, args...)
+}
+
+func (c *Cluster) dial(ctx context.Context, address string) (net.Conn, error) {
+	return new(net.Dialer).DialContext(ctx, "tcp4", address)
 }
 
 // usage integrates the CPU load that the node reports for the time since the previous request.

@@ -38,6 +38,9 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 		"name": b.mark(), "memory": strconv.Itoa(g.spec.MemoryMiB), "serial0": "socket", "vga": "serial0",
 		"net0": "virtio=" + g.mac() + "," + g.network, "boot": "order=virtio0", "description": description,
 	}
+	if g.spec.Integrity {
+		b.addIntegrityDisk(g, params)
+	}
 	for i, path := range disks {
 		format, size, err := InspectImage(path)
 		if err != nil {

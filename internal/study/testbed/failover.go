@@ -65,6 +65,7 @@ func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, 
 		func() error { return b.Bring(ctx, g, node) },
 		func() error { return b.Protect(ctx, g) },
 		func() error { return b.StartLedger(ctx, g) },
+		func() error { return b.Scatter(ctx, g) },
 		func() error { return b.Replicate(ctx, g, true) },
 	} {
 		if err := step(); err != nil {
@@ -143,6 +144,7 @@ func (b *Bed) Failover(
 		}
 	})
 	defer stop()
+	g.scatter.failing.Store(true)
 	if f.Cut, err = b.Inject(ctx, fault, g, node); err != nil {
 		return f, err
 	}

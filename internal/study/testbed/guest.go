@@ -23,6 +23,8 @@ type GuestSpec struct {
 	Probe bool
 	// Container selects the probe container.
 	Container bool
+	// Integrity adds a used disk, or in a container a file, for the integrity workload.
+	Integrity bool
 	// Calm sends it fewer echo requests.
 	Calm bool
 }
@@ -37,6 +39,7 @@ type Guest struct {
 	home, away string // the nodes between which it migrates or is replicated
 	echo       *echo
 	ledger     ledger
+	scatter    scatter
 	// spent: its ledger is overwritten, or it is being created or removed.
 	spent bool
 }
@@ -91,7 +94,10 @@ func (b *Bed) Guest(ctx context.Context, spec GuestSpec, twinned bool) (*Guest, 
 	if err != nil {
 		return nil, err
 	}
-	return g, b.AwaitResponse(ctx, g)
+	if err := b.AwaitResponse(ctx, g); err != nil || !spec.Integrity {
+		return g, err
+	}
+	return g, b.prepareIntegrity(ctx, g)
 }
 
 // StartGuest replaces the guest in a slot, and does not wait for its boot.

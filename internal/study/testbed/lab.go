@@ -12,12 +12,15 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 	"sync"
 	"syscall"
 	"time"
+
+	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
@@ -40,6 +43,8 @@ type Lab struct {
 	room   *lab.Room
 	faulty []string       // nodes with a fault
 	hung   map[string]int // the number of boots of each hung node
+	// namespace is the path of the network namespace from which the guests are reachable.
+	namespace string
 
 	refreshing sync.Mutex
 
@@ -161,9 +166,11 @@ func (l *Lab) start(ctx context.Context, b *Bed) (members []model.Node, err erro
 	if l.room, err = lab.Up(ctx, lab.Config{Name: l.name}); err != nil {
 		return nil, err
 	}
-	if _, err := l.refresh(ctx); err != nil {
+	st, err := l.refresh(ctx)
+	if err != nil {
 		return nil, err
 	}
+	l.namespace = fmt.Sprintf("/proc/%d/ns/net", st.PID)
 	meters := map[string]*meter{}
 	b.every(time.Second, func(ctx context.Context) { l.recordLoad(ctx, meters) })
 	for i := range lab.DefaultNodes {
@@ -249,6 +256,27 @@ func (l *Lab) path(node, file string) string {
 
 func (l *Lab) command(ctx context.Context, args ...string) *exec.Cmd {
 	return l.room.Exec(ctx, lab.RoomName, append([]string{"sauh"}, args...)...)
+}
+
+// dial lends its thread to the lab's network namespace: for a numeric address, the dialer creates the socket on it.
+// sys.InNamespaces would end the thread, which sends the parent-death signal to the probes that it has started.
+func (l *Lab) dial(ctx context.Context, address string) (net.Conn, error) {
+	runtime.LockOSThread()
+	defer runtime.UnlockOSThread()
+	own, ownErr := os.Open("/proc/thread-self/ns/net")
+	other, otherErr := os.Open(l.namespace)
+	defer sys.CloseAll([]*os.File{own, other})
+	if err := cmp.Or(ownErr, otherErr); err != nil {
+		return nil, err
+	}
+	if err := unix.Setns(int(other.Fd()), unix.CLONE_NEWNET); err != nil {
+		return nil, fmt.Errorf("enter the lab's network: %w", err)
+	}
+	conn, err := new(net.Dialer).DialContext(ctx, "tcp4", address)
+	if unix.Setns(int(own.Fd()), unix.CLONE_NEWNET) != nil {
+		runtime.LockOSThread() // no other goroutine may inherit the lab's network
+	}
+	return conn, err
 }
 
 // run runs a program in a node.

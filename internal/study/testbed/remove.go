@@ -41,6 +41,9 @@ func (b *Bed) removeGuest(ctx context.Context, slot int) error {
 func (g *Guest) stopProbes() {
 	g.spent = true
 	_ = g.StopLedger()
+	if g.scatter.writers != nil {
+		g.scatter.writers.Stop()
+	}
 	if g.echo != nil {
 		_ = g.echo.stop()
 	}
