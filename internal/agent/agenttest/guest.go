@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -28,6 +29,7 @@ import (
 // AddRunningVM gives the guest a process on this node that was started with spec; it only sleeps.
 func (n *Node) AddRunningVM(spec qemu.Spec) {
 	n.T.Helper()
+	spec = spec.ForQEMU(qemubug.Parse("10.0.13")) // as a start records it
 	sleep := exec.Command("sleep", "600")
 	testutil.Must(n.T, sleep.Start())
 	n.T.Cleanup(func() { _ = sleep.Process.Kill(); _ = sleep.Wait() })

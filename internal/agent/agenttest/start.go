@@ -83,6 +83,7 @@ func ExitingQEMU(t *testing.T) (ran string) {
 	testutil.Must(t, errors.Join(os.Chmod(filepath.Dir(bin), 0o711), os.Chmod(bin, 0o777))) // QEMU is a user without rights
 	ran = filepath.Join(bin, "was-run")
 	program := "#!/bin/sh\nif [ \"$1\" = -machine ] && [ \"$2\" = help ]; then echo 'pc  PC (alias of pc-i440fx-10.0)'; echo 'pc-i440fx-10.0  PC'; exit 0; fi\n" +
+		"if [ \"$1\" = --version ]; then echo 'QEMU emulator version 10.0.13'; exit 0; fi\n" +
 		"echo run >" + ran + "\ncat " + bin + "/says >&2\nexit 1\n"
 	testutil.Must(t, os.WriteFile(filepath.Join(bin, qemu.Binary), []byte(program), 0o755))
 	testutil.Must(t, os.WriteFile(filepath.Join(bin, "says"), []byte("qemu-system-x86_64: out of luck\n"), 0o644))
