@@ -25,6 +25,9 @@ const (
 	dialTimeout = 2 * time.Second
 )
 
+// ErrUnavailable means that the guest is unreachable or cannot open the device, for example during its boot.
+var ErrUnavailable = errors.New("disk unavailable")
+
 // errIO means that the guest's disk failed a request.
 var errIO = errors.New("I/O error in the guest")
 
@@ -67,13 +70,13 @@ func (c Config) connect(ctx context.Context, timeout time.Duration) (*conn, erro
 	defer cancel()
 	raw, err := c.Dial(dialCtx, "tcp", c.Target)
 	if err != nil {
-		return nil, err
+		return nil, fmt.Errorf("%w: %w", ErrUnavailable, err)
 	}
 	cn := &conn{Conn: raw, in: bufio.NewReader(raw), timeout: timeout}
 	cn.release = context.AfterFunc(ctx, func() { _ = raw.Close() })
 	if err := cn.upgrade(c.Device, c.Offset+c.Size); err != nil {
 		cn.close()
-		return nil, fmt.Errorf("open %s in guest %s: %w", c.Device, c.Target, err)
+		return nil, fmt.Errorf("%w: open %s in guest %s: %w", ErrUnavailable, c.Device, c.Target, err)
 	}
 	return cn, nil
 }

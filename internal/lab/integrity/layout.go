@@ -92,7 +92,7 @@ func (l *layout) newCluster() (int64, bool) {
 		return 0, false
 	}
 	span := l.lowClusters()
-	if l.oneIn(4) {
+	if l.oneIn(8) {
 		span = l.end - l.first
 	}
 	cluster := l.first + l.random.Int64N(span)

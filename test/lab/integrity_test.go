@@ -1,0 +1,98 @@
+//go:build room
+
+package labtest
+
+import (
+	"slices"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/units"
+)
+
+// integrityRow is a kind of guest with its disks on a kind of storage.
+type integrityRow struct {
+	name            string
+	storage, format string
+	size            int64
+	// disk is the workload's: scsi1, virtio1, or mp0 for a container. options follow its volume.
+	disk, options string
+}
+
+// webOptions are what the web UI sets, together with the controller virtio-scsi-single.
+const webOptions = ",discard=on,iothread=1"
+
+// largeQcow2 has so much metadata that QEMU's scan at the start of a block job overlaps many writes.
+var largeQcow2 = integrityRow{"local-qcow2", "own", "qcow2", 200 * units.GiB, "scsi1", webOptions}
+
+var integrityRows = []integrityRow{
+	largeQcow2,
+	{"local-raw", "own", "raw", 8 * units.GiB, "virtio1", ""},
+	{"shared-qcow2", "nas", "qcow2", 32 * units.GiB, "virtio1", ""},
+	{"shared-raw", "nas", "raw", 8 * units.GiB, "scsi1", webOptions},
+	{"nfs-qcow2", "vms", "qcow2", 2 * units.GiB, "scsi1", webOptions},
+	{"nfs-raw", "vms", "raw", 256 * units.MiB, "virtio1", ""},
+	{"ceph", "fast", "raw", 4 * units.GiB, "scsi1", webOptions},
+	{"zfs", "tank", "raw", 256 * units.MiB, "scsi1", webOptions},
+	{"ct-local", "own", "qcow2", 2 * units.GiB, "mp0", ",mp=/data,backup=1"},
+	{"ct-shared", "nas", "raw", 2 * units.GiB, "mp0", ",mp=/data,backup=1"},
+	{"ct-ceph", "fast", "raw", 256 * units.MiB, "mp0", ",mp=/data,backup=1"},
+	{"ct-zfs", "tank", "raw", 256 * units.MiB, "mp0", ",mp=/data,backup=1"},
+}
+
+func (row integrityRow) isVM() bool    { return row.disk != "mp0" }
+func (row integrityRow) isLocal() bool { return row.storage == "own" || row.storage == "tank" }
+
+// integrityOperation runs on the rows that it applies to. It leaves the guest running, with its disks on the row's
+// storage and without snapshots.
+type integrityOperation struct {
+	name    string
+	applies bool
+	run     func(*subject)
+}
+
+func (row integrityRow) operations() []integrityOperation {
+	snapshots := row.format == "qcow2" || row.storage == "fast" || row.storage == "tank"
+	replicas := row.storage == "tank" || row.storage == "own" && row.isVM()
+	return []integrityOperation{
+		{"move", true, (*subject).move},
+		{"resize", true, (*subject).resize},
+		{"snapshot", snapshots, (*subject).snapshot},
+		{"vmstate", snapshots && row.isVM(), (*subject).snapshotWithMemory},
+		{"migrate", true, (*subject).migrate},
+		{"clone", row.isVM(), (*subject).clone},
+		{"hibernate", row.isVM(), (*subject).hibernate},
+		{"offline", row.isLocal(), (*subject).migrateOffline},
+		{"backup", true, (*subject).backUp},
+		{"replicated", replicas, (*subject).migrateToReplica},
+		{"failover", replicas || !row.isLocal(), (*subject).failOver}, // last, because it leaves a node off
+	}
+}
+
+// run applies the named operations, or all, to one guest in a new lab.
+func (row integrityRow) run(t *testing.T, only ...string) {
+	s := newSubject(open(t), row)
+	for _, op := range row.operations() {
+		if !op.applies || len(only) > 0 && !slices.Contains(only, op.name) {
+			continue
+		}
+		aborted := false
+		t.Run(op.name, func(t *testing.T) {
+			s.r.t, aborted = t, true
+			op.run(s)
+			aborted = false
+		})
+		if s.r.t = t; aborted {
+			t.Fatalf("%s left the guest in an unknown state, so the remaining operations did not run", op.name)
+		}
+	}
+}
+
+// TestIntegrity runs the workload of package integrity through every operation that copies or switches a disk.
+func TestIntegrity(t *testing.T) {
+	for _, row := range integrityRows {
+		t.Run(row.name, func(t *testing.T) { row.run(t) })
+	}
+}
+
+// The short case of `make test`.
+func TestLiveCopiesOfALargeDiskLoseNoWrites(t *testing.T) { largeQcow2.run(t, "move", "migrate") }

@@ -1,0 +1,184 @@
+//go:build room
+
+package labtest
+
+import (
+	"errors"
+	"regexp"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/lab/integrity"
+)
+
+// move takes the disk to a qcow2 image on another storage, and back.
+func (s *subject) move() {
+	away := "own"
+	if s.row.storage == away {
+		away = "nas"
+	}
+	for _, to := range []struct{ storage, format string }{{away, "qcow2"}, {s.row.storage, s.row.format}} {
+		const move = "disk move 100 %s --delete --storage %s"
+		if s.row.isVM() {
+			done := s.under(s.mirrorLoad(), 0, func() { s.must(move+" --format %s", s.row.disk, to.storage, to.format) })
+			s.r.Record("pause in a move", done.LongestPause())
+		} else {
+			s.stopped(move, s.row.disk, to.storage)
+		}
+		conf := s.must("config 100").out
+		if !strings.Contains(conf, s.row.disk+": "+to.storage+":") || strings.Contains(conf, "unused") {
+			s.r.t.Errorf("the configuration after the move to %s is\n%s", to.storage, conf)
+		}
+		s.mustBeThin()
+	}
+}
+
+func (s *subject) resize() {
+	const resize = "disk resize 100 %s +%dM"
+	more := s.row.size / 4
+	if s.row.isVM() {
+		s.live(resize, s.row.disk, more/units.MiB)
+	} else { // a mounted file system grows only with CAP_SYS_RESOURCE, which a lab may lack
+		s.stopped(resize, s.row.disk, more/units.MiB)
+	}
+	s.await(func() error { return s.data.Grow(s.r.ctx(patience), uint32(more/integrity.ClusterSize)) })
+	s.under(busyLoad, 0, func() {})
+}
+
+// snapshot also clones the snapshot, rolls back to it and deletes it.
+func (s *subject) snapshot() {
+	taken := s.live("snapshot 100 one")
+	s.live("clone 100 101 --snapname one")
+	s.copyMustHold(taken.instant)
+	s.must("rollback 100 one --start")
+	s.mustHold(taken.instant, 1)
+	s.live("snapshots delete 100 one")
+}
+
+func (s *subject) snapshotWithMemory() {
+	taken := s.live("snapshot 100 two --vmstate")
+	s.must("rollback 100 two")
+	s.mustHold(taken.instant, 0)
+	s.must("snapshots delete 100 two")
+}
+
+func (s *subject) migrate() {
+	s.renew()
+	s.migrateUnder(s.mirrorLoad())
+	s.mustHaveLeft()
+}
+
+func (s *subject) migrateUnder(load integrity.Load) {
+	if s.row.isVM() {
+		done := s.under(load, 0, func() { s.must("migrate 100 --online --to %s", s.other) })
+		s.r.Record("pause in a migration", done.LongestPause())
+		s.MustOnlyBeOn(s.other)
+	} else {
+		s.under(load, 1, func() { s.must("migrate 100 --restart --to %s", s.other) })
+	}
+	s.node, s.other = s.other, s.node
+}
+
+func (s *subject) migrateOffline() {
+	s.stopped("migrate 100 --to %s", s.other)
+	s.node, s.other = s.other, s.node
+	s.mustHaveLeft()
+}
+
+// mustHaveLeft checks the local volumes on both sides of a migration.
+func (s *subject) mustHaveLeft() {
+	if !s.row.isLocal() {
+		return
+	}
+	s.mustBeThin()
+	s.r.Eventually("the volumes on "+s.other+" are deleted", patience, func() error {
+		if left := s.r.Must(s.other, "storage content "+s.row.storage).out; strings.Contains(left, "vm-100-") {
+			return errors.New(left)
+		}
+		return nil
+	})
+}
+
+func (s *subject) clone() { s.copyMustHold(s.live("clone 100 101").instant) }
+
+func (s *subject) hibernate() {
+	s.under(busyLoad, 0, func() {
+		s.must("suspend 100 --todisk")
+		s.MustBe("stopped", s.node, patience)
+		s.must("start 100")
+	})
+}
+
+// backUp restores an archive, and a full and an incremental backup in a repository.
+func (s *subject) backUp() {
+	s.renew()
+	s.r.Shell(s.node, "mkdir /srv/nas/files && sauh storage add dir files --content backup --path /srv/nas/files && "+
+		"echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --nodes "+s.node)
+	var volumes [3]string
+	var taken [3]outcome
+	for i, target := range []string{"files", "repo", "repo"} {
+		taken[i] = s.under(busyLoad, 0, func() { volumes[i] = s.r.newBackup(s.node, "100 --storage "+target) })
+		log := s.lastTaskLog(s.node, "vzdump")
+		if incremental := regexp.MustCompile("only the changes of .*" + s.row.disk); incremental.MatchString(log) != (i == 2) {
+			s.r.t.Errorf("only the third backup must be incremental, but number %d logged\n%s", i+1, log)
+		}
+	}
+	for i, volume := range volumes {
+		s.r.Must(s.node, "backup restore "+volume+" 101 --storage "+s.row.storage)
+		s.copyMustHold(taken[i].instant)
+	}
+}
+
+func (s *subject) lastTaskLog(node, kind string) string {
+	latest := s.r.Must(node, "api get /nodes/"+node+"/tasks limit=1 typefilter="+kind).out
+	return s.r.Must(node, "task log "+regexp.MustCompile(`UPID:[^"\s]+`).FindString(latest)).out
+}
+
+// replicate creates the replication job if there is none, and waits for its full sync.
+func (s *subject) replicate() {
+	if _, err := s.r.job("100-0"); err == nil {
+		return
+	}
+	s.renew()
+	s.under(busyLoad, 0, func() {
+		s.r.Must(s.node, "replication add 100 --schedule "+notSoon()+" --to "+s.other)
+		s.r.SyncedAfter("100-0", 0)
+	})
+}
+
+// migrateToReplica migrates with few changes since the last sync, and back with many.
+func (s *subject) migrateToReplica() {
+	s.replicate()
+	s.r.SyncNow(s.node, "100-0")
+	s.migrateUnder(integrity.Load{Writers: 2, Rate: 24, NewClusters: 32})
+	s.under(busyLoad, 0, func() { s.r.TurnedTo("100-0", s.node, s.other) })
+	s.migrateUnder(busyLoad)
+	s.r.TurnedTo("100-0", s.node, s.other)
+}
+
+// failOver cuts the node's power. Shared storage must keep every flushed write, and a replica those before its sync.
+func (s *subject) failOver() {
+	if s.row.isLocal() {
+		s.replicate()
+	}
+	w := s.start(busyLoad)
+	s.mustWrite(w, 200)
+	var from, to time.Time
+	for i := 0; i < 2 && s.row.isLocal(); i++ { // the second sync must send what was written during the first
+		from = time.Now()
+		s.r.SyncNow(s.node, "100-0")
+		to = time.Now()
+		s.mustWrite(w, 100)
+	}
+	s.r.PowerOff(s.node)
+	want := w.Stop().Latest()
+	if s.row.isLocal() {
+		want = w.Stop().CrashedAt(from, to)
+	}
+	s.node = s.other
+	s.r.Eventually("the guest fails over", patience, func() error {
+		return s.r.asError("n3", s.command("failover 100 --accept-loss --node-is-off --start --to %s", s.node))
+	})
+	s.mustHold(want, 1)
+}
