@@ -99,7 +99,7 @@ fuzz: ## fuzz every parser for FUZZ_SECONDS each (default: one minute)
 	scripts/fuzz.sh $(or $(FUZZ_SECONDS),60)
 
 room: build ## run the lab areas of test-full that take minutes each (root)
-	@$(RUNTESTS) full cluster guests migration ha fencing replication storage ceph recover upgrade up kernel
+	@$(RUNTESTS) full cluster guests migration integrity ha fencing replication storage ceph recover upgrade up kernel
 
 os-test: setup-study setup-images build ## test Debian 12 as a guest and as a node under systemd (root; the first run takes 20 minutes)
 	$(GO) test -tags 'room os' -timeout 45m -count=1 -v -run '^TestDebian' ./test/lab

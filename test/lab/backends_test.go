@@ -6,6 +6,10 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	labguest "sauh.dev/sauh/internal/lab/guest"
+	"sauh.dev/sauh/internal/lab/integrity"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // A guest that writes moves from node to node and from each back end to each, itself included, by the commands that the manual names. A shared storage keeps its
@@ -21,9 +25,16 @@ func TestAGuestMovesFromEachBackEndToEach(t *testing.T) {
 	shared := map[string]bool{"nas": true, "fast": true, "vms": true}
 	g, here, there, from := r.Guest(155).On("n1"), "n1", "n2", "nas"
 	boot := g.MustAnswer(patience).BootID
+	const size = 32 << 20 // at the end of the ledger's region, which the ledger does not reach
+	s := &subject{guest: g}
+	s.data = testutil.Value(integrity.Prepare(r.ctx(patience), integrity.Config{
+		Target: g.ip, Dial: r.dial, Device: "/dev/vda", Offset: labguest.DiskSize - size, Size: size, OldClusters: 32,
+		Seed: testutil.Seed(t),
+	}))(t)
 	moveDisk := func(to string) { r.Must(here, "vm disk move 155 virtio0 --delete --storage "+to) }
 	// Each pair of neighbours is there once.
 	for _, to := range strings.Fields("nas own nas tank nas fast nas vms own own tank own fast own vms tank tank fast tank vms fast fast vms vms nas") {
+		w := s.start(integrity.Load{Writers: 4, Rate: 100, NewClusters: 16})
 		l, began := g.Ledger(), time.Now()
 		how := "vm migrate 155 --online --to " + there
 		if !shared[from] && shared[to] {
@@ -38,6 +49,7 @@ func TestAGuestMovesFromEachBackEndToEach(t *testing.T) {
 		}
 		took := time.Since(began)
 		l.MustGoOn(patience)
+		s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(r.ctx(patience), w.Stop().Latest()) })
 		if conf := r.Must("n3", "vm config 155").out; !strings.Contains(conf, "virtio0: "+to+":") {
 			t.Errorf("after the move from %s to %s its configuration is\n%s", from, to, conf)
 		}

@@ -42,6 +42,11 @@ var integrityRows = []integrityRow{
 func (row integrityRow) isVM() bool    { return row.disk != "mp0" }
 func (row integrityRow) isLocal() bool { return row.storage == "own" || row.storage == "tank" }
 
+// hasNoHoles reports whether QEMU can neither find nor punch holes in the disk, as with libnfs and zfs-fuse.
+func (row integrityRow) hasNoHoles() bool {
+	return row.format == "raw" && (row.storage == "vms" || row.storage == "tank")
+}
+
 // integrityOperation runs on the rows that it applies to. It leaves the guest running, with its disks on the row's
 // storage and without snapshots.
 type integrityOperation struct {

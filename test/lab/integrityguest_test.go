@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"encoding/json"
 	"errors"
 	"fmt"
 	"os/exec"
@@ -270,8 +271,24 @@ func (s *subject) checkImage(id model.VMID) {
 func (s *subject) mustBeThin() {
 	s.r.t.Helper()
 	v, _ := s.volume(s.id)
-	// Twice the data, and the metadata of qcow2 and of a container's file system.
-	limit := 2*s.data.UsedBytes() + v.Size/4096 + 16*units.MiB
+	perCluster := int64(2 * integrity.ClusterSize)
+	if s.row.storage == "fast" || s.row.hasNoHoles() {
+		perCluster = units.MiB // without a precise map of the source, a mirror finds zeroes in pieces of this size
+	}
+	switch name, image, _ := strings.Cut(v.ID, ":"); {
+	case name == s.row.storage && s.row.hasNoHoles():
+		return
+	case name == "fast":
+		var usage struct {
+			Images []struct {
+				Used int64 `json:"used_size"`
+			}
+		}
+		testutil.Must(s.r.t, json.Unmarshal([]byte(s.r.Shell("n3", "rbd du --format json 2>/dev/null "+image)), &usage))
+		v.Used, perCluster = usage.Images[0].Used, 4*units.MiB // whole objects
+	}
+	// Add the metadata of qcow2, and the first buffer of a mirror or a container's file system.
+	limit := s.data.UsedBytes()/integrity.ClusterSize*perCluster + v.Size/4096 + 20*units.MiB
 	s.r.t.Logf("%s uses %d of %d MiB for %d MiB of data", v.ID, v.Used>>20, v.Size>>20, s.data.UsedBytes()>>20)
 	if v.Used == 0 || v.Used > limit {
 		s.r.t.Errorf("%s is not thin: it uses %d MiB, want at most %d", v.ID, v.Used>>20, limit>>20)

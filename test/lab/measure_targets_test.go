@@ -83,6 +83,9 @@ func TestMeasureSpeedTargets(t *testing.T) {
 		want limits
 	}{
 		{"migration", TestAGuestMovesWhileItRuns, limits{"downtime": downtime + b.stall}},
+		{"large local disk", TestLiveCopiesOfALargeDiskLoseNoWrites, limits{
+			"pause in a move": downtime, "pause in a migration": downtime,
+		}},
 		{"migration by post-copy", TestAGuestThatWritesTooFastArrivesByPostcopy, limits{"downtime": 3*downtime + b.stall}},
 		{"migration over both networks", TestAMoveOverBothNetworksOutlivesACutOne, limits{"copy resumed": 3*p.Renew + b.stall}},
 		{"migration to an offline node", TestAMoveThatCannotBeIsRefusedAndChangesNothing, limits{"migration refused": p.Renew + b.command}},

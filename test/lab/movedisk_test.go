@@ -19,25 +19,6 @@ func (r *room) ownStorage() {
 	r.Must("n1", "storage add dir own --path /var/lib/sauh/own")
 }
 
-func TestADiskMovesWhileItsGuestWritesToIt(t *testing.T) {
-	r := open(t)
-	r.ownStorage()
-	g := r.Guest(142).On("n1")
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-	for _, to := range []string{"own --format qcow2", "nas --format raw"} {
-		r.Must("n1", "vm disk move 142 virtio0 --delete --storage "+to)
-		l.MustGoOn(patience)
-		name, _, _ := strings.Cut(to, " ")
-		if conf := r.Must("n1", "vm config 142").out; !strings.Contains(conf, name+":142/") || strings.Contains(conf, "unused") {
-			t.Errorf("after the move to %s its configuration is\n%s", to, conf)
-		}
-	}
-	if now := g.MustAnswer(patience).BootID; now != boot {
-		t.Error("the guest booted again")
-	}
-	l.MustBeWhole()
-}
-
 func TestAGuestMovesWithADiskThatOnlyItsNodeHas(t *testing.T) {
 	r := open(t)
 	r.ownStorage()

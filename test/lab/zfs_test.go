@@ -37,16 +37,10 @@ func TestAGuestLivesInPoolsOfZFS(t *testing.T) {
 		t.Errorf("the pool has\n%s", made)
 	}
 	r.Must("n1", "vm destroy 144")
-	r.Must("n3", "vm migrate 143 --to n2 --online") // each node has a pool of its own, so the disk goes along
-	l.MustGoOn(patience)
-	g.MustOnlyBeOn("n2")
-	if left := r.Must("n1", "storage content tank").out; strings.Contains(left, "vm-143") {
-		t.Errorf("n1 still has\n%s", left)
-	}
 	if now := g.MustAnswer(patience).BootID; now != boot {
 		t.Error("the guest booted again")
 	}
-	r.Must("n2", "vm disk move 143 virtio0 --delete --storage nas")
+	r.Must("n1", "vm disk move 143 virtio0 --delete --storage nas")
 	l.MustBeWhole()
 	r.Must("n1", "storage remove tank")
 }
