@@ -103,11 +103,13 @@ func (s *subject) renew() {
 	if !s.written {
 		return
 	}
-	if s.row.isVM() {
-		s.remove(s.row.disk)
-		s.must("set 100 --set %s=%s", s.row.disk, s.newVolume())
-	} else {
-		s.must("exec 100 -- rm %s", guestDevices[s.row.disk])
+	if !s.row.isVM() {
+		s.must("shutdown 100")
+	}
+	s.remove(s.row.disk)
+	s.must("set 100 --set %s=%s", s.row.disk, s.newVolume())
+	if !s.row.isVM() {
+		s.must("start 100")
 	}
 	s.prepare()
 }
@@ -131,7 +133,7 @@ func (s *subject) must(format string, args ...any) reply {
 }
 
 // busyLoad leaves an emulated guest and the operation some CPU time on two cores.
-var busyLoad = integrity.Load{Writers: 8, Rate: 400, NewClusters: 256}
+var busyLoad = integrity.Load{Writers: 8, Rate: 400, NewClusters: 128}
 
 // mirrorLoad allocates clusters so often that several fall into the scan of a large image, which takes about 0.1 s.
 func (s *subject) mirrorLoad() integrity.Load {

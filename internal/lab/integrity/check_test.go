@@ -23,7 +23,9 @@ func script(ops ...operation) *History {
 
 func TestCheckerFindsPlantedFaults(t *testing.T) {
 	type blocks = map[int64]content
-	on := func(v verb, block int64) operation { return operation{request: request{Verb: v, Block: block, Count: 1}} }
+	on := func(v verb, block int64) operation {
+		return operation{request: request{Verb: v, Block: block, Count: 1}}
+	}
 	one, two, zero, discard := on(verbWrite, 1), on(verbWrite, 2), on(verbWriteZeroes, 1), on(verbDiscard, 1)
 	flush := operation{request: request{Verb: verbFlush}}
 	pending, slow, sawZeroes, failed, laterFlush := one, one, one, one, flush

@@ -46,8 +46,8 @@ func TestWorkloadDistinguishesADiskFromItsSnapshot(t *testing.T) {
 		from := time.Now()
 		server.mu.Lock()
 		snapshot, err := os.ReadFile(d.config.Device)
-		server.fences++ // breaks the writers' connections
 		server.mu.Unlock()
+		server.fence(nil) // breaks the writers' connections
 		to := time.Now()
 		must(t, err)
 		must(t, w.Wait(t.Context(), 200))

@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"encoding/binary"
 	"fmt"
+	"net"
 	"net/http"
 	"strconv"
 	"sync"
@@ -14,8 +15,8 @@ type Server struct {
 	// Boot must differ after each restart of the guest.
 	Boot string
 
-	mu     sync.RWMutex // held for reading during a request
-	fences int
+	mu    sync.RWMutex      // held for reading during a request
+	conns map[net.Conn]bool // opened since the last fence
 }
 
 // ServeHTTP takes over the connection until the client closes it.
@@ -37,13 +38,16 @@ func (s *Server) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	defer conn.Close()
-	s.serve(stream, dev)
+	s.serve(conn, stream, dev)
 }
 
-func (s *Server) serve(stream *bufio.ReadWriter, dev *device) {
-	s.mu.RLock()
-	fences := s.fences
-	s.mu.RUnlock()
+func (s *Server) serve(conn net.Conn, stream *bufio.ReadWriter, dev *device) {
+	s.mu.Lock()
+	if s.conns == nil {
+		s.conns = map[net.Conn]bool{}
+	}
+	s.conns[conn] = true
+	s.mu.Unlock()
 	fmt.Fprintf(stream, "HTTP/1.1 101 Switching Protocols\r\n%s: %s\r\n\r\n", bootHeader, s.Boot)
 	for stream.Reader.Buffered() > 0 || stream.Flush() == nil {
 		var r request
@@ -51,19 +55,29 @@ func (s *Server) serve(stream *bufio.ReadWriter, dev *device) {
 			return
 		}
 		if r.Verb == verbFence {
-			s.mu.Lock()
-			s.fences++
-			fences = s.fences
-			s.mu.Unlock()
+			s.fence(conn)
 		}
 		s.mu.RLock()
-		if fences != s.fences {
+		if !s.conns[conn] {
 			s.mu.RUnlock()
 			return
 		}
 		before, err := dev.execute(r)
 		s.mu.RUnlock()
 		_, _ = stream.Write(response(before, err)) // Flush reports the error
+	}
+}
+
+// fence waits for the running requests and closes all other connections. After a rollback with memory these have no
+// client any more, and would keep the disk open.
+func (s *Server) fence(keep net.Conn) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for conn := range s.conns {
+		if conn != keep {
+			_ = conn.Close()
+			delete(s.conns, conn)
+		}
 	}
 }
 
