@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// Earlier releases cloned a running guest with mirror jobs. This file cleans up after such a clone that was interrupted
+// Earlier releases cloned a running guest with block jobs. This file cleans up after such a clone that was interrupted
 // before an upgrade.
 
 // cloneNode begins the names of its block nodes and jobs.

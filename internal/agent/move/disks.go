@@ -108,7 +108,7 @@ func (m monitor) keepDisks(ctx context.Context) error {
 	return errors.Join(m.block().StopServer(ctx), m.unless(ctx, "object-del", map[string]any{"id": disksKeys}))
 }
 
-// mirror begins to copy disks to where the target takes them. What the guest writes is done when it is on both sides.
+// mirror begins to copy disks to where the target takes them.
 func (m monitor) mirror(ctx context.Context, q QEMU, disks []Disk, to PrepareAnswer, key string, bandwidth int64) error {
 	if key != "" {
 		if err := m.putDiskKeys(ctx, q, key, "client"); err != nil {
@@ -128,8 +128,7 @@ func (m monitor) mirror(ctx context.Context, q QEMU, disks []Disk, to PrepareAns
 			return err
 		}
 		job := block.Mirror{
-			ID: copyJob + d.Node, Source: d.Node, Target: node, Version: m.Version(), Synchronous: true,
-			HidesBase: d.HidesBase,
+			ID: copyJob + d.Node, Source: d.Node, Target: node, Version: m.Version(), HidesBase: d.HidesBase,
 			Bandwidth: (bandwidth + int64(len(disks)) - 1) / int64(len(disks)),
 			Paused:    func(f func() error) error { return m.paused(ctx, f) },
 		}
@@ -143,23 +142,15 @@ func (m monitor) mirror(ctx context.Context, q QEMU, disks []Disk, to PrepareAns
 	if err != nil {
 		return err
 	}
-	for _, job := range append(whole, late...) {
-		if err := m.startMirror(ctx, job); err != nil {
-			return err
-		}
-	}
-	return nil
+	limit := time.Duration(len(disks)) * mirrorStartTimeout
+	ctx, cancel := context.WithTimeoutCause(ctx, limit,
+		fmt.Errorf("the target did not accept the first data within %s; check its storage and the network", limit))
+	defer cancel()
+	return m.block().StartMirrors(ctx, append(whole, late...)...)
 }
 
 // mirrorStartTimeout is how long the target may take for the first 16 MiB of a disk.
 const mirrorStartTimeout = time.Minute
-
-func (m monitor) startMirror(ctx context.Context, job block.Mirror) error {
-	ctx, cancel := context.WithTimeoutCause(ctx, mirrorStartTimeout, fmt.Errorf("the target did not accept the first "+
-		"data within %s; check its storage and the network", mirrorStartTimeout))
-	defer cancel()
-	return m.block().StartMirror(ctx, job)
-}
 
 // copies are the jobs that copy disks.
 func (m monitor) copies(ctx context.Context) ([]block.Job, error) {
@@ -259,7 +250,7 @@ func (s *source) lookAtDisks(ctx context.Context) []migrate.Event {
 	}
 	s.silent = false
 	seen := migrate.Mirrored{Ready: len(all) == len(s.written)}
-	total, clearing := int64(0), false
+	total := int64(0)
 	for _, j := range all {
 		if j.Status == block.Concluded || j.Status == block.Aborting {
 			return []migrate.Event{migrate.Failed{Reason: "disk mirror failed: " + j.Error}}
@@ -267,24 +258,43 @@ func (s *source) lookAtDisks(ctx context.Context) []migrate.Event {
 		seen.Copied += j.Done
 		total += j.Total
 		seen.Ready = seen.Ready && j.Status == block.Ready
-		clearing = clearing || j.Done == 0 && j.Status == block.Running
 	}
 	seen.Left = total - seen.Copied
 	if s.Progress != nil && s.state.Phase == migrate.PhaseDisks {
 		s.Progress(model.MigrationProgress{Phase: string(migrate.PhaseDisks), TransferredBytes: seen.Copied, TotalBytes: total, RemainingBytes: seen.Left}, nil)
 	}
-	// Once anything is copied the guest's writes wait for the target as well: then a silence ends the move, whatever the target's agent says.
-	if clearing && seen.Copied == 0 && s.state.Phase == migrate.PhaseDisks && time.Since(s.asked) >= aliveEvery {
-		s.asked = time.Now()
-		if ev := alive(ctx, s.Peer, s.VMID); ev != nil {
-			return []migrate.Event{seen, ev}
-		}
+	if s.state.Phase == migrate.PhaseDisks {
+		identical := s.converge(soon, all)
+		seen.Ready = seen.Ready && identical
+		seen.Background = !s.blocking && block.ChangesMode(s.qemu.QMP().Version())
 	}
 	return []migrate.Event{seen}
 }
 
-// aliveEvery is how often a target is asked whether it is alive while QEMU clears a disk there, of which it says nothing.
-const aliveEvery = 3 * time.Second
+// converge makes the guest's writes wait for the target once every disk has been copied once. Earlier, they would queue
+// behind the copy. It reports whether all disks are identical; the next call repeats what has failed.
+func (s *source) converge(ctx context.Context, jobs []block.Job) (identical bool) {
+	firstPass := func(j block.Job) bool {
+		return j.Status != block.Ready &&
+			slices.ContainsFunc(s.written, func(d Disk) bool { return j.ID == copyJob+d.Node && j.Done < d.Size })
+	}
+	if slices.ContainsFunc(jobs, firstPass) {
+		return false
+	}
+	m := monitor{s.qemu.QMP()}
+	s.blocking, identical = true, true
+	for _, j := range jobs {
+		var same bool
+		var err error
+		if j.Status == block.Ready {
+			same, err = m.block().Synchronize(ctx, j.ID, m.Version())
+		} else {
+			err = m.block().BlockWrites(ctx, j.ID, m.Version())
+		}
+		identical = identical && same && err == nil
+	}
+	return identical
+}
 
 // takes prepares the target for the disks that come.
 func (r *target) takeDisks(ctx context.Context, host string) (err error) {

@@ -188,22 +188,28 @@ func TestAQEMUWhoseGuestHasLeftEndsByItself(t *testing.T) {
 	})
 }
 
-// QEMU says nothing of what it clears, and a large volume of LVM takes longer than nothing may be copied.
-func TestADiskMayTakeLongToBeClearedWhileTheTargetIsAlive(t *testing.T) {
+// The guest is so busy that the copy catches up only when its writes wait for the target.
+func TestWritesWaitForTheTargetOnlyAfterTheFirstPass(t *testing.T) {
 	in(t, ownDisks(func(w *world) {
-		clearing, began, source := 5*time.Minute, time.Now(), w.nodes[nodeA].process()
-		noProgress := func(json.RawMessage) (any, error) {
-			if time.Since(began) >= clearing {
+		const pass, step = 2 * time.Minute, 30 * time.Second // a slow target reports progress rarely
+		began, source := time.Now(), w.nodes[nodeA].process()
+		busy := func(json.RawMessage) (any, error) {
+			if slices.Contains(source.Commands(), "block-job-change") {
 				source.Handle("query-jobs", nil)
 			}
-			return []any{map[string]any{"id": "copy-drive-virtio0", "status": "running", "current-progress": 0, "total-progress": 2}}, nil
+			done := 1 + int64(time.Since(began)/step)*w.disks[0].Size/int64(pass/step)
+			job := map[string]any{"id": "copy-drive-virtio0", "status": "running", "current-progress": done}
+			return []any{job}, nil
 		}
-		source.Handle("block-job-change", func(json.RawMessage) (any, error) { // the last command of the start
-			source.Handle("query-jobs", noProgress)
+		source.Handle("block-job-set-speed", func(json.RawMessage) (any, error) { // the end of the start
+			source.Handle("block-job-set-speed", nil)
+			source.Handle("query-jobs", busy)
 			return nil, nil
 		})
-		w.migrate(w.ctx)
-		if err := <-w.result; err != nil || time.Since(began) < clearing {
+		ctx, cancel := context.WithTimeout(w.ctx, pass+step)
+		defer cancel()
+		w.migrate(ctx)
+		if err := <-w.result; err != nil || time.Since(began) < pass {
 			t.Errorf("after %v: %v", time.Since(began), err)
 		}
 	}))

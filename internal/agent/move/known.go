@@ -97,7 +97,7 @@ func (m monitor) catchUp(ctx context.Context, jobs []block.Mirror) (late []block
 				return fmt.Errorf("send changed disk blocks to the target: %w", err)
 			}
 			job.Identical = true
-			if err := m.startMirror(ctx, job); err != nil {
+			if err := m.block().StartMirrors(ctx, job); err != nil {
 				return err
 			}
 		}

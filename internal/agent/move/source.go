@@ -103,10 +103,10 @@ type source struct {
 	to    PrepareAnswer
 	cause error // the first error
 
-	seen    model.MigrationProgress // the newest
-	follows bool                    // the observer looks after the target node alone
-	silent  bool                    // QEMU did not answer when it was looked at last
-	asked   time.Time               // when the target was asked last whether it is alive
+	seen     model.MigrationProgress // the newest
+	follows  bool                    // the observer looks after the target node alone
+	silent   bool                    // QEMU did not answer when it was looked at last
+	blocking bool                    // the guest's writes wait for the target's disks
 
 	events      <-chan qmp.Event
 	unsubscribe context.CancelFunc

@@ -10,8 +10,10 @@ type (
 		Copied int64 // bytes
 		Left   int64 // bytes that are on their way, or were written since
 		Ready  bool
+		// Background says that the guest's writes do not wait for the target yet.
+		Background bool
 	}
-	// Mirror begins to copy the disks; from then on the guest writes to both. → Done, Failed.
+	// Mirror begins to copy the disks. → Done, Failed.
 	Mirror struct{ Bandwidth int64 }
 	// HandDisks ends the copies, which are whole because the guest stands still, and lets QEMU send the rest of the memory. → Done, Failed.
 	HandDisks struct{}
@@ -21,7 +23,7 @@ func (Mirrored) event()   {}
 func (Mirror) action()    {}
 func (HandDisks) action() {}
 
-// diskStall is how long nothing of the disks may be copied at first, and with a limit of bandwidth, which may let a piece through only every few seconds. Otherwise Config.StallLimit holds: the guest's writes wait for the target, too.
+// diskStall is how long nothing of the disks may be copied in the first pass, and with a limit of bandwidth, which may let a piece through only every few seconds. Otherwise Config.StallLimit holds: the guest's writes wait for the target, too.
 const diskStall = time.Minute
 
 func (s Source) prepared(now time.Duration) (Source, []Action) {
@@ -38,8 +40,7 @@ func (s Source) transfer(now time.Duration) (Source, []Action) {
 }
 
 func (s Source) mirrored(now time.Duration, m Mirrored) (Source, []Action) {
-	s.heard = now
-	// While QEMU clears the target's disk it says that nothing was copied and nothing is left.
+	s.heard, s.background = now, m.Background
 	if m.Copied != s.mirror || m.Left == 0 && (m.Copied > 0 || s.Phase != PhaseDisks) {
 		s.mirror, s.flowed = m.Copied, now
 	}
@@ -69,7 +70,7 @@ func (s Source) disksStalled(now time.Duration) bool {
 }
 
 func (s Source) diskLimit() time.Duration {
-	if s.mirror > 0 && s.Config.DiskBandwidth == 0 {
+	if !s.background && s.mirror > 0 && s.Config.DiskBandwidth == 0 {
 		return s.Config.StallLimit
 	}
 	return diskStall

@@ -609,12 +609,6 @@ func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t
 			{89 * time.Second, Tick{}, "disks:"},
 			{90 * time.Second, Tick{}, "settle: Settle"},
 		}},
-		"a volume is cleared for long": {begin, []talk{
-			{50 * time.Second, Alive{}, "disks:"},
-			{109 * time.Second, Mirrored{}, "disks:"},
-			{109 * time.Second, Tick{}, "disks:"},
-			{110 * time.Second, Tick{}, "settle: Settle"},
-		}},
 		// A copy that goes over slowly is looked at all the time; a QEMU that waits for the target answers nobody.
 		"QEMU does not respond": {begin, []talk{
 			{6 * time.Second, Mirrored{}, "disks:"},
@@ -653,10 +647,11 @@ func TestAGuestWhoseWritesWaitForASilentTargetIsNotKeptWaitingLong(t *testing.T)
 		{0, Done{}, "intent: WriteIntent"},
 		{0, Done{}, "prepare: Prepare"},
 		{0, Done{}, "disks: Mirror{Bandwidth:0}"},
-		{50 * time.Second, Mirrored{}, "disks:"},
-		{50 * time.Second, Tick{}, "disks:"}, // the volume is being cleared
-		{51 * time.Second, Mirrored{Copied: 1, Left: 2}, "disks:"},
-		{60 * time.Second, Mirrored{Copied: 1, Left: 2}, "disks:"},
+		{time.Second, Mirrored{Copied: 1, Left: 3, Background: true}, "disks:"},
+		{50 * time.Second, Mirrored{Copied: 1, Left: 3, Background: true}, "disks:"},
+		{50 * time.Second, Tick{}, "disks:"}, // no write waits yet
+		{51 * time.Second, Mirrored{Copied: 2, Left: 2}, "disks:"},
+		{60 * time.Second, Mirrored{Copied: 2, Left: 2}, "disks:"},
 		{60 * time.Second, Tick{}, "disks:"},
 		{61 * time.Second, Tick{}, "settle: Settle"},
 	})

@@ -32,10 +32,11 @@ type Source struct {
 	throttled int
 	logged    int // the newest round that has a line in the log
 
-	mirror int64         // bytes of disks copied
-	flowed time.Duration // when something of them came over last, or nothing was left
-	heard  time.Duration // when QEMU answered last
-	handed bool          // QEMU was told to send the rest, so from now on the target may have everything
+	mirror     int64         // bytes of disks copied
+	flowed     time.Duration // when something of them came over last, or nothing was left
+	heard      time.Duration // when QEMU answered last
+	background bool          // see Mirrored
+	handed     bool          // QEMU was told to send the rest, so from now on the target may have everything
 
 	split  bool // the switch to post-copy was asked for
 	copied bool // QEMU says that all of the memory was sent
@@ -82,8 +83,6 @@ func (s Source) Step(now time.Duration, ev Event) (Source, []Action) {
 		return s.stopped(now)
 	case Mirrored:
 		return s.mirrored(now, e)
-	case Alive:
-		s.flowed = now
 	case Migration:
 		return s.migration(now, e)
 	case Decided:

@@ -5,7 +5,7 @@
 // operation may use a disk; agent/arbiter does.
 //
 // Invariant: a mirror that becomes ready has every write of the guest, on every QEMU version. Start reading with
-// [Monitor.StartMirror].
+// [Monitor.StartMirrors].
 package block
 
 import (

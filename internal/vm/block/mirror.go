@@ -18,16 +18,13 @@ type Mirror struct {
 	ID string
 	// Source is the node that the guest writes.
 	Source string
-	// Target has all options of the target's top node, which the caller has added. StartMirror reopens it so that it
+	// Target has all options of the target's top node, which the caller has added. It is reopened so that it
 	// turns zeroes into holes. The caller reopens it before the guest uses it.
 	Target map[string]any
 	// Version is that of the running process.
 	Version qmp.Version
 	// Bandwidth limits the copy, in bytes per second. 0 is no limit.
 	Bandwidth int64
-	// Synchronous makes the guest's writes wait for the target from the start, and not only after
-	// [Monitor.Synchronize]. Before QEMU 8.2 they always do.
-	Synchronous bool
 	// Switch prepares the job for [Monitor.Complete]. Otherwise it ends with [Monitor.Detach].
 	Switch bool
 	// Identical says that the target already has the content of the source, so only new writes are copied. The caller
@@ -36,7 +33,8 @@ type Mirror struct {
 	// HidesBase says that Source is a raw node above an image that may have a backing file. It must be small, because
 	// it is copied while the guest is paused.
 	HidesBase bool
-	// Paused runs f while the guest is paused. Most mirrors start without it.
+	// Paused runs f while the guest is paused. It resumes the guest even if the context has ended. Most
+	// mirrors start without it.
 	Paused func(f func() error) error
 }
 
@@ -46,81 +44,116 @@ func (j Mirror) target(discard, detectZeroes string) map[string]any {
 	return options
 }
 
-// changesMode reports whether a mirror can become synchronous while it runs.
-func changesMode(v qmp.Version) bool { return v.AtLeast(8, 2) }
+// ChangesMode reports whether a mirror can start without making the guest wait for the target.
+func ChangesMode(v qmp.Version) bool { return v.AtLeast(8, 2) }
 
-// StartMirror starts a mirror. It may wait for the target to take the first data. After an error, the caller drops the
-// job. DESIGN.md explains the sequence.
-func (m Monitor) StartMirror(ctx context.Context, j Mirror) error {
-	if j.HidesBase && !j.Identical {
-		return j.Paused(func() error { return m.copyAndStart(ctx, j) })
+// pause runs f while the guest is paused, and limits how long that takes.
+func (j Mirror) pause(ctx context.Context, f func(context.Context, Mirror) error) error {
+	return j.Paused(func() error {
+		limited, cancel := context.WithTimeout(ctx, commandTimeout)
+		defer cancel()
+		err := f(limited, j)
+		if err != nil && ctx.Err() == nil && limited.Err() != nil {
+			return fmt.Errorf("the copy did not start within %s; check both storages and retry", commandTimeout)
+		}
+		return err
+	})
+}
+
+// StartMirrors starts mirrors, and waits for their targets to take the first data. The guest's writes do not wait for
+// the targets until [Monitor.BlockWrites], except before QEMU 8.2. After an error, the caller drops the jobs. DESIGN.md
+// explains the sequence.
+func (m Monitor) StartMirrors(ctx context.Context, all ...Mirror) error {
+	var held []string // until all have started: each graph change blocks QEMU while another job has requests in flight
+	for _, j := range all {
+		var err error
+		switch {
+		case j.Identical:
+			err = m.startIdentical(ctx, j)
+		case j.HidesBase:
+			err = j.pause(ctx, m.copyAndStart)
+		case !ChangesMode(j.Version): // the guest's writes would reach the target while it is being reopened
+			held, err = append(held, j.ID), j.pause(ctx, m.startHeld)
+		default:
+			held, err = append(held, j.ID), m.startHeld(ctx, j)
+		}
+		if err != nil {
+			return m.explain(ctx, j.ID, err)
+		}
 	}
-	version := qemubug.Version(j.Version)
-	if j.Identical || !qemubug.MirrorStartLoss.Affects(version) && !qemubug.MirrorStartCrash.Affects(version) {
-		if err := m.Reopen(ctx, j.target("unmap", "unmap")); err != nil {
+	for _, id := range held {
+		if _, err := m.advance(ctx, "job-resume", id, Running, Ready); err != nil {
 			return err
 		}
-		return m.start(ctx, j, j.Bandwidth, j.Synchronous)
 	}
-	if err := m.Reopen(ctx, j.target("ignore", "off")); err != nil {
+	return nil
+}
+
+func (m Monitor) startIdentical(ctx context.Context, j Mirror) error {
+	if err := m.Reopen(ctx, j.target("unmap", "unmap")); err != nil {
 		return err
 	}
-	both := func() error {
-		if err := m.startSlowly(ctx, j); err != nil {
-			return err
-		}
-		return m.explain(ctx, j.ID, m.release(ctx, j))
-	}
-	if !changesMode(j.Version) { // the guest's writes would reach the target while it is being reopened
-		return j.Paused(both)
-	}
-	return both()
+	return m.start(ctx, j, "none", j.Bandwidth)
 }
 
 // copyAndStart copies the source with a backup job, which also reads what seems unallocated, and mirrors new writes.
 func (m Monitor) copyAndStart(ctx context.Context, j Mirror) error {
-	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
-	defer cancel()
 	args := map[string]any{"device": j.Source, "target": j.Target["node-name"], "sync": "full"}
 	if err := m.copy(ctx, j.ID, args); err != nil {
 		return fmt.Errorf("copy %s: %w", j.Source, err)
 	}
-	j.Identical = true
-	return m.StartMirror(ctx, j)
+	return m.startIdentical(ctx, j)
 }
+
+// startHeld starts a full mirror that records all writes, and leaves the job paused.
+func (m Monitor) startHeld(ctx context.Context, j Mirror) error {
+	err := m.Reopen(ctx, j.target("ignore", "off"))
+	switch {
+	case err != nil:
+	case j.mayScan() && qemubug.MirrorStartLoss.Affects(qemubug.Version(j.Version)):
+		err = j.pause(ctx, m.startSlowly)
+	default:
+		err = m.startSlowly(ctx, j)
+	}
+	if err != nil {
+		return err
+	}
+	// A reopen blocks all of QEMU until the target has completed its requests. A paused job has none.
+	if _, err := m.advance(ctx, "job-pause", j.ID, "paused", "standby"); err != nil {
+		return err
+	}
+	if err := m.Reopen(ctx, j.target("unmap", "unmap")); err != nil {
+		return err
+	}
+	return m.setSpeed(ctx, j.ID, j.Bandwidth)
+}
+
+// mayScan reports whether QEMU may scan the source even if the target cannot unmap.
+func (j Mirror) mayScan() bool { return j.Version.AtLeast(10, 1) }
 
 // startSlowly starts a mirror that stops after one buffer, and returns when it records all writes.
 func (m Monitor) startSlowly(ctx context.Context, j Mirror) error {
-	var first Job
-	start := func() (err error) {
-		if err = m.start(ctx, j, 1, false); err == nil {
-			first, err = m.await(ctx, j.ID, func(j Job) bool { return j.Total > 0 || j.Status == Ready })
-		}
+	size, err := m.Size(ctx, j.Source)
+	if err != nil {
 		return err
 	}
-	if j.Version.AtLeast(10, 1) { // it scans the source even if the target cannot unmap
-		return j.Paused(start)
+	if err := m.start(ctx, j, "full", 1); err != nil {
+		return err
 	}
-	size, err := m.Size(ctx, j.Source)
-	if err == nil {
-		err = start()
-	}
-	if err == nil && first.Total < size {
+	first, err := m.await(ctx, j.ID, func(j Job) bool { return j.Total > 0 || j.Status == Ready })
+	if err == nil && first.Total < size && !j.mayScan() {
 		return fmt.Errorf("QEMU %s did not mark the whole disk for copying and could lose writes; retry while the "+
 			"guest is stopped", j.Version)
 	}
 	return err
 }
 
-func (m Monitor) start(ctx context.Context, j Mirror, speed int64, synchronous bool) error {
+func (m Monitor) start(ctx context.Context, j Mirror, sync string, speed int64) error {
 	args := map[string]any{
-		"job-id": j.ID, "device": j.Source, "target": j.Target["node-name"], "sync": "full", "speed": speed,
+		"job-id": j.ID, "device": j.Source, "target": j.Target["node-name"], "sync": sync, "speed": speed,
 		"auto-finalize": !j.Switch, "auto-dismiss": false,
 	}
-	if j.Identical {
-		args["sync"] = "none"
-	}
-	if synchronous || !changesMode(j.Version) {
+	if !ChangesMode(j.Version) {
 		args["copy-mode"] = "write-blocking"
 	}
 	if j.Bandwidth > 0 {
@@ -129,39 +162,23 @@ func (m Monitor) start(ctx context.Context, j Mirror, speed int64, synchronous b
 	return m.do(ctx, "blockdev-mirror", args, nil)
 }
 
-// release gives a mirror that records all writes the settings that its caller requested.
-func (m Monitor) release(ctx context.Context, j Mirror) error {
-	// A reopen blocks all of QEMU until the target has completed its requests. A paused job has none.
-	if _, err := m.advance(ctx, "job-pause", j.ID, "paused", "standby"); err != nil {
-		return err
-	}
-	if err := m.Reopen(ctx, j.target("unmap", "unmap")); err != nil {
-		return err
-	}
-	if err := m.setSpeed(ctx, j.ID, j.Bandwidth); err != nil {
-		return err
-	}
-	if _, err := m.advance(ctx, "job-resume", j.ID, Running, Ready); err != nil {
-		return err
-	}
-	if j.Synchronous && changesMode(j.Version) {
-		return m.blockWrites(ctx, j.ID)
-	}
-	return nil
-}
-
 func (m Monitor) setSpeed(ctx context.Context, id string, speed int64) error {
 	return m.do(ctx, "block-job-set-speed", map[string]any{"device": id, "speed": speed}, nil)
 }
 
-func (m Monitor) blockWrites(ctx context.Context, id string) error {
+// BlockWrites makes the guest's writes wait for the target, so that the mirror catches up however busy the guest is. It
+// is idempotent.
+func (m Monitor) BlockWrites(ctx context.Context, id string, v qmp.Version) error {
+	if !ChangesMode(v) {
+		return nil
+	}
 	return m.do(ctx, "block-job-change", map[string]any{"id": id, "type": "mirror", "copy-mode": "write-blocking"}, nil)
 }
 
-// Synchronize makes the guest's writes wait for the target of a ready mirror, ends the bandwidth limit, and reports
-// whether source and target are identical yet. It is idempotent.
+// Synchronize is BlockWrites for a ready mirror. It also ends the bandwidth limit, and reports whether
+// source and target are identical yet. It is idempotent.
 func (m Monitor) Synchronize(ctx context.Context, id string, v qmp.Version) (identical bool, err error) {
-	if !changesMode(v) {
+	if !ChangesMode(v) {
 		return true, nil
 	}
 	type state struct {
@@ -173,7 +190,7 @@ func (m Monitor) Synchronize(ctx context.Context, id string, v qmp.Version) (ide
 		return err == nil, err
 	}
 	if err = m.setSpeed(ctx, id, 0); err == nil {
-		err = m.blockWrites(ctx, id)
+		err = m.BlockWrites(ctx, id, v)
 	}
 	return false, m.explain(ctx, id, err)
 }

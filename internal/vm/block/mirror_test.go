@@ -62,7 +62,7 @@ func TestAMirrorHasTheWritesOfItsStartAndStaysThin(t *testing.T) {
 		change       func(*block.Mirror)
 	}{
 		{"to qcow2", "qcow2", func(*block.Mirror) {}},
-		{"synchronous", "raw", func(m *block.Mirror) { m.Synchronous = true }},
+		{"as on QEMU 10.1", "raw", func(m *block.Mirror) { m.Version = qmp.Version{Major: 10, Minor: 1} }},
 		{"with a limit that holes do not count toward", "raw", func(m *block.Mirror) { m.Bandwidth = 64 << 20 }},
 		{"as on QEMU 7.2", "qcow2", func(m *block.Mirror) { m.Version = qmp.Version{Major: 7, Minor: 2} }},
 	} {
@@ -94,7 +94,7 @@ func TestAMirrorHasTheWritesOfItsStartAndStaysThin(t *testing.T) {
 					}
 				}
 			})
-			testutil.Must(t, d.StartMirror(ctx, m))
+			testutil.Must(t, d.StartMirrors(ctx, m))
 			testutil.Eventually(t, "the guest has written during the copy", func() bool {
 				return testutil.Value(d.Job(ctx, m.ID))(t).Done > 0 && clusters.Load() > 10
 			})
@@ -117,7 +117,7 @@ func TestAMirrorHasTheWritesOfItsStartAndStaysThin(t *testing.T) {
 func TestAMirrorReportsATargetThatFailsAtOnce(t *testing.T) {
 	d, ctx := startDaemon(t), t.Context()
 	m := d.newMirror("raw", map[string]any{"event": "none", "iotype": "write-zeroes", "errno": int(syscall.ENOSPC)})
-	err := d.StartMirror(ctx, m)
+	err := d.StartMirrors(ctx, m)
 	if err == nil {
 		err = errors.New(d.awaitJob(block.Concluded).Error)
 	}
@@ -144,7 +144,7 @@ func TestATargetIsNotReopenedWhileGuestWritesReachIt(t *testing.T) {
 	m := d.newMirror("qcow2")
 	for _, m.Version = range []qmp.Version{{Major: 7, Minor: 2}, {Major: 8, Minor: 1}, d.conn.Version()} {
 		paused, synchronous := false, false
-		m.Synchronous, m.Paused = true, func(f func() error) error {
+		m.Paused = func(f func() error) error {
 			paused = true
 			defer func() { paused = false }()
 			return f()
@@ -155,9 +155,9 @@ func TestATargetIsNotReopenedWhileGuestWritesReachIt(t *testing.T) {
 				return fmt.Errorf("unsafe reopen on QEMU %s", m.Version)
 			}
 			return nil
-		}}).StartMirror(ctx, m))
-		if !synchronous {
-			t.Errorf("the mirror is not synchronous on QEMU %s", m.Version)
+		}}).StartMirrors(ctx, m))
+		if synchronous == block.ChangesMode(m.Version) {
+			t.Errorf("on QEMU %s, writes wait for the target from the start: %v", m.Version, synchronous)
 		}
 		testutil.Must(t, d.Drop(ctx, m.ID))
 	}
@@ -166,7 +166,6 @@ func TestATargetIsNotReopenedWhileGuestWritesReachIt(t *testing.T) {
 func TestAnInterruptedStartCanBeDropped(t *testing.T) {
 	d, ctx := startDaemon(t), t.Context()
 	m := d.newMirror("raw")
-	m.Version = qmp.Version{Major: 7, Minor: 2} // it takes all steps, whichever version is installed
 	for _, command := range []string{"blockdev-mirror", "job-pause", "block-job-set-speed", "job-resume"} {
 		exiting := hooked{d.conn, func(next string, _ any) error {
 			if next == command {
@@ -174,7 +173,7 @@ func TestAnInterruptedStartCanBeDropped(t *testing.T) {
 			}
 			return nil
 		}}
-		if err := block.Of(exiting).StartMirror(ctx, m); !errors.Is(err, qmp.ErrClosed) {
+		if err := block.Of(exiting).StartMirrors(ctx, m); !errors.Is(err, qmp.ErrClosed) {
 			t.Fatalf("before %s: %v", command, err)
 		}
 		testutil.Must(t, d.Drop(ctx, m.ID))
@@ -183,4 +182,22 @@ func TestAnInterruptedStartCanBeDropped(t *testing.T) {
 	if _, err := d.Size(ctx, "target"); err == nil {
 		t.Error("the target is still in use")
 	}
+}
+
+func TestNoMirrorRunsWhileAnotherOneStarts(t *testing.T) {
+	d, ctx := startDaemon(t), t.Context()
+	first := d.newMirror("raw")
+	second := first
+	second.ID, second.Source = "second", "source2"
+	second.Target = map[string]any{"driver": "null-co", "node-name": "target2"}
+	testutil.Must(t, d.AddNode(ctx, map[string]any{"driver": "null-co", "node-name": second.Source}))
+	testutil.Must(t, d.AddNode(ctx, second.Target))
+	testutil.Must(t, block.Of(hooked{d.conn, func(command string, _ any) error {
+		job, err := d.Job(ctx, first.ID)
+		if strings.HasPrefix(command, "blockdev-") && job.Status != "" && job.Status != "paused" {
+			return fmt.Errorf("%s while the first job is %s", command, job.Status)
+		}
+		return err
+	}}).StartMirrors(ctx, first, second))
+	d.awaitJob(block.Ready)
 }

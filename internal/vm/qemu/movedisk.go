@@ -78,14 +78,14 @@ func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 	if err != nil {
 		return err
 	}
-	return block.Of(p).StartMirror(ctx, block.Mirror{
+	return block.Of(conn).StartMirrors(ctx, block.Mirror{ // p.Execute allows too little time for a flush
 		ID: moveJob(to), Source: from.Node(), Target: topNode(begun), Version: conn.Version(),
 		Bandwidth: storage.Bandwidth(ctx), Switch: true, HidesBase: from.HidesBase(),
 		Paused: func(f func() error) error {
 			if err := p.hold(ctx, to); err != nil {
 				return err
 			}
-			if err := errors.Join(f(), p.unhold(ctx, *p.Moving())); err != nil {
+			if err := errors.Join(f(), p.unhold(context.WithoutCancel(ctx), *p.Moving())); err != nil {
 				return err
 			}
 			return p.noteMove(&Move{To: to})

@@ -9,12 +9,13 @@ import (
 // A disk that each node has for itself, as QEMU 10 copies it to another process over NBD. In the room it is one number: which state of the guest
 // was the last whose writes it has.
 
-// diskCopy is a blockdev-mirror in the mode write-blocking.
+// diskCopy is a blockdev-mirror.
 type diskCopy struct {
 	id     string
 	target *QEMU
 	status string // as query-jobs says
 	reason string
+	blocks bool // its mode is write-blocking
 	lacks  bool // it copies what is written from now on, and the target lacked something
 }
 
@@ -154,7 +155,14 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 			r.wg.Add(1)
 			go q.fill(q.copy, a.Sync)
 		}
-	case "blockdev-reopen", "block-job-set-speed", "block-job-change":
+	case "blockdev-reopen", "block-job-set-speed":
+	case "block-job-change", "query-block-jobs":
+		c := q.copyLocked()
+		if c == nil {
+			return []any{}, true, nil
+		}
+		c.blocks = c.blocks || command == "block-job-change"
+		return []any{map[string]any{"device": c.id, "actively-synced": c.blocks && c.status == "ready"}}, true, nil
 	case "job-pause", "job-resume":
 		c := q.copyLocked()
 		if c == nil || c.status == "concluded" {
