@@ -196,7 +196,7 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 		case strings.Contains(line, "ACTION: reconnect"):
 			u.lab("link n2 all up")
 		}
-	}, "--only migration-idle,quorum-link,recovery-cable,recovery-hang,storage-tank-integrity --faults bmc,manual --node n2")
+	}, "--only migration-idle,quorum-link,recovery-cable,recovery-hang,storage-tank-recovery --faults bmc,manual --node n2")
 	if code != 0 {
 		t.Fatalf("exit status %d:\n%s", code, text)
 	}
@@ -211,9 +211,34 @@ func TestAStudyUsesAClusterThroughItsAPIAndBMCsAndLeavesNothing(t *testing.T) {
 	mustHaveMeasured(t, s, "quorum-link", result.MajorityPct)
 	mustHaveMeasured(t, s, "recovery-cable", result.DetectionS, result.FencingS, result.BootS)
 	mustHaveMeasured(t, s, "recovery-hang", result.RecoveryS, result.Acknowledged)
-	mustHaveMeasured(t, s, "storage-tank-integrity-migration", result.DowntimeMS, result.IntegrityAcknowledged)
-	mustHaveMeasured(t, s, "storage-tank-integrity-recovery", result.RecoveryS, result.Lost, result.LostS, result.IntegrityLost)
+	mustHaveMeasured(t, s, "storage-tank-recovery", result.RecoveryS, result.Lost, result.LostS)
 	if log := testutil.Value(os.ReadFile(filepath.Join(out, "logs", "n1.log")))(t); len(log) < 2 {
 		t.Error("the log of n1 is empty")
+	}
+}
+
+func TestAStudyChecksDiskIntegrityOnAClusterAndLeavesNothing(t *testing.T) {
+	u := newUpLab(t, "disks")
+	u.up("--storage zfs")
+	u.lab("exec n1 -- sauh vm migrate 100 --to n3 --online")
+	nodes := testutil.Value(testutil.Value(lab.Open(t.Context(), u.name))(t).Status(t.Context()))(t).Nodes
+	out, fenceFile := t.TempDir(), filepath.Join(t.TempDir(), "fence.cfg")
+	u.lab("exec n1 -- sauh ha fence file >" + fenceFile)
+	argv := append(u.logInFromRoom(), strings.Fields("study run --cluster --address 10.10.1.200/24 --runs 1 --memory 256 "+
+		"--only storage-tank-integrity --faults bmc --node n2 --yes --fence-config "+fenceFile+" --out "+out+
+		" --guest-binary "+testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t))...)
+	if text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil, argv...); code != 0 {
+		t.Fatalf("exit status %d:\n%s", code, text)
+	}
+	s := testutil.Value(result.Load(out))(t)
+	mustHaveMeasured(t, s, "storage-tank-integrity-migration", result.DowntimeMS, result.IntegrityAcknowledged)
+	e := mustHaveMeasured(t, s, "storage-tank-integrity-recovery", result.RecoveryS, result.IntegrityLost)
+	if w := result.IntegrityOf(e); w.Corrupt != 0 || w.Lost >= w.Acknowledged || s.Verdicts()[0].Loss().Outcome != result.Missed {
+		t.Errorf("got %+v, want the loss of only the last writes", w)
+	}
+	for _, n := range nodes {
+		if text := u.lab("exec " + n.Node + " -- sauh storage content tank"); strings.Contains(text, "9000") {
+			t.Errorf("the study left a volume on %s:\n%s", n.Node, text)
+		}
 	}
 }

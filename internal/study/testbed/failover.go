@@ -65,7 +65,12 @@ func (b *Bed) PrepareFault(ctx context.Context, g *Guest, leader bool) (string, 
 		func() error { return b.Bring(ctx, g, node) },
 		func() error { return b.Protect(ctx, g) },
 		func() error { return b.StartLedger(ctx, g) },
-		func() error { return b.Scatter(ctx, g) },
+		func() error {
+			if err := b.Scatter(ctx, g); err != nil || !g.spec.Integrity {
+				return err
+			}
+			return b.Replicate(ctx, g, false) // the replica must be of an instant at which the writers were running
+		},
 		func() error { return b.Replicate(ctx, g, true) },
 	} {
 		if err := step(); err != nil {
