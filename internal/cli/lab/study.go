@@ -56,7 +56,7 @@ containers, disk integrity and KSM, and write a report, slides and the raw data 
 the experiments run in a three-node lab on this host, which requires root. With --cluster they run
 on the cluster of 'sauh login'.
 
-On two cores, --quick takes about 15 minutes; --list estimates the time. To resume an interrupted
+On two cores, --quick takes about 20 minutes; --list estimates the time. To resume an interrupted
 run, repeat the command.
 
 The exit status is 0 if no experiment failed, whatever the verdict on the criteria.`,

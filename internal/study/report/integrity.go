@@ -16,11 +16,14 @@ func (d *document) lossRemarks() (all []string) {
 	if !d.study.BothWorkloads {
 		return []string{d.ledgerOnly()}
 	}
-	var unchecked, corrupt []string
+	var unchecked, unrecovered, corrupt []string
 	for _, v := range d.study.Verdicts() {
 		ledger, integrity := v.Loss().Workloads[0], v.Loss().Workloads[1]
 		if ledger.Outcome == result.Met && integrity.Outcome == result.NotMeasured {
 			unchecked = append(unchecked, d.storageName(v.Storage))
+		}
+		if ledger.Outcome == result.NotMeasured && integrity.Outcome == result.NotMeasured && integrity.Acknowledged > 0 {
+			unrecovered = append(unrecovered, d.storageName(v.Storage))
 		}
 		if ledger.Corrupt+integrity.Corrupt > 0 {
 			corrupt = append(corrupt, d.storageName(v.Storage))
@@ -28,6 +31,10 @@ func (d *document) lossRemarks() (all []string) {
 	}
 	if corrupt != nil {
 		all = append(all, d.t("A disk was corrupted (%s).", "Ada disk yang rusak (%s).", d.join(corrupt)))
+	}
+	if unrecovered != nil {
+		all = append(all, d.t("%s: migration lost no data, but the verdict also needs a recovery.",
+			"%s: migrasi tidak menghilangkan data, tetapi penilaian juga memerlukan pemulihan.", d.join(unrecovered)))
 	}
 	if unchecked != nil {
 		all = append(all, d.t(
@@ -53,7 +60,9 @@ func (d *document) lossCell(c result.Criterion) string {
 		lost, corrupt = lost+float64(w.Lost), corrupt+float64(w.Corrupt)
 	}
 	text := d.t("%s of %s lost", "%s dari %s hilang", lost, float64(c.N))
-	if corrupt > 0 {
+	if corrupt > 0 && lost == 0 {
+		text = d.t("%s corrupt", "%s rusak", corrupt)
+	} else if corrupt > 0 {
 		text += d.t(", %s corrupt", ", %s rusak", corrupt)
 	}
 	if !d.study.BothWorkloads {
@@ -70,12 +79,12 @@ func (d *document) integrity(all []*result.Experiment) section {
 	d.answerIntegrity(&sec, all)
 	storage := d.t("Storage", "Penyimpanan")
 	rows := [][]string{{
-		storage, d.t("Writes", "Penulisan"), d.t("Lost writes", "Penulisan hilang"),
+		storage, d.t("Writes", "Penulisan"), d.t("Last writes lost", "Penulisan terakhir hilang"),
 		d.t("Corrupt blocks", "Blok rusak"), d.t("Finding", "Temuan"),
 	}}
 	details := [][]string{{
 		storage, "Guest", d.t("Event", "Peristiwa"), "n", "Disk (GiB)", d.t("Interruption", "Jeda layanan"),
-		d.t("Lost writes", "Penulisan hilang"), d.t("Finding", "Temuan"),
+		d.t("Last writes lost", "Penulisan terakhir hilang"), d.t("Finding", "Temuan"),
 	}}
 	for _, s := range d.study.Environment.Storages {
 		on := slices.DeleteFunc(slices.Clone(all), func(e *result.Experiment) bool { return e.Storage != s.Name })
@@ -148,14 +157,14 @@ func (d *document) answerIntegrity(sec *section, all []*result.Experiment) {
 		return d.join(names)
 	}
 	if w.Corrupt > 0 {
-		sec.say(d.t("No. %s found %s (%s).", "Tidak. %s menemukan %s (%s).",
+		sec.say(d.t("No: %s found %s (%s).", "Tidak: %s menemukan %s (%s).",
 			checks, d.count(w.Corrupt, "corrupt block", "blok rusak"), where(result.IntegrityCorrupt)))
 	}
 	switch {
 	case w.Corrupt > 0:
 	case w.Lost > 0:
-		sec.say(d.t("%s found no corruption, but the last writes were lost (%s): %s in total.",
-			"%s tidak menemukan kerusakan, tetapi penulisan terakhir hilang (%s): seluruhnya %s.",
+		sec.say(d.t("%s found no corruption, but the last writes were lost (%s): %s of the integrity workload.",
+			"%s tidak menemukan kerusakan, tetapi penulisan terakhir hilang (%s): %s pada beban integritas.",
 			checks, where(result.IntegrityLost), float64(w.Lost)))
 	case w.Outcome == result.Inconclusive:
 		sec.say(d.t("The run does not show it: a trial failed before its disk had been read back.",

@@ -28,8 +28,8 @@ func TestTheReportTellsLossFromCorruption(t *testing.T) {
 	}
 	cases := map[string][]result.Trial{
 		"Ceph met all four criteria":                                checked(0, 0),
-		"no corruption, but the last writes were lost (Ceph): 7 in": checked(7, 0),
-		"No. 1 check found 2 corrupt blocks (Ceph)":                 checked(0, 2),
+		"no corruption, but the last writes were lost (Ceph): 7 of": checked(7, 0),
+		"No: 1 check found 2 corrupt blocks (Ceph)":                 checked(0, 2),
 		"a trial failed before its disk had been read back":         append(checked(0, 0), result.Trial{Error: "x"}),
 		"Ceph: the ledger lost nothing, but the verdict also needs": nil,
 	}
