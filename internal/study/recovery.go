@@ -48,7 +48,9 @@ func (r *runner) checkBystanders(ctx context.Context, failed *testbed.Guest, t *
 			err = r.checkLedger(ctx, g, &own)
 		}
 		if err != nil { // the verdict must see its loss, or that it was not checked
-			delete(t.Values, result.Lost)
+			if t.Values[result.Lost] == 0 {
+				delete(t.Values, result.Lost)
+			}
 			for name, v := range own.Values {
 				t.Set(name, t.Values[name]+v)
 			}

@@ -202,7 +202,7 @@ func (l language) definitions(integrity bool) []journal.Definition {
 			"A container uses a file. After each migration or power cut, the guest reads these blocks and the old data "+
 			"back, and each is compared with what the acknowledgments allow. "+
 			"After a restart, only flushed writes must be present.",
-		"Beberapa penulis paralel menimpa, menolkan, membuang (discard), dan mem-flush blok yang tersebar pada disk sparse "+
+		"Beberapa penulis serentak menimpa, menolkan, membuang (discard), dan mem-flush blok yang tersebar pada disk sparse "+
 			"berisi data lama. Kontainer memakai sebuah berkas. Setelah setiap migrasi atau pemadaman, guest membaca kembali "+
 			"blok tersebut beserta data lama, dan masing-masing dibandingkan dengan isi yang sah menurut konfirmasi. "+
 			"Setelah guest dimulai ulang, hanya penulisan yang sudah "+

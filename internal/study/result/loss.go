@@ -21,7 +21,7 @@ type Evidence struct {
 // judgeLoss is met only if each workload of the study is.
 func (s *Study) judgeLoss(all []*Experiment) Criterion {
 	c := Criterion{Name: "data_loss", Target: "0", Unit: "writes", Outcome: Met}
-	if c.Workloads = []Evidence{judgeLedger(all)}; s.BothWorkloads {
+	if c.Workloads = []Evidence{s.judgeLedger(all)}; s.BothWorkloads {
 		c.Workloads = append(c.Workloads, judgeIntegrity(all))
 	}
 	damaged, measured := 0, Observed(RecoveryS, all...).N > 0
@@ -37,9 +37,12 @@ func (s *Study) judgeLoss(all []*Experiment) Criterion {
 }
 
 // judgeLedger needs a guest that lost its node: migrations alone would acquit asynchronous replication.
-func judgeLedger(all []*Experiment) Evidence {
+func (s *Study) judgeLedger(all []*Experiment) Evidence {
 	w := Evidence{Name: LedgerWorkload, Acknowledged: sum(Acknowledged, all), Lost: sum(Lost, all), Corrupt: sum(Wrong, all)}
-	writes := func(e *Experiment) bool { return e.InjectsFaults() || e.Load != "" && e.Load != Idle }
+	// Results with only the ledger keep their released verdict, which ignores a migration that failed before its check.
+	writes := func(e *Experiment) bool {
+		return e.InjectsFaults() || s.BothWorkloads && e.Load != "" && e.Load != Idle
+	}
 	w.Outcome = outcome(w.Lost+w.Corrupt == 0, failedWithout(all, Lost, writes))
 	if w.Acknowledged == 0 || Observed(RecoveryS, all...).N == 0 {
 		w.Outcome = worse(w.Outcome, NotMeasured)

@@ -41,6 +41,10 @@ func TestNoDataLostNeedsBothWorkloads(t *testing.T) {
 		"a disk was unreadable": {func(s *Study) {
 			s.Experiments[2].Trials = append(s.Experiments[2].Trials, Trial{Error: "x", Values: values{Lost: 0}})
 		}, Inconclusive},
+		"a released result with a failed migration": {func(s *Study) {
+			s.BothWorkloads, s.Experiments = false, s.Experiments[:2]
+			s.Experiments[0].Load, s.Experiments[0].Trials = Writes, []Trial{{Error: "x"}}
+		}, Met},
 		"a ledger was unreadable after a migration": {func(s *Study) {
 			s.Experiments[0].Load, s.Experiments[0].Trials = Writes, []Trial{{Error: "x"}}
 		}, Inconclusive},
