@@ -35,7 +35,7 @@ var integrityRows = []integrityRow{
 	{"zfs", "tank", "raw", 256 * units.MiB, "scsi1", webOptions},
 	{"ct-local", "own", "qcow2", 2 * units.GiB, "mp0", ",mp=/data,backup=1"},
 	{"ct-shared", "nas", "raw", 2 * units.GiB, "mp0", ",mp=/data,backup=1"},
-	{"ct-ceph", "fast", "raw", 256 * units.MiB, "mp0", ",mp=/data,backup=1"},
+	{"ct-ceph", "fast", "raw", units.GiB, "mp0", ",mp=/data,backup=1"},
 	{"ct-zfs", "tank", "raw", 256 * units.MiB, "mp0", ",mp=/data,backup=1"},
 }
 
@@ -69,6 +69,7 @@ func (row integrityRow) operations() []integrityOperation {
 		{"offline", row.isLocal(), (*subject).migrateOffline},
 		{"backup", true, (*subject).backUp},
 		{"replicated", replicas, (*subject).migrateToReplica},
+		{"linked", snapshots && row.isVM() && !row.isLocal(), (*subject).linkedClone},
 		{"failover", replicas || !row.isLocal(), (*subject).failOver}, // last, because it leaves a node off
 	}
 }

@@ -43,6 +43,9 @@ func newSubject(r *room, row integrityRow) *subject {
 	if row.isVM() {
 		s.storage, s.diskOptions = row.storage, "format="+row.format+","
 		s.params = map[string]string{"scsihw": "virtio-scsi-single", "boot": "order=virtio0", row.disk: s.newVolume()}
+		if row.storage == "vms" || row.storage == "fast" { // saved memory needs a file
+			s.params["vmstatestorage"] = "nas"
+		}
 		s.On(s.node)
 	} else {
 		r.Must("n1", "storage set own --content images,rootdir --format qcow2")
@@ -291,6 +294,7 @@ func (s *subject) mustBeThin() {
 	}
 	// Add the metadata of qcow2, and the first buffer of a mirror or a container's file system.
 	limit := s.data.UsedBytes()/integrity.ClusterSize*perCluster + v.Size/4096 + 20*units.MiB
+	limit = min(limit, v.Size*3/4)
 	s.r.t.Logf("%s uses %d of %d MiB for %d MiB of data", v.ID, v.Used>>20, v.Size>>20, s.data.UsedBytes()>>20)
 	if v.Used == 0 || v.Used > limit {
 		s.r.t.Errorf("%s is not thin: it uses %d MiB, want at most %d", v.ID, v.Used>>20, limit>>20)

@@ -74,6 +74,9 @@ func (s *subject) migrateUnder(load integrity.Load) {
 		done := s.under(load, 0, func() { s.must("migrate 100 --online --to %s", s.other) })
 		s.r.Record("pause in a migration", done.LongestPause())
 		s.MustOnlyBeOn(s.other)
+		if s.row.isLocal() { // a slow machine may copy a replicated disk in full
+			s.r.t.Log(regexp.MustCompile(`disks copied \(.*\)`).FindString(s.lastTaskLog(s.node, "qmigrate")))
+		}
 	} else {
 		s.under(load, 1, func() { s.must("migrate 100 --restart --to %s", s.other) })
 	}
@@ -101,6 +104,21 @@ func (s *subject) mustHaveLeft() {
 }
 
 func (s *subject) clone() { s.copyMustHold(s.live("clone 100 101").instant) }
+
+// linkedClone replaces the guest with a linked clone of itself, and copies a disk whose old data is in the base.
+func (s *subject) linkedClone() {
+	s.renew()
+	for _, step := range []string{
+		"shutdown 100", "clone 100 102", "template 102", "destroy 100", "clone 102 100", "start 100",
+	} {
+		s.must("%s", step)
+	}
+	if v, _ := s.volume(s.id); v.Parent == "" {
+		s.r.t.Fatalf("%s is not a linked clone", v.ID)
+	}
+	s.clone()
+	s.move()
+}
 
 func (s *subject) hibernate() {
 	s.under(busyLoad, 0, func() {
@@ -152,7 +170,8 @@ func (s *subject) migrateToReplica() {
 	s.replicate()
 	s.r.SyncNow(s.node, "100-0")
 	s.migrateUnder(integrity.Load{Writers: 2, Rate: 24, NewClusters: 32})
-	s.under(busyLoad, 0, func() { s.r.TurnedTo("100-0", s.node, s.other) })
+	s.r.TurnedTo("100-0", s.node, s.other)
+	s.under(integrity.Load{Writers: 32, Rate: 1000, NewClusters: 1024}, 0, func() {})
 	s.migrateUnder(busyLoad)
 	s.r.TurnedTo("100-0", s.node, s.other)
 }
