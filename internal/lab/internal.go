@@ -4,12 +4,15 @@ import (
 	"context"
 	"fmt"
 	"os"
+	"os/exec"
 
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Internal runs the commands behind `sauh lab internal`, which the room starts
-// itself: room DIR, init, exec DIR NODE ARGV…, chassis DIR NODE WORDS…. It returns the exit status.
+// itself: room DIR, init, exec DIR NODE ARGV…, chassis DIR NODE WORDS…, zfs-fuse ARGS…. It returns the exit status.
 // A test binary that builds rooms must call it from TestMain when its arguments
 // start with "lab internal".
 func Internal(args []string) int {
@@ -34,6 +37,15 @@ func Internal(args []string) int {
 			return 1
 		}
 		return code
+	case command == "zfs-fuse":
+		// In each unmount, zfs-fuse calls sync(2) and serves nothing meanwhile. That deadlocks with the file system of
+		// a container on the pool.
+		path, err := exec.LookPath(command)
+		if err == nil {
+			err = sys.ExecWithoutSync(path, args)
+		}
+		fmt.Fprintln(os.Stderr, "sauh lab: start zfs-fuse:", err)
+		return 1
 	case command == "chassis" && len(args) >= 3:
 		answer, err := runChassis(context.Background(), args[1], args[2], args[3:])
 		if err != nil {

@@ -106,6 +106,22 @@ func (c Confinement) sockets() filter {
 	return f
 }
 
+// ExecWithoutSync replaces the process with a program in which sync(2) does nothing; fsync(2) still works. It requires
+// root, and returns only with an error, after which the caller must exit.
+func ExecWithoutSync(path string, argv []string) error {
+	var f filter
+	f.load(dataArchitecture)
+	f.unless(architecture(), allow)
+	f.load(dataNumber)
+	f.when(unix.BPF_JEQ, unix.SYS_SYNC, refuse(unix.EPERM))
+	f.end(allow)
+	runtime.LockOSThread()
+	if err := f.install(); err != nil {
+		return err
+	}
+	return unix.Exec(path, argv, unix.Environ())
+}
+
 // install puts the filter on the calling thread and whatever it starts.
 func (f filter) install() error {
 	program := unix.SockFprog{Len: uint16(len(f)), Filter: &f[0]}

@@ -6,7 +6,7 @@ package provision
 // ZFSScript is a shell script that starts zfs-fuse in a node and provides the pool "tank" in a file of 2 GiB. It
 // imports the pool if the file exists, as after a power loss, and creates it otherwise.
 const ZFSScript = `mkdir -p /run/zfs /run/lock/zfs /var/lib/zfs /etc/zfs && : >/etc/zfs/zfsrc && rm -f /var/lib/zfs/zpool.cache
-setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 &
+setsid sauh lab internal zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >/run/zfs/log 2>&1 &
 for i in $(seq 1000); do zpool list >/dev/null 2>&1 && break; kill -0 $! || exit; sleep 0.1; done
 if [ -e /var/lib/sauh/tank.img ]; then exec zpool import -f -d /var/lib/sauh tank; fi
 truncate -s 2G /var/lib/sauh/tank.img && zpool create -f -m /tank tank /var/lib/sauh/tank.img && zfs set atime=off tank`

@@ -6,7 +6,7 @@ if ! zpool list >/dev/null 2>&1; then
 	mkdir -p /run/zfs /run/lock/zfs /var/lib/zfs /etc/zfs
 	: >/etc/zfs/zfsrc              # Debian's settings cache file attributes for an hour
 	rm -f /var/lib/zfs/zpool.cache # it may name the host's pools
-	setsid zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >>/var/log/sauh/zfs-fuse.log 2>&1 &
+	setsid sauh lab internal zfs-fuse -n --no-kstat-mount -m 64 -a 0 -e 0 </dev/null >>/var/log/sauh/zfs-fuse.log 2>&1 &
 	for _ in $(seq 600); do
 		zpool list >/dev/null 2>&1 && break
 		sleep 0.1
