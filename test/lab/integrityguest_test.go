@@ -226,7 +226,9 @@ func (s *subject) copyMustHold(want integrity.Expectation) {
 	s.r.t.Helper()
 	s.checkImage(101)
 	disk := strings.Replace(s.row.disk, "1", "2", 1)
-	verify := func() (integrity.Report, error) { return s.data.VerifyCopy(s.r.ctx(patience), guestDevices[disk], want) }
+	verify := func() (integrity.Report, error) {
+		return s.data.VerifyCopy(s.r.ctx(patience), guestDevices[disk], want)
+	}
 	if s.row.isVM() {
 		s.must("disk reassign 101 %s 100 --as %s", s.row.disk, disk)
 		s.judge("copy", verify)
