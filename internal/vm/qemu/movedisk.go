@@ -201,6 +201,9 @@ func (p *Process) settleMoved(ctx context.Context, to Disk) error {
 		}
 	}
 	err := p.reopen(ctx, to)
+	if refused(err) { // QEMU does not reopen an RBD node, but the size limit is in the top node
+		err = block.Of(p).Reopen(ctx, topNode(to))
+	}
 	if refused(err) {
 		to, err = p.begun(ctx, to, to.Node())
 	}
