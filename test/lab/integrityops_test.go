@@ -65,6 +65,12 @@ func (s *subject) snapshotWithMemory() {
 
 func (s *subject) migrate() {
 	s.renew()
+	if s.row.storage == "vms" && s.row.format == "qcow2" { // the target would not see the clusters that the source appends
+		s.under(busyLoad, 0, func() {
+			s.r.Refused(s.node, "vm migrate 100 --online --to "+s.other, "would lose writes", "--format raw")
+		})
+		return
+	}
 	s.migrateUnder(s.mirrorLoad())
 	s.mustHaveLeft()
 }
