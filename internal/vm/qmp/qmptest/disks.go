@@ -241,9 +241,11 @@ func (q *QEMU) awaitWord() {
 	}
 	word := q.mig.word
 	r.mu.Unlock()
-	select {
-	case <-word:
-	case <-q.quit:
+	if word != nil { // otherwise the command has arrived already
+		select {
+		case <-word:
+		case <-q.quit:
+		}
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
