@@ -71,6 +71,12 @@ export interface Containers {
   apparmor: boolean;
 }
 
+export interface Defect {
+  code: string;
+  text: string;
+  guests: number[] | null;
+}
+
 export interface Disk {
   name: string;
   failed?: string;
@@ -420,6 +426,7 @@ export interface Node {
   rivals?: string[];
   lvm_unfiltered?: boolean;
   containers?: Containers;
+  qemu_defects?: Defect[];
   settings?: Complaint[];
 }
 
