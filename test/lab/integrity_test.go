@@ -64,6 +64,8 @@ func (row integrityRow) operations() []integrityOperation {
 		{"snapshot", snapshots, (*subject).snapshot},
 		{"vmstate", snapshots && row.isVM(), (*subject).snapshotWithMemory},
 		{"migrate", true, (*subject).migrate},
+		{"paused", row.isVM(), (*subject).migratePaused},
+		{"postcopy", row.isVM() && !row.isLocal(), (*subject).migrateByPostcopy},
 		{"clone", row.isVM(), (*subject).clone},
 		{"hibernate", row.isVM(), (*subject).hibernate},
 		{"offline", row.isLocal(), (*subject).migrateOffline},

@@ -65,12 +65,6 @@ func (s *subject) snapshotWithMemory() {
 
 func (s *subject) migrate() {
 	s.renew()
-	if s.row.storage == "vms" && s.row.format == "qcow2" { // the target would not see the clusters that the source appends
-		s.under(busyLoad, 0, func() {
-			s.r.Refused(s.node, "vm migrate 100 --online --to "+s.other, "would lose writes", "--format raw")
-		})
-		return
-	}
 	s.migrateUnder(s.mirrorLoad())
 	s.mustHaveLeft()
 }
@@ -86,6 +80,33 @@ func (s *subject) migrateUnder(load integrity.Load) {
 	} else {
 		s.under(load, 1, func() { s.must("migrate 100 --restart --to %s", s.other) })
 	}
+	s.node, s.other = s.other, s.node
+}
+
+// migratePaused makes the target activate the images without resuming the guest.
+func (s *subject) migratePaused() {
+	s.under(busyLoad, 0, func() {
+		s.must("suspend 100")
+		s.must("migrate 100 --online --to %s", s.other)
+		s.must("resume 100")
+	})
+	s.MustOnlyBeOn(s.other)
+	s.node, s.other = s.other, s.node
+	s.mustHaveLeft()
+}
+
+// migrateByPostcopy makes the target use the images before all memory has arrived.
+func (s *subject) migrateByPostcopy() {
+	s.renew()
+	s.Dirty(busy)
+	s.under(busyLoad, 0, func() {
+		s.must("migrate 100 --online --to %s --convergence postcopy --bwlimit 40000 --downtime 20ms", s.other)
+	})
+	s.Dirty(0)
+	if log := s.lastTaskLog(s.node, "qmigrate"); !strings.Contains(log, "switching to post-copy") {
+		s.r.t.Errorf("the migration did not use post-copy:\n%s", log)
+	}
+	s.MustOnlyBeOn(s.other)
 	s.node, s.other = s.other, s.node
 }
 

@@ -48,6 +48,9 @@ type QEMU interface {
 	Accept(ctx context.Context, name, key string, hosts []string) (addresses []string, err error)
 	// WithFaults lets the process open what it needs to fetch memory in post-copy while f runs.
 	WithFaults(f func() error) error
+	// RefreshImages makes a target see all that the source wrote to shared images. It is called when this node owns the
+	// guest, before the images are activated. It is idempotent, and does nothing on a source.
+	RefreshImages(ctx context.Context) error
 	// Disconnect removes the taps of a process that is about to be destroyed. Destroy removes those that remain.
 	Disconnect(ctx context.Context)
 	// Destroy ends the process, whatever its state, waits until it is gone and

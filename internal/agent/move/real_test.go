@@ -44,6 +44,8 @@ func (q *realQEMU) PutKeys(_ context.Context, text string) (string, error) {
 
 func (q *realQEMU) DropKeys(context.Context) error { return os.RemoveAll(q.keys) }
 
+func (q *realQEMU) RefreshImages(context.Context) error { return nil }
+
 // stream gives QEMU a socket and returns its other end.
 func (q *realQEMU) stream(ctx context.Context, name string) (net.Conn, error) {
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)

@@ -117,7 +117,7 @@ func (s *settling) takeImages(ctx context.Context, f migrate.Facts) error {
 	if f.QEMU == "running" || f.WasRunning || f.Role == migrate.RoleSource && f.QEMU != "postmigrate" || s.refused >= mostClosed {
 		return nil
 	}
-	err := s.keepDisks(ctx)
+	err := claimDisks(ctx, s.qemu, s.note)
 	if err == nil {
 		err = monitor{s.qemu.QMP()}.takeImages(ctx)
 	}
@@ -127,12 +127,14 @@ func (s *settling) takeImages(ctx context.Context, f migrate.Facts) error {
 	return err
 }
 
-// keepDisks ends what a target takes from the source for its disks.
-func (s *settling) keepDisks(ctx context.Context) error {
-	if len(s.note.Volumes) == 0 {
-		return nil
+// claimDisks prepares the disks of a guest that this node owns for their activation.
+func claimDisks(ctx context.Context, q QEMU, n Note) error {
+	if len(n.Volumes) > 0 {
+		if err := (monitor{q.QMP()}).keepDisks(ctx); err != nil {
+			return err
+		}
 	}
-	return monitor{s.qemu.QMP()}.keepDisks(ctx)
+	return q.RefreshImages(ctx)
 }
 
 // facts of this moment, and the intent's revision if there is one.
@@ -247,7 +249,7 @@ func (s *settling) do(ctx context.Context, step migrate.Step, revision int64) er
 
 func (s *settling) resume(ctx context.Context) error {
 	m := monitor{s.qemu.QMP()}
-	if err := s.keepDisks(ctx); err != nil {
+	if err := claimDisks(ctx, s.qemu, s.note); err != nil {
 		return err
 	}
 	if err := m.cont(ctx); err != nil {

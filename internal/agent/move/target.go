@@ -411,10 +411,8 @@ func (r *target) hosts() ([]string, error) {
 // proceed lets the guest go on, unless its user had paused it before the migration.
 func (r *target) proceed(ctx context.Context) migrate.Event {
 	owned := time.Now()
-	if len(r.note.Volumes) > 0 {
-		if err := (monitor{r.qemu.QMP()}).keepDisks(ctx); err != nil {
-			return migrate.Failed{Reason: err.Error()}
-		}
+	if err := claimDisks(ctx, r.qemu, r.note); err != nil {
+		return migrate.Failed{Reason: err.Error()}
 	}
 	goOn := monitor{r.qemu.QMP()}.cont
 	if !r.note.WasRunning {

@@ -76,6 +76,8 @@ type machine struct {
 type process struct {
 	*qmptest.QEMU
 	node *machine
+	// stale is set on a target until RefreshImages. Guarded by w.mu.
+	stale bool
 }
 
 // agent is one life of a node's agent.
@@ -162,7 +164,7 @@ func (m *machine) boot() {
 	m.w.mu.Lock()
 	defer m.w.mu.Unlock()
 	m.w.boots++
-	m.procs = append(m.procs, &process{m.w.room.Start(m.name), m})
+	m.procs = append(m.procs, &process{QEMU: m.w.room.Start(m.name), node: m})
 }
 
 // process returns the node's living process of the guest.
@@ -308,6 +310,26 @@ func (h *handle) Connect(_ context.Context, _, _ string, addresses []string) err
 
 func (h *handle) DropKeys(context.Context) error { return nil }
 
+func (h *handle) RefreshImages(context.Context) error {
+	if h.a.isDead() {
+		return errDead
+	}
+	w := h.a.m.w
+	if running := w.room.Running(); h.p.isStale() && slices.Contains(running, nodeA) && w.booted() == 1 {
+		w.t.Errorf("%s refreshed its images while the guest ran on %q", h.a.m.name, running)
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	h.p.stale = false
+	return nil
+}
+
+func (p *process) isStale() bool {
+	p.node.w.mu.Lock()
+	defer p.node.w.mu.Unlock()
+	return p.stale
+}
+
 func (h *handle) WithFaults(f func() error) error { return f() }
 
 func (h *handle) Disconnect(context.Context) {}
@@ -357,7 +379,7 @@ func (a *agent) startIncoming() *process {
 	if a.dead {
 		return nil
 	}
-	p := &process{a.m.w.room.StartIncoming(a.m.name), a.m}
+	p := &process{QEMU: a.m.w.room.StartIncoming(a.m.name), node: a.m, stale: true}
 	a.m.procs = append(a.m.procs, p)
 	return p
 }
@@ -572,6 +594,9 @@ func (w *world) verify(reboots bool) error {
 		return fmt.Errorf("memory is missing for ever on %q", h)
 	}
 	owner := w.room.Running()[0]
+	if w.nodes[owner].process().isStale() {
+		return fmt.Errorf("the guest runs on %s without refreshed images", owner)
+	}
 	kv, err := w.judge.Get(context.Background(), model.GuestConfigKey(owner, guest), store.Local)
 	if err != nil {
 		return fmt.Errorf("the guest runs on %s and its file is elsewhere: %w", owner, err)

@@ -30,6 +30,10 @@ var (
 		Fixed: QCOW2Discard.Fixed, Commit: "1d47eb6898",
 		Workaround: "turns zero detection off on linked clones", Partial: true,
 	}
+	NFSStaleLength = &Defect{
+		Effect: "lost writes, image corruption", Trigger: "a qcow2 image on QEMU's NFS client grows during a live migration",
+		Workaround: "opens the file again before the guest resumes",
+	}
 	NativeShortRead = &Defect{
 		Effect: "zeroes instead of data", Trigger: "the kernel completes only part of a read with aio=native",
 		Fixed: []Version{{10, 0, 10}, {11, 1, 0}}, Commit: "linux-aio: Resubmit tails of short reads/writes",
@@ -104,7 +108,8 @@ const (
 // All returns the table, beginning with the defects that damage data.
 func All() []*Defect {
 	return []*Defect{
-		MirrorStartLoss, QCOW2Discard, QCOW2ZeroUnmap, QCOW2ZeroLoss, NativeShortRead, FUSEWrite, FUSEZeroLoss, IDEReset,
+		MirrorStartLoss, QCOW2Discard, QCOW2ZeroUnmap, QCOW2ZeroLoss, NFSStaleLength, NativeShortRead,
+		FUSEWrite, FUSEZeroLoss, IDEReset,
 		MirrorStartCrash, DrainAbort, GraphHang, URingStall, FirstLimitCrash,
 		SCSICancelHang, TrimHang, NFSHang, MirrorResetAbort, CephQueryHang, PostcopyStuck,
 	}

@@ -232,9 +232,15 @@ func nodes(d Disk) []Part {
 	common := Argument{
 		{"cache", Argument{{"direct", d.Direct}, {"no-flush", d.NoFlush}}}, {"discard", discard}, {"read-only", d.ReadOnly || d.CDROM},
 	}
-	file := fileNode(d)
-	top := Argument{{"driver", string(cmp.Or(d.Format, storage.Raw))}, {"node-name", d.Node()}, {"file", d.node("file")}}
-	parts := []Part{{KindNode, append(file, common...)}}
+	file := append(fileNode(d), common...)
+	if d.StaleLength { // read-only, so that QEMU refuses to run the guest on this node
+		file.set("node-name", d.node("stale"))
+		file.set("read-only", true)
+	}
+	top := Argument{
+		{"driver", string(cmp.Or(d.Format, storage.Raw))}, {"node-name", d.Node()}, {"file", file.text("node-name")},
+	}
+	parts := []Part{{KindNode, file}}
 	if d.Bytes > 0 && d.Format == storage.QCOW2 { // which has no size but its own
 		top[1].Value = d.node("format")
 		parts = append(parts, Part{KindNode, append(top, common...)})

@@ -1,6 +1,7 @@
 package qemu
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -301,14 +302,15 @@ func (p *Process) backingNode(ctx context.Context, name string) (string, error) 
 	type node struct {
 		Name    string `json:"node-name"`
 		Backing *node  `json:"backing"` // also the child of a filter
+		File    *node  `json:"parent"`
 	}
 	var devices []*node
 	if err := p.Execute(ctx, "query-blockstats", nil, &devices); err != nil {
 		return "", err
 	}
 	for _, n := range devices {
-		for ; n.Backing != nil; n = n.Backing {
-			if n.Name == name {
+		for ; n != nil; n = cmp.Or(n.Backing, n.File) {
+			if n.Name == name && n.Backing != nil {
 				return n.Backing.Name, nil
 			}
 		}

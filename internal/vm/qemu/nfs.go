@@ -1,10 +1,15 @@
 package qemu
 
 import (
+	"context"
+	"fmt"
 	"net/url"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
 )
 
 // nfsPrefix begins the path of an image on an NFS server that this node does not mount: "nfs://server/path?uid=0&gid=0", as qemu-img takes it.
@@ -22,4 +27,45 @@ func nfsFile(path string) (Argument, error) {
 		return nil, model.Errorf(model.ErrUnavailable, "%q is not a valid NFS image URL: expected nfs://server/path", path)
 	}
 	return Argument{{"driver", "nfs"}, {"server", Argument{{"type", "inet"}, {"host", u.Host}}}, {"path", u.Path}, {"user", 0}, {"group", 0}}, nil
+}
+
+// GrowsOnNFS reports whether the guest's writes extend a file that QEMU's NFS client has open. That client reads the
+// length only when it opens the file, so another process takes everything beyond it for zeroes.
+func (d Disk) GrowsOnNFS() bool {
+	return isNFS(d.Path) && d.Format == storage.QCOW2 && !d.ReadOnly && !d.CDROM
+}
+
+// RefreshImages opens the file of each disk with a stale length again. The target of a migration calls it after the
+// source has released the images, and before the guest resumes. It is idempotent. Errors as Execute.
+func (p *Process) RefreshImages(ctx context.Context) error {
+	s := p.Spec()
+	if !slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.StaleLength }) {
+		return nil
+	}
+	open, err := block.Of(p).Nodes(ctx)
+	if err != nil {
+		return err
+	}
+	s.Disks = slices.Clone(s.Disks)
+	for i := range s.Disks {
+		d := &s.Disks[i]
+		if !d.StaleLength {
+			continue
+		}
+		stale := nodes(*d)[:1]
+		d.StaleLength = false
+		if !slices.ContainsFunc(open, func(n block.Node) bool { return n.Name == d.node("file") }) {
+			err = p.do(ctx, nodes(*d)[0].Add())
+		}
+		if err == nil {
+			err = p.reopen(ctx, *d)
+		}
+		if err == nil {
+			err = p.remove(ctx, stale)
+		}
+		if err != nil {
+			return fmt.Errorf("reopen the image of %s: %w", d.ID, err)
+		}
+	}
+	return p.keep(s, p.underWay())
 }

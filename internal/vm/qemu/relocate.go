@@ -7,7 +7,6 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/storage"
 )
 
 // Relocate turns s, with which a guest runs on another node, into the Spec of the process that takes its memory over
@@ -60,12 +59,7 @@ func relocateDisks(ctx context.Context, disks []Disk, r Resolver) ([]Disk, error
 		if d.Path, d.Format, err = r.File(ctx, d.Volume); err != nil {
 			return nil, fmt.Errorf("%s: %w", d.ID, err)
 		}
-		// QEMU's NFS client reads a file's length only when it opens it, and the source keeps appending clusters.
-		if d.Format == storage.QCOW2 && isRemote(d.Path) && !isRBD(d.Path) && !d.ReadOnly && !d.CDROM {
-			return nil, model.Errorf(model.ErrUnavailable, "%s is a qcow2 image on QEMU's NFS client, and a live "+
-				"migration would lose writes: convert it with `sauh vm disk move VMID %[1]s --format raw`, or migrate "+
-				"the guest offline", d.ID)
-		}
+		d.StaleLength = d.GrowsOnNFS()
 		d.Direct = d.Direct && r.Direct(d.Path)
 		if d.AIO == "io_uring" && !r.Host().IOURing {
 			d.AIO = ""

@@ -69,3 +69,32 @@ func TestWhatTiesARunningGuestToItsNodeIsNamed(t *testing.T) {
 		}
 	}
 }
+
+// overNFS opens every volume with QEMU's NFS client.
+type overNFS struct {
+	node1
+	format storage.Format
+}
+
+func (n overNFS) File(context.Context, string) (string, storage.Format, error) {
+	return "nfs://10.0.0.9/vms/disk?uid=0&gid=0", n.format, nil
+}
+
+func TestOnlyAnImageThatCanGrowOnNFSArrivesWithAStaleLength(t *testing.T) {
+	for name, tt := range map[string]struct {
+		resolver       Resolver
+		readOnly, want bool
+	}{
+		"qcow2":     {resolver: overNFS{format: storage.QCOW2}, want: true},
+		"read-only": {resolver: overNFS{format: storage.QCOW2}, readOnly: true},
+		"raw":       {resolver: overNFS{format: storage.Raw}},
+		"mounted":   {resolver: node2{}},
+	} {
+		s := running(t)
+		s.Disks[0].ReadOnly, s.Disks[0].StaleLength = tt.readOnly, !tt.want
+		got, err := Relocate(t.Context(), s, "/run/two", KVM, tt.resolver)
+		if err != nil || got.Disks[0].StaleLength != tt.want {
+			t.Errorf("%s: got %+v, %v", name, got.Disks, err)
+		}
+	}
+}

@@ -125,6 +125,9 @@ type Disk struct {
 	Format storage.Format `json:"format"`
 	// Names tells the names of the disk's block nodes from those of another image of it that is open, too: "" or "b". See Process.BeginMove.
 	Names string `json:"names,omitempty"`
+	// StaleLength means that the image was opened while the source of a migration could still extend it. The guest
+	// cannot run before Process.RefreshImages.
+	StaleLength bool `json:"stale_length,omitempty"`
 	// TPM is the version of the TPM whose state the disk tpmstate0 has, "v1.2" or "v2.0"; "" for every other disk.
 	TPM string `json:"tpm,omitempty"`
 	// Bytes is the size of what the guest sees of a longer image, 0 for all of it.
