@@ -80,7 +80,7 @@ func Backends() []Backend {
 			Daemons: []string{"ceph-mon", "ceph-mgr", "ceph-osd"}, Add: addCeph,
 		},
 		{
-			Name: "nfs", Storage: nfsStorage, Type: "nfs", Format: "raw", About: "an NFS server outside the nodes",
+			Name: "nfs", Storage: nfsStorage, Type: "nfs", Format: "qcow2", About: "an NFS server outside the nodes",
 			Programs: []Program{{"ganesha.nfsd", "nfs-ganesha-vfs"}, {"rpcbind", "rpcbind"}},
 			Daemons:  []string{"ganesha.nfsd", "rpcbind"}, Serve: serveNFS, Add: addNFS,
 		},

@@ -38,9 +38,9 @@ type scatter struct {
 	failing atomic.Bool
 }
 
-// hasLargeDisk is true only where the disk is known to be a sparse file that can migrate as qcow2.
+// hasLargeDisk is true only where the disk is known to be a sparse file.
 func (b *Bed) hasLargeDisk(g *Guest) bool {
-	return b.lab != nil && !g.spec.Container && g.volume.Type == "dir"
+	return b.lab != nil && !g.spec.Container && (g.volume.Type == "dir" || g.volume.Type == "nfs")
 }
 
 func (b *Bed) copiesLargeDisk(g *Guest) bool { return b.hasLargeDisk(g) && !g.volume.Shared }
