@@ -30,12 +30,26 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 			return storage.Volume{}, err
 		}
 		create := func(part string) error { return d.create(ctx, part, a.Size) }
-		if _, fuse := l.(files); fuse && a.Mirrored { // zfs-fuse cannot punch holes
-			v, err := d.make(ctx, a, a.Size, create)
-			return v, storage.MirrorDoesNotFit(err)
+		if a.Mirrored {
+			if full, err := d.storesZeroes(ctx, l); err != nil {
+				return storage.Volume{}, err
+			} else if full {
+				v, err := d.make(ctx, a, a.Size, create)
+				return v, storage.MirrorDoesNotFit(err)
+			}
 		}
 		return d.make(ctx, a, max(a.Data, d.need(l, a.Size, a.Size)), create)
 	})
+}
+
+// storesZeroes reports whether QEMU's zero writes fill a new thin volume. zfs-fuse cannot punch holes. A zvol gets them
+// as plain writes, which only compression turns into holes.
+func (d *Driver) storesZeroes(ctx context.Context, l layout) (bool, error) {
+	if _, fuse := l.(files); fuse {
+		return true, nil
+	}
+	pool, err := d.pool(ctx)
+	return d.cfg.Sparse && pool.uncompressed, err
 }
 
 // Copy implements storage.Copier.

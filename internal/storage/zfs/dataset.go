@@ -41,6 +41,7 @@ type dataset struct {
 	named           string // a replica, before another began to take its place
 	part            string // of a replica: tells what has come of the next snapshot, if a stream broke off
 	encrypted       bool
+	uncompressed    bool
 	locked          bool // nobody can read it before its key is loaded
 }
 
@@ -49,7 +50,7 @@ func (x dataset) isVolume() bool { return x.size > 0 }
 // What set takes. zfs-fuse knows nothing of the latter.
 const (
 	datasetProperties = "type,volsize," + sizeProperty + ",used,available,origin,mountpoint,mounted," + replicaProperty + "," + nameProperty
-	openZFSProperties = ",encryption,keystatus,receive_resume_token"
+	openZFSProperties = ",encryption,keystatus,receive_resume_token,compression"
 )
 
 func (x *dataset) set(property, value string) {
@@ -78,6 +79,8 @@ func (x *dataset) set(property, value string) {
 		x.named = value
 	case "encryption":
 		x.encrypted = value != "off"
+	case "compression":
+		x.uncompressed = value == "off"
 	case "keystatus":
 		x.locked = value == "unavailable"
 	case "receive_resume_token":

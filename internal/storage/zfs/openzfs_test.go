@@ -27,7 +27,8 @@ import (
 // openZFS stands in for the program `zfs` of OpenZFS 2.3, whose kernel module cannot be had everywhere: it takes the commands that were tried on the
 // real one, answers in its words, and keeps each zvol in a file where udev would show the device.
 type openZFS struct {
-	devices string
+	devices     string
+	compression string // of the pool
 
 	mu    sync.Mutex
 	zvols map[string]*zvol
@@ -188,6 +189,7 @@ func (z *openZFS) get(out io.Writer, args []string, name string) {
 	}
 	for _, n := range names {
 		props := map[string]string{"type": "filesystem", "used": "98304", "available": strconv.FormatInt(units.GiB, 10), "mountpoint": "/tank"}
+		props["compression"] = z.compression
 		if v := z.zvols[n]; v != nil {
 			props = v.Props
 			props["used"] = "57344"
@@ -247,6 +249,20 @@ func TestZvolsPassTheSuite(t *testing.T) {
 		Formats: []storage.Format{storage.Raw},
 		Flat:    true,
 	})
+}
+
+func TestALiveCopyDoesNotOverfillAPoolWithoutCompression(t *testing.T) {
+	for _, tt := range []struct {
+		compression    string
+		mirrored, fits bool
+	}{{"off", true, false}, {"off", false, true}, {"lz4", true, true}} {
+		d, z := openZFSDriver(t, Config{Name: "store", Pool: pool, Sparse: true})
+		z.compression = tt.compression
+		_, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 2 * units.GiB, Mirrored: tt.mirrored})
+		if (err == nil) != tt.fits || err != nil && !errors.Is(err, storage.ErrNoSpace) {
+			t.Errorf("%+v: got %v", tt, err)
+		}
+	}
 }
 
 // Most of these commands were tried on OpenZFS 2.3.2; renaming a zvol and setting its volsize were not.

@@ -42,6 +42,7 @@ func TestVolumesPassTheSuite(t *testing.T) {
 		off = nil
 	}
 	storagetest.Run(t, storagetest.Setup{
+		Thick:        os.Getenv(machine) != "",
 		StoresZeroes: true,
 
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {

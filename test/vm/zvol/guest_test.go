@@ -81,17 +81,17 @@ func grow(t *testing.T, d *zfs.Driver, volid string, g *nested.Guest, size int64
 	}
 }
 
-func sizeOf(t *testing.T, d storage.Driver, volid string) int64 {
+func listed(t *testing.T, d storage.Driver, volid string) storage.Volume {
 	t.Helper()
 	all, err := d.List(t.Context())
 	must(t, err)
 	for _, v := range all {
 		if v.ID == volid {
-			return v.Size
+			return v
 		}
 	}
 	t.Fatalf("%s is not in %v", volid, all)
-	return 0
+	return storage.Volume{}
 }
 
 func TestAGuestRunsFromZvols(t *testing.T) {
@@ -121,7 +121,7 @@ func TestAGuestRunsFromZvols(t *testing.T) {
 
 	must(t, near.Rollback(ctx, v.ID, "two"))
 	nested.MustHave(t, file(t, near, v.ID), before)
-	if size := sizeOf(t, near, v.ID); size != nested.DiskSize {
+	if size := listed(t, near, v.ID).Size; size != nested.DiskSize {
 		t.Errorf("the snapshot's disk had %d bytes, and %d after it went back there", nested.DiskSize, size)
 	}
 	g = nested.Start(t, file(t, near, v.ID))
@@ -131,6 +131,20 @@ func TestAGuestRunsFromZvols(t *testing.T) {
 }
 
 func TestADiskMovesToAnotherZvolWhileItsGuestWrites(t *testing.T) {
+	for _, compression := range []string{"off", "on"} {
+		t.Run("compression="+compression, func(t *testing.T) {
+			must(t, exec.CommandContext(t.Context(), "zfs", "set", "compression="+compression, "tank").Run())
+			used := moveToZvol(t)
+			t.Logf("the target uses %d of %d MiB", used>>20, nested.DiskSize>>20)
+			if thin := used < nested.DiskSize/2; thin != (compression == "on") { // the driver's space check relies on this
+				t.Errorf("thin is %v", thin)
+			}
+		})
+	}
+}
+
+// moveToZvol returns the bytes that the target uses after a live move.
+func moveToZvol(t *testing.T) int64 {
 	d, ctx := driver(t, "tank"), t.Context()
 	from, err := d.Import(ctx, storage.Allocation{VMID: 100}, nested.Image(t))
 	must(t, err)
@@ -154,6 +168,8 @@ func TestADiskMovesToAnotherZvolWhileItsGuestWrites(t *testing.T) {
 	g.More(t, 100)
 	g.Stop(t)
 	nested.MustHave(t, file(t, d, to.ID), g.Acknowledged())
+	must(t, exec.CommandContext(ctx, "zpool", "sync", "tank").Run())
+	return listed(t, d, to.ID).Used
 }
 
 // Who makes or removes a pool has a lock of all pools meanwhile, and who makes a volume has it for moments. OpenZFS refuses to open a disk that nobody has open if it does
