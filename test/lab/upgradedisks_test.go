@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/core/qemubug"
+	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
@@ -51,4 +52,15 @@ func TestDisksAreProtectedAndCheckedAfterAnUpgrade(t *testing.T) {
 	if log := r.Shell("n1", "sauh vm start 100 2>&1"); !strings.Contains(log, "virtio0: Sauh ignores discards") {
 		t.Errorf("the start does not mention the override:\n%s", log)
 	}
+}
+
+func TestQCOW2OnQEMUsNFSClientMigratesOnlyToAnUpgradedNode(t *testing.T) {
+	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
+	r := openPrevious(t, previous)
+	s := newSubject(r, integrityRow{"nfs-qcow2", "vms", "qcow2", 2 * units.GiB, "virtio1", ""})
+	r.upgradeAgent("n2", previous, current)
+	s.migrateUnder(busyLoad)
+	s.under(busyLoad, 0, func() { r.Refused("n2", "vm migrate 100 --online --to n1", "would lose writes", "upgrade the node") })
+	r.upgradeAgent("n1", previous, current)
+	s.migrateUnder(busyLoad)
 }

@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
@@ -80,4 +81,8 @@ const VolumePath = volumePath
 
 func (d *Source) CheckSnapshots(f state.Guest, target string, disks []move.Disk) error {
 	return d.checkSnapshots(f, target, disks)
+}
+
+func (d *Source) CheckNFS(ctx context.Context, s qemu.Spec, to model.Node) error {
+	return d.checkNFS(ctx, s, to)
 }

@@ -3,7 +3,6 @@ package migration_test
 import (
 	"fmt"
 	"net/http"
-	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -14,9 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // preflightNode is n1 with guest 100 on a shared storage. n3 is offline. n2 answers only the check of the first
@@ -160,24 +157,5 @@ func TestTheCheckAppliesRulesOnRacksAndSoftRules(t *testing.T) {
 		got := checkNode(t, n, "n2", "").Targets[0]
 		wantIssues(t, got.Reasons, issues(c.reason)...)
 		wantIssues(t, got.Warnings, issues(c.warning)...)
-	}
-}
-
-func TestAnOlderTargetDoesNotGetQCOW2OnQEMUsNFSClient(t *testing.T) {
-	for _, tt := range []struct {
-		format  storage.Format
-		level   int
-		refused bool
-	}{{storage.QCOW2, ha.LevelNFSMigration - 1, true}, {storage.QCOW2, ha.Level, false}, {storage.Raw, 2, false}} {
-		n, _ := preflightNode(t, "")
-		node := testutil.Value(n.Member.MigrationSource.Roster.Host("n2"))(t)
-		node.Level = tt.level
-		n.Put(model.NodePrefix+"n2", string(state.MustJSON(node)))
-		disk := testutil.Value(n.Member.MigrationSource.Files.Readable(100))(t).Config.Disks()[0]
-		n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "scsi0", Volume: disk.Volume, Path: "nfs://nas/disk", Format: tt.format}))
-		got := checkNode(t, n, "n2", "").Targets[0]
-		if refused := len(got.Reasons) == 1 && strings.Contains(got.Reasons[0].Message, "upgrade the node"); refused != tt.refused {
-			t.Errorf("%s to level %d: %+v", tt.format, tt.level, got)
-		}
 	}
 }

@@ -295,7 +295,7 @@ func (d *Source) negotiate(
 		if err := d.checkSnapshots(f, r.Target, along); err != nil {
 			return how, "", check, err
 		}
-		if err := checkNFS(p.Spec(), to); err != nil {
+		if err := d.checkNFS(ctx, p.Spec(), to); err != nil {
 			return how, "", check, err
 		}
 	}
@@ -310,16 +310,6 @@ func (d *Source) negotiate(
 	}
 	check.Stream, check.Disks = how.Stream, along
 	return how, instead, check, d.AskTarget(ctx, r.Target, check)
-}
-
-// checkNFS refuses a target whose release would lose writes; see [qemu.Disk.GrowsOnNFS].
-func checkNFS(s qemu.Spec, to model.Node) error {
-	i := slices.IndexFunc(s.Disks, qemu.Disk.GrowsOnNFS)
-	if i < 0 || to.Level >= ha.LevelNFSMigration {
-		return nil
-	}
-	return model.Errorf(model.ErrUnavailable, "%sits Sauh version would lose writes to %s, a qcow2 image on QEMU's NFS "+
-		"client; upgrade the node, or migrate the guest offline", refusalPrefix(to.Name, s.VMID), s.Disks[i].ID)
 }
 
 // disksAlong are the disks that only this node has and that move with the guest; see travelling. Unused volumes keep no guest waiting whose other disks stay where they are.

@@ -117,10 +117,10 @@ func (s *settling) takeImages(ctx context.Context, f migrate.Facts) error {
 	if f.QEMU == "running" || f.WasRunning || f.Role == migrate.RoleSource && f.QEMU != "postmigrate" || s.refused >= mostClosed {
 		return nil
 	}
-	err := claimDisks(ctx, s.qemu, s.note)
-	if err == nil {
-		err = monitor{s.qemu.QMP()}.takeImages(ctx)
+	if err := claimDisks(ctx, s.qemu, s.note); err != nil {
+		return err // it is retried for as long as the storage is down
 	}
+	err := monitor{s.qemu.QMP()}.takeImages(ctx)
 	if err != nil {
 		s.refused++
 	}

@@ -280,12 +280,7 @@ func (p *Process) Status(ctx context.Context) (Status, error) {
 }
 
 // Continue runs a paused guest.
-func (p *Process) Continue(ctx context.Context) error {
-	if err := p.RefreshImages(ctx); err != nil { // the NFS server may have been down when a paused guest arrived
-		return err
-	}
-	return p.Execute(ctx, "cont", nil, nil)
-}
+func (p *Process) Continue(ctx context.Context) error { return p.Execute(ctx, "cont", nil, nil) }
 
 // Powerdown presses the guest's ACPI power button and returns at once; Done tells when it is off.
 func (p *Process) Powerdown(ctx context.Context) error {
