@@ -246,7 +246,7 @@ func (s *site) addNFSWithLease(seconds int) {
 	export := filepath.Join(s.dir, "export")
 	testutil.Must(s.t, os.Mkdir(export, 0o755))
 	config := filepath.Join(s.dir, "ganesha.conf")
-	testutil.Must(s.t, os.WriteFile(config, fmt.Appendf(nil, `NFS_CORE_PARAM { Enable_NLM = false; Enable_RQUOTA = false; }
+	testutil.Must(s.t, os.WriteFile(config, fmt.Appendf(nil, `NFS_CORE_PARAM { Enable_NLM = false; Enable_RQUOTA = false; Allow_Set_IO_Flusher_Fail = true; }
 NFSV4 { Minor_Versions = 0, 1; Graceless = true; RecoveryBackend = fs; Lease_Lifetime = %d; Only_Numeric_Owners = true; }
 EXPORT {
 	Export_Id = 1; Path = "%s"; Pseudo = /export; Protocols = 4; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys;

@@ -29,7 +29,7 @@ const nfsRun = "/run/e2e-nfs";
 const startNfsServer = `
 mkdir -p /run/rpcbind /run/ganesha /var/lib/nfs/ganesha ${nfsRun} ${nfsExport} && cd ${nfsRun} || exit
 cat >conf <<END
-NFS_CORE_PARAM { Protocols = 3; }
+NFS_CORE_PARAM { Protocols = 3; Allow_Set_IO_Flusher_Fail = true; }
 NFSV4 { Graceless = true; RecoveryBackend = fs; }
 EXPORT {
   Export_Id = 1; Path = ${nfsExport}; Pseudo = ${nfsExport};

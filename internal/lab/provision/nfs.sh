@@ -12,7 +12,7 @@ mount -t tmpfs run /run
 mount -t tmpfs state /var/lib/nfs
 mkdir -p /run/rpcbind /run/ganesha /var/lib/nfs/ganesha
 cat >/run/ganesha/conf <<END
-NFS_CORE_PARAM { Protocols = 3; MNT_Port = 20048; Enable_NLM = false; Enable_RQUOTA = false; }
+NFS_CORE_PARAM { Protocols = 3; MNT_Port = 20048; Enable_NLM = false; Enable_RQUOTA = false; Allow_Set_IO_Flusher_Fail = true; }
 NFSV4 { Graceless = true; RecoveryBackend = fs; }
 EXPORT {
 	Export_Id = 1; Path = "$EXPORT"; Pseudo = /nfs; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys;

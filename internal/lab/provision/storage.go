@@ -18,7 +18,7 @@ const NFSExport = "/srv/nas/vms"
 // only NFS 3, for QEMU's own client: the kernel of a lab often cannot mount NFS.
 const NFSScript = `mkdir -p /run/rpcbind /run/ganesha /var/lib/nfs/ganesha ` + NFSExport + `
 cat >/run/ganesha/conf <<END
-NFS_CORE_PARAM { Protocols = 3; }
+NFS_CORE_PARAM { Protocols = 3; Allow_Set_IO_Flusher_Fail = true; }
 NFSV4 { Graceless = true; RecoveryBackend = fs; }
 EXPORT { Export_Id = 1; Path = /srv/nas; Pseudo = /srv/nas; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys; FSAL { Name = VFS; } }
 END

@@ -35,7 +35,7 @@ const (
 	small   = scratch + "/small"
 )
 
-const configuration = `NFS_CORE_PARAM { Protocols = 3; }
+const configuration = `NFS_CORE_PARAM { Protocols = 3; Allow_Set_IO_Flusher_Fail = true; }
 NFSV4 { Graceless = true; RecoveryBackend = fs; }
 EXPORT { Export_Id = 1; Path = /mnt/nas; Pseudo = /mnt/nas; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys; FSAL { Name = VFS; } }
 EXPORT { Export_Id = 2; Path = /mnt/small; Pseudo = /mnt/small; Access_Type = RW; Squash = No_Root_Squash; Sectype = sys; FSAL { Name = VFS; } }
