@@ -61,6 +61,7 @@ func (row integrityRow) operations() []integrityOperation {
 	return []integrityOperation{
 		{"move", true, (*subject).move},
 		{"resize", true, (*subject).resize},
+		{"pause", row.isVM(), (*subject).pauseOften},
 		{"snapshot", snapshots, (*subject).snapshot},
 		{"vmstate", snapshots && row.isVM(), (*subject).snapshotWithMemory},
 		{"migrate", true, (*subject).migrate},

@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/lab/integrity"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // move takes the disk to a qcow2 image on another storage, and back.
@@ -44,6 +45,19 @@ func (s *subject) resize() {
 	}
 	s.await(func() error { return s.data.Grow(s.r.ctx(patience), uint32(more/integrity.ClusterSize)) })
 	s.under(busyLoad, 0, func() {})
+}
+
+// pauseOften does what most operations do once. With an I/O thread, about one pause in fifteen loses an interrupt.
+func (s *subject) pauseOften() {
+	w := s.start(integrity.Load{Writers: 16, Rate: 1000, NewClusters: 128})
+	monitor := testutil.Value(s.monitor(s.r.ctx(patience), s.node))(s.r.t)
+	defer monitor.Close()
+	for range 100 {
+		testutil.Must(s.r.t, monitor.Execute(s.r.ctx(patience), "stop", nil, nil))
+		testutil.Must(s.r.t, monitor.Execute(s.r.ctx(patience), "cont", nil, nil))
+		s.mustWrite(w, 20)
+	}
+	s.mustHold(w.Stop().Latest(), 0)
 }
 
 // snapshot also clones the snapshot, rolls back to it and deletes it.

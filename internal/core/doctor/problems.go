@@ -446,7 +446,7 @@ func Problems() []Problem {
 		{
 			QEMUWorkaround, Note,
 			"Disk settings are overridden to avoid a QEMU defect.",
-			"To get them back, install a QEMU with the fix (Debian 13 has one), then restart or live-migrate the guests.",
+			"If the finding names a QEMU version with the fix, install it, then restart or live-migrate the guests.",
 		},
 		{
 			QEMUMinorDefect, Note,

@@ -63,6 +63,12 @@ var (
 		Since: Version{8, 0, 0}, Fixed: []Version{{10, 0, 10}, {11, 1, 0}}, Commit: "e3082ab3b3",
 		Workaround: noIOThread,
 	}
+	// PauseLosesInterrupt was reproduced on 10.0.13. Since 8.2, an I/O thread defers its interrupts to the end of a
+	// batch of completions. A pause waits only for the requests, and can close the interrupt's notifier before that.
+	PauseLosesInterrupt = &Defect{
+		Effect: "stuck I/O", Trigger: "a guest is paused while a disk with an I/O thread is busy",
+		Since: Version{8, 2, 0}, Workaround: noIOThread,
+	}
 	URingStall = &Defect{
 		Effect: "stuck I/O", Trigger: "a request is resubmitted with aio=io_uring",
 		Fixed: []Version{{10, 0, 7}, {10, 2, 0}}, Commit: "eb3e5de450",
@@ -110,7 +116,7 @@ func All() []*Defect {
 	return []*Defect{
 		MirrorStartLoss, QCOW2Discard, QCOW2ZeroUnmap, QCOW2ZeroLoss, NFSStaleLength, NativeShortRead,
 		FUSEWrite, FUSEZeroLoss, IDEReset,
-		MirrorStartCrash, DrainAbort, GraphHang, URingStall, FirstLimitCrash,
+		MirrorStartCrash, DrainAbort, GraphHang, PauseLosesInterrupt, URingStall, FirstLimitCrash,
 		SCSICancelHang, TrimHang, NFSHang, MirrorResetAbort, CephQueryHang, PostcopyStuck,
 	}
 }

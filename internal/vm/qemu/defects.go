@@ -54,10 +54,12 @@ func (d Disk) linkedQCOW2() bool {
 
 // threadDefect returns the defect that decides whether version v can use I/O threads.
 func threadDefect(v qemubug.Version) *qemubug.Defect {
-	if qemubug.GraphHang.Affects(v) {
-		return qemubug.GraphHang
+	for _, defect := range []*qemubug.Defect{qemubug.GraphHang, qemubug.DrainAbort} {
+		if defect.Affects(v) {
+			return defect
+		}
 	}
-	return qemubug.DrainAbort
+	return qemubug.PauseLosesInterrupt
 }
 
 // aioDefect returns the defect of the disk's AIO mode, or nil.
@@ -156,7 +158,7 @@ func (p *Process) ApplyWorkarounds(ctx context.Context) error {
 	})
 	for _, e := range s.Exposures(v) {
 		switch e.Defect {
-		case qemubug.DrainAbort, qemubug.GraphHang, qemubug.NativeShortRead, qemubug.URingStall:
+		case threadDefect(v), qemubug.NativeShortRead, qemubug.URingStall:
 			return nil
 		case qemubug.TrimHang:
 			if len(reopen) > 0 {

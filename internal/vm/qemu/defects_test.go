@@ -146,10 +146,11 @@ func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
 	testutil.Must(t, json.Unmarshal(testutil.Value(json.Marshal(old))(t), &migrated))
 	migrated = migrated.ForQEMU(debian13)
 	args := Argv(migrated)
-	for _, want := range []string{"iothread=iothread-virtioscsi0", "iothread=iothread-virtio0", "native", "io_uring"} {
-		if !mentions(args, want) || mentions(args, `"ignore"`) || migrated.Overrides() != nil {
-			t.Errorf("want %s and discards on a fixed QEMU: %s", want, args)
-		}
+	if !mentions(args, "native") || !mentions(args, "io_uring") || mentions(args, `"ignore"`) {
+		t.Errorf("want the AIO modes and discards on a fixed QEMU: %s", args)
+	}
+	if overrides := migrated.Overrides(); mentions(args, "iothread") || len(overrides) != 2 {
+		t.Errorf("want only the I/O threads overridden, got %q: %s", overrides, args)
 	}
 }
 
@@ -159,7 +160,7 @@ func TestOnlyGuestsWithTheTriggerAreAtRisk(t *testing.T) {
 		want            []*qemubug.Defect
 	}{
 		{"virtio0: nas:100/a.qcow2,discard=on,iothread=1\nide2: none,media=cdrom", "10.0.2", nil},
-		{"virtio0: nas:100/a.qcow2,discard=on,iothread=1", "10.0.13", []*qemubug.Defect{qemubug.MirrorResetAbort}},
+		{"virtio0: nas:100/a.qcow2,discard=on,iothread=1", "10.0.13", nil},
 		{"virtio0: " + linkedVolume, "10.0.2", []*qemubug.Defect{qemubug.QCOW2ZeroLoss}},
 		{"virtio0: nas:100/a.qcow2", "7.2.22", []*qemubug.Defect{qemubug.QCOW2ZeroUnmap}},
 		{"sata0: nas:100/a.raw", "7.2.22", []*qemubug.Defect{qemubug.TrimHang}},
@@ -175,6 +176,19 @@ func TestOnlyGuestsWithTheTriggerAreAtRisk(t *testing.T) {
 		}
 		if diff := cmp.Diff(c.want, got); diff != "" {
 			t.Errorf("%q on %s (-want +got):\n%s", c.config, v, diff)
+		}
+	}
+}
+
+func TestAnIOThreadOfAnEarlierReleaseNeedsARestartOnEveryVersion(t *testing.T) {
+	s := testutil.Value(fromText(t, "virtio0: nas:100/a.raw,iothread=1\n"))(t).ForQEMU(qemubug.Version{})
+	if args := Argv(s); !mentions(args, "iothread=iothread-virtio0") {
+		t.Errorf("the process has no I/O thread: %s", args)
+	}
+	for _, version := range []string{"7.2.22", "8.1.5", "10.0.2", "10.0.13", "11.1.0"} {
+		v := qemubug.Parse(version)
+		if !slices.ContainsFunc(s.Exposures(v), func(e qemubug.Exposure) bool { return e.State == qemubug.NeedsRestart }) {
+			t.Errorf("QEMU %s: %v", v, s.Exposures(v))
 		}
 	}
 }
@@ -212,7 +226,7 @@ func TestAProcessOfAnEarlierReleaseIsProtectedOrReported(t *testing.T) {
 
 func TestOnlyTheFirstIOLimitPausesAGuestWithAnIOThread(t *testing.T) {
 	b := newBench(t)
-	s := b.spec(100).ForQEMU(debian13)
+	s := b.spec(100) // without a version, as an earlier release started it
 	s.Paused, s.Disks[0].IOThread = false, true
 	p := b.start(t, s)
 	events := testutil.Value(p.QMP(t.Context()))(t).Subscribe(t.Context())

@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-BZeO-l6U.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-sUh_kHf1.js";
