@@ -277,7 +277,7 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 	}
 	want := disks.MoveRequest{Disk: r.Disk, Storage: r.Storage, Format: storage.Format(r.Format), Delete: r.Delete}
 	check := func() error {
-		return errors.Join(g.sameDigest(id, r.Digest), g.Disks.CheckMove(ctx, id, want), g.staysInReach(id, r.Storage))
+		return cmp.Or(g.sameDigest(id, r.Digest), g.Disks.CheckMove(ctx, id, want), g.staysInReach(id, r.Storage))
 	}
 	if r.Check {
 		return "", check()

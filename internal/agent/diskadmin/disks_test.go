@@ -52,6 +52,10 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 			t.Errorf("got %v, want a refusal", err)
 		}
 	}
+	_, err := n.Member.Backend.Disks.MoveDisk(t.Context(), 101, api.MoveDiskRequest{Disk: "virtio0", Storage: "nope"})
+	if err == nil || !strings.Contains(err.Error(), "does not exist") || strings.Contains(err.Error(), "ha remove") {
+		t.Errorf("a move to an unknown storage: %v", err)
+	}
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n\tmax-loss 0\n")
 	testutil.WantError(t, check(), model.ErrInvalid, "storage: guest 101 is an HA resource, and no other node could start it from storage own, which is not shared; choose a shared storage, replicate the guest, or run `sauh ha remove vm:101` first")
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n")
