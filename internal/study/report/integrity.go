@@ -170,9 +170,10 @@ func (d *document) answerIntegrity(sec *section, all []*result.Experiment) {
 		sec.say(d.t("The run does not show it: a trial failed before its disk had been read back.",
 			"Studi ini tidak membuktikannya: ada percobaan yang gagal sebelum disknya dibaca kembali."))
 	case w.Outcome == result.Met:
-		sec.say(d.t("Yes, in the cases tested. In %s, none of %s acknowledged writes was lost, and no block was corrupt.",
-			"Ya, untuk kasus yang diuji. Dalam %s, tidak satu pun dari %s penulisan terkonfirmasi hilang, dan tidak ada "+
-				"blok yang rusak.", checks, float64(w.Acknowledged)))
+		sec.say(d.t("Yes, in the cases tested. In %s, none of %s acknowledged scattered writes was lost, and no block "+
+			"was corrupt.",
+			"Ya, untuk kasus yang diuji. Dalam %s, tidak satu pun dari %s penulisan tersebar yang terkonfirmasi hilang, dan "+
+				"tidak ada blok yang rusak.", checks, float64(w.Acknowledged)))
 	}
 	if downtime := result.Observed(result.DowntimeMS, all...); downtime.N > 0 {
 		sec.say(d.t("In %s under this workload, the longest downtime was %s ms; the limit is 1 s.",
