@@ -328,7 +328,7 @@ func guestSigns() []sign {
 		},
 		{
 			QEMUWorkaround, first(exposed(qemubug.GraphHang, qemubug.Avoided)), "n1",
-			"guest 100: Sauh ignores iothread=1 because of a defect in QEMU 10.0.2 (hang; fixed in 10.0.10)",
+			"guest 100: Sauh ignores iothread=1 because of a defect in QEMU 10.0.2 (hang; no fix is confirmed for this branch)",
 			first(func(*Node) {}),
 		},
 		{QEMUOld, first(func(n *Node) { n.QEMU.Stays = "QEMU 7.2 is too old" }), "n1", "QEMU 7.2 is too old", first(func(n *Node) { n.QEMU.Version = "8.0" })},

@@ -58,7 +58,10 @@ type Exposure struct {
 func (e Exposure) String() string {
 	d := e.Defect
 	fix := "no fix is confirmed for this branch"
-	if i := slices.IndexFunc(d.Fixed, func(f Version) bool { return f.Compare(e.QEMU) > 0 }); i >= 0 {
+	helps := func(f Version) bool { // an upgrade must also end the override
+		return f.Compare(e.QEMU) > 0 && (d.Workaround != noIOThread || !PauseLosesInterrupt.Affects(f))
+	}
+	if i := slices.IndexFunc(d.Fixed, helps); i >= 0 {
 		fix = "fixed in " + d.Fixed[i].String()
 	}
 	if e.State == Avoided {

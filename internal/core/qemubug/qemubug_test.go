@@ -23,6 +23,14 @@ func TestAStableFixCoversOnlyItsBranch(t *testing.T) {
 	}
 }
 
+func TestAFindingNamesOnlyAVersionThatEndsTheOverride(t *testing.T) {
+	for defect, want := range map[*Defect]string{QCOW2Discard: "fixed in 10.0.11", GraphHang: "no fix is confirmed"} {
+		if got := (Exposure{Defect: defect, QEMU: Parse("10.0.2"), State: Avoided}).String(); !strings.Contains(got, want) {
+			t.Errorf("got %q, want %q", got, want)
+		}
+	}
+}
+
 func TestTheManualHasEveryDefect(t *testing.T) {
 	const (
 		page  = "../../../docs/reference/qemu-versions.md"
