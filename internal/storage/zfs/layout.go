@@ -12,6 +12,8 @@ import (
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/sys"
@@ -93,13 +95,51 @@ func (z zvols) create(ctx context.Context, name string, size int64) error {
 	if z.cfg.Blocksize != "" {
 		args = append(args, "-b", z.cfg.Blocksize)
 	}
-	_, err := z.zfs(ctx, append(args, "-V", strconv.FormatInt(size, 10), z.full(name))...)
-	return err
+	if _, err := z.zfs(ctx, append(args, "-V", strconv.FormatInt(size, 10), z.full(name))...); err != nil {
+		return err
+	}
+	return z.awaitFinalDevice(ctx, name)
 }
 
 func (z zvols) clone(ctx context.Context, snapshot, name string) error {
-	_, err := z.zfs(ctx, "clone", "-o", hidePartitions, z.full(snapshot), z.full(name))
-	return err
+	if _, err := z.zfs(ctx, "clone", "-o", hidePartitions, z.full(snapshot), z.full(name)); err != nil {
+		return err
+	}
+	return z.awaitFinalDevice(ctx, name)
+}
+
+// awaitFinalDevice waits until OpenZFS has applied hidePartitions to a new zvol. It does that in the background, by
+// replacing the device, and a path of the first device may meanwhile lead to another volume that got its number.
+func (z zvols) awaitFinalDevice(ctx context.Context, name string) error {
+	all, err := z.get(ctx, z.full(name))
+	if err != nil || len(all) == 0 || all[0].locked {
+		return err
+	}
+	for began := time.Now(); ; time.Sleep(settling / 100) {
+		path, err := z.open(ctx, all[0])
+		if err != nil || isFinal(path, all[0].name) {
+			return err
+		}
+		if time.Since(began) > shown || ctx.Err() != nil {
+			return storage.Away("storage %s is not responding: OpenZFS has not applied %s to %s; check `zpool status`",
+				z.cfg.Name, hidePartitions, all[0].name)
+		}
+	}
+}
+
+// isFinal reports whether path is the device of a zvol and has no minor numbers for partitions.
+func isFinal(path, name string) bool {
+	f, err := os.Open(path) // which keeps the device's number from being reused
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	var st unix.Stat_t
+	if is, err := sys.ZvolName(f); is != name || unix.Fstat(int(f.Fd()), &st) != nil {
+		return errors.Is(err, errors.ErrUnsupported)
+	}
+	minors, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/range", unix.Major(st.Rdev), unix.Minor(st.Rdev)))
+	return err == nil && strings.TrimSpace(string(minors)) == "1"
 }
 
 const (

@@ -328,6 +328,25 @@ func plain(commands []string) []string {
 	return all
 }
 
+func TestTheDeviceOfANewZvolIsNotReplacedLater(t *testing.T) {
+	if os.Getenv(machine) == "" {
+		t.Skip("needs OpenZFS: run make openzfs-test")
+	}
+	d := driver(t, Config{Name: "store", Pool: place(t), Sparse: true})
+	var wg sync.WaitGroup
+	for n := range 12 {
+		wg.Go(func() {
+			name := fmt.Sprintf("vm-100-disk-%d", n)
+			if err := d.create(t.Context(), name, units.MiB); err != nil {
+				t.Error(err)
+			} else if device := search(d.full(name)); !isFinal(device, d.full(name)) {
+				t.Errorf("%s has the device %q, which OpenZFS will replace", name, device)
+			}
+		})
+	}
+	wg.Wait()
+}
+
 func TestAZvolThatUdevHasForgottenIsFound(t *testing.T) {
 	if os.Getenv(machine) == "" {
 		t.Skip("needs OpenZFS: run make openzfs-test")
