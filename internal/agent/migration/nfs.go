@@ -6,8 +6,8 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/state"
-	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -24,6 +24,8 @@ func (d *Source) checkNFS(ctx context.Context, s qemu.Spec, to model.Node) error
 	if err != nil {
 		return err
 	}
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+	defer cancel()
 	for _, disk := range s.Disks {
 		name, _ := state.VolumeStorage(disk.Volume)
 		if !disk.Grows() || !slices.ContainsFunc(set.All, func(st pveconf.Storage) bool {
@@ -31,12 +33,13 @@ func (d *Source) checkNFS(ctx context.Context, s qemu.Spec, to model.Node) error
 		}) {
 			continue
 		}
-		route := func(node string) string {
-			return "/nodes/" + node + "/storage/" + name + "/content/" + url.PathEscape(disk.Volume)
+		there, err := peer.Get[struct{ Path string }](ctx, d.Peers, to.Name,
+			"storage/"+name+"/content/"+url.PathEscape(disk.Volume))
+		if err != nil {
+			return model.Errorf(model.ErrUnavailable, "%sits NFS client for %s is unknown (%v); retry, or upgrade the node",
+				refusalPrefix(to.Name, s.VMID), disk.ID, err)
 		}
-		answers := rest.AskAllWithin[struct{ Path string }](ctx, set.Timeout(), rest.NewMembers(d.Peers),
-			[]string{to.Name}, route, nil)
-		if !strings.HasPrefix(answers[to.Name].Path, "/") {
+		if !strings.HasPrefix(there.Path, "/") {
 			return model.Errorf(model.ErrUnavailable, "%sit has not mounted storage %s, and its Sauh version would lose "+
 				"writes to the qcow2 image of %s with QEMU's NFS client; upgrade the node, or migrate the guest offline",
 				refusalPrefix(to.Name, s.VMID), name, disk.ID)

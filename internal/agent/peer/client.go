@@ -120,12 +120,22 @@ func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, p
 
 // Call posts to another member's agent.
 func Call[Resp any](ctx context.Context, p *Client, node, path string, req any) (Resp, error) {
+	return request[Resp](ctx, p, http.MethodPost, node, "sauh/peer/"+path, bytes.NewReader(state.MustJSON(req)))
+}
+
+// Get reads a path below /nodes/NODE/ from another member's public API, as root. Use it for what an earlier release has
+// no peer request for.
+func Get[Resp any](ctx context.Context, p *Client, node, path string) (Resp, error) {
+	return request[Resp](ctx, p, http.MethodGet, node, "nodes/"+node+"/"+path, http.NoBody)
+}
+
+func request[Resp any](ctx context.Context, p *Client, method, node, path string, body io.Reader) (Resp, error) {
 	var out Response[Resp]
 	tr, err := p.transport(node)
 	if err != nil {
 		return out.Data, err
 	}
-	hr, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+node+"/api2/json/sauh/peer/"+path, bytes.NewReader(state.MustJSON(req)))
+	hr, err := http.NewRequestWithContext(ctx, method, "https://"+node+"/api2/json/"+path, body)
 	if err != nil {
 		return out.Data, err
 	}
