@@ -73,13 +73,21 @@ func listenForPeers(ec *embed.Config, verify func(*x509.Certificate, bool) error
 	return p, nil
 }
 
+// portReleaseTimeout is how long listen waits for a port that is in use. When a member restarts within the agent, a
+// program that the agent is starting holds a copy of the old socket from its fork until its exec.
+const portReleaseTimeout = 3 * time.Second
+
 func (p *peerPort) listen(u url.URL) (net.Listener, error) {
-	ln, err := transport.NewListenerWithOpts(u.Host, "http",
-		transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout))
-	if err != nil {
-		return nil, err
+	for deadline := time.Now().Add(portReleaseTimeout); ; time.Sleep(20 * time.Millisecond) {
+		ln, err := transport.NewListenerWithOpts(u.Host, "http",
+			transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout))
+		if err == nil {
+			return tls.NewListener(ln, p.tls), nil
+		}
+		if !errors.Is(err, syscall.EADDRINUSE) || time.Now().After(deadline) {
+			return nil, err
+		}
 	}
-	return tls.NewListener(ln, p.tls), nil
 }
 
 // check refuses the certificate of a peer that is not a member.
