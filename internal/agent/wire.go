@@ -162,7 +162,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
 			Files: files, Storages: m.Storages, Processes: m.Processes, Protector: m.Protector,
-			StartGuest: func(ctx context.Context, id model.VMID, from *disks.Memory, logf disks.Logf) error {
+			StartGuest: func(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf disks.Logf) error {
 				return m.Starter.Start(ctx, lifecycle.Request{ID: id, From: from, Log: logf})
 			},
 		}),

@@ -46,7 +46,7 @@ func (v VMCapturer) Begin(ctx context.Context, r capture.Request) (*capture.Capt
 		}
 		add(c, backup.Disk{Device: b.Device, Size: int64(len(e.Data))}, e)
 	}
-	if Suspended(r.Config) != nil {
+	if r.Config.Suspended() != nil {
 		r.Logf("NOTE: the guest is hibernated and its memory is not included; a restored guest boots as after a power loss")
 	}
 	if len(live) == 0 {

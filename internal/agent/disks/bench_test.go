@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -52,7 +53,7 @@ func (b *bench) userOf(volume string, except model.VMID) string {
 
 func newBench(t *testing.T) *bench {
 	t.Helper()
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	for _, program := range []string{qemu.Binary, "qemu-img", "qemu-io"} {
@@ -304,7 +305,7 @@ func (b *bench) Process(id model.VMID) (disks.Process, error) {
 }
 
 // Start implements disks.Guests.
-func (b *bench) Start(ctx context.Context, id model.VMID, from *disks.Memory, logf disks.Logf) error {
+func (b *bench) Start(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf disks.Logf) error {
 	conf, err := b.Read(ctx, id)
 	if err != nil {
 		return err

@@ -23,7 +23,7 @@ const (
 	LockRollback   = "rollback"
 	LockClone      = "clone"
 	LockSuspending = "suspending"
-	LockSuspended  = "suspended"
+	LockSuspended  = pveconf.LockSuspended
 )
 
 // Files are the guests' files in the store.
@@ -77,7 +77,7 @@ type Guests interface {
 	// guest that is no VM.
 	Process(id model.VMID) (Process, error)
 	// Start starts a guest; with a memory it goes on from there.
-	Start(ctx context.Context, id model.VMID, from *Memory, logf Logf) error
+	Start(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf Logf) error
 	// Guard tells this node's guard, if the guest is under it, which storages its process writes to by now.
 	Guard(ctx context.Context, id model.VMID) error
 }

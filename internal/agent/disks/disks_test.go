@@ -474,7 +474,7 @@ func TestAResumedGuestRunsOnIfItsMemoryCannotBeForgotten(t *testing.T) {
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	b.must(b.Suspend(t.Context(), 100, "", t.Logf))
-	b.must(b.Start(t.Context(), 100, disks.Suspended(b.conf(100)), t.Logf))
+	b.must(b.Start(t.Context(), 100, b.conf(100).Suspended(), t.Logf))
 	b.breaks("discard the saved memory state")
 	b.must(b.Resume(t.Context(), 100, running{b, 100, b.process(100)}, t.Logf))
 	b.onlyVolumes(100, 1)
@@ -572,7 +572,7 @@ func TestAGuestSleepsOnABlockDevice(t *testing.T) {
 	b.guest(100, storage.QCOW2)
 	b.start(100)
 	b.must(b.Suspend(t.Context(), 100, "fast", t.Logf))
-	b.must(b.Start(t.Context(), 100, disks.Suspended(b.conf(100)), t.Logf))
+	b.must(b.Start(t.Context(), 100, b.conf(100).Suspended(), t.Logf))
 	b.must(b.Resume(t.Context(), 100, running{b, 100, b.process(100)}, t.Logf))
 	if s, err := b.process(100).Status(t.Context()); err != nil || s.Status != "running" {
 		t.Errorf("the guest is %+v, %v", s, err)

@@ -16,36 +16,6 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Memory is a guest's memory in a volume, and the machine that it fits.
-type Memory struct {
-	Volume  string
-	Machine string // QEMU's versioned type and the layout, as in qemu.Spec
-	CPU     string // QEMU's -cpu
-}
-
-// memoryOf reads the memory that a configuration or a snapshot names, nil if it names none.
-func memoryOf(conf *pveconf.Guest) *Memory {
-	var m Memory
-	m.Volume, _ = conf.Get("vmstate")
-	m.Machine, _ = conf.Get("runningmachine")
-	m.CPU, _ = conf.Get("runningcpu")
-	if m.Volume == "" {
-		return nil
-	}
-	return &m
-}
-
-func (m Memory) note(conf *pveconf.Guest) error {
-	err := conf.Set("vmstate", m.Volume)
-	if err == nil {
-		err = conf.Set("runningmachine", m.Machine)
-	}
-	if err == nil && m.CPU != "" {
-		err = conf.Set("runningcpu", m.CPU)
-	}
-	return err
-}
-
 // DropMemory takes the memory that a guest would go on from out of its configuration, and returns these lines.
 func DropMemory(conf *pveconf.Guest) map[string]string {
 	dropped := map[string]string{}
@@ -59,19 +29,19 @@ func DropMemory(conf *pveconf.Guest) map[string]string {
 }
 
 // newMemory makes the volume for the memory of a guest that runs, and has note write it into the guest's file.
-func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process, name, where string, note func(*pveconf.Guest, Memory) error) (Memory, error) {
+func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Guest, p Process, name, where string, note func(*pveconf.Guest, pveconf.SavedMemory) error) (pveconf.SavedMemory, error) {
 	where = cmp.Or(where, s.memoryStorage(conf))
 	if where == "" {
-		return Memory{}, model.Invalidf("vmstatestorage", "guest %s has no disk on a storage; specify the storage for its memory state with vmstatestorage", id)
+		return pveconf.SavedMemory{}, model.Invalidf("vmstatestorage", "guest %s has no disk on a storage; specify the storage for its memory state with vmstatestorage", id)
 	}
 	release, err := s.hold(ctx, "saving of the memory of guest "+id.String(), where)
 	if err != nil {
-		return Memory{}, err
+		return pveconf.SavedMemory{}, err
 	}
 	defer release()
 	drv, err := s.Storage(where)
 	if err != nil {
-		return Memory{}, err
+		return pveconf.SavedMemory{}, err
 	}
 	// As much as Proxmox VE takes: what is written again while it is saved, and the devices.
 	size := 2*p.Spec().MemoryMiB*units.MiB + 500*units.MiB
@@ -80,16 +50,16 @@ func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Gu
 	defer cancel()
 	v, err := drv.Allocate(actx, a)
 	if err != nil {
-		return Memory{}, fmt.Errorf("create the memory state volume: %w", err)
+		return pveconf.SavedMemory{}, fmt.Errorf("create the memory state volume: %w", err)
 	}
 	if path, _, err := drv.File(actx, v.ID); err == nil && !filepath.IsAbs(path) {
-		return Memory{}, errors.Join(s.delete(ctx, v.ID), model.Invalidf("vmstatestorage",
+		return pveconf.SavedMemory{}, errors.Join(s.delete(ctx, v.ID), model.Invalidf("vmstatestorage",
 			"storage %s is not file-based and cannot hold the memory state; specify another storage with vmstatestorage", where))
 	}
-	m := Memory{Volume: v.ID, Machine: p.Spec().Machine, CPU: p.Spec().CPU}
+	m := pveconf.SavedMemory{Volume: v.ID, Machine: p.Spec().Machine, CPU: p.Spec().CPU}
 	err = s.Files.Edit(ctx, id, "record the memory state volume", func(conf *pveconf.Guest) error { return note(conf, m) })
 	if err != nil {
-		return Memory{}, errors.Join(err, s.delete(ctx, v.ID))
+		return pveconf.SavedMemory{}, errors.Join(err, s.delete(ctx, v.ID))
 	}
 	return m, nil
 }
@@ -149,7 +119,7 @@ const (
 
 // save writes the memory of a guest into its volume. The guest runs on for most of it. still is called when it stands still, so
 // that disks are of the same moment. It stays so after success; after an error the guest runs, unless it was held.
-func (s *Service) save(ctx context.Context, p Process, held bool, to Memory, logf Logf, still func(context.Context) error) (err error) {
+func (s *Service) save(ctx context.Context, p Process, held bool, to pveconf.SavedMemory, logf Logf, still func(context.Context) error) (err error) {
 	m := machine{p}
 	drv, err := s.Storage(storageOf(to.Volume))
 	if err != nil {
@@ -227,7 +197,7 @@ func (m machine) begin(ctx context.Context, command, path string, flag int) erro
 }
 
 // Load gives a machine that waits for it a memory. The guest does not run yet when it returns.
-func (s *Service) Load(ctx context.Context, p Process, from Memory, logf Logf) error {
+func (s *Service) Load(ctx context.Context, p Process, from pveconf.SavedMemory, logf Logf) error {
 	m := machine{p}
 	drv, err := s.Storage(storageOf(from.Volume))
 	if err != nil {

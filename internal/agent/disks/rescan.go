@@ -109,7 +109,7 @@ func Unsettled(conf *pveconf.Guest, running bool) bool {
 	case LockSuspended:
 		return running
 	case "":
-		return memoryOf(conf) != nil
+		return conf.SavedMemory() != nil
 	}
 	return false
 }

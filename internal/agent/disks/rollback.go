@@ -87,7 +87,7 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	if err != nil {
 		return err
 	}
-	memory := memoryOf(snap.Config)
+	memory := snap.Config.SavedMemory()
 	if memory != nil && qemu.OfProxmoxVE(memory.Machine) {
 		logf("WARN: the memory state was saved by Proxmox VE and is incompatible with this node; the disks were " +
 			"rolled back and the guest will boot from them")

@@ -66,7 +66,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 		}
 		err = s.removeClone(ctx, id, logf)
 	case "":
-		if memoryOf(conf) == nil {
+		if conf.SavedMemory() == nil {
 			return nil
 		}
 		// It was about to go on, and may have.

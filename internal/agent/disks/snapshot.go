@@ -154,8 +154,8 @@ func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h 
 		defer freeze(ctx, conf, p, logf)()
 		return s.takeRunning(ctx, m, all, by, r.Name, logf)
 	}
-	memory, err := s.newMemory(ctx, id, conf, p, r.Name, "", func(conf *pveconf.Guest, m Memory) error {
-		return conf.EditSnapshot(r.Name, m.note)
+	memory, err := s.newMemory(ctx, id, conf, p, r.Name, "", func(conf *pveconf.Guest, m pveconf.SavedMemory) error {
+		return conf.EditSnapshot(r.Name, func(c *pveconf.Guest) error { return c.SetSavedMemory(m) })
 	})
 	if err != nil {
 		return err

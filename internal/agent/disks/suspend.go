@@ -51,7 +51,7 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 	if err != nil {
 		return err
 	}
-	memory, err := s.newMemory(ctx, id, conf, p, sleepName(s), where, func(conf *pveconf.Guest, m Memory) error { return m.note(conf) })
+	memory, err := s.newMemory(ctx, id, conf, p, sleepName(s), where, func(conf *pveconf.Guest, m pveconf.SavedMemory) error { return conf.SetSavedMemory(m) })
 	if err == nil {
 		err = s.save(ctx, p, held, memory, logf, func(context.Context) error { return nil })
 	}
@@ -84,14 +84,6 @@ func (s *Service) undoSuspend(ctx context.Context, id model.VMID, p Process, hel
 	return s.ForgetMemory(ctx, id, sleepName(s))
 }
 
-// Suspended is the memory that a guest goes on from, nil if it is not suspended.
-func Suspended(conf *pveconf.Guest) *Memory {
-	if conf.Lock() != LockSuspended {
-		return nil
-	}
-	return memoryOf(conf)
-}
-
 // Resume lets a guest go on whose memory was loaded. Before it writes anything its file says that the memory saved is the past. After an
 // error the guest does not run.
 func (s *Service) Resume(ctx context.Context, id model.VMID, p Process, logf Logf) error {
@@ -115,7 +107,7 @@ func (s *Service) ForgetMemory(ctx context.Context, id model.VMID, name string) 
 	if err != nil {
 		return err
 	}
-	m, kept := memoryOf(conf), false
+	m, kept := conf.SavedMemory(), false
 	if m != nil {
 		kept = s.delete(ctx, m.Volume) != nil
 	} else if name != "" {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -19,7 +18,7 @@ type Runtime interface {
 	Ready(ctx context.Context) error
 	// Plan resolves a configuration on this node and rejects what cannot start. It starts no process.
 	// If from is not nil, the guest will wait for that saved memory instead of booting.
-	Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *disks.Memory) (Plan, error)
+	Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory) (Plan, error)
 	// List returns the guests that an earlier agent may have left running.
 	List() ([]model.VMID, error)
 	// Adopt attaches to such a guest. model.ErrNotFound means that it is not running.

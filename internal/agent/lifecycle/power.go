@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
@@ -243,7 +242,7 @@ func (o *Power) Suspend(ctx context.Context, id model.VMID, r api.PowerRequest) 
 
 // Resume implements api.Power.
 func (o *Power) Resume(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	if f, err := o.Files.Own(id); err == nil && f.Config.Lock() == disks.LockSuspended {
+	if f, err := o.Files.Own(id); err == nil && f.Config.Lock() == pveconf.LockSuspended {
 		return o.Start(ctx, id, r)
 	}
 	return o.touch(ctx, id, "resume", r, func(ctx context.Context, p *guest.Process, c guest.Controller) error {

@@ -9,7 +9,6 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -41,7 +40,7 @@ func (o *other) Adopt(context.Context, model.VMID) (*guest.Process, error) {
 	return nil, model.ErrNotFound
 }
 
-func (o *other) Plan(context.Context, model.VMID, *pveconf.Guest, storages.Set, *disks.Memory) (guest.Plan, error) {
+func (o *other) Plan(context.Context, model.VMID, *pveconf.Guest, storages.Set, *pveconf.SavedMemory) (guest.Plan, error) {
 	return o, nil
 }
 

@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/state"
@@ -64,9 +63,9 @@ type diskRecovery interface {
 	// Unsettled reports whether a configuration has something for Settle.
 	Unsettled(id model.VMID, conf *pveconf.Guest, running bool) bool
 	// Settle completes or undoes a disk operation that was interrupted.
-	Settle(ctx context.Context, id model.VMID, logf disks.Logf) error
+	Settle(ctx context.Context, id model.VMID, logf func(string, ...any)) error
 	// Restore loads saved memory into a guest that waits for it, and resumes the guest.
-	Restore(ctx context.Context, id model.VMID, from disks.Memory, hibernated bool, logf disks.Logf) error
+	Restore(ctx context.Context, id model.VMID, from pveconf.SavedMemory, hibernated bool, logf func(string, ...any)) error
 }
 
 // RefuseStarts makes all starts fail, or allows them again. A node refuses them while it shuts down.
@@ -108,7 +107,7 @@ type Request struct {
 	// admitted is shown the configuration of a guest against whose start nothing speaks; its error ends the start.
 	admitted func(conf *pveconf.Guest) error
 	// From is the memory that the guest goes on from; nil boots it, unless it is suspended.
-	From *disks.Memory
+	From *pveconf.SavedMemory
 	Log  func(format string, args ...any)
 }
 
@@ -237,7 +236,7 @@ type planned struct {
 	Plan   guest.Plan
 	free   []string // volumes that are to be deleted
 	// from is the memory that it goes on from, nil if it boots; asleep if it was suspended with it.
-	from   *disks.Memory
+	from   *pveconf.SavedMemory
 	asleep bool
 }
 
@@ -246,7 +245,7 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 	if p.Config, err = pveconf.ParseKind(rt.Kind(), o.Config.Value); err != nil {
 		return p, fmt.Errorf("%s: %w", rt.Kind().ConfigPath(s.Node, r.ID), err)
 	}
-	asleep := disks.Suspended(p.Config)
+	asleep := p.Config.Suspended()
 	if lock := p.Config.Lock(); lock != "" && asleep == nil && !r.SkipLock {
 		return p, &guest.ConfigLockedError{Err: model.Errorf(model.ErrBusy, "%s is locked (%s)", rt.Kind().Noun(), lock)}
 	}

@@ -8,7 +8,6 @@ import (
 	"os"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
@@ -95,7 +94,7 @@ func (r *Runtime) checkBridge(ctx context.Context, n pveconf.ContainerNIC) error
 
 // Plan implements guest.Runtime.
 func (r *Runtime) Plan(
-	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *disks.Memory,
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory,
 ) (guest.Plan, error) {
 	if conf.Template() {
 		return nil, model.Invalidf("template", "guest %s is a template and cannot be started; clone it with "+

@@ -11,7 +11,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/move"
@@ -318,7 +317,7 @@ func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (struct
 		if err != nil {
 			return none, err
 		}
-		asleep := disks.Suspended(conf)
+		asleep := conf.Suspended()
 		if asleep == nil { // what waits is not in the machine that a memory fits
 			if conf, err = pending.Merged(conf); err != nil {
 				return none, err
@@ -368,7 +367,7 @@ func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (struct
 }
 
 // wakes says why a guest that sleeps at peer could not go on here from its memory.
-func (a *Target) wakes(ctx context.Context, peer string, m disks.Memory, spec qemu.Spec, set storages.Set) error {
+func (a *Target) wakes(ctx context.Context, peer string, m pveconf.SavedMemory, spec qemu.Spec, set storages.Set) error {
 	there := state.Roster{Mirror: a.Mirror}
 	if _, err := spec.ForMemory(ctx, m.Machine, m.CPU, qemuvm.Resolver{Set: set, Info: a.Host, Roster: there}); err != nil {
 		return err

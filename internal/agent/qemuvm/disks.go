@@ -9,6 +9,7 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // DiskGuestsDeps are the dependencies of [DiskGuests].
@@ -18,7 +19,7 @@ type DiskGuestsDeps struct {
 	Processes *guest.Table
 	Protector *guest.Protector
 	// StartGuest enters the start path.
-	StartGuest func(ctx context.Context, id model.VMID, from *disks.Memory, logf disks.Logf) error
+	StartGuest func(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf disks.Logf) error
 }
 
 // DiskGuests implements disks.Guests.
@@ -45,7 +46,7 @@ func (g DiskGuests) Process(id model.VMID) (disks.Process, error) {
 }
 
 // Start implements disks.Guests.
-func (g DiskGuests) Start(ctx context.Context, id model.VMID, from *disks.Memory, logf disks.Logf) error {
+func (g DiskGuests) Start(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf disks.Logf) error {
 	return g.StartGuest(ctx, id, from, logf)
 }
 
@@ -83,7 +84,7 @@ type Disks struct {
 }
 
 // Restore has a process that waits take over a memory, and run.
-func (s Disks) Restore(ctx context.Context, id model.VMID, from disks.Memory, suspended bool, logf disks.Logf) error {
+func (s Disks) Restore(ctx context.Context, id model.VMID, from pveconf.SavedMemory, suspended bool, logf disks.Logf) error {
 	p := Of(s.Processes.Get(id))
 	if p == nil {
 		return model.Errorf(model.ErrUnavailable, "guest %s stopped before its memory state was loaded", id)

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/move"
@@ -65,7 +64,7 @@ func (s *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 
 // Plan implements guest.Runtime. It creates the cloud-init volume if that is missing. If a Windows guest boots
 // without a machine version, it adds one to conf, which the caller stores.
-func (s *Runtime) Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *disks.Memory) (guest.Plan, error) {
+func (s *Runtime) Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory) (guest.Plan, error) {
 	if err := EnsureCloudInit(ctx, id, conf, set); err != nil {
 		return nil, err
 	}

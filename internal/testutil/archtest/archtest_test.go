@@ -31,6 +31,7 @@ type pkg struct {
 	Dir        string
 	GoFiles    []string
 	Imports    []string
+	Deps       []string // direct and indirect imports
 }
 
 // name is the import path below internal, or the whole path for other packages.
@@ -38,7 +39,7 @@ func (p pkg) name() string { return strings.TrimPrefix(p.ImportPath, internal) }
 
 func list(t *testing.T, pattern string) []pkg {
 	t.Helper()
-	cmd := exec.CommandContext(t.Context(), "go", "list", "-json=ImportPath,Dir,GoFiles,Imports", pattern)
+	cmd := exec.CommandContext(t.Context(), "go", "list", "-json=ImportPath,Dir,GoFiles,Imports,Deps", pattern)
 	dec := json.NewDecoder(strings.NewReader(string(testutil.Value(cmd.Output())(t))))
 	var all []pkg
 	for {
@@ -158,7 +159,6 @@ func TestRulesWithinFolders(t *testing.T) {
 	isHandler := func(name string) bool { return path.Dir(name) == "api/server" && name != "api/server/render" }
 	eachImport(t, func(from, to string) {
 		for rule, broken := range map[string]bool{
-			"the start path knows no hypervisor":     matches(from, "agent/guest", "agent/lifecycle") && matches(to, "vm/..."),
 			"components use only the wire types":     path.Dir(from) == "agent" && path.Dir(to) == "api",
 			"wire types stand alone":                 from == "api" && matches(to, "api/..."),
 			"the client does not link the server":    from == "api/client" && matches(to, "api/rest", "api/server/..."),
@@ -172,6 +172,16 @@ func TestRulesWithinFolders(t *testing.T) {
 			}
 		}
 	})
+}
+
+func TestTheStartPathDependsOnNoHypervisor(t *testing.T) {
+	for _, name := range []string{"agent/guest", "agent/lifecycle"} {
+		for _, dep := range list(t, internal+name)[0].Deps {
+			if matches(dep, internal+"vm/...", internal+"ct/lxc") {
+				t.Errorf("%s depends on %s, directly or through another package", name, dep)
+			}
+		}
+	}
 }
 
 func TestCoreIsPure(t *testing.T) {
