@@ -92,6 +92,26 @@ func TestNodesReachOneAnotherUntilALinkIsDown(t *testing.T) {
 
 func TestPartitionsDropBetweenGroupsUntilHealed(t *testing.T) {
 	t.Parallel()
+	checkPartitions(t)
+}
+
+func TestPartitionsWorkWithoutNftablesForBridges(t *testing.T) {
+	nft, err := exec.LookPath("nft")
+	if err != nil {
+		t.Skip("needs nft")
+	}
+	dir := t.TempDir()
+	script := "#!/bin/sh\nrules=$(cat)\ncase $rules in *bridge*) exit 1 ;; esac\necho \"$rules\" | " + nft + " \"$@\"\n"
+	testutil.Must(t, os.WriteFile(filepath.Join(dir, "nft"), []byte(script), 0o755))
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	checkOneWayPartition(t)
+	r := checkPartitions(t)
+	if got := sh(t, r, RoomName, nft+" list tables"); got != "table netdev sauh" {
+		t.Errorf("the tables are %q, want only the one for network devices", got)
+	}
+}
+
+func checkPartitions(t *testing.T) *Room {
 	r := newRoom(t, 3)
 	partition := func(p Partition) {
 		t.Helper()
@@ -119,15 +139,24 @@ func TestPartitionsDropBetweenGroupsUntilHealed(t *testing.T) {
 	for i := range 3 {
 		checkReaches(t, r, RoomName, MgmtAddress(i+1), true)
 	}
+	power(t, r, "n1", PowerOff) // which removes its ports
+	partition(Partition{Groups: [][]string{{"n1", "n2"}, {"n3"}}, Network: Cluster})
+	power(t, r, "n1", PowerOn)
+	checkReaches(t, r, "n1", "10.10.1.3", false)
 	if err := r.Heal(t.Context()); err != nil {
 		t.Fatal(err)
 	}
 	checkReaches(t, r, "n1", "10.10.1.3", true)
 	checkReaches(t, r, "n1", "10.10.2.2", true)
+	return r
 }
 
 func TestAOneWayPartitionLetsTheOtherDirectionPass(t *testing.T) {
 	t.Parallel()
+	checkOneWayPartition(t)
+}
+
+func checkOneWayPartition(t *testing.T) {
 	r := newRoom(t, 2)
 	if err := r.Partition(t.Context(), Partition{Groups: [][]string{{"n1"}, {"n2"}}, OneWay: true, Network: Mgmt}); err != nil {
 		t.Fatal(err)

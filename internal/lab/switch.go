@@ -6,10 +6,7 @@ import (
 	"io/fs"
 	"net"
 	"os"
-	"os/exec"
 	"path/filepath"
-	"slices"
-	"strings"
 	"sync"
 	"syscall"
 
@@ -25,6 +22,8 @@ type switches struct {
 
 	mu    sync.Mutex
 	drops map[Drop]bool
+	// byPort: the kernel has no nftables for bridges, so the rules are attached to the ports.
+	byPort bool
 }
 
 func newSwitches(r *sys.Reaper) *switches {
@@ -87,11 +86,13 @@ func (s *switches) plug(node string, index, pid int) error {
 			return fmt.Errorf("attach %s to switch %s: %w", attrs.Name, n, err)
 		}
 	}
-	return nil
+	return s.restorePortRules()
 }
 
 // unplug removes a node's ports and with them its cards; ports that are not there are no error.
 func (s *switches) unplug(node string) error {
+	s.mu.Lock() // apply must not name a port that is being removed
+	defer s.mu.Unlock()
 	for _, n := range []Network{Mgmt, Cluster} {
 		link, err := netlink.LinkByName(portName(node, n))
 		if errors.As(err, &netlink.LinkNotFoundError{}) {
@@ -122,77 +123,6 @@ func (s *switches) set(node string, n Network, up bool) error {
 		return fmt.Errorf("set link state of port %s: %w", portName(node, n), err)
 	}
 	return nil
-}
-
-// drop adds to what is dropped.
-func (s *switches) drop(drops []Drop) error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	wanted := map[Drop]bool{}
-	for d := range s.drops {
-		wanted[d] = true
-	}
-	for _, d := range drops {
-		wanted[d] = true
-	}
-	return s.apply(wanted)
-}
-
-func (s *switches) heal() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.apply(map[Drop]bool{})
-}
-
-// apply needs mu. It replaces the whole table in one transaction.
-func (s *switches) apply(wanted map[Drop]bool) error {
-	path, err := exec.LookPath("nft")
-	if err != nil {
-		return errors.New("nft is not installed: run `apt install nftables`")
-	}
-	if _, err := s.reaper.Output(path, []string{"nft", "-f", "-"}, ruleset(sortDrops(wanted))); err != nil {
-		return fmt.Errorf("apply switch rules: %w", err)
-	}
-	s.drops = wanted
-	return nil
-}
-
-func (s *switches) dropped() []Drop {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return sortDrops(s.drops)
-}
-
-func sortDrops(set map[Drop]bool) []Drop {
-	drops := make([]Drop, 0, len(set))
-	for d := range set {
-		drops = append(drops, d)
-	}
-	slices.SortFunc(drops, func(a, b Drop) int {
-		return strings.Compare(a.key(), b.key())
-	})
-	return drops
-}
-
-func (d Drop) key() string { return string(d.Network) + " " + d.From + " " + d.To }
-
-// ruleset is the nftables text. The hook forward sees what goes from port to
-// port, and never what the room itself sends or receives. A direction that is
-// dropped alone lets ARP pass: otherwise the other one would die with its
-// neighbour entry, half a minute later.
-func ruleset(drops []Drop) string {
-	var b strings.Builder
-	b.WriteString("table bridge sauh\ndelete table bridge sauh\ntable bridge sauh {\n\tchain forward {\n")
-	b.WriteString("\t\ttype filter hook forward priority 0; policy accept;\n")
-	for _, d := range drops {
-		match := ""
-		if !slices.Contains(drops, Drop{Network: d.Network, From: d.To, To: d.From}) {
-			match = "ether type != arp "
-		}
-		fmt.Fprintf(&b, "\t\tiifname %q oifname %q %sdrop\n", portName(d.From, d.Network), portName(d.To, d.Network), match)
-	}
-	b.WriteString("\t}\n}\n")
-	return b.String()
 }
 
 // The rest is used by the room and by nodes, each in its own network namespace.
