@@ -2,6 +2,7 @@ package agent_test
 
 import (
 	"compress/gzip"
+	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -64,6 +65,16 @@ func resetPeak(b *testing.B) {
 	testutil.Must(b, os.WriteFile("/proc/self/clear_refs", []byte("5"), 0o200))
 }
 
+// The targets in milliseconds depend on the machine, so only `make api-measure` checks them.
+var absoluteTargets = flag.Bool("absolute-targets", false, "also check the API's latency targets in milliseconds")
+
+func checkAbsolute(b *testing.B, what string, got, target time.Duration) {
+	b.Helper()
+	if *absoluteTargets && got > target {
+		b.Errorf("%s is %v, want at most %v", what, got, target)
+	}
+}
+
 // leastSamples is how many seconds a benchmark polls for, however short -benchtime is.
 const leastSamples = 5
 
@@ -124,6 +135,8 @@ func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 		b.Errorf("median %v, after a change %v; want at most the %v that compressing the list takes",
 			at(times, 0.5), at(changed, 0.5), baseline)
 	}
+	checkAbsolute(b, "the median", at(times, 0.5), 60*time.Millisecond)
+	checkAbsolute(b, "the median after a change", at(changed, 0.5), 60*time.Millisecond)
 	if peak > mostMiB {
 		b.Errorf("peak memory is %.0f MiB, want at most %d", peak, mostMiB)
 	}
@@ -193,6 +206,7 @@ func BenchmarkManyClientsPoll(b *testing.B) {
 	b.ReportMetric(p99.Seconds()*1000, "p99-ms")
 	b.ReportMetric(baseline.Seconds()*1000, "baseline-p99-ms")
 	b.ReportMetric(peak, "peak-MiB")
+	checkAbsolute(b, "the 99th percentile", p99, 200*time.Millisecond)
 	if p99 > baseline+200*time.Millisecond {
 		b.Errorf("the 99th percentile is %v, and %v without any work; want at most 200ms more", p99, baseline)
 	}

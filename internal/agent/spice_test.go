@@ -70,6 +70,7 @@ func (d desktop) open(t *testing.T, file string) (log string, stop func()) {
 	testutil.Must(t, os.WriteFile(output.Name()+".vv", []byte(file), 0o600))
 	viewer := exec.CommandContext(t.Context(), "remote-viewer", "--debug", output.Name()+".vv")
 	viewer.Env = []string{"DISPLAY=" + d.display, "HOME=" + d.dir, "NO_AT_BRIDGE=1", "DBUS_SESSION_BUS_ADDRESS=disabled:"}
+	viewer.Env = append(viewer.Env, "G_MESSAGES_DEBUG=all") // since GLib 2.80, --debug is not enough
 	viewer.Stdout, viewer.Stderr = output, output
 	return output.Name(), background(t, viewer)
 }

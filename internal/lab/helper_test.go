@@ -193,7 +193,7 @@ func startRoom(t *testing.T, c Config) *Room {
 
 func roomConfig(t *testing.T, nodes int, units ...Unit) Config {
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	if _, err := exec.LookPath("nft"); err != nil {

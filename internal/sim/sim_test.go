@@ -15,6 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // lives is the number of simulation runs in a unit test; `make sim` does 10,000.
@@ -36,6 +37,7 @@ func TestALifeWithoutFaultsBreaksNoRule(t *testing.T) {
 }
 
 func TestALifeIsTheSameEachTime(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	for seed := range uint64(20) {
 		var a, b bytes.Buffer
 		Run(Options{Seed: seed, Trace: &a})
@@ -47,6 +49,7 @@ func TestALifeIsTheSameEachTime(t *testing.T) {
 }
 
 func TestTracingChangesNothing(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	for seed := range uint64(20) {
 		var trace bytes.Buffer
 		a, b := Run(Options{Seed: seed, Trace: &trace}), Run(Options{Seed: seed})
@@ -57,6 +60,7 @@ func TestTracingChangesNothing(t *testing.T) {
 }
 
 func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	sum := Many{Seeds: lives, Workers: 2, Now: time.Now}.Live(t.Context())
 	for _, r := range sum.Broken {
 		t.Errorf("seed %d: %s\n  sauh sim --seed %d --trace", r.Seed, r.Violation, r.Seed)
@@ -86,6 +90,7 @@ func (s *sim) plans(kind Kind) bool {
 }
 
 func TestAtTheEndEverythingIsArmedAndInService(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	struck := map[Kind]int{}
 	dark := 0
 	for seed := range uint64(100) {
@@ -115,6 +120,7 @@ func TestAtTheEndEverythingIsArmedAndInService(t *testing.T) {
 }
 
 func TestANodeEndsInOrderUnderEachPolicyAndSaysGoodbye(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	left := map[ha.ShutdownPolicy]map[ha.NodeEnd]bool{}
 	for seed := range uint64(200) {
 		s := newLife(Options{Seed: seed})
@@ -144,6 +150,7 @@ func TestANodeEndsInOrderUnderEachPolicyAndSaysGoodbye(t *testing.T) {
 const seedsCommand = "`sauh sim mutations --find` finds seeds anew: write them into Mutations() and into the table of docs/explanation/simulator.md"
 
 func TestPlantedBugsAreFound(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	for _, m := range Mutations() {
 		r := Run(Options{Seed: m.Seed, Mutation: m.Name})
 		switch {

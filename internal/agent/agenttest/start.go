@@ -109,7 +109,7 @@ func (n *Node) Allocate(name string, id model.VMID) string {
 func (n *Node) RealGuard() *guard.Client {
 	t := n.T
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	root, err := sys.Cgroup2Root()

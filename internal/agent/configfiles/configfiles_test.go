@@ -315,7 +315,7 @@ func (l *lockedBuffer) String() string {
 }
 
 func TestTheAgentMountsTheConfigurationUntilItEnds(t *testing.T) {
-	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil || os.Geteuid() != 0 {
+	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil || !testutil.Privileged() {
 		t.Skip("no FUSE here, or no root:", err)
 	} else {
 		f.Close()

@@ -23,7 +23,7 @@ const trackedSize = 8 << 20
 func servedVolume(t *testing.T) (dirty.Tracker, *os.File) {
 	t.Helper()
 	_, fuse := os.Stat("/dev/fuse")
-	if _, err := exec.LookPath("qemu-storage-daemon"); err != nil || fuse != nil || os.Getuid() != 0 {
+	if _, err := exec.LookPath("qemu-storage-daemon"); err != nil || fuse != nil || !testutil.Privileged() {
 		t.Skip("needs root, FUSE and qemu-storage-daemon")
 	}
 	dir := t.TempDir()

@@ -152,6 +152,7 @@ func TestAnInterruptedReassignLeavesTheDataWithExactlyOneGuest(t *testing.T) {
 }
 
 func TestUnusedDisksCloudInitDrivesAndTemplatesMoveToAnotherStorage(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _ := twoGuests(t)
 	n.Storage("fast", "")
 	move := func(id model.VMID, key string) {

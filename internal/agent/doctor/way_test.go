@@ -4,16 +4,17 @@ import (
 	"context"
 	"net"
 	"net/netip"
-	"os"
 	"slices"
 	"testing"
 
 	core "sauh.dev/sauh/internal/core/doctor"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // The loopback interface takes packets longer than IP has, so the longest that passes is the first of the usual lengths.
 func TestAWayIsMeasuredAndThatToNobodyIsLost(t *testing.T) {
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("echoes need root")
 	}
 	own := place{1, core.ClusterNetwork, "127.0.0.1"}
@@ -41,7 +42,7 @@ func TestAWayIsMeasuredAndThatToNobodyIsLost(t *testing.T) {
 }
 
 func TestTheLongestPacketIsNoLongerThanTheInterfaceTakes(t *testing.T) {
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("echoes need root")
 	}
 	home := netip.MustParseAddr("127.0.0.1")

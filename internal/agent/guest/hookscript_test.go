@@ -33,6 +33,7 @@ func script(n *agenttest.Node, fails string) (dir string, phases func() []string
 }
 
 func TestTheHookscriptRunsAroundAGuestsLife(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, _ := agenttest.NewStartNode(t)
 	_, phases := script(n, "pre-stop") // which keeps no guest
 	var log []string

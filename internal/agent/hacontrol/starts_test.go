@@ -45,6 +45,7 @@ func tryStart(n *agenttest.Node, want ha.FailKind) {
 
 // A node keeps 500 tasks, and a locked guest is tried again for hours.
 func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
@@ -88,6 +89,7 @@ func TestAllAttemptsToStartAGuestThatWaitsAreOneTask(t *testing.T) {
 }
 
 func TestAStartThatFailsForTheGuestsSakeEndsItsTask(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, _ := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
@@ -128,6 +130,7 @@ func TestHAsAttemptsToStartAGuestEndWithTheMembership(t *testing.T) {
 
 // The worker tries such a start again soon: the node that was fenced may hold the lock yet.
 func TestALockedImageIsToldFromOtherFailures(t *testing.T) {
+	testutil.NeedRoot(t)
 	if kind := hacontrol.FailKind(fmt.Errorf("task: %w", &guest.LockedError{Err: model.Errorf(model.ErrBusy, "in use")})); kind != ha.FailLocked {
 		t.Errorf("a locked image is %v", kind)
 	}

@@ -54,6 +54,7 @@ func TestGuestsStartAtBootInTheirOrderAndWaitForOneAnother(t *testing.T) {
 }
 
 func TestAGuestStartsAtBootOnceItsStorageReturns(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, _ := agenttest.NewStartNode(t)
 	dir := n.Storage("late", "")
 	config := func(id model.VMID, more string) { n.Put(model.GuestConfigKey("n1", id), "memory: 32\n"+more) }

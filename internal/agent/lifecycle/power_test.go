@@ -142,6 +142,7 @@ func TestNobodyResumesAGuestThatMigrates(t *testing.T) {
 }
 
 func TestARebootEndsTheGuestAndStartsItWithWhatWaited(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
 	n.SetEpoch(3)

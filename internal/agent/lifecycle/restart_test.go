@@ -28,6 +28,7 @@ func runningGuest(t *testing.T, resources string) (*agenttest.Node, *guest.Proce
 }
 
 func TestAGuestThatLostItsDisksIsRestartedUnlessHADecides(t *testing.T) {
+	testutil.NeedRoot(t)
 	for name, c := range map[string]struct {
 		resources     string
 		armed, starts bool

@@ -31,6 +31,7 @@ import (
 
 // Everything speaks against this start; one reason after the other is taken away.
 func TestAStartIsRefusedForTheFirstReasonThatThereIs(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	file := model.GuestConfigKey("n1", 100)
 	n.Delete(file)
@@ -79,6 +80,7 @@ func TestAStartNeedsAQuorum(t *testing.T) {
 }
 
 func TestAnUnprotectedGuestStartsWithoutGuardAndLease(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	if err := n.Start(100); err == nil || !strings.Contains(err.Error(), "out of luck") {
 		t.Error(err)
@@ -92,6 +94,7 @@ func TestAnUnprotectedGuestStartsWithoutGuardAndLease(t *testing.T) {
 }
 
 func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, g, d := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")
 	n.Storage("safe", "\tshared 1\n\tlate-writes no\n")
@@ -187,6 +190,7 @@ func TestAnAcknowledgementThatFailsStartsNothing(t *testing.T) {
 }
 
 func TestAGuestThatOnlyThisNodeCanRunIsNotProtected(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.Storage("local", "")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+n.Allocate("local", 100)+"\n")
@@ -213,6 +217,7 @@ func TestAStartWaitsForTheAccelerator(t *testing.T) {
 }
 
 func TestPillsAreWrittenToEachSharedStorageBeforeTheStart(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")
 	n.Storage("two", "\tshared 1\n\tlate-writes no\n")

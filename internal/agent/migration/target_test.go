@@ -216,6 +216,7 @@ func TestAnAgentThatStopsDoesNotWaitForAGuestThatCatchesUp(t *testing.T) {
 
 // A node of 8 GiB on which a guest of 4 GiB runs is asked for 4 GiB more, by a start, by a migration, and for a guest that grows.
 func TestMemoryThatOthersHaveIsRefusedInTheSameWordsEverywhere(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.SetEpoch(1)
 	n.Member.Memory.Total = func() (int64, int64, error) { return 8 << 30, 8 << 30, nil }

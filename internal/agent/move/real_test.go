@@ -322,6 +322,9 @@ func TestRealQEMUTakesEveryStream(t *testing.T) {
 		"encrypted post-copy":    {Secure: true, Postcopy: true},
 	} {
 		t.Run(name, func(t *testing.T) {
+			if s.Postcopy {
+				testutil.NeedRoot(t) // for userfaultfd
+			}
 			r := newRealRoom(t)
 			_, d := r.pair(t)
 			d.Config.Stream = s

@@ -26,7 +26,7 @@ import (
 func needContainerVolumes(t *testing.T) {
 	t.Helper()
 	_, noLoop := os.Stat("/dev/loop-control")
-	if _, err := exec.LookPath(lxc.DaemonBinary); err != nil || noLoop != nil || os.Geteuid() != 0 {
+	if _, err := exec.LookPath(lxc.DaemonBinary); err != nil || noLoop != nil || !testutil.Privileged() {
 		t.Skip("needs root, loop devices and qemu-storage-daemon")
 	}
 }

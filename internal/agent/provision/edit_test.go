@@ -121,6 +121,7 @@ func TestWhatTheMachineIsMadeOfWaitsWhileItRuns(t *testing.T) {
 }
 
 func TestAStartAppliesWhatWaitsBeforeTheMachineIsMade(t *testing.T) {
+	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	key := model.GuestConfigKey("n1", 100)

@@ -11,6 +11,7 @@ import (
 )
 
 func TestTheSettingsOfAnOCIImageAreAdopted(t *testing.T) {
+	testutil.NeedRoot(t)
 	dir := t.TempDir()
 	testutil.Must(t, os.Mkdir(filepath.Join(dir, "etc"), 0o755))
 	testutil.Must(t, os.WriteFile(filepath.Join(dir, "etc/passwd"), []byte("www:x:33:34::/:/bin/sh\n"), 0o644))

@@ -21,6 +21,7 @@ import (
 )
 
 func TestAStartTellsTheGuestsCloudInit(t *testing.T) {
+	testutil.NeedRoot(t)
 	agenttest.RequireQEMUImg(t)
 	n, _, d := agenttest.NewStartNode(t)
 	n.Delete(model.GuestConfigKey("n1", 100))

@@ -258,6 +258,7 @@ func TestAReplacedGuestKeepsOnlyTheDisksThatTheBackupLacks(t *testing.T) {
 }
 
 func TestARestoredTemplateCannotBeReplacedWhileItHasLinkedClones(t *testing.T) {
+	testutil.NeedRoot(t)
 	n := newVMNode(t)
 	volid := n.save("template: 1\n"+oneDisk, "drive-scsi0")
 	r := api.GuestRestoreRequest{VMID: 100, Archive: volid, Force: true, Start: true}

@@ -175,7 +175,7 @@ func TestAVanishedStorageIsNotRecreated(t *testing.T) {
 }
 
 func container(t *testing.T) backup.Source {
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("restoring a container needs root")
 	}
 	root := t.TempDir()

@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/backup/tree"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/xattr"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // tarFlags are those of Proxmox VE, for backup and for restore.
@@ -71,7 +72,7 @@ func archiveOf(t testing.TB, dir string, exclude ...string) []byte {
 
 func needRoot(t testing.TB) {
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root to set owners")
 	}
 }

@@ -47,7 +47,7 @@ type Lazy struct {
 func (l *Lazy) Get(t testing.TB) *Runner {
 	t.Helper()
 	testutil.Slow(t, "starts a Ceph cluster")
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	if _, err := sys.Output(t.Context(), append([]string{"which"}, programs()...)...); err != nil {

@@ -1,11 +1,11 @@
 package command
 
 import (
-	"os"
 	"strings"
 	"testing"
 
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // Somebody who may write a comment does not get to write on the terminal of who reads it.
@@ -29,7 +29,7 @@ func TestNobodysTextCommandsTheTerminal(t *testing.T) {
 
 // While a node's agent is down, what root says there is not meant for a cluster that he once logged in to.
 func TestOnANodeWhoseAgentIsDownRootReachesNoOtherCluster(t *testing.T) {
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	home, run := t.TempDir(), t.TempDir()

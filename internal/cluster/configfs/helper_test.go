@@ -136,7 +136,7 @@ type place struct {
 
 func mounting(t testing.TB, unmounter ...string) *place {
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("mounting needs root")
 	}
 	if f, err := os.OpenFile("/dev/fuse", os.O_RDWR, 0); err != nil {

@@ -9,6 +9,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const insideEnv = "SAUH_CONFIGFS_TEST"
@@ -22,7 +23,7 @@ func TestMain(m *testing.M) {
 		}
 		return
 	}
-	if os.Geteuid() != 0 || os.Getenv(insideEnv) != "" {
+	if !testutil.Privileged() || os.Getenv(insideEnv) != "" {
 		if os.Getenv(insideEnv) != "" {
 			if err := sys.PrivateMounts(); err != nil {
 				fmt.Fprintln(os.Stderr, err)

@@ -8,12 +8,14 @@ import (
 
 	"sauh.dev/sauh/internal/core/beacon"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // seeds is how many worlds each property is tried in; 100 are some 5 s together.
 var seeds = flag.Uint64("seeds", 100, "how many random worlds to try")
 
 func TestNoAlarmWhereAGuestNeverRanTwice(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	for seed := range *seeds {
 		rng := rand.New(rand.NewPCG(seed, 7))
 		w := newWorld(t, seed, 2+rng.IntN(3), anyNetwork(rng))
@@ -32,6 +34,7 @@ func TestNoAlarmWhereAGuestNeverRanTwice(t *testing.T) {
 }
 
 func TestEachOverlapOfTwoSecondsRaisesAnAlarm(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	for seed := range *seeds {
 		rng := rand.New(rand.NewPCG(seed, 8))
 		w := newWorld(t, seed, 2+rng.IntN(3), anyNetwork(rng))

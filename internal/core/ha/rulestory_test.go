@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rules"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // ruled compiles the text of ha/rules.cfg for the stage's nodes.
@@ -183,6 +184,7 @@ func TestOfManyStartsAtOnceAsManyAreAdmittedAsTheClusterCanBear(t *testing.T) {
 
 // A failover must not wait for hundreds of starts to be admitted: the others wait for the next look, and are told so.
 func TestOneLookAdmitsOnlySomeOfManyStarts(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	v := big(0)
 	v.Policy.Tolerate = 1
 	for id := model.VMID(100); id < 130; id++ {
@@ -227,6 +229,7 @@ func TestRebalanceOnStart(t *testing.T) {
 }
 
 func TestAutomaticRebalancingComesToRest(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	s := newStage(t, "n1", "n2", "n3")
 	s.policy.Rebalance, s.policy.Placing, s.policy.Balance = true, place.Static, place.DefaultBalanceParams()
 	for i := range 6 {

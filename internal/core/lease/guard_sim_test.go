@@ -9,6 +9,7 @@ import (
 	"pgregory.net/rapid"
 
 	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // world simulates what a Guard acts on: the kernel's cgroups, the watchdog, and
@@ -281,6 +282,7 @@ func TestAtNoInstantAfterTheDeadlineDoesAProtectedGuestRun(t *testing.T) {
 const hangFor = 15 * sec
 
 func TestAGuardThatHangsAtAnyInstantIsEndedByTheWatchdogBeforeTheDeadline(t *testing.T) {
+	testutil.Slow(t, "a long sweep, which make check runs too")
 	for hang := sec; hang < 25*sec; hang += 23 * ms {
 		w := &world{p: lease.DefaultParams(), cgroups: map[string]*cgroup{}, permitted: map[uint64]time.Duration{}}
 		w.stall = func() time.Duration { return 0 }

@@ -22,7 +22,7 @@ import (
 
 func needVolumes(t *testing.T) {
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {

@@ -58,7 +58,7 @@ type container struct {
 }
 
 func newContainer(t *testing.T, content files) container {
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("setting owners requires root")
 	}
 	dir := t.TempDir()

@@ -59,7 +59,7 @@ func compress(t *testing.T, program string, data []byte) []byte {
 }
 
 func unpackInto(ctx context.Context, t *testing.T, root *os.File, data []byte, o template.Options) (template.Info, error) {
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("setting owners requires root")
 	}
 	name := filepath.Join(t.TempDir(), "template")

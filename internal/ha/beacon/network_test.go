@@ -151,7 +151,7 @@ func cable(t *testing.T, dev string, network int, a, b *process) {
 
 func TestACutNetworkShowsAndComesBack(t *testing.T) {
 	t.Parallel()
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root for network namespaces")
 	}
 	runtime.LockOSThread()
@@ -198,7 +198,7 @@ func TestACutNetworkShowsAndComesBack(t *testing.T) {
 
 func TestADatagramThatTakesTheOtherNetworksInterfaceIsNotHeard(t *testing.T) {
 	t.Parallel()
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root for network namespaces")
 	}
 	runtime.LockOSThread()

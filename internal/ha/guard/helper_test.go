@@ -199,7 +199,7 @@ func (w *fakeDog) count() int   { w.mu.Lock(); defer w.mu.Unlock(); return w.fee
 // testRoot makes a cgroup v2 "root" of its own, which the test's end kills and removes.
 func testRoot(t *testing.T) string {
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	root, err := sys.Cgroup2Root()

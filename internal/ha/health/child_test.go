@@ -115,7 +115,7 @@ func TestAProbeThatCannotBeStartedSaysSo(t *testing.T) {
 // those that wait included.
 func hang(t *testing.T, dir string) (fail func()) {
 	t.Helper()
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root to mount")
 	}
 	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_CLOEXEC, 0)
@@ -171,7 +171,7 @@ func TestAChildEndsWithItsAgent(t *testing.T) {
 }
 
 func TestAFullStorageIsNotLost(t *testing.T) {
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root to mount")
 	}
 	dir := t.TempDir()

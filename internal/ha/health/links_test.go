@@ -1,7 +1,6 @@
 package health
 
 import (
-	"os"
 	"runtime"
 	"testing"
 	"time"
@@ -11,10 +10,12 @@ import (
 	"github.com/vishvananda/netns"
 
 	core "sauh.dev/sauh/internal/core/health"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestTheCardsOfABridgeAreSeenAndGuestsTapsAreNone(t *testing.T) {
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root to make a network namespace")
 	}
 	runtime.LockOSThread() // and never given back, so that nothing else runs in that namespace

@@ -163,6 +163,9 @@ func newRoom(t *testing.T) *room {
 	if _, err := exec.LookPath("nft"); err != nil {
 		t.Skip("needs nft: apt install nftables")
 	}
+	if out, err := exec.Command("nft", "-c", "add table bridge probe").CombinedOutput(); err != nil {
+		t.Skipf("needs a kernel with nftables for bridges: %s", out)
+	}
 	addBridge(t)
 	if err := os.WriteFile(bridgeSettings+"bridge-nf-call-iptables", []byte("0"), 0); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		t.Fatal(err) // as on a node that wants it for no other bridge

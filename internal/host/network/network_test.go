@@ -20,13 +20,14 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // inNamespace moves the test's thread into a network namespace of its own. The
 // thread is never given back, so that nothing else runs in it.
 func inNamespace(t *testing.T) {
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root to make a network namespace")
 	}
 	runtime.LockOSThread()

@@ -20,7 +20,7 @@ import (
 // newCgroup makes a cgroup that the test's end kills and removes.
 func newCgroup(t *testing.T) sys.Cgroup {
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	root, err := sys.Cgroup2Root()

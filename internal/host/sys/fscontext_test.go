@@ -12,10 +12,11 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestAMountIsPutWhereNothingIsMountedYet(t *testing.T) {
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	dir := filepath.Join(t.TempDir(), "mnt")
@@ -52,7 +53,7 @@ func TestAMountIsPutWhereNothingIsMountedYet(t *testing.T) {
 }
 
 func TestTheKernelSaysWhichOptionItDoesNotTake(t *testing.T) {
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	_, err := sys.CreateMount("tmpfs", []sys.FileSystemOption{{Key: "sometimes"}}, 0)

@@ -10,6 +10,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // helper stands for unix_chkpwd: it takes "secret" of ada alone, and says that ben's account expired.
@@ -48,7 +49,7 @@ func TestAPasswordIsCheckedByTheHelperOfPAM(t *testing.T) {
 }
 
 func TestTheRealHelperRefusesAWrongPassword(t *testing.T) {
-	if _, err := exec.LookPath("unix_chkpwd"); err != nil || os.Getuid() != 0 {
+	if _, err := exec.LookPath("unix_chkpwd"); err != nil || !testutil.Privileged() {
 		t.Skip("needs root and unix_chkpwd")
 	}
 	if err := sys.CheckPassword(t.Context(), "root", "surely not the password"); !errors.Is(err, sys.ErrPassword) {

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // slackOf is what the kernel says of a thread, in nanoseconds.
@@ -25,6 +26,9 @@ func slackOf(t *testing.T, tid string) string {
 }
 
 func TestConfinedProgramsDoNotInheritTheTimerSlack(t *testing.T) {
+	if !testutil.Privileged() {
+		t.Skip("needs root")
+	}
 	if err := sys.SetTimerSlack(time.Millisecond); err != nil {
 		t.Fatal(err)
 	}
@@ -38,11 +42,7 @@ func TestConfinedProgramsDoNotInheritTheTimerSlack(t *testing.T) {
 			t.Errorf("thread %s has a slack of %s ns, want 1000000", thread.Name(), got)
 		}
 	}
-	users := []uint32{0}
-	if os.Geteuid() == 0 {
-		users = append(users, 60000)
-	}
-	for _, user := range users {
+	for _, user := range []uint32{0, 60000} {
 		var out bytes.Buffer
 		cmd := exec.CommandContext(t.Context(), "/bin/cat", "/proc/self/timerslack_ns")
 		cmd.Stdout, cmd.Stderr = &out, &out

@@ -10,10 +10,12 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestASessionGetsItsShareOfTheProcessors(t *testing.T) {
-	if _, err := os.Stat("/proc/self/autogroup"); err != nil || os.Geteuid() != 0 {
+	if _, err := os.Stat("/proc/self/autogroup"); err != nil || !testutil.Privileged() {
 		t.Skipf("needs root and a kernel that groups processes by sessions: %v", err)
 	}
 	cmd := exec.Command("sleep", "60")

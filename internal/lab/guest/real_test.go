@@ -104,7 +104,7 @@ func freePort(t *testing.T) int {
 func bootReal(t *testing.T) *real {
 	t.Helper()
 	testutil.Slow(t, "boots a guest four times")
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	if _, err := exec.LookPath(qemu.Binary); err != nil {

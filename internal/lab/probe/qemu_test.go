@@ -39,7 +39,7 @@ func inNamespace(t *testing.T) (disk string, inside bool) {
 		return disk, true
 	}
 	testutil.Slow(t, "boots virtual machines")
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root for a network namespace")
 	}
 	for _, prog := range []string{"ip", "ping", "qemu-system-x86_64"} {

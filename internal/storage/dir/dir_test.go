@@ -33,7 +33,7 @@ func open(t *testing.T, cfg dir.Config) *dir.Driver {
 // tmpfs mounts a file system in memory for the length of the test.
 func tmpfs(t *testing.T, size string) string {
 	t.Helper()
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	path := t.TempDir()
@@ -75,7 +75,7 @@ func TestDirPassesTheSuiteInMemory(t *testing.T) {
 // btrfs mounts a file system whose files share blocks.
 func btrfs(t *testing.T) string {
 	t.Helper()
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	disk, path := filepath.Join(t.TempDir(), "disk"), t.TempDir()

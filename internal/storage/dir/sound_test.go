@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // shelf is a storage with the base 101/base-101-disk-0 in both formats, and a file beside it that is nobody's business.
@@ -123,6 +124,7 @@ func forgetFormat(t *testing.T, image string) {
 }
 
 func TestClonesOfBasesAreOpened(t *testing.T) {
+	testutil.NeedRoot(t)
 	d, images, _ := shelf(t)
 	one, err := d.Clone(t.Context(), "nas:101/base-101-disk-0.raw", storage.Allocation{VMID: 100})
 	if err != nil {

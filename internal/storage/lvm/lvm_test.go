@@ -100,6 +100,7 @@ func TestAVolumeGroupBelongsToOneNode(t *testing.T) {
 }
 
 func TestANodeThatCannotHaveLVMIsToldWhatItLacks(t *testing.T) {
+	testutil.NeedRoot(t)
 	d := open(t, lvm.Config{Group: "vms"})
 	if devices, err := os.ReadFile("/proc/devices"); err == nil && !strings.Contains(string(devices), "device-mapper") {
 		if _, err := exec.LookPath("dmsetup"); err == nil {

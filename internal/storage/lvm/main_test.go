@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // The tests have volume groups of their own on loop devices, and a configuration of LVM by which it sees no other disks.
@@ -60,7 +61,7 @@ func TestMain(m *testing.M) {
 // needLVM skips a test that this machine cannot run.
 func needLVM(t *testing.T) {
 	t.Helper()
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	if err := storage.Run(t.Context(), nil, nil, "dmsetup", "version"); err != nil {

@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // able is a driver on an empty storage with an ability; without it the test is skipped.
@@ -222,6 +223,7 @@ func cloning(t *testing.T, s Setup) {
 			fill(t, d, id, "1")
 			_, err := can.Clone(ctx, id, storage.Allocation{VMID: 101})
 			wantErr(t, "Clone of what is no base", err, model.ErrInvalid)
+			testutil.NeedRoot(t)
 			base, err := can.MakeBase(ctx, id)
 			noError(t, err)
 			if again, err := can.MakeBase(ctx, id); err != nil || again != base || !storage.IsBase(base.ID) || storage.IsBase(id) {
@@ -279,6 +281,7 @@ func copying(t *testing.T, s Setup) {
 			id := allocate(t, d, storage.Allocation{VMID: guest, Format: f, Size: 2 * units.MiB}).ID
 			fill(t, d, id, "1")
 			if c, ok := d.(storage.Cloner); ok {
+				testutil.NeedRoot(t)
 				base, err := c.MakeBase(ctx, id)
 				noError(t, err)
 				v, err := c.Clone(ctx, base.ID, storage.Allocation{VMID: 101})

@@ -65,7 +65,7 @@ func TestMain(m *testing.M) {
 
 // lacks says what the machine has not.
 func lacks() string {
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		return "needs root"
 	}
 	for _, program := range []string{"zfs-fuse", "zpool", "qemu-img", "qemu-io"} {

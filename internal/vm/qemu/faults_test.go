@@ -12,7 +12,7 @@ import (
 )
 
 func TestALentDeviceReturnsToRoot(t *testing.T) {
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root to change a file's owner")
 	}
 	device, guest := filepath.Join(t.TempDir(), "userfaultfd"), model.VMID(100).User()

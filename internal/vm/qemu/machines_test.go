@@ -225,7 +225,7 @@ func inNetwork(t *testing.T) bool {
 	if os.Getenv(mark) != "" {
 		return true
 	}
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root to make a network")
 	}
 	again := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")

@@ -30,7 +30,7 @@ type bench struct {
 
 func newBench(t *testing.T) bench {
 	t.Helper()
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
 	if _, err := exec.LookPath(Binary); err != nil {

@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"net/netip"
-	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
@@ -45,7 +44,7 @@ func newRoom(t *testing.T) *room {
 
 func makeRoom(t testing.TB) *room {
 	t.Helper()
-	if os.Geteuid() != 0 {
+	if !testutil.Privileged() {
 		t.Skip("needs root to create network namespaces")
 	}
 	ca, err := certs.NewCA("room", time.Now())

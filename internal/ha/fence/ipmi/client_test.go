@@ -130,16 +130,16 @@ func TestWhoIsCancelledReturnsAtOnce(t *testing.T) {
 func TestLostAndDoubledDatagramsDoNoHarm(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	relay := fencetest.StartRelay(t, sim.Address)
-	n := 0
-	lossy := func(b []byte) [][]byte {
-		if n++; n%3 == 0 {
-			return nil
-		}
-		return [][]byte{b, b}
-	}
-	relay.Answers(lossy)
 	c := clientOf(sim, relay.Address, 3)
-	for range 5 {
+	// Each answer of a session is lost in turn. A periodic loss could hit the same message in every new session.
+	for lost := range 7 {
+		n := -1
+		relay.Answers(func(b []byte) [][]byte {
+			if n++; n == lost {
+				return nil
+			}
+			return [][]byte{b, b}
+		})
 		mustBe(t, c, fence.On)
 	}
 }

@@ -22,6 +22,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // Server is the address of the server.
@@ -71,10 +72,13 @@ func Main(m *testing.M) int {
 
 // lacks says what the machine has not.
 func lacks() string {
-	if os.Getuid() != 0 {
+	if !testutil.Privileged() {
 		return "needs root"
 	}
-	for _, program := range []string{"ganesha.nfsd", "rpcbind", "rpcinfo", "ip", "qemu-img", "qemu-io"} {
+	if _, err := os.Stat("/dev/loop-control"); err != nil {
+		return "needs loop devices"
+	}
+	for _, program := range []string{"mkfs.ext4", "ganesha.nfsd", "rpcbind", "rpcinfo", "ip", "qemu-img", "qemu-io"} {
 		if _, err := exec.LookPath(program); err != nil {
 			return "needs " + program
 		}
@@ -90,12 +94,13 @@ func serve() error {
 		{Type: "tmpfs", Target: "/run"},
 		{Type: "tmpfs", Target: "/var/lib/nfs"},
 		{Type: "tmpfs", Target: scratch},
-		{Type: "tmpfs", Target: small, Data: "size=16M"},
 	} {
 		m.Source = m.Type // the server reads the list of mounts, where nothing may be empty
 		err = cmp.Or(err, m.Do())
 	}
-	for _, dir := range []string{"/run/rpcbind", "/run/ganesha", "/var/lib/nfs/ganesha", large, scratch + "/closed", scratch + "/tmp"} {
+	err = cmp.Or(err, mountImage(large, "64G", "65536"), mountImage(small, "16M", "256"),
+		mountImage(scratch+"/closed", "2M", "16"))
+	for _, dir := range []string{"/run/rpcbind", "/run/ganesha", "/var/lib/nfs/ganesha", scratch + "/tmp"} {
 		err = cmp.Or(err, os.MkdirAll(dir, 0o755))
 	}
 	err = cmp.Or(err, os.WriteFile("/run/ganesha/conf", []byte(configuration), 0o600), exec.CommandContext(context.Background(), "ip", "link", "set", "lo", "up").Run())
@@ -116,6 +121,17 @@ func serve() error {
 			log, _ := os.ReadFile("/run/ganesha/log")
 			return fmt.Errorf("it does not answer: %s", log)
 		}
+	}
+	return nil
+}
+
+// mountImage mounts an empty ext4 file system in a sparse file on dir, because nfs-ganesha 6 does not export tmpfs. Its
+// loop device is released with the namespace. With inline_data, small directories use no space, as tests expect.
+func mountImage(dir, size, inodes string) error {
+	const script = `mkdir "$1" && mkfs.ext4 -q -b 4096 -m 0 -N "$3" -I 1024 -O inline_data,^has_journal "$1.img" "$2" &&
+		mount -o loop,noinit_itable "$1.img" "$1" && rmdir "$1/lost+found"`
+	if out, err := exec.CommandContext(context.Background(), "sh", "-c", script, "sh", dir, size, inodes).CombinedOutput(); err != nil {
+		return fmt.Errorf("mount %s: %w: %s", dir, err, out)
 	}
 	return nil
 }

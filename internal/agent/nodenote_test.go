@@ -1,4 +1,4 @@
-package hostinfo_test
+package agent_test
 
 import (
 	"testing"
