@@ -1,16 +1,18 @@
 # Sauh. The main commands are: sudo make demo, sudo make up, sudo make test.
 
-# sudo drops /usr/local/go/bin from PATH, so look there too.
-GO := $(or $(shell command -v go 2>/dev/null),$(wildcard /usr/local/go/bin/go),go)
-export GO
-export PATH := $(patsubst %/,%,$(dir $(GO))):$(PATH)
-export CGO_ENABLED ?= 0
-# With -trimpath, binaries, tests and other checkouts all share one build cache.
-export GOFLAGS := $(strip $(shell $(GO) env GOFLAGS 2>/dev/null) -trimpath)
 CACHE := $(or $(SAUH_CACHE),$(or $(XDG_CACHE_HOME),$(HOME)/.cache)/sauh)
 export SAUH_CACHE := $(CACHE)
-# scripts/setup.sh installs Node.js here if the machine has no recent one.
-export PATH := $(CACHE)/node/bin:$(PATH)
+export GO := go
+# scripts/setup.sh puts Go and Node.js into the cache if the machine has no recent ones. sudo drops /usr/local/go/bin
+# from PATH, and su does not add the sbin directories.
+GO_DIR := $(if $(findstring /,$(GO)),$(dir $(GO)):)
+export PATH := $(GO_DIR)$(CACHE)/go/bin:$(CACHE)/node/bin:$(PATH):/usr/local/go/bin:/usr/sbin:/sbin
+export CGO_ENABLED ?= 0
+# With the same flags, binaries, tests and other checkouts share one build cache. Debug information would take a fifth
+# of the compile time, and the linker discards it.
+SHARED_FLAGS := -trimpath -gcflags=all=-dwarf=false
+OWN_FLAGS := $(or $(GOFLAGS),$(shell PATH="$(PATH)" GOTOOLCHAIN=local $(GO) env GOFLAGS 2>/dev/null))
+export GOFLAGS := $(strip $(SHARED_FLAGS) $(filter-out $(SHARED_FLAGS),$(OWN_FLAGS)))
 
 COMMIT  := $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
 VERSION := $(shell cat VERSION)
@@ -18,13 +20,44 @@ BIN     := bin
 PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build deb install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-study setup-lint clean
+.PHONY: help build deb install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
 
-help: ## list the targets
-	@grep -hE '^[a-z-]+:.*## ' $(MAKEFILE_LIST) | sed 's/:.*## /\t/' | expand -t 17
+# scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
+RUNTESTS = $(GO) tool runtests
+# $(call prepare,TARGET) builds Sauh while TARGET installs packages.
+prepare = $(MAKE) --no-print-directory -j2 $(1) build
 
-build: ## build bin/sauh and bin/sauh-guest
-	@command -v $(GO) >/dev/null || { echo "make: Go is not installed: https://go.dev/dl" >&2; exit 1; }
+help:
+	@awk -F ':.*## ' '/^##@ / { printf "%s%s\n", (n++ ? "\n" : ""), substr($$0, 5) } \
+		/^[a-z-]+:.*## / { printf "  %-16s %s\n", $$1, $$2 }' Makefile
+
+##@ Get started
+
+up: ## start a three-node test cluster with its web UI (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
+	@scripts/prerequisites.sh "$$STORAGE" "$$API_PORT"
+	+@$(call prepare,setup-up)
+	@bin/sauh lab quickstart $${STORAGE:+--storage "$$STORAGE"} $${API_PORT:+--port "$$API_PORT"}
+
+LAB_FILES = $(wildcard /var/lib/sauh-lab/room /run/sauh-lab/room.json)
+down: $(if $(LAB_FILES),$(if $(wildcard bin/sauh),,build)) ## remove the test cluster and all its guests (root)
+	@$(if $(LAB_FILES),bin/sauh lab down,echo "there is no lab: nothing to remove")
+
+demo: ## run seven live migrations and two power cuts, and write a report to out/demo (root)
+	@scripts/prerequisites.sh --lab
+	+@$(call prepare,setup-lab)
+	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
+
+study: ## run all experiments and write a report and slides to out/study (root); STUDY_FLAGS=--quick
+	+@$(call prepare,setup-study)
+	bin/sauh study run --out out/study $(STUDY_FLAGS)
+
+test: ## run the unit tests, a short simulation and the core lab tests (without root: all but the lab)
+	@scripts/prerequisites.sh --tests || true
+	+@$(call prepare,setup-test)
+	@$(RUNTESTS) test
+
+build: setup-go ## build bin/sauh and bin/sauh-guest
+	@[ -d bin ] || { mkdir bin && chown --reference=. bin 2>/dev/null; } || true # so that a build without sudo works later
 	$(GO) build -ldflags '$(LDFLAGS)' -o $(BIN)/sauh ./cmd/sauh
 	$(GO) build -ldflags '-s -w' -o $(BIN)/sauh-guest ./cmd/sauh-guest
 
@@ -36,49 +69,10 @@ install: build ## install Sauh and the packages that its lab needs (root); PREFI
 	@$(if $(DESTDIR),,scripts/setup.sh lab)
 	PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' packaging/install.sh install $(BIN)
 
-uninstall: ## remove the files of make install; configuration and data stay (root)
-	PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' packaging/install.sh uninstall
-
-web: setup-web ## build the web UI that bin/sauh embeds, after a change in web/ (needs Node.js)
-	npm --prefix web run build
-
-demo: setup build ## run the demo: three nodes, seven live migrations (one of a local disk), two power cuts, and a report (root)
-	bin/sauh lab demo --guest-binary bin/sauh-guest --out out/demo $(DEMO_FLAGS)
-
-study: setup-study build ## run all experiments and write a report and slides to out/study (root); STUDY_FLAGS=--quick
-	bin/sauh study run --out out/study $(STUDY_FLAGS)
-
-up: ## start a three-node test cluster with its web UI (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
-	@scripts/prerequisites.sh "$$STORAGE" "$$API_PORT"
-	@scripts/setup.sh up "$$STORAGE"
-	@$(MAKE) --no-print-directory build
-	@bin/sauh lab quickstart $${STORAGE:+--storage "$$STORAGE"} $${API_PORT:+--port "$$API_PORT"}
-
-LAB_FILES = $(wildcard /var/lib/sauh-lab/room /run/sauh-lab/room.json)
-down: $(if $(LAB_FILES),$(if $(wildcard bin/sauh),,build)) ## remove the test cluster and all its guests (root)
-	@$(if $(LAB_FILES),bin/sauh lab down,echo "there is no lab: nothing to remove")
-
-# scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
-RUNTESTS = $(GO) tool runtests
+##@ Develop
 
 check: lint ## run the linters and the pure tests; use it before each commit
 	@$(RUNTESTS) check
-
-test: setup-storages setup-browser build ## run the unit tests, a short simulation and the core lab tests with real QEMU (root)
-	@$(RUNTESTS) test
-
-test-full: ## run all tests, or selected areas: AREA=ha,ceph (root; hours)
-	@$(RUNTESTS) -list full '$(AREA)' >/dev/null
-	@$(MAKE) --no-print-directory setup-storages setup-images setup-clients setup-study setup-browser build
-	@$(RUNTESTS) full '$(AREA)'
-
-test-machines: setup-storages setup-images build deb ## test the package on three emulated machines with KVM (root; over an hour); SCENARIO=kvm,bond DEBIAN=13
-	$(GO) test -tags 'room machines' -timeout 12h -count=1 -v ./test/machines -args -scenarios '$(SCENARIO)' -debian '$(DEBIAN)'
-
-bench: ## check all speed and memory targets, or selected areas: AREA=unit,migration (root; needs an idle machine)
-	@$(RUNTESTS) -list bench '$(AREA)' >/dev/null
-	@$(MAKE) --no-print-directory setup-storages setup-browser build
-	@$(RUNTESTS) bench '$(AREA)'
 
 lint: setup-lint setup-web ## check formatting and types and run the linters, also on code under build tags
 	$(CACHE)/tools/golangci-lint fmt --diff
@@ -86,20 +80,51 @@ lint: setup-lint setup-web ## check formatting and types and run the linters, al
 	npm --prefix web run --silent lint
 	npm --prefix web run --silent typecheck
 
-unit: setup-web
+fmt: setup-lint setup-web ## format the code
+	$(CACHE)/tools/golangci-lint fmt
+	npm --prefix web run --silent format
+
+web: setup-web ## build the web UI that bin/sauh embeds, after a change in web/ (needs Node.js)
+	npm --prefix web run build
+
+race: setup-go ## run the unit tests with the race detector (root); AREA=critical for those of CI
+	@$(RUNTESTS) -list race '$(AREA)' >/dev/null
+	@scripts/setup.sh race
+	@$(RUNTESTS) race '$(AREA)'
+
+test-full: setup-go ## run all tests that have not passed on this commit (root; hours); MINUTES=45, AREA=ha,ceph
+	@$(RUNTESTS) -list -minutes '$(MINUTES)' full '$(AREA)' >/dev/null
+	+@$(call prepare,setup-full)
+	@$(RUNTESTS) -minutes '$(MINUTES)' full '$(AREA)'
+
+bench: setup-go ## check all speed and memory targets, or selected areas: AREA=unit,migration (root; needs an idle machine)
+	@$(RUNTESTS) -list bench '$(AREA)' >/dev/null
+	@$(MAKE) --no-print-directory setup-storages setup-images setup-browser build
+	@$(RUNTESTS) bench '$(AREA)'
+
+clean: ## remove bin/ and out/
+	rm -rf bin out
+
+uninstall: ## remove the files of make install; configuration and data stay (root)
+	PREFIX='$(PREFIX)' DESTDIR='$(DESTDIR)' packaging/install.sh uninstall
+
+setup: ## install the packages for the lab and the basic tests (root)
+	@scripts/setup.sh run
+
+##@ Parts of test-full, and longer searches
+
+unit: setup-go setup-web ## run all unit tests, also the slow ones
+	@scripts/setup.sh race
 	@$(RUNTESTS) full unit
 
 sim: build ## simulate 10,000 ten-minute cluster runs and check that no disk ever has two writers
 	bin/sauh sim --seeds 10000
 
-soak: build fuzz ## run fuzz, then simulate with new seeds for SECONDS (default: one hour)
-	bin/sauh sim --seconds $(or $(SECONDS),3600) --first $(or $(FIRST),$(shell date +%s))
-
-fuzz: ## fuzz every parser for FUZZ_SECONDS each (default: one minute)
-	scripts/fuzz.sh $(or $(FUZZ_SECONDS),60)
-
 room: build ## run the lab areas of test-full that take minutes each (root)
-	@$(RUNTESTS) full cluster guests migration integrity ha fencing replication storage ceph recover upgrade up kernel
+	@$(RUNTESTS) full cluster guests migration integrity ha fencing replication storage ceph containers backup recover upgrade size up kernel
+
+test-machines: setup-storages setup-images build deb ## test the package on three emulated machines with KVM (root; over an hour); SCENARIO=kvm,bond DEBIAN=13
+	$(GO) test -tags 'room machines' -timeout 12h -count=1 -v ./test/machines -args -scenarios '$(SCENARIO)' -debian '$(DEBIAN)'
 
 os-test: setup-study setup-images build ## test Debian 12 as a guest and as a node under systemd (root; the first run takes 20 minutes)
 	$(GO) test -tags 'room os' -timeout 45m -count=1 -v -run '^TestDebian' ./test/lab
@@ -108,11 +133,30 @@ os-test: setup-study setup-images build ## test Debian 12 as a guest and as a no
 clients-test: setup-clients build ## test third-party Proxmox VE clients against a lab (root); see docs/how-to/clients.md
 	$(GO) test -tags 'room clients' -timeout 30m -count=1 -v -run '^TestOthersClients' ./test/lab
 
+migrate-break: build ## inject every fault into every phase of a live migration (root)
+	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuestSurvivesEveryBlowToItsMigration$$' ./test/lab
+
+storage-break: build ## test hung nodes, moves between all storage types, Ceph leader loss, kernel NFS and LVM (root)
+	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^(TestHungOwners|TestCutOwners|TestAGuestMovesFromEachBackEnd|TestAGuestOutlivesTheNodeThatLeadsItsCeph)' ./test/lab
+	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuest' ./test/vm
+
+openzfs-test: setup build ## test the ZFS driver and a guest on OpenZFS in VMs (root; the first run builds OpenZFS: 30 minutes)
+	SAUH_OPENZFS=$$(scripts/openzfs.sh) && export SAUH_OPENZFS && \
+	$(GO) test -tags 'room openzfs' -timeout 30m -count=1 -v -run '^(TestTheZFSDriver|TestAGuestRunsFromZvols)' ./test/vm
+
+fuzz: setup-go ## fuzz every parser for FUZZ_SECONDS each (default: one minute)
+	scripts/fuzz.sh $(or $(FUZZ_SECONDS),60)
+
+soak: build fuzz ## run fuzz, then simulate with new seeds for SECONDS (default: one hour)
+	bin/sauh sim --seconds $(or $(SECONDS),3600) --first $(or $(FIRST),$(shell date +%s))
+
+##@ Measurements
+
 ha-measure: build ## measure HA recovery times (root); HA_FLAGS='--only suspicion,power-off --runs 3 --quick'
 	$(GO) test -tags 'room measure' -timeout 4h -count=1 -v -run '^TestMeasureHighAvailability$$' ./test/lab -args $(HA_FLAGS)
 
-api-measure: ## measure the latency of API list requests in a large cluster and with many clients
-	$(GO) test -run '^$$' -bench '^Benchmark(ResourcesOfALargeCluster|ManyClientsPoll)$$' -benchtime 10x ./internal/agent
+api-measure: setup-go ## measure the latency of API list requests in a large cluster and with many clients
+	$(GO) test -run '^$$' -bench '^Benchmark(ResourcesOfALargeCluster|ManyClientsPoll)$$' -benchtime 10x ./internal/agent -args -absolute-targets
 
 node-measure: build ## measure an idle agent with 20 guests, and KSM savings with ten identical guests (root)
 	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureAnAgentAtRest$$' ./test/lab
@@ -130,23 +174,9 @@ files-measure: build ## measure the speed of the configuration file system in a 
 copies-measure: build ## measure replication time and lag on directory storage while the guest writes (root)
 	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureCopiesOfImages$$' ./test/lab
 
-migrate-break: build ## inject every fault into every phase of a live migration (root)
-	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuestSurvivesEveryBlowToItsMigration$$' ./test/lab
-
-storage-break: build ## test hung nodes, moves between all storage types, Ceph leader loss, kernel NFS and LVM (root)
-	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^(TestHungOwners|TestCutOwners|TestAGuestMovesFromEachBackEnd|TestAGuestOutlivesTheNodeThatLeadsItsCeph)' ./test/lab
-	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuest' ./test/vm
-
-openzfs-test: setup build ## test the ZFS driver and a guest on OpenZFS in VMs (root; the first run builds OpenZFS: 30 minutes)
-	SAUH_OPENZFS=$$(scripts/openzfs.sh) && export SAUH_OPENZFS && \
-	$(GO) test -tags 'room openzfs' -timeout 30m -count=1 -v -run '^(TestTheZFSDriver|TestAGuestRunsFromZvols)' ./test/vm
-
-fmt: setup-lint setup-web ## format the code
-	$(CACHE)/tools/golangci-lint fmt
-	npm --prefix web run --silent format
-
-setup: ## install the packages that demo and test require (root)
-	@scripts/setup.sh run
+# The targets that run beside build wait for setup-go, which may install certificates with apt.
+setup-go:
+	@scripts/setup.sh go
 
 setup-storages: # Ceph, ZFS, LVM, and NFS, SFTP and S3 servers, for the tests and `sauh bench storage`
 	@scripts/setup.sh storages
@@ -157,7 +187,7 @@ setup-images: # mmdebstrap, for `sauh image build`
 setup-clients: # Packer and fence_pve, for clients-test
 	@scripts/setup.sh clients
 
-setup-study: # the storages, ffmpeg and the tools that render a report
+setup-study: setup-go # the storages, ffmpeg and the tools that render a report
 	@scripts/setup.sh study
 
 setup-lint:
@@ -169,5 +199,14 @@ setup-web: # Node.js and the packages of the web UI
 setup-browser: # those, and Chromium for the browser tests
 	@scripts/setup.sh browser
 
-clean: ## remove bin/ and out/
-	rm -rf bin out
+setup-lab: setup-go
+	@scripts/setup.sh lab
+
+setup-up: setup-go
+	@scripts/setup.sh up "$$STORAGE"
+
+setup-test: setup-go
+	@scripts/setup.sh test
+
+setup-full: setup-go
+	@for part in study images clients browser race; do scripts/setup.sh $$part || exit; done

@@ -1,11 +1,13 @@
 #!/bin/sh
-# Checks the prerequisites that `make up` cannot install, and lists all that are missing. It changes nothing.
+# Lists all prerequisites of the lab that are missing and cannot be installed, and names the features that this kernel
+# lacks. It changes nothing.
 #
-#   prerequisites.sh [STORAGE [API_PORT]]
+#   prerequisites.sh [STORAGE [API_PORT]]   for `make up`
+#   prerequisites.sh --lab                  for a lab that forwards no ports
+#   prerequisites.sh --tests                the same, worded for tests, which continue without a lab
 set -u
 cd "$(dirname "$0")/.."
 
-GO=${GO:-go}
 PATH=$PATH:/usr/sbin:/sbin
 storage=${1:-dir}
 port_given=${2:-}
@@ -18,45 +20,66 @@ problem() { problems="$problems  - $*
 # older A B succeeds if version A is older than B.
 older() { [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" != "$2" ]; }
 
-check_go() {
-	want=$(sed -n 's/^go //p' go.mod)
-	remedy="install Go $want or newer into /usr/local/go (https://go.dev/dl)"
-	if ! command -v "$GO" >/dev/null; then
-		problem "Go is not installed, or not in root's PATH: $remedy"
-		return
-	fi
-	# Go 1.21 and later download the version that go.mod names, if they can.
-	have=$("$GO" env GOVERSION 2>/dev/null || GOTOOLCHAIN=local "$GO" env GOVERSION 2>/dev/null)
-	have=${have#go}
-	if older "${have:-0}" "$want"; then problem "Go ${have:-(unknown version)} is too old: $remedy"; fi
-}
-
 check_system() {
 	[ "$(uname -sm)" = 'Linux x86_64' ] ||
 		problem "this is $(uname -sm): use Linux on x86_64, for example in a virtual machine"
 	[ ! -r /etc/os-release ] || . /etc/os-release
-	if [ "${ID:-}" = debian ]; then
-		if older "${VERSION_ID:-12}" 12; then problem "${PRETTY_NAME:-this Debian} is too old: use Debian 12 or 13"; fi
-	elif [ -z "${SAUH_LAB_KERNEL:-}" ] && ! apt-cache show linux-image-cloud-amd64 >/dev/null 2>&1; then
-		problem "the lab's guests boot a Debian kernel: download the package that" \
+	case "${ID:-} ${ID_LIKE:-}" in
+	'debian '*) ! older "${VERSION_ID:-12}" 12 || problem "${PRETTY_NAME:-this Debian} is too old: use Debian 12 or 13" ;;
+	'ubuntu '*) ! older "${VERSION_ID:-24.04}" 24.04 || problem "${PRETTY_NAME:-this Ubuntu} is too old: use Ubuntu 24.04" ;;
+	*debian* | *ubuntu*) ;;
+	*)
+		[ -n "${SAUH_LAB_KERNEL:-}" ] || problem "the lab's guests boot a Debian kernel: download the package that" \
 			"https://packages.debian.org/stable/linux-image-cloud-amd64 depends on, and set SAUH_LAB_KERNEL to its path"
-	fi
+		;;
+	esac
 	if older "$(uname -r)" 5.14; then problem "Linux $(uname -r) has no cgroup.kill: boot Linux 5.14 or newer"; fi
 }
+
+# has_module NAME succeeds if the kernel has the feature, or a module that setup.sh can load.
+has_module() { grep -qw "$1" /proc/filesystems /proc/misc || modprobe -qn "$1" 2>/dev/null; }
 
 check_kernel() {
 	cgroups=$(awk '$3 == "cgroup2" { print $2; exit }' /proc/mounts)
 	[ -n "$cgroups" ] || problem "cgroup v2 is not mounted: run 'mount -t cgroup2 none /sys/fs/cgroup'"
-	grep -qw overlay /proc/filesystems || problem "overlayfs is not loaded: run 'modprobe overlay'"
-	{ [ -c /dev/fuse ] && grep -qw fuse /proc/filesystems; } || problem "FUSE is not available: run 'modprobe fuse'"
-	[ -c /dev/net/tun ] || problem "/dev/net/tun is missing: run 'modprobe tun'"
-	if [ "$(id -u)" != 0 ]; then
-		problem "the lab needs root: run 'sudo make up'"
-		return
-	fi
+	for module in overlay fuse tun; do
+		has_module $module || problem "the kernel lacks the module $module: boot your distribution's standard kernel"
+	done
 	privileged='if this is a container, start it with --privileged'
-	unshare --mount --net --pid --fork true 2>/dev/null || problem "root cannot create namespaces: $privileged"
-	[ -z "$cgroups" ] || [ -w "$cgroups" ] || problem "$cgroups is read-only: $privileged"
+	if [ "$(id -u)" != 0 ]; then
+		problem "the lab needs root: run the command with sudo"
+	elif ! grep -q '^ *0  *0  *4294967295$' /proc/self/uid_map; then
+		problem "this is root of a user namespace: use a virtual machine or a privileged container"
+	elif ! unshare --mount --net --pid --fork true 2>/dev/null; then
+		problem "root cannot create namespaces: $privileged"
+	else
+		[ -z "$cgroups" ] || [ -w "$cgroups" ] || problem "$cgroups is read-only: $privileged"
+		for device in /dev/fuse /dev/net/tun; do
+			[ -c $device ] || problem "$device is missing: run 'modprobe ${device##*/}'; $privileged"
+		done
+	fi
+}
+
+# lacks OPTION succeeds if the kernel's configuration is available and does not have the option.
+lacks() {
+	config=$(cat "/boot/config-$(uname -r)" 2>/dev/null || zcat /proc/config.gz 2>/dev/null) &&
+		! echo "$config" | grep -q "^CONFIG_$1="
+}
+
+# WSL2 lacks the first two of these.
+name_limits() {
+	if lacks NF_TABLES_BRIDGE; then
+		echo "note: this kernel has no nftables for bridges, so guest and node firewalls do not work in the lab"
+	fi
+	if lacks MPTCP; then
+		echo "note: this kernel has no Multipath TCP, so a migration uses one network, also with --multipath"
+	fi
+	if lacks NF_TABLES_BRIDGE && { lacks NF_TABLES_NETDEV || lacks NETFILTER_EGRESS; }; then
+		echo "note: this kernel has no nftables egress hook either (Linux 5.16), so the lab cannot partition its networks"
+	fi
+	if lacks BLK_DEV_LOOP; then
+		echo "note: this kernel has no loop devices, so the lab has no containers and no spare disks"
+	fi
 }
 
 check_storage() {
@@ -103,10 +126,14 @@ check_ports() {
 
 check_system
 check_kernel
-check_go
-check_storage
-check_ports
+heading='Nothing was installed or built. Fix this first:'
+case $storage in
+--lab) ;;
+--tests) heading='No lab can run here, so the tests that need one are left out:' ;;
+*) check_storage; check_ports ;;
+esac
 if [ -n "$problems" ]; then
-	printf 'Nothing was installed or built. Fix this first:\n%s' "$problems" >&2
+	printf '%s\n%s' "$heading" "$problems" >&2
 	exit 1
 fi
+name_limits

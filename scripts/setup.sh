@@ -1,108 +1,124 @@
 #!/bin/sh
-# Installs the packages that Sauh and its tests require, on Debian 12 and 13, and prints what it installs. It is safe
-# to run again: installed packages are left alone. On other distributions, it checks for the lab's programs instead.
+# Installs what Sauh and its tests require, and prints what it changes. It is safe to run again. Packages come from apt
+# on Debian and Ubuntu, and none of their services is started; on other distributions it checks for the lab's programs.
+# Go, Node.js and other tools go to ~/.cache/sauh, or $SAUH_CACHE.
 #
-#   setup.sh lab       QEMU, LXC and the other packages for the lab (apt)
-#   setup.sh run       lab, and the packages for the tests (apt)
-#   setup.sh storages  Ceph, ZFS, LVM, restic, and NFS, SFTP and S3 servers, for tests and benchmarks (apt, conda-forge)
-#   setup.sh up [STORAGE]  run, and what `make up` needs for dir, zfs, ceph or nfs (apt)
-#   setup.sh images    run, and mmdebstrap for `sauh image build` (apt)
-#   setup.sh clients   run, fence_pve and, on Debian 12, Packer, for `make clients-test` (apt)
-#   setup.sh study     storages, and ffmpeg and the report tools for `sauh study` (apt)
-#   setup.sh web       the packages of the web UI (npm), and Node.js if it is missing or too old
-#   setup.sh browser   web, Chromium, and a SPICE viewer with an X server (apt)
-#   setup.sh lint      the linter, into ~/.cache/sauh/tools (Go module proxy, a few minutes once)
+#   setup.sh go        Go, if the machine has no recent one
+#   setup.sh lab       QEMU, LXC and the other packages for the lab
+#   setup.sh up [STORAGE]  lab, and what `make up` needs for dir, zfs, ceph or nfs
+#   setup.sh run       lab, and the packages for the tests
+#   setup.sh storages  run, Ceph, ZFS, LVM, restic, and NFS, SFTP and S3 servers, for tests and benchmarks
+#   setup.sh test      storages and browser; without root, only what needs none
+#   setup.sh race      a C compiler, for the race detector
+#   setup.sh images    run, and mmdebstrap for `sauh image build`
+#   setup.sh clients   run, fence_pve and, on Debian 12, Packer, for `make clients-test`
+#   setup.sh study     storages, and ffmpeg and the report tools for `sauh study`
+#   setup.sh web       Node.js, if the machine has no recent one, and the packages of the web UI
+#   setup.sh browser   web, Chromium, and a SPICE viewer with an X server
+#   setup.sh lint      the linter (a few minutes once)
 set -eu
 cd "$(dirname "$0")/.."
 
 GO=${GO:-go}
-GOLANGCI_VERSION=v2.15.0
-NODE_VERSION=22
-MINIO_VERSION=2025.01.20.14.49.07
 CACHE=${SAUH_CACHE:-${XDG_CACHE_HOME:-$HOME/.cache}/sauh}
-TOOLS=$CACHE/tools
+PATH=$CACHE/go/bin:$CACHE/node/bin:$PATH:/usr/local/go/bin:/usr/sbin:/sbin
+optional= # if set, packages are only named without root
 
 say() { printf 'setup: %s\n' "$*"; }
 die() { printf 'setup: %s\n' "$*" >&2; exit 1; }
+root() { [ "$(id -u)" = 0 ]; }
+# lock NAME DESCRIPTOR creates the cache and waits for other runs, as those of `make -j`.
+lock() {
+	mkdir -p "$CACHE" && touch "$CACHE/$1.lock" || die "cannot write to $CACHE: set SAUH_CACHE to another directory"
+	eval "exec $2>\"\$CACHE/$1.lock\""
+	flock "$2"
+}
+# older A B succeeds if version A is older than B.
+older() { [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" != "$2" ]; }
 
 [ ! -r /etc/os-release ] || . /etc/os-release
-PATH=$PATH:/usr/sbin:/sbin
+. scripts/setup/apt.sh
+. scripts/setup/tools.sh
+trap 'exit 130' INT TERM HUP # so that the EXIT trap runs
 
 # For the lab: firewall and network tools, and the probe guest's boot loader.
-LAB='nftables iproute2 iputils-ping syslinux syslinux-common mtools xz-utils ca-certificates'
+LAB='nftables iproute2 iputils-ping procps syslinux syslinux-common mtools xz-utils ca-certificates'
 # For containers. The probe container is built from BusyBox.
 CONTAINERS='lxc uidmap fuse3 e2fsprogs zstd busybox-static'
-# For the tests: a compiler for the race detector, a simulated BMC (ipmi_sim), the guest agent, UEFI and TPM support,
-# tools for testing the configuration file system, and the compressor of old backups.
-TESTS='gcc libc6-dev openipmi qemu-guest-agent ovmf swtpm rsync vim lzop'
-# On Debian 12 from bookworm-backports: its QEMU 7.2 corrupts guests that are migrated without KVM.
+# A simulated BMC (ipmi_sim), UEFI and TPM support, and the compressor of old backups.
+OPTIONS='openipmi ovmf swtpm lzop'
+# For the tests: the guest agent, and tools for testing the configuration file system.
+TESTS='qemu-guest-agent rsync vim'
+CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
+NFS='nfs-ganesha-vfs rpcbind netbase'
+DISKS='gdisk smartmontools xfsprogs'
+# The tests of backup repositories start OpenSSH's server themselves, on loopback.
+STORAGES="$CEPH $NFS $DISKS lvm2 thin-provisioning-tools btrfs-progs curl restic openssh-server"
+STUDY='ffmpeg pandoc librsvg2-bin weasyprint fonts-liberation fonts-dejavu-core'
 QEMU='qemu-system-x86 qemu-utils'
-# What the lab cannot do without on another distribution.
+QEMU_MODULES='qemu-block-extra qemu-system-modules-spice'
+# What the lab cannot do without.
 PROGRAMS='qemu-system-x86_64 qemu-img nft ip ping syslinux mcopy dpkg-deb xz'
 
-debian() { [ "${ID:-}" = debian ]; }
-bookworm() { debian && [ "${VERSION_ID:-}" = 12 ]; }
-
-missing() {
-	for p in "$@"; do
-		dpkg-query -W -f='${Status}\n' "$p" 2>/dev/null | grep -q '^install ok installed' || printf '%s ' "$p"
-	done
-}
+# Keep an existing OpenZFS installation: the zfs-fuse package would replace it.
+command -v zfs >/dev/null && ZFS= || ZFS=zfs-fuse
+# On Ubuntu, Chromium is a snap, which apt cannot install.
+command -v chromium >/dev/null && BROWSER='virt-viewer xvfb' || BROWSER='chromium virt-viewer xvfb'
 
 qemu_major() {
 	qemu-system-x86_64 --version 2>/dev/null | sed -n 's/^QEMU emulator version \([0-9]*\)\..*/\1/p'
 }
 
-# apt_install PACKAGE... installs or upgrades packages.
-apt_install() {
-	[ "$(id -u)" = 0 ] || die "installing packages requires root privileges: use sudo"
-	export DEBIAN_FRONTEND=noninteractive
-	from=
-	# QEMU's modules must be as new as QEMU itself.
-	if bookworm && [ "${1#qemu-}" != "$1" ] && [ "$1" != qemu-guest-agent ]; then
-		from='-t bookworm-backports'
-		if ! grep -rqs 'bookworm-backports' /etc/apt/sources.list /etc/apt/sources.list.d; then
-			say "adding the bookworm-backports repository in /etc/apt/sources.list.d/sauh-backports.list"
-			echo 'deb http://deb.debian.org/debian bookworm-backports main' >/etc/apt/sources.list.d/sauh-backports.list
-		fi
-	fi
-	say "installing: $*"
-	apt-get update -qq || say "apt-get update reported errors; continuing with the existing package lists"
-	apt-get install -y -qq --no-install-recommends $from "$@" >/dev/null
-}
-
-# install_missing PACKAGE... installs those that are missing. On another distribution, it only names them.
-install_missing() {
-	want=$(missing "$@")
-	if [ -z "$want" ]; then
-		return
-	elif debian; then
-		apt_install $want
-	else
-		say "not on Debian, so install these yourself if a command asks for them: $want"
+# install_qemu PACKAGE... uses bookworm-backports on Debian 12, whose QEMU 7.2 corrupts guests that are migrated
+# without KVM. QEMU's modules must be as new as QEMU itself.
+install_qemu() {
+	if ! bookworm; then
+		wanted="$wanted $*"
+	elif { [ -n "$(missing "$@")" ] || [ "$(qemu_major)" -lt 10 ]; } && can_install "$@"; then
+		add_backports
+		update_lists
+		say "installing from bookworm-backports: $*"
+		apt_install -t bookworm-backports "$@"
 	fi
 }
 
 check_programs() {
 	absent=
 	for p in $PROGRAMS; do command -v "$p" >/dev/null || absent="$absent $p"; done
-	[ -z "$absent" ] || die "these programs are missing:$absent. Packages are installed automatically only on Debian;" \
-		"on ${PRETTY_NAME:-this system}, install the equivalents of: $QEMU $LAB dpkg"
+	[ -z "$absent" ] || die "these programs are missing:$absent. On ${PRETTY_NAME:-this system}, install the" \
+		"equivalents of: $QEMU $LAB dpkg"
 	[ "$(qemu_major)" -ge 8 ] || say "without KVM, live migration requires QEMU 8 or later"
 }
 
-containers() {
-	# Without this drop-in, installing LXC would add a bridge, a DHCP server and NAT to this machine.
-	if debian && [ -n "$(missing lxc)" ] && [ "$(id -u)" = 0 ]; then
-		install -D -m 644 packaging/conf/lxc-net.conf /etc/systemd/system/lxc-net.service.d/sauh.conf
+# The lab's guests boot Debian's kernel. Elsewhere, mmdebstrap fetches it with an apt configuration of its own.
+fetch_kernel() {
+	deb=/var/cache/sauh/lab/linux-image-cloud-amd64.deb # internal/lab/image looks here
+	if [ -n "${SAUH_LAB_KERNEL:-}" ] || [ -e $deb ] || ! has_apt; then return; fi
+	if debian; then
+		[ -n "$(candidate linux-image-cloud-amd64)" ] || update_lists
+		return
 	fi
-	install_missing $CONTAINERS
-	# LXC cannot confine a container without the parser.
-	if grep -qs Y /sys/module/apparmor/parameters/enabled; then install_missing apparmor; fi
-	[ "$(id -u)" = 0 ] || return 0
-	grep -qw loop /proc/devices || modprobe -q loop || say "the kernel has no loop devices, so containers cannot start"
+	install_missing mmdebstrap debian-archive-keyring
+	say "downloading Debian's kernel for the lab's guests into $deb"
+	mkdir -p ${deb%/*}
+	mmdebstrap --quiet --variant=extract --include=linux-image-cloud-amd64 \
+		--extract-hook="cp \"\$1\"/var/cache/apt/archives/linux-image-[0-9]*.deb $deb.part" bookworm /dev/null ||
+		die "cannot download the kernel: check the network, or see \"Other distributions\" in docs/reference/lab.md"
+	mv $deb.part $deb
+}
+
+prepare_kernel() {
+	for module in overlay fuse tun loop; do
+		if ! grep -qw $module /proc/filesystems /proc/misc /proc/devices && modprobe -q $module 2>/dev/null; then
+			say "loaded the kernel module $module"
+		fi
+	done
+	grep -qw loop /proc/devices || say "the kernel has no loop devices, so containers cannot start"
+}
+
+add_subordinate_ids() {
 	for ids in /etc/subuid /etc/subgid; do
-		if debian && ! grep -qsx root:100000:65536 $ids; then
+		if has_apt && ! grep -qsx root:100000:65536 $ids; then
 			say "adding root:100000:65536 to $ids"
 			[ -z "$(tail -c 1 $ids 2>/dev/null)" ] || echo >>$ids
 			echo root:100000:65536 >>$ids
@@ -110,111 +126,56 @@ containers() {
 	done
 }
 
+# lab QEMU_MODULES PACKAGE... prepares the machine for the lab, and installs these packages too.
 lab() {
-	if debian; then
-		install_missing $LAB
-		major=$(qemu_major)
-		if [ -n "$(missing $QEMU)" ] || [ "${major:-0}" -lt 10 ]; then apt_install $QEMU; fi
-	else
-		check_programs
-	fi
-	containers
-	say "using $(qemu-system-x86_64 --version | head -n 1)"
-}
-
-run() {
-	lab
-	install_missing $TESTS
-}
-
-CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
-NFS='nfs-ganesha-vfs rpcbind'
-DISKS='gdisk smartmontools xfsprogs'
-STUDY='ffmpeg pandoc librsvg2-bin weasyprint fonts-liberation fonts-dejavu-core'
-
-# Keep an existing OpenZFS installation: the zfs-fuse package would replace it.
-install_zfs() { command -v zfs >/dev/null || install_missing zfs-fuse; }
-
-# The tests of backup repositories start these servers themselves, on loopback.
-repository_servers() {
-	if debian && [ -n "$(missing openssh-server)" ] && [ "$(id -u)" = 0 ]; then
-		say "creating /etc/ssh/sshd_not_to_be_run, so that installing OpenSSH's server does not start it"
-		install -D -m 644 /dev/null /etc/ssh/sshd_not_to_be_run
-	fi
-	install_missing openssh-server
-	if [ -x "$CACHE/minio/bin/minio" ]; then
-		return
-	elif command -v micromamba >/dev/null; then
-		say "installing MinIO $MINIO_VERSION from conda-forge into $CACHE/minio"
-		micromamba create -q -y -p "$CACHE/minio" -c conda-forge "minio-server=$MINIO_VERSION" >/dev/null
-	else
-		say "the S3 tests are skipped without MinIO: install micromamba, or copy MinIO to $CACHE/minio/bin/minio"
-	fi
+	wanted="$LAB $CONTAINERS"
+	# LXC cannot confine a container without the parser.
+	if grep -qs Y /sys/module/apparmor/parameters/enabled; then wanted="$wanted apparmor"; fi
+	install_qemu $QEMU $1
+	shift
+	install_missing $wanted "$@"
+	[ -n "$optional" ] || check_programs
+	root || return 0
+	prepare_kernel
+	add_subordinate_ids
+	# NFS-Ganesha reads it. systemd creates it at boot, so a container may lack it.
+	[ -e /etc/mtab ] || { say "linking /etc/mtab to /proc/self/mounts" && ln -sf ../proc/self/mounts /etc/mtab; }
+	if [ -z "$optional" ] || scripts/prerequisites.sh --lab >/dev/null 2>&1; then fetch_kernel; fi
 }
 
 storages() {
-	repository_servers
-	install_missing $CEPH $NFS $DISKS lvm2 thin-provisioning-tools btrfs-progs curl restic
-	install_zfs
-	install_missing qemu-block-extra qemu-system-modules-spice
+	lab "$QEMU_MODULES" $OPTIONS $TESTS $STORAGES $ZFS "$@"
+	install_minio
 }
 
 # Every lab gets ZFS and Ceph, because you can set them up later in the web UI.
 up() {
 	case "$1" in
-	'' | dir | zfs | ceph) install_missing curl $CEPH $DISKS ;;
-	nfs) install_missing curl $CEPH $DISKS $NFS ;;
+	'' | dir | zfs | ceph) set -- ;;
+	nfs) set -- $NFS ;;
 	*) die "unknown storage '$1': use dir, zfs, ceph or nfs" ;;
 	esac
-	install_zfs
-	install_missing qemu-block-extra qemu-system-modules-spice
-}
-
-# The tests skip a client that is not installed. Only Debian 12 is known to have the Packer that they are written for.
-clients() {
-	install_missing fence-agents python3
-	if bookworm; then install_missing packer; fi
-}
-
-lint() {
-	command -v "$GO" >/dev/null || die "Go is not installed: https://go.dev/dl, version $(sed -n 's/^go //p' go.mod) or newer"
-	if ! "$TOOLS/golangci-lint" version 2>/dev/null | grep -q "${GOLANGCI_VERSION#v}"; then
-		say "building golangci-lint $GOLANGCI_VERSION into $TOOLS (about three minutes, once)"
-		mkdir -p "$TOOLS"
-		GOFLAGS='' GOBIN=$TOOLS "$GO" install "github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$GOLANGCI_VERSION"
-	fi
-}
-
-# The build tools need Node.js 20.19 or 22.12 and later. Debian 12 has Node.js 18.
-node_works() {
-	node -e 'const [a, b] = process.versions.node.split(".").map(Number)
-		process.exit(a > 22 || a === 22 && b >= 12 || a === 20 && b >= 19 ? 0 : 1)' 2>/dev/null
-}
-
-web() {
-	PATH=$CACHE/node/bin:$PATH
-	if ! node_works && command -v micromamba >/dev/null; then
-		say "installing Node.js $NODE_VERSION from conda-forge into $CACHE/node"
-		micromamba create -q -y -p "$CACHE/node" -c conda-forge "nodejs=$NODE_VERSION" >/dev/null
-	fi
-	node_works || die "the web UI's checks need Node.js 20.19 or later: unpack Node.js $NODE_VERSION from https://nodejs.org so that $CACHE/node/bin/node exists, or put it in root's PATH"
-	# The copy of the lock file records what is installed.
-	cmp -s web/package-lock.json web/node_modules/.installed-lock.json && return
-	say "installing the packages of the web UI"
-	npm --prefix web ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
-	cp web/package-lock.json web/node_modules/.installed-lock.json
+	lab "$QEMU_MODULES" $OPTIONS curl $CEPH $DISKS $ZFS "$@"
 }
 
 case "${1:-run}" in
-lab) lab ;;
-run) run ;;
-storages) run; storages ;;
-up) run; up "${2:-}" ;;
-images) run; install_missing mmdebstrap ;;
-clients) run; clients ;;
-study) run; storages; install_missing $STUDY ;;
-web) web ;;
-browser) web; install_missing chromium virt-viewer xvfb ;;
-lint) lint ;;
-*) die "unknown command '$1': use lab, run, storages, up, images, clients, study, web, browser or lint" ;;
+go) install_go ;;
+lab) lab '' ;;
+up) up "${2:-}" ;;
+run) lab '' $OPTIONS $TESTS ;;
+storages) storages ;;
+test)
+	optional=yes
+	storages $BROWSER
+	scripts/setup.sh web || say "continuing without the tests of the web UI"
+	;;
+race) command -v gcc >/dev/null && [ -e /usr/include/stdlib.h ] || install_missing gcc libc6-dev ;;
+images) lab '' $OPTIONS $TESTS mmdebstrap ;;
+# The tests skip a client that is not installed. Only Debian 12 is known to have the Packer that they are written for.
+clients) lab '' $OPTIONS $TESTS fence-agents python3 $(! bookworm || echo packer) ;;
+study) storages $STUDY ;;
+web) install_web ;;
+browser) install_missing $BROWSER; install_web ;;
+lint) install_go; install_linter ;;
+*) die "unknown command '$1': use go, lab, up, run, storages, test, race, images, clients, study, web, browser or lint" ;;
 esac

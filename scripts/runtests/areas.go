@@ -3,6 +3,7 @@ package main
 import (
 	"path"
 	"slices"
+	"strings"
 )
 
 // labArea is a part of the lab tests that `make test-full AREA=...` selects.
@@ -40,6 +41,7 @@ func labAreas() []labArea {
 		{"storage-break", "breaks", append(lab("backends", "cephlead", "cut_all", "hung_all"), "vm/guests")},
 		{"os", "os", []string{"*/*"}},
 		{"openzfs", "openzfs", []string{"*/*"}},
+		{"stock", "", []string{"stock/*"}},
 		{"machines", "machines", []string{"*/*"}},
 	}
 }
@@ -61,8 +63,31 @@ func coreTests() []string {
 		"TestANodeThatHangsIsShotByItsBMC",
 		"TestAGuestOnCephOutlivesItsNode",
 		"TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid",
-		"TestTheWebUICreatesAndMigratesAGuest",
+		"TestBackupsOfAContainerAndAVMRestoreOnAnotherNode",
+		coreWebTest,
 	}
+}
+
+const coreWebTest = "TestTheWebUICreatesAndMigratesAGuest"
+
+// measuredArea is the area of `make bench` that a file of measurements belongs to.
+func measuredArea(f testFile) string {
+	switch {
+	case f.dir == "./test/stock":
+		return "stock"
+	case strings.HasPrefix(f.name, "web"):
+		return "web"
+	}
+	return "lab"
+}
+
+// isCritical reports whether a data race in the file's package could give a disk two writers or lose its data: leases,
+// fencing, the store, the start path, migration, replication and backup capture. CI runs the race detector on these.
+func isCritical(f testFile) bool {
+	return f.in("ha", "cluster", "vm/qmp", "vm/block", "agent/mirror", "agent/liveness", "agent/task", "agent/voting",
+		"agent/guest", "agent/lifecycle", "agent/fencing", "agent/hacontrol", "agent/failover", "agent/move",
+		"agent/migration", "agent/arbiter", "agent/replicate", "agent/replication", "agent/dirty", "agent/capture",
+		"agent/disks")
 }
 
 func (a labArea) has(f testFile) bool {
@@ -84,6 +109,8 @@ func isUnitTest(f testFile) bool { return len(f.tags) == 0 }
 func isPure(f testFile) bool {
 	return isUnitTest(f) && (f.in("core", "sim", "testutil") || f.dir == "./scripts/runtests")
 }
+
+func isImpure(f testFile) bool { return isUnitTest(f) && !isPure(f) }
 
 // simulatorRaceTest exercises the simulator's workers, the only goroutines in the pure packages.
 const simulatorRaceTest = "TestWorkersDoNotChangeTheResult"

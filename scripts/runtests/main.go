@@ -1,9 +1,10 @@
-// Command runtests runs a tier of Sauh's tests for the Makefile, shows progress, and ends with the counts, the reason
-// for each skip and a short account of each failure. It installs and builds nothing, and it never repeats a test.
+// Command runtests runs a tier of Sauh's tests for the Makefile, shows progress, and ends with a summary that fits on one
+// screen. It installs nothing, and it never repeats a test.
 //
-//	runtests check          pure tests
-//	runtests test           unit tests but the slow ones, a short simulation and the core lab tests
-//	runtests full [AREA...] everything, or the given areas
+//	runtests check           pure tests
+//	runtests test            unit tests but the slow ones, a short simulation and the core lab tests
+//	runtests race [AREA...]  those unit tests with the race detector
+//	runtests full [AREA...]  everything that has not passed on this revision, or the given areas
 //	runtests bench [AREA...] speed and memory targets
 //
 // With -list it prints the steps instead of running them. Start reading in tiers.go.
@@ -16,48 +17,118 @@ import (
 	"os"
 	"os/signal"
 	"path/filepath"
+	"strconv"
 	"strings"
 	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 func main() {
 	list := flag.Bool("list", false, "print the steps instead of running them")
+	minutes := flag.String("minutes", "", "time budget of the full tier")
 	flag.Parse()
 	if flag.NArg() == 0 {
 		exit(2, fmt.Errorf("name a tier: %s", tierNames))
 	}
 	tier, areas := flag.Arg(0), strings.FieldsFunc(strings.Join(flag.Args()[1:], " "), isSeparator)
+	budget, err := parseBudget(*minutes, tier)
+	if err != nil {
+		exit(2, err)
+	}
 	src, err := readSource(".")
 	if err != nil {
 		exit(1, err)
 	}
-	p, err := planTier(src, tier, areas)
+	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
+	var m machine
+	if tier == "test" && !*list {
+		m = inspectMachine(ctx)
+	}
+	p, err := planTier(src, m, tier, areas)
 	if err != nil {
 		exit(2, err)
 	}
 	if *list {
-		for _, s := range p.steps {
+		for _, s := range p.steps() {
 			fmt.Printf("%s\n\t%s\n", s.name, strings.Join(s.argv, " "))
 		}
 		return
 	}
-	logName := filepath.Join("out", "test", tier+".log")
-	log, err := createLog(logName)
+	log, err := createLog(filepath.Join("out", "test", tier+".log"))
 	if err != nil {
 		exit(1, err)
 	}
-	ctx, stop := signal.NotifyContext(context.Background(), syscall.SIGINT, syscall.SIGTERM)
 	r := newReport(os.Stdout, log)
-	runSteps(ctx, p.steps, r)
+	var notes []string
+	if tier == "full" {
+		if notes, err = runFull(ctx, src, p, len(areas) > 0, budget, r); err != nil {
+			exit(1, err)
+		}
+	} else {
+		runSteps(ctx, p.steps(), r)
+		notes = p.notes(os.Getenv("CI") == "true", r)
+	}
 	stop()
-	fmt.Printf("\nFull output: %s\n", log.Name())
-	r.summarize(p.omitted)
+	r.summarize(append(notes, "Log: "+log.Name()))
 	if err := log.Close(); err != nil {
 		exit(1, err)
 	}
 	if !r.ok() {
 		os.Exit(1)
 	}
+}
+
+// runFull runs the areas of the plan, and returns the notes for the summary. A budget of zero is no limit.
+func runFull(ctx context.Context, src source, p plan, named bool, budget time.Duration, r *report) ([]string, error) {
+	h := history{filepath.Join("out", "test", "results"), revision(ctx)}
+	if os.MkdirAll(h.dir, 0o755) != nil || unix.Access(h.dir, unix.W_OK) != nil { // as in createLog
+		var err error
+		if h.dir, err = os.MkdirTemp("", "sauh-results-"); err != nil {
+			return nil, err
+		}
+	}
+	resume := budget > 0 || !named && len(h.due(p.areas)) > 0
+	if budget > 0 {
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeoutCause(ctx, budget, errOutOfTime)
+		defer cancel()
+	}
+	err := h.run(ctx, p.areas, resume, r)
+	notes := h.status(fullAreas(src))
+	if ctx.Err() != nil && resume {
+		notes = append(notes, fmt.Sprintf("Stopped: %v. Run the same command again to continue.", context.Cause(ctx)))
+	}
+	return notes, err
+}
+
+// notes says what the run left out. In CI, it also fails the run for what the machine could not test.
+func (p plan) notes(ci bool, r *report) []string {
+	var notes []string
+	for _, gap := range p.impossible {
+		notes = append(notes, fmt.Sprintf("Left out: %s, because %s.", gap.pkg, gap.text))
+		if ci {
+			r.failed = append(r.failed, result{gap.id, "left out, which is a failure with CI=true"})
+		}
+	}
+	if p.omitted != "" {
+		notes = append(notes, "Not part of this run: "+p.omitted+".")
+	}
+	return notes
+}
+
+func parseBudget(minutes, tier string) (time.Duration, error) {
+	n, err := strconv.ParseUint(minutes, 10, 20)
+	switch {
+	case minutes == "":
+		return 0, nil
+	case tier != "full":
+		return 0, fmt.Errorf("only make test-full takes a time budget: omit MINUTES")
+	case err != nil || n == 0:
+		return 0, fmt.Errorf("MINUTES=%s is not a time budget: use a whole number, as in MINUTES=45", minutes)
+	}
+	return time.Duration(n) * time.Minute, nil
 }
 
 func isSeparator(r rune) bool { return r == ',' || r == ' ' }

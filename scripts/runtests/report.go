@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"io"
 	"maps"
@@ -36,21 +37,30 @@ type result struct {
 	text string
 }
 
-// report follows the steps' output, prints the progress and keeps the results. Subtests count as tests.
+// tally is the results of a step or a run. Subtests count as tests.
+type tally struct {
+	passed          int
+	failed, skipped []result
+}
+
+// report prints the progress of a run and keeps its results.
 type report struct {
 	out, log       io.Writer
 	start, printed time.Time
+	tally
+	times []string // one line for each step
+}
 
-	passed          int
-	failed, skipped []result
-	times           []string // one line for each step
-
-	// Of the current step:
+// progress follows the output of one step.
+type progress struct {
+	*report
 	step      step
+	own       tally
 	began     time.Time
 	done      int
-	before    struct{ passed, failed, skipped int }
+	completed []string                // tests of a step with perTest that passed
 	running   map[id]*strings.Builder // with their output so far
+	paused    map[id]bool             // waiting for their turn
 	builds    map[string]string       // compiler output by package
 	unclaimed strings.Builder         // output that is no event
 }
@@ -67,148 +77,162 @@ func clock(d time.Duration) string {
 	return fmt.Sprintf("%d:%02d", seconds/60, seconds%60)
 }
 
-func (r *report) begin(s step, n, of int) {
-	r.step, r.began, r.done = s, time.Now(), 0
-	r.before.passed, r.before.failed, r.before.skipped = r.passed, len(r.failed), len(r.skipped)
-	r.running, r.builds = map[id]*strings.Builder{}, map[string]string{}
-	r.unclaimed.Reset()
-	r.printf("== step %d of %d: %s", n, of, s.name)
+func (r *report) begin(s step) *progress {
+	r.printf("== %s", s.name)
 	fmt.Fprintf(r.log, "== %s\n", strings.Join(s.argv, " "))
+	return &progress{
+		report: r, step: s, began: time.Now(),
+		running: map[id]*strings.Builder{}, paused: map[id]bool{}, builds: map[string]string{},
+	}
 }
 
 // line takes one line of the step's output.
-func (r *report) line(text string) {
+func (p *progress) line(text string) {
 	var e event
-	if !r.step.events || json.Unmarshal([]byte(text), &e) != nil || e.Action == "" {
-		r.unclaimed.WriteString(text)
-		r.write(text, true)
+	if !p.step.events || json.Unmarshal([]byte(text), &e) != nil || e.Action == "" {
+		p.unclaimed.WriteString(text)
+		p.write(text, true)
 		return
 	}
-	r.write(e.Output, r.step.verbose)
+	p.write(e.Output, p.step.verbose)
 	t := id{e.Package, e.Test}
 	switch e.Action {
 	case "build-output":
-		r.builds[e.ImportPath] += e.Output
+		p.builds[e.ImportPath] += e.Output
 	case "start", "run":
-		r.running[t] = &strings.Builder{}
+		p.running[t] = &strings.Builder{}
+	case "pause", "cont":
+		p.paused[t] = e.Action == "pause"
 	case "output":
-		if b := cmp.Or(r.running[t], r.running[id{pkg: t.pkg}]); b != nil {
+		if b := cmp.Or(p.running[t], p.running[id{pkg: t.pkg}]); b != nil {
 			b.WriteString(e.Output)
 		}
 	case "pass", "fail", "skip":
-		r.finish(t, e)
+		p.finish(t, e)
 	}
 }
 
-func (r *report) write(text string, show bool) {
-	fmt.Fprint(r.log, text)
+func (p *progress) write(text string, show bool) {
+	fmt.Fprint(p.log, text)
 	if show && text != "" {
-		r.printed = time.Now()
-		fmt.Fprint(r.out, text)
+		p.printed = time.Now()
+		fmt.Fprint(p.out, text)
 	}
 }
 
 // finish records the end of a test or package.
-func (r *report) finish(t id, e event) {
-	output := r.builds[e.FailedBuild]
-	if b := r.running[t]; b != nil {
+func (p *progress) finish(t id, e event) {
+	output := p.builds[e.FailedBuild]
+	if b := p.running[t]; b != nil {
 		output += b.String()
 	}
-	delete(r.running, t)
+	delete(p.running, t)
 	if t.test == "" {
-		r.finishRest(t, e.Action == "fail")
+		p.finishRest(t, e.Action == "fail")
 	}
 	switch {
 	case e.Action == "fail":
-		r.fail(t, output)
+		p.fail(t, output)
 	case t.test == "":
 	case e.Action == "skip":
-		r.skipped = append(r.skipped, result{t, skipReason(output)})
+		p.own.skipped = append(p.own.skipped, result{t, skipReason(output)})
 	default:
-		r.passed++
+		p.own.passed++
 	}
-	if r.step.perTest && t.test != "" && !strings.Contains(t.test, "/") || !r.step.perTest && t.test == "" {
-		r.done++
+	if p.step.perTest && t.test != "" && !strings.Contains(t.test, "/") || !p.step.perTest && t.test == "" {
+		p.done++
+		if p.step.perTest && e.Action == "pass" {
+			p.completed = append(p.completed, t.test)
+		}
 		status := map[string]string{"pass": "ok", "fail": "FAIL", "skip": "skip"}[e.Action]
-		r.printf("[%d/%d] %-4s %s (%.1f s)", r.done, r.step.total, status, cmp.Or(t.test, t.String()), e.Elapsed)
+		p.printf("[%d/%d] %-4s %s (%.1f s)", p.done, p.step.total, status, cmp.Or(t.test, t.String()), e.Elapsed)
 	}
 }
 
 // finishRest accounts for the tests of an ended package that have no result. Benchmarks that pass never get one; the
 // others were running when the package crashed or timed out.
-func (r *report) finishRest(pkg id, failed bool) {
-	rest := slices.SortedFunc(maps.Keys(r.running), func(a, b id) int { return cmp.Compare(b.test, a.test) }) // subtests first
+func (p *progress) finishRest(pkg id, failed bool) {
+	rest := slices.SortedFunc(maps.Keys(p.running), func(a, b id) int { return cmp.Compare(b.test, a.test) }) // subtests first
 	for _, t := range rest {
 		if !pkg.contains(t) {
 			continue
 		}
-		output := r.running[t].String()
-		delete(r.running, t)
+		output := p.running[t].String()
+		delete(p.running, t)
 		if !failed || strings.HasPrefix(t.test, "Benchmark") && !crashed(output) {
-			r.passed++
+			p.own.passed++
 		} else {
-			r.fail(t, output+"the test did not finish\n")
+			p.fail(t, output+"the test did not finish\n")
 		}
 	}
 }
 
 // fail records a failure, unless it only repeats that of a test or subtest inside it.
-func (r *report) fail(t id, output string) {
-	inner := slices.ContainsFunc(r.failed[r.before.failed:], func(f result) bool { return t.contains(f.id) })
+func (p *progress) fail(t id, output string) {
+	inner := slices.ContainsFunc(p.own.failed, func(f result) bool { return t.contains(f.id) })
 	if inner && len(messages(output)) == 0 {
 		return
 	}
-	r.failed = append(r.failed, result{t, output})
-	if !r.step.verbose {
-		r.printf("FAIL %s\n%s", t, output)
+	p.own.failed = append(p.own.failed, result{t, output})
+	if !p.step.verbose {
+		p.printf("FAIL %s\n%s", t, output)
 	}
 }
 
-// end closes the step; err is how its command ended.
-func (r *report) end(err error) {
-	counted := r.passed - r.before.passed + len(r.skipped) - r.before.skipped
+// end closes the step and adds its results to those of the run; err is how its command ended.
+func (p *progress) end(err error) {
 	switch {
-	case len(r.failed) > r.before.failed:
-	case err == nil && !r.step.events:
-		r.passed++
+	case len(p.own.failed) > 0 || errors.Is(err, errOutOfTime):
+	case err == nil && p.step.prepares:
+	case err == nil && !p.step.events:
+		p.own.passed++
 	case err != nil:
-		r.failStep(err.Error())
-	case counted == 0:
-		r.failStep("no test ran")
-	case r.done < r.step.total:
-		r.failStep(fmt.Sprintf("only %d of %d ran", r.done, r.step.total))
+		p.failStep(err.Error())
+	case p.own.passed+len(p.own.skipped) == 0:
+		p.failStep("no test ran")
+	case p.done < p.step.total:
+		p.failStep(fmt.Sprintf("only %d of %d ran", p.done, p.step.total))
 	}
-	r.times = append(r.times, fmt.Sprintf("%6s  %s: %s", clock(time.Since(r.began)), r.step.name,
-		counts(r.passed-r.before.passed, len(r.failed)-r.before.failed, len(r.skipped)-r.before.skipped)))
+	p.passed += p.own.passed
+	p.failed, p.skipped = append(p.failed, p.own.failed...), append(p.skipped, p.own.skipped...)
+	line := fmt.Sprintf("%6s  %s", clock(time.Since(p.began)), p.step.name)
+	if !p.step.prepares || !p.own.ok() {
+		line += ": " + p.own.String()
+	}
+	p.times = append(p.times, line)
 }
 
 // failStep records a failure that no test accounts for.
-func (r *report) failStep(why string) {
-	r.failed = append(r.failed, result{id{pkg: r.step.name}, r.unclaimed.String() + why + "\n"})
+func (p *progress) failStep(why string) {
+	p.own.failed = append(p.own.failed, result{id{pkg: p.step.name}, p.unclaimed.String() + why + "\n"})
 }
 
 // remind names what is running if nothing was printed for a while.
-func (r *report) remind(quiet time.Duration) {
-	if time.Since(r.printed) < quiet {
+func (p *progress) remind(quiet time.Duration) {
+	if time.Since(p.printed) < quiet {
 		return
 	}
 	var names []string
-	for t := range r.running {
-		if t.test != "" && !strings.Contains(t.test, "/") {
+	for t := range p.running {
+		if t.test != "" && !strings.Contains(t.test, "/") && !p.paused[t] {
 			names = append(names, t.String())
 		}
 	}
 	slices.Sort(names)
 	switch {
 	case len(names) > 3:
-		r.printf("running: %s and %d more", strings.Join(names[:3], ", "), len(names)-3)
+		p.printf("running: %s and %d more", strings.Join(names[:3], ", "), len(names)-3)
 	case len(names) > 0:
-		r.printf("running: %s", strings.Join(names, ", "))
-	case r.step.events:
-		r.printf("compiling")
+		p.printf("running: %s", strings.Join(names, ", "))
+	case p.step.events:
+		p.printf("compiling")
 	default:
-		r.printf("running: %s", r.step.name)
+		p.printf("running: %s", p.step.name)
 	}
 }
 
-func (r *report) ok() bool { return len(r.failed) == 0 }
+func (t tally) ok() bool { return len(t.failed) == 0 }
+
+func (t tally) String() string {
+	return fmt.Sprintf("%d passed, %d failed, %d skipped", t.passed, len(t.failed), len(t.skipped))
+}

@@ -2,6 +2,7 @@ package main
 
 import (
 	"context"
+	"fmt"
 	"io"
 	"os"
 	"strings"
@@ -16,7 +17,7 @@ func outcome(ctx context.Context, steps ...step) (string, bool) {
 	r := newReport(io.Discard, io.Discard)
 	runSteps(ctx, steps, r)
 	r.out = &out
-	r.summarize("")
+	r.summarize(nil)
 	return out.String(), r.ok()
 }
 
@@ -31,8 +32,7 @@ func TestTheSummaryAccountsForWhatGoTestReports(t *testing.T) {
 			func TestB(t *testing.T) { t.Log("starting"); t.Skip("needs a tape drive") }
 			func TestC(t *testing.T) { t.Skip("` + testutil.SlowPrefix + `boots a guest") }
 			func TestD(t *testing.T) { t.SkipNow() }`, want: []string{
-			"Left to make test-full:\n  boots a guest\n      m TestC\n",
-			"Skipped:\n  needs a tape drive\n      m TestB\n  no reason given\n      m TestD\n",
+			"Skipped:\n     1  slow by nature (make test-full AREA=unit)\n     1  needs a tape drive\n     1  no reason given\n",
 			"1 passed, 0 failed, 3 skipped",
 		}},
 		"failed subtest": {
@@ -104,6 +104,45 @@ func TestAnInterruptedRunFailsAndStartsNoFurtherStep(t *testing.T) {
 	cancel()
 	got, ok := outcome(ctx, step{name: "first", argv: []string{"true"}}, step{name: "second", argv: []string{"true"}})
 	if ok || strings.Contains(got, "second") {
+		t.Errorf("passed: %v\n%s", ok, got)
+	}
+}
+
+func TestTheSummaryFitsOnOneScreenAndTheLogHasTheLists(t *testing.T) {
+	var out, log strings.Builder
+	r := newReport(&out, &log)
+	for i := range 200 {
+		test := id{"m", fmt.Sprint("Test", i)}
+		r.skipped = append(r.skipped, result{test, fmt.Sprint("reason ", min(i, 100))})
+		r.failed = append(r.failed, result{test, strings.Repeat("    m_test.go:1: "+strings.Repeat("long ", 99)+"\n", 50)})
+		r.times = append(r.times, "a step")
+	}
+	r.summarize([]string{"a note"})
+	lines := strings.Split(out.String(), "\n")
+	if len(lines) > 40 || lines[2] != "   100  reason 100" {
+		t.Errorf("%d lines, want at most 40 and the most frequent reason first:\n%s", len(lines), &out)
+	}
+	for _, line := range lines {
+		if len(line) > 120 {
+			t.Errorf("too long: %s", line)
+		}
+	}
+	for _, want := range []string{"Skipped (1): reason 99\n    m Test99\n", "Failed: m Test199\n"} {
+		if !strings.Contains(log.String(), want) {
+			t.Errorf("the log lacks %q", want)
+		}
+	}
+}
+
+func TestBackgroundStepsRunBesideTheNextStepOnly(t *testing.T) {
+	t.Chdir(t.TempDir())
+	sh := func(script string) []string { return []string{"timeout", "60", "sh", "-c", script} }
+	got, ok := outcome(t.Context(),
+		step{name: "behind", argv: sh("until [ -e a ]; do sleep 0.01; done; touch b"), background: true, prepares: true},
+		step{name: "also behind", argv: sh("test -e b && touch c"), background: true},
+		step{name: "in front", argv: sh("touch a")},
+		step{name: "after", argv: sh("test -e c")})
+	if !ok || !strings.HasSuffix(got, "\n3 passed, 0 failed, 0 skipped\n") {
 		t.Errorf("passed: %v\n%s", ok, got)
 	}
 }

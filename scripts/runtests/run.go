@@ -3,9 +3,11 @@ package main
 import (
 	"bufio"
 	"context"
+	"errors"
 	"io"
 	"os"
 	"os/exec"
+	"sync"
 	"syscall"
 	"time"
 )
@@ -18,24 +20,62 @@ const (
 	cleanupTimeout = 30 * time.Second
 )
 
-// runSteps runs all steps, also after one has failed, so that one run shows every failure.
-func runSteps(ctx context.Context, steps []step, r *report) {
-	for i, s := range steps {
-		r.begin(s, i+1, len(steps))
-		err := runStep(ctx, s, r)
-		if ctx.Err() != nil {
-			r.end(context.Cause(ctx))
-			return
+// errOutOfTime ends a run that has used its time budget. It is not a failure.
+var errOutOfTime = errors.New("the time budget is used up")
+
+// runSteps runs all steps, also after one has failed, so that one run shows every failure. Background steps run in their
+// order beside the next other step. It returns the steps that began.
+func runSteps(ctx context.Context, steps []step, r *report) []*progress {
+	var (
+		mu         sync.Mutex // guards r and ran
+		ran        []*progress
+		background []step
+	)
+	run := func(steps ...step) {
+		for _, s := range steps {
+			mu.Lock()
+			p := r.begin(s)
+			ran = append(ran, p)
+			mu.Unlock()
+			err := runStep(ctx, p, &mu)
+			mu.Lock()
+			if ctx.Err() != nil {
+				err = context.Cause(ctx)
+			}
+			p.end(err)
+			mu.Unlock()
+			if ctx.Err() != nil {
+				return
+			}
 		}
-		r.end(err)
 	}
+	for i, s := range steps {
+		if s.background && i < len(steps)-1 {
+			background = append(background, s)
+			continue
+		}
+		var wg sync.WaitGroup
+		wg.Go(func() { run(background...) })
+		run(s)
+		wg.Wait()
+		if background = nil; ctx.Err() != nil {
+			break
+		}
+	}
+	return ran
 }
 
-func runStep(ctx context.Context, s step, r *report) error {
+func runStep(ctx context.Context, p *progress, mu *sync.Mutex) error {
+	s := p.step
+	if s.background {
+		// With autogroups, the scheduler weighs sessions against each other, and nice counts only within one.
+		const lowest = `{ echo 19 >/proc/self/autogroup; } 2>/dev/null; exec nice -n 19 "$@"`
+		s.argv = append([]string{"sh", "-c", lowest, "sh"}, s.argv...)
+	}
 	cmd := exec.CommandContext(ctx, s.argv[0], s.argv[1:]...)
 	cmd.Env = append(os.Environ(), s.env...)
 	// The whole process group gets the interrupt: `go test` does not pass it on to the test binaries.
-	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: !s.background, Setsid: s.background}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGINT) }
 	cmd.WaitDelay = cleanupTimeout
 	output, w := io.Pipe()
@@ -67,9 +107,17 @@ func runStep(ctx context.Context, s step, r *report) error {
 			if !ok {
 				return err
 			}
-			r.line(line)
+			mu.Lock()
+			if errors.Is(context.Cause(ctx), errOutOfTime) { // the tests that are being stopped have not failed
+				p.write(line, false)
+			} else {
+				p.line(line)
+			}
+			mu.Unlock()
 		case <-tick.C:
-			r.remind(quietInterval)
+			mu.Lock()
+			p.remind(quietInterval)
+			mu.Unlock()
 		}
 	}
 }

@@ -37,7 +37,8 @@ func readSource(root string) (source, error) {
 		}
 		if d.IsDir() {
 			_, err := os.Stat(filepath.Join(path, "go.mod"))
-			if err == nil || d.Name() == "testdata" || strings.HasPrefix(d.Name(), ".") || rel == "out" {
+			if err == nil || d.Name() == "testdata" || strings.HasPrefix(d.Name(), ".") || rel == "out" ||
+				d.Name() == "node_modules" {
 				return filepath.SkipDir
 			}
 			return nil
@@ -101,6 +102,13 @@ func requiredTags(expr constraint.Expr) []string {
 // where returns the files that keep accepts.
 func (src source) where(keep func(testFile) bool) source {
 	return slices.DeleteFunc(slices.Clone(src), func(f testFile) bool { return !keep(f) })
+}
+
+// having returns the files that have one of these tests.
+func (src source) having(tests []string) source {
+	return src.where(func(f testFile) bool {
+		return slices.ContainsFunc(f.tests, func(name string) bool { return slices.Contains(tests, name) })
+	})
 }
 
 // dirs are the files' packages, sorted.

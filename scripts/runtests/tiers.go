@@ -4,12 +4,13 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"runtime"
 	"slices"
 	"strconv"
 	"strings"
 )
 
-const tierNames = "check, test, full or bench"
+const tierNames = "check, test, race, full or bench"
 
 // step is one command.
 type step struct {
@@ -24,52 +25,104 @@ type step struct {
 	verbose bool
 	// total is the number of packages or tests that the progress counts up to.
 	total int
+	// background: the step runs at the lowest priority beside the next other step, so it must not depend on timers.
+	background bool
+	// prepares: the command is no test, and counts only if it fails.
+	prepares bool
 }
 
-// plan is a tier's steps, and a sentence on what the tier leaves to another.
+// plan is what a run consists of.
 type plan struct {
-	steps   []step
+	areas []area
+	// omitted is a phrase on what the run leaves to another.
 	omitted string
+	// impossible are the parts that this machine cannot run, with the reasons.
+	impossible []result
+}
+
+func (p plan) steps() []step {
+	var steps []step
+	for _, a := range p.areas {
+		steps = append(steps, a.steps...)
+	}
+	return steps
 }
 
 // area is a named part of a tier.
 type area struct {
 	name  string
 	steps []step
+	// without returns the steps without these tests. It is nil if the area can only run as a whole.
+	without func(tests []string) []step
 }
 
-func planTier(src source, tier string, areas []string) (plan, error) {
+func planTier(src source, m machine, tier string, areas []string) (plan, error) {
 	switch {
 	case tier == "full":
 		return choose(fullAreas(src), areas)
 	case tier == "bench":
 		return choose(benchAreas(src), areas)
+	case tier == "race":
+		return choose(raceAreas(src), areas)
 	case tier != "check" && tier != "test":
 		return plan{}, fmt.Errorf("unknown tier %q: use %s", tier, tierNames)
 	case len(areas) > 0:
 		return plan{}, fmt.Errorf("make %s has no areas: use make test-full AREA=%s", tier, strings.Join(areas, ","))
 	case tier == "check":
-		pure := goTest("pure tests", src.where(isPure).dirs())
-		return plan{[]step{pure}, "all tests that need root, programs or the network (make test)"}, nil
+		pure := area{steps: []step{goTest("pure tests", src.where(isPure).dirs())}}
+		return plan{areas: []area{pure}, omitted: "all tests that need root, programs or the network (make test)"}, nil
 	}
-	lab := src.where(isLabTest)
-	core := lab.where(func(f testFile) bool {
-		return slices.ContainsFunc(f.tests, func(name string) bool { return slices.Contains(coreTests(), name) })
-	})
-	// The CLI tests start a process for each of about a thousand commands; the full tier runs them with the race detector.
-	steps := append(unitSteps(src, []string{"cli"}, "-short"), webUnitTests(), simulation(300),
-		labStep("core lab tests", core, coreTests()))
-	return plan{steps, fmt.Sprintf("%d lab tests (make test-full)", len(lab.tests())-len(coreTests()))}, nil
+	return planTest(src, m), nil
 }
 
-// choose returns the steps of the named areas in the tier's order, or of all areas if none is named.
+// planTest uses the time in which the lab tests wait for the work that only needs a CPU.
+func planTest(src source, m machine) plan {
+	lab, core := src.where(isLabTest), coreTests()
+	p := plan{omitted: fmt.Sprintf("%d lab tests (make test-full), the race detector (make race)", len(lab.tests())-len(core))}
+	leaveOut := func(what, why string) { p.impossible = append(p.impossible, result{id{pkg: what}, why}) }
+	impure := src.where(isImpure).dirs()
+	compile := step{
+		name: "compile the unit tests", prepares: true,
+		argv: slices.Concat([]string{goProgram(), "list", "-export", "-test", "-f", `{{""}}`}, impure),
+	}
+	// With -short, rapid tries a fifth of its cases. make check, which CI runs too, has them all.
+	steps := []step{goTest("pure tests", src.where(isPure).dirs(), "-short", "-timeout", "1h"), simulation(300)}
+	if m.noLab != "" {
+		leaveOut(fmt.Sprintf("the %d core lab tests", len(core)), m.noLab)
+	} else {
+		if m.noBrowser != "" {
+			leaveOut("the lab test of the web UI", m.noBrowser)
+			core = slices.DeleteFunc(core, func(name string) bool { return name == coreWebTest })
+		}
+		steps = append(steps, compile)
+		for i := range steps {
+			steps[i].background = true
+		}
+		s := labStep("core lab tests", lab.having(core), core)
+		s.argv = append(s.argv, "-parallel", strconv.Itoa(overlappingLabs), "-args", "-overlap")
+		steps = append(steps, s)
+	}
+	steps = append(steps, unitTests("unit tests", impure, "-short"))
+	if m.noWeb != "" {
+		leaveOut("the unit tests of the web UI", m.noWeb)
+	} else {
+		steps = append(steps, webUnitTests())
+	}
+	p.areas = []area{{steps: steps}}
+	return p
+}
+
+// overlappingLabs is how many core lab tests run at once. More would starve the nodes' lease renewals on two slow cores.
+const overlappingLabs = 2
+
+// choose returns the named areas in the tier's order, or all areas if none is named.
 func choose(all []area, names []string) (plan, error) {
 	var p plan
 	var known, omitted []string
 	for _, a := range all {
 		known = append(known, a.name)
 		if len(names) == 0 || slices.Contains(names, a.name) {
-			p.steps = append(p.steps, a.steps...)
+			p.areas = append(p.areas, a)
 		} else {
 			omitted = append(omitted, a.name)
 		}
@@ -85,20 +138,43 @@ func choose(all []area, names []string) (plan, error) {
 	return p, nil
 }
 
+// raceAreas run the tests of `make test` in every package that has goroutines.
+func raceAreas(src source) []area {
+	critical := src.where(func(f testFile) bool { return isImpure(f) && isCritical(f) })
+	other := src.where(func(f testFile) bool { return isImpure(f) && !isCritical(f) })
+	return []area{
+		{name: "critical", steps: []step{withRace(unitTests("critical packages", critical.dirs(), "-short"))}},
+		{name: "other", steps: []step{withRace(unitTests("other packages", other.dirs(), "-short")), simulatorRace()}},
+	}
+}
+
 func fullAreas(src source) []area {
-	// The complete fault sweeps of agent/move are too slow for the race detector; make test runs a sample with it.
-	all := []area{{"unit", append(unitSteps(src, []string{"agent/move"}), webUnitTests())}, {"sim", []step{simulation(10_000)}}}
+	// The complete fault sweeps of agent/move are too slow for the race detector; make race runs a sample with it.
+	unraced := src.where(func(f testFile) bool { return isPure(f) || isUnitTest(f) && f.in("agent/move") })
+	raced := src.where(func(f testFile) bool { return isImpure(f) && !f.in("agent/move") })
+	unit := []step{
+		unitTests("unit tests without the race detector", unraced.dirs()),
+		withRace(unitTests("unit tests", raced.dirs())), simulatorRace(), webUnitTests(),
+	}
+	all := []area{{name: "unit", steps: unit}, {name: "sim", steps: []step{simulation(10_000)}}}
 	for _, a := range labAreas() {
 		files := src.where(a.has)
-		s := labStep("lab tests: "+a.name, files, files.tests())
-		if a.name == "openzfs" {
-			const build = `SAUH_OPENZFS=$(scripts/openzfs.sh) && export SAUH_OPENZFS && exec "$@"`
-			s.argv = append([]string{"sh", "-c", build, "sh"}, s.argv...)
+		without := func(done []string) []step {
+			tests := slices.DeleteFunc(files.tests(), func(name string) bool { return slices.Contains(done, name) })
+			if len(tests) == 0 {
+				return nil
+			}
+			s := labStep("lab tests: "+a.name, files, tests)
+			if a.name == "openzfs" {
+				const build = `SAUH_OPENZFS=$(scripts/openzfs.sh) && export SAUH_OPENZFS && exec "$@"`
+				s.argv = append([]string{"sh", "-c", build, "sh"}, s.argv...)
+			}
+			if a.name == "machines" {
+				s.argv = append([]string{"sh", "-c", `make deb >&2 && exec "$@"`, "sh"}, s.argv...)
+			}
+			return []step{s}
 		}
-		if a.name == "machines" {
-			s.argv = append([]string{"sh", "-c", `make deb >&2 && exec "$@"`, "sh"}, s.argv...)
-		}
-		all = append(all, area{a.name, []step{s}})
+		all = append(all, area{a.name, without(nil), without})
 	}
 	return all
 }
@@ -107,36 +183,38 @@ func benchAreas(src source) []area {
 	const backupDir = "./test/backup"
 	dirs := src.where(func(f testFile) bool { return isUnitTest(f) && len(f.benchmarks) > 0 && f.dir != backupDir }).dirs()
 	unit := goTest("benchmarks", dirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", ".")
-	measure := func(name string, web bool) step {
-		files := src.where(func(f testFile) bool { return f.tagged("measure") && strings.HasPrefix(f.name, "web") == web })
-		return labStep(name, files, files.tests())
+	unit.verbose = true
+	all := []area{{name: "unit", steps: []step{unit}}}
+	for _, name := range []string{"lab", "web", "stock"} {
+		files := src.where(func(f testFile) bool { return f.tagged("measure") && measuredArea(f) == name })
+		s := labStep("measurements: "+name, files, files.tests())
+		s.verbose = true
+		all = append(all, area{name: name, steps: []step{s}})
 	}
-	lab, web := measure("lab measurements", false), measure("web UI measurements", true)
-	unit.verbose, lab.verbose, web.verbose = true, true, true
-	all := []area{{"unit", []step{unit}}, {"lab", []step{lab}}, {"web", []step{web}}}
 	for _, name := range []string{"migration", "storage", "containers"} {
 		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
-		all = append(all, area{name, []step{{name: "sauh bench " + name, argv: argv, verbose: true}}})
+		all = append(all, area{name: name, steps: []step{{name: "sauh bench " + name, argv: argv, verbose: true}}})
 	}
 	backup := goTest("backup benchmarks", []string{backupDir}, "-timeout", "1h", "-run", "^$", "-bench", ".",
 		"-benchtime", "1x")
 	backup.verbose = true
-	return append(all, area{"backup", []step{backup}})
+	return append(all, area{name: "backup", steps: []step{backup}})
 }
 
-// unitSteps runs each package once: with the race detector, unless it is pure or one of plain. Only the race
-// step has slow tests to leave out; in the other, -short would silently reduce the number of cases that rapid tries.
-func unitSteps(src source, plain []string, raceFlags ...string) []step {
-	impure := src.where(func(f testFile) bool { return isUnitTest(f) && !isPure(f) })
-	// More packages at once than two cores: these tests spend much of their time waiting for processes and timers.
-	parallel := []string{"-p", "4", "-timeout", "1h"}
-	unraced := src.where(func(f testFile) bool { return isPure(f) || isUnitTest(f) && f.in(plain...) })
-	raced := impure.where(func(f testFile) bool { return !f.in(plain...) })
-	race := goTest("unit tests with the race detector", raced.dirs(), slices.Concat(parallel, raceFlags, []string{"-race"})...)
-	sim := goTest("simulator workers with the race detector", []string{"./internal/sim"}, "-race", "-run", only(simulatorRaceTest))
-	race.env = []string{"CGO_ENABLED=1", "GORACE=atexit_sleep_ms=0"} // by default each process sleeps 1 s when it exits
-	sim.env = race.env
-	return []step{goTest("unit tests without the race detector", unraced.dirs(), parallel...), race, sim}
+// unitTests runs more packages at once than there are cores, because they often wait for processes and timers.
+func unitTests(name string, dirs []string, flags ...string) step {
+	return goTest(name, dirs, append([]string{"-p", strconv.Itoa(runtime.NumCPU() + 2), "-timeout", "1h"}, flags...)...)
+}
+
+func withRace(s step) step {
+	s.name += " with the race detector"
+	s.argv = slices.Insert(s.argv, 2, "-race")
+	s.env = []string{"CGO_ENABLED=1", "GORACE=atexit_sleep_ms=0"} // by default each process sleeps 1 s when it exits
+	return s
+}
+
+func simulatorRace() step {
+	return withRace(goTest("simulator workers", []string{"./internal/sim"}, "-run", only(simulatorRaceTest)))
 }
 
 func webUnitTests() step {
@@ -148,7 +226,7 @@ func simulation(runs int) step {
 	return step{name: n + " simulation runs", argv: []string{"bin/sauh", "sim", "--seeds", n}}
 }
 
-// labStep runs the named tests of these files, one package at a time, because two labs would disturb each other.
+// labStep runs the named tests of these files, one package at a time.
 func labStep(name string, files source, tests []string) step {
 	var tags []string
 	for _, f := range files {
@@ -162,8 +240,10 @@ func labStep(name string, files source, tests []string) step {
 
 // goTest never uses cached results, since the cache does not know the programs that tests start. Vet is part of make lint.
 func goTest(name string, dirs []string, flags ...string) step {
-	argv := []string{cmp.Or(os.Getenv("GO"), "go"), "test", "-json", "-count=1", "-vet=off"}
+	argv := []string{goProgram(), "test", "-json", "-count=1", "-vet=off"}
 	return step{name: name, argv: slices.Concat(argv, flags, dirs), events: true, total: len(dirs)}
 }
+
+func goProgram() string { return cmp.Or(os.Getenv("GO"), "go") }
 
 func only(tests ...string) string { return "^(" + strings.Join(tests, "|") + ")$" }

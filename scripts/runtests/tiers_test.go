@@ -1,6 +1,7 @@
 package main
 
 import (
+	"io"
 	"os"
 	"regexp"
 	"slices"
@@ -19,7 +20,7 @@ func repository(t *testing.T) source {
 
 func mustPlan(t *testing.T, src source, tier string, areas ...string) plan {
 	t.Helper()
-	p, err := planTier(src, tier, areas)
+	p, err := planTier(src, machine{}, tier, areas)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -36,7 +37,10 @@ func flagOf(s step, name string) string {
 // runs counts the steps whose command line selects the test.
 func runs(p plan, f testFile, test string) int {
 	n := 0
-	for _, s := range p.steps {
+	for _, s := range p.steps() {
+		if s.prepares {
+			continue
+		}
 		tags := strings.Split(flagOf(s, "-tags"), ",")
 		built := !slices.ContainsFunc(f.tags, func(tag string) bool { return !slices.Contains(tags, tag) })
 		if built && slices.Contains(s.argv, f.dir) && regexp.MustCompile(flagOf(s, "-run")).MatchString(test) {
@@ -84,6 +88,65 @@ func TestTheTestTierRunsEveryUnitTestAndTheCore(t *testing.T) {
 	}
 }
 
+func TestTheRaceTierRunsEveryPackageWithGoroutinesOnce(t *testing.T) {
+	src := repository(t)
+	p := mustPlan(t, src, "race")
+	for _, s := range p.steps() {
+		if !slices.Contains(s.argv, "-race") {
+			t.Errorf("%s does not use the race detector", s.name)
+		}
+	}
+	for _, f := range src.where(isImpure) {
+		for _, test := range f.tests {
+			if n := runs(p, f, test); n != 1 {
+				t.Errorf("%s in %s runs %d times", test, f.dir, n)
+			}
+		}
+	}
+}
+
+func TestWhatAMachineCannotRunIsNamedAndFailsOnlyInCI(t *testing.T) {
+	src := repository(t)
+	for why, m := range map[string]machine{
+		"no root":     {noLab: "no root"},
+		"no Node.js":  {noWeb: "no Node.js", noBrowser: "no Node.js"},
+		"no Chromium": {noBrowser: "no Chromium"},
+	} {
+		p := planTest(src, m)
+		for _, f := range src {
+			for _, test := range f.tests {
+				want := isUnitTest(f) || m.noLab == "" && test != coreWebTest && slices.Contains(coreTests(), test)
+				if got := runs(p, f, test) > 0; got != want {
+					t.Errorf("%s: %s runs: %v", why, test, got)
+				}
+			}
+		}
+		for _, ci := range []bool{false, true} {
+			r := newReport(io.Discard, io.Discard)
+			if notes := p.notes(ci, r); !strings.HasSuffix(notes[0], "because "+why+".") || r.ok() == ci {
+				t.Errorf("%s, CI %v: passed: %v, with the notes %q", why, ci, r.ok(), notes)
+			}
+		}
+	}
+}
+
+func TestMakeRoomRunsTheQuickLabAreas(t *testing.T) {
+	makefile, err := os.ReadFile("../../Makefile")
+	if err != nil {
+		t.Fatal(err)
+	}
+	line := regexp.MustCompile(`\nroom: .*\n.* full (.*)`).FindStringSubmatch(string(makefile))
+	var want []string
+	for _, a := range labAreas() {
+		if a.tag == "" && !slices.Contains([]string{"study", "web", "stock"}, a.name) {
+			want = append(want, a.name)
+		}
+	}
+	if line == nil || line[1] != strings.Join(want, " ") {
+		t.Errorf("got %q, want the areas %v", line, want)
+	}
+}
+
 func TestEveryAreaHasTests(t *testing.T) {
 	src := repository(t)
 	for _, a := range labAreas() {
@@ -115,7 +178,7 @@ func TestTheManualListsEveryArea(t *testing.T) {
 		t.Fatal(err)
 	}
 	src := repository(t)
-	for _, a := range append(fullAreas(src), benchAreas(src)...) {
+	for _, a := range slices.Concat(fullAreas(src), raceAreas(src), benchAreas(src)) {
 		if !strings.Contains(string(manual), "| `"+a.name+"` |") {
 			t.Errorf("docs/testing.md has no row for the area %s", a.name)
 		}
@@ -124,8 +187,8 @@ func TestTheManualListsEveryArea(t *testing.T) {
 
 func TestAreasSelectStepsAndNameTheRest(t *testing.T) {
 	p := mustPlan(t, repository(t), "full", "ceph", "sim")
-	if len(p.steps) != 2 || p.steps[0].name != "10000 simulation runs" || p.steps[1].name != "lab tests: ceph" {
-		t.Errorf("got the steps %+v", p.steps)
+	if s := p.steps(); len(s) != 2 || s[0].name != "10000 simulation runs" || s[1].name != "lab tests: ceph" {
+		t.Errorf("got the steps %+v", s)
 	}
 	if !strings.Contains(p.omitted, "fencing") || strings.Contains(p.omitted, "ceph") {
 		t.Errorf("omitted: %q", p.omitted)
@@ -136,12 +199,12 @@ func TestWrongTiersAndAreasAreRefusedWithTheChoices(t *testing.T) {
 	src := repository(t)
 	for line, want := range map[string]string{
 		"full ha cpeh": `unknown area "cpeh": use one or more of unit,sim,cluster,`,
-		"bench ceph":   `unknown area "ceph": use one or more of unit,lab,web,migration,storage,containers`,
+		"bench ceph":   `unknown area "ceph": use one or more of unit,lab,web,stock,migration,storage,containers`,
 		"test ceph":    "use make test-full AREA=ceph",
 		"all":          tierNames,
 	} {
 		words := strings.Fields(line)
-		if _, err := planTier(src, words[0], words[1:]); err == nil || !strings.Contains(err.Error(), want) {
+		if _, err := planTier(src, machine{}, words[0], words[1:]); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%s: got %v, want %q", line, err, want)
 		}
 	}

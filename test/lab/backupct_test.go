@@ -71,6 +71,28 @@ func (c *dataContainer) mustBeRestored(id model.VMID, node string) *dataContaine
 	return restored
 }
 
+// The short case of backups, for `make test`.
+func TestBackupsOfAContainerAndAVMRestoreOnAnotherNode(t *testing.T) {
+	r := open(t)
+	c := newWritingContainer(r, "nas")
+	archive, _ := c.backUp("nas")
+	c.mustKeepWriting()
+	r.Must("n1", "ct stop 200")
+	r.Must("n2", "pct restore 201 "+archive+" --unique --start")
+	c.mustBeRestored(201, "n2")
+	r.Must("n2", "ct stop 201")
+
+	r.Shell("n1", "echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --shared")
+	r.Must("n1", "qm create 150 --scsi0 nas:0.0625,format=raw --memory 64")
+	r.randomDisk(8)
+	want := r.diskSum(150, "scsi0")
+	r.Must("n1", "qm start 150")
+	r.Must("n2", "backup restore "+r.newBackup("n1", "150 --storage repo")+" 151 --unique")
+	if got := r.diskSum(151, "scsi0"); got != want {
+		t.Errorf("the restored disk has the checksum %s, want %s", got, want)
+	}
+}
+
 func TestBackupOfARunningContainerRestores(t *testing.T) {
 	r := open(t)
 	c := newWritingContainer(r, "nas")

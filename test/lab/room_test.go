@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
@@ -46,8 +47,8 @@ func nodes() []string { return []string{"n1", "n2", "n3"} }
 // open gives the test its own lab: a new, healthy cluster of three nodes with the shared storage "nas" and no guests.
 func open(t *testing.T) *room {
 	t.Helper()
-	begin := time.Now()
 	r := fresh(t, "room", len(nodes()))
+	begin := r.began
 	r.BuildCluster()
 	r.AllWell()
 	r.began = time.Now()
@@ -59,7 +60,7 @@ func open(t *testing.T) *room {
 // the test fails if two QEMU processes of one guest ever ran at the same time.
 func fresh(t *testing.T, kind string, n int) *room {
 	t.Helper()
-	w, err := raise(t.Context(), kind, n)
+	w, err := raise(t.Context(), overlap(t, kind), n)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -80,6 +81,7 @@ func enter(t *testing.T, w *world) *room {
 	t.Cleanup(func() {
 		if t.Failed() || os.Getenv("SAUH_ROOM_LOGS") != "" {
 			r.printLogs()
+			keepLogs(t, w.Dir())
 		}
 	})
 	return r
@@ -446,13 +448,18 @@ func (r *room) printLogs() {
 	r.t.Log(r.sampler.summary())
 }
 
-// figures are the durations that the running test recorded, by name. The tests of this package run one at a time.
-var figures = map[string]time.Duration{}
+// figures are the durations that the running test recorded, by name. Measurements run one test at a time.
+var (
+	figuresMu sync.Mutex // for tests that overlap
+	figures   = map[string]time.Duration{}
+)
 
 // Record logs a duration and keeps the longest one of that name. No functional test fails because of it; the limits are
 // in TestMeasureSpeedTargets.
 func (r *room) Record(name string, took time.Duration) {
 	r.t.Helper()
 	r.t.Logf("%s: %v", name, took.Round(time.Millisecond))
+	figuresMu.Lock()
+	defer figuresMu.Unlock()
 	figures[name] = max(figures[name], took)
 }

@@ -43,6 +43,7 @@ const upHangGuard = 6 * time.Minute
 
 func newUpLab(t *testing.T, kind string) *upLab {
 	t.Helper()
+	kind = overlap(t, kind)
 	sauh, err := binary("SAUH_BIN", "sauh")
 	if err != nil {
 		t.Fatal(err)
@@ -61,6 +62,7 @@ func newUpLab(t *testing.T, kind string) *upLab {
 			logs, _ := filepath.Glob(u.path("nodes/*/log/*.log"))
 			out, _ := exec.Command("tail", append([]string{"-n", "25", u.path("room.log")}, logs...)...).CombinedOutput()
 			t.Logf("%s", out)
+			keepLogs(t, u.path(""))
 		}
 		if _, err := lab.Down(context.Background(), u.name, false); err != nil {
 			t.Error(err)

@@ -46,6 +46,10 @@ func findKernel(ctx context.Context, meta, pkg string, wanted []string) (*kernel
 	if pkg == "" {
 		out, _ := run(ctx, "", "apt-cache", "depends", meta) // fails without apt, and for an unknown package
 		if pkg = field(out, "Depends:"); pkg == "" {
+			downloaded := filepath.Join(DefaultCacheDir, meta+".deb") // by scripts/setup.sh, on Ubuntu
+			if _, err := os.Stat(downloaded); err == nil {
+				return kernelInFile(ctx, downloaded, wanted)
+			}
 			return nil, fmt.Errorf("%w: apt cannot find %s: on Debian, run `apt-get update`; elsewhere, download the "+
 				"package that https://packages.debian.org/stable/%[2]s depends on, and set %s to its path",
 				ErrMissing, meta, KernelVariable)

@@ -7,7 +7,6 @@ import (
 	"net"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"testing"
@@ -115,13 +114,8 @@ func TestAllMissingPackagesAreNamedAtOnce(t *testing.T) {
 }
 
 func TestThePrerequisiteScriptNamesEveryProblem(t *testing.T) {
-	oldGo := filepath.Join(t.TempDir(), "go")
-	if err := os.WriteFile(oldGo, []byte("#!/bin/sh\necho go1.9.7\n"), 0o755); err != nil {
-		t.Fatal(err)
-	}
-	check := func(t *testing.T, goCommand, storage, port string, want ...string) {
+	check := func(t *testing.T, storage, port string, want ...string) {
 		cmd := exec.CommandContext(t.Context(), "../../../scripts/prerequisites.sh", storage, port)
-		cmd.Env = append(os.Environ(), "GO="+goCommand)
 		out, err := cmd.CombinedOutput()
 		for _, w := range want {
 			if err == nil || !strings.Contains(string(out), w) {
@@ -129,8 +123,8 @@ func TestThePrerequisiteScriptNamesEveryProblem(t *testing.T) {
 			}
 		}
 	}
-	check(t, oldGo, "lvm", "80x", "Go 1.9.7 is too old", "STORAGE=lvm is not", "API_PORT=80x is not")
-	check(t, "no-such-go", "", "65534", "Go is not installed", "API_PORT=65534 is not")
+	check(t, "lvm", "80x", "STORAGE=lvm is not", "API_PORT=80x is not")
+	check(t, "", "65534", "API_PORT=65534 is not")
 	t.Run("PortInUse", func(t *testing.T) {
 		l, err := net.Listen("tcp4", "127.0.0.1:0")
 		if err != nil {
@@ -138,6 +132,6 @@ func TestThePrerequisiteScriptNamesEveryProblem(t *testing.T) {
 		}
 		defer l.Close()
 		port := l.Addr().(*net.TCPAddr).Port
-		check(t, oldGo, "", strconv.Itoa(port-2), fmt.Sprintf("port %d is in use", port))
+		check(t, "", strconv.Itoa(port-2), fmt.Sprintf("port %d is in use", port))
 	})
 }

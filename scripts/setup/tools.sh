@@ -1,0 +1,129 @@
+# Part of setup.sh: puts Go, Node.js and the other tools into the cache.
+
+GO_VERSION=go1.26.8
+GO_CHECKSUM=h1:ZOmGe1OnfREDMIdb1Qi4G9JSuDPBLGExZMQ4nis1RXM= # of the toolchain module, as in a go.sum file
+NODE_VERSION=22.22.0
+NODE_SHA256=9aa8e9d2298ab68c600bd6fb86a6c13bce11a4eca1ba9b39d79fa021755d7c37
+GOLANGCI_VERSION=v2.15.0
+MINIO_VERSION=2025.01.20.14.49.07
+
+go_version() { (cd / && GOTOOLCHAIN=local "$1" env GOVERSION 2>/dev/null) || true; }
+
+# go_at_least PROGRAM VERSION
+go_at_least() {
+	have=$(go_version "$1")
+	[ -n "$have" ] && ! older "${have#go}" "$2"
+}
+
+# bootstrap_go DIR prints a Go that can download toolchains: the machine's, or the distribution's, unpacked into DIR.
+bootstrap_go() {
+	for program in "$GO" /usr/local/go/bin/go; do
+		if go_at_least "$program" 1.21; then command -v "$program" && return; fi
+	done
+	case "${ID:-} ${VERSION_ID:-}" in
+	'debian 12') version=1.23 ;;
+	'debian 13') version=1.24 ;;
+	*) version=1.22 ;; # Ubuntu 22.04 and 24.04
+	esac
+	has_apt && unpack_package "golang-$version-go" "$1" ||
+		die "found no Go that can download $GO_VERSION: install Go 1.21 or newer, for example from https://go.dev/dl"
+	echo "$1/usr/lib/go-$version/bin/go"
+}
+
+# go_works accepts the machine's Go if it is recent enough, and the cache's if it is the pinned one.
+go_works() {
+	hash -r
+	go_at_least "$GO" "$(sed -n 's/^go //p' go.mod)" &&
+		{ [ "$(command -v "$GO")" != "$CACHE/go/bin/go" ] || [ "$(go_version "$GO")" = $GO_VERSION ]; }
+}
+
+install_go() {
+	if go_works; then return; fi
+	[ "$GO" = go ] || die "GO=$GO is missing or older than go.mod requires: omit GO, and $GO_VERSION is downloaded"
+	lock go 8
+	if go_works; then return; fi
+	[ -e /etc/ssl/certs/ca-certificates.crt ] || install_missing ca-certificates
+	say "downloading $GO_VERSION into $CACHE/go"
+	work=$CACHE/go.part
+	[ ! -e "$work" ] || chmod -R u+w "$work" # Go unpacks a toolchain read-only
+	rm -rf "$work"
+	bootstrap=$(bootstrap_go "$work")
+	toolchain=$(cd / && GOTOOLCHAIN=$GO_VERSION GOMODCACHE=$work/mod "$bootstrap" env GOROOT) ||
+		die "cannot download $GO_VERSION: check the network and GOPROXY, or unpack Go from https://go.dev/dl into /usr/local/go"
+	grep -qsxF $GO_CHECKSUM "$work"/mod/cache/download/golang.org/toolchain/@v/*.ziphash ||
+		die "the download of $GO_VERSION does not have the checksum $GO_CHECKSUM and was not installed: check GOPROXY"
+	chmod -R u+w "$work"
+	rm -rf "$CACHE/go"
+	mv "$toolchain" "$CACHE/go"
+	rm -rf "$work"
+}
+
+# The build tools need Node.js 20.19 or 22.12 and later.
+node_works() {
+	command -v npm >/dev/null && node -e 'const [a, b] = process.versions.node.split(".").map(Number)
+		process.exit(a > 22 || a === 22 && b >= 12 || a === 20 && b >= 19 ? 0 : 1)' 2>/dev/null
+}
+
+# download_node unpacks the release of Node.js. NODEJS_ORG_MIRROR is the variable that nvm and node-gyp use too.
+download_node() {
+	command -v curl >/dev/null && command -v xz >/dev/null || install_missing curl ca-certificates xz-utils
+	name=node-v$NODE_VERSION-linux-x64
+	url=${NODEJS_ORG_MIRROR:-https://nodejs.org/dist}/v$NODE_VERSION/$name.tar.xz
+	say "downloading $url into $CACHE/node"
+	work=$CACHE/node.part
+	rm -rf "$work"
+	mkdir "$work"
+	curl -fsSL --connect-timeout 30 -o "$work/archive" "$url" ||
+		die "cannot download Node.js: check the network, set NODEJS_ORG_MIRROR, or install Node.js 22 or micromamba"
+	[ "$(sha256sum <"$work/archive")" = "$NODE_SHA256  -" ] ||
+		die "$url does not have the SHA-256 $NODE_SHA256 and was not installed: try another NODEJS_ORG_MIRROR"
+	tar -xJf "$work/archive" -C "$work" --no-same-owner
+	rm -rf "$CACHE/node"
+	mv "$work/$name" "$CACHE/node"
+	rm -rf "$work"
+}
+
+install_node() {
+	if node_works; then
+		return
+	elif command -v micromamba >/dev/null; then
+		say "installing Node.js $NODE_VERSION from conda-forge into $CACHE/node"
+		rm -rf "$CACHE/node"
+		micromamba create -q -y -p "$CACHE/node" -c conda-forge "nodejs=$NODE_VERSION" >/dev/null
+	elif debian && ! bookworm && root && ! command -v node >/dev/null; then # Debian 12 and Ubuntu 24.04 have Node.js 18
+		install_missing nodejs npm
+	else
+		download_node
+	fi
+	hash -r
+	node_works || die "$(command -v node) does not work or is too old: install Node.js 22"
+}
+
+install_web() {
+	lock web 7
+	install_node
+	# The copy of the lock file records what is installed.
+	cmp -s web/package-lock.json web/node_modules/.installed-lock.json && return
+	say "installing the packages of the web UI into web/node_modules"
+	npm --prefix web ci --ignore-scripts --no-audit --no-fund --loglevel error >/dev/null
+	cp web/package-lock.json web/node_modules/.installed-lock.json
+	mkdir -p web/node_modules/.vite-temp web/node_modules/.vite # Vite writes here, later perhaps without sudo
+	if root; then chown -R --reference=web web/node_modules; fi
+}
+
+install_minio() {
+	if [ -x "$CACHE/minio/bin/minio" ]; then
+		return
+	elif command -v micromamba >/dev/null; then
+		say "installing MinIO $MINIO_VERSION from conda-forge into $CACHE/minio"
+		micromamba create -q -y -p "$CACHE/minio" -c conda-forge "minio-server=$MINIO_VERSION" >/dev/null
+	else
+		say "the S3 tests are skipped without MinIO: install micromamba, or copy MinIO to $CACHE/minio/bin/minio"
+	fi
+}
+
+install_linter() {
+	"$CACHE/tools/golangci-lint" version 2>/dev/null | grep -q "${GOLANGCI_VERSION#v}" && return
+	say "building golangci-lint $GOLANGCI_VERSION into $CACHE/tools (about three minutes, once)"
+	GOFLAGS='' GOBIN=$CACHE/tools "$GO" install "github.com/golangci/golangci-lint/v2/cmd/golangci-lint@$GOLANGCI_VERSION"
+}

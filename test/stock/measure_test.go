@@ -1,0 +1,22 @@
+//go:build room && measure
+
+package stock
+
+import "testing"
+
+// The baseline is a plain `go build` with an empty build cache, and with the modules already downloaded.
+func TestMeasureTheFirstRun(t *testing.T) {
+	m := newMachine(t, "trixie")
+	up, test := m.firstRun(t)
+	build := m.run(t, "sudo env GOCACHE=/tmp/cold CGO_ENABLED=0 /root/.cache/sauh/go/bin/go build -buildvcs=false "+
+		"-o /tmp/sauh ./cmd/sauh").Seconds()
+	for _, c := range []struct {
+		command        string
+		seconds, limit float64
+	}{{"make up", up.Seconds(), 2}, {"make test", test.Seconds(), 4}} {
+		t.Logf("%s: %.0f s, %.2f times the %.0f s of a cold build", c.command, c.seconds, c.seconds/build, build)
+		if c.seconds > c.limit*build {
+			t.Errorf("%s must take at most %g times a cold build", c.command, c.limit)
+		}
+	}
+}
