@@ -103,7 +103,8 @@ func TestAPictureOfABigClusterHasEveryGuest(t *testing.T) {
 	}
 }
 
-// encoding is the baseline of the benchmarks: one pass over all guests of the view.
+// encoding is the baseline of the benchmarks: one pass over all guests of the view. Their limits are about three times
+// the ratios in docs/reference/performance.md.
 func encoding(b *testing.B, v ha.View) func() {
 	return func() {
 		if _, err := json.Marshal(v.Guests); err != nil {
@@ -114,17 +115,17 @@ func encoding(b *testing.B, v ha.View) func() {
 
 func BenchmarkLook(b *testing.B) {
 	for name, v := range map[string]ha.View{"healthy": big(0), "maintenance": bigInMaintenance(), "rules": bigWithRules(b)} {
-		b.Run(name, func(b *testing.B) { testutil.Ratio(b, 50, encoding(b, v), func() { recoveries(v) }) })
+		b.Run(name, func(b *testing.B) { testutil.Ratio(b, 12, encoding(b, v), func() { recoveries(v) }) })
 	}
 }
 
 func BenchmarkPicture(b *testing.B) {
 	v := big(0)
 	p := ha.Look("n255", ha.DefaultParams(), v)
-	testutil.Ratio(b, 30, encoding(b, v), func() { p.Cluster() })
+	testutil.Ratio(b, 4, encoding(b, v), func() { p.Cluster() })
 }
 
 func BenchmarkRackDies(b *testing.B) {
 	v := big(40)
-	testutil.Ratio(b, 100, encoding(b, v), func() { recoveries(v) })
+	testutil.Ratio(b, 70, encoding(b, v), func() { recoveries(v) })
 }
