@@ -58,6 +58,7 @@ type progress struct {
 	own       tally
 	began     time.Time
 	done      int
+	stopping  bool                    // the time is up, and the tests that end now have not failed
 	completed []string                // tests of a step with perTest that passed
 	running   map[id]*strings.Builder // with their output so far
 	paused    map[id]bool             // waiting for their turn
@@ -95,6 +96,9 @@ func (p *progress) line(text string) {
 		return
 	}
 	p.write(e.Output, p.step.verbose)
+	if p.stopping {
+		return
+	}
 	t := id{e.Package, e.Test}
 	switch e.Action {
 	case "build-output":

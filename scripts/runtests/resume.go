@@ -27,7 +27,7 @@ const (
 type record struct {
 	Outcome string `json:"outcome"`
 	// Turn orders the areas: it is when the area last finished, or last had a whole run without getting further.
-	Turn time.Time `json:"turn"`
+	Turn time.Time `json:"turn,omitzero"`
 	// Completed are the lab tests that passed. A resumed area does not repeat them.
 	Completed []string `json:"completed,omitempty"`
 	// Skipped counts the tests that the area's last run skipped.
@@ -164,7 +164,9 @@ func (h history) status(all []area) []string {
 	for _, a := range all {
 		rec := h.read(a.name)
 		outcome := cmp.Or(rec.Outcome, "not run")
-		if rec.Skipped > 0 {
+		if outcome == unfinished && len(rec.Completed) > 0 {
+			a.name += fmt.Sprintf(" (%d done)", len(rec.Completed))
+		} else if rec.Skipped > 0 {
 			a.name += fmt.Sprintf(" (%d skipped)", rec.Skipped)
 		}
 		names[outcome] = append(names[outcome], a.name)

@@ -55,8 +55,8 @@ func TestAFullRunContinuesWhereItStoppedAndTakesTheStalestAreaFirst(t *testing.T
 		resume              bool
 		want, status        string
 	}{
-		{"the budget ends", "one", "TestB2", true, "TestA TestB1", "passed: a unfinished: b not_run: c"},
-		{"no progress", "one", "TestB2", true, "", "passed: a unfinished: b not_run: c"},
+		{"the budget ends", "one", "TestB2", true, "TestA TestB1", "passed: a unfinished: b (1 done) not_run: c"},
+		{"no progress", "one", "TestB2", true, "", "passed: a unfinished: b (1 done) not_run: c"},
 		{"b has had its turn", "one", "", true, "TestC TestCFails TestB2", "passed: a, b failed: c"},
 		{"only the failure is left", "one", "", true, "TestCFails", "passed: a, b failed: c"},
 		{"new code", "two", "TestC", true, "TestA TestB1 TestB2", "passed: a, b unfinished: c"},

@@ -108,11 +108,8 @@ func runStep(ctx context.Context, p *progress, mu *sync.Mutex) error {
 				return err
 			}
 			mu.Lock()
-			if errors.Is(context.Cause(ctx), errOutOfTime) { // the tests that are being stopped have not failed
-				p.write(line, false)
-			} else {
-				p.line(line)
-			}
+			p.stopping = errors.Is(context.Cause(ctx), errOutOfTime)
+			p.line(line)
 			mu.Unlock()
 		case <-tick.C:
 			mu.Lock()

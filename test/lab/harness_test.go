@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"sync"
 	"sync/atomic"
 	"testing"
 
@@ -18,6 +19,17 @@ var (
 	overlapping = flag.Bool("overlap", false, "run up to -parallel tests at once; only for tests that open one lab each")
 	overlapped  atomic.Int32
 )
+
+// exiting is locked when the process is interrupted. It then removes its labs, which fails the running tests; the next
+// ones must not create another.
+var exiting sync.RWMutex
+
+// unlessExiting runs f, or blocks until the process has exited.
+func unlessExiting(f func()) {
+	exiting.RLock()
+	defer exiting.RUnlock()
+	f()
+}
 
 // overlap lets the test run beside others if -overlap is set. It returns kind, made unique among the labs that overlap.
 func overlap(t *testing.T, kind string) string {

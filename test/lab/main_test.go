@@ -45,6 +45,7 @@ func run(m *testing.M) int {
 	signal.Notify(interrupted, syscall.SIGINT, syscall.SIGTERM)
 	go func() {
 		<-interrupted
+		exiting.Lock() // for good
 		_ = removeOwn()
 		os.Exit(1)
 	}()
@@ -122,7 +123,8 @@ func raise(ctx context.Context, kind string, n int) (*world, error) {
 	}
 	// Not in a node's private directories, and short: sockets are below it.
 	name := fmt.Sprintf("%s%d-%s", roomPrefix, os.Getpid(), kind)
-	r, err := lab.Up(ctx, lab.Config{Name: name, Nodes: n, Binary: sauh, Units: units})
+	var r *lab.Room
+	unlessExiting(func() { r, err = lab.Up(ctx, lab.Config{Name: name, Nodes: n, Binary: sauh, Units: units}) })
 	if err != nil {
 		return nil, err
 	}

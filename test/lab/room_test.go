@@ -81,7 +81,7 @@ func enter(t *testing.T, w *world) *room {
 	t.Cleanup(func() {
 		if t.Failed() || os.Getenv("SAUH_ROOM_LOGS") != "" {
 			r.printLogs()
-			keepLogs(t, w.Dir())
+			unlessExiting(func() { keepLogs(t, w.Dir()) })
 		}
 	})
 	return r

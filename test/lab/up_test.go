@@ -62,7 +62,7 @@ func newUpLab(t *testing.T, kind string) *upLab {
 			logs, _ := filepath.Glob(u.path("nodes/*/log/*.log"))
 			out, _ := exec.Command("tail", append([]string{"-n", "25", u.path("room.log")}, logs...)...).CombinedOutput()
 			t.Logf("%s", out)
-			keepLogs(t, u.path(""))
+			unlessExiting(func() { keepLogs(t, u.path("")) })
 		}
 		if _, err := lab.Down(context.Background(), u.name, false); err != nil {
 			t.Error(err)
