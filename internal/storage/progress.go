@@ -25,18 +25,57 @@ func Progress(ctx context.Context, done, total int64) {
 	}
 }
 
-// WhileAdvancing returns a context that ends when what copies data below it has told of nothing new for so long. So a copy may take as long as it needs. It fails with
-// model.ErrUnavailable then. cancel must be called.
-func WhileAdvancing(ctx context.Context, patience time.Duration) (below context.Context, cancel func()) {
+type phaseKey struct{}
+
+// WithPhases passes the phases of the work below ctx to report.
+func WithPhases(ctx context.Context, report func(phase string)) context.Context {
+	return context.WithValue(ctx, phaseKey{}, report)
+}
+
+// Phase begins a step of long work, and counts as progress. phase is one of the model.Phase constants. The byte counts
+// of the following calls of [Progress] belong to that step.
+func Phase(ctx context.Context, phase string) {
+	if report, ok := ctx.Value(phaseKey{}).(func(string)); ok {
+		report(phase)
+	}
+	Advanced(ctx)
+}
+
+type advancedKey struct{}
+
+// Advanced reports progress that has no byte count, such as a deleted snapshot. It restarts the timeout of every
+// [WhileAdvancing] above ctx, and changes nothing that a task shows.
+func Advanced(ctx context.Context) {
+	if restart, ok := ctx.Value(advancedKey{}).(func()); ok {
+		restart()
+	}
+}
+
+// WithAdvances calls report for each call of [Advanced] below ctx. report must be quick.
+func WithAdvances(ctx context.Context, report func()) context.Context {
+	return context.WithValue(ctx, advancedKey{}, func() {
+		report()
+		Advanced(ctx)
+	})
+}
+
+// StallTimeout is the usual timeout for [WhileAdvancing]. It outlasts a failed OSD or the failover of an NFS server.
+const StallTimeout = 3 * time.Minute
+
+// WhileAdvancing returns a context that ends, with the cause model.ErrUnavailable, when the work below it has reported
+// no progress for the timeout. It is the only time limit for work that grows with the size of the data. cancel must be
+// called.
+func WhileAdvancing(ctx context.Context, timeout time.Duration) (below context.Context, cancel func()) {
 	above := ctx
 	ctx, end := context.WithCancelCause(ctx)
-	stall := time.AfterFunc(patience, func() {
-		end(model.Errorf(model.ErrUnavailable, "the copy made no progress for %s: check the source and target storage", patience))
+	stall := time.AfterFunc(timeout, func() {
+		end(model.Errorf(model.ErrUnavailable, "the copy made no progress for %s: check the source and target storage", timeout))
 	})
+	ctx = WithAdvances(ctx, func() { stall.Reset(timeout) })
 	var last atomic.Int64
 	below = WithProgress(ctx, func(done, total int64) {
 		if last.Swap(done) != done {
-			stall.Reset(patience)
+			Advanced(ctx)
 		}
 		Progress(above, done, total)
 	})

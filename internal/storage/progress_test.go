@@ -57,6 +57,29 @@ func TestACopyTakesAsLongAsItAdvances(t *testing.T) {
 	})
 }
 
+func TestProgressWithoutBytesRestartsEveryTimeoutAbove(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		outer, cancel := storage.WhileAdvancing(t.Context(), time.Minute)
+		defer cancel()
+		inner, cancel := storage.WhileAdvancing(storage.WithProgress(outer, func(int64, int64) {}), time.Minute)
+		defer cancel()
+		for _, step := range []func(){
+			func() { storage.Advanced(inner) },
+			func() { storage.Phase(inner, model.PhaseDelete) },
+			func() { storage.Progress(inner, 1, 2) },
+		} {
+			time.Sleep(59 * time.Second)
+			step()
+		}
+		if time.Sleep(59 * time.Second); inner.Err() != nil {
+			t.Fatal(context.Cause(inner))
+		}
+		if time.Sleep(2 * time.Second); outer.Err() == nil {
+			t.Error("the timeout did not expire without progress")
+		}
+	})
+}
+
 // What qemu-img prints is an agreement with nobody: the real one has to say it in this way.
 func TestQemuImgSaysHowFarItIsInAFormThatIsUnderstood(t *testing.T) {
 	if _, err := exec.LookPath("qemu-img"); err != nil {

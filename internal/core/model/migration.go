@@ -2,15 +2,37 @@ package model
 
 import "strconv"
 
-// MigrationProgress is what a person watches while a guest moves.
+// The phases of tasks, besides those of a live migration.
+const (
+	PhaseCopy        = "copy"
+	PhaseAllocate    = "allocate"
+	PhaseSnapshot    = "snapshot"
+	PhaseRollback    = "rollback"
+	PhaseSaveMemory  = "save-memory"
+	PhaseDelete      = "delete"
+	PhaseReplicate   = "replicate"
+	PhaseApplyLog    = "apply-log"
+	PhaseLoadIndex   = "load-index"
+	PhaseBackup      = "backup"
+	PhaseRestore     = "restore"
+	PhaseVerify      = "verify"
+	PhaseBootTest    = "boot-test"
+	PhaseMaintenance = "maintenance"
+	PhaseDownload    = "download"
+)
+
+// MigrationProgress is the progress of any long task. The rounds, the dirty rate and the downtime belong to live
+// migrations.
 type MigrationProgress struct {
-	Phase            string `json:"phase"` // the names of core/migrate's phases
+	Phase            string `json:"phase"` // a Phase constant of this package or of core/migrate
 	Round            int    `json:"round"` // pre-copy rounds, counted from 1
 	TransferredBytes int64  `json:"transferred_bytes"`
 	RemainingBytes   int64  `json:"remaining_bytes"`
 	TotalBytes       int64  `json:"total_bytes"`
 	DirtyBytesPerSec int64  `json:"dirty_bytes_per_sec"`
 	BytesPerSec      int64  `json:"bytes_per_sec"`
+	// SecondsLeft estimates the rest of the phase. It is 0 if the total or the rate is unknown.
+	SecondsLeft int64 `json:"seconds_left,omitempty"`
 	// ExpectedDowntimeMS and DowntimeMS are QEMU's expected-downtime and downtime.
 	ExpectedDowntimeMS int64 `json:"expected_downtime_ms"`
 	DowntimeMS         int64 `json:"downtime_ms,omitempty"`
