@@ -12,12 +12,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-const (
-	// cleanupTimeout limits how long a failed operation delays its error to free space.
-	cleanupTimeout = 10 * time.Second
-	// quietTime is how long an operation that is working reports no progress.
-	quietTime = 10 * time.Second
-)
+// cleanupTimeout limits how long a failed operation delays its error to free space.
+const cleanupTimeout = 10 * time.Second
 
 // operation is one call of a Target's method. It reaches the store through the context.
 //
@@ -31,9 +27,6 @@ type operation struct {
 	stored  int64
 	// loose are the packs and session markers that no index can refer to yet.
 	loose []blob.ID
-	// done and total were reported last.
-	done, total int64
-	reported    time.Time
 }
 
 type operationKey struct{}
@@ -42,7 +35,7 @@ func operationOf(ctx context.Context) *operation {
 	if op, ok := ctx.Value(operationKey{}).(*operation); ok {
 		return op
 	}
-	return &operation{cancel: func(error) {}, reported: time.Now()}
+	return &operation{cancel: func(error) {}}
 }
 
 func (op *operation) fail(err error) {
@@ -54,22 +47,11 @@ func (op *operation) fail(err error) {
 	}
 }
 
+// progress serializes the reports of the operation's goroutines.
 func (op *operation) progress(ctx context.Context, done, total int64) {
 	op.mu.Lock()
 	defer op.mu.Unlock()
-	op.done, op.total, op.reported = done, total, time.Now()
 	storage.Progress(ctx, done, total)
-}
-
-// alive moves the progress by one byte, back and forth, while the target responds. The caller would otherwise take a
-// long phase that reads only indexes for a hang.
-func (op *operation) alive(ctx context.Context) {
-	op.mu.Lock()
-	defer op.mu.Unlock()
-	if time.Since(op.reported) >= quietTime {
-		op.done, op.reported = op.done^1, time.Now()
-		storage.Progress(ctx, op.done, op.total)
-	}
 }
 
 // writing records a blob before it is written, because a write that fails may still take effect.
@@ -94,7 +76,7 @@ func (op *operation) state() (stored int64, loose []blob.ID, failure error) {
 func (s *store) run(parent context.Context, f func(context.Context) error) error {
 	ctx, cancel := context.WithCancelCause(parent)
 	defer cancel(nil)
-	op := &operation{cancel: cancel, reported: time.Now()}
+	op := &operation{cancel: cancel}
 	err := f(context.WithValue(ctx, operationKey{}, op))
 	if err == nil {
 		return nil

@@ -91,7 +91,7 @@ func (s *store) request(ctx context.Context, attempt func() error) error {
 		switch {
 		case err == nil, errors.Is(err, blob.ErrBlobNotFound), errors.Is(err, blob.ErrInvalidRange),
 			errors.Is(err, blob.ErrBlobAlreadyExists):
-			operationOf(ctx).alive(ctx)
+			storage.Advanced(ctx)
 			return err
 		case ctx.Err() != nil:
 			return context.Cause(ctx)

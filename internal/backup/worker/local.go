@@ -57,8 +57,9 @@ func (Local) Annotate(ctx context.Context, at backup.Location, name string, a ba
 // Delete implements backup.Engine. It tries all names, and returns the errors of all.
 func (Local) Delete(ctx context.Context, at backup.Location, names ...string) error {
 	return with(ctx, at, func(t backup.Target) (err error) {
-		for i, name := range names {
-			storage.Progress(ctx, int64(i), int64(len(names)))
+		storage.Phase(ctx, model.PhaseDelete)
+		for _, name := range names {
+			storage.Advanced(ctx)
 			if ctx.Err() != nil {
 				return errors.Join(err, context.Cause(ctx))
 			}

@@ -17,13 +17,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-const (
-	// cleanupTimeout is how long a cancelled worker may take to remove its temporary files. It is short because HA
-	// waits for a backup that it interrupts. The next backup removes what is left.
-	cleanupTimeout = 2 * time.Second
-	// defaultStall exceeds the time that a storage needs to fail over, and that a busy one needs for a flush.
-	defaultStall = 3 * time.Minute
-)
+// cleanupTimeout is how long a cancelled worker may take to remove its temporary files. It is short because HA waits
+// for a backup that it interrupts. The next backup removes what is left.
+const cleanupTimeout = 2 * time.Second
 
 // Process runs each operation in a child process.
 type Process struct {
@@ -31,7 +27,7 @@ type Process struct {
 	Command []string
 	// Cgroup is a directory that is created for the workers. If it is "", they stay in the cgroup of this process.
 	Cgroup string
-	// Stall is how long an operation may make no progress before it fails. 0 selects a default.
+	// Stall is how long an operation may make no progress before it fails. 0 selects storage.StallTimeout.
 	Stall time.Duration
 }
 
@@ -79,7 +75,7 @@ func (p Process) Delete(ctx context.Context, at backup.Location, names ...string
 	return err
 }
 
-// Maintain implements backup.Engine. It reports no progress, so only ctx limits its duration.
+// Maintain implements backup.Engine.
 func (p Process) Maintain(ctx context.Context, at backup.Location) error {
 	_, err := p.call(ctx, request{Op: opMaintain, At: at})
 	return err
@@ -95,35 +91,25 @@ func (p Process) call(ctx context.Context, r request) (outcome, error) {
 		return outcome{}, fmt.Errorf("start the backup worker: %w", err)
 	}
 	defer c.stop()
-	limit := cmp.Or(p.Stall, defaultStall)
-	stall := time.NewTimer(limit)
-	defer stall.Stop()
-	if r.Op == opMaintain {
-		stall.Stop()
-	}
-	for done := int64(-1); ; {
+	limit := cmp.Or(p.Stall, storage.StallTimeout)
+	working, stop := storage.WhileAdvancing(ctx, limit)
+	defer stop()
+	for {
 		select {
 		case m, ok := <-c.messages:
-			switch {
-			case !ok:
+			if !ok {
 				return outcome{}, c.died()
-			case m.Outcome != nil:
-				return *m.Outcome, m.Outcome.err()
-			case m.Progress == nil:
-				backup.Logf(ctx, "%s", m.Log)
-			case m.Progress.Done != done:
-				if done = m.Progress.Done; r.Op != opMaintain {
-					stall.Reset(limit)
-				}
-				if r.Op != opDelete { // it counts backups, not bytes
-					storage.Progress(ctx, done, m.Progress.Total)
-				}
 			}
-		case <-stall.C:
+			if m.Outcome != nil {
+				return *m.Outcome, m.Outcome.err()
+			}
+			m.report(working)
+		case <-working.Done():
+			if ctx.Err() != nil {
+				return c.cancel(context.Cause(ctx))
+			}
 			return c.cancel(model.Errorf(model.ErrUnavailable, "no progress for %s; check that storage %s and the "+
 				"guest's storages respond", limit, cmp.Or(r.At.Storage, r.At.Dump)))
-		case <-ctx.Done():
-			return c.cancel(context.Cause(ctx))
 		}
 	}
 }

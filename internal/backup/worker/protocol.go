@@ -1,6 +1,7 @@
 package worker
 
 import (
+	"context"
 	"errors"
 	"os"
 
@@ -85,8 +86,24 @@ func (r *request) attach(inherit func(fd uintptr, name string) *os.File) {
 // message has one of its fields.
 type message struct {
 	Log      string    `json:",omitempty"`
+	Phase    string    `json:",omitempty"`
 	Progress *progress `json:",omitempty"`
+	Advanced bool      `json:",omitempty"`
 	Outcome  *outcome  `json:",omitempty"`
+}
+
+// report repeats, in the agent, the call that made the worker send m.
+func (m message) report(ctx context.Context) {
+	switch {
+	case m.Phase != "":
+		storage.Phase(ctx, m.Phase)
+	case m.Progress != nil:
+		storage.Progress(ctx, m.Progress.Done, m.Progress.Total)
+	case m.Advanced:
+		storage.Advanced(ctx)
+	case m.Log != "":
+		backup.Logf(ctx, "%s", m.Log)
+	}
 }
 
 type progress struct{ Done, Total int64 }

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// reportEvery is the shortest time between two progress messages.
+	// reportEvery is the shortest time between two messages of one kind that report progress.
 	reportEvery = 200 * time.Millisecond
 	// softMemoryLimit makes the garbage collector keep the worker and its child processes below 256 MiB.
 	softMemoryLimit = 160 << 20
@@ -45,7 +45,7 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	}()
 
 	to := &reporter{out: json.NewEncoder(out)}
-	ctx = storage.WithBandwidth(storage.WithProgress(backup.WithLog(ctx, to.logf), to.progress), r.Bandwidth)
+	ctx = storage.WithBandwidth(to.listen(ctx), r.Bandwidth)
 	ended := make(chan outcome, 1)
 	go func() { ended <- r.run(ctx) }()
 	select {
@@ -94,27 +94,38 @@ func (r *request) run(ctx context.Context) (o outcome) {
 
 // reporter writes the worker's messages.
 type reporter struct {
-	mu       sync.Mutex
-	out      *json.Encoder // guarded by mu
-	reported time.Time     // guarded by mu
+	mu  sync.Mutex
+	out *json.Encoder
+	// counted and advanced are when the last messages with Progress and with Advanced were sent.
+	counted, advanced time.Time
 }
 
 func (r *reporter) send(m message) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if p := m.Progress; p != nil {
-		if time.Since(r.reported) < reportEvery && p.Done != p.Total {
+	switch now := time.Now(); {
+	case m.Phase != "":
+		r.counted = time.Time{}
+	case m.Progress != nil:
+		if now.Sub(r.counted) < reportEvery && m.Progress.Done != m.Progress.Total {
 			return nil
 		}
-		r.reported = time.Now()
+		r.counted = now
+	case m.Advanced:
+		if now.Sub(r.advanced) < reportEvery {
+			return nil
+		}
+		r.advanced = now
 	}
 	return r.out.Encode(m)
 }
 
-// logf and progress ignore errors: if the agent is gone, the closed input cancels the operation.
-
-func (r *reporter) logf(format string, args ...any) {
-	_ = r.send(message{Log: fmt.Sprintf(format, args...)})
+// listen sends what the operation below ctx reports. It ignores errors: if the agent is gone, the closed input cancels
+// the operation.
+func (r *reporter) listen(ctx context.Context) context.Context {
+	send := func(m message) { _ = r.send(m) }
+	ctx = backup.WithLog(ctx, func(format string, args ...any) { send(message{Log: fmt.Sprintf(format, args...)}) })
+	ctx = storage.WithPhases(ctx, func(phase string) { send(message{Phase: phase}) })
+	ctx = storage.WithAdvances(ctx, func() { send(message{Advanced: true}) })
+	return storage.WithProgress(ctx, func(done, total int64) { send(message{Progress: &progress{done, total}}) })
 }
-
-func (r *reporter) progress(done, total int64) { _ = r.send(message{Progress: &progress{done, total}}) }

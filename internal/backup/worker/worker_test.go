@@ -129,3 +129,16 @@ func TestAWorkerThatHangsOrDiesFailsItsOperation(t *testing.T) {
 		t.Errorf("a dead worker: %v, want its last words", err)
 	}
 }
+
+func TestAWorkerReportsItsPhasesAndAdvances(t *testing.T) {
+	e := worker.Process{Command: []string{"/proc/self/exe", serveArgument}}
+	var phases []string
+	advances := 0
+	ctx := storage.WithPhases(t.Context(), func(phase string) { phases = append(phases, phase) })
+	ctx = storage.WithAdvances(ctx, func() { advances++ })
+	err := e.Delete(ctx, backup.Location{Dump: t.TempDir()}, "backup/none.vma")
+	// The phase counts as one advance in the agent, so the second has come from the worker.
+	if !errors.Is(err, model.ErrNotFound) || len(phases) != 1 || phases[0] != model.PhaseDelete || advances < 2 {
+		t.Errorf("got phases %v, %d advances and %v; want the deletion's phase and its advance", phases, advances, err)
+	}
+}
