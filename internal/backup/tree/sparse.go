@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/backup"
 )
 
-// maxExtents keeps the map of a sparse file below the 1 MiB that archive/tar reads.
+// maxExtents keeps the map of a sparse file below the 1 MiB that earlier releases read.
 const maxExtents = 25_000
 
 // dataExtents returns the parts of a file that are not holes. If there are too many, small holes count as data.

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/template"
+	"sauh.dev/sauh/internal/ct/untar"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -35,7 +36,7 @@ func isConfig(name string) bool {
 // Errors: backup.ErrCorrupt, and model.ErrInvalid for an archive that is not a container's backup.
 func Files(r io.Reader) (map[string][]byte, error) {
 	in := &source{ctx: context.Background(), r: r}
-	entries, files := tar.NewReader(in), map[string][]byte{}
+	entries, files := untar.NewReader(in), map[string][]byte{}
 	for range 2 {
 		h, err := entries.Next()
 		if errors.Is(err, io.EOF) && !in.ended {
@@ -91,7 +92,7 @@ func Extract(ctx context.Context, r io.Reader, t *backup.Tree) error {
 }
 
 func check(in *source) error {
-	for entries := tar.NewReader(in); ; {
+	for entries := untar.NewReader(in); ; {
 		if _, err := entries.Next(); errors.Is(err, io.EOF) && !in.ended {
 			break
 		} else if err != nil {
@@ -104,18 +105,25 @@ func check(in *source) error {
 	return nil
 }
 
-// source is a stream that ends with its context. It remembers why it ended, which archive/tar does not report.
+// source is a stream that ends with its context. It remembers why it ended, which its reader does not report.
 type source struct {
 	ctx context.Context
 	r   io.Reader
 	// ended is set when a read has gone past the end, and failure after any other error.
 	ended   bool
 	failure error
+	// unreported is the number of bytes read since the last report of progress.
+	unreported int
 }
 
 func (s *source) Read(p []byte) (n int, err error) {
 	if err = context.Cause(s.ctx); err == nil {
 		n, err = s.r.Read(p)
+	}
+	// The archive's file counts as progress only when it is read, and a little of it can hold gigabytes.
+	if s.unreported += n; s.unreported >= bufferSize {
+		s.unreported = 0
+		storage.Advanced(s.ctx)
 	}
 	if errors.Is(err, io.EOF) || errors.Is(err, io.ErrUnexpectedEOF) {
 		s.ended = s.ended || n < len(p)

@@ -3,6 +3,7 @@ package tree_test
 import (
 	"archive/tar"
 	"bytes"
+	"context"
 	"crypto/sha256"
 	"errors"
 	"fmt"
@@ -16,6 +17,7 @@ import (
 	"strings"
 	"testing"
 	"testing/iotest"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
@@ -257,4 +259,32 @@ func TestAContainerCannotSupplyItsOwnConfiguration(t *testing.T) {
 	if _, err := tree.Files(tarOf(t, tar.Header{Name: "./bin/sh"})); !errors.Is(err, model.ErrInvalid) {
 		t.Errorf("configuration of a template: %v", err)
 	}
+}
+
+func TestASparseFileOfTerabytesIsRestored(t *testing.T) {
+	needRoot(t)
+	from := t.TempDir()
+	shell(t, from, "echo data | dd of=image bs=1 seek=2T status=none; truncate -s 4T image", nil)
+	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second) // reading the holes would take minutes
+	defer cancel()
+	for _, archive := range [][]byte{archiveOf(t, from), shell(t, from, "tar cf - "+tarFlags+" .", nil)} {
+		to := t.TempDir()
+		must(t, tree.Extract(ctx, bytes.NewReader(archive), treeOf(t, to)))
+		got := shell(t, to, "stat -c %s image; dd if=image bs=1 skip=2T count=5 status=none", nil)
+		if string(got) != "4398046511104\ndata\n" {
+			t.Errorf("size and data: %q", got)
+		}
+	}
+}
+
+func TestAFragmentedSparseFileOfGNUTarIsRestored(t *testing.T) {
+	testutil.Slow(t, "archives and restores 90 MiB")
+	needRoot(t)
+	from, to := t.TempDir(), t.TempDir()
+	pair := append(bytes.Repeat([]byte("x"), 512), make([]byte, 512)...)
+	must(t, os.WriteFile(from+"/database", bytes.Repeat(pair, 90_000), 0o600))
+	archive := shell(t, from, "truncate -s +1M database; tar cf - --hole-detection=raw "+tarFlags+" .", nil)
+	must(t, tree.Extract(t.Context(), bytes.NewReader(archive), nil))
+	must(t, tree.Extract(t.Context(), bytes.NewReader(archive), treeOf(t, to)))
+	shell(t, to, "cmp database "+from+"/database", nil)
 }

@@ -54,8 +54,9 @@ func withMount(ctx context.Context, e export, format bool, f func(mount, root *o
 	return withDevice(ctx, e, func(e export, device *os.File) error {
 		if format {
 			// New volumes are empty, so there is nothing to discard. 4 KiB blocks and 256-byte inodes suit a small
-			// volume after it has grown.
-			err := runTool(ctx, device, 0, "mkfs.ext4", "-q", "-F", "-b", "4096", "-I", "256", "-E", "nodiscard")
+			// volume after it has grown. Without ea_inode, all extended attributes of a file must fit into one block.
+			err := runTool(ctx, device, 0, "mkfs.ext4", "-q", "-F", "-b", "4096", "-I", "256", "-O", "ea_inode",
+				"-E", "nodiscard")
 			if err != nil {
 				return err
 			}

@@ -1,6 +1,7 @@
 package lxc
 
 import (
+	"archive/tar"
 	"bytes"
 	"context"
 	"crypto/rand"
@@ -12,10 +13,12 @@ import (
 	"path/filepath"
 	"strings"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ct/template"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -137,4 +140,45 @@ func TestAKilledProcessLeavesNothingOfAVolume(t *testing.T) {
 	testutil.Eventually(t, "the image is unlocked", func() bool {
 		return WithVolume(t.Context(), dir, img, VolumeOptions{}, func(*os.File) error { return nil }) == nil
 	})
+}
+
+func TestANewVolumeStoresLargeAttributesAndNamesThoseThatDoNotFit(t *testing.T) {
+	needVolumes(t)
+	large, modified := strings.Repeat("x", 60_000), time.Unix(1e9, 0)
+	archiveOf := func(count int, value string) io.Reader {
+		h := &tar.Header{Name: "file", ModTime: modified, PAXRecords: map[string]string{}}
+		for i := range count {
+			h.PAXRecords[fmt.Sprintf("SCHILY.xattr.user.%03d", i)] = value
+		}
+		var out bytes.Buffer
+		w := tar.NewWriter(&out)
+		testutil.Must(t, errors.Join(w.WriteHeader(h), w.Close()))
+		return &out
+	}
+	dir := t.TempDir()
+	img := newImage(t, dir, storage.Raw, "64M")
+	testutil.Must(t, WithVolume(t.Context(), dir, img, VolumeOptions{Format: true}, func(root *os.File) error {
+		const tooMany = 500 // their names exceed one block
+		err := template.Extract(t.Context(), archiveOf(tooMany, "v"), root, template.Options{})
+		if errors.Is(err, template.ErrNoSpace) || !strings.Contains(fmt.Sprint(err), "extended attributes") {
+			t.Errorf("too many attributes: %v", err)
+		}
+		var log strings.Builder
+		o := template.Options{IgnoreErrors: true, Log: func(f string, args ...any) { fmt.Fprintf(&log, f, args...) }}
+		err = template.Extract(t.Context(), archiveOf(tooMany, "v"), root, o)
+		info := testutil.Value(os.Stat(in(root, "file")))(t)
+		if err != nil || !strings.Contains(log.String(), "user.") || !info.ModTime().Equal(modified) {
+			t.Errorf("ignoring errors: %v, time %v, log %q", err, info.ModTime(), &log)
+		}
+		return template.Extract(t.Context(), archiveOf(3, large), root, template.Options{})
+	}))
+	testutil.Must(t, Check(t.Context(), dir, img))
+	testutil.Must(t, WithVolume(t.Context(), dir, img, VolumeOptions{ReadOnly: true}, func(root *os.File) error {
+		value := make([]byte, len(large))
+		_, err := unix.Getxattr(in(root, "file"), "user.002", value)
+		if string(value) != large {
+			t.Error("the attribute has changed")
+		}
+		return err
+	}))
 }

@@ -21,7 +21,7 @@ type archive struct {
 	size int64
 }
 
-// open returns the tar stream. That of an uncompressed archive can seek, which lets archive/tar skip files.
+// open returns the tar stream. That of an uncompressed archive can seek, which lets its reader skip files.
 func (a archive) open(ctx context.Context) (io.ReadCloser, error) {
 	start := make([]byte, magicSize)
 	n, _ := a.file.ReadAt(start, 0) // the next read reports an error

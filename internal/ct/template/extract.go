@@ -4,10 +4,12 @@ import (
 	"archive/tar"
 	"bufio"
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"maps"
 	"math"
 	"os"
 	"path"
@@ -20,6 +22,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/inroot"
+	"sauh.dev/sauh/internal/ct/untar"
 	"sauh.dev/sauh/internal/ct/xattr"
 )
 
@@ -52,7 +55,7 @@ func absolute(name string) string { return path.Join("/", name) }
 func (x *extractor) extract(ctx context.Context, r io.Reader) error {
 	x.buffer, x.dirTimes = make([]byte, bufferSize), map[string]time.Time{}
 	in := &stream{ctx: ctx, r: bufio.NewReaderSize(r, bufferSize)}
-	entries := tar.NewReader(in)
+	entries := untar.NewReader(in)
 	for {
 		h, err := entries.Next()
 		if errors.Is(err, io.EOF) {
@@ -60,8 +63,7 @@ func (x *extractor) extract(ctx context.Context, r io.Reader) error {
 		} else if err != nil {
 			return damaged(err)
 		}
-		// Holes are not read from the stream, so the content needs its own check of the context.
-		if err := x.entry(h, &stream{ctx: ctx, r: entries}); err != nil && !x.ignores(h, err) {
+		if err := x.entry(h, entries); err != nil && !x.ignores(h, err) {
 			return fmt.Errorf("entry %.200q: %w", h.Name, err)
 		}
 	}
@@ -113,7 +115,7 @@ func checkedName(name string) (string, error) {
 	return absolute(name), nil
 }
 
-func (x *extractor) entry(h *tar.Header, content io.Reader) error {
+func (x *extractor) entry(h *tar.Header, content *untar.Reader) error {
 	if h.Typeflag == tar.TypeXGlobalHeader {
 		return nil
 	}
@@ -150,7 +152,7 @@ func (x *extractor) entry(h *tar.Header, content io.Reader) error {
 	switch h.Typeflag {
 	case tar.TypeLink:
 		return x.hardLink(dir, name, h.Linkname)
-	case tar.TypeReg, tar.TypeGNUSparse, tar.TypeCont:
+	case tar.TypeReg, tar.TypeCont:
 		err = x.file(dir, name, h, content)
 	case tar.TypeSymlink:
 		if err = x.replacing(name, func() error { return unix.Symlinkat(h.Linkname, dir, base) }); err == nil {
@@ -161,10 +163,10 @@ func (x *extractor) entry(h *tar.Header, content io.Reader) error {
 	default:
 		err = model.Errorf(model.ErrInvalid, "unsupported entry type %q", h.Typeflag)
 	}
-	if err != nil {
+	if err != nil && !errors.Is(err, errAttributeTooLarge) {
 		return err
 	}
-	return setTime(dir, base, h.ModTime)
+	return cmp.Or(setTime(dir, base, h.ModTime), err)
 }
 
 // replacing calls create, and again after removing an earlier file of that name.
@@ -231,7 +233,7 @@ func (x *extractor) special(dir int, name string, h *tar.Header) error {
 	return errors.Join(x.setAttributes(fd, h), unix.Close(fd))
 }
 
-func (x *extractor) file(dir int, name string, h *tar.Header, content io.Reader) error {
+func (x *extractor) file(dir int, name string, h *tar.Header, content *untar.Reader) error {
 	var fd int
 	err := x.replacing(name, func() (err error) {
 		fd, err = unix.Openat(dir, path.Base(name), unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o600)
@@ -245,15 +247,14 @@ func (x *extractor) file(dir int, name string, h *tar.Header, content io.Reader)
 	if err := f.Truncate(h.Size); err != nil {
 		return err
 	}
-	for at := int64(0); at < h.Size; {
-		n, err := io.ReadFull(content, x.buffer[:min(h.Size-at, bufferSize)])
+	for at := content.SkipHole(); at < h.Size; at = content.SkipHole() {
+		n, err := content.Read(x.buffer)
 		if err != nil {
 			return damaged(err)
 		}
 		if err := writeSparse(f, x.buffer[:n], at); err != nil {
 			return err
 		}
-		at += int64(n)
 	}
 	return x.setAttributes(fd, h)
 }
@@ -296,13 +297,32 @@ func (x *extractor) setAttributes(fd int, h *tar.Header) error {
 	if err != nil {
 		return err
 	}
-	for name, value := range attributes {
-		if err := unix.Setxattr(file, name, value, 0); err != nil {
+	var lost []string
+	for _, name := range slices.Sorted(maps.Keys(attributes)) { // capabilities and ACLs get their space first
+		switch err := unix.Setxattr(file, name, attributes[name], 0); {
+		case err == nil:
+			x.inherits = x.inherits || name == xattr.DefaultACL
+		case errors.Is(err, unix.E2BIG), errors.Is(err, unix.ENOSPC) && hasFreeSpace(fd):
+			lost = append(lost, name)
+		default:
 			return fmt.Errorf("set the attribute %.100q: %w", name, err)
 		}
-		x.inherits = x.inherits || name == xattr.DefaultACL
+	}
+	if lost != nil {
+		return fmt.Errorf("%w: %d of them, starting with %.100q", errAttributeTooLarge, len(lost), lost[0])
 	}
 	return nil
+}
+
+// errAttributeTooLarge means that a file is complete except for some of its extended attributes.
+var errAttributeTooLarge = errors.New("the file system cannot store all extended attributes of this file")
+
+// hasFreeSpace reports whether the file system of fd could store one more attribute. ext4 also returns ENOSPC when the
+// attributes of one file exceed its limit, and then a larger volume does not help.
+func hasFreeSpace(fd int) bool {
+	const enough = 256 << 10 // several times the largest attribute
+	var fs unix.Statfs_t
+	return unix.Fstatfs(fd, &fs) == nil && int64(fs.Bavail)*fs.Bsize >= enough && fs.Ffree > 0
 }
 
 func setTime(dir int, name string, modified time.Time) error {

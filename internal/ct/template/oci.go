@@ -17,6 +17,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/inroot"
+	"sauh.dev/sauh/internal/ct/untar"
 )
 
 const (
@@ -187,7 +188,7 @@ func (a archive) member(ctx context.Context, name string, use func(io.Reader) er
 		return err
 	}
 	defer r.Close()
-	for entries := tar.NewReader(r); ctx.Err() == nil; {
+	for entries := untar.NewReader(r); ctx.Err() == nil; {
 		h, err := entries.Next()
 		switch {
 		case errors.Is(err, io.EOF):

@@ -17,6 +17,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/inroot"
+	"sauh.dev/sauh/internal/ct/untar"
 )
 
 // ErrNoSpace means that the target file system is full.
@@ -126,7 +127,7 @@ func (a archive) firstFile(ctx context.Context) (string, error) {
 		return "", err
 	}
 	defer r.Close()
-	for entries, n := tar.NewReader(r), 0; ctx.Err() == nil; n++ {
+	for entries, n := untar.NewReader(r), 0; ctx.Err() == nil; n++ {
 		h, err := entries.Next()
 		switch {
 		case errors.Is(err, io.EOF):
