@@ -177,7 +177,7 @@ func (a *Agent) run(ctx context.Context) error {
 	case err = <-served:
 	case err = <-a.fatal:
 	}
-	a.Tasks.Stop(move.ErrAbandoned)
+	a.Tasks.Stop(stoppedError{})
 	a.stopMember()
 	stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()
@@ -260,3 +260,9 @@ func (a *Agent) refuseWhileStarting() error {
 	}
 	return nil
 }
+
+// stoppedError ends the running tasks when the agent stops. To a migration, it is move.ErrAbandoned.
+type stoppedError struct{}
+
+func (stoppedError) Error() string { return "the agent was stopped" }
+func (stoppedError) Unwrap() error { return move.ErrAbandoned }

@@ -42,6 +42,7 @@ const longestName = 200
 // follow. Ended tasks are kept on disk of the node that ran them.
 type List struct {
 	dir  string
+	boot string // the ID of this boot
 	node func() string
 	log  *slog.Logger
 	ctx  context.Context //nolint:containedctx // tasks outlive the request that starts them
@@ -64,6 +65,8 @@ type Task struct {
 	lines  []string   // guarded by mu
 	warned int        // how many of them are warnings; guarded by mu
 	err    error      // why it ended; guarded by mu
+	meter  meter      // guarded by mu
+	phase  string     // the last one of storage.Phase; guarded by mu
 	cancel context.CancelFunc
 	stops  context.Context // ends with Stop
 	log    *slog.Logger
@@ -76,14 +79,18 @@ func Open(ctx context.Context, dir string, node func() string, log *slog.Logger)
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("task directory: %w", err)
 	}
-	ts := &List{dir: dir, node: node, log: log, all: map[string]*Task{}, news: make(chan struct{}, 1)}
+	boot, err := sys.BootID()
+	if err != nil {
+		return nil, err
+	}
+	ts := &List{dir: dir, boot: boot, node: node, log: log, all: map[string]*Task{}, news: make(chan struct{}, 1)}
 	ts.ctx, ts.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 	files, err := filepath.Glob(filepath.Join(dir, "*.json"))
 	if err != nil {
 		return nil, err
 	}
 	for _, f := range files {
-		if t := loadTask(f, log); t != nil {
+		if t := ts.load(f); t != nil {
 			ts.all[t.rec.UPID] = t
 		}
 	}
@@ -96,10 +103,11 @@ func Open(ctx context.Context, dir string, node func() string, log *slog.Logger)
 
 type storedTask struct {
 	model.Task
-	Lines []string `json:"log"`
+	Lines  []string `json:"log"`
+	BootID string   `json:"boot_id,omitempty"`
 }
 
-func loadTask(file string, log *slog.Logger) *Task {
+func (ts *List) load(file string) *Task {
 	data, err := os.ReadFile(file)
 	if err != nil {
 		return nil
@@ -108,17 +116,25 @@ func loadTask(file string, log *slog.Logger) *Task {
 	if json.Unmarshal(data, &s) != nil {
 		return nil
 	}
-	if s.End == 0 {
+	interrupted := s.End == 0
+	if interrupted {
 		lines, last := readLines(linesFile(file))
 		if len(lines) > len(s.Lines) {
 			s.Lines = lines
 		}
 		s.End, s.ExitStatus = max(s.Start, last), "interrupted: the agent was restarted"
+		if s.BootID != "" && s.BootID != ts.boot {
+			s.ExitStatus = "interrupted: the node lost power or was restarted"
+		}
 		s.Lines = append(s.Lines, "TASK ERROR: "+s.ExitStatus)
 	}
 	done := make(chan struct{})
 	close(done)
-	return &Task{rec: s.Task, lines: s.Lines, cancel: func() {}, log: log, done: done}
+	t := &Task{rec: s.Task, lines: s.Lines, cancel: func() {}, log: ts.log, done: done}
+	if interrupted {
+		ts.save(t) // after the next boot, the cause can no longer be determined
+	}
+	return t
 }
 
 // file is where a task is kept. Its name says nothing: the record itself does.
@@ -154,7 +170,7 @@ func (ts *List) Start(asked context.Context, typ, id string, f func(context.Cont
 		defer ts.wg.Done()
 		defer t.cancel()
 		stopKeeping := ts.keepLines(t)
-		t.finish(f(storage.WithProgress(ctx, t.copied), t))
+		t.finish(ctx, f(storage.WithPhases(storage.WithProgress(ctx, t.copied), t.began), t))
 		stopKeeping()
 		ts.save(t)
 		ts.tell()
@@ -227,29 +243,29 @@ func (t *Task) UPID() string {
 	return t.rec.UPID
 }
 
-// Progress says how far a migration is, or another copy, and how its rounds went. rounds must not be changed afterwards.
-func (t *Task) Progress(p model.MigrationProgress, rounds []model.MigrationRound) {
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	t.rec.Progress, t.rec.Rounds = &p, rounds
+// explain returns the text of a task's error, with the reason in place of Go's "context canceled".
+func (t *Task) explain(ctx context.Context, err error) string {
+	if ctx.Err() == nil {
+		return err.Error()
+	}
+	reason := "cancelled by the user"
+	if stopped := context.Cause(t.stops); stopped != nil {
+		reason = stopped.Error()
+	}
+	return strings.ReplaceAll(err.Error(), context.Canceled.Error(), reason)
 }
 
-// copied is how far a copy of data is that the task makes.
-func (t *Task) copied(done, total int64) {
-	t.Progress(model.MigrationProgress{Phase: "copy", TransferredBytes: done, RemainingBytes: max(0, total-done), TotalBytes: total}, nil)
-}
-
-func (t *Task) finish(err error) {
+func (t *Task) finish(ctx context.Context, err error) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
-	t.err = err
+	t.err, t.rec.Progress = err, t.meter.final()
 	t.rec.End, t.rec.ExitStatus = time.Now().Unix(), "OK"
 	if t.warned > 0 {
 		t.rec.ExitStatus = fmt.Sprintf("WARNINGS: %d", t.warned)
 	}
 	last := "TASK " + t.rec.ExitStatus
 	if err != nil {
-		t.rec.ExitStatus = limits.Shorten(err.Error())
+		t.rec.ExitStatus = limits.Shorten(t.explain(ctx, err))
 		last = "TASK ERROR: " + t.rec.ExitStatus
 		t.log.Warn("task failed", "err", t.rec.ExitStatus)
 	}
@@ -258,7 +274,7 @@ func (t *Task) finish(err error) {
 
 func (ts *List) save(t *Task) {
 	t.mu.Lock()
-	s := storedTask{Task: t.rec, Lines: append([]string(nil), t.lines...)}
+	s := storedTask{Task: t.rec, Lines: append([]string(nil), t.lines...), BootID: ts.boot}
 	t.mu.Unlock()
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err == nil {
@@ -296,9 +312,7 @@ func (ts *List) remove(file string) {
 func (ts *List) sortedLocked() []model.Task {
 	out := make([]model.Task, 0, len(ts.all))
 	for _, t := range ts.all {
-		t.mu.Lock()
-		out = append(out, t.rec)
-		t.mu.Unlock()
+		out = append(out, t.record())
 	}
 	sort.Slice(out, func(i, j int) bool {
 		if out[i].Start != out[j].Start {
@@ -348,9 +362,7 @@ func (ts *List) Task(_ context.Context, upid string) (model.Task, error) {
 	if err != nil {
 		return model.Task{}, err
 	}
-	t.mu.Lock()
-	defer t.mu.Unlock()
-	return t.rec, nil
+	return t.record(), nil
 }
 
 // TaskLog implements api.Tasks; limit 0 means all.

@@ -32,7 +32,7 @@ func TaskNode(upid string) (string, error) {
 	return parts[1], nil
 }
 
-// Task returns a task and, of a migration, its progress.
+// Task returns a task with its progress.
 func (c *Client) Task(ctx context.Context, upid string) (t model.Task, err error) {
 	node, err := TaskNode(upid)
 	if err != nil {
@@ -77,7 +77,7 @@ func pollPause(running time.Duration) time.Duration {
 const patience = 5 * time.Second
 
 // WaitTask waits until a task ended. It calls onLog with each line of the task's log and
-// onProgress with each change of a migration's progress; both may be nil. It returns a *TaskError if the task did not end well,
+// onProgress with each change of its progress; both may be nil. It returns a *TaskError if the task did not end well,
 // and the context's error when that is done; the task then goes on.
 func (c *Client) WaitTask(ctx context.Context, upid string, onLog func(line string), onProgress func(model.MigrationProgress)) error {
 	w := waiter{c: c, upid: upid, onLog: onLog, onProgress: onProgress}
@@ -95,7 +95,7 @@ func (w *waiter) wait(ctx context.Context, timeout time.Duration) error {
 			return w.result()
 		case err == nil:
 			lastAnswer = time.Now()
-		case !transient(err) || time.Since(lastAnswer) > timeout:
+		case !IsUnreachable(err) || time.Since(lastAnswer) > timeout:
 			return err
 		}
 		select {
@@ -106,7 +106,8 @@ func (w *waiter) wait(ctx context.Context, timeout time.Duration) error {
 	}
 }
 
-func transient(err error) bool {
+// IsUnreachable reports whether err says that a node did not answer.
+func IsUnreachable(err error) bool {
 	var lost *UnreachableError
 	var refused *Error
 	return errors.As(err, &lost) || errors.As(err, &refused) && refused.Status == api.StatusUnreachable

@@ -38,6 +38,8 @@ func (env *Env) WaitTask(ctx context.Context, c *client.Client, upid, what strin
 		return fmt.Errorf("%s: %w", what, err)
 	case ctx.Err() != nil:
 		return fmt.Errorf("interrupted: the %s is still running; see 'sauh task status %s'", what, upid)
+	case client.IsUnreachable(err):
+		return fmt.Errorf("%w; the %s may still be running: see 'sauh task status %s'", err, what, upid)
 	}
 	return err
 }

@@ -199,7 +199,7 @@ func (p *progress) show(now model.MigrationProgress) {
 		fmt.Fprintln(p.w, output.ProgressLine(now))
 		return
 	}
-	fmt.Fprint(p.w, output.RewriteLine(output.ProgressLine(now), p.width))
+	fmt.Fprint(p.w, output.RewriteLine(output.ProgressBar(now, p.width), p.width))
 	p.dirty = true
 }
 

@@ -244,7 +244,7 @@ type Task struct {
 	End int64 `json:"endtime,omitempty"`
 	// ExitStatus is "OK", "WARNINGS: 2" or the error's text once the task ended.
 	ExitStatus string `json:"exitstatus,omitempty"`
-	// Progress is the last report of a migration, and Rounds are how its memory was copied, one after the other.
+	// Progress is the current step of a long task, or its last transfer after its end. Rounds are a migration's.
 	Progress *MigrationProgress `json:"progress,omitempty"`
 	Rounds   []MigrationRound   `json:"rounds,omitempty"`
 }

@@ -371,6 +371,7 @@ export interface MigrationProgress {
   total_bytes: number;
   dirty_bytes_per_sec: number;
   bytes_per_sec: number;
+  seconds_left?: number;
   expected_downtime_ms: number;
   downtime_ms?: number;
   total_ms?: number;

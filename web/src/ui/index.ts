@@ -21,4 +21,5 @@ export * from "./status";
 export * from "./store";
 export * from "./submit";
 export * from "./Tags";
+export * from "./TaskProgress";
 export * from "./text";

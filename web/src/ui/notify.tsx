@@ -6,6 +6,7 @@ import { t } from "@/i18n";
 
 import { href, TextLink } from "./links";
 import { errorText } from "./states";
+import { LiveTaskProgress } from "./TaskProgress";
 
 const common = () => ({ withBorder: true, closeButtonProps: { "aria-label": t("Dismiss") } });
 const success = { color: "sea", icon: <IconCheck size={16} aria-hidden />, autoClose: 4000, role: "status" };
@@ -35,7 +36,12 @@ export async function followTask(title: string, request: Promise<unknown>): Prom
   const id = notifications.show({
     ...common(),
     title,
-    message: withLog(t("In progress.")),
+    message: (
+      <>
+        {withLog(t("In progress."))}
+        <LiveTaskProgress upid={upid} />
+      </>
+    ),
     loading: true,
     autoClose: false,
     role: "status",

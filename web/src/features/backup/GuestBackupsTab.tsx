@@ -6,7 +6,18 @@ import { describeSchedule } from "@/features/replication/schedule";
 import { taskGuest, taskTitle } from "@/features/tasks/names";
 import { useTasks } from "@/features/tasks/TaskTable";
 import { t } from "@/i18n";
-import { type Column, Empty, errorText, href, Loading, Notice, openDialog, Panel, TextLink } from "@/ui";
+import {
+  type Column,
+  Empty,
+  errorText,
+  href,
+  LiveTaskProgress,
+  Loading,
+  Notice,
+  openDialog,
+  Panel,
+  TextLink,
+} from "@/ui";
 
 import BackupDialog from "./BackupDialog";
 import { type Backup, sourceName, useGuestBackups } from "./backups";
@@ -47,12 +58,13 @@ function Coverage({ guest, mayAdd }: { guest: Guest; mayAdd: boolean }) {
 
 function Running({ guest }: { guest: Guest }) {
   const task = useTasks().data?.tasks?.find(
-    (one) => /dump$|restore$/.test(one.type) && taskGuest(one) === guest.vmid && taskState(one) === "running",
+    (one) => /dump$|restore$|^verify$/.test(one.type) && taskGuest(one) === guest.vmid && taskState(one) === "running",
   );
   if (!task) return guest.lock === "backup" && <Notice>{t("The guest is being backed up.")}</Notice>;
   return (
     <Notice title={taskTitle(task)}>
       {t("In progress.")} <TextLink to={href.task(task.upid)}>{t("View log")}</TextLink>
+      <LiveTaskProgress upid={task.upid} />
     </Notice>
   );
 }

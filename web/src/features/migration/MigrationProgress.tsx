@@ -1,9 +1,19 @@
-import { Stack, Text } from "@mantine/core";
+import { Stack } from "@mantine/core";
 import { type ReactNode, useState } from "react";
 
 import { type Query, type Task, taskPath, taskState, useGet } from "@/api";
 import { t } from "@/i18n";
-import { Elapsed, formatBytes, formatDuration, formatNumber, Loaded, Meter, Notice, noValue, sentence } from "@/ui";
+import {
+  Elapsed,
+  formatBytes,
+  formatDuration,
+  formatNumber,
+  Loaded,
+  Notice,
+  noValue,
+  sentence,
+  TaskProgress,
+} from "@/ui";
 
 import classes from "./migration.module.css";
 import { RoundCharts } from "./RoundCharts";
@@ -48,19 +58,6 @@ function MemoryFigures({ task, done }: { task: Task; done: boolean }) {
   );
 }
 
-function DiskCopy({ task }: { task: Task }) {
-  const { transferred_bytes: copied = 0, total_bytes: total = 0 } = task.progress ?? {};
-  const values = { copied: formatBytes(copied), total: formatBytes(total) };
-  return (
-    <div>
-      <Text size="sm" mb={6}>
-        {total > 0 ? t("Disks: {{copied}} of {{total}} copied", values) : t("Disks: {{copied}} sent", values)}
-      </Text>
-      {total > 0 && <Meter plain value={copied / total} label={t("Copy disks")} />}
-    </div>
-  );
-}
-
 function Outcome({ task }: { task: Task }) {
   const state = taskState(task);
   const reason = sentence((task.exitstatus ?? "").replace(/^migrate guest \d+ to \S+: /, ""));
@@ -68,7 +65,7 @@ function Outcome({ task }: { task: Task }) {
   if (state === "ok") return <Notice tone="good">{t("The guest has been migrated.")}</Notice>;
   if (state === "warning")
     return <Notice tone="warn">{t("The guest has been migrated, but the log has warnings.")}</Notice>;
-  if (/cancelled by the user; the guest stays|context canceled$/i.test(reason))
+  if (/cancelled by the user(; the guest stays|$)|context canceled$/i.test(reason))
     return (
       <Notice tone="warn">{t("The migration was cancelled. The guest stays on {{node}}.", { node: task.node })}</Notice>
     );
@@ -100,7 +97,7 @@ export function ProgressView({ task, plan }: { task: Task; plan?: { live: boolea
     <Stack>
       <Steps {...{ steps, current, outcome }} />
       <Outcome task={task} />
-      {running && current === "disks" && <DiskCopy task={task} />}
+      {current !== "switchover" && <TaskProgress task={task} />}
       {running && task.progress?.phase === "postcopy" && (
         <Notice tone="warn">
           {t("Post-copy: the guest runs on the target and depends on both nodes until all memory has arrived.")}

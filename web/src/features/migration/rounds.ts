@@ -45,6 +45,7 @@ export type Step = "prepare" | "disks" | "memory" | "switchover";
 export function currentStep({ progress, rounds }: Pick<Task, "progress" | "rounds">): Step {
   switch (progress?.phase) {
     case "copy":
+    case "replicate":
     case "disks":
       return "disks";
     case "setup":
@@ -54,6 +55,7 @@ export function currentStep({ progress, rounds }: Pick<Task, "progress" | "round
     case "ownership":
     case "postcopy":
     case "cleanup":
+    case "delete":
       return "switchover";
     default:
       return rounds?.length ? "memory" : "prepare";

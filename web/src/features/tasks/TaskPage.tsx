@@ -8,6 +8,7 @@ import {
   confirm,
   Elapsed,
   formatTime,
+  LiveTaskProgress,
   Loaded,
   Loading,
   NodeLink,
@@ -42,8 +43,10 @@ function Details({ task }: { task: Task }) {
         <Suspense fallback={<Loading />}>
           <MigrationProgress upid={task.upid} />
         </Suspense>
-      ) : (
+      ) : task.endtime ? (
         taskState(task) === "failed" && <Notice tone="bad">{sentence(task.exitstatus ?? "")}</Notice>
+      ) : (
+        <LiveTaskProgress upid={task.upid} />
       )}
       <Panel title={t("Details")}>
         <Properties

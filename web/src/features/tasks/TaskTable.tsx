@@ -4,7 +4,18 @@ import { IconListDetails } from "@tabler/icons-react";
 import { type Task, taskState, useGet } from "@/api";
 import type { TaskList } from "@/api/wire";
 import { t } from "@/i18n";
-import { DataTable, Empty, formatDuration, GuestLink, href, RelativeTime, sentence, Status, TextLink } from "@/ui";
+import {
+  DataTable,
+  Empty,
+  formatDuration,
+  GuestLink,
+  href,
+  LiveTaskProgress,
+  RelativeTime,
+  sentence,
+  Status,
+  TextLink,
+} from "@/ui";
 
 import { taskGuest, taskName } from "./names";
 
@@ -45,6 +56,7 @@ export function TaskTable({ tasks, label }: { tasks: Task[]; label: string }) {
           render: (task) => (
             <Group gap={8} wrap="nowrap">
               <TaskStatus task={task} />
+              {!task.endtime && <LiveTaskProgress upid={task.upid} poll={3000} />}
               {taskState(task) === "failed" && (
                 <Text size="xs" c="dimmed" lineClamp={1} maw={320} visibleFrom="lg">
                   {sentence(task.exitstatus ?? "")}

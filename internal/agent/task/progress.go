@@ -1,0 +1,113 @@
+package task
+
+import (
+	"cmp"
+	"math"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+const (
+	// rateWindow is the period over which the rate is averaged.
+	rateWindow = 30 * time.Second
+	// sampleInterval is the shortest time between two samples, and the shortest period that gives a rate.
+	sampleInterval = time.Second
+)
+
+type sample struct {
+	at    time.Time
+	bytes int64
+}
+
+// meter holds a task's progress, and derives the rate and the time left.
+type meter struct {
+	current model.MigrationProgress
+	// transfer is the last report of transferred data. A task that has ended shows it, and not its cleanup.
+	transfer model.MigrationProgress
+	samples  []sample // of the current phase, oldest first
+}
+
+func (m *meter) set(p model.MigrationProgress, now time.Time) {
+	if p.Phase != m.current.Phase || p.TransferredBytes < m.current.TransferredBytes {
+		m.samples = nil
+	}
+	m.current = p
+	if p.Round > 0 || p.TransferredBytes > 0 && p.Phase != model.PhaseDelete {
+		m.transfer = p
+	}
+	if n := len(m.samples); n == 0 || now.Sub(m.samples[n-1].at) >= sampleInterval {
+		m.samples = append(m.samples, sample{now, p.TransferredBytes})
+	}
+	for len(m.samples) > 1 && now.Sub(m.samples[1].at) >= rateWindow {
+		m.samples = m.samples[1:]
+	}
+}
+
+// running returns the progress of a running task, or nil if it has reported none. The rate falls during a stall.
+func (m *meter) running(now time.Time) *model.MigrationProgress {
+	if len(m.samples) == 0 {
+		return nil
+	}
+	p, first := m.current, m.samples[0]
+	if period := now.Sub(first.at); p.Round == 0 && period >= sampleInterval { // QEMU measures the rounds itself
+		p.BytesPerSec = int64(float64(p.TransferredBytes-first.bytes) / period.Seconds())
+		if now.Sub(m.samples[len(m.samples)-1].at) > rateWindow {
+			p.BytesPerSec = 0
+		}
+	}
+	if net := p.BytesPerSec - p.DirtyBytesPerSec; net > 0 {
+		p.SecondsLeft = int64(math.Ceil(float64(p.RemainingBytes) / float64(net)))
+	}
+	return &p
+}
+
+// final returns the progress of a task that has ended, or nil if it has transferred nothing.
+func (m *meter) final() *model.MigrationProgress {
+	if m.transfer.Phase == "" {
+		return nil
+	}
+	p := m.transfer
+	return &p
+}
+
+// Progress reports the progress of a live migration and its rounds. rounds must not be changed afterwards.
+func (t *Task) Progress(p model.MigrationProgress, rounds []model.MigrationRound) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.meter.set(p, time.Now())
+	t.rec.Rounds = rounds
+}
+
+// began receives the reports of storage.Phase.
+func (t *Task) began(phase string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.meter.current.Round == 0 { // the cleanup after a live migration must not replace its figures
+		t.phase = phase
+		t.meter.set(model.MigrationProgress{Phase: phase}, time.Now())
+	}
+}
+
+// copied receives the reports of storage.Progress.
+func (t *Task) copied(done, total int64) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	if t.meter.current.Round == 0 {
+		t.meter.set(model.MigrationProgress{
+			Phase: cmp.Or(t.phase, model.PhaseCopy), TransferredBytes: done, RemainingBytes: max(0, total-done),
+			TotalBytes: total,
+		}, time.Now())
+	}
+}
+
+// record returns the task as the API shows it.
+func (t *Task) record() model.Task {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	rec := t.rec
+	if rec.End == 0 {
+		rec.Progress = t.meter.running(time.Now())
+	}
+	return rec
+}
