@@ -1,0 +1,113 @@
+//go:build room && measure
+
+package labtest
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// sizedGuest is a VM with a large, sparse qcow2 disk on local storage.
+type sizedGuest struct {
+	*guest
+	node, other string
+	pattern     int
+}
+
+// write writes count pieces of 1 MiB through the guest's device. They are spread over the first 96 GiB.
+func (g *sizedGuest) write(count int) {
+	t := g.r.t
+	monitor := testutil.Value(g.monitor(g.r.ctx(patience), g.node))(t)
+	defer monitor.Close()
+	g.pattern++
+	for i := range count {
+		var said string
+		line := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio1/virtio-backend "write -P %d %dM 1M"`,
+			g.pattern, i*(96<<10)/count)
+		err := monitor.Execute(g.r.ctx(patience), "human-monitor-command", map[string]string{"command-line": line}, &said)
+		if err != nil || strings.Contains(said, "rror") || strings.Contains(said, "failed") {
+			t.Fatal(line, said, err)
+		}
+	}
+}
+
+func (g *sizedGuest) timed(format string, args ...any) time.Duration {
+	began := time.Now()
+	g.r.Must(g.node, fmt.Sprintf(format, args...))
+	return time.Since(began)
+}
+
+// The time of an operation follows the data on a disk, not its size.
+func TestMeasureDiskSizes(t *testing.T) {
+	const dataMiB, changedMiB, runs, ratioLimit, agentLimitMiB = 256, 32, 3, 2, 256
+	r := open(t)
+	r.ownStorage()
+	r.Shell("n1", "echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --shared")
+	var guests []*sizedGuest
+	for i, gib := range []int{100, 1024} {
+		g := &sizedGuest{guest: r.Guest(model.VMID(100 + i)), node: "n1", other: "n2"}
+		g.storage, g.diskOptions = "own", "format=qcow2,"
+		g.params = map[string]string{"boot": "order=virtio0", "virtio1": fmt.Sprintf("own:%d,format=qcow2,discard=on", gib)}
+		g.On(g.node)
+		g.write(dataMiB)
+		guests = append(guests, g)
+	}
+	backUp := func(g *sizedGuest) time.Duration { return g.timed("backup create %d --storage repo", g.id) }
+	job := func(g *sizedGuest) string { return fmt.Sprintf("%d-0", g.id) }
+	for _, op := range []struct {
+		name    string
+		prepare func(*sizedGuest)
+		run     func(*sizedGuest) time.Duration
+	}{
+		{"move", nil, func(g *sizedGuest) time.Duration {
+			const move = "vm disk move %d virtio1 --delete --format qcow2 --storage %s"
+			return (g.timed(move, g.id, "nas") + g.timed(move, g.id, "own")) / 2
+		}},
+		{"snapshot and its deletion", nil, func(g *sizedGuest) time.Duration {
+			return g.timed("vm snapshot %d one", g.id) + g.timed("vm snapshots delete %d one", g.id)
+		}},
+		{"incremental backup", func(g *sizedGuest) { backUp(g) }, func(g *sizedGuest) time.Duration {
+			g.write(changedMiB)
+			return backUp(g)
+		}},
+		{"replicated migration", func(g *sizedGuest) {
+			r.Must(g.node, fmt.Sprintf("replication add %d --schedule %s --to %s", g.id, notSoon(), g.other))
+			r.SyncedAfter(job(g), 0)
+		}, func(g *sizedGuest) time.Duration {
+			r.SyncNow(g.node, job(g))
+			g.write(changedMiB)
+			took := g.timed("vm migrate %d --online --to %s", g.id, g.other)
+			g.node, g.other = g.other, g.node
+			r.TurnedTo(job(g), g.node, g.other)
+			return took
+		}},
+	} {
+		for _, g := range guests {
+			if op.prepare != nil {
+				op.prepare(g)
+			}
+		}
+		var small, large []time.Duration
+		for range runs {
+			small, large = append(small, op.run(guests[0])), append(large, op.run(guests[1]))
+		}
+		ratio := float64(slices.Min(large)) / float64(slices.Min(small))
+		t.Logf("%s: 100 GiB %v, 1 TiB %v, ratio %.2f", op.name,
+			slices.Min(small).Round(time.Millisecond), slices.Min(large).Round(time.Millisecond), ratio)
+		if ratio > ratioLimit {
+			t.Errorf("%s: the ratio exceeds %d", op.name, ratioLimit)
+		}
+	}
+	for _, node := range r.names {
+		mib := int(r.agentCounters(node, "status", "VmHWM:")[0] / 1024)
+		if t.Logf("peak memory of the agent on %s: %d MiB", node, mib); mib >= agentLimitMiB {
+			t.Errorf("the agent on %s exceeds %d MiB", node, agentLimitMiB)
+		}
+	}
+}
