@@ -107,6 +107,9 @@ func (m Monitor) copyAndStart(ctx context.Context, j Mirror) error {
 
 // startHeld starts a full mirror that records all writes, and leaves the job paused.
 func (m Monitor) startHeld(ctx context.Context, j Mirror) error {
+	if started, err := m.startSparse(ctx, j); started || err != nil {
+		return err
+	}
 	err := m.Reopen(ctx, j.target("ignore", "off"))
 	switch {
 	case err != nil:
