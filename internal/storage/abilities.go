@@ -104,6 +104,13 @@ type Sender interface {
 	Receive(ctx context.Context, a Allocation, from io.Reader) (Volume, error)
 }
 
+// PartRemover is a Driver that keeps the incomplete images of each guest apart, and would otherwise remove what a crash
+// has left only when that guest gets another volume.
+type PartRemover interface {
+	// RemoveParts deletes the incomplete images of a guest, so that any copy to them fails. It touches no volume.
+	RemoveParts(ctx context.Context, id model.VMID) error
+}
+
 // Probed is a Driver whose storage is tried by a process of its own, all the time: whoever looks after this node's health has one for each storage.
 type Probed interface {
 	// Place names the storage for the function Probe of the driver's package, "zfs:tank" for example.

@@ -57,9 +57,17 @@ func NotRun(err error) bool {
 const drain = 10 * time.Second
 
 // Run runs a program to its end, in English. When ctx ends, it and all that it started are killed, and the error is that of ctx. One that ended badly gives a
-// *ToolError, one that is not installed exec.ErrNotFound.
+// *ToolError, one that is not installed exec.ErrNotFound. The program's I/O counts as progress; see [WatchProcess].
 func Run(ctx context.Context, in io.Reader, out io.Writer, argv ...string) error {
 	return run(ctx, (*exec.Cmd).Start, nil, in, out, argv)
+}
+
+// RunReporting is Run for a program that prints its progress to its standard error, of which progress gets a copy.
+func RunReporting(ctx context.Context, progress io.Writer, argv ...string) error {
+	return run(ctx, func(c *exec.Cmd) error {
+		c.Stderr = io.MultiWriter(c.Stderr, progress)
+		return c.Start()
+	}, nil, nil, nil, argv)
 }
 
 // Convert runs `qemu-img convert` with options, from src to what QEMU calls the target. Of this node's files it can open src.Files and the target's, or what
@@ -69,6 +77,7 @@ func Convert(ctx context.Context, out io.Writer, src Source, target string, file
 	if limit := Bandwidth(ctx); limit > 0 {
 		command = append(command, "-r", strconv.FormatInt(limit, 10))
 	}
+	defer watchDevice(ctx, target)()
 	return src.run(ctx, out, files, slices.Concat(command, options, src.Reading(), []string{target})...)
 }
 
@@ -107,7 +116,9 @@ func run(ctx context.Context, start func(*exec.Cmd) error, user *syscall.Credent
 	cmd.WaitDelay = drain
 	err := start(cmd)
 	if err == nil {
+		stop := WatchProcess(ctx, cmd.Process.Pid)
 		err = cmd.Wait()
+		stop()
 	}
 	var ended *exec.ExitError
 	switch {

@@ -3,6 +3,8 @@ package storage
 import (
 	"bytes"
 	"context"
+	"errors"
+	"fmt"
 	"io"
 	"strconv"
 	"sync/atomic"
@@ -69,7 +71,8 @@ func WhileAdvancing(ctx context.Context, timeout time.Duration) (below context.C
 	above := ctx
 	ctx, end := context.WithCancelCause(ctx)
 	stall := time.AfterFunc(timeout, func() {
-		end(model.Errorf(model.ErrUnavailable, "the copy made no progress for %s: check the source and target storage", timeout))
+		end(model.Errorf(model.ErrUnavailable, "the operation made no progress for %s: check the storages that it uses",
+			timeout))
 	})
 	ctx = WithAdvances(ctx, func() { stall.Reset(timeout) })
 	var last atomic.Int64
@@ -83,6 +86,17 @@ func WhileAdvancing(ctx context.Context, timeout time.Duration) (below context.C
 		stall.Stop()
 		end(nil)
 	}
+}
+
+// UntilStalled runs f under [WhileAdvancing] with the usual timeout. If f fails because of a stall, the error says so.
+func UntilStalled(ctx context.Context, f func(context.Context) error) error {
+	below, cancel := WhileAdvancing(ctx, StallTimeout)
+	defer cancel()
+	err := f(below)
+	if stall := context.Cause(below); err != nil && stall != nil && ctx.Err() == nil && !errors.Is(err, stall) {
+		return fmt.Errorf("%w (%w)", stall, err)
+	}
+	return err
 }
 
 // ConvertProgress is for `qemu-img convert` of an image with that many bytes: an option, and where its output goes.

@@ -17,6 +17,14 @@ type Header struct {
 	DataElsewhere bool   // the data is in another file, which it names
 }
 
+// The limits, in bytes, of QEMU's caches for the tables of a qcow2 image. They hold the tables of 2 TiB of allocated
+// clusters. Creating or deleting a snapshot visits all of those, and with QEMU's default limits it rereads, rewrites and
+// flushes them many times. QEMU fills the caches on demand, and frees what has been unused for ten minutes.
+const (
+	L2CacheSize       = 256 << 20
+	RefcountCacheSize = 64 << 20
+)
+
 // headerSize is how much of an image is read. QEMU puts all that it has to say before its tables within a KiB, and then the name, which has 1023 bytes at most.
 const headerSize = 4096
 

@@ -125,7 +125,7 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part 
 	if err := fill(part); err != nil {
 		return v, err
 	}
-	if err := syncFile(part); err != nil {
+	if err := storage.SyncFile(ctx, part); err != nil {
 		return v, d.translate("create volume", err)
 	}
 	path, err := d.publish(ctx, a, dir, part)
@@ -178,6 +178,9 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 			continue
 		}
 		path := filepath.Join(dir, fmt.Sprintf("vm-%s-%s.%s", a.VMID, disk, a.Format))
+		if err := storage.Naming(ctx, d.cfg.Name+":"+a.VMID.String()+"/"+filepath.Base(path)); err != nil {
+			return "", err
+		}
 		err := linkNew(part, path)
 		if errors.Is(err, fs.ErrExist) {
 			continue
@@ -216,6 +219,24 @@ func removeOldParts(dir string) {
 			_ = os.Remove(filepath.Join(dir, e.Name())) // another node may be faster
 		}
 	}
+}
+
+// RemoveParts implements storage.PartRemover.
+func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
+	return d.change(ctx, "RemoveParts", func() error {
+		dir := filepath.Join(d.images(), id.String())
+		entries, err := os.ReadDir(dir)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		for _, e := range entries {
+			if strings.HasPrefix(e.Name(), partPrefix) {
+				err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
+			}
+		}
+		_ = os.Remove(dir) // succeeds if it is empty
+		return d.translate("delete partial copies", err)
+	})
 }
 
 // translate turns an error of the file system into one of the storage's; nil stays nil.

@@ -190,7 +190,7 @@ func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
 	path, v, _ := d.split(volid)
 	return d.change(ctx, "Snapshot", func() error {
 		if v.Format == storage.QCOW2 {
-			return d.qemuImg(ctx, "snapshot", "-q", "-c", name, path)
+			return d.changeSnapshot(ctx, "-c", name, path)
 		}
 		return d.translate("create snapshot", share(path, snapFile(path, name)))
 	})
@@ -212,7 +212,7 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 			return d.dropMark(ctx, volid, r, v.Format, name)
 		}
 		if v.Format == storage.QCOW2 {
-			return d.qemuImg(ctx, "snapshot", "-q", "-d", name, path)
+			return d.changeSnapshot(ctx, "-d", name, path)
 		}
 		if err := os.Remove(snapFile(path, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return d.volumeError(volid, err)
@@ -233,7 +233,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 	path, v, _ := d.split(volid)
 	return d.change(ctx, "Rollback", func() error {
 		if v.Format == storage.QCOW2 {
-			return d.qemuImg(ctx, "snapshot", "-q", "-a", name, path)
+			return d.changeSnapshot(ctx, "-a", name, path)
 		}
 		f, err := d.lock(volid, path)
 		if err != nil {
@@ -242,6 +242,18 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 		defer f.Close()
 		return d.translate("roll back", share(snapFile(path, name), path))
 	})
+}
+
+// changeSnapshot runs `qemu-img snapshot` with an option that creates, deletes or applies one.
+func (d *Driver) changeSnapshot(ctx context.Context, option, name, path string) error {
+	image, err := json.Marshal(map[string]any{
+		"driver": "qcow2", "file": map[string]string{"driver": "file", "filename": path},
+		"l2-cache-size": storage.L2CacheSize, "refcount-cache-size": storage.RefcountCacheSize,
+	})
+	if err != nil {
+		return err
+	}
+	return d.qemuImg(ctx, "snapshot", "-q", option, name, "json:"+string(image))
 }
 
 // change runs f after the storage was seen to be there.

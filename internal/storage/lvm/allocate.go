@@ -148,6 +148,9 @@ func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g grou
 		if g.taken(name) {
 			continue
 		}
+		if err := storage.Naming(ctx, d.id(name)); err != nil {
+			return "", err
+		}
 		if err := try(g, name); !errors.Is(err, storage.ErrExists) {
 			return name, err
 		}

@@ -9,22 +9,17 @@ import (
 	"os/exec"
 	"strings"
 	"syscall"
-	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )
 
-// patience is how long a command of LVM may take that changes something. It is not stopped before, whoever still waits for it: one that is killed may leave
-// devices that stand still.
-const patience = 90 * time.Second
-
-// lvm runs a command that changes something.
+// lvm runs a command that changes something. It is not killed when ctx ends, because that could leave devices suspended.
 func (d *Driver) lvm(ctx context.Context, args ...string) error {
 	if ctx.Err() != nil {
 		return d.translate(ctx.Err())
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), patience)
+	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	return d.translate(storage.Run(ctx, nil, nil, args...))
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -39,6 +40,14 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 		return err
 	}
 	return d.files.Delete(ctx, volid)
+}
+
+// RemoveParts implements storage.PartRemover.
+func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
+	if err := d.Activate(ctx); err != nil {
+		return err
+	}
+	return d.files.RemoveParts(ctx, id)
 }
 
 // Capacity implements storage.Driver.

@@ -158,6 +158,24 @@ func begin(ctx context.Context, f *nfs3.FS, part string) error {
 	return nil
 }
 
+// RemoveParts implements storage.PartRemover.
+func (d *Direct) RemoveParts(ctx context.Context, id model.VMID) error {
+	dir := on(guestDir(id))
+	return d.with(ctx, func(f *nfs3.FS) error {
+		files, err := f.ReadDir(ctx, dir)
+		if errors.Is(err, fs.ErrNotExist) {
+			return nil
+		}
+		for _, i := range files {
+			if strings.HasPrefix(i.Name, partPrefix) {
+				err = errors.Join(err, f.Remove(ctx, path.Join(dir, i.Name)))
+			}
+		}
+		_ = f.Rmdir(ctx, dir) // succeeds if it is empty
+		return d.explain("", err)
+	})
+}
+
 func makeAll(ctx context.Context, f *nfs3.FS, dir string) error {
 	err := f.Mkdir(ctx, dir, 0o755)
 	if errors.Is(err, fs.ErrNotExist) && dir != "/" {
@@ -226,6 +244,9 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 			continue
 		}
 		to := path.Join(dir, "vm"+disk+"."+string(a.Format))
+		if err := storage.Naming(ctx, d.cfg.Name+":"+a.VMID.String()+"/"+path.Base(to)); err != nil {
+			return "", err
+		}
 		if err := f.Link(ctx, on(part), on(to)); !errors.Is(err, fs.ErrExist) {
 			return to, d.explain("", err)
 		}

@@ -150,6 +150,9 @@ func (d *Driver) take(ctx context.Context, a storage.Allocation, try func(name s
 		if slices.Contains(taken, "vm"+disk) || slices.Contains(taken, "base"+disk) {
 			continue
 		}
+		if err := storage.Naming(ctx, d.cfg.Name+":vm"+disk); err != nil {
+			return "", err
+		}
 		if err := try("vm" + disk); !errors.Is(err, storage.ErrExists) {
 			return "vm" + disk, err
 		}

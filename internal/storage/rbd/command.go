@@ -126,11 +126,6 @@ func (d *Driver) change(ctx context.Context, volid string, args ...string) error
 	return d.volumeError(volid, err)
 }
 
-// work is change for what takes as long as the image's data needs.
-func (d *Driver) work(ctx context.Context, volid string, args ...string) error {
-	return d.volumeError(volid, run(ctx, nil, nil, d.argv(args...)...))
-}
-
 // info describes an image. ErrNotFound.
 func (d *Driver) info(ctx context.Context, name string) (listed, error) {
 	var x struct {

@@ -247,52 +247,6 @@ func (d *Driver) unshared(ctx context.Context, volid, disk string) error {
 	return nil
 }
 
-// Delete removes an image with its snapshots. What ctx leaves no time for, Ceph's manager does: the volume is gone all the same, and its room comes back later.
-func (d *Driver) Delete(ctx context.Context, volid string) error {
-	disk, err := d.split(volid)
-	if err != nil {
-		return err
-	}
-	err = d.CheckUnused(ctx, volid)
-	if errors.Is(err, storage.ErrNotFound) { // gone, or cut short while it was removed: nobody can open it then, but rbd removes the rest
-		return d.work(ctx, volid, "rm", "--no-progress", d.image(disk, "").spec())
-	} else if err != nil {
-		return err
-	}
-	x, err := d.info(ctx, disk)
-	if err != nil {
-		return err
-	}
-	snaps, err := d.snapshots(ctx, disk)
-	if err != nil {
-		return err
-	}
-	for _, s := range snaps {
-		if !s.Protected {
-			continue
-		}
-		if err := d.change(ctx, volid, "snap", "unprotect", d.image(disk, s.Name).spec()); err != nil {
-			return err
-		}
-	}
-	if len(snaps) > 0 {
-		if err := d.work(ctx, volid, "snap", "purge", "--no-progress", d.image(disk, "").spec()); err != nil {
-			return err
-		}
-	}
-	err = d.work(ctx, volid, "rm", "--no-progress", d.image(disk, "").spec())
-	if err != nil && ctx.Err() != nil && d.order(context.WithoutCancel(ctx), handing, d.image(x.ID, ""), "trash", "remove") == nil {
-		return nil
-	}
-	if err == nil {
-		d.removeGuestKeys(ctx, x.ID)
-	}
-	return err
-}
-
-// handing is how long Ceph's manager has to take a removal over. One that it does not take can only be repeated from its beginning.
-const handing = 20 * time.Second
-
 // reading waits until no other copy of an image is made: QEMU watches also what it only reads, as if it wrote.
 func (d *Driver) reading(ctx context.Context, of image) (done func(), err error) {
 	done, err = d.cfg.Turns.Take(ctx, of.file())

@@ -71,7 +71,7 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 		return err
 	}
 	disk, _ := d.split(volid)
-	err = d.change(ctx, volid, "snap", "rm", "--no-progress", d.image(disk, name).spec())
+	err = d.work(ctx, volid, 0, "snap", "rm", d.image(disk, name).spec())
 	if hasCode(err, enoent) { // somebody was faster
 		return nil
 	}
@@ -80,18 +80,22 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 
 // Rollback implements storage.Snapshotter. It copies every object that differs, so it takes as long as that.
 func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
-	have, err := d.Snapshots(ctx, volid)
+	disk, err := d.split(volid)
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil {
 		return err
 	}
-	if !slices.Contains(have, name) {
+	have, err := d.snapshots(ctx, disk)
+	if err != nil {
+		return err
+	}
+	at := slices.IndexFunc(have, func(s snapshot) bool { return s.Name == name })
+	if at < 0 {
 		return noSnapshot(volid, name)
 	}
-	disk, _ := d.split(volid)
 	if err := d.unused(ctx, d.image(disk, "")); err != nil { // rbd would do it all the same
 		return err
 	}
-	return d.work(ctx, volid, "snap", "rollback", "--no-progress", d.image(disk, name).spec())
+	return d.work(ctx, volid, have[at].Size, "snap", "rollback", d.image(disk, name).spec())
 }
 
 func noSnapshot(volid, name string) error {
@@ -121,5 +125,5 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 	if err := d.fits(ctx, min(size-x.Size, storage.ThinNeed(size))); err != nil || open || size == x.Size {
 		return err
 	}
-	return d.change(ctx, volid, "resize", "--no-progress", "--size", inBytes(size), d.image(disk, "").spec())
+	return d.work(ctx, volid, 0, "resize", "--size", inBytes(size), d.image(disk, "").spec())
 }

@@ -77,6 +77,8 @@ func Run(t *testing.T, s Setup) {
 	}{
 		{"AVolumeIsListedAndFoundAndGoneAfterDelete", lifecycle},
 		{"AnAllocationWithoutANameTakesTheNextFreeNumber", numbering},
+		{"AChosenNameIsAnnouncedBeforeItsVolumeExists", naming},
+		{"RemovingPartsKeepsVolumesAndFailsACopy", removingParts},
 		{"ANameThatIsTakenIsRefused", taken},
 		{"BadAllocationsAreInvalid", badAllocations},
 		{"StrangeVolumeNamesAreInvalid", strangeNames},

@@ -86,7 +86,11 @@ func (d *Driver) fill(ctx context.Context, name string, src storage.Source) erro
 	}
 	defer f.Close()
 	option, progress := storage.ConvertProgress(ctx, src.Size)
-	return d.translate(storage.Convert(ctx, progress, src, path, []string{path}, option, "-n", "--target-is-zero", "-O", "raw"))
+	err = storage.Convert(ctx, progress, src, path, []string{path}, option, "-n", "--target-is-zero", "-O", "raw")
+	if err == nil {
+		err = storage.SyncFile(ctx, path)
+	}
+	return d.translate(err)
 }
 
 func (d *Driver) create(ctx context.Context, name string, size int64) error {
@@ -183,6 +187,9 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 		disk := fmt.Sprintf("%s-disk-%d", a.VMID, n)
 		if taken[disk] {
 			continue
+		}
+		if err := storage.Naming(ctx, d.cfg.Name+":vm-"+disk); err != nil {
+			return "", err
 		}
 		if err := d.rename(ctx, part, "vm-"+disk); !errors.Is(err, storage.ErrExists) {
 			return "vm-" + disk, err

@@ -19,6 +19,9 @@ type runner func(ctx context.Context, in io.Reader, out io.Writer, argv ...strin
 func (d *Driver) zfs(ctx context.Context, args ...string) (string, error) {
 	var out bytes.Buffer
 	err := d.command(ctx, nil, &out, args...)
+	if err == nil && args[0] == "destroy" { // one of many, perhaps
+		storage.Advanced(ctx)
+	}
 	return out.String(), d.translate(err)
 }
 

@@ -14,7 +14,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -90,9 +89,6 @@ func (d *Driver) Formats() []storage.Format { return []storage.Format{storage.Ra
 // Pill implements storage.Driver; no other node could write it.
 func (d *Driver) Pill(string) string { return "" }
 
-// patience is how long what must not be cut short may take. A rollback was seen to take 20 s on a busy node.
-const patience = 90 * time.Second
-
 // within is storage.Within for a pool that may hang.
 func within[T any](ctx context.Context, d *Driver, f func() (T, error)) (T, error) {
 	return ask(ctx, d, nil, "", f)
@@ -117,7 +113,7 @@ func (d *Driver) change(ctx context.Context, f func() error) error {
 
 // lasting is the context of what must be known to have happened or not, whoever still waits for it.
 func lasting(ctx context.Context) (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(ctx), patience)
+	return storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 }
 
 // Capacity implements storage.Driver. What snapshots and reservations take is used.

@@ -1,0 +1,96 @@
+package storage
+
+import (
+	"context"
+	"os"
+	"strings"
+	"syscall"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// This file finds progress in work that reports none: silent programs, and the kernel's writeback.
+
+const (
+	// activityInterval is the time between two readings of a counter.
+	activityInterval = time.Second
+	// leastActivity is how many bytes count as progress within one interval. It is more than the keepalives and retries
+	// of a client that waits for its server, and a quarter of one qcow2 cluster.
+	leastActivity = 16 << 10
+	// syncStep is how much [SyncFile] writes back between two reports.
+	syncStep = 64 << 20
+)
+
+// WatchProcess calls [Advanced] while a process transfers data, until stop is called. One that waits, polls or only
+// computes does not advance.
+func WatchProcess(ctx context.Context, pid int) (stop func()) {
+	return watch(ctx, func() (int64, error) { return sys.ProcessIO(pid) })
+}
+
+// watchDevice is WatchProcess for the writes to path, if that is a block device. It sees what the kernel does for a
+// process: zeroing, and the writeback when the device is closed.
+func watchDevice(ctx context.Context, path string) (stop func()) {
+	if !strings.HasPrefix(path, "/dev/") { // any other file system may hang
+		return func() {}
+	}
+	return watch(ctx, func() (int64, error) {
+		var st syscall.Stat_t
+		if err := syscall.Stat(path, &st); err != nil {
+			return 0, err
+		}
+		return sys.DeviceWrites(st.Rdev)
+	})
+}
+
+func watch(ctx context.Context, counter func() (int64, error)) (stop func()) {
+	if ctx.Value(advancedKey{}) == nil {
+		return func() {}
+	}
+	stopped, ended := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(ended)
+		tick := time.NewTicker(activityInterval)
+		defer tick.Stop()
+		for last := int64(0); ; {
+			select {
+			case <-stopped:
+				return
+			case <-tick.C:
+			}
+			if now, err := counter(); err == nil {
+				if now-last >= leastActivity {
+					Advanced(ctx)
+				}
+				last = now
+			}
+		}
+	}()
+	return func() { close(stopped); <-ended }
+}
+
+// SyncFile makes the content of a file or a block device durable, and calls [Advanced] meanwhile: the page cache can
+// hold many minutes of writes. It blocks while the storage hangs; see [Within].
+func SyncFile(ctx context.Context, path string) error {
+	f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	size, err := f.Seek(0, unix.SEEK_END)
+	if err != nil {
+		return err
+	}
+	for at := int64(0); at < size; at += syncStep {
+		if ctx.Err() != nil {
+			return context.Cause(ctx)
+		}
+		if err := unix.SyncFileRange(int(f.Fd()), at, syncStep, unix.SYNC_FILE_RANGE_WRITE_AND_WAIT); err != nil {
+			return &os.PathError{Op: "sync", Path: path, Err: err}
+		}
+		Advanced(ctx)
+	}
+	return f.Sync()
+}

@@ -1,0 +1,21 @@
+package storage
+
+import "context"
+
+type namingKey struct{}
+
+// WithNaming has the drivers below ctx call record with the ID that they have chosen for a new volume, before the volume
+// exists under it. A caller that stores the ID can thus find the volume after a crash. If another volume takes the name
+// first, record is called again with the next one. The ID of a linked clone lacks the prefix of its base.
+func WithNaming(ctx context.Context, record func(volid string) error) context.Context {
+	return context.WithValue(ctx, namingKey{}, record)
+}
+
+// Naming is the driver's side of [WithNaming], for a name that it has just seen to be free. After an error, the driver
+// creates no volume.
+func Naming(ctx context.Context, volid string) error {
+	if record, ok := ctx.Value(namingKey{}).(func(string) error); ok {
+		return record(volid)
+	}
+	return nil
+}
