@@ -123,6 +123,9 @@ func (p *Process) Spec() Spec {
 // PID is the process ID of LXC's monitor, which stays the same when the container reboots.
 func (p *Process) PID() int { return p.state.Monitor.PID }
 
+// DaemonPID is the process ID of the storage daemon.
+func (p *Process) DaemonPID() int { return p.state.Daemon.PID }
+
 // Started is the time of the start.
 func (p *Process) Started() time.Time { return p.state.Started }
 

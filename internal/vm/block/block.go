@@ -37,7 +37,7 @@ type Monitor struct{ qemu Executor }
 func Of(qemu Executor) Monitor { return Monitor{qemu} }
 
 func (m Monitor) do(ctx context.Context, command string, args, out any) error {
-	ctx, cancel := context.WithTimeout(ctx, commandTimeout)
+	ctx, cancel := qmp.CommandContext(ctx, commandTimeout)
 	defer cancel()
 	return m.qemu.Execute(ctx, command, args, out)
 }

@@ -240,6 +240,10 @@ func nodes(d Disk) []Part {
 	top := Argument{
 		{"driver", string(cmp.Or(d.Format, storage.Raw))}, {"node-name", d.Node()}, {"file", file.text("node-name")},
 	}
+	if d.Format == storage.QCOW2 && !d.ReadOnly && !d.CDROM {
+		top = append(top, Option{"l2-cache-size", int64(storage.L2CacheSize)},
+			Option{"refcount-cache-size", int64(storage.RefcountCacheSize)})
+	}
 	parts := []Part{{KindNode, file}}
 	if d.Bytes > 0 && d.Format == storage.QCOW2 { // which has no size but its own
 		top[1].Value = d.node("format")

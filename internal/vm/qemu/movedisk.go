@@ -78,7 +78,7 @@ func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 	if err != nil {
 		return err
 	}
-	return block.Of(conn).StartMirrors(ctx, block.Mirror{ // p.Execute allows too little time for a flush
+	return block.Of(conn).StartMirrors(ctx, block.Mirror{
 		ID: moveJob(to), Source: from.Node(), Target: topNode(begun), Version: conn.Version(),
 		Bandwidth: storage.Bandwidth(ctx), Switch: true, HidesBase: from.HidesBase(),
 		Paused: func(f func() error) error {

@@ -237,10 +237,10 @@ func (p *Process) current() *qmp.Conn {
 	return p.conn
 }
 
-// Execute runs one QMP command within three seconds, or ctx's shorter deadline.
+// Execute runs one QMP command within three seconds, or ctx's shorter deadline; see also qmp.WithCommandTimeout.
 // Errors: model.ErrUnavailable if QEMU does not answer, model.ErrNotFound if it has ended, *qmp.Error if it refuses.
 func (p *Process) Execute(ctx context.Context, command string, args, out any) error {
-	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
+	ctx, cancel := qmp.CommandContext(ctx, qmpTimeout)
 	defer cancel()
 	conn, err := p.QMP(ctx)
 	if err != nil {
