@@ -134,7 +134,19 @@ func (g *Service) settle(ctx context.Context, id model.VMID) error {
 		return nil //nolint:nilerr // somebody works on it
 	}
 	defer unlock()
-	return g.Disks.Settle(ctx, id, func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
+	logf := func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
+	if names, err := g.storageNames(); err == nil {
+		g.Disks.RemovePartialCopies(ctx, id, names, logf)
+	}
+	return g.Disks.Settle(ctx, id, logf)
+}
+
+func (g *Service) storageNames() (names []string, err error) {
+	set, err := g.Storages.Cached()
+	for _, s := range set.All {
+		names = append(names, s.ID)
+	}
+	return names, err
 }
 
 // begin starts a task on a guest after check has found nothing against it.
@@ -479,13 +491,9 @@ func (g *Service) Rescan(ctx context.Context, id model.VMID, dryRun bool) ([]str
 		return nil, err
 	}
 	defer unlock()
-	set, err := g.Storages.Cached()
+	names, err := g.storageNames()
 	if err != nil {
 		return nil, err
-	}
-	var names []string
-	for _, s := range set.All {
-		names = append(names, s.ID)
 	}
 	scanner := *g.Disks
 	if dryRun {

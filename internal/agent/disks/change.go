@@ -125,9 +125,9 @@ func (s *Service) Resize(ctx context.Context, id model.VMID, key string, want Si
 		return err
 	}
 	if conf.Kind() == model.CT {
-		err = s.growContainer(ctx, id, h, volume, storage.RoundUp(size, sizeUnit))
+		err = s.growContainer(ctx, id, h, volume, storage.RoundUp(size, sizeUnit), logf)
 	} else {
-		err = s.grow(ctx, vmOf(h), volume, storage.RoundUp(size, sizeUnit))
+		err = s.grow(ctx, vmOf(h), volume, storage.RoundUp(size, sizeUnit), logf)
 	}
 	if err != nil {
 		return err
@@ -160,7 +160,7 @@ func editWaiting(conf *pveconf.Guest, volume string, f func(next *pveconf.Guest,
 }
 
 // grow makes a volume larger, of which the guest's process p hears, if there is one that has it.
-func (s *Service) grow(ctx context.Context, p Process, volume string, size int64) error {
+func (s *Service) grow(ctx context.Context, p Process, volume string, size int64, logf Logf) error {
 	node := ""
 	if p != nil {
 		if (machine{p}).cut(volume) {
@@ -169,13 +169,20 @@ func (s *Service) grow(ctx context.Context, p Process, volume string, size int64
 		}
 		node = machine{p}.nodeOf(volume)
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, snapTimeout)
-	defer cancel()
-	err := on(s, volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, node != "") })
-	if err != nil || node == "" {
+	if err := s.growVolume(ctx, volume, size, node != ""); err != nil || node == "" {
 		return err
 	}
-	return machine{p}.do(ctx, "block_resize", map[string]any{"node-name": node, "size": size}, nil)
+	return uninterrupted(ctx, "the resize", logf, func(ctx context.Context) error {
+		return doLong(ctx, machine{p}, "block_resize", map[string]any{"node-name": node, "size": size})
+	})
+}
+
+// growVolume is the storage's part of a resize.
+func (s *Service) growVolume(ctx context.Context, volume string, size int64, open bool) error {
+	storage.Phase(ctx, model.PhaseAllocate)
+	return storage.UntilStalled(ctx, func(ctx context.Context) error {
+		return on(s, volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, open) })
+	})
 }
 
 // setOption changes one option of a disk's value.
@@ -300,7 +307,7 @@ func (s *Service) Template(ctx context.Context, id model.VMID, only string, logf
 }
 
 func (s *Service) makeBase(ctx context.Context, id model.VMID, d disk, logf Logf) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
+	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	var base storage.Volume
 	err := on(s, d.volume, "be converted to base volumes", func(c storage.Cloner) (err error) {

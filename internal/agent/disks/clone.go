@@ -200,6 +200,9 @@ func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf
 		err = s.resetIdentity(ctx, r.NewID)
 	}
 	if err == nil {
+		err = s.awaitQuorum(ctx, r.NewID)
+	}
+	if err == nil {
 		err = s.unlock(ctx, r.NewID, "finish the clone", func(conf *pveconf.Guest) error { conf.Delete("snapstate"); return nil })
 	}
 	if err != nil {
@@ -221,10 +224,12 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 		}
 		from = snap.Config
 	}
+	ctx = storage.WithNaming(ctx, s.reserveName(ctx, r.NewID))
 	note := func(d disk, v storage.Volume) error {
 		logf("%s: created %s as a clone of %s", d.key, v.ID, d.volume)
 		value, _ := from.Get(d.key)
 		err := s.Files.Edit(ctx, r.NewID, "record a cloned disk", func(conf *pveconf.Guest) error {
+			dropReservation(conf)
 			if err := conf.Set(d.key, value); err != nil {
 				return err
 			}
@@ -252,13 +257,38 @@ func (s *Service) cloneDisks(ctx context.Context, id model.VMID, p Process, r Cl
 	return s.copyLive(ctx, live, liveCopy{CloneRequest: r, from: from, process: p, note: note, logf: logf})
 }
 
+// reserveName records each new volume of a clone as an unused disk before it exists, so that removeClone finds it after
+// a crash. A volume that an earlier guest with this ID has left is never recorded, because its name is taken.
+func (s *Service) reserveName(ctx context.Context, clone model.VMID) func(volume string) error {
+	return func(volume string) error {
+		if owner, _ := pveconf.OwnerOf(volume); owner != clone { // a scratch volume of the source
+			return nil
+		}
+		if err := s.awaitQuorum(ctx, clone); err != nil {
+			return err
+		}
+		return s.Files.Edit(ctx, clone, "reserve the name of a cloned disk", func(conf *pveconf.Guest) error {
+			dropReservation(conf)
+			return conf.AddUnused(volume)
+		})
+	}
+}
+
+// dropReservation undoes reserveName. An incomplete clone has no other unused disks.
+func dropReservation(conf *pveconf.Guest) {
+	for _, u := range conf.Unused() {
+		conf.Delete(u.Key)
+	}
+}
+
 func (s *Service) cloneDisk(ctx context.Context, d cloned, r CloneRequest, logf Logf) (v storage.Volume, err error) {
 	a := storage.Allocation{VMID: r.NewID}
 	if pveconf.IsMountKey(d.key) {
 		a.Content = storage.RootDir // the driver may not know the new guest yet
 	}
 	if d.linked {
-		ctx, cancel := context.WithTimeout(ctx, quick)
+		storage.Phase(ctx, model.PhaseAllocate)
+		ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 		defer cancel()
 		err = on(s, d.volume, "have linked clones", func(c storage.Cloner) error {
 			v, err = c.Clone(ctx, d.volume, a)
@@ -281,11 +311,17 @@ func leastSize(key string) int64 {
 // copyVolume copies a volume that nobody writes, or a snapshot, to a storage, "" for its own. a.Format "" is the volume's.
 // a.Size is a minimum.
 func (s *Service) copyVolume(ctx context.Context, volume, snapshot, to string, a storage.Allocation) (v storage.Volume, err error) {
-	ctx, cancel := storage.WhileAdvancing(ctx, copyPatience)
-	defer cancel()
-	if to == "" {
-		to = storageOf(volume)
-	}
+	storage.Phase(ctx, model.PhaseCopy)
+	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
+		v, err = s.copyTo(ctx, volume, snapshot, cmp.Or(to, storageOf(volume)), a)
+		return err
+	})
+	return v, err
+}
+
+func (s *Service) copyTo(
+	ctx context.Context, volume, snapshot, to string, a storage.Allocation,
+) (v storage.Volume, err error) {
 	err = on(s, volume, "be copied", func(from storage.Copier) error {
 		src, release, err := from.Source(ctx, volume, snapshot)
 		if err != nil {
@@ -306,15 +342,39 @@ func (s *Service) copyVolume(ctx context.Context, volume, snapshot, to string, a
 	return v, err
 }
 
+// RemovePartialCopies deletes what an interrupted clone was writing on any of the storages, which is no volume yet. It
+// does nothing for any other guest. The caller holds the guest's lock, and calls Settle afterwards.
+func (s *Service) RemovePartialCopies(ctx context.Context, id model.VMID, storages []string, logf Logf) {
+	if conf, err := s.Files.Read(ctx, id); err != nil || !halfCloned(conf) {
+		return
+	}
+	for _, name := range storages {
+		drv, _ := s.Storage(name) // nil if this node does not have it
+		if remover, ok := drv.(storage.PartRemover); ok {
+			limited, cancel := context.WithTimeout(ctx, quick)
+			if err := remover.RemoveParts(limited, id); err != nil {
+				logf("WARN: cannot delete partial copies on storage %s: %v", name, err)
+			}
+			cancel()
+		}
+	}
+}
+
 // removeClone deletes a guest whose clone was not finished, with the volumes that its file names. It may be called again.
 func (s *Service) removeClone(ctx context.Context, id model.VMID, logf Logf) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
+	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return err
 	}
-	for _, d := range disksOf(conf) {
+	all := disksOf(conf)
+	for _, u := range conf.Unused() {
+		if owner, _ := pveconf.OwnerOf(u.Value); owner == id && s.UserOf(u.Value, id) == "" {
+			all = append(all, disk{u.Key, u.Value})
+		}
+	}
+	for _, d := range all {
 		logf("deleting volume %s", d.volume)
 		if err := s.delete(ctx, d.volume); err != nil {
 			return err

@@ -27,6 +27,8 @@ type Containers interface {
 type Container interface {
 	// PID identifies this run of the container.
 	PID() int
+	// DaemonPID is the process of its storage daemon.
+	DaemonPID() int
 	// SocketDir is a private directory of its storage daemon.
 	SocketDir() string
 	// Execute runs a QMP command in its storage daemon.
@@ -59,6 +61,8 @@ type container struct{ Container }
 func (c container) do(ctx context.Context, command string, args, out any) error {
 	return c.Execute(ctx, command, args, out)
 }
+
+func (c container) pid() int { return c.DaemonPID() }
 
 func (c container) served(volume string) (ServedVolume, bool) {
 	for _, v := range c.Volumes() {
@@ -123,7 +127,7 @@ func (s *Service) checkReadOnlyMounts(id model.VMID, by map[string]storage.Maker
 }
 
 // growContainer enlarges a container's volume and its file system. h is nil if the container is stopped.
-func (s *Service) growContainer(ctx context.Context, id model.VMID, h holder, volume string, size int64) error {
+func (s *Service) growContainer(ctx context.Context, id model.VMID, h holder, volume string, size int64, logf Logf) error {
 	var served ServedVolume
 	var open bool
 	c, running := h.(container)
@@ -134,16 +138,20 @@ func (s *Service) growContainer(ctx context.Context, id model.VMID, h holder, vo
 		return model.Errorf(model.ErrBusy, "%s is mounted read-only and cannot be resized while CT %s is running; "+
 			"stop it first", served.Key, id)
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, snapTimeout)
-	defer cancel()
-	err := on(s, volume, "grow", func(r storage.Resizer) error { return r.Resize(ctx, volume, size, open) })
+	err := s.growVolume(ctx, volume, size, open)
 	if err != nil {
 		return err
 	}
 	if open {
-		err = c.Grow(ctx, served.Key, size)
+		err = uninterrupted(ctx, "the resize", logf, func(ctx context.Context) error {
+			defer storage.WatchProcess(ctx, c.pid())()
+			return c.Grow(ctx, served.Key, size)
+		})
 	} else {
-		err = s.Containers.GrowFilesystem(context.WithoutCancel(ctx), volume) // an interrupted resize2fs can damage it
+		err = uninterrupted(ctx, "the resize", logf, func(ctx context.Context) error {
+			// Not even a stall ends it, because an interrupted resize2fs can damage the file system.
+			return s.Containers.GrowFilesystem(context.WithoutCancel(ctx), volume)
+		})
 	}
 	if err != nil {
 		return fmt.Errorf("%w; %s may already be larger, so specify an absolute size next time", err, volume)

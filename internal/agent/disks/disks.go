@@ -41,6 +41,7 @@ type Files interface {
 // Process is a guest's QEMU on this node.
 type Process interface {
 	Spec() qemu.Spec
+	PID() int
 	QMP(ctx context.Context) (*qmp.Conn, error)
 	// Plug is a QMP command that names files in its arguments: they are made the guest's to use first.
 	Plug(ctx context.Context, command string, args any) error
@@ -116,10 +117,6 @@ const (
 	quick = 10 * time.Second
 	// pauseTimeout bounds a pause, for which QEMU completes and flushes the writes to all disks.
 	pauseTimeout = time.Minute
-	// snapTimeout bounds a snapshot of a disk, its deletion and the way back: the references of a large qcow2 image take long to count.
-	snapTimeout = 10 * time.Minute
-	// copyPatience is how long the copy of a disk may stand still. qemu-img tells of each hundredth, and QEMU may clear a volume first, of which it tells nothing.
-	copyPatience = 6 * time.Hour
 )
 
 // hold is Hold for the storage that gets a new volume; "" is one that the guest already uses.
@@ -185,9 +182,9 @@ func (s *Service) delete(ctx context.Context, volume string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), quick)
-	defer cancel()
-	if err := drv.Delete(ctx, volume); !errors.Is(err, storage.ErrNotFound) {
+	storage.Phase(ctx, model.PhaseDelete)
+	err = storage.UntilStalled(context.WithoutCancel(ctx), func(ctx context.Context) error { return drv.Delete(ctx, volume) })
+	if !errors.Is(err, storage.ErrNotFound) {
 		return err
 	}
 	return nil

@@ -84,7 +84,8 @@ func (s *Service) Export(ctx context.Context, id model.VMID, r ExportRequest, lo
 	if err != nil {
 		return err
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, copyPatience)
+	storage.Phase(ctx, model.PhaseCopy)
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	return on(s, d.volume, "be exported", func(from storage.Copier) error {
 		src, release, err := from.Source(ctx, d.volume, r.Snapshot)
@@ -137,5 +138,9 @@ func newFile(ctx context.Context, file string) error {
 
 func convert(ctx context.Context, src storage.Source, r ExportRequest) error {
 	option, progress := storage.ConvertProgress(ctx, src.Size)
-	return storage.Convert(ctx, progress, src, r.File, []string{filepath.Dir(r.File)}, option, "-O", r.Format)
+	err := storage.Convert(ctx, progress, src, r.File, []string{filepath.Dir(r.File)}, option, "-O", r.Format)
+	if err != nil {
+		return err
+	}
+	return syncImage(ctx, r.File)
 }

@@ -54,7 +54,7 @@ func TestASilentAgentKeepsNobodyWaitingForAsLongAsACopyMayTake(t *testing.T) {
 				defer inside.Close()
 				inside.Silence(silent)
 				inside.Handle("guest-fsfreeze-freeze", func(json.RawMessage) (any, error) { return nil, qga.ErrNoAnswer })
-				ctx, cancel := context.WithTimeout(t.Context(), copyPatience)
+				ctx, cancel := context.WithTimeout(t.Context(), 6*time.Hour)
 				defer cancel()
 				began := time.Now()
 				asked := hold(ctx, inside.Client(), t.Logf)

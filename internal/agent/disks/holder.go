@@ -12,6 +12,8 @@ import (
 // holder is the process that has a running guest's volumes open: a VM's QEMU, or a container's storage daemon.
 type holder interface {
 	do(ctx context.Context, command string, args, out any) error
+	// pid is the process that executes the commands.
+	pid() int
 	// nodeOf is the block node of a volume that the guest may write, "" if it has none.
 	nodeOf(volume string) string
 	// volumes lists the open volumes, or only those that the guest may write.
@@ -41,23 +43,24 @@ func vmOf(h holder) Process {
 	return m.Process
 }
 
-// snapshotInside creates snapshots inside the images of disks, all at one moment, or none.
-func snapshotInside(ctx context.Context, h holder, all []disk, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, snapTimeout)
-	defer cancel()
+// snapshotInside creates snapshots inside the images of disks, all at one moment, or none. QEMU cannot be
+// interrupted meanwhile.
+func snapshotInside(ctx context.Context, h holder, all []disk, name string, logf Logf) error {
 	var actions []any
 	for _, d := range all {
 		actions = append(actions, map[string]any{
 			"type": "blockdev-snapshot-internal-sync", "data": map[string]string{"device": h.nodeOf(d.volume), "name": name},
 		})
 	}
-	return h.do(ctx, "transaction", map[string]any{"actions": actions}, nil)
+	return uninterrupted(ctx, "the snapshot", logf, func(ctx context.Context) error {
+		return doLong(ctx, h, "transaction", map[string]any{"actions": actions})
+	})
 }
 
 // deleteInside is idempotent.
 func deleteInside(ctx context.Context, h holder, d disk, name string) error {
 	args := map[string]string{"device": h.nodeOf(d.volume), "name": name}
-	err := h.do(ctx, "blockdev-snapshot-delete-internal-sync", args, nil)
+	err := doLong(ctx, h, "blockdev-snapshot-delete-internal-sync", args)
 	var refusal *qmp.Error
 	if errors.As(err, &refusal) && strings.Contains(refusal.Desc, "does not exist") {
 		return nil

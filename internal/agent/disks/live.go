@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // liveCopy is a clone of a guest that runs.
@@ -34,7 +35,7 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) error {
 	if len(all) == 0 {
 		return nil
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, copyPatience)
+	ctx, cancel := copying(ctx)
 	defer cancel()
 	m := machine{c.process}
 	targets := make([]string, len(all))
@@ -55,10 +56,19 @@ func (s *Service) copyLive(ctx context.Context, all []disk, c liveCopy) error {
 	if err != nil {
 		return err
 	}
+	storage.Phase(ctx, model.PhaseCopy)
 	// A target that hangs can block the copy beyond ctx, and the capture must not wait for that.
 	_, err = storage.Within(ctx, func() (bool, error) { return true, s.copyInstant(ctx, in, all, targets, c.logf) },
 		func(error) error { return context.Cause(ctx) })
-	return errors.Join(in.explain(ctx, m, err), in.end(ctx, false))
+	// The short timeouts apply again: a capture that does not end in time is left to Settle.
+	ctx = qmp.WithCommandTimeout(ctx, 0)
+	if err != nil {
+		return errors.Join(in.explain(ctx, m, err), in.end(ctx, false))
+	}
+	if err := in.end(ctx, false); err != nil { // the copy is complete all the same
+		c.logf("WARN: %v", err)
+	}
+	return nil
 }
 
 // copyInstant copies the captured disks to their target volumes.
@@ -82,7 +92,7 @@ func (s *Service) copyInstant(ctx context.Context, in *instant, all []disk, targ
 			}
 			from := sources[in.index[d.key]]
 			defer func() { done += from.Size() }()
-			return readData(from, func(data []byte, offset int64) error {
+			return readData(ctx, from, func(data []byte, offset int64) error {
 				storage.Progress(ctx, done+offset, total)
 				copied += int64(len(data))
 				if _, err := paced.Write(data); err != nil {
@@ -113,8 +123,12 @@ func (s *Service) write(ctx context.Context, volume string, f func(*nbd.Image) e
 		return err
 	}
 	defer context.AfterFunc(ctx, image.Break)()
-	err = cmp.Or(f(image), image.Close())
-	if refusal := new(nbd.Error); errors.As(err, &refusal) && refusal.Errno == uint32(syscall.ENOSPC) {
+	if err = f(image); err == nil {
+		err = syncImage(ctx, path) // with progress, unlike the flush of Close
+	}
+	err = cmp.Or(err, image.Close())
+	refusal := new(nbd.Error)
+	if errors.Is(err, syscall.ENOSPC) || errors.As(err, &refusal) && refusal.Errno == uint32(syscall.ENOSPC) {
 		return model.Errorf(storage.ErrNoSpace, "storage %s is full; free some space, or choose another storage",
 			storageOf(volume))
 	}
@@ -122,13 +136,14 @@ func (s *Service) write(ctx context.Context, volume string, f func(*nbd.Image) e
 }
 
 // readData passes the parts of an image that are not known to be zeroes to f, which must not keep them.
-func readData(from *nbd.Conn, f func(data []byte, offset int64) error) error {
+func readData(ctx context.Context, from *nbd.Conn, f func(data []byte, offset int64) error) error {
 	buffer := make([]byte, nbd.MaxRequest)
 	for at := int64(0); at < from.Size(); {
 		parts, err := from.Status(nbd.Allocation, at, from.Size()-at)
 		if err != nil {
 			return err
 		}
+		storage.Advanced(ctx)
 		for _, p := range parts {
 			end := p.Offset + p.Length
 			for ; at < end && p.Flags&nbd.Zero == 0; at += nbd.MaxRequest {
@@ -173,7 +188,8 @@ func (s *Service) emptyLike(ctx context.Context, volume, to string, a storage.Al
 		a.Format = storage.FormatOn(drv, storage.FormatOf(volume, storage.Raw))
 	}
 	a.Size, a.Data = max(a.Size, src.Size), min(src.Used, src.Size)
-	ctx, cancel := storage.WhileAdvancing(ctx, quick)
+	storage.Phase(ctx, model.PhaseAllocate)
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	return drv.Allocate(ctx, a)
 }

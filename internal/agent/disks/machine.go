@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -20,6 +21,8 @@ func (m machine) do(ctx context.Context, command string, args, out any) error {
 	}
 	return conn.Execute(ctx, command, args, out)
 }
+
+func (m machine) pid() int { return m.PID() }
 
 // Execute implements dirty.QEMU.
 func (m machine) Execute(ctx context.Context, command string, args, out any) error {
@@ -113,6 +116,7 @@ type transfer struct {
 	RAM    struct {
 		Total       int64 `json:"total"`
 		Transferred int64 `json:"transferred"`
+		Remaining   int64 `json:"remaining"`
 		Rounds      int   `json:"dirty-sync-count"`
 	} `json:"ram"`
 }
@@ -149,7 +153,7 @@ func sleep(ctx context.Context, d time.Duration) error {
 	defer t.Stop()
 	select {
 	case <-ctx.Done():
-		return ctx.Err()
+		return context.Cause(ctx)
 	case <-t.C:
 		return nil
 	}
@@ -189,6 +193,8 @@ func held(ctx context.Context, p Process) (bool, error) {
 
 // wake gives up a transfer that is under way and lets the guest run, but for one that was held before.
 func (m machine) wake(ctx context.Context, held bool) error {
+	ctx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
+	defer cancel()
 	var t transfer
 	if err := m.do(ctx, "query-migrate", nil, &t); err != nil {
 		return err

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os"
 	"path/filepath"
 	"strings"
@@ -43,10 +44,11 @@ func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Gu
 	if err != nil {
 		return pveconf.SavedMemory{}, err
 	}
-	// As much as Proxmox VE takes: what is written again while it is saved, and the devices.
-	size := 2*p.Spec().MemoryMiB*units.MiB + 500*units.MiB
-	a := storage.Allocation{VMID: id, Name: memoryName(id, name), Format: storage.Raw, Size: size, Data: p.Spec().MemoryMiB * units.MiB}
-	actx, cancel := storage.WhileAdvancing(ctx, quick)
+	memory := p.Spec().MemoryMiB * units.MiB
+	size := memoryVolumeSize(memory)
+	a := storage.Allocation{VMID: id, Name: memoryName(id, name), Format: storage.Raw, Size: size, Data: memory}
+	storage.Phase(ctx, model.PhaseAllocate)
+	actx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	v, err := drv.Allocate(actx, a)
 	if err != nil {
@@ -115,19 +117,72 @@ const (
 	liveRounds = 4
 	// shortPause is the pause in milliseconds that is short enough to end sooner.
 	shortPause = 50
+	// headerShare is the memory's size divided by the space for page headers: QEMU adds 8 bytes to each page of 4 KiB,
+	// and two passes are written.
+	headerShare = 256
+	// memoryReserve is the part of a volume that is kept for the state of devices, and for what the guest writes until
+	// a pause takes effect.
+	memoryReserve = 400 * units.MiB
 )
+
+// memoryVolumeSize has space for a memory, for what the guest rewrites meanwhile, and for the devices.
+func memoryVolumeSize(memory int64) int64 {
+	return storage.RoundUp(2*memory+memory/headerShare+500*units.MiB, units.MiB)
+}
+
+// mustPause reports whether the guest has to pause for the rest of a transfer into capacity bytes, 0 for no limit. A
+// running guest may rewrite all its memory before the current pass ends, so that much must still fit after the pass.
+func (t transfer) mustPause(capacity int64) bool {
+	if t.RAM.Rounds >= liveRounds {
+		return true
+	}
+	firstPass := t.RAM.Rounds <= 1 // the volume is made for two
+	return capacity > 0 && !firstPass && t.RAM.Transferred+t.RAM.Remaining+t.RAM.Total > capacity-memoryReserve
+}
+
+// capacityOf returns the size of a block device, and 0 for a file, which grows as needed.
+func capacityOf(ctx context.Context, path string) (int64, error) {
+	if info, err := os.Stat(path); err != nil || info.Mode()&os.ModeDevice == 0 {
+		return 0, err
+	}
+	f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)
+	if err != nil {
+		return 0, err
+	}
+	defer f.Close()
+	return f.Seek(0, io.SeekEnd)
+}
+
+// syncMemory makes a saved memory durable. QEMU leaves it in the page cache.
+func (s *Service) syncMemory(ctx context.Context, m pveconf.SavedMemory) error {
+	path, _, err := s.file(ctx, m.Volume)
+	if err == nil {
+		err = syncImage(ctx, path)
+	}
+	if err != nil {
+		return fmt.Errorf("write the memory state to %s: %w", m.Volume, err)
+	}
+	return nil
+}
 
 // save writes the memory of a guest into its volume. The guest runs on for most of it. still is called when it stands still, so
 // that disks are of the same moment. It stays so after success; after an error the guest runs, unless it was held.
 func (s *Service) save(ctx context.Context, p Process, held bool, to pveconf.SavedMemory, logf Logf, still func(context.Context) error) (err error) {
 	m := machine{p}
-	drv, err := s.Storage(storageOf(to.Volume))
+	ctx, cancel := copying(ctx)
+	defer cancel()
+	path, _, err := s.file(ctx, to.Volume)
 	if err != nil {
 		return err
 	}
-	path, _, err := drv.File(ctx, to.Volume)
+	capacity, err := capacityOf(ctx, path)
 	if err != nil {
 		return err
+	}
+	storage.Phase(ctx, model.PhaseSaveMemory)
+	report := func(t transfer) error {
+		storage.Progress(ctx, t.RAM.Transferred, t.RAM.Transferred+t.RAM.Remaining)
+		return nil
 	}
 	defer func() {
 		if err != nil {
@@ -142,8 +197,8 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to pveconf.Sav
 	}
 	stopped := held
 	err = m.await(ctx, func(t transfer) error {
-		if stopped || t.RAM.Rounds < liveRounds {
-			return nil
+		if stopped || !t.mustPause(capacity) {
+			return report(t)
 		}
 		stopped = true
 		logf("guest memory changes faster than it can be saved; pausing the guest until the save completes")
@@ -155,16 +210,18 @@ func (s *Service) save(ctx context.Context, p Process, held bool, to pveconf.Sav
 	if err := still(ctx); err != nil {
 		return err
 	}
+	storage.Phase(ctx, model.PhaseSaveMemory)
 	if err := m.do(ctx, "migrate-continue", map[string]string{"state": "pre-switchover"}, nil); err != nil {
 		return err
 	}
-	if err := m.await(ctx, func(transfer) error { return nil }, "completed"); err != nil {
+	if err := m.await(ctx, report, "completed"); err != nil {
 		return err
 	}
 	var t transfer
 	if err := m.do(ctx, "query-migrate", nil, &t); err != nil {
 		return err
 	}
+	storage.Progress(ctx, t.RAM.Transferred, t.RAM.Transferred)
 	logf("saved %s of memory to %s", units.FormatBytes(t.RAM.Transferred), to.Volume)
 	return m.pauseBeforeEnd(ctx, false)
 }
@@ -199,14 +256,14 @@ func (m machine) begin(ctx context.Context, command, path string, flag int) erro
 // Load gives a machine that waits for it a memory. The guest does not run yet when it returns.
 func (s *Service) Load(ctx context.Context, p Process, from pveconf.SavedMemory, logf Logf) error {
 	m := machine{p}
-	drv, err := s.Storage(storageOf(from.Volume))
+	ctx, cancel := copying(ctx)
+	defer cancel()
+	path, _, err := s.file(ctx, from.Volume)
 	if err != nil {
 		return err
 	}
-	path, _, err := drv.File(ctx, from.Volume)
-	if err != nil {
-		return err
-	}
+	storage.Phase(ctx, model.PhaseRestore)
+	defer storage.WatchProcess(ctx, p.PID())() // QEMU has no counters for what it loads
 	if err := m.begin(ctx, "migrate-incoming", path, os.O_RDONLY); err != nil {
 		return err
 	}

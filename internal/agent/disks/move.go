@@ -106,7 +106,9 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 		return err
 	}
 	logf("copied %s to %s", d.volume, v.ID)
-	err = s.switchTo(ctx, id, d, v)
+	if err = s.awaitQuorum(ctx, id); err == nil {
+		err = s.switchTo(ctx, id, d, v)
+	}
 	if errors.Is(err, model.ErrNoQuorum) { // the answer may have been lost, and not the question
 		return fmt.Errorf("%w; keeping %s because the guest may already use it; if it does not, a disk rescan lists it as unused", err, v.ID)
 	}

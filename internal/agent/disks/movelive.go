@@ -24,7 +24,7 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 	if !ok || from.Volume != d.volume || !(machine{p}).has(d) || d.key == "tpmstate0" {
 		return model.Errorf(model.ErrBusy, "%s is in use and cannot be moved while the guest is running; stop the guest first", d.key)
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, copyPatience)
+	ctx, cancel := copying(ctx)
 	defer cancel()
 	a.Mirrored = true
 	v, err := s.emptyLike(ctx, d.volume, r.Storage, a)
@@ -36,6 +36,7 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 		return errors.Join(err, s.delete(ctx, v.ID))
 	}
 	logf("mirroring %s to %s while the guest is running", d.volume, v.ID)
+	storage.Phase(ctx, model.PhaseCopy)
 	to, err := s.imageOf(ctx, from, v)
 	if err == nil {
 		err = p.BeginMove(ctx, to)
@@ -46,8 +47,14 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 	if err == nil {
 		err = s.fill(ctx, p, d.key, logf)
 	}
+	if err == nil && !to.Direct { // or the guest would be paused while the page cache is written back
+		err = syncImage(ctx, to.Path)
+	}
 	if err == nil {
 		err = s.exchange(ctx, id, p, d, v)
+	}
+	if err != nil && ctx.Err() != nil && !errors.Is(err, context.Cause(ctx)) {
+		err = fmt.Errorf("%w (%w)", context.Cause(ctx), err)
 	}
 	moved, undone := s.settleInTime(ctx, id, p, logf)
 	switch {
@@ -74,26 +81,19 @@ func (s *Service) imageOf(ctx context.Context, from qemu.Disk, v storage.Volume)
 // fillPace is how often a copy is looked at.
 const fillPace = 200 * time.Millisecond
 
-// followLimit is how long the guest may wait for the new image at the end of the copy, while what it wrote last is sent there.
-const followLimit = time.Minute
-
 // fill waits until the new image has all but what the guest writes at this moment, and says each tenth.
 func (s *Service) fill(ctx context.Context, p Process, key string, logf Logf) error {
-	said, late := int64(0), time.Now().Add(followLimit)
+	said := int64(0)
 	for {
 		job, err := p.MoveJob(ctx)
 		switch {
 		case err != nil:
 			return err
 		case job.Status == block.Ready:
+			storage.Progress(ctx, job.Total, job.Total)
 			return nil
 		case job.Status == block.Concluded || job.Status == "":
 			return fmt.Errorf("copy failed: %s", job.Error)
-		}
-		if job.Status != qemu.Following {
-			late = time.Now().Add(followLimit)
-		} else if time.Now().After(late) {
-			return fmt.Errorf("guest writes did not reach the new image within %s; check the target storage", followLimit)
 		}
 		storage.Progress(ctx, job.Done, job.Total)
 		if tenth := 10 * job.Done / max(job.Total, 1); tenth > said {
@@ -108,15 +108,14 @@ func (s *Service) fill(ctx context.Context, p Process, key string, logf Logf) er
 
 // exchange has the guest stand still and its file name the new volume. settleMove does the rest, also after an error.
 func (s *Service) exchange(ctx context.Context, id model.VMID, p Process, d disk, v storage.Volume) error {
+	if err := s.awaitQuorum(ctx, id); err != nil { // without a quorum the guest need not be paused
+		return err
+	}
 	if err := s.Guests.Guard(ctx, id); err != nil {
 		return err
 	}
-	if _, err := s.Files.Read(ctx, id); err != nil { // without a quorum the guest need not stand still
-		return err
-	}
-	hold, cancel := context.WithTimeout(ctx, quick)
-	defer cancel()
-	if err := p.HoldMove(hold); err != nil {
+	storage.Advanced(ctx)
+	if err := p.HoldMove(ctx); err != nil {
 		return err
 	}
 	return s.switchTo(ctx, id, d, v)

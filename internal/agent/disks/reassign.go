@@ -206,7 +206,7 @@ func (s *Service) Reassign(ctx context.Context, r Reassignment, logf Logf) (stri
 	if err != nil {
 		return "", err
 	}
-	limited, cancel := context.WithTimeout(ctx, snapTimeout)
+	limited, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	switch err := renamer.Reassign(limited, r.Volume, volume); {
 	case errors.Is(err, storage.ErrInUse), errors.Is(err, storage.ErrExists), errors.Is(err, model.ErrInvalid):

@@ -99,6 +99,7 @@ func makeWay(ctx context.Context, snaps storage.Snapshotter, volume, name string
 			if err := snaps.DeleteSnapshot(ctx, volume, later); err != nil {
 				return err
 			}
+			storage.Advanced(ctx)
 		}
 	}
 	return nil

@@ -96,13 +96,16 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	if memory == nil && !start {
 		return nil
 	}
+	if ctx.Err() != nil {
+		return fmt.Errorf("the disks were rolled back, but the guest was not started: %w", context.Cause(ctx))
+	}
 	return s.Guests.Start(ctx, id, memory, logf)
 }
 
 // prepareRollback deletes the replication snapshots that are in the way on ZFS while the guest still runs. ZFS refuses
 // to delete one that is being sent or held, and that must not leave the guest stopped and locked.
 func (s *Service) prepareRollback(ctx context.Context, id model.VMID, name string) error {
-	ctx, cancel := context.WithTimeout(ctx, snapTimeout)
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
@@ -137,9 +140,16 @@ func (s *Service) end(ctx context.Context, id model.VMID, logf Logf) error {
 }
 
 // finishRollback goes back to the snapshot that the file names as parent. The guest does not run. It may be called again.
-func (s *Service) finishRollback(ctx context.Context, id model.VMID, logf Logf) (pveconf.Snapshot, error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
-	defer cancel()
+// It ignores a cancellation, which would leave disks that are partly old and partly new.
+func (s *Service) finishRollback(ctx context.Context, id model.VMID, logf Logf) (snap pveconf.Snapshot, err error) {
+	err = uninterrupted(ctx, "a rollback", logf, func(ctx context.Context) (err error) {
+		snap, err = s.rollBackDisks(ctx, id, logf)
+		return err
+	})
+	return snap, err
+}
+
+func (s *Service) rollBackDisks(ctx context.Context, id model.VMID, logf Logf) (pveconf.Snapshot, error) {
 	conf, err := s.Files.Read(ctx, id)
 	if err != nil {
 		return pveconf.Snapshot{}, err
@@ -150,6 +160,7 @@ func (s *Service) finishRollback(ctx context.Context, id model.VMID, logf Logf) 
 	}
 	for _, d := range disksOf(snap.Config) {
 		logf("rolling back %s (%s) to %s", d.key, d.volume, snap.Name)
+		storage.Phase(ctx, model.PhaseRollback)
 		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 			if err := makeWay(ctx, snaps, d.volume, snap.Name); err != nil {
 				return err

@@ -141,8 +141,11 @@ func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h 
 		return err
 	}
 	all := disksOf(conf)
-	if h == nil {
-		return s.takeAll(ctx, all, r.Name, logf)
+	storage.Phase(ctx, model.PhaseSnapshot)
+	if h == nil { // an interrupted qemu-img would leak the clusters that it has counted
+		return uninterrupted(ctx, "the snapshot", logf, func(ctx context.Context) error {
+			return s.takeAll(ctx, all, r.Name, logf)
+		})
 	}
 	p := vmOf(h)
 	if p == nil {
@@ -160,16 +163,22 @@ func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h 
 	if err != nil {
 		return err
 	}
-	err = s.save(ctx, p, held, memory, logf, func(ctx context.Context) error { return s.takeStanding(ctx, m, all, by, r.Name, logf) })
+	err = s.save(ctx, p, held, memory, logf, func(ctx context.Context) error {
+		storage.Phase(ctx, model.PhaseSnapshot)
+		return s.takeStanding(ctx, m, all, by, r.Name, logf)
+	})
+	if err == nil {
+		err = m.wake(context.WithoutCancel(ctx), held)
+	}
 	if err != nil {
 		return err
 	}
-	return m.wake(context.WithoutCancel(ctx), held)
+	return s.syncMemory(ctx, memory)
 }
 
 // takeAll is for a guest that does not run.
 func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Logf) error {
-	ctx, cancel := context.WithTimeout(ctx, snapTimeout)
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	for _, d := range all {
 		logf("creating snapshot of %s (%s)", d.key, d.volume)
@@ -177,6 +186,7 @@ func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Log
 		if err != nil {
 			return fmt.Errorf("%s: %w", d.key, err)
 		}
+		storage.Advanced(ctx)
 	}
 	return nil
 }
@@ -212,7 +222,7 @@ func (s *Service) takeStanding(ctx context.Context, h holder, all []disk, by map
 	}
 	if len(inside) > 0 {
 		logf("creating QEMU snapshot of %d disks", len(inside))
-		if err := snapshotInside(ctx, h, inside, name); err != nil {
+		if err := snapshotInside(ctx, h, inside, name, logf); err != nil {
 			return err
 		}
 	}
@@ -263,7 +273,7 @@ func thaw(ctx context.Context, p Process, logf Logf) bool {
 
 // undoSnapshot takes back a snapshot that was not finished; the guest's file says which. It may be called again.
 func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, held bool, logf Logf) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
+	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	if c, ok := h.(container); ok {
 		if err := c.thaw(ctx); err != nil {
@@ -312,6 +322,7 @@ func (s *Service) forget(ctx context.Context, id model.VMID, snap pveconf.Snapsh
 	var errs []error
 	for _, d := range disksOf(snap.Config) {
 		logf("deleting snapshot %s of %s (%s)", snap.Name, d.key, d.volume)
+		storage.Phase(ctx, model.PhaseDelete)
 		if err := s.deleteSnapshot(ctx, h, d, snap.Name); err != nil && !errors.Is(err, storage.ErrNotFound) {
 			errs = append(errs, fmt.Errorf("%s: %w", d.key, err))
 		}
@@ -380,8 +391,12 @@ func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 
 // finishDelete deletes the snapshots whose deletion has begun. It may be called again.
 func (s *Service) finishDelete(ctx context.Context, id model.VMID, force bool, logf Logf) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
-	defer cancel()
+	return uninterrupted(ctx, "the deletion of a snapshot", logf, func(ctx context.Context) error {
+		return s.deleteMarked(ctx, id, force, logf)
+	})
+}
+
+func (s *Service) deleteMarked(ctx context.Context, id model.VMID, force bool, logf Logf) error {
 	h, err := s.holder(id)
 	if err != nil {
 		return err

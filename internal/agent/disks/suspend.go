@@ -6,6 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // CheckSuspend says at once what speaks against a guest's sleep on a disk.
@@ -56,6 +57,9 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID, where string, logf
 		err = s.save(ctx, p, held, memory, logf, func(context.Context) error { return nil })
 	}
 	if err == nil {
+		err = s.syncMemory(ctx, memory)
+	}
+	if err == nil {
 		err = s.Files.Edit(context.WithoutCancel(ctx), id, "suspend", func(conf *pveconf.Guest) error { return conf.Set("lock", LockSuspended) })
 	}
 	if err != nil {
@@ -70,7 +74,7 @@ func sleepName(s *Service) string { return "suspend-" + s.Now().UTC().Format("20
 // undoSuspend lets the guest run, if it is there and was not held, and forgets what was saved. It may be called again. Before the guest runs its file says for
 // certain that the memory saved is not to be gone on from: the last write may have been committed although its answer was lost.
 func (s *Service) undoSuspend(ctx context.Context, id model.VMID, p Process, held bool) error {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), snapTimeout)
+	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
 	err := s.Files.Edit(ctx, id, "undo the hibernation", func(conf *pveconf.Guest) error { return conf.Set("lock", LockSuspending) })
 	if err != nil {

@@ -86,9 +86,8 @@ func (c *Volumes) Delete(ctx context.Context, volume string) error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
-	defer cancel()
-	return drv.Delete(ctx, volume)
+	storage.Phase(ctx, model.PhaseDelete)
+	return storage.UntilStalled(ctx, func(ctx context.Context) error { return drv.Delete(ctx, volume) })
 }
 
 // UserOf says which other guest than id has the volume, by its file or by its process on this node: "virtio0 of guest 101 on n2".

@@ -56,6 +56,7 @@ func (c *Creator) planTemplate(
 		return nil, model.Invalidf("ostemplate", "%s", strings.TrimPrefix(err.Error(), "ostemplate: "))
 	}
 	return func(ctx context.Context, root *os.File, logf guest.Logf) error {
+		storage.Phase(ctx, model.PhaseCopy)
 		logf("unpacking %s", source.Template)
 		info, err := template.Unpack(ctx, file, root, template.Options{IgnoreErrors: source.IgnoreUnpackErrors, Log: logf})
 		if err != nil {

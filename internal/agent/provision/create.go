@@ -412,15 +412,18 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string,
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if v.file != "" {
-		ctx, cancel := storage.WhileAdvancing(ctx, storages.ImportTimeout)
-		defer cancel()
-		return c.importImage(ctx, drv, v)
-	}
-	allocating, cancel := storage.WhileAdvancing(ctx, c.Storages.Timeout())
-	defer cancel()
-	vol, err := drv.Allocate(allocating, v.alloc)
-	if err != nil || !pveconf.IsMountKey(v.key) {
+	var vol storage.Volume
+	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
+		if v.file != "" {
+			storage.Phase(ctx, model.PhaseCopy)
+			vol, err = c.importImage(ctx, drv, v)
+		} else {
+			storage.Phase(ctx, model.PhaseAllocate)
+			vol, err = drv.Allocate(ctx, v.alloc)
+		}
+		return err
+	})
+	if err != nil || v.file != "" || !pveconf.IsMountKey(v.key) {
 		return vol, err
 	}
 	if err := c.format(ctx, drv, vol, v.fill, logf); err != nil {
@@ -440,15 +443,8 @@ func (c *Creator) hold(ctx context.Context, what string, volumes []newVolume) (r
 }
 
 func (c *Creator) deleteVolumes(ctx context.Context, vols []storage.Volume) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), c.Storages.Timeout())
-	defer cancel()
 	for _, v := range vols {
-		name, _ := state.VolumeStorage(v.ID)
-		drv, err := c.Storages.Driver(name)
-		if err == nil {
-			err = drv.Delete(ctx, v.ID)
-		}
-		if err != nil {
+		if err := c.Volumes.Delete(context.WithoutCancel(ctx), v.ID); err != nil {
 			c.Log.Warn("cannot delete volume after failed guest creation", "volume", v.ID, "err", err)
 		}
 	}

@@ -176,14 +176,14 @@ func (c *Creator) searchLeft(ctx context.Context, id model.VMID, remove bool, t 
 		return nil //nolint:nilerr // nothing is lost by not knowing
 	}
 	var errs []error
-	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
-	defer cancel()
 	for _, s := range set.All {
 		drv, err := set.Driver(s.ID)
 		if err != nil {
 			continue
 		}
-		volumes, err := drv.List(ctx)
+		listing, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
+		volumes, err := drv.List(listing)
+		cancel()
 		if err != nil {
 			t.Logf("cannot scan storage %s for unreferenced volumes of the guest: %v", s.ID, err)
 		}
@@ -192,7 +192,7 @@ func (c *Creator) searchLeft(ctx context.Context, id model.VMID, remove bool, t 
 			case v.VMID != id || v.Content == storage.ISO || c.Volumes.UserOf(v.ID, id) != "":
 			case remove:
 				t.Logf("deleting unreferenced volume %s", v.ID)
-				if err := drv.Delete(ctx, v.ID); err != nil && !errors.Is(err, storage.ErrNotFound) {
+				if err := c.Volumes.Delete(ctx, v.ID); err != nil && !errors.Is(err, storage.ErrNotFound) {
 					errs = append(errs, fmt.Errorf("cannot delete volume %s: %w", v.ID, err))
 				}
 			default:

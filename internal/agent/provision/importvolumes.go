@@ -23,7 +23,7 @@ import (
 )
 
 const (
-	// verifyTimeout bounds the check of one image's tables.
+	// verifyTimeout is how long the check of one image's tables may make no progress.
 	verifyTimeout = time.Minute
 	// sizeSlack is how much larger than its configured size a volume can be because a storage rounded it up.
 	sizeSlack = 64 * units.MiB
@@ -200,7 +200,7 @@ func (p *importPlan) checkUnused(ctx context.Context, r pveimport.Reference, drv
 
 // checkContent checks the format and the size of a disk's image.
 func (p *importPlan) checkContent(ctx context.Context, r pveimport.Reference, src storage.Source, size int64) error {
-	ctx, cancel := context.WithTimeout(ctx, verifyTimeout)
+	ctx, cancel := storage.WhileAdvancing(ctx, verifyTimeout)
 	defer cancel()
 	switch err := storage.CheckCopy(ctx, r.Volume, src); {
 	case errors.Is(err, model.ErrInvalid) && src.Format == storage.Raw && isDevice(src.File):

@@ -47,7 +47,12 @@ func (s *Files) CopyVolume(ctx context.Context, r api.VolumeCopy) (string, error
 			return err
 		}
 		defer release()
-		ctx, cancel := storage.WhileAdvancing(ctx, peer.WipeTimeout)
+		stall := storage.StallTimeout
+		if c.remote { // the other node reports nothing while it zeroes or syncs the new volume
+			stall = peer.WipeTimeout
+		}
+		storage.Phase(ctx, model.PhaseCopy)
+		ctx, cancel := storage.WhileAdvancing(ctx, stall)
 		defer cancel()
 		c.task = t
 		t.Logf("copying %s to %s on %s", c.Volume, c.Target, c.TargetNode)
@@ -221,9 +226,7 @@ func (c *volumeCopy) discard(ctx context.Context, d storage.Driver, volid string
 }
 
 func (c *volumeCopy) tidy(ctx context.Context, what string, remove func(context.Context) error) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), ImportTimeout)
-	defer cancel()
-	if err := remove(ctx); err != nil {
+	if err := storage.UntilStalled(context.WithoutCancel(ctx), remove); err != nil {
 		c.task.Logf("WARN: the temporary %s remains: %v", what, err)
 	}
 }

@@ -87,6 +87,7 @@ func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api
 	read := &drained{r: checked, done: make(chan struct{})}
 	upid, err := s.Tasks.Start(ctx, "imgcopy", name, func(ctx context.Context, t *task.Task) error {
 		defer read.end()
+		storage.Phase(ctx, model.PhaseCopy)
 		return s.receive(ctx, name, f, sum, read, t)
 	})
 	if err != nil {
@@ -153,6 +154,7 @@ func (s *Files) Download(ctx context.Context, name string, f storage.File, sum a
 	}
 	return s.Tasks.Start(ctx, "download", name, func(ctx context.Context, t *task.Task) error {
 		t.Logf("downloading %s", from)
+		storage.Phase(ctx, model.PhaseDownload)
 		body, size, err := fetch.Open(ctx, s.withProxy(from))
 		if err != nil {
 			return err

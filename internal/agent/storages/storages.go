@@ -38,8 +38,6 @@ import (
 const (
 	// Timeout bounds a request that needs no storage driver. For the others, see [Service.Timeout].
 	Timeout = 10 * time.Second
-	// ImportTimeout is how long the copy of an image may stand still. qemu-img tells of each hundredth: that of 16 TiB takes an hour and a half at 30 MiB/s.
-	ImportTimeout = 2 * time.Hour
 )
 
 // Deps are the dependencies of [Service].
@@ -621,7 +619,7 @@ func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.All
 	if set, err := s.Cached(); err == nil && a.Content == "" {
 		a.Content = s.volumeContent(set, name, a.VMID)
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, s.Timeout())
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	return d.Allocate(ctx, a)
 }
@@ -720,9 +718,8 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	}
 	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
 		t.Logf("deleting volume %s", volid)
-		ctx, cancel := context.WithTimeout(ctx, s.Timeout())
-		defer cancel()
-		if err := remove(ctx, volid); err != nil {
+		storage.Phase(ctx, model.PhaseDelete)
+		if err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) }); err != nil {
 			return err
 		}
 		return s.forgetUnused(ctx, volid)

@@ -1,0 +1,67 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"path/filepath"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// This file has what the operations share whose time grows with the size of a disk.
+
+// copying returns the context for a copy of a running guest's data. It ends only after a stall, and its QMP commands
+// wait just as long: QEMU answers nothing while it flushes or drains a slow disk.
+func copying(ctx context.Context) (context.Context, func()) {
+	return storage.WhileAdvancing(qmp.WithCommandTimeout(ctx, storage.StallTimeout), storage.StallTimeout)
+}
+
+// uninterrupted runs f to its end or to a stall, even if ctx ends. It then logs that what cannot be cancelled.
+func uninterrupted(ctx context.Context, what string, logf Logf, f func(context.Context) error) error {
+	logged := make(chan struct{})
+	stop := context.AfterFunc(ctx, func() {
+		defer close(logged)
+		logf("%s cannot be cancelled once it has begun; waiting for it to finish", what)
+	})
+	defer func() {
+		if !stop() {
+			<-logged
+		}
+	}()
+	return storage.UntilStalled(context.WithoutCancel(ctx), f)
+}
+
+// doLong sends a command that QEMU answers only when it has done all the work, and waits while QEMU does I/O.
+func doLong(ctx context.Context, h holder, command string, args any) error {
+	return storage.UntilStalled(ctx, func(ctx context.Context) error {
+		defer storage.WatchProcess(ctx, h.pid())()
+		return h.do(ctx, command, args, nil)
+	})
+}
+
+// syncImage makes what has been written to an image durable, unless only QEMU can open it.
+func syncImage(ctx context.Context, path string) error {
+	if !filepath.IsAbs(path) {
+		return nil
+	}
+	return storage.UntilStalled(ctx, func(ctx context.Context) error {
+		_, err := storage.Within(ctx, func() (bool, error) { return true, storage.SyncFile(ctx, path) },
+			func(error) error { return context.Cause(ctx) })
+		return err
+	})
+}
+
+// awaitQuorum comes between a long copy and the change of the configuration that makes it count, so that a short loss
+// of quorum does not discard the copy.
+func (s *Service) awaitQuorum(ctx context.Context, id model.VMID) error {
+	return storage.UntilStalled(ctx, func(ctx context.Context) error {
+		for {
+			if _, err := s.Files.Read(ctx, id); !errors.Is(err, model.ErrNoQuorum) || sleep(ctx, time.Second) != nil {
+				return err
+			}
+		}
+	})
+}
