@@ -16,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/restore"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/dump"
@@ -49,7 +50,7 @@ func transient(key string) bool {
 // perStore reports whether a key means nothing in another store.
 func perStore(key string) bool {
 	return hasPrefix(key, model.AppliedPrefix, model.TaskPrefix, model.JoinPrefix, model.ManagerKey,
-		model.HAHealthPrefix, model.HALoadPrefix, model.HAIdlePrefix)
+		model.HAHealthPrefix, model.HALoadPrefix, model.HAIdlePrefix, restore.IncompletePrefix)
 }
 
 func hasPrefix(key string, prefixes ...string) bool {

@@ -34,19 +34,25 @@ func (s *Service) Run(ctx context.Context) {
 		backoff time.Duration
 	}
 	retries := map[string]retry{}
+	try := func(name string, f func() error) {
+		r := retries[name]
+		if !s.Quorate() || time.Now().Before(r.at) {
+			return
+		}
+		delete(retries, name)
+		if err := f(); err != nil {
+			s.Log.Warn("cannot clean up after a restore yet", "record", name, "err", err)
+			backoff := min(max(2*r.backoff, sweepInterval), maxBackoff)
+			retries[name] = retry{time.Now().Add(backoff), backoff}
+		}
+	}
 	for ; ctx.Err() == nil; state.Sleep(ctx, sweepInterval) {
+		for token, r := range s.abandoned() {
+			try(IncompletePrefix+token, func() error { return s.adopt(ctx, token, r) })
+		}
 		paths, _ := filepath.Glob(filepath.Join(s.Dir, "[0-9]*.json"))
 		for _, path := range paths {
-			r := retries[path]
-			if !s.Quorate() || time.Now().Before(r.at) {
-				continue
-			}
-			delete(retries, path)
-			if err := s.recover(ctx, path); err != nil {
-				s.Log.Warn("cannot clean up after a restore yet", "record", path, "err", err)
-				backoff := min(max(2*r.backoff, sweepInterval), maxBackoff)
-				retries[path] = retry{time.Now().Add(backoff), backoff}
-			}
+			try(path, func() error { return s.recover(ctx, path) })
 		}
 	}
 }
@@ -135,7 +141,7 @@ func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) err
 	if err != nil {
 		return err
 	}
-	return s.drop(rec)
+	return s.drop(ctx, rec)
 }
 
 // fence returns the guest's file on this node. If a commit may still be on its way, it writes the file as it is, after

@@ -26,6 +26,8 @@ type record struct {
 	Token string `json:"token"`
 	// New are the new volumes, as "STORAGE:NAME" without directory and extension. They may not exist.
 	New []string `json:"new,omitempty"`
+	// Shared has the sizes of the new volumes that are also listed in the store, by ID; see [IncompletePrefix].
+	Shared map[string]int64 `json:"shared,omitempty"`
 	// Digest is that of the restored configuration. It is set before the commit is attempted.
 	Digest string `json:"digest,omitempty"`
 	// Decided means that the commit can no longer happen, and the lists have only what is left to delete.
@@ -47,7 +49,12 @@ func (s *Service) pathOf(rec *record) string {
 
 func (s *Service) save(rec *record) error { return sys.WriteFile(s.pathOf(rec), state.MustJSON(rec)) }
 
-func (s *Service) drop(rec *record) error {
+func (s *Service) drop(ctx context.Context, rec *record) error {
+	if rec.Shared != nil {
+		if err := s.setKey(ctx, rec, nil); err != nil {
+			return err
+		}
+	}
 	if err := os.Remove(s.pathOf(rec)); !errors.Is(err, os.ErrNotExist) {
 		return err
 	}
@@ -81,7 +88,7 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 	if err != nil {
 		return err
 	}
-	ctx, cancel := storage.WhileAdvancing(ctx, s.Storages.Timeout())
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	taken, err := takenNames(ctx, j, drv)
 	if err != nil {
@@ -101,6 +108,9 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 		if errors.Is(err, storage.ErrExists) {
 			rec.New = rec.New[:len(rec.New)-1]
 			continue
+		}
+		if err == nil && drv.Features().Shared {
+			err = s.publish(ctx, rec, made)
 		}
 		if err != nil {
 			return err

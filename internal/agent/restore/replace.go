@@ -207,7 +207,7 @@ func (s *Service) commit(ctx context.Context, j *job, rec *record, logf guest.Lo
 	}
 	return s.whenQuorate(ctx, func() (err error) {
 		for range state.EditTries {
-			if err = s.commitOnce(ctx, j, file); !errors.Is(err, store.ErrConflict) {
+			if err = s.commitOnce(ctx, j, rec, file); !errors.Is(err, store.ErrConflict) {
 				break
 			}
 		}
@@ -220,7 +220,7 @@ func (s *Service) whenQuorate(ctx context.Context, f func() error) error {
 }
 
 // commitOnce is idempotent, so that it can be repeated when its answer was lost.
-func (s *Service) commitOnce(ctx context.Context, j *job, file []byte) error {
+func (s *Service) commitOnce(ctx context.Context, j *job, rec *record, file []byte) error {
 	now, err := state.Read(ctx, s.Store, j.Kind.ConfigKey(s.Node, j.VMID))
 	switch {
 	case err != nil:
@@ -234,6 +234,14 @@ func (s *Service) commitOnce(ctx context.Context, j *job, file []byte) error {
 	txn := store.Txn{
 		If:   []store.Cond{{Key: now.Key, Revision: now.ModRevision}, {Key: model.IntentPrefix + j.VMID.String()}},
 		Then: []store.Op{store.Put(now.Key, file)},
+	}
+	if rec.Shared != nil && !j.test { // the volumes of a boot test remain temporary
+		volumes, err := state.Read(ctx, s.Store, rec.key())
+		if err != nil {
+			return err
+		}
+		txn.If = append(txn.If, store.Cond{Key: rec.key(), Revision: volumes.ModRevision})
+		txn.Then = append(txn.Then, store.Delete(rec.key()))
 	}
 	if j.firewall != nil {
 		rules, err := state.Read(ctx, s.Store, state.GuestFirewallKey(j.VMID))

@@ -147,6 +147,7 @@ func (s *Service) write(ctx context.Context, k kind, j *job, rec *record, logf g
 	if err := s.reserve(ctx, j, rec); err != nil {
 		return err
 	}
+	storage.Phase(ctx, model.PhaseAllocate)
 	for i := range j.volumes {
 		v := &j.volumes[i]
 		if err := s.allocate(ctx, j, v, rec); err != nil {
@@ -157,6 +158,7 @@ func (s *Service) write(ctx context.Context, k kind, j *job, rec *record, logf g
 			return err
 		}
 	}
+	storage.Phase(ctx, model.PhaseRestore)
 	if err := k.fill(backup.WithLog(storage.WithBandwidth(ctx, limit), logf), j, logf); err != nil {
 		return fmt.Errorf("restore %s: %w", j.Archive, err)
 	}

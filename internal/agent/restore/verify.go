@@ -76,6 +76,7 @@ func (s *Service) read(ctx context.Context, id string, src source, logf guest.Lo
 		return backup.Verification{}, err
 	}
 	logf("verifying %s", id)
+	storage.Phase(ctx, model.PhaseVerify)
 	ctx = backup.WithLog(storage.WithBandwidth(ctx, limit), logf)
 	if err := s.Engine.Restore(ctx, src.at, src.name, backup.RestoreRequest{}); err != nil {
 		return verdict(err), fmt.Errorf("verify %s: %w", id, err)
@@ -142,10 +143,11 @@ func (s *Service) boot(
 func (s *Service) startAndWatch(
 	ctx context.Context, k kind, j *job, rec *record, timeout time.Duration, logf guest.Logf,
 ) (evidence string, err error) {
+	storage.Phase(ctx, model.PhaseBootTest)
 	if err := rec.mark(j.conf); err != nil {
 		return "", err
 	}
-	if err := s.commitOnce(ctx, j, j.conf.Bytes()); err != nil {
+	if err := s.commitOnce(ctx, j, rec, j.conf.Bytes()); err != nil {
 		return "", state.WriteError("create temporary guest "+j.VMID.String(), err)
 	}
 	s.Tasks.AwaitCache(ctx)
