@@ -12,6 +12,8 @@ var (
 	ErrCorrupt = errors.New("backup is corrupt")
 	// ErrPassword means that the password does not open the repository.
 	ErrPassword = errors.New("wrong repository password")
+	// ErrDiscarded means that a target has returned to a part of a disk that [Export.Discard] had given up.
+	ErrDiscarded = errors.New("this part of the disk was already discarded")
 )
 
 // Type is what a backup contains. The values are the API's "subtype".

@@ -79,6 +79,8 @@ type Export struct {
 	Name   string
 	// Bitmap is a dirty bitmap of the export with the changes since the backup whose Disk.Mark is Base. Both may be "".
 	Bitmap, Base string
+	// Discard lets the reader discard what it has passed. It cannot read that again.
+	Discard bool
 
 	// Path and Format are an image that nothing writes, as storage.Driver.File returns it.
 	Path, Format string

@@ -14,7 +14,7 @@ import (
 type Target interface {
 	// List returns the complete backups, in no particular order.
 	List(ctx context.Context) ([]Info, error)
-	// Write creates a backup. It returns model.ErrExists if the guest has one of the same time.
+	// Write creates a backup, if [Confirm] agrees. It returns model.ErrExists if the guest has one of the same time.
 	Write(ctx context.Context, src Source, o WriteOptions) (Result, error)
 	// Manifest reads little more than the configuration.
 	Manifest(ctx context.Context, name string) (Manifest, error)
@@ -43,7 +43,8 @@ type WriteOptions struct {
 // Source is what a new backup contains.
 type Source struct {
 	Manifest
-	// Images has the content of each of Disks, by device.
+	// Images has the content of each of Disks, by device. A target uses one at a time. It may get ErrDiscarded if it
+	// does not read them in ascending order.
 	Images map[string]Image
 	// Tree is a container's files. It is for targets that keep archives, and replaces Images.
 	Tree *Tree

@@ -4,6 +4,7 @@ package labtest
 
 import (
 	"encoding/json"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -33,7 +34,7 @@ func (g *guest) backupAt(node string, bandwidthKiB int) (upid string) {
 		if err == nil && task.End != 0 {
 			r.t.Fatalf("the backup has ended: %s", task.ExitStatus)
 		}
-		if err == nil && task.Progress == nil {
+		if err == nil && (task.Progress == nil || task.Progress.TransferredBytes == 0) {
 			err = fmt.Errorf("the task is %+v", task)
 		}
 		return err
@@ -247,6 +248,36 @@ func TestBackupOnAHungNodeDoesNotKeepAStoppedGuestFromStarting(t *testing.T) {
 	r.AllWell()
 	if err := r.API("n3").WaitTask(r.ctx(patience), upid, nil, nil); err == nil || len(r.backupsOn("nas")) > 0 {
 		t.Errorf("the backup ended with %v, and the storage has %q", err, r.backupsOn("nas"))
+	}
+}
+
+func TestBackupOfAGuestThatHasStartedElsewhereIsNotListedIfItsAgentIsKilled(t *testing.T) {
+	r := open(t)
+	r.Must("n1", "storage set nas --content images,backup")
+	g := r.Guest(168).On("n3").Protected()
+	r.Must("n1", "vm stop 168")
+	g.MustBe("stopped", "n3", patience)
+	g.backupAt("n3", 4096)
+	resume := r.suspend("n3", r.backupWorkers)
+	hung := r.Signal("n3", agentUnit, syscall.SIGSTOP)
+	r.Eventually("the guest is requested to start", patience, func() error {
+		if a := r.Sauh("n1", "ha set vm:168 --state started"); a.code != 0 { // n3 may have led the store
+			return fmt.Errorf("%s", a)
+		}
+		return nil
+	})
+	g.MustStartElsewhere("n3", hung)
+	resume()
+	r.Eventually("the worker has read everything", patience, func() error {
+		if checksums, _ := filepath.Glob(filepath.Join(r.NAS(), "dump", "*.sauh")); len(checksums) == 0 {
+			return errors.New("the archive has no checksum yet")
+		}
+		return nil
+	})
+	r.Signal("n3", agentUnit, syscall.SIGKILL)
+	r.AllWell()
+	if volumes := r.backupsOn("nas"); len(volumes) > 0 {
+		t.Errorf("the storage has %q", volumes)
 	}
 }
 

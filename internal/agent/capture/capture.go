@@ -43,9 +43,10 @@ type Capture struct {
 	Disks   []backup.Disk
 	Exports map[string]backup.Export
 	Tree    *backup.Tree
-	// Check is called with the result of reading, before End, and returns the result of the backup. It replaces an
-	// error with its cause if the capture broke. If it returns an error for nil, the backup must be deleted. It may be
-	// nil.
+	// Confirm is called after the last read. The backup may be committed only if it returns nil. It may be nil.
+	Confirm func(ctx context.Context) error
+	// Check is called with the error of a failed backup, before End. It replaces the error with its cause if the capture
+	// broke. It may be nil.
 	Check func(ctx context.Context, err error) error
 	// End ends the capture and closes its files. stored reports whether the backup is complete, in which case the next
 	// one may build on it.

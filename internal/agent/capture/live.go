@@ -22,6 +22,7 @@ var errHeldUp = errors.New("the process that reads the disks stopped responding 
 // Live is a view of a running guest that gives way before it can harm the guest.
 type Live struct {
 	view  *dirty.View
+	space *Space
 	files []*os.File
 
 	stop    context.CancelFunc
@@ -32,7 +33,7 @@ type Live struct {
 
 // Watch takes over a view whose scratch images are in space. End must follow.
 func Watch(ctx context.Context, view *dirty.View, space *Space) *Live {
-	l := &Live{view: view}
+	l := &Live{view: view, space: space}
 	ctx, l.stop = context.WithCancel(context.WithoutCancel(ctx))
 	l.watcher.Go(func() {
 		tick := time.NewTicker(watchInterval)
@@ -61,7 +62,7 @@ func (l *Live) Export(i int, device string) (backup.Disk, backup.Export, error) 
 	}
 	l.files = append(l.files, socket)
 	return backup.Disk{Device: device, Size: e.Size, Mark: e.Mark},
-		backup.Export{Socket: socket, Name: e.Name, Bitmap: e.Bitmap, Base: e.Base}, nil
+		backup.Export{Socket: socket, Name: e.Name, Bitmap: e.Bitmap, Base: e.Base, Discard: e.Discards}, nil
 }
 
 // Explain returns the reason why reading failed with err, or err if the capture is not the reason. Nothing can be read
@@ -75,9 +76,8 @@ func (l *Live) Explain(ctx context.Context, err error) error {
 	if l.gaveWay != nil {
 		return l.gaveWay
 	}
-	if device := l.view.Broken(ctx); device != "" {
-		return fmt.Errorf("the scratch image for the blocks that the guest overwrites on %s is on a storage that is "+
-			"full or too slow; %s", device, Remedy)
+	if i, device := l.view.Broken(ctx); device != "" {
+		return l.space.blame(ctx, i, device)
 	}
 	return err
 }

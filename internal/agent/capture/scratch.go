@@ -12,6 +12,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/agent/dirty"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
@@ -34,7 +35,12 @@ type Space struct {
 	storage string
 	volumes int
 	places  map[string]*place // by description
+	// images are in the order of the view's disks.
+	images []image
 }
+
+// image is the scratch image of a volume or a host path, in the place with that description.
+type image struct{ volume, place string }
 
 // place is a file system or a storage that has scratch images.
 type place struct {
@@ -127,7 +133,7 @@ func (s Scratch) deleteVolumes(ctx context.Context, id model.VMID, name string) 
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, storageTimeout)
+	ctx, cancel := storage.WhileAdvancing(ctx, storageTimeout)
 	defer cancel()
 	all, err := drv.List(ctx)
 	for _, v := range all {
@@ -159,13 +165,13 @@ func (sp *Space) For(volume string) func(context.Context, int64) (string, func()
 
 func (sp *Space) create(ctx context.Context, volume string, size int64) (string, func(), error) {
 	if sp.storage != "" {
-		path, err := sp.allocate(ctx, size)
+		path, err := sp.allocate(ctx, volume, size)
 		return path, func() {}, err
 	}
 	name, _, _ := strings.Cut(volume, ":")
 	drv, _ := sp.scratch.Storage(name) // a host path has none
 	if beside, ok := drv.(besideVolume); ok && !drv.Features().Shared {
-		if err := sp.watch(ctx, "storage "+name, drv.Capacity, 0); err != nil {
+		if err := sp.watch(ctx, volume, "storage "+name, drv.Capacity, 0); err != nil {
 			return "", nil, err
 		}
 		return beside.Scratch(ctx, volume, size)
@@ -173,7 +179,7 @@ func (sp *Space) create(ctx context.Context, volume string, size int64) (string,
 	if err := os.MkdirAll(sp.scratch.Dir, 0o700); err != nil {
 		return "", nil, err
 	}
-	if err := sp.watch(ctx, "the file system of "+sp.scratch.Dir, sp.scratch.capacity, 0); err != nil {
+	if err := sp.watch(ctx, volume, "the file system of "+sp.scratch.Dir, sp.scratch.capacity, 0); err != nil {
 		return "", nil, err
 	}
 	path := sp.scratch.file(sp.id)
@@ -189,7 +195,7 @@ func (sp *Space) create(ctx context.Context, volume string, size int64) (string,
 	return path, remove, nil
 }
 
-func (sp *Space) allocate(ctx context.Context, size int64) (string, error) {
+func (sp *Space) allocate(ctx context.Context, volume string, size int64) (string, error) {
 	drv, err := sp.scratch.Storage(sp.storage)
 	if err != nil {
 		return "", err
@@ -202,7 +208,7 @@ func (sp *Space) allocate(ctx context.Context, size int64) (string, error) {
 		return "", err
 	}
 	sp.volumes++
-	if err := sp.watch(ctx, "storage "+sp.storage, drv.Capacity, volumeInterval); err != nil {
+	if err := sp.watch(ctx, volume, "storage "+sp.storage, drv.Capacity, volumeInterval); err != nil {
 		return "", err
 	}
 	path, _, err := drv.File(ctx, v.ID)
@@ -216,9 +222,12 @@ func (s Scratch) capacity(context.Context) (storage.Capacity, error) {
 	return storage.Capacity{Total: total * st.Bsize, Available: free * st.Bsize}, err
 }
 
+// watch records that the scratch image of volume is in the place what.
 func (sp *Space) watch(
-	ctx context.Context, what string, capacity func(context.Context) (storage.Capacity, error), interval time.Duration,
+	ctx context.Context, volume, what string, capacity func(context.Context) (storage.Capacity, error),
+	interval time.Duration,
 ) error {
+	sp.images = append(sp.images, image{volume, what})
 	now, err := capacity(ctx)
 	sp.places[what] = &place{capacity: capacity, before: now.Available, interval: interval}
 	return err
@@ -237,11 +246,30 @@ func (sp *Space) Check(ctx context.Context) error {
 		now, err := p.capacity(ctx)
 		if err == nil && now.Available < min(maxReserve, now.Total/20, p.before/2) {
 			return model.Errorf(storage.ErrNoSpace, "%s is almost full, and has the scratch images for the blocks "+
-				"that the guest overwrites meanwhile; %s", what, Remedy)
+				"that the guest overwrites meanwhile; %s", what, remedy)
 		}
 	}
 	return nil
 }
 
-// Remedy is what to do about a scratch image that is full or slow.
-const Remedy = "free some space there, retry when the guest writes less, or give the backup another fleecing storage"
+// blame explains why QEMU could not copy the old data of the view's disk i, which QEMU does not report. A scratch image
+// is local, so one that has space is a less likely cause than the disk's storage.
+func (sp *Space) blame(ctx context.Context, i int, device string) error {
+	ctx, cancel := context.WithTimeout(ctx, volumeInterval)
+	defer cancel()
+	img := sp.images[i]
+	now, err := sp.places[img.place].capacity(ctx)
+	if err != nil || now.Available < min(maxReserve, now.Total/20) {
+		return fmt.Errorf("the scratch image for the blocks that the guest overwrites on %s is on %s, which is full "+
+			"or not responding; %s", device, img.place, remedy)
+	}
+	source := img.volume
+	if name, _, _ := strings.Cut(source, ":"); !strings.HasPrefix(source, "/") {
+		source = "storage " + name
+	}
+	return model.Errorf(model.ErrUnavailable, "the blocks that the guest overwrites on %s could not be saved within %s; "+
+		"check %s, which has that disk, then the scratch image on %s, and retry", device, dirty.CopyTimeout, source, img.place)
+}
+
+// remedy is what to do about a scratch image that is full or slow.
+const remedy = "free some space there, retry when the guest writes less, or give the backup another fleecing storage"

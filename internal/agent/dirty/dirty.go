@@ -51,11 +51,15 @@ type Disk struct {
 
 	// captured selects the nodes of a [View] instead of replication's, which go on top of them.
 	captured bool
+	// discards lets the reader of a [View] discard ranges of it.
+	discards bool
 }
 
 const (
-	// patience is how long a write of the guest waits for the file of what it overwrites, in seconds. Then the view breaks.
-	patience = 5
+	// CopyTimeout is how long a write of the guest waits until the old data has been read from the disk and written to
+	// the scratch image. Then the view breaks. It outlasts a storage's failover. Older versions of QEMU keep only 32 bits
+	// of its nanoseconds, which for this value leaves 4 s, nearly the most that they can wait.
+	CopyTimeout = 47 * time.Second
 	// quick bounds a question to QEMU.
 	quick = 10 * time.Second
 	// capturedPrefix begins the names of a View's nodes.
@@ -213,7 +217,9 @@ func insert(
 		return err
 	}
 	for _, d := range disks {
-		access := map[string]any{"driver": "snapshot-access", "node-name": d.view(), "file": d.before()}
+		access := map[string]any{
+			"driver": "snapshot-access", "node-name": d.view(), "file": d.before(), "discard": d.viewDiscard(),
+		}
 		if err := d.block().AddNode(ctx, access); err != nil {
 			return err
 		}
@@ -240,7 +246,8 @@ func (d Disk) prepare(ctx context.Context) error {
 	}
 	return d.block().AddNode(ctx, map[string]any{
 		"discard": discard,
-		"driver":  "copy-before-write", "node-name": d.before(), "file": own.below, "target": d.scratch(), "on-cbw-error": "break-snapshot", "cbw-timeout": patience,
+		"driver":  "copy-before-write", "node-name": d.before(), "file": own.below, "target": d.scratch(),
+		"on-cbw-error": "break-snapshot", "cbw-timeout": int(CopyTimeout.Seconds()),
 	})
 }
 
@@ -253,10 +260,19 @@ func (d Disk) addScratch(ctx context.Context, size int64) error {
 	// The guest's flushes would otherwise wait for the scratch image, and fail with it.
 	// Without flushes, only direct I/O reports a failed write, after which a backup would read wrong data.
 	cache := map[string]bool{"no-flush": true, "direct": d.captured && qemu.ProbeDirect(path)}
-	file := append(qemu.ImageFile(path), qemu.Option{Name: "cache", Value: cache})
+	file := append(qemu.ImageFile(path), qemu.Option{Name: "cache", Value: cache},
+		qemu.Option{Name: "discard", Value: d.viewDiscard()})
 	return d.QEMU.Plug(ctx, "blockdev-add", map[string]any{
-		"driver": "raw", "node-name": d.scratch(), "size": size, "file": file, "cache": cache,
+		"driver": "raw", "node-name": d.scratch(), "size": size, "file": file, "cache": cache, "discard": d.viewDiscard(),
 	})
+}
+
+// viewDiscard is the discard option of the nodes between a view's reader and its scratch file.
+func (d Disk) viewDiscard() string {
+	if d.discards {
+		return "unmap"
+	}
+	return "ignore"
 }
 
 // give has the device write to a node. QEMU ends, and the guest with it, if it is to have the one that it has.

@@ -36,7 +36,7 @@ func (d Disk) exportID() string { return "export-" + d.view() }
 
 // export adds an export that has the name of the view's node.
 func (d Disk) export(ctx context.Context, bitmap string) error {
-	e := block.Export{ID: d.exportID(), Node: d.view()}
+	e := block.Export{ID: d.exportID(), Node: d.view(), Writable: d.discards} // the node itself refuses writes
 	if bitmap != "" {
 		if err := d.block().Transaction(ctx, d.bitmap(bitmap).CopyTo(d.asked(), false)...); err != nil {
 			return err

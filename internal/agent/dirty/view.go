@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // View is the disks of one QEMU process at one instant, for a backup or a clone. It lasts until End or [Release].
@@ -35,6 +36,9 @@ type Export struct {
 	Mark string
 	// Bitmap has the changes since the instant Base. Both are "" if those are unknown.
 	Bitmap, Base string
+	// Discards reports that the reader may discard whole multiples of 4 MiB, except for the end of the disk. QEMU then
+	// no longer keeps them in the scratch image, and refuses to read them.
+	Discards bool
 }
 
 // Open starts a view. still runs begin while the guest writes nothing. If track is not "", changes are tracked under
@@ -46,6 +50,7 @@ func Open(
 	disks = slices.Clone(disks)
 	for i, d := range disks {
 		disks[i] = d.capture()
+		disks[i].discards = d.canDiscard(ctx)
 	}
 	v := &View{syncs: syncs, disks: disks, track: track, Exports: make([]Export, len(disks))}
 	if err := Release(ctx, disks); err != nil {
@@ -61,7 +66,7 @@ func Open(
 			return nil, err
 		}
 		e := &v.Exports[i]
-		e.Name, e.Size = d.view(), own.Image.Size
+		e.Name, e.Size, e.Discards = d.view(), own.Image.Size, d.discards
 		if base, ok := v.base(d, own.Node); ok {
 			bases[i], e.Bitmap, e.Base = base.name(), d.asked(), base.mark
 		}
@@ -71,6 +76,13 @@ func Open(
 		v.Exports[i].Conn = conn
 	}
 	return v, err
+}
+
+// canDiscard reports whether QEMU has the fixes of 9.1 for discards of a view. Earlier versions abort on one that the
+// block layer splits inside a cluster.
+func (d Disk) canDiscard(ctx context.Context) bool {
+	var running struct{ QEMU qmp.Version }
+	return d.do(ctx, "query-version", nil, &running) == nil && running.QEMU.AtLeast(9, 1)
 }
 
 // End ends the view and closes its connections. If stored is set, the next view of the same track has the changes
@@ -160,30 +172,31 @@ func (v *View) unread() (sum int) {
 	return sum
 }
 
-// Broken returns the device whose scratch image has failed, or "". It disconnects the readers.
-func (v *View) Broken(ctx context.Context) string {
+// Broken returns the position and the device of a disk whose old data QEMU could not copy to the scratch image. The
+// device is "" if there is none. It disconnects the readers.
+func (v *View) Broken(ctx context.Context) (i int, device string) {
 	v.Disconnect()
 	ctx, cancel := context.WithTimeout(ctx, quick)
 	defer cancel()
 	release, err := v.syncs.Exclusive(ctx)
 	if err != nil {
-		return ""
+		return 0, ""
 	}
 	defer release()
-	i := slices.IndexFunc(v.disks, func(d Disk) bool {
+	i = slices.IndexFunc(v.disks, func(d Disk) bool {
 		image, err := d.open(ctx, "", nbd.Allocation)
 		if err != nil {
 			return false
 		}
 		defer image.Close() //nolint:errcheck // it was only read
 		defer context.AfterFunc(ctx, image.Break)()
-		_, err = image.Read(make([]byte, 512), 0)
+		_, err = image.Read(make([]byte, 512), image.Size()-512) // the end is never discarded
 		var refusal *nbd.Error
 		// A broken snapshot fails with EACCES, which NBD reports as EINVAL. The disk's own errors are EIO.
 		return errors.As(err, &refusal) && refusal.Errno == uint32(unix.EINVAL)
 	})
 	if i < 0 {
-		return ""
+		return 0, ""
 	}
-	return v.disks[i].Device
+	return i, v.disks[i].Device
 }

@@ -31,7 +31,7 @@ func (v VMCapturer) Begin(ctx context.Context, r capture.Request) (*capture.Capt
 	}
 	c := &capture.Capture{
 		Exports: map[string]backup.Export{},
-		Check:   func(ctx context.Context, err error) error { return v.CheckIdle(ctx, r.ID, err) },
+		Confirm: v.ConfirmIdle(r.ID),
 		End:     func(context.Context, bool) error { return nil },
 	}
 	var live []disk
@@ -79,12 +79,12 @@ func (v VMCapturer) addLive(ctx context.Context, c *capture.Capture, m machine, 
 		}
 		add(c, saved, e)
 	}
-	c.End = in.end
+	c.Confirm, c.End = nil, in.end // no other node starts the guest while this QEMU still responds
 	c.Check = func(ctx context.Context, err error) error { return in.explain(ctx, m, err) }
 	return nil
 }
 
-// ExportIdle exports a disk or a mount point that nothing writes. CheckIdle must follow the reading.
+// ExportIdle exports a disk or a mount point that nothing writes. ConfirmIdle must follow the reading.
 func (v VMCapturer) ExportIdle(ctx context.Context, id model.VMID, d pveconf.Disk) (e backup.Export, err error) {
 	// The image lock of a reader on a node that hangs would keep the guest from starting elsewhere.
 	e = backup.Export{Path: d.Volume, Format: cmp.Or(d.Format, string(storage.Raw)), NoLock: v.Managed(id)}
@@ -102,16 +102,17 @@ func (v VMCapturer) ExportIdle(ctx context.Context, id model.VMID, d pveconf.Dis
 	return e, nil
 }
 
-// CheckIdle is capture.Capture.Check for a stopped guest. It rejects the backup if HA has taken the guest away
-// meanwhile, because it may have been started.
-func (v VMCapturer) CheckIdle(ctx context.Context, id model.VMID, readErr error) error {
-	if readErr != nil || !v.Managed(id) {
-		return readErr
+// ConfirmIdle returns capture.Capture.Confirm for a stopped guest. It rejects the backup if the guest has been taken
+// from this node meanwhile, because it may have been started. For an HA resource it requires quorum.
+func (v VMCapturer) ConfirmIdle(id model.VMID) func(context.Context) error {
+	wasManaged := v.Managed(id)
+	return func(ctx context.Context) error {
+		_, err := v.Disks.Files.Read(ctx, id)
+		if errors.Is(err, model.ErrNotFound) || err != nil && (wasManaged || v.Managed(id)) {
+			return fmt.Errorf("guest %s may have been started on another node during the backup; repeat it: %w", id, err)
+		}
+		return nil
 	}
-	if _, err := v.Disks.Files.Read(ctx, id); err != nil {
-		return fmt.Errorf("guest %s may have been started on another node during the backup; repeat it: %w", id, err)
-	}
-	return nil
 }
 
 // Release implements capture.Capturer.

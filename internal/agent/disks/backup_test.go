@@ -494,11 +494,11 @@ func TestTheReaderOfAStoppedHAGuestDoesNotKeepItFromStarting(t *testing.T) {
 	b.must(err)
 	defer image.Break()
 	b.starts(image.Conn, 1)
-	b.must(c.Check(t.Context(), nil))
+	b.must(c.Confirm(t.Context()))
 
 	b.start(100)
 	b.must(b.Remove(t.Context(), 100)) // as after a recovery
-	if err := c.Check(t.Context(), nil); err == nil || !strings.Contains(err.Error(), "on another node") {
+	if err := c.Confirm(t.Context()); err == nil || !strings.Contains(err.Error(), "on another node") {
 		t.Errorf("error %v", err)
 	}
 }

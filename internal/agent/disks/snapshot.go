@@ -242,9 +242,7 @@ func mayFreeze(conf *pveconf.Guest, p Process) bool {
 	return conf.Agent() && conf.AgentOptions().FreezeFS && p.Spec().GuestAgent
 }
 
-func agentOf(p Process) *qga.Client { return qga.Open(p.Spec().AgentSocket()) }
-
-// hold is freeze for a guest that allows it. It takes little more than a minute, however long ctx lasts: that may be the time of a copy. Unless it
+// hold is freeze for a guest that allows it. It gives up soon after the guest stops writing, however long ctx lasts. Unless it
 // returns false the file systems may hold still.
 func hold(ctx context.Context, agent *qga.Client, logf Logf) bool {
 	short, cancel := context.WithTimeout(ctx, qga.DefaultTimeout)

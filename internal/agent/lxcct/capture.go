@@ -20,8 +20,8 @@ import (
 )
 
 const (
-	// freezeTimeout bounds the writing out of a container's dirty pages, during which its writes wait.
-	freezeTimeout = time.Minute
+	// frozenTimeout bounds the time for which a container's file systems stay frozen.
+	frozenTimeout = time.Minute
 	// releaseTimeout bounds the end of a capture. HA waits 30 seconds for an interrupted backup.
 	releaseTimeout = 20 * time.Second
 )
@@ -70,6 +70,9 @@ func (s *session) begin(ctx context.Context) error {
 	written, err := s.openView(ctx)
 	if err != nil {
 		return err
+	}
+	if s.live == nil {
+		s.result.Confirm = s.Idle.ConfirmIdle(s.ID)
 	}
 	for i, v := range volumes {
 		disk := backup.Disk{Device: v.Key}
@@ -164,15 +167,15 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 }
 
 func (s *session) whileFrozen(ctx context.Context, f func(context.Context) error) error {
-	early, cancel := context.WithTimeout(ctx, freezeTimeout)
+	writing, cancel := capture.WhileWritingOut(ctx, func(context.Context) int64 { return s.container.BytesWritten() })
 	defer cancel()
-	s.container.SyncFilesystems(early) // it leaves little to write while the container waits
-	short, cancel := context.WithTimeout(ctx, freezeTimeout)
-	defer cancel()
+	s.container.SyncFilesystems(writing) // it leaves little to write while the container waits
 	start := time.Now()
-	if err := s.container.FreezeFilesystems(short); err != nil {
+	if err := s.container.FreezeFilesystems(writing); err != nil {
 		return err
 	}
+	short, cancel := context.WithTimeout(ctx, frozenTimeout)
+	defer cancel()
 	if err := errors.Join(f(short), s.container.ThawFilesystems(context.WithoutCancel(ctx))); err != nil {
 		return err
 	}
@@ -183,8 +186,6 @@ func (s *session) whileFrozen(ctx context.Context, f func(context.Context) error
 // check implements capture.Capture.Check.
 func (s *session) check(ctx context.Context, err error) error {
 	switch {
-	case err == nil && s.live == nil:
-		return s.Idle.CheckIdle(ctx, s.ID, nil)
 	case err == nil || s.live == nil || ctx.Err() != nil:
 		return err
 	case !s.container.Running():

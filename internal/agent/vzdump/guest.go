@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/storage"
 )
 
 const (
@@ -24,6 +25,8 @@ const (
 	busyTimeout = 5 * time.Minute
 	// cleanupTimeout bounds each step that returns a guest to its normal state. What is left is settled later.
 	cleanupTimeout = 10 * time.Second
+	// confirmTimeout is how long a finished backup waits for quorum.
+	confirmTimeout = time.Minute
 )
 
 // guestBackup is the backup of one guest. The guest's lock is held while it exists.
@@ -117,15 +120,28 @@ func (b *guestBackup) check(ctx context.Context) (err error) {
 	return nil
 }
 
-// store locks the configuration, captures the guest and writes the backup. captured is called when the guest may
-// change again.
-func (b *guestBackup) store(ctx context.Context, captured func()) (res backup.Result, err error) {
+// store makes the backup. captured is called when the guest may change again.
+//
+// Discarding what has been read keeps the scratch images small, but a repository that finds damage reads everything
+// again. That takes a new capture, which the mode stop cannot have without another restart.
+func (b *guestBackup) store(ctx context.Context, captured func()) (backup.Result, error) {
+	res, err := b.attempt(ctx, captured, b.at.Repository == nil || b.o.Mode != vzdump.Stop)
+	if errors.Is(err, backup.ErrDiscarded) && ctx.Err() == nil {
+		b.logf("capturing the guest again, because the repository has to read it once more")
+		return b.attempt(ctx, nothing, false)
+	}
+	return res, err
+}
+
+// attempt locks the configuration, captures the guest and writes the backup.
+func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool) (res backup.Result, err error) {
 	if err := b.lockConfig(ctx); err != nil {
 		return res, err
 	}
 	request := backup.Request{WriteOptions: b.writeOptions(b.id, b.conf.Name())}
 	var c *capture.Capture
 	if request.Manifest, err = b.manifest(ctx); err == nil {
+		storage.Phase(ctx, model.PhaseSnapshot)
 		// Replication continues: a backup can take hours, and HA does not recover a guest from old replicas.
 		err = b.Arbiters.Of(b.id).Share(ctx, func() (err error) {
 			c, err = b.Capturers[b.conf.Kind()].Begin(ctx, b.captureRequest())
@@ -137,25 +153,38 @@ func (b *guestBackup) store(ctx context.Context, captured func()) (res backup.Re
 	}
 	captured()
 	request.Disks, request.Exports = c.Disks, c.Exports
+	for device, e := range c.Exports {
+		e.Discard = e.Discard && discard
+		request.Exports[device] = e
+	}
 	slices.SortFunc(request.Disks, func(a, b backup.Disk) int { return strings.Compare(a.Device, b.Device) })
 	if c.Tree != nil {
 		request.Tree = &backup.Tree{Root: c.Tree.Root, Exclude: append(c.Tree.Exclude, b.o.ExcludePaths...)}
 	}
-	res, err = b.Engine.Backup(b.loggingProgress(ctx), b.at, request)
+	storage.Phase(ctx, model.PhaseBackup)
+	res, err = b.Engine.Backup(b.loggingProgress(confirming(ctx, c)), b.at, request)
 	if len(res.Incremental) > 0 {
 		b.logf("read only the changes of %s", strings.Join(res.Incremental, ", "))
 	}
-	return res, b.finish(ctx, c, res, err)
+	return res, b.finish(ctx, c, err)
+}
+
+// confirming makes the target ask the capture before it commits the backup.
+func confirming(ctx context.Context, c *capture.Capture) context.Context {
+	if c.Confirm == nil {
+		return ctx
+	}
+	return backup.WithConfirm(ctx, func(ctx context.Context) error {
+		return state.RetryNoQuorum(ctx, confirmTimeout, func() error { return c.Confirm(ctx) })
+	})
 }
 
 // finish ends the capture and unlocks the configuration. It returns the error of the backup.
-func (b *guestBackup) finish(ctx context.Context, c *capture.Capture, res backup.Result, failure error) error {
+func (b *guestBackup) finish(ctx context.Context, c *capture.Capture, failure error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*cleanupTimeout)
 	defer cancel()
-	if written := failure == nil; c.Check != nil {
-		if failure = c.Check(ctx, failure); failure != nil && written {
-			failure = errors.Join(failure, b.discard(ctx, res.Info))
-		}
+	if failure != nil && c.Check != nil {
+		failure = c.Check(ctx, failure)
 	}
 	err := b.Arbiters.Of(b.id).Unshare(ctx, func() error { return c.End(ctx, failure == nil) })
 	if err == nil {
@@ -165,15 +194,6 @@ func (b *guestBackup) finish(ctx context.Context, c *capture.Capture, res backup
 		b.logf("WARN: the guest stays locked until the node has cleaned up: %v", err)
 	}
 	return failure
-}
-
-func (b *guestBackup) discard(ctx context.Context, created backup.Info) error {
-	if created.Protected {
-		if err := b.Engine.Annotate(ctx, b.at, created.Name, backup.Annotation{Protected: new(false)}); err != nil {
-			return err
-		}
-	}
-	return b.Engine.Delete(ctx, b.at, created.Name)
 }
 
 // lockConfig also reads the configuration that is saved.

@@ -162,6 +162,7 @@ func (r *run) cluster(ctx context.Context) (backup.Result, error) {
 	if err != nil {
 		return backup.Result{}, err
 	}
+	storage.Phase(ctx, model.PhaseBackup)
 	return r.Engine.Backup(ctx, r.at, backup.Request{
 		Manifest: backup.Manifest{
 			Type: backup.Cluster, Time: r.nextTime(ctx, 0), Files: map[string][]byte{backup.ClusterDump: dump},

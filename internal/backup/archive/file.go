@@ -103,6 +103,8 @@ func (r *fileReader) Read(p []byte) (int, error) {
 	r.sum.add(p[:n])
 	if r.total > 0 {
 		storage.Progress(r.ctx, r.sum.Size, r.total)
+	} else {
+		storage.Advanced(r.ctx) // a long run of zeroes yields nothing to the reader of the content
 	}
 	if r.sum.Size-r.dropped >= cacheWindow {
 		r.dropped = r.sum.Size

@@ -32,7 +32,7 @@ func writeVM(ctx context.Context, w io.Writer, src backup.Source) (read int64, e
 		h.Devices = append(h.Devices, vma.Device{Name: d.Device, Size: roundUp(d.Size, vma.SectorSize)})
 		v.total += d.Size
 	}
-	if v.archive, err = vma.NewWriter(w, h); err != nil {
+	if v.archive, err = vma.NewWriter(advancing{ctx, w}, h); err != nil {
 		return 0, err
 	}
 	for i, d := range src.Disks {
@@ -41,6 +41,21 @@ func writeVM(ctx context.Context, w io.Writer, src backup.Source) (read int64, e
 		}
 	}
 	return v.read, v.archive.Close()
+}
+
+// advancing reports each write as progress, and ends with its context. VMA lists every cluster of a hole, so a hole of
+// terabytes is a long run of writes without any read.
+type advancing struct {
+	ctx context.Context
+	to  io.Writer
+}
+
+func (a advancing) Write(p []byte) (int, error) {
+	if a.ctx.Err() != nil {
+		return 0, context.Cause(a.ctx)
+	}
+	storage.Advanced(a.ctx)
+	return a.to.Write(p)
 }
 
 func roundUp(n, unit int64) int64 { return (n + unit - 1) / unit * unit }

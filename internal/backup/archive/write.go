@@ -62,8 +62,8 @@ func (p *partial) write(ctx context.Context, src backup.Source, o backup.WriteOp
 	if err := p.writeCompanions(o, sum, log.text.Bytes()); err != nil {
 		return backup.Result{}, err
 	}
-	if ctx.Err() != nil {
-		return backup.Result{}, context.Cause(ctx)
+	if err := backup.Confirm(ctx); err != nil {
+		return backup.Result{}, err
 	}
 	n := p.name
 	return backup.Result{Read: read, Stored: sum.Size, Info: backup.Info{

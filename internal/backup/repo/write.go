@@ -262,6 +262,9 @@ func (p *pass) commit(ctx context.Context, root *snapshot.DirEntry) error {
 	if err := p.checkReferences(ctx, c, root.ObjectID); err != nil {
 		return err
 	}
+	if err := backup.Confirm(ctx); err != nil {
+		return err
+	}
 	entries := []entry{
 		c.snapshotEntry(p.record, root),
 		c.attribute(notesKind, name, p.options.Notes),

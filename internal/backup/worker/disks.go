@@ -42,7 +42,7 @@ type image interface {
 	close()
 }
 
-func openExport(ctx context.Context, device string, e backup.Export, f *flow) (image, error) {
+func openExport(ctx context.Context, device string, e backup.Export, f *flow, d *discarder) (image, error) {
 	switch {
 	case e.Socket != nil:
 		conn, err := net.FileConn(e.Socket)
@@ -57,7 +57,11 @@ func openExport(ctx context.Context, device string, e backup.Export, f *flow) (i
 		if err != nil {
 			return nil, err
 		}
-		return &served{Conn: c, device: device, export: e, flow: f, end: c.Close, stop: context.AfterFunc(ctx, c.Break)}, nil
+		s := &served{Conn: c, device: device, export: e, flow: f, end: c.Close, stop: context.AfterFunc(ctx, c.Break)}
+		if e.Discard {
+			s.cursor = d.add(c)
+		}
+		return s, nil
 	case e.Path != "":
 		open := nbd.ReadImage
 		if e.NoLock {
@@ -80,6 +84,7 @@ type served struct {
 	flow   *flow
 	end    func() error
 	stop   func() bool
+	cursor *cursor
 }
 
 func (s *served) size() int64 { return s.Size() }
@@ -92,6 +97,9 @@ func (s *served) close() {
 func (s *served) ReadAt(p []byte, offset int64) (n int, err error) {
 	wanted := len(p)
 	p = p[:max(0, min(int64(wanted), s.Size()-offset))]
+	if err := s.cursor.read(offset); err != nil {
+		return 0, fmt.Errorf("read disk %s: %w", s.device, err)
+	}
 	for n < len(p) {
 		part := p[n:min(len(p), n+nbd.MaxRequest)]
 		if _, err := s.Read(part, offset+int64(n)); err != nil {
@@ -126,7 +134,11 @@ func (s *served) Changes() iter.Seq2[backup.Extent, error] {
 func (s *served) extents(metaContext string, wanted func(flags uint32) bool) iter.Seq2[backup.Extent, error] {
 	return func(yield func(backup.Extent, error) bool) {
 		for at := int64(0); at < s.Size(); {
-			parts, err := s.Status(metaContext, at, s.Size()-at)
+			var parts []nbd.Extent
+			err := s.cursor.use(at)
+			if err == nil {
+				parts, err = s.Status(metaContext, at, s.Size()-at)
+			}
 			if err != nil {
 				yield(backup.Extent{}, fmt.Errorf("read the block status of disk %s: %w", s.device, err))
 				return
@@ -138,6 +150,7 @@ func (s *served) extents(metaContext string, wanted func(flags uint32) bool) ite
 				}
 			}
 		}
+		s.cursor.finish()
 	}
 }
 

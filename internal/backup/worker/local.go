@@ -78,13 +78,13 @@ func (Local) Maintain(ctx context.Context, at backup.Location) error {
 func (Local) Backup(ctx context.Context, at backup.Location, r backup.Request) (res backup.Result, err error) {
 	src := backup.Source{Manifest: r.Manifest, Images: map[string]backup.Image{}, Tree: r.Tree}
 	src.Disks = slices.Clone(r.Disks)
-	flow := newFlow(ctx)
+	flow, discards := newFlow(ctx), &discarder{}
 	for i, d := range src.Disks {
 		export, ok := r.Exports[d.Device]
 		if !ok {
 			return res, fmt.Errorf("disk %s has no source", d.Device)
 		}
-		image, err := openExport(ctx, d.Device, export, flow)
+		image, err := openExport(ctx, d.Device, export, flow, discards)
 		if err != nil {
 			return res, fmt.Errorf("open disk %s: %w", d.Device, err)
 		}

@@ -104,6 +104,11 @@ func (p Process) call(ctx context.Context, r request) (outcome, error) {
 				return *m.Outcome, m.Outcome.err()
 			}
 			m.report(working)
+			if m.Confirm {
+				if err := c.confirm(working); err != nil {
+					return c.cancel(err)
+				}
+			}
 		case <-working.Done():
 			if ctx.Err() != nil {
 				return c.cancel(context.Cause(ctx))

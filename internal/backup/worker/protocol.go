@@ -89,6 +89,7 @@ type message struct {
 	Phase    string    `json:",omitempty"`
 	Progress *progress `json:",omitempty"`
 	Advanced bool      `json:",omitempty"`
+	Confirm  bool      `json:",omitempty"`
 	Outcome  *outcome  `json:",omitempty"`
 }
 
@@ -122,7 +123,7 @@ func sentinels() map[string]error {
 		"corrupt": backup.ErrCorrupt, "password": backup.ErrPassword, "no-space": storage.ErrNoSpace,
 		"not-found": model.ErrNotFound, "exists": model.ErrExists, "busy": model.ErrBusy,
 		"unavailable": model.ErrUnavailable, "invalid": model.ErrInvalid, "forbidden": model.ErrForbidden,
-		"conflict": model.ErrConflict,
+		"conflict": model.ErrConflict, "discarded": backup.ErrDiscarded,
 	}
 }
 

@@ -3,7 +3,6 @@ package worker
 import (
 	"context"
 	"encoding/json"
-	"errors"
 	"fmt"
 	"io"
 	"os"
@@ -30,21 +29,17 @@ func Serve(ctx context.Context, in io.Reader, out io.Writer) error {
 	signal.Ignore(syscall.SIGPIPE) // without the agent, the operation still removes its temporary files
 	debug.SetMemoryLimit(softMemoryLimit)
 	var r request
-	if err := json.NewDecoder(in).Decode(&r); err != nil {
+	input := json.NewDecoder(in)
+	if err := input.Decode(&r); err != nil {
 		return fmt.Errorf("read the request: %w", err)
 	}
 	r.attach(func(fd uintptr, name string) *os.File {
 		syscall.CloseOnExec(int(fd))
 		return os.NewFile(fd, name)
 	})
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	go func() { // it ends with the process
-		_, _ = io.Copy(io.Discard, in)
-		cancel(errors.New("the operation was cancelled"))
-	}()
-
 	to := &reporter{out: json.NewEncoder(out)}
+	ctx, cancel := followAgent(ctx, input, to)
+	defer cancel()
 	ctx = storage.WithBandwidth(to.listen(ctx), r.Bandwidth)
 	ended := make(chan outcome, 1)
 	go func() { ended <- r.run(ctx) }()

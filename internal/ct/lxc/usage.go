@@ -48,6 +48,12 @@ func (p *Process) Usage() Usage {
 	return u
 }
 
+// BytesWritten is Usage.DiskWrite without the cost of the other fields.
+func (p *Process) BytesWritten() int64 {
+	_, written := p.traffic()
+	return written
+}
+
 func (p *Process) traffic() (read, written int64) {
 	for _, e := range p.state.Exports {
 		r, w := e.traffic()

@@ -56,6 +56,7 @@ const (
 	cmdWrite       = 1
 	cmdDisconnect  = 2
 	cmdFlush       = 3
+	cmdTrim        = 4
 	cmdWriteZeroes = 6
 	cmdStatus      = 7
 
@@ -322,6 +323,12 @@ func (c *Conn) WriteZeroes(offset, length int64) error {
 	}
 	return nil
 }
+
+// MaxTrim is how much Trim takes at once, in bytes.
+const MaxTrim = 1 << 30
+
+// Trim tells the server that a range is no longer needed. Its content is undefined afterwards.
+func (c *Conn) Trim(offset, length int64) error { return c.do(cmdTrim, offset, length, nil, nil) }
 
 // Flush returns when all that was written is on the disk.
 func (c *Conn) Flush() error { return c.do(cmdFlush, 0, 0, nil, nil) }

@@ -91,19 +91,32 @@ const (
 	Frozen = "frozen"
 )
 
-// Freeze writes out and freezes the guest's file systems, and returns how many. It takes at most a minute, however
-// long ctx lasts. After an error, Thaw: the guest may have frozen them all the same, late.
+// Freeze writes out and freezes the guest's file systems, and returns how many. It ends with [Client.FreezeLimit],
+// however long ctx lasts. After an error, Thaw: the guest may have frozen them all the same, late.
 func (c *Client) Freeze(ctx context.Context) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, freezeTimeout)
-	defer cancel()
-	return Ask[int](ctx, c, "guest-fsfreeze-freeze", nil)
+	return c.fsfreeze(ctx, "guest-fsfreeze-freeze")
 }
 
-// Thaw undoes Freeze and returns how many file systems it thawed. What is not frozen is no error.
+// Thaw undoes Freeze and returns how many file systems it thawed. What is not frozen is no error. The agent answers
+// only when an abandoned Freeze is complete, so Thaw has the same limit.
 func (c *Client) Thaw(ctx context.Context) (int, error) {
-	ctx, cancel := context.WithTimeout(ctx, freezeTimeout)
+	return c.fsfreeze(ctx, "guest-fsfreeze-thaw")
+}
+
+func (c *Client) fsfreeze(ctx context.Context, command string) (int, error) {
+	limit := c.FreezeLimit
+	if limit == nil {
+		limit = func(ctx context.Context) (context.Context, context.CancelFunc) {
+			return context.WithTimeout(ctx, freezeTimeout)
+		}
+	}
+	limited, cancel := limit(ctx)
 	defer cancel()
-	return Ask[int](ctx, c, "guest-fsfreeze-thaw", nil)
+	n, err := Ask[int](limited, c, command, nil)
+	if errors.Is(err, context.Canceled) && ctx.Err() == nil {
+		err = fmt.Errorf("%s: %w (%w)", command, ErrSilent, context.Cause(limited))
+	}
+	return n, err
 }
 
 // Program is what Exec runs inside the guest.
