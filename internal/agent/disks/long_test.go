@@ -103,14 +103,17 @@ func TestAMoveAndACloneOutlastAQEMUThatIsBlocked(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.Raw)
 	b.start(100)
+	continued := make(chan error, 2)
 	block := func() {
 		pid := b.process(100).PID()
 		b.must(syscall.Kill(pid, syscall.SIGSTOP))
-		time.AfterFunc(30*time.Second, func() { _ = syscall.Kill(pid, syscall.SIGCONT) })
+		time.AfterFunc(30*time.Second, func() { continued <- syscall.Kill(pid, syscall.SIGCONT) })
 	}
 	b.must(b.Move(whileCopying(t, block), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf))
 	b.runs(100)
 	b.must(b.Clone(whileCopying(t, block), 100, disks.CloneRequest{NewID: 101}, t.Logf))
+	b.must(errors.Join(<-continued, <-continued))
+	b.must(b.Settle(t.Context(), 100, t.Logf))
 	b.viewless(100)
 	b.stop(100)
 	b.holds(100, 1)
