@@ -18,8 +18,8 @@ type Header struct {
 }
 
 // The limits, in bytes, of QEMU's caches for the tables of a qcow2 image. They hold the tables of 2 TiB of allocated
-// clusters. Creating or deleting a snapshot visits all of those, and with QEMU's default limits it rereads, rewrites and
-// flushes them many times. QEMU fills the caches on demand, and frees what has been unused for ten minutes.
+// clusters. Creating or deleting a snapshot visits all of those, and with QEMU's default limits it rereads, rewrites
+// and flushes them many times. QEMU fills the caches on demand, and frees what has been unused for ten minutes.
 const (
 	L2CacheSize       = 256 << 20
 	RefcountCacheSize = 64 << 20

@@ -127,7 +127,9 @@ func (s *Service) checkReadOnlyMounts(id model.VMID, by map[string]storage.Maker
 }
 
 // growContainer enlarges a container's volume and its file system. h is nil if the container is stopped.
-func (s *Service) growContainer(ctx context.Context, id model.VMID, h holder, volume string, size int64, logf Logf) error {
+func (s *Service) growContainer(
+	ctx context.Context, id model.VMID, h holder, volume string, size int64, logf Logf,
+) error {
 	var served ServedVolume
 	var open bool
 	c, running := h.(container)

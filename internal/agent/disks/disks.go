@@ -183,7 +183,9 @@ func (s *Service) delete(ctx context.Context, volume string) error {
 		return err
 	}
 	storage.Phase(ctx, model.PhaseDelete)
-	err = storage.UntilStalled(context.WithoutCancel(ctx), func(ctx context.Context) error { return drv.Delete(ctx, volume) })
+	err = storage.UntilStalled(context.WithoutCancel(ctx), func(ctx context.Context) error {
+		return drv.Delete(ctx, volume)
+	})
 	if !errors.Is(err, storage.ErrNotFound) {
 		return err
 	}

@@ -17,7 +17,8 @@ func TestASnapshotOfALargeImageReadsAndWritesItsTablesOnce(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
 	path, _ := b.path(b.conf(100).OwnDisks()[0].Value)
-	create := exec.CommandContext(t.Context(), "qemu-img", "create", "-f", "qcow2", "-o", "preallocation=metadata", path, "512G")
+	create := exec.CommandContext(t.Context(), "qemu-img", "create", "-f", "qcow2",
+		"-o", "preallocation=metadata", path, "512G")
 	if out, err := create.CombinedOutput(); err != nil {
 		t.Fatal(err, string(out))
 	}
@@ -29,7 +30,8 @@ func TestASnapshotOfALargeImageReadsAndWritesItsTablesOnce(t *testing.T) {
 		created := time.Now()
 		b.must(b.DeleteSnapshot(t.Context(), 100, "one", false, t.Logf))
 		io := testutil.Value(sys.ProcessIO(p.PID()))(t) - before
-		t.Logf("%s caches: creation %v, deletion %v, I/O counters %d MiB", caches, created.Sub(began), time.Since(created), io>>20)
+		t.Logf("%s caches: creation %v, deletion %v, I/O counters %d MiB",
+			caches, created.Sub(began), time.Since(created), io>>20)
 		return io
 	}
 	if io := cycle("Sauh's"); io > 8*tables { // one read and two writes, each of which may be counted twice

@@ -67,7 +67,8 @@ func TestARollbackTakesAsLongAsItAdvancesAndIgnoresACancellation(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Minute)
 		defer cancel()
 		var said atomic.Value
-		b.must(b.Rollback(ctx, 100, "one", false, func(format string, args ...any) { said.Store(fmt.Sprintf(format, args...)) }))
+		logf := func(format string, args ...any) { said.Store(fmt.Sprintf(format, args...)) }
+		b.must(b.Rollback(ctx, 100, "one", false, logf))
 		b.unlocked(100)
 		if last := said.Load().(string); !strings.Contains(last, "a rollback cannot be cancelled") {
 			t.Errorf("the log ends with %q", last)
@@ -79,7 +80,8 @@ func TestAStalledRollbackKeepsItsLockAndNamesTheRemedy(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		b := slowBench(t, true, withSnapshot)
 		err := b.Rollback(t.Context(), 100, "one", false, t.Logf)
-		if err == nil || !strings.Contains(err.Error(), "no progress") || !strings.Contains(err.Error(), "retry the rollback") {
+		if err == nil || !strings.Contains(err.Error(), "no progress") ||
+			!strings.Contains(err.Error(), "retry the rollback") {
 			t.Errorf("got %v", err)
 		}
 		if lock := b.conf(100).Lock(); lock != disks.LockRollback {

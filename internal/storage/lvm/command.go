@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// lvm runs a command that changes something. It is not killed when ctx ends, because that could leave devices suspended.
+// lvm runs a command that changes something. It is not killed when ctx ends, which could leave devices suspended.
 func (d *Driver) lvm(ctx context.Context, args ...string) error {
 	if ctx.Err() != nil {
 		return d.translate(ctx.Err())

@@ -10,7 +10,7 @@ import (
 )
 
 const (
-	// handOverAfter is how long a caller waits for the removal of an image's data before a manager is asked to take over.
+	// handOverAfter is how long a caller waits for the removal of an image's data before it asks a manager.
 	handOverAfter = 5 * time.Second
 	// handOverTimeout is how long a manager has to accept.
 	handOverTimeout = 20 * time.Second

@@ -41,7 +41,8 @@ func TestARemovalContinuesIfNoManagerTakesOver(t *testing.T) {
 	d := withoutManager(t, `until [ -e "${0%rbd}ceph.asked" ]; do sleep 0.1; done; sleep 0.5; echo 100% complete >&2`)
 	var done int64
 	ctx := storage.WithProgress(t.Context(), func(n, _ int64) { done = n })
-	if err := d.remove(ctx, "fast:vm-100-disk-0", listed{Image: "vm-100-disk-0", Size: 1000}); err != nil || done != 1000 {
+	err := d.remove(ctx, "fast:vm-100-disk-0", listed{Image: "vm-100-disk-0", Size: 1000})
+	if err != nil || done != 1000 {
 		t.Errorf("got %v after %d of 1000 bytes", err, done)
 	}
 }
