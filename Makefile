@@ -20,7 +20,7 @@ BIN     := bin
 PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build deb install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
+.PHONY: help build deb install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-file-restore setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
 
 # scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
 RUNTESTS = $(GO) tool runtests
@@ -99,7 +99,7 @@ test-full: setup-go ## run all tests that have not passed on this commit (root; 
 
 bench: setup-go ## check all speed and memory targets, or selected areas: AREA=unit,migration (root; needs an idle machine)
 	@$(RUNTESTS) -list bench '$(AREA)' >/dev/null
-	@$(MAKE) --no-print-directory setup-storages setup-images setup-browser build
+	@$(MAKE) --no-print-directory setup-storages setup-images setup-file-restore setup-browser build
 	@$(RUNTESTS) bench '$(AREA)'
 
 clean: ## remove bin/ and out/
@@ -187,6 +187,9 @@ setup-images: # mmdebstrap, for `sauh image build`
 setup-clients: # Packer and fence_pve, for clients-test
 	@scripts/setup.sh clients
 
+setup-file-restore: # libguestfs, for restoring single files from a repository
+	@scripts/setup.sh files
+
 setup-study: setup-go # the storages, ffmpeg and the tools that render a report
 	@scripts/setup.sh study
 
@@ -209,4 +212,4 @@ setup-test: setup-go
 	@scripts/setup.sh test
 
 setup-full: setup-go
-	@for part in study images clients browser race; do scripts/setup.sh $$part || exit; done
+	@for part in study images clients files browser race; do scripts/setup.sh $$part || exit; done

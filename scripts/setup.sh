@@ -13,6 +13,7 @@
 #   setup.sh images    run, and mmdebstrap for `sauh image build`
 #   setup.sh clients   run, fence_pve and, on Debian 12, Packer, for `make clients-test`
 #   setup.sh study     storages, and ffmpeg and the report tools for `sauh study`
+#   setup.sh files     lab, and libguestfs for restoring single files from a repository
 #   setup.sh web       Node.js, if the machine has no recent one, and the packages of the web UI
 #   setup.sh browser   web, Chromium, and a SPICE viewer with an X server
 #   setup.sh lint      the linter (a few minutes once)
@@ -148,6 +149,15 @@ storages() {
 	install_minio
 }
 
+# libguestfs builds its appliance from an installed kernel. Only a machine that does not boot its own has none.
+file_restore() {
+	if ls /boot/vmlinuz-* >/dev/null 2>&1; then set --
+	elif debian; then set -- linux-image-cloud-amd64
+	else set -- linux-image-virtual
+	fi
+	lab '' guestfish libguestfs-xfs "$@"
+}
+
 # Every lab gets ZFS and Ceph, because you can set them up later in the web UI.
 up() {
 	case "$1" in
@@ -174,8 +184,9 @@ images) lab '' $OPTIONS $TESTS mmdebstrap ;;
 # The tests skip a client that is not installed. Only Debian 12 is known to have the Packer that they are written for.
 clients) lab '' $OPTIONS $TESTS fence-agents python3 $(! bookworm || echo packer) ;;
 study) storages $STUDY ;;
+files) file_restore ;;
 web) install_web ;;
 browser) install_missing $BROWSER; install_web ;;
 lint) install_go; install_linter ;;
-*) die "unknown command '$1': use go, lab, up, run, storages, test, race, images, clients, study, web, browser or lint" ;;
+*) die "unknown command '$1': use go, lab, up, run, storages, test, race, images, clients, study, files, web, browser or lint" ;;
 esac

@@ -111,6 +111,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Storages:      m.Storages,
 		Appliances:    m.Storages,
 		BackupCatalog: m.Backups,
+		BackupFiles:   m.BackupFiles,
 		Files: storages.NewFiles(storages.FilesDeps{
 			Storages: m.Storages, Tasks: a.Tasks, Peers: m.Peers, CopyAttached: m.Disks.CopyAttached,
 		}),

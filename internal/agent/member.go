@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/agent/events"
 	"sauh.dev/sauh/internal/agent/failover"
 	"sauh.dev/sauh/internal/agent/fencing"
+	"sauh.dev/sauh/internal/agent/filerestore"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/hacontrol"
 	"sauh.dev/sauh/internal/agent/history"
@@ -131,6 +132,7 @@ type Member struct {
 	BackupRuns   *vzdump.Service
 	BackupEngine backup.Engine
 	Backups      *backups.Catalog
+	BackupFiles  *filerestore.Service
 	Restores     *restore.Service
 	BackupJobs   *backupjobs.Service
 
@@ -307,6 +309,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.FirewallLog.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Replication.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Backups.Run(m.Ctx) })
+	m.Routines.Go(func() { m.BackupFiles.Run(m.Ctx) })
 	m.Routines.Go(func() { m.BackupRuns.ResumeRestarts(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.KeepKeys(m.Ctx) })

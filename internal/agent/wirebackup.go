@@ -8,6 +8,7 @@ import (
 	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/agent/capture"
 	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/agent/filerestore"
 	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/restore"
 	"sauh.dev/sauh/internal/agent/vzdump"
@@ -18,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	core "sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // wireBackups creates the components that back up and restore guests.
@@ -38,6 +40,7 @@ func (m *Member) wireBackups(a *Agent) {
 		Engine: m.backupEngine, Lease: m.Liveness, Profile: m.Storages.Profile,
 		Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
 	})
+	m.wireFileRestore(a)
 	m.BackupRuns = vzdump.New(vzdump.Deps{
 		Node: m.Name, Cluster: m.Cluster.Name, Store: m.Store, Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks,
 		Processes: m.Processes, Hooks: m.Hooks, Starter: m.Starter, Storages: m.Storages, Catalog: m.Backups,
@@ -62,6 +65,20 @@ func (m *Member) wireBackups(a *Agent) {
 		Processes: m.Processes, Resources: m.Resources, Creator: m.Creator, Starter: m.Starter, Disks: m.DiskOps,
 		Catalog: m.Backups, Engine: m.BackupEngine, Arbiters: m.Arbiters, Protect: m.HAFiles.Resources.HAAdd,
 		Forget: m.Metrics.Forget,
+	})
+}
+
+func (m *Member) wireFileRestore(a *Agent) {
+	browse := worker.Local{}.Browse
+	if process, ok := m.BackupEngine.(worker.Process); ok {
+		browse = process.Browse
+	}
+	m.BackupFiles = filerestore.New(filerestore.Deps{
+		Resolve: m.Backups.Resolve, Browse: browse, Cache: filepath.Join(a.Opts.Paths.State, "file-restore"),
+		HasKVM: func() bool {
+			accel, _, err := a.Host.QEMU()
+			return err == nil && accel.Name == qemu.KVM
+		},
 	})
 }
 

@@ -180,8 +180,10 @@ func fullAreas(src source) []area {
 }
 
 func benchAreas(src source) []area {
-	const backupDir = "./test/backup"
-	dirs := src.where(func(f testFile) bool { return isUnitTest(f) && len(f.benchmarks) > 0 && f.dir != backupDir }).dirs()
+	backupDirs := []string{"./test/backup", "./internal/backup/repo"}
+	dirs := src.where(func(f testFile) bool {
+		return isUnitTest(f) && len(f.benchmarks) > 0 && !slices.Contains(backupDirs, f.dir)
+	}).dirs()
 	unit := goTest("benchmarks", dirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", ".")
 	unit.verbose = true
 	all := []area{{name: "unit", steps: []step{unit}}}
@@ -195,7 +197,7 @@ func benchAreas(src source) []area {
 		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
 		all = append(all, area{name: name, steps: []step{{name: "sauh bench " + name, argv: argv, verbose: true}}})
 	}
-	backup := goTest("backup benchmarks", []string{backupDir}, "-timeout", "1h", "-run", "^$", "-bench", ".",
+	backup := goTest("backup benchmarks", backupDirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", ".",
 		"-benchtime", "1x")
 	backup.verbose = true
 	return append(all, area{name: "backup", steps: []step{backup}})

@@ -204,6 +204,7 @@ func (f *Fake) Backend() server.Backend {
 		Restores:      restoresRole{f},
 		Appliances:    appliancesRole{f},
 		BackupCatalog: backupCatalogRole{f},
+		BackupFiles:   backupFilesRole{f},
 		Replications:  replicationsRole{f},
 		Ceph:          cephRole{f},
 		CephNode:      cephRole{f},

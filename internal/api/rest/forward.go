@@ -57,7 +57,7 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, who *access.Rig
 	if err != nil {
 		return err
 	}
-	if r.Header.Get("Upgrade") == "" {
+	if r.Header.Get("Upgrade") == "" && patience != NoTimeout {
 		ctx, cancel := context.WithTimeout(r.Context(), cmp.Or(patience, forwardTimeout))
 		defer cancel()
 		r = r.WithContext(ctx)

@@ -121,6 +121,9 @@ func AllowReadOnly(rt Route) Route {
 	return rt
 }
 
+// NoTimeout is for [WithTimeout], if the answering node ends a response that makes no progress.
+const NoTimeout time.Duration = -1
+
 // WithTimeout sets how long another node may take to answer the forwarded route.
 func WithTimeout(limit time.Duration, rt Route) Route {
 	rt.patience = limit

@@ -32,6 +32,7 @@ type Backend struct {
 	Storages      api.Storages
 	Files         api.StorageFiles
 	BackupCatalog api.BackupCatalog
+	BackupFiles   api.BackupFiles
 	// Appliances are OVA and OVF files on storages.
 	Appliances api.Appliances
 	// Snapshots and Disks concern all disks of a guest.

@@ -68,7 +68,19 @@ the status line and usually also in ~message~. Invalid parameters return 400 and
 
 A long operation, such as starting or migrating a guest, returns a task ID (UPID) in ~data~. Poll
 ~GET /nodes/{node}/tasks/{upid}/status~ until ~status~ is ~stopped~; ~exitstatus~ is then ~OK~ or describes the problem.
-~GET /nodes/{node}/tasks/{upid}/log~ returns the task log.
+~GET /nodes/{node}/tasks/{upid}/log~ returns the task log, and ~DELETE /nodes/{node}/tasks/{upid}~ cancels the task.
+
+~GET /sauh/nodes/{node}/tasks/{upid}~ and the task lists under ~/sauh~ have the field ~progress~ once a task reports any:
+
+| Field | Meaning |
+|---|---|
+| ~phase~ | The current step, such as ~allocate~, ~copy~, ~backup~, ~restore~ or ~delete~. More names may be added |
+| ~transferred_bytes~, ~remaining_bytes~, ~total_bytes~ | The data of this phase. The last two are 0 if the total is unknown |
+| ~bytes_per_sec~ | The rate over the last 30 s, or QEMU's figure while a migration copies memory |
+| ~seconds_left~ | The estimated rest of this phase; absent if unknown |
+
+A live migration adds ~round~, ~dirty_bytes_per_sec~ and the downtime. A task that has ended keeps the figures of its
+last transfer.
 
 ## Sauh extensions
 

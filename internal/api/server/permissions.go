@@ -136,6 +136,9 @@ func ownChecks() map[string]access.Check {
 		"DELETE" + st + "content/{volume}": allocate,
 		"DELETE" + st + "prunebackups":     allocate,
 	})
+	for _, action := range []string{"list", "download"} { // and storage.MayHaveBackups and api.MayUseBackup
+		checks["GET"+st+"file-restore/"+action] = access.LoggedIn{}
+	}
 	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
@@ -158,6 +161,9 @@ func further() map[string]func(*rest.Call) error {
 		"GET /nodes/{node}/storage/{storage}/content/{volume}":    storage.MayUseVolume("Datastore.Audit"),
 		"DELETE /nodes/{node}/storage/{storage}/content/{volume}": storage.MayUseVolume("Datastore.Allocate"),
 		"PUT /nodes/{node}/storage/{storage}/content/{volume}":    storage.MayUseVolume("Datastore.Allocate"),
+
+		"GET /nodes/{node}/storage/{storage}/file-restore/list":     storage.MayHaveBackups,
+		"GET /nodes/{node}/storage/{storage}/file-restore/download": storage.MayHaveBackups,
 
 		"POST /cluster/backup":              backup.MayEditJob,
 		"PUT /cluster/backup/{id}":          backup.MayEditJob,

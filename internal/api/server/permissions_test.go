@@ -99,6 +99,8 @@ POST /nodes/{node}/suspendall
 POST /nodes/{node}/migrateall
 POST /nodes/{node}/vzdump
 GET /nodes/{node}/vzdump/extractconfig
+GET /nodes/{node}/storage/{storage}/file-restore/list
+GET /nodes/{node}/storage/{storage}/file-restore/download
 POST /sauh/nodes/{node}/storage/{storage}/verify
 GET /sauh/guests/addresses
 `

@@ -77,6 +77,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		spice.Routes(),
 
 		storage.NewStorages(b.Storages, b.BackupCatalog, b.Tasks).Routes(),
+		storage.NewFileRestore(b.BackupFiles, b.BackupCatalog, reads).Routes(),
 		storage.NewFiles(b.Files).Routes(),
 		storage.NewAppliances(b.Appliances).Routes(),
 		storage.NewReplication(b.Replications, b.Guests).Routes(),

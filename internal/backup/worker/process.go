@@ -151,7 +151,7 @@ func (p Process) start(ctx context.Context, r *request) (*child, error) {
 		return nil, err
 	}
 	c.pid = cmd.Process.Pid
-	if r.Op == opBackup || r.Op == opRestore || r.Op == opMaintain {
+	if r.Op == opBackup || r.Op == opRestore || r.Op == opBrowse || r.Op == opMaintain {
 		lowerPriority(c.pid, p.Cgroup, ioPriority(ctx))
 	}
 	// Neither goroutine can be waited for: a process that is blocked on a hung mount survives even SIGKILL.

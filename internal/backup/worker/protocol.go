@@ -25,6 +25,7 @@ const (
 	opAnnotate operation = "annotate"
 	opDelete   operation = "delete"
 	opMaintain operation = "maintain"
+	opBrowse   operation = "browse"
 )
 
 type request struct {
@@ -40,6 +41,10 @@ type request struct {
 	// Sockets, by device, and Root are the numbers of inherited descriptors. A Root of 0 is none.
 	Sockets map[string]uintptr
 	Root    uintptr
+
+	// control is the socket of opBrowse, and the only inherited descriptor there.
+	control *os.File
+	Browse  backup.BrowseOptions
 }
 
 // firstInherited is the descriptor of the first of exec.Cmd.ExtraFiles.
@@ -59,6 +64,9 @@ func (r *request) detach() (files []*os.File) {
 		files = append(files, f)
 		return uintptr(firstInherited + len(files) - 1)
 	}
+	if r.Op == opBrowse {
+		add(r.control)
+	}
 	r.Sockets = map[string]uintptr{}
 	for device, e := range r.Backup.Exports {
 		if e.Socket != nil {
@@ -73,6 +81,9 @@ func (r *request) detach() (files []*os.File) {
 
 // attach is the worker's side of detach.
 func (r *request) attach(inherit func(fd uintptr, name string) *os.File) {
+	if r.Op == opBrowse {
+		r.control = inherit(firstInherited, "control")
+	}
 	for device, fd := range r.Sockets {
 		e := r.Backup.Exports[device]
 		e.Socket = inherit(fd, device)

@@ -78,6 +78,8 @@ func (r *request) run(ctx context.Context) (o outcome) {
 		err = engine.Delete(ctx, r.At, r.Names...)
 	case opMaintain:
 		err = engine.Maintain(ctx, r.At)
+	case opBrowse:
+		err = r.browse(ctx)
 	default:
 		err = fmt.Errorf("unknown operation %q", r.Op)
 	}

@@ -13,7 +13,7 @@ func Commands(env *command.Env) []*cobra.Command {
 	const example = "  sauh backup create 100 --storage backups\n  sauh backup list 100"
 	return []*cobra.Command{command.Group("backup", "Back up and restore guests", example,
 		createCommand(env),
-		restoreCommand(env), verifyCommand(env),
+		restoreCommand(env), filesCommand(env), verifyCommand(env),
 		listBackups(env), showBackup(env), setBackup(env), removeBackup(env), pruneBackups(env),
 		jobCommand(env), uncoveredCommand(env), extractCommand(env),
 	)}

@@ -61,6 +61,16 @@ func limitSources() [][2]string {
 			"Unread large guest responses of each kind",
 			"{api/rest.longAnswers} on a node, {api/rest.longAnswersOne} for a user",
 		},
+		{
+			"Backups open for single files on a node",
+			"{agent/filerestore.maxSessions}; an idle one is closed after {agent/filerestore.idleTimeout time}, or to " +
+				"open another",
+		},
+		{"Entries in a listing of a backup's directory", "{backup.MaxEntries}"},
+		{
+			"Memory for the file names of a container's archive",
+			"{backup/files.maxIndexSize bytes}, or about a million files",
+		},
 		{"Replication syncs at once on a node", "{agent/replication.replicationsAtOnce}; others wait"},
 		{"Finished tasks that a node keeps", "{agent/task.kept}"},
 		{"File written to the configuration mount, and `cluster.fw`", "{core/limits.MaxFileBytes bytes}"},

@@ -3,6 +3,7 @@ import {
   IconCopy,
   IconDownload,
   IconFileText,
+  IconFolderOpen,
   IconPencil,
   IconRestore,
   IconRosetteDiscountCheck,
@@ -33,6 +34,7 @@ import {
 
 import { type Backup, backupName, backupPath, mayUse, sourceName, type Verification } from "./backups";
 import { ConfigDialog, NotesDialog, VerifyDialog } from "./dialogs";
+import FilesDialog from "./FilesDialog";
 import RestoreDialog from "./RestoreDialog";
 
 function verificationState({ state, boot }: Verification): [Tone, string] {
@@ -89,6 +91,12 @@ function actionsOf(backup: Backup, can: Can, guestExists: boolean): Action[] {
       icon: IconRestore,
       hidden: cluster || !mayRestore,
       onClick: () => openDialog(<RestoreDialog backup={backup} />),
+    },
+    {
+      label: t("Browse files"),
+      icon: IconFolderOpen,
+      hidden: cluster,
+      onClick: () => openDialog(<FilesDialog backup={backup} />),
     },
     {
       label: t("Download backup"),
