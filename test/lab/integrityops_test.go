@@ -88,7 +88,7 @@ func (s *subject) migrateUnder(load integrity.Load) {
 		done := s.under(load, 0, func() { s.must("migrate 100 --online --to %s", s.other) })
 		s.r.Record("pause in a migration", done.LongestPause())
 		s.MustOnlyBeOn(s.other)
-		if s.row.isLocal() { // a slow machine may copy a replicated disk in full
+		if s.row.isLocal() {
 			s.r.t.Log(regexp.MustCompile(`disks copied \(.*\)`).FindString(s.lastTaskLog(s.node, "qmigrate")))
 		}
 	} else {

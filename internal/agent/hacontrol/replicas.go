@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/failover"
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -62,6 +63,15 @@ func replicaNodes(
 		return nil, why
 	}
 	return nodes, ""
+}
+
+// migrating reports whether a migration is using the replicas of a job that allows automatic failover. The guest stays
+// protected meanwhile, as it does when its replicas are behind.
+func migrating(s mirror.Snapshot, jobs []pveconf.Replication, now time.Time) bool {
+	return slices.ContainsFunc(jobs, func(job pveconf.Replication) bool {
+		last, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+		return last.Value.Migrating && last.Value.Failures == 0 && !job.Disable && job.MayLose(now) != 0
+	})
 }
 
 // localCD names a CD image that keeps the guest from migrating.

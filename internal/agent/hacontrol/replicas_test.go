@@ -64,3 +64,21 @@ func TestAHandoverWithDisksNeverMovesOnlyTheConfiguration(t *testing.T) {
 		t.Error("the configuration has moved")
 	}
 }
+
+func TestAGuestStaysProtectedUntilItsJobHasReversed(t *testing.T) {
+	for _, migrating := range []bool{false, true} {
+		n, _, _ := agenttest.NewFailoverNode(t)
+		n.Delete(model.GuestConfigKey("n2", 300))
+		n.Put(model.GuestConfigKey("n1", 300), "virtio0: "+agenttest.DiskOf300+"\n")
+		n.Put(state.HAResourcesKey, "vm: 300\n")
+		n.Put(model.ReplicationPrefix+"300-0", fmt.Sprintf(`{"source":"n2","target":"n1","migrating":%v}`, migrating))
+		g := hacontrol.Guests(n.Member.Mirror.Snapshot(), n.ClusterRecords(), "n1")[0]
+		if (g.Replicas != nil) != migrating || migrating && len(g.Replicas.Copies) > 0 {
+			t.Errorf("migrating %v: %+v", migrating, g.Replicas)
+		}
+		jobs, _, err := n.Member.Replication.Replications(t.Context())
+		if err != nil || (jobs[0].Target == "n2" && jobs[0].Rests == "") != migrating {
+			t.Errorf("migrating %v: the job is shown as %+v, %v", migrating, jobs, err)
+		}
+	}
+}

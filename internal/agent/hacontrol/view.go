@@ -144,7 +144,7 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 		}
 		_, managed := c.states[f.ID]
 		if managed && local != "" {
-			addCopies(s, c, f.Config, &g)
+			addCopies(s, c, f.Config, jobs[f.ID], &g)
 		}
 		if local != "" && (managed || len(jobs[f.ID]) > 0) {
 			g.ReplicaNodes, g.NoReplica = replicaNodes(s, c, f, jobs[f.ID])
@@ -155,7 +155,7 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 }
 
 // addCopies says what other nodes have of a guest's disks that only its own has.
-func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, g *ha.Guest) {
+func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest) {
 	own := failover.LocalDisks(conf, c.storages)
 	if len(own) == 0 {
 		return
@@ -172,6 +172,9 @@ func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, g *ha.G
 			r.Why = fmt.Sprintf("the replicas on %s are %v behind, and the allowed data loss is %v", w.Job.Target, w.Lost.Round(time.Second), w.Bound.Round(time.Second))
 		}
 		g.Replicas = &r
+	}
+	if g.Replicas == nil && migrating(s, jobs, time.Unix(c.unix, 0)) {
+		r.Why, g.Replicas = "its replicas are being exchanged by a migration", &r
 	}
 	r.Shared = slices.DeleteFunc(slices.Clone(g.Storages), func(name string) bool {
 		return slices.ContainsFunc(c.storages, func(s pveconf.Storage) bool { return s.ID == name && !s.Shared })

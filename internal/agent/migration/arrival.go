@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
@@ -46,12 +47,10 @@ func (a *Target) receiveChanges(r *http.Request) (string, error) {
 	if volume == "" {
 		want := storage.Allocation{VMID: id, Format: storage.FormatOn(drv, storage.Format(q.Get("format"))), Size: changes.Size}
 		want.Data, _ = strconv.ParseInt(q.Get("used"), 10, 64) // only a hint
-		v, err := drv.Allocate(ctx, want)
+		v, err := a.Leftovers.create(ctx, id, drv, move.Disk{Storage: q.Get("storage")},
+			func(ctx context.Context) (storage.Volume, error) { return drv.Allocate(ctx, want) })
 		if err != nil {
 			return "", fmt.Errorf("allocate a volume on node %s: %w", a.Node, err)
-		}
-		if err := a.Leftovers.add(id, v.ID); err != nil {
-			return "", errors.Join(err, drv.Delete(context.WithoutCancel(ctx), v.ID))
 		}
 		volume = v.ID
 	} else if noted, err := a.Leftovers.volumes(id); err != nil || !slices.Contains(noted, volume) {

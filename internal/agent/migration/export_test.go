@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -85,4 +86,16 @@ func (d *Source) CheckSnapshots(f state.Guest, target string, disks []move.Disk)
 
 func (d *Source) CheckNFS(ctx context.Context, s qemu.Spec, to model.Node) error {
 	return d.checkNFS(ctx, s, to)
+}
+
+func (l *Leftovers) Create(
+	ctx context.Context, id model.VMID, drv storage.Driver, on string, build func(context.Context) (storage.Volume, error),
+) (storage.Volume, error) {
+	return l.create(ctx, id, drv, move.Disk{Storage: on}, build)
+}
+
+func (l *Leftovers) LeftAt(noted string, at storage.Mark) { l.leftAt(noted, at) }
+
+func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []move.Disk) error {
+	return l.reattached(ctx, id, disks)
 }

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"os"
 	"path/filepath"
 	"slices"
@@ -16,6 +17,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -44,11 +46,50 @@ type Leftovers struct {
 	LeftoversDeps
 
 	mu sync.Mutex // held while a note is read and written
+	// guests are read-locked while a volume arrives, and locked by clear.
+	guests map[model.VMID]*sync.RWMutex
+	// final names the content with which volumes have left, by their notes. A later agent does not know it, because a
+	// crash may have cost the volume its last writes.
+	final map[string]storage.Mark
 }
+
+var errReceiving = model.Errorf(storage.ErrInUse, "a volume of the guest is still being received")
 
 // NewLeftovers returns a new [Leftovers]. It starts nothing.
 func NewLeftovers(d LeftoversDeps) *Leftovers {
-	return &Leftovers{LeftoversDeps: d}
+	return &Leftovers{LeftoversDeps: d, guests: map[model.VMID]*sync.RWMutex{}, final: map[string]storage.Mark{}}
+}
+
+func (l *Leftovers) guest(id model.VMID) *sync.RWMutex {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.guests[id] == nil {
+		l.guests[id] = new(sync.RWMutex)
+	}
+	return l.guests[id]
+}
+
+// receiving keeps clear from a guest's volumes until done is called. The clear of a failed migration would otherwise
+// act on a volume of the next attempt, which has the same name.
+func (l *Leftovers) receiving(id model.VMID) (done func()) {
+	g := l.guest(id)
+	g.RLock()
+	return g.RUnlock
+}
+
+// leftAt says that a noted volume has the content of a mark, and can be a replica if its guest has left with it.
+func (l *Leftovers) leftAt(noted string, at storage.Mark) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.final[noted] = at
+}
+
+// remove forgets a note.
+func (l *Leftovers) remove(id model.VMID, noted string) error {
+	return l.edit(id, func(all []string) []string {
+		delete(l.final, noted)
+		return slices.DeleteFunc(all, func(v string) bool { return v == noted })
+	})
 }
 
 func (l *Leftovers) file(id model.VMID) string { return filepath.Join(l.Dir, id.String()+".json") }
@@ -68,7 +109,7 @@ func (l *Leftovers) volumes(id model.VMID) (all []string, err error) {
 	return all, nil
 }
 
-// add notes a volume. Whoever does holds the guest's lock.
+// add notes a volume. The caller holds the guest's lock, or has called receiving.
 func (l *Leftovers) add(id model.VMID, volume string) error {
 	return l.edit(id, func(all []string) []string {
 		if slices.Contains(all, volume) {
@@ -96,11 +137,17 @@ func (l *Leftovers) edit(id model.VMID, f func([]string) []string) error {
 
 // clear deletes what a guest has left here, and forgets what it still has. The caller holds the guest's lock.
 func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
+	g := l.guest(id)
+	if !g.TryLock() {
+		return errReceiving
+	}
+	defer g.Unlock()
 	all, err := l.volumes(id)
 	if err != nil || len(all) == 0 {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), l.Storages.Timeout())
+	unlimited := context.WithoutCancel(ctx)
+	ctx, cancel := context.WithTimeout(unlimited, l.Storages.Timeout())
 	defer cancel()
 	if _, err := l.Store.Get(ctx, model.IntentPrefix+id.String(), store.Linearizable); !errors.Is(err, store.ErrNotFound) {
 		return err // it is moving
@@ -124,13 +171,11 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 		newest := conf == nil && (!lost.Value.Settled && slices.Contains(lost.Value.Volumes, volume) || isLeft(lost.Value.Left, volume) || isLeft(left.Value, volume))
 		if newest {
 			logf("keeping %s: it contains writes that the guest's current disk does not have", volume)
-		} else if err := l.settle(ctx, id, conf, noted, logf); err != nil {
+		} else if err := l.settle(unlimited, id, conf, noted, logf); err != nil {
 			errs = append(errs, fmt.Errorf("cannot clean up %s: %w", noted, err))
 			continue
 		}
-		errs = append(errs, l.edit(id, func(all []string) []string {
-			return slices.DeleteFunc(all, func(v string) bool { return v == noted })
-		}))
+		errs = append(errs, l.remove(id, noted))
 	}
 	return errors.Join(errs...)
 }
@@ -147,14 +192,28 @@ func isLeft(lines map[string]string, volume string) bool {
 
 // settle deletes a volume, or makes it a copy again, unless conf, the guest's file on this node or nil, names it, or another guest's does.
 func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Guest, noted string, logf func(string, ...any)) error {
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	defer cancel()
 	volume, moment := splitLeft(noted)
 	if conf != nil && conf.Names(volume) || l.Storages.UserOf(volume, id) != "" {
 		return nil
 	}
-	name, _ := state.VolumeStorage(volume)
+	name, _, _ := strings.Cut(volume, ":")
 	drv, err := l.Storages.Driver(name)
 	if err != nil {
 		return err
+	}
+	switch moment {
+	case leftParts:
+		if r, ok := drv.(storage.PartRemover); ok && !drv.Features().Shared {
+			return r.RemoveParts(ctx, id)
+		}
+		return nil
+	case leftNew:
+		if created, err := isCreated(ctx, drv, volume); !created {
+			return err
+		}
+		moment = ""
 	}
 	if state := moment == leftState; state {
 		moment = ""
@@ -165,7 +224,7 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 		return nil
 	}
 	if moment != "" {
-		err := replicate.Keeper{Storages: l.Storages.ReplicaStorages}.Return(ctx, volume, moment)
+		err := l.keepAsReplica(ctx, drv, noted, logf)
 		if err == nil {
 			logf("keeping %s as a replica of the guest's disk", volume)
 		}
@@ -173,12 +232,72 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 			return err
 		}
 	}
+	storage.Phase(ctx, model.PhaseDelete)
 	err = drv.Delete(ctx, volume)
 	if err == nil {
 		logf("deleted %s, which was replaced by another volume", volume)
 	}
 	if errors.Is(err, storage.ErrNotFound) {
 		return nil
+	}
+	return err
+}
+
+// retirer is a storage whose volumes cannot return to a sync, but can become replicas as they are.
+type retirer interface {
+	Retire(ctx context.Context, volid string, at storage.Mark) error
+}
+
+// keepAsReplica makes a replica of a volume that was noted with a sync. It returns storage.ErrNotFound if it cannot.
+func (l *Leftovers) keepAsReplica(
+	ctx context.Context, drv storage.Driver, noted string, logf func(string, ...any),
+) error {
+	volume, moment := splitLeft(noted)
+	l.mu.Lock()
+	at, known := l.final[noted]
+	l.mu.Unlock()
+	if r, ok := drv.(retirer); ok && known {
+		err := r.Retire(ctx, volume, at)
+		if !errors.Is(err, model.ErrInvalid) {
+			return err
+		}
+		logf("NOTE: the next sync is a full one, because %v", err)
+	}
+	return replicate.Keeper{Storages: l.Storages.ReplicaStorages}.Return(ctx, volume, moment)
+}
+
+// reattached removes volumes that a guest on this node has again from the records of what it once left here. Those
+// would keep them after its migration.
+func (l *Leftovers) reattached(ctx context.Context, id model.VMID, disks []move.Disk) error {
+	drop := func(lines map[string]string) bool {
+		before := len(lines)
+		maps.DeleteFunc(lines, func(_, line string) bool {
+			named, _, _ := strings.Cut(line, ",")
+			return slices.ContainsFunc(disks, func(d move.Disk) bool { return d.Volume == named })
+		})
+		return len(lines) < before
+	}
+	lost, err := mirror.Read[model.Failover](ctx, l.Store, model.FailoverKey(id, l.Node))
+	if err != nil {
+		return err
+	}
+	left, err := mirror.Read[map[string]string](ctx, l.Store, model.LeftKey(id, l.Node))
+	if err != nil {
+		return err
+	}
+	var txn store.Txn
+	put := func(key string, revision int64, value any) {
+		txn.If = append(txn.If, store.Cond{Key: key, Revision: revision})
+		txn.Then = append(txn.Then, store.Put(key, state.MustJSON(value)))
+	}
+	if lost.Value.Settled && drop(lost.Value.Left) {
+		put(model.FailoverKey(id, l.Node), lost.Revision, lost.Value)
+	}
+	if drop(left.Value) {
+		put(model.LeftKey(id, l.Node), left.Revision, left.Value)
+	}
+	if len(txn.Then) > 0 {
+		_, err = l.Store.Txn(ctx, txn)
 	}
 	return err
 }
@@ -216,7 +335,7 @@ func (l *Leftovers) Run(ctx context.Context) {
 			}
 			err = l.clear(ctx, id, func(format string, args ...any) { l.Log.Info(fmt.Sprintf(format, args...), "vmid", id) })
 			unlock()
-			if err != nil && ctx.Err() == nil {
+			if err != nil && ctx.Err() == nil && !errors.Is(err, errReceiving) {
 				l.Log.Warn("cannot clean up volumes of a migrated guest", "vmid", id, "err", err)
 			}
 		}

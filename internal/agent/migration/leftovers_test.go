@@ -1,12 +1,16 @@
 package migration_test
 
 import (
+	"context"
+	"errors"
 	"os"
 	"path/filepath"
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -78,4 +82,62 @@ func TestDisksThatChangeBeforeAMoveEndIt(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 101), "virtio0: own:100/vm-100-disk-0.raw\n")
 	_, err = d.DisksAlong(t.Context(), f, nil, set, "")
 	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 with own:100/vm-100-disk-0.raw, which is also in use as virtio0 of guest 101 on n1; detach it from one of the guests first")
+}
+
+// withVolume returns a node with a volume of guest 100, which is on another node.
+func withVolume(t *testing.T) (n *agenttest.Node, drv storage.Driver, volume string) {
+	n = agenttest.NewNode(t)
+	n.Storage("own", "")
+	n.Put(model.GuestConfigKey("n2", 100), "memory: 32\n")
+	return n, testutil.Value(n.Member.Storages.Driver("own"))(t), n.Allocate("own", 100)
+}
+
+func TestAVolumeIsDeletedIfItsAgentExitsBeforeItKnowsTheID(t *testing.T) {
+	n, drv, other := withVolume(t)
+	l := n.Member.Leftovers
+	want := storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20}
+	_, err := l.Create(t.Context(), 100, drv, "own", func(ctx context.Context) (storage.Volume, error) {
+		testutil.Value(drv.Allocate(ctx, want))(t)
+		if err := l.Clear(t.Context(), 100, t.Logf); !errors.Is(err, storage.ErrInUse) {
+			t.Errorf("the cleanup of an earlier attempt runs during this one: %v", err)
+		}
+		return storage.Volume{}, errors.New("killed")
+	})
+	if err == nil {
+		t.Fatal("the error was lost")
+	}
+	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+	if all := testutil.Value(drv.List(t.Context()))(t); len(all) != 1 || all[0].ID != other {
+		t.Errorf("got %v, want only %s", all, other)
+	}
+}
+
+func TestAReattachedDiskLeavesWithItsGuest(t *testing.T) {
+	n, drv, volume := withVolume(t)
+	l, line := n.Member.Leftovers, `{"virtio1":"`+volume+`,size=1G"}`
+	n.Put(model.LeftKey(100, "n1"), line)
+	n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","settled":true,"left":`+line+`}`)
+	testutil.Must(t, l.Reattached(t.Context(), 100, []move.Disk{{Volume: volume}}))
+	testutil.Must(t, l.Add(100, volume))
+	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+	if all := testutil.Value(drv.List(t.Context()))(t); len(all) != 0 {
+		t.Errorf("%v remain", all)
+	}
+}
+
+func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
+	for _, failedOver := range []bool{false, true} {
+		n, drv, volume := withVolume(t)
+		if failedOver {
+			n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","volumes":["`+volume+`"]}`)
+		}
+		l, noted, at := n.Member.Leftovers, volume+"@rep_100-0_1", storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
+		testutil.Must(t, l.Add(100, noted))
+		l.LeftAt(noted, at)
+		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+		got := testutil.Value(drv.(storage.Replicator).Lineage(t.Context(), volume))(t)
+		if got.Replica == failedOver || got.Replica && (len(got.Marks) != 1 || got.Marks[0] != at) {
+			t.Errorf("failed over %v: %+v", failedOver, got)
+		}
+	}
 }

@@ -259,7 +259,7 @@ func (a *Target) allocateOne(ctx context.Context, id model.VMID, d move.Disk, se
 	if err != nil {
 		return "", err
 	}
-	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	want := storage.Allocation{VMID: id, Format: storage.FormatOn(drv, storage.Format(d.Format)), Size: d.Size}
 	if !d.Medium && !d.State { // after a failure or a crash, the volume is deleted as a leftover
@@ -274,10 +274,9 @@ func (a *Target) allocateOne(ctx context.Context, id model.VMID, d move.Disk, se
 			return "", err
 		}
 	}
-	v, err := drv.Allocate(ctx, want)
-	if err == nil {
-		err = a.Leftovers.add(id, leftCopy(move.Disk{Volume: v.ID, State: d.State}))
-	}
+	v, err := a.Leftovers.create(ctx, id, drv, d, func(ctx context.Context) (storage.Volume, error) {
+		return drv.Allocate(ctx, want)
+	})
 	if err != nil || len(content) == 0 {
 		return v.ID, err
 	}

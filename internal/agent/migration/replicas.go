@@ -1,13 +1,17 @@
 package migration
 
 import (
+	"cmp"
 	"context"
+	"crypto/rand"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/dirty"
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/qemuvm"
@@ -20,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
 )
 
 // A guest that moves to a node which has copies of its disks goes on with these; what it leaves behind becomes the copies. agent/replicate/DESIGN.md says how.
@@ -37,16 +42,23 @@ func (d *Source) bringCopies(
 		}
 	}
 	job, replicated := d.replicasOn(f, target, disks)
+	if job.ID != "" {
+		d.explainFullCopies(job, disks, replicated, t.Logf)
+	}
 	if len(replicated) == 0 {
 		return disks, free, nil
 	}
+	storage.Phase(ctx, model.PhaseReplicate)
 	unclaim, err := d.Replication.AwaitClaim(ctx, job)
 	if err == nil {
 		free = unclaim
 		with, err = d.bring(ctx, job, p, replicated, t.Logf)
 	}
-	if err == nil && d.Replication.Live(f.ID) { // an image does not go back to what it was
-		err = d.Replication.Invalidate(ctx, job)
+	if err == nil && (p != nil || d.container(f.ID) == nil) { // a running container is synced again
+		err = d.Replication.BeginMigration(ctx, job)
+	}
+	if err == nil && p != nil {
+		d.track(job, with)
 	}
 	if err == nil {
 		others := slices.DeleteFunc(slices.Clone(disks), func(x move.Disk) bool { return slices.Contains(replicated, x) })
@@ -58,8 +70,48 @@ func (d *Source) bringCopies(
 			return nil, free, fmt.Errorf("replicate the snapshots of guest %s to node %s: %w", f.ID, target, err)
 		}
 	}
+	if ctx.Err() != nil {
+		return nil, free, context.Cause(ctx)
+	}
+	if errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrBusy) || errors.Is(err, model.ErrNoQuorum) {
+		return nil, free, fmt.Errorf("update the replicas on node %s: %w; retry, or disable job %s to copy the disks "+
+			"in full", target, err, job.ID)
+	}
 	t.Logf("WARN: cannot use the replicas on node %s, sending the disks in full: %v", target, err)
 	return disks, free, nil
+}
+
+// explainFullCopies logs why disks do not continue from the replicas of job.
+func (d *Source) explainFullCopies(job pveconf.Replication, disks, replicated []move.Disk, logf func(string, ...any)) {
+	for _, x := range disks {
+		if !x.Medium && !x.State && !slices.Contains(replicated, x) {
+			why := cmp.Or(d.Replication.WhyNoReplica(job, x),
+				"it has snapshots, and "+d.Replication.WhyNoSnapshots(x.Volume, job.Target))
+			logf("NOTE: %s is copied in full despite replication job %s: %s", x.Volume, job.ID, why)
+		}
+	}
+}
+
+// track prepares the first sync after a live migration for storages that do not know their changes. The volumes here
+// become replicas as they are at the switchover, and the target's QEMU records the writes from then on.
+func (d *Source) track(job pveconf.Replication, disks []move.Disk) {
+	snapshot := replicate.SnapshotAt(job.ID, time.Now().Add(time.Millisecond)) // not the name of the last sync
+	for i, x := range disks {
+		drv, _ := d.Storages.Driver(x.Storage) // it has just been synced
+		if _, ok := drv.(retirer); ok {
+			disks[i].Final = storage.Mark{Snapshot: snapshot, ID: rand.Text()}
+			disks[i].Track = dirty.MarkBitmap(disks[i].Final)
+		}
+	}
+}
+
+// retire is the other half of track, for a guest that has left.
+func (d *Source) retire(disks []move.Disk) {
+	for _, x := range disks {
+		if x.Track != "" {
+			d.Leftovers.leftAt(leftCopy(x), x.Final)
+		}
+	}
 }
 
 // replicasOn returns the job to target and the disks that can continue from its replicas, with all their snapshots.
@@ -100,6 +152,7 @@ const leftState = "!tpm"
 
 // adoptCopy makes a guest's disk of the copy that is here.
 func (a *Target) adoptCopy(ctx context.Context, id model.VMID, x move.Disk) (string, error) {
+	defer a.Leftovers.receiving(id)()
 	free, err := a.Replicas.Claim(ctx, id)
 	if err != nil {
 		return "", err
@@ -169,7 +222,7 @@ func noteWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk) error {
 	return move.NoteWrites(ctx, moveQEMU{p, conn}, disks)
 }
 
-// bring runs cycles until what is written in one is little. The caller holds the guest's lock and has claimed it.
+// bring syncs the replicas, if need be until a sync is short. The caller holds the guest's lock and has claimed it.
 func (d *Source) bring(ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []move.Disk, logf func(string, ...any)) ([]move.Disk, error) {
 	disks = slices.Clone(disks)
 	if limit := storage.Bandwidth(ctx); limit > 0 {
@@ -189,9 +242,16 @@ func (d *Source) bring(ctx context.Context, job pveconf.Replication, p *qemuvm.V
 		for i := range disks {
 			disks[i].Since = replicate.SnapshotAt(job.ID, at)
 		}
-		if p == nil || time.Since(began) < replication.ShortSync {
+		if p == nil || time.Since(began) < replication.ShortSync || !pausesToCatchUp(ctx, p) {
 			break
 		}
 	}
 	return disks, nil
+}
+
+// pausesToCatchUp reports whether QEMU is so old that the guest is paused for what a sync leaves over. Otherwise another
+// sync would only send blocks that may have to be sent again.
+func pausesToCatchUp(ctx context.Context, p *qemuvm.VM) bool {
+	conn, err := p.Process.QMP(ctx)
+	return err == nil && !block.ChangesMode(conn.Version())
 }

@@ -9,6 +9,7 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/dirty"
@@ -65,7 +66,7 @@ func (d *Source) migrateRestart(
 		err = m.copyAhead(ctx, began)
 	}
 	if err == nil { // the copy may have taken hours
-		err = cmp.Or(d.needQuorum(f.ID), d.AskTarget(ctx, r.Target, check))
+		err = cmp.Or(m.askAgain(ctx, check, how.StallLimit), d.needQuorum(f.ID))
 	}
 	if err == nil {
 		err = m.switchOver(ctx)
@@ -76,20 +77,25 @@ func (d *Source) migrateRestart(
 	return m.finish(ctx, err)
 }
 
+// askAgain repeats the target's check. It waits up to limit for a target that is online but does not respond.
+func (m *restart) askAgain(ctx context.Context, check CheckRequest, limit time.Duration) error {
+	for end := time.Now().Add(limit); ; state.Sleep(ctx, time.Second) {
+		err := m.AskTarget(ctx, m.target, check)
+		silent := errors.Is(err, context.DeadlineExceeded) ||
+			errors.Is(err, model.ErrUnavailable) && !strings.HasPrefix(err.Error(), refusalPrefix(m.target, m.id))
+		if !silent || ctx.Err() != nil || m.online(m.target) != nil || time.Now().After(end) {
+			return err
+		}
+	}
+}
+
 // finish starts the container on the node that owns it, and then deletes the other node's volumes.
 func (m *restart) finish(ctx context.Context, failure error) error {
 	node, err := m.resume(m.task.Stopping(), m.id, m.note, m.task.Logf)
 	if err == nil && m.note.Down {
 		m.task.Logf("downtime: %.1f s, from the shutdown request until the start on %s", time.Since(m.down).Seconds(), node)
 	}
-	m.cleanUp(ctx)
-	if failure != nil && m.intent != 0 {
-		late, cancel := context.WithTimeout(context.WithoutCancel(ctx), m.Storages.Timeout())
-		defer cancel()
-		if _, err := peer.Call[struct{}](late, m.Peers, m.target, clearPath, m.id); err != nil {
-			m.task.Logf("NOTE: node %s deletes the incomplete copies later: %v", m.target, err)
-		}
-	}
+	m.cleanUp(ctx, failure)
 	return errors.Join(failure, err)
 }
 
@@ -144,6 +150,7 @@ func (m *restart) switchOver(ctx context.Context) error {
 		return err
 	}
 	m.note, m.down = next, time.Now()
+	storage.Phase(ctx, string(migrate.PhaseSwitchover))
 	m.task.Logf("shutting down CT %s; it is stopped after %s", m.id, m.note.Timeout)
 	if err := m.container.Halt(m.task.Stopping(), m.note.Timeout); err != nil { // a shutdown cannot be cancelled
 		return err
@@ -161,6 +168,11 @@ func (m *restart) switchOver(ctx context.Context) error {
 	m.job.Rate = 0
 	if err := m.syncReplicas(ctx); err != nil {
 		return err
+	}
+	if slices.ContainsFunc(m.disks, func(x move.Disk) bool { return x.Since != "" }) {
+		if err := m.Replication.BeginMigration(ctx, m.job); err != nil {
+			return err
+		}
 	}
 	return m.commit(ctx, m.disks)
 }
@@ -204,6 +216,7 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 		if err != nil {
 			return err
 		}
+		storage.Phase(ctx, model.PhaseCopy)
 		var sent int64
 		into, err = peer.Stream[string](ctx, m.Peers, m.target, changesPath, q, x.Volume, timeout, func(w io.Writer) (err error) {
 			sent, err = send(ctx, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))

@@ -27,6 +27,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -57,6 +58,12 @@ type moveQEMU struct {
 
 // QMP implements move.QEMU.
 func (q moveQEMU) QMP() *qmp.Conn { return q.conn }
+
+// CopyChanges implements move.QEMU.
+func (q moveQEMU) CopyChanges(ctx context.Context, c block.Changes) error {
+	c.Socket = q.Spec().NBDSocket()
+	return block.Of(q.VM).CopyChanges(ctx, c)
+}
 
 // Destroy implements move.QEMU. What ends here must not take the processors from what goes on: the memory of a guest takes a while to be given back.
 func (q moveQEMU) Destroy(ctx context.Context) error {
@@ -226,6 +233,9 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		if err == nil { // it may have been started before the lock was taken
 			err = d.checkRestart(ctx, f, r.Restart)
 		}
+		if err == nil && len(along) > 0 {
+			err = d.Leftovers.reattached(ctx, id, along)
+		}
 		switch c := d.container(id); {
 		case err != nil:
 		case c != nil:
@@ -242,6 +252,9 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		}
 		if err == nil {
 			d.handHistory(ctx, id, target, t.Logf)
+		}
+		if len(along) > 0 && !errors.Is(err, move.ErrAbandoned) {
+			d.Replication.EndMigration(ctx, id, target)
 		}
 		return err
 	})
@@ -444,6 +457,7 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 		forgetWrites(ctx, p, check.Disks, t.Logf)
 	}
 	if err == nil {
+		d.retire(check.Disks)
 		if left := d.leave(id, check.Disks, true); left != nil {
 			t.Logf("WARN: unused volumes also remain on this node: %v", left)
 		}

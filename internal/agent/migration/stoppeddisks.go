@@ -124,7 +124,7 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 	if err = x.commit(ctx, disks); err != nil {
 		x.withdraw(ctx)
 	}
-	x.cleanUp(ctx)
+	x.cleanUp(ctx, err)
 	if err == nil {
 		t.Logf("guest %s is stopped; moved its configuration and disks to %s", id, target)
 	}
@@ -150,6 +150,7 @@ func (d *Source) send(ctx context.Context, id model.VMID, target string, x move.
 	if err != nil {
 		return "", err
 	}
+	storage.Phase(ctx, model.PhaseCopy)
 	return peer.Stream[string](ctx, d.Peers, target, volumePath, q, x.Volume, patience, func(w io.Writer) error {
 		return from.Send(ctx, x.Volume, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))
 	})
@@ -214,9 +215,11 @@ func (a *Target) receive(r *http.Request) (string, error) {
 		}
 	}
 	format := storage.FormatOn(drv, storage.Format(q.Get("format")))
-	v, err := into.Receive(r.Context(), storage.Allocation{VMID: id, Name: q.Get("name"), Format: format}, r.Body)
+	want := storage.Allocation{VMID: id, Name: q.Get("name"), Format: format}
+	v, err := a.Leftovers.create(r.Context(), id, drv, move.Disk{Storage: q.Get("storage")},
+		func(ctx context.Context) (storage.Volume, error) { return into.Receive(ctx, want, r.Body) })
 	if err != nil {
 		return "", fmt.Errorf("receive a volume of guest %s: %w", id, err)
 	}
-	return v.ID, a.Leftovers.add(id, v.ID)
+	return v.ID, nil
 }

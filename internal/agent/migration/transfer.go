@@ -5,6 +5,7 @@ import (
 	"errors"
 
 	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -88,9 +89,17 @@ func (x *transfer) withdraw(ctx context.Context) {
 	}
 }
 
-// cleanUp deletes the volumes that the guest no longer has on this node.
-func (x *transfer) cleanUp(ctx context.Context) {
+// cleanUp deletes the volumes that the guest no longer has on this node, and after a failure those on the target.
+func (x *transfer) cleanUp(ctx context.Context, failure error) {
 	if err := x.Leftovers.clear(ctx, x.id, x.task.Logf); err != nil {
 		x.task.Logf("NOTE: %v; will retry", err)
+	}
+	if failure == nil || x.intent == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), x.Storages.Timeout())
+	defer cancel()
+	if _, err := peer.Call[struct{}](ctx, x.Peers, x.target, clearPath, x.id); err != nil {
+		x.task.Logf("NOTE: node %s deletes the incomplete copies later: %v", x.target, err)
 	}
 }

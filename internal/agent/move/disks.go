@@ -7,11 +7,11 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -33,6 +33,11 @@ type Disk struct {
 	HidesBase bool `json:"-"`
 	// Since names what the target has of the disk already: its content at a moment after [NoteWrites]. "" is nothing.
 	Since string `json:"since,omitempty"`
+	// Track names a dirty bitmap in which the target records the guest's writes from its arrival on, so that the
+	// source's volume can become a replica. The bitmap may be missing, but it never lacks a write. "" is none.
+	Track string `json:"track,omitempty"`
+	// Final is the mark that Track stands for. Only the source needs it.
+	Final storage.Mark `json:"-"`
 	// Medium: the guest only reads it. The target makes one with the content that comes with the request, and QEMU copies nothing.
 	Medium bool `json:"medium,omitempty"`
 	// State: it is that of a TPM, which comes with the memory. The target's TPM writes it into the empty volume before the guest changes hands.
@@ -52,6 +57,8 @@ const (
 	disksSocket = "sauh-disks"
 	copyNode    = "to-"
 	copyJob     = "copy-"
+	// changesNode begins the name of a disk's second connection; see block.Changes.
+	changesNode = copyNode + "old-"
 )
 
 // putDiskKeys gives QEMU the key of the disks' connections.
@@ -108,49 +115,50 @@ func (m monitor) keepDisks(ctx context.Context) error {
 	return errors.Join(m.block().StopServer(ctx), m.unless(ctx, "object-del", map[string]any{"id": disksKeys}))
 }
 
-// mirror begins to copy disks to where the target takes them.
-func (m monitor) mirror(ctx context.Context, q QEMU, disks []Disk, to PrepareAnswer, key string, bandwidth int64) error {
-	if key != "" {
-		if err := m.putDiskKeys(ctx, q, key, "client"); err != nil {
+// connectDisk adds a node for a disk at the target, and returns its options.
+func (s *source) connectDisk(ctx context.Context, prefix string, d Disk) (map[string]any, error) {
+	node := map[string]any{
+		"driver": "nbd", "node-name": prefix + d.Node, "export": d.Node, "open-timeout": 5,
+		"server":  map[string]any{"type": "inet", "host": s.to.Host, "port": s.to.DisksPort},
+		"discard": "unmap", "detect-zeroes": "unmap",
+	}
+	if s.key != "" {
+		node["tls-creds"] = disksKeys
+	}
+	return node, block.Of(s.qemu.QMP()).AddNode(ctx, node)
+}
+
+// startMirrors begins to copy the disks to where the target takes them.
+func (s *source) startMirrors(ctx context.Context, bandwidth int64) error {
+	m, n := monitor{s.qemu.QMP()}, int64(len(s.written))
+	if s.key != "" {
+		if err := m.putDiskKeys(ctx, s.qemu, s.key, "client"); err != nil {
 			return err
 		}
 	}
-	var known, whole []block.Mirror
-	for _, d := range disks {
-		node := map[string]any{
-			"driver": "nbd", "node-name": copyNode + d.Node, "export": d.Node, "open-timeout": 5,
-			"server": map[string]any{"type": "inet", "host": to.Host, "port": to.DisksPort},
-		}
-		if key != "" {
-			node["tls-creds"] = disksKeys
-		}
-		if err := m.block().AddNode(ctx, node); err != nil {
+	var jobs []block.Mirror
+	for _, d := range s.written {
+		node, err := s.connectDisk(ctx, copyNode, d)
+		if err != nil {
 			return err
 		}
 		job := block.Mirror{
 			ID: copyJob + d.Node, Source: d.Node, Target: node, Version: m.Version(), HidesBase: d.HidesBase,
-			Bandwidth: (bandwidth + int64(len(disks)) - 1) / int64(len(disks)),
+			Bandwidth: (bandwidth + n - 1) / n,
 			Paused:    func(f func() error) error { return m.paused(ctx, f) },
 		}
 		if d.Since != "" {
-			known = append(known, job)
-		} else {
-			whole = append(whole, job)
+			if _, err := s.connectDisk(ctx, changesNode, d); err != nil {
+				return err
+			}
+			job.CatchUp = func(ctx context.Context) error { return s.catchUp(ctx, d, job, bandwidth) }
 		}
+		jobs = append(jobs, job)
 	}
-	late, err := m.catchUp(ctx, known)
-	if err != nil {
-		return err
-	}
-	limit := time.Duration(len(disks)) * mirrorStartTimeout
-	ctx, cancel := context.WithTimeoutCause(ctx, limit,
-		fmt.Errorf("the target did not accept the first data within %s; check its storage and the network", limit))
+	working, cancel := storage.WhileAdvancing(qmp.WithCommandTimeout(ctx, s.Config.StallLimit), s.Config.StallLimit)
 	defer cancel()
-	return m.block().StartMirrors(ctx, append(whole, late...)...)
+	return m.block().StartMirrors(working, jobs...)
 }
-
-// mirrorStartTimeout is how long the target may take for the first 16 MiB of a disk.
-const mirrorStartTimeout = time.Minute
 
 // copies are the jobs that copy disks.
 func (m monitor) copies(ctx context.Context) ([]block.Job, error) {
@@ -172,6 +180,9 @@ func (m monitor) endCopies(ctx context.Context, n int) error {
 // dropCopies ends all copies at once, whole or not, and forgets them. It may be called again.
 func (m monitor) dropCopies(ctx context.Context) error {
 	if err := m.breakCopies(ctx); err != nil {
+		return err
+	}
+	if err := m.block().DropChanges(ctx); err != nil {
 		return err
 	}
 	if err := m.block().DropAll(ctx, copyJob); err != nil {
@@ -218,7 +229,8 @@ func (s *source) mirror(ctx context.Context, how migrate.Mirror) error {
 	starting, cancel := context.WithCancel(ctx) // the start waits for the target
 	defer cancel()
 	defer context.AfterFunc(s.user, cancel)()
-	if err := m.mirror(starting, s.qemu, s.written, s.to, s.key, how.Bandwidth); err != nil {
+	storage.Phase(ctx, string(migrate.PhaseDisks))
+	if err := s.startMirrors(starting, how.Bandwidth); err != nil {
 		return err
 	}
 	s.subscribe(ctx) // not earlier: the guest may have stood still for a moment, which is no switch
@@ -227,7 +239,8 @@ func (s *source) mirror(ctx context.Context, how migrate.Mirror) error {
 
 // handDisks carries migrate.HandDisks out. The guest stands still, so a copy that ends in order has all that it was told is written.
 func (s *source) handDisks(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, s.Config.SwitchoverLimit)
+	limit, _ := s.state.Limits()
+	ctx, cancel := context.WithTimeout(qmp.WithCommandTimeout(ctx, limit), limit)
 	defer cancel()
 	m := monitor{s.qemu.QMP()}
 	if err := m.endCopies(ctx, len(s.written)); err != nil {
@@ -266,7 +279,6 @@ func (s *source) lookAtDisks(ctx context.Context) []migrate.Event {
 	if s.state.Phase == migrate.PhaseDisks {
 		identical := s.converge(soon, all)
 		seen.Ready = seen.Ready && identical
-		seen.Background = !s.blocking && block.ChangesMode(s.qemu.QMP().Version())
 	}
 	return []migrate.Event{seen}
 }
@@ -274,15 +286,20 @@ func (s *source) lookAtDisks(ctx context.Context) []migrate.Event {
 // converge makes the guest's writes wait for the target once every disk has been copied once. Earlier, they would queue
 // behind the copy. It reports whether all disks are identical; the next call repeats what has failed.
 func (s *source) converge(ctx context.Context, jobs []block.Job) (identical bool) {
-	firstPass := func(j block.Job) bool {
-		return j.Status != block.Ready &&
-			slices.ContainsFunc(s.written, func(d Disk) bool { return j.ID == copyJob+d.Node && j.Done < d.Size })
+	if s.firstPass == nil {
+		s.firstPass = map[string]int64{}
+		for _, d := range s.written {
+			i := slices.IndexFunc(jobs, func(j block.Job) bool { return j.ID == copyJob+d.Node })
+			if s.firstPass[copyJob+d.Node] = d.Size; d.Since != "" && i >= 0 {
+				s.firstPass[copyJob+d.Node] = jobs[i].Total // what the guest wrote during catchUp
+			}
+		}
 	}
-	if slices.ContainsFunc(jobs, firstPass) {
+	if slices.ContainsFunc(jobs, func(j block.Job) bool { return j.Status != block.Ready && j.Done < s.firstPass[j.ID] }) {
 		return false
 	}
 	m := monitor{s.qemu.QMP()}
-	s.blocking, identical = true, true
+	identical = true
 	for _, j := range jobs {
 		var same bool
 		var err error
@@ -340,6 +357,9 @@ func (r *target) allocate(ctx context.Context) (err error) {
 	if r.Allocate == nil {
 		return model.Errorf(model.ErrUnavailable, "node %s does not accept local disks", r.Node)
 	}
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(r.aborted, cancel)()
 	if r.note.Volumes, err = r.Allocate(ctx, r.id, r.disks, r.content); err == nil {
 		maps.Copy(r.note.Volumes, r.sent)
 	}

@@ -55,14 +55,47 @@ func TestOnlyWhatTheTargetLacksOfADiskIsCopied(t *testing.T) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
 		last := -1
-		for _, p := range []string{"stop", "blockdev-backup", "blockdev-mirror", "cont", "migrate", "migrate-continue"} {
-			at := slices.Index(w.points, "n1 command "+p+" #1")
+		for _, p := range []string{
+			"command blockdev-mirror", "command job-pause", "changes copied", "command job-resume", "command migrate",
+		} {
+			at := slices.Index(w.points, "n1 "+p+" #1")
 			if at <= last {
 				t.Errorf("%s is not where it should be in %q", p, w.points)
 			}
 			last = at
 		}
 	}))
+}
+
+func TestTheTargetTracksWritesFromBeforeTheGuestRuns(t *testing.T) {
+	in(t, knownDisks(func(w *world) {
+		w.disks[0].Track = "rep_100-0_2.A"
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil {
+			t.Error(err)
+		}
+		time.Sleep(3 * time.Second)
+		got := strings.Join(w.nodes[nodeB].process().Commands(), " ")
+		if added := strings.Index(got, "block-dirty-bitmap-add"); added < 0 || added > strings.Index(got, " cont") {
+			t.Errorf("the target got %s", got)
+		}
+	}))
+}
+
+func TestAMigrationOutlastsSlowAllocationAndAStalledQEMU(t *testing.T) {
+	for point, delay := range map[string]time.Duration{
+		"n2 allocate #1": 5 * time.Minute, "n1 command block-job-change #1": 30 * time.Second,
+	} {
+		in(t, ownDisks(func(w *world) {
+			began := time.Now()
+			w.strikeAt(point, func() { time.Sleep(delay) })
+			w.migrate(w.ctx)
+			if err := <-w.result; err != nil || time.Since(began) < delay {
+				t.Errorf("%s: after %s: %v", point, time.Since(began), err)
+			}
+			time.Sleep(delay - time.Since(began))
+		}))
+	}
 }
 
 func TestAGuestTakesItsDisksAlong(t *testing.T) {

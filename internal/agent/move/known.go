@@ -4,21 +4,17 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"time"
 
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/block"
 )
 
 // Disks of which the target has an older content: of those only what was written since goes over the network.
 
-const (
-	// written is the bitmap in which QEMU notes what a guest writes after the target's content was kept.
-	written = "sauh-written"
-	// standing is how much of that is sent while the guest stands still, in bytes: a tenth of a second at 1 Gbit/s.
-	standing = 12 << 20
-	// standingLimit bounds how long that may take.
-	standingLimit = 300 * time.Millisecond
-)
+// written is the bitmap in which QEMU notes what a guest writes after the target's content was kept.
+func written(d Disk) block.Bitmap { return block.Bitmap{Node: d.Node, Name: "sauh-written"} }
 
 // NoteWrites has a guest's QEMU note what is written to disks from now on. Whatever content the target gets after that may be named in [Disk.Since].
 func NoteWrites(ctx context.Context, q QEMU, disks []Disk) error {
@@ -26,7 +22,7 @@ func NoteWrites(ctx context.Context, q QEMU, disks []Disk) error {
 		return err
 	}
 	for _, d := range disks {
-		if err := block.Of(q.QMP()).Apply(ctx, block.Bitmap{Node: d.Node, Name: written}.Add()); err != nil {
+		if err := block.Of(q.QMP()).Apply(ctx, written(d).Add()); err != nil {
 			return err
 		}
 	}
@@ -37,76 +33,36 @@ func NoteWrites(ctx context.Context, q QEMU, disks []Disk) error {
 func ForgetWrites(ctx context.Context, q QEMU, disks []Disk) error {
 	var errs []error
 	for _, d := range disks {
-		errs = append(errs, block.Of(q.QMP()).RemoveBitmap(ctx, block.Bitmap{Node: d.Node, Name: written}))
+		errs = append(errs, block.Of(q.QMP()).RemoveBitmap(ctx, written(d)))
 	}
 	return errors.Join(errs...)
 }
 
-// noted is how much was written to each node since NoteWrites, in bytes.
-func (m monitor) noted(ctx context.Context) (map[string]int64, error) {
-	nodes, err := m.block().Nodes(ctx)
-	if err != nil {
-		return nil, err
+// catchUp sends what the guest wrote to a disk between NoteWrites and the start of its mirror.
+func (s *source) catchUp(ctx context.Context, d Disk, job block.Mirror, bandwidth int64) error {
+	storage.Phase(ctx, string(migrate.PhaseDisks))
+	sent := int64(0)
+	counting := storage.WithProgress(ctx, func(done, total int64) {
+		sent = done
+		storage.Progress(ctx, done, total)
+	})
+	err := s.qemu.CopyChanges(counting, block.Changes{
+		Bitmap: written(d), Target: changesNode + d.Node, Version: job.Version, Bandwidth: bandwidth, Paused: job.Paused,
+	})
+	if err == nil {
+		s.log(s.VMID, fmt.Sprintf("%s: sent %s that changed since its last sync", d.Volume, units.FormatBytes(sent)))
 	}
-	all := map[string]int64{}
-	for _, n := range nodes {
-		for _, b := range n.Bitmaps {
-			if b.Name == written {
-				all[n.Name] = b.DirtyBytes
-			}
-		}
-	}
-	return all, nil
+	return err
 }
 
-// catchUp pauses the guest, sends what the target's replicas lack, and starts mirrors that copy only new writes. It
-// returns the mirrors that it did not start because that would have taken too long.
-func (m monitor) catchUp(ctx context.Context, jobs []block.Mirror) (late []block.Mirror, err error) {
-	if len(jobs) == 0 {
-		return nil, nil
-	}
-	noted, err := m.noted(ctx)
-	if err != nil {
-		return nil, err
-	}
-	var small []block.Mirror
-	sum := int64(0)
-	for _, job := range jobs {
-		if n, ok := noted[job.Source]; ok && sum+n <= standing {
-			small, sum = append(small, job), sum+n
-		} else {
-			late = append(late, job)
+// track adds the bitmaps of [Disk.Track]. The guest has not run here yet.
+func (r *target) track(ctx context.Context) {
+	for _, d := range r.disks {
+		if d.Track == "" {
+			continue
+		}
+		if err := block.Of(r.qemu.QMP()).Apply(ctx, block.Bitmap{Node: d.Node, Name: d.Track}.Add()); err != nil {
+			r.log(r.id, fmt.Sprintf("cannot track the writes to %s, so its next sync is a full one: %v", d.Volume, err))
 		}
 	}
-	if len(small) == 0 {
-		return late, nil
-	}
-	err = m.paused(ctx, func() error {
-		limit, cancel := context.WithTimeout(ctx, standingLimit)
-		defer cancel()
-		for _, job := range small {
-			err := limit.Err()
-			if err == nil {
-				err = m.block().CopyDirty(limit, job.ID, block.Bitmap{Node: job.Source, Name: written}, copyNode+job.Source)
-			}
-			if err != nil && limit.Err() != nil {
-				late = append(late, job)
-				continue
-			}
-			if err != nil {
-				return fmt.Errorf("send changed disk blocks to the target: %w", err)
-			}
-			job.Identical = true
-			if err := m.block().StartMirrors(ctx, job); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
-	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
-	defer cancel()
-	for _, job := range late {
-		err = errors.Join(err, m.block().Drop(ctx, job.ID))
-	}
-	return late, err
 }

@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -46,6 +47,8 @@ type QEMU interface {
 	Connect(ctx context.Context, name, key string, addresses []string) error
 	// Accept is the other end. It listens at all hosts, and returns its addresses in the same order.
 	Accept(ctx context.Context, name, key string, hosts []string) (addresses []string, err error)
+	// CopyChanges is block.Monitor.CopyChanges for this process.
+	CopyChanges(ctx context.Context, c block.Changes) error
 	// WithFaults lets the process open what it needs to fetch memory in post-copy while f runs.
 	WithFaults(f func() error) error
 	// RefreshImages makes a target see all that the source wrote to shared images. It is called when this node owns the
@@ -257,6 +260,8 @@ const (
 	lookEvery = 100 * time.Millisecond
 	// Starting QEMU takes less than a second where nothing is wrong with storage or network.
 	prepareTimeout = 30 * time.Second
+	// How often a target that allocates disks is asked whether it is still at work.
+	askEvery = 5 * time.Second
 	// The guest stands still meanwhile, and the word is repeated.
 	confirmTimeout = time.Second
 	// Telling the target that it is over is a courtesy: it watches the intent itself.

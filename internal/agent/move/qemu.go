@@ -15,7 +15,8 @@ import (
 func (i info) counters() migrate.Progress {
 	return migrate.Progress{
 		Round: i.RAM.Rounds, Sent: i.RAM.Transferred, Remaining: i.RAM.Remaining,
-		Pages: i.RAM.Normal + i.RAM.Zero, Dirty: i.RAM.DirtyPages * i.RAM.PageSize,
+		Pages: i.RAM.Normal + i.RAM.Zero, Copied: (i.RAM.Normal + i.RAM.Zero) * i.RAM.PageSize,
+		Dirty: i.RAM.DirtyPages * i.RAM.PageSize,
 	}
 }
 

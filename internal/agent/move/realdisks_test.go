@@ -9,13 +9,16 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"syscall"
 	"testing"
 	"time"
 
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/block"
 )
 
 func (q *realQEMU) PutDiskKeys(_ context.Context, text string) (string, error) {
@@ -38,13 +41,30 @@ func (q *realQEMU) Listen(ctx context.Context, host, name string) (string, error
 	return port, q.conn.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil)
 }
 
+func (q *realQEMU) Execute(ctx context.Context, command string, args, out any) error {
+	return q.conn.Execute(ctx, command, args, out)
+}
+
+func (q *realQEMU) GiveSocket(ctx context.Context, socket *os.File, name string) error {
+	return q.conn.ExecuteWith(ctx, socket, "getfd", map[string]string{"fdname": name}, nil)
+}
+
+func (q *realQEMU) CopyChanges(ctx context.Context, c block.Changes) error {
+	return block.Of(q).CopyChanges(ctx, c)
+}
+
 func (r *realRoom) imageOf(name string) string { return filepath.Join(r.dir, name+".qcow2") }
 
 // write has the guest on q write a byte to a place of its disk.
 func write(t *testing.T, q *realQEMU, value, place int) {
 	t.Helper()
+	writeBytes(t, q, value, place, 64<<10)
+}
+
+func writeBytes(t *testing.T, q *realQEMU, value, place, length int) {
+	t.Helper()
 	var said string
-	command := fmt.Sprintf("qemu-io -d /machine/peripheral/virtio0/virtio-backend \"write -P %d %dM 64k\"", value, place)
+	command := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio0/virtio-backend "write -P %d %dM %d"`, value, place, length)
 	err := q.conn.Execute(t.Context(), "human-monitor-command", map[string]string{"command-line": command}, &said)
 	if err != nil || said != "" {
 		t.Errorf("write: %s %v", said, err)
@@ -139,7 +159,7 @@ func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
 			r.disks(t, "256M")
 			a, d := r.pair(t)
 			d.Config.Stream, d.Config.Disks, d.Config.Bandwidth = migrate.Stream{}, true, 32<<20
-			d.Config.DiskBandwidth = d.Config.Bandwidth
+			d.Config.DiskBandwidth, d.Config.StallLimit = d.Config.Bandwidth, 10*time.Second
 			ctx, cancel := context.WithCancel(t.Context())
 			defer cancel()
 			ended := make(chan error, 1)
@@ -200,6 +220,7 @@ func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
 		t.Fatal(err)
 	}
 	write(t, a, 1, 8)
+	writeBytes(t, a, 4, 17, 20<<20)
 	d.Config.Disks = true
 	wrote := false
 	d.Progress = func(p model.MigrationProgress, _ []model.MigrationRound) {
@@ -222,5 +243,46 @@ func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
 	}
 	r.holds(nodeB, 1, 8)
 	r.holds(nodeB, 2, 16)
+	r.holds(nodeB, 4, 36)
 	r.holds(nodeB, 9, 40)
+}
+
+func TestRealQEMUCatchesUpAfterAStallAndACancellation(t *testing.T) {
+	testutil.Slow(t, "stops a real QEMU for 30 s")
+	r := newRealRoom(t)
+	r.own = true
+	r.disks(t, "64M")
+	a, d := r.pair(t)
+	d.Config.Disks, d.Config.DiskBandwidth = true, 16<<20
+	disks := []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2", Since: "rep_100-0_1"}}
+	migrateWith := func(task string, then func(cancel func())) error {
+		testutil.Must(t, NoteWrites(t.Context(), a, disks))
+		writeBytes(t, a, 4, 0, 32<<20)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		stall := sync.OnceFunc(func() {
+			target := r.procs[nodeB].cmd.Process
+			testutil.Must(t, target.Signal(syscall.SIGSTOP))
+			time.AfterFunc(30*time.Second, func() { _ = target.Signal(syscall.SIGCONT) })
+			then(cancel)
+		})
+		ctx = storage.WithProgress(ctx, func(int64, int64) { stall() })
+		return Source(ctx, d, Request{VMID: guest, Target: nodeB, Task: task, Disks: disks})
+	}
+	err := migrateWith("UPID:1", func(cancel func()) { time.AfterFunc(time.Second, cancel) })
+	if !errors.Is(err, context.Canceled) || status(t, a) != "running" {
+		t.Fatalf("%v\n%s", err, r.log())
+	}
+	<-r.procs[nodeB].gone
+	testutil.Eventually(t, "the target is free", func() bool {
+		busy, _ := d.Peer.Busy(t.Context(), BusyRequest{VMID: guest})
+		return !busy
+	})
+	if err := migrateWith("UPID:2", func(func()) {}); err != nil {
+		t.Fatalf("%v\n%s", err, r.log())
+	}
+	b := r.procs[nodeB]
+	testutil.Eventually(t, "the target runs", func() bool { return status(t, b) == "running" })
+	testutil.Must(t, b.Destroy(t.Context()))
+	r.holds(nodeB, 4, 31)
 }

@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -103,10 +104,11 @@ type source struct {
 	to    PrepareAnswer
 	cause error // the first error
 
-	seen     model.MigrationProgress // the newest
-	follows  bool                    // the observer looks after the target node alone
-	silent   bool                    // QEMU did not answer when it was looked at last
-	blocking bool                    // the guest's writes wait for the target's disks
+	seen    model.MigrationProgress // the newest
+	follows bool                    // the observer looks after the target node alone
+	silent  bool                    // QEMU did not answer when it was looked at last
+	// firstPass is how many bytes each mirror copies before the guest's writes wait for the target.
+	firstPass map[string]int64
 
 	events      <-chan qmp.Event
 	unsubscribe context.CancelFunc
@@ -401,7 +403,8 @@ func (s *source) prepare() error {
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(s.user, max(prepareTimeout, s.StartTimeout))
+	storage.Phase(s.user, string(migrate.PhasePrepare))
+	ctx, cancel := s.preparing()
 	defer cancel()
 	if s.Config.Stream.Secure || s.Config.Stream.Postcopy {
 		s.key = newKey()
@@ -417,6 +420,9 @@ func (s *source) prepare() error {
 	if refused := <-offered; err == nil {
 		err = refused
 	}
+	if err != nil && ctx.Err() != nil && s.user.Err() == nil {
+		return context.Cause(ctx)
+	}
 	if err != nil {
 		return err
 	}
@@ -428,6 +434,33 @@ func (s *source) prepare() error {
 		return nil
 	}
 	return s.Notes.Save(s.VMID, s.note)
+}
+
+// preparing limits the wait for the target. The time to allocate disks grows with their size and is limited there, so
+// it counts only while the target does not confirm that it is at work.
+func (s *source) preparing() (context.Context, func()) {
+	limit := max(prepareTimeout, s.StartTimeout)
+	if len(s.written) > 0 {
+		limit = max(limit, s.Config.StallLimit)
+	}
+	ctx, cancel := context.WithCancelCause(s.user)
+	timeout := time.AfterFunc(limit, func() {
+		cancel(model.Errorf(model.ErrUnavailable, "node %s was not ready within %s; check it and its storages",
+			s.Target, limit))
+	})
+	var asking sync.WaitGroup
+	asking.Go(func() {
+		for len(s.written) > 0 && sleep(ctx, askEvery) == nil {
+			if alive(ctx, s.Peer, s.VMID) != nil {
+				timeout.Reset(limit)
+			}
+		}
+	})
+	return ctx, func() {
+		cancel(nil)
+		asking.Wait()
+		timeout.Stop()
+	}
 }
 
 // onePath says what takes one network alone although both were asked for, "" if nothing does. Post-copy has a way of its own to go over either.

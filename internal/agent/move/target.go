@@ -146,6 +146,7 @@ func (t *Target) newRun(id model.VMID, n Note) *target {
 		prepared:  make(chan struct{}),
 		over:      make(chan struct{}),
 	}
+	run.aborted, run.stopWork = context.WithCancel(context.Background())
 	run.driver = driver{began: time.Now(), step: run.step, do: run.do}
 	return run
 }
@@ -178,6 +179,9 @@ type target struct {
 	deaf     int  // how often QEMU did not answer when the source had given up
 	follows  bool // the observer looks after the source node alone
 
+	aborted  context.Context //nolint:containedctx // ends with the first call of abort
+	stopWork context.CancelFunc
+
 	events      <-chan qmp.Event
 	unsubscribe context.CancelFunc
 	observer    *observer
@@ -191,6 +195,7 @@ func (r *target) step(now time.Duration, ev migrate.Event) (actions []migrate.Ac
 
 // abort asks once; further reasons add nothing.
 func (r *target) abort(reason string) {
+	r.stopWork()
 	select {
 	case r.aborts <- reason:
 	default:
@@ -414,6 +419,7 @@ func (r *target) proceed(ctx context.Context) migrate.Event {
 	if err := claimDisks(ctx, r.qemu, r.note); err != nil {
 		return migrate.Failed{Reason: err.Error()}
 	}
+	r.track(ctx)
 	goOn := monitor{r.qemu.QMP()}.cont
 	if !r.note.WasRunning {
 		goOn = monitor{r.qemu.QMP()}.takeImages

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
@@ -330,6 +331,13 @@ func (p *process) isStale() bool {
 	return p.stale
 }
 
+func (h *handle) CopyChanges(context.Context, block.Changes) error {
+	if h.a.isDead() || !h.p.CatchUp() {
+		return errDead
+	}
+	return nil
+}
+
 func (h *handle) WithFaults(f func() error) error { return f() }
 
 func (h *handle) Disconnect(context.Context) {}
@@ -485,7 +493,7 @@ func (w *world) migrate(ctx context.Context) {
 		d := SourceDeps{Deps: a.deps(), Peer: peer{w}, Stopping: a.ctx, Send: a.send, Progress: w.progress}
 		if len(w.disks) > 0 && w.disks[0].Since != "" {
 			if q, err := d.Find(ctx, guest); err == nil {
-				_ = NoteWrites(ctx, q, w.disks) // or everything is copied
+				_ = NoteWrites(ctx, q, w.disks) // the fault under test may make it fail
 			}
 		}
 		r := Request{VMID: guest, Target: nodeB, Task: "UPID:1", Machine: []byte("as it runs"), Disks: w.disks, Content: w.content}

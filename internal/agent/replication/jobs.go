@@ -28,6 +28,7 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 	now := time.Now()
 	out := make([]api.Replication, 0, len(jobs))
 	for _, job := range jobs {
+		job = r.reversing(job)
 		row := api.Replication{
 			ID: job.ID, Guest: job.Guest, Number: job.Number, Target: job.Target, Values: state.Without(state.APISection(job.Section).Values, "target"),
 			Rests: r.rests(job), Needless: r.needless(job), State: r.State(job.ID),

@@ -2,6 +2,7 @@ package replication_test
 
 import (
 	"errors"
+	"net/http"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -113,6 +114,7 @@ func arrived(n *agenttest.Node, k *agenttest.ReplicaStorage) {
 	n.Delete(model.GuestConfigKey("n2", 300))
 	n.Put(model.GuestConfigKey("n1", 300), "virtio0: tank:vm-300-disk-1\n")
 	k.Volumes["tank:vm-300-disk-1"] = storage.Lineage{}
+	n.Member.Replication.Peers = n.Receiver(func(w http.ResponseWriter, _ *http.Request) { _, _ = w.Write([]byte("{}")) })
 }
 
 func TestAJobReversesAfterAMigrationThatCopiedTheDisksInFull(t *testing.T) {

@@ -17,13 +17,12 @@ type Config struct {
 	Stream                   Stream
 	// Disks: the guest has disks that only the source's node has. They are copied first.
 	Disks bool
-	// Limit is how long the memory may be copied before the migration is given up, which never happens in the first round; a guest
-	// for which that takes long has slowRounds times as long.
+	// Limit is how long the copy of the memory may go on without getting closer to its end. See also slowRounds.
 	Limit time.Duration
 	// StallLimit is how long nothing at all may be copied.
 	StallLimit time.Duration
-	// SwitchoverLimit is how long the guest may stand still while QEMU sends the
-	// rest; OwnershipLimit is how long the target may then take to move the file.
+	// SwitchoverLimit is how long the guest may stand still while QEMU sends the rest, unless [Source.Limits] allows
+	// more; OwnershipLimit is how long the target may then take to move the file.
 	SwitchoverLimit time.Duration
 	OwnershipLimit  time.Duration
 	// SplitLimit takes the place of both at the switch to post-copy: who gives up then gives up the guest's memory.
@@ -67,8 +66,8 @@ func Defaults() Config {
 		Stream: Stream{Secure: true, Channels: 2, Compression: "zstd"},
 		// 10 minutes move 64 GiB at 1 Gbit/s once.
 		Limit: 10 * time.Minute,
-		// The guest runs on meanwhile, so patience costs nothing; a switch that reboots takes longer anyway.
-		StallLimit: 10 * time.Second,
+		// TCP doubles the wait before each retransmission, so an outage of 30 s can stall a connection for 60 s.
+		StallLimit: 90 * time.Second,
 		// Ten times the largest downtime: by then it is the network, not the memory.
 		SwitchoverLimit: 5 * time.Second,
 		// The store answers or says that it has no quorum within a second; this allows several attempts.

@@ -10,8 +10,6 @@ type (
 		Copied int64 // bytes
 		Left   int64 // bytes that are on their way, or were written since
 		Ready  bool
-		// Background says that the guest's writes do not wait for the target yet.
-		Background bool
 	}
 	// Mirror begins to copy the disks. → Done, Failed.
 	Mirror struct{ Bandwidth int64 }
@@ -23,14 +21,10 @@ func (Mirrored) event()   {}
 func (Mirror) action()    {}
 func (HandDisks) action() {}
 
-// diskStall is how long nothing of the disks may be copied in the first pass, and with a limit of bandwidth, which may let a piece through only every few seconds. Otherwise Config.StallLimit holds: the guest's writes wait for the target, too.
-const diskStall = time.Minute
-
 func (s Source) prepared(now time.Duration) (Source, []Action) {
 	if !s.Config.Disks {
 		return s.transfer(now)
 	}
-	s.flowed, s.heard = now, now
 	return s.enter(PhaseDisks, now, Mirror{Bandwidth: s.Config.DiskBandwidth})
 }
 
@@ -40,7 +34,7 @@ func (s Source) transfer(now time.Duration) (Source, []Action) {
 }
 
 func (s Source) mirrored(now time.Duration, m Mirrored) (Source, []Action) {
-	s.heard, s.background = now, m.Background
+	s.heard = now
 	if m.Copied != s.mirror || m.Left == 0 && (m.Copied > 0 || s.Phase != PhaseDisks) {
 		s.mirror, s.flowed = m.Copied, now
 	}
@@ -61,19 +55,12 @@ func (s Source) copying() bool {
 
 // deaf reports that QEMU does not answer while disks are copied. It waits for what is on its way to the target whenever the guest resets a disk, and the guest stands still so long.
 func (s Source) deaf(now time.Duration) bool {
-	return s.copying() && now-s.heard >= s.Config.SwitchoverLimit
+	return s.copying() && now-s.heard >= s.Config.StallLimit
 }
 
 // disksStalled reports that nothing of the disks comes over any more, which the guest's writes may wait for.
 func (s Source) disksStalled(now time.Duration) bool {
-	return s.copying() && now-s.flowed >= s.diskLimit()
-}
-
-func (s Source) diskLimit() time.Duration {
-	if !s.background && s.mirror > 0 && s.Config.DiskBandwidth == 0 {
-		return s.Config.StallLimit
-	}
-	return diskStall
+	return s.copying() && now-s.flowed >= s.Config.StallLimit
 }
 
 // paused: QEMU has stopped the guest and waits before it sends the rest. Until it is told to go on the target cannot have everything.

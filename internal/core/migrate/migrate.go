@@ -84,6 +84,7 @@ type (
 		Round           int
 		Sent, Remaining int64 // bytes
 		Pages           int64 // sent, those included that are all zero
+		Copied          int64 // bytes of guest memory in those pages
 		Dirty           int64 // bytes that the guest writes a second
 	}
 )

@@ -145,9 +145,9 @@ func TestSourceDialogues(t *testing.T) {
 		},
 		"nothing is copied any more": {
 			{5 * time.Second, Progress{Round: 1, Sent: 10}, "precopy:"},
-			{14 * time.Second, Progress{Round: 1, Sent: 10}, "precopy:"},
-			{14 * time.Second, Tick{}, "precopy:"},
-			{15 * time.Second, Tick{}, "settle: Brake Settle"},
+			{94 * time.Second, Progress{Round: 1, Sent: 10}, "precopy:"},
+			{94 * time.Second, Tick{}, "precopy:"},
+			{95 * time.Second, Tick{}, "settle: Brake Settle"},
 		},
 		"the quorum is lost while copying": {
 			{1 * ms, NoQuorum{}, "settle: Brake Settle"},
@@ -162,31 +162,16 @@ func TestSourceDialogues(t *testing.T) {
 			{1 * ms, Failed{Reason: "node n2 was fenced"}, "settle: Brake Settle"},
 		},
 		"a guest that needs a longer pause gets it": {
-			{1000 * ms, Progress{Round: 1, Sent: 1, Remaining: 900}, "precopy:"},
-			{2000 * ms, Progress{Round: 2, Sent: 2, Remaining: 100}, "precopy:"},
-			{2300 * ms, Progress{Round: 3, Sent: 3, Remaining: 100}, "precopy: SetDowntime{Downtime:400ms}"},
-			{2600 * ms, Progress{Round: 4, Sent: 4, Remaining: 100}, "precopy:"},
-		},
-		"a guest whose rest shrinks is left alone": {
-			{1 * time.Second, Progress{Round: 1, Sent: 1, Remaining: 9000}, "precopy:"},
-			{9 * time.Second, Progress{Round: 2, Sent: 2, Remaining: 5000}, "precopy:"},
-			{14 * time.Second, Progress{Round: 3, Sent: 3, Remaining: 3000}, "precopy:"},
-			{17 * time.Second, Progress{Round: 4, Sent: 4, Remaining: 1900}, "precopy:"},
+			{1000 * ms, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 900}, "precopy:"},
+			{2000 * ms, Progress{Round: 2, Sent: 2, Copied: 200, Remaining: 100}, "precopy:"},
+			{2300 * ms, Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100}, "precopy: SetDowntime{Downtime:400ms}"},
+			{2600 * ms, Progress{Round: 4, Sent: 4, Copied: 400, Remaining: 100}, "precopy:"},
 		},
 		"a guest that writes too fast is slowed down, and then stays": slowedDown(),
 		"the first round takes as long as it needs": {
 			{1 * time.Second, Progress{Round: 1, Sent: 1, Remaining: 9000}, "precopy:"},
 			{3599 * time.Second, Progress{Round: 1, Sent: 8999, Remaining: 1}, "precopy:"},
 			{3600 * time.Second, Tick{}, "precopy:"},
-		},
-		"a large guest has more time": {
-			{1 * time.Second, Progress{Round: 1, Sent: 1, Remaining: 9000}, "precopy:"},
-			{300 * time.Second, Progress{Round: 2, Sent: 2, Remaining: 5000}, "precopy:"},
-			{601 * time.Second, Progress{Round: 2, Sent: 3, Remaining: 3000}, "precopy:"},
-			{601 * time.Second, Tick{}, "precopy:"},
-			{1494 * time.Second, Progress{Round: 2, Sent: 4, Remaining: 3000}, "precopy:"},
-			{1494 * time.Second, Tick{}, "precopy:"},
-			{1496 * time.Second, Tick{}, "settle: Brake Settle"},
 		},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -197,15 +182,16 @@ func TestSourceDialogues(t *testing.T) {
 
 // slowedDown is the dialogue of a guest that writes 100 a second, which is as much as is copied.
 func slowedDown() []talk {
-	d := []talk{{0, Progress{Round: 1, Sent: 1, Remaining: 100}, "precopy:"}}
+	d := []talk{{0, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 100}, "precopy:"}}
 	want := map[int]string{
 		3: " SetThrottle{Percent:20} SetDowntime{Downtime:500ms}", 6: " SetThrottle{Percent:40}", 9: " SetThrottle{Percent:60}",
 		12: " SetThrottle{Percent:80}", 15: " SetThrottle{Percent:95}",
 	}
 	for n := 2; n < 21; n++ {
-		d = append(d, talk{time.Duration(n) * time.Second, Progress{Round: n, Sent: int64(n), Remaining: 100}, "precopy:" + want[n]})
+		p := Progress{Round: n, Sent: int64(n), Copied: int64(100 * n), Remaining: 100}
+		d = append(d, talk{time.Duration(n) * time.Second, p, "precopy:" + want[n]})
 	}
-	return append(d, talk{21 * time.Second, Progress{Round: 21, Sent: 21, Remaining: 100}, "settle: Brake Settle"})
+	return append(d, talk{21 * time.Second, Progress{Round: 21, Sent: 21, Copied: 2100, Remaining: 100}, "settle: Brake Settle"})
 }
 
 func TestSourceGivesUpBeforeCopying(t *testing.T) {
@@ -235,9 +221,9 @@ func TestSourceGivesUpBeforeCopying(t *testing.T) {
 // toPostcopy is how a guest that writes too fast comes to run on the target.
 func toPostcopy() []talk {
 	return append(toPrecopy(), []talk{
-		{1 * time.Second, Progress{Round: 1, Sent: 1, Remaining: 100}, "precopy:"},
-		{2 * time.Second, Progress{Round: 2, Sent: 2, Remaining: 100}, "precopy:"},
-		{3 * time.Second, Progress{Round: 3, Sent: 3, Remaining: 100}, "switchover: Split"},
+		{1 * time.Second, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 100}, "precopy:"},
+		{2 * time.Second, Progress{Round: 2, Sent: 2, Copied: 200, Remaining: 100}, "precopy:"},
+		{3 * time.Second, Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100}, "switchover: Split"},
 		{3 * time.Second, Stopped{}, "switchover:"},
 		{3 * time.Second, Done{}, "switchover:"},
 		{3 * time.Second, Migration{Status: "postcopy-active"}, "ownership:"},
@@ -366,28 +352,6 @@ func TestTargetDialoguesInPostcopy(t *testing.T) {
 			}
 			converse(t, step, append([]talk{{0, Begin{}, "prepare: Start"}, {0, Done{}, "precopy:"}}, d...))
 		})
-	}
-}
-
-func TestAPredictionSaysWhetherACopyEnds(t *testing.T) {
-	const s = time.Second
-	for _, c := range []struct {
-		pace    Pace
-		allowed time.Duration
-		after   time.Duration
-		ok      bool
-	}{
-		{Pace{Before: 1000, Left: 50, Took: s}, 100 * ms, 0, true},
-		{Pace{Before: 1000, Left: 500, Took: s}, 100 * ms, 875 * ms, true}, // 500, 250, 125 ms, and then 62.5
-		{Pace{Before: 1000, Left: 950, Took: s}, 100 * ms, 0, false},
-		{Pace{Before: 1000, Left: 2000, Took: s}, 100 * ms, 0, false},
-		{Pace{Before: 1000, Left: 500, Took: s}, 0, 0, false},
-		{Pace{}, 100 * ms, 0, true},
-	} {
-		after, ok := c.pace.Ends(c.allowed)
-		if ok != c.ok || (after-c.after).Abs() > ms {
-			t.Errorf("%+v with %s: after %s, %v; want %s, %v", c.pace, c.allowed, after, ok, c.after, c.ok)
-		}
 	}
 }
 
@@ -605,19 +569,19 @@ func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t
 		"a copy breaks off while the memory follows": {ready, []talk{{5 * ms, Failed{Reason: "Input/output error"}, "settle: Brake Settle"}}},
 		"nothing comes over": {begin, []talk{
 			{30 * time.Second, Mirrored{Copied: 1, Left: 2}, "disks:"},
-			{89 * time.Second, Mirrored{Copied: 1, Left: 2}, "disks:"},
-			{89 * time.Second, Tick{}, "disks:"},
-			{90 * time.Second, Tick{}, "settle: Settle"},
+			{119 * time.Second, Mirrored{Copied: 1, Left: 2}, "disks:"},
+			{119 * time.Second, Tick{}, "disks:"},
+			{120 * time.Second, Tick{}, "settle: Settle"},
 		}},
 		// A copy that goes over slowly is looked at all the time; a QEMU that waits for the target answers nobody.
 		"QEMU does not respond": {begin, []talk{
-			{6 * time.Second, Mirrored{}, "disks:"},
-			{10 * time.Second, Tick{}, "disks:"},
-			{11 * time.Second, Tick{}, "settle: Settle"},
+			{6 * time.Second, Mirrored{Copied: 1}, "disks:"},
+			{95 * time.Second, Tick{}, "disks:"},
+			{96 * time.Second, Tick{}, "settle: Settle"},
 		}},
 		"QEMU does not respond while the memory follows": {ready, []talk{
-			{4 * time.Second, Tick{}, "precopy:"},
-			{6 * time.Second, Tick{}, "settle: Brake Settle"},
+			{89 * time.Second, Tick{}, "precopy:"},
+			{91 * time.Second, Tick{}, "settle: Brake Settle"},
 		}},
 		"what the guest writes does not come over while the memory follows": {ready, []talk{
 			{30 * time.Second, Mirrored{Copied: 9}, "precopy:"}, // it writes nothing
@@ -625,8 +589,8 @@ func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t
 			{32 * time.Second, Progress{Round: 1, Sent: 1}, "precopy:"},
 			{39 * time.Second, Progress{Round: 1, Sent: 2}, "precopy:"},
 			{39 * time.Second, Tick{}, "precopy:"},
-			{89 * time.Second, Progress{Round: 1, Sent: 3}, "precopy:"},
-			{90 * time.Second, Tick{}, "settle: Brake Settle"},
+			{119 * time.Second, Progress{Round: 1, Sent: 3}, "precopy:"},
+			{120 * time.Second, Tick{}, "settle: Brake Settle"},
 		}},
 		"the quorum is lost": {begin, []talk{{time.Second, NoQuorum{}, "settle: Settle"}}},
 		"the user cancels":   {begin, []talk{{time.Second, Cancel{}, "settle: Settle"}}},
@@ -637,24 +601,6 @@ func TestDisksThatComeAlongAreCopiedFirstAndHandedOverWhileTheGuestStandsStill(t
 			converse(t, sourceStepper(c), append(slices.Clone(d.before), d.then...))
 		})
 	}
-}
-
-func TestAGuestWhoseWritesWaitForASilentTargetIsNotKeptWaitingLong(t *testing.T) {
-	c := Defaults()
-	c.Disks = true
-	converse(t, sourceStepper(c), []talk{
-		{0, Begin{}, "check: Check"},
-		{0, Done{}, "intent: WriteIntent"},
-		{0, Done{}, "prepare: Prepare"},
-		{0, Done{}, "disks: Mirror{Bandwidth:0}"},
-		{time.Second, Mirrored{Copied: 1, Left: 3, Background: true}, "disks:"},
-		{50 * time.Second, Mirrored{Copied: 1, Left: 3, Background: true}, "disks:"},
-		{50 * time.Second, Tick{}, "disks:"}, // no write waits yet
-		{51 * time.Second, Mirrored{Copied: 2, Left: 2}, "disks:"},
-		{60 * time.Second, Mirrored{Copied: 2, Left: 2}, "disks:"},
-		{60 * time.Second, Tick{}, "disks:"},
-		{61 * time.Second, Tick{}, "settle: Settle"},
-	})
 }
 
 func TestATargetWaitsAsLongAsItsSourceIsAtWork(t *testing.T) {

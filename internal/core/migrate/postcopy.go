@@ -13,9 +13,8 @@ func postcopying(status string) bool { return strings.HasPrefix(status, "postcop
 func (s Source) leap(now time.Duration, p Pace) (Source, []Action) {
 	s.split = true
 	return s.enter(PhaseSwitchover, now, report(
-		"the guest dirties memory as fast as it is copied (%d MiB left after %d rounds); "+
-			"switching to post-copy: it resumes on the target and fetches the remaining memory from this node",
-		p.Left>>20, s.round-1), Split{})
+		"%s; switching to post-copy: it resumes on the target and fetches the remaining memory from this node", p),
+		Split{})
 }
 
 // Resume is the state of a source whose guest runs on the target and fetches its memory from here, for an agent that finds it so.

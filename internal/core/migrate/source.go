@@ -24,19 +24,19 @@ type Source struct {
 	grew  time.Duration
 	retry time.Duration // when something is done again at the earliest
 
-	round     int           // the newest that was seen
-	left      int64         // what was left to copy at its beginning,
-	began     time.Duration // which was then
-	first     time.Duration // how long the first round took
-	step      int           // how many of throttles were taken, the last one in round throttled
-	throttled int
-	logged    int // the newest round that has a line in the log
+	began  time.Duration // when the preparation began
+	first  time.Duration // how long the first pass over the memory took
+	meter  meter
+	least  int64         // the smallest rest at the end of a period,
+	gained time.Duration // which was then
+	step   int           // how many of throttles were taken
+	misses int           // periods in a row since then that did not converge
+	logged int           // the newest round that has a line in the log
 
-	mirror     int64         // bytes of disks copied
-	flowed     time.Duration // when something of them came over last, or nothing was left
-	heard      time.Duration // when QEMU answered last
-	background bool          // see Mirrored
-	handed     bool          // QEMU was told to send the rest, so from now on the target may have everything
+	mirror int64         // bytes of disks copied
+	flowed time.Duration // when something of them came over last, or nothing was left
+	heard  time.Duration // when QEMU answered last
+	handed bool          // QEMU was told to send the rest, so from now on the target may have everything
 
 	split  bool // the switch to post-copy was asked for
 	copied bool // QEMU says that all of the memory was sent
@@ -100,11 +100,12 @@ func (s Source) enter(p Phase, now time.Duration, actions ...Action) (Source, []
 
 // done goes from one prepared step to the next.
 func (s Source) done(now time.Duration) (Source, []Action) {
-	s.heard = now
+	s.heard, s.flowed = now, now
 	switch s.Phase {
 	case PhaseCheck:
 		return s.enter(PhaseIntent, now, WriteIntent{})
 	case PhaseIntent:
+		s.began = now
 		return s.enter(PhasePrepare, now, Prepare{})
 	case PhasePrepare:
 		return s.prepared(now)
@@ -154,16 +155,15 @@ func (s Source) gone(now time.Duration) (Source, []Action) {
 func (s Source) progress(now time.Duration, p Progress) (Source, []Action) {
 	s.heard = now
 	s, actions := s.note(now, p)
-	if s.Phase != PhasePrecopy || p.Round <= s.round {
+	if s.Phase != PhasePrecopy {
 		return s, actions
 	}
-	pace := Pace{Before: s.left, Left: p.Remaining, Took: now - s.began}
-	if s.round == 1 {
-		s.first = pace.Took
+	if s.meter.last.Round <= 1 {
+		s.first = now - s.since
 	}
-	judged := s.round > 0 && p.Round >= firstJudged
-	s.round, s.left, s.began = p.Round, p.Remaining, now
-	if !judged {
+	var pace Pace
+	var ended bool
+	if s.meter, pace, ended = s.meter.note(now, p); !ended {
 		return s, actions
 	}
 	s, more := s.converge(now, pace)
@@ -278,33 +278,31 @@ func (s Source) decided(now time.Duration, f Fate) (Source, []Action) {
 	return s, nil
 }
 
-// slowRounds is how many times as long as its first round a copy may take.
-const slowRounds = 5
+// switchoverShare is the part of a copy's duration that its switchover may take.
+const switchoverShare = 5
 
-// limits of the phases in which the guest stands still.
-func (s Source) limits() (switchover, ownership time.Duration) {
+// Limits returns how long the guest may be paused for the switchover that is under way, and then for the change of
+// ownership. A longer copy is worth a longer wait for a stalled storage or network, up to Config.StallLimit.
+func (s Source) Limits() (switchover, ownership time.Duration) {
 	if s.split {
 		return s.Config.SplitLimit, s.Config.SplitLimit
 	}
-	return s.Config.SwitchoverLimit, s.Config.OwnershipLimit
+	earned := min((s.since-s.began)/switchoverShare, s.Config.StallLimit).Truncate(time.Second)
+	return max(s.Config.SwitchoverLimit, earned), s.Config.OwnershipLimit
 }
 
 func (s Source) tick(now time.Duration) (Source, []Action) {
 	spent := now - s.since
-	limit := max(s.Config.Limit, slowRounds*s.first)
-	switchover, ownership := s.limits()
+	switchover, ownership := s.Limits()
 	switch {
 	case s.deaf(now):
 		return s.fail(now, fmt.Sprintf(
 			"QEMU on this node has not responded for %s and may be waiting for disk writes on the target; "+
-				"check the network to the target and its storage", switchover))
+				"check the network to the target and its storage", s.Config.StallLimit))
 	case s.disksStalled(now):
 		return s.fail(now, fmt.Sprintf(
-			"the disk copy made no progress for %s; check the network to the target and its storage", s.diskLimit()))
-	case s.Phase == PhasePrecopy && s.round > 1 && spent >= limit: // all of the memory went once; until then StallLimit holds
-		return s.fail(now, fmt.Sprintf(
-			"the memory could not be copied within %s, even with a downtime limit of %d ms: the guest dirties "+
-				"memory too fast; retry when it is less busy", limit, s.Downtime.Milliseconds()))
+			"the disk copy made no progress for %s; check the network to the target and its storage",
+			s.Config.StallLimit))
 	case s.Phase == PhasePrecopy && now-s.grew >= s.Config.StallLimit:
 		return s.fail(now, fmt.Sprintf("the transfer made no progress for %s; check the network to the target",
 			s.Config.StallLimit))

@@ -18,6 +18,9 @@ type ReplicationState struct {
 	Volumes []string `json:"volumes,omitempty"`
 	// Keys are what the guest's file called each of Volumes then: a volume's name is another disk's once the guest has moved.
 	Keys []string `json:"keys,omitempty"`
+	// Migrating is set from the last sync of a migration to Target until the job has reversed or the migration has
+	// failed.
+	Migrating bool `json:"migrating,omitempty"`
 	// Failures is how many cycles have failed one after the other, Error why the last one did.
 	Failures int    `json:"failures,omitempty"`
 	Error    string `json:"error,omitempty"`

@@ -111,12 +111,6 @@ func (m Monitor) drop(ctx context.Context, selected func(Job) bool) error {
 	})
 }
 
-// CopyDirty copies what a bitmap marks to the node target, as the job id, and waits for that. After an error, the
-// caller drops the job.
-func (m Monitor) CopyDirty(ctx context.Context, id string, b Bitmap, target string) error {
-	return m.copy(ctx, id, map[string]any{"device": b.Node, "target": target, "sync": "incremental", "bitmap": b.Name})
-}
-
 func (m Monitor) copy(ctx context.Context, id string, args map[string]any) error {
 	args["job-id"], args["auto-dismiss"] = id, false
 	err := m.do(ctx, "blockdev-backup", args, nil)

@@ -27,9 +27,9 @@ type Mirror struct {
 	Bandwidth int64
 	// Switch prepares the job for [Monitor.Complete]. Otherwise it ends with [Monitor.Detach].
 	Switch bool
-	// Identical says that the target already has the content of the source, so only new writes are copied. The caller
-	// has paused the guest.
-	Identical bool
+	// CatchUp says that the target has an older content of the source, so the mirror copies only new writes. It is
+	// called when the mirror has all of those, and sends the older ones with [Monitor.CopyChanges]. It may be nil.
+	CatchUp func(ctx context.Context) error
 	// HidesBase says that Source is a raw node above an image that may have a backing file. It must be small, because
 	// it is copied while the guest is paused.
 	HidesBase bool
@@ -68,8 +68,10 @@ func (m Monitor) StartMirrors(ctx context.Context, all ...Mirror) error {
 	for _, j := range all {
 		var err error
 		switch {
-		case j.Identical:
-			err = m.startIdentical(ctx, j)
+		case j.CatchUp != nil && ChangesMode(j.Version):
+			held, err = append(held, j.ID), m.startRecording(ctx, j)
+		case j.CatchUp != nil:
+			err = j.pause(ctx, m.startNewWrites)
 		case j.HidesBase:
 			err = j.pause(ctx, m.copyAndStart)
 		case !ChangesMode(j.Version): // the guest's writes would reach the target while it is being reopened
@@ -81,6 +83,13 @@ func (m Monitor) StartMirrors(ctx context.Context, all ...Mirror) error {
 			return m.explain(ctx, j.ID, err)
 		}
 	}
+	for _, j := range all {
+		if j.CatchUp != nil {
+			if err := j.CatchUp(ctx); err != nil {
+				return err
+			}
+		}
+	}
 	for _, id := range held {
 		if _, err := m.advance(ctx, "job-resume", id, Running, Ready); err != nil {
 			return err
@@ -89,11 +98,28 @@ func (m Monitor) StartMirrors(ctx context.Context, all ...Mirror) error {
 	return nil
 }
 
-func (m Monitor) startIdentical(ctx context.Context, j Mirror) error {
+// startNewWrites starts a mirror of new writes, and returns when it records them.
+func (m Monitor) startNewWrites(ctx context.Context, j Mirror) error {
 	if err := m.Reopen(ctx, j.target("unmap", "unmap")); err != nil {
 		return err
 	}
-	return m.start(ctx, j, "none", j.Bandwidth)
+	if err := m.start(ctx, j, "none", j.Bandwidth); err != nil {
+		return err
+	}
+	_, err := m.await(ctx, j.ID, recording)
+	return err
+}
+
+// recording reports whether a mirror has reached its main loop, from where it misses no write.
+func recording(j Job) bool { return j.Total > 0 || j.Status == Ready }
+
+// startRecording starts a mirror of new writes, and leaves the job paused. It then records writes and copies none.
+func (m Monitor) startRecording(ctx context.Context, j Mirror) error {
+	if err := m.startNewWrites(ctx, j); err != nil {
+		return err
+	}
+	_, err := m.advance(ctx, "job-pause", j.ID, "paused", "standby")
+	return err
 }
 
 // copyAndStart copies the source with a backup job, which also reads what seems unallocated, and mirrors new writes.
@@ -102,7 +128,7 @@ func (m Monitor) copyAndStart(ctx context.Context, j Mirror) error {
 	if err := m.copy(ctx, j.ID, args); err != nil {
 		return fmt.Errorf("copy %s: %w", j.Source, err)
 	}
-	return m.startIdentical(ctx, j)
+	return m.startNewWrites(ctx, j)
 }
 
 // startHeld starts a full mirror that records all writes, and leaves the job paused.
@@ -143,7 +169,7 @@ func (m Monitor) startSlowly(ctx context.Context, j Mirror) error {
 	if err := m.start(ctx, j, "full", 1); err != nil {
 		return err
 	}
-	first, err := m.await(ctx, j.ID, func(j Job) bool { return j.Total > 0 || j.Status == Ready })
+	first, err := m.await(ctx, j.ID, recording)
 	if err == nil && first.Total < size && !j.mayScan() {
 		return fmt.Errorf("QEMU %s did not mark the whole disk for copying and could lose writes; retry while the "+
 			"guest is stopped", j.Version)

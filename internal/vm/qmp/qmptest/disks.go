@@ -43,6 +43,19 @@ func (r *Room) BreakCopies() {
 	}
 }
 
+// CatchUp gives the target of a mirror of new writes the older ones, and reports whether it could be reached.
+func (q *QEMU) CatchUp() bool {
+	q.room.at(q, "changes copied")
+	q.room.mu.Lock()
+	defer q.room.mu.Unlock()
+	c := q.copyLocked()
+	if c == nil || c.status == "concluded" {
+		return false
+	}
+	c.lacks = false
+	return true
+}
+
 // Socket gives the process a socket for disks that come, and returns its port.
 func (q *QEMU) Socket() string {
 	r := q.room
@@ -145,15 +158,17 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 		q.noting = true
 	case "block-dirty-bitmap-remove":
 		q.noting = false
-	case "blockdev-mirror", "blockdev-backup":
+	case "query-block-exports":
+		return []any{}, true, nil
+	case "blockdev-mirror":
 		q.copy = &diskCopy{id: a.JobID, target: q.remote, status: "running"}
 		if a.Sync == "none" {
-			q.copy.status, q.copy.lacks = "ready", r.disks[q.remote.Name] != r.disks[q.Name]
+			q.copy.status, q.copy.lacks = "ready", true
 			break
 		}
 		if a.Speed != 1 { // which lets nothing through until the job is resumed with another speed
 			r.wg.Add(1)
-			go q.fill(q.copy, a.Sync)
+			go q.fill(q.copy)
 		}
 	case "blockdev-reopen", "block-job-set-speed":
 	case "block-job-change", "query-block-jobs":
@@ -172,7 +187,7 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 		if command == "job-resume" {
 			c.status = "running"
 			r.wg.Add(1)
-			go q.fill(c, "full")
+			go q.fill(c)
 		}
 	case "query-jobs":
 		return q.jobsLocked(), true, nil
@@ -215,17 +230,16 @@ func (q *QEMU) endCopyLocked(id string, force bool) error {
 	return nil
 }
 
-// fill is the first pass of a copy, and all of what "incremental" copies.
-func (q *QEMU) fill(c *diskCopy, sync string) {
+// fill is the first pass of a copy.
+func (q *QEMU) fill(c *diskCopy) {
 	defer q.room.wg.Done()
 	q.sleep(copyTakes)
 	q.room.mu.Lock()
 	if q.copy == c && q.copyLocked().status == "running" {
 		c.status = "ready"
-		if sync == "incremental" {
-			c.status = "concluded"
+		if !c.lacks {
+			q.room.disks[c.target.Name] = q.room.disks[q.Name]
 		}
-		q.room.disks[c.target.Name] = q.room.disks[q.Name]
 	}
 	q.room.mu.Unlock()
 	q.room.at(q, "disk copied")

@@ -15,6 +15,7 @@ type migration struct {
 	reason    string
 	rounds    int
 	remaining int64
+	pages     int64
 	sent      int64
 	cancelled bool
 	leap      bool // the switch to post-copy was asked for
@@ -164,7 +165,7 @@ func (q *QEMU) queryMigrate() any {
 	if q.mig.status != "" {
 		m["status"] = q.mig.status
 		m["ram"] = map[string]any{
-			"total": totalRAM, "remaining": q.mig.remaining, "transferred": q.mig.sent,
+			"total": totalRAM, "remaining": q.mig.remaining, "transferred": q.mig.sent, "normal": q.mig.pages,
 			"dirty-sync-count": q.mig.rounds, "dirty-pages-rate": 100, "page-size": 4096, "mbps": 800.0,
 		}
 		m["expected-downtime"] = 20
@@ -373,6 +374,7 @@ func (q *QEMU) round(target *QEMU, pace Pace) (again bool) {
 		return false
 	}
 	q.mig.rounds++
+	q.mig.pages += q.mig.remaining / 4096
 	q.mig.sent += totalRAM / int64(1+q.mig.rounds)
 	q.mig.remaining = totalRAM / int64(1+q.mig.rounds)
 	still := q.status != "running"

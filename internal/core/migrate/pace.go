@@ -1,0 +1,78 @@
+package migrate
+
+import (
+	"fmt"
+	"time"
+)
+
+// Pace compares what the guest dirtied with what was copied during a period. All amounts are bytes of guest memory,
+// before compression.
+type Pace struct {
+	Copied, Dirtied int64
+	// Left is what remains to be copied at the end of the period.
+	Left int64
+	Took time.Duration
+}
+
+// shrinks is the highest ratio of dirty rate to throughput at which a copy counts as converging. Measurements of a
+// steady guest differ by a few percent.
+const shrinks = 0.9
+
+// Pause is how long the guest would have to be paused now for the rest to be copied.
+func (p Pace) Pause() time.Duration {
+	if p.Copied <= 0 {
+		return 0
+	}
+	return time.Duration(float64(p.Took) * float64(p.Left) / float64(p.Copied))
+}
+
+// Converges reports whether the rest fits into a pause of allowed, or shrinks until it does.
+func (p Pace) Converges(allowed time.Duration) bool {
+	return p.Pause() <= allowed || float64(p.Dirtied) <= shrinks*float64(p.Copied)
+}
+
+// String describes a pace that does not converge.
+func (p Pace) String() string {
+	return fmt.Sprintf("the guest dirties memory as fast as it is copied (%.1f MiB/s dirtied, %.1f MiB/s copied, "+
+		"%d MiB left)", mib(p.Dirtied)/p.Took.Seconds(), mib(p.Copied)/p.Took.Seconds(), p.Left>>20)
+}
+
+const (
+	// longPeriod ends a period in which less than half of the rest was copied. It evens out a guest's bursts.
+	longPeriod = 15 * time.Second
+	// stallGap is a time without progress that says nothing about the guest, so its period is discarded.
+	stallGap = 5 * time.Second
+)
+
+// meter measures the [Pace]. QEMU learns what the guest has dirtied only when it synchronizes its bitmap, which it
+// counts in Progress.Round, so a period lies between two such events. They are not rounds: with auto-converge,
+// QEMU 10 also synchronizes every five seconds.
+type meter struct {
+	last    Progress
+	advance time.Duration // when last.Copied last grew
+
+	start Progress // of the period; zero during the first pass, whose empty pages overstate the throughput
+	began time.Duration
+	gap   time.Duration // the period's longest time without progress
+}
+
+// note takes a sample, and returns the period that ends with it, if any.
+func (m meter) note(now time.Duration, p Progress) (_ meter, pace Pace, ended bool) {
+	if p.Copied == m.last.Copied {
+		m.gap = max(m.gap, now-m.advance)
+	} else {
+		m.advance = now
+	}
+	synchronized := p.Round > m.last.Round && p.Round > 1
+	if m.last = p; !synchronized {
+		return m, pace, false
+	}
+	copied := p.Copied - m.start.Copied
+	pace = Pace{Copied: copied, Dirtied: p.Remaining - m.start.Remaining + copied, Left: p.Remaining, Took: now - m.began}
+	valid := m.start.Round > 0 && m.gap < stallGap
+	if valid && (copied <= 0 || m.gap > pace.Took/4 || 2*copied < m.start.Remaining && pace.Took < longPeriod) {
+		return m, pace, false // too short to judge
+	}
+	m.start, m.began, m.gap = p, now, 0
+	return m, pace, valid
+}

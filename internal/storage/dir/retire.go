@@ -1,0 +1,38 @@
+package dir
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Retire turns the disk of a guest that has migrated into a replica, and names its present content with a mark. A
+// replica stays as it is. Errors: storage.ErrInUse, storage.ErrNotFound, and model.ErrInvalid for a linked clone.
+func (d *Driver) Retire(ctx context.Context, volid string, at storage.Mark) error {
+	path, v, err := d.disk(volid)
+	if err != nil {
+		return err
+	}
+	return d.withReplica(ctx, volid, func(r replica, _ storage.Format) error {
+		if r.isReplica() {
+			return nil
+		}
+		f, err := d.lock(volid, path)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		if err := d.measure(path, &v); err != nil {
+			return d.volumeError(volid, err)
+		}
+		if v.Parent != "" {
+			return model.Errorf(model.ErrInvalid, "%s is a linked clone", volid)
+		}
+		if err := f.Sync(); err != nil { // QEMU does not with cache=unsafe
+			return d.volumeError(volid, err)
+		}
+		r.dropStray()
+		return d.volumeError(volid, r.setMark(isCopy, at))
+	})
+}
