@@ -11,6 +11,11 @@ import (
 type Engine interface {
 	// Init prepares a location for its first use. It creates a repository, or checks the password of an existing one.
 	Init(ctx context.Context, at Location) error
+	// CheckPassword returns ErrPassword if the password does not open a repository. Like Init, it reads no index.
+	CheckPassword(ctx context.Context, at Location) error
+	// ChangePassword replaces a repository's password atomically. After model.ErrInvalid and ErrPassword the old one
+	// applies, and after any other error either may.
+	ChangePassword(ctx context.Context, at Location, password string) error
 	List(ctx context.Context, at Location) ([]Info, error)
 	Backup(ctx context.Context, at Location, r Request) (Result, error)
 	Manifest(ctx context.Context, at Location, name string) (Manifest, error)
@@ -33,6 +38,10 @@ type Location struct {
 // Repository is a kopia repository. Exactly one of Path, S3 and SFTP is set.
 type Repository struct {
 	Password string
+	// PendingPassword is tried after Password. It is the new password during a change, and otherwise "".
+	PendingPassword string
+	// FailFast gives up within seconds on a server that refuses the first request. Otherwise outages are waited out.
+	FailFast bool
 	// Cache is a private directory of this node for this repository. Its content may be deleted at any time.
 	Cache string
 	Path  string

@@ -10,6 +10,7 @@ import (
 	"io"
 	"io/fs"
 	"path"
+	"slices"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -18,6 +19,8 @@ import (
 	"github.com/kopia/kopia/repo/blob"
 	"github.com/kopia/kopia/repo/blob/sharded"
 	"github.com/kopia/kopia/repo/format"
+
+	"sauh.dev/sauh/internal/storage"
 )
 
 const (
@@ -33,8 +36,8 @@ type fileSystem interface {
 	open(name string) (readerAtCloser, error)
 	stat(name string) (fs.FileInfo, error)
 	readDir(name string) ([]fs.FileInfo, error)
-	// writeNew creates a file and syncs it.
-	writeNew(name string, data []byte) error
+	// writeNew creates a file and syncs it. It reports each transferPiece with storage.Advanced.
+	writeNew(ctx context.Context, name string, data []byte) error
 	// rename fails if to exists, unless replace is set.
 	rename(from, to string, replace bool) error
 	remove(name string) error
@@ -53,7 +56,7 @@ type files struct {
 	// connect returns the file system for one request.
 	connect    func(context.Context) (fileSystem, error)
 	disconnect func()
-	// timeout limits a request. It is 0 if the file system has a timeout of its own.
+	// timeout is how long a request may stall. It is 0 if the file system has a timeout of its own.
 	timeout time.Duration
 
 	layout atomic.Pointer[sharded.Parameters]
@@ -63,8 +66,21 @@ type files struct {
 	writing sync.Map
 }
 
-// call runs one request. It abandons a request that hangs, because a system call cannot be interrupted.
+// call runs one request that reports no progress.
 func call[T any](ctx context.Context, f *files, request func(fileSystem) (T, error)) (T, error) {
+	return callAdvancing(ctx, f, func(_ context.Context, sys fileSystem) (T, error) { return request(sys) })
+}
+
+// callAdvancing runs one request. It abandons a request that hangs, because a system call cannot be interrupted.
+func callAdvancing[T any](
+	ctx context.Context, f *files, request func(context.Context, fileSystem) (T, error),
+) (T, error) {
+	working := ctx
+	if f.timeout > 0 {
+		var stop func()
+		working, stop = storage.WhileAdvancing(ctx, f.timeout)
+		defer stop()
+	}
 	type result struct {
 		value T
 		err   error
@@ -74,22 +90,16 @@ func call[T any](ctx context.Context, f *files, request func(fileSystem) (T, err
 		var r result
 		var sys fileSystem
 		if sys, r.err = f.connect(ctx); r.err == nil {
-			r.value, r.err = request(sys)
+			r.value, r.err = request(working, sys)
 		}
 		done <- r
 	}()
-	var expired <-chan time.Time
-	if f.timeout > 0 {
-		expired = time.After(f.timeout)
-	}
 	var none T
 	select {
 	case r := <-done:
 		return r.value, r.err
-	case <-expired:
-		return none, fmt.Errorf("no response for %s", f.timeout)
-	case <-ctx.Done():
-		return none, context.Cause(ctx)
+	case <-working.Done():
+		return none, cmp.Or(context.Cause(ctx), fmt.Errorf("no response for %s", f.timeout))
 	}
 }
 
@@ -103,7 +113,7 @@ func (f *files) do(ctx context.Context, request func(fileSystem) error) error {
 func (f *files) present(sys fileSystem) error {
 	_, err := sys.stat(path.Join(f.root, formatFile))
 	if errors.Is(err, fs.ErrNotExist) {
-		return errNoRepository()
+		return errNoRepository
 	}
 	return err
 }
@@ -189,6 +199,9 @@ func (f *files) get(ctx context.Context, id blob.ID, offset, length int64) ([]by
 			return nil, err
 		}
 		data, err := readFile(sys, name, offset, length)
+		if errors.Is(err, fs.ErrNotExist) && f.present(sys) == nil { // it may have been mounted again just now
+			data, err = readFile(sys, name, offset, length)
+		}
 		return data, f.blobError(sys, id, err)
 	})
 }
@@ -211,12 +224,21 @@ func (f *files) stat(ctx context.Context, id blob.ID) (blob.Metadata, error) {
 func (f *files) walk(ctx context.Context, dir, above, prefix string, visit func(string, string, fs.FileInfo)) error {
 	entries, err := call(ctx, f, func(sys fileSystem) ([]fs.FileInfo, error) {
 		entries, err := sys.readDir(dir)
+		if len(entries) == 0 { // the file system may have been unmounted for a moment
+			if err := f.present(sys); err != nil {
+				return nil, err
+			}
+			entries, err = sys.readDir(dir)
+		}
 		if err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return nil, err
 		}
 		// This also detects a listing that a lost connection cut short.
 		return entries, f.present(sys)
 	})
+	if err == nil {
+		storage.Advanced(ctx) // a listing of all packs takes many requests
+	}
 	for i := 0; err == nil && i < len(entries); i++ {
 		entry := entries[i]
 		name, joined := path.Join(dir, entry.Name()), above+entry.Name()
@@ -254,6 +276,7 @@ func (f *files) sweep(ctx context.Context, before time.Time) error {
 	})
 	for i := 0; err == nil && i < len(stale); i++ {
 		err = f.do(ctx, func(sys fileSystem) error { return ignoreMissing(sys.remove(stale[i])) })
+		storage.Advanced(ctx)
 	}
 	return err
 }
@@ -266,26 +289,31 @@ func ignoreMissing(err error) error {
 }
 
 func (f *files) put(ctx context.Context, id blob.ID, data []byte) error {
-	return f.do(ctx, func(sys fileSystem) error {
-		ended := make(chan struct{})
-		f.writing.Store(id, ended)
-		defer close(ended)
-		defer f.writing.CompareAndDelete(id, ended)
-		if err := cmp.Or(ctx.Err(), f.present(sys)); err != nil {
-			return err
-		}
-		name, err := f.locate(sys, id)
-		if err != nil {
-			return err
-		}
-		if err := f.makeShard(sys, path.Dir(name)); err != nil {
-			return err
-		}
-		if err = writeFile(sys, name, data, true); err != nil {
-			f.durable.Clear() // a directory may have been deleted
-		}
-		return err
+	_, err := callAdvancing(ctx, f, func(ctx context.Context, sys fileSystem) (struct{}, error) {
+		return struct{}{}, f.write(ctx, sys, id, data)
 	})
+	return err
+}
+
+func (f *files) write(ctx context.Context, sys fileSystem, id blob.ID, data []byte) error {
+	ended := make(chan struct{})
+	f.writing.Store(id, ended)
+	defer close(ended)
+	defer f.writing.CompareAndDelete(id, ended)
+	if err := cmp.Or(ctx.Err(), f.present(sys)); err != nil {
+		return err
+	}
+	name, err := f.locate(sys, id)
+	if err != nil {
+		return err
+	}
+	if err := f.makeShard(sys, path.Dir(name)); err != nil {
+		return err
+	}
+	if err = writeFile(ctx, sys, name, data, true); err != nil {
+		f.durable.Clear() // a directory may have been deleted
+	}
+	return err
 }
 
 // makeShard creates a directory below the root. Another process may have created it without syncing it yet.
@@ -322,9 +350,30 @@ func makeDirAll(sys fileSystem, dir string) error {
 	return makeDir(sys, dir)
 }
 
-func writeFile(sys fileSystem, name string, data []byte, replace bool) error {
+// writePieces writes data, and reports progress. It calls sync at the end and after every 16 MiB, which is more than a
+// pack, so that the last call does not have to wait for a whole index blob.
+func writePieces(ctx context.Context, file io.Writer, data []byte, sync func() error) error {
+	const syncEvery = 16 << 20
+	for durable := range slices.Chunk(data, syncEvery) {
+		for piece := range slices.Chunk(durable, transferPiece) {
+			if _, err := file.Write(piece); err != nil {
+				return err
+			}
+			storage.Advanced(ctx)
+		}
+		if err := sync(); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func writeFile(ctx context.Context, sys fileSystem, name string, data []byte, replace bool) error {
 	temporary := name + temporaryInfix + rand.Text()
-	err := sys.writeNew(temporary, data)
+	err := sys.writeNew(ctx, temporary, data)
+	if err == nil {
+		err = ctx.Err() // an abandoned write must not replace a later one
+	}
 	if err == nil {
 		err = sys.rename(temporary, name, replace)
 	}
@@ -370,16 +419,16 @@ func (f *files) create(ctx context.Context, data []byte) error {
 				return errNotEmpty(e.Name())
 			}
 		}
-		err = writeExclusive(sys, path.Join(f.root, sharded.ParametersFile), layout.Bytes())
+		err = writeExclusive(ctx, sys, path.Join(f.root, sharded.ParametersFile), layout.Bytes())
 		if err != nil && !errors.Is(err, blob.ErrBlobAlreadyExists) {
 			return err
 		}
-		return writeExclusive(sys, path.Join(f.root, formatFile), data)
+		return writeExclusive(ctx, sys, path.Join(f.root, formatFile), data)
 	})
 }
 
-func writeExclusive(sys fileSystem, name string, data []byte) error {
-	err := writeFile(sys, name, data, false)
+func writeExclusive(ctx context.Context, sys fileSystem, name string, data []byte) error {
+	err := writeFile(ctx, sys, name, data, false)
 	if err != nil {
 		if _, statErr := sys.stat(name); statErr == nil {
 			return blob.ErrBlobAlreadyExists

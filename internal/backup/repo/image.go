@@ -27,12 +27,16 @@ type imageWriter struct {
 	incremental bool
 	threads     int
 	progress    func(offset int64)
+	// checkpoint is called before each read. written waits for the workers, and returns what they have stored.
+	checkpoint func(ctx context.Context, written func() []span) error
 
 	zeroChunk, zeroSegment object.ID
 	segments               []span
-	read                   int64
-	workers                *errgroup.Group
-	buffers                chan []byte
+	// finished are the segments that this writer has replaced.
+	finished []*span
+	read     int64
+	workers  *errgroup.Group
+	buffers  chan []byte
 }
 
 // segment is an index of chunks that is being written.
@@ -96,6 +100,9 @@ func (w *imageWriter) scan(ctx context.Context) error {
 			err = advance(e.Offset)
 		}
 		if err == nil {
+			err = w.checkpoint(ctx, func() []span { return w.stored(current) })
+		}
+		if err == nil {
 			err = w.copy(ctx, current, e)
 		}
 		if err != nil {
@@ -110,6 +117,18 @@ func (w *imageWriter) scan(ctx context.Context) error {
 	}
 	w.finish(ctx, current)
 	return nil
+}
+
+// stored waits for the workers, and returns the finished segments and the chunks of the current one.
+func (w *imageWriter) stored(current *segment) (spans []span) {
+	for range cap(w.buffers) {
+		buffer := <-w.buffers
+		defer func() { w.buffers <- buffer }()
+	}
+	for _, s := range w.finished {
+		spans = append(spans, *s)
+	}
+	return append(spans, current.chunks...)
 }
 
 // aligned widens extents to whole chunks, and yields ranges that lie within one multiple of readSize.
@@ -204,6 +223,7 @@ func (w *imageWriter) finish(ctx context.Context, s *segment) {
 	if s == nil {
 		return
 	}
+	w.finished = append(w.finished, s.span)
 	w.work(<-w.buffers, func() (err error) {
 		s.pending.Wait()
 		if last := &s.chunks[len(s.chunks)-1]; last.Object == object.EmptyID {

@@ -58,14 +58,12 @@ func (local) readDir(name string) ([]fs.FileInfo, error) {
 	return dir.Readdir(0)
 }
 
-func (local) writeNew(name string, data []byte) error {
+func (local) writeNew(ctx context.Context, name string, data []byte) error {
 	file, err := os.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL, 0o600)
 	if err != nil {
 		return localError(err)
 	}
-	if _, err = file.Write(data); err == nil {
-		err = file.Sync()
-	}
+	err = writePieces(ctx, file, data, file.Sync)
 	return localError(errors.Join(err, file.Close()))
 }
 

@@ -6,14 +6,17 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	kopia "github.com/kopia/kopia/repo"
 	"github.com/kopia/kopia/repo/maintenance"
 	"github.com/kopia/kopia/repo/maintenancestats"
 	"github.com/kopia/kopia/snapshot/snapshotgc"
+	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -26,21 +29,41 @@ const (
 	maxBatches = 12
 )
 
+// errMarking means that garbage collection could not find all used data, although the target responds.
+var errMarking = errors.New("find unused data")
+
 func (t *target) Maintain(ctx context.Context) error {
+	defer reportComputing(ctx)()
 	// rewriting is set from the end of garbage collection until maintenance has succeeded.
 	rewriting := false
 	maintain := func(ctx context.Context, c *catalog) error {
+		operationOf(ctx).meter(ctx, model.PhaseMaintenance)
 		if err := t.store.request(ctx, func() error {
 			return t.store.backend.sweep(ctx, c.now().Add(-abandonedAfter))
 		}); err != nil {
 			return err
 		}
+		expired := func(_ string, age time.Duration) bool { return age > checkpointLifetime }
+		if _, err := t.dropCheckpoints(ctx, c, expired); err != nil {
+			return err
+		}
 		if err := t.compact(ctx, c); err != nil {
 			return err
 		}
-		return t.collect(ctx, &rewriting)
+		return t.collect(ctx, c, &rewriting)
 	}
 	err := t.runWithReserve(ctx, maintain)
+	if errors.Is(err, errMarking) {
+		// Nothing has checked what a checkpoint refers to, and it is not worth blocking maintenance for.
+		failure := err
+		err = t.runWithReserve(ctx, func(ctx context.Context, c *catalog) error {
+			dropped, err := t.dropCheckpoints(ctx, c, func(string, time.Duration) bool { return true })
+			if err != nil || !dropped {
+				return errors.Join(failure, err)
+			}
+			return maintain(ctx, c)
+		})
+	}
 	if rewriting && ctx.Err() == nil && !errors.Is(err, storage.ErrUnavailable) {
 		return errors.Join(err, t.skipRewrite(ctx))
 	} else if err != nil {
@@ -53,7 +76,7 @@ func (t *target) Maintain(ctx context.Context) error {
 }
 
 // collect runs kopia's full maintenance, whichever node is recorded as its owner.
-func (t *target) collect(ctx context.Context, rewriting *bool) error {
+func (t *target) collect(ctx context.Context, c *catalog, rewriting *bool) error {
 	safety := t.store.settings.safety
 	return t.session(ctx, func(ctx context.Context, w kopia.DirectRepositoryWriter) error {
 		if _, err := maintenance.GetSchedule(ctx, w); err != nil {
@@ -62,11 +85,11 @@ func (t *target) collect(ctx context.Context, rewriting *bool) error {
 				return err
 			}
 		}
-		return maintenance.RunExclusive(ctx, w, maintenance.ModeFull, true,
+		err := maintenance.RunExclusive(ctx, w, maintenance.ModeFull, true,
 			func(ctx context.Context, p maintenance.RunParameters) error {
-				if err := snapshotgc.Run(ctx, w, true, safety, p.MaintenanceStartTime); err != nil {
-					return fmt.Errorf("find unused data in repository %s: %w; "+
-						"verify its backups, and delete the corrupt ones", t.store.location, err)
+				if err := snapshotgc.Run(ctx, newMarker(w, c), true, safety, p.MaintenanceStartTime); err != nil {
+					return fmt.Errorf("%w in repository %s: %w; verify its backups, and delete the corrupt ones",
+						errMarking, t.store.location, err)
 				}
 				*rewriting = true
 				if err := errors.Join(maintenance.Run(ctx, p, safety), context.Cause(ctx)); err != nil {
@@ -76,6 +99,29 @@ func (t *target) collect(ctx context.Context, rewriting *bool) error {
 				*rewriting = false
 				return nil
 			})
+		if err != nil && strings.Contains(err.Error(), "clock skew detected") { // kopia has no sentinel for it
+			return fmt.Errorf("synchronize the clocks of this node and of repository %s: %w", t.store.location, err)
+		}
+		return err
+	})
+}
+
+// reportComputing reports progress while the process uses the CPU, until stop is called. kopia scans and merges a large
+// index for minutes without a request and without a callback. A deadlock or a hung cache uses no CPU.
+func reportComputing(ctx context.Context) (stop func()) {
+	const interval, busy = 10 * time.Second, 100 * time.Millisecond
+	used := func() time.Duration {
+		var usage unix.Rusage
+		_ = unix.Getrusage(unix.RUSAGE_SELF, &usage) // fails only for invalid arguments
+		return time.Duration(usage.Utime.Nano())
+	}
+	last := used()
+	return repeat(interval, func() {
+		now := used()
+		if now-last >= busy {
+			storage.Advanced(ctx)
+		}
+		last = now
 	})
 }
 

@@ -2,6 +2,7 @@ package repo
 
 import (
 	"context"
+	"crypto/sha256"
 	"encoding/hex"
 	"encoding/json"
 	"errors"
@@ -11,6 +12,7 @@ import (
 	"path"
 	"path/filepath"
 	"runtime"
+	"strings"
 	"sync"
 	"time"
 
@@ -40,6 +42,8 @@ const (
 type settings struct {
 	// timeout is how long a target may be unresponsive, and pause the delay before the first retry.
 	timeout, pause time.Duration
+	// waitOutOutages repeats a request that fails at once until the timeout.
+	waitOutOutages bool
 	now            func() time.Time
 	safety         maintenance.SafetyParameters
 	wrap           func(backend) backend
@@ -47,11 +51,12 @@ type settings struct {
 
 func defaults() settings {
 	return settings{
-		timeout: time.Minute, // a NAS may have to spin up its disks
-		pause:   500 * time.Millisecond,
-		now:     time.Now,
-		safety:  maintenance.SafetyFull,
-		wrap:    func(b backend) backend { return b },
+		timeout:        time.Minute, // a NAS may have to spin up its disks
+		pause:          500 * time.Millisecond,
+		waitOutOutages: true,
+		now:            time.Now,
+		safety:         maintenance.SafetyFull,
+		wrap:           func(b backend) backend { return b },
 	}
 }
 
@@ -75,6 +80,7 @@ func newStore(at backup.Repository, set settings) (*store, error) {
 	}
 	s := &store{
 		settings: set,
+		failFast: at.FailFast,
 		slots:    make(chan struct{}, uploads),
 		decoders: make(chan struct{}, min(runtime.GOMAXPROCS(0), maxThreads)),
 	}
@@ -98,12 +104,7 @@ func newStore(at backup.Repository, set settings) (*store, error) {
 }
 
 func initialize(ctx context.Context, at backup.Repository, set settings) error {
-	s, err := newStore(at, set)
-	if err != nil {
-		return err
-	}
-	defer s.backend.close()
-	return s.run(ctx, func(ctx context.Context) error {
+	return withFormat(ctx, at, set, func(ctx context.Context, s *store) error {
 		_, err := s.get(ctx, format.KopiaRepositoryBlobID, 0, -1)
 		if errors.Is(err, blob.ErrBlobNotFound) {
 			err = kopia.Initialize(ctx, creator{s}, &kopia.NewRepositoryOptions{
@@ -118,11 +119,8 @@ func initialize(ctx context.Context, at backup.Repository, set settings) error {
 		} else if err != nil {
 			return err
 		}
-		t := &target{store: s, password: at.Password}
-		if err := t.connect(ctx, at.Cache); err != nil {
-			return err
-		}
-		return t.repo.Close(ctx)
+		_, err = s.unlock(ctx, at, s)
+		return err
 	})
 }
 
@@ -131,8 +129,8 @@ func open(ctx context.Context, at backup.Repository, set settings) (*target, err
 	if err != nil {
 		return nil, err
 	}
-	t := &target{store: s, password: at.Password}
-	if err := s.run(ctx, func(ctx context.Context) error { return t.connect(ctx, at.Cache) }); err != nil {
+	t := &target{store: s}
+	if err := s.run(ctx, func(ctx context.Context) error { return t.connect(ctx, at) }); err != nil {
 		s.backend.close()
 		return nil, err
 	}
@@ -152,25 +150,22 @@ func (t *target) Close() error {
 	return t.repo.Close(context.Background())
 }
 
-// connect opens the repository with a cache below caches.
-func (t *target) connect(ctx context.Context, caches string) error {
-	if !filepath.IsAbs(caches) {
-		return fmt.Errorf("the cache directory %q is not an absolute path", caches)
+// connect opens the repository with a cache below at.Cache.
+func (t *target) connect(ctx context.Context, at backup.Repository) error {
+	if !filepath.IsAbs(at.Cache) {
+		return fmt.Errorf("the cache directory %q is not an absolute path", at.Cache)
 	}
-	data, err := t.store.get(ctx, format.KopiaRepositoryBlobID, 0, -1)
-	if errors.Is(err, blob.ErrBlobNotFound) {
-		return t.store.explain(errNoRepository())
-	} else if err != nil {
+	operationOf(ctx).meter(ctx, model.PhaseLoadIndex)
+	id, err := t.store.loadFormat(ctx)
+	if err != nil {
 		return err
 	}
-	header, err := format.ParseKopiaRepositoryJSON(data)
-	if err != nil || len(header.UniqueID) != format.UniqueIDLengthBytes {
-		return corruptf("the file %s of repository %s is damaged: restore it from a copy",
-			format.KopiaRepositoryBlobID, t.store.location)
-	}
-	// The location may have had another repository before.
-	t.cache = filepath.Join(caches, hex.EncodeToString(header.UniqueID[:8]))
-	if err = t.openKopia(ctx); !errors.Is(err, backup.ErrCorrupt) {
+	t.cache = selectCache(at.Cache, id, t.store.format[format.KopiaRepositoryBlobID])
+	err = t.store.tryPasswords(at, func(password string) error {
+		t.password = password
+		return t.openKopia(ctx)
+	})
+	if !errors.Is(err, backup.ErrCorrupt) {
 		return err
 	}
 	// Either the repository or the cache is damaged. In the first case, the cache may have the only intact index.
@@ -183,18 +178,46 @@ func (t *target) connect(ctx context.Context, caches string) error {
 	return t.openKopia(ctx)
 }
 
+// selectCache returns the repository's cache below caches, and deletes the abandoned ones.
+//
+// Its name depends on the ID, because the location may have had another repository before. It also depends on the format
+// blob, which kopia keeps there: processes from before and after a change of the password need different ones.
+func selectCache(caches string, id, formatBlob []byte) string {
+	prefix, version := hex.EncodeToString(id[:8]), sha256.Sum256(formatBlob)
+	cache := filepath.Join(caches, prefix+"-"+hex.EncodeToString(version[:4]))
+	_, missing := os.Stat(cache)
+	entries, _ := os.ReadDir(caches) // errors only cost space or a download
+	for _, e := range entries {
+		other := filepath.Join(caches, e.Name())
+		if other == cache {
+			continue
+		}
+		if missing != nil && strings.HasPrefix(e.Name(), prefix) {
+			inheritIndexes(other, cache)
+		}
+		// A process that uses a cache replaces the format blob in it every 15 minutes.
+		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > abandonedAfter {
+			_ = os.RemoveAll(other)
+		}
+	}
+	return cache
+}
+
+// inheritIndexes links the index files of one cache into another. kopia downloads those that are missing.
+func inheritIndexes(from, to string) {
+	from, to = filepath.Join(from, "indexes"), filepath.Join(to, "indexes")
+	files, _ := os.ReadDir(from)
+	_ = os.MkdirAll(to, 0o700)
+	for _, f := range files {
+		_ = os.Link(filepath.Join(from, f.Name()), filepath.Join(to, f.Name()))
+	}
+}
+
 // withoutCache calls f with the repository as a new node would see it.
 func (t *target) withoutCache(ctx context.Context, f func(*target) error) error {
 	caches := filepath.Dir(t.cache)
 	if err := os.MkdirAll(caches, 0o700); err != nil {
 		return err
-	}
-	entries, _ := os.ReadDir(caches) // to delete what killed processes left
-	for _, e := range entries {
-		temporary, _ := filepath.Match(temporaryCache+"*", e.Name())
-		if info, err := e.Info(); temporary && err == nil && time.Since(info.ModTime()) > abandonedAfter {
-			_ = os.RemoveAll(filepath.Join(caches, e.Name()))
-		}
 	}
 	dir, err := os.MkdirTemp(caches, temporaryCache)
 	if err != nil {
@@ -232,15 +255,13 @@ func (t *target) openKopia(ctx context.Context) error {
 	// The key derivation's 64 MiB would otherwise double the size to which the heap grows.
 	runtime.GC()
 	if errors.Is(err, kopia.ErrInvalidPassword) {
-		return model.Errorf(backup.ErrPassword,
-			"wrong password for repository %s: use the password with which it was created", t.store.location)
+		return err
 	} else if err != nil {
 		return t.indexError(ctx, err)
 	}
 	t.repo = opened.(kopia.DirectRepository)
 	if !t.repo.ContentReader().SupportsContentCompression() {
-		err := t.store.explain(refusef("its format is too old: create a new repository"))
-		return errors.Join(err, t.repo.Close(ctx))
+		return errors.Join(t.store.explain(errOldFormat), t.repo.Close(ctx))
 	}
 	return nil
 }
@@ -274,6 +295,11 @@ func (t *target) makeCache() error { return os.MkdirAll(filepath.Join(t.cache, "
 
 // keepCache repeats makeCache until stop is called, because the cache may be deleted at any time.
 func (t *target) keepCache() (stop func()) {
+	return repeat(time.Second, func() { _ = t.makeCache() }) // kopia reports a cache that it cannot use
+}
+
+// repeat calls f after each interval until stop is called.
+func repeat(interval time.Duration, f func()) (stop func()) {
 	done := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -281,8 +307,8 @@ func (t *target) keepCache() (stop func()) {
 			select {
 			case <-done:
 				return
-			case <-time.After(time.Second):
-				_ = t.makeCache() // kopia reports a cache that it cannot use
+			case <-time.After(interval):
+				f()
 			}
 		}
 	})

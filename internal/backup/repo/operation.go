@@ -27,6 +27,9 @@ type operation struct {
 	stored  int64
 	// loose are the packs and session markers that no index can refer to yet.
 	loose []blob.ID
+	// metered makes moved, the bytes from and to the target, the operation's progress.
+	metered bool
+	moved   int64
 }
 
 type operationKey struct{}
@@ -52,6 +55,23 @@ func (op *operation) progress(ctx context.Context, done, total int64) {
 	op.mu.Lock()
 	defer op.mu.Unlock()
 	storage.Progress(ctx, done, total)
+}
+
+// meter begins the operation's only phase, for work whose total is not known.
+func (op *operation) meter(ctx context.Context, phase string) {
+	op.mu.Lock()
+	defer op.mu.Unlock()
+	op.metered = true
+	storage.Phase(ctx, phase)
+}
+
+func (op *operation) transferred(ctx context.Context, bytes int) {
+	op.mu.Lock()
+	defer op.mu.Unlock()
+	if op.metered {
+		op.moved += int64(bytes)
+		storage.Progress(ctx, op.moved, 0)
+	}
 }
 
 // writing records a blob before it is written, because a write that fails may still take effect.

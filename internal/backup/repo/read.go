@@ -13,6 +13,7 @@ import (
 
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // readers is the number of concurrent reads, which hide the latency of a remote target.
@@ -54,12 +55,17 @@ func (t *target) Read(ctx context.Context, name string, dst backup.Destination) 
 	if dst.Tree != nil {
 		return model.Invalidf("storage", "a repository stores a container's volumes, not its file tree")
 	}
+	phase := model.PhaseRestore
+	if len(dst.Disks) == 0 {
+		phase = model.PhaseVerify
+	}
 	read := func(t *target) error {
 		return t.run(ctx, func(ctx context.Context, c *catalog) error {
 			r, err := c.find(name)
 			if err != nil {
 				return err
 			}
+			storage.Phase(ctx, phase)
 			return t.read(ctx, r, dst.Disks)
 		})
 	}
@@ -67,7 +73,10 @@ func (t *target) Read(ctx context.Context, name string, dst backup.Destination) 
 		return t.noteDamage(ctx, name, read(t))
 	}
 	// A restore may profit from a cached index or catalog. A verification must not.
-	err := t.store.run(ctx, func(ctx context.Context) error { return t.withoutCache(ctx, read) })
+	err := t.store.run(ctx, func(ctx context.Context) error {
+		operationOf(ctx).meter(ctx, model.PhaseLoadIndex)
+		return t.withoutCache(ctx, read)
+	})
 	return t.noteDamage(ctx, name, err)
 }
 

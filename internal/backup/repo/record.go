@@ -73,23 +73,28 @@ func (r record) time() time.Time { return time.Unix(r.Time, 0).UTC() }
 
 func (r record) name() string { return "backup" + r.guest() + "/" + r.time().Format(time.RFC3339) }
 
-// snapshotEntry returns the entry that lists the backup. The pin exempts it from kopia's own retention policies.
-func (c *catalog) snapshotEntry(r record, root *snapshot.DirEntry) entry {
+// snapshot returns the manifest of a snapshot of r's guest, and the labels of its entry.
+func (c *catalog) snapshot(r record, root *snapshot.DirEntry) (snapshot.Manifest, map[string]string) {
 	m := snapshot.Manifest{
 		Source:    snapshot.SourceInfo{Host: client, UserName: client, Path: r.guest()},
 		StartTime: fs.UTCTimestampFromTime(r.time()),
 		EndTime:   fs.UTCTimestampFromTime(c.now()),
 		Stats:     snapshot.Stats{TotalFileSize: root.FileSize},
 		RootEntry: root,
-		Tags:      map[string]string{recordTag: string(mustJSON(r))},
-		Pins:      []string{client},
 	}
-	return c.set(entryID(snapshot.ManifestType, r.name()), map[string]string{
+	return m, map[string]string{
 		manifest.TypeLabelKey:  snapshot.ManifestType,
 		snapshot.HostnameLabel: m.Source.Host,
 		snapshot.UsernameLabel: m.Source.UserName,
 		snapshot.PathLabel:     m.Source.Path,
-	}, m)
+	}
+}
+
+// snapshotEntry returns the entry that lists the backup. The pin exempts it from kopia's own retention policies.
+func (c *catalog) snapshotEntry(r record, root *snapshot.DirEntry) entry {
+	m, labels := c.snapshot(r, root)
+	m.Tags, m.Pins = map[string]string{recordTag: string(mustJSON(r))}, []string{client}
+	return c.set(entryID(snapshot.ManifestType, r.name()), labels, m)
 }
 
 // records returns the backups by name. It ignores the snapshots of other programs.

@@ -139,6 +139,7 @@ func (b *bucket) list(ctx context.Context, prefix blob.ID) ([]blob.Metadata, err
 		if o.Err != nil {
 			return nil, b.translate(o.Err)
 		}
+		storage.Advanced(ctx) // a listing of all packs takes many requests
 		if id := strings.TrimPrefix(o.Key, b.prefix); id != "" && !strings.Contains(id, "/") {
 			all = append(all, blob.Metadata{BlobID: blob.ID(id), Length: o.Size, Timestamp: o.LastModified})
 		}
@@ -146,10 +147,22 @@ func (b *bucket) list(ctx context.Context, prefix blob.ID) ([]blob.Metadata, err
 	return all, ctx.Err() // the iterator ends silently with its context
 }
 
+// advancingReader reports each read of an upload as progress.
+type advancingReader struct {
+	io.ReadSeeker
+	advanced func()
+}
+
+func (r advancingReader) Read(p []byte) (int, error) {
+	r.advanced()
+	return r.ReadSeeker.Read(p)
+}
+
 func (b *bucket) upload(ctx context.Context, id blob.ID, data []byte, o minio.PutObjectOptions) error {
 	sum := md5.Sum(data)
 	o.ContentType, o.DisableContentSha256 = "application/x-kopia", true
-	_, err := b.client.PutObject(ctx, b.name, b.prefix+string(id), bytes.NewReader(data), int64(len(data)),
+	body := advancingReader{bytes.NewReader(data), func() { storage.Advanced(ctx) }}
+	_, err := b.client.PutObject(ctx, b.name, b.prefix+string(id), body, int64(len(data)),
 		base64.StdEncoding.EncodeToString(sum[:]), "", o)
 	return err
 }

@@ -201,14 +201,17 @@ func (s *sftpSession) readDir(name string) ([]fs.FileInfo, error) {
 	return entries, sftpError("list", name, err)
 }
 
-func (s *sftpSession) writeNew(name string, data []byte) error {
+func (s *sftpSession) writeNew(ctx context.Context, name string, data []byte) error {
 	file, err := s.client.OpenFile(name, os.O_WRONLY|os.O_CREATE|os.O_EXCL)
 	if err != nil {
 		return s.writeError("create", name, len(data), err)
 	}
-	if _, err = file.Write(data); err == nil && s.canSync {
-		err = file.Sync()
-	}
+	err = writePieces(ctx, file, data, func() error {
+		if !s.canSync {
+			return nil
+		}
+		return file.Sync()
+	})
 	return s.writeError("write", name, len(data), cmp.Or(err, file.Close()))
 }
 
@@ -216,8 +219,12 @@ func (s *sftpSession) rename(from, to string, replace bool) error {
 	if replace && s.canReplace {
 		return s.writeError("rename", from, 0, s.client.PosixRename(from, to))
 	}
+	if replace && path.Base(to) == formatFile {
+		return refusal{model.Invalidf("new-password", "the server cannot replace a file atomically "+
+			"(posix-rename@openssh.com), so changing the password could destroy the repository: create a new one")}
+	}
 	err := s.client.Rename(from, to)
-	// Only the maintenance schedule is ever replaced, and a lost one merely delays the deletion of data.
+	// Otherwise only the maintenance schedule is ever replaced, and a lost one merely delays the deletion of data.
 	if err != nil && replace && s.client.Remove(to) == nil {
 		err = s.client.Rename(from, to)
 	}

@@ -7,6 +7,8 @@ import (
 	"errors"
 	"fmt"
 	"strings"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/kopia/kopia/repo/blob"
@@ -18,8 +20,10 @@ import (
 
 const (
 	storeType = "sauh"
-	// attempts is how often a request is made. The pause between attempts doubles.
-	attempts = 4
+	// minAttempts is how often a request that fails at once is made, even if outages are not waited out.
+	minAttempts = 4
+	// transferPiece is the part of a large blob after which progress is reported.
+	transferPiece = 4 << 20
 	// uploads limits the concurrent writes, each of which holds a copy of a pack.
 	uploads = 2
 
@@ -29,14 +33,15 @@ const (
 	reserveSize = 8 << 20
 )
 
-// backend is a place for blobs. Its methods make one attempt and return in bounded time. Their errors are
+// backend is a place for blobs. Its methods make one attempt, which fails if it stalls. Their errors are
 // blob.ErrBlobNotFound, blob.ErrInvalidRange for a blob that is too short, storage.ErrNoSpace, a refusal, or transient.
 type backend interface {
 	// get returns the whole blob if length is negative.
 	get(ctx context.Context, id blob.ID, offset, length int64) ([]byte, error)
 	stat(ctx context.Context, id blob.ID) (blob.Metadata, error)
 	list(ctx context.Context, prefix blob.ID) ([]blob.Metadata, error)
-	// put replaces a blob atomically and durably. It may read data after it has returned an error.
+	// put replaces a blob atomically and durably. It may read data after it has returned an error. It reports each
+	// transferPiece, or smaller parts, with storage.Advanced.
 	put(ctx context.Context, id blob.ID, data []byte) error
 	// remove succeeds if the blob does not exist.
 	remove(ctx context.Context, id blob.ID) error
@@ -56,9 +61,11 @@ func refusef(format string, args ...any) error {
 	return refusal{model.Errorf(model.ErrUnavailable, format, args...)}
 }
 
-func errNoRepository() error {
-	return refusef("the repository is missing: check that the location is correct and that its file system is mounted")
-}
+var (
+	errNoRepository = refusef("the repository is missing: check that the location is correct and that its file system " +
+		"is mounted")
+	errOldFormat = refusef("its format is too old: create a new repository")
+)
 
 func errNotEmpty(entry string) error {
 	return refusal{model.Errorf(model.ErrExists,
@@ -78,6 +85,13 @@ type store struct {
 	settings settings
 	// slots limits the uploads, and decoders the reads that decrypt at once, for which kopia takes 8 MiB each.
 	slots, decoders chan struct{}
+	// failFast is backup.Repository.FailFast, and reached is set once the target has responded.
+	failFast bool
+	reached  atomic.Bool
+	// format has the blobs that loadFormat has read; nil is a missing one.
+	format map[blob.ID][]byte
+	// largeIndexes has the lengths of the listed index blobs that exceed transferPiece. They never change.
+	largeIndexes sync.Map
 }
 
 // request makes attempts until one has a result. If none has, it ends the operation.
@@ -91,6 +105,7 @@ func (s *store) request(ctx context.Context, attempt func() error) error {
 		switch {
 		case err == nil, errors.Is(err, blob.ErrBlobNotFound), errors.Is(err, blob.ErrInvalidRange),
 			errors.Is(err, blob.ErrBlobAlreadyExists):
+			s.reached.Store(true)
 			storage.Advanced(ctx)
 			return err
 		case ctx.Err() != nil:
@@ -98,17 +113,29 @@ func (s *store) request(ctx context.Context, attempt func() error) error {
 		case n == 1:
 			firstFailure = time.Now()
 		}
-		final := errors.Is(err, storage.ErrNoSpace) || errors.As(err, new(refusal))
-		if final || n == attempts || time.Since(firstFailure) >= s.settings.timeout {
+		if !s.retries(err, n, time.Since(firstFailure)) {
 			err = s.explain(err)
 			operationOf(ctx).fail(err)
 			return err
 		}
 		select {
 		case <-ctx.Done():
-		case <-time.After(s.settings.pause << (n - 1)):
+		case <-time.After(s.settings.pause << (min(n, minAttempts) - 1)):
 		}
 	}
+}
+
+// retries reports whether a request that has been failing for some attempts and some time is made again.
+func (s *store) retries(err error, attempts int, failing time.Duration) bool {
+	reached := s.reached.Load()
+	remounting := reached && errors.Is(err, errNoRepository)
+	switch {
+	case errors.Is(err, storage.ErrNoSpace), errors.As(err, new(refusal)) && !remounting, failing >= s.settings.timeout:
+		return false
+	case attempts < minAttempts:
+		return true
+	}
+	return s.settings.waitOutOutages && (reached || !s.failFast)
 }
 
 func (s *store) explain(err error) error {
@@ -129,21 +156,37 @@ func (s *store) get(ctx context.Context, id blob.ID, offset, length int64) (data
 		data, err = s.backend.get(ctx, id, offset, length)
 		return err
 	})
+	operationOf(ctx).transferred(ctx, len(data))
 	return data, err
 }
 
 func (s *store) GetBlob(ctx context.Context, id blob.ID, offset, length int64, out blob.OutputBuffer) error {
 	out.Reset()
-	data, err := s.get(ctx, id, offset, length)
-	if id == format.KopiaRepositoryBlobID && errors.Is(err, blob.ErrBlobNotFound) {
-		err = s.explain(errNoRepository())
-		operationOf(ctx).fail(err)
-	}
-	if err != nil {
+	if data, loaded := s.format[id]; loaded {
+		if data == nil {
+			return blob.ErrBlobNotFound
+		}
+		_, err := out.Write(data)
 		return err
 	}
-	_, err = out.Write(data)
-	return err
+	read := func(offset, length int64) error {
+		data, err := s.get(ctx, id, offset, length)
+		if err == nil {
+			_, err = out.Write(data)
+		}
+		return err
+	}
+	large, ok := s.largeIndexes.Load(id)
+	if !ok || length >= 0 {
+		return read(offset, length)
+	}
+	// An index blob can have hundreds of MiB. Each piece is progress, and an outage repeats only one.
+	for at, size := int64(0), large.(int64); at < size; at += transferPiece {
+		if err := read(at, min(transferPiece, size-at)); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 func (s *store) GetMetadata(ctx context.Context, id blob.ID) (m blob.Metadata, err error) {
@@ -161,6 +204,9 @@ func (s *store) ListBlobs(ctx context.Context, prefix blob.ID, visit func(blob.M
 		return err
 	})
 	for i := 0; err == nil && i < len(all); i++ {
+		if m := all[i]; isIndex(m.BlobID) && m.Length > transferPiece && m.Length <= maxBlobSize {
+			s.largeIndexes.Store(m.BlobID, m.Length)
+		}
 		err = visit(all[i])
 	}
 	return err
@@ -184,8 +230,12 @@ func (s *store) PutBlob(ctx context.Context, id blob.ID, data blob.Bytes, o blob
 	}
 	operationOf(ctx).writing(id, own.Len())
 	err := s.request(ctx, func() error { return s.backend.put(ctx, id, own.Bytes()) })
-	if err != nil || o.GetModTime == nil {
+	if err != nil {
 		return err
+	}
+	operationOf(ctx).transferred(ctx, own.Len())
+	if o.GetModTime == nil {
+		return nil
 	}
 	m, err := s.GetMetadata(ctx, id)
 	*o.GetModTime = m.Timestamp

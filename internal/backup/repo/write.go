@@ -17,6 +17,7 @@ import (
 
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
 )
 
 const (
@@ -42,6 +43,7 @@ func (t *target) Write(ctx context.Context, src backup.Source, o backup.WriteOpt
 		}
 		for n := 1; ; n++ {
 			p := &pass{target: t, catalog: c, src: src, options: o, result: &result, repeated: n > 1}
+			storage.Phase(ctx, model.PhaseBackup)
 			err := t.session(ctx, p.run)
 			result.Stored, _, _ = operationOf(ctx).state()
 			if n == maxPasses || !errors.Is(err, errStale) && !errors.Is(err, backup.ErrCorrupt) {
@@ -58,6 +60,13 @@ func (t *target) Write(ctx context.Context, src backup.Source, o backup.WriteOpt
 			}
 		}
 	})
+	if errors.Is(err, storage.ErrNoSpace) {
+		// The checkpoints would keep the target full for a week longer. If this fails, they expire.
+		_ = t.run(ctx, func(ctx context.Context, c *catalog) error {
+			_, err := t.dropCheckpoints(ctx, c, checkpointsOf(record{Type: src.Type, VMID: src.VMID}))
+			return err
+		})
+	}
 	if err != nil {
 		return backup.Result{}, err
 	}
@@ -100,8 +109,9 @@ type pass struct {
 	// repeated trusts no earlier backup.
 	repeated bool
 
-	record record
-	writer *writer
+	record     record
+	writer     *writer
+	checkpoint checkpoint
 	// bases are the guest's backups that are not known to be damaged, newest first.
 	bases   []record
 	parents []parent
@@ -117,7 +127,7 @@ func (p *pass) run(ctx context.Context, session kopia.DirectRepositoryWriter) er
 	c := p.catalog
 	p.record = record{Type: p.src.Type, VMID: p.src.VMID, Time: p.src.Time.Unix(), Generation: c.damage().Generation}
 	p.writer = &writer{target: p.target, session: session, careful: p.repeated || p.record.Generation != ""}
-	p.result.Incremental = nil
+	p.checkpoint, p.result.Incremental = newCheckpoint(ctx, c.now()), nil
 	if err := c.wantUnused(p.record.name()); err != nil {
 		return err
 	}
@@ -144,7 +154,7 @@ func (p *pass) run(ctx context.Context, session kopia.DirectRepositoryWriter) er
 			return fmt.Errorf("back up %s: %w", d.Device, err)
 		}
 	}
-	root, err := p.writeDirectory(ctx)
+	root, err := p.writeDirectory(ctx, p.record)
 	if err != nil {
 		return err
 	}
@@ -191,6 +201,9 @@ func (p *pass) writeDisk(ctx context.Context, d backup.Disk) (err error) {
 		writer: p.writer, image: p.src.Images[d.Device], size: d.Size,
 		threads:  min(cmp.Or(max(p.options.Threads, 0), runtime.GOMAXPROCS(0)), maxThreads),
 		progress: func(offset int64) { operationOf(ctx).progress(ctx, before+offset, total) },
+		checkpoint: func(ctx context.Context, written func() []span) error {
+			return p.saveCheckpoint(ctx, d.Device, written)
+		},
 	}
 	if p.options.Threads > maxThreads && before == 0 {
 		backup.Logf(ctx, "using %d threads, the limit for a repository", maxThreads)
@@ -222,13 +235,13 @@ func (p *pass) writeDisk(ctx context.Context, d backup.Disk) (err error) {
 }
 
 // writeDirectory stores the snapshot's directory, through which kopia's garbage collection finds the data.
-func (p *pass) writeDirectory(ctx context.Context) (*snapshot.DirEntry, error) {
-	modified := fs.UTCTimestampFromTime(p.record.time())
+func (p *pass) writeDirectory(ctx context.Context, r record) (*snapshot.DirEntry, error) {
+	modified := fs.UTCTimestampFromTime(r.time())
 	dir := snapshot.DirManifest{
 		StreamType: "kopia:directory",
 		Summary:    &fs.DirectorySummary{TotalDirCount: 1, MaxModTime: modified},
 	}
-	for suffix, parts := range map[string][]part{"": p.record.Files, imageSuffix: p.record.Disks} {
+	for suffix, parts := range map[string][]part{"": r.Files, imageSuffix: r.Disks} {
 		for _, f := range parts {
 			dir.Entries = append(dir.Entries, &snapshot.DirEntry{
 				Name: f.Name + suffix, Type: snapshot.EntryTypeFile, Permissions: 0o600, FileSize: f.Size,
@@ -241,7 +254,7 @@ func (p *pass) writeDirectory(ctx context.Context) (*snapshot.DirEntry, error) {
 	slices.SortFunc(dir.Entries, func(a, b *snapshot.DirEntry) int { return cmp.Compare(a.Name, b.Name) })
 	id, err := p.writer.putAll(ctx, directoryPrefix, mustJSON(dir))
 	return &snapshot.DirEntry{
-		Name: p.record.VMID.String(), Type: snapshot.EntryTypeDirectory, Permissions: 0o700,
+		Name: r.VMID.String(), Type: snapshot.EntryTypeDirectory, Permissions: 0o700,
 		FileSize: dir.Summary.TotalFileSize, ModTime: modified, ObjectID: id, DirSummary: dir.Summary,
 	}, err
 }
@@ -271,6 +284,7 @@ func (p *pass) commit(ctx context.Context, root *snapshot.DirEntry) error {
 		c.attribute(protectedKind, name, p.options.Protected),
 		c.unset(entryID(verificationKind, name)),
 	}
+	entries = append(entries, c.unsetCheckpoints(checkpointsOf(p.record))...)
 	for _, e := range entries {
 		c.entries[e.ID] = e
 	}

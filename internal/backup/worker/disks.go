@@ -21,10 +21,15 @@ import (
 type flow struct {
 	mu    sync.Mutex
 	paced io.Writer // guarded by mu
+	// advanced reports progress that moves no data.
+	advanced func()
 }
 
 func newFlow(ctx context.Context) *flow {
-	return &flow{paced: storage.Paced(ctx, io.Discard, storage.Bandwidth(ctx))}
+	return &flow{
+		paced:    storage.Paced(ctx, io.Discard, storage.Bandwidth(ctx)),
+		advanced: func() { storage.Advanced(ctx) },
+	}
 }
 
 // pass returns when the limit allows for p.
@@ -143,6 +148,7 @@ func (s *served) extents(metaContext string, wanted func(flags uint32) bool) ite
 				yield(backup.Extent{}, fmt.Errorf("read the block status of disk %s: %w", s.device, err))
 				return
 			}
+			s.flow.advanced()
 			for _, p := range parts {
 				at += p.Length
 				if wanted(p.Flags) && !yield(backup.Extent{Offset: p.Offset, Length: p.Length}, nil) {

@@ -29,6 +29,8 @@ type Process struct {
 	Cgroup string
 	// Stall is how long an operation may make no progress before it fails. 0 selects storage.StallTimeout.
 	Stall time.Duration
+	// Refresh, if set, updates a location before each operation. A password can change while a job of hours runs.
+	Refresh func(backup.Location) backup.Location
 }
 
 var _ backup.Engine = Process{}
@@ -36,6 +38,18 @@ var _ backup.Engine = Process{}
 // Init implements backup.Engine.
 func (p Process) Init(ctx context.Context, at backup.Location) error {
 	_, err := p.call(ctx, request{Op: opInit, At: at})
+	return err
+}
+
+// CheckPassword implements backup.Engine.
+func (p Process) CheckPassword(ctx context.Context, at backup.Location) error {
+	_, err := p.call(ctx, request{Op: opCheckPassword, At: at})
+	return err
+}
+
+// ChangePassword implements backup.Engine.
+func (p Process) ChangePassword(ctx context.Context, at backup.Location, password string) error {
+	_, err := p.call(ctx, request{Op: opChangePassword, At: at, Password: password})
 	return err
 }
 
@@ -132,6 +146,9 @@ type child struct {
 }
 
 func (p Process) start(ctx context.Context, r *request) (*child, error) {
+	if p.Refresh != nil {
+		r.At = p.Refresh(r.At)
+	}
 	theirs, input, err := os.Pipe()
 	if err != nil {
 		return nil, err

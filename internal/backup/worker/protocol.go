@@ -26,6 +26,9 @@ const (
 	opDelete   operation = "delete"
 	opMaintain operation = "maintain"
 	opBrowse   operation = "browse"
+
+	opCheckPassword  operation = "check-password"
+	opChangePassword operation = "change-password"
 )
 
 type request struct {
@@ -33,6 +36,7 @@ type request struct {
 	At         backup.Location
 	Name       string
 	Names      []string
+	Password   string
 	Annotation backup.Annotation
 	Backup     backup.Request
 	Restore    backup.RestoreRequest

@@ -64,6 +64,10 @@ func (r *request) run(ctx context.Context) (o outcome) {
 	switch r.Op {
 	case opInit:
 		err = engine.Init(ctx, r.At)
+	case opCheckPassword:
+		err = engine.CheckPassword(ctx, r.At)
+	case opChangePassword:
+		err = engine.ChangePassword(ctx, r.At, r.Password)
 	case opList:
 		o.Infos, err = engine.List(ctx, r.At)
 	case opBackup:
