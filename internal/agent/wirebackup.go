@@ -28,6 +28,7 @@ func (m *Member) wireBackups(a *Agent) {
 	if a.Opts.BackupWorker != nil {
 		m.BackupEngine = worker.Process{
 			Command: a.Opts.BackupWorker, Cgroup: filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "backup"),
+			Refresh: m.Storages.RefreshPasswords,
 		}
 	}
 	vms := disks.VMCapturer{
@@ -37,7 +38,7 @@ func (m *Member) wireBackups(a *Agent) {
 	m.DiskOps.ReleaseContainer = containers.Release
 	m.Backups = backups.New(backups.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Tasks: a.Tasks,
-		Engine: m.backupEngine, Lease: m.Liveness, Profile: m.Storages.Profile,
+		Engine: m.backupEngine, Lease: m.Liveness, Post: m.Notifications.Post,
 		Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
 	})
 	m.wireFileRestore(a)

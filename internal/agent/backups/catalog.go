@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/notify"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -33,8 +34,8 @@ type Deps struct {
 	Engine   func() backup.Engine
 	Users    func() (*access.Book, error)
 	Lease    Lease
-	// Profile lengthens the timeouts on slow machines.
-	Profile lease.Params
+	// Post queues a notification.
+	Post func(ctx context.Context, n notify.Notification) error
 }
 
 // Lease says which nodes have a lease.
@@ -136,8 +137,6 @@ func (c *Catalog) Annotate(ctx context.Context, volid string, a backup.Annotatio
 		}
 		defer c.Changed(id)
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.Profile.Stretch(openTimeout))
-	defer cancel()
 	return unresponsive(ctx, at.Storage, c.Engine().Annotate(ctx, at, name, a))
 }
 

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/state"
@@ -17,8 +18,8 @@ import (
 )
 
 const (
-	// openTimeout bounds a listing or an annotation. A cold cache has to fetch the indexes of a repository first.
-	openTimeout = 2 * time.Minute
+	// loadingAfter is the part of an index after which a listing counts as loading it, in bytes. A warm cache needs less.
+	loadingAfter = 1 << 20
 	// listingLifetime is how long the listing of a repository is reused, and so how late a backup of another cluster
 	// appears. A directory is listed for each request, because users copy archives into it.
 	listingLifetime = 30 * time.Second
@@ -29,7 +30,9 @@ const (
 // listing is one call of Engine.List. The fields below done may be read once it is closed.
 type listing struct {
 	version string
-	done    chan struct{}
+	// loaded is how many bytes of a repository's index have arrived.
+	loaded atomic.Int64
+	done   chan struct{}
 
 	backups []backup.Info
 	err     error
@@ -56,6 +59,10 @@ func (c *Catalog) List(ctx context.Context, id string) ([]backup.Info, error) {
 	case <-l.done:
 		return slices.Clone(l.backups), l.err
 	case <-ctx.Done():
+		if loaded := l.loaded.Load(); loaded >= loadingAfter && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			return nil, storage.Away("node %s is still loading the index of backup storage %s (%d MiB so far); "+
+				"retry in a few minutes", c.Node, id, loaded>>20)
+		}
 		return nil, unresponsive(ctx, id, ctx.Err())
 	}
 }
@@ -77,8 +84,15 @@ func (c *Catalog) listingOf(ctx context.Context, st pveconf.Storage) *listing {
 	c.listings[st.ID] = l
 	go func() {
 		defer close(l.done)
-		ctx := context.WithoutCancel(ctx)
+		first := context.WithoutCancel(ctx)
+		ctx := storage.WithProgress(first, func(done, total int64) {
+			l.loaded.Store(done)
+			storage.Progress(first, done, total)
+		})
 		at, err := c.Storages.BackupLocation(ctx, st)
+		if at.Repository != nil {
+			at.Repository.FailFast = true // the result is the storage's status
+		}
 		if l.err = err; err == nil {
 			l.backups, l.err = c.listAt(ctx, at)
 		}
@@ -89,10 +103,8 @@ func (c *Catalog) listingOf(ctx context.Context, st pveconf.Storage) *listing {
 	return l
 }
 
-// listAt bypasses the cache.
+// listAt bypasses the cache. The engine ends a listing that makes no progress.
 func (c *Catalog) listAt(ctx context.Context, at backup.Location) ([]backup.Info, error) {
-	ctx, cancel := context.WithTimeout(ctx, c.Profile.Stretch(openTimeout))
-	defer cancel()
 	all, err := c.Engine().List(ctx, at)
 	slices.SortFunc(all, func(a, b backup.Info) int {
 		return cmp.Or(cmp.Compare(a.VMID, b.VMID), cmp.Compare(a.Type, b.Type), a.Time.Compare(b.Time),

@@ -22,6 +22,8 @@ type engine struct {
 	calls    []string
 	// during runs in List and Maintain, and decides their result.
 	during func(context.Context) error
+	// changing runs in ChangePassword, and decides whether the password changes and what is returned.
+	changing func() (changes bool, err error)
 }
 
 func (e *engine) open(ctx context.Context, call string, at backup.Location) error {
@@ -30,7 +32,7 @@ func (e *engine) open(ctx context.Context, call string, at backup.Location) erro
 	if e.password == "" && call == "Init" {
 		e.password = at.Repository.Password
 	}
-	wrong, during := e.password != at.Repository.Password, e.during
+	wrong, during := e.password != at.Repository.Password && e.password != at.Repository.PendingPassword, e.during
 	e.mu.Unlock()
 	switch {
 	case wrong:
@@ -42,6 +44,24 @@ func (e *engine) open(ctx context.Context, call string, at backup.Location) erro
 }
 
 func (e *engine) Init(ctx context.Context, at backup.Location) error { return e.open(ctx, "Init", at) }
+
+func (e *engine) CheckPassword(ctx context.Context, at backup.Location) error {
+	return e.open(ctx, "CheckPassword", at)
+}
+
+func (e *engine) ChangePassword(ctx context.Context, at backup.Location, password string) error {
+	err := e.open(ctx, "ChangePassword", at)
+	changes := err == nil
+	if changes && e.changing != nil {
+		changes, err = e.changing()
+	}
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if changes {
+		e.password = password
+	}
+	return err
+}
 
 func (e *engine) Maintain(ctx context.Context, at backup.Location) error {
 	return e.open(ctx, "Maintain", at)

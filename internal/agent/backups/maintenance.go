@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
 	"slices"
 	"strings"
 	"sync"
@@ -27,25 +28,28 @@ const (
 	// guest, and a repository frees space only a day after a deletion, so more runs would gain nothing.
 	maintenanceInterval = 24 * time.Hour
 	maintenanceGap      = time.Hour
-	// maintenanceTimeout frees the lock of a run whose target hangs.
-	maintenanceTimeout = 12 * time.Hour
+	// renewEvery is how often a run renews its record, so that other nodes do not take it for abandoned.
+	renewEvery = time.Hour
 )
 
 // maintenance is the record of a target. It is also the lock that allows one run at a time.
 type maintenance struct {
 	// Node holds the lock while its lease lasts.
 	Node string `json:"node,omitempty"`
-	// Started is when the last run began, in Unix seconds.
+	// Started is when the last run began or renewed the record, in Unix seconds.
 	Started int64 `json:"started,omitempty"`
 	// Wanted is set by a deletion, and by a run that failed.
 	Wanted bool `json:"wanted,omitempty"`
+	// Failure is the error of the last run on a repository, and Notified when a failure was last sent, in Unix seconds.
+	Failure  string `json:"failure,omitempty"`
+	Notified int64  `json:"notified,omitempty"`
 }
 
 // due reports whether self, which is not maintaining the target, should start now.
 func (m maintenance) due(now time.Time, self string, gone func(node string) bool) bool {
 	age := now.Sub(time.Unix(m.Started, 0)).Abs() // a wrong clock must not postpone it for good
 	if m.Node != "" {
-		// An interrupted run is repeated. After a day, its node has timed out or no longer uses the storage.
+		// An interrupted run is repeated. After a day without a renewal, its node no longer uses the storage.
 		return m.Node == self || gone(m.Node) || age >= maintenanceInterval
 	}
 	return age >= maintenanceInterval || m.Wanted && age >= maintenanceGap
@@ -101,6 +105,8 @@ func (c *Catalog) Run(ctx context.Context) {
 			}
 			wg.Go(func() {
 				defer busy.Delete(st.ID)
+				// A node that cannot reach the repository leaves this to another, or to its next round.
+				_ = c.Storages.RecoverPassword(ctx, st, time.Now())
 				c.refreshStatus(ctx, st)
 				if err := c.Maintain(ctx, st.ID, time.Now()); err != nil && ctx.Err() == nil {
 					c.Log.Warn("maintenance of a backup storage failed", "storage", st.ID, "err", err)
@@ -138,7 +144,7 @@ func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error 
 		if !m.due(now, c.Node, c.isGone) {
 			return errNotDue
 		}
-		*m = maintenance{Node: c.Node, Started: now.Unix()}
+		m.Node, m.Started, m.Wanted = c.Node, now.Unix(), false
 		return nil
 	})
 	if errors.Is(err, errNotDue) {
@@ -146,43 +152,92 @@ func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error 
 	} else if err != nil {
 		return err
 	}
-	failure := c.maintainLocked(ctx, at)
+	failure := c.maintainLocked(ctx, st, at)
 	if ctx.Err() != nil {
 		return failure // the record still names this node, so the run is repeated
 	}
-	return errors.Join(failure, c.editMaintenance(ctx, st, func(m *maintenance) error {
-		if m.Node == c.Node {
-			m.Node, m.Wanted = "", m.Wanted || failure != nil
+	// A run that a user or a lapsed lease has cancelled says nothing about the repository.
+	failed := failure != nil && at.Repository != nil && !errors.Is(failure, errCancelled)
+	notified := seen.Value.Notified
+	if failed && now.Sub(time.Unix(notified, 0)).Abs() >= maintenanceInterval {
+		if err = c.notifyFailure(ctx, id, failure); err == nil { // otherwise the next run sends it
+			notified = now.Unix()
+		}
+	}
+	return errors.Join(failure, err, c.editMaintenance(ctx, st, func(m *maintenance) error {
+		if m.Node != c.Node {
+			return nil
+		}
+		m.Node, m.Wanted = "", m.Wanted || failure != nil
+		if failed {
+			m.Failure, m.Notified = failureText(failure), notified
+		} else if failure == nil {
+			m.Failure, m.Notified = "", 0
 		}
 		return nil
 	}))
 }
 
-// maintainLocked stops when this node's lease lapses, which is before another node takes the lock.
-func (c *Catalog) maintainLocked(ctx context.Context, at backup.Location) error {
+var (
+	errCancelled = errors.New("maintenance was cancelled")
+	errTakenOver = errors.New("another node has taken over the maintenance")
+)
+
+// holdLock returns when ctx is done or this node may no longer have the lock. Its lease lapses before another node takes
+// the lock.
+func (c *Catalog) holdLock(ctx context.Context, st pveconf.Storage) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	ctx, cancel := context.WithTimeout(ctx, maintenanceTimeout)
+	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	wg.Go(func() {
-		for _, ok := c.Lease.Valid(); ok && ctx.Err() == nil; _, ok = c.Lease.Valid() {
-			state.Sleep(ctx, 100*time.Millisecond)
+		for state.Sleep(ctx, renewEvery); ctx.Err() == nil; state.Sleep(ctx, renewEvery) {
+			err := c.editMaintenance(ctx, st, func(m *maintenance) error {
+				if m.Node != c.Node {
+					return errTakenOver
+				}
+				m.Started = time.Now().Unix()
+				return nil
+			})
+			if errors.Is(err, errTakenOver) { // after other errors, the record is valid for many more renewals
+				cancel()
+			}
 		}
-		cancel()
+	})
+	for _, ok := c.Lease.Valid(); ok && ctx.Err() == nil; _, ok = c.Lease.Valid() {
+		state.Sleep(ctx, 100*time.Millisecond)
+	}
+}
+
+// maintainLocked runs for as long as the engine makes progress and this node has the lock.
+func (c *Catalog) maintainLocked(ctx context.Context, st pveconf.Storage, at backup.Location) error {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	wg.Go(func() {
+		defer cancel()
+		c.holdLock(ctx, st)
 	})
 	if at.Repository == nil { // it only deletes leftovers, which is not worth a daily task on each node
 		return c.Engine().Maintain(ctx, at)
 	}
+	cancelled := false
 	upid, err := c.Tasks.Start(ctx, "backupgc", at.Storage, func(running context.Context, t *task.Task) error {
 		running, stop := context.WithCancel(backup.WithLog(running, t.Logf))
 		defer stop()
 		defer context.AfterFunc(ctx, stop)()
-		return c.Engine().Maintain(running, at)
+		err := c.Engine().Maintain(running, at)
+		cancelled = running.Err() != nil
+		return err
 	})
 	if err != nil {
 		return err
 	}
-	return c.Tasks.Wait(context.WithoutCancel(ctx), upid)
+	if err = c.Tasks.Wait(context.WithoutCancel(ctx), upid); err != nil && cancelled {
+		return fmt.Errorf("%w: %w", errCancelled, err)
+	}
+	return err
 }
 
 // forgetRemoved drops the listings and records of storages and nodes that no longer exist.

@@ -3,12 +3,14 @@ package backups_test
 import (
 	"context"
 	"errors"
+	"strings"
 	"sync/atomic"
 	"testing"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/notify"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -83,4 +85,36 @@ func TestAnInterruptedMaintenanceIsTakenOver(t *testing.T) {
 			t.Errorf("holder offline %t: %d runs, %v", offline, e.count("Maintain"), err)
 		}
 	}
+}
+
+func TestAFailedMaintenanceIsSentDailyAndShownUntilItSucceeds(t *testing.T) {
+	n, e := withRepository(t)
+	catalog, now := n.Member.Backups, time.Now()
+	var sent []notify.Notification
+	catalog.Lease, catalog.Post = &leases{}, func(_ context.Context, n notify.Notification) error {
+		sent = append(sent, n)
+		return nil
+	}
+	after := func(d time.Duration, notifications, complaints int) {
+		t.Helper()
+		now = now.Add(d)
+		err := catalog.Maintain(t.Context(), "vault", now)
+		if n.Sync(); len(sent) != notifications || len(catalog.Complaints()) != complaints {
+			t.Fatalf("after %v: sent %v, and doctor has %v", err, sent, catalog.Complaints())
+		}
+	}
+	e.set(func(ctx context.Context) error {
+		if _, limited := ctx.Deadline(); limited {
+			t.Error("maintenance has a fixed time limit")
+		}
+		return errors.New("the server is down")
+	})
+	after(0, 1, 1)
+	if m := sent[0]; m.Severity != notify.Error || !strings.Contains(m.Title, "vault") || !strings.Contains(m.Message, "down") {
+		t.Errorf("got %+v", m)
+	}
+	after(time.Hour, 1, 1)
+	after(23*time.Hour, 2, 1)
+	e.set(nil)
+	after(time.Hour, 2, 0)
 }

@@ -13,12 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-const (
-	// deleteTimeout bounds the deletion of the backups of one prune. Unlinking a large archive can take minutes.
-	deleteTimeout = time.Hour
-	// pruneTries is how often a prune starts again because another user deleted or protected one of its backups.
-	pruneTries = 3
-)
+// pruneTries is how often a prune starts again because another user deleted or protected one of its backups.
+const pruneTries = 3
 
 // Retention returns the rules in text, or the storage's if text is "". set is false if there are none.
 func (c *Catalog) Retention(storage, text string) (r vzdump.Retention, set bool, err error) {
@@ -95,8 +91,7 @@ func (c *Catalog) delete(ctx context.Context, at backup.Location, names []string
 	}
 	c.requestMaintenance(ctx, at.Storage)
 	defer c.Changed(at.Storage)
-	ctx, cancel := context.WithTimeout(backup.WithLog(ctx, logf), deleteTimeout)
-	defer cancel()
+	ctx = backup.WithLog(ctx, logf)
 	return unresponsive(ctx, at.Storage, c.Engine().Delete(ctx, at, names...))
 }
 

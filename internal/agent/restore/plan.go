@@ -7,7 +7,6 @@ import (
 	"maps"
 	"slices"
 	"strings"
-	"time"
 
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/provision"
@@ -22,13 +21,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// manifestTimeout includes loading the index of a large repository.
-const manifestTimeout = 2 * time.Minute
-
 // open finds a backup and reads its manifest.
 func (s *Service) open(ctx context.Context, archive string) (src source, m backup.Manifest, err error) {
-	ctx, cancel := context.WithTimeout(ctx, manifestTimeout)
-	defer cancel()
 	if src.at, src.name, err = s.Catalog.Resolve(ctx, archive); err != nil {
 		return src, m, err
 	}

@@ -49,8 +49,7 @@ func (s *Service) VerifyBackup(ctx context.Context, r api.VerifyRequest) (string
 			return err
 		}
 		result.Time, result.UPID = time.Now().Unix(), t.UPID()
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), manifestTimeout)
-		defer cancel()
+		ctx = context.WithoutCancel(ctx) // the engine ends an annotation that makes no progress
 		if err := s.Catalog.Annotate(ctx, r.Volume, backup.Annotation{Verification: &result}); err != nil {
 			t.Logf("WARN: cannot record the result: %v", err)
 		}

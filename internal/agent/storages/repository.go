@@ -52,7 +52,7 @@ func (s *Service) locateRepository(ctx context.Context, st pveconf.Storage) (bac
 	if err := keys.check(st, fmt.Sprintf("; run `sauh storage set %s --%%s-file FILE`", st.ID)); err != nil {
 		return backup.Location{}, model.Errorf(model.ErrUnavailable, "%v", err)
 	}
-	at := repositoryAt(st, keys, s.cacheOf(st))
+	at := s.RefreshPasswords(repositoryAt(st, keys, s.cacheOf(st)))
 	if st.Repository.Backend != pveconf.BackendDir {
 		return at, nil
 	}
@@ -150,9 +150,6 @@ func (s *Service) cacheOf(st pveconf.Storage) string {
 	return filepath.Join(s.Caches, fmt.Sprintf("%s-%x", st.ID, sum[:8]))
 }
 
-// trialPrefix begins the name of a cache that is used while a repository is being added or changed.
-const trialPrefix = "_trial-"
-
 // dropCaches deletes the caches of repositories that have been removed.
 func (s *Service) dropCaches() {
 	caches, _ := os.ReadDir(s.Caches) // there may be none
@@ -163,8 +160,7 @@ func (s *Service) dropCaches() {
 	for _, c := range caches {
 		cache := filepath.Join(s.Caches, c.Name())
 		used := func(st pveconf.Storage) bool { return st.Type == pveconf.TypeKopia && s.cacheOf(st) == cache }
-		trying := strings.HasPrefix(c.Name(), trialPrefix) && s.trials.Load() > 0
-		if !trying && !slices.ContainsFunc(set.All, used) {
+		if !slices.ContainsFunc(set.All, used) {
 			_ = os.RemoveAll(cache) // the next round retries
 		}
 	}

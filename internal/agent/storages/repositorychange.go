@@ -49,7 +49,8 @@ func (s *Service) addRepository(ctx context.Context, name string, params map[str
 	if err := s.connect(ctx, add, keys, true); err != nil {
 		return err
 	}
-	err = s.writeRepository(ctx, "add storage "+name, name, keys, func(file []byte) ([]byte, error) {
+	leftOver := s.storedSecrets(name)
+	err = s.writeRepository(ctx, "add storage "+name, name, leftOver, keys, func(file []byte) ([]byte, error) {
 		return editedStorages(file, func(all []pveconf.Storage) ([]pveconf.Storage, error) {
 			return append(all, add), besideOthers(add, all)
 		})
@@ -76,6 +77,10 @@ func (s *Service) changeRepository(ctx context.Context, old pveconf.Storage, c a
 	if c.Set, err = keys.take(c.Set); err != nil {
 		return err
 	}
+	newPassword, err := takeNewPassword(c.Set)
+	if err != nil {
+		return err
+	}
 	next, err := s.changedRepository(ctx, old, c, keys)
 	if err != nil {
 		return err
@@ -83,13 +88,22 @@ func (s *Service) changeRepository(ctx context.Context, old pveconf.Storage, c a
 	if err := s.mayChange(ctx, old, &next); err != nil {
 		return err
 	}
+	if newPassword != "" {
+		if err := s.mayChangePassword(next); err != nil {
+			return err
+		}
+	}
 	if next.Repository != old.Repository || !maps.Equal(keys, stored) {
 		// A section that was written into storage.cfg has no password, and may have no repository yet.
 		if err := s.connect(ctx, next, keys, stored[secretPassword] == ""); err != nil {
 			return err
 		}
 	}
-	return s.writeRepository(ctx, "update storage "+old.ID, old.ID, keys, s.replacement(ctx, old, next, c.Digest))
+	err = s.writeRepository(ctx, "update storage "+old.ID, old.ID, stored, keys, s.replacement(ctx, old, next, c.Digest))
+	if err != nil || newPassword == "" {
+		return err
+	}
+	return s.changePassword(ctx, next, newPassword)
 }
 
 // changedRepository is changed for a repository. It also resolves the host key.
@@ -121,7 +135,12 @@ func (s *Service) changedRepository(
 	return pveconf.StorageFromSection(next.Section.With("host-key", key))
 }
 
-// connect opens a repository with an empty cache. With create, it creates one that does not exist.
+// wrongPassword is the error of connect for a password that does not open the repository.
+type wrongPassword struct{ error }
+
+func (e wrongPassword) Unwrap() error { return e.error }
+
+// connect checks that keys open a repository. With create, it creates one that does not exist.
 func (s *Service) connect(ctx context.Context, st pveconf.Storage, keys secrets, create bool) error {
 	if st.Repository.Backend == pveconf.BackendDir {
 		if s.local.isWitness() {
@@ -137,28 +156,19 @@ func (s *Service) connect(ctx context.Context, st pveconf.Storage, keys secrets,
 			return err
 		}
 	}
-	s.trials.Add(1)
-	defer s.trials.Add(-1)
-	if err := os.MkdirAll(s.Caches, 0o700); err != nil {
-		return err
-	}
-	cache, err := os.MkdirTemp(s.Caches, trialPrefix)
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.RemoveAll(cache) }()
 	ctx, cancel := context.WithTimeout(ctx, s.Profile.Stretch(connectTimeout))
 	defer cancel()
-	at := repositoryAt(st, keys, cache)
+	var err error
+	at := repositoryAt(st, keys, "")
 	if create {
 		err = s.Engine().Init(ctx, at)
 	} else {
-		_, err = s.Engine().List(ctx, at)
+		err = s.Engine().CheckPassword(ctx, at)
 	}
 	switch {
 	case errors.Is(err, backup.ErrPassword):
-		return model.Invalidf(secretPassword, "wrong password for the existing repository of storage %s; "+
-			"use the password with which it was created", st.ID)
+		return wrongPassword{model.Invalidf(secretPassword, "wrong password for the existing repository of storage "+
+			"%s; use its current password", st.ID)}
 	case err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded):
 		return storage.Away("the repository of storage %s is not responding; check its server and the network", st.ID)
 	}
@@ -167,12 +177,16 @@ func (s *Service) connect(ctx context.Context, st pveconf.Storage, keys secrets,
 
 // writeRepository changes storage.cfg and a storage's secrets in one transaction.
 func (s *Service) writeRepository(
-	ctx context.Context, what, id string, keys secrets, edit func(file []byte) ([]byte, error),
+	ctx context.Context, what, id string, stored, keys secrets, edit func(file []byte) ([]byte, error),
 ) error {
 	files := append([]string{state.StorageCfgKey}, secretKeys(id)...)
 	err := state.EditKeys(ctx, s.Store, what, files, func(old [][]byte) ([][]byte, error) {
 		file, err := edit(old[0])
-		return append([][]byte{file}, keys.files()...), err
+		if err != nil {
+			return nil, err
+		}
+		rest, err := keys.files(stored, old[1:])
+		return append([][]byte{file}, rest...), err
 	})
 	if err != nil {
 		return err

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"slices"
 	"strings"
 
 	"golang.org/x/crypto/ssh"
@@ -37,35 +38,43 @@ func secretKey(id, name string) string {
 	return model.ConfigPrefix + "priv/storage/" + id + "." + name
 }
 
-// secretKeys are the files of a storage, in the order of secretNames.
+// secretKeys are the files of a storage, in the order of secretNames, and then that of a pending password.
 func secretKeys(id string) (keys []string) {
 	for _, name := range secretNames() {
 		keys = append(keys, secretKey(id, name))
 	}
-	return keys
+	return append(keys, pendingPasswordKey(id))
 }
+
+func secretIn(file []byte) string { return strings.TrimRight(string(file), "\r\n") }
 
 func (s *Service) storedSecrets(id string) secrets {
 	found, snap := secrets{}, s.Mirror.Snapshot()
 	for _, name := range secretNames() {
 		kv, _ := snap.Get(secretKey(id, name))
-		if value := strings.TrimRight(string(kv.Value), "\r\n"); value != "" {
+		if value := secretIn(kv.Value); value != "" {
 			found[name] = value
 		}
 	}
 	return found
 }
 
-// files are the contents of secretKeys; nil is no file.
-func (keys secrets) files() (files [][]byte) {
-	for _, name := range secretNames() {
-		var file []byte
-		if keys[name] != "" {
-			file = []byte(keys[name] + "\n")
+// files returns the contents of secretKeys after the change from stored to keys; nil is no file. A secret that the
+// change does not touch keeps its content in old, which may be newer than stored.
+func (keys secrets) files(stored secrets, old [][]byte) ([][]byte, error) {
+	files := slices.Clone(old)
+	for i, name := range secretNames() {
+		switch {
+		case keys[name] == stored[name]:
+		case secretIn(old[i]) != stored[name]:
+			return nil, model.Errorf(model.ErrConflict, "the %s was modified concurrently; retry", name)
+		case keys[name] == "":
+			files[i] = nil
+		default:
+			files[i] = []byte(keys[name] + "\n")
 		}
-		files = append(files, file)
 	}
-	return files
+	return files, nil
 }
 
 // take moves the secrets from params to keys and returns the other parameters as storage.cfg has them.

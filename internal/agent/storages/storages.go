@@ -11,7 +11,6 @@ import (
 	"slices"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -70,7 +69,6 @@ type Service struct {
 	holds      holds
 
 	repositories repositories
-	trials       atomic.Int32 // how many repositories are being added or changed
 }
 
 // New returns a new [Service]. It starts nothing.

@@ -22,7 +22,7 @@ func untold() []string {
 		"client-key", "key", "secret", // how machines do; also the keys that a guest is sent
 		"command", "input-data", "url", "http_proxy", "config", "text", // may have a password in them
 		"token", "header", "body", // of notification targets
-		"secret-key", "ssh-key", "ssh-password", "host-key", "ca-cert", // of repositories; the last two by mistake
+		"new-password", "secret-key", "ssh-key", "ssh-password", "host-key", "ca-cert", // of repositories; the last two by mistake
 		"comment", "description", "notes",
 		"env", "entrypoint", // of a container; may have a password in them
 		"sshkeys", "ssh-public-keys", // may be a private key by mistake

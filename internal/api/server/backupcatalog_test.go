@@ -52,7 +52,7 @@ func TestConfigurationBackupsAndRepositoryLocationsAreOnlyForRoot(t *testing.T) 
 	for _, line := range []string{
 		"GET " + config, "PUT " + config + " notes=x", "DELETE " + config, "DELETE " + nasPrune + "?type=config",
 		"POST /storage storage=vault&type=kopia&backend=s3",
-		"PUT /storage/nas endpoint=s3.invalid", "PUT /storage/nas password=x",
+		"PUT /storage/nas endpoint=s3.invalid", "PUT /storage/nas password=x", "PUT /storage/nas new-password=x",
 	} {
 		b.want(t, "joe@pve", line, "root", "an administrator")
 		b.want(t, access.Root, line, "", "root")

@@ -209,8 +209,8 @@ func storageSet(env *command.Env) *cobra.Command {
 		Use: "set NAME", Short: "Update a storage's configuration", Args: command.Args("NAME"),
 		Long: "A change that would harm a guest with a disk on the storage is refused. The directory, export or\n" +
 			"volume group cannot be changed; add another storage instead.\n\n" +
-			"New connection settings and secrets of a repository are stored only if they open it. The password of the\n" +
-			"repository itself does not change.",
+			"New connection settings and secrets of a repository are stored only if they open it. --password-file\n" +
+			"corrects the stored password; --new-password-file changes the password of the repository itself.",
 		Example: "  sauh storage set nas --content images,iso\n  sauh storage set nas --disable\n  sauh storage set nas --delete nodes",
 	}
 	set := command.SettingFlags(cmd.Flags(),
@@ -246,9 +246,13 @@ func storageSet(env *command.Env) *cobra.Command {
 	for _, f := range repositoryFiles() {
 		f.line(cmd.Flags())
 	}
+	cmd.Flags().String(newPasswordFlag, "", "`file` with a new password for the repository; - to enter it")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		e, nothing := set.Edit(cmd)
 		if err := readRepositoryFiles(env, cmd, e.Set); err != nil {
+			return err
+		}
+		if err := readNewPassword(env, cmd, e.Set); err != nil {
 			return err
 		}
 		if len(e.Set)+len(e.Delete) == 0 {
@@ -258,6 +262,9 @@ func storageSet(env *command.Env) *cobra.Command {
 			return err
 		}
 		env.Say("storage %s updated", args[0])
+		if cmd.Flags().Changed(newPasswordFlag) {
+			env.Say("keep the new password outside this cluster: without it, no backup can be restored")
+		}
 		return nil
 	})
 	return cmd

@@ -84,6 +84,23 @@ func readRepositoryFiles(env *command.Env, cmd *cobra.Command, params map[string
 	return nil
 }
 
+const newPasswordFlag = "new-password-file"
+
+// readNewPassword adds the new password of a repository to params, if cmd names one.
+func readNewPassword(env *command.Env, cmd *cobra.Command, params map[string]string) (err error) {
+	switch flag := cmd.Flags().Lookup(newPasswordFlag); {
+	case !flag.Changed:
+	case flag.Value.String() == "-":
+		params["new-password"], err = env.ReadNewPassword()
+	default:
+		params["new-password"], err = env.ReadText(flag.Value.String())
+	}
+	if err != nil {
+		return fmt.Errorf("--%s: %w", newPasswordFlag, err)
+	}
+	return nil
+}
+
 // AskRepositorySecrets reads the secrets that a new repository needs and params lack from standard input.
 func AskRepositorySecrets(env *command.Env, params map[string]string) (err error) {
 	if _, given := params["password"]; !given {

@@ -337,8 +337,9 @@ func Problems() []Problem {
 		},
 		{
 			BackupFails, Warning,
-			"The last run of a backup job failed.",
-			"Read the log of its vzdump task in 'sauh task list', remove the cause, and run 'sauh backup job run ID'.",
+			"The last run of a backup job, or of a repository's maintenance, failed.",
+			"Read the log of its vzdump or backupgc task in 'sauh task list', and remove the cause. " +
+				"Repeat a job with 'sauh backup job run ID'; maintenance is repeated every hour.",
 		},
 		{
 			SSHKeyInvalid, Warning,

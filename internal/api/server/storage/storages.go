@@ -60,7 +60,7 @@ func (h *Storages) Routes() []rest.Route {
 		rest.Handle("POST /storage", h.storageAdd, slices.Concat(fixed, changeable)...),
 		rest.Handle("GET /storage/{storage}", h.storageGet),
 		rest.Handle("PUT /storage/{storage}", h.storageSet,
-			append([]rest.Param{rest.Text("delete"), rest.Text("digest")}, changeable...)...),
+			append([]rest.Param{rest.Text("delete"), rest.Text("digest"), rest.Text("new-password")}, changeable...)...),
 		rest.Handle("DELETE /storage/{storage}", h.storageRemove),
 		rest.OnNode("GET /nodes/{node}/storage", h.storageList, rest.Text("storage"), rest.Text("content"),
 			rest.Flag("enabled"), rest.Flag("format"), rest.Text("target")),
@@ -397,7 +397,7 @@ func MaySetLocation(c *rest.Call) error {
 	deleted := pveconf.SplitList(c.Args["delete"])
 	for _, key := range []string{
 		"path", "server", "export", "options", "content-dirs",
-		"backend", "endpoint", "tls", "ca-cert", "port", "host-key", "password",
+		"backend", "endpoint", "tls", "ca-cert", "port", "host-key", "password", "new-password",
 	} {
 		if c.Args.Has(key) || slices.Contains(deleted, key) {
 			return model.Errorf(model.ErrForbidden, "Permission check failed (only root can set '%s' of a storage)", key)

@@ -120,6 +120,17 @@ export function Kopia(props: Props) {
         />
         {!editing && <PasswordInput label={t("Repeat the password")} {...secret(props, "passwordAgain")} />}
       </SimpleGrid>
+      {editing && (
+        <Disclosure label={t("Change the repository's password")}>
+          <Notice tone="warn" title={t("Keep the password outside the cluster")}>
+            {t("The new password applies to all backups, including the existing ones, and cannot be recovered.")}
+          </Notice>
+          <SimpleGrid cols={twoColumns}>
+            <PasswordInput label={t("New password")} {...secret(props, "new-password")} />
+            <PasswordInput label={t("Repeat the password")} {...secret(props, "passwordAgain")} />
+          </SimpleGrid>
+        </Disclosure>
+      )}
     </>
   );
 }

@@ -29,18 +29,15 @@ export function StorageDialog({ config }: { config?: StorageConfig }) {
   const { hosts: nodes } = useResources();
   const form = useForm<Values>({
     initialValues: formValues(config),
-    validate: (values) =>
-      config
-        ? {}
-        : {
-            ...Object.fromEntries(
-              (["storage", ...requiredFields(values)] as const).map((name) => [name, required(values[name])]),
-            ),
-            passwordAgain:
-              values.type === "kopia" && values.passwordAgain !== values.password
-                ? t("The passwords do not match.")
-                : null,
-          },
+    validate: (values) => ({
+      ...Object.fromEntries(
+        (config ? [] : (["storage", ...requiredFields(values)] as const)).map((name) => [name, required(values[name])]),
+      ),
+      passwordAgain:
+        values.type === "kopia" && values.passwordAgain !== values[config ? "new-password" : "password"]
+          ? t("The passwords do not match.")
+          : null,
+    }),
   });
   const { type } = form.values;
   const save = async (values: Values) => {

@@ -51,6 +51,7 @@ test("a repository gets the options of its backend, and an edit keeps its secret
     tls: "0",
     delete: "prune-backups",
   });
+  expect(updateParams(config, { ...formValues(config), "new-password": " n " })).toEqual({ "new-password": " n " });
 });
 
 test("container volumes share the list of disks, and templates need a file system", () => {

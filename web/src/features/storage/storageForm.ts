@@ -47,6 +47,7 @@ export function formValues(config?: StorageConfig) {
     sshUser: config?.username ?? "",
     "host-key": config?.["host-key"] ?? "",
     password: "",
+    "new-password": "",
     passwordAgain: "",
     "secret-key": "",
     "ssh-key": "",
@@ -112,5 +113,6 @@ export function createParams(values: Values): Params {
 export function updateParams(config: StorageConfig, values: Values): Params {
   const before = options(formValues(config));
   const changed = Object.entries(options(values)).filter(([name, value]) => value !== (before[name] ?? ""));
+  if (values["new-password"]) changed.push(["new-password", values["new-password"]]);
   return { ...setOrDelete(Object.fromEntries(changed)), digest: config.digest };
 }
