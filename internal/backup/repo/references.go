@@ -55,6 +55,9 @@ func (c *referenceCheck) object(ctx context.Context, id object.ID) error {
 	}
 	spans, err := c.target.spans(ctx, id, -1, 0)
 	for i := 0; err == nil && i < len(spans); i++ {
+		if i > 0 && spans[i].Object == spans[i-1].Object {
+			continue // zeroes, of which a thin disk has many
+		}
 		child := func() error { return c.object(ctx, spans[i].Object) }
 		if _, indirect := spans[i].Object.IndexObjectID(); !indirect || !c.workers.TryGo(child) {
 			err = child()
