@@ -48,7 +48,8 @@ func TestBackupHowTo(t *testing.T) {
 	r.newBackup("n1", "100 --storage backups")
 	r.newBackup("n1", "100 --storage backups")
 	r.HowTo(page, "Delete old backups").Run("n3", "VOLUME", volume)
-	if list := r.Must("n1", "backup list 100").out; strings.Count(list, "backups:") != 2 || !strings.Contains(list, volume) {
+	list := r.Must("n1", "backup list 100").out
+	if strings.Count(list, "backups:") != 2 || !strings.Contains(list, volume) {
 		t.Errorf("want the protected backup and the newest one, got\n%s", list)
 	}
 

@@ -18,7 +18,7 @@ import (
 )
 
 const (
-	// loadingAfter is the part of an index after which a listing counts as loading it, in bytes. A warm cache needs less.
+	// loadingAfter is how many bytes a listing reads before it counts as loading an index.
 	loadingAfter = 1 << 20
 	// listingLifetime is how long the listing of a repository is reused, and so how late a backup of another cluster
 	// appears. A directory is listed for each request, because users copy archives into it.

@@ -183,8 +183,8 @@ var (
 	errTakenOver = errors.New("another node has taken over the maintenance")
 )
 
-// holdLock returns when ctx is done or this node may no longer have the lock. Its lease lapses before another node takes
-// the lock.
+// holdLock returns when ctx is done or this node may no longer have the lock. Its lease lapses before another node
+// takes the lock.
 func (c *Catalog) holdLock(ctx context.Context, st pveconf.Storage) {
 	var wg sync.WaitGroup
 	defer wg.Wait()

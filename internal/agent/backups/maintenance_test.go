@@ -110,7 +110,8 @@ func TestAFailedMaintenanceIsSentDailyAndShownUntilItSucceeds(t *testing.T) {
 		return errors.New("the server is down")
 	})
 	after(0, 1, 1)
-	if m := sent[0]; m.Severity != notify.Error || !strings.Contains(m.Title, "vault") || !strings.Contains(m.Message, "down") {
+	m := sent[0]
+	if m.Severity != notify.Error || !strings.Contains(m.Title, "vault") || !strings.Contains(m.Message, "down") {
 		t.Errorf("got %+v", m)
 	}
 	after(time.Hour, 1, 1)

@@ -20,7 +20,8 @@ func set(t *testing.T, n *agenttest.Node, key, value string) error {
 
 func wantPassword(t *testing.T, n *agenttest.Node, e *engine, want string) {
 	t.Helper()
-	if stored, pending := n.Get(passwordKey), n.Get(pendingKey); stored != want+"\n" || pending != "" || e.password != want {
+	stored, pending := n.Get(passwordKey), n.Get(pendingKey)
+	if stored != want+"\n" || pending != "" || e.password != want {
 		t.Errorf("stored %q, pending %q, in the repository %q; want %q", stored, pending, e.password, want)
 	}
 }
@@ -40,7 +41,8 @@ func TestAPasswordIsChanged(t *testing.T) {
 	}
 	testutil.Must(t, set(t, n, "new-password", " next \n"))
 	wantPassword(t, n, e, " next ")
-	if r := n.Member.Storages.RefreshPasswords(before).Repository; r.Password != " next " || r.Cache != before.Repository.Cache {
+	r := n.Member.Storages.RefreshPasswords(before).Repository
+	if r.Password != " next " || r.Cache != before.Repository.Cache {
 		t.Errorf("a job that is running continues with %+v", r)
 	}
 

@@ -160,11 +160,13 @@ func (s *Service) finishPassword(ctx context.Context, id string, record []byte, 
 	})
 }
 
-func (s *Service) editPassword(ctx context.Context, id string, edit func(current, pending []byte) ([][]byte, error)) error {
+func (s *Service) editPassword(
+	ctx context.Context, id string, edit func(current, pending []byte) ([][]byte, error),
+) error {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	files := []string{secretKey(id, secretPassword), pendingPasswordKey(id)}
-	err := state.EditKeys(ctx, s.Store, "store the password of storage "+id, files, func(old [][]byte) ([][]byte, error) {
+	err := state.EditKeys(ctx, s.Store, "update storage "+id, files, func(old [][]byte) ([][]byte, error) {
 		return edit(old[0], old[1])
 	})
 	if err != nil {

@@ -22,7 +22,8 @@ func untold() []string {
 		"client-key", "key", "secret", // how machines do; also the keys that a guest is sent
 		"command", "input-data", "url", "http_proxy", "config", "text", // may have a password in them
 		"token", "header", "body", // of notification targets
-		"new-password", "secret-key", "ssh-key", "ssh-password", "host-key", "ca-cert", // of repositories; the last two by mistake
+		"secret-key", "ssh-key", "ssh-password", "host-key", "ca-cert", // of repositories; the last two by mistake
+		"new-password", // of a repository
 		"comment", "description", "notes",
 		"env", "entrypoint", // of a container; may have a password in them
 		"sshkeys", "ssh-public-keys", // may be a private key by mistake

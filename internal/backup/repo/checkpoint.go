@@ -101,7 +101,9 @@ func checkpointsOf(r record) func(string, time.Duration) bool {
 
 // dropCheckpoints deletes the selected checkpoints, and reports whether there were any. A running backup writes its own
 // again.
-func (t *target) dropCheckpoints(ctx context.Context, c *catalog, selects func(string, time.Duration) bool) (bool, error) {
+func (t *target) dropCheckpoints(
+	ctx context.Context, c *catalog, selects func(string, time.Duration) bool,
+) (bool, error) {
 	entries := c.unsetCheckpoints(selects)
 	if len(entries) == 0 {
 		return false, nil

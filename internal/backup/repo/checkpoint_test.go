@@ -104,7 +104,8 @@ func TestAKilledBackupIsResumedDaysLater(t *testing.T) {
 		t.Errorf("stored %d MiB of 64 again, want at most half", result.Stored/mib)
 	}
 	f.want(result, image)
-	left := testutil.Value(f.loadCatalog(t.Context()))(t).unsetCheckpoints(checkpointsOf(record{Type: backup.VM, VMID: 100}))
+	c := testutil.Value(f.loadCatalog(t.Context()))(t)
+	left := c.unsetCheckpoints(checkpointsOf(record{Type: backup.VM, VMID: 100}))
 	equal(t, "checkpoints after the backup", len(left), 0)
 }
 

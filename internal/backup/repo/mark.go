@@ -13,8 +13,8 @@ import (
 )
 
 // marker is the repository as one run of kopia's garbage collection sees it. kopia keeps the union of what VerifyObject
-// returns for the files of all snapshots, and would look up every chunk of every backup. A marker leaves out what it has
-// returned before, so the cost follows the data that differs.
+// returns for the files of all snapshots, and would look up every chunk of every backup. A marker leaves out what it
+// has returned before, so the cost follows the data that differs.
 type marker struct {
 	kopia.DirectRepositoryWriter
 	// disks names the guest and device of each image. It only selects what an image is compared with.

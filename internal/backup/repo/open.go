@@ -180,8 +180,8 @@ func (t *target) connect(ctx context.Context, at backup.Repository) error {
 
 // selectCache returns the repository's cache below caches, and deletes the abandoned ones.
 //
-// Its name depends on the ID, because the location may have had another repository before. It also depends on the format
-// blob, which kopia keeps there: processes from before and after a change of the password need different ones.
+// Its name depends on the ID, because the location may have had another repository before. It also depends on the
+// format blob, which kopia keeps there: processes from before and after a change of the password need different ones.
 func selectCache(caches string, id, formatBlob []byte) string {
 	prefix, version := hex.EncodeToString(id[:8]), sha256.Sum256(formatBlob)
 	cache := filepath.Join(caches, prefix+"-"+hex.EncodeToString(version[:4]))

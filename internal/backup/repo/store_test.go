@@ -139,7 +139,8 @@ func TestABackupAndARestoreSurviveAnOutageOfTheTarget(t *testing.T) {
 		}
 		result := f.write(100, 0, image)
 		wg.Wait()
-		dst := backup.Destination{Disks: map[string]io.WriterAt{device: interruptedDisk{restored, sync.OnceFunc(outage)}}}
+		disk := interruptedDisk{restored, sync.OnceFunc(outage)}
+		dst := backup.Destination{Disks: map[string]io.WriterAt{device: disk}}
 		testutil.Must(t, f.Read(t.Context(), result.Info.Name, dst))
 		equal(t, "difference", restored.Diff(image), "")
 	})
