@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -120,6 +121,36 @@ func TestAMoveAndACloneOutlastAQEMUThatIsBlocked(t *testing.T) {
 	b.stop(100)
 	b.holds(100, 1)
 	b.holds(101, 1)
+}
+
+func TestAMoveAndACloneOutlastATargetThatStalls(t *testing.T) {
+	testutil.Slow(t, "freezes a file system for 30 seconds, twice")
+	b := newBench(t)
+	b.guest(100, storage.Raw)
+	file, format := b.path(b.conf(100).OwnDisks()[0].Value)
+	b.io(file, format, "write -P 1 0 1M")
+	target := filepath.Join(b.dir, "fast")
+	const script = `mkfs.ext4 -q "$0.img" 32M && mount -o loop "$0.img" "$0"`
+	if out, err := exec.Command("sh", "-c", script, target).CombinedOutput(); err != nil {
+		t.Skipf("needs to mount an image: %v: %s", err, out)
+	}
+	t.Cleanup(func() { b.must(unix.Unmount(target, unix.MNT_DETACH)) })
+	b.start(100)
+	thawed := make(chan error, 1)
+	stalling := func() context.Context {
+		return storage.WithBandwidth(whileCopying(t, func() {
+			b.must(exec.Command("fsfreeze", "--freeze", target).Run())
+			time.AfterFunc(30*time.Second, func() { thawed <- exec.Command("fsfreeze", "--unfreeze", target).Run() })
+		}), 256<<10)
+	}
+	b.must(errors.Join(b.Clone(stalling(), 100, disks.CloneRequest{NewID: 101, Storage: "fast"}, t.Logf), <-thawed))
+	b.must(errors.Join(b.Move(stalling(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf), <-thawed))
+	b.runs(100)
+	b.stop(100)
+	for _, id := range []model.VMID{100, 101} {
+		file, format = b.path(b.conf(id).OwnDisks()[0].Value)
+		b.io(file, format, "read -P 1 0 1M")
+	}
 }
 
 // flakyQuorum fails as many reads as lost says.
