@@ -12,7 +12,11 @@ import (
 
 var BootOrder = bootOrder
 
-const EndPatience = endPatience
+const (
+	EndPatience   = endPatience
+	StartDeadline = startDeadline
+	RecheckAfter  = recheckAfter
+)
 
 func (o *Power) PatienceFor(id model.VMID, asked time.Duration, usual time.Duration) time.Duration {
 	return o.patienceFor(id, asked, usual)

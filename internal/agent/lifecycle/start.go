@@ -155,36 +155,12 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 			return err
 		}
 	}
-	ctx, cancel := context.WithTimeout(whole, s.Profile.Stretch(startDeadline))
-	defer cancel()
-	if err := s.CheckOpen(); err != nil {
-		return err
-	}
-	if p := s.Processes.Get(r.ID); p != nil {
-		return model.Errorf(model.ErrBusy, "guest %s is already running (pid %d)", r.ID, p.Info().PID)
-	}
-	if err := s.Processes.Unknown(r.ID); err != nil {
-		return guest.NotReady(err)
-	}
-	// The epoch first: if the node is fenced after this, the guard refuses it, so what is read below still holds
-	// when the guard has taken the guest.
-	at := s.Protector.Term()
-	rt, o, err := s.lookUp(ctx, r.ID)
+	rt, o, at, err := s.prepare(whole, r)
 	if err != nil {
 		return err
 	}
-	if o.Intent.Revision != 0 {
-		return model.Errorf(model.ErrBusy, "guest %s is being migrated from %s to %s", r.ID, o.Intent.Value.Source, o.Intent.Value.Target)
-	}
-	if r.HAOnly && o.State != pveconf.HAStarted {
-		return ErrNotWanted
-	}
-	if err := s.Adopt(whole, r.ID, r.Log); err != nil {
-		return err
-	}
-	if o, err = s.settleDisks(whole, r, o); err != nil {
-		return err
-	}
+	ctx, cancel := context.WithTimeout(whole, s.Profile.Stretch(startDeadline))
+	defer cancel()
 	p, err := s.plan(ctx, rt, r, o)
 	if err != nil {
 		return err
@@ -198,7 +174,7 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		return err
 	}
 	defer func() {
-		if err := s.Volumes.Free(ctx, r.ID, p.free, r.Log); err != nil {
+		if err := s.Volumes.Free(whole, r.ID, p.free, r.Log); err != nil {
 			r.Log("WARN: %v", err)
 		}
 	}()
@@ -222,6 +198,51 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		return err
 	}
 	return s.Disks.Restore(whole, r.ID, *p.from, p.asleep, r.Log)
+}
+
+// prepare does the part of a start that takes longer for larger disks, outside the start's time limit.
+func (s *Starter) prepare(ctx context.Context, r Request) (guest.Runtime, guest.Ownership, guest.Term, error) {
+	rt, o, at, err := s.mayStart(ctx, r)
+	began := time.Now()
+	if err == nil {
+		err = s.Adopt(ctx, r.ID, r.Log)
+	}
+	if err == nil {
+		o, err = s.settleDisks(ctx, r, o)
+	}
+	if err == nil && time.Since(began) > recheckAfter {
+		return s.mayStart(ctx, r)
+	}
+	return rt, o, at, err
+}
+
+// mayStart reads the guest's records, and refuses a start that they or the state of the node rule out.
+func (s *Starter) mayStart(
+	ctx context.Context, r Request,
+) (rt guest.Runtime, o guest.Ownership, at guest.Term, err error) {
+	ctx, cancel := context.WithTimeout(ctx, s.Profile.Stretch(startDeadline))
+	defer cancel()
+	if err := s.CheckOpen(); err != nil {
+		return rt, o, at, err
+	}
+	if p := s.Processes.Get(r.ID); p != nil {
+		return rt, o, at, model.Errorf(model.ErrBusy, "guest %s is already running (pid %d)", r.ID, p.Info().PID)
+	}
+	if err := s.Processes.Unknown(r.ID); err != nil {
+		return rt, o, at, guest.NotReady(err)
+	}
+	// The epoch first: if the node is fenced after this, the guard refuses it, so what is read below still holds
+	// when the guard has taken the guest.
+	at = s.Protector.Term()
+	rt, o, err = s.lookUp(ctx, r.ID)
+	switch in := o.Intent.Value; {
+	case err != nil:
+	case o.Intent.Revision != 0:
+		err = model.Errorf(model.ErrBusy, "guest %s is being migrated from %s to %s", r.ID, in.Source, in.Target)
+	case r.HAOnly && o.State != pveconf.HAStarted:
+		err = ErrNotWanted
+	}
+	return rt, o, at, err
 }
 
 // claimStorages comes before the first write to a guest's disks. A recovery relies on the order of its two steps.
@@ -368,5 +389,9 @@ func (s *Starter) settleDisks(ctx context.Context, r Request, o guest.Ownership)
 	return o, err
 }
 
-// startDeadline bounds a start from the first check to QEMU's answer.
-const startDeadline = 40 * time.Second
+const (
+	// startDeadline bounds the checks of a start, and again the rest of it from the prepared disks to QEMU's answer.
+	startDeadline = 40 * time.Second
+	// recheckAfter is how long the preparation of the disks may take before the checks are repeated.
+	recheckAfter = 500 * time.Millisecond
+)

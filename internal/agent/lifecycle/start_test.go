@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -419,4 +420,42 @@ func TestAGuestWhoseFileCannotBeReadCanBeStopped(t *testing.T) {
 		t.Errorf("its status: %+v %v", row, err)
 	}
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Stop(t.Context(), 100, api.PowerRequest{})))
+}
+
+func TestPromotingReplicasDoesNotUseUpTheTimeForAStart(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	s, admitted := n.Member.Starter, errors.New("admitted")
+	var promoted, deadline time.Time
+	s.Adopt = func(ctx context.Context, _ model.VMID, _ func(string, ...any)) error {
+		if limit, ok := ctx.Deadline(); ok {
+			t.Errorf("the promotion must end by %v", limit)
+		}
+		promoted = time.Now()
+		return nil
+	}
+	s.Admit = func(ctx context.Context, _ *pveconf.Guest, _ storages.Set, _ []ha.Pill, _ guest.Logf) error {
+		deadline, _ = ctx.Deadline()
+		return admitted
+	}
+	if err := n.Start(100); !errors.Is(err, admitted) {
+		t.Fatal(err)
+	}
+	if left, want := deadline.Sub(promoted), s.Profile.Stretch(lifecycle.StartDeadline); left < want {
+		t.Errorf("%v were left after the promotion, want %v", left, want)
+	}
+}
+
+func TestAStartIsCheckedAgainAfterALongPromotion(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
+	n.Member.Starter.Adopt = func(_ context.Context, _ model.VMID, _ func(string, ...any)) error {
+		n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
+		began := time.Now()
+		testutil.Eventually(t, "it has taken long", func() bool { return time.Since(began) > lifecycle.RecheckAfter })
+		return nil
+	}
+	err := n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, HAOnly: true, Log: t.Logf})
+	if !errors.Is(err, lifecycle.ErrNotWanted) {
+		t.Errorf("got %v, want %v", err, lifecycle.ErrNotWanted)
+	}
 }
