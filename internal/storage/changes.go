@@ -14,6 +14,8 @@ type Changes struct {
 	From Mark  `json:"from"` // zero: the stream is the whole image, of which only what is not zero need come
 	To   Mark  `json:"to"`
 	Size int64 `json:"size"` // of the image, in bytes
+	// Segment is nil if the stream has all changes. It is only sent to a [Stager].
+	Segment *Segment `json:"segment,omitempty"`
 }
 
 // MaxPart bounds the content of a part, in bytes.
@@ -38,6 +40,17 @@ func WriteChanges(w io.Writer, c Changes) (ChangesWriter, error) {
 		_, err = w.Write(append(binary.BigEndian.AppendUint32(nil, uint32(len(head))), head...)) //nolint:gosec // short
 	}
 	return ChangesWriter{w}, err
+}
+
+// AppendChanges continues a stream that has not been ended.
+func AppendChanges(w io.Writer) ChangesWriter { return ChangesWriter{w} }
+
+// Add adds a part as [Changes.Parts] has read it.
+func (w ChangesWriter) Add(offset, length int64, content []byte) error {
+	if content == nil {
+		return w.Zeroes(offset, length)
+	}
+	return w.Part(offset, content)
 }
 
 // Part adds what is at offset, at most MaxPart.
@@ -71,6 +84,9 @@ func ReadChanges(r io.Reader) (c Changes, err error) {
 		return c, notWhole(err)
 	}
 	if json.Unmarshal(head, &c) != nil || c.Size <= 0 || c.Size > MaxSize || c.To.ID == "" {
+		return c, noChanges()
+	}
+	if s := c.Segment; s != nil && (s.Begin < 0 || s.End < s.Begin || s.End > c.Size) {
 		return c, noChanges()
 	}
 	return c, nil

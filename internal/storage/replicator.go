@@ -15,6 +15,8 @@ type Lineage struct {
 	Bookmarks []Mark `json:"bookmarks,omitempty"`
 	// Part is what Resumer.Parts says of the volume, where somebody has asked for that. With it and no marks there is nothing else of the volume yet.
 	Part string `json:"part,omitempty"`
+	// Staging is reported like Part, by a target that accepts segments.
+	Staging *Staging `json:"staging,omitempty"`
 }
 
 // Mark is a snapshot of a Lineage, or a bookmark.
@@ -49,6 +51,20 @@ type Resumer interface {
 	SendRest(ctx context.Context, volid, part string, w io.Writer) error
 	// Forget throws away what has come of a volume. The replica, if there is one, stays as it is.
 	Forget(ctx context.Context, volid string) error
+}
+
+// Estimator is a Replicator that knows the size of a full stream in advance.
+type Estimator interface {
+	// Estimate returns the approximate length of a snapshot's full stream in bytes, or 0 if that is unknown.
+	Estimate(ctx context.Context, volid, snapshot string) int64
+}
+
+// Brancher is a Replicator that can create a replica without copying data.
+type Brancher interface {
+	// Branch creates the replica volid from a snapshot of another volume, whose content does not change. That snapshot
+	// and the older ones move to the replica. Either volume can be deleted first. Errors: ErrNotFound,
+	// errors.ErrUnsupported.
+	Branch(ctx context.Context, volid, from, snapshot string) error
 }
 
 // Bookmarker is a Replicator that can send changes since a snapshot that is gone.

@@ -54,6 +54,8 @@ type replica struct {
 	at    storage.Mark // the image's moment, as soon as a step that leads to it is done
 	steps []step       // in order
 	stray []string     // files of steps that lead from nowhere
+	// partial is the step that is arriving.
+	partial partial
 }
 
 // look reads them.
@@ -65,7 +67,11 @@ func look(image string) (replica, error) {
 		return r, err
 	}
 	var steps []step
+	var partials []partial
 	for _, f := range files {
+		if p, of, ok := parsePartial(dir, f.Name()); ok && of == base {
+			partials = append(partials, p)
+		}
 		if m := markName.FindStringSubmatch(f.Name()); m != nil && m[4] == base {
 			r.mark, r.kind, r.at = dir+f.Name(), m[1], storage.Mark{Snapshot: m[2], ID: m[3]}
 		}
@@ -95,6 +101,14 @@ func look(image string) (replica, error) {
 	}
 	for _, s := range steps {
 		r.stray = append(r.stray, s.file)
+	}
+	for _, p := range partials {
+		follows := r.there && r.kind == isCopy && (!p.isLog() || p.base == r.newest()) || !r.there && !p.isLog()
+		if follows && r.partial.file == "" {
+			r.partial = p
+		} else {
+			r.stray = append(r.stray, p.file)
+		}
 	}
 	return r, nil
 }
@@ -158,14 +172,17 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 	if storage.IsBase(volid) {
 		return model.Invalidf("volid", "%s is a read-only template volume", volid)
 	}
-	return d.change(ctx, stream, func() error {
+	// The caller must not go on while a checkpoint is still being written. The stream ends when ctx does.
+	return d.change(context.WithoutCancel(ctx), stream, func() error {
 		from = bufio.NewReader(from)
 		c, err := storage.ReadChanges(from)
 		if err != nil {
 			return err
 		}
 		r, err := look(path)
-		if err == nil && !r.there && len(r.steps) > 0 { // the first copy has come, and has not got its name
+		// The first copy may lack its name, and an image is compared with its logs applied.
+		compared := c.Segment != nil && c.Segment.Compared && c.From.ID == r.newest()
+		if err == nil && (!r.there || compared) && len(r.steps) > 0 {
 			if err := d.goOn(ctx, path, v.Format, r.newest()); err != nil {
 				return err
 			}
@@ -182,7 +199,12 @@ func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) 
 			return model.Errorf(model.ErrConflict, "the replication stream is not based on the latest sync of replica %s: delete the replica and run a full sync", volid)
 		}
 		r.dropStray()
-		if err := d.receiveStep(ctx, path, v.Format, r.newest(), c, from); err != nil || r.there {
+		if c.Segment != nil {
+			err = d.receiveSegment(ctx, r, v.Format, c, from)
+		} else if err = d.translate("receive replica", r.partial.remove()); err == nil {
+			err = d.receiveStep(ctx, path, v.Format, r.newest(), c, from)
+		}
+		if err != nil || r.there {
 			return err
 		}
 		return d.goOn(ctx, path, v.Format, c.To.ID)
@@ -213,8 +235,12 @@ func (d *Driver) receiveStep(ctx context.Context, path string, f storage.Format,
 	if err := syncFile(part); err != nil {
 		return d.translate("receive replica", err)
 	}
-	name := kind + "." + since + "." + c.To.Snapshot + "." + c.To.ID + "." + base
+	name := stepName(kind, since, c.To, base)
 	return d.translate("receive replica", errors.Join(os.Rename(part, dir+name), syncFile(dir)))
+}
+
+func stepName(kind, since string, to storage.Mark, image string) string {
+	return kind + "." + since + "." + to.Snapshot + "." + to.ID + "." + image
 }
 
 // keepLog writes a stream down as it came.
@@ -232,11 +258,7 @@ func (d *Driver) keepLog(ctx context.Context, part string, c storage.Changes, fr
 			if full = ctx.Err(); full != nil {
 				return full
 			}
-			if content == nil {
-				full = w.Zeroes(offset, length)
-			} else {
-				full = w.Part(offset, content)
-			}
+			full = w.Add(offset, length, content)
 			return full
 		})
 	}
@@ -323,7 +345,12 @@ func (d *Driver) putIn(ctx context.Context, s step, path string, f storage.Forma
 		return d.translate("update replica", err)
 	}
 	defer file.Close()
-	log := bufio.NewReaderSize(file, 256<<10)
+	info, err := file.Stat()
+	if err != nil {
+		return d.translate("update replica", err)
+	}
+	storage.Phase(ctx, model.PhaseApplyLog)
+	log := bufio.NewReaderSize(storage.Counted(ctx, file, info.Size()), 256<<10)
 	c, err := storage.ReadChanges(log)
 	if err != nil {
 		return err
@@ -364,7 +391,8 @@ func (d *Driver) Promote(ctx context.Context, volid string) error {
 		}
 		now, err := look(r.image)
 		if err == nil {
-			err = now.setMark(wasCopy, now.at)
+			now.dropStray()
+			err = errors.Join(now.partial.remove(), now.setMark(wasCopy, now.at))
 		}
 		return d.translate("promote replica", err)
 	})
@@ -455,7 +483,7 @@ func removeMarks(path string) error {
 	for _, f := range r.stray {
 		err = errors.Join(err, os.Remove(f))
 	}
-	return err
+	return errors.Join(err, r.partial.remove())
 }
 
 // Scratch makes an empty file as large as a volume, beside it, for what a guest overwrites while its disk is read. release takes its name away, as soon as QEMU has it

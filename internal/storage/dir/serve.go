@@ -1,6 +1,7 @@
 package dir
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"path/filepath"
@@ -12,21 +13,57 @@ import (
 )
 
 // carryOut writes changes into an image that has their size.
-func (d *Driver) carryOut(ctx context.Context, path string, f storage.Format, parts func(func(offset, length int64, content []byte) error) error) error {
+func (d *Driver) carryOut(ctx context.Context, path string, f storage.Format, all parts) error {
 	image, err := nbd.OpenImage(ctx, path, string(f))
 	if err != nil {
 		return d.translate("open "+filepath.Base(path), err)
 	}
-	var own error // of the image, not of the stream
-	err = parts(func(offset, length int64, content []byte) error {
-		own = image.Apply(offset, length, content)
+	var broken error // of the stream, not of the image
+	err = apply(image, func(do applier) (own error) {
+		broken = all(func(offset, length int64, content []byte) error {
+			own = do(offset, length, content)
+			return own
+		})
 		return own
 	})
-	closed := image.Close()
-	if err != nil && own == nil {
-		return err
+	return cmp.Or(d.written(err), broken)
+}
+
+// apply writes parts into an image, and closes it.
+func apply(image *nbd.Image, all parts) error {
+	var unflushed int64
+	err := all(func(offset, length int64, content []byte) error {
+		if content == nil { // zeroing a hole would allocate qcow2 metadata for it
+			return eachData(image.Conn, offset, offset+length, image.WriteZeroes)
+		}
+		if unflushed += length; unflushed > storage.MaxSegment { // so that no flush looks like a stall
+			if err := image.Flush(); err != nil {
+				return err
+			}
+			unflushed = 0
+		}
+		return image.Write(content, offset)
+	})
+	return errors.Join(err, image.Close())
+}
+
+// eachData calls f for the extents of a range that are not known to be zero.
+func eachData(image *nbd.Conn, at, end int64, f func(offset, length int64) error) error {
+	for at < end {
+		all, err := image.Status(nbd.Allocation, at, end-at)
+		if err != nil {
+			return err
+		}
+		for _, e := range all {
+			if at += e.Length; e.Flags&nbd.Zero != 0 {
+				continue
+			}
+			if err := f(e.Offset, e.Length); err != nil {
+				return err
+			}
+		}
 	}
-	return d.written(errors.Join(own, closed))
+	return nil
 }
 
 // written turns what a server of images says into the storage's errors.

@@ -23,7 +23,7 @@ type Image struct {
 // OpenImage opens an image file or a block device for writing. Discards are safe on every QEMU version here, because
 // the only client sends one request at a time; see qemubug.QCOW2Discard.
 func OpenImage(ctx context.Context, path, format string) (*Image, error) {
-	return runServer(ctx, path, format, "--discard=unmap")
+	return runServer(ctx, path, format, "--discard=unmap", Allocation)
 }
 
 // ReadImage opens an image for reading, and for asking about its [Allocation].

@@ -165,10 +165,15 @@ func (d *Driver) cloneToRead(ctx context.Context, x dataset, snapshot string) (p
 
 // dataOf is how many bytes of data a zvol has without compression, or 0 if ZFS does not say.
 func (d *Driver) dataOf(ctx context.Context, x dataset) int64 {
-	out, err := d.zfs(ctx, "get", "-Hp", "-o", "value", "logicalreferenced", x.name)
+	return min(d.bytesOf(ctx, x.name, "logicalreferenced"), x.size)
+}
+
+// bytesOf returns a numeric property of a dataset or snapshot, or 0 if ZFS does not report it.
+func (d *Driver) bytesOf(ctx context.Context, dataset, property string) int64 {
+	out, err := d.zfs(ctx, "get", "-Hp", "-o", "value", property, dataset)
 	if err != nil {
 		return 0
 	}
 	n, _ := strconv.ParseInt(strings.TrimSpace(string(out)), 10, 64)
-	return min(n, x.size)
+	return n
 }

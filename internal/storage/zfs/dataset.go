@@ -26,6 +26,8 @@ const (
 	replicaProperty = "sauh:replica"
 	// nameProperty has the name of a replica that has a passing one, because another takes its place.
 	nameProperty = "sauh:name"
+	// branchProperty is "on" for a volume that was set aside and may be a clone of its successor.
+	branchProperty = "sauh:branch"
 )
 
 // dataset is what ZFS says of one.
@@ -38,6 +40,7 @@ type dataset struct {
 	mountpoint      string
 	mounted         bool
 	replica         bool
+	branch          bool
 	named           string // a replica, before another began to take its place
 	part            string // of a replica: tells what has come of the next snapshot, if a stream broke off
 	encrypted       bool
@@ -49,7 +52,8 @@ func (x dataset) isVolume() bool { return x.size > 0 }
 
 // What set takes. zfs-fuse knows nothing of the latter.
 const (
-	datasetProperties = "type,volsize," + sizeProperty + ",used,available,origin,mountpoint,mounted," + replicaProperty + "," + nameProperty
+	datasetProperties = "type,volsize," + sizeProperty + ",used,available,origin,mountpoint,mounted," +
+		replicaProperty + "," + nameProperty + "," + branchProperty
 	openZFSProperties = ",encryption,keystatus,receive_resume_token,compression"
 )
 
@@ -75,6 +79,8 @@ func (x *dataset) set(property, value string) {
 		x.mounted = value == "yes"
 	case replicaProperty:
 		x.replica = value == "on"
+	case branchProperty:
+		x.branch = value == "on"
 	case nameProperty:
 		x.named = value
 	case "encryption":
@@ -189,7 +195,7 @@ func (d *Driver) unshared(ctx context.Context, name string) error {
 		return err
 	}
 	for _, x := range all {
-		if !strings.HasPrefix(x.origin, d.full(name)+"@") {
+		if x.branch || !strings.HasPrefix(x.origin, d.full(name)+"@") {
 			continue
 		}
 		if storage.IsPassing(d.nameOf(x)) {
@@ -217,10 +223,17 @@ func (d *Driver) destroy(ctx context.Context, name string) error {
 	if err := d.abort(ctx, all[0]); err != nil {
 		return err
 	}
-	return d.whenFree(ctx, func() error {
+	if err := d.releaseBranches(ctx, name); err != nil {
+		return err
+	}
+	err = d.whenFree(ctx, func() error {
 		_, err := d.zfs(ctx, "destroy", "-r", d.full(name))
 		return err
 	})
+	if err != nil || !all[0].branch || all[0].origin == "" {
+		return err
+	}
+	return d.dropRetained(ctx, all[0].origin)
 }
 
 // detach sees to it that nobody has a volume open. ErrInUse.

@@ -13,6 +13,7 @@ import (
 var (
 	_ storage.Replicator = (*Driver)(nil)
 	_ storage.Bookmarker = (*Driver)(nil)
+	_ storage.Estimator  = (*Driver)(nil)
 )
 
 // Lineage implements storage.Replicator.

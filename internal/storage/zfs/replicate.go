@@ -28,11 +28,30 @@ func (d *Driver) SendSince(ctx context.Context, volid, from, to string, w io.Wri
 			return d.noMark(volid, to)
 		case from == "":
 			p.Size = x.size
+			if !x.uncompressed { // otherwise the target may need much less
+				p.Stored = d.bytesOf(ctx, x.name+"@"+to, "referenced")
+			}
+			if x.zvol { // RAID-Z padding is not sent
+				p.Stored = min(p.Stored, d.bytesOf(ctx, x.name+"@"+to, "logicalreferenced"))
+			}
 		case p.From == "":
 			return d.noMark(volid, from)
 		}
 		return d.send(ctx, w, p, append(x.options(base, from == ""), x.name+"@"+to)...)
 	})
+}
+
+// Estimate implements storage.Estimator.
+func (d *Driver) Estimate(ctx context.Context, volid, snapshot string) int64 {
+	name, err := d.split(volid)
+	if err != nil {
+		return 0
+	}
+	property := "referenced"
+	if can, _ := d.isOpenZFS(ctx); can { // an error is reported by the transfer
+		property = "logicalreferenced"
+	}
+	return d.bytesOf(ctx, d.full(name)+"@"+snapshot, property)
 }
 
 // options are those of `zfs send` for a replica. With properties, one would become what this volume is: a guest's own.
@@ -105,9 +124,14 @@ func (d *Driver) receiveReplica(ctx context.Context, name string, p parcel, cont
 	if err != nil {
 		return err
 	}
-	old, need := "", units.MiB
+	old, need := "", max(units.MiB, p.Stored)
 	if p.Zvol && !p.Rest && !d.cfg.Sparse { // freeze reserves it, and that must not fail when all has come
 		need = p.Size
+	}
+	if p.Zvol && !p.Rest { // an earlier attempt that cannot be resumed must not count against the space
+		if err := d.clear(ctx, arriving+name); err != nil {
+			return err
+		}
 	}
 	_, err = d.make(ctx, storage.Allocation{VMID: vmid, Name: name}, need, func(part string) error {
 		if err := d.receiveWhole(ctx, name, p, content, part); err != nil {
@@ -132,11 +156,6 @@ func (d *Driver) receiveReplica(ctx context.Context, name string, p parcel, cont
 func (d *Driver) receiveWhole(ctx context.Context, name string, p parcel, content *joined, part string) error {
 	if !p.Zvol {
 		return d.receive(ctx, p, content, d.full(part))
-	}
-	if !p.Rest {
-		if err := d.clear(ctx, arriving+name); err != nil {
-			return err
-		}
 	}
 	if err := d.receivePart(ctx, p, content, d.full(arriving+name)); err != nil {
 		return err
@@ -258,6 +277,9 @@ func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 		}
 		if idOf(l.Marks, snapshot) == "" {
 			return d.noMark(volid, snapshot)
+		}
+		if err := d.mayDiscardAfter(ctx, name, snapshot); err != nil {
+			return err
 		}
 		return d.goBack(ctx, name, snapshot)
 	})

@@ -24,6 +24,8 @@ type parcel struct {
 	To   string `json:"to,omitempty"`
 	// Size is that of a volume of which all comes, 0 if nobody says it.
 	Size int64 `json:"size,omitempty"`
+	// Stored is the space that such a volume takes at least, 0 if that is unknown.
+	Stored int64 `json:"stored,omitempty"`
 	// Rest: only what is missing of it comes.
 	Rest bool `json:"rest,omitempty"`
 }

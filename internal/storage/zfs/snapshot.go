@@ -119,10 +119,11 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 		if err != nil {
 			return err
 		}
-		if !slices.Contains(have, name) { // one that is there has the name that its maker gave it
+		at := slices.Index(have, name)
+		if at < 0 { // one that is there has the name that its maker gave it
 			return storage.CheckSnapshot(name)
 		}
-		return d.dropSnapshot(ctx, volume, name)
+		return d.dropOrRetain(ctx, volume, have[at:])
 	})
 }
 
@@ -153,6 +154,9 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 			return model.Errorf(storage.ErrNotFound, "volume %s has no snapshot %s", volid, name)
 		}
 		if later := have[at+1:]; len(later) > 0 {
+			if err := d.mayDiscardAfter(ctx, volume, name); err != nil {
+				return err
+			}
 			return model.Errorf(storage.ErrInUse, "volume %s can only be rolled back to its most recent snapshot: delete %s first", volid, strings.Join(later, ", "))
 		}
 		return d.goBack(ctx, volume, name)

@@ -1,0 +1,154 @@
+package zfs
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// A volume that is set aside after a failover becomes a clone of the replica that takes its place. The replica then
+// owns their common snapshots, and keeps them for as long as that branch exists.
+
+var _ storage.Brancher = (*Driver)(nil)
+
+// retained begins the name of a deleted snapshot that a branch still needs. No guest's snapshot has a colon.
+const retained = "aside:"
+
+// Branch implements storage.Brancher.
+func (d *Driver) Branch(ctx context.Context, volid, from, snapshot string) error {
+	name, vmid, err := storage.SplitBlock(d.cfg.Name, volid)
+	if err != nil {
+		return err
+	}
+	return d.sending(ctx, from, func(old dataset, l storage.Lineage) error {
+		if old.encrypted { // a clone needs the key, and would take it over from the original
+			return errors.ErrUnsupported
+		}
+		if idOf(l.Marks, snapshot) == "" {
+			return d.noMark(from, snapshot)
+		}
+		properties := []string{branchProperty + "=on"}
+		if old.zvol {
+			properties = append(properties, "refreservation=none")
+		}
+		for _, p := range properties {
+			if _, err := d.zfs(ctx, "set", p, old.name); err != nil {
+				return err
+			}
+		}
+		// If this is interrupted, destroying the unfinished volume gives the snapshots back.
+		_, err := d.make(ctx, storage.Allocation{VMID: vmid, Name: name}, 0, func(part string) error {
+			if err := d.layoutOf(old).clone(ctx, d.nameOf(old)+"@"+snapshot, part); err != nil {
+				return err
+			}
+			if err := d.promoteClone(ctx, d.full(part)); err != nil {
+				return err
+			}
+			return d.freeze(ctx, part)
+		})
+		return err
+	})
+}
+
+func (d *Driver) promoteClone(ctx context.Context, dataset string) error {
+	ctx, cancel := lasting(ctx)
+	defer cancel()
+	return d.whenFree(ctx, func() error {
+		_, err := d.zfs(ctx, "promote", dataset)
+		return err
+	})
+}
+
+// branches returns the set-aside volumes that are clones of a volume.
+func (d *Driver) branches(ctx context.Context, name string) ([]dataset, error) {
+	all, err := d.look(ctx)
+	return slices.DeleteFunc(all, func(x dataset) bool {
+		return !x.branch || !strings.HasPrefix(x.origin, d.full(name)+"@")
+	}), err
+}
+
+// neededBy returns a branch whose origin is one of a volume's snapshots, or "".
+func (d *Driver) neededBy(ctx context.Context, name string, snapshots []string) (volid string, err error) {
+	if len(snapshots) == 0 {
+		return "", nil
+	}
+	all, err := d.branches(ctx, name)
+	for _, x := range all {
+		if _, origin, _ := strings.Cut(x.origin, "@"); slices.Contains(snapshots, origin) {
+			return d.volume(x).ID, nil
+		}
+	}
+	return "", err
+}
+
+// dropOrRetain deletes the first of a volume's snapshots, or only frees its name if it is in the history of a branch.
+func (d *Driver) dropOrRetain(ctx context.Context, name string, snapshots []string) error {
+	snapshot := snapshots[0]
+	switch branch, err := d.neededBy(ctx, name, snapshots); {
+	case err != nil:
+		return err
+	case branch == "":
+		return d.dropSnapshot(ctx, name, snapshot)
+	case strings.HasPrefix(snapshot, retained):
+		return d.inBranch(name, branch)
+	}
+	ctx, cancel := lasting(ctx)
+	defer cancel()
+	_, err := d.zfs(ctx, "rename", d.full(name)+"@"+snapshot, d.full(name)+"@"+retained+snapshot+":"+randomID()[:8])
+	return err
+}
+
+func (d *Driver) inBranch(name, branch string) error {
+	return model.Errorf(storage.ErrInUse,
+		"volume %s:%s shares snapshots with %s, which was set aside after a failover: "+
+			"delete that with `sauh storage free %[3]s --node NODE` first", d.cfg.Name, name, branch)
+}
+
+// mayDiscardAfter refuses a rollback that would destroy the origin of a branch.
+func (d *Driver) mayDiscardAfter(ctx context.Context, name, snapshot string) error {
+	have, err := d.snapshots(ctx, name)
+	if err != nil {
+		return err
+	}
+	branch, err := d.neededBy(ctx, name, have[slices.Index(have, snapshot)+1:])
+	if branch != "" {
+		return d.inBranch(name, branch)
+	}
+	return err
+}
+
+// releaseBranches hands the snapshots of a volume that is about to be destroyed to the branches that need them.
+func (d *Driver) releaseBranches(ctx context.Context, name string) error {
+	for {
+		all, err := d.branches(ctx, name)
+		if err != nil || len(all) == 0 {
+			return err
+		}
+		if err := d.promoteClone(ctx, all[0].name); err != nil {
+			return err
+		}
+	}
+}
+
+// dropRetained deletes the snapshots that were retained only for a branch that is gone. origin was its origin.
+func (d *Driver) dropRetained(ctx context.Context, origin string) error {
+	name, _, _ := strings.Cut(strings.TrimPrefix(origin, d.cfg.Pool+"/"), "@")
+	x, err := d.find(ctx, name)
+	if err != nil || x.branch { // there they are the history of another set-aside volume
+		return unlessGone(err)
+	}
+	have, err := d.snapshots(ctx, name)
+	for i := 0; i < len(have) && err == nil; i++ {
+		if !strings.HasPrefix(have[i], retained) {
+			continue
+		}
+		if err = d.dropOrRetain(ctx, name, have[i:]); errors.Is(err, storage.ErrInUse) {
+			err = nil
+		}
+	}
+	return err
+}
