@@ -113,6 +113,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	}})
 	looks = append(looks, doctor.Containers(countContainers(m.Guests.Local()), countContainers(m.Guests.List())))
 	looks = append(looks, m.defectLooks()...)
+	looks = append(looks, doctor.Look{What: "set-aside disks", Do: m.lookAtSetAside})
 	if _, ours := m.Mirror.Snapshot().Get(cephadmin.ConfKey); ours {
 		looks = append(looks, doctor.Look{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return lookAtCeph(ctx, ceph.DefaultConf) }})
 	}
@@ -166,6 +167,19 @@ func (m *Member) defectLooks() (looks []doctor.Look) {
 		looks = append(looks, doctor.Look{What: "QEMU of guest " + id.String(), Do: look})
 	}
 	return looks
+}
+
+// lookAtSetAside lists the disks that were kept after failovers.
+func (m *Member) lookAtSetAside(ctx context.Context) (func(*core.Node), error) {
+	ctx, cancel := context.WithTimeout(ctx, doctor.Limit/2) // a storage that hangs is reported as that
+	defer cancel()
+	var found []core.Volume
+	for _, v := range m.Failovers.Keeper.SetAsideVolumes(ctx) {
+		if m.Storages.UserOf(v.ID, 0) == "" {
+			found = append(found, core.Volume{ID: v.ID, Size: v.Size, Used: v.Used})
+		}
+	}
+	return func(n *core.Node) { n.SetAside = found }, nil
 }
 
 func countContainers(guests []state.Guest) (n int) {

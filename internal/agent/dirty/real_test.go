@@ -56,7 +56,8 @@ type room struct {
 	guest     *machine
 	job       string
 	rate      int64
-	breaks    int // bytes after which the connection is cut, 0 for never
+	breaks    int  // bytes after which the connection is cut, 0 for never
+	older     bool // the target's release does not accept segments
 	sent      int
 	log       []string
 	now       time.Time
@@ -201,7 +202,10 @@ func (r *room) keeper() replicate.Keeper {
 }
 
 func (r *room) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
-	return r.keeper().Lineages(ctx, volumes)
+	if r.older {
+		return r.keeper().Lineages(ctx, volumes)
+	}
+	return r.keeper().Begun(ctx, volumes)
 }
 
 var errCut = errors.New("the cable was cut")
@@ -240,7 +244,9 @@ func (r *room) Tidy(ctx context.Context, id model.VMID, keep replicate.Keep) err
 func (r *room) work() replicate.Cycle {
 	r.log, r.sent, r.now = nil, 0, r.now.Add(time.Minute)
 	return replicate.Cycle{
-		Job: r.job, Guest: 100, Volumes: r.volumes(), Near: r, Far: r, Rate: r.rate, Now: func() time.Time { return r.now },
+		Digests: r.keeper().Digests,
+		Job:     r.job, Guest: 100, Volumes: r.volumes(), Near: r, Far: r, Rate: r.rate,
+		Now:  func() time.Time { return r.now },
 		Logf: func(f string, a ...any) { r.log = append(r.log, fmt.Sprintf(f, a...)) },
 	}
 }

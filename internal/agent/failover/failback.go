@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // What becomes of the disks of a node that was lost, when it is back.
@@ -185,10 +186,18 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec mirror.Record
 		defer free()
 		t.Logf("guest %s failed over to node %s using the replica from %s", id, rec.Value.To, replicate.Moment(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
 		next := rec.Value
-		kept, err := f.Keeper.SetAside(ctx, next, gone, t.Logf)
+		working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+		defer cancel()
+		kept, err := f.Keeper.SetAside(working, next, gone, t.Logf)
 		if err != nil {
 			return err
 		}
+		if f.receives(id, next) {
+			f.Keeper.Seed(working, kept, t.Logf)
+		}
+		// Cancelling the task skips the copies, which would otherwise start again.
+		ctx, done := context.WithTimeout(context.WithoutCancel(ctx), f.Storages.Timeout())
+		defer done()
 		next.Settled, next.Kept = true, append(slices.Clone(next.Kept), kept...)
 		return f.write(ctx, id, f.Node, rec.Revision, state.MustJSON(next))
 	})
@@ -246,6 +255,14 @@ func (f *Service) turns(id model.VMID, lost string, v model.Failover) bool {
 	is := func(j pveconf.Replication) bool { return j.ID == v.Job && j.Target == v.To && j.Remove == "" }
 	taken := func(j pveconf.Replication) bool { return j.Guest == id && j.Target == lost }
 	return slices.ContainsFunc(jobs.Value, is) && !slices.ContainsFunc(jobs.Value, taken)
+}
+
+// receives reports whether a job will replicate a guest to this node, which it failed over from.
+func (f *Service) receives(id model.VMID, v model.Failover) bool {
+	jobs, _ := mirror.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // as in turns
+	return f.turns(id, f.Node, v) || slices.ContainsFunc(jobs.Value, func(j pveconf.Replication) bool {
+		return j.Guest == id && j.Target == f.Node && j.Remove == ""
+	})
 }
 
 // turn makes the lost node the target of that job.

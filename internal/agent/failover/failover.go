@@ -33,6 +33,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // Deps are the dependencies of [Service].
@@ -74,9 +75,6 @@ func New(d Deps) *Service {
 	return &Service{Deps: d, missing: map[string]time.Time{}}
 }
 
-// copyDeadline bounds what is done with copies before a guest starts from them.
-const copyDeadline = 10 * time.Minute
-
 // Failover implements api.Failovers.
 func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverRequest) (string, error) {
 	g, err := f.Files.Owner(id)
@@ -113,8 +111,6 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 		if r.Start && (state == "" || state == pveconf.HAIgnored) {
 			return f.Starter.Start(ctx, lifecycle.Request{ID: id, Log: t.Logf})
 		}
-		ctx, cancel := context.WithTimeout(ctx, copyDeadline)
-		defer cancel()
 		return f.Adopt(ctx, id, t.Logf)
 	})
 }
@@ -451,7 +447,11 @@ func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec 
 	}
 	defer free()
 	next := rec.Value
-	if next.Snapshot, err = f.Keeper.Adopt(ctx, next.Job, next.Volumes); err != nil {
+	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
+		next.Snapshot, err = f.Keeper.Adopt(ctx, next.Job, next.Volumes)
+		return err
+	})
+	if err != nil {
 		return err
 	}
 	_, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(next))}})

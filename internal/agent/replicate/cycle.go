@@ -63,6 +63,10 @@ type Cycle struct {
 	Complete bool
 	// Invalidate is called when a replica loses its last sync before the new one arrives. It may be nil.
 	Invalidate func(ctx context.Context) error
+	// Digests calls [Keeper.Digests] on the target. Without it, no volume is sent in segments.
+	Digests func(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error)
+	// Synced is the recorded time of the last sync, or zero.
+	Synced time.Time
 }
 
 // Prefix is how the names of a job's snapshots begin.
@@ -88,6 +92,7 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 	if err != nil {
 		return at, err
 	}
+	storage.Phase(ctx, model.PhaseSnapshot)
 	at = c.Now()
 	name := SnapshotAt(c.Job, at)
 	if err := c.Near.Snapshot(ctx, c.Guest, c.Volumes, name); err != nil {
@@ -98,12 +103,14 @@ func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
 		return at, err
 	}
 	for _, v := range replacingLast(c.Volumes, routes) {
-		if err := c.send(ctx, v, routes[v], name); err != nil {
+		if err := c.send(ctx, v, routes[v], name, there); err != nil {
 			return at, fmt.Errorf("%s: %w", v, err)
 		}
 	}
+	storage.Phase(ctx, model.PhaseApplyLog)
 	keep := Keep{Job: c.Job, Snapshot: name, Volumes: c.Volumes}
-	if err := errors.Join(c.Far.Tidy(ctx, c.Guest, keep), c.tidy(ctx, func(string) string { return name })); err != nil {
+	newest := func(_, snapshot string) bool { return snapshot == name }
+	if err := errors.Join(c.Far.Tidy(ctx, c.Guest, keep), c.tidy(ctx, newest)); err != nil {
 		c.Logf("NOTE: cannot delete old snapshots until the next sync: %v", err)
 	}
 	c.bookmark(ctx, name)
@@ -139,7 +146,10 @@ func (c Cycle) finish(ctx context.Context) (there map[string]storage.Lineage, er
 			continue
 		}
 		c.Logf("%s: resuming interrupted transfer", v)
-		err = c.Far.Take(ctx, c.Guest, v, t, func(w io.Writer) error { return r.SendRest(ctx, v, part, storage.Paced(ctx, w, c.Rate)) })
+		storage.Phase(ctx, model.PhaseReplicate)
+		err = c.Far.Take(ctx, c.Guest, v, t, func(w io.Writer) error {
+			return r.SendRest(ctx, v, part, c.metered(ctx, w, 0))
+		})
 		if errors.Is(err, storage.ErrNotFound) {
 			c.Logf("%s: the snapshot of the interrupted transfer no longer exists, restarting the transfer: %v", v, err)
 			continue
@@ -168,9 +178,10 @@ func (c Cycle) bookmark(ctx context.Context, snapshot string) {
 	}
 }
 
-// compare returns the volumes' lineages, and removes the job's snapshots except for the target's newest one.
+// compare returns the volumes' lineages, and removes the job's snapshots except for the target's newest
+// one and that of a partial transfer.
 func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (map[string]storage.Lineage, error) {
-	all, since := map[string]storage.Lineage{}, map[string]string{}
+	all, needed := map[string]storage.Lineage{}, map[string][]string{}
 	for _, v := range c.Volumes {
 		s, err := c.Near.Storage(v)
 		if err != nil {
@@ -183,9 +194,14 @@ func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (m
 		if l, ok := there[v]; ok && !l.Replica { // before anything is removed that the two may have in common
 			return nil, noCopy(v)
 		}
-		all[v], since[v] = here, common(here, there[v])
+		all[v], needed[v] = here, []string{common(here, there[v])}
+		if staging := there[v].Staging; staging != nil {
+			if i := indexOf(here.Marks, storage.Mark{ID: staging.Partial.Mark}); i >= 0 {
+				needed[v] = append(needed[v], here.Marks[i].Snapshot)
+			}
+		}
 	}
-	if err := c.tidy(ctx, func(v string) string { return since[v] }); err != nil {
+	if err := c.tidy(ctx, func(v, name string) bool { return slices.Contains(needed[v], name) }); err != nil {
 		c.Logf("NOTE: cannot delete the snapshot of an earlier sync until the next sync: %v", err)
 	}
 	return all, nil
@@ -280,7 +296,7 @@ func replacingLast(volumes []string, routes map[string]route) []string {
 	return append(changed, replaced...)
 }
 
-func (c Cycle) send(ctx context.Context, volume string, r route, until string) error {
+func (c Cycle) send(ctx context.Context, volume string, r route, until string, there map[string]storage.Lineage) error {
 	s, err := c.Near.Storage(volume)
 	if err != nil {
 		return err
@@ -289,6 +305,10 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string) e
 		c.Logf("%s: full sync", volume)
 	} else {
 		c.Logf("%s: incremental sync since %s", volume, r.since)
+	}
+	if segmenter, ok := s.(Segmenter); ok && there[volume].Staging != nil && c.Digests != nil {
+		storage.Phase(ctx, model.PhaseReplicate)
+		return segmenter.SendSegments(ctx, until, c.target(volume, r, there))
 	}
 	if len(r.via) > 0 {
 		c.Logf("%s: sending snapshots %s", volume, strings.Join(r.via, ", "))
@@ -301,8 +321,13 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string) e
 			}
 			discards = false
 		}
+		storage.Phase(ctx, model.PhaseReplicate)
+		var total int64
+		if e, ok := s.(storage.Estimator); ok && from == "" {
+			total = e.Estimate(ctx, volume, to)
+		}
 		err := c.Far.Take(ctx, c.Guest, volume, t, func(w io.Writer) error {
-			return s.SendSince(ctx, volume, from, to, storage.Paced(ctx, w, c.Rate))
+			return s.SendSince(ctx, volume, from, to, c.metered(ctx, w, total))
 		})
 		if err != nil {
 			return err
@@ -312,13 +337,25 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string) e
 	return nil
 }
 
-// tidy removes the job's snapshots here but the one of each volume that keep names.
-func (c Cycle) tidy(ctx context.Context, keep func(volume string) string) error {
+// metered limits the rate of a stream and reports its progress. total is an estimate, or 0.
+func (c Cycle) metered(ctx context.Context, w io.Writer, total int64) io.Writer {
+	return storage.Paced(ctx, storage.CountedWriter(storage.WithProgress(ctx, func(done, _ int64) {
+		if total > 0 {
+			total = max(total, done)
+		}
+		storage.Progress(ctx, done, total)
+	}), w), c.Rate)
+}
+
+// tidy removes the job's snapshots here, except those for which keep returns true.
+func (c Cycle) tidy(ctx context.Context, keep func(volume, snapshot string) bool) error {
 	var errs []error
 	for _, v := range c.Volumes {
 		s, err := c.Near.Storage(v)
 		if err == nil {
-			err = dropSnapshots(ctx, s, v, func(name string) bool { return name != keep(v) && strings.HasPrefix(name, Prefix(c.Job)) })
+			err = dropSnapshots(ctx, s, v, func(name string) bool {
+				return !keep(v, name) && strings.HasPrefix(name, Prefix(c.Job))
+			})
 		}
 		errs = append(errs, err)
 	}
@@ -327,7 +364,7 @@ func (c Cycle) tidy(ctx context.Context, keep func(volume string) string) error 
 
 // Forget removes all snapshots of the job here.
 func (c Cycle) Forget(ctx context.Context) error {
-	return c.tidy(ctx, func(string) string { return "" })
+	return c.tidy(ctx, func(_, _ string) bool { return false })
 }
 
 func dropSnapshots(ctx context.Context, s Storage, volume string, drop func(name string) bool) error {
@@ -339,6 +376,7 @@ func dropSnapshots(ctx context.Context, s Storage, volume string, drop func(name
 	for _, name := range all {
 		if drop(name) {
 			errs = append(errs, s.DeleteSnapshot(ctx, volume, name))
+			storage.Advanced(ctx)
 		}
 	}
 	return errors.Join(errs...)

@@ -5,6 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"maps"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -184,12 +186,47 @@ func (k Keeper) SetAside(ctx context.Context, f model.Failover, gone bool, logf 
 		}
 		logf("kept %s as %s: %s", v, disk.Volume, written(disk))
 		kept = append(kept, disk)
+		if _, seeded := s.(storage.Stager); seeded {
+			continue
+		}
 		if err := again(ctx, s, v, disk.Volume, f.Snapshot); err != nil {
 			logf("WARN: cannot create the replica of %s from local data, so the next sync will be a full sync: %v", v, err)
 		}
 	}
 	return kept, nil
 }
+
+// Seed copies set-aside disks that have no snapshot of the last sync, so that the reversed job can compare its disks
+// with them. Failures only make that sync send more.
+func (k Keeper) Seed(ctx context.Context, kept []model.KeptDisk, logf func(string, ...any)) {
+	for _, disk := range kept {
+		s, err := k.of(disk.Of)
+		if stager, ok := s.(storage.Stager); ok {
+			storage.Phase(ctx, model.PhaseCopy)
+			err = stager.Seed(ctx, disk.Of, disk.Volume)
+		}
+		if err != nil {
+			logf("WARN: cannot copy %s, so the next sync will send the whole disk: %v", disk.Volume, err)
+		}
+	}
+}
+
+// SetAsideVolumes lists the set-aside disks on the storages that are available. It goes by their names, which outlast
+// the record of the failover.
+func (k Keeper) SetAsideVolumes(ctx context.Context) (kept []storage.Volume) {
+	all, _ := k.Storages()
+	for _, name := range slices.Sorted(maps.Keys(all)) {
+		volumes, _ := all[name].List(ctx)
+		for _, v := range volumes {
+			if v.VMID != 0 && keptPattern.MatchString(storage.BaseName(v.ID)) {
+				kept = append(kept, v)
+			}
+		}
+	}
+	return kept
+}
+
+var keptPattern = regexp.MustCompile(`^[a-z]+-[0-9]+-lost-[0-9]+-`)
 
 func written(d model.KeptDisk) string {
 	if d.Bytes < 0 {
@@ -218,7 +255,8 @@ func setAside(ctx context.Context, s Storage, volume string, f model.Failover) (
 		}
 	}
 	var n counter
-	if err := s.SendSince(ctx, disk.Volume, f.Snapshot, lastSnapshot, &n); err != nil {
+	storage.Phase(ctx, model.PhaseSnapshot)
+	if err := s.SendSince(ctx, disk.Volume, f.Snapshot, lastSnapshot, storage.CountedWriter(ctx, &n)); err != nil {
 		n = -1 // the snapshot is gone, say
 	}
 	disk.Bytes = int64(n)
@@ -230,7 +268,14 @@ func again(ctx context.Context, s Storage, volume, kept, snapshot string) error 
 	if _, err := s.Lineage(ctx, volume); !errors.Is(err, storage.ErrNotFound) {
 		return err
 	}
-	return pipe(func(w io.Writer) error { return s.SendSince(ctx, kept, "", snapshot, w) }, func(r io.Reader) error { return s.ReceiveInto(ctx, volume, r) })
+	if b, ok := s.(storage.Brancher); ok {
+		if err := b.Branch(ctx, volume, kept, snapshot); !errors.Is(err, errors.ErrUnsupported) {
+			return err
+		}
+	}
+	storage.Phase(ctx, model.PhaseCopy)
+	send := func(w io.Writer) error { return s.SendSince(ctx, kept, "", snapshot, storage.CountedWriter(ctx, w)) }
+	return pipe(send, func(r io.Reader) error { return s.ReceiveInto(ctx, volume, r) })
 }
 
 // pipe has to read what from writes.

@@ -128,6 +128,15 @@ func TestWhatALostNodeHadIsSetAsideAndReplicationTurnsRound(t *testing.T) {
 	}
 }
 
+func TestSetAsideDisksAreFoundByTheirNames(t *testing.T) {
+	n := newNodes()
+	const kept = "tank:100/vm-100-lost-1797614302-disk-0.qcow2"
+	n.far.volumes = map[string]storage.Lineage{kept: {}, "tank:vm-100-disk-0": {}, "tank:vm-100-lost-and-found": {}}
+	if got := n.keeper().SetAsideVolumes(t.Context()); len(got) != 1 || got[0].ID != kept {
+		t.Errorf("got %v, want %s", got, kept)
+	}
+}
+
 // The id of a clone that shares a template's data begins with that of the template's disk.
 func TestACloneIsSetAsideUnderANameOfItsOwn(t *testing.T) {
 	for disk, want := range map[string]string{

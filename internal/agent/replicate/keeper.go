@@ -73,6 +73,15 @@ func (k Keeper) Begun(ctx context.Context, volumes []string) (map[string]storage
 		if err != nil {
 			return nil, err
 		}
+		l, there := out[v]
+		if stager, ok := s.(storage.Stager); ok && (l.Replica || !there) {
+			staging, err := stager.Staging(ctx, v)
+			if err != nil {
+				return nil, err
+			}
+			l.Replica, l.Staging = true, &staging
+			out[v] = l
+		}
 		r, ok := s.(storage.Resumer)
 		if !ok {
 			continue
@@ -81,13 +90,25 @@ func (k Keeper) Begun(ctx context.Context, volumes []string) (map[string]storage
 		if err != nil {
 			return nil, err
 		}
-		l, there := out[v]
 		if part := partOf(parts, v); part != "" && (l.Replica || !there) {
 			l.Replica, l.Part = true, part
 			out[v] = l
 		}
 	}
 	return out, nil
+}
+
+// Digests is that of storage.Stager.
+func (k Keeper) Digests(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error) {
+	s, err := k.of(volume)
+	if err != nil {
+		return nil, err
+	}
+	stager, ok := s.(storage.Stager)
+	if !ok {
+		return nil, model.Errorf(model.ErrInvalid, "the storage of %s cannot compare replicas", volume)
+	}
+	return stager.Digests(ctx, volume, base, ranges)
 }
 
 // partOf is what has come of a volume, under whichever of its names.
@@ -160,10 +181,14 @@ func (k Keeper) Tidy(ctx context.Context, id model.VMID, keep Keep) error {
 		for _, v := range volumes {
 			if v.VMID == id {
 				errs = append(errs, tidyVolume(ctx, s, v.ID, keep))
+				storage.Advanced(ctx)
 			}
 		}
 		if r, ok := s.(storage.Resumer); ok {
 			errs = append(errs, tidyParts(ctx, r, id, keep))
+		}
+		if stager, ok := s.(storage.Stager); ok {
+			errs = append(errs, stager.DropPartials(ctx, id, keep.has))
 		}
 	}
 	return errors.Join(errs...)

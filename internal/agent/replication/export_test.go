@@ -18,6 +18,20 @@ type ReplicaRequest = replicaRequest
 
 type ReplicaTarget = replicaTarget
 
+func (t *replicaTarget) Call(ctx context.Context, request func(context.Context) error) error {
+	return t.call(ctx, request)
+}
+
+func (r *Scheduler) Claim(job pveconf.Replication) (func(), error) { return r.claim(job) }
+
+func (r *Scheduler) Follow(ctx context.Context, job pveconf.Replication) (func(), error) {
+	return r.follow(ctx, job)
+}
+
+func (r *Scheduler) Observed(ctx context.Context, id model.VMID) context.Context {
+	return r.observed(ctx, id)
+}
+
 func (r *Replicas) Held() *map[model.VMID]holder { return &r.held }
 
 func (r *Replicas) Hold(ctx context.Context, id model.VMID, seize bool, end func()) (func(), error) {

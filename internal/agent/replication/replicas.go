@@ -24,12 +24,20 @@ const (
 	replicaLineages = "replica/lineages"
 	replicaTidy     = "replica/tidy"
 	replicaTake     = "replica/take"
+	replicaDigests  = "replica/digests"
 )
 
 type replicaRequest struct {
 	VMID    model.VMID     `json:"vmid"`
 	Volumes []string       `json:"volumes,omitempty"`
 	Keep    replicate.Keep `json:"keep"`
+}
+
+type digestsRequest struct {
+	VMID   model.VMID      `json:"vmid"`
+	Volume string          `json:"volume"`
+	Base   string          `json:"base,omitempty"`
+	Ranges []storage.Range `json:"ranges"`
 }
 
 // ReplicasDeps are the dependencies of [Replicas].
@@ -130,7 +138,17 @@ func (r *Replicas) tidy(ctx context.Context, peer string, q replicaRequest) (str
 		return struct{}{}, err
 	}
 	defer free()
-	return struct{}{}, r.Keeper.Tidy(r.Ctx, q.VMID, q.Keep)
+	working, cancel := storage.WhileAdvancing(r.Ctx, storage.StallTimeout)
+	defer cancel()
+	return struct{}{}, r.Keeper.Tidy(working, q.VMID, q.Keep)
+}
+
+// digests only reads, so it runs while a segment arrives.
+func (r *Replicas) digests(ctx context.Context, peer string, q digestsRequest) ([]byte, error) {
+	if err := r.MayChange(peer, q.VMID); err != nil {
+		return nil, err
+	}
+	return r.Keeper.Digests(ctx, q.Volume, q.Base, q.Ranges)
 }
 
 // take answers replicaTarget.Take.
@@ -166,27 +184,50 @@ type replicaTarget struct {
 	Peers *peer.Client
 	Node  string
 	Bytes int64 // that were sent
+	// Await is set if the caller needs the replica with its log applied, however long that takes.
+	Await bool
 }
 
 // ReplicaTimeout is how long a target is waited for that does something at once, and how long one may take nothing of what is sent to it.
 const ReplicaTimeout = 2 * time.Minute
 
 // Lineages implements replicate.Far.
-func (t *replicaTarget) Lineages(ctx context.Context, id model.VMID, volumes []string) (map[string]storage.Lineage, error) {
-	ctx, cancel := context.WithTimeout(ctx, ReplicaTimeout)
-	defer cancel()
-	return peer.Call[map[string]storage.Lineage](ctx, t.Peers, t.Node, replicaLineages, replicaRequest{VMID: id, Volumes: volumes})
+func (t *replicaTarget) Lineages(
+	ctx context.Context, id model.VMID, volumes []string,
+) (all map[string]storage.Lineage, err error) {
+	err = t.call(ctx, func(ctx context.Context) error {
+		q := replicaRequest{VMID: id, Volumes: volumes}
+		all, err = peer.Call[map[string]storage.Lineage](ctx, t.Peers, t.Node, replicaLineages, q)
+		return err
+	})
+	return all, err
 }
 
 // Tidy implements replicate.Far.
 func (t *replicaTarget) Tidy(ctx context.Context, id model.VMID, keep replicate.Keep) error {
-	ctx, cancel := context.WithTimeout(ctx, ReplicaTimeout)
-	defer cancel()
-	_, err := peer.Call[struct{}](ctx, t.Peers, t.Node, replicaTidy, replicaRequest{VMID: id, Keep: keep})
-	if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
-		return model.Errorf(model.ErrBusy, "node %s did not finish within %s and continues in the background", t.Node, ReplicaTimeout)
+	return t.call(ctx, func(ctx context.Context) error {
+		_, err := peer.Call[struct{}](ctx, t.Peers, t.Node, replicaTidy, replicaRequest{VMID: id, Keep: keep})
+		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
+			return model.Errorf(model.ErrBusy, "node %s did not finish within %s and continues in the background",
+				t.Node, ReplicaTimeout)
+		}
+		return err
+	})
+}
+
+// call makes a request. With Await, it repeats one that timed out while the target applied a log. The target ends
+// that if it makes no progress.
+func (t *replicaTarget) call(ctx context.Context, request func(context.Context) error) error {
+	for {
+		began := time.Now()
+		one, cancel := context.WithTimeout(ctx, ReplicaTimeout)
+		err := request(one)
+		cancel()
+		if !t.Await || !errors.Is(err, model.ErrBusy) || time.Since(began) < ReplicaTimeout/2 || ctx.Err() != nil {
+			return err
+		}
+		storage.Advanced(ctx)
 	}
-	return err
 }
 
 // Take implements replicate.Far.
@@ -197,10 +238,28 @@ func (t *replicaTarget) Take(
 	if x.Whole {
 		q.Set("whole", "1")
 	}
+	answered, stop := context.WithCancel(ctx)
+	var waiting sync.WaitGroup
+	defer waiting.Wait()
+	defer stop()
 	_, err := peer.Stream[struct{}](ctx, t.Peers, t.Node, replicaTake, q, "the replication stream", ReplicaTimeout, func(w io.Writer) error {
-		return send(&countingWriter{ctx, w, &t.Bytes})
+		err := send(&countingWriter{ctx, w, &t.Bytes})
+		waiting.Go(func() { // the target writes out its cache without a sign of progress; Stream limits that
+			for answered.Err() == nil {
+				storage.Advanced(ctx)
+				state.Sleep(answered, Interval)
+			}
+		})
+		return err
 	})
 	return err
+}
+
+// digests returns the function for replicate.Cycle.Digests.
+func (t *replicaTarget) digests(id model.VMID) func(context.Context, string, string, []storage.Range) ([]byte, error) {
+	return func(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error) {
+		return peer.Call[[]byte](ctx, t.Peers, t.Node, replicaDigests, digestsRequest{id, volume, base, ranges})
+	}
 }
 
 type countingWriter struct {
@@ -212,7 +271,7 @@ type countingWriter struct {
 func (w *countingWriter) Write(b []byte) (int, error) {
 	n, err := w.to.Write(b)
 	*w.wrote += int64(n)
-	storage.Progress(w.ctx, *w.wrote, 0)
+	storage.Advanced(w.ctx)
 	return n, err
 }
 
@@ -220,5 +279,6 @@ func (w *countingWriter) Write(b []byte) (int, error) {
 func (r *Replicas) Register(p *peer.Client) {
 	peer.Handle(p, "peer/"+replicaLineages, r.lineages)
 	peer.Handle(p, "peer/"+replicaTidy, r.tidy)
+	peer.Handle(p, "peer/"+replicaDigests, r.digests)
 	p.HandleStream(replicaTake, r.take)
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"net/http"
 	"net/http/httptest"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -84,17 +85,17 @@ func TestACycleTellsHowMuchItHasSent(t *testing.T) {
 	p, told := agenttest.NewNode(t).Receiver(func(w http.ResponseWriter, r *http.Request) {
 		_, _ = io.Copy(io.Discard, r.Body)
 		_, _ = io.WriteString(w, "{}")
-	}), int64(0)
+	}), new(atomic.Int64)
 	to := &replication.ReplicaTarget{Peers: p, Node: "n2"}
-	ctx := storage.WithProgress(t.Context(), func(done, _ int64) { told = done })
+	ctx := storage.WithAdvances(t.Context(), func() { told.Add(1) })
 	for range 2 {
 		testutil.Must(t, to.Take(ctx, 100, "tank:vm-100-disk-0", replicate.Transfer{Whole: true}, func(w io.Writer) error {
 			_, err := io.WriteString(w, "12345")
 			return err
 		}))
 	}
-	if told != 10 || to.Bytes != 10 {
-		t.Errorf("of 10 bytes %d were told, and %d counted", told, to.Bytes)
+	if told.Load() < 2 || to.Bytes != 10 {
+		t.Errorf("two streams reported progress %d times, and %d of 10 bytes were counted", told.Load(), to.Bytes)
 	}
 }
 

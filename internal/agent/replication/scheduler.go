@@ -28,8 +28,6 @@ import (
 const (
 	// Interval is how often is looked for jobs that are due.
 	Interval = time.Second
-	// replicationPatience is how long a cycle may send nothing: zeroes are read and not sent, and the target has lastPatience in the end.
-	replicationPatience = 2 * time.Hour
 	// replicationsAtOnce bounds the cycles of a node: more would only share its disks and its network.
 	replicationsAtOnce = 3
 )
@@ -61,11 +59,15 @@ type Scheduler struct {
 	mu      sync.Mutex
 	running map[model.VMID]string // the job that works on a guest; guarded by mu
 	logs    map[string][]string   // what each job's last cycle said; guarded by mu
+	// steps has the progress of the running syncs that are not tasks; guarded by mu.
+	steps map[model.VMID]step
 }
 
 // NewScheduler returns a new [Scheduler]. It starts nothing.
 func NewScheduler(d SchedulerDeps) *Scheduler {
-	return &Scheduler{SchedulerDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{}}
+	return &Scheduler{
+		SchedulerDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{}, steps: map[model.VMID]step{},
+	}
 }
 
 // Jobs returns the jobs of replication.cfg from the store cache.
@@ -121,7 +123,7 @@ func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
 	}
 	r.wg.Go(func() {
 		defer free()
-		_, _ = r.Sync(ctx, job, false, r.logf(job.ID)) // it is noted
+		_, _ = r.Sync(r.observed(ctx, job.Guest), job, false, r.logf(job.ID)) // it is noted
 	})
 }
 
@@ -178,6 +180,7 @@ func (r *Scheduler) claim(job pveconf.Replication) (free func(), err error) {
 		r.mu.Lock()
 		defer r.mu.Unlock()
 		delete(r.running, job.Guest)
+		delete(r.steps, job.Guest)
 	}, nil
 }
 
@@ -195,8 +198,7 @@ func (r *Scheduler) logf(id string) func(string, ...any) {
 // Sync does what is due of a job, notes how it went, and returns the moment that the target has. The caller has claimed the guest; locked says that it holds the guest's lock as well,
 // for a migration: the target then gets all of the guest's snapshots.
 func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any)) (at time.Time, err error) {
-	untold := storage.WithProgress(ctx, func(int64, int64) {}) // a task would show a part of nobody knows how much
-	working, cancel := storage.WhileAdvancing(untold, replicationPatience)
+	working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	if job.Remove != "" {
 		err := r.remove(working, job, logf)
@@ -205,7 +207,7 @@ func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bo
 		}
 		return at, err
 	}
-	began, to := time.Now(), &replicaTarget{Peers: r.Peers, Node: job.Target}
+	began, to := time.Now(), &replicaTarget{Peers: r.Peers, Node: job.Target, Await: locked}
 	volumes, keys, err := r.volumes(job)
 	if err == nil {
 		var busy bool
@@ -229,7 +231,10 @@ func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bo
 }
 
 // copyOnce brings a target up to date. busy says that nothing has failed but that the guest was not free, or went off: it is done as soon as that is over.
-func (r *Scheduler) copyOnce(ctx context.Context, job pveconf.Replication, locked bool, volumes []string, to replicate.Far, logf func(string, ...any)) (at time.Time, busy bool, err error) {
+func (r *Scheduler) copyOnce(
+	ctx context.Context, job pveconf.Replication, locked bool, volumes []string, to *replicaTarget,
+	logf func(string, ...any),
+) (at time.Time, busy bool, err error) {
 	reading, end := context.WithCancelCause(ctx)
 	defer end(nil)
 	done, err := r.Arbiters.Of(job.Guest).BeginSync(end)
@@ -241,6 +246,7 @@ func (r *Scheduler) copyOnce(ctx context.Context, job pveconf.Replication, locke
 	cycle := replicate.Cycle{
 		Job: job.ID, Guest: job.Guest, Volumes: volumes, Near: source, Far: to, Rate: int64(job.Rate * 1e6),
 		Now: time.Now, Logf: logf, Complete: locked,
+		Digests: to.digests(job.Guest), Synced: time.Unix(r.State(job.ID).Sync, 0),
 		Invalidate: func(ctx context.Context) error { return r.Invalidate(ctx, job) },
 	}
 	if r.takesSnapshots(job.Target) {

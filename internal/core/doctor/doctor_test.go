@@ -345,6 +345,13 @@ func guestSigns() []sign {
 			VhostRegions, first(func(n *Node) { n.QEMU.Vhost = &Vhost{64, 509} }), "n1", "max_mem_regions is 64",
 			first(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
 		},
+		{
+			DiskSetAside,
+			first(func(n *Node) { n.SetAside = []Volume{{"tank:vm-100-lost-7-disk-0", 8 << 30, 4 << 20}} }), "n1",
+			"tank:vm-100-lost-7-disk-0 (8.0 GiB, uses 4.0 MiB); " +
+				"'sauh storage free tank:vm-100-lost-7-disk-0 --node n1' deletes it",
+			first(func(n *Node) { n.SetAside = nil }),
+		},
 		{KSMMissing, first(func(n *Node) { n.KSM.There = false }), "n1", "", first(func(n *Node) { n.KSM = nil })},
 		{
 			ContainersFail, first(func(n *Node) { n.Containers = &Containers{Total: 1, Missing: "no LXC"} }), "n1", "no LXC",

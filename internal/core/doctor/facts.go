@@ -114,8 +114,17 @@ type Node struct {
 	Containers *Containers `json:"containers,omitempty"`
 	// Defects are the QEMU defects that concern its running guests.
 	Defects []Defect `json:"qemu_defects,omitempty"`
+	// SetAside are the disks that the node has kept after failovers.
+	SetAside []Volume `json:"set_aside,omitempty"`
 	// Settings are complaints about agent.json, the cluster's files and those of the node's guests.
 	Settings []Complaint `json:"settings,omitempty"`
+}
+
+// Volume is one on a node's storage.
+type Volume struct {
+	ID   string `json:"volid"`
+	Size int64  `json:"size"` // bytes, as a guest sees it
+	Used int64  `json:"used"` // bytes on the storage
 }
 
 // Containers says whether a node can run containers.

@@ -49,6 +49,7 @@ func Judge(f Facts) []Finding {
 		out.network(n)
 		out.disks(n)
 		out.guests(n)
+		out.setAside(n)
 		out.certificates(n, f.Now)
 	}
 	return out.sorted()

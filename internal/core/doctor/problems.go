@@ -96,6 +96,7 @@ const (
 	NoRoom            Code = "no-room"
 	CopiesLate        Code = "copies-late"
 	CopiesNeedless    Code = "copies-needless"
+	DiskSetAside      Code = "disk-set-aside"
 	CertificateBad    Code = "certificate-bad"
 	CertificateAging  Code = "certificate-aging"
 	OwnCertBad        Code = "own-certificate-bad"
@@ -548,6 +549,11 @@ func Problems() []Problem {
 			"A replication job has nothing left to replicate: " +
 				"the guest's disks are on shared storage or excluded from replication.",
 			"Remove it with 'sauh replication remove JOB'.",
+		},
+		{
+			DiskSetAside, Note,
+			"A disk that was set aside after a failover still uses space. It has the writes that were not replicated.",
+			"Recover any data that you need, then delete it with 'sauh storage free VOLUME --node NODE'.",
 		},
 		{
 			KSMMissing, Note,

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 	"time"
+
+	"sauh.dev/sauh/internal/core/units"
 )
 
 // cluster judges what the cluster's records say; looked are the nodes that looked at themselves.
@@ -122,6 +124,13 @@ func (f *findings) copies(all []Copy, now time.Time) {
 			last = "last synced at " + moment(c.Synced)
 		}
 		f.add(c.From, CopiesLate, "job %s to %s: %s; %s", c.Job, c.To, why, last)
+	}
+}
+
+func (f *findings) setAside(n Node) {
+	for _, v := range n.SetAside {
+		f.add(n.Name, DiskSetAside, "%s (%s, uses %s); 'sauh storage free %[1]s --node %[4]s' deletes it",
+			v.ID, units.FormatBytes(v.Size), units.FormatBytes(v.Used), n.Name)
 	}
 }
 

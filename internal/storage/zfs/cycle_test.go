@@ -1,10 +1,12 @@
 package zfs
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strings"
 	"testing"
 	"time"
@@ -245,6 +247,41 @@ func TestADiskThatWentBackIsCopiedAsItIsNow(t *testing.T) {
 	j.holds(1)
 	j.write(5)
 	j.copied(false, 5)
+}
+
+// failing is a job whose link fails after 3 MiB of each stream.
+type failing struct{ *job }
+
+func (f failing) Take(
+	ctx context.Context, id model.VMID, v string, x copies.Transfer, send func(io.Writer) error,
+) error {
+	var wire bytes.Buffer
+	if err := send(&wire); err != nil {
+		return err
+	}
+	return f.job.Take(ctx, id, v, x, func(w io.Writer) error {
+		_, err := io.Copy(w, io.LimitReader(&wire, 3*units.MiB))
+		return err
+	})
+}
+
+func TestAResumedFirstSyncEndsWithTheWritesBetweenItsAttempts(t *testing.T) {
+	j := &job{t: t, id: "100-0"}
+	j.near, j.far = openZFSNodes(t)
+	if os.Getenv(machine) != "" { // a pattern would be compressed to nothing
+		must(t, command("zfs", "set", "compression=off", j.near.cfg.Pool))
+	}
+	newDisk(t, j.near)
+	for attempt := range 2 {
+		c := j.cycle()
+		c.Far = failing{j}
+		if _, err := c.Run(t.Context()); err == nil || strings.Contains(j.log, "resuming") != (attempt > 0) {
+			t.Fatalf("attempt %d: %v\n%s", attempt, err, j.log)
+		}
+		j.write(2 + attempt)
+	}
+	j.copied(false, 3)
+	must(t, qemuIO(t, j.far, replicated, "read -P 1 1M 7M"))
 }
 
 // cut lets nothing arrive.

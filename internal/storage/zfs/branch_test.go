@@ -1,0 +1,82 @@
+package zfs
+
+import (
+	"errors"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// failOver promotes the job's replica, sets the old disk aside and reverses the job. It returns the set-aside volume.
+func (j *job) failOver(at int64) string {
+	j.t.Helper()
+	f := model.Failover{At: at, Job: j.id, Volumes: []string{replicated}}
+	f.Snapshot = testutil.Value(j.keeper().Adopt(j.t.Context(), j.id, f.Volumes))(j.t)
+	j.near, j.far = j.far, j.near
+	kept := testutil.Value(j.keeper().SetAside(j.t.Context(), f, false, j.t.Logf))(j.t)
+	if len(kept) != 1 || kept[0].Bytes < units.MiB {
+		j.t.Fatalf("set aside %+v, want one disk with at least 1 MiB of changes", kept)
+	}
+	return kept[0].Volume
+}
+
+func TestASetAsideDiskSharesItsBlocksWithTheReplica(t *testing.T) {
+	j, ctx := newJob(t), t.Context()
+	must(t, qemuIO(t, j.near, replicated, "write -P 1 0 8M"), j.near.Snapshot(ctx, replicated, "unreplicated"))
+	j.copied(true, 1)
+	j.write(2)
+	kept := j.failOver(7)
+	if c := testutil.Value(j.far.Capacity(ctx))(t); c.Used > 12*units.MiB {
+		t.Errorf("8 MiB with 1 MiB of changes take %d bytes", c.Used)
+	}
+	j.holds(1)
+	j.snapshots = func() []string { return nil }
+	j.write(3)
+	j.copied(false, 3)
+	if j.sent > 2*units.MiB || strings.Contains(j.log, "NOTE") {
+		t.Errorf("the reverse sync sent %d bytes for 1 MiB\n%s", j.sent, j.log)
+	}
+
+	// Without the replica, the set-aside disk still has its data and its snapshots.
+	must(t, j.far.Delete(ctx, replicated))
+	must(t, qemuIO(t, j.far, kept, "read -P 2 0 1M"), qemuIO(t, j.far, kept, "read -P 1 1M 7M"))
+	have := testutil.Value(j.far.Snapshots(ctx, kept))(t)
+	if !strings.Contains(strings.Join(have, " "), "unreplicated") {
+		t.Errorf("the set-aside disk has the snapshots %q", have)
+	}
+	must(t, j.far.Delete(ctx, kept))
+}
+
+func TestSetAsideDisksCanBeDeletedInAnyOrder(t *testing.T) {
+	testutil.Slow(t, "runs many replication cycles on real pools")
+	j, ctx := newJob(t), t.Context()
+	j.snapshots = func() []string { return []string{"old"} }
+	must(t, j.near.Snapshot(ctx, replicated, "old"))
+	var kept []string
+	for i := range 3 { // the first and the last are on the same node
+		j.write(2*i + 1)
+		j.copied(i == 0, 2*i+1)
+		j.write(2*i + 2)
+		kept = append(kept, j.failOver(int64(i)))
+	}
+	j.write(7)
+	j.copied(false, 7)
+
+	err := j.far.Demote(ctx, replicated, "old")
+	if !errors.Is(err, storage.ErrInUse) || !strings.Contains(err.Error(), "sauh storage free store:vm-100-lost-") {
+		t.Errorf("a rollback past a failover: %v", err)
+	}
+	must(t, j.near.Delete(ctx, kept[1]))
+	if have := j.marks(j.near); have != "old 100-0 " {
+		t.Errorf("without its set-aside disk, the volume has the snapshots %q", have)
+	}
+	must(t, j.far.Delete(ctx, replicated), j.far.Delete(ctx, kept[0]), qemuIO(t, j.far, kept[2], "read -P 6 0 1M"))
+	must(t, j.far.Delete(ctx, kept[2]))
+	if left := testutil.Value(j.far.look(ctx))(t); len(left) != 1 {
+		t.Errorf("left over: %+v", left)
+	}
+}
