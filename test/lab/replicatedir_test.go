@@ -7,6 +7,7 @@ import (
 	"strings"
 	"syscall"
 	"testing"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/api"
@@ -65,20 +66,25 @@ func TestAFirstSyncResumesAfterEachKindOfInterruption(t *testing.T) {
 	}
 	l := g.Ledger()
 	size := mib("n1", "vm-*")
-	r.Must("n3", "replication add 149 --to n2 --rate 4 --schedule "+notSoon())
+	r.Must("n3", "replication add 149 --to n2 --rate 2 --schedule "+notSoon())
 	arrived := int64(0)
 	for _, interrupt := range []func(){
 		func() { r.Must("n1", "vm set 149 --name interrupted") },
 		func() { r.Signal("n2", agentUnit, syscall.SIGKILL) },
 		func() { r.Signal("n1", agentUnit, syscall.SIGKILL) },
+		func() {
+			r.Cut("n2")
+			r.Throughout(30*time.Second, "the link is down", nil)
+			r.Plug("n2")
+		},
 		func() { r.Must("n3", "replication set 149-0 --rate 1000") }, // for the next attempt
 	} {
 		r.Eventually("more of the disk has arrived", patience, func() error {
 			now := mib("n2", "partial.*")
-			if now < arrived {
+			if now > 0 && now < arrived { // du misses the file while a checkpoint renames it
 				t.Fatalf("of %d MiB on the target, %d are left", arrived, now)
 			}
-			if now < arrived+size/6 {
+			if now < arrived+size/8 {
 				return fmt.Errorf("%d of %d MiB", now, size)
 			}
 			arrived = now
