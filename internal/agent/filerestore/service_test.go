@@ -31,7 +31,9 @@ type worker struct {
 	user uint32
 }
 
-func (w *workers) browse(_ context.Context, _ backup.Location, name string, o backup.BrowseOptions) (backup.Browser, error) {
+func (w *workers) browse(
+	_ context.Context, _ backup.Location, name string, o backup.BrowseOptions,
+) (backup.Browser, error) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	if w.opened++; name == "missing" {

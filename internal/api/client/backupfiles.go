@@ -55,7 +55,7 @@ func (c *Client) DownloadFromBackup(ctx context.Context, b Backup, file string, 
 	if err != nil {
 		return Download{}, err
 	}
-	resp, err := c.http.Do(req) //nolint:bodyclose // the caller does
+	resp, err := c.http.Do(req)
 	if err != nil {
 		return Download{}, c.broken(ctx, err)
 	}

@@ -209,14 +209,14 @@ func (s *source) consume(ctx context.Context, read func(io.Reader) error, argv .
 	ran := make(chan error, 1)
 	go func() {
 		err := s.appliance.run(ctx, w, argv...)
-		w.CloseWithError(err)
+		_ = w.CloseWithError(err) // it never fails
 		ran <- err
 	}()
 	err := read(r)
 	if err == nil {
 		_, err = io.Copy(io.Discard, r) // tar pads its output
 	}
-	r.CloseWithError(err)
+	_ = r.CloseWithError(err)
 	return cmp.Or(<-ran, err)
 }
 

@@ -103,7 +103,8 @@ func restoreOneFile(t testing.TB, sizeMiB int64) float64 {
 	for _, pack := range testutil.Value(filepath.Glob(at.Path + "/p/*/*"))(t) {
 		testutil.Must(t, os.Remove(pack))
 	}
-	testutil.WantErrorWith(t, b.Download(t.Context(), "/scsi0/0", backup.Plain, io.Discard), backup.ErrCorrupt, "is missing")
+	err := b.Download(t.Context(), "/scsi0/0", backup.Plain, io.Discard)
+	testutil.WantErrorWith(t, err, backup.ErrCorrupt, "is missing")
 	return percent
 }
 

@@ -40,7 +40,8 @@ place 17
 
 truncate -s 16M part && mkntfs -q -F -Q part && ntfscp part tree/data data && place 33
 
-truncate -s 16M part && echo secret | cryptsetup luksFormat -q --type luks1 --pbkdf-force-iterations 1000 part && place 49
+truncate -s 16M part
+echo secret | cryptsetup luksFormat -q --type luks1 --pbkdf-force-iterations 1000 part && place 49
 printf '\353\122\220-FVE-FS-' >part && place 65
 head -c 1M tree/data >part && place 67
 mke2fs -q -t ext4 -b 1024 -O ^has_journal part 2M && debugfs -w -R 'clri <2>' part && place 69
@@ -76,7 +77,9 @@ func backUpFileSystems(t *testing.T, data []byte) (backup.Location, string) {
 	for _, sub := range []string{"dev", "srv", "many"} {
 		testutil.Must(t, os.MkdirAll(filepath.Join(tree, sub), 0o755))
 	}
-	files := map[string]string{"data": string(data), "dev/sda": "no device", "srv/" + hostileName: "hostile", "srv/a b": "a"}
+	files := map[string]string{
+		"data": string(data), "dev/sda": "no device", "srv/" + hostileName: "hostile", "srv/a b": "a",
+	}
 	for i := range 100 { // their names need several commands
 		files[fmt.Sprintf("many/%0200d", i)] = strings.Repeat("x", i)
 	}

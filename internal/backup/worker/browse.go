@@ -140,8 +140,8 @@ func (b *remoteBrowser) call(ctx context.Context, c fileCall, w io.Writer) ([]ba
 	if err != nil {
 		return nil, err
 	}
-	defer conn.Close()
-	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	defer func() { _ = conn.Close() }()
+	defer context.AfterFunc(ctx, func() { _ = conn.Close() })()
 	_, _, err = b.control.WriteMsgUnix([]byte{0}, unix.UnixRights(int(theirs.Fd())), nil)
 	theirs.Close()
 	if err == nil {

@@ -60,7 +60,7 @@ func (r *request) browse(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	defer context.AfterFunc(ctx, func() { control.Close() })()
+	defer context.AfterFunc(ctx, func() { _ = control.Close() })()
 	b, err := Local{}.Browse(ctx, r.At, r.Name, r.Browse)
 	if err != nil {
 		return err
