@@ -2,6 +2,7 @@ package restore
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"os"
 	"slices"
@@ -64,6 +65,32 @@ func (s *Service) setKey(ctx context.Context, rec *record, value []byte) error {
 	return state.EditKeys(ctx, s.Store, what, []string{rec.key()}, func([][]byte) ([][]byte, error) {
 		return [][]byte{value}, nil
 	})
+}
+
+// Disown removes a volume from the keys, because a user deletes it or has created another one under its name.
+func (s *Service) Disown(ctx context.Context, id string) error {
+	all, _ := mirror.List[incomplete](s.Files.Mirror.Snapshot(), IncompletePrefix) // an unreadable one deletes nothing
+	for token, r := range all {
+		if _, listed := r.Value.Volumes[id]; !listed {
+			continue
+		}
+		what, keys := "remove "+id+" from an incomplete restore", []string{IncompletePrefix + token}
+		if err := state.EditKeys(ctx, s.Store, what, keys, func(old [][]byte) ([][]byte, error) {
+			var now incomplete
+			if old[0] != nil {
+				if err := json.Unmarshal(old[0], &now); err != nil {
+					return nil, err
+				}
+			}
+			if delete(now.Volumes, id); len(now.Volumes) == 0 {
+				return [][]byte{nil}, nil
+			}
+			return [][]byte{state.MustJSON(now)}, nil
+		}); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // abandoned returns the keys of restores whose node has been removed from the cluster, and whose guest is on this node

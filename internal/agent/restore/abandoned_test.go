@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -87,4 +88,29 @@ func TestTheIncompleteVolumesOfARemovedNodeAreDeleted(t *testing.T) {
 	if diff := cmp.Diff([]string{attached, reused, member, written, elsewhere}, n.Volumes("all")); diff != "" {
 		t.Error(diff)
 	}
+}
+
+func TestAVolumeThatAUserReplacesIsNoLongerIncomplete(t *testing.T) {
+	n := newVMNode(t)
+	n.Storage("all", "\tshared 1\n")
+	const first, second = "all:101/vm-101-disk-0.raw", "all:101/vm-101-disk-1.raw"
+	allocate := func() {
+		_, err := n.Member.Storages.AllocateVolume(t.Context(), "all",
+			storage.Allocation{VMID: 101, Format: storage.Raw, Size: 1 << 20})
+		testutil.Must(t, err)
+	}
+	allocate()
+	n.Put(model.NodePrefix+"n2", `{"name":"n2","joined":5}`)
+	n.Put(restore.IncompletePrefix+rand.Text(),
+		fmt.Sprintf(`{"node":"n2","joined":5,"vmid":101,"volumes":{%q:1048576,%q:1048576}}`, first, second))
+
+	allocate()
+	if got := fmt.Sprint(n.incomplete()); !strings.Contains(got, first) || strings.Contains(got, second) {
+		t.Errorf("after the allocation of %s: %s", second, got)
+	}
+	_, err := n.Member.Storages.DeleteVolume(t.Context(), first)
+	testutil.Must(t, err)
+	testutil.Eventually(t, "the key and the volume are gone", func() bool {
+		return len(n.incomplete()) == 0 && len(n.Volumes("all")) == 1
+	})
 }

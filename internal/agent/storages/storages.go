@@ -63,6 +63,8 @@ type Deps struct {
 // Service are the cluster's storages as this node uses them; it implements api.Storages.
 type Service struct {
 	Deps
+	// Disown keeps the cleanup of an interrupted restore from deleting a volume under this ID.
+	Disown func(ctx context.Context, volid string) error
 
 	local      storageLocal
 	capacities capacities
@@ -74,7 +76,8 @@ type Service struct {
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
 	witness := func() bool { return d.Mirror != nil && state.Roster{Mirror: d.Mirror}.IsWitness(d.Node) }
-	return &Service{Deps: d, local: storageLocal{
+	disown := func(context.Context, string) error { return nil }
+	return &Service{Deps: d, Disown: disown, local: storageLocal{
 		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, mirror: d.Mirror,
 	}}
 }
@@ -619,7 +622,11 @@ func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.All
 	}
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
-	return d.Allocate(ctx, a)
+	v, err := d.Allocate(ctx, a)
+	if err != nil {
+		return v, err
+	}
+	return v, s.Disown(ctx, v.ID)
 }
 
 // UserOf says which guest's file needs a volume that this node sees, now, from its next start on or in a snapshot: "virtio0 of guest 101 on n2"; "" for
@@ -717,6 +724,9 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
 		t.Logf("deleting volume %s", volid)
 		storage.Phase(ctx, model.PhaseDelete)
+		if err := s.Disown(ctx, volid); err != nil {
+			return err
+		}
 		if err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) }); err != nil {
 			return err
 		}
