@@ -9,8 +9,9 @@ import (
 )
 
 const (
-	// A guest that writes less than minWriteOut bytes in writeOutTimeout is not writing out its dirty pages.
-	minWriteOut     = 1 << 20
+	// A guest that writes less than minWriteOut bytes in writeOutTimeout is not writing out its dirty pages. It is
+	// more than the logs of an idle guest, and less than the random writes of one hard disk.
+	minWriteOut     = 16 << 20
 	writeOutTimeout = time.Minute
 	writeOutPoll    = 5 * time.Second
 	// maxWriteOut ends the wait for a guest whose ordinary writes continue while its freeze hangs. It is the limit of
