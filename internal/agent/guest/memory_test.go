@@ -46,6 +46,13 @@ func TestGuestsAreWeighedAndBoundedWhereCgroupsCan(t *testing.T) {
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Errorf("cgroups (-want +got):\n%s", diff)
 	}
+
+	spec.Disks = []qemu.Disk{{Format: "qcow2"}, {Format: "qcow2"}, {Format: "raw"}, {Format: "qcow2", ReadOnly: true}}
+	testutil.Must(t, qemuvm.LimitMemory(sys.Cgroup(guest), spec, 1024))
+	high, err := os.ReadFile(filepath.Join(guest, "memory.high"))
+	if want := "2873098240"; err != nil || string(high) != want { // 640 MiB of caches, and a 32nd of that
+		t.Errorf("memory.high with two writable qcow2 disks: got %s, %v, want %s", high, err, want)
+	}
 }
 
 func TestEqualMemoryIsMergedWhenLittleIsLeft(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -189,6 +190,11 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 	next, err := machineWith(ctx, now, conf, key, x.Runtime.Resolver(set))
 	if err != nil {
 		return false, err
+	}
+	if next.DiskCacheMiB() > now.DiskCacheMiB() {
+		if err := LimitMemory(sys.Cgroup(x.Runtime.Paths.CgroupOf(id.String())), next, next.MemoryMiB); err != nil {
+			return false, err
+		}
 	}
 	switch now.WayTo(next, key) {
 	case qemu.Same:

@@ -89,7 +89,7 @@ func removeTaps(ctx context.Context, log *slog.Logger, s qemu.Spec) {
 
 // LimitMemory keeps a guest's process from taking more memory than it can need. Its cgroup must be there. It is called again when the guest gets more.
 func LimitMemory(group sys.Cgroup, s qemu.Spec, mib int64) error {
-	b := corememory.BoundOf(mib, s.Accel == qemu.TCG)
+	b := corememory.BoundOf(mib+s.DiskCacheMiB(), s.Accel == qemu.TCG)
 	err := group.BoundMemory(b.Slowed<<20, b.Ended<<20)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
 		return nil // weigh has said that there is no such controller

@@ -219,6 +219,18 @@ func (d Disk) node(kind string) string {
 	return kind + "-" + d.ID + "-" + d.Names
 }
 
+func (d Disk) hasLargeCaches() bool { return d.Format == storage.QCOW2 && !d.ReadOnly && !d.CDROM }
+
+// DiskCacheMiB is how much memory QEMU may use for the tables of the machine's writable qcow2 images.
+func (s Spec) DiskCacheMiB() (mib int64) {
+	for _, d := range s.Disks {
+		if d.hasLargeCaches() {
+			mib += (storage.L2CacheSize + storage.RefcountCacheSize) >> 20
+		}
+	}
+	return mib
+}
+
 // nodes are a disk's nodes in QEMU's block layer: the file, and upon it the format, which the device is given.
 func nodes(d Disk) []Part {
 	if d.Empty() {
@@ -240,7 +252,7 @@ func nodes(d Disk) []Part {
 	top := Argument{
 		{"driver", string(cmp.Or(d.Format, storage.Raw))}, {"node-name", d.Node()}, {"file", file.text("node-name")},
 	}
-	if d.Format == storage.QCOW2 && !d.ReadOnly && !d.CDROM {
+	if d.hasLargeCaches() {
 		top = append(top, Option{"l2-cache-size", int64(storage.L2CacheSize)},
 			Option{"refcount-cache-size", int64(storage.RefcountCacheSize)})
 	}
