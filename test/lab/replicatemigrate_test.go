@@ -104,7 +104,8 @@ func (s *subject) migrateOnlyChanges(migrate func()) {
 	if sent < memory || sent > 2*changed+memory || next.Bytes > 2*changed {
 		t.Error("that is more than twice the changes, or was not measured")
 	}
-	if log := s.r.Must(s.node, "api get /nodes/"+s.node+"/replication/100-0/log").out; strings.Contains(log, "full sync") {
+	log = s.r.Must(s.node, "api get /nodes/"+s.node+"/replication/100-0/log").out
+	if strings.Contains(log, "full sync") {
 		t.Errorf("the reversed job did not use the old disk:\n%s", log)
 	}
 }

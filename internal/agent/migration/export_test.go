@@ -89,7 +89,8 @@ func (d *Source) CheckNFS(ctx context.Context, s qemu.Spec, to model.Node) error
 }
 
 func (l *Leftovers) Create(
-	ctx context.Context, id model.VMID, drv storage.Driver, on string, build func(context.Context) (storage.Volume, error),
+	ctx context.Context, id model.VMID, drv storage.Driver, on string,
+	build func(context.Context) (storage.Volume, error),
 ) (storage.Volume, error) {
 	return l.create(ctx, id, drv, move.Disk{Storage: on}, build)
 }

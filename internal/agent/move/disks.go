@@ -295,7 +295,8 @@ func (s *source) converge(ctx context.Context, jobs []block.Job) (identical bool
 			}
 		}
 	}
-	if slices.ContainsFunc(jobs, func(j block.Job) bool { return j.Status != block.Ready && j.Done < s.firstPass[j.ID] }) {
+	inFirstPass := func(j block.Job) bool { return j.Status != block.Ready && j.Done < s.firstPass[j.ID] }
+	if slices.ContainsFunc(jobs, inFirstPass) {
 		return false
 	}
 	m := monitor{s.qemu.QMP()}

@@ -191,7 +191,8 @@ func slowedDown() []talk {
 		p := Progress{Round: n, Sent: int64(n), Copied: int64(100 * n), Remaining: 100}
 		d = append(d, talk{time.Duration(n) * time.Second, p, "precopy:" + want[n]})
 	}
-	return append(d, talk{21 * time.Second, Progress{Round: 21, Sent: 21, Copied: 2100, Remaining: 100}, "settle: Brake Settle"})
+	last := Progress{Round: 21, Sent: 21, Copied: 2100, Remaining: 100}
+	return append(d, talk{21 * time.Second, last, "settle: Brake Settle"})
 }
 
 func TestSourceGivesUpBeforeCopying(t *testing.T) {

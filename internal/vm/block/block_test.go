@@ -27,8 +27,9 @@ func startDaemon(t *testing.T) *daemon {
 	}
 	d := &daemon{t: t, dir: testutil.Value(os.MkdirTemp("", "block"))(t)} // t.TempDir is too long for a socket
 	t.Cleanup(func() { _ = os.RemoveAll(d.dir) })
+	// With wait=off, a client that connects during the start can leave the daemon blocked in a second accept.
 	cmd := exec.CommandContext(t.Context(), "qemu-storage-daemon", "--chardev",
-		fmt.Sprintf("socket,id=qmp,path=%s,server=on,wait=off", d.path("qmp")), "--monitor", "chardev=qmp")
+		fmt.Sprintf("socket,id=qmp,path=%s,server=on,wait=on", d.path("qmp")), "--monitor", "chardev=qmp")
 	cmd.Stderr = os.Stderr
 	testutil.Must(t, cmd.Start())
 	t.Cleanup(func() { _ = cmd.Wait() })
