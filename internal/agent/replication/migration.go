@@ -89,16 +89,7 @@ func (r *Scheduler) snapshots(id model.VMID) (names []string) {
 // AwaitClaim claims a job's guest as soon as no cycle works on it. Waiting costs less than the full copy that is the
 // alternative.
 func (r *Scheduler) AwaitClaim(ctx context.Context, job pveconf.Replication) (free func(), err error) {
-	return r.awaitClaim(ctx, job)
-}
-
-func (r *Scheduler) awaitClaim(ctx context.Context, job pveconf.Replication) (free func(), err error) {
-	for {
-		if free, err = r.claim(job); err == nil || ctx.Err() != nil {
-			return free, err
-		}
-		state.Sleep(ctx, 100*time.Millisecond)
-	}
+	return r.follow(ctx, job)
 }
 
 // BeginMigration records that a migration is about to take over a job's replicas, which it has just synced. Images in
