@@ -25,7 +25,7 @@ func (t *replicaTarget) Call(ctx context.Context, request func(context.Context) 
 func (r *Scheduler) Claim(job pveconf.Replication) (func(), error) { return r.claim(job) }
 
 func (r *Scheduler) Follow(ctx context.Context, job pveconf.Replication) (func(), error) {
-	return r.follow(ctx, job)
+	return r.follow(ctx, job, replicationsAtOnce)
 }
 
 func (r *Scheduler) Observed(ctx context.Context, id model.VMID) context.Context {

@@ -218,7 +218,7 @@ func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, erro
 		free, err := r.claim(job)
 		if err != nil {
 			t.Logf("waiting for a running sync to finish")
-			if free, err = r.follow(ctx, job); err != nil {
+			if free, err = r.follow(ctx, job, replicationsAtOnce); err != nil {
 				return ctx.Err()
 			}
 		}

@@ -5,6 +5,7 @@ import (
 	"encoding/json"
 	"errors"
 	"maps"
+	"math"
 	"slices"
 	"time"
 
@@ -87,9 +88,9 @@ func (r *Scheduler) snapshots(id model.VMID) (names []string) {
 }
 
 // AwaitClaim claims a job's guest as soon as no cycle works on it. Waiting costs less than the full copy that is the
-// alternative.
+// alternative. It does not wait for the syncs of other guests, which can take hours.
 func (r *Scheduler) AwaitClaim(ctx context.Context, job pveconf.Replication) (free func(), err error) {
-	return r.follow(ctx, job)
+	return r.follow(ctx, job, math.MaxInt)
 }
 
 // BeginMigration records that a migration is about to take over a job's replicas, which it has just synced. Images in

@@ -1,6 +1,7 @@
 package replication_test
 
 import (
+	"context"
 	"net/http"
 	"strings"
 	"sync/atomic"
@@ -12,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -42,5 +44,20 @@ func TestAMigrationWaitsForALongSync(t *testing.T) {
 		job := testutil.Value(r.Jobs())(t)[0]
 		time.AfterFunc(5*time.Minute, testutil.Value(r.AwaitClaim(t.Context(), job))(t))
 		testutil.Value(r.AwaitClaim(t.Context(), job))(t)()
+	})
+}
+
+func TestAMigrationDoesNotWaitForTheSyncsOfOtherGuests(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		r := agenttest.NewNode(t).Member.Replication
+		job := pveconf.Replication{Guest: 100}
+		for ; job.Guest < 103; job.Guest++ {
+			t.Cleanup(testutil.Value(r.Claim(job))(t))
+		}
+		_, err := r.Claim(job)
+		testutil.WantErrorWith(t, err, model.ErrBusy, "already replicating 3 guests")
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		testutil.Value(r.AwaitClaim(ctx, job))(t)()
 	})
 }

@@ -36,9 +36,10 @@ func (r *Scheduler) observed(ctx context.Context, id model.VMID) context.Context
 }
 
 // follow claims a job's guest when that is possible, and meanwhile reports the progress of its scheduled sync.
-func (r *Scheduler) follow(ctx context.Context, job pveconf.Replication) (free func(), err error) {
+// limit is that of claimWithin.
+func (r *Scheduler) follow(ctx context.Context, job pveconf.Replication, limit int) (free func(), err error) {
 	for shown := 0; ; state.Sleep(ctx, followInterval) {
-		if free, err = r.claim(job); err == nil || ctx.Err() != nil {
+		if free, err = r.claimWithin(job, limit); err == nil || ctx.Err() != nil {
 			return free, err
 		}
 		r.mu.Lock()

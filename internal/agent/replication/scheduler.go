@@ -167,12 +167,17 @@ func (r *Scheduler) needless(job pveconf.Replication) bool {
 
 // claim lets one job at a time work on a guest.
 func (r *Scheduler) claim(job pveconf.Replication) (free func(), err error) {
+	return r.claimWithin(job, replicationsAtOnce)
+}
+
+// claimWithin is claim for a node that may work on limit guests at once.
+func (r *Scheduler) claimWithin(job pveconf.Replication, limit int) (free func(), err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if by, ok := r.running[job.Guest]; ok {
 		return nil, model.Errorf(model.ErrBusy, "guest %s is being replicated (%s); wait for the sync to finish", job.Guest, by)
 	}
-	if len(r.running) >= replicationsAtOnce {
+	if len(r.running) >= limit {
 		return nil, model.Errorf(model.ErrBusy, "node %s is already replicating %d guests; retry later", r.Node, len(r.running))
 	}
 	r.running[job.Guest], r.logs[job.ID] = job.ID, nil
