@@ -139,8 +139,9 @@ func (b browser) copyLink(ctx context.Context, h *tar.Header, add func(*tar.Head
 }
 
 func zipMember(top string, h *tar.Header) *zip.FileHeader {
-	// Programs on Windows take a backslash for a separator, so it must not follow "..".
+	// Programs on Windows take a backslash for a separator, so it must not be next to "..".
 	name := strings.ReplaceAll(memberName(top, h.Name), `..\`, ".._")
+	name = strings.ReplaceAll(name, `\..`, "_..")
 	m := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: h.ModTime.UTC()}
 	if h.Typeflag == tar.TypeDir {
 		m.Name += "/"

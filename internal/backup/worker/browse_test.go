@@ -149,6 +149,9 @@ func TestSingleFilesOfAnArchive(t *testing.T) {
 	wantDownloadError(t, b, "/srv/passwd", model.ErrInvalid, "not a regular file")
 	wantDownloadError(t, b, "/srv/passwd/x", model.ErrNotFound, "does not exist")
 
+	writeArchive(t, dir, member{tar.TypeReg, `\../\../up`, "inside"})
+	same(t, "zip", unzipped(t, download(t, b, "/", backup.Zip)), map[string]string{"_../_../up": "inside"})
+
 	large := strings.Repeat("0123456789abcdef", 1<<20+1)
 	writeArchive(t, dir, member{tar.TypeReg, "a", large}, member{tar.TypeLink, "b", "a"})
 	if got := unzipped(t, download(t, b, "/", backup.Zip)); len(got) != 2 || got["a"] != large || got["b"] != large {
