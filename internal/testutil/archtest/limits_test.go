@@ -71,7 +71,10 @@ func limitSources() [][2]string {
 			"Memory for the file names of a container's archive",
 			"{backup/files.maxIndexSize bytes}, or about a million files",
 		},
-		{"Replication syncs at once on a node", "{agent/replication.replicationsAtOnce}; others wait, except those of migrations"},
+		{
+			"Replication syncs at once on a node",
+			"{agent/replication.replicationsAtOnce}; others wait, except those of migrations",
+		},
 		{"Finished tasks that a node keeps", "{agent/task.kept}"},
 		{"File written to the configuration mount, and `cluster.fw`", "{core/limits.MaxFileBytes bytes}"},
 		{"Other files, when changed through the API", "{cluster/store/etcd.maxRequestBytes bytes} for one change"},
