@@ -1,1 +1,0 @@
-export{t as default}from"./MaintenanceButton-D_zR3RTT.js";

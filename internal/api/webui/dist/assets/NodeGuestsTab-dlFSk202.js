@@ -1,1 +1,0 @@
-import{t as e}from"./GuestList-nh95zrHp.js";import{On as t}from"./vendor-Dx0AqH1d.js";var n=t();function r({node:t}){return n.jsx(e,{node:t})}export{r as default};

@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-BI4wM1E6.js";

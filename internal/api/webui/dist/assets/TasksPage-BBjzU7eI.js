@@ -1,1 +1,0 @@
-import{O as e,Un as t}from"./frame-Bjg0-9Sn.js";import{t as n}from"./TaskHistory-DSKTtM4V.js";import{On as r}from"./vendor-Dx0AqH1d.js";var i=r();function a(){return i.jsx(e,{title:t(`Tasks`),children:i.jsx(n,{})})}export{a as default};

@@ -1,1 +1,0 @@
-import{An as e,At as t,an as n,ln as r}from"./frame-Bjg0-9Sn.js";import{a as i,o as a}from"./SettingsTable-DnYGzJeq.js";import{On as o}from"./vendor-Dx0AqH1d.js";var s=o();function c({guest:o,view:c}){let l=e(),u=n(),d=e=>l(r(o),`VM.Config.${e}`);return s.jsx(t,{query:i(o),children:e=>s.jsx(c,{guest:o,versions:a(e),may:d,root:u})})}export{c as t};
