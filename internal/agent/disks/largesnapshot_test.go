@@ -37,8 +37,10 @@ func TestASnapshotOfALargeImageReadsAndWritesItsTablesOnce(t *testing.T) {
 	if io := cycle("Sauh's"); io > 8*tables { // one read and two writes, each of which may be counted twice
 		t.Errorf("the I/O counters rose by %d MiB", io>>20)
 	}
-	usual := map[string]any{"driver": "qcow2", "node-name": "drive-virtio0", "file": "file-virtio0",
-		"cache": map[string]bool{"direct": true}, "l2-cache-size": 32 << 20, "refcount-cache-size": 256 << 10}
+	usual := map[string]any{
+		"driver": "qcow2", "node-name": "drive-virtio0", "file": "file-virtio0",
+		"cache": map[string]bool{"direct": true}, "l2-cache-size": 32 << 20, "refcount-cache-size": 256 << 10,
+	}
 	b.must(p.Execute(t.Context(), "blockdev-reopen", map[string]any{"options": []any{usual}}, nil))
 	cycle("QEMU's default")
 	b.wantRunning(100)

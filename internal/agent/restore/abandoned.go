@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// IncompletePrefix, followed by a record's token, is the store key that lists the new volumes of a restore on shared
+// IncompletePrefix and a record's token form the store key that lists the new volumes of a restore on shared
 // storage. The commit deletes it, so it never names a restored guest's disk. An older state of the store could, and
 // therefore must not bring the key back.
 const IncompletePrefix = "restore/"

@@ -23,7 +23,8 @@ func backupFiles() map[string][]backup.Entry {
 	return map[string][]backup.Entry{
 		"/": {{Name: "rootfs", Type: backup.FileSystem, FileSystem: "ext4"}},
 		"/rootfs": {
-			file("/rootfs", HostileName), {Name: "bin", Type: backup.Symlink, Modified: Start},
+			file("/rootfs", HostileName),
+			{Name: "bin", Type: backup.Symlink, Modified: Start},
 			{Name: "etc", Type: backup.Directory, Modified: Start},
 		},
 		"/rootfs/etc": {file("/rootfs/etc", "hosts")},

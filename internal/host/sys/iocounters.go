@@ -30,7 +30,7 @@ func ProcessIO(pid int) (total int64, err error) {
 	if err != nil {
 		return 0, err
 	}
-	defer p.Close()
+	defer func() { _ = p.Close() }()
 	// The counters above miss send(2) and recv(2). Without the right to trace the process, they are all there is.
 	_ = p.eachConnection(pid, func(fd int, _ netip.AddrPort) error {
 		if info, err := unix.GetsockoptTCPInfo(fd, unix.IPPROTO_TCP, unix.TCP_INFO); err == nil {
