@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// sizedGuest is a VM with a large, sparse qcow2 disk on local storage.
+// sizedGuest is a VM with a large, sparse disk on local storage.
 type sizedGuest struct {
 	*guest
 	node, other string
@@ -45,6 +45,12 @@ func (g *sizedGuest) timed(format string, args ...any) time.Duration {
 
 // The time of an operation follows the data on a disk, not its size.
 func TestMeasureDiskSizes(t *testing.T) {
+	for _, format := range []string{"qcow2", "raw"} {
+		t.Run(format, func(t *testing.T) { measureDiskSizes(t, format) })
+	}
+}
+
+func measureDiskSizes(t *testing.T, format string) {
 	const dataMiB, changedMiB, runs, ratioLimit, agentLimitMiB = 256, 32, 3, 2, 256
 	r := open(t)
 	r.ownStorage()
@@ -52,8 +58,9 @@ func TestMeasureDiskSizes(t *testing.T) {
 	var guests []*sizedGuest
 	for i, gib := range []int{100, 1024} {
 		g := &sizedGuest{guest: r.Guest(model.VMID(100 + i)), node: "n1", other: "n2"}
-		g.storage, g.diskOptions = "own", "format=qcow2,"
-		g.params = map[string]string{"boot": "order=virtio0", "virtio1": fmt.Sprintf("own:%d,format=qcow2,discard=on", gib)}
+		g.storage, g.diskOptions = "own", "format="+format+","
+		disk := fmt.Sprintf("own:%d,format=%s,discard=on", gib, format)
+		g.params = map[string]string{"boot": "order=virtio0", "virtio1": disk}
 		g.On(g.node)
 		g.write(dataMiB)
 		guests = append(guests, g)
@@ -66,7 +73,7 @@ func TestMeasureDiskSizes(t *testing.T) {
 		run     func(*sizedGuest) time.Duration
 	}{
 		{"move", nil, func(g *sizedGuest) time.Duration {
-			const move = "vm disk move %d virtio1 --delete --format qcow2 --storage %s"
+			move := "vm disk move %d virtio1 --delete --storage %s --format " + format
 			return (g.timed(move, g.id, "nas") + g.timed(move, g.id, "own")) / 2
 		}},
 		{"snapshot and its deletion", nil, func(g *sizedGuest) time.Duration {
@@ -88,6 +95,9 @@ func TestMeasureDiskSizes(t *testing.T) {
 			return took
 		}},
 	} {
+		if format == "raw" && strings.HasPrefix(op.name, "snapshot") { // it needs a file system with reflinks
+			continue
+		}
 		for _, g := range guests {
 			if op.prepare != nil {
 				op.prepare(g)
