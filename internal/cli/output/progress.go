@@ -21,7 +21,7 @@ func ProgressBar(p model.MigrationProgress, width int) string {
 	}
 	if p.TotalBytes <= 0 {
 		if done <= 0 {
-			return stepLabel(p)
+			return stepLabel(p) + memoryFigures(p)
 		}
 		return stepLabel(p) + ": " + units.FormatBytes(done) + speed(p)
 	}
