@@ -428,6 +428,7 @@ export interface Node {
   lvm_unfiltered?: boolean;
   containers?: Containers;
   qemu_defects?: Defect[];
+  set_aside?: Volume[];
   settings?: Complaint[];
 }
 
@@ -599,6 +600,7 @@ export interface ReplicationState {
   clock?: number;
   volumes?: string[];
   keys?: string[];
+  migrating?: boolean;
   failures?: number;
   error?: string;
 }
@@ -678,4 +680,10 @@ export interface Unseen {
 export interface Vhost {
   regions: number;
   wanted: number;
+}
+
+export interface Volume {
+  volid: string;
+  size: number;
+  used: number;
 }
