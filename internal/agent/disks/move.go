@@ -101,6 +101,7 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 		return s.moveLive(ctx, id, p, d, r, a, logf)
 	}
 	a.Size = leastSize(d.key)
+	logf("copying %s (%s) to storage %s", d.key, d.volume, cmp.Or(r.Storage, storageOf(d.volume)))
 	v, err := s.copyVolume(ctx, d.volume, "", r.Storage, a)
 	if err != nil {
 		return err

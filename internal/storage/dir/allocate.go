@@ -25,6 +25,8 @@ const (
 	partPrefix = ".sauh-part-"
 	// partAge is when such a file is the rest of a node that died: making one writes all the time.
 	partAge = time.Hour
+	// abandonedAge is when a listing deletes such a file. A copy writes nothing while it reads zeroes, perhaps for hours.
+	abandonedAge = 24 * time.Hour
 	// sizeUnit is what sizes are rounded up to: QEMU refuses a raw image that is no multiple of what O_DIRECT wants, which is a page at most.
 	sizeUnit = 4 * units.KiB
 )
@@ -212,12 +214,17 @@ func removeOldParts(dir string) {
 		return // the next step meets the same error and reports it
 	}
 	for _, e := range entries {
-		if !strings.HasPrefix(e.Name(), partPrefix) {
-			continue
-		}
-		if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > partAge {
-			_ = os.Remove(filepath.Join(dir, e.Name())) // another node may be faster
-		}
+		removeOldPart(dir, e, partAge)
+	}
+}
+
+// removeOldPart deletes a directory entry if it is an incomplete file that has not been written for that long.
+func removeOldPart(dir string, e fs.DirEntry, age time.Duration) {
+	if !strings.HasPrefix(e.Name(), partPrefix) {
+		return
+	}
+	if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > age {
+		_ = os.Remove(filepath.Join(dir, e.Name())) // another node may be faster
 	}
 }
 

@@ -238,6 +238,22 @@ func TestAFailedAllocationLeavesNoFile(t *testing.T) {
 	}
 }
 
+func TestAListingDeletesAbandonedCopies(t *testing.T) {
+	path := t.TempDir()
+	d := open(t, dir.Config{Name: "nas", Path: path})
+	guest := filepath.Join(path, "images", "100")
+	for name, hours := range map[string]time.Duration{".sauh-part-1": 25, ".sauh-part-2": 5, "notes": 25} {
+		file, when := filepath.Join(guest, name), time.Now().Add(-hours*time.Hour)
+		err := errors.Join(os.MkdirAll(guest, 0o755), os.WriteFile(file, nil, 0o600), os.Chtimes(file, when, when))
+		if _, listErr := d.List(t.Context()); err != nil || listErr != nil {
+			t.Fatal(err, listErr)
+		}
+		if _, err := os.Stat(file); errors.Is(err, os.ErrNotExist) != (name == ".sauh-part-1") {
+			t.Errorf("%s after %d hours: %v", name, hours, err)
+		}
+	}
+}
+
 func TestTheRestOfANodeThatDiedIsClearedUp(t *testing.T) {
 	path := t.TempDir()
 	d := open(t, dir.Config{Name: "nas", Path: path})

@@ -132,6 +132,7 @@ func (d *Driver) listIn(ctx context.Context, dir, prefix string) ([]storage.Volu
 		if ctx.Err() != nil {
 			return nil, d.unavailable(ctx.Err())
 		}
+		removeOldPart(dir, f, abandonedAge) // its guest may never get another volume
 		path, v, err := d.split(d.cfg.Name + ":" + prefix + f.Name())
 		if err != nil || !f.Type().IsRegular() {
 			continue
