@@ -59,7 +59,13 @@ func filesCommand(env *command.Env) *cobra.Command {
 		activity.Progress(model.MigrationProgress{Phase: "opening the backup"})
 		if *save != "" {
 			return download{env: env, activity: activity, node: b.Node, open: func() (client.Download, error) {
-				return c.DownloadFromBackup(ctx, b, name, *asTar)
+				from, err := c.DownloadFromBackup(ctx, b, name, *asTar)
+				zipped := strings.HasSuffix(from.Name, ".zip") && from.Name != path.Base(name)
+				if err == nil && zipped && strings.Contains(filepath.Base(*save), ".tar") {
+					_ = from.Close()
+					return from, command.UsageError(cmd, "%s would be a zip archive; add --tar", *save)
+				}
+				return from, err
 			}}.saveAs(*save)
 		}
 		rows, err := c.BackupFiles(ctx, b, name)
