@@ -49,17 +49,29 @@ func (m *meter) running(now time.Time) *model.MigrationProgress {
 	if len(m.samples) == 0 {
 		return nil
 	}
-	p, first := m.current, m.samples[0]
-	if period := now.Sub(first.at); p.Round == 0 && period >= sampleInterval { // QEMU measures the rounds itself
-		p.BytesPerSec = int64(float64(p.TransferredBytes-first.bytes) / period.Seconds())
-		if now.Sub(m.samples[len(m.samples)-1].at) > rateWindow {
-			p.BytesPerSec = 0
-		}
+	p := m.current
+	if p.Round == 0 { // QEMU measures the rounds itself
+		p.BytesPerSec = m.rate(now)
 	}
 	if net := p.BytesPerSec - p.DirtyBytesPerSec; net > 0 {
 		p.SecondsLeft = int64(math.Ceil(float64(p.RemainingBytes) / float64(net)))
 	}
 	return &p
+}
+
+// rate returns bytes per second. Some programs report only each percent, so a pause counts as a stall only as far as it
+// exceeds the usual time between two reports.
+func (m *meter) rate(now time.Time) int64 {
+	if len(m.samples) < 2 {
+		return 0
+	}
+	first, last := m.samples[0], m.samples[len(m.samples)-1]
+	period := last.at.Sub(first.at)
+	stall := max(0, now.Sub(last.at)-period/time.Duration(len(m.samples)-1))
+	if stall > max(rateWindow, period) {
+		return 0
+	}
+	return int64(float64(last.bytes-first.bytes) / (period + stall).Seconds())
 }
 
 // final returns the progress of a task that has ended, or nil if it has transferred nothing.

@@ -57,6 +57,18 @@ func TestATaskReportsPhaseBytesRateAndTimeLeft(t *testing.T) {
 	})
 }
 
+func TestRareReportsGiveASteadyRate(t *testing.T) {
+	var m meter
+	now := time.Now()
+	for percent := range int64(5) {
+		m.set(model.MigrationProgress{TransferredBytes: percent * 1000}, now)
+		now = now.Add(100 * time.Second)
+		if got := m.running(now).BytesPerSec; percent > 0 && got != 10 {
+			t.Errorf("after %d reports, the rate is %d, want 10", percent+1, got)
+		}
+	}
+}
+
 func TestAMigrationKeepsItsFiguresAndCountsTheDirtyRate(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	done := model.MigrationProgress{Phase: "done", Round: 3, DowntimeMS: 80}

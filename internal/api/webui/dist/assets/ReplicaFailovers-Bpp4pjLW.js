@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-DQMz_v3B.js";

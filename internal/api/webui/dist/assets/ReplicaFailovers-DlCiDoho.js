@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-BI4wM1E6.js";
