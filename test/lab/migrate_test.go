@@ -57,9 +57,6 @@ func TestAMoveThatIsDisturbedLeavesTheGuestAtExactlyOnePlace(t *testing.T) {
 			boot, l := g.MustAnswer(patience).BootID, g.Ledger()
 			m := blow{"precopy", c.name}.catch(g)
 			c.disturb(m)
-			source := m.source()
-			m.set(source, "max-bandwidth", 0) // at the speed of the hold, the first pass alone takes two minutes
-			source.Close()
 			m.letGo()
 			r.AgentsAnswer("n1", "n2")
 			node := g.MustSettle()
