@@ -75,6 +75,11 @@ func (d randomDisk) ReadAt(p []byte, offset int64) (int, error) {
 	if offset < 0 || int64(len(p)) > d.whole.Length-offset {
 		return 0, io.ErrUnexpectedEOF
 	}
+	d.target.reading.RLock()
+	defer d.target.reading.RUnlock()
+	if d.target.closed {
+		return 0, model.Errorf(model.ErrUnavailable, "backup %s has been closed; retry", d.name)
+	}
 	err := d.target.store.run(d.ctx, func(ctx context.Context) error { return d.fill(ctx, p, offset, d.whole, 0) })
 	if errors.Is(err, backup.ErrCorrupt) {
 		err = d.explainDamage(d.ctx, err)

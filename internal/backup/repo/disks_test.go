@@ -25,6 +25,16 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
+func TestAReadAfterCloseFailsAndIsNotDamage(t *testing.T) {
+	f := newDirectoryFixture(t)
+	name := f.write(100, 1, backuptest.NewImage(mib).Fill(1, 0, mib)).Info.Name
+	disks, closer, err := OpenDisks(t.Context(), f.at, name)
+	testutil.Must(t, err)
+	testutil.Must(t, closer.Close())
+	_, err = disks[0].ReadAt(make([]byte, 1), 0)
+	testutil.WantErrorWith(t, err, model.ErrUnavailable, "has been closed")
+}
+
 func TestOpenDisksReadAnyRangeAndReportLostData(t *testing.T) {
 	f := newDirectoryFixture(t)
 	const size = 2*segmentSize + 1000 // the second segment is empty

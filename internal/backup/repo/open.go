@@ -143,9 +143,15 @@ type target struct {
 	password string
 	cache    string
 	repo     kopia.DirectRepository
+	// reading is held by each random read. Closing unmaps kopia's index, so it must wait for them.
+	reading sync.RWMutex
+	closed  bool // guarded by reading
 }
 
 func (t *target) Close() error {
+	t.reading.Lock()
+	defer t.reading.Unlock()
+	t.closed = true
 	defer t.store.backend.close()
 	return t.repo.Close(context.Background())
 }
