@@ -21,7 +21,7 @@ type Config struct {
 	Limit time.Duration
 	// StallLimit is how long nothing at all may be copied.
 	StallLimit time.Duration
-	// SwitchoverLimit is how long the guest may stand still while QEMU sends the rest, unless [Source.Limits] allows
+	// SwitchoverLimit is how long the guest may be paused while QEMU sends the rest, unless [Source.Limits] allows
 	// more; OwnershipLimit is how long the target may then take to move the file.
 	SwitchoverLimit time.Duration
 	OwnershipLimit  time.Duration
