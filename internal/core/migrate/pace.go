@@ -40,7 +40,8 @@ func (p Pace) String() string {
 const (
 	// longPeriod ends a period in which less than half of the rest was copied. It evens out a guest's bursts.
 	longPeriod = 15 * time.Second
-	// stallGap is a time without progress that says nothing about the guest, so its period is discarded.
+	// stallGap is a time without progress that says nothing about the guest, so its period is discarded. If
+	// the next period has one too, the link is like that, and the period lasts until it has evened them out.
 	stallGap = 5 * time.Second
 )
 
@@ -54,25 +55,29 @@ type meter struct {
 	start Progress // of the period; zero during the first pass, whose empty pages overstate the throughput
 	began time.Duration
 	gap   time.Duration // the period's longest time without progress
+	// stalled says that the previous period had a stall.
+	stalled bool
 }
 
 // note takes a sample, and returns the period that ends with it, if any.
 func (m meter) note(now time.Duration, p Progress) (_ meter, pace Pace, ended bool) {
-	if p.Copied == m.last.Copied {
+	waiting := p.Copied == m.last.Copied
+	if waiting {
 		m.gap = max(m.gap, now-m.advance)
 	} else {
 		m.advance = now
 	}
 	synchronized := p.Round > m.last.Round && p.Round > 1
-	if m.last = p; !synchronized {
+	stalled := m.gap >= stallGap
+	if m.last = p; !synchronized || stalled && waiting && m.start.Round > 0 {
 		return m, pace, false
 	}
 	copied := p.Copied - m.start.Copied
 	pace = Pace{Copied: copied, Dirtied: p.Remaining - m.start.Remaining + copied, Left: p.Remaining, Took: now - m.began}
-	valid := m.start.Round > 0 && m.gap < stallGap
+	valid := m.start.Round > 0 && (!stalled || m.stalled)
 	if valid && (copied <= 0 || m.gap > pace.Took/4 || 2*copied < m.start.Remaining && pace.Took < longPeriod) {
 		return m, pace, false // too short to judge
 	}
-	m.start, m.began, m.gap = p, now, 0
+	m.start, m.began, m.gap, m.stalled = p, now, 0, stalled && m.start.Round > 0
 	return m, pace, valid
 }

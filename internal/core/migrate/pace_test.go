@@ -14,6 +14,8 @@ type link struct {
 	first, later float64
 	// stall is when the network stops for 30 s; 0 is never.
 	stall time.Duration
+	// bursts makes the network stop for six of every seven seconds after the first pass.
+	bursts bool
 }
 
 // run returns the measures that the source takes, and whether the copy ends.
@@ -28,6 +30,9 @@ func (l link) run(c Config) (measures []string, ended bool) {
 	var synchronized time.Duration
 	for now := step; now < 24*time.Hour; now += step {
 		n := min(perStep, p.Remaining)
+		if l.bursts && p.Round > 1 && now%(7*time.Second) >= time.Second {
+			n = 0
+		}
 		if l.stall == 0 || now < l.stall || now >= l.stall+30*time.Second {
 			p.Sent, p.Copied, p.Remaining = p.Sent+n, p.Copied+n, p.Remaining-n
 		}
@@ -59,6 +64,7 @@ func TestALargeGuestThatConvergesOnASlowLinkIsLeftAlone(t *testing.T) {
 		"steady":                    {first: 0.5, later: 0.5},
 		"barely":                    {first: 0.88, later: 0.88},
 		"stall in the first pass":   {first: 0.5, later: 0.5, stall: time.Minute},
+		"bursts":                    {first: 0.5, later: 0.5, bursts: true},
 		"stall later":               {first: 0.5, later: 0.5, stall: 11 * time.Minute},
 	} {
 		for _, policy := range []Policy{Throttle, Postcopy, Patience} {
@@ -79,9 +85,11 @@ func TestALargeGuestThatDoesNotConvergeGetsItsPolicy(t *testing.T) {
 	} {
 		c := Defaults()
 		c.Converge = policy
-		measures, ended := link{first: 0.5, later: 1.1}.run(c)
-		if ended || !slices.Equal(measures[max(0, len(measures)-len(want)):], want) {
-			t.Errorf("%s: ended %v after %q, want %q last", policy, ended, measures, want)
+		for _, bursts := range []bool{false, true} {
+			measures, ended := link{first: 0.5, later: 1.1, bursts: bursts}.run(c)
+			if ended || !slices.Equal(measures[max(0, len(measures)-len(want)):], want) {
+				t.Errorf("%s, bursts %v: ended %v after %q, want %q last", policy, bursts, ended, measures, want)
+			}
 		}
 	}
 }
