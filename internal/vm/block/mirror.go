@@ -13,6 +13,9 @@ import (
 // mirrorBuffer is QEMU's default for how many bytes a mirror copies before it first waits for its speed limit.
 const mirrorBuffer = 16 << 20
 
+// largeDisk is the size from which a full mirror gets twice that buffer, because it zeroes holes one buffer at a time.
+const largeDisk = 512 << 30
+
 // Mirror describes a job that copies a disk while the guest writes to it.
 type Mirror struct {
 	ID string
@@ -36,6 +39,8 @@ type Mirror struct {
 	// Paused runs f while the guest is paused. It resumes the guest even if the context has ended. Most
 	// mirrors start without it.
 	Paused func(f func() error) error
+
+	large bool // a full mirror of a largeDisk
 }
 
 func (j Mirror) target(discard, detectZeroes string) map[string]any {
@@ -166,6 +171,7 @@ func (m Monitor) startSlowly(ctx context.Context, j Mirror) error {
 	if err != nil {
 		return err
 	}
+	j.large = size >= largeDisk
 	if err := m.start(ctx, j, "full", 1); err != nil {
 		return err
 	}
@@ -187,6 +193,8 @@ func (m Monitor) start(ctx context.Context, j Mirror, sync string, speed int64) 
 	}
 	if j.Bandwidth > 0 {
 		args["buf-size"] = min(max(j.Bandwidth/4, Granularity), mirrorBuffer) // or a low limit holds only on average
+	} else if j.large {
+		args["buf-size"] = 2 * mirrorBuffer
 	}
 	return m.do(ctx, "blockdev-mirror", args, nil)
 }
