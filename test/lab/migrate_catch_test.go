@@ -5,13 +5,18 @@ package labtest
 import (
 	"errors"
 	"fmt"
+	"math"
 	"os"
+	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -105,7 +110,7 @@ func (m *migration) holdCopying() {
 	source := m.source()
 	defer source.Close()
 	m.freeze()
-	m.set(source, "max-bandwidth", slow<<10)
+	m.limit(source, slow<<10)
 }
 
 // holdSwitching stops the target's QEMU and then allows the source so long a downtime that it pauses the guest at once.
@@ -134,7 +139,7 @@ func (m *migration) holdOwning() {
 	source := m.source()
 	defer source.Close()
 	m.r.Signal(m.to, agentUnit, syscall.SIGSTOP)
-	m.set(source, "max-bandwidth", 0)
+	m.limit(source, math.MaxInt32)
 	m.progress(func(p model.MigrationProgress) bool { return p.Phase == "ownership" })
 }
 
@@ -153,6 +158,26 @@ func (m *migration) set(source *qmp.Conn, name string, value int) {
 	m.r.t.Helper()
 	if err := source.Execute(m.r.ctx(patience), "migrate-set-parameters", map[string]int{name: value}, nil); err != nil {
 		m.r.t.Fatal(err)
+	}
+}
+
+// limit changes the bandwidth limit of the running migration, both in QEMU and in the kernel's pacing of its sockets.
+func (m *migration) limit(source *qmp.Conn, bytesPerSecond int) {
+	m.r.t.Helper()
+	m.set(source, "max-bandwidth", bytesPerSecond)
+	for _, pid := range m.qemus(m.from) {
+		process, err := unix.PidfdOpen(pid, 0)
+		testutil.Must(m.r.t, err)
+		files, err := os.ReadDir(fmt.Sprintf("/proc/%d/fd", pid))
+		testutil.Must(m.r.t, err)
+		for _, file := range files {
+			number, _ := strconv.Atoi(file.Name())
+			if fd, err := unix.PidfdGetfd(process, number, 0); err == nil {
+				_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE, bytesPerSecond) // most are no sockets
+				_ = unix.Close(fd)
+			}
+		}
+		_ = unix.Close(process)
 	}
 }
 
