@@ -150,7 +150,10 @@ type Member struct {
 // Level is the feature level that this version publishes in node/<name>. Every release has at least level 2. It must
 // still be published: a node of the first release does not fence by blocklist or report lost Ceph storage while a member
 // has a lower level. Level 3 adds the firewall of nodes, witnesses, and nodes without a vote.
-const Level = 6
+const Level = 7
+
+// LevelSyncReplication is the level from which a node knows synchronous replication jobs.
+const LevelSyncReplication = 7
 
 // LevelNFSMigration is the level from which a node receives qcow2 disks on QEMU's NFS client without losing writes.
 const LevelNFSMigration = 6

@@ -24,6 +24,34 @@ type ReplicationState struct {
 	// Failures is how many cycles have failed one after the other, Error why the last one did.
 	Failures int    `json:"failures,omitempty"`
 	Error    string `json:"error,omitempty"`
+	// Synchronous is zero for a scheduled job. A synchronous job stores no Sync, so older releases never use its replica.
+	Synchronous SyncState `json:"synchronous,omitzero"`
+}
+
+// The statuses of a synchronous replica.
+const (
+	SyncStale   = "stale"   // it may lack acknowledged writes
+	SyncSyncing = "syncing" // it receives new writes, and what it has missed
+	SyncInSync  = "in-sync" // it has every acknowledged write
+)
+
+// SyncState is the state of a synchronous replica; see core/replica.
+type SyncState struct {
+	Status string `json:"status"`
+	// Since is when the replica was last known to be in sync, in Unix seconds. It is 0 if it was never complete.
+	Since int64 `json:"since,omitempty"`
+	// Clean says that the guest is stopped and both copies are identical.
+	Clean bool `json:"clean,omitempty"`
+	// Partial says that a resync has begun since then, so the replica mixes old and new blocks.
+	Partial bool `json:"partial,omitempty"`
+	// Paused says that replication has paused the guest, and will resume it.
+	Paused bool `json:"paused,omitempty"`
+	// Copies has the ID of each volume's replica. A replica that is created anew gets another one.
+	Copies map[string]string `json:"copies,omitempty"`
+	// Former allows the target to turn these volumes, which were the guest's own there, into replicas. Snapshots are
+	// the times of the guest's snapshots when it left, by name.
+	Former    bool             `json:"former,omitempty"`
+	Snapshots map[string]int64 `json:"snapshots,omitempty"`
 }
 
 // Failover says that a guest went on from the copies of its disks on another node, because its own was lost. There is one for each node that a
@@ -36,6 +64,8 @@ type Failover struct {
 	// Sync is the moment of the copies, Unix seconds, and Lost for how many seconds at most the guest wrote after it until its node fell silent.
 	Sync int64   `json:"sync"`
 	Lost float64 `json:"lost"`
+	// Synchronous says that the job is. Nothing is lost then unless Lost says so, and nothing is set aside.
+	Synchronous bool `json:"synchronous,omitempty"`
 	// Left are the lines of the guest's file, by key, that it went on without: they hold on the lost node alone.
 	Left map[string]string `json:"left,omitempty"`
 	// Snapshot is what the guest went on from. It is written before the first start from the copies: until then the lost node's disks are the newest.

@@ -34,7 +34,7 @@ func IgnoredSectionSettings(text []byte) (out []Loss) {
 		"node-affinity":     rule,
 		"resource-affinity": rule,
 		"group":             "nodes restricted nofailback comment",
-		"local":             "target source schedule rate disable max-loss comment remove_job",
+		"local":             "target source schedule rate disable max-loss comment remove_job mode strict",
 	}
 	f, _ := ParseSections(text) // syntax errors are reported by the file's parser
 	for _, s := range f.Sections {

@@ -18,6 +18,9 @@ type Replication struct {
 	Number int
 	// Target is the node that keeps the copies.
 	Target string
+	// Synchronous is "mode sync": each flushed write reaches both nodes, and there is no schedule. With Strict, the
+	// guest is paused while its replica is unavailable.
+	Synchronous, Strict bool
 	// Schedule is a calendar event, and Event what it means.
 	Schedule string
 	Event    calendar.Event
@@ -82,7 +85,7 @@ func ParseReplications(text []byte) ([]Replication, error) {
 		return nil, err
 	}
 	var out []Replication
-	targets := map[string]Replication{}
+	targets, guests := map[string]Replication{}, map[model.VMID]Replication{}
 	for _, s := range f.Sections {
 		r, err := ReplicationFromSection(s)
 		if err != nil {
@@ -93,7 +96,11 @@ func ParseReplications(text []byte) ([]Replication, error) {
 			return nil, s.invalid("target", "guest %s already has replication job %s to node %s; choose another target",
 				r.Guest, old.ID, r.Target)
 		}
-		targets[key] = r
+		if old, second := guests[r.Guest]; second && (old.Synchronous || r.Synchronous) {
+			return nil, s.invalid("mode", "guest %s already has replication job %s, and a synchronous job must be its only "+
+				"one; remove job %[2]s first", r.Guest, old.ID)
+		}
+		targets[key], guests[r.Guest] = r, r
 		out = append(out, r)
 	}
 	return out, nil
@@ -131,7 +138,36 @@ func ReplicationFromSection(s Section) (r Replication, err error) {
 	if r.Comment, err = s.comment(); err != nil {
 		return r, err
 	}
+	if err := r.readMode(); err != nil {
+		return r, err
+	}
 	return r, r.readSchedule()
+}
+
+// The values of a job's mode.
+const (
+	ModeScheduled = "scheduled"
+	ModeSync      = "sync"
+)
+
+func (r *Replication) readMode() (err error) {
+	s := r.Section
+	mode, set := s.Get("mode")
+	if r.Synchronous = mode == ModeSync; set && !r.Synchronous && mode != ModeScheduled {
+		return s.invalid("mode", "invalid mode %q; use %s or %s", mode, ModeScheduled, ModeSync)
+	}
+	if r.Strict, err = s.boolean("strict", false); err != nil {
+		return err
+	}
+	if r.Strict && !r.Synchronous {
+		return s.invalid("strict", "only a synchronous job can be strict; set the mode to %s, or omit this option", ModeSync)
+	}
+	for _, key := range []string{"schedule", "max-loss"} {
+		if _, set := s.Get(key); set && r.Synchronous {
+			return s.invalid(key, "a synchronous job replicates every write and loses none; omit this option")
+		}
+	}
+	return nil
 }
 
 func (r *Replication) readSchedule() error {

@@ -1,0 +1,76 @@
+package replica
+
+import (
+	"maps"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Record is a job's record. Each commit of the primary reads it, and then compares its revision and the guest's owner.
+// A commit always writes the record, even unchanged, so that no earlier commit can succeed after it. Times are Unix
+// seconds.
+type Record = model.ReplicationState
+
+// Stale is the record that allows the node source to write without the replica on target. Its commit also cancels a
+// migration to target. A start commits it before the guest runs.
+func Stale(r Record, source, target string, now int64) Record {
+	if r.Synchronous.Status == "" || r.Target != target {
+		r = Record{Synchronous: model.SyncState{Paused: r.Synchronous.Paused}}
+	}
+	if r.Synchronous.Status == model.SyncInSync {
+		r.Synchronous.Since = now
+	}
+	r.Source, r.Target, r.Try = source, target, now
+	r.Synchronous.Status, r.Synchronous.Clean = model.SyncStale, false
+	return r
+}
+
+// Syncing is the record of a replica that is about to be updated. copies has the ID of each volume's replica.
+func Syncing(r Record, copies map[string]string) Record {
+	s := &r.Synchronous
+	for volume, id := range s.Copies {
+		if now, kept := copies[volume]; kept && now != id {
+			s.Since = 0 // it was created anew
+		}
+	}
+	s.Status, s.Partial, s.Copies, s.Former, s.Snapshots = model.SyncSyncing, true, maps.Clone(copies), false, nil
+	return r
+}
+
+// InSync is the record of a replica that has every write to the volumes, which the guest has under keys.
+func InSync(r Record, volumes, keys []string, now int64) Record {
+	r.Volumes, r.Keys, r.Failures, r.Error = volumes, keys, 0, ""
+	r.Synchronous.Status, r.Synchronous.Partial, r.Synchronous.Since = model.SyncInSync, false, now
+	return r
+}
+
+// Clean is the record of a stopped guest whose two copies are identical. After a crash they can differ in writes that
+// were never acknowledged, so the next start must compare them.
+func Clean(r Record) Record {
+	r.Synchronous.Clean = r.Synchronous.Status == model.SyncInSync
+	return r
+}
+
+// Current reports whether the replica has every acknowledged write of a guest that belongs to owner. A failover or a
+// migration that relies on it must fail if the record changes first.
+func Current(r Record, owner string) bool {
+	return r.Synchronous.Status == model.SyncInSync && r.Source == owner
+}
+
+// Swap is the record after the guest has moved to its replica. That node ends the old primary's connection, and commits
+// the record before it starts the guest. After a live migration it may commit later, because the record is not
+// [Current] for the new owner.
+//
+// The old primary's disks become the replica only if they have no acknowledged write that the guest now lacks.
+func Swap(r Record, now int64) Record {
+	next := Record{Source: r.Target, Target: r.Source, Try: now, Synchronous: model.SyncState{Status: model.SyncStale}}
+	if old := r.Synchronous; old.Status == model.SyncInSync {
+		next.Volumes, next.Keys = r.Volumes, r.Keys
+		s := &next.Synchronous
+		s.Since, s.Copies, s.Former, s.Paused = now, old.Copies, true, old.Paused
+		if old.Clean {
+			s.Status, s.Clean = model.SyncInSync, true
+		}
+	}
+	return next
+}
