@@ -25,6 +25,10 @@ type Replication struct {
 	State   model.ReplicationState `json:"state"`
 }
 
+// Synchronous reports whether the job replicates each write. Its State.Sync is then the current time while it is in
+// sync, Next is 0, and Running means that it is syncing. State.Failures stays 0 during a planned stale period.
+func (r Replication) Synchronous() bool { return r.State.Synchronous.Status != "" }
+
 // Replications configures and runs replication jobs.
 type Replications interface {
 	// Replications lists all jobs; digest is that of replication.cfg.
@@ -36,6 +40,9 @@ type Replications interface {
 	RemoveReplication(ctx context.Context, id string, keep, force bool) error
 	// RunReplication runs a job of this node's now.
 	RunReplication(ctx context.Context, id string) (upid string, err error)
+	// VerifyReplication compares the disks of a synchronous job of this node's with their replicas. The task fails if
+	// blocks differ, and the job then resyncs.
+	VerifyReplication(ctx context.Context, id string) (upid string, err error)
 	// ReplicationLog is what the last cycle of a job of this node's said.
 	ReplicationLog(ctx context.Context, id string) ([]string, error)
 }

@@ -165,6 +165,8 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 		f.Held = true
 	case "released":
 		f.Held = false
+	case "synchronous":
+		f.AddSynchronous()
 	case "needless":
 		f.Jobs[0].Rests, f.Jobs[0].Needless = "guest 100 has no local disks to replicate", true
 	case "endless":

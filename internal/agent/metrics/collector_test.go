@@ -175,6 +175,35 @@ func (m *meter) metrics() string {
 	return w.Body.String()
 }
 
+func TestPrometheusGetsTheSynchronousJobsOfThisNode(t *testing.T) {
+	m := newMeter(agenttest.NewNode(t))
+	jobs := "local: 104-0\n\ttarget n2\n\n"
+	m.Put(model.GuestConfigKey("n1", 104), "name: scheduled\n")
+	for id, node := range map[model.VMID]string{100: "n1", 101: "n1", 102: "n1", 103: "n3"} {
+		m.Put(model.GuestConfigKey(node, id), "name: db\n")
+		jobs += fmt.Sprintf("local: %s-0\n\ttarget n2\n\tmode sync\n\n", id)
+	}
+	m.Put(state.ReplicationCfgKey, jobs)
+	m.Put(model.ReplicationPrefix+"100-0", `{"source":"n1","synchronous":{"status":"in-sync"}}`)
+	m.Put(model.ReplicationPrefix+"101-0", `{"source":"n1","failures":2,"synchronous":{"status":"stale","paused":true}}`)
+	m.Put(model.ReplicationPrefix+"102-0", `{"source":"n2","synchronous":{"status":"in-sync"}}`) // the guest has just moved
+	var got []string
+	for line := range strings.Lines(m.metrics()) {
+		if rest, ok := strings.CutPrefix(strings.TrimSpace(line), "sauh_replication_"); ok && !strings.HasSuffix(rest, " 0") {
+			got = append(got, rest)
+		}
+	}
+	want := []string{
+		`failures{id="101-0",vmid="101"} 2`, `in_sync{id="100-0",vmid="100"} 1`, `paused{id="101-0",vmid="101"} 1`,
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+	if n := strings.Count(m.metrics(), "\nsauh_replication_in_sync{"); n != 3 {
+		t.Errorf("%d jobs are reported, want 3", n)
+	}
+}
+
 func TestPrometheusGetsWhatWasMeasuredLast(t *testing.T) {
 	m := newMeter(agenttest.NewNode(t))
 	m.Storage("nas", "")

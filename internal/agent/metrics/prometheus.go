@@ -75,6 +75,7 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 				prometheus.GaugeValue, float64(j.LastSuccess), []string{"id"}, []string{strings.ToValidUTF8(j.ID, "?")})
 		}
 	}
+	m.collectReplicas(out)
 	if merged, err := sys.DefaultKSM.Read(); err == nil { // not every kernel has it
 		send("sauh_node_merging", "Whether KSM is active.", prometheus.GaugeValue, is[merged.Active], nil, nil)
 		send("sauh_node_merging_saved_bytes", "Memory saved by KSM.", prometheus.GaugeValue, float64(merged.Saved), nil, nil)

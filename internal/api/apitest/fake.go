@@ -81,6 +81,8 @@ type Fake struct {
 	// Jobs are the replication jobs. With Held those that are removed stay.
 	Jobs []api.Replication
 	Held bool
+	// failovers are listed after the two that the fake always has.
+	failovers []api.Failover
 	// CephWhole: nothing is wrong with Ceph.
 	CephWhole bool
 	// Transports reach the other nodes.

@@ -6,6 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 type replicationsRole struct{ f *Fake }
@@ -41,6 +42,14 @@ func (r replicationsRole) RunReplication(_ context.Context, id string) (string, 
 	return "UPID:n1:00000001:00000001:00000001:replicate:" + id + ":root@pam:", r.f.call("Replications.RunReplication", "%s", id)
 }
 
+func (r replicationsRole) VerifyReplication(ctx context.Context, id string) (string, error) {
+	guest, _, err := pveconf.ParseReplicationID(id)
+	if err != nil {
+		return "", err
+	}
+	return r.f.task(ctx, "replicaverify", guest, false), r.f.call("Replications.VerifyReplication", "%s", id)
+}
+
 func (r replicationsRole) ReplicationLog(context.Context, string) ([]string, error) {
 	return read(r.f, "Replications.ReplicationLog", func() []string { return []string{"begun", "ended"} })
 }
@@ -52,10 +61,36 @@ func (r replicationsRole) Failovers(context.Context) ([]api.Failover, error) {
 		back := gone
 		back.Snapshot, back.Settled = "rep_100-0_1190000", true
 		back.Kept = []model.KeptDisk{{Volume: "tank:vm-100-lost-1200-disk-0", Of: "tank:vm-100-disk-0", Bytes: 4 << 20}}
-		return []api.Failover{{Guest: 100, From: "n1", Failover: back}, {Guest: 101, From: "n1", Failover: gone}}
+		all := []api.Failover{{Guest: 100, From: "n1", Failover: back}, {Guest: 101, From: "n1", Failover: gone}}
+		return append(all, r.f.failovers...)
 	})
 }
 
 func (r replicationsRole) Failover(ctx context.Context, id model.VMID, q api.FailoverRequest) (string, error) {
 	return r.f.task(ctx, "failover", id, false), r.f.call("Failovers.Failover", "%s %+v", id, q)
+}
+
+// AddSynchronous adds synchronous jobs from n1 to n2: 110-0 is in sync, 111-0 is syncing, 112-0 has failed and paused
+// its guest, and 113-0 is stale while its guest is stopped. Guest 110 has failed over without loss, and 111 with loss.
+func (f *Fake) AddSynchronous() {
+	job := func(guest model.VMID, status string) api.Replication {
+		return api.Replication{
+			ID: guest.String() + "-0", Guest: guest, Source: "n1", Target: "n2", Values: map[string]string{"mode": "sync"},
+			Running: status == model.SyncSyncing, State: model.ReplicationState{
+				Source: "n1", Target: "n2", Try: 1200, Sync: 900, Synchronous: model.SyncState{Status: status, Since: 900},
+			},
+		}
+	}
+	paused, stopped := job(112, model.SyncStale), job(113, model.SyncStale)
+	paused.Values["strict"], paused.State.Synchronous.Paused = "1", true
+	paused.State.Failures, paused.State.Error = 1, "node n2 is not responding"
+	stopped.Rests = "guest 113 is stopped"
+	failover := func(guest model.VMID, lost float64) api.Failover {
+		return api.Failover{Guest: guest, From: "n2", Failover: model.Failover{
+			To: "n1", At: 1200, Job: guest.String() + "-0", Volumes: []string{"tank:vm-" + guest.String() + "-disk-0"},
+			Sync: 1190, Lost: lost, Synchronous: true,
+		}}
+	}
+	f.Jobs = append(f.Jobs, job(110, model.SyncInSync), job(111, model.SyncSyncing), paused, stopped)
+	f.failovers = append(f.failovers, failover(110, 0), failover(111, 7))
 }

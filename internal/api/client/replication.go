@@ -46,3 +46,8 @@ func (c *Client) Failovers(ctx context.Context) (all []api.Failover, err error) 
 func (c *Client) RunReplication(ctx context.Context, node, id string) (upid string, err error) {
 	return upid, c.post(ctx, "/nodes/"+esc(node)+"/replication/"+esc(id)+"/schedule_now", nil, &upid)
 }
+
+// VerifyReplication compares the disks of a synchronous job with their replicas; node has the guest.
+func (c *Client) VerifyReplication(ctx context.Context, node, id string) (upid string, err error) {
+	return upid, c.post(ctx, "/sauh/nodes/"+esc(node)+"/replication/"+esc(id)+"/verify", nil, &upid)
+}

@@ -44,6 +44,27 @@ func TestAGuestThatNoJobCopiesIsNamed(t *testing.T) {
 	}
 }
 
+func TestSynchronousJobsAreJudgedByTheirStatus(t *testing.T) {
+	n1, _, front := pair(t)
+	n1.Jobs = nil
+	n1.AddSynchronous()
+	disabled := n1.Jobs[3]
+	disabled.ID, disabled.Values = "114-0", map[string]string{"mode": "sync", "disable": "1"}
+	n1.Jobs = append(n1.Jobs, disabled)
+	got := exchange(t, front, "GET /sauh/doctor")
+	for text, want := range map[string]bool{
+		"job 110-0": false, "job 114-0": false, string(doctor.CopiesLate): false,
+		"job 111-0 to n2 is syncing; last in sync":            true,
+		"job 112-0 to n2 is stale: node n2 is not responding": true,
+		"job 113-0 to n2 is stale: guest 113 is stopped":      true,
+		string(doctor.ReplicaPaused):                          true,
+	} {
+		if strings.Contains(got, text) != want {
+			t.Errorf("%q: want %t in %s", text, want, got)
+		}
+	}
+}
+
 func TestANodeThatIsNoMemberIsExaminedAlone(t *testing.T) {
 	f := apitest.New()
 	f.Seen = doctor.Node{Name: "n1", Agent: true}

@@ -74,6 +74,7 @@ func ownChecks() map[string]access.Check {
 		"PUT /cluster/replication/{id}":                        replicate,
 		"DELETE /cluster/replication/{id}":                     replicate,
 		"POST /nodes/{node}/replication/{id}/schedule_now":     replicate,
+		"POST /sauh/nodes/{node}/replication/{id}/verify":      replicate,
 		"GET /nodes/{node}/qemu/{vmid}":                        guestAudit,
 		"GET /nodes/{node}/qemu/{vmid}/status":                 guestAudit,
 		"GET /nodes/{node}/qemu/{vmid}/agent":                  guestAudit,

@@ -32,6 +32,22 @@ POST /sauh/nodes/n1/qemu/100/failover start=1&accept-loss=1
 POST /sauh/nodes/n1/qemu/100/failover node-is-off=maybe`)
 }
 
+func TestSynchronousReplicationEndpoints(t *testing.T) {
+	f := apitest.New()
+	f.Jobs = nil
+	f.AddSynchronous()
+	transcript(t, "replicationsync", f, `
+POST /cluster/replication id=101-0&type=local&target=n2&mode=sync&strict=1
+POST /cluster/replication id=101-0&type=local&target=n2&mode=async&strict=maybe
+PUT /cluster/replication/112-0 strict=0
+PUT /cluster/replication/112-0 mode=sync&delete=strict
+GET /cluster/replication/112-0
+GET /nodes/n1/replication?guest=110
+GET /nodes/n1/replication/111-0/status
+GET /nodes/n1/replication/112-0/status
+POST /sauh/nodes/n1/replication/110-0/verify`)
+}
+
 func TestAReplicationIsSeenByWhoSeesItsGuest(t *testing.T) {
 	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nuser:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/vms/101:ann@pve:PVEVMUser:\n")
 	for _, path := range []string{"/cluster/replication", "/nodes/n1/replication"} {

@@ -68,7 +68,10 @@ func printFailover(formatTime func(unix int64) string, w io.Writer, f api.HAFail
 		if g.Outcome != "" {
 			outcome = g.Outcome + " " + after(g.OutcomeMS)
 		}
-		if g.Replica {
+		switch {
+		case g.Replica && g.LostSeconds == 0:
+			loss = "none"
+		case g.Replica:
 			loss = fmt.Sprintf("up to %.1f s", g.LostSeconds)
 		}
 		kind := model.VM

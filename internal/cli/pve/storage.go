@@ -11,6 +11,8 @@ import (
 
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 func showStorages(r *pveRun, data json.RawMessage) error {
@@ -139,7 +141,12 @@ func showJobs(r *pveRun, data json.RawMessage) error {
 		if pveBool(text(j["disable"])) == "1" {
 			enabled = "no"
 		}
-		r.env.Say("%-20s %-20s %10s %5s %8s", text(j["id"]), "local/"+text(j["target"]), cmp.Or(text(j["schedule"]), "*/15"), cmp.Or(text(j["rate"]), "-"), enabled)
+		schedule := cmp.Or(text(j["schedule"]), "*/15")
+		if text(j["mode"]) == pveconf.ModeSync {
+			schedule = pveconf.ModeSync
+		}
+		r.env.Say("%-20s %-20s %10s %5s %8s", text(j["id"]), "local/"+text(j["target"]), schedule,
+			cmp.Or(text(j["rate"]), "-"), enabled)
 	}
 	return nil
 }
@@ -157,8 +164,11 @@ func showJobStates(r *pveRun, data json.RawMessage) error {
 		if pveBool(text(j["disable"])) == "1" {
 			enabled = "No"
 		}
-		if text(j["pid"]) != "" {
+		switch {
+		case text(j["pid"]) != "" || text(j["status"]) == model.SyncSyncing:
 			state = "SYNCING"
+		case text(j["status"]) == model.SyncStale:
+			state = cmp.Or(text(j["error"]), "STALE")
 		}
 		r.env.Say(form, text(j["id"]), enabled, "local/"+text(j["target"]), stamp(j["last_sync"]), stamp(j["next_sync"]), cmp.Or(text(j["duration"]), "-"), cmp.Or(text(j["fail_count"]), "0"), output.OneLine(state))
 	}

@@ -26,7 +26,7 @@ func replicationCommand(env *command.Env) *cobra.Command {
 	return command.Group("replication", "Manage storage replication",
 		"  sauh replication add 100 --to n2 --schedule '*/15'\n  sauh replication list",
 		replicationAdd(env), replicationSet(env), replicationList(env), replicationStatus(env), replicationRun(env),
-		replicationRemove(env), replicationSchedule(env))
+		replicationVerify(env), replicationRemove(env), replicationSchedule(env))
 }
 
 func replicationAdd(env *command.Env) *cobra.Command {
@@ -37,10 +37,19 @@ storages that exist on both nodes. Disks on directory storages are only replicat
 is running.
 
 The schedule is a Proxmox VE calendar event (*/15, 22:30, 'mon..fri 8..18:0/30', daily) or an
-interval ('every 30s').`,
-		Example: "  sauh replication add 100 --to n2 --schedule '*/15' --rate 50", Args: command.Args("VMID"),
+interval ('every 30s').
+
+With --mode sync there is no schedule: each flushed write reaches both nodes before the guest sees it
+succeed, so a failover loses no data. This mode is for VMs on ZFS, LVM, LVM-thin or directory storages.
+If the replica fails, the VM continues with one copy, or is paused if the job is --strict.`,
+		Example: "  sauh replication add 100 --to n2 --schedule '*/15' --rate 50\n" +
+			"  sauh replication add 101 --to n2 --mode sync",
+		Args: command.Args("VMID"),
 	}
-	set := command.SettingFlags(cmd.Flags(), append([]command.Setting{{Flag: "to", Key: "target", Help: "target node for the replicas (required)"}}, replicationSettings()...)...)
+	set := command.SettingFlags(cmd.Flags(), append([]command.Setting{
+		{Flag: "to", Key: "target", Help: "target node for the replicas (required)"},
+		{Flag: "mode", Key: "mode", Help: "scheduled or sync (default: scheduled)"},
+	}, replicationSettings()...)...)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		guest, err := model.ParseVMID(args[0])
 		if err != nil {
@@ -59,6 +68,10 @@ interval ('every 30s').`,
 			return err
 		}
 		env.Say("replication job %s created: guest %s is replicated to node %s", id, guest, values["target"])
+		if values["mode"] == pveconf.ModeSync {
+			env.Say("the guest can fail over once the replica is in sync; wait for that with 'sauh replication run %s' "+
+				"while the guest runs", id)
+		}
 		return nil
 	})
 	return cmd
@@ -71,6 +84,7 @@ func replicationSettings() []command.Setting {
 		{Flag: "rate", Key: "rate", Help: "rate limit in MB/s (default: no limit)"},
 		{Flag: "max-loss", Key: "max-loss", Help: "maximum data loss in seconds that HA accepts on failover; 0 allows manual failover only (default: " +
 			"two schedule intervals, at least 60)"},
+		{Flag: "strict", Key: "strict", Bool: true, Help: "pause the guest while its synchronous replica is unavailable"},
 		{Flag: "comment", Key: "comment", Help: "comment"},
 	}
 }
@@ -78,7 +92,8 @@ func replicationSettings() []command.Setting {
 func replicationSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set JOB", Short: "Update or disable a replication job", Args: takesJob,
-		Example: "  sauh replication set 100-0 --schedule 'every 30s'\n  sauh replication set 100-0 --disable\n  sauh replication set 100-0 --delete rate",
+		Example: "  sauh replication set 100-0 --schedule 'every 30s'\n  sauh replication set 100-0 --disable\n  sauh replication set 100-0 --delete rate\n" +
+			"  sauh replication set 101-0 --strict=false",
 	}
 	set := command.SettingFlags(cmd.Flags(), append(replicationSettings(), command.Setting{Flag: "disable", Key: "disable", Help: "disable the job; use --disable=false to enable it", Bool: true})...).WithEditFlags(cmd.Flags())
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -140,6 +155,9 @@ func replicationList(env *command.Env) *cobra.Command {
 }
 
 func replicationRow(env *command.Env, r api.Replication) []string {
+	if r.Synchronous() {
+		return synchronousRow(env, r)
+	}
 	last, lag, took, sent := "never", "", "", ""
 	if r.State.Sync != 0 {
 		last, lag = env.FormatTime(r.State.Sync), time.Since(time.Unix(r.State.Sync, 0)).Round(time.Second).String()
@@ -165,14 +183,20 @@ func replicationRow(env *command.Env, r api.Replication) []string {
 
 func replicationStatus(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
-		Use: "status", Short: "List guests that failed over to replicas and their retained disks", Example: "  sauh replication status", Args: command.Args(),
+		Use: "status", Short: "List failovers to replicas, and the status of synchronous jobs",
+		Example: "  sauh replication status", Args: command.Args(),
 		Long: "After a failover, a guest runs from its replicas, which reflect the last sync. When the failed node\n" +
 			"returns, the guest's original disks are retained under the names in the KEPT column. Delete them\n" +
-			"with 'sauh storage free' when you no longer need them; the guest is then removed from this list.",
+			"with 'sauh storage free' when you no longer need them; the guest is then removed from this list.\n\n" +
+			"A second table has the synchronous jobs, if there are any. For them as JSON, use 'sauh replication list'.",
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		all, err := c.Failovers(ctx)
+		if err != nil {
+			return err
+		}
+		jobs, err := c.Replications(ctx)
 		if err != nil {
 			return err
 		}
@@ -182,6 +206,7 @@ func replicationStatus(env *command.Env) *cobra.Command {
 				rows = append(rows, failoverRows(env, f)...)
 			}
 			output.Table(w, rows...)
+			printSynchronous(w, jobs)
 		})
 	})
 	return cmd
@@ -189,7 +214,15 @@ func replicationStatus(env *command.Env) *cobra.Command {
 
 func failoverRows(env *command.Env, f api.Failover) (rows [][]string) {
 	row := []string{f.Guest.String(), f.From, f.To, env.FormatTime(f.At), env.FormatTime(f.Sync), fmt.Sprintf("%.1fs", f.Lost)}
-	if !f.Settled {
+	switch {
+	case f.Synchronous && f.Lost == 0:
+		return [][]string{append(row[:len(row)-1], "none", "nothing; the disks on "+f.From+" become the replica", "")}
+	case f.Synchronous: // they keep their names, and are not overwritten
+		for _, volume := range f.Volumes {
+			rows = append(rows, append(slices.Clone(row), volume+" on "+f.From, "unknown"))
+		}
+		return rows
+	case !f.Settled:
 		return [][]string{append(row, "pending until "+f.From+" returns", "")}
 	}
 	for _, k := range f.Kept {
@@ -205,16 +238,11 @@ func failoverRows(env *command.Env, f api.Failover) (rows [][]string) {
 func replicationRun(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "run JOB", Short: "Run a replication job now and wait for it to finish", Example: "  sauh replication run 100-0", Args: takesJob,
+		Long: "For a synchronous job, the command waits until the replica is in sync.",
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-			all, err := c.Replications(ctx)
+			node, err := jobNode(ctx, c, args[0])
 			if err != nil {
 				return err
-			}
-			node := client.LocalNode // which says what is wrong with a job that nobody knows
-			for _, r := range all {
-				if r.ID == args[0] && r.Source != "" {
-					node = r.Source
-				}
 			}
 			upid, err := c.RunReplication(ctx, node, args[0])
 			if err != nil {
@@ -227,6 +255,17 @@ func replicationRun(env *command.Env) *cobra.Command {
 			return nil
 		}),
 	}
+}
+
+// jobNode returns the node of a job's guest. For an unknown job it returns the local node, which reports the error.
+func jobNode(ctx context.Context, c *client.Client, id string) (string, error) {
+	all, err := c.Replications(ctx)
+	for _, r := range all {
+		if r.ID == id && r.Source != "" {
+			return r.Source, nil
+		}
+	}
+	return client.LocalNode, err
 }
 
 func replicationRemove(env *command.Env) *cobra.Command {

@@ -35,15 +35,17 @@ func failoverCommand(env noun) *cobra.Command {
 guest under the guard is known to be stopped a few seconds after the node's last heartbeat. For any
 other guest, the node must be powered off, as confirmed by its BMC or by you with --node-is-off.
 
-Local disks are replaced by their replicas; see 'sauh replication'. The guest loses all writes since
-the last sync. That data is retained on the failed node.
+Local disks are replaced by their replicas; see 'sauh replication'. With a scheduled job, the guest
+loses all writes since the last sync. That data is retained on the failed node. A synchronous replica
+that is in sync loses nothing; one that is not requires --accept-loss.
 
 If the guest's node is online but has none of its local disks, as after 'sauh cluster restore', only
 the configuration moves. With --accept-loss it moves even if the target lacks volumes of these names.`,
 	}
 	cmd.Flags().StringVar(&to, "to", "", "target node (required)")
 	cmd.Flags().BoolVar(&r.Start, "start", false, "start the guest on the target node")
-	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false, "proceed even if replicas are older than the replication job allows, and omit disks that have no replica")
+	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false,
+		"proceed even if replicas are stale or older than the replication job allows, and omit disks that have no replica")
 	cmd.Flags().BoolVar(&r.NodeIsOff, "node-is-off", false, "confirm that the failed node is powered off; if it is not, the guest runs twice")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])

@@ -177,6 +177,20 @@ func clusterSigns() []sign {
 			"job 100-0 to n2: n2 does not answer; never synced", cluster(func(c *Cluster) { c.Copies = nil }),
 		},
 		{
+			ReplicaStale, cluster(func(c *Cluster) {
+				c.Replicas = []Replica{{Job: "101-0", From: "n1", To: "n2", Status: "syncing"}}
+			}), "n1", "job 101-0 to n2 is syncing; it has no complete copy yet",
+			cluster(func(c *Cluster) { c.Replicas = nil }),
+		},
+		{
+			ReplicaPaused, cluster(func(c *Cluster) {
+				c.Replicas = []Replica{{
+					Job: "101-0", From: "n1", To: "n2", Status: "stale", Since: now(), Cause: "no space", Paused: true,
+				}}
+			}), "n1", "job 101-0 to n2 is stale: no space; last in sync at 2026-03-01 12:00 UTC",
+			cluster(func(c *Cluster) { c.Replicas = nil }),
+		},
+		{
 			CopiesNeedless, cluster(func(c *Cluster) { c.Copies[0].Needless, c.Copies[0].Failed = true, "there is nothing to replicate" }), "n1", "job 100-0 to n2",
 			cluster(func(c *Cluster) { c.Copies = nil }),
 		},

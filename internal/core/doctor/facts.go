@@ -31,6 +31,7 @@ type Cluster struct {
 	// Tolerance is nil if it is not known.
 	Tolerance *Tolerance
 	Copies    []Copy
+	Replicas  []Replica
 }
 
 // Tolerance is how many nodes may be lost, whichever they are, while every protected guest still finds a place and there is a majority.
@@ -52,6 +53,15 @@ type Copy struct {
 	Failed string // why there are no new copies, "" if nothing failed
 	// Needless: there is nothing to copy any more.
 	Needless bool
+}
+
+// Replica is a synchronous replication job whose replica is not in sync.
+type Replica struct {
+	Job, From, To string
+	Status        string
+	Since         time.Time // when it was last in sync; zero for never
+	Cause         string    // "" during a planned resync
+	Paused        bool      // strict mode has paused the guest
 }
 
 // Member is a node as the cluster's records have it.

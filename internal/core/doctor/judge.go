@@ -40,6 +40,7 @@ func Judge(f Facts) []Finding {
 	if f.Cluster != nil {
 		out.cluster(*f.Cluster, f.Nodes)
 		out.copies(f.Cluster.Copies, f.Now)
+		out.replicas(f.Cluster.Replicas)
 	}
 	out.clocks(f.Nodes)
 	out.paths(f.Nodes)

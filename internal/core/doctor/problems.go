@@ -96,6 +96,8 @@ const (
 	NoRoom            Code = "no-room"
 	CopiesLate        Code = "copies-late"
 	CopiesNeedless    Code = "copies-needless"
+	ReplicaStale      Code = "replica-stale"
+	ReplicaPaused     Code = "replica-paused"
 	DiskSetAside      Code = "disk-set-aside"
 	CertificateBad    Code = "certificate-bad"
 	CertificateAging  Code = "certificate-aging"
@@ -253,6 +255,12 @@ func Problems() []Problem {
 			FirewallFailed, Error,
 			"A node cannot apply its firewall rules; its previous rules, if any, stay in force.",
 			"Fix the reported cause. The node tries again every ten seconds.",
+		},
+		{
+			ReplicaPaused, Error,
+			"Strict mode has paused a guest because its synchronous replica is unavailable.",
+			"Fix the reported cause; the guest resumes when the replica is in sync. " +
+				"To resume it now with one copy, run 'sauh replication set JOB --strict=false'.",
 		},
 		{
 			GuestsCutOff, Error,
@@ -512,6 +520,12 @@ func Problems() []Problem {
 			CephWarns, Warning,
 			"Ceph is operational but reports a warning.",
 			"See 'sauh ceph status'. Warnings raised during recovery or rebalancing clear automatically.",
+		},
+		{
+			ReplicaStale, Warning,
+			"A synchronous replica is not in sync: the guest has only one current copy of its disks and cannot fail over.",
+			"Fix any reported cause, and start the guest if it is stopped. " +
+				"The job then resyncs by itself; 'sauh replication run JOB' waits for that.",
 		},
 		{
 			CopiesLate, Warning,

@@ -127,6 +127,22 @@ func (f *findings) copies(all []Copy, now time.Time) {
 	}
 }
 
+func (f *findings) replicas(all []Replica) {
+	for _, r := range all {
+		code, status, last := ReplicaStale, r.Status, "it has no complete copy yet"
+		if r.Paused {
+			code = ReplicaPaused
+		}
+		if r.Cause != "" {
+			status += ": " + r.Cause
+		}
+		if !r.Since.IsZero() {
+			last = "last in sync at " + moment(r.Since)
+		}
+		f.add(r.From, code, "job %s to %s is %s; %s", r.Job, r.To, status, last)
+	}
+}
+
 func (f *findings) setAside(n Node) {
 	for _, v := range n.SetAside {
 		f.add(n.Name, DiskSetAside, "%s (%s, uses %s); 'sauh storage free %[1]s --node %[4]s' deletes it",

@@ -1,6 +1,7 @@
 package notify
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"slices"
@@ -112,7 +113,10 @@ func describeFailover(f ha.Failover, guests []ha.Recovery, name func(model.VMID)
 			ha.OutcomeError: "failed to start on ", ha.OutcomeRemoved: "removed from HA before it started on ",
 			"": "not started yet on ",
 		}[g.Outcome] + g.To
-		if g.Replica {
+		switch {
+		case g.Replica && g.LostSeconds == 0:
+			line += ", from a replica; no data is lost"
+		case g.Replica:
 			line += fmt.Sprintf(", from a replica; up to %.0f s of writes are lost", g.LostSeconds)
 		}
 		if g.Outcome == ha.OutcomeError {
@@ -134,6 +138,10 @@ func Replications(jobs map[string]model.ReplicationState, now time.Time) Report 
 	r := Report{Type: Replication, At: now}
 	for _, id := range slices.Sorted(maps.Keys(jobs)) {
 		job := jobs[id]
+		if job.Synchronous.Status != "" {
+			r.Conditions = append(r.Conditions, synchronousFailure(id, job))
+			continue
+		}
 		if job.Failures == 0 {
 			continue
 		}
@@ -156,6 +164,36 @@ func Replications(jobs map[string]model.ReplicationState, now time.Time) Report 
 		})
 	}
 	return r
+}
+
+// synchronousFailure has a key for a job's failure and one for the pause of its guest. A planned resync has neither.
+func synchronousFailure(id string, job model.ReplicationState) Condition {
+	var c Condition
+	s := job.Synchronous
+	if job.Failures > 0 {
+		c.Keys = append(c.Keys, id+"/failed")
+	}
+	if s.Paused && s.Status != model.SyncInSync {
+		c.Keys = append(c.Keys, id+"/paused")
+	}
+	c.Describe = func([]string) Notification {
+		vmid, _, _ := strings.Cut(id, "-")
+		title, last, p := "Replication job "+id+" failed", "never", problem(doctor.ReplicaStale)
+		if s.Paused {
+			title, p = title+", and guest "+vmid+" is paused", problem(doctor.ReplicaPaused)
+		}
+		if s.Since != 0 {
+			last = moment(time.Unix(s.Since, 0))
+		}
+		return Notification{
+			Severity: Error, Title: title,
+			Fields: map[string]string{FieldHostname: job.Source, FieldJob: id, FieldVMID: vmid},
+			Message: fmt.Sprintf("Node %s could not replicate guest %s to node %s: %s\n\n%s\n\nLast in sync: %s\n\n%s",
+				job.Source, vmid, job.Target, cmp.Or(job.Error, "the replica is unavailable"), p.Says, last,
+				strings.ReplaceAll(p.Do, "JOB", id)),
+		}
+	}
+	return c
 }
 
 // Alarms are the unacknowledged double-run alarms of one node: the text of each, by guest.
@@ -198,12 +236,13 @@ func problem(code doctor.Code) doctor.Problem {
 const uncheckedKeep = 24 * time.Hour
 
 // DoctorErrors reports the errors of one run of doctor, which examined nodes. An error is reported when a run at least
-// confirm later still finds it, and forgotten when two such runs do not. Double runs and the loss of quorum have their
-// own reports.
+// confirm later still finds it, and forgotten when two such runs do not. Double runs, the loss of quorum and paused
+// guests have their own reports.
 func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.Duration, now time.Time) Report {
 	r := Report{Type: Doctor, At: now}
 	for _, f := range findings {
-		if f.Severity != doctor.Error || f.Code == doctor.GuestTwice || f.Code == doctor.NoQuorum {
+		own := f.Code == doctor.GuestTwice || f.Code == doctor.NoQuorum || f.Code == doctor.ReplicaPaused
+		if f.Severity != doctor.Error || own {
 			continue
 		}
 		c, suffix := Condition{Hold: confirm}, "/"+string(f.Code)+"/"+subject(f)

@@ -89,6 +89,37 @@ func TestAReplicationJobIsReportedOncePerStreak(t *testing.T) {
 	o.expect(job(2, 1), "Replication job 100-0 failed") // the success in between was not observed
 }
 
+func TestASynchronousJobIsReportedForFailuresAndPausesOnly(t *testing.T) {
+	const failed = "Replication job 100-0 failed"
+	o := newObserver(t)
+	job := func(status string, failures int, paused bool) Report {
+		s := model.ReplicationState{Failures: failures, Synchronous: model.SyncState{Status: status, Paused: paused}}
+		return Replications(map[string]model.ReplicationState{"100-0": s}, o.after(time.Minute))
+	}
+	o.expect(job(model.SyncStale, 0, false))
+	o.expect(job(model.SyncSyncing, 0, false))
+	if n := o.expect(job(model.SyncStale, 1, false), failed)[0]; !strings.Contains(n.Message, "cannot fail over") {
+		t.Errorf("the message does not name the risk: %s", n.Message)
+	}
+	o.expect(job(model.SyncSyncing, 2, false))
+	n := o.expect(job(model.SyncStale, 3, true), failed+", and guest 100 is paused")[0]
+	if !strings.Contains(n.Message, "sauh replication set 100-0 --strict=false") {
+		t.Errorf("the message has no remedy: %s", n.Message)
+	}
+	o.expect(job(model.SyncInSync, 0, true)) // the guest is about to resume
+	o.expect(job(model.SyncStale, 1, true), failed+", and guest 100 is paused")
+	o.expect(DoctorErrors([]doctor.Finding{{Code: doctor.ReplicaPaused, Severity: doctor.Error}}, nil, 0, o.now))
+}
+
+func TestAFailoverWithoutLossSaysSo(t *testing.T) {
+	o := newObserver(t)
+	history := ha.Failovers{{Node: "n2", Guests: []ha.Recovery{{VMID: 100, Outcome: ha.OutcomeStarted, Replica: true}}}}
+	r := Failovers(history, func(model.VMID) string { return "" }, o.now)
+	if n := o.expect(r, "Failover of guest 100 from node n2")[0]; !strings.Contains(n.Message, "no data is lost") {
+		t.Error(n.Message)
+	}
+}
+
 func TestADoubleRunIsReportedOnceUntilItIsAcknowledged(t *testing.T) {
 	const title = "Guest 100 ran on two nodes at the same time"
 	o, all, none := newObserver(t), func(string) bool { return true }, func(string) bool { return false }

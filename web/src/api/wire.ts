@@ -99,6 +99,7 @@ export interface Failover {
   volumes: string[] | null;
   sync: number;
   lost: number;
+  synchronous?: boolean;
   left?: Record<string, string>;
   snapshot?: string;
   settled?: boolean;
@@ -603,6 +604,7 @@ export interface ReplicationState {
   migrating?: boolean;
   failures?: number;
   error?: string;
+  synchronous?: SyncState;
 }
 
 export interface Session {
@@ -652,6 +654,17 @@ export interface StoreStatus {
   size: number;
   in_use: number;
   quota: number;
+}
+
+export interface SyncState {
+  status: string;
+  since?: number;
+  clean?: boolean;
+  partial?: boolean;
+  paused?: boolean;
+  copies?: Record<string, string>;
+  former?: boolean;
+  snapshots?: Record<string, number>;
 }
 
 export interface Task {

@@ -1,6 +1,7 @@
 package cluster
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -11,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/voters"
 )
 
@@ -166,7 +168,11 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 			Local: n.Name == st.Local, AwaitsVote: n.Votes == 0 && !n.Leaving && len(st.Nodes) <= voters.Max,
 		})
 	}
-	c.Copies = h.copies(ctx, c)
+	jobs, _, err := h.replications.Replications(ctx)
+	if err != nil {
+		c.Unseen = append(c.Unseen, doctor.Unseen{What: "replicas", Why: err.Error()})
+	}
+	c.Copies, c.Replicas = copies(jobs), staleReplicas(jobs)
 	return c
 }
 
@@ -187,15 +193,13 @@ func (h *Doctor) orphans(ctx context.Context, c *doctor.Cluster) (out []doctor.C
 }
 
 // copies are the replication jobs that do not rest, those that have nothing to do any more, and those that rest on their own target while no other job copies the guest.
-func (h *Doctor) copies(ctx context.Context, c *doctor.Cluster) (out []doctor.Copy) {
-	all, _, err := h.replications.Replications(ctx)
-	if err != nil {
-		c.Unseen = append(c.Unseen, doctor.Unseen{What: "replicas", Why: err.Error()})
-	}
+func copies(all []api.Replication) (out []doctor.Copy) {
 	for _, r := range all {
+		if r.Synchronous() && !r.Needless {
+			continue
+		}
 		copied := func(o api.Replication) bool { return o.Guest == r.Guest && o.Rests == "" }
-		wanted := !r.Needless && r.Values["disable"] != "1" && r.Values["remove_job"] == ""
-		if r.Source == r.Target && wanted && !slices.ContainsFunc(all, copied) {
+		if r.Source == r.Target && wanted(r) && !slices.ContainsFunc(all, copied) {
 			why := fmt.Sprintf("guest %s is on the target node; replicate it to another node with 'sauh replication add %s --to NODE'", r.Guest, r.Guest)
 			out = append(out, doctor.Copy{Job: r.ID, From: r.Source, To: r.Target, Failed: why})
 			continue
@@ -208,6 +212,25 @@ func (h *Doctor) copies(ctx context.Context, c *doctor.Cluster) (out []doctor.Co
 			x.Due = moment(r.Next)
 		}
 		out = append(out, x)
+	}
+	return out
+}
+
+// wanted reports whether the user expects a job to keep a replica.
+func wanted(r api.Replication) bool {
+	return !r.Needless && r.Values["disable"] != "1" && r.Values["remove_job"] == ""
+}
+
+// staleReplicas are the synchronous jobs that should be in sync and are not, even if their guest is stopped.
+func staleReplicas(all []api.Replication) (out []doctor.Replica) {
+	for _, r := range all {
+		s := r.State.Synchronous
+		if r.Synchronous() && s.Status != model.SyncInSync && (wanted(r) || s.Paused) {
+			out = append(out, doctor.Replica{
+				Job: r.ID, From: r.Source, To: r.Target, Status: s.Status, Since: moment(s.Since),
+				Cause: cmp.Or(r.Rests, r.State.Error), Paused: s.Paused,
+			})
+		}
 	}
 	return out
 }

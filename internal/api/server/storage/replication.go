@@ -8,6 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // Replication serves replication jobs.
@@ -26,6 +27,7 @@ func (h *Replication) Routes() []rest.Route {
 	keys := []rest.Param{
 		rest.MaxText("comment", 4096), rest.Flag("disable"), rest.Number("max-loss"),
 		rest.Number("rate"), rest.MaxText("schedule", 128),
+		rest.OneOf("mode", pveconf.ModeScheduled, pveconf.ModeSync), rest.Flag("strict"),
 	}
 	removal := rest.OneOf("remove_job", "local", "full")
 	return append([]rest.Route{
@@ -54,6 +56,10 @@ func (h *Replication) Routes() []rest.Route {
 			func(ctx context.Context, c *rest.Call) (any, error) {
 				return h.replications.RunReplication(ctx, c.Args["id"])
 			}),
+		rest.OnNode("POST /sauh/nodes/{node}/replication/{id}/verify",
+			func(ctx context.Context, c *rest.Call) (any, error) {
+				return h.replications.VerifyReplication(ctx, c.Args["id"])
+			}),
 	}, scheduleRoutes()...)
 }
 
@@ -67,7 +73,7 @@ func noReplication(id string) error { return rest.NotFoundf("no such replication
 
 // replicationRow is a job as its file has it.
 func replicationRow(r api.Replication) rest.Object {
-	o := rest.SectionObject(r.Values, "disable")
+	o := rest.SectionObject(r.Values, "disable", "strict")
 	for _, key := range []string{"rate", "max-loss"} {
 		if n, err := strconv.ParseFloat(r.Values[key], 64); err == nil {
 			o[key] = n
@@ -94,6 +100,12 @@ func (h *Replication) stateRow(r api.Replication) rest.Object {
 	}
 	if r.Rests != "" {
 		o["rests"] = r.Rests
+	}
+	if r.Synchronous() {
+		o["status"] = r.State.Synchronous.Status
+	}
+	if r.State.Synchronous.Paused {
+		o["paused"] = 1
 	}
 	return o
 }
@@ -146,7 +158,8 @@ func (h *Replication) replicationAdd(ctx context.Context, c *rest.Call) (any, er
 }
 
 func (h *Replication) replicationSet(ctx context.Context, c *rest.Call) (any, error) {
-	e, err := rest.ParseEdit(c.Args, []string{"comment", "disable", "max-loss", "rate", "schedule"}, "id", "source", "remove_job")
+	deletable := []string{"comment", "disable", "max-loss", "mode", "rate", "schedule", "strict"}
+	e, err := rest.ParseEdit(c.Args, deletable, "id", "source", "remove_job")
 	if err != nil {
 		return nil, err
 	}
