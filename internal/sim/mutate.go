@@ -65,6 +65,23 @@ const (
 	mutCountdownOnce
 	mutPlainLoop
 	mutAwaitsPayload
+	mutSyncReleaseEarly
+	mutSyncUnconfirmedUnmarked
+	mutSyncFailoverUncompared
+	mutSyncReconnect
+	mutSyncStartUnmarked
+	mutSyncRollbackUnmarked
+	mutSyncUncleanTrusted
+	mutSyncCrashClean
+	mutSyncRenewUnflushed
+	mutSyncForwardEarly
+	mutSyncCopyUndrained
+	mutSyncRecreatedTrusted
+	mutSyncPromoteConnected
+	mutSyncAcceptRunning
+	mutSyncMigrationKept
+	mutSyncFormerAfterLoss
+	mutSyncFormerNever
 	mutLast
 )
 
@@ -252,6 +269,74 @@ func Mutations() []Mutation {
 		{
 			"awaits-container", "a freeze counts only when the container's own threads are frozen too",
 			183, ruleReset, mutAwaitsPayload,
+		},
+		{
+			"sync-release-early", "held writes are released before the stale commit",
+			2, ruleSyncCurrent, mutSyncReleaseEarly,
+		},
+		{
+			"sync-unconfirmed-unmarked", "stale is not committed after an in-sync commit with an unknown outcome",
+			1, ruleSyncCurrent, mutSyncUnconfirmedUnmarked,
+		},
+		{
+			"sync-failover-uncompared", "a failover does not compare the record",
+			17, ruleSyncLost, mutSyncFailoverUncompared,
+		},
+		{
+			"sync-reconnect", "the relay silently reconnects to a restarted replica",
+			0, ruleSyncCurrent, mutSyncReconnect,
+		},
+		{
+			"sync-start-unmarked", "a start does not commit stale",
+			1, ruleSyncCurrent, mutSyncStartUnmarked,
+		},
+		{
+			"sync-rollback-unmarked", "a rollback does not commit stale",
+			0, ruleSyncCurrent, mutSyncRollbackUnmarked,
+		},
+		{
+			"sync-unclean-trusted", "a start after a crash begins with an empty bitmap",
+			79, ruleSyncIdentical, mutSyncUncleanTrusted,
+		},
+		{
+			"sync-crash-clean", "a crash is recorded as a clean stop",
+			4, ruleSyncIdentical, mutSyncCrashClean,
+		},
+		{
+			"sync-renew-unflushed", "the bitmap is renewed before the replica has flushed",
+			215, ruleSyncCurrent, mutSyncRenewUnflushed,
+		},
+		{
+			"sync-forward-early", "writes are forwarded before syncing is committed",
+			1, ruleSyncPartial, mutSyncForwardEarly,
+		},
+		{
+			"sync-copy-undrained", "a resync reads the bitmap while released writes are in flight",
+			39, ruleSyncIdentical, mutSyncCopyUndrained,
+		},
+		{
+			"sync-recreated-trusted", "a resync uses the bitmap for a recreated replica",
+			120, ruleSyncCurrent, mutSyncRecreatedTrusted,
+		},
+		{
+			"sync-promote-connected", "a promotion does not end the old primary's connection",
+			0, ruleSyncDeposed, mutSyncPromoteConnected,
+		},
+		{
+			"sync-accept-running", "the old primary becomes the replica while its guest still runs",
+			2, ruleSyncDeposed, mutSyncAcceptRunning,
+		},
+		{
+			"sync-migration-kept", "the stale commit does not cancel a migration",
+			1, ruleSyncLost, mutSyncMigrationKept,
+		},
+		{
+			"sync-former-after-loss", "the old primary becomes the replica after a failover with loss",
+			0, ruleSyncKept, mutSyncFormerAfterLoss,
+		},
+		{
+			"sync-former-never", "the old primary never becomes the replica",
+			2, ruleSyncRest, mutSyncFormerNever,
 		},
 	}
 }

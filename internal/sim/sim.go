@@ -94,10 +94,19 @@ type contact struct {
 	last time.Duration
 }
 
-// Run lives one life.
+// Run simulates the cluster, and then synchronous replication with the same seed. Given faults select only the first
+// model, and a mutation selects the model that it belongs to.
 func Run(o Options) Result {
 	s := newLife(o)
+	if strings.HasPrefix(o.Mutation, SyncPrefix) {
+		s.result.Length, s.result.Placement = syncRunEnd, ""
+		s.result.Violation = runSync(o.Seed, s.mut, o.Trace, s.result.Injected)
+		return s.result
+	}
 	s.live()
+	if s.violation == nil && !o.Given && o.Mutation == "" {
+		s.violation = runSync(o.Seed, mutNone, o.Trace, s.result.Injected)
+	}
 	s.result.Violation = s.violation
 	s.result.Plan = s.plan
 	s.result.Events, s.result.Commits = s.events, s.store.rev

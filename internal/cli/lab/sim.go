@@ -90,6 +90,8 @@ func (o *simOptions) check(cmd *cobra.Command) error {
 		return command.UsageError(cmd, "--trace cannot be combined with --output")
 	case o.mutation != "" && !sim.KnownMutation(o.mutation):
 		return command.UsageError(cmd, "unknown mutation %q; run 'sauh sim mutations' to list them", o.mutation)
+	case given("faults") && strings.HasPrefix(o.mutation, sim.SyncPrefix):
+		return command.UsageError(cmd, "--faults does not apply to synchronous replication; omit it for %s", o.mutation)
 	}
 	return nil
 }
@@ -139,6 +141,14 @@ func (o *simOptions) shrunk(opts sim.Options, r sim.Result) {
 	if !o.shrink || o.out.Structured() {
 		return
 	}
+	mutation := ""
+	if o.mutation != "" {
+		mutation = " --mutation " + o.mutation
+	}
+	if strings.HasPrefix(string(r.Violation.Rule), sim.SyncPrefix) { // that model has no plan to shrink
+		o.env.Say("replay: sauh sim --seed %d --trace%s", r.Seed, mutation)
+		return
+	}
 	s := sim.Shrink(opts, r)
 	plan := sim.PlanOf(r.Seed)
 	var keep []string
@@ -148,10 +158,7 @@ func (o *simOptions) shrunk(opts sim.Options, r sim.Result) {
 	if len(keep) == 0 {
 		keep = []string{"none"}
 	}
-	replay := fmt.Sprintf("sauh sim --seed %d --faults %s --trace", r.Seed, strings.Join(keep, ","))
-	if o.mutation != "" {
-		replay += " --mutation " + o.mutation
-	}
+	replay := fmt.Sprintf("sauh sim --seed %d --faults %s --trace%s", r.Seed, strings.Join(keep, ","), mutation)
 	o.env.Say("shrunk to %d of %d faults: %s\n  %s", len(s.Plan.Faults), len(r.Plan.Faults), replay, s.Violation)
 }
 

@@ -1,0 +1,520 @@
+package sim
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/replica"
+)
+
+const (
+	syncVolume = "disk"
+	syncFlush  = -1                   // in place of a block
+	allBlocks  = 1<<len(blocks{}) - 1 // as a bitmap
+)
+
+// syncDisk is a disk with a volatile cache. Reads see the cache.
+type syncDisk struct{ cache, durable blocks }
+
+func (d syncDisk) String() string { return fmt.Sprintf("%v (durable: %v)", d.cache, d.durable) }
+
+func (d *syncDisk) has(want blocks) bool { return d.cache.has(want) && d.durable.has(want) }
+
+func (d *syncDisk) apply(block, write int) {
+	if block == syncFlush {
+		d.durable = d.cache
+	} else {
+		d.cache[block] = write
+	}
+}
+
+type syncNode struct {
+	syncDisk
+	w        *syncWorld
+	name     string
+	peer     *syncNode
+	isolated int
+	marked   bool // the volume is marked as a replica
+	volumeID string
+	vm       *syncVM
+
+	agent   process
+	locked  bool         // the guest's lock: a start, an arrival and the acceptance of a connection exclude each other
+	step    replica.Step // of the primary; "" if there is none
+	serving *syncConn    // the only connection whose requests reach the disk
+
+	deposed bool // it has lost the guest, and has not yet killed its process; it cannot become the owner
+	lossy   bool // it lost the guest in a failover with accepted loss
+	kept    bool // its disk has flushed writes that the guest lacks
+}
+
+// syncConn is a connection to the replica. Its requests can overtake each other.
+type syncConn struct{ volumeID string }
+
+// syncVM is a QEMU process with its relay. Unless released, the relay forwards to conn, or holds if that is nil.
+type syncVM struct {
+	process
+	conn     *syncConn
+	released bool
+	requests []*syncRequest
+	acked    blocks
+	// Bitmaps: dirty has the blocks that the replica may lack, renewed will replace it, and the guest must not write
+	// to blocked.
+	dirty, renewed, blocked int
+	full                    bool           // the replica was never complete, so dirty does not apply
+	halt                    func()         // if set, the guest only flushes, and then calls it
+	intent                  time.Duration  // of its migration
+	exit                    replica.Result // "" while it runs
+}
+
+// syncRequest is a write or a flush of the guest. It is acknowledged when both halves are complete.
+type syncRequest struct {
+	block         int
+	local, remote bool
+	acknowledge   func()
+}
+
+func (n *syncNode) boot() {
+	n.agent.begin()
+	n.reconcile()
+}
+
+func (n *syncNode) stopAgent() {
+	n.agent.end()
+	n.locked, n.step, n.serving = false, "", nil
+	if v := n.vm; v != nil {
+		v.conn, v.released, v.blocked = nil, false, 0
+	}
+}
+
+// loseCache loses any part of the unflushed writes.
+func (n *syncNode) loseCache() {
+	for i := range n.cache {
+		if n.w.rng.chance(30) {
+			n.durable[i] = n.cache[i]
+		}
+	}
+	n.cache = n.durable
+}
+
+// replaceable reports whether the user can delete the node's volume, because the record does not rely on it.
+func (n *syncNode) replaceable() bool {
+	r := &n.w.record
+	return n.w.owner != n && r.Target == n.name && r.Synchronous.Status == model.SyncStale && !n.deposed
+}
+
+func (n *syncNode) recreate() {
+	n.syncDisk, n.marked, n.volumeID = syncDisk{}, true, strconv.Itoa(n.w.next())
+	n.serving, n.kept = nil, false
+}
+
+func (n *syncNode) until(done func() bool, then func()) {
+	if done() {
+		then()
+		return
+	}
+	n.w.after(10*time.Millisecond, &n.agent, func() { n.until(done, then) })
+}
+
+// reconcile is the agent's loop.
+func (n *syncNode) reconcile() {
+	w, v := n.w, n.vm
+	var migration time.Duration
+	if v != nil {
+		migration = v.intent
+		if n.step == "" && !n.locked { // a new agent adopts the guest
+			n.run(replica.MarkStale)
+		}
+	}
+	n.read(func(s syncStore, ok bool) {
+		switch {
+		case !ok:
+		case n.deposed && !w.unlucky(60):
+			w.trace(n.name, "learns that it was deposed")
+			n.exit(replica.Crashed)
+			n.stopAgent()
+			n.agent.begin()
+			n.deposed = false
+		case s.owner != n:
+			if n.lossy && !n.marked && n.replaceable() && !w.unlucky(90) {
+				w.count(n, "disks-freed")
+				n.recreate()
+			}
+		case s.intent != 0 && w.now > s.intent+syncIntentLife:
+			n.request(func() bool {
+				if w.intent == s.intent {
+					w.intent = 0
+				}
+				return true
+			}, func(bool) {})
+		case migration != 0 && s.intent != migration:
+			v.intent, v.halt = 0, nil
+		case n.vm == nil && n.step == "" && !n.locked && !w.unlucky(50):
+			n.start(w.unlucky(20))
+		}
+		w.after(w.rng.between(0, syncTimeout), &n.agent, n.reconcile)
+	})
+}
+
+// start starts the guest, or rolls its disk back while it is stopped.
+func (n *syncNode) start(rollback bool) {
+	w := n.w
+	n.locked = true
+	then := func(r replica.Result, before replica.Record) {
+		n.locked = false
+		switch s := before.Synchronous; {
+		case r != replica.Done:
+		case rollback:
+			w.count(n, "rollback")
+			n.cache[w.rng.n(len(n.cache))] = w.next()
+			n.durable = n.cache
+			n.confirm(n.durable)
+		default:
+			n.launch(allBlocks)
+			if s.Clean || w.mut == mutSyncUncleanTrusted && s.Status == model.SyncInSync {
+				n.vm.dirty = 0
+			}
+			n.run(replica.Next(replica.MarkStale, r))
+		}
+	}
+	skip := w.mut == mutSyncStartUnmarked && !rollback || w.mut == mutSyncRollbackUnmarked && rollback
+	if skip && w.record.Source == n.name {
+		then(replica.Done, w.record)
+		return
+	}
+	n.markStale(then)
+}
+
+// promote turns the replica into the guest's own disk.
+func (n *syncNode) promote() {
+	n.marked = false
+	if n.w.mut != mutSyncPromoteConnected {
+		n.serving = nil
+	}
+}
+
+// commit reads the record and replaces it, comparing its revision and the owner. then receives the record as read.
+func (n *syncNode) commit(change func(replica.Record) replica.Record, cancelMigration bool,
+	then func(replica.Result, replica.Record),
+) {
+	w := n.w
+	n.read(func(s syncStore, ok bool) {
+		switch {
+		case !ok:
+			then(replica.Failed, s.record)
+			return
+		case s.owner != n:
+			then(replica.Deposed, s.record)
+			return
+		}
+		next := change(s.record)
+		n.request(func() bool {
+			if w.revision != s.revision || w.owner != n {
+				return false
+			}
+			w.record, w.revision = next, w.revision+1
+			w.trace("store", "%s to %s: %+v", next.Source, next.Target, next.Synchronous)
+			if cancelMigration {
+				w.intent = 0
+			}
+			return true
+		}, func(ok bool) { then(resultOf(ok), s.record) })
+	})
+}
+
+func resultOf(ok bool) replica.Result {
+	if ok {
+		return replica.Done
+	}
+	return replica.Failed
+}
+
+// markStale commits Stale, after Swap if the guest has moved to its replica.
+func (n *syncNode) markStale(then func(replica.Result, replica.Record)) {
+	w := n.w
+	n.commit(func(r replica.Record) replica.Record {
+		n.promote()
+		if r.Target != n.name {
+			return replica.Stale(r, n.name, n.peer.name, w.unix())
+		}
+		r = replica.Swap(r, w.unix())
+		r.Synchronous.Former = r.Synchronous.Former && w.mut != mutSyncFormerNever || w.mut == mutSyncFormerAfterLoss
+		return r
+	}, w.mut != mutSyncMigrationKept, func(r replica.Result, before replica.Record) {
+		if r == replica.Done && before.Target == n.name {
+			n.markStale(then)
+			return
+		}
+		then(r, before)
+	})
+}
+
+// run is the primary: it performs step s, and then the steps that [replica.Next] returns.
+func (n *syncNode) run(s replica.Step) { n.perform(n.vm, s) }
+
+func (n *syncNode) perform(v *syncVM, s replica.Step) {
+	w := n.w
+	if s != n.step {
+		w.trace(n.name, "%s", s)
+	}
+	n.step = s
+	done := func(r replica.Result) {
+		if v.exit != "" {
+			r = v.exit
+		}
+		if r == replica.Crashed && w.mut == mutSyncCrashClean {
+			r = replica.Stopped
+		}
+		next := replica.Next(s, r)
+		if w.mut == mutSyncUnconfirmedUnmarked && r == replica.Failed && s == replica.MarkInSync {
+			next = replica.Release
+		}
+		n.perform(v, next)
+	}
+	committed := func(r replica.Result, _ replica.Record) { done(r) }
+	switch s {
+	case replica.MarkStale:
+		v.conn, v.blocked = nil, 0
+		if w.mut == mutSyncReleaseEarly {
+			v.release()
+		}
+		n.markStale(committed)
+	case replica.Release:
+		v.release()
+		done(replica.Done)
+	case replica.Connect:
+		n.connect(v, done)
+	case replica.MarkSyncing:
+		copies := map[string]string{syncVolume: v.conn.volumeID}
+		n.commit(func(r replica.Record) replica.Record {
+			r = replica.Syncing(r, copies)
+			v.full = r.Synchronous.Since == 0 && w.mut != mutSyncRecreatedTrusted
+			return r
+		}, false, committed)
+	case replica.Copy:
+		n.resync(v, done)
+	case replica.MarkInSync:
+		n.commit(func(r replica.Record) replica.Record {
+			return replica.InSync(r, []string{syncVolume}, []string{"scsi0"}, w.unix())
+		}, false, committed)
+	case replica.Watch:
+		n.watch(v, done)
+	case replica.MarkClean:
+		n.commit(replica.Clean, false, committed)
+	case replica.End:
+		v.conn = nil
+		n.until(func() bool { return v.exit != "" }, func() { n.step = "" })
+	}
+}
+
+// connect asks the replica's node for a connection. Writes stay released until the record says Partial.
+func (n *syncNode) connect(v *syncVM, done func(replica.Result)) {
+	w, p, c, deadline := n.w, n.peer, &syncConn{}, n.w.now+syncTimeout
+	if n.linked() && !p.locked {
+		p.locked = true
+		p.read(func(s syncStore, ok bool) {
+			p.locked = false
+			state := s.record.Synchronous
+			runs := p.vm != nil && w.mut != mutSyncAcceptRunning
+			if !ok || s.owner != n || state.Status != model.SyncStale || runs || !p.marked && !state.Former {
+				return
+			}
+			if !p.marked {
+				p.marked, p.volumeID = true, state.Copies[syncVolume]
+			}
+			p.serving, c.volumeID = c, p.volumeID
+		})
+	}
+	n.until(func() bool { return p.serving == c || w.now > deadline }, func() {
+		if p.serving == c {
+			v.conn, v.released = c, w.mut != mutSyncForwardEarly
+		}
+		done(resultOf(p.serving == c))
+	})
+}
+
+func (n *syncNode) linked() bool { return n.peer.agent.up && n.w.cuts+n.isolated+n.peer.isolated == 0 }
+
+// send sends a write or a flush to the replica. A failure closes the relay's connection for good, so writes are held.
+func (n *syncNode) send(v *syncVM, block, write int, then func(ok bool)) {
+	w, p, c, earlier, applied := n.w, n.peer, v.conn, n.w.flushed, false
+	there, back := w.rng.between(0, 20*time.Millisecond), w.rng.between(0, 10*time.Millisecond)
+	if w.unlucky(1) {
+		there = w.rng.between(0, syncSlowest)
+	}
+	w.after(there, nil, func() {
+		if w.mut == mutSyncReconnect && v.conn == c && p.serving == nil && p.marked && p.agent.up {
+			p.serving = c
+		}
+		if applied = c != nil && p.serving == c && n.linked(); !applied {
+			return
+		}
+		switch s := w.record.Synchronous; {
+		case block == syncFlush || p.cache[block] == write:
+		case p.vm != nil:
+			w.violate(ruleSyncDeposed, "%s writes to the disk of the guest that runs on %s", n.name, p.name)
+		case p.kept:
+			w.violate(ruleSyncKept, "%s overwrites the writes that only %s has", n.name, p.name)
+		case s.Since != 0 && !s.Partial && !p.cache.has(earlier):
+			w.violate(ruleSyncPartial, "%s gets write %d without %v, but is not partial", p.name, write, earlier)
+		}
+		p.apply(block, write)
+	})
+	w.after(min(there+back, syncTimeout), &n.agent, func() {
+		switch {
+		case c == nil || v.conn != c:
+			then(false)
+		case !applied && w.mut == mutSyncReconnect && !p.agent.up:
+			n.send(v, block, write, then)
+		case !applied:
+			v.conn = nil
+			then(false)
+		default:
+			then(true)
+		}
+	})
+}
+
+// drain blocks new writes to the blocks in mask, and waits for the requests in flight. It also ends with a failure.
+func (n *syncNode) drain(v *syncVM, mask int, then func()) {
+	v.blocked = mask
+	pending := func(r *syncRequest) bool { return r.block != syncFlush && mask&(1<<r.block) != 0 }
+	n.until(func() bool { return v.exit != "" || v.conn == nil || !slices.ContainsFunc(v.requests, pending) }, then)
+}
+
+// resync begins to forward writes. It copies the dirty blocks, each while the guest does not write to it, and flushes
+// the replica.
+func (n *syncNode) resync(v *syncVM, done func(replica.Result)) {
+	v.released = false
+	var next func(block, todo int)
+	next = func(block, todo int) {
+		v.blocked = 0
+		switch {
+		case v.conn == nil || v.exit != "":
+			done(replica.Failed)
+		case block == len(n.cache):
+			n.send(v, syncFlush, 0, func(ok bool) { done(resultOf(ok)) })
+		case todo&(1<<block) == 0 && !v.full:
+			next(block+1, todo)
+		default:
+			n.drain(v, 1<<block, func() { n.send(v, block, n.cache[block], func(bool) { next(block+1, todo) }) })
+		}
+	}
+	if n.w.mut == mutSyncCopyUndrained {
+		next(0, v.dirty)
+		return
+	}
+	n.drain(v, allBlocks, func() { next(0, v.dirty) }) // a released write may not have reached the bitmap yet
+}
+
+// watch waits for a while, and sometimes renews the bitmap.
+func (n *syncNode) watch(v *syncVM, done func(replica.Result)) {
+	w := n.w
+	if w.rng.chance(85) {
+		w.after(30*time.Millisecond, &n.agent, func() { done(resultOf(v.conn != nil)) })
+		return
+	}
+	n.drain(v, allBlocks, func() {
+		if v.exit == "" && v.conn != nil && n.peer.serving == v.conn && n.cache != n.peer.cache {
+			w.violate(ruleSyncIdentical, "the copies are in sync and idle, but are %v and %v", n.cache, n.peer.cache)
+		}
+		v.blocked, v.renewed = 0, 0
+		if w.mut == mutSyncRenewUnflushed && v.conn != nil {
+			v.dirty = 0
+		}
+		n.send(v, syncFlush, 0, func(ok bool) {
+			if ok {
+				v.dirty = v.renewed
+			}
+			done(resultOf(ok))
+		})
+	})
+}
+
+func (v *syncVM) release() {
+	v.conn, v.released, v.blocked = nil, true, 0
+	for _, r := range slices.Clone(v.requests) {
+		r.remote = true
+		v.complete(r)
+	}
+}
+
+func (v *syncVM) complete(r *syncRequest) {
+	if i := slices.Index(v.requests, r); i >= 0 && r.local && r.remote && v.up {
+		v.requests = slices.Delete(v.requests, i, i+1)
+		r.acknowledge()
+	}
+}
+
+func (n *syncNode) launch(dirty int) {
+	n.w.trace(n.name, "runs the guest")
+	n.vm = &syncVM{dirty: dirty}
+	n.vm.begin()
+	n.work()
+}
+
+func (n *syncNode) exit(r replica.Result) {
+	if v := n.vm; v != nil {
+		v.end()
+		v.exit, n.vm = r, nil
+	}
+}
+
+// work is the guest. Like a file system, it has at most one write in flight for each block.
+func (n *syncNode) work() {
+	w, v := n.w, n.vm
+	w.after(w.rng.between(0, 60*time.Millisecond), &v.process, n.work)
+	block, halt, covered := w.rng.n(len(n.cache)+1)-1, v.halt, v.acked
+	switch {
+	case halt != nil:
+		if len(v.requests) == 0 {
+			n.issue(syncFlush, 0, func() { n.confirm(covered); halt() })
+		}
+	case slices.ContainsFunc(v.requests, func(r *syncRequest) bool { return r.block == block }):
+	case block == syncFlush:
+		n.issue(block, 0, func() { n.confirm(covered) })
+	case v.blocked&(1<<block) == 0:
+		write, superseded := w.next(), n.deposed && !n.lossy && n.peer.vm != nil
+		n.issue(block, write, func() {
+			v.acked[block] = write
+			if superseded {
+				w.violate(ruleSyncDeposed, "%s acknowledges a write although the guest runs on %s", n.name, n.peer.name)
+			}
+		})
+	}
+}
+
+// issue applies a request to the two copies independently.
+func (n *syncNode) issue(block, write int, acknowledge func()) {
+	v := n.vm
+	r := &syncRequest{block: block, remote: v.released, acknowledge: acknowledge}
+	v.requests = append(v.requests, r)
+	n.w.after(n.w.latency(3), &v.process, func() {
+		n.apply(block, write)
+		if block != syncFlush {
+			v.dirty, v.renewed = v.dirty|1<<block, v.renewed|1<<block
+		}
+		r.local = true
+		v.complete(r)
+	})
+	if v.conn != nil && !v.released {
+		n.send(v, block, write, func(ok bool) {
+			r.remote = r.remote || ok
+			v.complete(r)
+		})
+	}
+}
+
+// confirm records that the guest on n has seen writes flushed.
+func (n *syncNode) confirm(writes blocks) {
+	if n.lossy {
+		n.kept = n.kept || !n.peer.has(writes)
+		return
+	}
+	for i, write := range writes {
+		n.w.flushed[i] = max(n.w.flushed[i], write)
+	}
+}
