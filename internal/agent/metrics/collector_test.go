@@ -186,10 +186,11 @@ func TestPrometheusGetsTheSynchronousJobsOfThisNode(t *testing.T) {
 	m.Put(state.ReplicationCfgKey, jobs)
 	m.Put(model.ReplicationPrefix+"100-0", `{"source":"n1","synchronous":{"status":"in-sync"}}`)
 	m.Put(model.ReplicationPrefix+"101-0", `{"source":"n1","failures":2,"synchronous":{"status":"stale","paused":true}}`)
-	m.Put(model.ReplicationPrefix+"102-0", `{"source":"n2","synchronous":{"status":"in-sync"}}`) // the guest has just moved
+	m.Put(model.ReplicationPrefix+"102-0", `{"source":"n2","synchronous":{"status":"in-sync"}}`) // it has just moved
 	var got []string
 	for line := range strings.Lines(m.metrics()) {
-		if rest, ok := strings.CutPrefix(strings.TrimSpace(line), "sauh_replication_"); ok && !strings.HasSuffix(rest, " 0") {
+		rest, ok := strings.CutPrefix(strings.TrimSpace(line), "sauh_replication_")
+		if ok && !strings.HasSuffix(rest, " 0") {
 			got = append(got, rest)
 		}
 	}

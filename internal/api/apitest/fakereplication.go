@@ -18,8 +18,10 @@ func (r replicationsRole) Replications(context.Context) ([]api.Replication, stri
 }
 
 func (r replicationsRole) AddReplication(_ context.Context, id string, values map[string]string) error {
-	if id == "100-0" {
-		return model.Errorf(model.ErrExists, "replication job '100-0' already exists")
+	exists := false
+	r.f.Change(func() { exists = slices.ContainsFunc(r.f.Jobs, func(j api.Replication) bool { return j.ID == id }) })
+	if exists {
+		return model.Errorf(model.ErrExists, "replication job '%s' already exists", id)
 	}
 	return r.f.call("Replications.AddReplication", "%s %s", id, sorted(values))
 }
@@ -75,9 +77,11 @@ func (r replicationsRole) Failover(ctx context.Context, id model.VMID, q api.Fai
 func (f *Fake) AddSynchronous() {
 	job := func(guest model.VMID, status string) api.Replication {
 		return api.Replication{
-			ID: guest.String() + "-0", Guest: guest, Source: "n1", Target: "n2", Values: map[string]string{"mode": "sync"},
-			Running: status == model.SyncSyncing, State: model.ReplicationState{
-				Source: "n1", Target: "n2", Try: 1200, Sync: 900, Synchronous: model.SyncState{Status: status, Since: 900},
+			ID: guest.String() + "-0", Guest: guest, Source: "n1", Target: "n2",
+			Values: map[string]string{"mode": "sync"}, Running: status == model.SyncSyncing,
+			State: model.ReplicationState{
+				Source: "n1", Target: "n2", Try: 1200, Sync: 900,
+				Synchronous: model.SyncState{Status: status, Since: 900},
 			},
 		}
 	}

@@ -43,7 +43,7 @@ PUT /cluster/replication/112-0 strict=0
 PUT /cluster/replication/112-0 mode=sync&delete=strict
 GET /cluster/replication/112-0
 GET /nodes/n1/replication?guest=110
-GET /nodes/n1/replication/111-0/status
+GET /nodes/n1/replication/113-0/status
 GET /nodes/n1/replication/112-0/status
 POST /sauh/nodes/n1/replication/110-0/verify`)
 }

@@ -50,6 +50,7 @@ If the replica fails, the VM continues with one copy, or is paused if the job is
 		{Flag: "to", Key: "target", Help: "target node for the replicas (required)"},
 		{Flag: "mode", Key: "mode", Help: "scheduled or sync (default: scheduled)"},
 	}, replicationSettings()...)...)
+	moveTo := cmd.Flags().String("move-to", "", "first move the disks from shared storages to this local storage")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		guest, err := model.ParseVMID(args[0])
 		if err != nil {
@@ -64,7 +65,16 @@ If the replica fails, the VM continues with one copy, or is paused if the job is
 			return err
 		}
 		id := freeReplication(all, guest)
-		if err := c.AddReplication(ctx, id, values); err != nil {
+		switch i := slices.IndexFunc(all, func(r api.Replication) bool { return r.Guest == guest }); {
+		case *moveTo == "":
+			err = c.AddReplication(ctx, id, values)
+		case i >= 0: // it could conflict with the new job, which would be found only after the move
+			err = fmt.Errorf("guest %s already has replication job %s; remove it, or move the disks with "+
+				"'sauh vm disk move' or 'sauh ct disk move'", guest, all[i].ID)
+		default:
+			err = moveAndReplicate(ctx, env, c, id, *moveTo, values)
+		}
+		if err != nil {
 			return err
 		}
 		env.Say("replication job %s created: guest %s is replicated to node %s", id, guest, values["target"])
@@ -84,7 +94,7 @@ func replicationSettings() []command.Setting {
 		{Flag: "rate", Key: "rate", Help: "rate limit in MB/s (default: no limit)"},
 		{Flag: "max-loss", Key: "max-loss", Help: "maximum data loss in seconds that HA accepts on failover; 0 allows manual failover only (default: " +
 			"two schedule intervals, at least 60)"},
-		{Flag: "strict", Key: "strict", Bool: true, Help: "pause the guest while its synchronous replica is unavailable"},
+		{Flag: "strict", Key: "strict", Bool: true, Help: "with mode sync, pause the guest if its replica fails"},
 		{Flag: "comment", Key: "comment", Help: "comment"},
 	}
 }
@@ -92,8 +102,8 @@ func replicationSettings() []command.Setting {
 func replicationSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set JOB", Short: "Update or disable a replication job", Args: takesJob,
-		Example: "  sauh replication set 100-0 --schedule 'every 30s'\n  sauh replication set 100-0 --disable\n  sauh replication set 100-0 --delete rate\n" +
-			"  sauh replication set 101-0 --strict=false",
+		Example: "  sauh replication set 100-0 --schedule 'every 30s'\n  sauh replication set 100-0 --disable\n" +
+			"  sauh replication set 100-0 --delete rate\n  sauh replication set 101-0 --strict=false",
 	}
 	set := command.SettingFlags(cmd.Flags(), append(replicationSettings(), command.Setting{Flag: "disable", Key: "disable", Help: "disable the job; use --disable=false to enable it", Bool: true})...).WithEditFlags(cmd.Flags())
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

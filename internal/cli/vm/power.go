@@ -45,7 +45,7 @@ the configuration moves. With --accept-loss it moves even if the target lacks vo
 	cmd.Flags().StringVar(&to, "to", "", "target node (required)")
 	cmd.Flags().BoolVar(&r.Start, "start", false, "start the guest on the target node")
 	cmd.Flags().BoolVar(&r.AcceptLoss, "accept-loss", false,
-		"proceed even if replicas are stale or older than the replication job allows, and omit disks that have no replica")
+		"proceed even if replicas are stale or older than their job allows, and omit disks that have no replica")
 	cmd.Flags().BoolVar(&r.NodeIsOff, "node-is-off", false, "confirm that the failed node is powered off; if it is not, the guest runs twice")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])

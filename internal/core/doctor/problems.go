@@ -523,7 +523,8 @@ func Problems() []Problem {
 		},
 		{
 			ReplicaStale, Warning,
-			"A synchronous replica is not in sync: the guest has only one current copy of its disks and cannot fail over.",
+			"A synchronous replica is not in sync: " +
+				"the guest has only one current copy of its disks and cannot fail over.",
 			"Fix any reported cause, and start the guest if it is stopped. " +
 				"The job then resyncs by itself; 'sauh replication run JOB' waits for that.",
 		},
