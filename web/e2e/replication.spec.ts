@@ -4,13 +4,15 @@ import { choose } from "./support/page";
 
 const vmid = 810;
 const sharedVmid = 811;
+const syncVmid = 812;
 const job = () => rootApi("get", `/cluster/replication/${vmid}-0`);
 
 async function cleanUp() {
-  const jobs = async () => (await rootApi("get", "/cluster/replication")).filter(({ guest }) => guest === vmid);
+  const jobs = async () =>
+    (await rootApi("get", "/cluster/replication")).filter(({ guest }) => guest === vmid || guest === syncVmid);
   for (const { id } of await jobs()) await rootApi("delete", `/cluster/replication/${id}`);
   await expect.poll(jobs).toEqual([]);
-  await removeGuests(vmid, sharedVmid);
+  await removeGuests(vmid, sharedVmid, syncVmid);
 }
 
 test.describe.configure({ mode: "serial" });
@@ -83,6 +85,22 @@ test("the dialog says why a guest or a node is not eligible", async ({ page }) =
   await dialog.getByRole("button", { name: "Remove" }).click();
   await expect(page.getByRole("row").filter({ hasText: "ledger" })).toHaveCount(1);
   expect(await rootApi("get", "/nodes/n2/storage/tank/content", { vmid })).toEqual([]);
+});
+
+test("one switch creates a synchronous job, which is stale until its guest runs", async ({ page }) => {
+  await rootApi("post", "/nodes/n1/qemu", { vmid: syncVmid, name: "journal", memory: 64, virtio0: "tank:0.0625" });
+  await page.goto(`/guests/${syncVmid}/replication`);
+  await page.getByRole("button", { name: "Add job" }).click();
+  const dialog = page.getByRole("dialog");
+  await dialog.getByRole("radio", { name: "n2", exact: true }).click();
+  await dialog.getByText("Synchronous replication", { exact: true }).click();
+  await expect(dialog.getByLabel("Schedule")).toHaveCount(0);
+  await expect(dialog.getByLabel("Maximum data loss")).toHaveCount(0);
+  await dialog.getByLabel("Strict mode").check();
+  await review(page, "replication-sync-dialog");
+  await dialog.getByRole("button", { name: "Create" }).click();
+  await expect(jobRow(page, "n2")).toContainText("Synchronous, strict");
+  await expect(jobRow(page, "n2")).toContainText("Stale");
 });
 
 test("root is offered a failover, which the server refuses while the node is alive", async ({ page, context }) => {

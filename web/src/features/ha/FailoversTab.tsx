@@ -66,13 +66,15 @@ function guestSteps(guest: HARecovery): Step[] {
     removed: ["neutral", t("was removed from HA before it started")],
   };
   const [tone, text] = outcomes[outcome] ?? [];
-  const loss = t("From a replica: up to {{time}} of writes were lost", {
-    time: formatDuration(guest.lost_seconds ?? 0),
-  });
+  const loss = guest.lost_seconds
+    ? t("From a replica: up to {{time}} of writes were lost", {
+        time: formatDuration(guest.lost_seconds),
+      })
+    : t("From a replica: no data was lost");
   const steps: Step[] = [
     {
       at: recovered,
-      tone: guest.replica ? "warn" : "info",
+      tone: guest.lost_seconds ? "warn" : "info",
       title: title(t("was recovered to {{node}}", { node })),
       detail: guest.replica ? loss : undefined,
     },

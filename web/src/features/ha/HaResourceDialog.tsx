@@ -53,7 +53,13 @@ function DiskWarnings({ guest }: { guest: Guest }) {
       .join(", ");
   const [disks, images] = [list(false), list(true)];
   const own = jobs?.filter((job) => job.guest === guest.vmid && job.target !== guest.node) ?? [];
-  const targets = own.filter((job) => job.state.sync).map((job) => job.target);
+  const synchronous = own.some((job) => job.state.synchronous);
+  const targets = own
+    .filter(({ state }) => (state.synchronous ? state.synchronous.status === "in-sync" : state.sync))
+    .map((job) => job.target);
+  const waiting = synchronous
+    ? t("Wait until the replica of {{disks}} is in sync.", { disks })
+    : t("Wait until the first replication of {{disks}} has finished.", { disks });
   const replicate = own.length === 0 && can("/vms", "VM.Replicate") && (
     <Button variant="default" onClick={() => openDialog(<ReplicationJobDialog guest={guest} />)}>
       {t("Add replication")}
@@ -63,15 +69,19 @@ function DiskWarnings({ guest }: { guest: Guest }) {
     <>
       {disks && targets.length > 0 && (
         <Notice title={t("Recovery uses replicas")}>
-          {t("After a node failure, the guest starts on {{nodes}} and loses the writes since the last sync.", {
-            nodes: targets.join(", "),
-          })}
+          {synchronous
+            ? t("After a node failure, the guest starts on {{nodes}} and loses no data, if the replica is in sync.", {
+                nodes: targets.join(", "),
+              })
+            : t("After a node failure, the guest starts on {{nodes}} and loses the writes since the last sync.", {
+                nodes: targets.join(", "),
+              })}
         </Notice>
       )}
       {disks && jobs && targets.length === 0 && (
         <Notice tone="warn" title={t("Local disks without a replica")} action={replicate}>
           {own.length > 0
-            ? t("Wait until the first replication of {{disks}} has finished.", { disks })
+            ? waiting
             : t("No other node has {{disks}}. Replicate the guest, or move the disks to shared storage.", { disks })}
         </Notice>
       )}

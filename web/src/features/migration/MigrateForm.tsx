@@ -4,6 +4,8 @@ import { useState } from "react";
 
 import { type Guest, guestAcl, guestLabel, guestSid, isContainer, useCan, useResources } from "@/api";
 import { useDiskStorages } from "@/features/hardware/choices";
+import { useJobConfigs } from "@/features/replication/eligibility";
+import { isSynchronous } from "@/features/replication/jobs";
 import { plural, t } from "@/i18n";
 import { DialogActions, errorText, formatBytes, FormError, Notice, sentence, useCloseDialog, useSubmit } from "@/ui";
 
@@ -70,6 +72,8 @@ export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
       return other ? guestLabel(other) : sid;
     })
     .join(", ");
+  const syncJob = useJobConfigs().data?.find((job) => job.guest === guest.vmid && isSynchronous(job) && !job.disable);
+  const swapsRoles = syncJob?.target === node && target?.replicated === true && !targetstorage;
   const haCanMove = disks.length === 0 || (target?.replicated === true && !targetstorage);
   const throughHa = Boolean(dependents) && check.running && haCanMove && can("/", "Sys.Console");
   const { submit, pending, error } = useSubmit({
@@ -80,7 +84,7 @@ export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
       const task = throughHa
         ? await startThroughHa(guest, node)
         : await startDirectly(guest, check.running, { ...optionParams(values), target: node });
-      onStart({ source: guest.node, target: node, live, disks: disks.length > 0, ...task });
+      onStart({ source: guest.node, target: node, live, disks: disks.length > 0 && !swapsRoles, ...task });
     },
   });
 
@@ -118,18 +122,27 @@ export function MigrateForm({ guest, check, onStart }: MigrateFormProps) {
             form.setFieldValue("targetstorage", "");
           }}
         />
+        {target && syncJob && syncJob.target !== node && (
+          <Notice tone="warn">
+            {t("The guest cannot fail over until its replica on {{node}} is in sync again.", { node: syncJob.target })}
+          </Notice>
+        )}
         {target && disks.length > 0 && (
           <NativeSelect
             label={t("Target storage")}
             description={
-              target.replicated && !targetstorage
-                ? t("The node has replicas of the local disks, so only recent changes are copied.")
-                : plural(
-                    disks.length,
-                    "{{count}} local disk is copied: {{disks}}",
-                    "{{count}} local disks are copied: {{disks}}",
-                    { disks: disks.map(({ key, size }) => (size ? `${key} (${formatBytes(size)})` : key)).join(", ") },
-                  )
+              swapsRoles
+                ? t("The node has a synchronous replica, so replicated disks are not copied. The nodes swap roles.")
+                : target.replicated && !targetstorage
+                  ? t("The node has replicas of the local disks, so only recent changes are copied.")
+                  : plural(
+                      disks.length,
+                      "{{count}} local disk is copied: {{disks}}",
+                      "{{count}} local disks are copied: {{disks}}",
+                      {
+                        disks: disks.map(({ key, size }) => (size ? `${key} (${formatBytes(size)})` : key)).join(", "),
+                      },
+                    )
             }
             data={[
               { value: "", label: mustChooseStorage ? t("Choose a storage") : t("Same storage as on the source") },

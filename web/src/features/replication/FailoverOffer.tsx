@@ -5,7 +5,26 @@ import { api, type Guest, guestLabel, guestPath, useIsRoot, useOnlineNodes, wait
 import { t } from "@/i18n";
 import { formatTime, FormDialog, Notice, notify, openDialog } from "@/ui";
 
-import { hasReplica, type Job } from "./jobs";
+import { hasReplica, isSynchronous, type Job } from "./jobs";
+
+/** What a failover to the job's replica loses. */
+function Loss({ job, node }: { job: Job; node: string }) {
+  if (job.status === "in-sync")
+    return (
+      <Notice title={t("No data is lost")}>
+        {t("The replica is in sync. If {{node}} returns, its disks become the replica.", { node })}
+      </Notice>
+    );
+  return (
+    <Notice tone="warn" title={t("Writes after {{time}} are lost", { time: formatTime(job.last_sync) })}>
+      {isSynchronous(job) &&
+        t(
+          "The replica is not in sync, so you must accept the loss. After an interrupted resync, it is inconsistent.",
+        )}{" "}
+      {t("If {{node}} returns, its newer disks are kept there, so that you can recover data from them.", { node })}
+    </Notice>
+  );
+}
 
 function FailoverDialog({ guest, replicas }: { guest: Guest; replicas: Job[] }) {
   const form = useForm({
@@ -25,9 +44,7 @@ function FailoverDialog({ guest, replicas }: { guest: Guest; replicas: Job[] }) 
         notify(t("{{name}} is now on {{node}}", { ...names, node: target }));
       }}
     >
-      <Notice tone="warn" title={t("Writes after {{time}} are lost", { time: formatTime(chosen?.last_sync) })}>
-        {t("If {{node}} returns, its newer disks are kept there, so that you can recover data from them.", names)}
-      </Notice>
+      {chosen && <Loss job={chosen} node={guest.node} />}
       <Radio.Group label={t("Target node")} {...form.getInputProps("target")}>
         <Stack gap={8} my={4}>
           {replicas.map((job) => (
@@ -35,7 +52,11 @@ function FailoverDialog({ guest, replicas }: { guest: Guest; replicas: Job[] }) 
               key={job.id}
               value={job.target}
               label={job.target}
-              description={t("Replica from {{time}}", { time: formatTime(job.last_sync) })}
+              description={
+                job.status === "in-sync"
+                  ? t("In sync")
+                  : t("Replica from {{time}}", { time: formatTime(job.last_sync) })
+              }
             />
           ))}
         </Stack>
@@ -54,7 +75,11 @@ function FailoverDialog({ guest, replicas }: { guest: Guest; replicas: Job[] }) 
       )}
       <Checkbox
         label={t("Accept a larger data loss")}
-        description={t("Fail over even if the job's limit is exceeded, and leave behind disks that have no replica.")}
+        description={
+          chosen && isSynchronous(chosen)
+            ? t("Fail over even if the replica is stale, and leave behind disks that have no replica.")
+            : t("Fail over even if the job's limit is exceeded, and leave behind disks that have no replica.")
+        }
         {...check("accept-loss")}
       />
     </FormDialog>
@@ -77,9 +102,11 @@ export function FailoverOffer({ guest, jobs }: { guest: Guest; jobs: Job[] }) {
   );
   return (
     <Notice title={t("Node {{node}} has a replica of this guest", { node: newest.target })} action={button}>
-      {t("A failover restarts the guest from the replica, and loses all writes after {{time}}.", {
-        time: formatTime(newest.last_sync),
-      })}{" "}
+      {newest.status === "in-sync"
+        ? t("The replica is in sync, so a failover loses no data.")
+        : t("A failover restarts the guest from the replica, and loses all writes after {{time}}.", {
+            time: formatTime(newest.last_sync),
+          })}{" "}
       {!isRoot && t("Only root@pam can fail over manually.")}
     </Notice>
   );

@@ -6,12 +6,15 @@ import type { LogLine } from "@/api/wire";
 import { t } from "@/i18n";
 import { CloseAction, Dialog, Empty, FormDialog, Loaded, PlainText } from "@/ui";
 
-import { type Job, jobPath, sourcePath } from "./jobs";
+import { isSynchronous, type Job, jobPath, sourcePath } from "./jobs";
 
 export function LogDialog({ job }: { job: Job }) {
   const query = useGet<LogLine[]>(`${sourcePath(job)}/log`, undefined, { poll: 2000 });
+  const title = isSynchronous(job)
+    ? t("Log of job {{id}}", { id: job.id })
+    : t("Last sync of job {{id}}", { id: job.id });
   return (
-    <Dialog title={t("Last sync of job {{id}}", { id: job.id })} size="xl">
+    <Dialog title={title} size="xl">
       <Loaded query={query}>
         {(lines) =>
           lines.length > 0 ? (

@@ -1,5 +1,6 @@
 import { Stack, Text } from "@mantine/core";
 import {
+  IconChecks,
   IconCopy,
   IconFileText,
   IconPencil,
@@ -29,25 +30,15 @@ import {
   run,
   sentence,
   Status,
-  type Tone,
   useNow,
 } from "@/ui";
 
 import { useMayReplicate } from "./eligibility";
 import { LogDialog, RemoveDialog } from "./JobDialogs";
-import { hasReplica, type Job, jobPath, sourcePath } from "./jobs";
+import { hasReplica, isSynchronous, type Job, jobPath, sourcePath } from "./jobs";
 import { EditJobDialog } from "./ReplicationJobDialog";
 import { defaultSchedule, describeSchedule } from "./schedule";
-
-function jobState(job: Job, sourceOnline: boolean): [tone: Tone, label: string, detail?: string] {
-  if (job.remove_job) return ["warn", t("Removing"), job.error];
-  if (job.disable) return ["neutral", t("Disabled")];
-  if (job.source && !sourceOnline) return ["bad", t("Source offline")];
-  if (job.pid) return ["info", t("Syncing"), job.error];
-  if (job.rests) return ["warn", t("Paused"), job.rests];
-  if (job.error) return ["bad", t("Failed"), job.error];
-  return job.last_sync ? ["good", t("Synced")] : ["info", t("Queued")];
-}
+import { jobState } from "./status";
 
 function Cell({ below, children }: { below?: ReactNode; children: ReactNode }) {
   return (
@@ -66,13 +57,21 @@ function Cell({ below, children }: { below?: ReactNode; children: ReactNode }) {
 function Lag({ job }: { job: Job }) {
   const now = useNow();
   if (!hasReplica(job)) return t("No replica");
+  if (job.status === "in-sync") return t("None");
   const lag = Math.max(Math.round(now - job.last_sync), 0);
+  if (isSynchronous(job)) return <Cell below={t("One copy, no automatic failover")}>{formatDuration(lag)}</Cell>;
   const limit = job["max-loss"];
   return (
     <Cell below={limit ? t("Limit {{time}}", { time: formatDuration(limit) }) : limit === 0 && t("Manual failover")}>
       {limit && lag > limit ? <Status tone="bad">{formatDuration(lag)}</Status> : formatDuration(lag)}
     </Cell>
   );
+}
+
+function Schedule({ job }: { job: Job }) {
+  if (isSynchronous(job)) return job.strict ? t("Synchronous, strict") : t("Synchronous");
+  const { schedule = defaultSchedule } = job;
+  return describeSchedule(schedule) ?? <code>{schedule}</code>;
 }
 
 /** obstacle says why there can be no job. */
@@ -88,9 +87,16 @@ export function JobTable({ jobs, showGuest, obstacle }: { jobs: Job[]; showGuest
       {
         label: t("Sync now"),
         icon: IconRefresh,
-        hidden: fixed,
+        hidden: fixed || isSynchronous(job),
         disabled: Boolean(job.rests || job.pid) || !reachable(job),
         onClick: () => run(`${t("Sync now")}: ${job.id}`, api.post(`${sourcePath(job)}/schedule_now`)),
+      },
+      {
+        label: t("Verify"),
+        icon: IconChecks,
+        hidden: fixed || !isSynchronous(job),
+        disabled: job.status !== "in-sync" || Boolean(job.rests) || !reachable(job),
+        onClick: () => run(`${t("Verify")}: ${job.id}`, api.post(`/sauh${sourcePath(job)}/verify`)),
       },
       {
         label: t("View log"),
@@ -146,6 +152,7 @@ export function JobTable({ jobs, showGuest, obstacle }: { jobs: Job[]; showGuest
         <Cell
           below={
             job.last_sync > 0 &&
+            !isSynchronous(job) &&
             t("{{size}} in {{duration}}", { size: formatBytes(job.bytes), duration: formatDuration(job.duration) })
           }
         >
@@ -156,9 +163,9 @@ export function JobTable({ jobs, showGuest, obstacle }: { jobs: Job[]; showGuest
     {
       title: t("Schedule"),
       wide: true,
-      render: ({ schedule = defaultSchedule, rate }) => (
-        <Cell below={!!rate && t("Up to {{rate}}", { rate: formatLimit(rate, "MB") })}>
-          {describeSchedule(schedule) ?? <code>{schedule}</code>}
+      render: (job) => (
+        <Cell below={!!job.rate && t("Up to {{rate}}", { rate: formatLimit(job.rate, "MB") })}>
+          <Schedule job={job} />
         </Cell>
       ),
     },

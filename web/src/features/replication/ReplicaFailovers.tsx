@@ -5,8 +5,19 @@ import type { Failover } from "@/api/wire";
 import { t } from "@/i18n";
 import { DataTable, formatBytes, formatDuration, formatTime, GuestLink, Panel, TextLink } from "@/ui";
 
-function KeptDisks({ failover: { settled, kept = [], from } }: { failover: Failover }) {
-  if (!settled)
+const isLossless = ({ synchronous, lost }: Failover) => Boolean(synchronous) && lost === 0;
+
+function KeptDisks({ failover }: { failover: Failover }) {
+  const { settled, synchronous, volumes, from } = failover;
+  if (isLossless(failover))
+    return (
+      <Text size="sm" c="dimmed">
+        {t("They become the replica on {{node}}", { node: from })}
+      </Text>
+    );
+  // A synchronous job sets nothing aside: the disks keep their names.
+  const kept = synchronous ? (volumes ?? []).map((volume) => ({ volume, bytes: -1 })) : (failover.kept ?? []);
+  if (!settled && !synchronous)
     return (
       <Text size="sm" c="dimmed">
         {t("Waiting for {{node}} to return", { node: from })}
@@ -29,7 +40,11 @@ export default function ReplicaFailovers({ vmid }: { vmid?: number }) {
   return (
     <Panel
       title={t("Failovers to replicas")}
-      description={t("The failed node keeps the original disks. Recover any data that you need, then delete them.")}
+      description={
+        rows.every(isLossless)
+          ? undefined
+          : t("The failed node keeps the original disks. Recover any data that you need, then delete them.")
+      }
       flush
     >
       <DataTable
@@ -42,7 +57,7 @@ export default function ReplicaFailovers({ vmid }: { vmid?: number }) {
           { title: t("Nodes"), wide: true, render: ({ from, to }) => `${from} → ${to}` },
           { title: t("Time"), wide: true, render: ({ at }) => formatTime(at) },
           { title: t("Replica from"), wide: true, render: ({ sync }) => formatTime(sync) },
-          { title: t("Lost at most"), render: ({ lost }) => formatDuration(lost) },
+          { title: t("Lost at most"), render: (row) => (isLossless(row) ? t("None") : formatDuration(row.lost)) },
           { title: t("Original disks"), render: (failover) => <KeptDisks failover={failover} /> },
         ]}
       />

@@ -1,8 +1,18 @@
-import { Radio, Select, SimpleGrid, Stack, Text, TextInput } from "@mantine/core";
+import { Checkbox, NativeSelect, Radio, Select, SimpleGrid, Stack, Switch, Text, TextInput } from "@mantine/core";
 import { useForm, type UseFormReturnType } from "@mantine/form";
 import { useEffect } from "react";
 
-import { api, get, type Guest, guestLabel, type Params, setOrDelete, useResources } from "@/api";
+import {
+  api,
+  get,
+  type Guest,
+  type GuestConfig,
+  guestLabel,
+  guestPath,
+  isContainer,
+  setOrDelete,
+  useResources,
+} from "@/api";
 import { t } from "@/i18n";
 import {
   changedOnly,
@@ -18,25 +28,29 @@ import {
 } from "@/ui";
 import { BandwidthInput } from "@/ui/BandwidthInput";
 
-import { type LocalDisk, useJobConfigs, useReplicable } from "./eligibility";
-import { type JobConfig, jobPath } from "./jobs";
+import { createJob, moveAndCreateJob, settings, type Values } from "./create";
+import {
+  guestObstacle,
+  isReplicable,
+  jobsObstacle,
+  type LocalDisk,
+  sharedDisks,
+  useJobConfigs,
+  useReplicable,
+} from "./eligibility";
+import { isSynchronous, type JobConfig, jobPath } from "./jobs";
 import { defaultSchedule, presets } from "./schedule";
 import { ScheduleField } from "./ScheduleField";
 
-interface Values {
-  vmid: string;
-  target: string;
-  schedule: string;
-  rate: number | string;
-  "max-loss": number | string;
-  comment: string;
-}
 type Form = UseFormReturnType<Values>;
 
 function initialValues(vmid: number | undefined, job?: JobConfig): Values {
   return {
     vmid: String(vmid ?? ""),
     target: job?.target ?? "",
+    synchronous: job !== undefined && isSynchronous(job),
+    strict: Boolean(job?.strict),
+    storage: "",
     schedule: job?.schedule ?? defaultSchedule,
     rate: job?.rate ?? "",
     "max-loss": job?.["max-loss"] ?? "",
@@ -44,38 +58,45 @@ function initialValues(vmid: number | undefined, job?: JobConfig): Values {
   };
 }
 
-function settings({ schedule, rate, comment, "max-loss": maxLoss }: Values): Params {
-  return { schedule: schedule.trim(), rate, "max-loss": maxLoss, comment: comment.trim() };
-}
-
 const validate = {
-  schedule: required,
+  schedule: (schedule: string, { synchronous }: Values) => (synchronous ? null : required(schedule)),
   // The server's minimum is 1 MB/s.
   rate: (rate: Values["rate"]) => (rate === "" || Number(rate) >= 1 ? null : t("Enter at least 1 MiB/s.")),
 };
 
 function Settings({ form }: { form: Form }) {
+  const { synchronous } = form.values;
   return (
     <>
-      <ScheduleField
-        presets={presets}
-        value={form.values.schedule}
-        error={form.errors.schedule}
-        onChange={(value) => form.setFieldValue("schedule", value)}
-      />
+      {synchronous ? (
+        <Checkbox
+          label={t("Strict mode")}
+          description={t("Pause the guest while the replica is unavailable, instead of continuing with one copy.")}
+          {...form.getInputProps("strict", { type: "checkbox" })}
+        />
+      ) : (
+        <ScheduleField
+          presets={presets}
+          value={form.values.schedule}
+          error={form.errors.schedule}
+          onChange={(value) => form.setFieldValue("schedule", value)}
+        />
+      )}
       <SimpleGrid cols={{ base: 1, xs: 2 }}>
         <BandwidthInput
-          label={t("Bandwidth limit (MiB/s)")}
+          label={synchronous ? t("Bandwidth limit for resyncs (MiB/s)") : t("Bandwidth limit (MiB/s)")}
           unit="MB"
           placeholder={t("No limit")}
           {...form.getInputProps("rate")}
         />
-        <NumberInput
-          label={t("Maximum data loss (seconds)")}
-          placeholder={t("Two sync intervals")}
-          description={t("HA does not fail over if more would be lost. With 0, failover is manual only.")}
-          {...form.getInputProps("max-loss")}
-        />
+        {!synchronous && (
+          <NumberInput
+            label={t("Maximum data loss (seconds)")}
+            placeholder={t("Two sync intervals")}
+            description={t("HA does not fail over if more would be lost. With 0, failover is manual only.")}
+            {...form.getInputProps("max-loss")}
+          />
+        )}
       </SimpleGrid>
       <TextInput label={t("Comment")} {...form.getInputProps("comment")} />
     </>
@@ -114,48 +135,92 @@ function Targets({ guest, disks, form }: { guest: Guest; disks: LocalDisk[]; for
   );
 }
 
+/** Replaces the targets. Without a target, the form cannot be submitted. */
+function Obstacle({ text, form: { values, setFieldValue } }: { text: string; form: Form }) {
+  useEffect(() => {
+    if (values.target) setFieldValue("target", "");
+  }, [values.target, setFieldValue]);
+  return <Notice tone="warn">{text}</Notice>;
+}
+
 function GuestFields({ guest, form }: { guest: Guest; form: Form }) {
-  const { config, disks, obstacle } = useReplicable(guest);
-  if (!disks) return config.error ? <ErrorNotice error={config.error} /> : <Loading />;
-  if (obstacle) return <Notice tone="warn">{obstacle}</Notice>;
+  const { config, disks: local, movable } = useReplicable(guest);
+  const { storages } = useResources();
+  const own = useJobConfigs().data?.filter((job) => job.guest === guest.vmid) ?? [];
+  if (!local) return config.error ? <ErrorNotice error={config.error} /> : <Loading />;
+  const { synchronous, storage } = form.values;
+  const choices = storages.filter(
+    ({ node, status, shared, content, plugintype }) =>
+      node === guest.node &&
+      status === "available" &&
+      !shared &&
+      content.split(",").includes("images") &&
+      isReplicable(plugintype, true),
+  );
+  const type = choices.find((one) => one.storage === storage)?.plugintype;
+  const disks = [...local, ...(type ? movable.map(({ key }) => ({ key, storage, type })) : [])];
+  const obstacle = guestObstacle(guest, disks, synchronous) ?? jobsObstacle(own, synchronous);
+  const names = { disks: disks.map((disk) => `${disk.key} (${disk.storage})`).join(", ") };
   return (
     <>
-      <Text size="sm" c="dimmed">
-        {t("Replicates {{disks}}. The first sync starts at once. A failover loses all writes since the last sync.", {
-          disks: disks.map(({ key, storage }) => `${key} (${storage})`).join(", "),
-        })}
-      </Text>
-      <Targets guest={guest} disks={disks} form={form} />
+      {movable.length > 0 && choices.length > 0 && (
+        <NativeSelect
+          label={t("Move the disks to")}
+          description={t("The old volumes are kept as unused disks.")}
+          data={[{ value: "", label: t("Do not move them") }, ...choices.map((one) => one.storage)]}
+          {...form.getInputProps("storage")}
+        />
+      )}
+      {storage && (
+        <Notice tone="warn" title={t("Keep this page open until the job is created")}>
+          {guest.hastate && t("HA ignores the guest while its disks move.")}{" "}
+          {t("The guest cannot fail over until the first sync is complete.")}
+        </Notice>
+      )}
+      {obstacle ? (
+        <Obstacle text={obstacle} form={form} />
+      ) : (
+        <>
+          <Text size="sm" c="dimmed">
+            {synchronous
+              ? t("Replicates {{disks}} while the guest runs. It can fail over once the replica is in sync.", names)
+              : t(
+                  "Replicates {{disks}}. The first sync starts at once. A failover loses all writes since the last sync.",
+                  names,
+                )}
+          </Text>
+          <Targets guest={guest} disks={disks} form={form} />
+        </>
+      )}
+      {!isContainer(guest) && (
+        <Switch
+          label={t("Synchronous replication")}
+          description={t("Each write reaches both nodes, so a failover loses no data. Writes take longer.")}
+          {...form.getInputProps("synchronous", { type: "checkbox" })}
+        />
+      )}
     </>
   );
 }
 
-async function createJob(values: Values): Promise<void> {
-  const taken = new Set((await get<JobConfig[]>("/cluster/replication")).map(({ id }) => id));
-  let number = 0;
-  while (taken.has(`${values.vmid}-${number}`)) number++;
-  const id = `${values.vmid}-${number}`;
-  await api.post("/cluster/replication", {
-    id,
-    type: "local",
-    target: values.target,
-    ...setOrDelete(settings(values), {}),
-  });
-  notify(t("Replication job {{id}} created", { id }));
-}
-
 /** Creates a job. Without a guest, the user chooses one. */
 export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }) {
-  const { guests } = useResources();
+  const { guests, storages } = useResources();
   const form = useForm<Values>({ initialValues: initialValues(given?.vmid), validate });
   const guest = guests.find(({ vmid }) => String(vmid) === form.values.vmid);
+  const create = async (values: Values) => {
+    if (!guest || !values.storage) return createJob(values);
+    // An earlier attempt may have moved some of the disks.
+    const disks = sharedDisks(await get<GuestConfig>(`${guestPath(guest)}/config`), storages).map(({ key }) => key);
+    return moveAndCreateJob(guest, disks, values);
+  };
   return (
     <FormDialog
       title={given ? t("Replicate {{name}}", { name: guestLabel(given) }) : t("Add replication")}
       submitLabel={t("Create")}
       form={form}
       disabled={!guest || !form.values.target}
-      onSubmit={createJob}
+      onSubmit={async (values) => notify(t("Replication job {{id}} created", { id: await create(values) }))}
     >
       {!given && (
         <Select
@@ -166,7 +231,7 @@ export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }
           nothingFoundMessage={t("Nothing matches your search.")}
           data={guestChoices(guests.filter((one) => !one.template))}
           value={form.values.vmid || null}
-          onChange={(vmid) => form.setValues({ vmid: vmid ?? "", target: "" })}
+          onChange={(vmid) => form.setValues({ vmid: vmid ?? "", target: "", storage: "", synchronous: false })}
         />
       )}
       {guest && <GuestFields guest={guest} form={form} />}

@@ -1,8 +1,17 @@
-import { type Guest, type GuestConfig, type NodeStorage, useCan, useGet, useGuestConfig, useResources } from "@/api";
+import {
+  type Guest,
+  type GuestConfig,
+  isContainer,
+  type NodeStorage,
+  useCan,
+  useGet,
+  useGuestConfig,
+  useResources,
+} from "@/api";
 import { driveKind, isOn, properties, storageOf, toConfig, volumeKeys } from "@/features/hardware/config";
 import { t } from "@/i18n";
 
-import type { JobConfig } from "./jobs";
+import { isSynchronous, type JobConfig } from "./jobs";
 
 export interface LocalDisk {
   key: string;
@@ -12,31 +21,50 @@ export interface LocalDisk {
   type?: string;
 }
 
-/** The disks that a job would have to replicate: those that are neither shared nor excluded. */
-export function localDisks(config: GuestConfig, storages: NodeStorage[]): LocalDisk[] {
+/** The disks that are not excluded from replication, either those on shared storages or the others. */
+function includedDisks(config: GuestConfig, storages: NodeStorage[], onShared: boolean): LocalDisk[] {
   const values = toConfig(config);
   return volumeKeys(values).flatMap((key) => {
     const { file = "", replicate, shared } = properties(values, key);
     if (driveKind(values, key) !== "disk" || !isOn(replicate, true) || isOn(shared)) return [];
     const storage = storageOf(file);
     const known = storages.find((one) => one.storage === storage);
-    return known?.shared ? [] : [{ key, storage, type: known?.plugintype }];
+    return Boolean(known?.shared) === onShared ? [{ key, storage, type: known?.plugintype }] : [];
   });
 }
 
+/** The disks that a job would have to replicate: those that are neither shared nor excluded. */
+export const localDisks = (config: GuestConfig, storages: NodeStorage[]) => includedDisks(config, storages, false);
+
+/** The disks that a job would replicate after a move to a local storage. */
+export const sharedDisks = (config: GuestConfig, storages: NodeStorage[]) => includedDisks(config, storages, true);
+
+export function isReplicable(type: string, synchronous: boolean): boolean {
+  return ["zfspool", "dir", ...(synchronous ? ["lvm", "lvmthin"] : [])].includes(type);
+}
+
 /** Why a guest cannot be replicated to any node. */
-export function guestObstacle(guest: Guest, disks: LocalDisk[]): string | undefined {
+export function guestObstacle(guest: Guest, disks: LocalDisk[], synchronous = false): string | undefined {
   if (guest.template) return t("A template does not change, so it needs no replication. Clone it instead.");
   if (disks.length === 0)
     return t("This guest has nothing to replicate: its disks are on shared storage or excluded from replication.");
-  const disk = disks.find(({ storage, type }) => !storage || (type && type !== "zfspool" && type !== "dir"));
+  const disk = disks.find(({ storage, type }) => !storage || (type && !isReplicable(type, synchronous)));
   if (!disk) return undefined;
+  if (disk.type && isReplicable(disk.type, !isContainer(guest)))
+    return t("Disk {{disk}} is on LVM, which requires synchronous replication.", { disk: disk.key });
   return t(
     "Disk {{disk}} cannot be replicated. Move it to a ZFS or directory storage, or exclude it from replication.",
     {
       disk: disk.key,
     },
   );
+}
+
+/** Why a guest with these jobs cannot have another. */
+export function jobsObstacle(own: JobConfig[], synchronous: boolean): string | undefined {
+  const [job] = own;
+  if (!job || !(synchronous || isSynchronous(job))) return undefined;
+  return t("A synchronous job must be the guest's only job. Remove job {{id}} first.", { id: job.id });
 }
 
 export function useJobConfigs() {
@@ -47,12 +75,20 @@ export function useMayReplicate(): boolean {
   return useCan()("/vms", "VM.Replicate");
 }
 
-/** A guest's local disks, undefined while they load, and why it cannot be replicated. */
+/**
+ * A guest's local disks, undefined while they load, and why it cannot be replicated in any mode. If a VM has none,
+ * movable are those that the user may move to a local storage.
+ */
 export function useReplicable(guest: Guest) {
   const { storages } = useResources();
+  const can = useCan();
   const config = useGuestConfig(guest);
   const disks = config.data && localDisks(config.data, storages);
-  return { config, disks, obstacle: disks && guestObstacle(guest, disks) };
+  const vm = !isContainer(guest);
+  const mayMove =
+    vm && !guest.template && can(`/vms/${guest.vmid}`, "VM.Config.Disk") && (!guest.hastate || can("/", "Sys.Console"));
+  const movable = config.data && disks?.length === 0 && mayMove ? sharedDisks(config.data, storages) : [];
+  return { config, disks, movable, obstacle: disks && guestObstacle(guest, disks, vm) };
 }
 
 /** Whether to suggest a first job: the guest can be replicated, has no job yet, and the user may add one. */

@@ -9,6 +9,8 @@ export interface JobConfig {
   /** The guest's node; missing if the guest no longer exists. */
   source?: string;
   target: string;
+  mode?: "scheduled" | "sync";
+  strict?: 0 | 1;
   schedule?: string;
   rate?: number;
   "max-loss"?: number;
@@ -29,6 +31,10 @@ export interface Job extends JobConfig {
   rests?: string;
   /** Set while a sync runs. */
   pid?: number;
+  /** Only a synchronous job has it. Unless it is in sync, last_sync is when it last was. */
+  status?: "in-sync" | "syncing" | "stale";
+  /** Strict mode has paused the guest. */
+  paused?: 1;
 }
 
 /** A node that has just failed must not delay the jobs of the others for long. */
@@ -62,6 +68,8 @@ export function useJobs(guest?: Guest): Query<Job[]> {
     meta: { live: true },
   });
 }
+
+export const isSynchronous = (job: JobConfig) => job.mode === "sync";
 
 export const jobPath = (id: string) => path`/cluster/replication/${id}`;
 

@@ -1,7 +1,8 @@
 import { expect, test } from "vitest";
 
-import { guestObstacle, localDisks } from "./eligibility";
+import { guestObstacle, jobsObstacle, localDisks, sharedDisks } from "./eligibility";
 import { describeSchedule, presets } from "./schedule";
+import { jobState } from "./status";
 
 test.each([
   ["*/15", "Every 15 minutes"],
@@ -34,4 +35,28 @@ test("only local disks that are not excluded count", () => {
   expect(obstacle(config)).toBeUndefined();
   expect(obstacle({ ...config, scsi2: "thin:vm-100-disk-0" })).toContain("Disk scsi2");
   expect(obstacle({ scsi1: config.scsi1 })).toContain("nothing to replicate");
+  expect(sharedDisks(config, storages).map(({ key }) => key)).toEqual(["scsi1"]);
 });
+
+test("LVM needs a synchronous job, which only a VM can have", () => {
+  const disks = [{ key: "scsi0", storage: "thin", type: "lvmthin" }];
+  expect(guestObstacle({ type: "qemu" }, disks, true)).toBeUndefined();
+  expect(guestObstacle({ type: "qemu" }, disks)).toContain("requires synchronous replication");
+  expect(guestObstacle({ type: "lxc" }, disks)).toContain("cannot be replicated");
+});
+
+test("a synchronous job is the only job of its guest", () => {
+  expect(jobsObstacle([], true)).toBeUndefined();
+  expect(jobsObstacle([{ id: "100-0" }], false)).toBeUndefined();
+  expect(jobsObstacle([{ id: "100-0" }], true)).toContain("100-0");
+  expect(jobsObstacle([{ id: "100-0", mode: "sync" }], false)).toContain("100-0");
+});
+
+test.each([
+  [{ status: "in-sync", rests: "the guest is stopped" }, ["good", "In sync"]],
+  [{ status: "syncing", pid: 1 }, ["warn", "Syncing", undefined]],
+  [{ status: "stale", last_sync: 900 }, ["warn", "Stale", undefined]],
+  [{ status: "stale", error: "no space" }, ["bad", "Stale", "no space"]],
+  [{ status: "stale", paused: 1, error: "no space" }, ["bad", "Guest paused", "no space"]],
+  [{ last_sync: 900 }, ["good", "Synced"]],
+])("state of %j", (job, state) => expect(jobState(job, true)).toEqual(state));

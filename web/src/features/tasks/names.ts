@@ -71,6 +71,7 @@ export function taskName(type: string, id?: string): string {
     cephstop: () => t("Stop Ceph"),
     cephsetflags: () => t("Set Ceph flags"),
     replicate: () => t("Replication"),
+    replicaverify: () => t("Verify replica"),
     imgcopy: () => t("Upload file"),
     imgdel: () => t("Delete volume"),
     download: () => t("Download file"),

@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-C5WB2xgR.js";

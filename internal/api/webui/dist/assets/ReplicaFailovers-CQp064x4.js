@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-5QkcE6L0.js";
