@@ -189,6 +189,7 @@ func (m *Member) registerPeers() {
 	m.MigrationTarget.Register(m.Peers)
 	m.Addresses.Register(m.Peers)
 	m.Replicas.Register(m.Peers)
+	m.Synchronous.Register(m.Peers)
 	m.ConfigFiles.Register(m.Peers)
 	m.Storages.Register(m.Peers)
 }

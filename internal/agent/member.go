@@ -49,6 +49,7 @@ import (
 	"sauh.dev/sauh/internal/agent/restore"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/syncrep"
 	"sauh.dev/sauh/internal/agent/tasklog"
 	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/agent/vzdump"
@@ -103,6 +104,7 @@ type Member struct {
 	Protector   *guest.Protector
 	Volumes     *guest.Volumes
 	DiskOps     *disks.Service
+	Synchronous *syncrep.Service
 	Generation  *recovery.Watcher
 	Starter     *lifecycle.Starter
 	Hotplug     *qemuvm.Hotplug
@@ -308,6 +310,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.NodeFilter.Run(m.Ctx) })
 	m.Routines.Go(func() { m.FirewallLog.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Replication.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Synchronous.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Backups.Run(m.Ctx) })
 	m.Routines.Go(func() { m.BackupFiles.Run(m.Ctx) })
 	m.Routines.Go(func() { m.BackupRuns.ResumeRestarts(m.Ctx) })

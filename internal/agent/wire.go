@@ -36,6 +36,7 @@ import (
 	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/syncrep"
 	"sauh.dev/sauh/internal/agent/trust"
 	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/api"
@@ -55,7 +56,8 @@ import (
 // Wire creates all components on an open store, each from those before it. Nothing runs yet.
 //
 // Some dependencies point the other way: the storages check new Ceph storages and new backup repositories, the process
-// table starts the watchers of a guest, a rollback starts its guest, a start adopts replicas, the health checks wait
+// table starts the watchers of a guest, a rollback starts its guest, a start adopts replicas, a lock suspends
+// synchronous replication, which asks the scheduler for its volumes, the health checks wait
 // for a network change, and metrics and purges use the backup jobs. They are closures over m, which are not called
 // before Wire has returned.
 func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
@@ -98,7 +100,10 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 		Admit: func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
 	})
 	m.Arbiters = new(arbiter.Guests)
-	locks := guest.NewLocks(guest.LocksDeps{Released: m.kick, Before: m.Arbiters.EndView})
+	locks := guest.NewLocks(guest.LocksDeps{
+		Released: m.kick, Before: m.Arbiters.EndView,
+		Prepare: func(id model.VMID, what string) error { return m.Synchronous.BeforeOperation(id, what) },
+	})
 	m.Tasks = guest.Tasks{Locks: locks, List: a.Tasks, Store: m.Store, Mirror: m.Mirror}
 	m.Resources = guest.NewResources(guest.ResourcesDeps{
 		Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Quorate: m.Store.Quorate,
@@ -153,12 +158,18 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	m.Volumes = guest.NewVolumes(guest.VolumesDeps{
 		Node: m.Name, Store: m.Store, Storages: m.Storages, Processes: m.Processes,
 	})
+	m.Synchronous = syncrep.New(syncrep.Deps{
+		Node: m.Name, Paths: paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
+		Processes: m.Processes, Locks: m.Tasks.Locks, Arbiters: m.Arbiters, Peers: m.Peers, Quorate: m.Store.Quorate,
+		Online: m.Liveness.Online, Guards: m.Protector.Guards, Timeout: times.Lease,
+		Volumes: func(job pveconf.Replication) ([]string, []string, error) { return m.Replication.Volumes(job) },
+	})
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
 	m.DiskOps = &disks.Service{
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
 		ScratchDir: paths.Scratch(), Hold: m.Storages.Hold, Containers: m.containerDisks(),
 		Now: time.Now, NewUUID: state.NewUUID, NewMAC: func() string { return state.RandomMAC(m.datacenter()) },
-		Arbiters:     m.Arbiters,
+		Arbiters: m.Arbiters, Synchronous: m.Synchronous,
 		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
 			Files: files, Storages: m.Storages, Processes: m.Processes, Protector: m.Protector,
@@ -173,7 +184,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		IsMember: trust.Verifier{Mirror: m.Mirror}.Member,
 	})
 	m.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
-		Profile: times, Admit: m.Generation.Admit,
+		Profile: times, Admit: m.Generation.Admit, Synchronous: m.Synchronous,
 		Node: m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: runtimes, Protector: m.Protector,
 		Processes: m.Processes, Memory: m.Memory, Volumes: m.Volumes,
 		Disks: qemuvm.Disks{Service: m.DiskOps, Processes: m.Processes}, Hooks: m.Hooks,
@@ -218,6 +229,7 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Hotplug = qemuvm.NewHotplug(qemuvm.HotplugDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages,
 		Runtime: m.Runtime, Protector: m.Protector, Memory: m.Memory, Volumes: m.Volumes,
+		BeforeDiskChange: m.Synchronous.Suspend,
 	})
 	m.Creator = provision.NewCreator(provision.CreatorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes,
@@ -243,7 +255,7 @@ func (m *Member) wireMigration(a *Agent) {
 	m.Replication = replication.NewScheduler(replication.SchedulerDeps{
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Files: m.Guests,
 		Storages: m.Storages, Quorate: m.Store.Quorate, Tasks: m.Tasks, Disks: m.DiskOps, Processes: m.Processes,
-		Peers: m.Peers, Replicas: m.Replicas, Arbiters: m.Arbiters,
+		Peers: m.Peers, Replicas: m.Replicas, Arbiters: m.Arbiters, Synchronous: m.Synchronous,
 	})
 	m.Leftovers = migration.NewLeftovers(migration.LeftoversDeps{
 		Dir: paths.Leftovers(), Node: m.Name, Log: m.Log, Store: m.Store, Storages: m.Storages, Locks: m.Tasks.Locks,
@@ -252,7 +264,7 @@ func (m *Member) wireMigration(a *Agent) {
 	both := &migration.Shared{
 		Node: m.Name, Dir: paths.QEMURun(), Store: m.Store, Processes: m.Processes, Storages: m.Storages, Host: a.Host,
 		Runtime: m.Runtime, Claims: &move.Claims{}, Leftovers: m.Leftovers,
-		Containers: m.containerDisks(), Start: m.startMigrated,
+		Containers: m.containerDisks(), Start: m.startMigrated, Synchronous: m.Synchronous,
 	}
 	m.MigrationTarget = migration.NewTarget(migration.TargetDeps{
 		Shared: both, Log: m.Log, Addresses: m.addresses, Peers: m.Peers, Files: m.Guests, Mirror: m.Mirror,

@@ -40,7 +40,7 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
 		Quorate: m.Store.Quorate, Liveness: m.Liveness, Lease: m.Liveness, Fencing: m.Fencing, Tasks: m.Tasks,
 		Processes: m.Processes, Starter: m.Starter, Replicas: m.Replicas, Keeper: m.replicaKeeper(),
-		Resources: m.Resources, TakeAfter: times.TakeAfter(), VanishAfter: time.Minute,
+		Resources: m.Resources, TakeAfter: times.TakeAfter(), VanishAfter: time.Minute, Synchronous: m.Synchronous,
 		AskOwner: func(ctx context.Context, node string, r failover.ReleaseRequest) (int64, error) {
 			ctx, cancel := context.WithTimeout(ctx, 2*m.Storages.Timeout()) // the owner may wait for a storage
 			defer cancel()

@@ -25,6 +25,7 @@ func labAreas() []labArea {
 		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "silence")},
 		{"fencing", "", lab("bmc", "fence", "ipmi", "shoot")},
 		{"replication", "", lab("failover", "replicate*", "zfs")},
+		{"synchronous", "", lab("sync*")},
 		{"storage", "", lab("compare", "nfs", "storage*")},
 		{"ceph", "", lab("ceph*")},
 		{"containers", "", lab("ct*")},
@@ -87,7 +88,7 @@ func isCritical(f testFile) bool {
 	return f.in("ha", "cluster", "vm/qmp", "vm/block", "agent/mirror", "agent/liveness", "agent/task", "agent/voting",
 		"agent/guest", "agent/lifecycle", "agent/fencing", "agent/hacontrol", "agent/failover", "agent/move",
 		"agent/migration", "agent/arbiter", "agent/replicate", "agent/replication", "agent/dirty", "agent/capture",
-		"agent/disks")
+		"agent/disks", "agent/syncrep", "storage/nbd")
 }
 
 func (a labArea) has(f testFile) bool {

@@ -23,7 +23,6 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"
-	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // QEMU is a guest's; see qemu.Process. That of a VM is also a block.SocketTaker.
@@ -115,7 +114,7 @@ func (d Disk) look(ctx context.Context) (graph, error) {
 	if err != nil {
 		return graph{}, err
 	}
-	g := graph{below: cmp.Or(d.Under, d.Node)}
+	var g graph
 	for _, n := range all {
 		switch n.Name {
 		case d.Node:
@@ -124,8 +123,11 @@ func (d Disk) look(ctx context.Context) (graph, error) {
 			g.viewed = true
 		case d.capture().before():
 			g.below = n.Name
+		case block.Front(d.Device):
+			g.below = cmp.Or(g.below, n.Name)
 		}
 	}
+	g.below = cmp.Or(g.below, d.Under, d.Node)
 	if g.Name == "" {
 		return graph{}, model.Errorf(model.ErrBusy, "the guest no longer has disk %s", d.Device)
 	}
@@ -275,20 +277,12 @@ func (d Disk) viewDiscard() string {
 	return "ignore"
 }
 
-// give has the device write to a node. QEMU ends, and the guest with it, if it is to have the one that it has.
+// give has the device write to a node.
 func (d Disk) give(ctx context.Context, node string) error {
 	if d.Give != nil {
 		return d.Give(ctx, node)
 	}
-	var has string
-	err := d.do(ctx, "qom-get", map[string]string{"path": d.Object, "property": "drive"}, &has)
-	if refusal := new(qmp.Error); errors.As(err, &refusal) && refusal.Class == "DeviceNotFound" {
-		return nil // the guest has ejected it, so nothing writes the disk
-	}
-	if err != nil || has == node {
-		return err
-	}
-	return d.do(ctx, "qom-set", map[string]string{"path": d.Object, "property": "drive", "value": node}, nil)
+	return d.block().SetDrive(ctx, d.Object, node)
 }
 
 // Release ends the view on a moment. It is idempotent.

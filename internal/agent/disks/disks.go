@@ -83,6 +83,13 @@ type Guests interface {
 	Guard(ctx context.Context, id model.VMID) error
 }
 
+// Synchronous is the synchronous replication of guests; see syncrep.Service.
+type Synchronous interface {
+	Replicates(id model.VMID) bool
+	Snapshot(ctx context.Context, id model.VMID, name string, logf Logf)
+	Suspend(ctx context.Context, id model.VMID) error
+}
+
 // Logf adds a line to the log of the task that an operation is.
 type Logf = func(format string, args ...any)
 
@@ -92,6 +99,8 @@ type Service struct {
 	Guests Guests
 	// Containers may be nil if there are none.
 	Containers Containers
+	// Synchronous may be nil.
+	Synchronous Synchronous
 	// ReleaseContainer is the containers' capture.Capturer.Release. It may be nil.
 	ReleaseContainer func(ctx context.Context, id model.VMID) error
 	// ScratchDir is capture.Scratch.Dir. It also has the records of this node's backup locks.
@@ -125,6 +134,19 @@ func (s *Service) hold(ctx context.Context, what, name string) (release func(), 
 		return func() {}, nil
 	}
 	return s.Hold(ctx, what, name)
+}
+
+// replicates reports whether a guest is replicated synchronously.
+func (s *Service) replicates(id model.VMID) bool {
+	return s.Synchronous != nil && s.Synchronous.Replicates(id)
+}
+
+// suspendReplication comes before QEMU creates or deletes a snapshot, which it cannot do below a quorum node.
+func (s *Service) suspendReplication(ctx context.Context, h holder) error {
+	if p := vmOf(h); p != nil && s.Synchronous != nil {
+		return s.Synchronous.Suspend(ctx, p.Spec().VMID)
+	}
+	return nil
 }
 
 // disk is one disk that a guest may write.

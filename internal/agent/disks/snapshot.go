@@ -144,6 +144,9 @@ func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h 
 	storage.Phase(ctx, model.PhaseSnapshot)
 	if h == nil { // an interrupted qemu-img would leak the clusters that it has counted
 		return uninterrupted(ctx, "the snapshot", logf, func(ctx context.Context) error {
+			if s.replicates(id) {
+				s.Synchronous.Snapshot(ctx, id, r.Name, logf)
+			}
 			return s.takeAll(ctx, all, r.Name, logf)
 		})
 	}
@@ -191,9 +194,10 @@ func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Log
 	return nil
 }
 
-// takeRunning takes those that QEMU makes in one transaction, which is one moment. The guest is paused only if drivers make some.
+// takeRunning takes those that QEMU makes in one transaction, which is one moment. The guest is paused only if drivers or a synchronous replica make some.
 func (s *Service) takeRunning(ctx context.Context, m machine, all []disk, by map[string]storage.Maker, name string, logf Logf) error {
-	if !slices.ContainsFunc(all, func(d disk) bool { return by[d.key] == storage.ByDriver }) {
+	byDriver := slices.ContainsFunc(all, func(d disk) bool { return by[d.key] == storage.ByDriver })
+	if !byDriver && !s.replicates(m.Spec().VMID) {
 		return s.takeStanding(ctx, m, all, by, name, logf)
 	}
 	return s.takePaused(ctx, m, all, by, name, logf)
@@ -220,7 +224,13 @@ func (s *Service) takeStanding(ctx context.Context, h holder, all []disk, by map
 			outside = append(outside, d)
 		}
 	}
+	if p := vmOf(h); p != nil && s.replicates(p.Spec().VMID) {
+		s.Synchronous.Snapshot(ctx, p.Spec().VMID, name, logf)
+	}
 	if len(inside) > 0 {
+		if err := s.suspendReplication(ctx, h); err != nil {
+			return err
+		}
 		logf("creating QEMU snapshot of %d disks", len(inside))
 		if err := snapshotInside(ctx, h, inside, name, logf); err != nil {
 			return err
@@ -344,6 +354,9 @@ func (s *Service) deleteSnapshot(ctx context.Context, h holder, d disk, name str
 	return on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
 		by, err := snaps.SnapshotMaker(ctx, d.volume)
 		if err == nil && h != nil && by == storage.ByQEMU && h.nodeOf(d.volume) != "" {
+			if err := s.suspendReplication(ctx, h); err != nil {
+				return err
+			}
 			return deleteInside(ctx, h, d, name)
 		}
 		return snaps.DeleteSnapshot(ctx, d.volume, name)

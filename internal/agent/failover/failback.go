@@ -102,7 +102,7 @@ func (f *Service) follow(ctx context.Context, id model.VMID, lost string, rec mi
 // giveBack returns a guest that cannot go on from its copies here to the node that it was lost with, and that is back: its disks there have everything. Otherwise it would
 // run nowhere, and nobody could move it.
 func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec mirror.Record[model.Failover]) error {
-	_, useless := f.Keeper.Common(ctx, rec.Value.Job, rec.Value.Volumes)
+	useless := f.CheckReplicas(ctx, rec.Value)
 	if useless == nil {
 		return nil // its next start goes on from them
 	}

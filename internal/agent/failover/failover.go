@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/syncrep"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -55,6 +56,8 @@ type Deps struct {
 	Starter   *lifecycle.Starter
 	Lease     guest.Lease
 	Replicas  *replication.Replicas
+	// Synchronous has the replicas of synchronous jobs.
+	Synchronous *syncrep.Service
 	// AskOwner calls [Service.Release] on another node.
 	AskOwner func(ctx context.Context, node string, r ReleaseRequest) (revision int64, err error)
 	// VanishAfter is how long a disk must not have been there to be gone: a pool that is just being imported is there before its volumes are.
@@ -178,8 +181,11 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 	// The task holds the guest's lock, so a storage that hangs must end it with an error.
 	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(c.volumes))*f.Storages.Timeout())
 	defer cancel()
-	if _, err := f.Keeper.Common(ctx, c.Job.ID, c.volumes); err != nil {
+	if err := f.CheckReplicas(ctx, c.Replicas().Failover); err != nil {
 		return nil, err
+	}
+	if c.Job.Synchronous {
+		return c.Replicas(), weighSynchronous(g, c, accept, logf)
 	}
 	logf("the replicas are from %s; later writes are lost (up to %v, or more if the guest kept running while node %s was unresponsive)",
 		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime), c.Lost.Round(time.Millisecond), g.Node)
@@ -189,6 +195,33 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 			c.Lost.Round(time.Second), g.ID, c.Job.ID, c.Bound.Round(time.Second), g.Node)
 	}
 	return c.Replicas(), nil
+}
+
+// weighSynchronous refuses a stale replica unless the loss is accepted.
+func weighSynchronous(g state.Guest, c VerifiedReplicas, accept bool, logf func(string, ...any)) error {
+	if c.Lost == 0 {
+		logf("the replica is in sync, so no acknowledged write is lost")
+		return nil
+	}
+	loss := fmt.Sprintf("the replica of guest %s has been stale since %s UTC and lacks later writes", g.ID,
+		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime))
+	if c.State.Synchronous.Partial {
+		loss += ", and an interrupted resync may have left its file systems inconsistent"
+	}
+	if !accept {
+		return model.Errorf(model.ErrInvalid, "%s; bring node %s back online, or use --accept-loss", loss, g.Node)
+	}
+	logf("WARN: %s", loss)
+	return nil
+}
+
+// CheckReplicas says why a guest could not continue from the replicas on this node.
+func (f *Service) CheckReplicas(ctx context.Context, v model.Failover) error {
+	if v.Synchronous {
+		return f.Synchronous.CheckReplicas(ctx, v.Volumes)
+	}
+	_, err := f.Keeper.Common(ctx, v.Job, v.Volumes)
+	return err
 }
 
 // gone makes sure that the guest does not run on its node any more, cuts that off, and returns the move that this allows.
@@ -389,6 +422,7 @@ type VerifiedReplicas struct {
 func (c VerifiedReplicas) Replicas() *ha.Copy {
 	return &ha.Copy{Node: c.Job.Target, Revision: c.revision, Replaces: c.before.Revision, Failover: model.Failover{
 		To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(), Kept: c.before.Value.Kept,
+		Synchronous: c.Job.Synchronous,
 	}}
 }
 
@@ -441,6 +475,9 @@ func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ..
 }
 
 func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec mirror.Record[model.Failover], logf func(string, ...any)) error {
+	if rec.Value.Synchronous {
+		return f.Synchronous.Promote(ctx, id)
+	}
 	free, err := f.Replicas.Seize(ctx, id)
 	if err != nil {
 		return err

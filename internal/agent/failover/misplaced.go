@@ -41,7 +41,9 @@ func notMisplaced(kind model.GuestKind, id model.VMID, owner, to string) error {
 }
 
 // localVolumes sorts a guest's local disks by whether this node has them. A disk given by path counts as held.
-func localVolumes(ctx context.Context, conf *pveconf.Guest, set storages.Set) (held, missing []string, err error) {
+func (f *Service) localVolumes(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set,
+) (held, missing []string, err error) {
 	for _, d := range LocalDisks(conf, set.All) {
 		has := true
 		if _, isVolume := state.VolumeStorage(d.Volume); isVolume {
@@ -49,7 +51,7 @@ func localVolumes(ctx context.Context, conf *pveconf.Guest, set storages.Set) (h
 				return nil, nil, err
 			}
 		}
-		if has {
+		if has && !f.Synchronous.IsReplica(id, d.Volume) {
 			held = append(held, d.Volume)
 		} else {
 			missing = append(missing, d.Volume)
@@ -73,7 +75,7 @@ func (f *Service) checkMisplaced(ctx context.Context, g state.Guest, acceptMissi
 	if acceptMissing {
 		return nil
 	}
-	_, missing, err := localVolumes(ctx, g.Config, set)
+	_, missing, err := f.localVolumes(ctx, g.ID, g.Config, set)
 	if err == nil && len(missing) > 0 {
 		err = model.Errorf(model.ErrInvalid, "neither node %s nor node %s has %s; find the disks of guest %s with "+
 			"`sauh storage content STORAGE --node NODE`, and if they have other names, repeat with --accept-loss and "+
@@ -153,7 +155,7 @@ func (f *Service) checkRelease(ctx context.Context, id model.VMID, o guest.Owner
 	if err != nil {
 		return err
 	}
-	held, missing, err := localVolumes(ctx, conf, o.Storages)
+	held, missing, err := f.localVolumes(ctx, id, conf, o.Storages)
 	switch lock := conf.Lock(); {
 	case err != nil:
 		return model.Errorf(model.ErrUnavailable, "node %s cannot check the disks of guest %s: %v", f.Node, id, err)

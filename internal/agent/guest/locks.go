@@ -17,6 +17,8 @@ type LocksDeps struct {
 	Released func()
 	// Before ends what is done beside the guest's operations and would disturb them; nil for nothing.
 	Before func(id model.VMID)
+	// Prepare follows Before, and may refuse the operation; nil for nothing.
+	Prepare func(id model.VMID, what string) error
 }
 
 // Locks serialises the operations on each guest of this node.
@@ -66,6 +68,12 @@ func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
 		if unlock != nil {
 			if l.Before != nil && what != LockReplication {
 				l.Before(id)
+			}
+			if l.Prepare != nil {
+				if err := l.Prepare(id, what); err != nil {
+					unlock()
+					return nil, err
+				}
 			}
 			return unlock, nil
 		}

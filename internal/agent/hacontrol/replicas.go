@@ -48,6 +48,8 @@ func replicaNodes(
 		switch {
 		case job.Disable:
 			problem = "the job is disabled"
+		case problem == "" && job.Synchronous && last.Value.Synchronous.Status != model.SyncInSync:
+			problem = "the replica is not in sync"
 		case problem == "" && last.Value.Failures > 0:
 			problem = "the last sync failed; retry it with `sauh replication run " + job.ID + "`"
 		case problem == "":
@@ -63,6 +65,11 @@ func replicaNodes(
 		return nil, why
 	}
 	return nodes, ""
+}
+
+// isSynchronous reports whether a job keeps a synchronous replica.
+func isSynchronous(job pveconf.Replication) bool {
+	return job.Synchronous && !job.Disable && job.Remove == ""
 }
 
 // migrating reports whether a migration is using the replicas of a job that allows automatic failover. The guest stays

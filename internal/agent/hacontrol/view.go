@@ -124,7 +124,7 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 		names, _ := state.VolumesOf(state.RequiredDisks(f.Config.Disks(), c.storages), c.storages)
 		_, local := state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages), c.storages)
 		live := noLive[f.Node]
-		if local != "" {
+		if local != "" && !slices.ContainsFunc(jobs[f.ID], isSynchronous) {
 			live = cmp.Or(live, migration.NoLiveSnapshots(f.Config, c.storages))
 		}
 		if migration.TPMInSnapshots(f.Config) {
@@ -164,6 +164,8 @@ func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []
 	all, _ := failover.ReplicasOf(s, g.VMID, g.Node, own, time.Unix(c.unix, 0))
 	for _, w := range all {
 		switch {
+		case w.Job.Synchronous && w.Lost == 0 && !w.Job.Disable:
+			r.Copies = append(r.Copies, *w.Replicas())
 		case w.Bound == 0 || w.Job.Disable:
 			continue // nothing may be lost without a person's word, or it is not kept up to date any more
 		case w.Lost <= w.Bound:
@@ -172,6 +174,9 @@ func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []
 			r.Why = fmt.Sprintf("the replicas on %s are %v behind, and the allowed data loss is %v", w.Job.Target, w.Lost.Round(time.Second), w.Bound.Round(time.Second))
 		}
 		g.Replicas = &r
+	}
+	if i := slices.IndexFunc(jobs, isSynchronous); g.Replicas == nil && i >= 0 { // it stays protected meanwhile
+		r.Why, g.Replicas = "its replica on "+jobs[i].Target+" is not in sync", &r
 	}
 	if g.Replicas == nil && migrating(s, jobs, time.Unix(c.unix, 0)) {
 		r.Why, g.Replicas = "its replicas are being exchanged by a migration", &r

@@ -42,6 +42,16 @@ type StarterDeps struct {
 	Admit func(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.Pill, logf guest.Logf) error
 	// Adopt turns the replicas of a guest that has failed over to this node into its disks.
 	Adopt func(ctx context.Context, id model.VMID, logf func(string, ...any)) error
+	// Synchronous is told of each start.
+	Synchronous synchronous
+}
+
+// synchronous is what a start needs from synchronous replication; see syncrep.Service.
+type synchronous interface {
+	Replicates(id model.VMID) bool
+	BeforeStart(
+		ctx context.Context, id model.VMID, conf *pveconf.Guest, paused, resume bool,
+	) (after func(started bool, logf guest.Logf) error, err error)
 }
 
 // Starter is the only path that leads to a running guest. It takes no guest lock: its callers hold it.
@@ -161,6 +171,8 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	}
 	ctx, cancel := context.WithTimeout(whole, s.Profile.Stretch(startDeadline))
 	defer cancel()
+	asked := r.Paused
+	r.Paused = asked || s.Synchronous.Replicates(r.ID) // so that its first write is tracked
 	p, err := s.plan(ctx, rt, r, o)
 	if err != nil {
 		return err
@@ -194,7 +206,15 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		ctx, cancel = context.WithTimeout(whole, s.Profile.Stretch(startDeadline)+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
 		defer cancel()
 	}
-	if err := s.launch(ctx, r.ID, p, o, at, r.Log); err != nil || p.from == nil {
+	after, err := s.Synchronous.BeforeStart(ctx, r.ID, p.Config, r.Paused, r.Paused && !asked && p.from == nil && !p.Config.Freeze())
+	if err != nil {
+		return err
+	}
+	err = s.launch(ctx, r.ID, p, o, at, r.Log)
+	if late := after(err == nil, r.Log); late != nil {
+		r.Log("WARN: %v", late)
+	}
+	if err != nil || p.from == nil {
 		return err
 	}
 	return s.Disks.Restore(whole, r.ID, *p.from, p.asleep, r.Log)

@@ -130,7 +130,7 @@ func (pf *preflight) checkNode(ctx context.Context, to model.Node, rules haRules
 	t.Eligible = len(t.Reasons) == 0 && !pf.blocked
 	job, replicated := pf.replicasOn(pf.guest, to.Name, pf.along)
 	last := pf.Replication.State(job.ID)
-	t.Replicated = len(replicated) > 0 && last.Source == pf.Node && last.Sync != 0 &&
+	t.Replicated = t.Replicated || len(replicated) > 0 && last.Source == pf.Node && last.Sync != 0 &&
 		!slices.ContainsFunc(move.Written(pf.along), func(x move.Disk) bool {
 			unsent := !slices.Contains(replicated, x) || !slices.Contains(last.Volumes, x.Volume)
 			own := func(d pveconf.Prop) bool { return d.Value == x.Volume }
@@ -168,7 +168,12 @@ func (pf *preflight) checkStorages(t *api.MigrationTarget) {
 // ask has the node run its own checks.
 func (pf *preflight) ask(ctx context.Context, to model.Node, t *api.MigrationTarget) {
 	r := api.MigrateRequest{Target: to.Name, Online: true, TargetStorage: pf.storage}
-	_, instead, _, err := pf.negotiate(ctx, r, pf.guest, pf.process, to, pf.along)
+	along, err := pf.withoutReplicated(ctx, pf.guest.ID, to.Name, pf.along)
+	t.Replicated = err == nil && len(along) < len(pf.along)
+	var instead string
+	if err == nil {
+		_, instead, _, err = pf.negotiate(ctx, r, pf.guest, pf.process, to, along)
+	}
 	if err != nil {
 		why := strings.TrimPrefix(err.Error(), refusalPrefix(to.Name, pf.guest.ID))
 		t.Reasons = append(t.Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: why})

@@ -129,7 +129,7 @@ func forgetWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk, logf fun
 	defer cancel()
 	conn, err := p.Process.QMP(ctx)
 	if err == nil {
-		err = move.ForgetWrites(ctx, moveQEMU{p, conn}, disks)
+		err = move.ForgetWrites(ctx, moveQEMU{VM: p, conn: conn}, disks)
 	}
 	if err != nil {
 		logf("WARN: cannot stop dirty block tracking in QEMU: %v", err)
@@ -219,7 +219,7 @@ func noteWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk) error {
 	if err != nil {
 		return err
 	}
-	return move.NoteWrites(ctx, moveQEMU{p, conn}, disks)
+	return move.NoteWrites(ctx, moveQEMU{VM: p, conn: conn}, disks)
 }
 
 // bring syncs the replicas, if need be until a sync is short. The caller holds the guest's lock and has claimed it.

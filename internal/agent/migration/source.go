@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/syncrep"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -44,6 +45,8 @@ type Shared struct {
 	Claims    *move.Claims
 	// Leftovers are the volumes of guests that move with their disks.
 	Leftovers *Leftovers
+	// Synchronous has the replicas that need no copy.
+	Synchronous *syncrep.Service
 	// Containers may be nil if there are none.
 	Containers Containers
 	// Start enters the start path for a container after a restart migration. The caller holds the guest's lock.
@@ -53,7 +56,8 @@ type Shared struct {
 // moveQEMU lends a process to the migration.
 type moveQEMU struct {
 	*qemuvm.VM
-	conn *qmp.Conn
+	conn        *qmp.Conn
+	synchronous *syncrep.Service
 }
 
 // QMP implements move.QEMU.
@@ -97,7 +101,7 @@ func (m *Shared) find(ctx context.Context, id model.VMID) (move.QEMU, error) {
 	if err != nil {
 		return nil, err
 	}
-	return moveQEMU{p, conn}, nil
+	return moveQEMU{p, conn, m.Synchronous}, nil
 }
 
 // SourceDeps are the dependencies of [Source].
@@ -208,6 +212,9 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		return "", err
 	}
 	along, err := d.disksAlong(ctx, f, p, set, r.TargetStorage)
+	if err == nil {
+		along, err = d.withoutReplicated(ctx, id, target, along)
+	}
 	if err != nil {
 		return "", err
 	}
@@ -229,7 +236,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 			return err
 		}
 		defer release()
-		f, err := d.stillAlong(ctx, f, p, r.TargetStorage, along)
+		f, err := d.stillAlong(ctx, f, p, r, along)
 		if err == nil { // it may have been started before the lock was taken
 			err = d.checkRestart(ctx, f, r.Restart)
 		}
@@ -361,7 +368,7 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 
 // stillAlong returns a guest's file as it is now that its lock is held: somebody may have made a snapshot since f was read. It refuses to go on with along if the guest's disks are
 // others by now.
-func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []move.Disk) (state.Guest, error) {
+func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, along []move.Disk) (state.Guest, error) {
 	conf, err := state.GuestEditor{Node: d.Node, Store: d.Store}.Read(ctx, f.ID)
 	if err != nil {
 		return f, err
@@ -371,7 +378,10 @@ func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to
 	if err != nil {
 		return f, err
 	}
-	now, err := d.disksAlong(ctx, f, p, set, to)
+	now, err := d.disksAlong(ctx, f, p, set, r.TargetStorage)
+	if err == nil {
+		now, err = d.withoutReplicated(ctx, f.ID, r.Target, now)
+	}
 	if err == nil && !slices.EqualFunc(now, along, sameDisk) {
 		err = model.Errorf(model.ErrBusy, "the disks of guest %s were modified concurrently; retry", f.ID)
 	}

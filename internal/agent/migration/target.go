@@ -144,6 +144,9 @@ func (a *Target) startIncoming(ctx context.Context, r move.StartRequest) (move.Q
 		return nil, err
 	}
 	a.Processes.Add(r.VMID, p)
+	if err := a.Synchronous.Admit(ctx, qemuvm.Of(p)); err != nil {
+		return nil, errors.Join(err, moveQEMU{VM: qemuvm.Of(p)}.Destroy(context.WithoutCancel(ctx)))
+	}
 	return a.find(ctx, r.VMID)
 }
 

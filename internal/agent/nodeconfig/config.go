@@ -74,6 +74,12 @@ func (p Paths) Mounts() string { return filepath.Join(p.Run, "mounts") }
 // ShutdownState is the file that records a node shutdown in progress.
 func (p Paths) ShutdownState() string { return filepath.Join(p.Run, "ending.json") }
 
+// SyncRun has the sockets of synchronous replication. It is beside Run, because the guests' users must reach them.
+func (p Paths) SyncRun() string { return filepath.Clean(p.Run) + "-sync" }
+
+// SyncReplicas has the files that say which volumes are synchronous replicas.
+func (p Paths) SyncReplicas() string { return filepath.Join(p.State, "replicas") }
+
 // GuestsCgroup is the parent cgroup of all guests.
 func (p Paths) GuestsCgroup() string { return guard.GuestsDir(p.CgroupRoot) }
 

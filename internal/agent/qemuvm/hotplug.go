@@ -33,6 +33,8 @@ type HotplugDeps struct {
 	Protector *guest.Protector
 	Memory    *guest.Memory
 	Volumes   *guest.Volumes
+	// BeforeDiskChange suspends synchronous replication until the guest is unlocked.
+	BeforeDiskChange func(context.Context, model.VMID) error
 }
 
 // Hotplug applies configuration changes to running virtual machines.
@@ -196,7 +198,13 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 			return false, err
 		}
 	}
-	switch now.WayTo(next, key) {
+	way := now.WayTo(next, key)
+	if (way == qemu.InPlace || way == qemu.Exchange && pluggable) && (isHardDisk(now, key) || isHardDisk(next, key)) {
+		if err := x.BeforeDiskChange(ctx, id); err != nil {
+			return false, err
+		}
+	}
+	switch way {
 	case qemu.Same:
 		return true, nil
 	case qemu.Restart:
@@ -217,6 +225,11 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 		return false, errors.Join(err, x.putBack(ctx, p, now, key))
 	}
 	return true, nil
+}
+
+func isHardDisk(s qemu.Spec, key string) bool {
+	d, ok := s.Disk(key)
+	return ok && !d.CDROM
 }
 
 // machineWith is the machine now with the disk or card key as conf has it, or without it.

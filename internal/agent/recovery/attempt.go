@@ -247,7 +247,7 @@ func (a *Attempt) guests() []api.RecoveryGuest {
 		replicas, _ := failover.ReplicasOf(a.snap, g.ID, g.Node, local, time.Now())
 		for _, r := range replicas {
 			if !movable && r.Job.Target == a.Self.Name {
-				movable, byHA = true, states[g.ID] == pveconf.HAStarted && r.Lost <= r.Bound
+				movable, byHA = true, states[g.ID] == pveconf.HAStarted && r.Lost <= r.Bound && !r.Job.Synchronous
 			}
 		}
 		row := api.RecoveryGuest{VMID: g.ID, Node: g.Node, Outcome: api.GuestCanFailOver}

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
 )
 
 // next returns the generation that the attempt starts at the time now.
@@ -55,6 +56,13 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 		}
 		if node, id, ok := state.GuestAt(a.snap, kv.Key); ok {
 			kv.Value, _ = a.withoutReplay(state.GuestOf(a.snap, kv.Key, kv.Value, node, id))
+		}
+		// The lost nodes may have recorded since that a synchronous replica is stale.
+		var r replica.Record
+		if hasPrefix(kv.Key, model.ReplicationPrefix) && json.Unmarshal(kv.Value, &r) == nil && r.Synchronous.Status != "" {
+			r = replica.Stale(r, r.Source, r.Target, g.Started)
+			r.Synchronous.Former = false
+			kv.Value = state.MustJSON(r)
 		}
 		if a.Restore && kv.Key == state.TicketKeysKey { // nodes that were removed since the backup know them
 			kv.Value = state.NewTicketKeys(time.Now())

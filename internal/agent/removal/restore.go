@@ -158,7 +158,7 @@ func (f survey) losses() (out []string) {
 	for _, d := range f.missing {
 		out = append(out, fmt.Sprintf("%s (%s) is missing: %s", d.Key, d.Volume, d.why))
 	}
-	if f.replicas != nil {
+	if r := f.replicas; r != nil && (!r.Failover.Synchronous || r.Failover.Lost > 0) {
 		out = append(out, fmt.Sprintf("%s are replicas from %s UTC, without later writes",
 			strings.Join(f.replicas.Failover.Volumes, ", "), time.Unix(f.replicas.Failover.Sync, 0).UTC().Format(time.DateTime)))
 	}
@@ -209,7 +209,7 @@ func (s *Service) replicasHere(ctx context.Context, o state.Orphan, set storages
 		if r.Job.Target != s.Node {
 			continue
 		}
-		if _, err := s.Failovers.Keeper.Common(ctx, r.Job.ID, r.Replicas().Failover.Volumes); err == nil {
+		if s.Failovers.CheckReplicas(ctx, r.Replicas().Failover) == nil {
 			return r.Replicas()
 		}
 	}

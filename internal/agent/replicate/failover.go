@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -32,7 +33,7 @@ func Missing(job pveconf.Replication, s model.ReplicationState, node string, dis
 		return "the job is being removed"
 	case job.Target == node:
 		return "the job is paused until it reverses, because the guest is on its target node"
-	case s.Sync == 0:
+	case job.Synchronous && s.Synchronous.Since == 0, !job.Synchronous && s.Sync == 0:
 		return "no sync has completed yet"
 	case s.Source != node:
 		return "the replicas date from when node " + s.Source + " owned the guest"
@@ -53,6 +54,13 @@ func Missing(job pveconf.Replication, s model.ReplicationState, node string, dis
 
 // CopyOf weighs a job's copies: live is the record of the guest's node, as it was when that was lost or as it is now.
 func CopyOf(job pveconf.Replication, s model.ReplicationState, live model.Live, now time.Time) Copy {
+	if job.Synchronous { // it allows no loss
+		c := Copy{Job: job, State: s}
+		if c.State.Sync = s.Synchronous.Since; !replica.Current(s, s.Source) {
+			c.Lost = max(time.Second, now.Sub(time.Unix(c.State.Sync, 0)))
+		}
+		return c
+	}
 	return Copy{Job: job, State: s, Lost: max(0, lost(s, live, now)+unheard), Bound: job.MayLose(time.Unix(s.Sync, 0))}
 }
 

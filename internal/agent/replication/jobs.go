@@ -45,6 +45,9 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 		r.mu.Lock()
 		row.Running = r.running[job.Guest] == job.ID
 		r.mu.Unlock()
+		if job.Synchronous {
+			r.describeSynchronous(&row, job, now)
+		}
 		out = append(out, row)
 	}
 	return out, digest, nil
@@ -132,7 +135,12 @@ func (r *Scheduler) section(s pveconf.Section, e api.Edit) (pveconf.Section, err
 	if _, err := r.Roster.Host(job.Target); err != nil {
 		return s, model.Invalidf("target", "%v", err)
 	}
-	_, _, err = r.volumes(job)
+	if job.Synchronous {
+		if err := r.checkLevels(); err != nil {
+			return s, err
+		}
+	}
+	_, _, err = r.Volumes(job)
 	return s, err
 }
 
@@ -143,8 +151,11 @@ func (r *Scheduler) SetReplication(ctx context.Context, id string, e api.Edit) e
 		if i < 0 {
 			return noJob(id)
 		}
-		all.Sections[i], err = r.section(all.Sections[i], e)
-		return err
+		old := all.Sections[i]
+		if all.Sections[i], err = r.section(old, e); err != nil {
+			return err
+		}
+		return checkChange(old, all.Sections[i])
 	})
 }
 
@@ -215,6 +226,9 @@ func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, erro
 		return "", err
 	}
 	return r.Tasks.List.Start(ctx, "replicate", id, func(ctx context.Context, t *task.Task) error {
+		if job.Synchronous {
+			return r.Synchronous.Await(ctx, job.Guest)
+		}
 		free, err := r.claim(job)
 		if err != nil {
 			t.Logf("waiting for a running sync to finish")
@@ -223,7 +237,7 @@ func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, erro
 			}
 		}
 		defer free()
-		if job, err = r.runnable(id); err != nil { // it may have been changed meanwhile
+		if job, err = r.runnable(id); err != nil || job.Synchronous { // it may have been changed meanwhile
 			return err
 		}
 		logf := r.logf(id)
@@ -237,8 +251,10 @@ func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, erro
 
 // ReplicationLog implements api.Replications.
 func (r *Scheduler) ReplicationLog(_ context.Context, id string) ([]string, error) {
-	if _, err := r.job(id); err != nil {
+	if job, err := r.job(id); err != nil {
 		return nil, err
+	} else if job.Synchronous {
+		return r.Synchronous.JobLog(job.Guest), nil
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()

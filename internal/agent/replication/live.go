@@ -171,7 +171,7 @@ func (r *Scheduler) endAll(ctx context.Context, job pveconf.Replication) (gone b
 		return false
 	}
 	gone = true
-	volumes, _, _ := r.volumes(job) // what is wrong with them the cycle says
+	volumes, _, _ := r.Volumes(job) // what is wrong with them the cycle says
 	for _, volume := range volumes {
 		on, err := (&replicaSource{Scheduler: r, guest: job.Guest}).Storage(volume)
 		if v, ok := on.(dirty.Volume); ok && err == nil && !r.releaseLive(ctx, v) {

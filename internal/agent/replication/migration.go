@@ -21,10 +21,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// JobFor returns the guest's job to target, if it has one, and the disks whose replicas a migration can use.
+// JobFor returns the guest's scheduled job to target, if it has one, and the disks whose replicas a migration can use.
 func (r *Scheduler) JobFor(f state.Guest, target string, disks []move.Disk) (pveconf.Replication, []move.Disk) {
 	jobs, _ := r.Jobs() // jobs that cannot be read do not run
-	i := slices.IndexFunc(jobs, func(j pveconf.Replication) bool { return j.Guest == f.ID && j.Target == target })
+	i := slices.IndexFunc(jobs, func(j pveconf.Replication) bool {
+		return j.Guest == f.ID && j.Target == target && !j.Synchronous
+	})
 	if i < 0 {
 		return pveconf.Replication{}, nil
 	}
@@ -38,7 +40,7 @@ func (r *Scheduler) WhyNoReplica(job pveconf.Replication, x move.Disk) string {
 	if why := r.rests(job); why != "" {
 		return why
 	}
-	volumes, _, err := r.volumes(job)
+	volumes, _, err := r.Volumes(job)
 	switch name, _ := state.VolumeStorage(x.Volume); {
 	case err != nil:
 		return err.Error()
@@ -170,7 +172,7 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 	}
 	back := job
 	back.Target = s.Source
-	volumes, keys, unable := r.volumes(back)
+	volumes, keys, unable := r.Volumes(back)
 	_, gone := r.Roster.Node(back.Target)
 	jobs, unread := r.Jobs()
 	taken := slices.ContainsFunc(jobs, func(j pveconf.Replication) bool {
@@ -259,7 +261,7 @@ func (r *Scheduler) syncedAt(job pveconf.Replication, at time.Time, volumes, key
 // forgetReplicas invalidates a job that cannot reverse while its guest is here with other volumes than the replicas.
 // Back on its old node, the guest may have other disks with the names of these.
 func (r *Scheduler) forgetReplicas(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
-	volumes, _, err := r.volumes(job)
+	volumes, _, err := r.Volumes(job)
 	if err != nil || s.Sync == 0 {
 		return
 	}

@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
+	"sauh.dev/sauh/internal/agent/syncrep"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -49,6 +50,8 @@ type SchedulerDeps struct {
 	Peers     *peer.Client
 	Replicas  *Replicas
 	Arbiters  *arbiter.Guests
+	// Synchronous runs the jobs that are.
+	Synchronous *syncrep.Service
 }
 
 // Scheduler runs the jobs of replication.cfg whose guests this node has.
@@ -96,10 +99,10 @@ func (r *Scheduler) Run(ctx context.Context) {
 }
 
 func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
-	if !r.mine(job) {
+	if !r.mine(job) || job.Synchronous && job.Remove == "" {
 		return
 	}
-	if r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() {
+	if !job.Synchronous && r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() {
 		r.endLeft(ctx, job)
 		return
 	}
@@ -152,6 +155,10 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 		return fmt.Sprintf("guest %s is on the target node %s; the job resumes when the guest moves to another node", job.Guest, job.Target)
 	case r.needless(job):
 		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToCopy(job), job.ID)
+	case job.Synchronous:
+		if f.Node == r.Node && r.Processes.Get(job.Guest) == nil && !r.Synchronous.InSync(job.Guest) {
+			return fmt.Sprintf("guest %s is stopped, and a synchronous replica is updated only while it runs; start it", job.Guest)
+		}
 	case f.Node == r.Node && r.Live(job.Guest) && r.Processes.Get(job.Guest) == nil:
 		return isOff(job.Guest).Error()
 	}
@@ -160,7 +167,7 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 
 // needless reports whether a job has nothing to copy any more: its guest's disks have gone to storages that all nodes see, or are left out.
 func (r *Scheduler) needless(job pveconf.Replication) bool {
-	_, _, err := r.volumes(job)
+	_, _, err := r.Volumes(job)
 	var nothing needlessError
 	return errors.As(err, &nothing)
 }
@@ -205,6 +212,9 @@ func (r *Scheduler) logf(id string) func(string, ...any) {
 func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any)) (at time.Time, err error) {
 	working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
+	if job.Synchronous { // nothing else is due for it
+		return at, r.removeSynchronous(working, job)
+	}
 	if job.Remove != "" {
 		err := r.remove(working, job, logf)
 		if err != nil {
@@ -213,7 +223,7 @@ func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bo
 		return at, err
 	}
 	began, to := time.Now(), &replicaTarget{Peers: r.Peers, Node: job.Target, Await: locked}
-	volumes, keys, err := r.volumes(job)
+	volumes, keys, err := r.Volumes(job)
 	if err == nil {
 		var busy bool
 		if at, busy, err = r.copyOnce(working, job, locked, volumes, to, logf); busy {
@@ -370,8 +380,8 @@ func (r *Scheduler) discard(ctx context.Context, job pveconf.Replication) error 
 	return (&replicaTarget{Peers: r.Peers, Node: job.Target}).Tidy(ctx, job.Guest, replicate.Keep{Job: job.ID})
 }
 
-// volumes are those of a job's guest that only its node has, and their keys in its file.
-func (r *Scheduler) volumes(job pveconf.Replication) (volumes, keys []string, err error) {
+// Volumes are those of a job's guest that only its node has, and their keys in its file.
+func (r *Scheduler) Volumes(job pveconf.Replication) (volumes, keys []string, err error) {
 	f, err := r.Files.Owner(job.Guest)
 	if err == nil {
 		err = f.Err
@@ -410,6 +420,13 @@ func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) 
 		drv, err := set.On(job.Target).Driver(name)
 		if err != nil {
 			return nil, nil, err
+		}
+		if job.Synchronous {
+			if err := checkSynchronous(job, conf, d); err != nil {
+				return nil, nil, err
+			}
+			volumes, keys = append(volumes, d.Value), append(keys, d.Key)
+			continue
 		}
 		if _, ok := drv.(replicate.Storage); !ok {
 			return nil, nil, cannotReplicate(job, conf, d.Key, "storage "+name+" does not support incremental replication")

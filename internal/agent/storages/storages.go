@@ -660,7 +660,7 @@ func (s *Service) ReplicationOf(id model.VMID, name string) string {
 			continue
 		}
 		drv, err := Set{job.Target, set.All, set.local}.Driver(name)
-		if _, can := drv.(replicate.Storage); err == nil && can {
+		if _, can := drv.(replicate.Storage); err == nil && (can || job.Synchronous) {
 			return job.ID
 		}
 	}

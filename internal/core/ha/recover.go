@@ -217,7 +217,7 @@ func (n *node) keeps(g *Guest) string {
 	switch {
 	case g.Local == "":
 		return ""
-	case len(g.copies()) > 0 && n.ends != "" && n.ends != EndsRestart:
+	case len(g.copies()) > 0 && !g.copies()[0].Failover.Synchronous && n.ends != "" && n.ends != EndsRestart:
 		return fmt.Sprintf(
 			"%s; %s was stopped cleanly (%s), so its disks hold writes that the replicas lack; "+
 				"to fail over to the replicas anyway, run `%s failover`", only, n.Name, n.ends, GuestKind(g.Kind).Command())
@@ -307,7 +307,11 @@ func (d *decision) move(g placed) {
 	copies := g.guest.copies()
 	if i := slices.IndexFunc(copies, func(c Copy) bool { return c.Node == to.Name }); i >= 0 {
 		a.Copy = &copies[i]
-		a.Reason += fmt.Sprintf("; failing over to a replica, so up to %.1f s of writes are lost", a.Copy.Failover.Lost)
+		if a.Copy.Failover.Synchronous {
+			a.Reason += "; failing over to a replica that is in sync"
+		} else {
+			a.Reason += fmt.Sprintf("; failing over to a replica, so up to %.1f s of writes are lost", a.Copy.Failover.Lost)
+		}
 	}
 	d.out.add(a)
 }

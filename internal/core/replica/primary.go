@@ -14,12 +14,12 @@ const (
 	MarkStale Step = "mark-stale"
 	// Release acknowledges the held writes, and later ones, without the replica.
 	Release Step = "release"
-	// Connect opens a new connection to the replica. From then on, each write waits for the replica. When that
-	// connection fails, the writes are held, and this step or a later one fails.
+	// Connect opens a new connection to the replica.
 	Connect Step = "connect"
 	// MarkSyncing commits [Syncing].
 	MarkSyncing Step = "mark-syncing"
-	// Copy sends what the replica has missed, and flushes it.
+	// Copy makes each write wait for the replica, sends what the replica has missed, and flushes it. When the connection
+	// fails, the writes are held, and this step or a later one fails.
 	Copy Step = "copy"
 	// MarkInSync commits [InSync].
 	MarkInSync Step = "mark-in-sync"

@@ -1,5 +1,5 @@
 // Package nbd speaks the NBD protocol as a client: it reads and writes images that QEMU serves, and asks which parts of them have data or have
-// changed.
+// changed. [Relay] passes a VM's writes on to a synchronous replica.
 //
 // It speaks the newstyle handshake and structured replies (the protocol's doc/proto.md), which every QEMU has. Only
 // [OpenImage] starts a server.
@@ -86,7 +86,8 @@ var (
 // Conn is a connection to one export. It does one thing at a time and is not safe for concurrent use, except for Break.
 // After an error that is not an *Error, every request fails with that error.
 type Conn struct {
-	conn     net.Conn
+	conn     io.ReadWriteCloser
+	simple   bool // it does not ask for structured replies
 	r        *bufio.Reader
 	size     int64
 	contexts map[string]uint32
@@ -138,8 +139,10 @@ func (c *Conn) negotiate(export string, contexts []string) error {
 	if err := c.write(uint32(hello.Flags & (fixedNewstyle | noZeroes))); err != nil {
 		return err
 	}
-	if err := c.option(optStructured, nil, nil); err != nil {
-		return err
+	if !c.simple {
+		if err := c.option(optStructured, nil, nil); err != nil {
+			return err
+		}
 	}
 	name := text(export)
 	if len(contexts) > 0 {

@@ -70,12 +70,27 @@ func greet(conn net.Conn, size int64) error {
 	const (
 		infoExport, infoBlockSize uint16 = 0, 3
 		readOnly                  uint16 = 1<<0 | 1<<1
-		unsupported               uint32 = repErr | 1
 	)
-	if _, err := conn.Write(encode(uint64(magicServer), uint64(magicOption), uint16(fixedNewstyle|noZeroes))); err != nil {
+	return negotiate(conn, conn, func(option uint32, _ []byte, reply optionReply) ([]byte, bool) {
+		if option != optGo {
+			return nil, false
+		}
+		return encode(reply(repInfo, infoExport, size, readOnly),
+			reply(repInfo, infoBlockSize, uint32(1), uint32(4096), uint32(MaxRequest)), reply(repAck)), true
+	})
+}
+
+// optionReply encodes one reply to an option.
+type optionReply func(kind uint32, fields ...any) []byte
+
+// negotiate answers a client's options until handle says that one was the last. An answer of nil is "unsupported".
+func negotiate(
+	out io.Writer, in io.Reader, handle func(option uint32, data []byte, reply optionReply) (answer []byte, last bool),
+) error {
+	if _, err := out.Write(encode(uint64(magicServer), uint64(magicOption), uint16(fixedNewstyle|noZeroes))); err != nil {
 		return err
 	}
-	if _, err := io.CopyN(io.Discard, conn, 4); err != nil { // the client's flags
+	if _, err := io.CopyN(io.Discard, in, 4); err != nil { // the client's flags
 		return err
 	}
 	for {
@@ -83,25 +98,25 @@ func greet(conn net.Conn, size int64) error {
 			Magic        uint64
 			Kind, Length uint32
 		}
-		if err := binary.Read(conn, binary.BigEndian, &option); err != nil {
+		if err := binary.Read(in, binary.BigEndian, &option); err != nil {
 			return err
 		}
-		if option.Magic != magicOption {
+		if option.Magic != magicOption || option.Length > maxOptionReply {
 			return errors.New("the NBD client sent a malformed option")
 		}
-		if _, err := io.CopyN(io.Discard, conn, int64(option.Length)); err != nil {
+		data := make([]byte, option.Length)
+		if _, err := io.ReadFull(in, data); err != nil {
 			return err
 		}
 		reply := func(kind uint32, fields ...any) []byte {
 			data := encode(fields...)
 			return encode(uint64(magicOptReply), option.Kind, kind, uint32(len(data)), data)
 		}
-		if option.Kind == optGo {
-			_, err := conn.Write(encode(reply(repInfo, infoExport, size, readOnly),
-				reply(repInfo, infoBlockSize, uint32(1), uint32(4096), uint32(MaxRequest)), reply(repAck)))
-			return err
+		answer, last := handle(option.Kind, data, reply)
+		if answer == nil {
+			answer = reply(repErr | 1)
 		}
-		if _, err := conn.Write(reply(unsupported)); err != nil {
+		if _, err := out.Write(answer); err != nil || last {
 			return err
 		}
 	}

@@ -39,8 +39,12 @@ func (b Bitmap) add(recording bool) Action {
 
 // CopyTo creates another bitmap of the node with the same content.
 func (b Bitmap) CopyTo(name string, recording bool) []Action {
-	merge := map[string]any{"node": b.Node, "target": name, "bitmaps": []string{b.Name}}
-	return []Action{Bitmap{b.Node, name}.add(recording), {"block-dirty-bitmap-merge", merge}}
+	return []Action{Bitmap{b.Node, name}.add(recording), b.MergeInto(name)}
+}
+
+// MergeInto adds the content to another bitmap of the node.
+func (b Bitmap) MergeInto(name string) Action {
+	return Action{"block-dirty-bitmap-merge", map[string]any{"node": b.Node, "target": name, "bitmaps": []string{b.Name}}}
 }
 
 // Clear marks everything as clean.

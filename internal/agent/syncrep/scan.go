@@ -1,0 +1,183 @@
+package syncrep
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+
+	"golang.org/x/sync/errgroup"
+
+	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/block"
+)
+
+const (
+	// readExport is the export through which a scan reads the guest's disk.
+	readExport = "sauh-sync-read"
+	// scanBitmap is the copy of a bitmap that a scan exports.
+	scanBitmap = "sauh-sync-scan"
+	// scanners is the number of batches in progress, which hides the latency of the disks and the network.
+	scanners = 4
+)
+
+// scan finds the blocks in which a disk and its replica differ, while the guest writes to both.
+type scan struct {
+	*session
+	conn *connection
+	disk disk
+	// bitmap limits the scan to the blocks that it marks; "" is all.
+	bitmap string
+	// differs is called concurrently with adjacent blocks that differ, or that the guest has just written. Either all
+	// of them are zero, or none.
+	differs func(ctx context.Context, w *nbd.Window, data []byte, offset int64, zero bool) error
+	// spanDone is called after each span that had blocks to compare, while its window is open.
+	spanDone func(ctx context.Context, w *nbd.Window) error
+	// advanced is called with each number of bytes that the scan has passed.
+	advanced func(bytes int64)
+
+	offset int64 // of the first span that is not complete
+}
+
+// run continues the scan.
+func (s *scan) run(ctx context.Context) (err error) {
+	qemu := block.Of(s.link.vm)
+	frozen := block.Bitmap{Node: s.disk.Node(), Name: scanBitmap}
+	cleanUp := func(ctx context.Context) error {
+		return errors.Join(qemu.Unexport(ctx, readExport), qemu.RemoveBitmap(ctx, frozen))
+	}
+	if err := cleanUp(ctx); err != nil {
+		return err
+	}
+	defer func() {
+		// QEMU may be waiting for held writes, whose release must not wait for this. Later users repeat it.
+		short, cancel := context.WithTimeout(context.WithoutCancel(ctx), interval)
+		defer cancel()
+		_ = cleanUp(short)
+	}()
+	export, questions := block.Export{ID: readExport, Node: s.disk.Node()}, []string{nbd.Allocation}
+	if s.bitmap != "" {
+		// A transaction drains first, so the bitmap has every write that the relay acknowledged without the replica.
+		if err := qemu.Transaction(ctx, block.Bitmap{Node: frozen.Node, Name: s.bitmap}.CopyTo(scanBitmap, false)...); err != nil {
+			return err
+		}
+		export.Bitmaps, questions = []block.Bitmap{frozen}, append(questions, nbd.Dirty(scanBitmap))
+	} else if err := qemu.Drain(ctx); err != nil { // or such a write could still fill what is mapped as a hole
+		return err
+	}
+	conns, err := qemu.Connect(ctx, s.link.vm.Spec().NBDSocket(), scanners)
+	if err != nil {
+		return err
+	}
+	defer block.CloseAll(conns)
+	defer context.AfterFunc(ctx, func() { block.CloseAll(conns) })()
+	if err := qemu.Export(ctx, export); err != nil {
+		return err
+	}
+	images := make([]*nbd.Conn, len(conns))
+	for i, conn := range conns {
+		if images[i], err = nbd.Open(ctx, conn, export.Node, questions...); err != nil {
+			return err
+		}
+	}
+	for ; s.offset < s.disk.size; s.offset += spanSize {
+		if err := s.span(ctx, images); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// candidates returns the offsets of the current span's blocks that may differ.
+func (s *scan) candidates(ctx context.Context, image *nbd.Conn) (offsets []int64, err error) {
+	var dirty blockMap
+	if s.bitmap != "" {
+		if dirty, err = mapBlocks(image, nbd.Dirty(scanBitmap), s.offset, s.disk.size, isDirty); !slices.Contains(dirty, 1) {
+			return nil, err
+		}
+	}
+	here, err := mapBlocks(image, nbd.Allocation, s.offset, s.disk.size, isData)
+	if err != nil {
+		return nil, err
+	}
+	there, err := call[blockMap](ctx, s.Service, s.job.Target, mapPath, s.request([]int64{s.offset}))
+	if err == nil && len(there) != len(here) {
+		err = errors.New("the replica sent a malformed block map")
+	}
+	for i := 0; err == nil && i < len(here); i++ {
+		if here[i]|there[i] != 0 && (dirty == nil || dirty[i] != 0) {
+			offsets = append(offsets, s.offset+int64(i)*blockSize)
+		}
+	}
+	return offsets, err
+}
+
+func (s *scan) request(offsets []int64) readRequest {
+	return readRequest{VMID: s.id, Token: s.conn.Token, Key: s.disk.ID, Offsets: offsets}
+}
+
+func (s *scan) span(ctx context.Context, images []*nbd.Conn) error {
+	length := min(spanSize, s.disk.size-s.offset)
+	offsets, err := s.candidates(ctx, images[0])
+	if err != nil {
+		return err
+	}
+	if s.advanced(length - int64(len(offsets))*blockSize); len(offsets) == 0 {
+		return nil
+	}
+	w := s.conn.Window(s.disk.ID, s.offset, length)
+	defer w.Close()
+	if err := block.Of(s.link.vm).Drain(ctx); err != nil {
+		return err
+	}
+	batches := slices.Collect(slices.Chunk(offsets, batchBlocks))
+	group, working := errgroup.WithContext(ctx)
+	for n, image := range images {
+		group.Go(func() (err error) {
+			for i := n; i < len(batches) && err == nil; i += len(images) {
+				err = s.batch(working, w, image, batches[i])
+			}
+			return err
+		})
+	}
+	if err := group.Wait(); err != nil {
+		return err
+	}
+	return s.spanDone(ctx, w)
+}
+
+func (s *scan) batch(ctx context.Context, w *nbd.Window, image *nbd.Conn, offsets []int64) error {
+	theirs, err := call[[]byte](ctx, s.Service, s.job.Target, digestsPath, s.request(offsets))
+	if err != nil {
+		return err
+	}
+	if len(theirs) != len(offsets)*len(digest{}) {
+		return errors.New("the replica sent malformed checksums")
+	}
+	return readRuns(image, offsets, s.disk.size, func(data []byte, offset int64) error {
+		defer s.advanced(storageBlocks(len(data)) * blockSize)
+		from, zero := 0, false // the blocks from there on differ, and have not been reported
+		report := func(to int) error {
+			if from >= to {
+				return nil
+			}
+			return s.differs(ctx, w, data[from:to], offset+int64(from), zero)
+		}
+		for at := 0; at < len(data); at += blockSize {
+			ours, other := digestOf(data[at:min(at+blockSize, len(data))]), theirs[:len(digest{})]
+			same, empty := bytes.Equal(ours[:], other), ours == digest{}
+			if theirs = theirs[len(other):]; same || empty != zero {
+				if err := report(at); err != nil {
+					return err
+				}
+				from, zero = at, empty
+			}
+			if same {
+				from += blockSize
+			}
+		}
+		return report(len(data))
+	})
+}
+
+func storageBlocks(bytes int) int64 { return (int64(bytes) + blockSize - 1) / blockSize }

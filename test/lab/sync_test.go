@@ -1,0 +1,263 @@
+//go:build room
+
+package labtest
+
+import (
+	"errors"
+	"flag"
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/integrity"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+var syncFaults = flag.Int("sync-faults", 3, "how often TestSynchronousReplicationLosesNoWrite fails each of the two nodes")
+
+const syncJob = "100-0"
+
+var (
+	syncQcow2 = integrityRow{"qcow2", "own", "qcow2", 8 * units.GiB, "scsi1", webOptions}
+	syncRaw   = integrityRow{"raw", "own", "raw", 8 * units.GiB, "virtio1", ""}
+	syncZFS   = integrityRow{"zfs", "tank", "raw", 256 * units.MiB, "scsi1", webOptions}
+)
+
+// newSynchronous replicates a guest from n1 to n2 while it writes.
+func newSynchronous(t *testing.T, row integrityRow) *subject {
+	s := newSubject(open(t), row)
+	s.under(busyLoad, 0, func() {
+		s.r.Must("n1", "replication add 100 --to n2 --mode sync")
+		s.mustBeInSync()
+	})
+	return s
+}
+
+// awaitReplica waits until the job goes from the guest's node to the other one, and has a status.
+func (s *subject) awaitReplica(status string) (state model.ReplicationState) {
+	s.r.t.Helper()
+	s.r.Eventually("the replica on "+s.other+" is "+status, patience, func() error {
+		job, err := s.r.job(syncJob)
+		if state = job.State; err == nil && (state.Synchronous.Status != status || state.Source != s.node || job.Target != s.other) {
+			err = fmt.Errorf("the job is %+v", job)
+		}
+		return err
+	})
+	return state
+}
+
+// mustBeInSync also compares the copies, and returns the bytes that the last resync has sent.
+func (s *subject) mustBeInSync() (sent int64) {
+	s.r.t.Helper()
+	state := s.awaitReplica(model.SyncInSync)
+	s.r.Must(s.node, "replication verify "+syncJob)
+	return state.Bytes
+}
+
+// comparisons counts the resyncs on the guest's node that had no bitmap.
+func (s *subject) comparisons() int {
+	return strings.Count(s.r.Must(s.node, "api get /nodes/"+s.node+"/replication/"+syncJob+"/log limit=500").out, "comparing all")
+}
+
+// withoutComparing runs an action after which only the written blocks may need a resync.
+func (s *subject) withoutComparing(action func()) {
+	s.r.t.Helper()
+	before := map[string]int{s.node: s.comparisons()}
+	action()
+	s.mustBeInSync()
+	if known, ok := before[s.node]; ok && s.comparisons() > known {
+		s.r.t.Error("the resync compared the whole disk")
+	}
+}
+
+func (s *subject) step(name string, f func()) {
+	t := s.r.t
+	defer func() { s.r.t = t }()
+	if !t.Run(name, func(t *testing.T) { s.r.t = t; f() }) {
+		t.FailNow()
+	}
+}
+
+func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
+	for _, row := range []integrityRow{syncQcow2, syncZFS} {
+		t.Run(row.name, func(t *testing.T) {
+			s := newSynchronous(t, row)
+			s.step("verify", func() { s.under(busyLoad, 0, func() { s.mustBeInSync() }) })
+			s.step("migrate", func() {
+				s.migrateUnder(busyLoad)
+				if s.mustBeInSync(); s.comparisons() > 0 || strings.Contains(s.lastTaskLog(s.other, "qmigrate"), "disks copied") {
+					s.r.t.Error("the migration or the resync after it read the whole disks")
+				}
+			})
+			s.step("snapshot", func() {
+				taken := s.live("snapshot 100 one")
+				s.mustBeInSync()
+				s.migrateUnder(busyLoad)
+				s.mustBeInSync()
+				s.must("rollback 100 one --start") // to the snapshot that the replica took
+				s.mustHold(taken.instant, 1)
+				s.mustBeInSync()
+				s.live("snapshots delete 100 one")
+				s.mustBeInSync()
+			})
+			s.step("resize", func() { s.withoutComparing(s.resize) })
+			s.step("restart", func() { s.withoutComparing(func() { s.stopped("set 100 --set description=restarted") }) })
+			s.step("offline", func() {
+				s.stopped("migrate 100 --to %s", s.other)
+				s.node, s.other = s.other, s.node
+				s.mustBeInSync()
+			})
+			s.step("clone", func() {
+				s.clone()
+				s.mustBeInSync()
+			})
+			if row == syncQcow2 {
+				s.step("hibernate", func() { s.withoutComparing(s.hibernate) })
+				s.step("backup", func() {
+					s.backUp()
+					s.mustBeInSync()
+				})
+			}
+			s.step("remove", func() {
+				s.under(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) })
+				if left := s.r.Must(s.other, "storage content "+row.storage).out; strings.Contains(left, "vm-100-") {
+					s.r.t.Errorf("the replicas are still there:\n%s", left)
+				}
+			})
+		})
+	}
+}
+
+// nodeFault takes a node away, and returns what brings it back.
+type nodeFault func(r *room, node string) (undo func())
+
+var nodeFaults = []nodeFault{
+	func(r *room, node string) func() {
+		r.PowerOff(node)
+		return func() { r.PowerOn(node) }
+	},
+	func(r *room, node string) func() {
+		r.Cut(node)
+		return func() { r.Plug(node) }
+	},
+	func(r *room, node string) func() { // its QEMU and its storage daemon go on
+		r.Signal(node, agentUnit, syscall.SIGSTOP)
+		return func() { r.Signal(node, agentUnit, syscall.SIGCONT) }
+	},
+}
+
+// Run it with -sync-faults 20 for a longer search.
+func TestSynchronousReplicationLosesNoWrite(t *testing.T) {
+	s := newSynchronous(t, syncRaw)
+	s.Protected()
+	for i := range *syncFaults {
+		fault := nodeFaults[i%len(nodeFaults)]
+		s.step(fmt.Sprintf("primary %d", i), func() {
+			w := s.start(busyLoad)
+			s.mustWrite(w, 200)
+			undo := fault(s.r, s.node)
+			s.node, s.other = s.other, s.node
+			s.MustBe("running", s.node, patience)
+			s.mustHold(w.Stop().Latest(), 1)
+			undo()
+			if sent := s.mustBeInSync(); sent > s.data.UsedBytes()/2 {
+				s.r.t.Errorf("the old primary got %d of %d bytes", sent, s.data.UsedBytes())
+			}
+			s.r.AllWell()
+		})
+		s.step(fmt.Sprintf("replica %d", i), func() {
+			s.withoutComparing(func() {
+				done := s.under(busyLoad, 0, func() {
+					undo := fault(s.r, s.other)
+					if s.awaitReplica(model.SyncStale).Failures == 0 {
+						s.r.t.Error("the failure was not recorded")
+					}
+					undo()
+					s.awaitReplica(model.SyncInSync)
+				})
+				s.r.Record("pause after a replica's failure", done.LongestPause())
+			})
+			s.r.AllWell()
+		})
+	}
+}
+
+func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
+	s := newSynchronous(t, syncRaw)
+	r := s.r
+	s.step("agents and networks", func() {
+		s.under(busyLoad, 0, func() {
+			for _, node := range []string{"n1", "n2"} {
+				for _, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {
+					since := r.Signal(node, agentUnit, signal)
+					r.Logged("n1", agentUnit, since, "in sync with node n2")
+					r.AgentsAnswer(node)
+				}
+			}
+			r.AwaitPaths()
+			r.CutNetwork("n2", lab.Cluster)
+		})
+		r.Plug("n2")
+		s.mustBeInSync()
+	})
+	s.step("damage", func() {
+		v, _ := s.volume(s.id)
+		path := strings.TrimSpace(r.Must("n2", "pvesm path "+v.ID).out)
+		r.Shell("n2", "dd if=/dev/urandom bs=4k count=1 seek=2000001 conv=notrunc,fsync status=none of="+path)
+		r.Refused("n1", "replication verify "+syncJob, "differs in 1 blocks")
+		r.Must("n1", "replication run "+syncJob)
+		s.mustBeInSync()
+	})
+	s.step("strict", func() {
+		r.Must("n1", "replication set "+syncJob+" --strict")
+		s.under(integrity.Load{Writers: 2, Rate: 50, NewClusters: 32}, 0, func() {
+			r.PowerOff("n2")
+			r.Eventually("the guest is paused", patience, func() error {
+				if row, err := s.FindAt("n1"); err != nil || row.QMPStatus != "paused" {
+					return fmt.Errorf("it is %+v (%w)", row, err)
+				}
+				return nil
+			})
+			r.PowerOn("n2")
+		})
+		r.Must("n1", "replication set "+syncJob+" --strict=false")
+		s.mustBeInSync()
+		r.AllWell()
+	})
+	s.step("both fail", func() {
+		s.Protected()
+		r.Shell("n2", "mount --bind /bin/false $(command -v qemu-storage-daemon) && pkill -KILL -x qemu-storage-da")
+		s.under(busyLoad, 0, func() { s.awaitReplica(model.SyncStale) })
+		r.Refused("n1", "vm migrate 100 --online --to n2", "not in sync")
+		r.PowerOff("n1")
+		r.Eventually("HA says why it leaves the guest", patience, func() error {
+			if status := r.Sauh("n3", "ha status").out; !strings.Contains(status, "is not in sync") {
+				return errors.New(status)
+			}
+			return nil
+		})
+		r.Refused("n3", "vm failover 100 --to n2", "stale", "--accept-loss")
+		r.Shell("n2", "umount $(command -v qemu-storage-daemon)")
+		r.Eventually("the guest fails over", patience, func() error {
+			return r.asError("n3", "vm failover 100 --to n2 --accept-loss")
+		})
+		s.node, s.other = "n2", "n1"
+		s.MustBe("running", "n2", patience)
+		r.PowerOn("n1")
+		r.Eventually("the job refuses to overwrite the newer disks", patience, func() error {
+			if job, err := r.job(syncJob); err != nil || !strings.Contains(job.State.Error, "is not a replica") {
+				return fmt.Errorf("it is %+v (%w)", job, err)
+			}
+			return nil
+		})
+		for _, v := range testutil.Value(r.API("n3").Content(r.ctx(patience), "n1", "own"))(r.t) {
+			r.Must("n1", "storage free "+v.ID+" --node n1")
+		}
+		r.Must("n2", "replication run "+syncJob)
+		s.mustBeInSync()
+	})
+}
