@@ -678,10 +678,14 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 		if j.Target != s.Node || j.Remove != "" || !state.OwnsVolume(j.Guest, volid) {
 			continue
 		}
-		if r, ok := d.(storage.Replicator); ok {
-			if l, err := r.Lineage(ctx, volid); err == nil && l.Replica {
-				return model.Errorf(model.ErrBusy, "volume %s is a replica of replication job %s; delete it with `sauh replication remove %s`", volid, j.ID, j.ID)
-			}
+		last, _ := mirror.Get[model.ReplicationState](snap, model.ReplicationPrefix+j.ID) // unreadable lists no replica
+		is := last.Value.Synchronous.Status != model.SyncStale && last.Value.Synchronous.Copies[volid] != ""
+		if r, ok := d.(storage.Replicator); ok && !is {
+			l, err := r.Lineage(ctx, volid)
+			is = err == nil && l.Replica
+		}
+		if is {
+			return model.Errorf(model.ErrBusy, "volume %s is a replica of replication job %s; delete it with `sauh replication remove %s`", volid, j.ID, j.ID)
 		}
 	}
 	for _, g := range s.Files.List() {

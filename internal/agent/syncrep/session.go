@@ -344,7 +344,9 @@ func (s *session) attach(ctx context.Context) error {
 			if err != nil {
 				return fmt.Errorf("%s: %w", key, err)
 			}
-			all = append(all, disk{d, size})
+			if all = append(all, disk{d, size}); d.Discard {
+				s.logf(s.id, "NOTE: the guest's discards free no space on %s while it is replicated synchronously", key)
+			}
 		}
 		l.attached = all
 		return nil

@@ -198,7 +198,7 @@ func (c *client) greet(in io.Reader) (size int64, err error) {
 		infoExport, infoBlockSize uint16 = 0, 3
 		flushAndZeroes            uint16 = 1<<0 | 1<<2 | 1<<6
 	)
-	err = negotiate(c.conn, in, func(option uint32, data []byte, reply optionReply) (answer []byte, last bool) {
+	err = negotiate(c.conn, in, func(option uint32, data []byte, reply replyEncoder) (answer []byte, last bool) {
 		switch {
 		case option == optStructured:
 			return reply(repAck), false

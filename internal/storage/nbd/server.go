@@ -71,7 +71,7 @@ func greet(conn net.Conn, size int64) error {
 		infoExport, infoBlockSize uint16 = 0, 3
 		readOnly                  uint16 = 1<<0 | 1<<1
 	)
-	return negotiate(conn, conn, func(option uint32, _ []byte, reply optionReply) ([]byte, bool) {
+	return negotiate(conn, conn, func(option uint32, _ []byte, reply replyEncoder) ([]byte, bool) {
 		if option != optGo {
 			return nil, false
 		}
@@ -80,12 +80,12 @@ func greet(conn net.Conn, size int64) error {
 	})
 }
 
-// optionReply encodes one reply to an option.
-type optionReply func(kind uint32, fields ...any) []byte
+// replyEncoder encodes one reply to an option.
+type replyEncoder func(kind uint32, fields ...any) []byte
 
 // negotiate answers a client's options until handle says that one was the last. An answer of nil is "unsupported".
 func negotiate(
-	out io.Writer, in io.Reader, handle func(option uint32, data []byte, reply optionReply) (answer []byte, last bool),
+	out io.Writer, in io.Reader, handle func(option uint32, data []byte, reply replyEncoder) (answer []byte, last bool),
 ) error {
 	if _, err := out.Write(encode(uint64(magicServer), uint64(magicOption), uint16(fixedNewstyle|noZeroes))); err != nil {
 		return err

@@ -1,0 +1,182 @@
+package block_test
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net"
+	"os"
+	"os/exec"
+	"sync"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/block"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+const replicatedSize = 4 << 20
+
+var replicated = block.Quorum{Disk: "disk", Object: "/machine/peripheral/disk", Node: "image"}
+
+// pair is a paused VM whose disk is attached to a relay, and the server of its replica.
+type pair struct {
+	*daemon
+	relay   *nbd.Relay
+	replica *qemu.ImageServer
+}
+
+func startPair(t *testing.T) *pair {
+	if _, err := exec.LookPath(qemu.Binary); err != nil {
+		t.Skip("needs QEMU")
+	}
+	ctx := t.Context()
+	p := &pair{daemon: &daemon{t: t, dir: testutil.Value(os.MkdirTemp("", "block"))(t)}, relay: nbd.NewRelay()}
+	t.Cleanup(func() { _ = os.RemoveAll(p.dir) })
+	p.run("truncate", "-s", fmt.Sprint(replicatedSize), "local", "remote")
+	cmd := exec.CommandContext(ctx, qemu.Binary, "-S", "-nodefaults", "-display", "none", "-m", "16",
+		"-qmp", "unix:"+p.path("qmp")+",server=on,wait=on",
+		"-blockdev", "raw,node-name=image,file.driver=file,file.filename="+p.path("local"),
+		"-device", "virtio-blk-pci,id=disk,drive=image,share-rw=on")
+	cmd.Stderr = os.Stderr
+	testutil.Must(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() })
+	testutil.Eventually(t, "QEMU listens", func() (ok bool) {
+		p.conn, _ = qmp.Dial(ctx, p.path("qmp"))
+		return p.conn != nil
+	})
+	t.Cleanup(func() { _ = p.conn.Close() })
+	p.Monitor = block.Of(p.conn)
+
+	listener := testutil.Value(new(net.ListenConfig).Listen(ctx, "unix", p.path("relay")))(t)
+	t.Cleanup(func() { listener.Close(); p.relay.Close() })
+	go func() {
+		for conn, err := listener.Accept(); err == nil; conn, err = listener.Accept() {
+			go p.relay.Serve(conn)
+		}
+	}()
+	p.relay.Release()
+	testutil.Must(t, p.Attach(ctx, replicated, p.path("relay"), replicatedSize))
+	remote := []qemu.Disk{{ID: "disk", Path: p.path("remote"), Format: storage.Raw}}
+	p.replica = testutil.Value(qemu.ServeImages(ctx, remote, p.path("replica")))(t)
+	t.Cleanup(func() { testutil.Must(t, p.replica.Stop(context.Background())) })
+	return p
+}
+
+// guest returns connections that use the disk as its device does.
+func (p *pair) guest(n int) (all []*nbd.Conn) {
+	ctx, front := p.t.Context(), block.Front("disk")
+	conns := testutil.Value(p.Connect(ctx, p.path("nbd"), n))(p.t)
+	p.t.Cleanup(func() { block.CloseAll(conns) })
+	testutil.Must(p.t, p.Export(ctx, block.Export{ID: "guest", Node: front, Writable: true}))
+	for _, conn := range conns {
+		all = append(all, testutil.Value(nbd.Open(ctx, conn, front, nbd.Allocation))(p.t))
+	}
+	return all
+}
+
+func (p *pair) forward(timeout time.Duration) *nbd.Mirror {
+	conn := testutil.Value(nbd.Dial(p.t.Context(), p.path("replica"), 1))(p.t)[0]
+	testutil.Must(p.t, nbd.Handshake(p.t.Context(), conn, "drive-disk"))
+	m := p.relay.Forward(map[string]io.ReadWriteCloser{"disk": conn}, timeout)
+	p.t.Cleanup(m.Close)
+	return m
+}
+
+func (p *pair) content(name string) []byte { return testutil.Value(os.ReadFile(p.path(name)))(p.t) }
+
+func TestAWriteWaitsForItsReleaseAfterTheReplicaHasFailed(t *testing.T) {
+	p, ctx := startPair(t), t.Context()
+	guest, m, data := p.guest(1)[0], p.forward(time.Minute), bytes.Repeat([]byte{7}, 4096)
+	testutil.Must(t, guest.Write(data, 0))
+	if !bytes.HasPrefix(p.content("remote"), data) {
+		t.Error("the replica lacks an acknowledged write")
+	}
+	if parts := testutil.Value(guest.Status(nbd.Allocation, 0, replicatedSize))(t); parts[0].Flags&nbd.Zero != 0 ||
+		parts[len(parts)-1].Flags&nbd.Zero == 0 {
+		t.Errorf("the disk's holes are hidden, or its data is: %v", parts)
+	}
+
+	testutil.Must(t, p.replica.Stop(ctx))
+	<-m.Done()
+	written, drained := make(chan error, 1), make(chan error, 1)
+	go func() { written <- guest.Write(data, 4096) }()
+	testutil.Eventually(t, "the local image has the write", func() bool { return p.content("local")[4096] == 7 })
+	go func() { drained <- p.Drain(ctx) }()
+	select {
+	case err := <-written:
+		t.Fatalf("the write ended before its release: %v", err)
+	case err := <-drained:
+		t.Fatalf("the drain did not wait for the write: %v", err)
+	case <-time.After(200 * time.Millisecond):
+	}
+	p.relay.Release()
+	testutil.Must(t, <-written)
+	testutil.Must(t, <-drained)
+
+	testutil.Must(t, p.Unexport(ctx, "guest"))
+	for range 2 {
+		testutil.Must(t, p.DetachRelay(ctx, replicated))
+	}
+	if nodes := testutil.Value(p.Nodes(ctx))(t); len(nodes) != 2 {
+		t.Errorf("QEMU still has the nodes %v", nodes)
+	}
+}
+
+func TestASilentReplicaEndsTheMirror(t *testing.T) {
+	relay := nbd.NewRelay()
+	relay.Release()
+	ours, theirs := net.Pipe()
+	defer theirs.Close()
+	m := relay.Forward(map[string]io.ReadWriteCloser{"disk": ours}, 20*time.Millisecond)
+	defer m.Close()
+	if err := m.Window("disk", 0, 4096).Copy(make([]byte, 4096), 0, false); err == nil || m.Flush() == nil {
+		t.Errorf("the copy returned %v, and the mirror %v", err, m.Err())
+	}
+}
+
+func TestACopyNeverOverwritesWhatTheGuestWritesMeanwhile(t *testing.T) {
+	p, seed := startPair(t), testutil.Seed(t)
+	conns := p.guest(5)
+	reader, writers := conns[0], conns[1:]
+	old := bytes.Repeat([]byte{1}, nbd.MaxRequest)
+	testutil.Must(t, reader.Write(old, 0))
+	m := p.forward(time.Minute)
+	w := m.Window("disk", 0, replicatedSize)
+	testutil.Must(t, p.Drain(t.Context()))
+	_, err := reader.Read(old, 0)
+	testutil.Must(t, err)
+
+	var wg sync.WaitGroup
+	halfway := make(chan struct{}, len(writers))
+	for n, guest := range writers {
+		wg.Go(func() {
+			random := rand.New(rand.NewPCG(seed, uint64(n)))
+			for i := range 200 {
+				if i == 100 {
+					halfway <- struct{}{}
+				}
+				sector := int64(random.IntN(nbd.MaxRequest/512/len(writers))*len(writers) + n) // its own
+				if err := guest.Write(bytes.Repeat([]byte{byte(2 + i)}, 512), sector*512); err != nil {
+					t.Error(err)
+				}
+			}
+		})
+	}
+	<-halfway
+	testutil.Must(t, w.Copy(old, 0, false))
+	wg.Wait()
+	testutil.Must(t, m.Flush())
+	if !w.Written(0, nbd.MaxRequest) || w.Written(nbd.MaxRequest, 4096) {
+		t.Error("the window does not know what the guest has written")
+	}
+	if !bytes.Equal(p.content("local"), p.content("remote")) {
+		t.Error("the replica differs")
+	}
+}
