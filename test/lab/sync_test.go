@@ -133,6 +133,21 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 	}
 }
 
+func TestUEFIVariablesAreReplicatedSynchronously(t *testing.T) {
+	r := open(t)
+	r.ownStorage()
+	r.Must("n1", "vm create 100 --memory 128 --bios ovmf --efidisk0 own:1 --sata0 own:0.01 --start")
+	s := &subject{guest: r.Guest(100), row: syncRaw, node: "n1", other: "n2"}
+	r.Must("n1", "replication add 100 --to n2 --mode sync")
+	if sent := s.mustBeInSync(); sent == 0 {
+		t.Error("the variables were not sent")
+	}
+	s.must("reset 100")
+	s.must("migrate 100 --online --to n2")
+	s.node, s.other = s.other, s.node
+	s.mustBeInSync()
+}
+
 // nodeFault takes a node away, and returns what brings it back.
 type nodeFault func(r *room, node string) (undo func())
 

@@ -55,6 +55,19 @@ func TestAWrongReplicationJobIsNamedByLineAndSentence(t *testing.T) {
 		"loss":     {"local: 100-0\n\ttarget n2\n\tmax-loss 1h\n", `line 3: max-loss: invalid value "1h"; use 0 to 864000 seconds`},
 		"schedule": {"local: 100-0\n\ttarget n2\n\tschedule 25:00\n", `line 3: schedule: "25" is not a valid hour`},
 		"remove":   {"local: 100-0\n\ttarget n2\n\tremove_job all\n", `line 3: remove_job: invalid value "all"; use local or full`},
+		"mode":     {"local: 100-0\n\ttarget n2\n\tmode async\n", `line 3: mode: invalid mode "async"; use scheduled or sync`},
+		"strict": {
+			"local: 100-0\n\ttarget n2\n\tstrict 1\n",
+			`line 3: strict: only a synchronous job can be strict; set the mode to sync, or omit this option`,
+		},
+		"synchronous schedule": {
+			"local: 100-0\n\ttarget n2\n\tmode sync\n\tschedule daily\n",
+			`line 4: schedule: a synchronous job replicates every write and loses none; omit this option`,
+		},
+		"beside a synchronous job": {
+			"local: 100-0\n\ttarget n2\nlocal: 100-1\n\ttarget n3\n\tmode sync\n",
+			`line 5: mode: guest 100 already has replication job 100-0, and a synchronous job must be its only one; remove job 100-0 first`,
+		},
 		"twice": {
 			"local: 100-0\n\ttarget n2\nlocal: 100-1\n\ttarget n2\n",
 			`line 4: target: guest 100 already has replication job 100-0 to node n2; choose another target`,
