@@ -97,7 +97,8 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
 		Profile: times, Mounts: a.Opts.Paths.Mounts(), Seen: filepath.Join(a.Opts.Paths.State, "directories"),
 		Caches: filepath.Join(a.Opts.Paths.State, "backup-cache"), Engine: m.backupEngine,
-		Admit: func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
+		Admit:   func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
+		Deleted: func(ctx context.Context, volid string) error { return m.Synchronous.Forget(ctx, volid) },
 	})
 	m.Arbiters = new(arbiter.Guests)
 	locks := guest.NewLocks(guest.LocksDeps{
@@ -162,7 +163,8 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Node: m.Name, Paths: paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
 		Processes: m.Processes, Locks: m.Tasks.Locks, Arbiters: m.Arbiters, Peers: m.Peers, Quorate: m.Store.Quorate,
 		Online: m.Liveness.Online, Guards: m.Protector.Guards, Timeout: times.Lease,
-		Volumes: func(job pveconf.Replication) ([]string, []string, error) { return m.Replication.Volumes(job) },
+		Volumes:  func(job pveconf.Replication) ([]string, []string, error) { return m.Replication.Volumes(job) },
+		Needless: func(job pveconf.Replication) bool { return m.Replication.Needless(job) },
 	})
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
 	m.DiskOps = &disks.Service{
@@ -229,7 +231,7 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Hotplug = qemuvm.NewHotplug(qemuvm.HotplugDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages,
 		Runtime: m.Runtime, Protector: m.Protector, Memory: m.Memory, Volumes: m.Volumes,
-		BeforeDiskChange: m.Synchronous.Suspend,
+		BeforeDiskChange: m.Synchronous.BeforeDiskChange,
 	})
 	m.Creator = provision.NewCreator(provision.CreatorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes,

@@ -224,7 +224,7 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 		v, _ := s.volume(s.id)
 		path := strings.TrimSpace(r.Must("n2", "pvesm path "+v.ID).out)
 		r.Shell("n2", "dd if=/dev/urandom bs=4k count=1 seek=2000001 conv=notrunc,fsync status=none of="+path)
-		r.Refused("n1", "replication verify "+syncJob, "differs in 1 blocks")
+		r.Refused("n1", "replication verify "+syncJob, "the replica differs", "virtio1")
 		r.Must("n1", "replication run "+syncJob)
 		s.mustBeInSync()
 	})

@@ -320,7 +320,7 @@ func (g *Service) staysInReach(id model.VMID, to string) error {
 		return nil
 	}
 	return model.Invalidf("storage", "guest %s is an HA resource, and no other node could start it from storage %s, which is not shared; "+
-		"choose a shared storage, replicate the guest, or run `sauh ha remove %s` first",
+		"choose a shared storage, use `sauh replication add --move-to`, or run `sauh ha remove %s` first",
 		id, to, g.Files.Kind(id).SID(id))
 }
 

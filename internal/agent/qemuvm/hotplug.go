@@ -34,7 +34,7 @@ type HotplugDeps struct {
 	Memory    *guest.Memory
 	Volumes   *guest.Volumes
 	// BeforeDiskChange suspends synchronous replication until the guest is unlocked.
-	BeforeDiskChange func(context.Context, model.VMID) error
+	BeforeDiskChange func(context.Context, model.VMID, *pveconf.Guest) error
 }
 
 // Hotplug applies configuration changes to running virtual machines.
@@ -200,7 +200,7 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 	}
 	way := now.WayTo(next, key)
 	if (way == qemu.InPlace || way == qemu.Exchange && pluggable) && (isHardDisk(now, key) || isHardDisk(next, key)) {
-		if err := x.BeforeDiskChange(ctx, id); err != nil {
+		if err := x.BeforeDiskChange(ctx, id, conf); err != nil {
 			return false, err
 		}
 	}

@@ -31,7 +31,7 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 		job = r.reversing(job)
 		row := api.Replication{
 			ID: job.ID, Guest: job.Guest, Number: job.Number, Target: job.Target, Values: state.Without(state.APISection(job.Section).Values, "target"),
-			Rests: r.rests(job), Needless: r.needless(job), State: r.State(job.ID),
+			Rests: r.rests(job), Needless: r.Needless(job), State: r.State(job.ID),
 		}
 		if job.Comment != "" {
 			row.Values["comment"] = job.Comment // as it was written, not as it is stored

@@ -153,7 +153,7 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 		return "it is disabled"
 	case f.Node == job.Target:
 		return fmt.Sprintf("guest %s is on the target node %s; the job resumes when the guest moves to another node", job.Guest, job.Target)
-	case r.needless(job):
+	case r.Needless(job):
 		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToCopy(job), job.ID)
 	case job.Synchronous:
 		if f.Node == r.Node && r.Processes.Get(job.Guest) == nil && !r.Synchronous.InSync(job.Guest) {
@@ -165,8 +165,8 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 	return ""
 }
 
-// needless reports whether a job has nothing to copy any more: its guest's disks have gone to storages that all nodes see, or are left out.
-func (r *Scheduler) needless(job pveconf.Replication) bool {
+// Needless reports whether a job has nothing to copy any more: its guest's disks have gone to storages that all nodes see, or are left out.
+func (r *Scheduler) Needless(job pveconf.Replication) bool {
 	_, _, err := r.Volumes(job)
 	var nothing needlessError
 	return errors.As(err, &nothing)

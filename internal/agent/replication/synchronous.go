@@ -39,6 +39,8 @@ func checkSynchronous(job pveconf.Replication, conf *pveconf.Guest, d pveconf.Pr
 		why = "efidisk0 is used only with `bios: ovmf`; set that option, or delete efidisk0"
 	case drive.ReadOnly || strings.Contains(value, ",scsiblock=1"):
 		why = d.Key + " is read-only or passed through; exclude it with replicate=0"
+	case drive.Cache == "unsafe":
+		why = d.Key + " has cache=unsafe, which ignores flushes; choose another cache mode"
 	case strings.Contains(d.Value, "base-"):
 		why = fmt.Sprintf("%s is a linked clone; make it a full copy by moving it off storage %s and back with "+
 			"`sauh vm disk move`", d.Key, name)

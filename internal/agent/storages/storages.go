@@ -58,6 +58,8 @@ type Deps struct {
 	Engine func() backup.Engine
 	// Admit makes ready what a storage needs before it is tried; nil for nothing.
 	Admit func(ctx context.Context, s pveconf.Storage) error
+	// Deleted is called when a user has deleted a volume; nil for nothing.
+	Deleted func(ctx context.Context, volid string) error
 }
 
 // Service are the cluster's storages as this node uses them; it implements api.Storages.
@@ -733,6 +735,11 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 		}
 		if err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) }); err != nil {
 			return err
+		}
+		if s.Deleted != nil {
+			if err := s.Deleted(ctx, volid); err != nil {
+				return err
+			}
 		}
 		return s.forgetUnused(ctx, volid)
 	})

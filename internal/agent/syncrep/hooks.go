@@ -85,7 +85,12 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 		if err := s.takeOverIfDue(ctx, e); err != nil || s.Processes.Get(id) != nil {
 			return err
 		}
-		s.finish(e)
+		if s.finish(e); !replica.Current(s.cached(id), s.Node) {
+			return nil
+		}
+		if f.Config, f.Err = state.ReadGuest(ctx, s.Store, s.Node, id); f.Err != nil { // the cache may lack the last edit
+			return f.Err
+		}
 		return s.checkStopped(ctx, f)
 	})
 }
@@ -132,6 +137,14 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID) error {
 	})
 }
 
+// BeforeDiskChange comes before a running guest gets the disks of conf.
+func (s *Service) BeforeDiskChange(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
+	if err := s.refuseOthers(id, conf); err != nil {
+		return err
+	}
+	return s.Suspend(ctx, id)
+}
+
 // Replicates reports whether a guest has a synchronous job.
 func (s *Service) Replicates(id model.VMID) bool {
 	_, has := s.job(id)
@@ -156,6 +169,9 @@ func (s *Service) BeforeStart(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, paused, resume bool,
 ) (after func(started bool, logf guest.Logf) error, err error) {
 	after = func(bool, guest.Logf) error { return nil }
+	if err := s.refuseOthers(id, conf); err != nil {
+		return nil, err
+	}
 	old, err := s.read(ctx, id)
 	if err != nil {
 		return nil, err
@@ -190,7 +206,7 @@ func (s *Service) BeforeStart(
 		if current && paused && before.Synchronous.Clean {
 			s.beginBitmaps(ctx, vm, before.Synchronous.Copies)
 		}
-		if resume && mustWait(job, s.cached(id)) {
+		if resume && s.mustWait(job, s.cached(id)) {
 			logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict", job.Target, job.ID)
 		} else if resume {
 			return s.unpause(ctx, vm)

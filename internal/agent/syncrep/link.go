@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -205,15 +206,37 @@ func (s *Service) resume(ctx context.Context, vm *qemuvm.VM) error {
 	id := vm.Spec().VMID
 	job, _ := s.job(id)
 	r := s.cached(id)
-	if !r.Synchronous.Paused || mustWait(job, r) && !replica.Current(r, s.Node) {
+	e := s.entry(id)
+	if r.Synchronous.Status != "" { // a forced removal of the job deletes the record
+		e.paused.Store(r.Synchronous.Paused)
+	}
+	if !e.paused.Load() || s.mustWait(job, r) && !replica.Current(r, s.Node) {
 		return nil
 	}
-	return s.locked(id, func() error { return s.unpause(ctx, vm) })
+	if s.Locks.Blocks(id) {
+		return errLocked
+	}
+	unlock, err := s.Locks.TryLockOrBorrow(id, guest.LockReplication) // a backup may take hours
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	done, err := s.Arbiters.Of(id).BeginSync(func(error) {}) // not while the backup captures the disks
+	if err != nil {
+		return err
+	}
+	defer done()
+	return s.unpause(ctx, vm)
 }
 
-// mustWait reports whether a guest may run only while it is in sync.
-func mustWait(job pveconf.Replication, r replica.Record) bool {
-	return job.Strict && !job.Disable && job.Remove == "" && len(r.Volumes) > 0 // it has been in sync
+// runs reports whether a job, which may be the zero value, is meant to keep a replica.
+func (s *Service) runs(job pveconf.Replication) bool {
+	return job.Synchronous && !job.Disable && job.Remove == "" && job.Target != s.Node && !s.Needless(job)
+}
+
+// mustWait reports whether a guest may run only while it is in sync. That begins when it first is.
+func (s *Service) mustWait(job pveconf.Replication, r replica.Record) bool {
+	return job.Strict && len(r.Volumes) > 0 && s.runs(job)
 }
 
 // unpause is resume for a caller that holds the guest's lock.
@@ -225,8 +248,12 @@ func (s *Service) unpause(ctx context.Context, vm *qemuvm.VM) error {
 	if err != nil {
 		return err
 	}
-	job, _ := s.job(vm.Spec().VMID)
-	return s.commit(ctx, vm.Spec().VMID, job, func(r replica.Record) (replica.Record, error) {
+	id := vm.Spec().VMID
+	job, _ := s.job(id)
+	if s.entry(id).paused.Store(false); s.cached(id).Synchronous.Status == "" {
+		return nil
+	}
+	return s.commit(ctx, id, job, func(r replica.Record) (replica.Record, error) {
 		r.Synchronous.Paused = false
 		return r, nil
 	})

@@ -8,11 +8,13 @@ import (
 	"maps"
 	"os"
 	"path/filepath"
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -76,6 +78,40 @@ func (s *Service) refuseReplicas(id model.VMID, conf *pveconf.Guest) error {
 	return err
 }
 
+// refuseOthers keeps a guest from writing to another guest's replica, or to a disk whose replica counts as in sync.
+func (s *Service) refuseOthers(id model.VMID, conf *pveconf.Guest) error {
+	for _, d := range conf.Disks() {
+		owner, owned := pveconf.OwnerOf(d.Volume)
+		if !owned || owner == id || d.ReadOnly || d.CDROM {
+			continue
+		}
+		if r := s.cached(owner); s.IsReplica(owner, d.Volume) || replica.Current(r, s.Node) && slices.Contains(r.Volumes, d.Volume) {
+			return model.Errorf(model.ErrBusy, "%s (%s) is replicated synchronously for guest %s; attach it with ro=1, or "+
+				"detach it", d.Key, d.Volume, owner)
+		}
+	}
+	return nil
+}
+
+// Forget notes that a volume of this node has been deleted, so that another one can have its name.
+func (s *Service) Forget(ctx context.Context, volume string) error {
+	id, _ := pveconf.OwnerOf(volume)
+	if !s.IsReplica(id, volume) {
+		return nil
+	}
+	return s.with(ctx, id, func(*entry) error { return s.unlist(id, func(v string) bool { return v == volume }) })
+}
+
+// unlist makes ordinary volumes of the replicas that selected accepts.
+func (s *Service) unlist(id model.VMID, selected func(volume string) bool) error {
+	m, err := s.marker(id)
+	before := len(m.Volumes)
+	if maps.DeleteFunc(m.Volumes, func(v, _ string) bool { return selected(v) }); err != nil || len(m.Volumes) == before {
+		return err
+	}
+	return s.save(id, m)
+}
+
 func (s *Service) notPromoted(id model.VMID, volume string) error {
 	return model.Errorf(model.ErrConflict, "%s on node %s is a replica and may be out of date; move guest %s to the node "+
 		"with its current disks with `sauh vm failover %[3]s --to NODE`, or delete %s to use the replica as it is",
@@ -96,7 +132,7 @@ func (s *Service) claimFormer(id model.VMID, r record) (marker, error) {
 // tendInterval is how often the replicas of a guest on another node are looked after.
 const tendInterval = 10 * time.Second
 
-// tendReplicas marks former disks, deletes snapshots that the guest no longer has, and forgets deleted replicas.
+// tendReplicas marks former disks, and deletes snapshots that the guest no longer has.
 func (s *Service) tendReplicas(ctx context.Context, e *entry) error {
 	if time.Since(e.pruned) < tendInterval {
 		return nil
@@ -111,23 +147,14 @@ func (s *Service) tendReplicas(ctx context.Context, e *entry) error {
 		return err
 	}
 	f, err := s.Files.Owner(e.id)
-	if s.Replicates(e.id) {
-		if err != nil || f.Err != nil || len(obsolete(m, f.Config)) == 0 {
-			return err
-		}
-		_, conf, m, err := s.replicaOf(ctx, e.id, f.Node)
-		if err != nil {
-			return err
-		}
-		return s.prune(ctx, e, m, conf)
+	if err != nil || f.Err != nil || !s.Replicates(e.id) || len(obsolete(m, f.Config)) == 0 {
+		return err
 	}
-	for volume := range m.Volumes {
-		if err := s.exists(ctx, volume); errors.Is(err, storage.ErrNotFound) {
-			delete(m.Volumes, volume)
-			return s.save(e.id, m)
-		}
+	_, conf, m, err := s.replicaOf(ctx, e.id, f.Node)
+	if err != nil {
+		return err
 	}
-	return nil
+	return s.prune(ctx, e, m, conf)
 }
 
 func (s *Service) driver(volume string) (storage.Driver, error) {

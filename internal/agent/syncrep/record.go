@@ -120,7 +120,8 @@ func (s *Service) prepare(
 	txn.If = []store.Cond{
 		{Key: owner.Key, Revision: owner.ModRevision}, {Key: model.IntentPrefix + id.String(), Revision: intent.Revision},
 	}
-	own, migrating := record{key: model.ReplicationPrefix + job.ID}, false
+	// Without a record, as after a forced removal, any migration may be one to the replica.
+	own, migrating := record{key: model.ReplicationPrefix + job.ID}, intent.Revision != 0 && len(synchronous(kvs)) == 0
 	for _, r := range synchronous(kvs) {
 		if r.Target == s.Node {
 			return txn, model.Errorf(model.ErrBusy, "its replica has not been promoted yet; retry")

@@ -89,7 +89,10 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (answer 
 		if err := errors.Join(s.deleteReplicas(ctx, q.VMID, m, wanted), s.prune(ctx, e, m, conf)); err != nil {
 			s.Log.Warn("cannot delete an obsolete replica or snapshot", "vmid", q.VMID, "err", err)
 		}
-		answer = opened{Token: rand.Text(), Copies: m.Volumes}
+		answer = opened{Token: rand.Text(), Copies: map[string]string{}}
+		for _, d := range q.Disks {
+			answer.Copies[d.Volume] = m.Volumes[d.Volume]
+		}
 		return s.serve(ctx, e, answer.Token, q.Disks, images)
 	})
 	return answer, err

@@ -16,6 +16,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/arbiter"
@@ -30,6 +31,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 const (
@@ -62,6 +64,8 @@ type Deps struct {
 	Timeout time.Duration
 	// Volumes returns the volumes that a job replicates and their keys, or why it cannot.
 	Volumes func(pveconf.Replication) (volumes, keys []string, err error)
+	// Needless reports whether a job has no disks.
+	Needless func(pveconf.Replication) bool
 }
 
 // Service is both sides of synchronous replication on one node.
@@ -84,6 +88,9 @@ type entry struct {
 	link   *link   // as the primary
 	served *served // as the replica
 	pruned time.Time
+
+	// paused is the record's Paused, as last seen.
+	paused atomic.Bool
 
 	log []string // guarded by Service.mu
 }
@@ -205,13 +212,14 @@ func (s *Service) reconcile(ctx context.Context, e *entry) error {
 	if err := s.takeOverIfDue(ctx, e); err != nil {
 		return err
 	}
-	job, exists := s.job(e.id)
+	job, _ := s.job(e.id)
 	switch {
 	case s.Processes.Unknown(e.id) != nil || vm != nil && vm.Entry.Incoming.Load():
 		return nil
 	case vm == nil:
+		e.paused.Store(false)
 		return s.checkStopped(ctx, f)
-	case !exists || job.Disable || job.Remove != "" || job.Target == s.Node:
+	case !s.runs(job):
 		return s.retire(ctx, e, vm)
 	case e.link == nil && !s.mayRelyOnRelay(e.id) && s.Locks.IsHeld(e.id):
 		return nil // the operation may need the disks as they are
@@ -244,7 +252,10 @@ func (s *Service) retire(ctx context.Context, e *entry, vm *qemuvm.VM) error {
 			return err
 		}
 	}
-	return s.resume(ctx, vm)
+	uses := func(volume string) bool { // as after a migration during which the job was removed by force
+		return slices.ContainsFunc(vm.Spec().Disks, func(d qemu.Disk) bool { return d.Volume == volume && !d.ReadOnly })
+	}
+	return errors.Join(s.unlist(e.id, uses), s.resume(ctx, vm))
 }
 
 // locked calls f under a guest's lock, unless an operation has that.

@@ -118,7 +118,7 @@ func (s *session) run(ctx context.Context) {
 
 // exit says how the guest has exited. A write that failed locally may have reached the replica.
 func (s *session) exit() replica.Result {
-	if c := s.open.Load(); c != nil && c.Finish() && s.link.vm.Failure.Load() == nil {
+	if c := s.open.Load(); c != nil && c.Finish() && !s.distrusted && s.link.vm.Failure.Load() == nil {
 		return replica.Stopped
 	}
 	return replica.Crashed
@@ -201,11 +201,12 @@ func (s *session) advance(ctx context.Context, from string, next func(replica.Re
 
 var errChanged = errors.New("the job was changed")
 
-// fallBehind commits that the replica is stale. After a failure in strict mode, it pauses the guest before its writes
-// are released.
+// fallBehind commits that the replica is stale. In strict mode, after a failure or a restart of the agent, it pauses
+// the guest before its writes are released.
 func (s *session) fallBehind(ctx context.Context) error {
 	job, _ := s.Service.job(s.id)
-	pausing := s.cause != nil && mustWait(job, s.cached(s.id))
+	r := s.cached(s.id)
+	pausing := (s.cause != nil || replica.Current(r, s.Node)) && s.mustWait(job, r)
 	if pausing {
 		short, cancel := context.WithTimeout(qmp.WithCommandTimeout(ctx, 0), time.Second)
 		status, err := s.link.vm.Status(short)

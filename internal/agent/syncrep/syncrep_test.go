@@ -126,6 +126,40 @@ func TestAReplicaThatFallsBehindCancelsTheMigrationToIt(t *testing.T) {
 	}
 }
 
+func TestAForcedRemovalCancelsTheMigrationToo(t *testing.T) {
+	n := newNode(t, "n1", "n2")
+	n.Put(model.IntentPrefix+"300", string(state.MustJSON(model.Intent{VMID: 300, Source: "n1", Target: "n2"})))
+	testutil.Must(t, n.Member.Replication.RemoveReplication(t.Context(), "300-0", false, true))
+	n.Sync()
+	testutil.Must(t, n.Member.Synchronous.Remove(t.Context(), 300))
+	if _, there := n.Member.Mirror.Snapshot().Get(model.IntentPrefix + "300"); there {
+		t.Error("the migration can still commit")
+	}
+}
+
+func TestAnotherGuestCanOnlyReadEitherCopy(t *testing.T) {
+	for owner, target := range map[string]string{"n1": "n2", "n2": "n1"} {
+		n := newNode(t, owner, target)
+		start := func(options string) error {
+			conf := testutil.Value(pveconf.ParseGuest([]byte("scsi1: " + n.volume + options + "\n")))(t)
+			_, err := n.Member.Synchronous.BeforeStart(t.Context(), 301, conf, false, false)
+			return err
+		}
+		testutil.WantErrorWith(t, start(""), model.ErrBusy, "ro=1")
+		testutil.Must(t, start(",ro=1"))
+	}
+}
+
+func TestOnlyAStaleReplicaCanBeDeletedAndItsNameIsFreeAfterwards(t *testing.T) {
+	n := newNode(t, "n2", "n1")
+	testutil.WantErrorWith(t, n.Run(n.Member.Storages.DeleteVolume(t.Context(), n.volume)), model.ErrBusy, "is a replica")
+	n.fallBehind()
+	testutil.Must(t, n.Run(n.Member.Storages.DeleteVolume(t.Context(), n.volume)))
+	if n.Member.Synchronous.IsReplica(300, n.volume) {
+		t.Error("a new volume of that name would count as a replica")
+	}
+}
+
 func TestAnUnsuitableGuestOrNodeIsRefusedWithTheReason(t *testing.T) {
 	n := newNode(t, "n1", "n2")
 	n.Put(state.ReplicationCfgKey, "")
@@ -138,6 +172,7 @@ func TestAnUnsuitableGuestOrNodeIsRefusedWithTheReason(t *testing.T) {
 	}
 	for line, reason := range map[string]string{
 		"tpmstate0: local:300/vm-300-disk-1.raw":                         "TPM state",
+		"scsi1: local:300/vm-300-disk-1.raw,cache=unsafe":                "ignores flushes",
 		"scsi1: local:300/vm-300-disk-1.raw,ro=1":                        "read-only",
 		"scsi1: local:200/base-200-disk-0.qcow2/300/vm-300-disk-1.qcow2": "linked clone",
 	} {

@@ -3,6 +3,7 @@ package syncrep
 import (
 	"cmp"
 	"context"
+	"errors"
 	"fmt"
 	"sync"
 	"time"
@@ -15,6 +16,8 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 	"sauh.dev/sauh/internal/vm/block"
 )
+
+var errDiffers = errors.New("the replica differs")
 
 // verification is a request to a session that is in sync.
 type verification struct {
@@ -89,7 +92,9 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 				}
 				wrong, first = wrong+1, cmp.Or(first, fmt.Sprintf("%s at byte %d", d.ID, e.Offset))
 			}
-			suspects = nil
+			if suspects = nil; wrong > 0 {
+				return errDiffers
+			}
 			return err
 		}
 		interrupted = s.undisturbed(ctx, func(ctx context.Context) error {
@@ -102,8 +107,7 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 		}
 	}
 	if wrong > 0 {
-		mismatch = fmt.Errorf("the replica differs in %d blocks of %s, such as %s; it is being resynced", wrong,
-			units.FormatBytes(blockSize), first)
+		mismatch = fmt.Errorf("%w, first in %s; it is being resynced", errDiffers, first)
 		s.forgetBitmaps(context.WithoutCancel(ctx), c)
 	} else if interrupted == nil {
 		v.logf("the copies of %s are identical; %d blocks were being written and were skipped", units.FormatBytes(total), skipped)
@@ -129,13 +133,13 @@ func (s *Service) Await(ctx context.Context, id model.VMID) error {
 	var nudged *session
 	for failures := s.cached(id).Failures; ctx.Err() == nil; state.Sleep(ctx, poll) {
 		r, running := s.cached(id), s.sessionOf(ctx, id)
-		job, exists := s.job(id)
+		job, _ := s.job(id)
 		switch {
 		case s.InSync(id):
 			return nil
 		case r.Failures > failures:
 			return model.Errorf(model.ErrUnavailable, "%s", r.Error)
-		case !exists || job.Disable || job.Remove != "" || s.Processes.Get(id) == nil:
+		case !s.runs(job) || s.Processes.Get(id) == nil:
 			return model.Errorf(model.ErrBusy, "the job of guest %s no longer runs; see `sauh replication list`", id)
 		case running == nil:
 		case running != nudged:
