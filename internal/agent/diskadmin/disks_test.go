@@ -57,7 +57,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 		t.Errorf("a move to an unknown storage: %v", err)
 	}
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n\tmax-loss 0\n")
-	testutil.WantError(t, check(), model.ErrInvalid, "storage: guest 101 is an HA resource, and no other node could start it from storage own, which is not shared; choose a shared storage, replicate the guest, or run `sauh ha remove vm:101` first")
+	testutil.WantError(t, check(), model.ErrInvalid, "storage: guest 101 is an HA resource, and no other node could start it from storage own, which is not shared; choose a shared storage, use `sauh replication add --move-to`, or run `sauh ha remove vm:101` first")
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n")
 	testutil.Must(t, check())
 	n.Put(state.ReplicationCfgKey, "")
