@@ -122,6 +122,11 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 					s.backUp()
 					s.mustBeInSync()
 				})
+				s.step("third node", func() {
+					s.under(busyLoad, 0, func() { s.must("migrate 100 --online --to n3") })
+					s.node = "n3"
+					s.mustBeInSync()
+				})
 			}
 			s.step("remove", func() {
 				s.under(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) })
