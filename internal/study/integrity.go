@@ -35,8 +35,8 @@ func (r *runner) checkData(ctx context.Context, g *testbed.Guest, t *result.Tria
 	return errors.Join(r.checkLedger(ctx, g, t), r.checkIntegrity(ctx, g, t))
 }
 
-// checkIntegrity records nothing unless the disk was compared. A failover from a replica may lose the last writes, but
-// must not corrupt the disk.
+// checkIntegrity records nothing unless the disk was compared. A failover from a scheduled replica may lose the last
+// writes, but must not corrupt the disk.
 func (r *runner) checkIntegrity(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
 	c, err := r.bed.CheckIntegrity(ctx, g, fmt.Sprintf("%s %d", r.experiment.Name, r.number()))
 	if err != nil {
@@ -49,7 +49,7 @@ func (r *runner) checkIntegrity(ctx context.Context, g *testbed.Guest, t *result
 	switch first, _, _ := strings.Cut(c.Detail, "\n"); {
 	case c.Corrupt > 0:
 		return fmt.Errorf("the disk of %s has %d corrupt blocks, for example at %s", g.Name(), c.Corrupt, first)
-	case c.Lost > 0 && !(r.experiment.InjectsFaults() && g.Storage().Replicated):
+	case c.Lost > 0 && !(r.experiment.InjectsFaults() && g.Storage().Scheduled()):
 		return fmt.Errorf("%s lost %d of %d acknowledged scattered writes", g.Name(), c.Lost, c.Acknowledged)
 	}
 	return nil

@@ -131,6 +131,9 @@ func (r *runner) migrateAll(ctx context.Context, g *testbed.Guest, load *workloa
 // migrateOnce migrates the guest with Sauh and records what that cost.
 func (r *runner) migrateOnce(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) (m journal.Move, err error) {
 	e := r.experiment
+	if err := r.bed.AwaitInSync(ctx, g); err != nil {
+		return m, err
+	}
 	if t.Node, t.Target, err = r.bed.Ends(ctx, g); err != nil {
 		return m, err
 	}

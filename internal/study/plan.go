@@ -2,6 +2,7 @@ package study
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -139,6 +140,9 @@ func choose(all []result.Spec, only []string) ([]result.Spec, error) {
 		return all, nil
 	}
 	selects := func(name string, s result.Spec) bool {
+		if strings.HasSuffix(name+result.SyncSuffix, "storage-"+s.Storage) { // storage-zfs does not select zfs-sync
+			return false
+		}
 		return strings.HasPrefix(s.Name+"-", name+"-") || s.Question() == name
 	}
 	for _, name := range only {
@@ -161,6 +165,9 @@ func obstacle(site testbed.Site, s result.Spec) string {
 	for _, storage := range site.Storages() {
 		if storage.Name == s.Storage && s.InjectsFaults() && !storage.Shared && !storage.Replicated {
 			err = fmt.Errorf("a guest on the local storage %s cannot be recovered: add a shared one to --storage", s.Storage)
+		}
+		if storage.Name == s.Storage && s.Container && storage.Synchronous {
+			err = errors.New("synchronous replication does not support containers")
 		}
 	}
 	if err != nil {

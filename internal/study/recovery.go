@@ -68,7 +68,7 @@ func (r *runner) prepareFault(ctx context.Context, g *testbed.Guest) (string, er
 	}
 	// The fault falls anywhere between two lease renewals.
 	wait := time.Second + rand.N(time.Second)
-	if g.Storage().Replicated { // a sync has just ended: the trials spread evenly over the time until the next one
+	if g.Storage().Scheduled() { // a sync has just ended: the trials spread evenly over the time until the next one
 		wait = testbed.SyncInterval * time.Duration(2*r.number()-1) / time.Duration(2*r.experiment.Runs)
 	}
 	return node, testbed.Sleep(ctx, wait)

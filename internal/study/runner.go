@@ -253,7 +253,8 @@ func (r *runner) guest(ctx context.Context) (*testbed.Guest, error) {
 	return g, nil
 }
 
-// checkLedger records what became of the guest's acknowledged writes. Only a failover from a replica may lose some.
+// checkLedger records what became of the guest's acknowledged writes. Only a failover from a scheduled replica may
+// lose some.
 func (r *runner) checkLedger(ctx context.Context, g *testbed.Guest, t *result.Trial) error {
 	l, err := r.bed.CheckLedger(ctx, g, fmt.Sprintf("%s %d", r.experiment.Name, r.number()))
 	if err != nil {
@@ -266,7 +267,7 @@ func (r *runner) checkLedger(ctx context.Context, g *testbed.Guest, t *result.Tr
 	if recovered {
 		t.Set(result.LostS, t.Values[result.LostS]+l.LostSpan.Seconds())
 	}
-	if l.Wrong > 0 || l.Lost > 0 && !(recovered && g.Storage().Replicated) {
+	if l.Wrong > 0 || l.Lost > 0 && !(recovered && g.Storage().Scheduled()) {
 		return fmt.Errorf("%s lost %d acknowledged writes, and %d are wrong", g.Name(), l.Lost, l.Wrong)
 	}
 	return nil

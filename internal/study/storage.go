@@ -28,6 +28,9 @@ func (r *runner) io(ctx context.Context) error {
 		return err
 	}
 	return r.repeat(ctx, func(t *result.Trial) error {
+		if err := r.bed.AwaitInSync(ctx, g); err != nil {
+			return err
+		}
 		before, err := r.bed.Cost(ctx, g)
 		if err != nil {
 			return err
@@ -39,7 +42,7 @@ func (r *runner) io(ctx context.Context) error {
 		for metric, value := range diskValues(speed) {
 			t.Set(metric, value)
 		}
-		if g.Storage().Replicated {
+		if g.Storage().Scheduled() {
 			took, err := r.bed.Sync(ctx, g)
 			if err != nil {
 				return fmt.Errorf("sync the guest's writes: %w", err)

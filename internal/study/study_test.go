@@ -24,7 +24,8 @@ import (
 )
 
 func labOptions(t *testing.T) Options {
-	return Options{Out: t.TempDir(), Name: "test", Storages: []string{"zfs", "nfs", "ceph"}, MemoryMiB: 512, Progress: io.Discard}
+	storages := []string{"zfs", "zfs-sync", "nfs", "ceph"}
+	return Options{Out: t.TempDir(), Name: "test", Storages: storages, MemoryMiB: 512, Progress: io.Discard}
 }
 
 func names(t *testing.T, o Options) (all []string) {
@@ -55,7 +56,7 @@ func TestTheManualNamesEveryExperiment(t *testing.T) {
 	manual := string(testutil.Value(os.ReadFile("../../docs/reference/study.md"))(t))
 	for _, name := range names(t, labOptions(t)) {
 		name = regexp.MustCompile(`^(recovery-\w+)-\w+$`).ReplaceAllString(name, "$1-METHOD")
-		name = regexp.MustCompile(`storage-\w+-`).ReplaceAllString(name, "storage-NAME-")
+		name = regexp.MustCompile(`storage-\w+(-sync)?-`).ReplaceAllString(name, "storage-NAME-")
 		if !strings.Contains(manual, "`"+name+"`") {
 			t.Errorf("%s is not in the manual", name)
 		}
@@ -80,14 +81,44 @@ func TestOnlySelectsByWholeWords(t *testing.T) {
 	}
 }
 
+func TestTheTwoKindsOfReplicationAreSelectedSeparately(t *testing.T) {
+	o := labOptions(t)
+	for _, name := range []string{"storage-zfs", "storage-zfs-sync"} {
+		o.Only = []string{name}
+		var want []string
+		for _, end := range []string{"migration", "recovery", "io", "integrity-migration", "integrity-recovery"} {
+			want = append(want, name+"-"+end)
+		}
+		if diff := cmp.Diff(want, names(t, o)); diff != "" {
+			t.Error(diff)
+		}
+	}
+}
+
+func TestSynchronousReplicationMayLoseNothingAndSkipsContainers(t *testing.T) {
+	site, specs, err := labOptions(t).experiments()
+	testutil.Must(t, err)
+	for _, s := range site.Storages() {
+		if s.Scheduled() != (s.Name == "zfs") || s.Synchronous != (s.Name == "zfs-sync") {
+			t.Errorf("got %+v", s)
+		}
+	}
+	for _, s := range specs {
+		why := obstacle(site, s)
+		if strings.Contains(why, "synchronous") != (s.Container && s.Storage == "zfs-sync") {
+			t.Errorf("%s: the obstacle is %q", s.Name, why)
+		}
+	}
+}
+
 func TestAReleasedStudyIsResumedWithTheIntegrityExperiments(t *testing.T) {
 	o := labOptions(t)
 	o.Only = []string{"integrity"}
 	site, specs, err := o.experiments()
 	testutil.Must(t, err)
 	s := testutil.Value(result.Load("report/testdata"))(t)
-	// A migration and a recovery, of a VM and a container, on four storages.
-	if todo := merge(s, site, specs); len(todo) != 16 {
+	// A migration and a recovery, of a VM and a container, on five storages.
+	if todo := merge(s, site, specs); len(todo) != 20 {
 		t.Errorf("got %v", names(t, o))
 	}
 	for _, v := range s.Verdicts() {

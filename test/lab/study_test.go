@@ -12,6 +12,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"testing"
@@ -99,6 +100,23 @@ func TestAStudyIsInterruptedResumedAndReported(t *testing.T) {
 		if info, err := os.Stat(filepath.Join(out, file)); err != nil || info.Size() == 0 {
 			t.Errorf("%s: %v", file, err)
 		}
+	}
+}
+
+func TestAStudyLosesNoWriteWithSynchronousReplication(t *testing.T) {
+	out := t.TempDir()
+	_, argv := labStudy(t, out, "--only", "storage-zfs-sync", "--runs", "2", "--memory", "256")
+	if text, code := runStudy(t, "", nil, argv...); code != 0 {
+		t.Fatalf("exit status %d:\n%s", code, text)
+	}
+	s := testutil.Value(result.Load(out))(t)
+	mustHaveMeasured(t, s, "storage-zfs-sync-migration", result.DowntimeMS)
+	mustHaveMeasured(t, s, "storage-zfs-sync-recovery", result.RecoveryS, result.Acknowledged)
+	if e := mustHaveMeasured(t, s, "storage-zfs-sync-io", result.SyncWriteMS); e.Stats(result.SyncS).N > 0 {
+		t.Error("a synchronous job has a sync time")
+	}
+	if loss := s.Verdicts()[0].Loss(); loss.Outcome != result.Met {
+		t.Errorf("got %+v", loss)
 	}
 }
 
@@ -235,6 +253,15 @@ func TestAStudyChecksDiskIntegrityOnAClusterAndLeavesNothing(t *testing.T) {
 	e := mustHaveMeasured(t, s, "storage-tank-integrity-recovery", result.RecoveryS, result.IntegrityLost)
 	if w := result.IntegrityOf(e); w.Corrupt != 0 || w.Lost >= w.Acknowledged || s.Verdicts()[0].Loss().Outcome != result.Missed {
 		t.Errorf("got %+v, want the loss of only the last writes", w)
+	}
+	argv[slices.Index(argv, "storage-tank-integrity")] = "storage-tank-sync-integrity"
+	if text, code := runStudy(t, nodes[1].BMC.Password+"\n", nil, append(argv, "--storage", "tank-sync")...); code != 0 {
+		t.Fatalf("exit status %d:\n%s", code, text)
+	}
+	s = testutil.Value(result.Load(out))(t)
+	e = mustHaveMeasured(t, s, "storage-tank-sync-integrity-recovery", result.RecoveryS, result.IntegrityAcknowledged)
+	if w := result.IntegrityOf(e); w.Outcome != result.Met {
+		t.Errorf("got %+v with a synchronous job", w)
 	}
 	for _, n := range nodes {
 		if text := u.lab("exec " + n.Node + " -- sauh storage content tank"); strings.Contains(text, "9000") {

@@ -56,7 +56,7 @@ containers, disk integrity and KSM, and write a report, slides and the raw data 
 the experiments run in a three-node lab on this host, which requires root. With --cluster they run
 on the cluster of 'sauh login'.
 
-On two cores, --quick takes about 20 minutes; --list estimates the time. To resume an interrupted
+On two cores, --quick takes about 25 minutes; --list estimates the time. To resume an interrupted
 run, repeat the command.
 
 The exit status is 0 if no experiment failed, whatever the verdict on the criteria.`,
@@ -77,7 +77,7 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 			}
 			defer closeCluster()
 		} else if o.Storages == nil {
-			o.Storages = []string{"zfs", "nfs", "ceph"}
+			o.Storages = []string{"zfs", "zfs-sync", "nfs", "ceph"}
 		}
 		if list {
 			return listExperiments(out, o)
@@ -119,7 +119,9 @@ The exit status is 0 if no experiment failed, whatever the verdict on the criter
 	f.StringVar(&o.Language, "lang", "", "language of the report: en or id (default: en)")
 	f.StringVar(&o.Image, "image", "", "Debian or Ubuntu cloud image for the guest (default: the built-in probe guest)")
 	f.IntVar(&o.MemoryMiB, "memory", 0, "memory of the guest in MiB (default: 512, or 1024 with --image)")
-	f.StringSliceVar(&o.Storages, "storage", nil, "storages to compare (default: zfs,nfs,ceph; with --cluster, all shared and ZFS storages)")
+	f.StringSliceVar(&o.Storages, "storage", nil,
+		"storages to compare; append -sync to a ZFS storage for synchronous replication "+
+			"(default: zfs,zfs-sync,nfs,ceph; with --cluster, all shared and ZFS storages)")
 	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	f.StringVar(&o.Name, "name", "study", "lab name")
 	cluster.add(cmd)

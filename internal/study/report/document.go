@@ -143,7 +143,7 @@ func (d *document) storageName(name string) string {
 	}
 	return cmp.Or(map[string]string{
 		"dir": d.t("Shared directory", "Direktori bersama"), "local": d.t("Local directory", "Direktori lokal"),
-		"zfs": "ZFS", "ceph": "Ceph", "nfs": "NFS",
+		"zfs": "ZFS", "ceph": "Ceph", "nfs": "NFS", "zfs-sync": d.t("Synchronous ZFS", "ZFS sinkron"),
 	}[name], name)
 }
 

@@ -132,6 +132,9 @@ func (d *document) storages() [][]string {
 	for _, s := range d.usedStorages() {
 		layout := d.t("On one node", "Pada satu node")
 		switch {
+		case s.Synchronous:
+			layout = d.t("A pool on each node; synchronous replication to one other node",
+				"Satu pool per node; replikasi sinkron ke satu node lain")
 		case s.Replicated:
 			layout = d.t("A pool on each node; asynchronous replication every 10 s", "Satu pool per node; replikasi asinkron setiap 10 s")
 		case s.Type == "rbd" && d.study.Lab():
@@ -242,9 +245,12 @@ func (d *document) threats() section {
 		d.count(env.Host.Cores, "core", "inti"))
 	add(s.Lab(), "A simulated power cut does not erase the host's disk cache, and simulated BMCs respond faster than real ones.",
 		"Pemadaman simulasi tidak menghapus cache disk host, dan BMC simulasi merespons lebih cepat daripada BMC nyata.")
-	add(s.Lab() && d.ran(func(e *result.Experiment) bool { return e.Storage == "zfs" }),
+	add(s.Lab() && d.ran(func(e *result.Experiment) bool { return strings.HasPrefix(e.Storage, "zfs") }),
 		"The lab runs ZFS in user space (zfs-fuse), so its I/O figures do not represent OpenZFS.",
 		"Lab menjalankan ZFS di ruang pengguna (zfs-fuse), sehingga angka I/O-nya tidak mewakili OpenZFS.")
+	add(slices.ContainsFunc(d.usedStorages(), func(s result.Storage) bool { return s.Synchronous }),
+		"Each fault began while the synchronous replica was in sync. At other times, HA waits for the failed node.",
+		"Setiap gangguan dimulai saat replika sinkron sudah mutakhir. Di luar itu, HA menunggu node yang gagal.")
 	add(s.Lab() && d.ran(func(e *result.Experiment) bool { return e.Fault == result.Hang }),
 		"A hung lab node is also disconnected, because its kernel is the host's and would still respond.",
 		"Node lab yang macet juga diputus dari jaringan, karena kernelnya adalah kernel host dan akan tetap merespons.")

@@ -61,6 +61,38 @@ func TestTheAnswersFollowTheData(t *testing.T) {
 	}
 }
 
+// withSynchronous adds zfs-sync to the example, with the trials of Ceph and a skipped container experiment.
+func withSynchronous(t *testing.T) *result.Study {
+	s := example(t)
+	storage := result.Storage{Name: "zfs-sync", Type: "zfspool", Replicated: true, Synchronous: true}
+	s.Environment.Storages = append(s.Environment.Storages, storage)
+	for _, e := range example(t).Experiments {
+		if end, ok := strings.CutPrefix(e.Name, "storage-ceph-"); ok {
+			e.Name, e.Storage = "storage-zfs-sync-"+end, storage.Name
+			s.Experiments = append(s.Experiments, e)
+		}
+	}
+	s.Experiments = append(s.Experiments, &result.Experiment{Skipped: "x", Spec: result.Spec{
+		Name: "container-storage-zfs-sync-recovery", Kind: result.Recovery, Storage: storage.Name, Container: true,
+	}})
+	return s
+}
+
+func TestTheConclusionOnSynchronousReplicationFollowsTheData(t *testing.T) {
+	s, got := withSynchronous(t), ""
+	for _, lost := range []float64{0, 1} {
+		s.Find("storage-zfs-sync-recovery").Trials[0].Values[result.Lost] = lost
+		for _, s.Language = range []string{"en", "id"} {
+			all := s.Select(func(e *result.Experiment) bool { return e.Question() == "storage" })
+			got += strings.Join(newDocument(s).storage(all).answer, "\n") + "\n\n"
+		}
+	}
+	golden.Check(t, "testdata/synchronous.txt", got)
+	if !strings.Contains(mustBeSound(t, "zfs-sync", s), "synchronous replication to one other node") {
+		t.Error("the method does not describe the storage")
+	}
+}
+
 // mustBeSound checks the text and the charts of both the report and the slides.
 func mustBeSound(t *testing.T, name string, s *result.Study) (all string) {
 	t.Helper()

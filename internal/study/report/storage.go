@@ -98,11 +98,12 @@ func (d *document) storage(experiments []*result.Experiment) section {
 	sec.paragraph(d.t(
 		"The same guest did the same work on each storage. For I/O, it wrote and read 64 MiB sequentially, and made 200 random "+
 			"writes and reads of 4 KiB; CPU time and traffic are those of this work, and reads can come from a cache. Recovery "+
-			"follows a power cut. With replication, repeated power cuts are spread evenly over the 10 s between two syncs.",
+			"follows a power cut. With asynchronous replication, repeated power cuts are spread evenly over the "+
+			"10 s between two syncs.",
 		"Guest yang sama melakukan pekerjaan yang sama pada setiap penyimpanan. Untuk I/O, guest menulis dan membaca 64 MiB secara "+
 			"berurutan, serta melakukan 200 penulisan dan pembacaan acak 4 KiB; waktu CPU dan lalu lintas dihitung untuk pekerjaan "+
-			"ini, dan pembacaan dapat berasal dari cache. Pemulihan diukur setelah listrik padam. Pada replikasi, pemadaman berulang "+
-			"disebar merata dalam 10 s di antara dua sinkronisasi."))
+			"ini, dan pembacaan dapat berasal dari cache. Pemulihan diukur setelah listrik padam. "+
+			"Pada replikasi asinkron, pemadaman berulang disebar merata dalam 10 s di antara dua sinkronisasi."))
 	sec.figure("storage", d.t("The storages compared", "Perbandingan penyimpanan"), d.t(
 		"The storages compared. Bars are medians, and dots are trials. Lower is better, except for throughput in MiB/s.",
 		"Perbandingan penyimpanan. Batang menunjukkan median dan titik menunjukkan percobaan. Makin kecil makin baik, kecuali throughput dalam MiB/s."), c)
@@ -144,7 +145,7 @@ func (d *document) answerStorage(sec *section, all []compared) {
 		}
 	}
 	for _, c := range all {
-		if lost := c.stats(result.Lost); c.Replicated && lost.Max > 0 {
+		if lost := c.stats(result.Lost); c.Scheduled() && lost.Max > 0 {
 			sec.say(d.t("A failover on %s lost up to the last %s s of writes, so it suits only guests that can afford that.",
 				"Failover pada %s menyebabkan hilangnya data yang ditulis hingga %s s terakhir, sehingga hanya cocok untuk guest yang dapat menoleransinya.",
 				c.label, c.stats(result.LostS).Max))
@@ -169,6 +170,12 @@ func (d *document) answerStorage(sec *section, all []compared) {
 	for _, c := range all {
 		switch {
 		case !slices.Contains(met, c.label):
+		case c.Synchronous:
+			sec.say(d.t(
+				"%s lost no write and needs no shared storage, but it protects only VMs, and fails over "+
+					"automatically only while the replica is in sync.",
+				"%s tidak kehilangan data dan tidak memerlukan penyimpanan bersama, tetapi hanya melindungi VM, dan "+
+					"failover otomatis hanya terjadi selama replikanya mutakhir.", c.label))
 		case c.Type == "rbd":
 			sec.say(d.t("%s lost no write and needs no separate server, so it is the first choice if the nodes can spare its memory.",
 				"%s tidak kehilangan data dan tidak memerlukan server terpisah, sehingga menjadi pilihan pertama jika memori node mencukupi.", c.label))

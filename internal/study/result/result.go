@@ -104,9 +104,17 @@ type Storage struct {
 	Shared bool   `json:"shared"`
 	// Replicated: the study gives its guest a replication job.
 	Replicated bool `json:"replicated"`
+	// Synchronous: that job has mode sync. Name is then that of the pool with SyncSuffix.
+	Synchronous bool `json:"synchronous,omitempty"`
 	// Options are its settings in storage.cfg, without secrets.
 	Options map[string]string `json:"options,omitempty"`
 }
+
+// SyncSuffix tells a pool with a synchronous job from the same pool with a scheduled one.
+const SyncSuffix = "-sync"
+
+// Scheduled reports whether the guest's replica is updated at intervals, so that a failover may lose the last writes.
+func (s Storage) Scheduled() bool { return s.Replicated && !s.Synchronous }
 
 // Kind selects the procedure of an experiment.
 type Kind string

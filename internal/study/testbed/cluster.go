@@ -41,7 +41,8 @@ type ClusterConfig struct {
 	Gateway netip.Addr
 	Bridge  string
 	VLAN    int
-	// Storages are those to use; none means all that are shared or ZFS pools.
+	// Storages are those to use; none means all that are shared or ZFS pools. The name of a ZFS pool with
+	// result.SyncSuffix selects that pool with a synchronous job.
 	Storages []string
 	// Node runs the guest and gets the faults; "" is the one with the fewest running guests.
 	Node string
@@ -249,6 +250,12 @@ func (c *Cluster) chooseStorages(ctx context.Context) error {
 		v.freeBytes = min(s.Available, there[other].Available)
 		if slices.Contains(c.ClusterConfig.Storages, s.Storage) || c.ClusterConfig.Storages == nil && (v.Shared || v.Replicated) {
 			c.volumes = append(c.volumes, v)
+		}
+		v.Name, v.Synchronous = v.Name+result.SyncSuffix, true
+		if v.Replicated && !slices.ContainsFunc(all, func(o api.StorageInfo) bool { return o.Storage == v.Name }) {
+			if usable = append(usable, v.Name); slices.Contains(c.ClusterConfig.Storages, v.Name) {
+				c.volumes = append(c.volumes, v)
+			}
 		}
 	}
 	for _, name := range c.ClusterConfig.Storages {

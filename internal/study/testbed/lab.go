@@ -58,8 +58,11 @@ type labNode struct {
 	client *client.Client
 }
 
+// zfsSync is the pools of the back end zfs, with a synchronous job.
+const zfsSync = "zfs" + result.SyncSuffix
+
 // LabStorages are the names that NewLab accepts.
-func LabStorages() []string { return []string{"dir", "local", "zfs", "nfs", "ceph"} }
+func LabStorages() []string { return []string{"dir", "local", "zfs", zfsSync, "nfs", "ceph"} }
 
 // NewLab prepares a lab with the shared directory and the named storages. With keep, it is left running at the end.
 func NewLab(name string, storages []string, keep bool) (*Lab, error) {
@@ -71,10 +74,17 @@ func NewLab(name string, storages []string, keep bool) (*Lab, error) {
 	l := &Lab{name: name, keep: keep}
 	all := append(provision.Backends(), provision.Backend{Name: "local", Storage: "own", Type: "dir", Format: "qcow2", Add: addLocal})
 	all[0].Format = "raw" // like the disk of the bare-QMP guest
+	named := func(name string) provision.Backend {
+		return all[slices.IndexFunc(all, func(b provision.Backend) bool { return b.Name == name })]
+	}
+	synchronous := named("zfs")
+	// qemu-storage-daemon writes the replica. The kernel truncates its name.
+	synchronous.Name, synchronous.Daemons = zfsSync, append(synchronous.Daemons, "qemu-storage-da")
+	all = append(all, synchronous)
 	// Ceph is last, because its daemons would take CPU time from the experiments after it.
 	for _, s := range LabStorages() {
 		if s == "dir" || slices.Contains(storages, s) {
-			l.backends = append(l.backends, all[slices.IndexFunc(all, func(b provision.Backend) bool { return b.Name == s })])
+			l.backends = append(l.backends, named(s))
 		}
 	}
 	return l, nil
@@ -93,7 +103,10 @@ func addLocal(ctx context.Context, room *lab.Room, c *client.Client) error {
 func (l *Lab) Storages() []result.Storage {
 	var all []result.Storage
 	for _, b := range l.backends {
-		all = append(all, result.Storage{Name: b.Name, Type: b.Type, Replicated: b.Replicated, Shared: !b.Replicated && b.Name != "local"})
+		all = append(all, result.Storage{
+			Name: b.Name, Type: b.Type, Shared: !b.Replicated && b.Name != "local",
+			Replicated: b.Replicated, Synchronous: b.Name == zfsSync,
+		})
 	}
 	return all
 }

@@ -13,13 +13,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// SyncInterval is the schedule of the replication job for a guest on local ZFS.
+// SyncInterval is the schedule of the scheduled replication job for a guest on local ZFS.
 const SyncInterval = 10 * time.Second
 
 func (g *Guest) job() string { return g.ID.String() + "-0" }
 
 // Replicate gives a guest on a replicated storage a job to its other node, and returns when a sync has just finished.
-// With scheduled set, the job then runs every SyncInterval. On other storages it does nothing.
+// With scheduled set, the job then runs every SyncInterval. A synchronous job ignores that, and is in sync on return.
+// On other storages it does nothing.
 func (b *Bed) Replicate(ctx context.Context, g *Guest, scheduled bool) error {
 	if !g.volume.Replicated {
 		return nil
@@ -28,12 +29,21 @@ func (b *Bed) Replicate(ctx context.Context, g *Guest, scheduled bool) error {
 	if err != nil {
 		return err
 	}
+	c := b.API(from)
+	before, err := findJob(ctx, c, g)
+	if g.volume.Synchronous {
+		if errors.Is(err, model.ErrNotFound) {
+			err = c.AddReplication(ctx, g.job(), map[string]string{"target": to, "mode": "sync"})
+		}
+		if err != nil {
+			return fmt.Errorf("replicate %s to %s: %w", g.Name(), to, err)
+		}
+		return b.AwaitInSync(ctx, g)
+	}
 	schedule := "yearly"
 	if scheduled {
 		schedule = fmt.Sprintf("every %gs", SyncInterval.Seconds())
 	}
-	c := b.API(from)
-	before, err := findJob(ctx, c, g)
 	if errors.Is(err, model.ErrNotFound) {
 		err = c.AddReplication(ctx, g.job(), map[string]string{"target": to, "schedule": schedule})
 	} else if err == nil && before.Values["schedule"] != schedule {
@@ -43,16 +53,29 @@ func (b *Bed) Replicate(ctx context.Context, g *Guest, scheduled bool) error {
 		return fmt.Errorf("replicate %s to %s: %w", g.Name(), to, err)
 	}
 	if !scheduled {
-		return Await(ctx, "a sync of "+g.Name(), longTimeout, func(ctx context.Context) error {
-			_, err := b.Sync(ctx, g)
-			return err
-		})
+		return b.awaitSync(ctx, g)
 	}
 	return Await(ctx, "a sync of "+g.Name(), longTimeout, func(ctx context.Context) error {
 		job, err := findJob(ctx, c, g)
 		if s := job.State; err == nil && (s.Sync == before.State.Sync || s.Source != from || s.Target != to || s.Failures > 0) {
 			err = errors.New(cmp.Or(s.Error, job.Rests, "it has not finished"))
 		}
+		return err
+	})
+}
+
+// AwaitInSync waits until the guest's synchronous replica has every write. On other storages it does nothing.
+func (b *Bed) AwaitInSync(ctx context.Context, g *Guest) error {
+	if !g.volume.Synchronous {
+		return nil
+	}
+	return b.awaitSync(ctx, g)
+}
+
+// awaitSync repeats Sync until it succeeds. A job refuses to run until it has reversed after a migration or failover.
+func (b *Bed) awaitSync(ctx context.Context, g *Guest) error {
+	return Await(ctx, "a sync of "+g.Name(), longTimeout, func(ctx context.Context) error {
+		_, err := b.Sync(ctx, g)
 		return err
 	})
 }
