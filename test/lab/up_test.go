@@ -228,8 +228,8 @@ func (u *upLab) tryPrintedCommands(storage string) {
 			return fmt.Errorf("the nodes are %+v", st.Nodes)
 		}
 		jobs, jobsErr := c.Replications(ctx)
-		for _, j := range jobs { // the old disk is set aside before a job reverses
-			if j.Rests != "" || j.State.Source != j.Source || j.State.Target != j.Target {
+		for _, j := range jobs { // the old disk becomes the replica
+			if j.Rests != "" || j.State.Synchronous.Status != model.SyncInSync {
 				return fmt.Errorf("job %+v", j)
 			}
 		}
@@ -237,6 +237,35 @@ func (u *upLab) tryPrintedCommands(storage string) {
 	})
 	u.lab(fmt.Sprintf("exec %s -- sauh vm migrate %d --to %s --online", home, id, target))
 	u.awaitGuest(id, target)
+}
+
+// tryOtherJobs runs the setup for a stopped guest without a job, and for one with the job of an earlier release.
+func (u *upLab) tryOtherJobs() {
+	u.t.Helper()
+	removeJob := func() {
+		u.lab("exec n1 -- sauh ha remove vm:100")
+		u.lab("exec n1 -- sauh replication remove 100-0")
+		u.await("the job is removed", "n1", func(ctx context.Context, c *client.Client) error {
+			jobs, err := c.Replications(ctx)
+			if len(jobs) > 0 {
+				return fmt.Errorf("the jobs are %+v", jobs)
+			}
+			return err
+		})
+	}
+	upWithOneJob := func(want string) {
+		u.up("")
+		jobs := u.lab("exec n1 -- sauh replication list")
+		if !strings.Contains(jobs, want) || strings.Contains(jobs, "100-1") {
+			u.t.Errorf("want one job with %q:\n%s", want, jobs)
+		}
+	}
+	removeJob()
+	u.lab("exec n1 -- sauh vm stop 100")
+	upWithOneJob(model.SyncInSync)
+	removeJob()
+	u.lab("exec n1 -- sauh replication add 100 --schedule 'every 15s' --to " + u.find(`--to (n\d)`))
+	upWithOneJob("every 15s")
 }
 
 func TestMakeUpGivesAClusterThatSurvivesPowerCycles(t *testing.T) {
@@ -255,6 +284,9 @@ func TestMakeUpGivesAClusterThatSurvivesPowerCycles(t *testing.T) {
 			u.up("")
 			if guest := u.find(`guest +(\d+ \S+)`); guest != "100 (probe-"+c.backend+")" {
 				t.Errorf("after a reboot of the host the guest is %s", guest)
+			}
+			if c.backend == "zfs" {
+				u.tryOtherJobs()
 			}
 			u.down()
 		})

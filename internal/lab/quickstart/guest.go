@@ -21,8 +21,6 @@ import (
 const (
 	// A probe guest's ID is also the last part of its address; the lab's own is .254.
 	firstGuestID, lastGuestID model.VMID = 100, 253
-	// replicationSchedule bounds what a failover on ZFS loses.
-	replicationSchedule = "every 15s"
 )
 
 func guestAddress(id model.VMID) string { return "10.10.1." + id.String() }
@@ -35,12 +33,22 @@ func (s *setup) addGuest(ctx context.Context) error {
 	if err := s.ensure(ctx, "create the guest", firstNode(), s.createGuest); err != nil {
 		return err
 	}
-	if s.backend.Replicated {
-		if err := s.ensure(ctx, "replicate the guest", firstNode(), s.replicateGuest); err != nil {
+	if !s.backend.Replicated {
+		return s.runUnderHA(ctx, "the guest", &s.guest)
+	}
+	if err := s.ensure(ctx, "replicate the guest", firstNode(), s.replicateGuest); err != nil {
+		return err
+	}
+	if err := s.runUnderHA(ctx, "the guest", &s.guest); err != nil {
+		return err
+	}
+	// A start leaves a synchronous replica stale until it has resynced.
+	return s.ensure(ctx, "sync the guest's replica", firstNode(), func(ctx context.Context, c *client.Client) error {
+		if err := s.readJobs(ctx, c); err != nil {
 			return err
 		}
-	}
-	return s.runUnderHA(ctx, "the guest", &s.guest)
+		return checkReplicas(s.jobs, s.node(s.guest.Node).BootID)
+	})
 }
 
 // runUnderHA returns when a guest runs under HA and responds. It keeps g up to date.
@@ -144,46 +152,6 @@ func (s *setup) importGuest(ctx context.Context, c *client.Client, id model.VMID
 	return c.WaitTask(ctx, task, nil, nil)
 }
 
-// replicateGuest gives the guest a job to each other node and succeeds when both replicas are current.
-func (s *setup) replicateGuest(ctx context.Context, c *client.Client) (err error) {
-	if s.guest, err = c.Guest(ctx, s.guest.VMID); err != nil {
-		return err
-	}
-	jobs, err := c.Replications(ctx)
-	if err != nil {
-		return err
-	}
-	jobs = slices.DeleteFunc(jobs, func(j api.Replication) bool { return j.Guest != s.guest.VMID })
-	for _, target := range nodeNames() {
-		hasJob := slices.ContainsFunc(jobs, func(j api.Replication) bool { return j.Target == target })
-		// After a failover a job points at the guest's own node until it has reversed; it must not get a twin.
-		if target == s.guest.Node || hasJob || len(jobs) >= nodeCount-1 {
-			continue
-		}
-		number := 0
-		for _, j := range jobs {
-			number = max(number, j.Number+1)
-		}
-		job := api.Replication{ID: fmt.Sprintf("%d-%d", s.guest.VMID, number), Number: number, Target: target}
-		settings := map[string]string{"target": target, "schedule": replicationSchedule}
-		if err := c.AddReplication(ctx, job.ID, settings); err != nil {
-			return err
-		}
-		jobs = append(jobs, job)
-	}
-	s.jobs = jobs
-	for _, j := range jobs {
-		if j.Needless || j.Values["disable"] == "1" || j.State.Sync != 0 && j.Values["schedule"] != replicationSchedule {
-			continue // the user has changed it
-		}
-		// HA overestimates the age of a replica from before the node's boot, because lab nodes share the host's uptime.
-		if j.State.BootID != s.node(s.guest.Node).BootID || j.State.Target != j.Target || j.State.Failures > 0 {
-			return fmt.Errorf("job %s: %s", j.ID, cmp.Or(j.State.Error, j.Rests, "its sync has not finished"))
-		}
-	}
-	return nil
-}
-
 // startGuest makes a guest an HA resource in the state "started" and succeeds when it runs.
 func (s *setup) startGuest(ctx context.Context, c *client.Client, g *model.Guest) error {
 	sid := g.Kind().SID(g.VMID)
@@ -212,20 +180,25 @@ func (s *setup) startGuest(ctx context.Context, c *client.Client, g *model.Guest
 	if *g = now; resource.Status != "started" || g.Status != "running" {
 		return fmt.Errorf("it is %s, and its HA status is %s %s", g.Status, resource.Status, resource.Reason)
 	}
-	s.target = migrationTarget(st.Nodes, s.guest.Node)
+	s.target = migrationTarget(st.Nodes, s.guest.Node, s.jobs)
 	return nil
 }
 
-// migrationTarget is another node than home, if possible one that is not in maintenance.
-func migrationTarget(nodes []api.HANodeStatus, home string) (target string) {
+// migrationTarget is another node than home: if possible one that is not in maintenance, and of those the target of a
+// replication job.
+func migrationTarget(nodes []api.HANodeStatus, home string, jobs []api.Replication) (target string) {
+	best := -1
 	for _, n := range nodes {
-		if n.Node == home {
-			continue
-		}
+		rank := 0
 		if n.Mode == "" {
-			return n.Node
+			rank += 2
 		}
-		target = n.Node
+		if slices.ContainsFunc(jobs, func(j api.Replication) bool { return j.Target == n.Node }) {
+			rank++
+		}
+		if n.Node != home && rank > best {
+			target, best = n.Node, rank
+		}
 	}
 	return target
 }

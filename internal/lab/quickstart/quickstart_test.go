@@ -47,8 +47,41 @@ func TestTheProbeGuestNeverTakesAUsersID(t *testing.T) {
 
 func TestTheSuggestedTargetIsNotInMaintenance(t *testing.T) {
 	nodes := []api.HANodeStatus{{Node: "n1"}, {Node: "n2", Mode: "maintenance"}, {Node: "n3"}}
-	if got := migrationTarget(nodes, "n1"); got != "n3" {
+	for _, jobs := range [][]api.Replication{nil, {{Target: "n2"}}} {
+		if got := migrationTarget(nodes, "n1", jobs); got != "n3" {
+			t.Errorf("with the jobs %v: got %s, want n3", jobs, got)
+		}
+	}
+}
+
+func TestTheSuggestedTargetHasTheReplica(t *testing.T) {
+	nodes := []api.HANodeStatus{{Node: "n1"}, {Node: "n2"}, {Node: "n3"}}
+	if got := migrationTarget(nodes, "n1", []api.Replication{{Target: "n3"}}); got != "n3" {
 		t.Errorf("got %s, want n3", got)
+	}
+}
+
+func TestTheSetupWaitsForBothKindsOfReplica(t *testing.T) {
+	job := func(key, value string, state model.ReplicationState) api.Replication {
+		return api.Replication{Values: map[string]string{key: value}, State: state}
+	}
+	synchronous := func(status string) model.ReplicationState {
+		return model.ReplicationState{Sync: 1, Synchronous: model.SyncState{Status: status}}
+	}
+	for what, c := range map[string]struct {
+		job   api.Replication
+		ready bool
+	}{
+		"in sync":         {job("mode", "sync", synchronous(model.SyncInSync)), true},
+		"resyncing":       {job("mode", "sync", synchronous(model.SyncSyncing)), false},
+		"disabled":        {job("disable", "1", synchronous(model.SyncStale)), true},
+		"scheduled":       {job("schedule", formerSchedule, model.ReplicationState{Sync: 1, BootID: "new"}), true},
+		"before the boot": {job("schedule", formerSchedule, model.ReplicationState{Sync: 1, BootID: "old"}), false},
+		"rescheduled":     {job("schedule", "daily", model.ReplicationState{Sync: 1, BootID: "old"}), true},
+	} {
+		if err := checkReplicas([]api.Replication{c.job}, "new"); (err == nil) != c.ready {
+			t.Errorf("%s: got %v", what, err)
+		}
 	}
 }
 

@@ -32,12 +32,17 @@ func (s *setup) printSummary() {
 	}
 	migrate := s.command("exec %s -- sauh vm migrate %d --to %s --online", home, id, s.target)
 	for _, j := range s.jobs {
-		// The job reverses with the migration, and HA can use its replica only after the next sync. A request is
-		// refused while a sync is running.
-		if j.Target == s.target && j.Rests == "" {
-			migrate += "\n     # Sync the replica, waiting if a sync is running. A failover loses the writes since the last sync." +
-				"\n     until " + s.command("exec %s -- sauh replication run %s", home, j.ID) + "; do sleep 2; done"
+		// After a migration, HA can use the replica only when it has synced. The job refuses to run until it has
+		// reversed.
+		if j.Rests != "" || j.Target != s.target && !j.Synchronous() {
+			continue
 		}
+		comment := "Sync the replica, waiting if a sync is running. A failover loses the writes since the last sync."
+		if j.Synchronous() {
+			comment = "Wait for the replica to resync. A failover then loses no acknowledged write."
+		}
+		migrate += "\n     # " + comment +
+			"\n     until " + s.command("exec %s -- sauh replication run %s", home, j.ID) + "; do sleep 2; done"
 	}
 	remove := s.command("down")
 	if s.Name == lab.DefaultName && s.Program == "bin/sauh" { // as `make up` runs it
