@@ -56,8 +56,4 @@ func (r *Scheduler) Rests(job pveconf.Replication) string { return r.rests(job) 
 
 func (r *Scheduler) StartIfDue(ctx context.Context, job pveconf.Replication) { r.startIfDue(ctx, job) }
 
-func (r *Scheduler) Volumes(job pveconf.Replication) ([]string, []string, error) {
-	return r.Volumes(job)
-}
-
 func (r *Scheduler) Wg() *sync.WaitGroup { return &r.wg }

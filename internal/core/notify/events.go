@@ -173,7 +173,7 @@ func synchronousFailure(id string, job model.ReplicationState) Condition {
 	if job.Failures > 0 {
 		c.Keys = append(c.Keys, id+"/failed")
 	}
-	if s.Paused && s.Status != model.SyncInSync {
+	if s.Paused && job.Failures > 0 { // every start pauses the guest for a moment
 		c.Keys = append(c.Keys, id+"/paused")
 	}
 	c.Describe = func([]string) Notification {
