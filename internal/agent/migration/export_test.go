@@ -57,7 +57,7 @@ func (d *Source) Leave(id model.VMID, disks []move.Disk, left bool) error {
 }
 
 func (d *Source) StillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []move.Disk) (state.Guest, error) {
-	return d.stillAlong(ctx, f, p, to, along)
+	return d.stillAlong(ctx, f, p, api.MigrateRequest{TargetStorage: to}, along)
 }
 
 func (l *Queue) ShareMiB() int64 { return l.shareMiB() }
