@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-var syncFaults = flag.Int("sync-faults", 3, "how often TestSynchronousReplicationLosesNoWrite fails each of the two nodes")
+var syncFaults = flag.Int("sync-faults", 3, "how often the primary and the synchronous replica each fail")
 
 const syncJob = "100-0"
 
@@ -43,7 +43,8 @@ func (s *subject) awaitReplica(status string) (state model.ReplicationState) {
 	s.r.t.Helper()
 	s.r.Eventually("the replica on "+s.other+" is "+status, patience, func() error {
 		job, err := s.r.job(syncJob)
-		if state = job.State; err == nil && (state.Synchronous.Status != status || state.Source != s.node || job.Target != s.other) {
+		state = job.State
+		if err == nil && (state.Synchronous.Status != status || state.Source != s.node || job.Target != s.other) {
 			err = fmt.Errorf("the job is %+v", job)
 		}
 		return err
@@ -61,7 +62,8 @@ func (s *subject) mustBeInSync() (sent int64) {
 
 // comparisons counts the resyncs on the guest's node that had no bitmap.
 func (s *subject) comparisons() int {
-	return strings.Count(s.r.Must(s.node, "api get /nodes/"+s.node+"/replication/"+syncJob+"/log limit=500").out, "comparing all")
+	log := s.r.Must(s.node, "api get /nodes/"+s.node+"/replication/"+syncJob+"/log limit=500").out
+	return strings.Count(log, "comparing all")
 }
 
 // withoutComparing runs an action after which only the written blocks may need a resync.

@@ -194,7 +194,8 @@ func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Log
 	return nil
 }
 
-// takeRunning takes those that QEMU makes in one transaction, which is one moment. The guest is paused only if drivers or a synchronous replica make some.
+// takeRunning takes those that QEMU makes in one transaction, which is one moment. The guest is paused only if drivers
+// or a synchronous replica make some.
 func (s *Service) takeRunning(ctx context.Context, m machine, all []disk, by map[string]storage.Maker, name string, logf Logf) error {
 	byDriver := slices.ContainsFunc(all, func(d disk) bool { return by[d.key] == storage.ByDriver })
 	if !byDriver && !s.replicates(m.Spec().VMID) {

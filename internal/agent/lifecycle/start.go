@@ -206,7 +206,8 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		ctx, cancel = context.WithTimeout(whole, s.Profile.Stretch(startDeadline)+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
 		defer cancel()
 	}
-	after, err := s.Synchronous.BeforeStart(ctx, r.ID, p.Config, r.Paused, r.Paused && !asked && p.from == nil && !p.Config.Freeze())
+	resume := r.Paused && !asked && p.from == nil && !p.Config.Freeze()
+	after, err := s.Synchronous.BeforeStart(ctx, r.ID, p.Config, r.Paused, resume)
 	if err != nil {
 		return err
 	}

@@ -50,7 +50,8 @@ func Accept(w http.ResponseWriter) (net.Conn, error) {
 		return nil, err
 	}
 	if err = conn.SetDeadline(time.Time{}); err == nil {
-		_, err = fmt.Fprintf(conn, "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n", streamProtocol)
+		const response = "HTTP/1.1 101 Switching Protocols\r\nConnection: Upgrade\r\nUpgrade: %s\r\n\r\n"
+		_, err = fmt.Fprintf(conn, response, streamProtocol)
 	}
 	if err != nil {
 		conn.Close()

@@ -157,7 +157,8 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToCopy(job), job.ID)
 	case job.Synchronous:
 		if f.Node == r.Node && r.Processes.Get(job.Guest) == nil && !r.Synchronous.InSync(job.Guest) {
-			return fmt.Sprintf("guest %s is stopped, and a synchronous replica is updated only while it runs; start it", job.Guest)
+			return fmt.Sprintf("guest %s is stopped, and a synchronous replica is updated only while it runs; start it",
+				job.Guest)
 		}
 	case f.Node == r.Node && r.Live(job.Guest) && r.Processes.Get(job.Guest) == nil:
 		return isOff(job.Guest).Error()

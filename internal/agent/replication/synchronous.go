@@ -106,7 +106,8 @@ func (r *Scheduler) VerifyReplication(ctx context.Context, id string) (string, e
 // removeSynchronous is remove for a synchronous job. It records a failure, and nothing else, in the job's record.
 func (r *Scheduler) removeSynchronous(ctx context.Context, job pveconf.Replication) error {
 	err := r.Synchronous.Remove(ctx, job.Guest)
-	if _, gone := r.Roster.Node(job.Target); err == nil && job.Remove == pveconf.RemoveFull && !errors.Is(gone, model.ErrNotFound) {
+	_, gone := r.Roster.Node(job.Target)
+	if err == nil && job.Remove == pveconf.RemoveFull && !errors.Is(gone, model.ErrNotFound) {
 		if err = r.Synchronous.Discard(ctx, job); err != nil {
 			err = fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
 		}

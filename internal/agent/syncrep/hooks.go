@@ -207,7 +207,8 @@ func (s *Service) BeforeStart(
 			s.beginBitmaps(ctx, vm, before.Synchronous.Copies)
 		}
 		if resume && s.mustWait(job, s.cached(id)) {
-			logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict", job.Target, job.ID)
+			logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict",
+				job.Target, job.ID)
 		} else if resume {
 			return s.unpause(ctx, vm)
 		}

@@ -85,7 +85,8 @@ func (s *Service) refuseOthers(id model.VMID, conf *pveconf.Guest) error {
 		if !owned || owner == id || d.ReadOnly || d.CDROM {
 			continue
 		}
-		if r := s.cached(owner); s.IsReplica(owner, d.Volume) || replica.Current(r, s.Node) && slices.Contains(r.Volumes, d.Volume) {
+		r := s.cached(owner)
+		if s.IsReplica(owner, d.Volume) || replica.Current(r, s.Node) && slices.Contains(r.Volumes, d.Volume) {
 			return model.Errorf(model.ErrBusy, "%s (%s) is replicated synchronously for guest %s; attach it with ro=1, or "+
 				"detach it", d.Key, d.Volume, owner)
 		}

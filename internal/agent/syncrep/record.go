@@ -151,7 +151,9 @@ func (s *Service) prepare(
 }
 
 // markStale commits that the guest's replica may fall behind. also may be nil, or changes the new record further.
-func (s *Service) markStale(ctx context.Context, id model.VMID, also func(old replica.Record, next *replica.Record)) error {
+func (s *Service) markStale(
+	ctx context.Context, id model.VMID, also func(old replica.Record, next *replica.Record),
+) error {
 	job, _ := s.job(id)
 	return s.commit(ctx, id, job, func(old replica.Record) (replica.Record, error) {
 		next := replica.Stale(old, s.Node, job.Target, time.Now().Unix())

@@ -8,6 +8,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
 	"sauh.dev/sauh/internal/vm/block"
 )
@@ -58,7 +59,8 @@ func (s *scan) run(ctx context.Context) (err error) {
 	export, questions := block.Export{ID: readExport, Node: s.disk.Node()}, []string{nbd.Allocation}
 	if s.bitmap != "" {
 		// A transaction drains first, so the bitmap has every write that the relay acknowledged without the replica.
-		if err := qemu.Transaction(ctx, block.Bitmap{Node: frozen.Node, Name: s.bitmap}.CopyTo(scanBitmap, false)...); err != nil {
+		base := block.Bitmap{Node: frozen.Node, Name: s.bitmap}
+		if err := qemu.Transaction(ctx, base.CopyTo(scanBitmap, false)...); err != nil {
 			return err
 		}
 		export.Bitmaps, questions = []block.Bitmap{frozen}, append(questions, nbd.Dirty(scanBitmap))
@@ -155,7 +157,7 @@ func (s *scan) batch(ctx context.Context, w *nbd.Window, image *nbd.Conn, offset
 		return errors.New("the replica sent malformed checksums")
 	}
 	return readRuns(image, offsets, s.disk.size, func(data []byte, offset int64) error {
-		defer s.advanced(storageBlocks(len(data)) * blockSize)
+		defer s.advanced(storage.RoundUp(int64(len(data)), blockSize))
 		from, zero := 0, false // the blocks from there on differ, and have not been reported
 		report := func(to int) error {
 			if from >= to {
@@ -179,5 +181,3 @@ func (s *scan) batch(ctx context.Context, w *nbd.Window, image *nbd.Conn, offset
 		return report(len(data))
 	})
 }
-
-func storageBlocks(bytes int) int64 { return (int64(bytes) + blockSize - 1) / blockSize }

@@ -102,7 +102,8 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 			return one.run(ctx)
 		})
 		if interrupted != nil {
-			interrupted = fmt.Errorf("the verification of %s is incomplete: %w", d.ID, cmp.Or(v.ctx.Err(), c.Err(), interrupted))
+			interrupted = fmt.Errorf("the verification of %s is incomplete: %w", d.ID,
+				cmp.Or(v.ctx.Err(), c.Err(), interrupted))
 			break
 		}
 	}
@@ -110,7 +111,8 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 		mismatch = fmt.Errorf("%w, first in %s; it is being resynced", errDiffers, first)
 		s.forgetBitmaps(context.WithoutCancel(ctx), c)
 	} else if interrupted == nil {
-		v.logf("the copies of %s are identical; %d blocks were being written and were skipped", units.FormatBytes(total), skipped)
+		v.logf("the copies of %s are identical; %d blocks were being written and were skipped",
+			units.FormatBytes(total), skipped)
 	}
 	v.result <- cmp.Or(mismatch, interrupted)
 	return mismatch
