@@ -143,7 +143,7 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 func TestUEFIVariablesAreReplicatedSynchronously(t *testing.T) {
 	r := open(t)
 	r.ownStorage()
-	r.Must("n1", "vm create 100 --memory 128 --bios ovmf --efidisk0 own:1 --sata0 own:0.01 --start")
+	r.Must("n1", "qm create 100 --memory 128 --bios ovmf --efidisk0 own:1 --sata0 own:0.01 --start 1")
 	s := &subject{guest: r.Guest(100), row: syncRaw, node: "n1", other: "n2"}
 	r.Must("n1", "replication add 100 --to n2 --mode sync")
 	if sent := s.mustBeInSync(); sent == 0 {
@@ -184,7 +184,12 @@ func TestSynchronousReplicationLosesNoWrite(t *testing.T) {
 			s.mustWrite(w, 200)
 			undo := fault(s.r, s.node)
 			s.node, s.other = s.other, s.node
-			s.MustBe("running", s.node, patience)
+			s.r.Eventually("the guest runs on "+s.node, patience, func() error {
+				if row, err := s.FindAt(s.node); err != nil || row.Node != s.node || row.Status != "running" {
+					return fmt.Errorf("it is %+v (%w)", row, err)
+				}
+				return nil
+			})
 			s.mustHold(w.Stop().Latest(), 1)
 			undo()
 			if sent := s.mustBeInSync(); sent > s.data.UsedBytes()/2 {
@@ -219,6 +224,7 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 					since := r.Signal(node, agentUnit, signal)
 					r.Logged("n1", agentUnit, since, "in sync with node n2")
 					r.AgentsAnswer(node)
+					r.NeverLogged("n1", agentUnit, since, "writes wait until the agent runs again")
 				}
 			}
 			r.AwaitPaths()

@@ -88,7 +88,7 @@ func (s *Service) commit(
 		}
 		var revision int64
 		if revision, err = s.Store.Txn(ctx, txn); err == nil {
-			return s.Mirror.Await(ctx, revision)
+			return s.awaitCache(ctx, revision)
 		} else if !errors.Is(err, store.ErrConflict) {
 			break
 		}
@@ -97,6 +97,16 @@ func (s *Service) commit(
 		return err
 	}
 	return state.WriteError("record the replication state of guest "+id.String(), err)
+}
+
+func (s *Service) awaitCache(ctx context.Context, revision int64) error {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(s.closed, cancel)()
+	if err := s.Mirror.Await(ctx, revision); s.closed.Err() == nil {
+		return err
+	}
+	return nil
 }
 
 func (s *Service) prepare(

@@ -74,10 +74,12 @@ type Service struct {
 
 	wake chan struct{}
 	wg   sync.WaitGroup
+	// closed ends when the agent stops, and with it the store cache.
+	closed    context.Context //nolint:containedctx // the life of the service
+	setClosed context.CancelFunc
 
 	mu     sync.Mutex
 	guests map[model.VMID]*entry
-	closed bool
 }
 
 // entry is what this node has of one guest.
@@ -97,7 +99,9 @@ type entry struct {
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
-	return &Service{Deps: d, wake: make(chan struct{}, 1), guests: map[model.VMID]*entry{}}
+	s := &Service{Deps: d, wake: make(chan struct{}, 1), guests: map[model.VMID]*entry{}}
+	s.closed, s.setClosed = context.WithCancel(context.Background())
+	return s
 }
 
 func (s *Service) entry(id model.VMID) *entry {
@@ -118,10 +122,7 @@ func (s *Service) with(ctx context.Context, id model.VMID, f func(*entry) error)
 	case <-ctx.Done():
 		return model.Errorf(model.ErrBusy, "the replication of guest %s is busy; retry", id)
 	}
-	s.mu.Lock()
-	closed := s.closed
-	s.mu.Unlock()
-	if closed {
+	if s.closed.Err() != nil {
 		return model.Errorf(model.ErrUnavailable, "the agent of node %s is stopping", s.Node)
 	}
 	return f(e)
@@ -276,9 +277,7 @@ var errLocked = model.Errorf(model.ErrBusy, "another operation is using the gues
 // close ends all work. A guest that the guard would freeze anyway, or whose job is strict, stays in sync, and its writes
 // wait for the next agent. Any other continues on one copy.
 func (s *Service) close(ctx context.Context) {
-	s.mu.Lock()
-	s.closed = true
-	s.mu.Unlock()
+	s.setClosed()
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
 	defer cancel()
 	var wg sync.WaitGroup
