@@ -6,7 +6,6 @@ import (
 	"errors"
 	"flag"
 	"fmt"
-	"os"
 	"strings"
 	"syscall"
 	"testing"
@@ -260,11 +259,7 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 	s.step("both fail", func() {
 		s.Protected()
 		r.Shell("n2", "mount --bind /bin/false $(command -v qemu-storage-daemon)")
-		for _, pid := range testutil.Value(r.unitPIDs("n2", agentUnit))(r.t) {
-			if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); strings.HasPrefix(string(name), "qemu-storage") {
-				testutil.Must(r.t, syscall.Kill(pid, syscall.SIGKILL))
-			}
-		}
+		r.killReplicaServer("n2")
 		s.under(busyLoad, 0, func() { s.awaitReplica(model.SyncStale) })
 		r.Refused("n1", "vm migrate 100 --online --to n2", "not in sync")
 		r.PowerOff("n1")

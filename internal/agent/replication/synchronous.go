@@ -75,10 +75,7 @@ func checkChange(old, next pveconf.Section) error {
 // describeSynchronous adapts the row of a synchronous job.
 func (r *Scheduler) describeSynchronous(row *api.Replication, job pveconf.Replication, now time.Time) {
 	s := &row.State
-	volumes, _, err := r.Volumes(job)
-	lacks := func(volume string) bool { return !slices.Contains(s.Volumes, volume) }
-	whole := err == nil && s.Source == row.Source && s.Target == job.Target
-	if !whole || replica.Current(*s, row.Source) && slices.ContainsFunc(volumes, lacks) {
+	if s.Source != row.Source || s.Target != job.Target || replica.Current(*s, row.Source) && !r.covers(job, *s) {
 		s.Synchronous.Status = model.SyncStale
 	}
 	s.Synchronous.Status = cmp.Or(s.Synchronous.Status, model.SyncStale)
@@ -86,6 +83,21 @@ func (r *Scheduler) describeSynchronous(row *api.Replication, job pveconf.Replic
 		s.Sync = now.Unix()
 	}
 	row.Next, row.Running = 0, s.Synchronous.Status == model.SyncSyncing
+}
+
+// covers reports whether a record lists every disk that its job has now. Unlike Volumes, it opens no storage, so it also
+// works on a witness.
+func (r *Scheduler) covers(job pveconf.Replication, s model.ReplicationState) bool {
+	f, err := r.Files.Owner(job.Guest)
+	set, unread := r.Storages.Cached()
+	if err != nil || f.Err != nil || unread != nil {
+		return false
+	}
+	left := leftOut(f.Config)
+	return !slices.ContainsFunc(f.Config.OwnDisks(), func(d pveconf.Prop) bool {
+		local := set.LocalReason([]pveconf.Disk{{Key: d.Key, Volume: d.Value}}) != ""
+		return local && !left[d.Key] && !slices.Contains(s.Volumes, d.Value)
+	})
 }
 
 // VerifyReplication implements api.Replications.

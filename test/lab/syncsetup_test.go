@@ -1,0 +1,108 @@
+//go:build room
+
+package labtest
+
+import (
+	"fmt"
+	"os"
+	"strings"
+	"syscall"
+	"testing"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// killReplicaServer kills the storage daemons that a node's agent has started.
+func (r *room) killReplicaServer(node string) {
+	for _, pid := range testutil.Value(r.unitPIDs(node, agentUnit))(r.t) {
+		if name, _ := os.ReadFile(fmt.Sprintf("/proc/%d/comm", pid)); strings.HasPrefix(string(name), "qemu-storage") {
+			testutil.Must(r.t, syscall.Kill(pid, syscall.SIGKILL))
+		}
+	}
+}
+
+func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T) {
+	r := fresh(t, "witness", 3)
+	r.names = r.names[:2]
+	r.BuildCluster()
+	r.names = nodes()
+	steps := r.HowTo("cluster-size.md", "Add a witness")
+	steps.Run("n3", "KEY", steps.Run("n1"))
+	r.AllWell()
+	r.ownStorage()
+	s := &subject{guest: r.Guest(100).On("n1").Protected(), row: syncRaw, node: "n1", other: "n2"}
+	l := s.Ledger()
+	r.Must("n1", "replication add 100 --to n2 --mode sync --move-to own")
+	s.mustBeInSync()
+	r.Eventually("the guard has the guest", patience, func() error {
+		if st, err := s.HA(); err != nil || st.Status != "started" || !s.marked("n1") {
+			return fmt.Errorf("it is %+v (%w)", st, err)
+		}
+		return nil
+	})
+
+	r.Must("n1", "ha maintenance on n1")
+	s.node, s.other = "n2", "n1"
+	s.mustBeInSync()
+	r.Must("n1", "ha maintenance off n1")
+	s.MustBe("running", "n1", patience)
+	s.node, s.other = "n1", "n2"
+	s.mustBeInSync()
+
+	l.MustGoOn(patience)
+	r.PowerOff("n1")
+	s.MustBe("running", "n2", patience)
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+}
+
+func TestASynchronousJobReusesScheduledReplicas(t *testing.T) {
+	for _, row := range []integrityRow{syncQcow2, syncZFS} {
+		t.Run(row.name, func(t *testing.T) {
+			s := newSubject(open(t), row)
+			s.replicate()
+			s.r.SyncNow("n1", syncJob)
+			s.r.Must("n1", "replication remove --keep "+syncJob)
+			s.r.Must("n1", "replication add 100 --to n2 --mode sync")
+			if sent := s.mustBeInSync(); sent > s.data.UsedBytes()/2 {
+				t.Errorf("it sent %d of %d bytes", sent, s.data.UsedBytes())
+			}
+			s.live("snapshot 100 one")
+			s.mustBeInSync()
+			s.migrateUnder(busyLoad)
+			s.mustBeInSync()
+		})
+	}
+}
+
+func TestAGuestOutlivesAFullOrLostSynchronousReplica(t *testing.T) {
+	r := open(t)
+	r.Shell("n2", "mkdir -p /var/lib/sauh/own && mount -t tmpfs -o size=400m small /var/lib/sauh/own")
+	s := newSubject(r, syncRaw)
+	r.Must("n1", "replication add 100 --to n2 --mode sync")
+	s.mustBeInSync()
+	s.step("full", func() {
+		s.under(busyLoad, 0, func() {
+			r.Shell("n2", "cat /dev/zero >/var/lib/sauh/own/filler || true")
+			if reason := s.awaitReplica(model.SyncStale).Error; !strings.Contains(reason, "no space") {
+				r.t.Errorf("the job says %q", reason)
+			}
+			if said := r.Sauh("n3", "doctor").out; !strings.Contains(said, "job "+syncJob+" to n2 is") {
+				r.t.Errorf("the doctor says\n%s", said)
+			}
+			r.Shell("n2", "rm /var/lib/sauh/own/filler")
+		})
+		s.mustBeInSync()
+	})
+	s.step("during a migration", func() {
+		s.under(busyLoad, 0, func() {
+			m := s.Begin("n1", api.MigrateRequest{Target: "n2", Online: true, BandwidthKiB: crawl})
+			m.awaitData("precopy")
+			r.killReplicaServer("n2")
+			s.MustOnlyBeOn("n1")
+		})
+		s.mustBeInSync()
+	})
+}
