@@ -121,7 +121,7 @@ sim: build ## simulate 10,000 ten-minute cluster runs and check that no disk eve
 	bin/sauh sim --seeds 10000
 
 room: build ## run the lab areas of test-full that take minutes each (root)
-	@$(RUNTESTS) full cluster guests migration integrity ha fencing replication storage ceph containers backup recover upgrade size up kernel
+	@$(RUNTESTS) full cluster guests migration integrity ha fencing replication synchronous storage ceph containers backup recover upgrade size up kernel
 
 test-machines: setup-storages setup-images build deb ## test the package on three emulated machines with KVM (root; over an hour); SCENARIO=kvm,bond DEBIAN=13
 	$(GO) test -tags 'room machines' -timeout 12h -count=1 -v ./test/machines -args -scenarios '$(SCENARIO)' -debian '$(DEBIAN)'
