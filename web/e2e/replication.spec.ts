@@ -93,7 +93,7 @@ test("one switch creates a synchronous job, which is stale until its guest runs"
   await page.getByRole("button", { name: "Add job" }).click();
   const dialog = page.getByRole("dialog");
   await dialog.getByRole("radio", { name: "n2", exact: true }).click();
-  await dialog.getByText("Synchronous replication", { exact: true }).click();
+  await dialog.getByRole("switch", { name: "Synchronous replication" }).check();
   await expect(dialog.getByLabel("Schedule")).toHaveCount(0);
   await expect(dialog.getByLabel("Maximum data loss")).toHaveCount(0);
   await dialog.getByLabel("Strict mode").check();
