@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// workers stands in for the worker processes. A listing takes a minute, and the path of a download selects its result.
+// workers replaces the worker processes. A listing takes a minute, and the path of a download selects its result.
 type workers struct {
 	t *testing.T
 

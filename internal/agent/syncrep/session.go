@@ -27,7 +27,7 @@ const (
 	poll = 50 * time.Millisecond
 	// The wait after a failed attempt doubles from firstRetry to lastRetry.
 	firstRetry, lastRetry = 250 * time.Millisecond, 30 * time.Second
-	// renewInterval is how often the bitmaps start anew, which bounds what a resync has to compare.
+	// renewInterval is how often the bitmaps are reset, which bounds what a resync has to compare.
 	renewInterval = 5 * time.Minute
 )
 

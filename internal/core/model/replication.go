@@ -46,7 +46,7 @@ type SyncState struct {
 	Partial bool `json:"partial,omitempty"`
 	// Paused says that replication has paused the guest, and will resume it.
 	Paused bool `json:"paused,omitempty"`
-	// Copies has the ID of each volume's replica. A replica that is created anew gets another one.
+	// Copies has the ID of each volume's replica. A replica that is recreated gets another one.
 	Copies map[string]string `json:"copies,omitempty"`
 	// Former allows the target to turn these volumes, which were the guest's own there, into replicas. Snapshots are
 	// the times of the guest's snapshots when it left, by name.

@@ -30,7 +30,7 @@ func Syncing(r Record, copies map[string]string) Record {
 	s := &r.Synchronous
 	for volume, id := range s.Copies {
 		if now, kept := copies[volume]; kept && now != id {
-			s.Since = 0 // it was created anew
+			s.Since = 0 // it was recreated
 		}
 	}
 	s.Status, s.Partial, s.Copies, s.Former, s.Snapshots = model.SyncSyncing, true, maps.Clone(copies), false, nil
