@@ -105,6 +105,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		CloudInit: qemuvm.NewCloudInits(qemuvm.CloudInitsDeps{Files: m.Guests, Processes: m.Processes}),
 		Agent: qemuvm.NewGuestAgents(qemuvm.GuestAgentsDeps{
 			Files: m.Guests, Processes: m.Processes, LeaveStopped: m.Power.LeaveStopped, Log: m.Log,
+			BeginTrim: m.Synchronous.BeginTrim,
 		}),
 
 		Containers:    m.Containers,

@@ -2,7 +2,6 @@ package study
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -165,9 +164,6 @@ func obstacle(site testbed.Site, s result.Spec) string {
 	for _, storage := range site.Storages() {
 		if storage.Name == s.Storage && s.InjectsFaults() && !storage.Shared && !storage.Replicated {
 			err = fmt.Errorf("a guest on the local storage %s cannot be recovered: add a shared one to --storage", s.Storage)
-		}
-		if storage.Name == s.Storage && s.Container && storage.Synchronous {
-			err = errors.New("synchronous replication does not support containers")
 		}
 	}
 	if err != nil {

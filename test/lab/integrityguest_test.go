@@ -49,6 +49,9 @@ func newSubject(r *room, row integrityRow) *subject {
 		s.On(s.node)
 	} else {
 		r.Must("n1", "storage set own --content images,rootdir --format qcow2")
+		if row.storage == "own" {
+			r.Must("n1", "storage set own --format "+row.format)
+		}
 		r.Must("n1", "storage set "+row.storage+" --content images,rootdir")
 		r.ProbeContainer(s.id, s.node, map[string]string{"rootfs": row.storage + ":0.125", row.disk: s.newVolume()})
 	}

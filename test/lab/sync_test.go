@@ -25,6 +25,10 @@ var (
 	syncQcow2 = integrityRow{"qcow2", "own", "qcow2", 8 * units.GiB, "scsi1", webOptions}
 	syncRaw   = integrityRow{"raw", "own", "raw", 8 * units.GiB, "virtio1", ""}
 	syncZFS   = integrityRow{"zfs", "tank", "raw", 256 * units.MiB, "scsi1", webOptions}
+
+	syncCTRaw   = integrityRow{"ct-raw", "own", "raw", 2 * units.GiB, "mp0", ",mp=/data,backup=1"}
+	syncCTQcow2 = integrityRow{"ct-qcow2", "own", "qcow2", 2 * units.GiB, "mp0", ",mp=/data,backup=1"}
+	syncCTZFS   = integrityRow{"ct-zfs", "tank", "raw", 256 * units.MiB, "mp0", ",mp=/data,backup=1"}
 )
 
 // newSynchronous replicates a guest from n1 to n2 while it writes.
@@ -139,21 +143,6 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 	}
 }
 
-func TestUEFIVariablesAreReplicatedSynchronously(t *testing.T) {
-	r := open(t)
-	r.ownStorage()
-	r.Must("n1", "qm create 100 --memory 128 --bios ovmf --efidisk0 own:1 --sata0 own:0.01 --start 1")
-	s := &subject{guest: r.Guest(100), row: syncRaw, node: "n1", other: "n2"}
-	r.Must("n1", "replication add 100 --to n2 --mode sync")
-	if sent := s.mustBeInSync(); sent == 0 {
-		t.Error("the variables were not sent")
-	}
-	s.must("reset 100")
-	s.must("migrate 100 --online --to n2")
-	s.node, s.other = s.other, s.node
-	s.mustBeInSync()
-}
-
 // nodeFault takes a node away, and returns what brings it back.
 type nodeFault func(r *room, node string) (undo func())
 
@@ -174,8 +163,18 @@ var nodeFaults = []nodeFault{
 
 // Run it with -sync-faults 20 for a longer search.
 func TestSynchronousReplicationLosesNoWrite(t *testing.T) {
-	s := newSynchronous(t, syncRaw)
-	s.Protected()
+	for _, row := range []integrityRow{syncRaw, syncCTRaw} {
+		t.Run(row.name, func(t *testing.T) { newSynchronous(t, row).surviveFaults() })
+	}
+}
+
+func (s *subject) surviveFaults() {
+	if s.row.isVM() {
+		s.Protected()
+	} else {
+		s.r.Must("n1", "ha add ct:100")
+		(&haContainer{guest: s.guest}).mustRunOn("n1")
+	}
 	for i := range *syncFaults {
 		fault := nodeFaults[i%len(nodeFaults)]
 		s.step(fmt.Sprintf("primary %d", i), func() {
@@ -240,22 +239,7 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 		r.Must("n1", "replication run "+syncJob)
 		s.mustBeInSync()
 	})
-	s.step("strict", func() {
-		r.Must("n1", "replication set "+syncJob+" --strict")
-		s.under(integrity.Load{Writers: 2, Rate: 50, NewClusters: 32}, 0, func() {
-			r.PowerOff("n2")
-			r.Eventually("the guest is paused", patience, func() error {
-				if row, err := s.FindAt("n1"); err != nil || row.QMPStatus != "paused" {
-					return fmt.Errorf("it is %+v (%w)", row, err)
-				}
-				return nil
-			})
-			r.PowerOn("n2")
-		})
-		r.Must("n1", "replication set "+syncJob+" --strict=false")
-		s.mustBeInSync()
-		r.AllWell()
-	})
+	s.step("strict", s.pausesWhenStrict)
 	s.step("both fail", func() {
 		s.Protected()
 		r.Shell("n2", "mount --bind /bin/false $(command -v qemu-storage-daemon)")
@@ -289,4 +273,22 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 		r.Must("n2", "replication run "+syncJob)
 		s.mustBeInSync()
 	})
+}
+
+func (s *subject) pausesWhenStrict() {
+	r := s.r
+	r.Must(s.node, "replication set "+syncJob+" --strict")
+	s.under(integrity.Load{Writers: 2, Rate: 50, NewClusters: 32}, 0, func() {
+		r.PowerOff(s.other)
+		r.Eventually("the guest is paused", patience, func() error {
+			if row, err := s.FindAt(s.node); err != nil || row.QMPStatus != "paused" {
+				return fmt.Errorf("it is %+v (%w)", row, err)
+			}
+			return nil
+		})
+		r.PowerOn(s.other)
+	})
+	r.Must(s.node, "replication set "+syncJob+" --strict=false")
+	s.mustBeInSync()
+	r.AllWell()
 }

@@ -38,6 +38,7 @@ func scenarios() []scenario {
 		{"nfs", []string{"13"}, guestRestartsAfterLosingItsNFSLocks},
 		{"ceph", []string{"13"}, cephIsHealthyAfterAllNodesReboot},
 		{"volumes", []string{"12"}, specialVolumesWorkOnBlockDevices},
+		{"replica", []string{"12"}, synchronousReplicasSurviveAPowerLoss},
 		{"containers", both, containerIsLimitedAndConfined},
 		{"upgrade", []string{"13"}, packageUpgradeRestartsNoGuest},
 	}

@@ -68,16 +68,24 @@ nft add rule inet outage out tcp dport 2049 drop; sleep 60; nft delete table ine
 	check()
 }
 
-func specialVolumesWorkOnBlockDevices(t *testing.T, release string) {
+// startWithZFSAndLVM returns a running cluster whose first nodes have both.
+func startWithZFSAndLVM(t *testing.T, release string, nodes int) *site {
 	if release != "12" {
 		t.Skip("scripts/openzfs.sh builds OpenZFS only for Debian 12")
 	}
 	openzfs := online(t, repository+"/scripts/openzfs.sh")
 	s := startCluster(t, release)
-	n1 := s.nodes[0]
-	n1.run(`mkdir -p /lib/modules/$(uname -r)/extra
-cp ` + s.shared(openzfs+"/modules") + `/*.ko /lib/modules/$(uname -r)/extra; depmod; modprobe zfs
+	modules := s.shared(openzfs + "/modules")
+	each(s.nodes[:nodes], func(m *machine) {
+		m.run(`mkdir -p /lib/modules/$(uname -r)/extra
+cp ` + modules + `/*.ko /lib/modules/$(uname -r)/extra; depmod; modprobe zfs
 ` + aptInstall + "zfsutils-linux lvm2 thin-provisioning-tools")
+	})
+	return s
+}
+
+func specialVolumesWorkOnBlockDevices(t *testing.T, release string) {
+	n1 := startWithZFSAndLVM(t, release, 1).nodes[0]
 	for i, kind := range []string{"lvm", "lvmthin", "zfs"} {
 		storage := "on-" + kind
 		n1.run(fmt.Sprintf("sauh disk %s create %s /dev/vd%c --add-storage", kind, storage, 'b'+i))

@@ -56,7 +56,12 @@ type ServedVolume struct {
 }
 
 // container implements holder.
-type container struct{ Container }
+type container struct {
+	Container
+	id model.VMID
+}
+
+func (c container) guest() model.VMID { return c.id }
 
 func (c container) do(ctx context.Context, command string, args, out any) error {
 	return c.Execute(ctx, command, args, out)

@@ -143,8 +143,8 @@ func (s *Service) replicates(id model.VMID) bool {
 
 // suspendReplication comes before QEMU creates or deletes a snapshot, which it cannot do below a quorum node.
 func (s *Service) suspendReplication(ctx context.Context, h holder) error {
-	if p := vmOf(h); p != nil && s.Synchronous != nil {
-		return s.Synchronous.Suspend(ctx, p.Spec().VMID)
+	if h != nil && s.Synchronous != nil {
+		return s.Synchronous.Suspend(ctx, h.guest())
 	}
 	return nil
 }

@@ -12,6 +12,7 @@ import (
 // holder is the process that has a running guest's volumes open: a VM's QEMU, or a container's storage daemon.
 type holder interface {
 	do(ctx context.Context, command string, args, out any) error
+	guest() model.VMID
 	// pid is the process that executes the commands.
 	pid() int
 	// nodeOf is the block node of a volume that the guest may write, "" if it has none.
@@ -27,7 +28,7 @@ type holder interface {
 func (s *Service) holder(id model.VMID) (holder, error) {
 	if s.Containers != nil {
 		if c := s.Containers.Running(id); c != nil {
-			return container{c}, nil
+			return container{c, id}, nil
 		}
 	}
 	p, err := s.Guests.Process(id)

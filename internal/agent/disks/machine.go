@@ -7,6 +7,7 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
@@ -23,6 +24,8 @@ func (m machine) do(ctx context.Context, command string, args, out any) error {
 }
 
 func (m machine) pid() int { return m.PID() }
+
+func (m machine) guest() model.VMID { return m.Spec().VMID }
 
 // Execute implements dirty.QEMU.
 func (m machine) Execute(ctx context.Context, command string, args, out any) error {

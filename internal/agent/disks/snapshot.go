@@ -225,8 +225,8 @@ func (s *Service) takeStanding(ctx context.Context, h holder, all []disk, by map
 			outside = append(outside, d)
 		}
 	}
-	if p := vmOf(h); p != nil && s.replicates(p.Spec().VMID) {
-		s.Synchronous.Snapshot(ctx, p.Spec().VMID, name, logf)
+	if s.replicates(h.guest()) {
+		s.Synchronous.Snapshot(ctx, h.guest(), name, logf)
 	}
 	if len(inside) > 0 {
 		if err := s.suspendReplication(ctx, h); err != nil {

@@ -303,7 +303,7 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 		}
 	}
 	launched := p.Config
-	if r.Paused {
+	if r.Paused && launched.Kind() == model.VM {
 		launched = launched.Clone()
 		if err := launched.Set("freeze", "1"); err != nil {
 			return p, err

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -155,7 +154,10 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if s.Pause {
 		s.Logf("the container is not suspended: freezing its file systems for an instant gives the same result")
 	}
-	syncs := new(arbiter.Disks) // a container's syncs do not use its storage daemon, so the view never waits for them
+	syncs := new(arbiter.Disks) // scheduled syncs do not use the storage daemon, so the view never waits for them
+	if s.Disks.Replicates(s.ID) {
+		syncs = s.Idle.Disks.Arbiters.Of(s.ID)
+	}
 	view, err := dirty.Open(ctx, syncs, all, s.Track, func(begin func(context.Context) error) error {
 		return s.whileFrozen(ctx, begin)
 	})
@@ -267,7 +269,7 @@ func (c *Container) disk(m lxc.Mount) (dirty.Disk, error) {
 	return dirty.Disk{
 		QEMU: storageDaemon{diskContainer{c}}, Device: m.Key, Node: m.Node(), Under: image,
 		Give:   func(ctx context.Context, node string) error { return c.Redirect(ctx, m.Key, node) },
-		Socket: filepath.Join(c.SocketDir(), "view.nbd"),
+		Socket: c.NBDSocket(),
 	}, err
 }
 

@@ -25,6 +25,8 @@ type RuntimeDeps struct {
 	Paths  nodeconfig.Paths
 	Log    *slog.Logger
 	Filter *nicfilter.Filter
+	// Replicates reports whether a container has a synchronous replication job.
+	Replicates func(model.VMID) bool
 }
 
 // Runtime runs LXC containers.
@@ -145,6 +147,7 @@ func (p plan) Start(ctx context.Context, group sys.Cgroup, logf guest.Logf) (_ *
 	}
 	process, err := lxc.Start(ctx, p.spec, string(group), lxc.StartOptions{
 		Logf: logf, Prepare: func(root *os.File, s *lxc.Spec) error { return prepare(root, s, p.settings, logf) },
+		Track: p.rt.Replicates(p.spec.VMID),
 	})
 	if err != nil {
 		return nil, err

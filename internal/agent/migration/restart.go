@@ -38,7 +38,9 @@ type restart struct {
 	// disks move with the container. Those with Since continue from the replicas of job.
 	disks []move.Disk
 	job   pveconf.Replication
-	down  time.Time // when the shutdown began
+	// inSync are the volumes of which the target has a synchronous replica.
+	inSync []string
+	down   time.Time // when the shutdown began
 }
 
 // migrateRestart copies a container's local volumes while it runs, shuts it down, and starts it on the target. After a
@@ -51,6 +53,10 @@ func (d *Source) migrateRestart(
 	m := &restart{
 		transfer: d.newTransfer(f.ID, r.Target, bandwidth, t), container: c,
 		note: restartNote{Target: r.Target, PID: c.PID(), Timeout: cmp.Or(r.ShutdownTimeout, defaultShutdownTimeout)},
+	}
+	var err error
+	if m.inSync, err = d.Synchronous.Replicated(ctx, f.ID, r.Target); err != nil {
+		return err
 	}
 	if err := d.saveRestart(f.ID, m.note); err != nil {
 		return err
@@ -164,6 +170,11 @@ func (m *restart) switchOver(ctx context.Context) error {
 	}
 	if err := m.container.End(m.task.Stopping()); err != nil {
 		return err
+	}
+	if now, err := m.Synchronous.Settle(ctx, m.id, m.target); err != nil {
+		return err
+	} else if !slices.Equal(now, m.inSync) {
+		return model.Errorf(model.ErrConflict, "the replication job of CT %s was changed; migrate it again", m.id)
 	}
 	m.job.Rate = 0
 	if err := m.syncReplicas(ctx); err != nil {

@@ -21,7 +21,9 @@ type GuestAgentsDeps struct {
 	Processes *guest.Table
 	// LeaveStopped is lifecycle.Power.LeaveStopped.
 	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
-	Log          *slog.Logger
+	// BeginTrim lets a guest's discards reach its disks until end is called; see syncrep.Service.
+	BeginTrim func(id model.VMID) (end func(), err error)
+	Log       *slog.Logger
 }
 
 // GuestAgents speaks with the agents inside this node's guests; it implements api.GuestAgent. Each guest has one client, which everybody
@@ -109,6 +111,11 @@ func (g *GuestAgents) command(ctx context.Context, c *qga.Client, id model.VMID,
 	case "fsfreeze-freeze", "fsfreeze-thaw":
 		limit = syncLimit
 	case "fstrim":
+		end, err := g.BeginTrim(id)
+		if err != nil {
+			return nil, err
+		}
+		defer end()
 		limit = trimLimit
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)

@@ -28,6 +28,8 @@ type RuntimeDeps struct {
 	Host   *hostinfo.Host
 	Roster state.Roster
 	Filter *nicfilter.Filter
+	// ReplicatesDisk reports whether a guest's synchronous replication job includes the disk with a key. It may be nil.
+	ReplicatesDisk func(id model.VMID, key string) bool
 }
 
 // Runtime runs QEMU virtual machines.

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"log/slog"
+	"slices"
 
 	"sauh.dev/sauh/internal/agent/guest"
 	corememory "sauh.dev/sauh/internal/core/memory"
@@ -20,6 +21,10 @@ func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgrou
 	spec, err := forInstalledQEMU(ctx, spec)
 	if err != nil {
 		return nil, err
+	}
+	spec.Disks = slices.Clone(spec.Disks)
+	for i, d := range spec.Disks {
+		spec.Disks[i].Served = d.TPM != "" && s.ReplicatesDisk != nil && s.ReplicatesDisk(spec.VMID, d.ID)
 	}
 	for _, line := range spec.Overrides() {
 		say("NOTE: %s", line)

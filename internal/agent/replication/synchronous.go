@@ -31,10 +31,6 @@ func checkSynchronous(job pveconf.Replication, conf *pveconf.Guest, d pveconf.Pr
 	value, _ := conf.Get(d.Key)
 	var why string
 	switch name, _ := state.VolumeStorage(d.Value); {
-	case conf.Kind() == model.CT:
-		why = "this mode does not support containers; use a scheduled job"
-	case d.Key == "tpmstate0":
-		why = "QEMU does not write the TPM state; move tpmstate0 to a shared storage, or use a scheduled job"
 	case d.Key == "efidisk0" && conf.BIOS() != "ovmf":
 		why = "efidisk0 is used only with `bios: ovmf`; set that option, or delete efidisk0"
 	case drive.ReadOnly || strings.Contains(value, ",scsiblock=1"):
@@ -43,7 +39,7 @@ func checkSynchronous(job pveconf.Replication, conf *pveconf.Guest, d pveconf.Pr
 		why = d.Key + " has cache=unsafe, which ignores flushes; choose another cache mode"
 	case strings.Contains(d.Value, "base-"):
 		why = fmt.Sprintf("%s is a linked clone; make it a full copy by moving it off storage %s and back with "+
-			"`sauh vm disk move`", d.Key, name)
+			"`%s disk move`", d.Key, name, conf.Kind().Command())
 	default:
 		return nil
 	}

@@ -7,7 +7,6 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/guest"
-	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -125,12 +124,12 @@ func (s *Service) Suspend(ctx context.Context, id model.VMID) error {
 		if err := s.takeOverIfDue(ctx, e); err != nil {
 			return err
 		}
-		vm := qemuvm.Of(s.Processes.Get(id))
-		if vm == nil || !vm.Running() {
+		p, running := s.process(id)
+		if !running || !p.Running() {
 			s.finish(e)
 			return s.markStale(ctx, id, nil)
 		}
-		if err := s.release(ctx, e, vm); err != nil {
+		if err := s.release(ctx, e, p); err != nil {
 			return err
 		}
 		return s.detach(ctx, e)
@@ -151,6 +150,25 @@ func (s *Service) Replicates(id model.VMID) bool {
 	return has
 }
 
+// ReplicatesDisk reports whether a guest's synchronous job includes the disk with a key.
+func (s *Service) ReplicatesDisk(id model.VMID, key string) bool {
+	job, has := s.job(id)
+	if !has {
+		return false
+	}
+	_, keys, _ := s.Volumes(job) // a job that cannot run includes none
+	return slices.Contains(keys, key)
+}
+
+// BeginTrim suspends a VM's replication until end is called, because quorum drops discards. The resync frees the same
+// blocks of the replica.
+func (s *Service) BeginTrim(id model.VMID) (end func(), err error) {
+	if job, _ := s.job(id); !s.runs(job) {
+		return func() {}, nil
+	}
+	return s.Locks.TryLock(id, "trim")
+}
+
 // InSync reports whether a guest of this node has a replica with every write to every disk of its job.
 func (s *Service) InSync(id model.VMID) bool {
 	job, exists := s.job(id)
@@ -163,8 +181,9 @@ func (s *Service) covers(job pveconf.Replication, r replica.Record) bool {
 		!slices.ContainsFunc(volumes, func(v string) bool { return !slices.Contains(r.Volumes, v) })
 }
 
-// BeforeStart comes directly before a guest's process is created. paused says that the process will not run by itself,
-// and resume that replication is to resume it. The caller holds the guest's lock, and calls after with the outcome.
+// BeforeStart comes directly before a guest's process is created. paused says that a VM will not run by itself, or
+// that a container tracks its writes, and resume that replication decides when the guest runs. The caller holds the
+// guest's lock, and calls after with the outcome.
 func (s *Service) BeforeStart(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, paused, resume bool,
 ) (after func(started bool, logf guest.Logf) error, err error) {
@@ -196,21 +215,25 @@ func (s *Service) BeforeStart(
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
 		defer cancel()
 		job, _ := s.job(id)
-		current, vm := replica.Current(before, s.Node) && before.Target == job.Target, qemuvm.Of(s.Processes.Get(id))
-		if !started && current && paused { // nothing was written
+		current := replica.Current(before, s.Node) && before.Target == job.Target
+		if !started && current && paused && conf.Kind() == model.VM { // it has not run
 			return s.commit(ctx, id, job, func(replica.Record) (replica.Record, error) { return before, nil })
 		}
-		if !started || vm == nil {
+		p, running := s.process(id)
+		if !started || !running {
 			return nil
 		}
 		if current && paused && before.Synchronous.Clean {
-			s.beginBitmaps(ctx, vm, before.Synchronous.Copies)
+			s.beginBitmaps(ctx, p, before.Synchronous.Copies)
 		}
 		if resume && s.mustWait(job, s.cached(id)) {
+			if p.ct != nil {
+				p.pause(ctx)
+			}
 			logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict",
 				job.Target, job.ID)
 		} else if resume {
-			return s.unpause(ctx, vm)
+			return s.unpause(ctx, p)
 		}
 		return nil
 	}, err
@@ -252,8 +275,8 @@ func (s *Service) Remove(ctx context.Context, id model.VMID) error {
 		if s.cached(id).Target == s.Node {
 			return model.Errorf(model.ErrBusy, "the replica of guest %s has not been promoted yet", id)
 		}
-		if vm := qemuvm.Of(s.Processes.Get(id)); vm != nil {
-			if err := s.retire(ctx, e, vm); !errors.Is(err, errLocked) { // Run detaches the disks later
+		if p, running := s.process(id); running {
+			if err := s.retire(ctx, e, p); !errors.Is(err, errLocked) { // Run detaches the disks later
 				return err
 			}
 			return nil

@@ -8,27 +8,25 @@ import (
 	"os"
 	"path/filepath"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
-	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/storage/nbd"
-	"sauh.dev/sauh/internal/vm/block"
-	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // qemuTimeout bounds a command. After a restart of the agent, QEMU may wait 16 s before it reconnects to the relay.
 const qemuTimeout = time.Minute
 
-// link is the relay of one QEMU process. Its socket stays while a disk may be attached to it, also between agents.
+// link is the relay of one process. Its socket stays while a disk may be attached to it, also between agents.
 type link struct {
-	vm       *qemuvm.VM
+	guest    process
 	relay    *nbd.Relay
 	listener net.Listener
 	wg       sync.WaitGroup
@@ -38,16 +36,11 @@ type link struct {
 	alone   bool
 	// attached are the disks that this agent has attached. A running session owns it.
 	attached []disk
-}
 
-// disk is a replicated disk of a running guest.
-type disk struct {
-	qemu.Disk
-	size int64
-}
-
-func quorumOf(d qemu.Disk) block.Quorum {
-	return block.Quorum{Disk: d.ID, Object: d.Object(), Node: d.Node()}
+	// diverged is set when a write has failed locally, which the replica may have. The base bitmaps mark its blocks.
+	diverged atomic.Bool
+	watchers sync.WaitGroup
+	unwatch  context.CancelFunc
 }
 
 func (s *Service) socket(id model.VMID) string {
@@ -55,13 +48,13 @@ func (s *Service) socket(id model.VMID) string {
 }
 
 // listen gives a guest a link, unless it has one. A new relay holds writes.
-func (s *Service) listen(ctx context.Context, e *entry, vm *qemuvm.VM) error {
-	if e.link != nil && e.link.vm == vm {
+func (s *Service) listen(ctx context.Context, e *entry, p process) error {
+	if e.link != nil && e.link.guest == p {
 		return nil
 	}
 	s.finish(e)
 	// The socket is replaced in one step, because its existence tells the next agent that QEMU may be waiting.
-	path, user := s.socket(e.id), int(vm.Spec().User)
+	path, user := s.socket(e.id), p.user()
 	if err := errors.Join(os.MkdirAll(s.Paths.SyncRun(), 0o700), os.Chmod(s.Paths.SyncRun(), 0o711)); err != nil {
 		return err
 	}
@@ -73,11 +66,15 @@ func (s *Service) listen(ctx context.Context, e *entry, vm *qemuvm.VM) error {
 	if err := os.Chown(path, user, -1); err != nil {
 		return err
 	}
-	l := &link{vm: vm, relay: nbd.NewRelay()}
+	l := &link{guest: p, relay: nbd.NewRelay()}
 	if l.listener, err = net.FileListener(socket); err != nil {
 		return err
 	}
 	l.wg.Go(l.accept)
+	ctx, l.unwatch = context.WithCancel(context.WithoutCancel(ctx))
+	for _, w := range writersOf(p.disks()) {
+		l.watchers.Go(func() { l.watch(ctx, w) })
+	}
 	e.link = l
 	return nil
 }
@@ -115,7 +112,9 @@ func (l *link) stopSession() {
 }
 
 func (l *link) close() {
+	l.unwatch()
 	l.stopSession()
+	l.watchers.Wait()
 	l.listener.Close()
 	l.relay.Close()
 	l.wg.Wait()
@@ -127,7 +126,7 @@ func (s *Service) finish(e *entry) {
 	if l == nil {
 		return
 	}
-	exited := !l.vm.Running()
+	exited := !l.guest.Running()
 	if exited && l.session != nil {
 		select {
 		case <-l.session.ended:
@@ -141,8 +140,8 @@ func (s *Service) finish(e *entry) {
 }
 
 // release ends a running guest's session, and lets it write without its replica.
-func (s *Service) release(ctx context.Context, e *entry, vm *qemuvm.VM) error {
-	if err := s.listen(ctx, e, vm); err != nil || e.link.alone {
+func (s *Service) release(ctx context.Context, e *entry, p process) error {
+	if err := s.listen(ctx, e, p); err != nil || e.link.alone {
 		return err
 	}
 	if !s.Quorate() { // a session that works is better than writes that wait
@@ -169,41 +168,43 @@ func (s *Service) detach(ctx context.Context, e *entry) error {
 
 func (l *link) detachAll(ctx context.Context) error {
 	ctx, l.attached = qmp.WithCommandTimeout(ctx, qemuTimeout), nil
-	err := block.Of(l.vm).Unexport(ctx, readExport) // of an agent that exited during a resync
-	for _, d := range l.vm.Spec().Disks {
-		if err == nil {
-			err = block.Of(l.vm).DetachRelay(ctx, quorumOf(d))
+	for _, d := range l.guest.disks() {
+		if d.unsuitable != nil {
+			continue
+		}
+		if err := d.endScan(ctx); err != nil { // of an agent that exited during a resync
+			return err
+		}
+		if err := d.qemu.DetachRelay(ctx, d.Quorum); err != nil {
+			return err
 		}
 	}
-	return err
+	return nil
 }
 
-// pause pauses a guest whose writes the relay may be holding. QEMU then stops the vCPUs, but does not respond.
-func pause(ctx context.Context, vm *qemuvm.VM) {
-	const timeout = 2 * time.Second // QEMU is waiting for those writes already, and pauses after their release
-	ctx, cancel := context.WithTimeout(ctx, timeout)
-	defer cancel()
-	conn, err := vm.QMP(ctx)
-	if err != nil {
-		return
-	}
-	events := conn.Subscribe(ctx)
-	var wg sync.WaitGroup
-	wg.Go(func() {
-		_ = conn.Execute(ctx, "stop", nil, nil) // QEMU carries it out even if nobody waits
-		cancel()
-	})
-	for ev := range events {
-		if ev.Name == "STOP" {
-			cancel()
+// watch sets l.diverged when a request of w fails, or may have.
+func (l *link) watch(ctx context.Context, w *writer) {
+	for first := true; ctx.Err() == nil && l.guest.Running(); state.Sleep(ctx, poll) {
+		conn, err := w.QMP(ctx)
+		if err != nil {
+			continue
+		}
+		events := conn.Subscribe(ctx)
+		if !first {
+			l.diverged.Store(true)
+		}
+		first = false
+		for ev := range events {
+			if ev.Name == "QUORUM_FAILURE" {
+				l.diverged.Store(true)
+			}
 		}
 	}
-	wg.Wait()
 }
 
 // resume resumes a guest that replication has paused, if there is no reason for that any more.
-func (s *Service) resume(ctx context.Context, vm *qemuvm.VM) error {
-	id := vm.Spec().VMID
+func (s *Service) resume(ctx context.Context, p process) error {
+	id := p.id
 	job, _ := s.job(id)
 	r := s.cached(id)
 	e := s.entry(id)
@@ -226,7 +227,7 @@ func (s *Service) resume(ctx context.Context, vm *qemuvm.VM) error {
 		return err
 	}
 	defer done()
-	return s.unpause(ctx, vm)
+	return s.unpause(ctx, p)
 }
 
 // runs reports whether a job, which may be the zero value, is meant to keep a replica.
@@ -240,15 +241,11 @@ func (s *Service) mustWait(job pveconf.Replication, r replica.Record) bool {
 }
 
 // unpause is resume for a caller that holds the guest's lock.
-func (s *Service) unpause(ctx context.Context, vm *qemuvm.VM) error {
-	status, err := vm.Status(ctx)
-	if err == nil && (status.Status == "paused" || status.Status == "prelaunch") {
-		err = vm.Continue(ctx)
-	}
-	if err != nil {
+func (s *Service) unpause(ctx context.Context, p process) error {
+	if err := p.unpause(ctx); err != nil {
 		return err
 	}
-	id := vm.Spec().VMID
+	id := p.id
 	job, _ := s.job(id)
 	if s.entry(id).paused.Store(false); s.cached(id).Synchronous.Status == "" {
 		return nil

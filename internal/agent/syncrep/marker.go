@@ -72,7 +72,7 @@ func (s *Service) refuseReplicas(id model.VMID, conf *pveconf.Guest) error {
 	m, err := s.marker(id)
 	for _, d := range conf.OwnDisks() {
 		if m.Volumes[d.Value] != "" {
-			return s.notPromoted(id, d.Value)
+			return s.notPromoted(id, conf.Kind(), d.Value)
 		}
 	}
 	return err
@@ -113,10 +113,10 @@ func (s *Service) unlist(id model.VMID, selected func(volume string) bool) error
 	return s.save(id, m)
 }
 
-func (s *Service) notPromoted(id model.VMID, volume string) error {
+func (s *Service) notPromoted(id model.VMID, kind model.GuestKind, volume string) error {
 	return model.Errorf(model.ErrConflict, "%s on node %s is a replica and may be out of date; move guest %s to the node "+
-		"with its current disks with `sauh vm failover %[3]s --to NODE`, or delete %s to use the replica as it is",
-		volume, s.Node, id, s.markerFile(id))
+		"with its current disks with `%s failover %[3]s --to NODE`, or delete %[5]s to use the replica as it is",
+		volume, s.Node, id, kind.Command(), s.markerFile(id))
 }
 
 // claimFormer marks the disks that a guest had on this node as its replicas, if the record allows that.

@@ -40,6 +40,18 @@ func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) 
 	return volumes, err
 }
 
+// Settle waits until the record says how a guest has stopped that was running when its migration began, and returns
+// what Replicated does then.
+func (s *Service) Settle(ctx context.Context, id model.VMID, target string) ([]string, error) {
+	if !s.involved(id) {
+		return nil, nil
+	}
+	if err := s.with(ctx, id, func(e *entry) error { s.finish(e); return nil }); err != nil {
+		return nil, err
+	}
+	return s.Replicated(ctx, id, target)
+}
+
 // Admit checks the process of an incoming migration, after the intent was written. If it has replicas as its disks,
 // they must be in sync; the source cancels the migration before they fall behind.
 func (s *Service) Admit(ctx context.Context, vm *qemuvm.VM) error {
@@ -64,7 +76,7 @@ func (s *Service) Admit(ctx context.Context, vm *qemuvm.VM) error {
 	if !replica.Current(r.Record, f.Node) || r.Target != s.Node || slices.ContainsFunc(used, uncovered) {
 		return model.Errorf(model.ErrBusy, "the replica of guest %s on node %s is no longer in sync; retry", id, s.Node)
 	}
-	s.beginBitmaps(ctx, vm, r.Synchronous.Copies)
+	s.beginBitmaps(ctx, process{Process: vm.Entry, id: id, vm: vm}, r.Synchronous.Copies)
 	return nil
 }
 

@@ -1,7 +1,6 @@
 package syncrep
 
 import (
-	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -40,34 +39,44 @@ type scan struct {
 	offset int64 // of the first span that is not complete
 }
 
+// overlay is the node that a scan exports if the disk is below a FUSE export.
+func (d disk) overlay() string { return "sync-read-" + d.Disk }
+
+// endScan removes what a scan has left. It is idempotent.
+func (d disk) endScan(ctx context.Context) error {
+	return errors.Join(d.qemu.Unexport(ctx, readExport), d.qemu.RemoveBitmap(ctx, d.bitmap(scanBitmap)),
+		d.qemu.RemoveNode(ctx, d.overlay()))
+}
+
 // run continues the scan.
 func (s *scan) run(ctx context.Context) (err error) {
-	qemu := block.Of(s.link.vm)
-	frozen := block.Bitmap{Node: s.disk.Node(), Name: scanBitmap}
-	cleanUp := func(ctx context.Context) error {
-		return errors.Join(qemu.Unexport(ctx, readExport), qemu.RemoveBitmap(ctx, frozen))
-	}
-	if err := cleanUp(ctx); err != nil {
+	qemu, frozen := s.disk.qemu, s.disk.bitmap(scanBitmap)
+	if err := s.disk.endScan(ctx); err != nil {
 		return err
 	}
 	defer func() {
 		// QEMU may be waiting for held writes, whose release must not wait for this. Later users repeat it.
 		short, cancel := context.WithTimeout(context.WithoutCancel(ctx), interval)
 		defer cancel()
-		_ = cleanUp(short)
+		_ = s.disk.endScan(short)
 	}()
-	export, questions := block.Export{ID: readExport, Node: s.disk.Node()}, []string{nbd.Allocation}
+	export, questions := block.Export{ID: readExport, Node: s.disk.Node}, []string{nbd.Allocation}
 	if s.bitmap != "" {
 		// A transaction drains first, so the bitmap has every write that the relay acknowledged without the replica.
-		base := block.Bitmap{Node: frozen.Node, Name: s.bitmap}
-		if err := qemu.Transaction(ctx, base.CopyTo(scanBitmap, false)...); err != nil {
+		if err := qemu.Transaction(ctx, s.disk.bitmap(s.bitmap).CopyTo(scanBitmap, false)...); err != nil {
 			return err
 		}
 		export.Bitmaps, questions = []block.Bitmap{frozen}, append(questions, nbd.Dirty(scanBitmap))
 	} else if err := qemu.Drain(ctx); err != nil { // or such a write could still fill what is mapped as a hole
 		return err
 	}
-	conns, err := qemu.Connect(ctx, s.link.vm.Spec().NBDSocket(), scanners)
+	if s.disk.Exported != "" {
+		export.Node = s.disk.overlay()
+		if err := qemu.AddOverlay(ctx, export.Node, s.disk.Node, qemu.dir); err != nil {
+			return err
+		}
+	}
+	conns, err := qemu.Connect(ctx, qemu.socket, scanners)
 	if err != nil {
 		return err
 	}
@@ -115,7 +124,7 @@ func (s *scan) candidates(ctx context.Context, image *nbd.Conn) (offsets []int64
 }
 
 func (s *scan) request(offsets []int64) readRequest {
-	return readRequest{VMID: s.id, Token: s.conn.Token, Key: s.disk.ID, Offsets: offsets}
+	return readRequest{VMID: s.id, Token: s.conn.Token, Key: s.disk.Disk, Offsets: offsets}
 }
 
 func (s *scan) span(ctx context.Context, images []*nbd.Conn) error {
@@ -127,9 +136,9 @@ func (s *scan) span(ctx context.Context, images []*nbd.Conn) error {
 	if s.advanced(length - int64(len(offsets))*blockSize); len(offsets) == 0 {
 		return nil
 	}
-	w := s.conn.Window(s.disk.ID, s.offset, length)
+	w := s.conn.Window(s.disk.Disk, s.offset, length)
 	defer w.Close()
-	if err := block.Of(s.link.vm).Drain(ctx); err != nil {
+	if err := s.disk.qemu.Drain(ctx); err != nil {
 		return err
 	}
 	batches := slices.Collect(slices.Chunk(offsets, batchBlocks))
@@ -148,13 +157,25 @@ func (s *scan) span(ctx context.Context, images []*nbd.Conn) error {
 	return s.spanDone(ctx, w)
 }
 
+// digests returns those of the replica's blocks at some offsets.
+func (s *scan) digests(ctx context.Context, offsets []int64) (all []digest, err error) {
+	joined, err := call[[]byte](ctx, s.Service, s.job.Target, digestsPath, s.request(offsets))
+	if err != nil {
+		return nil, err
+	}
+	if len(joined) != len(offsets)*len(digest{}) {
+		return nil, errors.New("the replica sent malformed checksums")
+	}
+	for one := range slices.Chunk(joined, len(digest{})) {
+		all = append(all, digest(one))
+	}
+	return all, nil
+}
+
 func (s *scan) batch(ctx context.Context, w *nbd.Window, image *nbd.Conn, offsets []int64) error {
-	theirs, err := call[[]byte](ctx, s.Service, s.job.Target, digestsPath, s.request(offsets))
+	theirs, err := s.digests(ctx, offsets)
 	if err != nil {
 		return err
-	}
-	if len(theirs) != len(offsets)*len(digest{}) {
-		return errors.New("the replica sent malformed checksums")
 	}
 	return readRuns(image, offsets, s.disk.size, func(data []byte, offset int64) error {
 		defer s.advanced(storage.RoundUp(int64(len(data)), blockSize))
@@ -166,9 +187,9 @@ func (s *scan) batch(ctx context.Context, w *nbd.Window, image *nbd.Conn, offset
 			return s.differs(ctx, w, data[from:to], offset+int64(from), zero)
 		}
 		for at := 0; at < len(data); at += blockSize {
-			ours, other := digestOf(data[at:min(at+blockSize, len(data))]), theirs[:len(digest{})]
-			same, empty := bytes.Equal(ours[:], other), ours == digest{}
-			if theirs = theirs[len(other):]; same || empty != zero {
+			ours := digestOf(data[at:min(at+blockSize, len(data))])
+			same, empty := ours == theirs[0], ours == digest{}
+			if theirs = theirs[1:]; same || empty != zero {
 				if err := report(at); err != nil {
 					return err
 				}

@@ -1,4 +1,4 @@
-// Package syncrep replicates the local disks of VMs synchronously. On the guest's node it runs the steps of
+// Package syncrep replicates the local disks of guests synchronously. On the guest's node it runs the steps of
 // core/replica, whose DESIGN.md has the safety argument. On the other node it serves the replicas, and promotes them.
 //
 // It does not manage jobs; agent/replication does. Invariant: nothing writes a guest's disk without its replica unless
@@ -24,14 +24,12 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/peer"
-	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 const (
@@ -202,8 +200,8 @@ func (s *Service) entries() []*entry {
 }
 
 func (s *Service) reconcile(ctx context.Context, e *entry) error {
-	vm := qemuvm.Of(s.Processes.Get(e.id))
-	if e.link != nil && e.link.vm != vm {
+	p, running := s.process(e.id)
+	if e.link != nil && e.link.guest != p {
 		s.finish(e)
 	}
 	f, err := s.Files.Own(e.id)
@@ -215,13 +213,13 @@ func (s *Service) reconcile(ctx context.Context, e *entry) error {
 	}
 	job, _ := s.job(e.id)
 	switch {
-	case s.Processes.Unknown(e.id) != nil || vm != nil && vm.Entry.Incoming.Load():
+	case s.Processes.Unknown(e.id) != nil || running && p.Incoming.Load():
 		return nil
-	case vm == nil:
+	case !running:
 		e.paused.Store(false)
 		return s.checkStopped(ctx, f)
 	case !s.runs(job):
-		return s.retire(ctx, e, vm)
+		return s.retire(ctx, e, p)
 	case e.link == nil && !s.mayRelyOnRelay(e.id) && s.Locks.IsHeld(e.id):
 		return nil // the operation may need the disks as they are
 	}
@@ -229,7 +227,7 @@ func (s *Service) reconcile(ctx context.Context, e *entry) error {
 	if e.link != nil && e.link.session.serves(job, volumes, keys) {
 		return nil
 	}
-	if err := s.listen(ctx, e, vm); err != nil {
+	if err := s.listen(ctx, e, p); err != nil {
 		return err
 	}
 	e.link.stopSession()
@@ -244,9 +242,9 @@ func (s *Service) mayRelyOnRelay(id model.VMID) bool {
 }
 
 // retire ends the replication of a running guest whose job is disabled or gone.
-func (s *Service) retire(ctx context.Context, e *entry, vm *qemuvm.VM) error {
+func (s *Service) retire(ctx context.Context, e *entry, p process) error {
 	if e.link != nil || s.mayRelyOnRelay(e.id) {
-		if err := s.release(ctx, e, vm); err != nil {
+		if err := s.release(ctx, e, p); err != nil {
 			return err
 		}
 		if err := s.locked(e.id, func() error { return s.detach(ctx, e) }); err != nil {
@@ -254,9 +252,9 @@ func (s *Service) retire(ctx context.Context, e *entry, vm *qemuvm.VM) error {
 		}
 	}
 	uses := func(volume string) bool { // as after a migration during which the job was removed by force
-		return slices.ContainsFunc(vm.Spec().Disks, func(d qemu.Disk) bool { return d.Volume == volume && !d.ReadOnly })
+		return slices.ContainsFunc(p.disks(), func(d disk) bool { return d.volume == volume })
 	}
-	return errors.Join(s.unlist(e.id, uses), s.resume(ctx, vm))
+	return errors.Join(s.unlist(e.id, uses), s.resume(ctx, p))
 }
 
 // locked calls f under a guest's lock, unless an operation has that.
@@ -285,8 +283,8 @@ func (s *Service) close(ctx context.Context) {
 		wg.Go(func() {
 			e.lock <- struct{}{}
 			defer func() { <-e.lock }()
-			if job, _ := s.job(e.id); e.link != nil && e.link.vm.Running() && !job.Strict && !s.Guards(e.id) {
-				err := s.release(ctx, e, e.link.vm)
+			if job, _ := s.job(e.id); e.link != nil && e.link.guest.Running() && !job.Strict && !s.Guards(e.id) {
+				err := s.release(ctx, e, e.link.guest)
 				if err == nil {
 					err = s.locked(e.id, func() error { return s.detach(ctx, e) })
 				}

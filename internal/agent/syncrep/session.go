@@ -18,7 +18,6 @@ import (
 	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage/nbd"
-	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -85,7 +84,7 @@ func (s *session) serves(job pveconf.Replication, volumes, keys []string) bool {
 	}
 	select {
 	case <-s.ended:
-		return !s.link.vm.Running()
+		return !s.link.guest.Running()
 	default:
 		return s.job.ID == job.ID && s.job.Target == job.Target && slices.Equal(s.volumes, volumes) &&
 			slices.Equal(s.keys, keys)
@@ -100,7 +99,7 @@ func (s *session) run(ctx context.Context) {
 		switch {
 		case errors.Is(err, errDeposed):
 			result = replica.Deposed
-		case !s.link.vm.Running():
+		case !s.link.guest.Running():
 			result = s.exit()
 		case ctx.Err() != nil:
 			return
@@ -116,12 +115,15 @@ func (s *session) run(ctx context.Context) {
 	}
 }
 
-// exit says how the guest has exited. A write that failed locally may have reached the replica.
+// exit says how the guest has exited.
 func (s *session) exit() replica.Result {
-	if c := s.open.Load(); c != nil && c.Finish() && !s.distrusted && s.link.vm.Failure.Load() == nil {
-		return replica.Stopped
+	if c := s.open.Load(); c == nil || !c.Finish() || s.distrusted {
+		return replica.Crashed
 	}
-	return replica.Crashed
+	if s.link.watchers.Wait(); s.link.diverged.Load() {
+		return replica.Crashed
+	}
+	return replica.Stopped
 }
 
 func (s *session) disconnect() {
@@ -156,7 +158,7 @@ func (s *session) do(ctx context.Context, step replica.Step) error {
 		select {
 		case <-lost:
 			cancel(fmt.Errorf("the replica on node %s failed: %w", s.job.Target, c.Err()))
-		case <-s.link.vm.Done():
+		case <-s.link.guest.Done():
 			cancel(errors.New("the guest has stopped"))
 		case <-ctx.Done():
 		}
@@ -206,13 +208,7 @@ var errChanged = errors.New("the job was changed")
 func (s *session) fallBehind(ctx context.Context) error {
 	job, _ := s.Service.job(s.id)
 	r := s.cached(s.id)
-	pausing := (s.cause != nil || replica.Current(r, s.Node)) && s.mustWait(job, r)
-	if pausing {
-		short, cancel := context.WithTimeout(qmp.WithCommandTimeout(ctx, 0), time.Second)
-		status, err := s.link.vm.Status(short)
-		cancel()
-		pausing = err != nil || status.Running // a QEMU that waits for the relay does not respond
-	}
+	pausing := (s.cause != nil || replica.Current(r, s.Node)) && s.mustWait(job, r) && s.link.guest.executes(ctx)
 	var known string
 	err := s.markStale(ctx, s.id, func(old replica.Record, next *replica.Record) {
 		if known = old.Error; s.cause != nil {
@@ -225,7 +221,7 @@ func (s *session) fallBehind(ctx context.Context) error {
 	}
 	if err == nil && pausing {
 		s.logf(s.id, "pausing the guest, because the job is strict")
-		pause(ctx, s.link.vm)
+		s.link.guest.pause(ctx)
 	}
 	return err
 }
@@ -251,7 +247,7 @@ func (s *session) watch(ctx context.Context, c *connection) error {
 		if !replica.Current(s.cached(s.id), s.Node) {
 			return errChanged
 		}
-		_ = s.resume(ctx, s.link.vm) // it is retried
+		_ = s.resume(ctx, s.link.guest) // it is retried
 		if time.Since(renewed) > renewInterval {
 			// After a failure, the old bitmaps remain valid.
 			_, renewed = s.undisturbed(ctx, func(ctx context.Context) error { return s.renewBitmaps(ctx, c) }), time.Now()
@@ -275,7 +271,7 @@ func (s *session) awaitRetry(ctx context.Context) {
 	}
 	offline := !s.Online(s.job.Target)
 	for end := time.Now().Add(min(firstRetry<<min(s.failures-1, 10), lastRetry)); time.Now().Before(end); {
-		_ = s.resume(ctx, s.link.vm) // strict mode may have been turned off
+		_ = s.resume(ctx, s.link.guest) // strict mode may have been turned off
 		select {
 		case <-ctx.Done():
 			return
@@ -291,7 +287,7 @@ func (s *session) awaitRetry(ctx context.Context) {
 
 func (s *session) connect(ctx context.Context) (err error) {
 	s.awaitRetry(ctx)
-	_ = s.resume(ctx, s.link.vm) // it is retried
+	_ = s.resume(ctx, s.link.guest) // it is retried
 	if s.unfit != nil {
 		return s.unfit
 	}
@@ -303,7 +299,7 @@ func (s *session) connect(ctx context.Context) (err error) {
 	s.began, s.sent = time.Now(), 0
 	request := openRequest{VMID: s.id}
 	for _, d := range s.link.attached {
-		request.Disks = append(request.Disks, wantedDisk{Key: d.ID, Volume: d.Volume, Format: d.Format, Size: d.size})
+		request.Disks = append(request.Disks, wantedDisk{Key: d.Disk, Volume: d.volume, Format: d.format, Size: d.size})
 	}
 	if s.answer, err = call[opened](ctx, s.Service, s.job.Target, openPath, request); err != nil {
 		return err
@@ -312,12 +308,12 @@ func (s *session) connect(ctx context.Context) (err error) {
 	defer cancel()
 	s.streams = map[string]io.ReadWriteCloser{}
 	for _, d := range s.link.attached {
-		query := url.Values{"vmid": {s.id.String()}, "token": {s.answer.Token}, "disk": {d.ID}}
+		query := url.Values{"vmid": {s.id.String()}, "token": {s.answer.Token}, "disk": {d.Disk}}
 		stream, err := peer.Upgrade(ctx, s.Peers, s.job.Target, streamPath, query)
 		if err != nil {
 			return err
 		}
-		s.streams[d.ID] = stream
+		s.streams[d.Disk] = stream
 	}
 	return nil
 }
@@ -325,28 +321,26 @@ func (s *session) connect(ctx context.Context) (err error) {
 // attach makes the replicated disks write to the relay, and no others.
 func (s *session) attach(ctx context.Context) error {
 	l := s.link
-	if slices.EqualFunc(l.attached, s.volumes, func(d disk, volume string) bool { return d.Volume == volume }) {
+	if slices.EqualFunc(l.attached, s.volumes, func(d disk, volume string) bool { return d.volume == volume }) {
 		return nil
 	}
 	return s.locked(s.id, func() error {
 		if err := l.detachAll(ctx); err != nil {
 			return err
 		}
+		has := l.guest.disks()
 		var all []disk
 		for i, key := range s.keys {
-			d, ok := l.vm.Spec().Disk(key)
-			if !ok || d.Volume != s.volumes[i] {
+			at := slices.IndexFunc(has, func(d disk) bool { return d.Disk == key && d.volume == s.volumes[i] })
+			if at < 0 {
 				return fmt.Errorf("the running guest does not have %s; stop and start it", key)
 			}
-			size, err := block.Of(l.vm).Size(ctx, d.Node())
-			if err == nil {
-				err = block.Of(l.vm).Attach(ctx, quorumOf(d), s.socket(s.id), size)
+			d := has[at]
+			if err := l.guest.attach(ctx, &d, s.socket(s.id)); err != nil {
+				return fmt.Errorf("cannot replicate %s: %w", key, err)
 			}
-			if err != nil {
-				return fmt.Errorf("%s: %w", key, err)
-			}
-			if all = append(all, disk{d, size}); d.Discard {
-				s.logf(s.id, "NOTE: the guest's discards free no space on %s while it is replicated synchronously", key)
+			if all = append(all, d); d.dropsDiscards {
+				s.logf(s.id, "NOTE: only `sauh vm agent %s trim` frees space on %s while it is replicated", s.id, key)
 			}
 		}
 		l.attached = all

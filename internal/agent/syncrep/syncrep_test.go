@@ -171,7 +171,6 @@ func TestAnUnsuitableGuestOrNodeIsRefusedWithTheReason(t *testing.T) {
 		n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{Name: name, ID: i + 1, Votes: 1, Level: ha.Level})))
 	}
 	for line, reason := range map[string]string{
-		"tpmstate0: local:300/vm-300-disk-1.raw":                         "TPM state",
 		"scsi1: local:300/vm-300-disk-1.raw,cache=unsafe":                "ignores flushes",
 		"scsi1: local:300/vm-300-disk-1.raw,ro=1":                        "read-only",
 		"scsi1: local:200/base-200-disk-0.qcow2/300/vm-300-disk-1.qcow2": "linked clone",

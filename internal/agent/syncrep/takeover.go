@@ -117,8 +117,13 @@ func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.
 		return nil
 	}
 	maps.DeleteFunc(m.Volumes, func(v, _ string) bool { return conf.Names(v) })
-	if err := s.deleteReplicas(ctx, e.id, m, func(v string) bool { return slices.Contains(r.Volumes, v) }); err != nil {
-		s.Log.Warn("cannot delete the incomplete replica of a disk that the guest has left behind", "vmid", e.id, "err", err)
+	_, hasTPM := conf.TPMState()
+	keep := func(v string) bool { // a live migration has brought the TPM's state in a new volume
+		i := slices.Index(r.Volumes, v)
+		return i >= 0 && (!hasTPM || r.Keys[i] != "tpmstate0")
+	}
+	if err := s.deleteReplicas(ctx, e.id, m, keep); err != nil {
+		s.Log.Warn("cannot delete the replica of a disk that the guest has left behind", "vmid", e.id, "err", err)
 	}
 	clear(m.Volumes)
 	return s.save(e.id, m)

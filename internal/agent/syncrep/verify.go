@@ -14,7 +14,6 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
-	"sauh.dev/sauh/internal/vm/block"
 )
 
 var errDiffers = errors.New("the replica differs")
@@ -63,7 +62,7 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 		suspects              []nbd.Extent
 		done, wrong, skipped  int64
 		first                 string
-		total, qemu           = s.link.size(), block.Of(s.link.vm)
+		total                 = s.link.size()
 		interrupted, mismatch error
 	)
 	storage.Phase(v.ctx, model.PhaseVerify)
@@ -84,13 +83,13 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 			return nil
 		}
 		one.spanDone = func(ctx context.Context, w *nbd.Window) error {
-			err := qemu.Drain(ctx) // a write that the local disk has may not have reached the relay yet
+			err := d.qemu.Drain(ctx) // a write that the local disk has may not have reached the relay yet
 			for _, e := range suspects {
 				if err != nil || w.Written(e.Offset, e.Length) {
 					skipped++
 					continue
 				}
-				wrong, first = wrong+1, cmp.Or(first, fmt.Sprintf("%s at byte %d", d.ID, e.Offset))
+				wrong, first = wrong+1, cmp.Or(first, fmt.Sprintf("%s at byte %d", d.Disk, e.Offset))
 			}
 			if suspects = nil; wrong > 0 {
 				return errDiffers
@@ -102,7 +101,7 @@ func (s *session) compare(ctx context.Context, c *connection, v verification) er
 			return one.run(ctx)
 		})
 		if interrupted != nil {
-			interrupted = fmt.Errorf("the verification of %s is incomplete: %w", d.ID,
+			interrupted = fmt.Errorf("the verification of %s is incomplete: %w", d.Disk,
 				cmp.Or(v.ctx.Err(), c.Err(), interrupted))
 			break
 		}
@@ -125,7 +124,7 @@ func (s *session) forgetBitmaps(ctx context.Context, c *connection) {
 	defer cancel()
 	for _, d := range s.link.attached {
 		// This is for a later session, which does not have the flag.
-		_ = block.Of(s.link.vm).RemoveBitmap(ctx, block.Bitmap{Node: d.Node(), Name: basePrefix + c.Copies[d.Volume]})
+		_ = d.qemu.RemoveBitmap(ctx, d.bitmap(basePrefix+c.Copies[d.volume]))
 	}
 }
 

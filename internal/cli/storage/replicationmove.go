@@ -97,12 +97,10 @@ func disksToMove(
 	switch {
 	case job.Target == g.Node:
 		return nil, fmt.Errorf("guest %s is already on node %s; specify another node", g.VMID, g.Node)
-	case g.Kind() == model.CT && job.Synchronous:
-		return nil, errors.New("containers cannot be replicated synchronously; omit --mode")
-	case g.Kind() == model.CT:
-		types = []string{"zfspool"}
 	case job.Synchronous:
 		types = append(types, "lvm", "lvmthin")
+	case g.Kind() == model.CT:
+		types = []string{"zfspool"}
 	}
 	var storages []api.StorageInfo
 	for _, node := range []string{job.Target, g.Node} {

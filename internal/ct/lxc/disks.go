@@ -39,6 +39,9 @@ func dial(ctx context.Context, s Spec) (*qmp.Conn, error) {
 // container's other runtime files.
 func (p *Process) SocketDir() string { return p.state.Spec.path(socketDir) }
 
+// NBDSocket is where the daemon serves the volumes to backups and to replication.
+func (p *Process) NBDSocket() string { return p.state.Spec.path(socketDir, "view.nbd") }
+
 // QMP returns the connection to the storage daemon, which belongs to p. [Mount.Node] names a volume's block node.
 // Errors: model.ErrUnavailable if the daemon does not respond, model.ErrNotFound if it has exited.
 func (p *Process) QMP(ctx context.Context) (*qmp.Conn, error) {

@@ -12,6 +12,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -21,9 +22,10 @@ func nodeName(key string) string { return qemu.Disk{ID: key}.Node() }
 func imageID(key string) string { return "image-" + key }
 
 // passThrough describes the top node of a volume. An export cannot change its node, but this node can change its child.
-func passThrough(key, child string) map[string]any {
-	return map[string]any{"driver": "raw", "node-name": nodeName(key), "file": child, "discard": "unmap"}
-}
+func passThrough(key, child string) map[string]any { return block.PassThrough(nodeName(key), child) }
+
+// StartBitmap has the writes to an image since the daemon opened it, if [StartOptions.Track] was set.
+const StartBitmap = "sauh-start"
 
 func (e export) disk() qemu.Disk {
 	return qemu.Disk{

@@ -319,9 +319,12 @@ func (p *Process) Stop(ctx context.Context, grace time.Duration) error {
 
 func (p *Process) payload() sys.Cgroup { return p.state.Cgroup.Child(payloadCgroup) }
 
+// BeginPause is Pause without the wait. A process that waits for I/O is frozen before it learns the result.
+func (p *Process) BeginPause() error { return p.payload().Freeze() }
+
 // Pause freezes the container's processes. It is independent of the guard's freeze.
 func (p *Process) Pause(ctx context.Context) error {
-	if err := p.payload().Freeze(); err != nil {
+	if err := p.BeginPause(); err != nil {
 		return err
 	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)

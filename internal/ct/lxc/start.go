@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -32,6 +33,8 @@ type StartOptions struct {
 	Prepare func(root *os.File, s *Spec) error
 	// Logf receives warnings, and LXC's log if Spec.Debug is set.
 	Logf func(format string, args ...any)
+	// Track gives each writable image a [StartBitmap].
+	Track bool
 }
 
 // Start runs a container, which outlives this process. cgroupDir must exist and is the guest's alone; it is never
@@ -211,6 +214,14 @@ func (l *launch) startDaemon(ctx context.Context) error {
 	defer cancel()
 	if l.conn, err = qmp.Dial(ctx, s.qmpSocket()); err != nil {
 		return d.explain(ctx, err)
+	}
+	for _, e := range l.Exports {
+		if l.Track && e.Redirectable {
+			written := block.Bitmap{Node: nodeName(imageID(e.Key)), Name: StartBitmap}
+			if err := block.Of(l.conn).Apply(ctx, written.Add()); err != nil {
+				return fmt.Errorf("track the writes to %s: %w", e.Key, err)
+			}
+		}
 	}
 	// Killing the daemon frees little memory and costs the whole container. It needs CAP_SYS_RESOURCE.
 	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", l.Daemon.PID), []byte("-500"), 0)

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 	"time"
+	"unsafe"
 
 	"golang.org/x/sys/unix"
 
@@ -104,10 +105,38 @@ func (g *Guest) agent(powerOff func()) *qga.Server {
 		},
 		// No file system that could be frozen: the ledger is written to the bare disk.
 		"guest-fsfreeze-status": func(json.RawMessage) (any, error) { return qga.Thawed, nil },
+		"guest-fstrim":          func(json.RawMessage) (any, error) { return map[string]any{"paths": []any{}}, trimUnused() },
 		"guest-get-host-name": func(json.RawMessage) (any, error) {
 			return map[string]string{"host-name": g.config.Hostname}, nil
 		},
 	}}
+}
+
+// trimUnused discards all of each VirtIO disk whose serial number is "unused".
+func trimUnused() error {
+	serials, err := filepath.Glob("/sys/block/vd*/serial")
+	for _, name := range serials {
+		if serial, _ := os.ReadFile(name); string(serial) == "unused" {
+			err = errors.Join(err, discardAll("/dev/"+filepath.Base(filepath.Dir(name))))
+		}
+	}
+	return err
+}
+
+func discardAll(device string) (err error) {
+	f, err := os.OpenFile(device, os.O_WRONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	var span [2]int64
+	if span[1], err = f.Seek(0, io.SeekEnd); err != nil {
+		return err
+	}
+	if _, _, errno := unix.Syscall(unix.SYS_IOCTL, f.Fd(), unix.BLKDISCARD, uintptr(unsafe.Pointer(&span))); errno != 0 {
+		return os.NewSyscallError("discard", errno)
+	}
+	return nil
 }
 
 // agentVoice says nothing while the agent is told to be silent.

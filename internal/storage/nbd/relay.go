@@ -18,6 +18,10 @@ const (
 	requestHeader = 28 // bytes
 	// sector is the smallest request that a [Relay] accepts.
 	sector = 512
+	// fastZeroSuffix ends the name of some exports; see [RelayExport].
+	fastZeroSuffix = "/fast-zero"
+	// flagFastZero is the request flag that forbids a fallback.
+	flagFastZero = 1 << 4
 )
 
 // Relay is the second child of a VM's quorum nodes. It stores nothing, and never fails a write. At any time it either
@@ -41,7 +45,15 @@ func NewRelay() *Relay {
 }
 
 // RelayExport is the name under which QEMU requests a disk. It has the size, so that a new relay needs no state.
-func RelayExport(disk string, size int64) string { return disk + "/" + strconv.FormatInt(size, 10) }
+// With fastZero, the relay also accepts zero writes that must not fall back to writing data. The local image must never
+// refuse those, because the replica does not.
+func RelayExport(disk string, size int64, fastZero bool) string {
+	name := disk + "/" + strconv.FormatInt(size, 10)
+	if fastZero {
+		name += fastZeroSuffix
+	}
+	return name
+}
 
 // client is a connection from QEMU.
 type client struct {
@@ -150,6 +162,7 @@ func (r *Relay) serve(c *client) error {
 		case q.command == cmdDisconnect:
 			return nil
 		case q.command == cmdFlush || q.command == cmdWriteZeroes:
+			be.PutUint16(message[4:], be.Uint16(message[4:])&^flagFastZero)
 			r.pass(q, message[:requestHeader])
 		case q.command == cmdWrite && q.length <= MaxRequest:
 			if _, err := io.ReadFull(in, message[requestHeader:][:q.length]); err != nil {
@@ -196,7 +209,7 @@ func (r *Relay) pass(q *request, message []byte) {
 func (c *client) greet(in io.Reader) (size int64, err error) {
 	const (
 		infoExport, infoBlockSize uint16 = 0, 3
-		flushAndZeroes            uint16 = 1<<0 | 1<<2 | 1<<6
+		flushAndZeroes, fastZero  uint16 = 1<<0 | 1<<2 | 1<<6, 1 << 11
 	)
 	err = negotiate(c.conn, in, func(option uint32, data []byte, reply replyEncoder) (answer []byte, last bool) {
 		switch {
@@ -207,12 +220,17 @@ func (c *client) greet(in io.Reader) (size int64, err error) {
 		case option != optGo || len(data) < 4 || int(binary.BigEndian.Uint32(data)) > len(data)-4:
 			return nil, false
 		}
-		disk, digits, _ := strings.Cut(string(data[4:][:binary.BigEndian.Uint32(data)]), "/")
+		abilities := flushAndZeroes
+		name, fast := strings.CutSuffix(string(data[4:][:binary.BigEndian.Uint32(data)]), fastZeroSuffix)
+		if fast {
+			abilities |= fastZero
+		}
+		disk, digits, _ := strings.Cut(name, "/")
 		if size, _ = strconv.ParseInt(digits, 10, 64); size <= 0 {
 			return nil, false
 		}
 		c.disk = disk
-		return encode(reply(repInfo, infoExport, size, flushAndZeroes),
+		return encode(reply(repInfo, infoExport, size, abilities),
 			reply(repInfo, infoBlockSize, uint32(sector), uint32(4096), uint32(MaxRequest)), reply(repAck)), true
 	})
 	return size, err

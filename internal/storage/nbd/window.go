@@ -63,20 +63,27 @@ func (w *Window) Written(offset, length int64) bool {
 
 // Copy writes data, at most MaxRequest, to the replica. zero says that it is all zeroes. Meanwhile, the guest's writes
 // to the same sectors wait, so that they reach the replica later.
-func (w *Window) Copy(data []byte, offset int64, zero bool) (err error) {
+func (w *Window) Copy(data []byte, offset int64, zero bool) error {
+	if zero {
+		return w.change(cmdWriteZeroes, nil, offset, int64(len(data)))
+	}
+	return w.change(cmdWrite, data, offset, int64(len(data)))
+}
+
+// Discard is like Copy, but discards a range of the replica. That need not change its content.
+func (w *Window) Discard(offset, length int64) error { return w.change(cmdTrim, nil, offset, length) }
+
+func (w *Window) change(command uint16, data []byte, offset, length int64) (err error) {
 	var parts []*request
 	var sends []func([]byte)
 	w.link.mirror.relay.mu.Lock()
-	for _, e := range w.unwrittenLocked(offset, int64(len(data))) {
-		q := &request{command: cmdWrite, offset: e.Offset, length: e.Length}
-		if zero {
-			q.command = cmdWriteZeroes
-		}
+	for _, e := range w.unwrittenLocked(offset, length) {
+		q := &request{command: command, offset: e.Offset, length: e.Length}
 		parts, sends = append(parts, q), append(sends, w.link.ownLocked(q))
 	}
 	w.link.mirror.relay.mu.Unlock()
 	for i, q := range parts {
-		if zero {
+		if data == nil {
 			sends[i](nil)
 		} else {
 			sends[i](data[q.offset-offset:][:q.length])

@@ -15,6 +15,10 @@ import (
 type Quorum struct {
 	// Disk is the ID of the device, Object its path, and Node the image that it normally has.
 	Disk, Object, Node string
+	// Exported replaces Object in a storage daemon. It is the raw node of the FUSE export, which passes requests on.
+	Exported string
+	// Punches says that the image can always zero a range without writing it. A FUSE export needs that for discards.
+	Punches bool
 }
 
 // Front is the node that a device has instead of its image while the disk is replicated synchronously. Other filters
@@ -23,14 +27,17 @@ func Front(disk string) string { return Quorum{Disk: disk}.name("top") }
 
 func (q Quorum) name(role string) string { return "sync-" + role + "-" + q.Disk }
 
-func (q Quorum) raw(role, child string) map[string]any {
-	return map[string]any{"driver": "raw", "node-name": q.name(role), "file": child, "discard": "unmap"}
+func (q Quorum) raw(role, child string) map[string]any { return PassThrough(q.name(role), child) }
+
+// PassThrough returns the options of a node that only passes requests on. A reopen can give it another child.
+func PassThrough(name, child string) map[string]any {
+	return map[string]any{"driver": "raw", "node-name": name, "file": child, "discard": "unmap"}
 }
 
 // Attach makes each write and flush of a disk also wait for the relay at socket. The guest keeps running. The disk must
 // be detached, and after an error the caller detaches it.
 func (m Monitor) Attach(ctx context.Context, q Quorum, socket string, size int64) error {
-	if has, err := m.drive(ctx, q.Object); err != nil {
+	if has, err := m.written(ctx, q); err != nil {
 		return err
 	} else if has != q.Node {
 		return model.Errorf(model.ErrBusy, "disk %s is in use by another operation", q.Disk)
@@ -38,21 +45,27 @@ func (m Monitor) Attach(ctx context.Context, q Quorum, socket string, size int64
 	for _, options := range []map[string]any{
 		q.raw("top", q.Node),
 		{"driver": "null-co", "node-name": q.name("park"), "size": size},
-		q.raw("leg", q.name("park")),
+		q.raw("leg", q.Node), // it keeps the zeroing abilities of its first child
 		{
-			"driver": "nbd", "node-name": q.name("relay"), "discard": "unmap", "export": nbd.RelayExport(q.Disk, size),
-			"server": map[string]string{"type": "unix", "path": socket}, "reconnect-delay": uint32(math.MaxUint32),
-		},
-		{
-			"driver": "quorum", "node-name": q.name("both"), "discard": "unmap", "vote-threshold": 2,
-			"read-pattern": "fifo", "children": []string{q.name("leg"), q.name("relay")},
+			"driver": "nbd", "node-name": q.name("relay"), "discard": "unmap", "reconnect-delay": uint32(math.MaxUint32),
+			"export": nbd.RelayExport(q.Disk, size, q.Punches), "server": map[string]string{"type": "unix", "path": socket},
 		},
 	} {
 		if err := m.AddNode(ctx, options); err != nil {
 			return err
 		}
 	}
-	if err := m.SetDrive(ctx, q.Object, q.name("top")); err != nil {
+	if err := m.Reopen(ctx, q.raw("leg", q.name("park"))); err != nil {
+		return err
+	}
+	err := m.AddNode(ctx, map[string]any{
+		"driver": "quorum", "node-name": q.name("both"), "discard": "unmap", "vote-threshold": 2,
+		"read-pattern": "fifo", "children": []string{q.name("leg"), q.name("relay")},
+	})
+	if err == nil {
+		err = m.redirect(ctx, q, q.name("top"))
+	}
+	if err != nil {
 		return err
 	}
 	return m.rewire(ctx, q, q.name("both"), q.Node)
@@ -89,14 +102,43 @@ func (m Monitor) DetachRelay(ctx context.Context, q Quorum) error {
 			}
 		}
 	}
-	drive, err := m.drive(ctx, q.Object)
-	if err == nil && drive == q.name("top") {
-		err = m.SetDrive(ctx, q.Object, q.Node)
+	written, err := m.written(ctx, q)
+	if err == nil && written == q.name("top") {
+		err = m.redirect(ctx, q, q.Node)
 	}
 	if err != nil {
 		return err
 	}
 	return m.RemoveNode(ctx, q.name("top"))
+}
+
+// written returns the node to which a disk's device or export sends its requests.
+func (m Monitor) written(ctx context.Context, q Quorum) (string, error) {
+	if q.Exported == "" {
+		return m.drive(ctx, q.Object)
+	}
+	type named struct {
+		Name string `json:"node-name"`
+	}
+	var all []struct {
+		named
+		Child named `json:"parent"`
+	}
+	err := m.do(ctx, "query-blockstats", map[string]bool{"query-nodes": true}, &all)
+	for _, n := range all {
+		if n.Name == q.Exported {
+			return n.Child.Name, nil
+		}
+	}
+	return "", err
+}
+
+// redirect changes that node.
+func (m Monitor) redirect(ctx context.Context, q Quorum, node string) error {
+	if q.Exported == "" {
+		return m.SetDrive(ctx, q.Object, node)
+	}
+	return m.Reopen(ctx, PassThrough(q.Exported, node))
 }
 
 // drive returns the node of a device, or "" if the guest has ejected the device.

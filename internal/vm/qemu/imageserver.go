@@ -24,6 +24,9 @@ import (
 // StorageDaemon is QEMU's program for serving images.
 const StorageDaemon = "qemu-storage-daemon"
 
+// inheritedMonitor is the character device of a daemon's monitor, on the first file that the daemon inherits.
+const inheritedMonitor = "socket,id=qmp,fd=3"
+
 // quitGrace is how long an [ImageServer] may take to flush before it is killed.
 const quitGrace = 5 * time.Second
 
@@ -42,7 +45,8 @@ func ServeImages(ctx context.Context, disks []Disk, socket string) (_ *ImageServ
 		return nil, err
 	}
 	s := &ImageServer{exited: make(chan struct{})}
-	s.cmd = exec.CommandContext(context.WithoutCancel(ctx), StorageDaemon, args...)
+	s.cmd = exec.CommandContext(context.WithoutCancel(ctx), StorageDaemon,
+		append(args, "--chardev", inheritedMonitor, "--monitor", "chardev=qmp")...)
 	var output bytes.Buffer
 	s.cmd.Dir, s.cmd.Stderr = "/", &output
 	monitor, err := s.start()
@@ -91,7 +95,7 @@ func imageServerArgs(ctx context.Context, disks []Disk) (args []string, err erro
 			args = append(args, "--blockdev", n)
 		}
 	}
-	return append(args, "--chardev", fmt.Sprintf("socket,id=qmp,fd=%d", firstInherited), "--monitor", "chardev=qmp"), nil
+	return args, nil
 }
 
 // start returns the connection to the monitor.

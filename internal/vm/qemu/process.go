@@ -50,6 +50,8 @@ type Process struct {
 	// clonePaused is what ClonePaused says.
 	clonePaused bool
 	limitPaused bool
+
+	tpm tpmMonitor
 }
 
 // Facts are what is known of a process since its start.
@@ -189,6 +191,7 @@ func (p *Process) Close() error {
 	}
 	err := p.pidfd.Close()
 	p.wg.Wait()
+	p.tpm.close()
 	return err
 }
 
@@ -352,6 +355,9 @@ func (p *Process) Cleanup() error {
 // removeFiles removes what a process left, the state file last, so that a
 // clean-up that is cut short is found again. Logs of the serial port stay: they tell why a guest ended.
 func removeFiles(runDir string, id model.VMID) error {
+	if err := os.RemoveAll(runFile(runDir, id, suffixTPM)); err != nil {
+		return fmt.Errorf("clean up guest %s: %w", id, err)
+	}
 	files := []string{suffixQMP, suffixSpare, suffixAgent, suffixNBD, suffixVNC, "serial0", "serial1", "serial2", "serial3", suffixState}
 	for _, suffix := range files {
 		if err := os.Remove(runFile(runDir, id, suffix)); err != nil && !errors.Is(err, fs.ErrNotExist) {

@@ -130,6 +130,8 @@ type Disk struct {
 	StaleLength bool `json:"stale_length,omitempty"`
 	// TPM is the version of the TPM whose state the disk tpmstate0 has, "v1.2" or "v2.0"; "" for every other disk.
 	TPM string `json:"tpm,omitempty"`
+	// Served says that a storage daemon writes that state for the TPM, so that it can be replicated; see [TPMDaemon].
+	Served bool `json:"served,omitempty"`
 	// Bytes is the size of what the guest sees of a longer image, 0 for all of it.
 	Bytes int64 `json:"bytes,omitempty"`
 	// Direct bypasses the page cache of this node (O_DIRECT). Where the file system cannot
@@ -209,6 +211,7 @@ const (
 	suffixAgent = "qga"
 	suffixNBD   = "nbd"
 	suffixVNC   = "vnc"
+	suffixTPM   = "tpm"
 	suffixState = "json"
 	suffixLock  = "lock"
 )

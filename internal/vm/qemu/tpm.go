@@ -85,12 +85,18 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 	if err := protectForeignData(ctx, d, state); err != nil {
 		return nil, err
 	}
-	if s.User != 0 {
+	if s.User != 0 && !d.Served {
 		own(state, s.User)
 	}
 	// As QEMU locks an image that it writes. The lock is the open file's, which the TPM inherits and keeps until it ends.
 	if err := sys.TryLockRange(state, imageLockStart, imageLockBytes); err != nil {
 		return nil, model.Errorf(storage.ErrInUse, "%s of guest %s is in use by another process: stop that process first (%v)", tpmState, s.VMID, err)
+	}
+	if d.Served {
+		if state, err = serveTPM(ctx, s, d, state, cgroupDir, said); err != nil {
+			return nil, fmt.Errorf("%s of guest %s: %w", tpmState, s.VMID, err)
+		}
+		defer state.Close()
 	}
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
@@ -215,6 +221,9 @@ func (p *Process) endOthers() {
 	ctx, cancel := context.WithTimeout(context.Background(), grace)
 	defer cancel()
 	group := sys.Cgroup(p.facts.Cgroup)
+	if daemon, served := p.TPMDaemon(); served {
+		daemon.quit(ctx, group)
+	}
 	if err := group.WaitEmpty(ctx); errors.Is(err, context.DeadlineExceeded) {
 		ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
 		defer cancel()

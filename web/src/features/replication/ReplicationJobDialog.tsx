@@ -9,7 +9,6 @@ import {
   type GuestConfig,
   guestLabel,
   guestPath,
-  isContainer,
   setOrDelete,
   useResources,
 } from "@/api";
@@ -192,13 +191,11 @@ function GuestFields({ guest, form }: { guest: Guest; form: Form }) {
           <Targets guest={guest} disks={disks} form={form} />
         </>
       )}
-      {!isContainer(guest) && (
-        <Switch
-          label={t("Synchronous replication")}
-          description={t("Each write reaches both nodes, so a failover loses no data. Writes take longer.")}
-          {...form.getInputProps("synchronous", { type: "checkbox" })}
-        />
-      )}
+      <Switch
+        label={t("Synchronous replication")}
+        description={t("Each write reaches both nodes, so a failover loses no data. Writes take longer.")}
+        {...form.getInputProps("synchronous", { type: "checkbox" })}
+      />
     </>
   );
 }

@@ -50,7 +50,7 @@ export function guestObstacle(guest: Guest, disks: LocalDisk[], synchronous = fa
     return t("This guest has nothing to replicate: its disks are on shared storage or excluded from replication.");
   const disk = disks.find(({ storage, type }) => !storage || (type && !isReplicable(type, synchronous)));
   if (!disk) return undefined;
-  if (disk.type && isReplicable(disk.type, !isContainer(guest)))
+  if (disk.type && isReplicable(disk.type, true))
     return t("Disk {{disk}} is on LVM, which requires synchronous replication.", { disk: disk.key });
   return t(
     "Disk {{disk}} cannot be replicated. Move it to a ZFS or directory storage, or exclude it from replication.",
@@ -88,7 +88,7 @@ export function useReplicable(guest: Guest) {
   const mayMove =
     vm && !guest.template && can(`/vms/${guest.vmid}`, "VM.Config.Disk") && (!guest.hastate || can("/", "Sys.Console"));
   const movable = config.data && disks?.length === 0 && mayMove ? sharedDisks(config.data, storages) : [];
-  return { config, disks, movable, obstacle: disks && guestObstacle(guest, disks, vm) };
+  return { config, disks, movable, obstacle: disks && guestObstacle(guest, disks, true) };
 }
 
 /** Whether to suggest a first job: the guest can be replicated, has no job yet, and the user may add one. */

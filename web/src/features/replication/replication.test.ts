@@ -38,11 +38,11 @@ test("only local disks that are not excluded count", () => {
   expect(sharedDisks(config, storages).map(({ key }) => key)).toEqual(["scsi1"]);
 });
 
-test("LVM needs a synchronous job, which only a VM can have", () => {
+test("LVM needs a synchronous job", () => {
   const disks = [{ key: "scsi0", storage: "thin", type: "lvmthin" }];
   expect(guestObstacle({ type: "qemu" }, disks, true)).toBeUndefined();
   expect(guestObstacle({ type: "qemu" }, disks)).toContain("requires synchronous replication");
-  expect(guestObstacle({ type: "lxc" }, disks)).toContain("cannot be replicated");
+  expect(guestObstacle({ type: "lxc" }, disks, true)).toBeUndefined();
 });
 
 test("a synchronous job is the only job of its guest", () => {
