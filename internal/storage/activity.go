@@ -30,9 +30,9 @@ func WatchProcess(ctx context.Context, pid int) (stop func()) {
 	return watch(ctx, func() (int64, error) { return sys.ProcessIO(pid) })
 }
 
-// watchDevice is WatchProcess for the writes to path, if that is a block device. It sees what the kernel does for a
-// process: zeroing, and the writeback when the device is closed.
-func watchDevice(ctx context.Context, path string) (stop func()) {
+// WatchDevice is WatchProcess for the writes to path, if that is a block device. It sees what the kernel does for a
+// process: zeroing, discards, and the writeback when the device is closed.
+func WatchDevice(ctx context.Context, path string) (stop func()) {
 	if !strings.HasPrefix(path, "/dev/") { // any other file system may hang
 		return func() {}
 	}

@@ -77,7 +77,7 @@ func Convert(ctx context.Context, out io.Writer, src Source, target string, file
 	if limit := Bandwidth(ctx); limit > 0 {
 		command = append(command, "-r", strconv.FormatInt(limit, 10))
 	}
-	defer watchDevice(ctx, target)()
+	defer WatchDevice(ctx, target)()
 	return src.run(ctx, out, files, slices.Concat(command, options, src.Reading(), []string{target})...)
 }
 

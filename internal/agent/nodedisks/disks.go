@@ -22,13 +22,12 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
 )
 
 const (
 	// queryTimeout bounds a request. It allows for a disk that has to spin up.
 	queryTimeout = 45 * time.Second
-	// changeTimeout bounds a task. mkfs discards the whole device, which takes minutes on a large SSD.
-	changeTimeout = 30 * time.Minute
 	// wipeBytes at each end of a disk cover the labels of ZFS, LVM, Ceph and MD RAID, and both copies of a GPT.
 	wipeBytes = 16 << 20
 )
@@ -49,12 +48,15 @@ type Disks struct {
 	list   func(context.Context) ([]api.BlockDevice, error)
 	output func(ctx context.Context, argv ...string) ([]byte, error)
 	root   string // is prepended to the paths of mount units, directories and Ceph's data
+
+	watchDevice func(ctx context.Context, path string) (stop func())
 }
 
 // New returns the disks of this node.
 func New(d Deps) *Disks {
 	return &Disks{
 		Deps: d, changing: make(chan struct{}, 1), list: hostinfo.Settings{}.BlockDevices, output: sys.Output, root: "/",
+		watchDevice: storage.WatchDevice,
 	}
 }
 
@@ -76,14 +78,28 @@ func (d *Disks) start(ctx context.Context, typ, id string, plan func(context.Con
 			return context.Cause(ctx)
 		}
 		// From here on, canceling the task has no effect: it would leave half a pool.
-		ctx, cancel := context.WithTimeout(t.Stopping(), changeTimeout)
-		defer cancel()
-		work, err := plan(ctx)
-		if err != nil {
-			return err
-		}
-		return work(ctx, t)
+		return storage.UntilStalled(t.Stopping(), func(ctx context.Context) error {
+			work, err := plan(ctx)
+			if err != nil {
+				return err
+			}
+			return work(ctx, t)
+		})
 	})
+}
+
+// watch counts the writes and discards on devices as progress, until stop is called. mkfs and zpool discard whole
+// devices in ioctls, which the I/O counters of their processes do not show.
+func (d *Disks) watch(ctx context.Context, devices ...string) (stop func()) {
+	var stops []func()
+	for _, device := range devices {
+		stops = append(stops, d.watchDevice(ctx, device))
+	}
+	return func() {
+		for _, stop := range stops {
+			stop()
+		}
+	}
 }
 
 // query runs a program that changes nothing.
@@ -91,6 +107,7 @@ func (d *Disks) query(ctx context.Context, argv ...string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, queryTimeout)
 	defer cancel()
 	out, err := d.output(ctx, argv...)
+	storage.Advanced(ctx)
 	return string(out), d.explain(argv[0], err)
 }
 
@@ -98,6 +115,7 @@ func (d *Disks) query(ctx context.Context, argv ...string) (string, error) {
 func (d *Disks) run(ctx context.Context, t *task.Task, argv ...string) error {
 	t.Logf("# %s", strings.Join(argv, " "))
 	_, err := d.output(ctx, argv...)
+	storage.Advanced(ctx)
 	return d.explain(argv[0], err)
 }
 

@@ -228,3 +228,17 @@ func TestDestroyingAPoolSparesWhatItCannotVouchFor(t *testing.T) {
 	testutil.Must(t, destroy())
 	r.wantChanges("zpool destroy tank")
 }
+
+func TestTheDisksOfATaskAreWatchedWhileItChangesThem(t *testing.T) {
+	r := newRig(t)
+	r.disks.WatchWith(func(_ context.Context, path string) func() {
+		r.changes = append(r.changes, "watch "+filepath.Base(path))
+		return func() { r.changes = append(r.changes, "stop") }
+	})
+	testutil.Must(t, r.Run(r.disks.CreateDiskPool(t.Context(),
+		api.NewDiskPool{Kind: api.PoolZFS, Name: "tank", Devices: []string{r.disk()}, RAIDLevel: "single"})))
+	r.answers["zpool status"] = tankStatus
+	testutil.Must(t, r.Run(r.disks.DestroyDiskPool(t.Context(), api.DiskPoolRemoval{Kind: api.PoolZFS, Name: "tank"})))
+	r.wantChanges("watch sdb", "wipefs --all DISK", "zpool create -o ashift=12 -O compression=on tank DISK", "stop",
+		"watch sdb", "zpool destroy tank", "stop")
+}

@@ -11,3 +11,6 @@ func (d *Disks) Isolate(root string, disks []api.BlockDevice, output func(contex
 	d.root, d.output = root, output
 	d.list = func(context.Context) ([]api.BlockDevice, error) { return disks, nil }
 }
+
+// WatchWith replaces storage.WatchDevice.
+func (d *Disks) WatchWith(watch func(context.Context, string) func()) { d.watchDevice = watch }

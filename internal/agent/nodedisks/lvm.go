@@ -176,11 +176,13 @@ func (d *Disks) planThinRemoval(ctx context.Context, r api.DiskPoolRemoval) (rem
 		}
 	}
 	withGroup := r.CleanupDisks && len(volumes) == 1
-	if !withGroup {
-		devices = nil
+	var freed []string
+	if withGroup {
+		freed = devices
 	}
 	return removal{
 		destroy: func(ctx context.Context, t *task.Task) error {
+			defer d.watch(ctx, devices...)() // with issue_discards, LVM discards the pool's extents
 			if err := d.run(ctx, t, "lvm", "lvremove", "--yes", full); err != nil || !r.CleanupDisks {
 				return err
 			}
@@ -190,7 +192,7 @@ func (d *Disks) planThinRemoval(ctx context.Context, r api.DiskPoolRemoval) (rem
 			}
 			return d.run(ctx, t, "lvm", "vgremove", r.Group)
 		},
-		devices: devices,
+		devices: freed,
 		holds:   func(s pveconf.Storage) bool { return s.Group == r.Group && (withGroup || s.ThinPool == r.Name) },
 	}, refuseVolumes("thin pool "+full, inPool)
 }

@@ -82,6 +82,7 @@ func (d *Disks) CreateDiskPool(ctx context.Context, request api.NewDiskPool) (st
 		}
 		create, err := k.create(ctx, p)
 		return func(ctx context.Context, t *task.Task) error {
+			defer d.watch(ctx, p.Devices...)()
 			for _, device := range p.Devices { // ZFS and LVM refuse a disk with a partition table, even an empty one
 				if err := d.run(ctx, t, "wipefs", "--all", device); err != nil {
 					return err
@@ -129,6 +130,7 @@ func (d *Disks) DestroyDiskPool(ctx context.Context, r api.DiskPoolRemoval) (str
 	return d.start(ctx, k.task+"remove", r.Name, func(ctx context.Context) (step, error) {
 		plan, err := k.destroy(ctx, r)
 		return func(ctx context.Context, t *task.Task) error {
+			defer d.watch(ctx, plan.devices...)()
 			if err := plan.destroy(ctx, t); err != nil {
 				return err
 			}

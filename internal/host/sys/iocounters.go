@@ -41,18 +41,23 @@ func ProcessIO(pid int) (total int64, err error) {
 	return total, nil
 }
 
-// DeviceWrites returns how many bytes have been written to a block device, including ranges that were zeroed.
+// DeviceWrites returns how many bytes have been written to a block device, including ranges that were zeroed or
+// discarded.
 func DeviceWrites(device uint64) (int64, error) {
-	const sectorsWritten, sectorSize = 6, 512 // see the kernel's Documentation/block/stat.rst
+	const sectorsWritten, sectorsDiscarded, sectorSize = 6, 13, 512 // see the kernel's Documentation/block/stat.rst
 	path := fmt.Sprintf("/sys/dev/block/%d:%d/stat", unix.Major(device), unix.Minor(device))
 	text, err := os.ReadFile(path)
 	if err != nil {
 		return 0, err
 	}
 	fields := strings.Fields(string(text))
-	if len(fields) <= sectorsWritten {
+	if len(fields) <= sectorsDiscarded {
 		return 0, fmt.Errorf("%s has only %d fields", path, len(fields))
 	}
-	sectors, err := strconv.ParseInt(fields[sectorsWritten], 10, 64)
-	return sectors * sectorSize, err
+	written, err := strconv.ParseInt(fields[sectorsWritten], 10, 64)
+	if err != nil {
+		return 0, err
+	}
+	discarded, err := strconv.ParseInt(fields[sectorsDiscarded], 10, 64)
+	return (written + discarded) * sectorSize, err
 }
