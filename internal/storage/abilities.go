@@ -99,6 +99,7 @@ type Copier interface {
 // Sender is a Driver whose volumes go to other nodes as they are, with the snapshots inside them.
 type Sender interface {
 	// Send writes a volume that no process has open. model.ErrInvalid for one that is not whole by itself; ErrInUse, ErrNotFound.
+	// It announces the length of the stream with [Expect], if it can estimate that.
 	Send(ctx context.Context, volid string, to io.Writer) error
 	// Receive makes a volume of the same format from what Send has written. Errors as Allocate; a stream that breaks off leaves nothing behind.
 	Receive(ctx context.Context, a Allocation, from io.Reader) (Volume, error)

@@ -140,20 +140,44 @@ func (c *counted) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// CountedWriter reports the progress of a stream of unknown length that is written to w.
+// CountedWriter reports the progress of a stream that is written to w. The total is unknown unless the producer of the
+// stream calls [Expect], for which the producer must get this writer itself, and not a wrapper.
 func CountedWriter(ctx context.Context, w io.Writer) io.Writer {
-	return &countedWriter{to: w, report: func(written int64) { Progress(ctx, written, 0) }}
+	return &countedWriter{to: w, report: func(done, total int64) { Progress(ctx, done, total) }}
+}
+
+// Expect announces that about n more bytes will be written to w or skipped. If there are more, the total grows with
+// them. A producer that may have overestimated ends with an n of 0. Expect does nothing unless w is a [CountedWriter].
+func Expect(w io.Writer, n int64) {
+	if c, ok := w.(*countedWriter); ok {
+		c.total, c.hasTotal = c.done+n, true
+		c.add(0)
+	}
+}
+
+// Skipped counts n bytes that were announced with [Expect] but need not be written, such as zeroes.
+func Skipped(w io.Writer, n int64) {
+	if c, ok := w.(*countedWriter); ok {
+		c.add(n)
+	}
 }
 
 type countedWriter struct {
-	to      io.Writer
-	report  func(written int64)
-	written int64
+	to          io.Writer
+	report      func(done, total int64)
+	done, total int64
+	hasTotal    bool
 }
 
 func (w *countedWriter) Write(p []byte) (int, error) {
 	n, err := w.to.Write(p)
-	w.written += int64(n)
-	w.report(w.written)
+	w.add(int64(n))
 	return n, err
+}
+
+func (w *countedWriter) add(n int64) {
+	if w.done += n; w.hasTotal {
+		w.total = max(w.total, w.done)
+	}
+	w.report(w.done, w.total)
 }

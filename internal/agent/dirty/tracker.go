@@ -103,7 +103,29 @@ func (t Tracker) send(ctx context.Context, question string, bitmaps []block.Bitm
 		return 0, err
 	}
 	defer image.Close() //nolint:errcheck // it was only read
-	return sendParts(ctx, image, storage.Changes{To: storage.Mark{ID: tracked}}, question, w)
+	total, err := selectedBytes(ctx, image, question)
+	if err != nil {
+		return 0, err
+	}
+	storage.Expect(w, total)
+	read, err := sendParts(ctx, image, storage.Changes{To: storage.Mark{ID: tracked}}, question, w)
+	if err == nil {
+		storage.Expect(w, 0) // zeroes take no space in the stream
+	}
+	return read, err
+}
+
+// selectedBytes returns how many bytes sendParts reads for a question.
+func selectedBytes(ctx context.Context, image *nbd.Conn, question string) (sum int64, err error) {
+	defer context.AfterFunc(ctx, image.Break)()
+	err = extents(image, question, 0, image.Size(), func(e nbd.Extent) error {
+		if question == nbd.Allocation && e.Flags&nbd.Zero == 0 || question != nbd.Allocation && e.Flags != 0 {
+			sum += e.Length
+		}
+		storage.Advanced(ctx)
+		return nil
+	})
+	return sum, errors.Join(ctx.Err(), err)
 }
 
 func (t Tracker) endPass(ctx context.Context) error {

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/agent/dirty"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/storage/storagetest"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -71,9 +72,11 @@ func TestEachPassSendsOnlyWhatChanged(t *testing.T) {
 	pass := func(send func(context.Context, io.Writer) (int64, error), meanwhile func(), want int64) {
 		t.Helper()
 		var stream bytes.Buffer
-		if sent := testutil.Value(send(t.Context(), &firstWrite{&stream, meanwhile}))(t); sent != want {
+		var seen storagetest.Reports
+		if sent := testutil.Value(send(t.Context(), seen.Writer(t, &firstWrite{&stream, meanwhile})))(t); sent != want {
 			t.Errorf("sent %d bytes, want %d", sent, want)
 		}
+		seen.Check(t)
 		changes := testutil.Value(storage.ReadChanges(&stream))(t)
 		image := testutil.Value(nbd.OpenImage(t.Context(), target, "raw"))(t)
 		testutil.Must(t, changes.Parts(&stream, image.Apply))

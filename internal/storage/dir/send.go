@@ -60,7 +60,28 @@ func sendFile(ctx context.Context, f *os.File, to io.Writer) error {
 	if err != nil {
 		return err
 	}
-	for at := int64(0); at < info.Size(); {
+	var total int64
+	err = eachPiece(ctx, f, info.Size(), func(_, n int64) error {
+		total += n
+		storage.Advanced(ctx)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	storage.Expect(to, total)
+	err = eachPiece(ctx, f, info.Size(), func(at, n int64) error {
+		return sendPiece(to, at, io.NewSectionReader(f, at, n), n)
+	})
+	if err != nil {
+		return err
+	}
+	return sendPiece(to, info.Size(), nil, 0)
+}
+
+// eachPiece calls visit for the data of a file, in order.
+func eachPiece(ctx context.Context, f *os.File, size int64, visit func(at, n int64) error) error {
+	for at := int64(0); at < size; {
 		begin, err := f.Seek(at, seekData)
 		if errors.Is(err, syscall.ENXIO) { // nothing but a hole follows
 			break
@@ -77,13 +98,13 @@ func sendFile(ctx context.Context, f *os.File, to io.Writer) error {
 				return ctx.Err()
 			}
 			n := min(end-at, pieceSize)
-			if err := sendPiece(to, at, io.NewSectionReader(f, at, n), n); err != nil {
+			if err := visit(at, n); err != nil {
 				return err
 			}
 			at += n
 		}
 	}
-	return sendPiece(to, info.Size(), nil, 0)
+	return nil
 }
 
 func sendPiece(to io.Writer, at int64, data io.Reader, n int64) error {
@@ -157,6 +178,7 @@ const zeroBlock = 64 << 10
 // SendPieces writes a file as Send does, where nobody can say which parts of it are holes: it reads all, and leaves out what is zero.
 func SendPieces(ctx context.Context, from io.ReaderAt, size int64, to io.Writer) error {
 	buffer, zeroes := make([]byte, pieceSize), make([]byte, zeroBlock)
+	storage.Expect(to, size)
 	for at := int64(0); at < size; at += pieceSize {
 		if ctx.Err() != nil {
 			return ctx.Err()
@@ -168,6 +190,7 @@ func SendPieces(ctx context.Context, from io.ReaderAt, size int64, to io.Writer)
 		for i := 0; i < len(part); i += zeroBlock {
 			block := part[i:min(len(part), i+zeroBlock)]
 			if bytes.Equal(block, zeroes[:len(block)]) {
+				storage.Skipped(to, int64(len(block)))
 				continue
 			}
 			if err := sendPiece(to, at+int64(i), bytes.NewReader(block), int64(len(block))); err != nil {

@@ -40,6 +40,11 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 			return none, err
 		}
 		defer own.Close()
+		total := v.Size
+		for _, s := range g.snapshots(v.Name) {
+			total += s.Size
+		}
+		storage.Expect(to, total)
 		var before *os.File
 		for _, s := range g.snapshots(v.Name) {
 			path, err := d.activate(ctx, s)
@@ -99,6 +104,7 @@ func sendChanges(to io.Writer, at int64, now, then []byte) error {
 	}
 	for i := 0; i < len(now); {
 		if same(i) {
+			storage.Skipped(to, min(cell, int64(len(now)-i)))
 			i += int(cell)
 			continue
 		}

@@ -77,6 +77,9 @@ func TestRBDPassesTheSuite(t *testing.T) {
 		Formats:  []storage.Format{storage.Raw},
 		Flat:     true,
 		Parallel: true,
+
+		SendsNoTotal: true,
+
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
 			cfg := config(t)
 			return open(t, cfg), open(t, cfg)

@@ -354,7 +354,11 @@ func sending(t *testing.T, s Setup) {
 				fill(t, d, v.ID, "9")
 			}
 			var wire bytes.Buffer
-			noError(t, from.Send(t.Context(), v.ID, &wire))
+			var seen Reports
+			noError(t, from.Send(t.Context(), v.ID, seen.Writer(t, &wire)))
+			if !s.SendsNoTotal {
+				seen.Check(t)
+			}
 			if wire.Len() > 4*int(units.MiB) {
 				t.Errorf("%d bytes were sent for two pieces of 64 KiB", wire.Len())
 			}

@@ -27,6 +27,8 @@ import (
 
 // Setup says how to get the drivers to test.
 type Setup struct {
+	// SendsNoTotal is set for a storage.Sender that cannot estimate the length of its streams.
+	SendsNoTotal bool
 	// New returns a driver on an empty storage with at least 100 MiB, and a second
 	// one on the same storage, as another node has it; nil if it is not shared. Its name is "store".
 	New func(t *testing.T) (first, second storage.Driver)

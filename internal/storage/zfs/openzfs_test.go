@@ -248,6 +248,8 @@ func TestZvolsPassTheSuite(t *testing.T) {
 		},
 		Formats: []storage.Format{storage.Raw},
 		Flat:    true,
+
+		SendsNoTotal: true, // the fake has no space accounting
 	})
 }
 

@@ -115,6 +115,18 @@ func (d *Driver) send(ctx context.Context, to io.Writer, p parcel, args ...strin
 	return w.piece(nil)
 }
 
+// sendAbout is send for a stream of an estimated length, which is 0 if it is unknown.
+func (d *Driver) sendAbout(ctx context.Context, to io.Writer, estimate int64, p parcel, args ...string) error {
+	if estimate > 0 {
+		storage.Expect(to, estimate)
+	}
+	if err := d.send(ctx, to, p, args...); err != nil {
+		return err
+	}
+	storage.Expect(to, 0)
+	return nil
+}
+
 // patientWriter takes everything, also when nobody wants it any more.
 type patientWriter struct {
 	ctx context.Context
@@ -224,7 +236,9 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		if x.encrypted { // ZFS sends one with its properties in no other way
 			options = append(options, "-w")
 		}
-		return errors.Join(d.send(ctx, to, parcel{Zvol: x.zvol}, append(options, d.full(name)+"@"+sendSnap)...), d.dropSnapshot(ctx, name, sendSnap))
+		estimate := d.Estimate(ctx, volid, sendSnap) + d.bytesOf(ctx, d.full(name), "usedbysnapshots")
+		err = d.sendAbout(ctx, to, estimate, parcel{Zvol: x.zvol}, append(options, d.full(name)+"@"+sendSnap)...)
+		return errors.Join(err, d.dropSnapshot(ctx, name, sendSnap))
 	})
 }
 
