@@ -53,7 +53,7 @@ func snapshotInside(ctx context.Context, h holder, all []disk, name string, logf
 			"type": "blockdev-snapshot-internal-sync", "data": map[string]string{"device": h.nodeOf(d.volume), "name": name},
 		})
 	}
-	return uninterrupted(ctx, "the snapshot", logf, func(ctx context.Context) error {
+	return indivisible(ctx, logf, func(ctx context.Context) error {
 		return doLong(ctx, h, "transaction", map[string]any{"actions": actions})
 	})
 }

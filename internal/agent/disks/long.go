@@ -3,10 +3,12 @@ package disks
 import (
 	"context"
 	"errors"
+	"fmt"
 	"path/filepath"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -32,6 +34,24 @@ func uninterrupted(ctx context.Context, what string, logf Logf, f func(context.C
 		}
 	}()
 	return storage.UntilStalled(context.WithoutCancel(ctx), f)
+}
+
+// indivisible is uninterrupted for one step of an operation that can be cancelled between its steps. It does not begin
+// the step if ctx has ended.
+func indivisible(ctx context.Context, logf Logf, f func(context.Context) error) error {
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	return uninterrupted(ctx, "this step", logf, f)
+}
+
+// commitTo writes the lock of an operation that Settle completes, unless ctx has ended. A write that was interrupted
+// could still succeed, and the operation would then run although its task was cancelled.
+func (s *Service) commitTo(ctx context.Context, id model.VMID, what string, f func(*pveconf.Guest) error) error {
+	if ctx.Err() != nil {
+		return fmt.Errorf("%s: %w; no disk was changed", what, context.Cause(ctx))
+	}
+	return s.Files.Edit(context.WithoutCancel(ctx), id, what, f)
 }
 
 // doLong sends a command that QEMU answers only when it has done all the work, and waits while QEMU does I/O.

@@ -70,11 +70,14 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	if err := s.prepareRollback(ctx, id, name); err != nil {
 		return err
 	}
+	if ctx.Err() != nil {
+		return fmt.Errorf("%w; the guest was not changed", context.Cause(ctx))
+	}
 	// The guest ends before the file says anything: whoever finds the lock of a rollback may finish it.
 	if err := s.end(ctx, id, logf); err != nil {
 		return err
 	}
-	err = s.Files.Edit(ctx, id, "start the rollback", func(conf *pveconf.Guest) error {
+	err = s.commitTo(ctx, id, "start the rollback", func(conf *pveconf.Guest) error {
 		if err := conf.Set("parent", name); err != nil {
 			return err
 		}
@@ -140,7 +143,8 @@ func (s *Service) end(ctx context.Context, id model.VMID, logf Logf) error {
 }
 
 // finishRollback goes back to the snapshot that the file names as parent. The guest does not run. It may be called again.
-// It ignores a cancellation, which would leave disks that are partly old and partly new.
+// It ignores a cancellation, which would leave disks that are partly old and partly new until Settle, a moment
+// later, resumes the rollback without a task.
 func (s *Service) finishRollback(ctx context.Context, id model.VMID, logf Logf) (snap pveconf.Snapshot, err error) {
 	err = uninterrupted(ctx, "a rollback", logf, func(ctx context.Context) (err error) {
 		snap, err = s.rollBackDisks(ctx, id, logf)

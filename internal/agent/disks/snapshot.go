@@ -92,7 +92,7 @@ func (s *Service) makers(ctx context.Context, conf *pveconf.Guest) (map[string]s
 }
 
 // Snapshot keeps all disks of a guest as they are at one moment, and its memory if that is asked for and it runs. Where the guest has an
-// agent, its file systems are written out first. On an error nothing is left of it.
+// agent, its file systems are written out first. On an error or a cancellation nothing is left of it.
 func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest, logf Logf) error {
 	if err := s.CheckSnapshot(ctx, id, r); err != nil {
 		return err
@@ -121,6 +121,9 @@ func (s *Service) Snapshot(ctx context.Context, id model.VMID, r SnapshotRequest
 		return err
 	}
 	if err = s.take(ctx, id, r, h, held, logf); err == nil {
+		err = context.Cause(ctx) // the last step may have been indivisible
+	}
+	if err == nil {
 		err = s.unlock(ctx, id, "finish the snapshot", func(conf *pveconf.Guest) error { return conf.SettleSnapshot(r.Name) })
 	}
 	if err != nil {
@@ -142,13 +145,17 @@ func (s *Service) take(ctx context.Context, id model.VMID, r SnapshotRequest, h 
 	}
 	all := disksOf(conf)
 	storage.Phase(ctx, model.PhaseSnapshot)
-	if h == nil { // an interrupted qemu-img would leak the clusters that it has counted
-		return uninterrupted(ctx, "the snapshot", logf, func(ctx context.Context) error {
+	if h == nil {
+		err := indivisible(ctx, logf, func(ctx context.Context) error {
 			if s.replicates(id) {
 				s.Synchronous.Snapshot(ctx, id, r.Name, logf)
 			}
-			return s.takeAll(ctx, all, r.Name, logf)
+			return nil
 		})
+		if err != nil {
+			return err
+		}
+		return s.takeEach(ctx, all, r.Name, logf, func(disk) bool { return true })
 	}
 	p := vmOf(h)
 	if p == nil {
@@ -190,6 +197,26 @@ func (s *Service) takeAll(ctx context.Context, all []disk, name string, logf Log
 			return fmt.Errorf("%s: %w", d.key, err)
 		}
 		storage.Advanced(ctx)
+	}
+	return nil
+}
+
+// takeEach is takeAll with a cancellation between the disks. The snapshot of a disk for which mustFinish returns true
+// is not interrupted: a killed qemu-img would leak the clusters that it has counted.
+func (s *Service) takeEach(ctx context.Context, all []disk, name string, logf Logf, mustFinish func(disk) bool) error {
+	for _, d := range all {
+		take := func(ctx context.Context) error { return s.takeAll(ctx, []disk{d}, name, logf) }
+		err := context.Cause(ctx)
+		switch {
+		case err != nil:
+		case mustFinish(d):
+			err = indivisible(ctx, logf, take)
+		default:
+			err = take(ctx)
+		}
+		if err != nil {
+			return err
+		}
 	}
 	return nil
 }
@@ -237,7 +264,8 @@ func (s *Service) takeStanding(ctx context.Context, h holder, all []disk, by map
 			return err
 		}
 	}
-	return s.takeAll(ctx, outside, name, logf)
+	// The guest is paused for a driver's snapshot, so a cancellation does not wait for one.
+	return s.takeEach(ctx, outside, name, logf, func(d disk) bool { return by[d.key] == storage.ByQEMU })
 }
 
 // freeze has the guest write out and hold its file systems, if it has an agent that may be asked for that. An agent that does not answer keeps nobody from a
@@ -326,17 +354,24 @@ func (s *Service) undoSnapshot(ctx context.Context, id model.VMID, h holder, hel
 	})
 }
 
-// forget deletes what a snapshot has on storages. With force what cannot be deleted is left.
+// forget deletes what a snapshot has on storages. With force what cannot be deleted is left. A cancellation
+// takes effect between the disks, and is an error even with force.
 func (s *Service) forget(ctx context.Context, id model.VMID, snap pveconf.Snapshot, h holder, force bool, logf Logf) error {
 	var errs []error
 	for _, d := range disksOf(snap.Config) {
+		if ctx.Err() != nil {
+			return errors.Join(append(errs, context.Cause(ctx))...)
+		}
 		logf("deleting snapshot %s of %s (%s)", snap.Name, d.key, d.volume)
 		storage.Phase(ctx, model.PhaseDelete)
-		if err := s.deleteSnapshot(ctx, h, d, snap.Name); err != nil && !errors.Is(err, storage.ErrNotFound) {
+		err := uninterrupted(ctx, "this step", logf, func(ctx context.Context) error {
+			return s.deleteSnapshot(ctx, h, d, snap.Name)
+		})
+		if err != nil && !errors.Is(err, storage.ErrNotFound) {
 			errs = append(errs, fmt.Errorf("%s: %w", d.key, err))
 		}
 	}
-	if err := s.deleteMemory(ctx, id, snap.VMState, snap.Name); err != nil {
+	if err := s.deleteMemory(context.WithoutCancel(ctx), id, snap.VMState, snap.Name); err != nil {
 		errs = append(errs, err)
 	}
 	err := errors.Join(errs...)
@@ -384,12 +419,12 @@ func missing(ok bool, name string) error {
 }
 
 // DeleteSnapshot deletes a snapshot, wherever it is in the tree: what came after it comes after its parent then. With force what a storage
-// does not delete stays there. After an error it is still listed and may be deleted again.
+// does not delete stays there. After an error or a cancellation it is still listed and may be deleted again.
 func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string, force bool, logf Logf) error {
 	if err := s.CheckDelete(ctx, id, name); err != nil {
 		return err
 	}
-	err := s.Files.Edit(ctx, id, "start deleting the snapshot", func(conf *pveconf.Guest) error {
+	err := s.commitTo(ctx, id, "start deleting the snapshot", func(conf *pveconf.Guest) error {
 		if err := conf.EditSnapshot(name, func(snap *pveconf.Guest) error { return snap.Set("snapstate", pveconf.SnapshotDelete) }); err != nil {
 			return err
 		}
@@ -403,17 +438,11 @@ func (s *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 
 // finishDelete deletes the snapshots whose deletion has begun. It may be called again.
 func (s *Service) finishDelete(ctx context.Context, id model.VMID, force bool, logf Logf) error {
-	return uninterrupted(ctx, "the deletion of a snapshot", logf, func(ctx context.Context) error {
-		return s.deleteMarked(ctx, id, force, logf)
-	})
-}
-
-func (s *Service) deleteMarked(ctx context.Context, id model.VMID, force bool, logf Logf) error {
 	h, err := s.holder(id)
 	if err != nil {
 		return err
 	}
-	conf, err := s.Files.Read(ctx, id)
+	conf, err := s.Files.Read(context.WithoutCancel(ctx), id)
 	if err != nil {
 		return err
 	}
