@@ -7,6 +7,7 @@ import (
 	"io"
 	"path"
 	"strings"
+	"time"
 
 	"github.com/klauspost/compress/flate"
 	"github.com/klauspost/compress/zstd"
@@ -143,6 +144,9 @@ func zipMember(top string, h *tar.Header) *zip.FileHeader {
 	name := strings.ReplaceAll(memberName(top, h.Name), `..\`, ".._")
 	name = strings.ReplaceAll(name, `\..`, "_..")
 	m := &zip.FileHeader{Name: name, Method: zip.Deflate, Modified: h.ModTime.UTC()}
+	if m.Modified.Year() < 1980 { // the MS-DOS date would wrap around into the future
+		m.Modified = time.Date(1980, time.January, 1, 0, 0, 0, 0, time.UTC)
+	}
 	if h.Typeflag == tar.TypeDir {
 		m.Name += "/"
 	}
