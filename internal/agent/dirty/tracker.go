@@ -5,11 +5,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"os"
 	"path/filepath"
-	"strconv"
 
-	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
 	"sauh.dev/sauh/internal/vm/block"
@@ -42,33 +39,12 @@ func (t Tracker) bitmap(name string) block.Bitmap { return block.Bitmap{Node: t.
 
 func (t Tracker) overlay() string { return "copy-" + t.Node }
 
-// addOverlay creates the node that the passes read: an empty image that is backed by the volume. The volume's own node
-// cannot be exported, because an NBD export forbids resizing and the container's FUSE export holds that permission.
-func (t Tracker) addOverlay(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, quick)
-	defer cancel()
-	bytes, err := t.block().Size(ctx, t.Node)
-	if err != nil {
-		return err
-	}
-	file := filepath.Join(t.Dir, t.overlay())
-	defer os.Remove(file) //nolint:errcheck // the daemon keeps it open, and the directory goes with the container
-	size := strconv.FormatInt(bytes, 10)
-	if _, err := sys.Output(ctx, "qemu-img", "create", "-q", "-f", "qcow2", file, size); err != nil {
-		return err
-	}
-	return t.block().AddNode(ctx, map[string]any{
-		"driver": "qcow2", "node-name": t.overlay(), "read-only": true, "backing": t.Node,
-		"file": map[string]string{"driver": "file", "filename": file},
-	})
-}
-
 // SendAll starts tracking and writes all data to w as [storage.Changes]. It returns the number of bytes that it read.
 func (t Tracker) SendAll(ctx context.Context, w io.Writer) (int64, error) {
 	if err := t.End(ctx); err != nil {
 		return 0, err
 	}
-	if err := t.addOverlay(ctx); err != nil {
+	if err := t.block().AddOverlay(ctx, t.overlay(), t.Node, t.Dir); err != nil {
 		return 0, err
 	}
 	if err := t.block().Apply(ctx, t.bitmap(tracked).Add()); err != nil {

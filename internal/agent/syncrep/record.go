@@ -121,7 +121,7 @@ func (s *Service) prepare(
 	if err != nil {
 		return txn, err
 	}
-	owner, err := state.Read(ctx, s.Store, model.GuestConfigKey(s.Node, id))
+	owner, err := state.ReadGuestFile(ctx, s.Store, s.Node, id)
 	if err != nil {
 		return txn, err
 	} else if owner.ModRevision == 0 {

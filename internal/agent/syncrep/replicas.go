@@ -214,7 +214,7 @@ func (s *Service) discard(ctx context.Context, _ string, id model.VMID) (struct{
 			return err
 		}
 		// In this order: a guest that arrives in between had a record that was in sync, or is being failed over.
-		own, err := state.Read(ctx, s.Store, model.GuestConfigKey(s.Node, id))
+		own, err := state.ReadGuestFile(ctx, s.Store, s.Node, id)
 		if err != nil {
 			return err
 		}

@@ -47,13 +47,13 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 	if err != nil || r.Target != s.Node {
 		return err
 	}
-	own, err := state.Read(ctx, s.Store, model.GuestConfigKey(s.Node, e.id))
+	own, err := state.ReadGuestFile(ctx, s.Store, s.Node, e.id)
 	if err != nil {
 		return err
 	} else if own.ModRevision == 0 {
 		return errDeposed
 	}
-	conf, err := pveconf.ParseGuest(own.Value)
+	conf, err := pveconf.ParseAt(own.Key, own.Value)
 	if err != nil {
 		return err
 	}

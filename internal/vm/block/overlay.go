@@ -7,12 +7,15 @@ import (
 	"strconv"
 
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // AddOverlay creates a read-only node with the content of another one. A node below a FUSE export can be exported over
 // NBD only like that, because NBD forbids resizing and FUSE holds that permission. dir is a private directory in which
 // the process may open files.
 func (m Monitor) AddOverlay(ctx context.Context, name, below, dir string) error {
+	ctx, cancel := qmp.CommandContext(ctx, commandTimeout)
+	defer cancel()
 	size, err := m.Size(ctx, below)
 	if err != nil {
 		return err
