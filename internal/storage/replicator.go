@@ -53,10 +53,10 @@ type Resumer interface {
 	Forget(ctx context.Context, volid string) error
 }
 
-// Estimator is a Replicator that knows the size of a full stream in advance.
+// Estimator is a Replicator that knows the size of a stream in advance.
 type Estimator interface {
-	// Estimate returns the approximate length of a snapshot's full stream in bytes, or 0 if that is unknown.
-	Estimate(ctx context.Context, volid, snapshot string) int64
+	// Estimate returns the approximate number of bytes that SendSince would write, or 0 if that is unknown.
+	Estimate(ctx context.Context, volid, from, to string) int64
 }
 
 // Brancher is a Replicator that can create a replica without copying data.

@@ -76,9 +76,11 @@ func TestTrimFreesSpaceOnBothNodes(t *testing.T) {
 	const fill = "dd if=/dev/urandom bs=1M count=64 conv=fsync,notrunc status=none of="
 	t.Run("container", func(t *testing.T) {
 		s := newSynchronous(t, syncCTRaw)
-		const enter = "cd /proc/$(cat /run/sauh-lxc/100/monitor.pid)/root/run/sauh-lxc/100/mnt/volumes/mp0 && "
-		s.r.Shell("n1", enter+fill+"filler")
-		s.mustFree("mp0", func() { s.r.Shell("n1", enter+"rm filler && sync -f . && fstrim .") })
+		inVolume := func(script string) {
+			s.r.Shell("n1", "cd /run/sauh-lxc/100 && nsenter -m -t $(cat monitor.pid) sh -ec \"cd $PWD/mnt/volumes/mp0; "+script+`"`)
+		}
+		inVolume(fill + "filler")
+		s.mustFree("mp0", func() { inVolume("rm filler; sync -f .; fstrim .") })
 	})
 	t.Run("vm", func(t *testing.T) {
 		s := newSubject(open(t), syncRaw)

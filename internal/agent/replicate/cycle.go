@@ -323,8 +323,8 @@ func (c Cycle) send(ctx context.Context, volume string, r route, until string, t
 		}
 		storage.Phase(ctx, model.PhaseReplicate)
 		var total int64
-		if e, ok := s.(storage.Estimator); ok && from == "" {
-			total = e.Estimate(ctx, volume, to)
+		if e, ok := s.(storage.Estimator); ok {
+			total = e.Estimate(ctx, volume, from, to)
 		}
 		err := c.Far.Take(ctx, c.Guest, volume, t, func(w io.Writer) error {
 			return s.SendSince(ctx, volume, from, to, c.metered(ctx, w, total))

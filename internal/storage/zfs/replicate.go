@@ -42,16 +42,21 @@ func (d *Driver) SendSince(ctx context.Context, volid, from, to string, w io.Wri
 }
 
 // Estimate implements storage.Estimator.
-func (d *Driver) Estimate(ctx context.Context, volid, snapshot string) int64 {
+func (d *Driver) Estimate(ctx context.Context, volid, from, to string) int64 {
 	name, err := d.split(volid)
 	if err != nil {
 		return 0
 	}
-	property := "referenced"
-	if can, _ := d.isOpenZFS(ctx); can { // an error is reported by the transfer
-		property = "logicalreferenced"
+	size := func(property string) int64 { return d.bytesOf(ctx, d.full(name)+"@"+to, property) }
+	switch openZFS, _ := d.isOpenZFS(ctx); { // an error is reported by the transfer
+	case openZFS && from == "":
+		return size("logicalreferenced")
+	case openZFS: // the changes, if they compress like the rest
+		return int64(float64(size("written@"+from)) * float64(size("logicalreferenced")) / float64(max(size("referenced"), 1)))
+	case from == "":
+		return size("referenced")
 	}
-	return d.bytesOf(ctx, d.full(name)+"@"+snapshot, property)
+	return 0
 }
 
 // options are those of `zfs send` for a replica. With properties, one would become what this volume is: a guest's own.

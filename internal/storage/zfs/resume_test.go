@@ -98,6 +98,9 @@ func TestACopyGoesOnWhereItBrokeOff(t *testing.T) {
 	noParts(t, far)
 
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
+	if some, all := near.Estimate(ctx, disk, "one", "two"), near.Estimate(ctx, disk, "", "two"); some <= 0 || some >= all {
+		t.Errorf("half of the data is estimated at %d of %d bytes", some, all)
+	}
 	part = brokenOff(t, near, far, "one", "two")
 	must(t, qemuIO(t, far, disk, "read -P 1 0 8M")) // the copy is of one moment all the time
 	must(t, far.ReceiveInto(ctx, disk, rest(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"))

@@ -236,7 +236,7 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 		if x.encrypted { // ZFS sends one with its properties in no other way
 			options = append(options, "-w")
 		}
-		estimate := d.Estimate(ctx, volid, sendSnap) + d.bytesOf(ctx, d.full(name), "usedbysnapshots")
+		estimate := d.Estimate(ctx, volid, "", sendSnap) + d.bytesOf(ctx, d.full(name), "usedbysnapshots")
 		err = d.sendAbout(ctx, to, estimate, parcel{Zvol: x.zvol}, append(options, d.full(name)+"@"+sendSnap)...)
 		return errors.Join(err, d.dropSnapshot(ctx, name, sendSnap))
 	})
