@@ -140,10 +140,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, Filter: m.Filter,
 		ReplicatesDisk: func(id model.VMID, key string) bool { return m.Synchronous.ReplicatesDisk(id, key) },
 	})
-	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{
-		Node: m.Name, Paths: paths, Log: m.Log, Filter: m.Filter,
-		Replicates: func(id model.VMID) bool { return m.Synchronous.Replicates(id) },
-	})
+	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, Filter: m.Filter})
 	runtimes := []guest.Runtime{m.Runtime, containers}
 	m.Processes = guest.NewTable(guest.TableDeps{
 		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.kick, Busy: m.Tasks.Locks.Blocks,

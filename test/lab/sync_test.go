@@ -268,7 +268,7 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 			return nil
 		})
 		for _, v := range testutil.Value(r.API("n3").Content(r.ctx(patience), "n1", "own"))(r.t) {
-			r.Must("n1", "storage free "+v.ID+" --node n1")
+			r.HowTo("sync-replication.md", "Restore replication after an accepted loss").Run("n1", "tank:vm-100-disk-0", v.ID)
 		}
 		r.Must("n2", "replication run "+syncJob)
 		s.mustBeInSync()

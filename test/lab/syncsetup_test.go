@@ -34,7 +34,7 @@ func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T)
 	r.ownStorage()
 	s := &subject{guest: r.Guest(100).On("n1").Protected(), row: syncRaw, node: "n1", other: "n2"}
 	l := s.Ledger()
-	r.Must("n1", "replication add 100 --to n2 --mode sync --move-to own")
+	r.Must("n3", "replication add 100 --to n2 --mode sync --move-to own")
 	s.mustBeInSync()
 	r.Eventually("the guard has the guest", patience, func() error {
 		if st, err := s.HA(); err != nil || st.Status != "started" || !s.marked("n1") {

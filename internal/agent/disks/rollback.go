@@ -84,7 +84,7 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 		return conf.Set("lock", LockRollback)
 	})
 	if err != nil {
-		return err
+		return fmt.Errorf("%w; the guest is stopped", err)
 	}
 	snap, err := s.finishRollback(ctx, id, logf)
 	if err != nil {

@@ -457,7 +457,11 @@ func (s *Service) finishDelete(ctx context.Context, id model.VMID, force bool, l
 			continue
 		}
 		if err := s.forget(ctx, id, snap, h, force, logf); err != nil {
-			errs = append(errs, fmt.Errorf("%w; the snapshot is still listed; retry the deletion, or use --force", err))
+			remedy := "retry the deletion"
+			if ctx.Err() == nil {
+				remedy += ", or use --force"
+			}
+			errs = append(errs, fmt.Errorf("%w; the snapshot is still listed; %s", err, remedy))
 			continue
 		}
 		gone = append(gone, snap.Name)

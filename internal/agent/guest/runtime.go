@@ -37,6 +37,12 @@ type Plan interface {
 	Start(ctx context.Context, group sys.Cgroup, log Logf) (*Process, error)
 }
 
+// Pausable is a [Plan] whose guest has no option of its own for a paused start.
+type Pausable interface {
+	// Paused returns a plan that pauses the guest as early as it can, and tracks its writes from the beginning.
+	Paused() Plan
+}
+
 // Instance is a running guest of any kind. All methods are safe for concurrent use.
 type Instance interface {
 	Info() Info

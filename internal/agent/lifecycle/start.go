@@ -108,7 +108,7 @@ type Request struct {
 	ID model.VMID
 	// HAOnly: give up unless the requested state is still started.
 	HAOnly bool
-	// Paused starts a VM without running it.
+	// Paused starts a guest without running it.
 	Paused bool
 	// Markers are written first: the guest was taken over from these nodes.
 	Markers []ha.Pill
@@ -310,6 +310,9 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 		}
 	}
 	p.Plan, err = rt.Plan(ctx, r.ID, launched, o.Storages, p.from)
+	if pausable, ok := p.Plan.(guest.Pausable); ok && r.Paused {
+		p.Plan = pausable.Paused()
+	}
 	return p, err
 }
 

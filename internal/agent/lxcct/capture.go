@@ -155,8 +155,8 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 		s.Logf("the container is not suspended: freezing its file systems for an instant gives the same result")
 	}
 	syncs := new(arbiter.Disks) // scheduled syncs do not use the storage daemon, so the view never waits for them
-	if s.Disks.Replicates(s.ID) {
-		syncs = s.Idle.Disks.Arbiters.Of(s.ID)
+	if all := s.Idle.Disks; all.Synchronous != nil && all.Synchronous.Replicates(s.ID) {
+		syncs = all.Arbiters.Of(s.ID)
 	}
 	view, err := dirty.Open(ctx, syncs, all, s.Track, func(begin func(context.Context) error) error {
 		return s.whileFrozen(ctx, begin)

@@ -25,8 +25,6 @@ type RuntimeDeps struct {
 	Paths  nodeconfig.Paths
 	Log    *slog.Logger
 	Filter *nicfilter.Filter
-	// Replicates reports whether a container has a synchronous replication job.
-	Replicates func(model.VMID) bool
 }
 
 // Runtime runs LXC containers.
@@ -112,7 +110,7 @@ func (r *Runtime) Plan(
 	if err != nil {
 		return nil, err
 	}
-	return plan{r, s, conf.Container()}, nil
+	return plan{rt: r, spec: s, settings: conf.Container()}, nil
 }
 
 // plan is a container that is ready to start.
@@ -120,6 +118,13 @@ type plan struct {
 	rt       *Runtime
 	spec     lxc.Spec
 	settings pveconf.Container
+	paused   bool
+}
+
+// Paused implements guest.Pausable.
+func (p plan) Paused() guest.Plan {
+	p.paused = true
+	return p
 }
 
 func (p plan) MemoryMiB() int64 { return p.spec.Limits.MemoryMiB }
@@ -147,7 +152,7 @@ func (p plan) Start(ctx context.Context, group sys.Cgroup, logf guest.Logf) (_ *
 	}
 	process, err := lxc.Start(ctx, p.spec, string(group), lxc.StartOptions{
 		Logf: logf, Prepare: func(root *os.File, s *lxc.Spec) error { return prepare(root, s, p.settings, logf) },
-		Track: p.rt.Replicates(p.spec.VMID),
+		Paused: p.paused,
 	})
 	if err != nil {
 		return nil, err

@@ -37,7 +37,7 @@ func checkSynchronous(job pveconf.Replication, conf *pveconf.Guest, d pveconf.Pr
 		why = d.Key + " is read-only or passed through; exclude it with replicate=0"
 	case drive.Cache == "unsafe":
 		why = d.Key + " has cache=unsafe, which ignores flushes; choose another cache mode"
-	case strings.Contains(d.Value, "base-"):
+	case strings.Contains(strings.TrimPrefix(d.Value, name), "base-"):
 		why = fmt.Sprintf("%s is a linked clone; make it a full copy by moving it off storage %s and back with "+
 			"`%s disk move`", d.Key, name, conf.Kind().Command())
 	default:

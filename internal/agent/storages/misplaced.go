@@ -42,5 +42,5 @@ func (s Set) ExplainMissing(ctx context.Context, volid string, err error) error 
 		return err
 	}
 	return fmt.Errorf("%w; if another node has the guest's disks, as after a restore of the cluster, "+
-		"move the guest there with `sauh vm failover %s --to NODE`", err, id)
+		"move the guest there with `sauh vm failover %s --to NODE`, or `sauh ct failover` for a container", err, id)
 }

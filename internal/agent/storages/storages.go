@@ -80,6 +80,7 @@ func New(d Deps) *Service {
 	witness := func() bool { return d.Mirror != nil && state.Roster{Mirror: d.Mirror}.IsWitness(d.Node) }
 	disown := func(context.Context, string) error { return nil }
 	return &Service{Deps: d, Disown: disown, local: storageLocal{
+		node:   d.Node,
 		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, mirror: d.Mirror,
 	}}
 }
@@ -104,6 +105,7 @@ type Set struct {
 
 // storageLocal is what this node remembers of its storages beside their drivers, which are made for each use.
 type storageLocal struct {
+	node    string
 	waits   storage.Waits
 	turns   storage.Turns
 	mounts  string // directory with the notes of what was mounted
@@ -207,7 +209,7 @@ func usable(s pveconf.Storage, node string, local *storageLocal) error {
 		return model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: %s", s.ID, s.Unsupported)
 	case s.Disable:
 		return model.Errorf(model.ErrUnavailable, "storage '%s' is disabled", s.ID)
-	case local.isWitness():
+	case local.isWitness() && node == local.node:
 		return state.WitnessError(node)
 	case !s.OnNode(node):
 		return model.Errorf(model.ErrUnavailable, "storage '%s' is not available on node %s (restricted to %s)",

@@ -181,9 +181,8 @@ func (s *Service) covers(job pveconf.Replication, r replica.Record) bool {
 		!slices.ContainsFunc(volumes, func(v string) bool { return !slices.Contains(r.Volumes, v) })
 }
 
-// BeforeStart comes directly before a guest's process is created. paused says that a VM will not run by itself, or
-// that a container tracks its writes, and resume that replication decides when the guest runs. The caller holds the
-// guest's lock, and calls after with the outcome.
+// BeforeStart comes directly before a guest's process is created. paused says that the guest will not run by itself,
+// and resume that replication is to resume it. The caller holds the guest's lock, and calls after with the outcome.
 func (s *Service) BeforeStart(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, paused, resume bool,
 ) (after func(started bool, logf guest.Logf) error, err error) {
@@ -216,7 +215,7 @@ func (s *Service) BeforeStart(
 		defer cancel()
 		job, _ := s.job(id)
 		current := replica.Current(before, s.Node) && before.Target == job.Target
-		if !started && current && paused && conf.Kind() == model.VM { // it has not run
+		if !started && current && paused && conf.Kind() == model.VM { // a container's init may have run
 			return s.commit(ctx, id, job, func(replica.Record) (replica.Record, error) { return before, nil })
 		}
 		p, running := s.process(id)
@@ -227,9 +226,6 @@ func (s *Service) BeforeStart(
 			s.beginBitmaps(ctx, p, before.Synchronous.Copies)
 		}
 		if resume && s.mustWait(job, s.cached(id)) {
-			if p.ct != nil {
-				p.pause(ctx)
-			}
 			logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict",
 				job.Target, job.ID)
 		} else if resume {

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"path/filepath"
 	"slices"
 	"sync"
 	"time"
@@ -56,7 +55,7 @@ func (d daemon) Execute(ctx context.Context, command string, args, out any) erro
 type writer struct {
 	monitored
 	block.Monitor
-	// socket is that of its NBD server. dir is private to a storage daemon, and "" for QEMU.
+	// socket is that of its NBD server. dir is a private directory of a container's daemon, and otherwise "".
 	socket, dir string
 }
 
@@ -89,7 +88,7 @@ func (p process) disks() (all []disk) {
 		}
 		if tpm, served := p.vm.TPMDaemon(); d.TPM != "" && served {
 			one.Quorum = block.Quorum{Disk: d.ID, Exported: tpm.Exported, Node: tpm.Image}
-			one.qemu = &writer{tpm, block.Of(daemon{tpm}), filepath.Join(tpm.Dir, "nbd"), tpm.Dir}
+			one.qemu = &writer{monitored: tpm, Monitor: block.Of(daemon{tpm}), socket: tpm.NBDSocket()}
 		} else if d.TPM != "" {
 			one.unsuitable = errRestart
 		}

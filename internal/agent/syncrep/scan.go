@@ -70,7 +70,7 @@ func (s *scan) run(ctx context.Context) (err error) {
 	} else if err := qemu.Drain(ctx); err != nil { // or such a write could still fill what is mapped as a hole
 		return err
 	}
-	if s.disk.Exported != "" {
+	if qemu.dir != "" {
 		export.Node = s.disk.overlay()
 		if err := qemu.AddOverlay(ctx, export.Node, s.disk.Node, qemu.dir); err != nil {
 			return err

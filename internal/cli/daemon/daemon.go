@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/ha/health"
 	"sauh.dev/sauh/internal/host/tunnel"
+	"sauh.dev/sauh/internal/vm/tpmproxy"
 	"sauh.dev/sauh/internal/storage/lvm"
 	"sauh.dev/sauh/internal/storage/nfs"
 	"sauh.dev/sauh/internal/storage/rbd"
@@ -49,7 +50,7 @@ func agentCommand(d Daemons) *cobra.Command {
 		},
 	}
 	cmd.Flags().StringVar(&config, "config", config, "configuration file with the node's name, addresses and bridge")
-	cmd.AddCommand(agentProbe(), agentUnmount(), agentTunnel(), agentBackup(d))
+	cmd.AddCommand(agentProbe(), agentUnmount(), agentTunnel(), agentTPM(), agentBackup(d))
 	return cmd
 }
 
@@ -103,6 +104,14 @@ func agentTunnel() *cobra.Command {
 	return &cobra.Command{
 		Use: "tunnel", Hidden: true, Short: "Tunnel a migration stream to another node", Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error { return tunnel.Main(cmd.Context()) },
+	}
+}
+
+// agentTPM is what the agent starts for a TPM whose state is replicated synchronously.
+func agentTPM() *cobra.Command {
+	return &cobra.Command{
+		Use: "tpm", Hidden: true, Short: "Save the state of a TPM before it responds", Args: command.Args(),
+		RunE: func(cmd *cobra.Command, _ []string) error { return tpmproxy.Main(cmd.Context()) },
 	}
 }
 

@@ -21,12 +21,47 @@ func inRootOf(pid int, path string) string { return fmt.Sprintf("/proc/%d/root%s
 
 // attach puts a loop device on the export of the daemon with the given process ID.
 func (e *export) attach(pid int) (*os.File, error) {
-	loop, err := sys.AttachFUSELoop(inRootOf(pid, e.File), e.ReadOnly)
+	flag := os.O_RDWR
+	if e.ReadOnly {
+		flag = os.O_RDONLY
+	}
+	// Not os.OpenFile: Go's poller would send the daemon a request while it blocks the runtime.
+	fd, err := unix.Open(inRootOf(pid, e.File), flag|unix.O_CLOEXEC, 0)
 	if err != nil {
-		return nil, fmt.Errorf("%s: %w", e.Key, err)
+		return nil, fmt.Errorf("open the export of %s: %w", e.Key, err)
+	}
+	file := os.NewFile(uintptr(fd), e.Image.Path)
+	defer file.Close()
+	if err := serializeRequests(fd); err != nil {
+		return nil, fmt.Errorf("configure the export of %s: %w", e.Key, err)
+	}
+	loop, err := sys.AttachDirectLoop(file)
+	if err != nil {
+		return nil, err
 	}
 	e.Loop = loop.Name()
 	return loop, nil
+}
+
+// serializeRequests lets the kernel send the FUSE export of fd one request at a time. The export of QEMU 10.0 has one
+// buffer, and reads the next request into it while it waits for the storage, which corrupts a write in progress.
+func serializeRequests(fd int) error {
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return err
+	}
+	control, err := sys.CreateMount("fusectl", nil, 0)
+	if err != nil {
+		return err
+	}
+	defer control.Close()
+	limit, err := unix.Openat(int(control.Fd()), strconv.Itoa(int(unix.Minor(st.Dev)))+"/max_background",
+		unix.O_WRONLY|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	_, err = unix.Write(limit, []byte("1"))
+	return errors.Join(err, unix.Close(limit))
 }
 
 // attached reports whether the export still has its loop device.

@@ -33,8 +33,8 @@ type StartOptions struct {
 	Prepare func(root *os.File, s *Spec) error
 	// Logf receives warnings, and LXC's log if Spec.Debug is set.
 	Logf func(format string, args ...any)
-	// Track gives each writable image a [StartBitmap].
-	Track bool
+	// Paused pauses the container as soon as its init has been executed, and gives each writable image a [StartBitmap].
+	Paused bool
 }
 
 // Start runs a container, which outlives this process. cgroupDir must exist and is the guest's alone; it is never
@@ -81,7 +81,9 @@ func Start(ctx context.Context, s Spec, cgroupDir string, o StartOptions) (*Proc
 		}
 		return nil, errors.Join(err, l.undo(ctx))
 	}
-	p.warnOfEarlyExit(ctx, o.Logf)
+	if !o.Paused {
+		p.warnOfEarlyExit(ctx, o.Logf)
+	}
 	return p, nil
 }
 
@@ -140,6 +142,9 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 	}
 	if err := l.startMonitor(ctx); err != nil {
 		return nil, err
+	}
+	if l.Paused && l.Cgroup.Child(payloadCgroup).Freeze() != nil {
+		return nil, l.exitedEarly()
 	}
 	if err := l.write(); err != nil {
 		return nil, err
@@ -216,7 +221,7 @@ func (l *launch) startDaemon(ctx context.Context) error {
 		return d.explain(ctx, err)
 	}
 	for _, e := range l.Exports {
-		if l.Track && e.Redirectable {
+		if l.Paused && e.Redirectable {
 			written := block.Bitmap{Node: nodeName(imageID(e.Key)), Name: StartBitmap}
 			if err := block.Of(l.conn).Apply(ctx, written.Add()); err != nil {
 				return fmt.Errorf("track the writes to %s: %w", e.Key, err)

@@ -15,7 +15,7 @@ import (
 type Quorum struct {
 	// Disk is the ID of the device, Object its path, and Node the image that it normally has.
 	Disk, Object, Node string
-	// Exported replaces Object in a storage daemon. It is the raw node of the FUSE export, which passes requests on.
+	// Exported replaces Object in a storage daemon. It is the raw node of the export, which passes requests on.
 	Exported string
 	// Punches says that the image can always zero a range without writing it. A FUSE export needs that for discards.
 	Punches bool

@@ -3,22 +3,17 @@ package qemu
 import (
 	"bytes"
 	"context"
-	"encoding/binary"
 	"errors"
 	"io"
 	"os"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/tpmproxy"
 )
 
-// The header of swtpm's state: a magic number, and a table of parts with offset, length and capacity.
-const (
-	tpmMagic      = "nilmptws"
-	tpmTableAt    = 12
-	tpmTableParts = 15
-	tpmPartBytes  = 12
-)
+// tpmMagic begins the state of swtpm.
+const tpmMagic = "nilmptws"
 
 // variablesMagic is the signature of a UEFI firmware volume.
 const variablesMagic, variablesMagicAt = "_FVH", 40
@@ -47,7 +42,7 @@ func CheckState(ctx context.Context, key, volume, path string) (blank bool, err 
 	case !bytes.HasPrefix(head, []byte(tpmMagic)):
 		return false, foreignStateError{model.Errorf(model.ErrInvalid, "%s contains other data than a TPM state, which "+
 			"the TPM would overwrite; use the right volume, or a new one", volume)}
-	case len(head) < min(tpmStateLength(head), TPMStateSize):
+	case len(head) < min(tpmproxy.StateLength(head), TPMStateSize):
 		return false, model.Errorf(model.ErrInvalid, "the TPM state in %s is truncated; copy it again", volume)
 	}
 	return false, nil
@@ -57,21 +52,6 @@ func CheckState(ctx context.Context, key, volume, path string) (blank bool, err 
 type foreignStateError struct{ error }
 
 func (e foreignStateError) Unwrap() error { return e.error }
-
-// tpmStateLength is how many bytes a TPM state must have according to its header.
-func tpmStateLength(state []byte) int {
-	length := tpmTableAt + tpmTableParts*tpmPartBytes
-	if len(state) < length {
-		return length
-	}
-	for i := range tpmTableParts {
-		part := state[tpmTableAt+i*tpmPartBytes:]
-		if offset := int(binary.LittleEndian.Uint32(part)); offset != 0 {
-			length = max(length, offset+int(binary.LittleEndian.Uint32(part[4:])))
-		}
-	}
-	return length
-}
 
 // protectForeignData refuses a file with other data as the state of a TPM, which would replace and truncate it. A small
 // block device is let through, because LVM volumes of the first release start with leftover data.

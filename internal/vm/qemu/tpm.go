@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/tpmproxy"
 )
 
 // A guest's TPM is a program of its own, which writes what it keeps into a volume of the guest. It runs in the guest's cgroup, so whoever freezes or
@@ -31,7 +32,7 @@ const Emulator = "swtpm"
 const (
 	tpmSocket = "tpm-socket"
 	// TPMStateSize is the size of a TPM's volume in bytes, as in Proxmox VE.
-	TPMStateSize = 4 << 20
+	TPMStateSize = tpmproxy.MaxState
 	// QEMU's locks of an image are of these bytes (block/file-posix.c).
 	imageLockStart, imageLockBytes = 100, 200
 	// tpmGrace is how long the TPM may take to end after its guest, and othersGrace whatever else belongs to that; they take milliseconds.
@@ -92,12 +93,6 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 	if err := sys.TryLockRange(state, imageLockStart, imageLockBytes); err != nil {
 		return nil, model.Errorf(storage.ErrInUse, "%s of guest %s is in use by another process: stop that process first (%v)", tpmState, s.VMID, err)
 	}
-	if d.Served {
-		if state, err = serveTPM(ctx, s, d, state, cgroupDir, said); err != nil {
-			return nil, fmt.Errorf("%s of guest %s: %w", tpmState, s.VMID, err)
-		}
-		defer state.Close()
-	}
 	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
 	if err != nil {
 		return nil, fmt.Errorf("%s of guest %s: create socket: %w", tpmState, s.VMID, err)
@@ -107,9 +102,16 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 	defer control.Close()
 	files := []*os.File{control, state}
 	path := nameOfState(state, s.User, descriptor(firstInherited+1))
-	if dir, err := privateDevice(state, s.User); err != nil {
+	var dir *os.File
+	if d.Served {
+		if dir, err = serveTPM(ctx, s, d, state, cgroupDir, said, given); err != nil {
+			return nil, fmt.Errorf("%s of guest %s: %w", tpmState, s.VMID, err)
+		}
+		files[1] = nil // the volume is the storage daemon's
+	} else if dir, err = privateDevice(state, s.User); err != nil {
 		return nil, fmt.Errorf("%s of guest %s: create a device node for %s: %w", tpmState, s.VMID, Emulator, err)
-	} else if dir != nil {
+	}
+	if dir != nil {
 		defer dir.Close()
 		files, path = append(files, dir), descriptor(firstInherited+2)+"/"+tpmState
 	}
@@ -151,8 +153,7 @@ func privateDevice(state *os.File, user uint32) (*os.File, error) {
 	if err := unix.Fstat(int(state.Fd()), &st); err != nil || st.Mode&unix.S_IFMT != unix.S_IFBLK {
 		return nil, err
 	}
-	dir, err := sys.CreateMount("tmpfs", []sys.FileSystemOption{{Key: "mode", Value: "0711"}},
-		unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
+	dir, err := privateDirectory()
 	if err != nil {
 		return nil, err
 	}
@@ -165,6 +166,12 @@ func privateDevice(state *os.File, user uint32) (*os.File, error) {
 		return nil, err
 	}
 	return dir, nil
+}
+
+// privateDirectory returns a file system in memory with space for a TPM's state, which is mounted nowhere.
+func privateDirectory() (*os.File, error) {
+	options := []sys.FileSystemOption{{Key: "mode", Value: "0711"}, {Key: "size", Value: fmt.Sprint(2 * TPMStateSize)}}
+	return sys.CreateMount("tmpfs", options, unix.MOUNT_ATTR_NOSUID|unix.MOUNT_ATTR_NOEXEC)
 }
 
 // appArmorProfiles lists the loaded profiles with their modes.

@@ -1,14 +1,13 @@
 package qemu
 
 import (
+	"bytes"
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
-	"strconv"
 	"sync"
 	"time"
 
@@ -19,14 +18,15 @@ import (
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
+	"sauh.dev/sauh/internal/vm/tpmproxy"
 )
 
-// The TPM writes its state by itself, past QEMU's block layer. For synchronous replication it gets a loop device
-// instead, on the FUSE export of a storage daemon in the guest's cgroup. The TPM flushes its state before it responds.
+// The TPM writes its state by itself, past QEMU's block layer. For synchronous replication, package tpmproxy writes it
+// instead, through a storage daemon in the guest's cgroup.
 
 // TPMDaemon is that storage daemon.
 type TPMDaemon struct {
-	// Dir is a private directory in which it may open files and create sockets.
+	// Dir is a private directory with its sockets.
 	Dir string
 	// Exported is the node of its export, which passes requests on to the node Image.
 	Exported, Image string
@@ -35,7 +35,7 @@ type TPMDaemon struct {
 }
 
 func tpmDaemonOf(s Spec, monitor *tpmMonitor) TPMDaemon {
-	return TPMDaemon{runFile(s.RunDir, s.VMID, suffixTPM), "exported", Disk{ID: tpmState}.Node(), monitor}
+	return TPMDaemon{runFile(s.RunDir, s.VMID, suffixTPM), tpmproxy.Export, Disk{ID: tpmState}.Node(), monitor}
 }
 
 // TPMDaemon returns false unless the guest has a TPM whose state is [Disk.Served].
@@ -44,6 +44,9 @@ func (p *Process) TPMDaemon() (TPMDaemon, bool) {
 	d, _ := s.Disk(tpmState)
 	return tpmDaemonOf(s, &p.tpm), d.Served
 }
+
+// NBDSocket is that of its NBD server.
+func (d TPMDaemon) NBDSocket() string { return filepath.Join(d.Dir, "nbd") }
 
 func (d TPMDaemon) socket() string { return filepath.Join(d.Dir, "qmp") }
 
@@ -79,7 +82,8 @@ func (d TPMDaemon) QMP(ctx context.Context) (_ *qmp.Conn, err error) {
 		_ = m.conn.Close()
 	}
 	if m.conn, err = qmp.Dial(ctx, d.socket()); err != nil {
-		return nil, model.Errorf(model.ErrUnavailable, "the storage daemon of the TPM is not responding (%v)", err)
+		return nil, model.Errorf(model.ErrUnavailable, "the storage daemon of the TPM is not responding; if that persists, "+
+			"stop and start the guest (%v)", err)
 	}
 	return m.conn, nil
 }
@@ -94,51 +98,110 @@ func (d TPMDaemon) quit(ctx context.Context, group sys.Cgroup) {
 	}
 }
 
-// serveTPM starts the daemon for the disk d, and returns the device for the TPM. It closes state, which is d's file.
-// After an error, the caller kills the cgroup.
-func serveTPM(ctx context.Context, s Spec, d Disk, state *os.File, cgroupDir string, output *os.File) (*os.File, error) {
-	info, err := state.Stat()
-	if err == nil && info.Mode().IsRegular() && info.Size() < TPMStateSize { // the TPM shrinks its file
-		err = state.Truncate(TPMStateSize)
-	}
-	if err := errors.Join(err, state.Close()); err != nil {
+// serveTPM starts the daemon for the disk d, and a proxy between given's end of the control channel and QEMU. It closes
+// volume, which is d's file, and returns a private directory with a copy for the TPM. After an error, the caller kills
+// the cgroup.
+func serveTPM(
+	ctx context.Context, s Spec, d Disk, volume *os.File, cgroupDir string, output *os.File, given *handover,
+) (_ *os.File, err error) {
+	dir, err := privateDirectory()
+	if err != nil {
 		return nil, err
 	}
-	daemon := tpmDaemonOf(s, new(tpmMonitor))
-	defer daemon.monitor.close()
-	export := filepath.Join(daemon.Dir, "export")
-	err = errors.Join(os.RemoveAll(daemon.Dir), os.Mkdir(daemon.Dir, 0o700), os.WriteFile(export, nil, 0o600))
+	defer func() {
+		if err != nil {
+			dir.Close()
+		}
+	}()
+	state, err := copyTPMState(dir, volume, s.User)
+	if err := errors.Join(err, volume.Close()); err != nil {
+		return nil, err
+	}
+	defer state.Close()
+	export, err := startTPMDaemon(ctx, s, d, cgroupDir, output)
 	if err != nil {
+		return nil, err
+	}
+	defer export.Close()
+	ends, err := unix.Socketpair(unix.AF_UNIX, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, 0)
+	if err != nil {
+		return nil, err
+	}
+	qemu, tpm := os.NewFile(uintptr(ends[0]), tpmSocket), given.tpm
+	given.tpm = os.NewFile(uintptr(ends[1]), tpmSocket)
+	defer qemu.Close()
+	defer tpm.Close()
+	return dir, runBeside(s, cgroupDir, []*os.File{qemu, tpm, export, state}, "agent", "tpm")
+}
+
+// copyTPMState copies a volume to a file of user in dir. It gives the volume its full size, because swtpm shrinks a file.
+func copyTPMState(dir, volume *os.File, user uint32) (*os.File, error) {
+	info, err := volume.Stat()
+	if err == nil && info.Mode().IsRegular() && info.Size() < TPMStateSize {
+		err = volume.Truncate(TPMStateSize)
+	}
+	if err != nil {
+		return nil, err
+	}
+	content := make([]byte, TPMStateSize)
+	if _, err := volume.ReadAt(content, 0); err != nil {
+		return nil, err
+	}
+	fd, err := unix.Openat(int(dir.Fd()), tpmState, unix.O_RDWR|unix.O_CREAT|unix.O_CLOEXEC, 0o600)
+	if err != nil {
+		return nil, err
+	}
+	state := os.NewFile(uintptr(fd), tpmState)
+	_, err = state.Write(bytes.TrimRight(content, "\x00"))
+	if err = errors.Join(err, state.Truncate(TPMStateSize), state.Chown(int(user), int(user))); err != nil {
+		state.Close()
+		return nil, err
+	}
+	return state, nil
+}
+
+// startTPMDaemon returns a connection to its NBD server.
+func startTPMDaemon(ctx context.Context, s Spec, d Disk, cgroupDir string, output *os.File) (*os.File, error) {
+	daemon := tpmDaemonOf(s, nil)
+	if err := errors.Join(os.RemoveAll(daemon.Dir), os.Mkdir(daemon.Dir, 0o700)); err != nil {
 		return nil, err
 	}
 	args, err := imageServerArgs(ctx, []Disk{{ID: d.ID, Path: d.Path, Format: storage.Raw}})
 	if err != nil {
 		return nil, err
 	}
-	top, _ := json.Marshal(block.PassThrough(daemon.Exported, daemon.Image)) // both have only strings
-	fuse, _ := json.Marshal(map[string]any{
-		"type": "fuse", "id": tpmState, "node-name": daemon.Exported, "mountpoint": export, "writable": true,
-		"allow-other": "off",
-	})
 	socket, err := listen(daemon.socket())
 	if err != nil {
 		return nil, err
 	}
-	// The daemon handles its options in order, so the export exists when the monitor responds.
-	cmd := exec.CommandContext(context.WithoutCancel(ctx), StorageDaemon, append(args,
-		"--blockdev", string(top), "--export", string(fuse), "--chardev", inheritedMonitor+",server=on,wait=on",
-		"--monitor", "chardev=qmp")...)
+	// Without waiting, QEMU 10.0 can greet an early client twice or never.
+	args = append(args, "--chardev", inheritedMonitor+",server=on,wait=on", "--monitor", "chardev=qmp")
+	cmd := exec.CommandContext(context.WithoutCancel(ctx), StorageDaemon, args...)
 	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", output, output, []*os.File{socket}
-	err = sys.Confinement{Cgroup: cgroupDir, Prepare: sys.UnshareMounts}.Start(cmd)
+	err = sys.Confinement{Cgroup: cgroupDir}.Start(cmd)
 	if socket.Close(); err != nil {
 		return nil, fmt.Errorf("start %s: %w", StorageDaemon, err)
 	}
 	go func() { _ = cmd.Wait() }() // it ends with the guest
-	if daemon.monitor.conn, err = qmp.Dial(ctx, daemon.socket()); err != nil {
+	monitor, err := qmp.Dial(ctx, daemon.socket())
+	if err != nil {
 		text := make([]byte, maxSaid)
 		n, _ := output.ReadAt(text, 0) // what cannot be read is left out
 		return nil, model.Errorf(model.ErrUnavailable, "%s cannot serve it: %s (%v)", StorageDaemon,
 			lastComplaint(unix.ByteSliceToString(text[:n])), err)
 	}
-	return sys.AttachFUSELoop(filepath.Join("/proc", strconv.Itoa(cmd.Process.Pid), "root", export), false)
+	defer monitor.Close() //nolint:errcheck // all commands are complete
+	graph := block.Of(monitor)
+	if err := graph.AddNode(ctx, block.PassThrough(daemon.Exported, daemon.Image)); err != nil {
+		return nil, err
+	}
+	conns, err := graph.Connect(ctx, daemon.NBDSocket(), 1)
+	if err != nil {
+		return nil, err
+	}
+	defer block.CloseAll(conns)
+	if err := graph.Export(ctx, block.Export{ID: tpmState, Node: daemon.Exported, Writable: true}); err != nil {
+		return nil, err
+	}
+	return conns[0].File()
 }
