@@ -72,11 +72,11 @@ func (s *subject) migrateOnlyChanges(migrate func()) {
 	var sent int64
 	var next model.ReplicationState
 	var log string
-	load := integrity.Load{Writers: 16, Rate: 400, NewClusters: 512}
+	load := integrity.Load{Writers: 16, Rate: 600, NewClusters: 512}
 	w := s.start(load)
 	s.mustWrite(w, 1000) // so that the migration's sync takes a while
 	s.mustHold(w.Stop().Latest(), 0)
-	s.under(load, 0, func() {
+	done := s.under(load, 0, func() {
 		sent = -s.sentBytes(s.node)
 		migrate()
 		s.r.TurnedTo("100-0", s.other, s.node)
@@ -99,6 +99,7 @@ func (s *subject) migrateOnlyChanges(migrate func()) {
 		memory += int64(testutil.Value(strconv.ParseFloat(round[1], 64))(t) * float64(units.MiB))
 	}
 	changed := s.data.UsedBytes()
+	t.Logf("the guest completed %.0f requests per second", done.Rate())
 	t.Logf("%d MiB changed; the migration sent %d MiB, of which %d MiB were memory, and the next sync %d MiB\n%s",
 		changed>>20, sent>>20, memory>>20, next.Bytes>>20, log)
 	if sent < memory || sent > 2*changed+memory || next.Bytes > 2*changed {

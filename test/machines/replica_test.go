@@ -37,13 +37,13 @@ func synchronousReplicasSurviveAPowerLoss(t *testing.T, release string) {
 		}
 		n1.run(fmt.Sprintf("sauh replication add %d --to n2 --mode sync", g.id))
 	}
-	n1.run("sauh vm stop 100; sauh vm start 100") // for its TPM
+	n1.run("sauh vm shutdown 100 --timeout 5m; sauh vm start 100") // for its TPM
 	for _, g := range guests {
 		g.awaitInSync(n1)
 		g.awaitWrites()
 	}
-	guests[0].trimFrees(n1, n2, "zpool sync; zfs get -Hpo value referenced tank/vm-100-disk-1")
-	guests[1].trimFrees(n1, n2, "lvs --noheadings -o data_percent thin/vm-101-disk-1")
+	guests[0].trimFrees(n1, n2, "zpool sync; zfs get -Hpo value referenced tank/")
+	guests[1].trimFrees(n1, n2, "lvs --noheadings -o data_percent thin/")
 	for _, g := range guests {
 		g.protect(n1)
 		g.awaitInSync(n1)
@@ -70,9 +70,10 @@ func synchronousReplicasSurviveAPowerLoss(t *testing.T, release string) {
 	guests[2].verify(2)
 }
 
-// trimFrees checks that a trim shrinks both copies of a disk. usage prints the allocation of one.
+// trimFrees checks that a trim shrinks both copies of virtio1. usage, followed by its name, prints the size of one.
 func (g *probeGuest) trimFrees(primary, replica *machine, usage string) {
 	g.t.Helper()
+	usage += primary.run(fmt.Sprintf(`sauh qm config %d | sed -n 's/^virtio1: [^:]*:\([^,]*\).*/\1/p'`, g.id))
 	before := map[*machine]float64{}
 	used := func(m *machine) (n float64) {
 		testutil.Must(g.t, m.decode(usage, &n))

@@ -70,8 +70,8 @@ func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) err
 // withConnection calls do with what a process has as descriptor number, if that is a connection over IP.
 func withConnection(pidfd, number int, do func(fd int, peer netip.AddrPort) error) error {
 	fd, err := unix.PidfdGetfd(pidfd, number, 0)
-	if errors.Is(err, unix.EBADF) {
-		return nil // closed meanwhile
+	if errors.Is(err, unix.EBADF) || errors.Is(err, unix.ESRCH) {
+		return nil // closed meanwhile, or the process is exiting
 	} else if err != nil {
 		return err
 	}

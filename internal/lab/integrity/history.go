@@ -49,6 +49,14 @@ type History struct {
 	operations []*operation // in the order of issue
 }
 
+// Rate is the number of requests per second, from the start of the writers to their last request.
+func (h *History) Rate() float64 {
+	if len(h.operations) == 0 {
+		return 0
+	}
+	return float64(len(h.operations)) / h.operations[len(h.operations)-1].issued.Seconds()
+}
+
 // LongestPause is the longest time between two acknowledgements. It includes stalls of the storage and the network.
 func (h *History) LongestPause() (longest time.Duration) {
 	var times []time.Duration
