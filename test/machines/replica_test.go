@@ -24,55 +24,54 @@ func synchronousReplicasSurviveAPowerLoss(t *testing.T, release string) {
 	for _, m := range s.nodes[:2] {
 		m.run("sauh disk zfs create tank /dev/vdb --add-storage; sauh disk lvmthin create thin /dev/vdc --add-storage")
 	}
+	// One step at a time, because a node has one emulated CPU.
 	const unused = "--set agent=1 --set virtio1=%s:0.0625,discard=on,serial=unused"
-	guests := []*probeGuest{
-		n1.createGuest(100, "tank", fmt.Sprintf(unused, "tank")+" --set tpmstate0=tank:1,version=v2.0"),
-		n1.createGuest(101, "thin", fmt.Sprintf(unused, "thin")),
-		n1.createGuest(102, "local", ""),
-	}
-	for _, g := range guests {
+	replicated := func(id int, storage, options string) *probeGuest {
+		g := n1.createGuest(id, storage, options)
 		g.awaitWrites()
-		if g.id != 102 {
-			n1.run("dd if=/dev/urandom bs=1M count=16 conv=fsync status=none of=" + device(g.id, "virtio1"))
+		if options != "" {
+			n1.run("dd if=/dev/urandom bs=1M count=16 conv=fsync status=none of=" + device(id, "virtio1"))
 		}
-		n1.run(fmt.Sprintf("sauh replication add %d --to n2 --mode sync", g.id))
+		n1.run(fmt.Sprintf("sauh replication add %d --to n2 --mode sync", id))
+		return g
 	}
+	zvol := replicated(100, "tank", fmt.Sprintf(unused, "tank")+" --set tpmstate0=tank:1,version=v2.0")
 	n1.run("sauh vm shutdown 100 --timeout 5m; sauh vm start 100") // for its TPM
-	for _, g := range guests {
-		g.awaitInSync(n1)
-		g.awaitWrites()
-	}
-	guests[0].trimFrees(n1, n2, "zpool sync; zfs get -Hpo value referenced tank/")
-	guests[1].trimFrees(n1, n2, "lvs --noheadings -o data_percent thin/")
-	for _, g := range guests {
-		g.protect(n1)
-		g.awaitInSync(n1)
-	}
+	zvol.awaitWrites()
+	zvol.trimFrees(n1, n2, "zpool sync; zfs get -Hpo value referenced tank/")
+	thin := replicated(101, "thin", fmt.Sprintf(unused, "thin"))
+	thin.trimFrees(n1, n2, "lvs --noheadings -o data_percent thin/")
+	file := replicated(102, "local", "")
+	file.awaitInSync(n1)
+	zvol.protect(n1)
+	file.awaitWrites()
+	n1.until("all replicas to be in sync", "test $(sauh replication list | grep -c ' in-sync') = 3")
 
-	guests[0].awaitWrites()
 	each(s.nodes[:2], (*machine).kill)
 	n2.boot()
-	for _, g := range guests {
-		g.recoveredOn(s.nodes[1:2])
-		g.awaitWrites()
-	}
+	zvol.recoveredOn(s.nodes[1:2])
+	zvol.awaitWrites()
+	n2.until("the guest to fail over", "sauh vm failover 102 --to n2 --node-is-off --start")
+	file.verify(2)
+	n2.run("sauh vm stop 102")
+	n2.until("the guest to fail over", "sauh vm failover 101 --to n2 --node-is-off --start")
+	thin.verify(2)
+
 	n1.boot()
 	s.awaitCluster()
-	for _, g := range guests {
-		g.awaitInSync(n2)
-	}
-	for _, g := range guests[:2] {
-		n2.run(fmt.Sprintf("sauh ha remove vm:%[1]d; sauh vm migrate %[1]d --online --to n1", g.id))
-		g.awaitInSync(n1)
-	}
-	guests[0].verify(3)
-	guests[1].verify(2)
-	guests[2].verify(2)
+	thin.awaitInSync(n2)
+	n2.run("sauh vm stop 101")
+	zvol.awaitInSync(n2)
+	n2.run("sauh ha remove vm:100")
+	n2.until("the guest to migrate", "sauh vm migrate 100 --online --to n1")
+	zvol.awaitInSync(n1)
+	zvol.verify(3)
 }
 
 // trimFrees checks that a trim shrinks both copies of virtio1. usage, followed by its name, prints the size of one.
 func (g *probeGuest) trimFrees(primary, replica *machine, usage string) {
 	g.t.Helper()
+	g.awaitInSync(primary)
 	usage += primary.run(fmt.Sprintf(`sauh qm config %d | sed -n 's/^virtio1: [^:]*:\([^,]*\).*/\1/p'`, g.id))
 	before := map[*machine]float64{}
 	used := func(m *machine) (n float64) {

@@ -208,6 +208,7 @@ func (s *Service) BeforeStart(
 		}
 		return s.markStale(ctx, id, func(old replica.Record, next *replica.Record) {
 			before, next.Synchronous.Paused = old, resume
+			next.Failures, next.Error = 0, "" // they were those of the last process
 		})
 	})
 	return func(started bool, logf guest.Logf) error {
