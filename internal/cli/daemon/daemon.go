@@ -14,11 +14,11 @@ import (
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/ha/health"
 	"sauh.dev/sauh/internal/host/tunnel"
-	"sauh.dev/sauh/internal/vm/tpmproxy"
 	"sauh.dev/sauh/internal/storage/lvm"
 	"sauh.dev/sauh/internal/storage/nfs"
 	"sauh.dev/sauh/internal/storage/rbd"
 	"sauh.dev/sauh/internal/storage/zfs"
+	"sauh.dev/sauh/internal/vm/tpmproxy"
 )
 
 // Daemons holds the entry points of the daemons. Package main supplies them, so that tests of the command line do not

@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-H54S1ZYM.js";

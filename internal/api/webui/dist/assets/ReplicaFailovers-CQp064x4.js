@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-5QkcE6L0.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-Pgv8tNA7.js";
