@@ -2,16 +2,7 @@ import { Checkbox, NativeSelect, Radio, Select, SimpleGrid, Stack, Switch, Text,
 import { useForm, type UseFormReturnType } from "@mantine/form";
 import { useEffect } from "react";
 
-import {
-  api,
-  get,
-  type Guest,
-  type GuestConfig,
-  guestLabel,
-  guestPath,
-  setOrDelete,
-  useResources,
-} from "@/api";
+import { api, get, type Guest, type GuestConfig, guestLabel, guestPath, setOrDelete, useResources } from "@/api";
 import { t } from "@/i18n";
 import {
   changedOnly,
