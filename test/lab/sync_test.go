@@ -286,6 +286,7 @@ func (s *subject) pausesWhenStrict() {
 			}
 			return nil
 		})
+		r.Refused(s.node, s.command("resume 100"), "--strict=false")
 		r.PowerOn(s.other)
 	})
 	r.Must(s.node, "replication set "+syncJob+" --strict=false")

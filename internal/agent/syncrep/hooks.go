@@ -59,6 +59,12 @@ func (s *Service) involved(id model.VMID) bool {
 // must not run.
 func (s *Service) BeforeOperation(id model.VMID, what string) error {
 	job, _ := s.job(id)
+	if what == "resume" {
+		if r := s.cached(id); r.Synchronous.Paused && s.mustWait(job, r) && !replica.Current(r, s.Node) {
+			return model.Errorf(model.ErrBusy, "guest %s stays paused until its replica is in sync, because its job is "+
+				"strict; to resume it with one copy, run `sauh replication set %s --strict=false`", id, job.ID)
+		}
+	}
 	does := effectOf(what, job.Target)
 	if does == harmless || !s.involved(id) {
 		return nil
