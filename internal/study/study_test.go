@@ -95,7 +95,7 @@ func TestTheTwoKindsOfReplicationAreSelectedSeparately(t *testing.T) {
 	}
 }
 
-func TestSynchronousReplicationMayLoseNothingAndSkipsContainers(t *testing.T) {
+func TestSynchronousReplicationMayLoseNothingAndSkipsNoExperiment(t *testing.T) {
 	site, specs, err := labOptions(t).experiments()
 	testutil.Must(t, err)
 	for _, s := range site.Storages() {
@@ -104,8 +104,9 @@ func TestSynchronousReplicationMayLoseNothingAndSkipsContainers(t *testing.T) {
 		}
 	}
 	for _, s := range specs {
-		why := obstacle(site, s)
-		if strings.Contains(why, "synchronous") != (s.Container && s.Storage == "zfs-sync") {
+		scheduled := s
+		scheduled.Storage = "zfs"
+		if why := obstacle(site, s); s.Storage == "zfs-sync" && why != obstacle(site, scheduled) {
 			t.Errorf("%s: the obstacle is %q", s.Name, why)
 		}
 	}
