@@ -264,7 +264,7 @@ func setAside(ctx context.Context, s Storage, volume string, f model.Failover) (
 	}
 	var n counter
 	storage.Phase(ctx, model.PhaseSnapshot)
-	if err := s.SendSince(ctx, disk.Volume, f.Snapshot, lastSnapshot, storage.CountedWriter(ctx, &n)); err != nil {
+	if err := sendWithProgress(ctx, s, disk.Volume, f.Snapshot, lastSnapshot, &n); err != nil {
 		n = -1 // the snapshot is gone, say
 	}
 	disk.Bytes = int64(n)
@@ -282,8 +282,23 @@ func again(ctx context.Context, s Storage, volume, kept, snapshot string) error 
 		}
 	}
 	storage.Phase(ctx, model.PhaseCopy)
-	send := func(w io.Writer) error { return s.SendSince(ctx, kept, "", snapshot, storage.CountedWriter(ctx, w)) }
+	send := func(w io.Writer) error { return sendWithProgress(ctx, s, kept, "", snapshot, w) }
 	return pipe(send, func(r io.Reader) error { return s.ReceiveInto(ctx, volume, r) })
+}
+
+// sendWithProgress is SendSince with a progress report, which has a total if the storage can estimate one.
+func sendWithProgress(ctx context.Context, s Storage, volume, from, to string, w io.Writer) error {
+	w = storage.CountedWriter(ctx, w)
+	if e, ok := s.(storage.Estimator); ok {
+		if total := e.Estimate(ctx, volume, from, to); total > 0 {
+			storage.Expect(w, total)
+		}
+	}
+	if err := s.SendSince(ctx, volume, from, to, w); err != nil {
+		return err
+	}
+	storage.Expect(w, 0)
+	return nil
 }
 
 // pipe has to read what from writes.

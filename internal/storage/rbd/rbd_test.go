@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"net"
 	"os"
 	"os/exec"
@@ -78,7 +79,7 @@ func TestRBDPassesTheSuite(t *testing.T) {
 		Flat:     true,
 		Parallel: true,
 
-		SendsNoTotal: true,
+		SendsNoTotal: true, // the estimate counts whole objects, and the suite writes much less
 
 		New: func(t *testing.T) (storage.Driver, storage.Driver) {
 			cfg := config(t)
@@ -99,6 +100,23 @@ func TestRBDPassesTheSuite(t *testing.T) {
 			return open(t, cfg)
 		},
 	})
+}
+
+func TestASentImageReportsItsTotal(t *testing.T) {
+	t.Parallel()
+	cfg := config(t)
+	d := open(t, cfg)
+	v := testutil.Value(d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: int64(units.GiB)}))(t)
+	image := cfg.Pool + "/" + cfg.Namespace + "/" + storage.BaseName(v.ID)
+	write := []string{
+		"rbd", "-c", cfg.Conf, "bench", "--io-type", "write", "--io-threads", "1", "--io-total", "8M", image,
+	}
+	output(t, write...)
+	output(t, "rbd", "-c", cfg.Conf, "snap", "create", image+"@before")
+	output(t, write...)
+	var seen storagetest.Reports
+	testutil.Must(t, d.Send(t.Context(), v.ID, seen.Writer(t, io.Discard)))
+	seen.Check(t)
 }
 
 // Ceph's manager counts a new pool some time after it was made.

@@ -30,7 +30,32 @@ func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
 	if err := d.unused(ctx, d.image(disk, "")); err != nil {
 		return err
 	}
-	return d.volumeError(volid, run(ctx, nil, to, d.argv("export", "--no-progress", "--export-format", format, d.image(disk, "").spec(), "-")...))
+	if used := d.allocated(ctx, disk); used > 0 {
+		storage.Expect(to, used)
+	}
+	export := d.argv("export", "--no-progress", "--export-format", format, d.image(disk, "").spec(), "-")
+	if err := run(ctx, nil, to, export...); err != nil {
+		return d.volumeError(volid, err)
+	}
+	storage.Expect(to, 0)
+	return nil
+}
+
+// allocated returns the size of the objects of an image and its snapshots, or 0 if Ceph does not report it in time.
+func (d *Driver) allocated(ctx context.Context, disk string) int64 {
+	var usage struct {
+		Images []struct {
+			Used int64 `json:"used_size"`
+		}
+	}
+	if d.ask(ctx, disk, &usage, "du", d.image(disk, "").spec()) != nil {
+		return 0
+	}
+	var sum int64
+	for _, x := range usage.Images {
+		sum += x.Used
+	}
+	return sum
 }
 
 // Receive implements storage.Sender.
