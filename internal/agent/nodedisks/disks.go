@@ -8,6 +8,7 @@
 package nodedisks
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -77,15 +78,25 @@ func (d *Disks) start(ctx context.Context, typ, id string, plan func(context.Con
 		case <-ctx.Done():
 			return context.Cause(ctx)
 		}
-		// From here on, canceling the task has no effect: it would leave half a pool.
-		return storage.UntilStalled(t.Stopping(), func(ctx context.Context) error {
-			work, err := plan(ctx)
-			if err != nil {
+		// A cancellation does not interrupt a program, which would leave half a pool.
+		return storage.UntilStalled(context.WithValue(t.Stopping(), taskKey{}, ctx), func(running context.Context) error {
+			work, err := plan(running)
+			if err = cmp.Or(err, cancelled(running)); err != nil {
 				return err
 			}
-			return work(ctx, t)
+			return work(running, t)
 		})
 	})
+}
+
+type taskKey struct{}
+
+// cancelled returns an error if the task that started a step was cancelled. Steps call it where they can stop cleanly.
+func cancelled(step context.Context) error {
+	if ctx, ok := step.Value(taskKey{}).(context.Context); ok {
+		return context.Cause(ctx)
+	}
+	return nil
 }
 
 // watch counts the writes and discards on devices as progress, until stop is called. mkfs and zpool discard whole

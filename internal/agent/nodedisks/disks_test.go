@@ -29,6 +29,7 @@ type rig struct {
 	answers map[string]string // by the first two words of the command line
 	changes []string
 	errs    []error // of the next changes
+	during  func(command string)
 }
 
 func newRig(t *testing.T) *rig {
@@ -43,6 +44,9 @@ func newRig(t *testing.T) *rig {
 			"wipefs --no-act", "zpool list", "zpool status", "zfs list", "lvm pvs", "lvm lvs", "dmsetup version",
 		}, command) {
 			r.changes = append(r.changes, strings.ReplaceAll(strings.Join(argv, " "), r.disk(), "DISK"))
+			if r.during != nil {
+				r.during(command)
+			}
 			if len(r.errs) > 0 {
 				err := r.errs[0]
 				r.errs = r.errs[1:]
@@ -55,6 +59,19 @@ func newRig(t *testing.T) *rig {
 }
 
 func (r *rig) disk() string { return r.list[0].Path }
+
+// useLoopDevice replaces the disk with a block device that starts with "data".
+func (r *rig) useLoopDevice() *os.File {
+	image, device := filepath.Join(r.root, "image"), filepath.Join(r.root, "loop")
+	testutil.Must(r.T, errors.Join(os.WriteFile(image, []byte("data"), 0o600), os.Truncate(image, 64<<20)))
+	loop, err := sys.AttachLoop(image, device)
+	if err != nil {
+		r.T.Skipf("needs root and loop devices: %v", err)
+	}
+	r.T.Cleanup(func() { loop.Close() })
+	r.list[0].Path = device
+	return loop
+}
 
 func (r *rig) createTank() error {
 	return r.Run(r.disks.CreateDiskPool(r.T.Context(), api.NewDiskPool{
@@ -141,6 +158,35 @@ func TestAPoolJoinsAndLeavesTheStorageOfOtherNodes(t *testing.T) {
 	r.wantChanges("wipefs --all DISK", "zpool create -o ashift=12 -O compression=on tank DISK", "zpool destroy tank")
 }
 
+func TestACancelledCreationLeavesNoPool(t *testing.T) {
+	r := newRig(t)
+	r.useLoopDevice()
+	started := make(chan string, 1)
+	r.during = func(command string) {
+		switch command {
+		case "zpool create":
+			r.answers["zpool status"] = tankStatus
+			if err := r.Agent.Tasks.CancelTask(t.Context(), <-started); err != nil {
+				t.Error(err)
+			}
+		case "zpool destroy":
+			delete(r.answers, "zpool status")
+		}
+	}
+	upid, err := r.disks.CreateDiskPool(t.Context(), api.NewDiskPool{
+		Kind: api.PoolZFS, Name: "tank", Devices: []string{r.disk()}, RAIDLevel: "single", AddStorage: true,
+	})
+	started <- upid
+	if err = r.Run(upid, err); err == nil || !strings.Contains(err.Error(), "tank was removed again") {
+		t.Errorf("got %v", err)
+	}
+	r.wantChanges("wipefs --all DISK", "zpool create -o ashift=12 -O compression=on tank DISK", "zpool destroy tank",
+		"wipefs --all DISK")
+	if got := r.Get(state.StorageCfgKey); strings.Contains(got, "tank") {
+		t.Errorf("storage.cfg:\n%s", got)
+	}
+}
+
 func TestAPoolThatIsBrieflyBusyIsDestroyed(t *testing.T) {
 	r := newRig(t)
 	r.answers["zpool status"] = tankStatus
@@ -183,14 +229,8 @@ func TestAThinPoolFillsItsOwnVolumeGroup(t *testing.T) {
 
 func TestALoopDeviceIsWipedOnlyWhenNothingHasItOpen(t *testing.T) {
 	r := newRig(t)
-	image, device := filepath.Join(r.root, "image"), filepath.Join(r.root, "loop")
-	testutil.Must(t, errors.Join(os.WriteFile(image, []byte("data"), 0o600), os.Truncate(image, 64<<20)))
-	loop, err := sys.AttachLoop(image, device)
-	if err != nil {
-		t.Skipf("needs root and loop devices: %v", err)
-	}
-	defer loop.Close()
-	r.list[0].Path = device
+	loop := r.useLoopDevice()
+	device := r.disk()
 	claim, err := sys.ClaimDisk(device, os.O_RDONLY)
 	testutil.Must(t, err)
 	r.wantRefusal(r.Run(r.disks.WipeDisk(t.Context(), device)), "is in use")

@@ -88,8 +88,17 @@ func (d *Disks) CreateDiskPool(ctx context.Context, request api.NewDiskPool) (st
 					return err
 				}
 			}
-			if err := create(ctx, t); err != nil || !p.AddStorage {
+			if err := cancelled(ctx); err != nil {
 				return err
+			}
+			if err := create(ctx, t); err != nil {
+				return err
+			}
+			if cause := cancelled(ctx); cause != nil {
+				return d.undoCreation(ctx, t, k, p, cause)
+			}
+			if !p.AddStorage {
+				return nil
 			}
 			if err := d.addStorage(ctx, t.Logf, p.Name, k.storage); err != nil {
 				return fmt.Errorf("%s was created, but its storage was not: %w; add it with `sauh storage add`", p.Name, err)
@@ -97,6 +106,23 @@ func (d *Disks) CreateDiskPool(ctx context.Context, request api.NewDiskPool) (st
 			return nil
 		}, err
 	})
+}
+
+// undoCreation destroys the pool that a cancelled task has just created, and leaves its disks unused.
+func (d *Disks) undoCreation(ctx context.Context, t *task.Task, k kind, p api.NewDiskPool, cause error) error {
+	plan, err := k.destroy(ctx, api.DiskPoolRemoval{Kind: p.Kind, Name: p.Name, Group: p.Name, CleanupDisks: true})
+	if err == nil {
+		err = plan.destroy(ctx, t)
+	}
+	for _, device := range plan.devices {
+		if err == nil {
+			err = d.wipeMember(ctx, t, device)
+		}
+	}
+	if err != nil {
+		return fmt.Errorf("%w; %s was already created and cannot be removed completely: %w", cause, p.Name, err)
+	}
+	return fmt.Errorf("%w; %s was removed again", cause, p.Name)
 }
 
 // emptyDevices returns the device nodes for a new pool.
@@ -143,6 +169,10 @@ func (d *Disks) DestroyDiskPool(ctx context.Context, r api.DiskPoolRemoval) (str
 					t.Logf("NOTE: %s was not online and was not wiped", device)
 				}
 				for _, device := range plan.devices {
+					if cause := cancelled(ctx); cause != nil {
+						errs = append(errs, fmt.Errorf("%s was not wiped: %w", device, cause))
+						continue
+					}
 					errs = append(errs, d.wipeMember(ctx, t, device))
 				}
 			}
