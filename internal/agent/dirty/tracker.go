@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"path/filepath"
 
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
@@ -20,8 +19,8 @@ type Tracker struct {
 	Daemon block.Executor
 	// Node is the volume's block node.
 	Node string
-	// Dir is a private directory in which the daemon may open files and create a socket.
-	Dir string
+	// Dir is a private directory in which the daemon may open files, and Socket that of its NBD server.
+	Dir, Socket string
 }
 
 // The bitmaps of a Tracker: the writes since the current pass began, and those that the pass sends.
@@ -66,7 +65,7 @@ func (t Tracker) SendChanges(ctx context.Context, w io.Writer) (int64, error) {
 
 func (t Tracker) send(ctx context.Context, question string, bitmaps []block.Bitmap, w io.Writer) (_ int64, err error) {
 	defer func() { err = errors.Join(err, t.endPass(ctx)) }()
-	conns, err := t.block().Connect(ctx, filepath.Join(t.Dir, "copy.nbd"), 1)
+	conns, err := t.block().Connect(ctx, t.Socket, 1)
 	if err != nil {
 		return 0, fmt.Errorf("connect to the storage daemon: %w", err)
 	}

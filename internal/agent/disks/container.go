@@ -31,6 +31,8 @@ type Container interface {
 	DaemonPID() int
 	// SocketDir is a private directory of its storage daemon.
 	SocketDir() string
+	// NBDSocket is that of its NBD server.
+	NBDSocket() string
 	// Execute runs a QMP command in its storage daemon.
 	Execute(ctx context.Context, command string, args, out any) error
 	Volumes() []ServedVolume

@@ -81,6 +81,7 @@ func (f *fakeContainers) Grow(_ context.Context, key string, size int64) error {
 	return f.call("grow %s to %d", key, size)
 }
 
+func (f *fakeContainers) NBDSocket() string                         { return "" }
 func (f *fakeContainers) DaemonPID() int                            { return os.Getpid() }
 func (f *fakeContainers) PID() int                                  { return 1 }
 func (f *fakeContainers) SocketDir() string                         { return "" }

@@ -243,5 +243,5 @@ func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string)
 }
 
 func trackerOf(c disks.Container, node string) dirty.Tracker {
-	return dirty.Tracker{Daemon: c, Node: node, Dir: c.SocketDir()}
+	return dirty.Tracker{Daemon: c, Node: node, Dir: c.SocketDir(), Socket: c.NBDSocket()}
 }

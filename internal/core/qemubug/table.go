@@ -40,7 +40,7 @@ var (
 		Workaround: useThreads,
 	}
 	FUSEWrite = &Defect{
-		Effect: "corrupt writes", Trigger: "a container's volume has several writes in flight",
+		Effect: "corrupt writes", Trigger: "a FUSE export has several writes in flight",
 		Fixed: []Version{{10, 0, 9}, {11, 0, 0}}, Commit: "a3fcbca0ef",
 		Workaround: "sends one at a time",
 	}

@@ -39,13 +39,18 @@ type export struct {
 	Key      string `json:"key"`
 	Image    Image  `json:"image"`
 	ReadOnly bool   `json:"read_only,omitempty"`
-	// File is where the image appears in the daemon's mount namespace. Its random name identifies the loop device.
+	// Served means that the daemon exports it through NBD to the volume server, and not through FUSE.
+	Served bool `json:"served,omitempty"`
+	// File is where the image appears in the mount namespace of the volume server, or else of the daemon. Its random
+	// name identifies the loop device.
 	File string `json:"file"`
 	// Loop is the loop device, once there is one.
 	Loop string `json:"loop,omitempty"`
 	// Read and Written are the bytes that the loop device had counted before.
 	Read    int64 `json:"read,omitempty"`
 	Written int64 `json:"written,omitempty"`
+	// Errors is the number of errors that the file system had on record when it was mounted; nil if that is unknown.
+	Errors *int64 `json:"errors,omitempty"`
 	// Redirectable means that the top node only passes requests on; see [Process.Redirect].
 	Redirectable bool `json:"redirectable,omitempty"`
 	// QEMU is the version of the daemon; unknown if an earlier release started it.
@@ -108,6 +113,9 @@ func newDaemon(
 		for _, n := range nodes {
 			cmd.Args = append(cmd.Args, "--blockdev", n)
 		}
+		if e.Served {
+			continue
+		}
 		text, err := json.Marshal(map[string]any{
 			"type": "fuse", "id": e.Key, "node-name": nodeName(e.Key), "mountpoint": e.File,
 			"writable": !e.ReadOnly, "allow-other": "off",
@@ -132,14 +140,17 @@ func newDaemon(
 func inherited(i int) string { return "/proc/self/fd/" + strconv.Itoa(3+i) }
 
 // prepareThread sets up the thread that starts the daemon.
-func (d *daemon) prepareThread() error {
+func (d *daemon) prepareThread() error { return prepareThread(d.dir, d.exports) }
+
+// prepareThread gives the calling thread a mount namespace in which dir has only the files of exports.
+func prepareThread(dir string, exports []export) error {
 	if err := sys.UnshareMounts(); err != nil {
 		return err
 	}
-	if err := unix.Mount("exports", d.dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=700"); err != nil {
-		return fmt.Errorf("mount a tmpfs on %s: %w", d.dir, err)
+	if err := unix.Mount("exports", dir, "tmpfs", unix.MS_NOSUID|unix.MS_NODEV, "mode=700"); err != nil {
+		return fmt.Errorf("mount a tmpfs on %s: %w", dir, err)
 	}
-	for _, e := range d.exports {
+	for _, e := range exports {
 		if err := os.WriteFile(e.File, nil, 0o600); err != nil {
 			return err
 		}

@@ -12,7 +12,7 @@ import (
 // Exposures lists the defects of the running storage daemon that concern the container's volumes.
 func (p *Process) Exposures(ctx context.Context) ([]qemubug.Exposure, error) {
 	var all []qemubug.Exposure
-	for _, e := range p.state.Exports {
+	for _, e := range p.exports() {
 		v := e.QEMU
 		if !v.Known() {
 			conn, err := p.QMP(ctx)
@@ -32,7 +32,7 @@ func (e export) exposures(s Spec, v qemubug.Version) []qemubug.Exposure {
 		disk.Volume = s.Mounts[i].Volume
 	}
 	all := qemu.Spec{Disks: []qemu.Disk{disk}}.Exposures(v)
-	if !qemubug.FUSEZeroLoss.Affects(v) || e.ReadOnly {
+	if e.Served || !qemubug.FUSEZeroLoss.Affects(v) || e.ReadOnly {
 		return all
 	}
 	for i := range all {

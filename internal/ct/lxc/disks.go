@@ -1,6 +1,7 @@
 package lxc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -39,8 +40,8 @@ func dial(ctx context.Context, s Spec) (*qmp.Conn, error) {
 // container's other runtime files.
 func (p *Process) SocketDir() string { return p.state.Spec.path(socketDir) }
 
-// NBDSocket is where the daemon serves the volumes to backups and to replication.
-func (p *Process) NBDSocket() string { return p.state.Spec.path(socketDir, "view.nbd") }
+// NBDSocket is where the daemon serves the volumes to the volume server, to backups and to replication.
+func (p *Process) NBDSocket() string { return p.state.Spec.nbdSocket() }
 
 // QMP returns the connection to the storage daemon, which belongs to p. [Mount.Node] names a volume's block node.
 // Errors: model.ErrUnavailable if the daemon does not respond, model.ErrNotFound if it has exited.
@@ -123,7 +124,7 @@ func (p *Process) SyncFilesystems(ctx context.Context) {
 	done := make(chan struct{})
 	go func() { // it ends with the daemon at the latest
 		defer close(done)
-		for _, e := range p.state.Exports {
+		for _, e := range p.exports() {
 			if root, err := p.openVolume(e.Key); err == nil {
 				_ = unix.Syncfs(int(root.Fd())) // a freeze reports what cannot be written
 				root.Close()
@@ -169,7 +170,7 @@ func (p *Process) beginFreeze() (_ *freezer, err error) {
 	}()
 	const script = `read -r done || for root; do fsfreeze --unfreeze "$root"; done`
 	f.child = exec.CommandContext(context.Background(), "sh", "-c", script, "thaw")
-	for _, e := range p.state.Exports {
+	for _, e := range p.currentLocked().Exports {
 		if e.ReadOnly {
 			continue
 		}
@@ -224,7 +225,7 @@ func (p *Process) thawAbandoned(ctx context.Context) {
 	done := make(chan struct{})
 	go func() { // it waits for a frozen daemon, and ends with the daemon at the latest
 		defer close(done)
-		for _, e := range p.state.Exports {
+		for _, e := range p.exports() {
 			if root, err := p.openVolume(e.Key); err == nil {
 				_ = unix.IoctlSetInt(int(root.Fd()), fiThaw, 0) // it is usually not frozen
 				root.Close()
@@ -253,24 +254,20 @@ func (f *freezer) thaw() error {
 // Grow extends a volume and its mounted file system to size bytes. A block device must have that size already. It is
 // idempotent.
 func (p *Process) Grow(ctx context.Context, key string, size int64) error {
-	i := slices.IndexFunc(p.state.Exports, func(e export) bool { return e.Key == key })
+	i := slices.IndexFunc(p.exports(), func(e export) bool { return e.Key == key })
 	if i < 0 {
 		return model.Errorf(model.ErrNotFound, "%s is not mounted in container %s", key, p.state.Spec.VMID)
 	}
-	e := p.state.Exports[i]
+	e := p.exports()[i]
 	if e.ReadOnly {
 		return model.Invalidf(key, "a read-only volume cannot grow while the container runs; shut it down first")
 	}
-	conn, err := p.QMP(ctx)
+	err := p.resize(ctx, e, size)
 	if err != nil {
-		return err
-	}
-	args := map[string]any{"node-name": nodeName(key), "size": size}
-	if err := conn.Execute(ctx, "block_resize", args, nil); err != nil {
-		return fmt.Errorf("resize %s: %w", key, p.explain(err))
+		return fmt.Errorf("resize %s: %w", key, err)
 	}
 	result := make(chan error, 1)
-	go func() { result <- p.growFilesystem(e, size) }() // it ends with the daemon at the latest
+	go func() { result <- p.growFilesystem(ctx, e, size) }() // it ends with the daemon at the latest
 	select {
 	case err = <-result:
 	case <-ctx.Done():
@@ -282,7 +279,7 @@ func (p *Process) Grow(ctx context.Context, key string, size int64) error {
 	return nil
 }
 
-func (p *Process) growFilesystem(e export, size int64) error {
+func (p *Process) growFilesystem(ctx context.Context, e export, size int64) error {
 	root, err := p.openVolume(e.Key)
 	if err != nil {
 		return err
@@ -293,10 +290,16 @@ func (p *Process) growFilesystem(e export, size int64) error {
 		return notRunning(p.state.Spec.VMID)
 	}
 	defer loop.Close()
-	// The loop device takes its size from the kernel's cached attributes of the export.
+	// The loop device takes its size from the kernel's cached attributes of the file, which the volume server updates
+	// when it has reconnected.
 	var st unix.Statx_t
-	file := inRootOf(p.state.Daemon.PID, e.File)
-	if err := unix.Statx(unix.AT_FDCWD, file, unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &st); err != nil {
+	var failed error
+	file := inRootOf(cmp.Or(p.state.Server, p.state.Daemon).PID, e.File)
+	err = poll(ctx, func() bool {
+		failed = unix.Statx(unix.AT_FDCWD, file, unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &st)
+		return failed != nil || int64(st.Size) >= size //nolint:gosec // the size of a file
+	})
+	if err := errors.Join(err, failed); err != nil {
 		return err
 	}
 	if err := unix.IoctlSetInt(int(loop.Fd()), unix.LOOP_SET_CAPACITY, 0); err != nil {

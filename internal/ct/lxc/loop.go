@@ -19,7 +19,7 @@ import (
 // inRootOf is the name of path in the mount namespace of a process.
 func inRootOf(pid int, path string) string { return fmt.Sprintf("/proc/%d/root%s", pid, path) }
 
-// attach puts a loop device on the export of the daemon with the given process ID.
+// attach puts a loop device on the export's file in the process with the given ID.
 func (e *export) attach(pid int) (*os.File, error) {
 	flag := os.O_RDWR
 	if e.ReadOnly {
@@ -32,8 +32,10 @@ func (e *export) attach(pid int) (*os.File, error) {
 	}
 	file := os.NewFile(uintptr(fd), e.Image.Path)
 	defer file.Close()
-	if err := serializeRequests(fd); err != nil {
-		return nil, fmt.Errorf("configure the export of %s: %w", e.Key, err)
+	if !e.Served {
+		if err := serializeRequests(fd); err != nil {
+			return nil, fmt.Errorf("configure the export of %s: %w", e.Key, err)
+		}
 	}
 	loop, err := sys.AttachDirectLoop(file)
 	if err != nil {

@@ -57,7 +57,7 @@ func (e export) blockdevs(ctx context.Context, inherit func(*os.File) (string, e
 		top["backing"], err = nbdNode(e.socket, e.remoteName, inherit)
 	} else {
 		disk.Direct = qemu.ProbeDirect(e.Image.Path)
-		nodes, err = qemu.Blockdevs(ctx, disk, inherit)
+		nodes, err = qemu.Blockdevs(ctx, disk, !e.Served, inherit)
 	}
 	if err != nil || top == nil {
 		return nodes, err
@@ -98,7 +98,7 @@ func newOverlay(ctx context.Context, inherit func(*os.File) (string, error)) (st
 // ImageNode returns the block node below [Mount.Node] of a writable volume, on which a filter can be put. Errors:
 // model.ErrUnavailable if a release without backups has started the container.
 func (p *Process) ImageNode(key string) (string, error) {
-	if !slices.ContainsFunc(p.state.Exports, func(e export) bool { return e.Key == key && e.Redirectable }) {
+	if !slices.ContainsFunc(p.exports(), func(e export) bool { return e.Key == key && e.Redirectable }) {
 		return "", model.Errorf(model.ErrUnavailable, "container %s was started by an earlier version of Sauh and cannot "+
 			"be backed up while it runs; restart it once with `sauh ct reboot %[1]s`, or use `--mode stop`",
 			p.state.Spec.VMID)

@@ -1,11 +1,13 @@
 package lxc
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -18,12 +20,16 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// Process is a running container: LXC's monitor, the container's own processes and the storage daemon. It is safe for
-// concurrent use. A reboot from inside keeps the monitor, the daemon and the Process.
+// Process is a running container: LXC's monitor, the container's own processes, the storage daemon and the volume
+// server. It is safe for concurrent use. A reboot from inside replaces only the container's own processes.
 type Process struct {
-	// state does not change; spec has the changes since the start.
+	// state does not change; spec and added have the changes since the start.
 	state           state
 	monitor, daemon *sys.PidFD
+	// server is the volume server, or the daemon if there is none.
+	server *sys.PidFD
+	// exporting is held while NBD exports of volumes are added or removed.
+	exporting sync.Mutex
 
 	// life ends with Close.
 	life  context.Context
@@ -37,8 +43,9 @@ type Process struct {
 	dialing chan struct{} // a lock for conn that a context can stop waiting for
 	conn    *qmp.Conn
 
-	mu   sync.Mutex
-	spec Spec
+	mu    sync.Mutex
+	spec  Spec
+	added []export
 	// hold keeps the daemon running after Halt, until it is closed; nil otherwise.
 	hold   chan struct{}
 	frozen *freezer
@@ -56,8 +63,14 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 		_ = monitor.Close()
 		return nil, err
 	}
+	server, err := cmp.Or(st.Server, st.Daemon).open()
+	if err != nil {
+		_, _ = monitor.Close(), daemon.Close()
+		return nil, err
+	}
 	p := &Process{
-		state: st, spec: st.Spec, monitor: monitor, daemon: daemon, conn: conn, dialing: make(chan struct{}, 1),
+		state: st, spec: st.Spec, monitor: monitor, daemon: daemon, server: server, conn: conn,
+		dialing:   make(chan struct{}, 1),
 		unmounted: make(chan struct{}), done: make(chan struct{}), files: map[*os.File]bool{},
 	}
 	p.life, p.close = context.WithCancel(context.Background())
@@ -67,6 +80,12 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 		if daemon.Wait() == nil {
 			_ = st.Cgroup.Kill() // the container has lost its volumes
 			_ = p.ThawFilesystems(p.life)
+		}
+	})
+	p.wg.Go(func() {
+		if server.Wait() == nil && !daemon.Ended() {
+			_ = daemon.ForgetConnections(st.Daemon.PID) // as for a power cut
+			_ = st.Cgroup.Kill()
 		}
 	})
 	p.wg.Go(func() {
@@ -87,8 +106,8 @@ func (p *Process) finish(serving context.Context) {
 	for f := range files {
 		f.Close()
 	}
-	if p.unmountErr = p.state.unmount(serving); p.unmountErr == nil && p.daemon.Ended() {
-		p.unmountErr = errors.New("its storage daemon has exited")
+	if p.unmountErr = p.current().unmount(serving); p.unmountErr == nil && (p.daemon.Ended() || p.server.Ended()) {
+		p.unmountErr = errors.New("its storage daemon or volume server has exited")
 	}
 	close(p.unmounted)
 	if hold != nil {
@@ -120,6 +139,21 @@ func (p *Process) Spec() Spec {
 	return p.spec
 }
 
+// current is the state with the changes since the start.
+func (p *Process) current() state {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.currentLocked()
+}
+
+func (p *Process) currentLocked() state {
+	st := p.state
+	st.Spec, st.Exports = p.spec, slices.Concat(st.Exports, p.added)
+	return st
+}
+
+func (p *Process) exports() []export { return p.current().Exports }
+
 // PID is the process ID of LXC's monitor, which stays the same when the container reboots.
 func (p *Process) PID() int { return p.state.Monitor.PID }
 
@@ -139,7 +173,7 @@ func (p *Process) Running() bool { return !p.daemon.Ended() }
 func (p *Process) Close() error {
 	err := p.ThawFilesystems(p.life)
 	p.close()
-	_, _ = p.monitor.Close(), p.daemon.Close() // closing twice is harmless
+	_, _, _ = p.monitor.Close(), p.daemon.Close(), p.server.Close() // closing twice is harmless
 	p.wg.Wait()
 	p.dialing <- struct{}{}
 	defer func() { <-p.dialing }()
@@ -349,8 +383,7 @@ func (p *Process) Frozen() bool { return readCgroup(p.state.Cgroup, "cgroup.free
 func (p *Process) SetLimits(l Limits) (missing []string, err error) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	next := p.state
-	next.Spec = p.spec
+	next := p.currentLocked()
 	next.Spec.Limits = l
 	if missing, err = l.apply(next.Cgroup); err == nil {
 		err = next.write()

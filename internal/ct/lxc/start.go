@@ -114,6 +114,7 @@ type launch struct {
 	conn *qmp.Conn
 	// reaped is closed when the daemon has exited; nil if it was not started.
 	reaped chan struct{}
+	server *os.Process
 }
 
 func (l *launch) run(ctx context.Context) (_ *Process, err error) {
@@ -140,7 +141,10 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 	if err := l.startDaemon(ctx); err != nil {
 		return nil, err
 	}
-	if err := l.startMonitor(ctx); err != nil {
+	if err := l.startServer(ctx); err != nil {
+		return nil, err
+	}
+	if err := s.unlessHeld(ctx, l.Exports, l.killServer, func() error { return l.startMonitor(ctx) }); err != nil {
 		return nil, err
 	}
 	if l.Paused && l.Cgroup.Child(payloadCgroup).Freeze() != nil {
@@ -183,9 +187,7 @@ func (l *launch) startDaemon(ctx context.Context) error {
 	s := l.Spec
 	for _, m := range s.Mounts {
 		if !m.Bind() {
-			e := newExport(s.path(exportDir), m.Key, m.Image, m.ReadOnly)
-			e.Redirectable = !m.ReadOnly
-			l.Exports = append(l.Exports, e)
+			l.Exports = append(l.Exports, s.export(m))
 		}
 	}
 	socket, err := listen(s.qmpSocket())
@@ -228,10 +230,13 @@ func (l *launch) startDaemon(ctx context.Context) error {
 			}
 		}
 	}
-	// Killing the daemon frees little memory and costs the whole container. It needs CAP_SYS_RESOURCE.
-	_ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", l.Daemon.PID), []byte("-500"), 0)
+	spare(l.Daemon.PID)
 	return nil
 }
+
+// spare makes the OOM killer avoid a process that has little memory and that the whole container needs. That takes
+// CAP_SYS_RESOURCE.
+func spare(pid int) { _ = os.WriteFile(fmt.Sprintf("/proc/%d/oom_score_adj", pid), []byte("-500"), 0) }
 
 func listen(path string) (*os.File, error) {
 	l, err := net.ListenUnix("unix", &net.UnixAddr{Name: path, Net: "unix"})
@@ -247,16 +252,10 @@ func listen(path string) (*os.File, error) {
 func (l *launch) mountVolumes(t *tree) error {
 	for i := range l.Exports {
 		e := &l.Exports[i]
-		loop, err := e.attach(l.Daemon.PID)
+		m := l.Spec.Mounts[slices.IndexFunc(l.Spec.Mounts, func(m Mount) bool { return m.Key == e.Key })]
+		mount, err := e.mountServed(l.Server.PID, m)
 		if err != nil {
 			return err
-		}
-		e.Read, e.Written = e.traffic()
-		m := l.Spec.Mounts[slices.IndexFunc(l.Spec.Mounts, func(m Mount) bool { return m.Key == e.Key })]
-		mount, err := e.mount(m.superblockFlags()...)
-		loop.Close()
-		if err != nil {
-			return fmt.Errorf("%s: %w", e.Key, explainWrite(e.Image, err))
 		}
 		t.sources[e.Key] = mount
 	}

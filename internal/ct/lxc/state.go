@@ -25,7 +25,9 @@ type state struct {
 	Started time.Time  `json:"started"`
 	Daemon  identity   `json:"daemon"`
 	Monitor identity   `json:"monitor"`
-	Exports []export   `json:"exports"`
+	// Server is the volume server; zero if an earlier release has started the container.
+	Server  identity `json:"server,omitzero"`
+	Exports []export `json:"exports"`
 }
 
 func (st state) write() error {

@@ -55,7 +55,7 @@ func (p *Process) BytesWritten() int64 {
 }
 
 func (p *Process) traffic() (read, written int64) {
-	for _, e := range p.state.Exports {
+	for _, e := range p.exports() {
 		r, w := e.traffic()
 		read, written = read+r, written+w
 	}

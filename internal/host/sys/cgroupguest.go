@@ -8,7 +8,7 @@ import (
 	"strconv"
 )
 
-// DiskCgroup is the child of a container's cgroup that holds its storage daemon, and nothing else.
+// DiskCgroup is the child of a container's cgroup that holds its storage daemon and volume server, and nothing else.
 const DiskCgroup = "disk"
 
 // Child returns the cgroup with the given name below c. It need not exist.

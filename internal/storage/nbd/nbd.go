@@ -110,16 +110,24 @@ func (e *Error) Error() string {
 // ctx applies to the handshake only; [Conn.Break] ends a later request.
 func Open(ctx context.Context, conn net.Conn, export string, contexts ...string) (*Conn, error) {
 	c := &Conn{conn: conn, r: bufio.NewReaderSize(conn, 64<<10), contexts: map[string]uint32{}}
+	if err := c.open(ctx, export, contexts); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// open negotiates within ctx, and closes the connection if that fails.
+func (c *Conn) open(ctx context.Context, export string, contexts []string) error {
 	stop := context.AfterFunc(ctx, c.Break)
 	err := c.negotiate(export, contexts)
 	if !stop() {
 		err = ctx.Err()
 	}
 	if err != nil {
-		conn.Close()
-		return nil, fmt.Errorf("open NBD export %q: %w", export, err)
+		c.Break()
+		return fmt.Errorf("open NBD export %q: %w", export, err)
 	}
-	return c, nil
+	return nil
 }
 
 // Size of the image in bytes.

@@ -18,8 +18,9 @@ const localSocket = "sauh-view"
 // Export is an export of the NBD server.
 type Export struct {
 	ID string `json:"id"`
-	// Node is also the name under which clients request it.
+	// Node is also the name under which clients request it, unless Name is set.
 	Node     string   `json:"node-name"`
+	Name     string   `json:"name,omitempty"`
 	Writable bool     `json:"writable,omitempty"`
 	Bitmaps  []Bitmap `json:"bitmaps,omitempty"`
 }
@@ -77,11 +78,13 @@ func address(kind, key, value string) map[string]any {
 	return map[string]any{"type": kind, "data": map[string]string{key: value}}
 }
 
-// startLocal starts a server whose clients may delay their handshake.
+// startLocal starts a server for any number of clients, which may delay their handshake.
 func (m Monitor) startLocal(ctx context.Context, addr map[string]any) error {
-	err := m.do(ctx, "nbd-server-start", map[string]any{"addr": addr, "handshake-max-seconds": 0}, nil)
-	if refused(err) { // the option is from QEMU 10.0
-		err = m.do(ctx, "nbd-server-start", map[string]any{"addr": addr}, nil)
+	args := map[string]any{"addr": addr, "max-connections": 0, "handshake-max-seconds": 0}
+	err := m.do(ctx, "nbd-server-start", args, nil)
+	if refused(err) { // the last option is from QEMU 10.0
+		delete(args, "handshake-max-seconds")
+		err = m.do(ctx, "nbd-server-start", args, nil)
 	}
 	return err
 }
@@ -108,6 +111,17 @@ type typedExport struct {
 // Export adds an export to the running server.
 func (m Monitor) Export(ctx context.Context, e Export) error {
 	return m.do(ctx, "block-export-add", typedExport{"nbd", e}, nil)
+}
+
+// Serve starts the server at a private path and adds an export, unless that has been done.
+func (m Monitor) Serve(ctx context.Context, path string, e Export) error {
+	if all, err := m.exports(ctx); err != nil || slices.Contains(all, e.ID) {
+		return err
+	}
+	if _, err := m.Connect(ctx, path, 0); err != nil {
+		return err
+	}
+	return m.Export(ctx, e)
 }
 
 // Unexport removes an export and disconnects its clients. The server stops with its last export. It is idempotent.

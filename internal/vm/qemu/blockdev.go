@@ -10,8 +10,8 @@ import (
 
 // Blockdevs returns the values of the --blockdev options with which another QEMU program, running as root, opens d
 // like a guest does. The top node is d.Node(). inherit passes a file to that program, takes ownership of it, and
-// returns the name under which the program opens it.
-func Blockdevs(ctx context.Context, d Disk, inherit func(*os.File) (string, error)) ([]string, error) {
+// returns the name under which the program opens it. fuse says that the program exports the node through FUSE.
+func Blockdevs(ctx context.Context, d Disk, fuse bool, inherit func(*os.File) (string, error)) ([]string, error) {
 	var out []string
 	parts := nodes(d)
 	if d.Format != storage.QCOW2 && !isRemote(d.Path) {
@@ -22,7 +22,7 @@ func Blockdevs(ctx context.Context, d Disk, inherit func(*os.File) (string, erro
 		})
 	}
 	for _, part := range parts {
-		if d.Discard && qemubug.FUSEZeroLoss.Affects(d.QEMU) {
+		if fuse && d.Discard && qemubug.FUSEZeroLoss.Affects(d.QEMU) {
 			part.Argument.set("discard", "unmap") // ignoring discards would drop every zero write
 		}
 		text, err := lender{0, inherit, inherit}.nodes(ctx, []byte(asJSON(part.Argument)), false)

@@ -85,7 +85,7 @@ func imageServerArgs(ctx context.Context, disks []Disk) (args []string, err erro
 	for _, d := range disks {
 		d = Disk{ID: d.ID, Path: d.Path, Format: d.Format, Direct: ProbeDirect(d.Path), QEMU: version}
 		d.Discard = d.Format != storage.QCOW2 || !qemubug.QCOW2Discard.Affects(version)
-		nodes, err := Blockdevs(ctx, d, func(f *os.File) (string, error) {
+		nodes, err := Blockdevs(ctx, d, false, func(f *os.File) (string, error) {
 			return "", errors.Join(fmt.Errorf("%s is not a local image", d.Path), f.Close())
 		})
 		if err != nil {

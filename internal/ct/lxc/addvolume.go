@@ -1,0 +1,127 @@
+package lxc
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ct/volumeserver"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/block"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// addVolume opens and mounts another volume, and records it in the state. The mount is not attached to any directory.
+// If the caller cannot use it, it closes the mount and calls dropVolume. Errors: as [Start], and errors.ErrUnsupported
+// if an earlier release has started the container.
+func (p *Process) addVolume(ctx context.Context, m Mount) (mount *os.File, err error) {
+	if p.state.Server.PID == 0 {
+		return nil, errors.ErrUnsupported
+	}
+	ctx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	conn, err := p.QMP(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s := p.state.Spec
+	e := s.export(m)
+	e.QEMU = p.state.Exports[0].QEMU
+	if slices.ContainsFunc(p.exports(), func(o export) bool { return o.Key == e.Key }) {
+		return nil, model.Errorf(model.ErrBusy, "%s is already mounted in container %s", e.Key, s.VMID)
+	}
+	defer func() {
+		if err != nil {
+			err = errors.Join(err, p.closeVolume(ctx, e))
+		}
+	}()
+	if err := e.open(ctx, conn); err != nil {
+		return nil, fmt.Errorf("%s: open %s: %w", e.Key, e.Image.Path, p.explain(err))
+	}
+	if err := s.present(ctx, conn, e); err != nil {
+		return nil, err
+	}
+	served := s.served(e)
+	abort := func() { _ = volumeserver.Remove(context.WithoutCancel(ctx), s.serverSocket(), served) }
+	err = s.unlessHeld(ctx, []export{e}, abort, func() (err error) {
+		mount, err = e.mountServed(p.state.Server.PID, m)
+		return err
+	})
+	if err == nil {
+		err = p.record(func(added []export) []export { return append(added, e) })
+	}
+	if err != nil {
+		mount.Close()
+		return nil, err
+	}
+	return mount, nil
+}
+
+// dropVolume undoes addVolume.
+func (p *Process) dropVolume(ctx context.Context, key string) error {
+	all := p.exports()
+	has := func(e export) bool { return e.Key == key }
+	i := slices.IndexFunc(all, has)
+	if i < len(p.state.Exports) {
+		return nil
+	}
+	return errors.Join(p.record(func(added []export) []export { return slices.DeleteFunc(added, has) }),
+		p.closeVolume(ctx, all[i]))
+}
+
+// record changes the list of added volumes, and saves the state.
+func (p *Process) record(change func([]export) []export) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	before := p.added
+	p.added = change(slices.Clone(before))
+	err := p.currentLocked().write()
+	if err != nil {
+		p.added = before
+	}
+	return err
+}
+
+// open adds the block nodes of a volume to a running daemon.
+func (e export) open(ctx context.Context, conn *qmp.Conn) error {
+	var lent []*os.File
+	defer func() { sys.CloseAll(lent) }()
+	nodes, err := e.blockdevs(ctx, func(f *os.File) (string, error) {
+		lent = append(lent, f)
+		return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), f.Fd()), nil
+	})
+	for _, n := range nodes {
+		if err == nil {
+			err = conn.Execute(ctx, "blockdev-add", json.RawMessage(n), nil)
+		}
+	}
+	return err
+}
+
+// closeVolume removes what exists of a volume that is not mounted any more, which releases the lock on its image.
+func (p *Process) closeVolume(ctx context.Context, e export) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+	defer cancel()
+	s := p.state.Spec
+	detached := awaitDetached(ctx, e)
+	_ = volumeserver.Remove(ctx, s.serverSocket(), s.served(e)) // it may not have been added
+	conn, err := p.QMP(ctx)
+	if err != nil {
+		return err
+	}
+	p.exporting.Lock()
+	defer p.exporting.Unlock()
+	nodes, err := e.blockdevs(ctx, func(f *os.File) (string, error) { return "", f.Close() })
+	errs := []error{detached, err, block.Of(conn).Unexport(ctx, e.name())}
+	for _, text := range slices.Backward(nodes) {
+		var node struct {
+			Name string `json:"node-name"`
+		}
+		errs = append(errs, json.Unmarshal([]byte(text), &node), block.Of(conn).RemoveNode(ctx, node.Name))
+	}
+	return errors.Join(errs...)
+}

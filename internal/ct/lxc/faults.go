@@ -1,0 +1,49 @@
+package lxc
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+
+	"sauh.dev/sauh/internal/ct/volumeserver"
+)
+
+// Fault is a problem of a volume of a running container.
+type Fault struct {
+	Mount Mount
+	// Held says why the volume's requests wait for its storage; nil if they do not.
+	Held *volumeserver.Failure
+	// ReadOnly means that the kernel has made the file system read-only after an error, until the next start.
+	ReadOnly bool
+}
+
+// Faults lists the problems of the volumes. It never waits for the storage.
+func (p *Process) Faults() (all []Fault) {
+	st := p.current()
+	for _, e := range st.Exports {
+		f := Fault{Mount: Mount{Key: e.Key, Image: e.Image}, Held: st.Spec.served(e).Failure()}
+		if i := slices.IndexFunc(st.Spec.Mounts, func(m Mount) bool { return m.Key == e.Key }); i >= 0 {
+			f.Mount = st.Spec.Mounts[i]
+		}
+		// Whether the kernel shows "ro" among the mount options depends on its version.
+		if e.Errors != nil {
+			f.ReadOnly = e.ext4Number("errors_count") > *e.Errors
+		} else {
+			f.ReadOnly = e.ext4Number("last_error_time") > st.Started.Unix()
+		}
+		// The loop device of a container that has stopped may belong to another one.
+		if f.ReadOnly = f.ReadOnly && !e.ReadOnly && e.attached(); f.ReadOnly || f.Held != nil {
+			all = append(all, f)
+		}
+	}
+	return all
+}
+
+// ext4Number reads an attribute of the mounted file system. It is 0 if there is none.
+func (e export) ext4Number(name string) int64 {
+	text, _ := os.ReadFile(filepath.Join("/sys/fs/ext4", filepath.Base(e.Loop), name))
+	n, _ := strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64)
+	return n
+}

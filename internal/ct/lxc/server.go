@@ -1,0 +1,184 @@
+package lxc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ct/volumeserver"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+func (s Spec) nbdSocket() string { return s.path(socketDir, "view.nbd") }
+
+func (s Spec) serverSocket() string { return s.path(socketDir, "server") }
+
+// export describes a volume of a running container.
+func (s Spec) export(m Mount) export {
+	e := newExport(s.path(exportDir), m.Key, m.Image, m.ReadOnly)
+	e.Served, e.Redirectable = true, !m.ReadOnly
+	return e
+}
+
+// name is unique, so that a held write never reaches another volume with the same key.
+func (e export) name() string { return filepath.Base(e.File) }
+
+func (s Spec) served(e export) volumeserver.Volume {
+	return volumeserver.Volume{Socket: s.nbdSocket(), Export: e.name(), File: e.File, Status: s.path(socketDir, e.name())}
+}
+
+// serve adds the NBD export of a volume to the daemon. It is idempotent.
+func (s Spec) serve(ctx context.Context, conn *qmp.Conn, e export) error {
+	return block.Of(conn).Serve(ctx, s.nbdSocket(),
+		block.Export{ID: e.name(), Name: e.name(), Node: nodeName(e.Key), Writable: !e.ReadOnly})
+}
+
+// present makes the volume server provide the file of a volume that the daemon has opened.
+func (s Spec) present(ctx context.Context, conn *qmp.Conn, e export) error {
+	err := s.serve(ctx, conn, e)
+	if err == nil {
+		err = volumeserver.Add(ctx, s.serverSocket(), s.served(e))
+	}
+	if err != nil {
+		return fmt.Errorf("serve %s: %w", e.Key, err)
+	}
+	return nil
+}
+
+// startServer starts the volume server beside the daemon, so that the guard freezes both.
+func (l *launch) startServer(ctx context.Context) error {
+	s := l.Spec
+	listener, err := listen(s.serverSocket())
+	if err != nil {
+		return err
+	}
+	cmd, err := volumeserver.Command(ctx, listener, l.Daemon.PID)
+	if err != nil {
+		return err
+	}
+	err = sys.Confinement{
+		Cgroup:  string(l.Cgroup.Child(sys.DiskCgroup)),
+		Prepare: func() error { return prepareThread(s.path(exportDir), nil) },
+	}.Start(cmd)
+	sys.CloseAll(cmd.ExtraFiles)
+	if err != nil {
+		return fmt.Errorf("start the volume server: %w", err)
+	}
+	l.server = cmd.Process
+	l.Server, _ = identify(cmd.Process.Pid) // if it has exited, the first request fails
+	go func() { _ = cmd.Wait() }()          // the Process watches it
+	for _, e := range l.Exports {
+		if err := s.present(ctx, l.conn, e); err != nil {
+			return err
+		}
+	}
+	spare(l.Server.PID)
+	return nil
+}
+
+func (l *launch) killServer() { _ = l.server.Kill() } // it may have exited
+
+// unlessHeld runs f, which mounts volumes and cannot be interrupted. If the volume server holds a request of theirs, or
+// ctx ends, it calls abort to make their requests fail.
+func (s Spec) unlessHeld(ctx context.Context, exports []export, abort func(), f func() error) error {
+	exports = slices.Clone(exports) // f changes them
+	done, cause := make(chan struct{}), make(chan error, 1)
+	go func() {
+		for {
+			select {
+			case <-done:
+				cause <- nil
+				return
+			case <-time.After(200 * time.Millisecond):
+			}
+			if err := errors.Join(s.heldError(exports), context.Cause(ctx)); err != nil {
+				abort()
+				cause <- err
+				return
+			}
+		}
+	}()
+	err := f()
+	close(done)
+	if aborted := <-cause; aborted != nil {
+		return aborted
+	}
+	return err
+}
+
+func (s Spec) heldError(exports []export) error {
+	for _, e := range exports {
+		switch f := s.served(e).Failure(); {
+		case f == nil:
+		case f.NoSpace:
+			return model.Errorf(storage.ErrNoSpace, "%s: cannot write to %s: its storage is full; free some space and retry",
+				e.Key, e.Image.Path)
+		default:
+			return storage.Away("%s: cannot access %s: %s; check that its storage is online", e.Key, e.Image.Path, f.Reason)
+		}
+	}
+	return nil
+}
+
+// mountServed mounts the file that the volume server with the given process ID provides. The mount is not attached.
+func (e *export) mountServed(server int, m Mount) (*os.File, error) {
+	loop, err := e.attach(server)
+	if err != nil {
+		return nil, err
+	}
+	defer loop.Close()
+	e.Read, e.Written = e.traffic()
+	mount, err := e.mount(m.superblockFlags()...)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", e.Key, explainWrite(e.Image, err))
+	}
+	e.Errors = new(e.ext4Number("errors_count"))
+	return mount, nil
+}
+
+// resize changes the size of a volume in the daemon. An NBD export forbids that, so it is replaced, and the volume
+// server holds requests meanwhile.
+func (p *Process) resize(ctx context.Context, e export, size int64) error {
+	conn, err := p.QMP(ctx)
+	if err != nil {
+		return err
+	}
+	p.exporting.Lock()
+	defer p.exporting.Unlock()
+	if e.Served {
+		err = block.Of(conn).Unexport(ctx, e.name())
+	}
+	if err == nil {
+		err = conn.Execute(ctx, "block_resize", map[string]any{"node-name": nodeName(e.Key), "size": size}, nil)
+	}
+	if e.Served { // if this fails, Reexport repairs it
+		err = errors.Join(err, p.state.Spec.serve(context.WithoutCancel(ctx), conn, e))
+	}
+	if err != nil {
+		return p.explain(err)
+	}
+	return nil
+}
+
+// Reexport restores the NBD exports of the volumes after an interrupted [Process.Grow]. It does nothing during one.
+func (p *Process) Reexport(ctx context.Context) error {
+	if !p.exporting.TryLock() {
+		return nil
+	}
+	defer p.exporting.Unlock()
+	conn, err := p.QMP(ctx)
+	for _, e := range p.exports() {
+		if err == nil && e.Served {
+			err = p.state.Spec.serve(ctx, conn, e)
+		}
+	}
+	return err
+}

@@ -1,0 +1,198 @@
+package volumeserver
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/bits"
+	"os"
+	"sync"
+	"unsafe"
+
+	"github.com/hanwen/go-fuse/v2/fuse"
+	"golang.org/x/sync/semaphore"
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/storage/nbd"
+)
+
+// The operations of linux/fuse.h that a file below a loop device needs. The library's own server is not used, because
+// it takes a thread for each request in flight.
+const (
+	opForget      = 2
+	opGetattr     = 3
+	opOpen        = 14
+	opRead        = 15
+	opWrite       = 16
+	opStatfs      = 17
+	opRelease     = 18
+	opFsync       = 20
+	opInit        = 26
+	opBatchForget = 42
+	opFallocate   = 43
+)
+
+const (
+	page = 4096
+	// maxRequest is the largest read or write, and maxBytes the sum of those in flight.
+	maxRequest, maxBytes = 256 << 10, 8 << 20
+	// maxRequests is how many reads and writes are in flight.
+	maxRequests = 16 * connections
+)
+
+// file is a FUSE file system whose root is the content of a disk.
+type file struct {
+	*disk
+	device *os.File
+	fd     int // of device
+	budget *semaphore.Weighted
+	// buffers has a pool for each power of two from a page to maxRequest.
+	buffers [7]sync.Pool
+	running sync.WaitGroup
+}
+
+func mount(path string, d *disk) (*file, error) {
+	if err := os.WriteFile(path, nil, 0o600); err != nil {
+		return nil, err
+	}
+	fd, err := unix.Open("/dev/fuse", unix.O_RDWR|unix.O_NONBLOCK|unix.O_CLOEXEC, 0)
+	if err != nil {
+		return nil, fmt.Errorf("open /dev/fuse: %w", err)
+	}
+	options := fmt.Sprintf("fd=%d,rootmode=%o,user_id=0,group_id=0,max_read=%d", fd, unix.S_IFREG, maxRequest)
+	if err := unix.Mount("sauh-volume", path, "fuse", unix.MS_NOSUID|unix.MS_NODEV, options); err != nil {
+		return nil, errors.Join(fmt.Errorf("mount a FUSE file system: %w", err), unix.Close(fd))
+	}
+	device := os.NewFile(uintptr(fd), "/dev/fuse") // it can be polled only after the mount
+	return &file{disk: d, device: device, fd: fd, budget: semaphore.NewWeighted(maxBytes)}, nil
+}
+
+// serve answers the kernel until the file is unmounted, and then calls cancel.
+func (f *file) serve(ctx context.Context, cancel func()) {
+	defer f.device.Close()
+	defer f.running.Wait()
+	defer cancel()
+	message := make([]byte, maxRequest+page)
+	for {
+		if _, err := f.device.Read(message); err == nil {
+			f.handle(ctx, message)
+		} else if !errors.Is(err, unix.ENOENT) { // that request was interrupted
+			return
+		}
+	}
+}
+
+// as returns the start of a message as one of the kernel's structures.
+func as[T any](message []byte) *T { return (*T)(unsafe.Pointer(&message[0])) } //nolint:gosec // it is larger than all
+
+func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) } //nolint:gosec // exact
+
+// handle must not keep message.
+func (f *file) handle(ctx context.Context, message []byte) {
+	header := as[fuse.InHeader](message)
+	id := header.Unique
+	switch header.Opcode {
+	case opRead:
+		f.handleRead(ctx, *as[fuse.ReadIn](message))
+	case opWrite:
+		f.handleWrite(ctx, *as[fuse.WriteIn](message), message[unsafe.Sizeof(fuse.WriteIn{}):])
+	case opFsync:
+		f.running.Go(func() { f.reply(id, nil, f.flush(ctx)) })
+	case opFallocate:
+		in := *as[fuse.FallocateIn](message)
+		f.running.Go(func() { f.reply(id, nil, f.fallocate(ctx, in)) })
+	case opInit:
+		in := as[fuse.InitIn](message)
+		f.reply(id, bytesOf(&fuse.InitOut{
+			Major: 7, Minor: min(in.Minor, 31), MaxWrite: maxRequest, MaxPages: maxRequest / page,
+			Flags:         in.Flags & (fuse.CAP_ASYNC_READ | fuse.CAP_ASYNC_DIO | fuse.CAP_BIG_WRITES | fuse.CAP_MAX_PAGES),
+			MaxBackground: maxRequests, CongestionThreshold: maxRequests,
+		}), nil)
+	case opGetattr:
+		size := uint64(f.size()) //nolint:gosec // not negative
+		attr := fuse.Attr{Ino: 1, Size: size, Blocks: size / 512, Mode: unix.S_IFREG | 0o600, Nlink: 1, Blksize: page}
+		f.reply(id, bytesOf(&fuse.AttrOut{Attr: attr}), nil)
+	case opStatfs: // the block size becomes the loop device's discard granularity
+		f.reply(id, bytesOf(&fuse.StatfsOut{Bsize: page, Frsize: page, NameLen: 255}), nil)
+	case opOpen: // nothing is cached between the loop device and the daemon
+		f.reply(id, bytesOf(&fuse.OpenOut{OpenFlags: fuse.FOPEN_DIRECT_IO}), nil)
+	case opRelease:
+		f.reply(id, nil, nil)
+	case opForget, opBatchForget: // they have no reply
+	default:
+		f.reply(id, nil, unix.ENOSYS)
+	}
+}
+
+// reply answers a request. err is nil or an Errno.
+func (f *file) reply(id uint64, data []byte, err error) {
+	header := fuse.OutHeader{Unique: id}
+	if err != nil {
+		errno := unix.EIO
+		errors.As(err, &errno)
+		header.Status, data = -int32(errno), nil //nolint:gosec // a small number
+	}
+	header.Length = uint32(unsafe.Sizeof(header)) + uint32(len(data)) //nolint:gosec // at most maxRequest
+	_, _ = unix.Writev(f.fd, [][]byte{bytesOf(&header), data})        // it fails if nobody waits any more
+}
+
+// within reports whether a range is part of the disk. The daemon would refuse any other for ever.
+func (f *file) within(offset, length uint64) bool {
+	size := uint64(f.size()) //nolint:gosec // not negative
+	return length > 0 && offset <= size && length <= size-offset
+}
+
+// take returns a buffer of n bytes, at most maxRequest. It waits while too many bytes are in flight.
+func (f *file) take(n uint32) (data []byte, release func()) {
+	class := bits.Len32((n - 1) / page)
+	size := int64(page) << class
+	_ = f.budget.Acquire(context.Background(), size) // it fails only with its context
+	buffer, ok := f.buffers[class].Get().(*[]byte)
+	if !ok {
+		buffer = new(make([]byte, size))
+	}
+	return (*buffer)[:n], func() {
+		f.buffers[class].Put(buffer)
+		f.budget.Release(size)
+	}
+}
+
+func (f *file) handleRead(ctx context.Context, in fuse.ReadIn) {
+	if !f.within(in.Offset, uint64(in.Size)) || in.Size > maxRequest {
+		f.reply(in.Unique, nil, unix.EINVAL)
+		return
+	}
+	data, release := f.take(in.Size)
+	f.running.Go(func() {
+		defer release()
+		f.reply(in.Unique, data, f.read(ctx, data, int64(in.Offset))) //nolint:gosec // checked above
+	})
+}
+
+func (f *file) handleWrite(ctx context.Context, in fuse.WriteIn, payload []byte) {
+	if !f.within(in.Offset, uint64(in.Size)) || in.Size > maxRequest {
+		f.reply(in.Unique, nil, unix.EINVAL)
+		return
+	}
+	data, release := f.take(in.Size)
+	copy(data, payload)
+	f.running.Go(func() {
+		defer release()
+		err := f.write(ctx, data, int64(in.Offset)) //nolint:gosec // checked above
+		f.reply(in.Unique, bytesOf(&fuse.WriteOut{Size: in.Size}), err)
+	})
+}
+
+func (f *file) fallocate(ctx context.Context, in fuse.FallocateIn) error {
+	if !f.within(in.Offset, in.Length) {
+		return unix.EINVAL
+	}
+	offset, end := int64(in.Offset), int64(in.Offset+in.Length) //nolint:gosec // checked above
+	switch in.Mode &^ unix.FALLOC_FL_KEEP_SIZE {
+	case unix.FALLOC_FL_PUNCH_HOLE:
+		return f.punch(ctx, offset, end)
+	case unix.FALLOC_FL_ZERO_RANGE:
+		return f.zero(ctx, offset, end, nbd.KeepAllocated)
+	}
+	return unix.ENOTSUP
+}

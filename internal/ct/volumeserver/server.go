@@ -1,0 +1,177 @@
+// Package volumeserver presents NBD exports of a storage daemon as files for loop devices. Unlike QEMU's own FUSE
+// export, it keeps many requests in flight, and it repeats a request that fails until the storage is back, so that the
+// file system above never sees the error.
+//
+// The server is a process of its own, because it must outlive the agent and be frozen with its container. Start reading
+// with [Command] and [Add].
+package volumeserver
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"strconv"
+	"sync"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+const (
+	// argument makes any program that has this package act as the server.
+	argument = "serve-container-volumes"
+	// The files that the server inherits.
+	listenerFD, programFD = 3, 4
+)
+
+// The server starts before the rest of the program is initialized, which saves memory in each container.
+func init() { //nolint:gochecknoinits // see above
+	if len(os.Args) == 3 && os.Args[1] == argument {
+		if err := serve(os.Args[2]); err != nil {
+			fmt.Fprintln(os.Stderr, err)
+			os.Exit(1)
+		}
+		os.Exit(0)
+	}
+}
+
+// Command returns the command of a server that takes requests on listener, and exits with the process daemon. It must
+// get a mount namespace of its own. The caller closes its ExtraFiles, which include listener.
+func Command(ctx context.Context, listener *os.File, daemon int) (*exec.Cmd, error) {
+	self, err := os.Open("/proc/self/exe")
+	if err != nil {
+		return nil, errors.Join(err, listener.Close())
+	}
+	program := "/proc/self/fd/" + strconv.Itoa(programFD)
+	cmd := exec.CommandContext(context.WithoutCancel(ctx), program, argument, strconv.Itoa(daemon))
+	// With one thread, requests are passed on in batches and without context switches.
+	cmd.Dir, cmd.Env, cmd.ExtraFiles = "/", []string{"GOMAXPROCS=1"}, []*os.File{listener, self}
+	return cmd, nil
+}
+
+// Volume is an export that the server presents as a file.
+type Volume struct {
+	// Socket is that of the NBD server. The server reconnects whenever the export disappears, and then has its new size.
+	Socket, Export string
+	// File is created in the server's mount namespace.
+	File string
+	// Status is where the server keeps a [Failure] while it holds requests.
+	Status string
+}
+
+type request struct {
+	Volume
+	Remove bool
+}
+
+// Add makes the server that listens on socket present v.
+func Add(ctx context.Context, socket string, v Volume) error {
+	return ask(ctx, socket, request{Volume: v})
+}
+
+// Remove undoes [Add]. Requests that are in flight or held fail.
+func Remove(ctx context.Context, socket string, v Volume) error {
+	return ask(ctx, socket, request{Volume: v, Remove: true})
+}
+
+func ask(ctx context.Context, socket string, r request) error {
+	conn, err := new(net.Dialer).DialContext(ctx, "unix", socket)
+	if err != nil {
+		return fmt.Errorf("connect to the volume server: %w", err)
+	}
+	defer conn.Close()
+	defer context.AfterFunc(ctx, func() { conn.Close() })()
+	var refusal string
+	if err = json.NewEncoder(conn).Encode(r); err == nil {
+		err = json.NewDecoder(conn).Decode(&refusal)
+	}
+	if err != nil {
+		return fmt.Errorf("the volume server does not respond: %w", errors.Join(context.Cause(ctx), err))
+	}
+	if refusal != "" {
+		return errors.New(refusal)
+	}
+	return nil
+}
+
+func serve(daemonPID string) error {
+	_ = os.WriteFile("/proc/self/comm", []byte("sauh-volumes"), 0) // for ps
+	pid, err := strconv.Atoi(daemonPID)
+	if err != nil {
+		return err
+	}
+	daemon, err := sys.OpenPidFD(pid)
+	if err != nil {
+		return err
+	}
+	file := os.NewFile(listenerFD, "listener")
+	listener, err := net.FileListener(file)
+	if err := errors.Join(err, file.Close()); err != nil {
+		return err
+	}
+	s := &server{ended: make(chan error, 1)}
+	go func() { s.ended <- daemon.Wait() }()
+	go func() {
+		for {
+			conn, err := listener.Accept()
+			if err != nil {
+				s.ended <- err
+				return
+			}
+			go s.answer(conn)
+		}
+	}()
+	return <-s.ended
+}
+
+type server struct {
+	// ended takes the reason for which the process exits.
+	ended chan error
+	// stops has the context.CancelFunc of each Volume.
+	stops sync.Map
+}
+
+func (s *server) answer(conn net.Conn) {
+	defer conn.Close()
+	var r request
+	err := json.NewDecoder(conn).Decode(&r)
+	switch {
+	case err != nil:
+	case r.Remove:
+		stop, _ := s.stops.LoadAndDelete(r.Volume)
+		if stop, ok := stop.(context.CancelFunc); ok {
+			stop()
+		}
+		err = unix.Unmount(r.File, unix.MNT_FORCE|unix.MNT_DETACH|unix.UMOUNT_NOFOLLOW)
+	default:
+		err = s.present(r.Volume)
+	}
+	refusal := ""
+	if err != nil {
+		refusal = err.Error()
+	}
+	_ = json.NewEncoder(conn).Encode(refusal) //nolint:errchkjson // the client reports a missing answer
+}
+
+// present mounts the file of a volume, and serves it in the background until it is unmounted.
+func (s *server) present(v Volume) error {
+	ctx, cancel := context.WithCancel(context.Background())
+	d, err := openDisk(ctx, v, s.ended)
+	if err != nil {
+		cancel()
+		return err
+	}
+	f, err := mount(v.File, d)
+	if err != nil {
+		cancel()
+		return err
+	}
+	s.stops.Store(v, cancel)
+	go f.serve(ctx, cancel)
+	return nil
+}
