@@ -19,7 +19,7 @@ func (o *Provisioner) checkHAManaged(plan *newGuest) error {
 		return err
 	}
 	if why := plan.Config.HostAccess(); why != "" {
-		return model.Invalidf("ha-managed", "%s, so HA could not recover the container; create it without HA", why)
+		return model.Invalidf("ha-managed", "%s, so HA could not recover the guest; create it without HA", why)
 	}
 	disks := slices.DeleteFunc(plan.Config.Disks(), plan.creates)
 	for _, v := range plan.volumes {
