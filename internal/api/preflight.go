@@ -25,7 +25,7 @@ type MigrationCheck struct {
 	Targets []MigrationTarget `json:"targets"`
 	// LocalDisks are the guest's volumes on storages that are not shared.
 	LocalDisks []LocalDisk `json:"local_disks,omitempty"`
-	// LocalResources are the keys of drives that use a file or device of the node instead of a storage volume.
+	// LocalResources are the keys of drives, bind mounts and serial ports that use a path or device of the node.
 	LocalResources []string `json:"local_resources,omitempty"`
 	// Dependents are the HA resources that a rule keeps on the same node as the guest.
 	Dependents []string `json:"dependents,omitempty"`

@@ -3,6 +3,7 @@ package addresses_test
 import (
 	"context"
 	"errors"
+	"slices"
 	"sync/atomic"
 	"testing"
 	"testing/synctest"
@@ -12,12 +13,12 @@ import (
 	"github.com/google/go-cmp/cmp/cmpopts"
 
 	"sauh.dev/sauh/internal/agent/addresses"
+	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/testutil"
-	"sauh.dev/sauh/internal/vm/qga"
 )
 
 const (
@@ -30,12 +31,11 @@ func guestOn(t *testing.T, node string, id model.VMID, conf string) state.Guest 
 	return state.Guest{ID: id, Node: node, Config: testutil.Value(pveconf.ParseGuest([]byte(conf)))(t)}
 }
 
-func iface(mac string, ips ...string) qga.Interface {
-	i := qga.Interface{MAC: mac}
+func iface(mac string, ips ...string) (all []guest.Address) {
 	for _, ip := range ips {
-		i.Addresses = append(i.Addresses, qga.Address{IP: ip})
+		all = append(all, guest.Address{MAC: mac, IP: ip})
 	}
-	return i
+	return all
 }
 
 // observe runs an observer of the guests. It must be called inside a synctest bubble.
@@ -56,11 +56,11 @@ func TestOnlyReachableAddressesOfAGuestAreKept(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		o := observe(t, []addresses.Running{{
 			Guest: guestOn(t, "n1", 100, nic), PID: 1,
-			Interfaces: func(context.Context) ([]qga.Interface, error) {
-				return []qga.Interface{
+			Query: func(context.Context) ([]guest.Address, error) {
+				return slices.Concat(
 					iface("", "127.0.0.1", "::1", "172.17.0.1", "<b>text</b>", "2001:db8::1%text"),
 					iface("bc:24:11:00:00:01", "2001:DB8::5", "fe80::1", "10.0.0.5", "::ffff:10.0.0.5"),
-				}, nil
+				), nil
 			},
 		}})
 		want := map[model.VMID]addresses.Observed{
@@ -77,9 +77,9 @@ func TestAGuestAgentIsQueriedOnlyOnDemand(t *testing.T) {
 		var queries atomic.Int32
 		guests := []addresses.Running{{
 			Guest: guestOn(t, "n1", 100, nic), PID: 1,
-			Interfaces: func(context.Context) ([]qga.Interface, error) {
+			Query: func(context.Context) ([]guest.Address, error) {
 				queries.Add(1)
-				return []qga.Interface{iface(mac, "10.0.0.5")}, nil
+				return iface(mac, "10.0.0.5"), nil
 			},
 		}}
 		o := observe(t, guests)
@@ -111,7 +111,7 @@ func TestUnresponsiveGuestAgentsDoNotDelayTheList(t *testing.T) {
 		for id := range model.VMID(50) {
 			guests = append(guests, addresses.Running{
 				Guest: guestOn(t, "n1", 100+id, ""), PID: 1,
-				Interfaces: func(ctx context.Context) ([]qga.Interface, error) {
+				Query: func(ctx context.Context) ([]guest.Address, error) {
 					waiting.Add(1)
 					defer waiting.Add(-1)
 					<-ctx.Done()

@@ -8,9 +8,9 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/vm/qga"
 )
 
 const (
@@ -36,8 +36,8 @@ type Running struct {
 	state.Guest
 	// PID tells one run of the guest from the next.
 	PID int
-	// Interfaces queries the guest agent. It is nil if there is none, or if it must not be disturbed now.
-	Interfaces func(context.Context) ([]qga.Interface, error)
+	// Query is the result of [guest.Addresser], and may be nil.
+	Query func(context.Context) ([]guest.Address, error)
 }
 
 // ObserverDeps are the dependencies of [Observer].
@@ -123,7 +123,7 @@ func (o *Observer) refresh(ctx context.Context) {
 	slots, running := make(chan struct{}, parallelQueries), map[model.VMID]bool{}
 	for _, g := range o.Running() {
 		running[g.ID] = true
-		if g.Interfaces == nil || time.Now().Before(o.report(g).expires) {
+		if g.Query == nil || time.Now().Before(o.report(g).expires) {
 			continue
 		}
 		slots <- struct{}{}
@@ -145,16 +145,14 @@ func (o *Observer) refresh(ctx context.Context) {
 func query(ctx context.Context, g Running) report {
 	ctx, cancel := context.WithTimeout(ctx, agentTimeout)
 	defer cancel()
-	interfaces, _ := g.Interfaces(ctx) // an agent that does not answer reports nothing
+	all, _ := g.Query(ctx) // an agent that does not answer reports nothing
 	macs := macsOf(g.Config)
 	var onNICs, others []string
-	for _, i := range interfaces {
-		list := &others
-		if slices.Contains(macs, strings.ToUpper(i.MAC)) {
-			list = &onNICs
-		}
-		for _, a := range i.Addresses {
-			*list = append(*list, a.IP)
+	for _, a := range all {
+		if slices.Contains(macs, strings.ToUpper(a.MAC)) {
+			onNICs = append(onNICs, a.IP)
+		} else {
+			others = append(others, a.IP)
 		}
 	}
 	r := report{pid: g.PID, ips: usable(slices.Concat(onNICs, others)), expires: time.Now().Add(reportLifetime)}

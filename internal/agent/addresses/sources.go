@@ -4,15 +4,11 @@ import (
 	"context"
 	"maps"
 	"slices"
-	"strings"
 
 	"sauh.dev/sauh/internal/agent/guest"
-	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/peer"
-	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/vm/qga"
 )
 
 // peerPath is where other nodes ask for [Observer.Observed].
@@ -30,30 +26,13 @@ func RunningGuests(files state.Guests, processes *guest.Table, busy func(model.V
 				continue
 			}
 			g := Running{Guest: f, PID: p.Info().PID}
-			if vm := qemuvm.Of(p); vm != nil && vm.Agent != nil && !busy(f.ID) {
-				g.Interfaces = vm.Agent.Interfaces
-			} else if c := lxcct.Of(p); c != nil {
-				g.Interfaces = func(context.Context) ([]qga.Interface, error) { return containerInterfaces(c) }
+			if a, ok := guest.As[guest.Addresser](p); ok {
+				g.Query = a.AddressQuery(busy(id))
 			}
 			out = append(out, g)
 		}
 		return out
 	}
-}
-
-// containerInterfaces reports what a guest agent in the container would.
-func containerInterfaces(c *lxcct.Container) ([]qga.Interface, error) {
-	all, err := c.Interfaces()
-	var out []qga.Interface
-	for _, i := range all {
-		next := qga.Interface{Name: i.Name, MAC: i.MAC}
-		for _, a := range i.Addresses {
-			ip, _, _ := strings.Cut(a, "/")
-			next.Addresses = append(next.Addresses, qga.Address{IP: ip})
-		}
-		out = append(out, next)
-	}
-	return out, err
 }
 
 // Register makes o answer other nodes.

@@ -104,6 +104,12 @@ func TestAContainerThatBypassesItsStorageDaemonIsTiedToItsNode(t *testing.T) {
 	}
 }
 
+func TestAVMWithADiskOfItsNodeIsNotAdvisedToReplicateIt(t *testing.T) {
+	n := agenttest.NewAPINode(t)
+	n.Put(model.GuestConfigKey("n1", 300), "scsi1: /dev/sdb\n")
+	invalid(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:300"}), "sid", 0, "remove the setting")
+}
+
 func TestALeftoverContainerResourceDoesNotTakeOverAVM(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101)
 	n.Put(state.HAResourcesKey, "ct: 100\n\nct: 101\n\nvm: 101\n\tstate stopped\n")

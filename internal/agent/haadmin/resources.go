@@ -139,7 +139,7 @@ func (h *ResourceService) mayProtect(sid string) (state.Guest, error) {
 	}
 	if why := f.Config.HostAccess(); why != "" {
 		return f, model.Invalidf("sid", "%s cannot be HA-managed: %s, and HA could not stop writes that go this way; "+
-			"remove the setting first, and keep the container's data on volumes", f.SID(), why)
+			"remove the setting first, and keep the guest's data on volumes", f.SID(), why)
 	}
 	set, err := h.Storages.Cached()
 	if err != nil {

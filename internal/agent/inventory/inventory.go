@@ -13,7 +13,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
-	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/peer"
@@ -132,7 +131,7 @@ func (v *Inventory) localGuests(ctx context.Context) []model.Guest {
 	return rows
 }
 
-// statusOf asks the guest's QEMU, if there is one here.
+// statusOf asks the guest's runtime if the guest is running.
 func (v *Inventory) statusOf(ctx context.Context, f state.Guest) model.Guest {
 	row := rowOf(f)
 	row.Status, row.CPUs = "stopped", cmp.Or(row.CPUs, runtime.NumCPU())
@@ -150,10 +149,8 @@ func (v *Inventory) statusOf(ctx context.Context, f state.Guest) model.Guest {
 	row.Status, row.PID, row.Uptime = "running", info.PID, int64(time.Since(info.Started).Seconds())
 	row.Use = p.Usage()
 	row.Frozen = v.Processes.Frozen(f.ID)
-	if vm := qemuvm.Of(p); vm != nil {
-		vm.Describe(ctx, &row)
-	} else if c := lxcct.Of(p); c != nil {
-		c.Describe(&row)
+	if m, ok := guest.As[guest.Meter](p); ok {
+		m.Describe(ctx, &row)
 	}
 	return row
 }
@@ -237,16 +234,12 @@ func (v *Inventory) Console(ctx context.Context, id model.VMID, port string) (io
 	if err != nil {
 		return nil, err
 	}
-	if c := lxcct.Of(v.Processes.Get(id)); c != nil { // it has one console, whatever the port
-		terminal, err := c.Console(f.Config.Container().ConsoleMode)
-		if err != nil {
-			return nil, err
-		}
-		return terminal, nil
+	if c, ok := guest.As[guest.Console](v.Processes.Get(id)); ok {
+		return c.Console(ctx, f.Config, port)
 	}
-	if v.Processes.Get(id) == nil && v.Processes.Unknown(id) == nil {
+	if v.Processes.Unknown(id) == nil {
 		return nil, model.Errorf(model.ErrNotFound, "guest %s is stopped and has no console; start it with `%s start %[1]s`",
 			id, v.Files.Kind(id).Command())
 	}
-	return qemu.Console(ctx, v.Paths.QEMURun(), id, port)
+	return qemu.Console(ctx, v.Paths.QEMURun(), id, port) // a QEMU that could not be adopted still has its consoles
 }

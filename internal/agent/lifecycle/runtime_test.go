@@ -87,3 +87,18 @@ func TestAnotherKindOfGuestStartsThroughTheSameOwnershipLeaseAndGuardChecks(t *t
 		t.Errorf("order of the calls (-want +got):\n%s", diff)
 	}
 }
+
+func TestAnHAResourceThatIsTiedToItsNodeStartsWithoutTheGuard(t *testing.T) {
+	n, _, calls := agenttest.NewStartNode(t)
+	n.Member.Starter.Runtimes = []guest.Runtime{&other{note: calls.Note, done: make(chan struct{})}}
+	n.Put(state.HAResourcesKey, "ct: 200\n")
+	n.Put(otherKind.ConfigKey("n1", 200), "memory: 32\ndev0: /dev/sdb\n")
+	n.SetEpoch(3)
+	testutil.Must(t, n.Start(200))
+	if diff := cmp.Diff([]string{"runtime start"}, calls.Take()); diff != "" {
+		t.Errorf("calls (-want +got):\n%s", diff)
+	}
+	p := n.Member.Processes.Get(200)
+	testutil.Must(t, p.StopNow(t.Context()))
+	testutil.Must(t, p.WaitCleaned(t.Context()))
+}

@@ -370,7 +370,8 @@ func (s *Starter) commit(ctx context.Context, id model.VMID, conf *pveconf.Guest
 func (s *Starter) launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, say guest.Logf) error {
 	conf := p.Config
 	mine := o.Protected.Revision != 0 && o.Protected.Value.Node == s.Node
-	protect := mine || o.State != "" && o.Storages.LocalReason(state.RequiredDisks(conf.Disks(), o.Storages.All)) == ""
+	tied := conf.HostAccess() != "" || o.Storages.LocalReason(state.RequiredDisks(conf.Disks(), o.Storages.All)) != ""
+	protect := mine || o.State != "" && !tied
 	if err := s.Protector.CreateCgroup(ctx, id, conf.Disks(), o.Storages, protect, at); err != nil {
 		return err
 	}

@@ -16,9 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/history"
 	"sauh.dev/sauh/internal/agent/hostinfo"
-	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
-	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
@@ -35,8 +33,6 @@ const (
 	measurePace = 10 * time.Second
 	// storagePace is how often storages are asked for their space: some answer by a program that takes a third of a second of processor time.
 	storagePace = 5 * time.Minute
-	// diskPatience is how long a QEMU may take to say what its disks did.
-	diskPatience = 500 * time.Millisecond
 )
 
 // measured is what was read of one thing at one time. Fields have the names that Proxmox VE gives them.
@@ -238,56 +234,44 @@ func (m *Collector) guests(ctx context.Context, cards map[string]network.Bytes) 
 	var wg sync.WaitGroup
 	for i, f := range files {
 		out[i] = measured{name: GuestHistory(f.ID), labels: []string{f.ID.String(), f.Config.Name()}, kind: f.Kind()}
-		if p := qemuvm.Of(m.Processes.Get(f.ID)); p != nil {
-			out[i].gauges = map[string]float64{"maxdisk": float64(guest.BootDiskSize(f.Config))}
-			wg.Go(func() { m.measureGuest(ctx, &out[i], f.ID, p, cards) })
-		} else if c := lxcct.Of(m.Processes.Get(f.ID)); c != nil {
-			out[i].gauges = map[string]float64{"maxdisk": float64(guest.BootDiskSize(f.Config))}
-			wg.Go(func() { m.measureContainer(&out[i], c, cards) })
+		if p := m.Processes.Get(f.ID); p != nil {
+			wg.Go(func() { m.measureGuest(ctx, &out[i], f, p, cards) })
 		}
 	}
 	wg.Wait()
 	return out
 }
 
-func (m *Collector) measureGuest(ctx context.Context, x *measured, id model.VMID, p *qemuvm.VM, cards map[string]network.Bytes) {
-	spec := p.Spec()
-	size := spec.MemoryMiB << 20
-	x.up, x.counters = true, map[string]float64{}
-	x.gauges["maxcpu"], x.gauges["maxmem"] = float64(max(spec.CPUs(), 1)), float64(size)
-	if bytes, err := sys.ProcessMemory(p.PID()); err == nil {
-		x.gauges["memhost"], x.gauges["mem"] = float64(bytes), float64(min(bytes, size))
+func (m *Collector) measureGuest(
+	ctx context.Context, x *measured, f state.Guest, p *guest.Process, cards map[string]network.Bytes,
+) {
+	meter, ok := guest.As[guest.Meter](p)
+	if !ok {
+		return
 	}
-	m.measureCommon(x, id, p.Entry, cards)
-	if awake, known := p.Entry.Awake(); known && !awake {
-		return // a frozen QEMU says nothing
-	}
-	ctx, cancel := context.WithTimeout(ctx, diskPatience)
-	defer cancel()
-	if read, written, err := p.DiskTraffic(ctx); err == nil {
-		x.counters["diskread"], x.counters["diskwrite"] = float64(read), float64(written)
-	}
-}
-
-// measureCommon reads the counters that do not depend on the kind of guest.
-func (m *Collector) measureCommon(x *measured, id model.VMID, p *guest.Process, cards map[string]network.Bytes) {
-	if used, err := sys.Cgroup(m.Paths.CgroupOf(id.String())).CPUTime(); err == nil {
+	x.counters = map[string]float64{}
+	if used, err := sys.Cgroup(m.Paths.CgroupOf(f.ID.String())).CPUTime(); err == nil {
 		x.counters["cpu"] = used.Seconds()
 	}
-	for _, name := range p.Info().HostNICs {
+	info, r := p.Info(), meter.Measure(ctx)
+	x.up, x.gauges = true, map[string]float64{
+		"maxcpu": float64(r.CPUs), "maxmem": float64(info.MemoryMiB << 20),
+		"maxdisk": float64(guest.BootDiskSize(f.Config)),
+	}
+	for name, size := range map[string]int64{"memhost": r.HostMemory, "mem": r.Memory, "disk": r.Disk} {
+		if size > 0 {
+			x.gauges[name] = float64(size)
+		}
+	}
+	if r.HasTraffic {
+		x.counters["diskread"], x.counters["diskwrite"] = float64(r.DiskRead), float64(r.DiskWrite)
+	}
+	for _, name := range info.HostNICs {
 		if b, ok := cards[name]; ok { // of the host's end: what it sends the guest receives
 			x.counters["netin"] += float64(b.Sent)
 			x.counters["netout"] += float64(b.Received)
 		}
 	}
-}
-
-func (m *Collector) measureContainer(x *measured, c *lxcct.Container, cards map[string]network.Bytes) {
-	spec, u := c.Spec(), c.Usage()
-	x.up, x.counters = true, map[string]float64{"diskread": float64(u.DiskRead), "diskwrite": float64(u.DiskWrite)}
-	x.gauges["maxcpu"], x.gauges["maxmem"] = float64(spec.Limits.CPUs()), float64(spec.Limits.MemoryMiB<<20)
-	x.gauges["memhost"], x.gauges["mem"], x.gauges["disk"] = float64(u.Memory), float64(u.Memory), float64(u.Disk)
-	m.measureCommon(x, spec.VMID, c.Entry, cards)
 }
 
 // spaces are the storages as they answered last.

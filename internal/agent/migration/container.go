@@ -69,10 +69,6 @@ func (d *Source) containerDisks(
 	kept := f.Config.KeptVolumes()
 	var out []move.Disk
 	for _, x := range append(state.DisksWithPending(f.Config), storages.SnapshotDisks(f.Config)...) {
-		if isBindMount(x) && !x.Shared {
-			return nil, model.Errorf(model.ErrBusy, "cannot migrate local bind mount point '%s' (%s); detach it, or add "+
-				"shared=1 if the path has the same content on every node", x.Key, x.Volume)
-		}
 		listed := slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == x.Volume })
 		if listed || isBindMount(x) || !isLocal(set)(x) {
 			continue

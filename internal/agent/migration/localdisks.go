@@ -80,6 +80,19 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 	return withUnused(s.VMID, conf, set, to, out)
 }
 
+// checkTies refuses a guest that uses a path of this node.
+func checkTies(f state.Guest) error {
+	ties := f.Config.Ties(pveconf.Migration)
+	switch {
+	case len(ties) == 0:
+		return nil
+	case f.Kind() == model.CT:
+		return model.Errorf(model.ErrBusy, "cannot migrate local bind mount point '%s' (%s); detach it, or add "+
+			"shared=1 if the path has the same content on every node", ties[0].Key, ties[0].Path)
+	}
+	return model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s; detach it first", f.ID, ties[0].Why)
+}
+
 // cdStays says which image of a CD ties a guest to its node: it belongs to no guest, so none takes it along.
 func cdStays(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 	for _, x := range disks {

@@ -57,8 +57,11 @@ func (d *Source) CheckMigration(
 	out := api.MigrationCheck{
 		Running: d.Processes.Get(id) != nil, Task: intents[id].Task, Blockers: pf.checkGuest(ctx),
 		Dependents: rules.Together, Targets: make([]api.MigrationTarget, len(nodes)),
+		LocalDisks: localDisks(f.Config, set),
 	}
-	out.LocalDisks, out.LocalResources = localDisks(f.Config, set)
+	for _, tie := range f.Config.Ties(pveconf.LiveMigration) {
+		out.LocalResources = append(out.LocalResources, tie.Key)
+	}
 	pf.blocked = len(out.Blockers) > 0
 	var wg sync.WaitGroup
 	for i, to := range nodes {
@@ -208,20 +211,15 @@ func isLocal(set storages.Set) func(pveconf.Disk) bool {
 	return func(d pveconf.Disk) bool { return set.LocalReason([]pveconf.Disk{d}) != "" }
 }
 
-// localDisks lists the volumes on storages that are not shared, and the drives that use a path on the node.
-func localDisks(conf *pveconf.Guest, set storages.Set) (disks []api.LocalDisk, resources []string) {
+// localDisks lists the volumes on storages that are not shared.
+func localDisks(conf *pveconf.Guest, set storages.Set) (disks []api.LocalDisk) {
 	for _, d := range slices.Concat(state.DisksWithPending(conf), provision.UnusedDisks(conf)) {
-		_, isVolume := state.VolumeStorage(d.Volume)
-		switch {
-		case !isLocal(set)(d), isBindMount(d) && d.Shared:
-		case slices.ContainsFunc(disks, func(o api.LocalDisk) bool { return o.Volume == d.Volume }):
-		case !isVolume:
-			resources = append(resources, d.Key)
-		default:
+		listed := slices.ContainsFunc(disks, func(o api.LocalDisk) bool { return o.Volume == d.Volume })
+		if _, isVolume := state.VolumeStorage(d.Volume); isVolume && !listed && isLocal(set)(d) {
 			disks = append(disks, api.LocalDisk{
 				Key: d.Key, Volume: d.Volume, Size: d.Size, CDROM: d.CDROM, Unused: strings.HasPrefix(d.Key, "unused"),
 			})
 		}
 	}
-	return disks, resources
+	return disks
 }

@@ -100,6 +100,18 @@ func TestLocalDisksNeedAStorageThatTheTargetHas(t *testing.T) {
 	}
 }
 
+func TestTheCheckListsTheLocalResourcesOfAVM(t *testing.T) {
+	n, _ := preflightNode(t, "")
+	n.Put(model.GuestConfigKey("n1", 100), "scsi1: /dev/sdb\nserial0: socket\nserial1: /dev/ttyS0\n")
+	got := checkNode(t, n, "n2", "")
+	if diff := cmp.Diff([]string{"scsi1", "serial1"}, got.LocalResources); diff != "" {
+		t.Error(diff)
+	}
+	wantIssues(t, got.Blockers, api.MigrationIssue{
+		Code: api.IssueDisks, Message: "cannot migrate guest 100: scsi1 is the local file /dev/sdb; detach it first",
+	})
+}
+
 func TestTheCheckAppliesHARules(t *testing.T) {
 	n, _ := preflightNode(t, "")
 	n.Delete(model.GuestConfigKey("n1", 101))

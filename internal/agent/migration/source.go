@@ -1,6 +1,7 @@
 package migration
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"reflect"
@@ -343,7 +344,7 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 		all = append(all, qemuvm.DisksOf(p.Spec())...)
 		tpm = slices.ContainsFunc(p.Spec().Disks, func(d qemu.Disk) bool { return d.TPM != "" })
 	}
-	if err := cdStays(f.ID, all, set); err != nil {
+	if err := cmp.Or(checkTies(f), cdStays(f.ID, all, set)); err != nil {
 		return nil, err
 	}
 	if set.LocalReason(all) == "" && !tpm {

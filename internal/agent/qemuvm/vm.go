@@ -47,10 +47,7 @@ func (p *VM) Disconnect(ctx context.Context) { removeTaps(ctx, p.log, p.Spec()) 
 
 // Of returns the virtual machine behind p. It returns nil if p is nil or another kind of guest.
 func Of(p *guest.Process) *VM {
-	if p == nil {
-		return nil
-	}
-	i, _ := p.Instance.(vmInstance)
+	i, _ := guest.As[vmInstance](p)
 	return i.vm
 }
 
@@ -188,26 +185,6 @@ func (p *VM) asksAgent(ctx context.Context) bool {
 	return p.Agent.Shutdown(ctx, qga.PowerOff) == nil
 }
 
-// DiskTraffic is what the guest has read and written in all, in bytes.
-func (p *VM) DiskTraffic(ctx context.Context) (read, written int64, err error) {
-	var disks []struct {
-		Device string `json:"qdev"` // "" for what serves no device, such as the target of a copy
-		Stats  struct {
-			Read    int64 `json:"rd_bytes"`
-			Written int64 `json:"wr_bytes"`
-		} `json:"stats"`
-	}
-	if err := p.Execute(ctx, "query-blockstats", nil, &disks); err != nil {
-		return 0, 0, err
-	}
-	for _, d := range disks {
-		if d.Device != "" {
-			read, written = read+d.Stats.Read, written+d.Stats.Written
-		}
-	}
-	return read, written, nil
-}
-
 // Follower follows a guest, and voids its QEMU's word with everything that happens to it.
 type Follower struct{ *VM }
 
@@ -217,31 +194,4 @@ func (s Follower) Follow(ctx context.Context, tell func(corehealth.Incident)) {
 		s.Entry.RunState.Invalidate()
 		tell(i)
 	})
-}
-
-// Describe adds to a guest's status what only QEMU knows. It does not query a frozen guest.
-func (p *VM) Describe(ctx context.Context, row *model.Guest) {
-	spec := p.Spec()
-	row.Machine, row.SPICE = spec.Machine, spec.ServesSPICE
-	if spec.MemoryMiB > 0 { // what runs, which the file may not say any more
-		row.MemoryMiB, row.CPUs = spec.MemoryMiB, spec.CPUs()
-	}
-	if row.Frozen {
-		row.QMPStatus = "frozen"
-		return
-	}
-	ctx, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
-	defer cancel()
-	s, err := p.Status(ctx)
-	if err != nil {
-		return
-	}
-	row.QMPStatus = s.Status
-	row.Use.DiskRead, row.Use.DiskWrite, _ = p.DiskTraffic(ctx) // 0 if it does not say
-	if spec.HasBalloon() {
-		row.BalloonMiB, _ = p.Balloon(ctx) // 0 if it does not say
-	}
-	if c, err := p.QMP(ctx); err == nil {
-		row.QEMU = c.Version().String()
-	}
 }

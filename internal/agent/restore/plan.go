@@ -176,7 +176,8 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 	if err := s.addToPool(ctx, j, &store.Txn{}); err != nil {
 		return err
 	}
-	if err := s.checkHA(j, planned); err != nil {
+	_, managed := s.Resources.States()[j.VMID]
+	if err := j.checkHA(planned, managed); err != nil {
 		return err
 	}
 	if j.old != nil {
@@ -196,23 +197,23 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 	return nil
 }
 
-func (s *Service) checkHA(j *job, planned *pveconf.Guest) error {
-	_, managed := s.Resources.States()[j.VMID]
+func (j *job) checkHA(planned *pveconf.Guest, managed bool) error {
 	if planned.Template() && (j.Start || j.HAManaged || managed) {
 		return model.Invalidf("archive", "%s is the backup of a template, which cannot be started or HA-managed; "+
 			"restore it to a new ID without start and ha-managed", j.Archive)
 	}
-	why := planned.HostAccess()
+	why, remedy := planned.HostAccess(), "remove that setting"
 	if why == "" {
 		why = j.storages.LocalReason(state.RequiredDisks(planned.Disks(), j.storages.All))
+		remedy = "use a shared storage or replicate the guest"
 	}
 	switch {
 	case why == "":
 	case managed:
-		j.warn("the guest is HA-managed, but %s; no other node can recover it until it is replicated or moved", why)
+		j.warn("the guest is HA-managed, but %s; no other node can recover it until you %s", why, remedy)
 	case j.HAManaged:
-		return model.Invalidf("ha-managed", "%s, so no other node could start the guest; use a shared storage, or "+
-			"restore the guest without HA and enable it once the guest is replicated", why)
+		return model.Invalidf("ha-managed", "%s, so no other node could start the guest; restore it without HA, "+
+			"and enable HA after you %s", why, remedy)
 	}
 	return nil
 }
