@@ -256,6 +256,16 @@ func (r Root) replace(name string, create func(temporary string) error) error {
 	return pathError("write", name, err)
 }
 
+// Rename gives a file or a symbolic link another name in the same directory, and replaces a file of that name.
+func (r Root) Rename(name, to string) error {
+	dir, err := r.OpenDir(path.Dir(name))
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	return pathError("rename", name, unix.Renameat(int(dir.Fd()), path.Base(name), int(dir.Fd()), path.Base(to)))
+}
+
 // Remove removes a file or a symbolic link, if it exists.
 func (r Root) Remove(name string) error {
 	return r.remove(name, unix.Unlink)

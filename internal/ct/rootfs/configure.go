@@ -24,28 +24,34 @@ func Configure(root *os.File, s Settings) error {
 // configure takes the defaults for DNS and the time zone from node.
 func (t tree) configure(s Settings, node fs.FS) error {
 	system := t.system()
-	system.OSType = cmp.Or(s.OSType, system.OSType)
-	if system.OSType == Unmanaged {
+	if cmp.Or(s.OSType, system.OSType) == Unmanaged {
 		return nil
 	}
-	if !managed(system.OSType) {
-		return model.Invalidf("ostype", "Sauh cannot configure containers of type %q; use debian, devuan, ubuntu or "+
-			"alpine, or use unmanaged and configure the container from inside", system.OSType)
+	if s.OSType != "" && !Managed(s.OSType) {
+		return model.Invalidf("ostype", "Sauh cannot configure containers of type %q; delete the option to have the "+
+			"type detected, or use unmanaged", s.OSType)
+	}
+	if system.OSType == Unmanaged { // otherwise, as in Proxmox VE, the container's files decide
+		system.OSType = s.OSType
 	}
 	links, err := s.links()
 	if err != nil {
 		return err
 	}
 	s = withNodeResolver(s, node)
+	if system.OSType == NixOS && s.Timezone != "" {
+		s.note("timezone has no effect on NixOS; set time.timeZone in its configuration")
+		s.Timezone = ""
+	}
 	for _, step := range []struct {
 		what string
 		do   func() error
 	}{
 		{"network", func() error { return t.setNetwork(system, links, s) }},
-		{"hostname", func() error { return t.setHostname(s, links) }},
+		{"hostname", func() error { return t.setHostname(system.OSType, s, links) }},
 		{"DNS servers", func() error { return t.setResolver(s) }},
 		{"time zone", func() error { return t.setTimezone(s.Timezone, node) }},
-		{"terminals", func() error { return t.setTerminals(system.Init, s) }},
+		{"terminals", func() error { return t.setTerminals(system, s) }},
 	} {
 		if err := step.do(); err != nil {
 			return fmt.Errorf("configure the container's %s: %w", step.what, err)
@@ -54,15 +60,7 @@ func (t tree) configure(s Settings, node fs.FS) error {
 	return nil
 }
 
-func (t tree) setNetwork(system System, links []link, s Settings) error {
-	if system.Network == Networkd {
-		return t.setNetworkd(links, s)
-	}
-	// Without ifupdown, the file takes effect once that is installed.
-	return t.setInterfaces(links, system.OSType == Alpine)
-}
-
-func (t tree) setHostname(s Settings, links []link) error {
+func (t tree) setHostname(osType string, s Settings, links []link) error {
 	if s.Hostname == "" {
 		return nil
 	}
@@ -99,6 +97,14 @@ func (t tree) setHostname(s Settings, links []link) error {
 	})
 	if err != nil {
 		return err
+	}
+	if osType == CentOS || osType == Fedora { // they expect the full name
+		return t.set("/etc/hostname", s.Hostname)
+	}
+	if osType == Gentoo && t.Exists("/etc/conf.d") {
+		if err := t.setVariables("/etc/conf.d/hostname", []string{`hostname="` + short + `"`}); err != nil {
+			return err
+		}
 	}
 	return t.set("/etc/hostname", short)
 }

@@ -8,6 +8,7 @@
 package rootfs
 
 import (
+	"cmp"
 	"debug/elf"
 	"encoding/binary"
 	"io"
@@ -20,12 +21,18 @@ import (
 	"sauh.dev/sauh/internal/ct/inroot"
 )
 
-// The values of ostype that [Configure] supports.
+// The values of ostype.
 const (
 	Debian    = "debian"
 	Devuan    = "devuan"
 	Ubuntu    = "ubuntu"
 	Alpine    = "alpine"
+	CentOS    = "centos" // Red Hat Enterprise Linux and its relatives
+	Fedora    = "fedora"
+	OpenSUSE  = "opensuse"
+	ArchLinux = "archlinux"
+	Gentoo    = "gentoo"
+	NixOS     = "nixos"
 	Unmanaged = "unmanaged"
 )
 
@@ -34,12 +41,6 @@ const (
 	Systemd  = "systemd"
 	BusyBox  = "busybox"
 	SysVinit = "sysvinit" // or any other program
-)
-
-// The services that configure a network.
-const (
-	Ifupdown = "ifupdown"
-	Networkd = "networkd"
 )
 
 // System describes the operating system of a container.
@@ -54,7 +55,7 @@ type System struct {
 	Init string
 	// HaltSignal and RebootSignal are what init expects, spelled as in LXC's configuration. They are "" without an init.
 	HaltSignal, RebootSignal string
-	// Network is Ifupdown, Networkd, or "" if the container has neither and cannot configure its own interfaces.
+	// Network is a service such as Ifupdown, or "" if the container cannot configure its own interfaces.
 	Network string
 }
 
@@ -72,6 +73,9 @@ func Detect(root *os.File) (System, error) {
 func (t tree) system() System {
 	release := t.osRelease()
 	s := System{OSType: t.osType(release), Arch: t.architecture(), Init: t.initSystem()}
+	if s.OSType == NixOS && t.present("/sbin/init") { // a script that runs systemd
+		s.Init = Systemd
+	}
 	s.Name = strings.Map(func(r rune) rune {
 		if r < ' ' || r > '~' {
 			return -1
@@ -87,7 +91,7 @@ func (t tree) system() System {
 	case SysVinit:
 		s.HaltSignal, s.RebootSignal = "SIGPWR", "SIGINT"
 	}
-	s.Network = t.networkService(s.Init)
+	s.Network = t.networkService(s.OSType, s.Init)
 	return s
 }
 
@@ -105,32 +109,63 @@ func (t tree) osRelease() map[string]string {
 	return variables
 }
 
-func managed(osType string) bool {
-	return slices.Contains([]string{Debian, Devuan, Ubuntu, Alpine}, osType)
+// Managed reports whether [Configure] sets up systems of a type.
+func Managed(osType string) bool {
+	return slices.Contains([]string{
+		Debian, Devuan, Ubuntu, Alpine, CentOS, Fedora, OpenSUSE, ArchLinux, Gentoo, NixOS,
+	}, osType)
 }
 
 func (t tree) osType(release map[string]string) string {
-	for _, id := range strings.Fields(release["ID"] + " " + release["ID_LIKE"]) {
-		if managed(id) {
+	aliases := map[string]string{
+		"rhel": CentOS, "rocky": CentOS, "almalinux": CentOS, "ol": CentOS, "openeuler": CentOS,
+		"suse": OpenSUSE, "sles": OpenSUSE, "arch": ArchLinux,
+	}
+	for _, id := range strings.Fields(strings.ToLower(release["ID"] + " " + release["ID_LIKE"])) {
+		id, _, _ = strings.Cut(id, "-") // such as opensuse-leap
+		if id = cmp.Or(aliases[id], id); Managed(id) {
 			return id
 		}
 	}
-	switch {
-	case t.Exists("/etc/alpine-release"):
-		return Alpine
-	case t.Exists("/etc/debian_version"):
-		return Debian
+	for _, marker := range [][2]string{ // a derivative comes before its base
+		{"/etc/alpine-release", Alpine},
+		{"/etc/devuan_version", Devuan},
+		{"/etc/debian_version", Debian},
+		{"/etc/SuSE-release", OpenSUSE},
+		{"/etc/SuSE-brand", OpenSUSE},
+		{"/etc/fedora-release", Fedora},
+		{"/etc/redhat-release", CentOS},
+		{"/etc/centos-release", CentOS},
+		{"/etc/openEuler-release", CentOS},
+		{"/etc/arch-release", ArchLinux},
+		{"/etc/gentoo-release", Gentoo},
+		{"/etc/NIXOS", NixOS},
+	} {
+		if t.Exists(marker[0]) {
+			return marker[1]
+		}
+	}
+	if t.Exists("/nix/store") && t.present("/sbin/init") { // its first boot fills /etc
+		return NixOS
 	}
 	return Unmanaged
 }
 
 func (t tree) architecture() string {
-	for _, program := range []string{"/sbin/init", "/bin/sh", "/bin/busybox"} {
+	for _, program := range []string{"/sbin/init", "/bin/sh", "/bin/busybox", t.interpreter("/sbin/init")} {
 		if arch := t.architectureOf(program); arch != "" {
 			return arch
 		}
 	}
 	return runtime.GOARCH
+}
+
+// interpreter returns the program that runs a script, or "".
+func (t tree) interpreter(script string) string {
+	if line, isScript := strings.CutPrefix(t.peek(script), "#!"); isScript {
+		return keyword(line)
+	}
+	return ""
 }
 
 // architectureOf reads only the fixed start of the ELF header. It returns "" for any other file.
@@ -178,17 +213,4 @@ func (t tree) initSystem() string {
 		return BusyBox
 	}
 	return SysVinit
-}
-
-// networkService prefers ifupdown if both are installed, unless the container is set up for systemd-networkd.
-func (t tree) networkService(initSystem string) string {
-	ifupdown := t.Exists("/sbin/ifup") || t.Exists("/usr/sbin/ifup")
-	networkd := initSystem == Systemd && t.unitFile(networkdUnit) != ""
-	switch {
-	case networkd && (!ifupdown || t.Exists("/etc/netplan") || t.enabled(networkdUnit) && !t.enabled("networking.service")):
-		return Networkd
-	case ifupdown && initSystem != "":
-		return Ifupdown
-	}
-	return ""
 }

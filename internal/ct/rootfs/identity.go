@@ -55,10 +55,14 @@ func (t tree) resetMachineID() error {
 			return err
 		}
 	}
-	if err := t.remove("/var/lib/systemd/random-seed"); err != nil {
-		return err
+	for _, name := range []string{ // random seeds, and what DHCP clients derive their IDs from
+		"systemd/random-seed", "urandom/random-seed", "NetworkManager/secret_key", "wicked/duid.xml", "dhcpcd/duid",
+	} {
+		if err := t.remove("/var/lib/" + name); err != nil {
+			return err
+		}
 	}
-	return t.remove("/var/lib/urandom/random-seed")
+	return nil
 }
 
 var (

@@ -2,12 +2,9 @@ package rootfs
 
 import (
 	"fmt"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
-
-	"sauh.dev/sauh/internal/core/model"
 )
 
 // stanza is a part of interfaces(5): a line such as "iface eth0 inet dhcp" and the lines up to the next such line.
@@ -53,7 +50,7 @@ func (d definition) stanza(alpine bool, own []string) stanza {
 	text := stanza{fmt.Sprintf("iface %s %s %s", d.name, d.inet, method), "\t" + beginMarker}
 	ip, mask := "ip -6", strconv.Itoa(d.address.Bits())
 	if d.address.Addr().Is4() {
-		ip, mask = "ip", net.IP(net.CIDRMask(d.address.Bits(), 32)).String()
+		ip, mask = "ip", d.netmask()
 	}
 	if d.method == static { // BusyBox does not understand CIDR notation
 		text = append(text, "\taddress "+d.address.Addr().String(), "\tnetmask "+mask)
@@ -67,11 +64,12 @@ func (d definition) stanza(alpine bool, own []string) stanza {
 	return slices.Concat(text, []string{"\t" + endMarker}, own)
 }
 
-func (t tree) setInterfaces(links []link, alpine bool) error {
+func (t tree) setInterfaces(links []link, alpine bool, s Settings) error {
+	const file = "/etc/network/interfaces"
 	var wanted []definition
 	for _, l := range links {
-		if alpine && l.v6.method == dhcp {
-			return model.Invalidf("net", "Alpine cannot use DHCPv6 on %s; use ip6=auto or a static address", l.name)
+		if !t.claimed(file, l, s) && alpine {
+			l = withoutDHCPv6(l, s)
 		}
 		for _, d := range []definition{{l.name, "inet", l.v4}, {l.name, "inet6", l.v6}} {
 			if d.method != "" {
@@ -79,7 +77,7 @@ func (t tree) setInterfaces(links []link, alpine bool) error {
 			}
 		}
 	}
-	return t.edit("/etc/network/interfaces", 0o644, func(old []string) []string {
+	return t.edit(file, 0o644, func(old []string) []string {
 		return mergeInterfaces(parseStanzas(old), wanted, alpine)
 	})
 }

@@ -10,7 +10,13 @@ const (
 	networkdDir  = "/etc/systemd/network/"
 	// networkdPrefix sorts before the files of templates and of netplan (10-netplan-*). The first match wins.
 	networkdPrefix = "05-sauh-"
-	wantedUnits    = "/etc/systemd/system/multi-user.target.wants/"
+	// setAside ends the name of a file that Sauh has replaced, and restores when it no longer configures the NIC.
+	setAside = ".before-sauh"
+	// byProxmox is in the description of Proxmox VE's files.
+	byProxmox = "autoconfigured by PVE"
+
+	unitDir     = "/etc/systemd/system/"
+	wantedUnits = unitDir + "multi-user.target.wants/"
 )
 
 // unitFile returns the path of an installed unit, or "".
@@ -25,49 +31,94 @@ func (t tree) unitFile(unit string) string {
 
 func (t tree) enabled(unit string) bool { return t.present(wantedUnits + unit) }
 
-// setNetworkd writes one file for each NIC that has an address setting, and removes those of other NICs.
-func (t tree) setNetworkd(links []link, s Settings) error {
-	var written []string
-	for _, l := range links {
-		proxmoxFile := networkdDir + l.name + ".network"
-		if t.ignored(proxmoxFile) {
-			continue
-		}
-		if text, _ := t.ReadFile(proxmoxFile, 64<<10); strings.Contains(string(text), "autoconfigured by PVE") {
-			if err := t.Remove(proxmoxFile); err != nil {
-				return err
-			}
-		}
-		if l.v4.method == "" && l.v6.method == "" {
-			continue
-		}
-		name := networkdPrefix + l.name + ".network"
-		if err := t.set(networkdDir+name, networkFile(l, s)...); err != nil {
-			return err
-		}
-		written = append(written, name)
-	}
-	names, err := t.list(networkdDir)
-	if err != nil {
-		return err
-	}
-	for _, name := range names {
-		if strings.HasPrefix(name, networkdPrefix) && strings.HasSuffix(name, ".network") && !slices.Contains(written, name) {
-			if err := t.remove(networkdDir + name); err != nil {
-				return err
-			}
-		}
-	}
-	if written == nil || t.enabled(networkdUnit) {
-		return nil
-	}
-	return t.Symlink(t.unitFile(networkdUnit), wantedUnits+networkdUnit)
+func (t tree) masked(unit string) bool {
+	target, _ := t.Readlink(unitDir + unit)
+	return target == "/dev/null"
 }
 
-func networkFile(l link, s Settings) []string {
+// networkdFiles returns the file of a NIC, which has the same name as in Proxmox VE so that the same drop-ins apply,
+// and the link that gives it precedence.
+func networkdFiles(name string) (file, first string) {
+	return networkdDir + name + ".network", networkdDir + networkdPrefix + name + ".network"
+}
+
+func (t tree) usesNetworkd(l link) bool {
+	file, _ := networkdFiles(l.name)
+	return l.configured() && !t.ignored(file)
+}
+
+// setNetworkd writes the files of the NICs, and removes those that are no longer needed.
+func (t tree) setNetworkd(links []link, s Settings) error {
+	var kept []string
+	for _, l := range links {
+		file, first := networkdFiles(l.name)
+		if t.claimed(file, l, s) || t.claimed(first, l, s) {
+			continue
+		}
+		old := t.peek(file)
+		imported := strings.Contains(old, byProxmox)
+		foreign := t.present(file) && !imported && !strings.HasPrefix(old, rewritten)
+		// Without an address setting, the file still activates the link and its drop-ins.
+		if !l.configured() && !imported && (foreign || !t.Exists(file+".d")) {
+			continue
+		}
+		if foreign {
+			if err := t.Rename(file, file+setAside); err != nil {
+				return err
+			}
+		}
+		if err := t.set(file, networkFile(l, s, imported)...); err != nil {
+			return err
+		}
+		// In a container from Proxmox VE, the files that took precedence there keep it.
+		if !imported && l.configured() || t.present(first) {
+			if err := t.putFirst(l.name, s); err != nil {
+				return err
+			}
+		}
+		kept = append(kept, l.name)
+	}
+	return t.eachFile(networkdDir, "", ".network", func(file, name string) error {
+		name, isFirst := strings.CutPrefix(name, networkdPrefix)
+		if slices.Contains(kept, name) || t.ignored(file) || !isFirst && !strings.HasPrefix(t.peek(file), rewritten) {
+			return nil
+		}
+		if _, err := t.Readlink(file + ".d"); err == nil && isFirst {
+			if err := t.Remove(file + ".d"); err != nil {
+				return err
+			}
+		}
+		if t.present(file + setAside) {
+			return t.Rename(file+setAside, file)
+		}
+		return t.Remove(file)
+	})
+}
+
+// putFirst links to a NIC's file and to its drop-ins. Links stay correct when Proxmox VE rewrites the file.
+func (t tree) putFirst(name string, s Settings) error {
+	file, first := networkdFiles(name)
+	if err := t.Symlink(name+".network", first); err != nil {
+		return err
+	}
+	if !t.present(first + ".d") {
+		return t.Symlink(name+".network.d", first+".d")
+	}
+	if _, notLink := t.Readlink(first + ".d"); notLink != nil && t.Exists(file+".d") {
+		s.note("the container's %s.d has no effect, because %s.d exists; move that directory's files there, and "+
+			"remove it", file, first)
+	}
+	return nil
+}
+
+// networkFile keeps the DHCP client ID of an imported container, because another one can get another address.
+func networkFile(l link, s Settings, imported bool) []string {
 	text := []string{
-		"# Sauh rewrites this file at each start. Put your own settings in " + networkdPrefix + l.name + ".network.d/.",
+		rewritten + " Put your own settings in " + l.name + ".network.d/.",
 		"[Match]", "Name=" + l.name, "", "[Network]",
+	}
+	if imported {
+		text = append(text, "Description=Interface "+l.name+", formerly "+byProxmox)
 	}
 	switch {
 	case l.v4.method == dhcp && l.v6.method == dhcp:
@@ -99,7 +150,7 @@ func networkFile(l link, s Settings) []string {
 			text = append(text, "GatewayOnLink=yes")
 		}
 	}
-	if l.v4.method == dhcp { // as with ifupdown, a reservation for the MAC address applies
+	if l.v4.method == dhcp && !imported { // as with ifupdown, a reservation for the MAC address applies
 		text = append(text, "", "[DHCPv4]", "ClientIdentifier=mac")
 	}
 	return text

@@ -122,7 +122,7 @@ func TestDetectIdentifiesDistributionInitAndNetwork(t *testing.T) {
 		"debian systemd SIGRTMIN+3 networkd": debian.with(files{wantedUnits + networkdUnit: "-> /x"}),
 		"ubuntu systemd SIGRTMIN+3 networkd": ubuntu,
 		"alpine busybox SIGUSR2 ifupdown":    alpine,
-		"unmanaged sysvinit SIGPWR ":         {"etc/os-release": "ID=gentoo", "sbin/init": ""},
+		"unmanaged sysvinit SIGPWR ":         {"etc/os-release": "ID=void", "sbin/init": ""},
 		"unmanaged   ":                       {"app": ""},
 	} {
 		s := testutil.Value(Detect(newContainer(t, content).root))(t)
@@ -165,21 +165,23 @@ func TestDebianKeepsTheAdministratorsContent(t *testing.T) {
 }
 
 func TestUbuntuGetsNetworkdFiles(t *testing.T) {
-	const file = "etc/systemd/network/05-sauh-eth0.network"
+	const file, first = "etc/systemd/network/eth0.network", "etc/systemd/network/05-sauh-eth0.network"
 	c := newContainer(t, ubuntu.with(files{
-		"etc/resolv.conf": "-> ../run/stub", "etc/systemd/network/eth0.network": "Description = Interface eth0 autoconfigured by PVE",
+		"etc/resolv.conf": "-> ../run/stub", file: "the template's",
 	}))
 	c.configure(Settings{NICs: []NIC{{Name: "eth0", IP: "192.0.2.10/32", Gateway: "192.0.2.1", IP6: "dhcp"}}})
 	c.want(files{
-		file: "# Sauh rewrites this file at each start. Put your own settings in 05-sauh-eth0.network.d/.\n" +
+		file: "# Sauh rewrites this file at each start. Put your own settings in eth0.network.d/.\n" +
 			"[Match]\nName=eth0\n\n[Network]\nDHCP=ipv6\nIPv6AcceptRA=yes\nDNS=192.0.2.53\nDomains=node.test\n\n" +
 			"[Address]\nAddress=192.0.2.10/32\n\n[Route]\nGateway=192.0.2.1\nGatewayOnLink=yes\n",
 		wantedUnits[1:] + networkdUnit: "-> /usr/lib/systemd/system/" + networkdUnit,
-		"etc/resolv.conf":              "<\nsearch node.test\nnameserver 192.0.2.53\n>\n", "etc/systemd/network/eth0.network": "",
+		"etc/resolv.conf":              "<\nsearch node.test\nnameserver 192.0.2.53\n>\n",
+		first:                          "-> eth0.network", first + ".d": "-> eth0.network.d",
 	})
 	c.configure(Settings{TTYs: 1})
 	c.want(files{
-		file: "", "etc/systemd/system/getty.target.wants/container-getty@1.service": "-> /usr/lib/systemd/system/container-getty@.service",
+		file: "the template's", first: "", first + ".d": "",
+		"etc/systemd/system/getty.target.wants/container-getty@1.service": "-> /usr/lib/systemd/system/container-getty@.service",
 	})
 }
 
@@ -212,11 +214,10 @@ func TestInvalidSettingsWriteNothing(t *testing.T) {
 		{SearchDomains: []string{"a b"}},
 		{Nameservers: []string{"fe80::1%a\nb"}},
 		{Timezone: "../../etc/shadow"},
-		{OSType: "fedora"},
+		{OSType: "plan9"},
 		{NICs: []NIC{eth0, eth0}},
 		{NICs: []NIC{{Name: "../x"}}},
 		{NICs: []NIC{{Name: "eth0", IP: "192.0.2.1"}}},
-		{NICs: []NIC{{Name: "eth0", IP6: "dhcp"}}},
 	} {
 		if err := c.try(s); !errors.Is(err, model.ErrInvalid) || len(c.files()) != len(alpine) {
 			t.Errorf("%+v gives %v and the files %v", s, err, c.files())

@@ -65,7 +65,22 @@ func Initialize(root *os.File, s Secrets) error {
 	if !isManaged {
 		return nil
 	}
+	if err := t.enableServices(); err != nil {
+		return fmt.Errorf("enable the container's services: %w", err)
+	}
 	return ResetIdentity(root)
+}
+
+// enableServices turns on the login prompts and Alpine's network, which some templates have turned off.
+func (t tree) enableServices() error {
+	const gettys, networking = "getty.target", "/etc/init.d/networking"
+	switch {
+	case t.masked(gettys):
+		return t.remove(unitDir + gettys)
+	case t.Exists("/etc/alpine-release") && t.Exists(networking) && !t.present(defaultRunlevel+"networking"):
+		return t.Symlink(networking, "/etc/runlevels/boot/networking")
+	}
+	return nil
 }
 
 // setPassword disables the template's password if password is empty.

@@ -1,6 +1,7 @@
 package rootfs
 
 import (
+	"net"
 	"net/netip"
 	"regexp"
 	"slices"
@@ -10,7 +11,7 @@ import (
 
 // Settings are the options of a container that take effect inside it, with the values of its configuration file.
 type Settings struct {
-	// OSType is detected if it is empty.
+	// OSType counts only if it is Unmanaged, or if the distribution is not recognized.
 	OSType   string
 	Hostname string
 	// Nameservers and SearchDomains default to the node's.
@@ -21,6 +22,8 @@ type Settings struct {
 	// TTYs is the number of terminals, and Console says whether /dev/console is one too. Each gets a login prompt.
 	TTYs    int
 	Console bool
+	// Logf is told of settings that have no effect. It may be nil.
+	Logf func(format string, args ...any)
 }
 
 // NIC is a network interface. An address family whose value is "" or "manual" is left to the container.
@@ -49,11 +52,17 @@ func (f family) offLink() bool {
 	return f.gateway.IsValid() && !f.address.Contains(f.gateway) && !(f.gateway.Is6() && f.gateway.IsLinkLocalUnicast())
 }
 
+// netmask is for IPv4.
+func (f family) netmask() string { return net.IP(net.CIDRMask(f.address.Bits(), 32)).String() }
+
 // link is a validated NIC.
 type link struct {
 	name   string
 	v4, v6 family
 }
+
+// configured reports whether the NIC has an address setting.
+func (l link) configured() bool { return l.v4.method != "" || l.v6.method != "" }
 
 var (
 	domainName    = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.-]{0,254}$`)

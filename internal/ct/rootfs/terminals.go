@@ -13,7 +13,14 @@ const inittab = "/etc/inittab"
 var virtualGetty = regexp.MustCompile(`^[^#]*getty\b.*\btty[0-9]+\b|^tty[0-9]+:.*getty\b`)
 
 // setTerminals puts a login prompt on each terminal.
-func (t tree) setTerminals(initSystem string, s Settings) error {
+func (t tree) setTerminals(system System, s Settings) error {
+	if system.OSType == NixOS { // its units are in the Nix store, which must not change
+		return nil
+	}
+	initSystem, getty := system.Init, "/sbin/getty"
+	if !t.Exists(getty) && t.Exists("/sbin/agetty") {
+		getty = "/sbin/agetty"
+	}
 	if t.Exists("/etc/securetty") {
 		block := []string{"console", "lxc/console"}
 		for n := 1; n <= s.TTYs; n++ {
@@ -46,7 +53,7 @@ func (t tree) setTerminals(initSystem string, s Settings) error {
 				id, levels = terminal, ""
 			}
 			if !has(":respawn:", terminal) {
-				block = append(block, fmt.Sprintf("%s:%s:respawn:/sbin/getty 38400 %s", id, levels, terminal))
+				block = append(block, fmt.Sprintf("%s:%s:respawn:%s 38400 %s", id, levels, getty, terminal))
 			}
 		}
 		if s.Console {
@@ -65,17 +72,17 @@ func (t tree) setTerminals(initSystem string, s Settings) error {
 // setContainerGettys enables the units that systemd starts by itself only if LXC announces the terminals, which
 // LXC 5.0 does not. systemd always serves the console. The unit of a terminal that no longer exists is skipped.
 func (t tree) setContainerGettys(count int) error {
-	const unit, dir = "container-getty@.service", "/etc/systemd/system/"
-	file, dropIn := t.unitFile(unit), dir+unit+".d/sauh.conf"
+	const unit = "container-getty@.service"
+	file, dropIn := t.unitFile(unit), unitDir+unit+".d/sauh.conf"
 	if file == "" || count == 0 || t.ignored(dropIn) {
 		return nil
 	}
-	err := t.set(dropIn, "# Sauh rewrites this file at each start.",
+	err := t.set(dropIn, rewritten,
 		"[Unit]", "ConditionPathExists=", "ConditionPathExists=/dev/tty%I", "",
 		"[Service]", "TTYPath=/dev/tty%I", "Environment=TERM=linux", "ExecStart=",
 		"ExecStart=-/sbin/agetty --noclear --keep-baud - 115200,38400,9600 $TERM")
 	for n := 1; n <= count && err == nil; n++ {
-		err = t.Symlink(file, fmt.Sprintf("%sgetty.target.wants/container-getty@%d.service", dir, n))
+		err = t.Symlink(file, fmt.Sprintf("%sgetty.target.wants/container-getty@%d.service", unitDir, n))
 	}
 	return err
 }
