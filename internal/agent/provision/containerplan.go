@@ -9,6 +9,7 @@ import (
 	"strconv"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
@@ -22,8 +23,10 @@ import (
 // defaultRootGiB is the size of a root volume that the request does not give, as in Proxmox VE.
 const defaultRootGiB = "4"
 
-// planContainer checks the parameters of a new container and lists the volumes to create.
-func (c *Creator) planContainer(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {
+// containerPlanner is the planner of containers.
+type containerPlanner struct{}
+
+func (containerPlanner) planNew(ctx context.Context, c *Creator, r api.CreateGuestRequest) (*newGuest, error) {
 	if err := (state.NewGuest{Node: c.Node, ID: r.VMID, Kind: model.CT}).CheckContainer(ctx, c.Store); err != nil {
 		return nil, err
 	}
@@ -63,6 +66,28 @@ func (c *Creator) planContainer(ctx context.Context, r api.CreateGuestRequest) (
 	}
 	plan.volumes[root].fill, err = c.planTemplate(ctx, r.VMID, plan.Config, *r.Container)
 	return plan, err
+}
+
+func (containerPlanner) finishNew(context.Context, *Creator, *newGuest, []storage.Volume, guest.Logf) error {
+	return nil
+}
+
+func (containerPlanner) refuseValue(_ context.Context, conf *pveconf.Guest, key, _ string) error {
+	return refuseContainerValue(conf, key)
+}
+
+func (containerPlanner) planEdit(
+	ctx context.Context, x *Editor, id model.VMID, old *pveconf.Guest, e api.GuestEdit,
+) ([]newVolume, error) {
+	return x.Creator.planContainerEdit(ctx, id, old, e)
+}
+
+func (containerPlanner) standIn(v newVolume) string { return v.placeholder() }
+
+func (containerPlanner) applyLive(
+	ctx context.Context, x *Editor, id model.VMID, e api.GuestEdit, _ []storage.Volume, _ guest.Logf,
+) ([]string, error) {
+	return nil, x.applyToContainer(ctx, id, editedKeys(e))
 }
 
 // planContainerEdit is planContainerKeys for a container that exists.
@@ -106,9 +131,11 @@ func (c *Creator) checkSoleWriter(id model.VMID, set map[string]string) error {
 	return nil
 }
 
-// staysStartable refuses an edit after which no node could start the container. One that cannot start as it is may be
+// checkEdit refuses an edit after which no node could start the container. One that cannot start as it is may be
 // repaired step by step.
-func staysStartable(id model.VMID, old, next *pveconf.Guest) error {
+func (containerPlanner) checkEdit(
+	_ context.Context, _ *Editor, id model.VMID, old, next *pveconf.Guest, _ api.GuestEdit,
+) error {
 	check := func(conf *pveconf.Guest) error {
 		merged, err := pending.Merged(conf)
 		if err != nil {

@@ -7,13 +7,10 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"math"
 	"os"
-	"sort"
 	"strconv"
 	"strings"
-	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/hostinfo"
@@ -74,71 +71,14 @@ type newVolume struct {
 
 // planGuest checks the parameters of a new guest and finds out what is to be made.
 func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {
+	return plannerOf(kindOf(r)).planNew(ctx, c, r)
+}
+
+func kindOf(r api.CreateGuestRequest) model.GuestKind {
 	if r.Container != nil {
-		return c.planContainer(ctx, r)
+		return model.CT
 	}
-	if err := asKept(c.Datacenter(), r.Params); err != nil {
-		return nil, err
-	}
-	plan := &newGuest{Config: &pveconf.Guest{}, pool: r.Pool}
-	keys := make([]string, 0, len(r.Params))
-	for k := range r.Params {
-		keys = append(keys, k)
-	}
-	sort.Strings(keys)
-	for _, k := range keys {
-		v := r.Params[k]
-		family, _, indexed := pveconf.SplitIndex(k)
-		var err error
-		switch {
-		case indexed && family == "net":
-			if v, err = addMAC(c.Datacenter(), k, v); err == nil {
-				err = plan.Config.Set(k, v)
-			}
-		case isDiskKey(k):
-			if err = c.planDisk(ctx, plan, r.VMID, k, v); err == nil {
-				err = attach(plan.Config, k)
-			}
-		case k == "cipassword":
-			err = plan.Config.Set(k, qemuvm.HashPassword(v, r.Params["ostype"]))
-		case pveconf.IsNone(k, v):
-		default:
-			err = plan.Config.Set(k, v)
-		}
-		if err != nil {
-			return nil, err
-		}
-	}
-	if err := c.pinMachine(ctx, plan.Config); err != nil {
-		return nil, err
-	}
-	meta := fmt.Sprintf("ctime=%d", time.Now().Unix())
-	if v := c.Host.QEMUVersion(); v != "" {
-		meta = "creation-qemu=" + v + "," + meta
-	}
-	for _, id := range [][2]string{{"smbios1", "uuid=" + state.NewUUID()}, {"vmgenid", state.NewUUID()}} {
-		if _, ok := plan.Config.Get(id[0]); ok {
-			continue
-		}
-		if err := plan.Config.Set(id[0], id[1]); err != nil {
-			return nil, err
-		}
-	}
-	if err := plan.Config.Set("meta", meta); err != nil {
-		return nil, err
-	}
-	planned := plan.Config.Clone()
-	for _, v := range plan.volumes {
-		if err := planned.Set(v.key, "none"); err != nil { // any value: it will be there
-			return nil, err
-		}
-	}
-	if err := state.CheckGuestSize(r.VMID, planned.Bytes()); err != nil {
-		return nil, err
-	}
-	asked := maps.Clone(r.Params)
-	delete(asked, "boot") // as in Proxmox VE, what a new guest boots from may come later; a change of boot looks for it
-	return plan, refuseValues(ctx, planned, asked)
+	return model.VM
 }
 
 // withVolumes returns the configuration with placeholders for the volumes that are still to be created.
@@ -343,7 +283,7 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 			return err
 		}
 	}
-	if err := noteBoot(plan.Config); err != nil {
+	if err := plannerOf(plan.Config.Kind()).finishNew(ctx, c, plan, made, t.Logf); err != nil {
 		return err
 	}
 	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has its volumes
@@ -353,23 +293,6 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 		return c.createdAfterAll(ctx, g, made, t)
 	}
 	return err
-}
-
-// noteBoot gives a new guest the order that Proxmox VE would note, unless it was given one.
-func noteBoot(conf *pveconf.Guest) error {
-	if conf.Kind() == model.CT {
-		return nil
-	}
-	for _, key := range []string{"boot", "bootdisk"} {
-		if _, given := conf.Get(key); given {
-			return nil
-		}
-	}
-	order := conf.FirstBoots()
-	if len(order) == 0 {
-		return conf.Set("boot", pveconf.NoBoot)
-	}
-	return conf.Set("boot", "order="+strings.Join(order, ";"))
 }
 
 // createdAfterAll finds out whether a transaction whose answer was lost was committed, and repeats it if not: at most

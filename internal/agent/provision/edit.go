@@ -118,18 +118,12 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 		x.Creator.deleteVolumes(ctx, made)
 		return err
 	}
-	if running && model.KindOfKey(file.Key) == model.CT {
-		return api.Applied(errors.Join(x.applyToContainer(ctx, id, editedKeys(e)), x.Volumes.Free(ctx, id, free, logf)))
+	if running {
+		var more []string
+		more, err = plannerOf(model.KindOfKey(file.Key)).applyLive(ctx, x, id, e, made, logf)
+		free = append(free, more...)
 	}
-	p := qemuvm.Of(x.Processes.Get(id))
-	if p == nil {
-		return api.Applied(x.Volumes.Free(ctx, id, free, logf))
-	}
-	more, err := x.Hotplug.Apply(ctx, id, p, editedKeys(e), logf)
-	if err != nil {
-		more = append(more, x.orphans(ctx, id, made)...)
-	}
-	return api.Applied(errors.Join(err, x.Volumes.Free(ctx, id, append(free, more...), logf)))
+	return api.Applied(errors.Join(err, x.Volumes.Free(ctx, id, free, logf)))
 }
 
 // editedKeys are those of which an edit says something about the machine.
@@ -192,65 +186,24 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]ne
 	if err != nil {
 		return nil, err
 	}
-	planKeys := x.planVMEdit
-	if old.Kind() == model.CT {
-		planKeys = x.Creator.planContainerEdit
-	}
-	volumes, err := planKeys(ctx, id, old, e)
+	rules := plannerOf(old.Kind())
+	volumes, err := rules.planEdit(ctx, x, id, old, e)
 	if err != nil {
 		return nil, err
 	}
 	dry := e
 	dry.Set = maps.Clone(e.Set)
 	for _, v := range volumes {
-		if dry.Set[v.key] = "none"; old.Kind() == model.CT { // any value: it will be there
-			dry.Set[v.key] = v.placeholder()
-		}
+		dry.Set[v.key] = rules.standIn(v)
 	}
 	next, _, err := noteEdit(ctx, id, kv, dry)
 	if err == nil {
 		err = x.staysInReach(id, old, next, volumes)
 	}
-	if err == nil && old.Kind() == model.VM {
-		err = x.Creator.pinOnOSChange(ctx, old, next, e)
-	}
-	if err == nil && old.Kind() == model.CT {
-		err = staysStartable(id, old, next)
+	if err == nil {
+		err = rules.checkEdit(ctx, x, id, old, next, e)
 	}
 	return volumes, err
-}
-
-// planVMEdit normalizes the values of an edit and returns the volumes to create.
-func (x *Editor) planVMEdit(ctx context.Context, id model.VMID, old *pveconf.Guest, e api.GuestEdit) (_ []newVolume, err error) {
-	if err := asKept(x.Creator.Datacenter(), e.Set); err != nil {
-		return nil, err
-	}
-	plan := &newGuest{Config: &pveconf.Guest{}}
-	for _, key := range slices.Sorted(maps.Keys(e.Set)) {
-		family, _, _ := pveconf.SplitIndex(key)
-		switch {
-		case family == "net":
-			if e.Set[key], err = addMAC(x.Creator.Datacenter(), key, e.Set[key]); err != nil {
-				return nil, err
-			}
-		case key == "cipassword":
-			ostype, set := e.Set["ostype"]
-			if !set {
-				ostype = old.OSType()
-			}
-			e.Set[key] = qemuvm.HashPassword(e.Set[key], ostype)
-		case isDiskKey(key) && names(old, e.Set[key]):
-			e.Set[key] = x.keepSize(ctx, old, key, e.Set[key])
-		case isDiskKey(key):
-			if err := x.Creator.planDisk(ctx, plan, id, key, e.Set[key]); err != nil {
-				return nil, err
-			}
-			if value, there := plan.Config.Get(key); there {
-				e.Set[key] = value
-			}
-		}
-	}
-	return plan.volumes, nil
 }
 
 // staysInReach refuses a change from old to next, with the volumes that are to be made, that ties an HA resource to this node: nobody could take it over. One that is tied

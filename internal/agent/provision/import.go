@@ -77,6 +77,8 @@ type importPlan struct {
 	broken []string
 }
 
+func (p *importPlan) rules() importRules { return plannerOf(p.conf.Kind()) }
+
 func (p *importPlan) refuse(format string, args ...any) {
 	if text := fmt.Sprintf(format, args...); !slices.Contains(p.Problems, text) {
 		p.Problems = append(p.Problems, text)
@@ -120,17 +122,7 @@ func (g *Importer) plan(ctx context.Context, id model.VMID, file []byte) (*impor
 		}
 	}
 	p.checkLock()
-	if p.conf.Kind() == model.CT {
-		p.must(state.NewGuest{Node: g.Node, ID: id, Kind: model.CT}.CheckContainer(ctx, g.Store))
-		p.dropUnsupported()
-	}
-	p.checkVolumes(ctx)
-	p.checkSnapshots(ctx)
-	if p.conf.Kind() == model.CT {
-		p.checkContainer()
-	} else {
-		p.keepHardware(ctx)
-	}
+	p.rules().adapt(ctx, p)
 	p.checkSettings()
 	p.checkStart(ctx)
 	p.must(state.CheckGuestSize(id, p.conf.Bytes()))
@@ -169,7 +161,7 @@ func (p *importPlan) checkLock() {
 		p.must(interruptedRollback(p.conf.Kind(), p.id))
 	default:
 		p.refuse("lock: %s: the configuration was copied during a task; let the task finish or run `%s unlock %s` in "+
-			"Proxmox VE, then copy the configuration again", lock, pveTool(p.conf.Kind()), p.id)
+			"Proxmox VE, then copy the configuration again", lock, p.rules().proxmox().tool, p.id)
 	}
 	p.conf.Delete("lock")
 }

@@ -3,12 +3,14 @@ package provision
 import (
 	"context"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/core/model"
@@ -17,6 +19,48 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 )
+
+func (containerPlanner) proxmox() proxmoxCommands { return proxmoxCommands{"pct", "pct rescan"} }
+
+func (containerPlanner) adapt(ctx context.Context, p *importPlan) {
+	p.must(state.NewGuest{Node: p.Node, ID: p.id, Kind: model.CT}.CheckContainer(ctx, p.Store))
+	p.dropUnsupported()
+	p.checkVolumes(ctx)
+	p.checkSnapshots(ctx)
+	p.checkContainer()
+}
+
+// checkFile refuses what the creation of a container would.
+func (containerPlanner) checkFile(
+	ctx context.Context, _ *Importer, id model.VMID, conf *pveconf.Guest, set storages.Set,
+) error {
+	mounts := conf.Container().Mounts
+	if len(mounts) == 0 || mounts[0].Key != "rootfs" || mounts[0].Bind() {
+		return errors.New("a container needs rootfs: STORAGE:VOLUME; to create the volume, use `sauh ct create`")
+	}
+	for _, m := range mounts {
+		if name, isVolume := state.VolumeStorage(m.Volume); isVolume {
+			if err := set.Accepts(name, storage.RootDir); err != nil {
+				return fmt.Errorf("%s: %w", m.Key, err)
+			}
+		}
+	}
+	for _, key := range conf.Keys() {
+		if err := refuseContainerValue(conf, key); err != nil {
+			return err
+		}
+	}
+	if err := lxcct.Validate(id, conf); err != nil {
+		return err
+	}
+	return checkUnmounted(ctx, conf, set)
+}
+
+func (containerPlanner) completeFile(_ context.Context, g *Importer, conf *pveconf.Guest, _ []byte) ([]byte, error) {
+	all := difference(pveconf.NewGuest(model.CT), conf)
+	err := complete(state.DatacenterIn(g.Files.Mirror.Snapshot()), conf, all)
+	return conf.Bytes(), err
+}
 
 // dropUnsupported removes the options that a container cannot have, which are reported as losses.
 func (p *importPlan) dropUnsupported() {
@@ -81,9 +125,8 @@ func addContainerMAC(d pveconf.Datacenter, key, value string) (string, error) {
 	return pveconf.KeysOf(model.CT).Print(key, n.Props.Set("hwaddr", state.RandomMAC(d))), nil
 }
 
-// checkContainerStorage refuses a volume that no container could use, whether or not it exists.
-func (p *importPlan) checkContainerStorage(r pveimport.Reference, storageName string) error {
-	if p.conf.Kind() != model.CT || r.Kind != pveimport.Disk {
+func (containerPlanner) checkStorage(p *importPlan, r pveimport.Reference, storageName string) error {
+	if r.Kind != pveimport.Disk {
 		return nil
 	}
 	if pveimport.IsSubvolume(r.Volume) {
@@ -92,9 +135,9 @@ func (p *importPlan) checkContainerStorage(r pveimport.Reference, storageName st
 	return p.set.Accepts(storageName, storage.RootDir)
 }
 
-// checkFilesystem checks that an image holds an ext4 file system that is complete and not mounted. No lock shows that
+// checkContent checks that an image holds an ext4 file system that is complete and not mounted. No lock shows that
 // Proxmox VE has mounted an image, but the file system's own state does.
-func (p *importPlan) checkFilesystem(ctx context.Context, r pveimport.Reference, src storage.Source) error {
+func (containerPlanner) checkContent(ctx context.Context, p *importPlan, r pveimport.Reference, src storage.Source) error {
 	if src.Format != storage.Raw || !filepath.IsAbs(src.File) {
 		p.note("%s: the file system in %s was not checked; make sure that the container is stopped in Proxmox VE",
 			r.Place(), r.Volume)
@@ -165,8 +208,8 @@ func readSuperblock(file string) (superblock, error) {
 	return superblock{valid: valid, mounted: features&needsRecovery != 0, bytes: blocks << (10 + shift)}, nil
 }
 
-// rehearseContainer runs the checks of a start. They need the root volume, and refuse a template.
-func (p *importPlan) rehearseContainer(ctx context.Context, next *pveconf.Guest) error {
+// rehearse is skipped where the checks of a start cannot pass: they need the root volume, and refuse a template.
+func (containerPlanner) rehearse(ctx context.Context, p *importPlan, next *pveconf.Guest) error {
 	if next.Template() || slices.Contains(p.broken, "rootfs") {
 		return nil
 	}

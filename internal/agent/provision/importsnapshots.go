@@ -51,7 +51,7 @@ func (p *importPlan) checkSnapshots(ctx context.Context) {
 func (p *importPlan) restorable(ctx context.Context, s pveconf.Snapshot, inventory map[string][]string) error {
 	if s.State != "" {
 		return fmt.Errorf("it is unfinished (snapstate: %s); let its task finish or run `%s delsnapshot %s %s --force` in "+
-			"Proxmox VE, then copy the configuration again", s.State, pveTool(p.conf.Kind()), p.id, s.Name)
+			"Proxmox VE, then copy the configuration again", s.State, p.rules().proxmox().tool, p.id, s.Name)
 	}
 	current := p.conf.OwnDisks()
 	for _, d := range s.Config.OwnDisks() {

@@ -114,9 +114,6 @@ func (g *Importer) pinImported(ctx context.Context, conf *pveconf.Guest) (former
 // checkStart reports what a start on this node would refuse or leave out. A template does not start, so that is only
 // a note about its clones.
 func (p *importPlan) checkStart(ctx context.Context) {
-	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" && p.conf.Kind() == model.VM {
-		return
-	}
 	switch err := p.rehearse(ctx); {
 	case err == nil:
 	case p.conf.Template():
@@ -131,8 +128,12 @@ func (p *importPlan) rehearse(ctx context.Context) error {
 	if _, err := state.ApplyPending(p.id, next); err != nil {
 		return err
 	}
-	if next.Kind() == model.CT {
-		return p.rehearseContainer(ctx, next)
+	return p.rules().rehearse(ctx, p, next)
+}
+
+func (vmPlanner) rehearse(ctx context.Context, p *importPlan, next *pveconf.Guest) error {
+	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" { // already reported
+		return nil
 	}
 	if cpu := next.CPU().Type; strings.HasPrefix(cpu, "custom-") {
 		return fmt.Errorf("cpu: the custom model %s is not defined; copy virtual-guest/cpu-models.conf too, or choose "+

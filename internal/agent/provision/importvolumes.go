@@ -97,7 +97,7 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 	if _, err := p.set.Driver(name); err != nil {
 		return err
 	}
-	if err := p.checkContainerStorage(r, name); err != nil {
+	if err := p.rules().checkStorage(p, r, name); err != nil {
 		return err
 	}
 	if strings.HasSuffix(r.Volume, ".vmdk") && !storage.IsForAll(r.Volume) {
@@ -220,10 +220,10 @@ func (p *importPlan) checkContent(ctx context.Context, r pveimport.Reference, sr
 			p.note("%s: %s is blank; copy it again unless the guest has never run with it", r.Place(), r.Volume)
 		}
 	}
-	if err := p.checkSize(r, src.Size, size); err != nil || p.conf.Kind() == model.VM {
+	if err := p.checkSize(r, src.Size, size); err != nil {
 		return err
 	}
-	return p.checkFilesystem(ctx, r, src)
+	return p.rules().checkContent(ctx, p, r, src)
 }
 
 // isDevice reports whether a disk is a block device, which is usually taken over in place and not copied.
@@ -270,16 +270,12 @@ func (p *importPlan) drive(r pveimport.Reference) (pveconf.Disk, error) {
 }
 
 func (p *importPlan) checkSize(r pveimport.Reference, size, want int64) error {
-	rescan := "qm disk rescan"
-	if p.conf.Kind() == model.CT {
-		rescan = "pct rescan"
-	}
 	switch {
 	case size == 0:
 		return fmt.Errorf("volume %s is empty; copy it again", r.Volume)
 	case size < want:
 		return fmt.Errorf("volume %s has only %s of %s; copy it again, or run `%s` in Proxmox VE if the disk "+
-			"was shrunk", r.Volume, units.FormatBytes(size), units.FormatBytes(want), rescan)
+			"was shrunk", r.Volume, units.FormatBytes(size), units.FormatBytes(want), p.rules().proxmox().rescan)
 	case want > 0 && size > want+sizeSlack:
 		p.note("%s: volume %s has %s instead of %s; make sure that it is the right disk", r.Place(), r.Volume,
 			units.FormatBytes(size), units.FormatBytes(want))

@@ -2,19 +2,15 @@ package provision
 
 import (
 	"context"
-	"errors"
 	"fmt"
 
 	"sauh.dev/sauh/internal/agent/disks"
-	"sauh.dev/sauh/internal/agent/lxcct"
-	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/textfile"
-	"sauh.dev/sauh/internal/storage"
 )
 
 // addFile creates a guest from a file that was written to the configuration mount. Unlike an import, it has no report
@@ -32,17 +28,8 @@ func (g *Importer) addFile(ctx context.Context, kind model.GuestKind, id model.V
 	if err != nil {
 		return model.Errorf(model.ErrInvalid, "cannot import guest %s: %v", id, err)
 	}
-	if kind == model.CT {
-		all := difference(pveconf.NewGuest(kind), conf)
-		if err := complete(state.DatacenterIn(g.Files.Mirror.Snapshot()), conf, all); err != nil {
-			return err
-		}
-		file = conf.Bytes()
-	} else if conf.NeedsMachineVersion() {
-		if _, err := g.pinImported(ctx, conf); err != nil {
-			return err
-		}
-		file = conf.Bytes()
+	if file, err = plannerOf(kind).completeFile(ctx, g, conf, file); err != nil {
+		return err
 	}
 	_, err = state.NewGuest{Node: g.Node, ID: id, Kind: kind, File: file}.Commit(ctx, g.Store)
 	return err
@@ -73,48 +60,7 @@ func (g *Importer) checkFile(ctx context.Context, kind model.GuestKind, id model
 	if err != nil {
 		return nil, err
 	}
-	if kind == model.CT {
-		if err := checkContainerFile(id, next, set); err != nil {
-			return nil, err
-		}
-		return conf, checkUnmounted(ctx, next, set)
-	}
-	if d, ok := qemuvm.CloudInitDrive(next); ok { // a start creates it
-		if err := next.Set(d.Key, qemuvm.EmptyDrive); err != nil {
-			return nil, err
-		}
-	}
-	_, err = g.Runtime.Spec(ctx, id, next, set)
-	return conf, err
-}
-
-// checkContainerFile refuses what the creation of a container would.
-func checkContainerFile(id model.VMID, conf *pveconf.Guest, set storages.Set) error {
-	mounts := conf.Container().Mounts
-	if len(mounts) == 0 || mounts[0].Key != "rootfs" || mounts[0].Bind() {
-		return errors.New("a container needs rootfs: STORAGE:VOLUME; to create the volume, use `sauh ct create`")
-	}
-	for _, m := range mounts {
-		if name, isVolume := state.VolumeStorage(m.Volume); isVolume {
-			if err := set.Accepts(name, storage.RootDir); err != nil {
-				return fmt.Errorf("%s: %w", m.Key, err)
-			}
-		}
-	}
-	for _, key := range conf.Keys() {
-		if err := refuseContainerValue(conf, key); err != nil {
-			return err
-		}
-	}
-	return lxcct.Validate(id, conf)
-}
-
-// pveTool returns the program that manages a kind of guest in Proxmox VE.
-func pveTool(kind model.GuestKind) string {
-	if kind == model.CT {
-		return "pct"
-	}
-	return "qm"
+	return conf, plannerOf(kind).checkFile(ctx, g, id, next, set)
 }
 
 // checkDrives fails if a volume is missing or belongs to another guest.
@@ -142,5 +88,5 @@ func (g *Importer) checkDrives(ctx context.Context, id model.VMID, conf *pveconf
 // configuration names another snapshot.
 func interruptedRollback(kind model.GuestKind, id model.VMID) error {
 	return fmt.Errorf("lock: rollback: a rollback was interrupted, and the configuration does not identify the snapshot; "+
-		"repeat the rollback or run `%s unlock %s` on the source first", pveTool(kind), id)
+		"repeat the rollback or run `%s unlock %s` on the source first", plannerOf(kind).proxmox().tool, id)
 }

@@ -110,10 +110,7 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID {
 		return "", model.Invalidf("vmid", "%s is not a valid guest ID; use a number from %d to %d", r.VMID, model.MinVMID, model.MaxVMID)
 	}
-	kind := model.VM
-	if r.Container != nil {
-		kind = model.CT
-	}
+	kind := kindOf(r)
 	if f, err := o.Files.Owner(r.VMID); err == nil {
 		return "", model.Errorf(model.ErrExists, "unable to create %s %s - %s %[2]s already exists on node '%[4]s'",
 			kind.Noun(), r.VMID, f.Kind().Noun(), f.Node)

@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // What follows is asked of values that somebody sets now. A file that has others stays readable: it may come from elsewhere.
@@ -36,38 +35,33 @@ func refuseValues(ctx context.Context, conf *pveconf.Guest, set map[string]strin
 
 func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) error {
 	switch {
-	case conf.Kind() == model.CT && key != "tags" && key != "lock" && !strings.HasPrefix(key, "unused"):
-		return refuseContainerValue(conf, key)
-	case isDiskKey(key):
-		if d, err := pveconf.ParseDisk(key, value); err == nil && !d.CDROM && storage.IsForAll(d.Volume) {
-			return model.Invalidf(key, "%s is a shared image and cannot be attached as a writable disk; add media=cdrom", d.Volume)
+	case strings.HasPrefix(key, "unused"):
+		if storage.IsForAll(value) {
+			return model.Invalidf(key, "%s is a shared image, not a disk of this guest", value)
 		}
-	case strings.HasPrefix(key, "unused") && storage.IsForAll(value):
-		return model.Invalidf(key, "%s is a shared image, not a disk of this guest", value)
-	case key == "lock" && value == disks.LockRollback: // an order to whoever finds it
-		return model.Invalidf(key, "changing the parent snapshot requires rolling back the disks; use `%s rollback`",
-			conf.Kind().Command())
+	case key == "lock":
+		if value == disks.LockRollback { // an order to whoever finds it
+			return model.Invalidf(key, "changing the parent snapshot requires rolling back the disks; use `%s rollback`",
+				conf.Kind().Command())
+		}
 	case key == "tags":
-		if n := len(pveconf.SplitList(value)); n > maxTags {
-			return model.Invalidf(key, "%d tags are over the limit of %d for one guest; remove some", n, maxTags)
+		return refuseTags(key, value)
+	default:
+		return plannerOf(conf.Kind()).refuseValue(ctx, conf, key, value)
+	}
+	return nil
+}
+
+func refuseTags(key, value string) error {
+	if n := len(pveconf.SplitList(value)); n > maxTags {
+		return model.Invalidf(key, "%d tags are over the limit of %d for one guest; remove some", n, maxTags)
+	}
+	for _, t := range pveconf.SplitList(value) {
+		if len(t) > maxTagLength {
+			return model.Invalidf(key, "the tag starting with %.20q has %d characters; use at most %d", t, len(t), maxTagLength)
 		}
-		for _, t := range pveconf.SplitList(value) {
-			if len(t) > maxTagLength {
-				return model.Invalidf(key, "the tag starting with %.20q has %d characters; use at most %d", t, len(t), maxTagLength)
-			}
-			if !tag.MatchString(t) {
-				return model.Invalidf(key, "%q is not a valid tag; use letters, digits, '_', '-', '+' and '.', and separate tags with ';'", t)
-			}
-		}
-	case key == "cpu":
-		return qemu.KnowsCPU(ctx, conf.CPU())
-	case slices.Contains(strings.Fields("acpi cores hotplug hugepages memory numa smp sockets vcpus"), key):
-		return qemu.CheckSizes(conf)
-	case key == "boot":
-		for _, device := range conf.BootOrder() {
-			if !slices.Contains(conf.Keys(), device) {
-				return model.Invalidf(key, "the guest has no boot device %s", device)
-			}
+		if !tag.MatchString(t) {
+			return model.Invalidf(key, "%q is not a valid tag; use letters, digits, '_', '-', '+' and '.', and separate tags with ';'", t)
 		}
 	}
 	return nil
