@@ -21,7 +21,12 @@ type CreateGuestRequest struct {
 	HAManaged bool
 	// Container makes the guest a container. Params then has a container's keys ("rootfs": "nas:4" allocates 4 GiB).
 	Container *ContainerSource
+	// Format is that of a container's new volumes: raw, qcow2, [FormatAuto], or "" for each storage's default.
+	Format string
 }
+
+// FormatAuto requests the format that supports snapshots, unless the storage's configuration names a format.
+const FormatAuto = "auto"
 
 // DestroyRequest says what goes with a guest beside its volumes.
 type DestroyRequest struct {

@@ -67,11 +67,18 @@ func (d Disks) ResetIdentity(ctx context.Context, id model.VMID, conf *pveconf.G
 	if len(c.Mounts) == 0 || c.Mounts[0].Key != "rootfs" {
 		return model.Invalidf("rootfs", "CT %s has no rootfs", id)
 	}
-	img, err := d.image(ctx, c.Mounts[0].Volume)
-	if err != nil {
-		return err
+	var volumes []lxc.TreeVolume
+	for _, m := range c.Mounts {
+		if m.Key != "rootfs" && (m.Bind() || m.ReadOnly || !lxc.HoldsSystem(m.Path)) {
+			continue
+		}
+		img, err := d.image(ctx, m.Volume)
+		if err != nil {
+			return err
+		}
+		volumes = append(volumes, lxc.TreeVolume{Key: m.Key, Path: m.Path, Image: img})
 	}
-	return lxc.WithVolume(ctx, d.Paths.QEMURun(), img, lxc.VolumeOptions{}, func(root *os.File) error {
+	return lxc.EditTree(ctx, d.Paths.QEMURun(), volumes, func(root *os.File) error {
 		system, err := rootfs.Detect(root)
 		if err != nil || cmp.Or(c.OSType, system.OSType) == rootfs.Unmanaged {
 			return err

@@ -186,7 +186,7 @@ func prepare(root *os.File, s *lxc.Spec, c pveconf.Container, logf func(string, 
 	noService := managed && (system.Network == "" || len(s.Entrypoint) > 0)
 	settings := rootfs.Settings{
 		OSType: c.OSType, Hostname: s.Hostname, Timezone: c.Timezone, Nameservers: c.Nameservers,
-		SearchDomains: c.SearchDomains, TTYs: c.TTYs, Console: c.Console,
+		SearchDomains: c.SearchDomains, TTYs: c.TTYs, Console: c.Console, Logf: logf,
 	}
 	for i, n := range c.NICs {
 		if !n.HostManaged {
@@ -209,7 +209,7 @@ func prepare(root *os.File, s *lxc.Spec, c pveconf.Container, logf func(string, 
 		}
 	}
 	if s.Mounts[0].ReadOnly {
-		logf("the root file system is read-only, so its network, DNS and time zone settings are not updated")
+		logf("NOTE: the root file system is read-only, so its network, DNS and time zone settings are not updated")
 		return nil
 	}
 	return rootfs.Configure(root, settings)

@@ -126,7 +126,6 @@ func TestAContainerThatCannotBeCreatedLeavesNothing(t *testing.T) {
 		{"rootdir", good, []string{"rootfs", "vms:1"}},
 		{"cannot be the root file system", good, []string{"rootfs", "/srv"}},
 		{"LXC manages /proc", good, []string{"mp0", "nas:1,mp=/proc/x"}},
-		{"use unmanaged", good, []string{"ostype", "gentoo"}},
 		{"already has the name", good, []string{"net0", "name=eth0", "net1", "name=eth0"}},
 		{"already mounted at /a", good, []string{"mp0", "nas:1,mp=/a", "mp1", "nas:1,mp=/a/"}},
 	} {

@@ -4,11 +4,12 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
 	"runtime"
-	"strconv"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/guest"
@@ -22,24 +23,45 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// fillFunc writes the files of a container's new volume, whose root directory is root.
+// fillFunc writes the files of a new container. root has all its new volumes mounted.
 type fillFunc func(ctx context.Context, root *os.File, logf guest.Logf) error
 
-// format creates the file system of a container's new volume and calls fill, which may be nil.
-func (c *Creator) format(ctx context.Context, drv storage.Driver, vol storage.Volume, fill fillFunc, logf guest.Logf) error {
-	lookup, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
+func (c *Creator) imageOf(ctx context.Context, v newVolume, vol storage.Volume) (image lxc.Image, err error) {
+	drv, err := c.Storages.Driver(v.storage)
+	if err != nil {
+		return image, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
 	defer cancel()
-	path, format, err := drv.File(lookup, vol.ID)
+	image.Path, image.Format, err = drv.File(ctx, vol.ID)
+	return image, err
+}
+
+// format creates an empty file system on a volume that a container gets later.
+func (c *Creator) format(ctx context.Context, v newVolume, vol storage.Volume) error {
+	image, err := c.imageOf(ctx, v, vol)
 	if err != nil {
 		return err
 	}
-	image := lxc.Image{Path: path, Format: format}
-	return lxc.WithVolume(ctx, c.RunDir, image, lxc.VolumeOptions{Format: true}, func(root *os.File) error {
-		if fill == nil {
-			return nil
+	return lxc.WithVolume(ctx, c.RunDir, image, lxc.VolumeOptions{Format: true}, func(*os.File) error { return nil })
+}
+
+// finishNew creates the file systems, and puts each file of the template on the new volume at its path. Existing
+// volumes and bind mounts are not written to.
+func (containerPlanner) finishNew(
+	ctx context.Context, c *Creator, plan *newGuest, made []storage.Volume, logf guest.Logf,
+) error {
+	var volumes []lxc.TreeVolume
+	for _, m := range plan.Config.Container().Mounts {
+		if i := slices.IndexFunc(plan.volumes, func(v newVolume) bool { return v.key == m.Key }); i >= 0 {
+			image, err := c.imageOf(ctx, plan.volumes[i], made[i])
+			if err != nil {
+				return fmt.Errorf("%s: %w", m.Key, err)
+			}
+			volumes = append(volumes, lxc.TreeVolume{Key: m.Key, Path: m.Path, Image: image})
 		}
-		return fill(ctx, root, logf)
-	})
+	}
+	return lxc.CreateTree(ctx, c.RunDir, volumes, func(root *os.File) error { return plan.fill(ctx, root, logf) })
 }
 
 // planTemplate checks the source of a new container. The function that it returns unpacks the template and adds to conf
@@ -67,6 +89,7 @@ func (c *Creator) planTemplate(
 			return err
 		}
 		logf("detected %s (%s), ostype %s", cmp.Or(system.Name, "an unknown system"), system.Arch, system.OSType)
+		known := pveconf.Unmet(conf) // the task has reported them
 		if err := errors.Join(setDefault(conf, "arch", system.Arch), setDefault(conf, "ostype", system.OSType)); err != nil {
 			return err
 		}
@@ -81,6 +104,11 @@ func (c *Creator) planTemplate(
 		}
 		if err := lxcct.Validate(id, conf); err != nil {
 			return err
+		}
+		for _, unmet := range pveconf.Unmet(conf) {
+			if !slices.Contains(known, unmet) {
+				logf("WARN: %s", unmet.Warning())
+			}
 		}
 		return rootfs.Initialize(root, secrets)
 	}, nil
@@ -120,13 +148,8 @@ func checkSystem(c pveconf.Container, key string) error {
 	switch {
 	case key == "arch" && c.Arch != runtime.GOARCH && (c.Arch != "i386" || runtime.GOARCH != "amd64"):
 		return model.Invalidf(key, "this node cannot run programs for %s; use %s", c.Arch, runtime.GOARCH)
-	case key == "ostype":
-		switch c.OSType {
-		case rootfs.Debian, rootfs.Devuan, rootfs.Ubuntu, rootfs.Alpine, rootfs.Unmanaged:
-		default:
-			return model.Invalidf(key, "Sauh cannot configure %s; use unmanaged, and configure the network in the container",
-				strconv.Quote(c.OSType))
-		}
+	case key == "ostype" && c.OSType != rootfs.Unmanaged && !rootfs.Managed(c.OSType):
+		return model.Invalidf(key, "Sauh cannot configure %q; omit the option to have the type detected", c.OSType)
 	}
 	return nil
 }

@@ -43,8 +43,10 @@ func (containerPlanner) planNew(ctx context.Context, c *Creator, r api.CreateGue
 	if plan.volumes, err = c.planContainerKeys(ctx, r.VMID, plan.Config, params); err != nil {
 		return nil, err
 	}
-	root := slices.IndexFunc(plan.volumes, func(v newVolume) bool { return v.key == "rootfs" })
-	if root < 0 {
+	if err := c.chooseFormats(plan.volumes, r.Format); err != nil {
+		return nil, err
+	}
+	if !plan.creates(pveconf.Disk{Key: "rootfs"}) {
 		return nil, model.Invalidf("rootfs", "the template needs a new volume; use STORAGE:SIZE_IN_GIB, such as local:4")
 	}
 	for _, key := range slices.Sorted(maps.Keys(params)) {
@@ -64,12 +66,8 @@ func (containerPlanner) planNew(ctx context.Context, c *Creator, r api.CreateGue
 	if err := state.CheckGuestSize(r.VMID, plan.Config.Bytes()); err != nil {
 		return nil, err
 	}
-	plan.volumes[root].fill, err = c.planTemplate(ctx, r.VMID, plan.Config, *r.Container)
+	plan.fill, err = c.planTemplate(ctx, r.VMID, plan.Config, *r.Container)
 	return plan, err
-}
-
-func (containerPlanner) finishNew(context.Context, *Creator, *newGuest, []storage.Volume, guest.Logf) error {
-	return nil
 }
 
 func (containerPlanner) refuseValue(_ context.Context, conf *pveconf.Guest, key, _ string) error {
@@ -79,7 +77,11 @@ func (containerPlanner) refuseValue(_ context.Context, conf *pveconf.Guest, key,
 func (containerPlanner) planEdit(
 	ctx context.Context, x *Editor, id model.VMID, old *pveconf.Guest, e api.GuestEdit,
 ) ([]newVolume, error) {
-	return x.Creator.planContainerEdit(ctx, id, old, e)
+	volumes, err := x.Creator.planContainerEdit(ctx, id, old, e)
+	if err != nil {
+		return nil, err
+	}
+	return volumes, x.Creator.chooseFormats(volumes, FormatLike(old, "rootfs"))
 }
 
 func (containerPlanner) standIn(v newVolume) string { return v.placeholder() }

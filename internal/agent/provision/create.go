@@ -55,6 +55,8 @@ type newGuest struct {
 	Config  *pveconf.Guest
 	volumes []newVolume
 	pool    string // "" for none
+	// fill writes the files of a container.
+	fill fillFunc
 }
 
 type newVolume struct {
@@ -65,8 +67,7 @@ type newVolume struct {
 	alloc     storage.Allocation
 	props     pveconf.Props
 	warning   string // for the task log
-	// fill writes the files of a container's new volume; nil leaves it empty.
-	fill fillFunc
+	note      string // like warning, but the task still ends with OK
 }
 
 // planGuest checks the parameters of a new guest and finds out what is to be made.
@@ -331,6 +332,9 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string,
 	if v.warning != "" {
 		logf("WARN: %s", v.warning)
 	}
+	if v.note != "" {
+		logf("NOTE: %s: %s", v.key, v.note)
+	}
 	drv, err := c.Storages.Driver(v.storage)
 	if err != nil {
 		return storage.Volume{}, err
@@ -346,14 +350,7 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string,
 		}
 		return err
 	})
-	if err != nil || v.file != "" || !pveconf.IsMountKey(v.key) {
-		return vol, err
-	}
-	if err := c.format(ctx, drv, vol, v.fill, logf); err != nil {
-		c.deleteVolumes(ctx, []storage.Volume{vol})
-		return storage.Volume{}, err
-	}
-	return vol, nil
+	return vol, err
 }
 
 // hold keeps the storages of new volumes configured until release is called.

@@ -310,11 +310,15 @@ func (x *Editor) makeVolumes(ctx context.Context, volumes []newVolume, e *api.Gu
 	e.Set = maps.Clone(e.Set)
 	for _, v := range volumes {
 		vol, err := x.Creator.makeVolume(ctx, v, logf)
+		if err == nil {
+			if made = append(made, vol); pveconf.IsMountKey(v.key) {
+				err = x.Creator.format(ctx, v, vol)
+			}
+		}
 		if err != nil {
 			x.Creator.deleteVolumes(ctx, made)
 			return nil, fmt.Errorf("%s: %w", v.key, err)
 		}
-		made = append(made, vol)
 		logf("%s: created volume %s (%d bytes)", v.key, vol.ID, vol.Size)
 		e.Set[v.key] = v.value(vol)
 	}

@@ -114,29 +114,66 @@ func processSettings(image template.Info, root inroot.Root) ([]pveconf.Prop, err
 		return raw, nil
 	}
 	user, group, hasGroup := strings.Cut(image.User, ":")
-	uid, gid, err := lookUpID(root, "/etc/passwd", user)
-	if err == nil && hasGroup {
-		gid, _, err = lookUpID(root, "/etc/group", group)
+	account, err := lookUpID(root, "/etc/passwd", user)
+	if err != nil {
+		return nil, err
 	}
-	return append(raw, pveconf.Prop{Key: "lxc.init.uid", Value: uid}, pveconf.Prop{Key: "lxc.init.gid", Value: gid}), err
+	raw = append(raw, pveconf.Prop{Key: "lxc.init.uid", Value: account.id})
+	if hasGroup { // the image format specifies that the user's own groups then do not apply
+		named, err := lookUpID(root, "/etc/group", group)
+		return append(raw, pveconf.Prop{Key: "lxc.init.gid", Value: named.id}), err
+	}
+	raw = append(raw, pveconf.Prop{Key: "lxc.init.gid", Value: account.primary})
+	if groups := groupsOf(root, account.name); groups != nil {
+		raw = append(raw, pveconf.Prop{Key: "lxc.init.groups", Value: strings.Join(groups, ",")})
+	}
+	return raw, nil
 }
 
-// lookUpID resolves a name or a number in the container's /etc/passwd or /etc/group. primary is a user's group.
-func lookUpID(root inroot.Root, file, name string) (id, primary string, err error) {
-	isID := func(s string) bool { _, err := strconv.ParseUint(s, 10, 16); return err == nil }
-	text, _ := root.ReadFile(file, 1<<20) // a number needs no entry
+// isID accepts the IDs that an unprivileged container has.
+func isID(s string) bool {
+	_, err := strconv.ParseUint(s, 10, 16)
+	return err == nil
+}
+
+// readEntries returns the lines of the container's /etc/passwd or /etc/group that have a valid ID, with at least four
+// fields each. A missing file has none.
+func readEntries(root inroot.Root, file string) (entries [][]string) {
+	text, _ := root.ReadFile(file, 1<<20)
 	for line := range strings.Lines(string(text)) {
-		fields := append(strings.Split(strings.TrimSpace(line), ":"), "", "", "")
-		if (fields[0] == name || fields[2] == name) && isID(fields[2]) {
+		if fields := append(strings.Split(strings.TrimSpace(line), ":"), "", "", ""); isID(fields[2]) {
+			entries = append(entries, fields)
+		}
+	}
+	return entries
+}
+
+// identity is a user or a group. name is "" for a number without an entry, and primary is a user's group.
+type identity struct{ name, id, primary string }
+
+// lookUpID resolves a name or a number in the container's /etc/passwd or /etc/group.
+func lookUpID(root inroot.Root, file, name string) (identity, error) {
+	for _, fields := range readEntries(root, file) {
+		if fields[0] == name || fields[2] == name {
 			if !isID(fields[3]) {
-				return fields[2], "0", nil
+				fields[3] = "0"
 			}
-			return fields[2], fields[3], nil
+			return identity{fields[0], fields[2], fields[3]}, nil
 		}
 	}
 	if !isID(name) {
-		return "", "", model.Errorf(model.ErrInvalid, "the image runs as %.40q, which is neither in its %s nor an ID "+
+		return identity{}, model.Errorf(model.ErrInvalid, "the image runs as %.40q, which is neither in its %s nor an ID "+
 			"below 65536; correct the image", name, file)
 	}
-	return name, "0", nil
+	return identity{id: name, primary: "0"}, nil
+}
+
+// groupsOf returns the IDs of a user's supplementary groups.
+func groupsOf(root inroot.Root, user string) (ids []string) {
+	for _, fields := range readEntries(root, "/etc/group") {
+		if user != "" && slices.Contains(strings.Split(fields[3], ","), user) {
+			ids = append(ids, fields[2])
+		}
+	}
+	return ids
 }

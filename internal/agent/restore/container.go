@@ -68,6 +68,9 @@ func (s containers) plan(ctx context.Context, j *job) error {
 			return err
 		}
 	}
+	if err := s.chooseFormats(j); err != nil {
+		return err
+	}
 	for _, d := range j.manifest.Disks {
 		if !slices.ContainsFunc(j.volumes, func(v volume) bool { return v.device == d.Device }) {
 			j.warn("the backup's configuration does not use its image %q, which is not restored", d.Device)
@@ -77,6 +80,20 @@ func (s containers) plan(ctx context.Context, j *job) error {
 		return err
 	} else if err := lxcct.Validate(j.VMID, planned); err != nil && !j.test {
 		j.warn("correct this setting after the restore: %v", err)
+	}
+	return nil
+}
+
+// chooseFormats keeps snapshots possible if they were in the container that was backed up.
+func (s containers) chooseFormats(j *job) error {
+	for i, v := range j.volumes {
+		format, note, err := s.Creator.ContainerFormat(v.storage, provision.FormatLike(j.saved.Config, v.key))
+		if err != nil {
+			return err
+		}
+		if j.volumes[i].format = format; note != "" && !j.test {
+			j.note("%s: %s", v.key, note)
+		}
 	}
 	return nil
 }

@@ -20,7 +20,8 @@ import (
 // testedContainerKeys are the settings that the container of a boot test keeps, besides its volumes. Only lxc.idmap
 // has an effect outside it.
 const testedContainerKeys = "arch console cores cpulimit entrypoint env hostname memory nameserver ostype " +
-	"searchdomain swap timezone tty lxc.idmap lxc.init.cwd lxc.init.gid lxc.init.uid lxc.signal.halt"
+	"searchdomain swap timezone tty lxc.idmap lxc.init.cwd lxc.init.gid lxc.init.groups " +
+	"lxc.init.uid lxc.signal.halt"
 
 func (containers) isolate(j *job) error {
 	c, kept, conf := j.conf.Container(), strings.Fields(testedContainerKeys), pveconf.NewGuest(model.CT)

@@ -477,6 +477,9 @@ func (r guestsRole) Create(ctx context.Context, q api.CreateGuestRequest) (strin
 	if q.HAManaged {
 		more += " HA"
 	}
+	if q.Format != "" {
+		more += " Format:" + q.Format
+	}
 	kind := model.VM
 	if q.Container != nil {
 		kind, more = model.CT, fmt.Sprintf("%s %+v", more, *q.Container)

@@ -116,7 +116,7 @@ func (c *Client) CreateGuest(ctx context.Context, node string, r api.CreateGuest
 	if s := r.Container; s != nil {
 		kind = model.CT
 		maps.Copy(v, values("ostemplate", s.Template, "storage", s.Storage, "password", s.Password,
-			"ssh-public-keys", s.SSHKeys, "ignore-unpack-errors", b01(s.IgnoreUnpackErrors)))
+			"ssh-public-keys", s.SSHKeys, "ignore-unpack-errors", b01(s.IgnoreUnpackErrors), "format", r.Format))
 	}
 	return upid, c.post(ctx, "/nodes/"+esc(node)+"/"+kind.Type(), v, &upid)
 }

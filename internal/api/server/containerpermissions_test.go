@@ -193,7 +193,7 @@ func TestOnlyRootLetsAContainerReachItsNode(t *testing.T) {
 		{"", editCT + "mp0=nas:iso/a.iso,mp=/a", "not created for a guest of type lxc"},
 		{"", editCT + "mp0=nas:201/vm-201-disk-0.raw,mp=/a", ""},
 		{"lxc.hook.mount=/bin/true", editCT + "env=A=b", "with LXC hooks"},
-		{"lxc.signal.halt=SIGTERM lxc.init.uid=33", cloneCT, ""},
+		{"lxc.signal.halt=SIGTERM lxc.init.uid=33 lxc.init.groups=44", cloneCT, ""},
 		{bindMount, editCT + "memory=64&" + bindMount, ""},
 		{bindMount + ",ro=1", editCT + bindMount, bind},
 		{bindMount, editCT + "mp0=nas:1,mp=/data", bind},

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -46,6 +47,8 @@ Use --set onboot=1 to start the container whenever its node boots.`,
 	f.StringVar(&o.node, "node", client.LocalNode, "node on which to create the container")
 	f.StringVar(&o.storage, "storage", "", "storage for the root volume (default local)")
 	f.StringVar(&o.disk, "disk", "", "size of the root volume in GiB, or with a unit, such as 512M (default 4)")
+	f.StringVar(&o.request.Format, "format", api.FormatAuto,
+		"format of the new volumes: raw, qcow2, or auto for the one that supports snapshots")
 	f.StringVar(&o.sshKeys, "sshkeys", "", "file with public SSH keys for root")
 	f.BoolVar(&o.prompt, "password", false, "prompt for root's password")
 	f.BoolVar(&o.stdinPassword, "password-stdin", false, "read root's password from standard input")
@@ -73,7 +76,12 @@ Use --set onboot=1 to start the container whenever its node boots.`,
 		if err := o.readCredentials(env, r.Container); err != nil {
 			return err
 		}
-		return noSetting(env, cmd, createGuest(ctx, env, c, o.node, r, "creation", "created"))
+		err = createGuest(ctx, env, c, o.node, r, "creation", "created")
+		if slices.Contains(command.RejectedParams(err, command.ReasonUndefined), "format") && r.Format == api.FormatAuto {
+			r.Format = "" // the node has not been upgraded yet
+			err = createGuest(ctx, env, c, o.node, r, "creation", "created")
+		}
+		return noSetting(env, cmd, err)
 	})
 	return cmd
 }

@@ -10,7 +10,7 @@ import (
 // a colon and an option.
 func Unmet(g *Guest) (out []Loss) {
 	if g.container {
-		return nil
+		return unmetByContainer(g.Container())
 	}
 	has := func(key string) bool { _, ok := g.Get(key); return ok }
 	drive := slices.ContainsFunc(g.Drives(), Disk.CloudInit)
@@ -45,12 +45,40 @@ func Unmet(g *Guest) (out []Loss) {
 	return out
 }
 
+func unmetByContainer(c Container) (out []Loss) {
+	const unmanaged = "Sauh does not configure a system of type unmanaged; "
+	for _, n := range c.NICs {
+		for _, f := range [][4]string{{"ip", n.IP, "gw", n.Gateway}, {"ip6", n.IP6, "gw6", n.Gateway6}} {
+			option, static := n.Key+": "+f[0]+"="+f[1], strings.Contains(f[1], "/")
+			switch idle := c.OSType == "unmanaged" && !n.HostManaged; {
+			case idle && static:
+				out = append(out, Loss{option, unmanaged + "add host-managed=1 to " + n.Key + ", or set the address inside"})
+			case idle && f[1] == "dhcp":
+				out = append(out, Loss{option, unmanaged + "run a DHCP client inside"})
+			}
+			if f[3] != "" && !static {
+				out = append(out, Loss{n.Key + ": " + f[2], "a gateway requires a static address"})
+			}
+		}
+	}
+	for _, p := range []Prop{
+		{"nameserver", strings.Join(c.Nameservers, " ")},
+		{"searchdomain", strings.Join(c.SearchDomains, " ")},
+		{"timezone", c.Timezone},
+	} {
+		if p.Value != "" && c.OSType == "unmanaged" {
+			out = append(out, Loss{p.Key, unmanaged + "set it inside"})
+		}
+	}
+	return out
+}
+
 func isCloudInitKey(key string) bool {
 	return strings.HasPrefix(key, "ipconfig") ||
 		inList("cicustom cipassword citype ciupgrade ciuser nameserver searchdomain sshkeys", key)
 }
 
-// DependsOnOthers reports whether [Unmet] can list a key.
+// DependsOnOthers reports whether [Unmet] can list a key, of either kind of guest.
 func DependsOnOthers(key string) bool {
-	return isCloudInitKey(key) || inList("vga balloon efidisk0", key)
+	return isCloudInitKey(key) || inList("vga balloon efidisk0 timezone", key) || strings.HasPrefix(key, "net")
 }

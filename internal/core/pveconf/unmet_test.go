@@ -39,3 +39,26 @@ func TestSettingsThatLackAnotherAreNamed(t *testing.T) {
 		}
 	}
 }
+
+func TestAContainersAddressesWithoutEffectAreNamed(t *testing.T) {
+	const nic, unmanaged = "net0: name=eth0,ip=192.0.2.3/24,ip6=dhcp", "ostype: unmanaged\n"
+	for text, want := range map[string]string{
+		"ostype: centos\ntimezone: host\n" + nic:            "",
+		unmanaged + nic:                                     "net0: ip=192.0.2.3/24|net0: ip6=dhcp",
+		unmanaged + nic + ",host-managed=1":                 "",
+		unmanaged + "nameserver: 192.0.2.2\ntimezone: host": "nameserver|timezone",
+		"net0: name=eth0,ip=dhcp,gw=192.0.2.1":              "net0: gw",
+	} {
+		g, err := pveconf.ParseContainer([]byte(text + "\n"))
+		if err != nil {
+			t.Fatal(err)
+		}
+		var got []string
+		for _, unmet := range pveconf.Unmet(g) {
+			got = append(got, unmet.What)
+		}
+		if strings.Join(got, "|") != want {
+			t.Errorf("%q: got %q, want %q", text, got, want)
+		}
+	}
+}

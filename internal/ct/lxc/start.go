@@ -266,7 +266,7 @@ func (l *launch) prepareRoot(mount *os.File) error {
 	if l.Prepare == nil {
 		return nil
 	}
-	root, err := openRoot(mount)
+	root, err := l.systemRoot(mount)
 	if err != nil {
 		return err
 	}

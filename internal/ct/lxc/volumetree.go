@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 
 	"golang.org/x/sys/unix"
 
@@ -40,16 +42,52 @@ func ViewTree(ctx context.Context, dir string, volumes []TreeVolume, ids IDMap, 
 		}
 		defer t.userns.Close()
 	}
-	return t.with(ctx, dir, volumes, f)
+	return t.with(ctx, dir, volumes, false, f)
 }
 
 // CreateTree is like [ViewTree], but it creates an empty file system on each volume, and the tree is writable.
 func CreateTree(ctx context.Context, dir string, volumes []TreeVolume, f func(root *os.File) error) error {
-	return new(tree).with(ctx, dir, volumes, f)
+	return new(tree).with(ctx, dir, volumes, true, f)
+}
+
+// EditTree is like [CreateTree], but it keeps the file systems.
+func EditTree(ctx context.Context, dir string, volumes []TreeVolume, f func(root *os.File) error) error {
+	return new(tree).with(ctx, dir, volumes, false, f)
+}
+
+// HoldsSystem reports whether a mount at path can hold files by which the operating system is identified or configured.
+func HoldsSystem(path string) bool {
+	const dirs = "/ /bin /etc /lib /lib64 /nix /nix/store /sbin /usr /usr/bin /usr/lib /usr/lib64 /usr/sbin /usr/share " +
+		"/var /var/lib"
+	return slices.Contains(strings.Fields(dirs), path) || isBelow(path, "/etc")
+}
+
+// systemRoot opens the root directory of a starting container, with the volumes that hold its operating system and with
+// owners as on disk. root is the mount of the root volume.
+func (l *launch) systemRoot(root *os.File) (*os.File, error) {
+	t := &tree{spec: Spec{IDMap: l.Spec.IDMap}, sources: map[string]*os.File{}}
+	defer t.close()
+	for _, m := range l.Spec.Mounts {
+		if !m.Bind() && HoldsSystem(m.Path) && (m.Path == "/" || !m.ReadOnly || !strings.HasPrefix(m.Path, "/etc")) {
+			t.spec.Mounts = append(t.spec.Mounts, m)
+		}
+	}
+	if len(t.spec.Mounts) == 1 {
+		return openRoot(root)
+	}
+	for _, m := range t.spec.Mounts { // a mount can be attached only once, and the first one is for the container
+		e := l.Exports[slices.IndexFunc(l.Exports, func(e export) bool { return e.Key == m.Key })]
+		mount, err := e.mount(m.superblockFlags()...)
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", m.Key, err)
+		}
+		t.sources[m.Key] = mount
+	}
+	return t.detach(l.Spec.path())
 }
 
 // with mounts the first volume and calls itself for the others.
-func (t *tree) with(ctx context.Context, dir string, volumes []TreeVolume, f func(root *os.File) error) error {
+func (t *tree) with(ctx context.Context, dir string, volumes []TreeVolume, format bool, f func(root *os.File) error) error {
 	if len(volumes) == 0 {
 		root, err := t.detach(dir)
 		if err != nil {
@@ -61,19 +99,19 @@ func (t *tree) with(ctx context.Context, dir string, volumes []TreeVolume, f fun
 	v, view := volumes[0], t.unshift
 	e := volumeExport(dir, v.Key, v.Image, false)
 	e.overlay, e.socket, e.remoteName = view, v.Socket, v.Export
-	return withMount(ctx, e, !view, func(mount, _ *os.File) error {
+	return withMount(ctx, e, format, func(mount, _ *os.File) error {
 		if t.sources == nil {
 			t.sources = map[string]*os.File{}
 		}
 		t.sources[v.Key] = mount
 		t.spec.Mounts = append(t.spec.Mounts, Mount{Key: v.Key, Image: v.Image, Path: v.Path})
-		return t.with(ctx, dir, volumes[1:], f)
+		return t.with(ctx, dir, volumes[1:], format, f)
 	})
 }
 
 // detach builds the tree in a temporary mount namespace, and returns a copy that lasts as long as its descriptor.
 func (t *tree) detach(dir string) (root *os.File, err error) {
-	t.dir = filepath.Join(dir, "exports")
+	t.dir = filepath.Join(dir, exportDir)
 	err = sys.OnThread(func() error {
 		if err := t.build(); err != nil {
 			return err

@@ -74,3 +74,21 @@ func TestAViewReplaysTheJournal(t *testing.T) {
 		return nil
 	}))
 }
+
+func TestAStartPreparesTheVolumesThatHoldTheSystem(t *testing.T) {
+	s := newSpec(t)
+	s.Entrypoint, s.HaltSignal = []string{"/bin/busybox", "sleep", "1000"}, "SIGKILL"
+	s.Mounts = append(s.Mounts, newVolume(t, "mp0", "/etc"))
+	testutil.Must(t, guestCgroup(s).Create())
+	t.Cleanup(func() { testutil.Must(t, guestCgroup(s).Remove()) })
+	write := func(root *os.File, _ *Spec) error {
+		return os.WriteFile(in(root, "etc/hostname"), []byte("prepared"), 0o644)
+	}
+	p, err := Start(t.Context(), s, string(guestCgroup(s)), StartOptions{Logf: t.Logf, Prepare: write})
+	testutil.Must(t, err)
+	defer p.Close()
+	wantOutput(t, p, "cat /etc/hostname", "prepared")
+	testutil.Must(t, killCgroup(t.Context(), guestCgroup(s)))
+	Adopt(t.Context(), runDir, s.VMID)
+	wantNothingLeft(t, s)
+}

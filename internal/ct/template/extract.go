@@ -151,13 +151,14 @@ func (x *extractor) entry(h *tar.Header, content *untar.Reader) error {
 	dir, base := int(parent.Fd()), path.Base(name)
 	switch h.Typeflag {
 	case tar.TypeLink:
-		return x.hardLink(dir, name, h.Linkname)
+		if err = x.hardLink(dir, name, h.Linkname); !errors.Is(err, unix.EXDEV) {
+			return err
+		}
+		err = x.copyFile(dir, name, h)
 	case tar.TypeReg, tar.TypeCont:
 		err = x.file(dir, name, h, content)
 	case tar.TypeSymlink:
-		if err = x.replacing(name, func() error { return unix.Symlinkat(h.Linkname, dir, base) }); err == nil {
-			err = unix.Fchownat(dir, base, h.Uid, h.Gid, unix.AT_SYMLINK_NOFOLLOW)
-		}
+		err = x.symlink(dir, name, h.Linkname, h)
 	case tar.TypeFifo, tar.TypeChar, tar.TypeBlock:
 		err = x.special(dir, name, h)
 	default:
@@ -174,7 +175,10 @@ func (x *extractor) replacing(name string, create func() error) error {
 	if err := create(); !errors.Is(err, unix.EEXIST) {
 		return err
 	}
-	if err := x.root.RemoveAll(name); err != nil {
+	if err := x.root.RemoveAll(name); errors.Is(err, unix.EBUSY) {
+		return model.Errorf(model.ErrInvalid, "it is a file or a symbolic link, but a mount point needs a directory "+
+			"here; use the real path of a directory as the mount point")
+	} else if err != nil {
 		return err
 	}
 	return create()
@@ -218,6 +222,34 @@ func (x *extractor) hardLink(dir int, name, target string) error {
 	return nil
 }
 
+// copyFile replaces a hard link whose target is on another volume.
+func (x *extractor) copyFile(dir int, name string, h *tar.Header) error {
+	if target, err := x.root.Readlink(absolute(h.Linkname)); err == nil {
+		return x.symlink(dir, name, target, h)
+	}
+	from, err := x.root.Open(absolute(h.Linkname))
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	to, err := x.create(dir, name)
+	if err != nil {
+		return err
+	}
+	defer to.Close()
+	if _, err := io.Copy(to, from); err != nil {
+		return err
+	}
+	return x.setAttributes(int(to.Fd()), h)
+}
+
+func (x *extractor) symlink(dir int, name, target string, h *tar.Header) error {
+	if err := x.replacing(name, func() error { return unix.Symlinkat(target, dir, path.Base(name)) }); err != nil {
+		return err
+	}
+	return unix.Fchownat(dir, path.Base(name), h.Uid, h.Gid, unix.AT_SYMLINK_NOFOLLOW)
+}
+
 // special creates a FIFO or a device node.
 func (x *extractor) special(dir int, name string, h *tar.Header) error {
 	kind := map[byte]uint32{tar.TypeFifo: unix.S_IFIFO, tar.TypeChar: unix.S_IFCHR, tar.TypeBlock: unix.S_IFBLK}
@@ -233,16 +265,23 @@ func (x *extractor) special(dir int, name string, h *tar.Header) error {
 	return errors.Join(x.setAttributes(fd, h), unix.Close(fd))
 }
 
-func (x *extractor) file(dir int, name string, h *tar.Header, content *untar.Reader) error {
+func (x *extractor) create(dir int, name string) (*os.File, error) {
 	var fd int
 	err := x.replacing(name, func() (err error) {
 		fd, err = unix.Openat(dir, path.Base(name), unix.O_WRONLY|unix.O_CREAT|unix.O_EXCL|unix.O_CLOEXEC, 0o600)
 		return err
 	})
 	if err != nil {
+		return nil, err
+	}
+	return os.NewFile(uintptr(fd), "file"), nil
+}
+
+func (x *extractor) file(dir int, name string, h *tar.Header, content *untar.Reader) error {
+	f, err := x.create(dir, name)
+	if err != nil {
 		return err
 	}
-	f := os.NewFile(uintptr(fd), "file")
 	defer f.Close()
 	if err := f.Truncate(h.Size); err != nil {
 		return err
@@ -256,7 +295,7 @@ func (x *extractor) file(dir int, name string, h *tar.Header, content *untar.Rea
 			return err
 		}
 	}
-	return x.setAttributes(fd, h)
+	return x.setAttributes(int(f.Fd()), h)
 }
 
 // writeSparse writes the blocks of data that are not all zeroes.

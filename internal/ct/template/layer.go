@@ -1,9 +1,11 @@
 package template
 
 import (
+	"errors"
 	"hash/maphash"
 	"path"
 	"strings"
+	"syscall"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/inroot"
@@ -55,7 +57,10 @@ func (l *layer) apply(name string) (done bool, err error) {
 
 func (l *layer) hide(name string) error {
 	if !l.has(name) {
-		return l.root.RemoveAll(name)
+		if err := l.root.RemoveAll(name); !errors.Is(err, syscall.EBUSY) { // a mount point is only emptied
+			return err
+		}
+		return nil
 	}
 	if info, err := l.root.Lstat(name); err == nil && info.IsDir() {
 		return l.hideContent(name)

@@ -55,6 +55,7 @@ type imageConfig struct {
 	Config struct {
 		Entrypoint, Cmd, Env         []string
 		WorkingDir, User, StopSignal string
+		Volumes                      map[string]any
 	}
 }
 
@@ -89,6 +90,16 @@ func unpackImage(ctx context.Context, a archive, root inroot.Root, o Options) (I
 		}
 	}
 	c := img.config.Config
+	for name := range c.Volumes { // the image expects these directories, but need not contain them
+		if root.Exists(name) {
+			continue
+		}
+		dir, err := root.MakeDir(name, 0o755)
+		if err != nil {
+			return Info{}, fmt.Errorf("the image's volume %.200q: %w", name, err)
+		}
+		dir.Close()
+	}
 	return Info{
 		OCI: true, Entrypoint: slices.Concat(c.Entrypoint, c.Cmd), Env: c.Env,
 		WorkDir: c.WorkingDir, User: c.User, StopSignal: c.StopSignal,

@@ -247,7 +247,7 @@ func (i *image) manifest(arch string, layers ...[]byte) object {
 	}
 	config := i.blob("config.v1+json", i.json(object{"os": "linux", "architecture": arch, "config": object{
 		"Entrypoint": []string{"/app"}, "Cmd": []string{"--serve"}, "Env": []string{"A=b"},
-		"WorkingDir": "/srv", "User": "app", "StopSignal": "SIGQUIT",
+		"WorkingDir": "/srv", "User": "app", "StopSignal": "SIGQUIT", "Volumes": object{"/data": object{}},
 	}}))
 	return i.blob("manifest.v1+json", i.json(object{"config": config, "layers": all}))
 }
@@ -271,6 +271,7 @@ func TestAnImageIsChosenByPlatformAndItsLayersAreApplied(t *testing.T) {
 		dir, info, err := unpack(t, data)
 		testutil.Must(t, err)
 		wantFiles(t, dir, map[string]string{"keep": "1", "o/d/new": "2", "own": "2"})
+		testutil.Value(os.ReadDir(filepath.Join(dir, "data")))(t)
 		if diff := cmp.Diff(template.Info{
 			OCI: true, Entrypoint: []string{"/app", "--serve"}, Env: []string{"A=b"},
 			WorkDir: "/srv", User: "app", StopSignal: "SIGQUIT",

@@ -248,14 +248,14 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 
 // warnOfUnmet names the settings of an edit that will have no effect because of the guest's other settings.
 func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e api.GuestEdit) {
-	if !slices.ContainsFunc(slices.Collect(maps.Keys(e.Set)), pveconf.DependsOnOthers) {
+	if !slices.ContainsFunc(slices.Collect(maps.Keys(e.Set)), pveconf.DependsOnOthers) && e.Set["ostype"] != "unmanaged" {
 		return
 	}
 	old, err := h.guests.Config(ctx, id)
 	if err != nil {
 		return // the edit reports it
 	}
-	var conf pveconf.Guest
+	conf := pveconf.NewGuest(c.Kind)
 	for key, value := range old.Values {
 		if !slices.Contains(e.Delete, key) {
 			_ = conf.Set(key, value)
@@ -263,10 +263,10 @@ func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e
 	}
 	for key, value := range e.Set {
 		value = strings.Replace(value, ":cloudinit", ":vm-"+id.String()+"-cloudinit", 1) // the volume that it will get
-		_ = conf.Set(key, pveconf.Spelt(key, value))                                     // the edit reports an invalid value
+		_ = conf.Set(key, pveconf.KeysOf(c.Kind).Spelt(key, value))                      // the edit reports an invalid value
 	}
-	for _, unmet := range pveconf.Unmet(&conf) {
-		if key, _, _ := strings.Cut(unmet.What, ":"); e.Set[key] != "" {
+	for _, unmet := range pveconf.Unmet(conf) {
+		if key, _, _ := strings.Cut(unmet.What, ":"); e.Set[key] != "" || e.Set["ostype"] == "unmanaged" {
 			c.Warn("%s", unmet.Warning())
 		}
 	}

@@ -21,13 +21,17 @@ func (h *Lifecycle) containerCreateRoute() rest.Route {
 	return rest.WithTimeout(openBackupTimeout, rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/lxc", h.containerCreate,
 		rest.Required(rest.VMID()), rest.Required(rest.Text("ostemplate")), rest.Text("storage"), rest.Text("password"),
 		rest.Text("ssh-public-keys"), rest.Flag("ignore-unpack-errors"), rest.Flag("start"), rest.Text("pool"),
-		rest.Flag("ha-managed"), rest.Number("bwlimit"), rest.Flag("restore"), rest.Flag("force"), rest.Flag("unique"))))
+		rest.Flag("ha-managed"), rest.Number("bwlimit"), rest.Flag("restore"), rest.Flag("force"), rest.Flag("unique"),
+		rest.OneOf("format", api.FormatAuto, "raw", "qcow2"))))
 }
 
 func (h *Lifecycle) containerCreate(ctx context.Context, c *rest.Call) (any, error) {
 	source := &api.ContainerSource{
 		Template: c.Args["ostemplate"], Storage: c.Args["storage"], Password: c.Args["password"],
 		SSHKeys: c.Args["ssh-public-keys"], IgnoreUnpackErrors: c.Args.Bool("ignore-unpack-errors"),
+	}
+	if isRestore(c) && c.Args.Has("format") {
+		return nil, rest.InvalidParam("format", "a restore takes the format from the backup and the storage; omit it")
 	}
 	if isRestore(c) {
 		return h.restores.restore(ctx, c, source.Template, source)

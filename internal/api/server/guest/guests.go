@@ -168,7 +168,7 @@ func (h *Lifecycle) create(ctx context.Context, c *rest.Call, source *api.Contai
 	}
 	return h.guests.Create(ctx, api.CreateGuestRequest{
 		VMID: id, Params: params, Start: c.Args.Bool("start"),
-		Pool: c.Args["pool"], HAManaged: c.Args.Bool("ha-managed"), Container: source,
+		Pool: c.Args["pool"], HAManaged: c.Args.Bool("ha-managed"), Container: source, Format: c.Args["format"],
 	})
 }
 

@@ -3,7 +3,7 @@ import { useForm } from "@mantine/form";
 import { useState } from "react";
 import { useLocation } from "wouter";
 
-import { api, ApiError, invalid, path, useResources, waitTask } from "@/api";
+import { ApiError, invalid, useResources, waitTask } from "@/api";
 import { t } from "@/i18n";
 import {
   Advanced,
@@ -31,7 +31,7 @@ import {
   StorageLink,
 } from "./commonFields";
 import { type ContainerDraft, containerFieldOf, newContainer } from "./containerDraft";
-import { awaitListed, createdDespite } from "./submit";
+import { awaitListed, createContainer, createdDespite } from "./submit";
 import { type ContainerPlan, useContainerPlan } from "./useContainerPlan";
 
 interface Props {
@@ -155,7 +155,7 @@ export default function CreateContainerDialog() {
     const { vmid, node } = draft;
     setFixed({ vmid, node });
     try {
-      await waitTask(api.post(path`/nodes/${node}/lxc`, newContainer(draft)));
+      await waitTask(createContainer(node, newContainer(draft)));
       if (!isOpen()) notify(t("Container {{vmid}} was created", { vmid }));
     } catch (error) {
       if (!createdDespite(error)) {

@@ -25,6 +25,7 @@ test("empty fields are not sent", () => {
     memory: "512",
     swap: "512",
     rootfs: "nas:8",
+    format: "auto",
     net0: "name=eth0,bridge=vmbr0,ip=dhcp",
     unprivileged: true,
   });

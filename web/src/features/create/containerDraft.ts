@@ -42,6 +42,7 @@ export function newContainer(draft: ContainerDraft): Params {
     ...{ vmid, ostemplate, cores, memory, swap, password, pool, unprivileged },
     hostname: draft.hostname.trim(),
     rootfs: `${draft.storage}:${Number(draft.size)}`,
+    format: "auto",
     net0: firstNic(draft),
     nameserver: splitList(draft.nameserver).join(" "),
     searchdomain: splitList(draft.searchdomain).join(" "),

@@ -4,6 +4,7 @@ import {
   type GuestConfig,
   guestPath,
   guestSid,
+  type Params,
   path,
   queryClient,
   sleep,
@@ -74,6 +75,17 @@ export async function create(plan: Plan): Promise<void> {
     "ha-managed": draft.ha || undefined,
   };
   await waitTask(api.post(path`/nodes/${draft.node}/qemu`, params));
+}
+
+/** Starts the creation of a container. A node that has not been upgraded yet does not know the parameter format. */
+export async function createContainer(node: string, params: Params): Promise<string> {
+  const apiPath = path`/nodes/${node}/lxc`;
+  try {
+    return await api.post<string>(apiPath, params);
+  } catch (error) {
+    if (!(error instanceof ApiError) || !error.fields.format?.includes("not defined in schema")) throw error;
+    return api.post<string>(apiPath, { ...params, format: undefined });
+  }
 }
 
 async function growDisk(draft: Draft): Promise<void> {

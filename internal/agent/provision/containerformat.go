@@ -1,0 +1,71 @@
+package provision
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/qemubug"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// FormatLike returns the format to request for a volume that joins or replaces those of conf: [api.FormatAuto], so that
+// snapshots stay possible, unless the volume of that key, or else the root volume, is a raw file.
+func FormatLike(conf *pveconf.Guest, key string) string {
+	mounts := conf.Container().Mounts
+	for _, like := range []string{key, "rootfs"} {
+		i := slices.IndexFunc(mounts, func(m pveconf.Mount) bool { return m.Key == like && !m.Bind() })
+		if i >= 0 && strings.HasSuffix(mounts[i].Volume, "."+string(storage.Raw)) {
+			return ""
+		} else if i >= 0 {
+			return api.FormatAuto
+		}
+	}
+	return ""
+}
+
+// ContainerFormat resolves a value of [api.CreateGuestRequest.Format] for a storage; "" is the storage's default. note
+// says why the volume may have no snapshots after all. The error is model.ErrInvalid.
+func (c *Creator) ContainerFormat(name, requested string) (f storage.Format, note string, err error) {
+	if requested == "" {
+		return "", "", nil
+	}
+	set, err := c.Storages.Cached()
+	if err != nil {
+		return "", "", err
+	}
+	drv, err := set.Driver(name)
+	if err != nil {
+		return "", "", err
+	}
+	if requested != api.FormatAuto {
+		if f = storage.Format(requested); !holdsFormat(drv, f) {
+			return "", "", model.Invalidf("format", "storage %s does not support format %s; omit the format", name, f)
+		}
+		return f, "", nil
+	}
+	chosen := slices.ContainsFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Files.Format != "" })
+	if chosen || !holdsFormat(drv, storage.QCOW2) {
+		return "", "", nil
+	}
+	// Sauh has no workaround for these.
+	if v := qemubug.Parse(c.Host.QEMUVersion()); qemubug.QCOW2ZeroUnmap.Affects(v) || qemubug.FUSEZeroLoss.Affects(v) {
+		return "", fmt.Sprintf("the new volume on storage %s is a raw file, which has no snapshots without reflinks, "+
+			"because this node's QEMU can corrupt qcow2 images; install QEMU 10", name), nil
+	}
+	return storage.QCOW2, "", nil
+}
+
+// chooseFormats gives the new volumes of a container their formats.
+func (c *Creator) chooseFormats(volumes []newVolume, requested string) (err error) {
+	for i := range volumes {
+		v := &volumes[i]
+		if v.alloc.Format, v.note, err = c.ContainerFormat(v.storage, requested); err != nil {
+			return err
+		}
+	}
+	return nil
+}
