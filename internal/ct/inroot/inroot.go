@@ -271,8 +271,45 @@ func (r Root) Remove(name string) error {
 	return r.remove(name, unix.Unlink)
 }
 
-// RemoveAll removes a file, a symbolic link or a directory with its content, if it exists.
-func (r Root) RemoveAll(name string) error { return r.remove(name, os.RemoveAll) }
+// RemoveAll removes a file, a symbolic link or a directory with its content, if it exists. It only empties a mount
+// point, and then returns EBUSY: in a detached tree, the kernel would remove it together with its mount.
+func (r Root) RemoveAll(name string) error { return r.remove(name, removeTree) }
+
+func removeTree(name string) error {
+	if err := unix.Unlink(name); !errors.Is(err, unix.EISDIR) {
+		return err
+	}
+	dir, err := os.OpenFile(name, os.O_RDONLY|unix.O_DIRECTORY|unix.O_NOFOLLOW, 0)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	var st unix.Statx_t
+	if err := unix.Statx(int(dir.Fd()), "", unix.AT_EMPTY_PATH, 0, &st); err != nil {
+		return err
+	}
+	busy := st.Attributes&unix.STATX_ATTR_MOUNT_ROOT != 0
+	for {
+		const batch = 1024
+		names, err := dir.Readdirnames(batch)
+		if errors.Is(err, io.EOF) {
+			break
+		} else if err != nil {
+			return err
+		}
+		for _, entry := range names {
+			if err := removeTree(procPath(dir) + "/" + entry); errors.Is(err, unix.EBUSY) {
+				busy = true
+			} else if err != nil {
+				return err
+			}
+		}
+	}
+	if busy {
+		return unix.EBUSY
+	}
+	return unix.Rmdir(name)
+}
 
 func (r Root) remove(name string, remove func(path string) error) error {
 	name = path.Join("/", name)

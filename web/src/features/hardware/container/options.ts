@@ -7,7 +7,19 @@ import { flag, hookOption, type Option, protectionOption, simple, tagsOption } f
 import { list } from "../summaries";
 
 export function containerOptions(): Option[] {
-  const systems = { alpine: "Alpine", archlinux: "Arch Linux", centos: "CentOS, Rocky Linux, AlmaLinux", debian: "Debian", devuan: "Devuan", fedora: "Fedora", gentoo: "Gentoo", nixos: "NixOS", opensuse: "openSUSE", ubuntu: "Ubuntu", unmanaged: t("Unmanaged") };
+  const systems = {
+    alpine: "Alpine",
+    archlinux: "Arch Linux",
+    centos: "CentOS, Rocky Linux, AlmaLinux",
+    debian: "Debian",
+    devuan: "Devuan",
+    fedora: "Fedora",
+    gentoo: "Gentoo",
+    nixos: "NixOS",
+    opensuse: "openSUSE",
+    ubuntu: "Ubuntu",
+    unmanaged: t("Unmanaged"),
+  };
   return [
     tagsOption(),
     simple({
