@@ -1,6 +1,6 @@
 //go:build room
 
-package lab_test
+package labtest
 
 import (
 	"fmt"
