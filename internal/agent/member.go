@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/diskadmin"
+	"sauh.dev/sauh/internal/agent/diskfault"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/events"
 	"sauh.dev/sauh/internal/agent/failover"
@@ -141,6 +142,7 @@ type Member struct {
 	// High availability.
 	Heartbeats *fencing.Heartbeats
 	Health     *nodestatus.Health
+	DiskFaults *diskfault.Service
 	Network    *nodenetwork.Service
 	Load       *nodestatus.Load
 	Idle       *nodestatus.Idle
@@ -302,6 +304,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Fencing.Readmit(m.Ctx) })
 	m.Routines.Go(func() { m.Power.RestartBlocklisted(m.Ctx) })
 	m.Routines.Go(func() { m.Health.Run(m.Ctx) })
+	m.Routines.Go(func() { m.DiskFaults.Report(m.Ctx) })
 	m.Routines.Go(func() { m.Load.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Metrics.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Addresses.Run(m.Ctx) })

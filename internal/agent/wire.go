@@ -72,6 +72,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.wireHA(a, times)
 	m.wireConfiguration(a)
 	m.wireNotifications()
+	m.wireDiskFaults()
 	m.wireBackups(a)
 	m.Removal = m.newRemoval(a, times)
 	m.registerPeers()
@@ -199,6 +200,9 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 
 // watchGuest follows a guest's health and devices until it exits or ctx is done.
 func (m *Member) watchGuest(ctx context.Context, id model.VMID, p *guest.Process) {
+	if ct := lxcct.Of(p); ct != nil {
+		m.DiskFaults.WatchContainer(ctx, id, p, ct)
+	}
 	vm := qemuvm.Of(p)
 	if vm == nil {
 		return

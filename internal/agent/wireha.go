@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/configfiles"
+	"sauh.dev/sauh/internal/agent/diskfault"
 	"sauh.dev/sauh/internal/agent/failover"
 	"sauh.dev/sauh/internal/agent/fencing"
 	"sauh.dev/sauh/internal/agent/guest"
@@ -21,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -152,4 +154,13 @@ func (m *Member) stopOrphans() {
 		})
 	}
 	wg.Wait()
+}
+
+// wireDiskFaults creates the component that reacts to storage errors of guests.
+func (m *Member) wireDiskFaults() {
+	m.DiskFaults = diskfault.New(diskfault.Deps{
+		Node: m.Name, Log: m.Log, Running: m.Processes.List, Post: m.Notifications.Post, NoSpace: m.Arbiters.OutOfSpace,
+		StorageError: m.Health.GuestError, LostLocks: sys.HasLostLocks, Restart: m.Power.RestartForDisks,
+		KeptRunning: func(id model.VMID) bool { return m.Resources.States()[id] == pveconf.HAStarted && m.Worker.Armed() },
+	})
 }

@@ -25,8 +25,9 @@ type Process struct {
 	CPU       CPUMeter
 	RunState  RunStateCache
 
-	cleaned chan struct{}
-	look    *sys.CgroupLook // at the guest's cgroup; nil if it could not be opened
+	diskFaults atomic.Pointer[[]DiskFault]
+	cleaned    chan struct{}
+	look       *sys.CgroupLook // at the guest's cgroup; nil if it could not be opened
 }
 
 // NewProcess starts tracking an instance. Only runtimes call it.

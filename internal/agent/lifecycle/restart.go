@@ -35,7 +35,11 @@ func (o *Power) RestartForDisks(ctx context.Context, id model.VMID, p *guest.Pro
 			return err
 		}
 		t.Logf("%s; restarting the guest (equivalent to a power loss)", why)
-		if err := p.Kill(ctx); err != nil {
+		stop := p.Kill
+		if o.Files.Kind(id) == model.CT {
+			stop = p.StopNow // it writes out the volumes that still work
+		}
+		if err := stop(ctx); err != nil {
 			return err
 		}
 		if err := p.WaitCleaned(ctx); err != nil {

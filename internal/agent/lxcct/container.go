@@ -1,6 +1,7 @@
 package lxcct
 
 import (
+	"cmp"
 	"context"
 	"log/slog"
 	"sync"
@@ -55,6 +56,8 @@ func (c *Container) Describe(row *model.Guest) {
 		row.QMPStatus = "frozen"
 	case c.Paused():
 		row.QMPStatus = guest.StatusPaused
+	default:
+		row.QMPStatus = cmp.Or(c.Entry.DiskStatus(), row.QMPStatus)
 	}
 }
 

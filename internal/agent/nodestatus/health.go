@@ -234,6 +234,11 @@ func (h *Health) WatchGuest(ctx context.Context, id model.VMID, p *qemuvm.VM) {
 	}
 }
 
+// GuestError counts an I/O error of a guest against its storage, and has that probed at once.
+func (h *Health) GuestError(storage, guest, reason string) {
+	h.watch.GuestError(storage, guest, reason)
+}
+
 // Current returns the storages and networks that this node has lost.
 func (h *Health) Current() health.State { return h.state() }
 

@@ -1,10 +1,12 @@
 package nodestatus
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/state"
 	corehealth "sauh.dev/sauh/internal/core/health"
@@ -32,6 +34,7 @@ func (h *Health) halted(ctx context.Context, id model.VMID, p *qemuvm.VM, failed
 			}
 			still = h.tryAgain(ctx, id, p)
 		}
+		p.Entry.SetDiskFaults()
 		if p.Halted.Swap(false) {
 			h.Log.Info("guest resumed after an I/O error", "vmid", id)
 		}
@@ -89,6 +92,7 @@ func (h *Health) ioError(id model.VMID, p *qemuvm.VM, i corehealth.Incident, fai
 		return
 	}
 	p.Failure.Store(&i)
+	p.Entry.SetDiskFaults(guest.DiskFault{Key: i.Disk, Volume: i.Volume, Reason: cmp.Or(i.Reason, "I/O error")})
 	if i.NoSpace && h.NoSpace != nil {
 		h.NoSpace(id)
 	}

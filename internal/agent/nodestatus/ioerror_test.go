@@ -54,10 +54,11 @@ func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
 	if slices.Contains(q.Commands(), "cont") {
 		t.Error("a guest that migrates was continued")
 	}
+	testutil.Eventually(t, "its fault is known", func() bool { return p.Entry.DiskStatus() == guest.StatusIOError })
 	n.Delete(model.IntentPrefix + "100")
 	testutil.Eventually(t, "its request is made again and again", func() bool { return tries.Load() > 2 })
 	full.Store(false)
-	testutil.Eventually(t, "it goes on", func() bool { return !p.Halted.Load() })
+	testutil.Eventually(t, "it goes on", func() bool { return !p.Halted.Load() && p.Entry.DiskStatus() == "" })
 	done := tries.Load()
 	<-time.After(20 * n.Member.Health.Retry)
 	if now := tries.Load(); now != done {

@@ -314,13 +314,14 @@ func isNode(ctx context.Context, c *client.Client, name string) error {
 	return nil
 }
 
-// shown is a guest's status, and whether the guard has frozen it or it is a paused container.
+// shown is a guest's status, and whether the guard has frozen it or it is a container that is paused or has a disk
+// fault.
 func shown(kind model.GuestKind, status, detail string, frozen bool) string {
 	if frozen {
 		return status + " (frozen)"
 	}
-	if kind == model.CT && detail == "paused" {
-		return status + " (paused)"
+	if kind == model.CT && (detail == "paused" || detail == "io-error" || detail == "read-only") {
+		return status + " (" + detail + ")"
 	}
 	return status
 }

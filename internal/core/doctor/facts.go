@@ -122,6 +122,8 @@ type Node struct {
 	LVMUnfiltered bool `json:"lvm_unfiltered,omitempty"`
 	// Containers is nil if the node did not check them.
 	Containers *Containers `json:"containers,omitempty"`
+	// DiskFaults are the storage errors of its running guests.
+	DiskFaults []Defect `json:"disk_faults,omitempty"`
 	// Defects are the QEMU defects that concern its running guests.
 	Defects []Defect `json:"qemu_defects,omitempty"`
 	// SetAside are the disks that the node has kept after failovers.

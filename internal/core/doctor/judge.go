@@ -71,6 +71,11 @@ func (f *findings) node(n Node) {
 	if n.Store != nil {
 		f.add(n.Name, n.Store.Code, "%s", n.Store.Text)
 	}
+	for _, d := range n.DiskFaults {
+		if d.Code.known() {
+			f.add(n.Name, d.Code, "%s: %s", nameGuests(d.Guests), d.Text)
+		}
+	}
 	for _, c := range n.Settings {
 		if c.Code.known() {
 			f.add("", c.Code, "%s", c.Text)

@@ -98,6 +98,8 @@ const (
 	CopiesNeedless    Code = "copies-needless"
 	ReplicaStale      Code = "replica-stale"
 	ReplicaPaused     Code = "replica-paused"
+	GuestIOHeld       Code = "guest-io-held"
+	GuestReadOnly     Code = "guest-read-only"
 	DiskSetAside      Code = "disk-set-aside"
 	CertificateBad    Code = "certificate-bad"
 	CertificateAging  Code = "certificate-aging"
@@ -255,6 +257,15 @@ func Problems() []Problem {
 			FirewallFailed, Error,
 			"A node cannot apply its firewall rules; its previous rules, if any, stay in force.",
 			"Fix the reported cause. The node tries again every ten seconds.",
+		},
+		{
+			GuestIOHeld, Error, "A guest's disk I/O is on hold because its storage is full or has failed.",
+			"Free some space, or repair the storage. The guest then continues by itself.",
+		},
+		{
+			GuestReadOnly, Error, "A container's file system has become read-only after an error.",
+			"Restart it with 'sauh ct reboot VMID'; HA does that by itself. If the error returns, shut it down and run " +
+				"'pct fsck VMID --device KEY', where KEY is rootfs or the mount point.",
 		},
 		{
 			ReplicaPaused, Error,

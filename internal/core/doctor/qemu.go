@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/qemubug"
 )
 
-// Defect is a QEMU defect with the running guests that it concerns.
+// Defect is a QEMU defect or a disk fault, with the running guests that it concerns.
 type Defect struct {
 	Complaint
 	Guests []model.VMID `json:"guests"`

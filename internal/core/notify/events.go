@@ -236,12 +236,14 @@ func problem(code doctor.Code) doctor.Problem {
 const uncheckedKeep = 24 * time.Hour
 
 // DoctorErrors reports the errors of one run of doctor, which examined nodes. An error is reported when a run at least
-// confirm later still finds it, and forgotten when two such runs do not. Double runs, the loss of quorum and paused
-// guests have their own reports.
+// confirm later still finds it, and forgotten when two such runs do not. Double runs, the loss of quorum, paused
+// guests and disk faults have their own reports.
 func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.Duration, now time.Time) Report {
 	r := Report{Type: Doctor, At: now}
 	for _, f := range findings {
-		own := f.Code == doctor.GuestTwice || f.Code == doctor.NoQuorum || f.Code == doctor.ReplicaPaused
+		own := slices.Contains([]doctor.Code{
+			doctor.GuestTwice, doctor.NoQuorum, doctor.ReplicaPaused, doctor.GuestIOHeld, doctor.GuestReadOnly,
+		}, f.Code)
 		if f.Severity != doctor.Error || own {
 			continue
 		}

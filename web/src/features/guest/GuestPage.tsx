@@ -87,6 +87,16 @@ function Content({ listed, tab }: { listed: Guest; tab?: string }) {
       ) : (
         guest.reason && <Notice tone="warn">{sentence(guest.reason)}</Notice>
       )}
+      {guest.qmpstatus === "io-error" && (
+        <Notice tone="warn" title={t("Waiting for storage")}>
+          {t("A storage of this guest is full or has failed. The guest continues by itself when the storage is back.")}
+        </Notice>
+      )}
+      {guest.qmpstatus === "read-only" && (
+        <Notice tone="warn" title={t("A file system is read-only")}>
+          {t("The kernel has found an error on a volume. Reboot the container to make it writable again.")}
+        </Notice>
+      )}
       <PageTabs
         base={href.guest(guest.vmid)}
         current={tabOf(guest, tab)}

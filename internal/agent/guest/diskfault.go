@@ -1,0 +1,47 @@
+package guest
+
+import "fmt"
+
+// The values of model.Guest.QMPStatus for a guest with a [DiskFault].
+const (
+	StatusIOError  = "io-error"
+	StatusReadOnly = "read-only"
+)
+
+// DiskFault is a problem of a running guest's disk.
+type DiskFault struct {
+	Key, Volume string
+	// ReadOnly means that the kernel has made a container's file system read-only. Otherwise the guest's requests wait
+	// for the storage, because of Reason.
+	ReadOnly bool
+	Reason   string
+}
+
+func (f DiskFault) String() string {
+	if f.ReadOnly {
+		return fmt.Sprintf("%s (%s) is read-only after a file system error", f.Key, f.Volume)
+	}
+	return fmt.Sprintf("%s (%s) waits for its storage: %s", f.Key, f.Volume, f.Reason)
+}
+
+// DiskFaults returns what the guest's watcher has found last.
+func (p *Process) DiskFaults() []DiskFault {
+	if all := p.diskFaults.Load(); all != nil {
+		return *all
+	}
+	return nil
+}
+
+// SetDiskFaults is for the guest's watcher.
+func (p *Process) SetDiskFaults(all ...DiskFault) { p.diskFaults.Store(&all) }
+
+// DiskStatus returns StatusIOError, StatusReadOnly, or "" for a guest without a fault.
+func (p *Process) DiskStatus() (status string) {
+	for _, f := range p.DiskFaults() {
+		if !f.ReadOnly {
+			return StatusIOError
+		}
+		status = StatusReadOnly
+	}
+	return status
+}
