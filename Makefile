@@ -100,6 +100,7 @@ test-full: setup-go ## run all tests that have not passed on this commit (root; 
 bench: setup-go ## check all speed and memory targets, or selected areas: AREA=unit,migration (root; needs an idle machine)
 	@$(RUNTESTS) -list bench '$(AREA)' >/dev/null
 	@$(MAKE) --no-print-directory setup-storages setup-images setup-file-restore setup-browser build
+	@scripts/setup.sh bench
 	@$(RUNTESTS) bench '$(AREA)'
 
 clean: ## remove bin/ and out/

@@ -185,8 +185,9 @@ images) lab '' $OPTIONS $TESTS mmdebstrap ;;
 clients) lab '' $OPTIONS $TESTS fence-agents python3 $(! bookworm || echo packer) ;;
 study) storages $STUDY ;;
 files) file_restore ;;
+bench) install_missing fio ;;
 web) install_web ;;
 browser) install_missing $BROWSER; install_web ;;
 lint) install_go; install_linter ;;
-*) die "unknown command '$1': use go, lab, up, run, storages, test, race, images, clients, study, files, web, browser or lint" ;;
+*) die "unknown command '$1': use go, lab, up, run, storages, test, race, images, clients, study, files, bench, web, browser or lint" ;;
 esac

@@ -55,14 +55,16 @@ func (r *runner) start(ctx context.Context) error {
 	})
 }
 
-// containerIO compares a container's disk with the same file system on a plain loop mount.
+// containerIO compares a container's disk with the same file system on a loop device with direct I/O.
 func (r *runner) containerIO(ctx context.Context) error {
 	return r.compare(ctx, func(g *testbed.Guest, _ time.Duration) (map[string]float64, error) {
 		speed, err := r.bed.DiskSpeed(ctx, g)
 		if err != nil {
 			return nil, err
 		}
-		return diskValues(speed), nil
+		values := diskValues(speed)
+		values[result.ReadsPerS], values[result.WritesPerS] = speed.ReadsPerS, speed.WritesPerS
+		return values, nil
 	})
 }
 

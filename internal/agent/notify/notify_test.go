@@ -359,7 +359,7 @@ func TestEventsWaitWhileTheConfigurationIsDamaged(t *testing.T) {
 func TestANotificationThatAnotherNodePostsIsSentOnce(t *testing.T) {
 	c := newCluster(t)
 	sender, other := c.node("n1").start(), c.node("n2")
-	n := core.Notification{Time: time.Now().Unix(), Severity: core.Info, Title: "unrouted"}
+	n := core.Notification{Severity: core.Info, Title: "unrouted"} // Post adds the time
 	testutil.Must(t, other.Post(t.Context(), n))
 	c.configure(sender)
 	testutil.Must(t, state.AwaitCached(t.Context(), c.store, other.Mirror, notify.ConfigKey))

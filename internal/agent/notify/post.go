@@ -1,6 +1,7 @@
 package notify
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -17,6 +18,7 @@ func (s *Service) Post(ctx context.Context, n core.Notification) error {
 	if err != nil {
 		return err
 	}
+	n.Time = cmp.Or(n.Time, time.Now().Unix()) // without a time, it would have expired
 	targets := c.Route(n, time.Local)
 	if len(targets) == 0 {
 		return nil

@@ -31,7 +31,7 @@ const (
 )
 
 // newSpec returns an unprivileged BusyBox container.
-func newSpec(t *testing.T) Spec {
+func newSpec(t testing.TB) Spec {
 	t.Helper()
 	needVolumes(t)
 	s := Spec{
@@ -65,7 +65,7 @@ func newSpec(t *testing.T) Spec {
 	return s
 }
 
-func newVolume(t *testing.T, key, path string, options ...string) Mount {
+func newVolume(t testing.TB, key, path string, options ...string) Mount {
 	t.Helper()
 	img := Image{filepath.Join(t.TempDir(), key+".raw"), storage.Raw}
 	testutil.Must(t, exec.Command("mkfs.ext4", append(options, "-q", "-b", "4096", img.Path, "32M")...).Run())
@@ -76,7 +76,7 @@ func guestCgroup(s Spec) sys.Cgroup {
 	return sys.Cgroup(cgroupRoot).Child("guests").Child(s.VMID.String())
 }
 
-func tryStart(t *testing.T, s Spec) (*Process, error) {
+func tryStart(t testing.TB, s Spec) (*Process, error) {
 	testutil.Must(t, guestCgroup(s).Create())
 	t.Cleanup(func() {
 		testutil.Must(t, killCgroup(context.Background(), guestCgroup(s)))
@@ -90,7 +90,7 @@ func tryStart(t *testing.T, s Spec) (*Process, error) {
 	return p, err
 }
 
-func start(t *testing.T, s Spec) *Process {
+func start(t testing.TB, s Spec) *Process {
 	t.Helper()
 	return testutil.Value(tryStart(t, s))(t)
 }

@@ -23,7 +23,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func needVolumes(t *testing.T) {
+func needVolumes(t testing.TB) {
 	t.Helper()
 	if !testutil.Privileged() {
 		t.Skip("needs root")

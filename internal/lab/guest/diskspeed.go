@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -9,6 +10,8 @@ import (
 	"net/http"
 	"os"
 	"slices"
+	"sync"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -22,6 +25,8 @@ const (
 	speedSmall = 4 << 10
 	// speedCount of small writes and reads: enough for the 99th percentile to be no single outlier.
 	speedCount = 200
+	// speedDepth small requests are kept in flight for speedTime.
+	speedDepth, speedTime = 32, 500 * time.Millisecond
 )
 
 // DiskSpeed is the answer of /disk.
@@ -31,6 +36,9 @@ type DiskSpeed struct {
 	SyncWriteMS    float64 `json:"sync_write_ms"` // median of 4 KiB written anywhere and flushed
 	SyncWriteP99MS float64 `json:"sync_write_p99_ms"`
 	RandomReadMS   float64 `json:"random_read_ms"` // median of 4 KiB read from anywhere
+	// ReadsPerS and WritesPerS count requests of 4 KiB, with 32 in flight.
+	ReadsPerS  float64 `json:"reads_per_s"`
+	WritesPerS float64 `json:"writes_per_s"`
 }
 
 // flushable is what is measured.
@@ -90,7 +98,32 @@ func measureSpeed(ctx context.Context, dev flushable, buf []byte) (s DiskSpeed, 
 		return s, fmt.Errorf("random read: %w", err)
 	}
 	s.SyncWriteMS, s.SyncWriteP99MS, s.RandomReadMS = writes[speedCount/2], writes[speedCount*99/100], reads[speedCount/2]
+	if s.ReadsPerS, err = inParallel(ctx, buf, dev.ReadAt); err != nil {
+		return s, fmt.Errorf("parallel reads: %w", err)
+	}
+	if s.WritesPerS, err = inParallel(ctx, buf, dev.WriteAt); err != nil {
+		return s, fmt.Errorf("parallel writes: %w", err)
+	}
 	return s, nil
+}
+
+// inParallel keeps speedDepth small requests in flight, and returns how many complete per second.
+func inParallel(ctx context.Context, buf []byte, do func([]byte, int64) (int, error)) (float64, error) {
+	var done atomic.Int64
+	var workers sync.WaitGroup
+	errs, begin := make([]error, speedDepth), time.Now()
+	for i := range speedDepth {
+		workers.Go(func() {
+			anywhere := rand.New(rand.NewChaCha8([32]byte{byte(i)}))
+			for errs[i] == nil && time.Since(begin) < speedTime {
+				_, err := do(buf[i*speedSmall:][:speedSmall], anywhere.Int64N(speedSize/speedSmall)*speedSmall)
+				errs[i] = firstError(err, ctx.Err())
+				done.Add(1)
+			}
+		})
+	}
+	workers.Wait()
+	return float64(done.Load()) / time.Since(begin).Seconds(), cmp.Or(errs...)
 }
 
 // inOrder does all of dev, a buffer at a time, and returns MiB a second, the flush at the end included. The time of prepare does not count.

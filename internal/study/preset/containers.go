@@ -85,6 +85,8 @@ func containerRows(s *result.Study) (rows []BenchRow) {
 			add("sequential read", result.ReadMiBPS, "MiB/s")
 			add("4 KiB write and fsync", result.SyncWriteMS, "ms")
 			add("4 KiB random read", result.RandomReadMS, "ms")
+			add("4 KiB random reads, 32 in flight", result.ReadsPerS, "1/s")
+			add("4 KiB random writes, 32 in flight", result.WritesPerS, "1/s")
 		}
 		if e.Kind == result.Overhead {
 			r := add("overhead per container", result.OverheadMiB, "MiB")

@@ -38,6 +38,7 @@ func TestEachContainerTargetIsJudgedByItsOwnFigure(t *testing.T) {
 					result.StartMS: 600, result.Bare(result.StartMS): 100, result.RecoveryS: 5,
 					result.OverheadMiB: 20, result.HelpersMiB: 18, result.ServicesMiB: 0, result.KernelMiB: 2,
 					result.WriteMiBPS: 1, result.ReadMiBPS: 1, result.SyncWriteMS: 1, result.RandomReadMS: 1,
+					result.ReadsPerS: 1, result.WritesPerS: 1,
 				}})
 			}
 			s.Experiments = append(s.Experiments, e)

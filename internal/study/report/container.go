@@ -215,10 +215,10 @@ func (d *document) containerCost(sec *section, all []*result.Experiment) {
 			"Kontainer menulis secara berurutan %s MiB/s, dan %s MiB/s pada loop mount biasa.", own.Median, bare.Median))
 	}
 	sec.table(d.t("The cost of a container", "Biaya sebuah kontainer"), d.t(
-		"Bare LXC starts the same root file system from a plain loop mount, which is mounted beforehand and reads from the node's "+
-			"page cache. The overhead is the proportional set size (PSS) of the containers' helper processes, the growth of that of "+
+		"Bare LXC starts the same root file system from a plain loop mount, which is mounted "+
+			"beforehand. The overhead is the proportional set size (PSS) of the containers' helper processes, the growth of that of "+
 			"the node's other processes, and the growth of the machine's unreclaimable kernel memory. It leaves out the page cache.",
-		"LXC murni menjalankan sistem berkas root yang sama dari loop mount biasa, yang dipasang terlebih dahulu dan membaca dari page "+
-			"cache node. Overhead adalah proportional set size (PSS) proses pembantu kontainer, pertambahan PSS proses lain di node, "+
+		"LXC murni menjalankan sistem berkas root yang sama dari loop mount biasa, yang dipasang terlebih "+
+			"dahulu. Overhead adalah proportional set size (PSS) proses pembantu kontainer, pertambahan PSS proses lain di node, "+
 			"dan pertambahan memori kernel mesin yang tidak dapat diklaim kembali. Page cache tidak dihitung."), rows)
 }

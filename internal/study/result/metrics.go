@@ -65,6 +65,8 @@ const (
 	SyncWriteMS    = "sync_write_ms"
 	SyncWriteP99MS = "sync_write_p99_ms"
 	RandomReadMS   = "random_read_ms"
+	ReadsPerS      = "reads_per_s"
+	WritesPerS     = "writes_per_s"
 	WriteMiBPS     = "write_mib_per_s"
 	ReadMiBPS      = "read_mib_per_s"
 	SnapshotS      = "snapshot_s"

@@ -21,6 +21,8 @@ lxc.net.0.flags = up
 lxc.net.0.hwaddr = $2
 END
 mount -o loop "$1" $dir/rootfs
+# Otherwise the node's page cache would answer most reads. A storage without direct I/O caches for Sauh too.
+losetup --direct-io=on "$(findmnt --noheadings --output SOURCE $dir/rootfs)" || :
 echo mounted
 status=0
 if read -r _; then
