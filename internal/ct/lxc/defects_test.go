@@ -31,3 +31,13 @@ func TestQCOW2VolumesIgnoreDiscardsWhereThatIsSafer(t *testing.T) {
 		}
 	}
 }
+
+func TestTheVolumeServerNeedsNoDiscardsForZeroWrites(t *testing.T) {
+	e := Spec{}.export(Mount{Key: "rootfs", Image: Image{"/srv/a.qcow2", storage.QCOW2}})
+	e.QEMU = qemubug.Parse("7.2.22")
+	nodes := strings.Join(testutil.Value(e.blockdevs(t.Context(), nil))(t), " ")
+	if all := e.exposures(Spec{}, e.QEMU); len(all) != 1 || all[0].State != qemubug.Avoided ||
+		strings.Count(nodes, "unmap") != 1 { // that of the top node, which only passes requests on
+		t.Errorf("got %s with %v", nodes, all)
+	}
+}
