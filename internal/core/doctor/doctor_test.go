@@ -9,6 +9,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/qemubug"
+
+	"sauh.dev/sauh/internal/core/model"
 )
 
 func now() time.Time { return time.Date(2026, 3, 1, 12, 0, 0, 0, time.UTC) }
@@ -358,6 +360,14 @@ func guestSigns() []sign {
 		{
 			VhostRegions, first(func(n *Node) { n.QEMU.Vhost = &Vhost{64, 509} }), "n1", "max_mem_regions is 64",
 			first(func(n *Node) { n.QEMU.Vhost = &Vhost{509, 509} }),
+		},
+		{
+			GuestIOHeld, first(func(n *Node) { n.DiskFaults = []Defect{{Complaint{GuestIOHeld, "mp0"}, []model.VMID{200}}} }),
+			"n1", "guest 200: mp0", first(func(*Node) {}),
+		},
+		{
+			GuestReadOnly, first(func(n *Node) { n.DiskFaults = []Defect{{Complaint{GuestReadOnly, "mp1"}, []model.VMID{200}}} }),
+			"n1", "guest 200: mp1", first(func(*Node) {}),
 		},
 		{
 			DiskSetAside,
