@@ -119,6 +119,8 @@ func setUpMounts(spec bootSpec) error {
 	}
 	run := filepath.Join(runPath(spec.Dir), spec.Node)
 	root := filepath.Join(run, "root")
+	_, err := os.Stat(layerPath(run, 0, "upper"))
+	firstBoot := err != nil
 	for i := range spec.Layers {
 		for _, d := range []string{"upper", "work"} {
 			if err := os.MkdirAll(layerPath(run, i, d), 0o755); err != nil {
@@ -147,6 +149,11 @@ func setUpMounts(spec bootSpec) error {
 	}
 	if err := sys.PivotRoot(root); err != nil {
 		return err
+	}
+	if firstBoot { // the host's defaults would redirect or prune the node's backups, and run the host's hook script
+		if err := os.Remove("/etc/vzdump.conf"); err != nil && !os.IsNotExist(err) {
+			return err
+		}
 	}
 	if err := prepareContainers(); err != nil {
 		return err

@@ -48,11 +48,15 @@ type Paths struct {
 	Run        string // sockets and pid files
 	CgroupRoot string // mount point of cgroup v2
 	Files      string // where the configuration is shown as files unless agent.json says otherwise; "" for nowhere
+	VZDump     string // the node's defaults for backups; "" for none
 }
 
 // DefaultPaths are the places on a node.
 func DefaultPaths() Paths {
-	return Paths{Config: "/etc/sauh/agent.json", State: "/var/lib/sauh", Run: "/run/sauh", CgroupRoot: "/sys/fs/cgroup", Files: "/etc/sauh/cluster"}
+	return Paths{
+		Config: "/etc/sauh/agent.json", State: "/var/lib/sauh", Run: "/run/sauh", CgroupRoot: "/sys/fs/cgroup",
+		Files: "/etc/sauh/cluster", VZDump: "/etc/vzdump.conf",
+	}
 }
 
 // APISocket is the agent's local socket.

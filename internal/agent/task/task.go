@@ -225,8 +225,19 @@ func (t *Task) Logf(format string, args ...any) {
 	if strings.HasPrefix(line, warning) {
 		t.warned++
 	}
-	t.lines = append(t.lines, time.Now().UTC().Format("2006-01-02 15:04:05.000 ")+line)
 	t.log.Info(line)
+	t.addLocked(time.Now().UTC().Format("2006-01-02 15:04:05.000 ") + line)
+}
+
+// LogVerbatim adds a line without the time, for programs that match it from its start.
+func (t *Task) LogVerbatim(line string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.addLocked(line)
+}
+
+func (t *Task) addLocked(line string) {
+	t.lines = append(t.lines, line)
 	select {
 	case t.more <- struct{}{}:
 	default:

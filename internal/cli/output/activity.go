@@ -29,7 +29,8 @@ func NewActivity(w io.Writer, what string) *Activity {
 
 // Log shows a line of the task log, which begins with a date and a time.
 func (a *Activity) Log(line string) {
-	if words := strings.SplitN(line, " ", 3); len(words) == 3 && words[0] != "TASK" && !a.copying {
+	words := strings.SplitN(line, " ", 3)
+	if len(words) == 3 && words[0] != "TASK" && !strings.HasSuffix(words[0], ":") && !a.copying { // it has a time
 		a.show(a.what + ": " + words[2])
 	}
 }
