@@ -51,6 +51,7 @@ func (m *Member) wireBackups(a *Agent) {
 		Arbiters:    m.Arbiters,
 		ClusterDump: a.Recovery.ClusterDump,
 		Restarts:    filepath.Join(a.Opts.Paths.Run, "backup-restarts"), Log: m.Log, HAStatus: m.haStatusForBackups,
+		NodeDefaults: func() core.NodeDefaults { return m.BackupJobs.NodeDefaults() },
 		Notify: func(ctx context.Context, o core.Options, upid string, outcomes []core.Outcome, err error) {
 			m.BackupJobs.Notify(ctx, o, upid, outcomes, err)
 		},
@@ -59,6 +60,7 @@ func (m *Member) wireBackups(a *Agent) {
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
 		Task: a.Tasks.Task, Start: m.BackupRuns.Run, Resolve: m.Backups.Resolve, Engine: m.BackupEngine,
 		Post: m.Notifications.Post, Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
+		DefaultsFile: a.Opts.Paths.VZDump,
 	})
 	m.Restores = restore.New(restore.Deps{
 		Node: m.Name, Dir: filepath.Join(a.Opts.Paths.State, "restores"), Log: m.Log, Store: m.Store,

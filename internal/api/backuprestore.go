@@ -9,6 +9,7 @@ import (
 )
 
 // Restores restores and verifies backups on this node. An archive is a volume ID, or the absolute path of a file.
+// That of a restore can also be a stream; see vzdump.StreamPrefix.
 type Restores interface {
 	// RestoreBackup starts a task that creates a guest from a backup, or replaces one.
 	RestoreBackup(ctx context.Context, r GuestRestoreRequest) (upid string, err error)

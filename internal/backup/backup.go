@@ -77,6 +77,9 @@ type Annotation struct {
 	Notes        *string
 	Protected    *bool
 	Verification *Verification
+	// Log replaces the log file of an archive, even if a hook script has moved the archive away. It cannot be combined
+	// with other changes. A repository keeps no logs.
+	Log *string
 }
 
 // Manifest is the content of a backup, without the data.

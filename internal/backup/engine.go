@@ -26,13 +26,15 @@ type Engine interface {
 	Maintain(ctx context.Context, at Location) error
 }
 
-// Location is where a target is. Either Dump or Repository is set.
+// Location is where a target is. One of Dump, Repository and Stream is set.
 type Location struct {
 	// Storage is the name of the storage, for messages.
 	Storage string
 	// Dump is a directory of archives. Its parent exists and is mounted.
 	Dump       string
 	Repository *Repository
+	// Stream has one archive without a name. It supports Backup, or Manifest followed by one Restore.
+	Stream *Stream
 }
 
 // Repository is a kopia repository. Exactly one of Path, S3 and SFTP is set.

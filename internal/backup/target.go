@@ -32,7 +32,7 @@ type Target interface {
 
 // WriteOptions are the settings of a new backup.
 type WriteOptions struct {
-	// Compression is "zstd", "gzip" or "" for none. A repository always compresses.
+	// Compression is "zstd", "gzip", "lzo" or "" for none. A repository always compresses.
 	Compression string
 	// Threads is the number of compression threads; 0 lets the target decide.
 	Threads   int

@@ -142,8 +142,9 @@ func TestBackupInStopModeRestartsTheGuestAndRunsTheScript(t *testing.T) {
 		t.Error("the mode stop did not restart the guest")
 	}
 	want := []string{
-		"job-init files", "job-start files", "backup-start stop 142 files", "pre-stop stop 142 files",
-		"pre-restart stop 142 files", "post-restart stop 142 files", "backup-end stop 142 files target", "job-end files",
+		"job-init files", "job-start files", "backup-start stop 142 files target", "pre-stop stop 142 files target",
+		"pre-restart stop 142 files target", "post-restart stop 142 files target", "backup-end stop 142 files target",
+		"log-end stop 142 files target", "job-end files",
 	}
 	if diff := cmp.Diff(want, strings.Split(r.Shell("n1", "cat /run/phases"), "\n")); diff != "" {
 		t.Errorf("phases of the script (-want +got):\n%s", diff)

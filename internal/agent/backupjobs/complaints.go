@@ -7,10 +7,14 @@ import (
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
-// Complaints reports the enabled jobs that cannot run or whose last run failed.
+// Complaints reports the enabled jobs that cannot run or whose last run failed, and the errors in the node's
+// vzdump.conf.
 func (s *Service) Complaints() (out []doctor.Complaint) {
 	add := func(code doctor.Code, format string, args ...any) {
 		out = append(out, doctor.Complaint{Code: code, Text: fmt.Sprintf(format, args...)})
+	}
+	for _, skipped := range s.NodeDefaults().Skipped {
+		add(doctor.SettingIgnored, "%s", skipped)
 	}
 	f, err := jobsIn(s.Mirror.Snapshot())
 	if err != nil {

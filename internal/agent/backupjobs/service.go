@@ -51,6 +51,8 @@ type Deps struct {
 	Quorate func() bool
 	Online  func(node string) bool
 	Users   func() (*access.Book, error)
+	// DefaultsFile is the node's vzdump.conf, or "" for none.
+	DefaultsFile string
 	// Task returns a task of this node.
 	Task func(ctx context.Context, upid string) (model.Task, error)
 	// Start starts a task that backs up guests of this node, and that calls [Service.Notify] before it ends.
@@ -148,16 +150,17 @@ func (s *Service) BackupJobs() (jobs []api.BackupJob, err error) {
 }
 
 // settings returns an inventory without guests, pools and nodes.
-func settings(snap mirror.Snapshot) (vzdump.Inventory, error) {
+func (s *Service) settings(snap mirror.Snapshot) (vzdump.Inventory, error) {
 	inv := vzdump.Inventory{Storages: map[string]vzdump.Storage{}}
 	defaults, _ := snap.Get(DefaultsKey)
 	inv.Defaults, _, inv.DefaultsErr = vzdump.ParseDefaults(defaults.Value)
+	inv.Defaults = vzdump.Override(inv.Defaults, s.NodeDefaults().Values)
 	storages, err := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	for _, st := range storages.Value {
 		retention, _ := st.Section.Get("prune-backups")
+		suits := st.Unsupported == "" && slices.Contains(st.Content, "backup")
 		inv.Storages[st.ID] = vzdump.Storage{
-			Backups: !st.Disable && st.Unsupported == "" && slices.Contains(st.Content, "backup"), Nodes: st.Nodes,
-			Retention: retention,
+			Backups: suits && !st.Disable, Disabled: suits && st.Disable, Nodes: st.Nodes, Retention: retention,
 		}
 	}
 	return inv, err
@@ -165,7 +168,7 @@ func settings(snap mirror.Snapshot) (vzdump.Inventory, error) {
 
 // WithBackupDefaults implements api.BackupDefaults.
 func (s *Service) WithBackupDefaults(params map[string]string) (map[string]string, error) {
-	inv, err := settings(s.Mirror.Snapshot())
+	inv, err := s.settings(s.Mirror.Snapshot())
 	if err != nil {
 		return nil, err
 	}
@@ -175,7 +178,7 @@ func (s *Service) WithBackupDefaults(params map[string]string) (map[string]strin
 // BackupInventory implements api.BackupJobs.
 func (s *Service) BackupInventory() (vzdump.Inventory, error) {
 	snap := s.Mirror.Snapshot()
-	inv, err := settings(snap)
+	inv, err := s.settings(snap)
 	if err != nil {
 		return inv, err
 	}

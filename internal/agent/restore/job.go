@@ -65,6 +65,12 @@ type source struct {
 	name string
 }
 
+func (s source) close() {
+	if s.at.Stream != nil {
+		s.at.Stream.Close()
+	}
+}
+
 // volume is a volume that a restore creates.
 type volume struct {
 	key string // in the configuration

@@ -32,6 +32,19 @@ func (s *Service) open(ctx context.Context, archive string) (src source, m backu
 	return src, m, nil
 }
 
+// openStream makes the standard input of a command the job's source, and reads its manifest.
+func (s *Service) openStream(ctx context.Context, j *job, socket string) (err error) {
+	j.Archive = "standard input"
+	if j.at.Stream, err = backup.DialStream(ctx, socket); err != nil {
+		return err
+	}
+	if err := j.at.Stream.ReadHead(ctx); err != nil {
+		return err
+	}
+	j.manifest, err = s.Engine.Manifest(ctx, j.at, "")
+	return err
+}
+
 // guestIn returns the kind and the configuration file of the guest in a backup.
 func guestIn(archive string, m backup.Manifest) (model.GuestKind, []byte, error) {
 	kind, name := model.VM, backup.VMConfig
@@ -96,8 +109,12 @@ func (s *Service) parse(j *job) error {
 		return err
 	}
 	if kind != j.Kind {
-		return model.Invalidf("archive", "%s is the backup of a %s, not of a %s; use `sauh backup restore`",
-			j.Archive, kind.Noun(), j.Kind.Noun())
+		command := "sauh backup restore"
+		if j.at.Stream != nil {
+			command = map[model.GuestKind]string{model.VM: "qmrestore - VMID", model.CT: "pct restore VMID -"}[kind]
+		}
+		return model.Invalidf("archive", "%s is the backup of a %s, not of a %s; use `%s`",
+			j.Archive, kind.Noun(), j.Kind.Noun(), command)
 	}
 	if err := state.CheckGuestSize(j.VMID, file); err != nil {
 		return err

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/core/vzdump"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -69,23 +70,36 @@ func (s *Service) kindOf(k model.GuestKind) kind {
 }
 
 // RestoreBackup implements api.Restores.
-func (s *Service) RestoreBackup(ctx context.Context, r api.GuestRestoreRequest) (string, error) {
+func (s *Service) RestoreBackup(ctx context.Context, r api.GuestRestoreRequest) (upid string, err error) {
 	if !s.Quorate() {
 		return "", state.WriteError("restore guest "+r.VMID.String(), store.ErrNoQuorum)
 	}
 	j := &job{GuestRestoreRequest: r}
-	var err error
+	defer func() {
+		if err != nil {
+			j.close()
+		}
+	}()
+	socket, isStream := vzdump.StreamSocket(r.Archive)
+	if isStream { // first, because its writer may take hours to begin
+		if err := s.openStream(ctx, j, socket); err != nil {
+			return "", err
+		}
+	}
 	if j.old, err = s.replaced(ctx, r); err != nil {
 		return "", err
 	}
-	if j.source, j.manifest, err = s.open(ctx, r.Archive); err != nil {
-		return "", err
+	if !isStream {
+		if j.source, j.manifest, err = s.open(ctx, r.Archive); err != nil {
+			return "", err
+		}
 	}
 	k, err := s.plan(ctx, j)
 	if err != nil {
 		return "", err
 	}
 	run := func(ctx context.Context, t *task.Task) error {
+		defer j.close()
 		if err := s.restore(ctx, k, j, t.Logf); errors.Is(err, context.Canceled) {
 			return fmt.Errorf("the restore was cancelled: %w", err)
 		} else if err != nil {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
@@ -14,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/backup/archive"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/vzdump"
@@ -29,61 +31,119 @@ const (
 	confirmTimeout = time.Minute
 )
 
-// guestBackup is the backup of one guest. The guest's lock is held while it exists.
+// guestBackup is the backup of one guest.
 type guestBackup struct {
 	*run
 	id   model.VMID
+	kind model.GuestKind
+	name string
+	// conf is valid while the guest's lock is held.
 	conf *pveconf.Guest
-	// target is the new backup, once it exists.
-	target string
+	// running is whether the guest ran when the backup began.
+	running bool
+	// time is that of the backup, and is part of its name.
+	time time.Time
+	// target and logFile are the paths of the archive and its log, also before they exist. In a repository, target is
+	// the volume ID once the backup is complete.
+	target, logFile string
+	// stored is the name of the backup once it is complete.
+	stored string
 	// down is why the guest does not run again after the mode stop.
 	down error
 }
 
-// guest backs up one guest.
-func (r *run) guest(ctx context.Context, id model.VMID) (res backup.Result, err error) {
-	ctx, unlock, err := r.lock(ctx, id)
+// guest backs up one guest, and records the outcome.
+func (r *run) guest(ctx context.Context, id model.VMID) {
+	b := &guestBackup{run: r, id: id, running: r.Processes.Get(id) != nil}
+	if g, err := r.Files.Owner(id); err == nil {
+		b.kind, b.name = g.Config.Kind(), g.Config.Name()
+	}
+	b.logStart()
+	b.logEnd(r.record(ctx, id, b.create))
+	if b.stored == "" {
+		b.hookOrWarn(ctx, "backup-abort")
+	}
+	b.saveLog(ctx)
+}
+
+func (b *guestBackup) create(ctx context.Context) (backup.Result, error) {
+	res, err := b.whileLocked(ctx) // HA does not wait for a script, or for the reader of a stream
+	if err == nil && b.at.Stream != nil {
+		bounded, cancel := context.WithTimeout(ctx, storage.StallTimeout)
+		defer cancel()
+		err = b.at.Stream.Finish(bounded, res.Stored)
+	}
+	if err != nil {
+		return res, errors.Join(err, b.down)
+	}
+	if b.stored = res.Info.Name; b.at.Repository != nil {
+		b.target = b.volume(b.stored)
+	} else {
+		b.info("archive file size: %s", vzdump.LogSize(res.Info.Size))
+	}
+	if err := b.hook(ctx, "backup-end"); err != nil {
+		b.logf("WARN: the backup is complete, but %v", err)
+	}
+	if b.down != nil {
+		return res, fmt.Errorf("%s is complete, but %w", b.volume(b.stored), b.down)
+	}
+	return res, nil
+}
+
+// whileLocked is the part of the backup that holds the guest's lock.
+func (b *guestBackup) whileLocked(ctx context.Context) (res backup.Result, err error) {
+	ctx, unlock, err := b.lock(ctx, b.id)
 	if err != nil {
 		return res, err
 	}
 	defer unlock()
-	b := &guestBackup{run: r, id: id}
 	if err := b.check(ctx); err != nil {
+		return res, err
+	}
+	b.kind, b.name, b.running = b.conf.Kind(), b.conf.Name(), b.Processes.Get(b.id) != nil
+	b.logSettings()
+	if err := b.chooseName(ctx); err != nil {
 		return res, err
 	}
 	if err = b.hook(ctx, "backup-start"); err == nil {
 		res, err = b.inMode(ctx)
 	}
-	if err != nil {
-		if ctx.Err() != nil {
-			err = causeOf(ctx)
-		}
-		unlock() // HA does not wait for a script
-		b.hookOrWarn(ctx, "backup-abort")
-		return res, errors.Join(err, b.down)
+	if err != nil && ctx.Err() != nil {
+		err = causeOf(ctx)
 	}
-	b.target = r.volume(res.Info.Name)
-	if r.at.Dump != "" {
-		b.target = r.at.Dump + strings.TrimPrefix(res.Info.Name, "backup")
-	}
-	if err := b.hook(ctx, "backup-end"); err != nil {
-		r.logf("WARN: the backup is complete, but %v", err)
-	}
-	if b.down != nil {
-		return res, fmt.Errorf("%s is complete, but %w", r.volume(res.Info.Name), b.down)
-	}
-	return res, nil
+	return res, err
 }
 
-// lock takes the guest's lock so that HA can interrupt the backup, which ends the returned context. unlock may be
-// called more than once.
+// mode is the mode that applies. As in Proxmox VE, it is stop for a guest that does not run.
+func (b *guestBackup) mode() vzdump.Mode {
+	if !b.running {
+		return vzdump.Stop
+	}
+	return b.o.Mode
+}
+
+// chooseName sets the backup's time, and the paths that follow from it.
+func (b *guestBackup) chooseName(ctx context.Context) error {
+	if b.time = b.nextTime(ctx, b.id); b.at.Stream != nil {
+		b.target = "-"
+	}
+	if b.at.Dump == "" {
+		return nil
+	}
+	m := backup.Manifest{Type: backup.Type(b.kind.Type()), VMID: b.id, Time: b.time}
+	file, log, err := archive.FileNames(m, b.o.Compression)
+	b.target, b.logFile = filepath.Join(b.at.Dump, file), filepath.Join(b.at.Dump, log)
+	return err
+}
+
+// lock takes the guest's lock so that HA can interrupt the backup, which ends the returned context.
 func (r *run) lock(ctx context.Context, id model.VMID) (held context.Context, unlock func(), err error) {
 	timeout := time.After(busyTimeout)
 	for {
 		held, unlock, err = r.Tasks.Locks.TryLockInterruptible(ctx, id, guest.LockBackup)
 		var busy *api.GuestBusyError
 		if !errors.As(err, &busy) || r.o.JobID == "" {
-			return held, sync.OnceFunc(unlock), err
+			return held, unlock, err
 		}
 		r.logf("waiting for another operation on the guest: %s", busy.What)
 		select {
@@ -128,6 +188,9 @@ func (b *guestBackup) store(ctx context.Context, captured func()) (backup.Result
 	res, err := b.attempt(ctx, captured, b.at.Repository == nil || b.o.Mode != vzdump.Stop)
 	if errors.Is(err, backup.ErrDiscarded) && ctx.Err() == nil {
 		b.logf("capturing the guest again, because the repository has to read it once more")
+		if err := b.chooseName(ctx); err != nil {
+			return res, err
+		}
 		return b.attempt(ctx, nothing, false)
 	}
 	return res, err
@@ -135,6 +198,17 @@ func (b *guestBackup) store(ctx context.Context, captured func()) (backup.Result
 
 // attempt locks the configuration, captures the guest and writes the backup.
 func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool) (res backup.Result, err error) {
+	if b.mode() != vzdump.Stop {
+		if err := b.hook(ctx, "pre-stop"); err != nil {
+			return res, err
+		}
+		// Also after a failure, because the script may have paused a service in the guest.
+		captured = sync.OnceFunc(func() {
+			b.hookOrWarn(ctx, "pre-restart")
+			b.hookOrWarn(ctx, "post-restart")
+		})
+		defer captured()
+	}
 	if err := b.lockConfig(ctx); err != nil {
 		return res, err
 	}
@@ -162,6 +236,7 @@ func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool
 		request.Tree = &backup.Tree{Root: c.Tree.Root, Exclude: append(c.Tree.Exclude, b.o.ExcludePaths...)}
 	}
 	storage.Phase(ctx, model.PhaseBackup)
+	b.logTarget()
 	res, err = b.Engine.Backup(b.loggingProgress(confirming(ctx, c)), b.at, request)
 	if len(res.Incremental) > 0 {
 		b.logf("read only the changes of %s", strings.Join(res.Incremental, ", "))
@@ -229,7 +304,7 @@ func (b *guestBackup) captureRequest() capture.Request {
 
 // manifest describes the backup without its disks, and logs which of them it contains.
 func (b *guestBackup) manifest(ctx context.Context) (backup.Manifest, error) {
-	m := backup.Manifest{Type: backup.VM, VMID: b.id, Time: b.nextTime(ctx, b.id)}
+	m := backup.Manifest{Type: backup.VM, VMID: b.id, Time: b.time}
 	configFile, firewallFile := backup.VMConfig, backup.VMFirewall
 	if b.conf.Kind() == model.CT {
 		m.Type, configFile, firewallFile = backup.Container, backup.ContainerConfig, backup.ContainerFirewall

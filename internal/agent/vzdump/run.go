@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"path"
 	"path/filepath"
 	"strings"
@@ -26,14 +27,46 @@ type run struct {
 	task     *task.Task
 	at       backup.Location
 	outcomes []vzdump.Outcome
+	journal  journal
 }
 
-func (r *run) logf(format string, args ...any) { r.task.Logf(format, args...) }
+// prepare connects to a stream, or checks the storage, before there is a task.
+func (r *run) prepare(ctx context.Context, ids []model.VMID) (err error) {
+	switch {
+	case r.o.Stream != "" && len(ids) != 1:
+		return model.Invalidf("stdout", "you can only backup a single VM with option --stdout")
+	case r.o.Stream != "":
+		r.at.Stream, err = backup.DialStream(ctx, r.o.Stream)
+	case r.o.Storage == "" || r.o.Empty():
+	case r.o.JobID != "": // its failure belongs in a task and a notification, whereas a user wants the error at once
+	case r.o.Script != "": // it may make the storage available
+	default:
+		if _, err = r.Catalog.Locate(ctx, r.o.Storage); errors.Is(err, model.ErrNotFound) {
+			return fmt.Errorf("%w; choose a storage from `sauh storage list` with --storage", err)
+		}
+	}
+	return err
+}
+
+func (r *run) closeStream() {
+	if r.at.Stream != nil {
+		r.at.Stream.Close()
+	}
+}
 
 func (r *run) all(ctx context.Context, ids []model.VMID) error {
-	for _, w := range r.o.Warnings {
-		r.logf("NOTE: %s", w)
+	r.logJobStart()
+	err := r.inTurn(ctx, ids)
+	failures := summarize(r.outcomes)
+	r.logJobEnd(err, failures)
+	if ctx.Err() != nil && err != nil {
+		return err // which is also why a backup has failed
 	}
+	return errors.Join(failures, err)
+}
+
+// inTurn returns what has ended the whole run.
+func (r *run) inTurn(ctx context.Context, ids []model.VMID) error {
 	done, err := r.takeTurn(ctx, r.o, r.task)
 	if err != nil {
 		return err
@@ -46,11 +79,13 @@ func (r *run) all(ctx context.Context, ids []model.VMID) error {
 	if err = r.hook(ctx, "job-init"); err == nil {
 		err = r.each(ctx, ids)
 	}
+	if err == nil {
+		err = r.hook(ctx, "job-end")
+	}
 	if err != nil {
 		r.hookOrWarn(ctx, "job-abort")
-		return err
 	}
-	return errors.Join(summarize(r.outcomes), r.hook(ctx, "job-end"))
+	return err
 }
 
 // each makes the backups. Their failures are in r.outcomes; it returns what ends the whole run.
@@ -61,9 +96,9 @@ func (r *run) each(ctx context.Context, ids []model.VMID) (err error) {
 			return err
 		}
 		defer release()
-	}
-	if r.at, err = r.locate(ctx, r.o); err != nil {
-		return err
+		if r.at, err = r.Catalog.Locate(ctx, r.o.Storage); err != nil {
+			return err
+		}
 	}
 	if ctx, err = r.limited(ctx); err != nil {
 		return err
@@ -78,7 +113,7 @@ func (r *run) each(ctx context.Context, ids []model.VMID) (err error) {
 		if ctx.Err() != nil {
 			break
 		}
-		r.record(ctx, id, func(ctx context.Context) (backup.Result, error) { return r.guest(ctx, id) })
+		r.guest(ctx, id)
 	}
 	return causeOf(ctx)
 }
@@ -96,8 +131,10 @@ func (r *run) limited(ctx context.Context) (context.Context, error) {
 	return worker.WithIOPriority(storage.WithBandwidth(ctx, limit), r.o.IONice), err
 }
 
-// record makes one backup, prunes the older ones if it succeeds, and adds its outcome.
-func (r *run) record(ctx context.Context, id model.VMID, create func(context.Context) (backup.Result, error)) {
+// record makes one backup, prunes the older ones if it succeeds, and adds its outcome, which it returns.
+func (r *run) record(
+	ctx context.Context, id model.VMID, create func(context.Context) (backup.Result, error),
+) vzdump.Outcome {
 	out, began := vzdump.Outcome{VMID: id}, time.Now()
 	if g, err := r.Files.Owner(id); err == nil {
 		out.Name = g.Config.Name()
@@ -107,29 +144,32 @@ func (r *run) record(ctx context.Context, id model.VMID, create func(context.Con
 	if r.o.Storage != "" {
 		r.Catalog.Changed(r.o.Storage)
 	}
-	out.Duration = time.Since(began)
-	if err != nil {
-		out.Error = strings.ReplaceAll(err.Error(), "\n", "; ")
-		r.logf("ERROR: backup of %s failed: %s", subjectOf(id), out.Error)
-	} else {
+	if out.Duration = time.Since(began); err == nil {
 		out.Volume, out.Size = r.volume(res.Info.Name), res.Info.Size
 		r.logf("created %s in %s: read %s, stored %s", out.Volume, out.Duration.Round(100*time.Millisecond),
 			units.FormatBytes(res.Read), units.FormatBytes(res.Stored))
 		r.prune(ctx, res.Info)
+	} else {
+		out.Error = strings.ReplaceAll(err.Error(), "\n", "; ")
+		r.logf("ERROR: backup of %s failed: %s", subjectOf(id), out.Error)
 	}
 	r.outcomes = append(r.outcomes, out)
+	return out
 }
 
 // volume returns the volume ID of a backup, or its path if the target is no storage.
 func (r *run) volume(name string) string {
-	if r.o.Storage == "" {
+	switch {
+	case r.at.Stream != nil:
+		return "the archive on standard output"
+	case r.o.Storage == "":
 		return filepath.Join(r.at.Dump, path.Base(name))
 	}
 	return r.o.Storage + ":" + name
 }
 
 func (r *run) prune(ctx context.Context, created backup.Info) {
-	if !r.o.Remove {
+	if !r.o.Remove || r.at.Stream != nil {
 		return
 	}
 	if err := r.pruneLike(ctx, created); err != nil {

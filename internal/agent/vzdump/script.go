@@ -2,15 +2,22 @@ package vzdump
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// warnHookTimeout bounds a script whose phase runs even after the task was cancelled.
-const warnHookTimeout = 2 * time.Minute
+const (
+	// warnHookTimeout bounds a script whose phase runs even after the task was cancelled.
+	warnHookTimeout = 2 * time.Minute
+	// interruptedHookTimeout applies instead while HA waits for the guest, which it does for 30 seconds.
+	interruptedHookTimeout = 5 * time.Second
+)
 
 // script runs the run's hook script with the arguments and the environment that vzdump passes.
 func (r *run) script(ctx context.Context, env []string, phase string, args ...string) error {
@@ -30,8 +37,11 @@ func (r *run) hook(ctx context.Context, phase string) error { return r.script(ct
 
 // hook runs a phase of one guest's backup.
 func (b *guestBackup) hook(ctx context.Context, phase string) error {
-	env := []string{"VMTYPE=" + b.conf.Kind().Type(), "HOSTNAME=" + b.conf.Name(), "TARGET=" + b.target}
-	return b.script(ctx, env, phase, string(b.o.Mode), b.id.String())
+	if b.kind == "" { // the guest does not exist
+		return nil
+	}
+	env := []string{"VMTYPE=" + b.kind.Type(), "HOSTNAME=" + b.name, "TARGET=" + b.target, "LOGFILE=" + b.logFile}
+	return b.script(ctx, env, phase, string(b.mode()), b.id.String())
 }
 
 func (r *run) hookOrWarn(ctx context.Context, phase string) { r.orWarn(ctx, r.hook, phase) }
@@ -40,9 +50,15 @@ func (b *guestBackup) hookOrWarn(ctx context.Context, phase string) { b.orWarn(c
 
 // orWarn runs a phase whose failure changes nothing.
 func (r *run) orWarn(ctx context.Context, hook func(context.Context, string) error, phase string) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), warnHookTimeout)
+	bounded, cancel := context.WithTimeout(context.WithoutCancel(ctx), warnHookTimeout)
 	defer cancel()
-	if err := hook(ctx, phase); err != nil {
+	defer context.AfterFunc(ctx, func() {
+		if _, byHA := errors.AsType[*guest.InterruptedError](context.Cause(ctx)); byHA {
+			state.Sleep(bounded, interruptedHookTimeout)
+			cancel()
+		}
+	})()
+	if err := hook(bounded, phase); err != nil {
 		r.logf("WARN: %v", err)
 	}
 }

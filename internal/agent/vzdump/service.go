@@ -52,6 +52,8 @@ type Deps struct {
 	HAStatus  func(model.VMID) HAStatus
 	// ClusterDump returns the cluster's configuration for a target that is encrypted or not.
 	ClusterDump func(ctx context.Context, encrypted bool) ([]byte, error)
+	// NodeDefaults reads the node's vzdump.conf. Its values are already in a run's options.
+	NodeDefaults func() vzdump.NodeDefaults
 	// Notify is called once at the end of each run. It may be nil.
 	Notify func(ctx context.Context, o vzdump.Options, upid string, outcomes []vzdump.Outcome, err error)
 }
@@ -105,7 +107,7 @@ func (s *Service) SelectBackups(ctx context.Context, sel vzdump.Selection) ([]mo
 		}
 	}
 	selected, missing := sel.Select(all, members)
-	if len(missing) > 0 {
+	if len(missing) > 0 && len(sel.VMIDs) == 1 {
 		return nil, model.Errorf(model.ErrNotFound, "guest %s does not exist; `sauh vm list` and `sauh ct list` show "+
 			"the IDs", missing[0])
 	}
@@ -115,7 +117,7 @@ func (s *Service) SelectBackups(ctx context.Context, sel vzdump.Selection) ([]mo
 		_, err := s.Files.Own(sel.VMIDs[0]) // it names the guest's node
 		return nil, err
 	}
-	return local, nil
+	return slices.Sorted(slices.Values(append(local, missing...))), nil
 }
 
 // Run implements api.BackupRuns.
@@ -129,34 +131,29 @@ func (s *Service) Run(ctx context.Context, o vzdump.Options) (upid string, err e
 			return "", err
 		}
 	}
-	// A job's failure belongs in a task and a notification, whereas a user wants the error at once.
-	if o.JobID == "" && !o.Empty() {
-		if _, err := s.locate(ctx, o); errors.Is(err, model.ErrNotFound) {
-			return "", fmt.Errorf("%w; choose a storage from `sauh storage list` with --storage", err)
-		} else if err != nil {
-			return "", err
-		}
+	r := &run{Service: s, o: o, at: backup.Location{Dump: o.DumpDir}}
+	if err := r.prepare(ctx, ids); err != nil {
+		return "", err
 	}
 	subject := ""
 	if len(ids) == 1 {
 		subject = ids[0].String()
 	}
-	return s.Tasks.List.Start(ctx, TaskType, subject, func(ctx context.Context, t *task.Task) error {
-		r := &run{Service: s, o: o, task: t}
-		err := r.all(backup.WithLog(ctx, t.Logf), ids)
+	upid, err = s.Tasks.List.Start(ctx, TaskType, subject, func(ctx context.Context, t *task.Task) error {
+		defer r.closeStream()
+		r.task = t
+		err := r.all(backup.WithLog(ctx, r.logf), ids)
+		r.mail(ctx, err)
 		s.Tasks.AwaitCache(ctx)
 		if s.Notify != nil {
 			s.Notify(context.WithoutCancel(ctx), o, t.UPID(), r.outcomes, err)
 		}
 		return err
 	})
-}
-
-func (s *Service) locate(ctx context.Context, o vzdump.Options) (backup.Location, error) {
-	if o.DumpDir != "" {
-		return backup.Location{Dump: o.DumpDir}, nil
+	if err != nil {
+		r.closeStream()
 	}
-	return s.Catalog.Locate(ctx, o.Storage)
+	return upid, err
 }
 
 // takeTurn waits until no other run is in progress on this node.

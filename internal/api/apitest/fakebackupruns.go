@@ -23,10 +23,11 @@ func (r backupRunsRole) SelectBackups(ctx context.Context, s vzdump.Selection) (
 		}
 	}
 	selected, missing := s.Select(all, nil)
-	if len(missing) > 0 {
+	if len(missing) > 0 && len(s.VMIDs) == 1 {
 		return nil, model.Errorf(model.ErrNotFound, "guest %s does not exist", missing[0])
 	}
-	return slices.DeleteFunc(selected, func(id model.VMID) bool { return !slices.Contains(local, id) }), nil
+	selected = slices.DeleteFunc(selected, func(id model.VMID) bool { return !slices.Contains(local, id) })
+	return slices.Sorted(slices.Values(append(selected, missing...))), nil
 }
 
 func (r backupRunsRole) Run(ctx context.Context, o vzdump.Options) (string, error) {

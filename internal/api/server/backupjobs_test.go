@@ -20,7 +20,7 @@ POST /cluster/backup id=bad&schedule=daily
 POST /cluster/backup id=bad&schedule=daily&pool=none
 POST /cluster/backup id=bad&schedule=daily&all=1&storage=tank
 POST /cluster/backup id=bad&schedule=daily&all=1&node=n9
-POST /cluster/backup id=bad&schedule=daily&all=1&compress=lzo
+POST /cluster/backup id=bad&schedule=daily&all=1&compress=xz
 GET /cluster/backup
 GET /cluster/backup/nightly/included_volumes
 GET /cluster/backup-info

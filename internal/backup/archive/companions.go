@@ -99,6 +99,9 @@ func (d *directory) removeCompanions(n name) error {
 }
 
 func (d *directory) Annotate(_ context.Context, volume string, change backup.Annotation) error {
+	if n, ok := parseName(volume); ok && change.Log != nil {
+		return d.writeCompanion(n.stem+logSuffix, []byte(*change.Log))
+	}
 	a, err := d.find(volume)
 	if err != nil {
 		return err

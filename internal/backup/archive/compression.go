@@ -25,6 +25,7 @@ import (
 const (
 	zstd = "zstd"
 	gzip = "gzip"
+	lzo  = "lzo"
 )
 
 // bufferSize is the unit of reading and writing. It is also the largest pipe that needs no privileges.
@@ -39,6 +40,8 @@ func compress(ctx context.Context, out io.Writer, compression string, threads in
 	switch compression {
 	case zstd:
 		return compressWith(ctx, out, produce, "zstd", "-1", "--check", fmt.Sprintf("-T%d", threads), "--stdout")
+	case lzo:
+		return compressWith(ctx, out, produce, "lzop", "--stdout")
 	case gzip:
 		w := pgzip.NewWriter(out)
 		if err := w.SetConcurrency(bufferSize, threads); err != nil {

@@ -71,11 +71,17 @@ func parseTime(stamp string) time.Time {
 	return t
 }
 
+// FileNames returns the names that a new archive and its log get in their directory.
+func FileNames(m backup.Manifest, compression string) (archive, log string, err error) {
+	n, err := newName(m, compression)
+	return n.file, n.stem + logSuffix, err
+}
+
 // newName returns the name of a new backup.
 func newName(m backup.Manifest, compression string) (name, error) {
-	extension, ok := map[string]string{"": "", zstd: ".zst", gzip: ".gz"}[compression]
+	extension, ok := map[string]string{"": "", zstd: ".zst", gzip: ".gz", lzo: ".lzo"}[compression]
 	if !ok {
-		return name{}, model.Invalidf("compress", "archives cannot be compressed with %q; use zstd or gzip", compression)
+		return name{}, model.Invalidf("compress", "unknown compression %q; use zstd, gzip or lzo", compression)
 	}
 	stamp := m.Time.Local().Format(timeLayout)
 	var file string

@@ -73,12 +73,18 @@ func (p *partial) write(ctx context.Context, src backup.Source, o backup.WriteOp
 }
 
 func (p *partial) writeData(ctx context.Context, src backup.Source, o backup.WriteOptions) (int64, checksum, error) {
+	out := &fileWriter{dir: p.dir, file: p.file}
+	read, err := encode(ctx, out, src, o)
+	fileErr := out.finish(err == nil)
+	return read, out.sum, cmp.Or(context.Cause(ctx), fileErr, err)
+}
+
+// encode writes an archive, and returns the number of bytes read from the guest.
+func encode(ctx context.Context, out io.Writer, src backup.Source, o backup.WriteOptions) (read int64, err error) {
 	if src.Type == backup.Cluster {
 		o.Compression = "" // `sauh cluster restore` reads the file as it is
 	}
-	var read int64
-	out := &fileWriter{dir: p.dir, file: p.file}
-	err := compress(ctx, out, o.Compression, o.Threads, func(w io.Writer) (err error) {
+	err = compress(ctx, out, o.Compression, o.Threads, func(w io.Writer) (err error) {
 		switch src.Type {
 		case backup.VM:
 			read, err = writeVM(ctx, w, src)
@@ -89,8 +95,7 @@ func (p *partial) writeData(ctx context.Context, src backup.Source, o backup.Wri
 		}
 		return err
 	})
-	fileErr := out.finish(err == nil)
-	return read, out.sum, cmp.Or(context.Cause(ctx), fileErr, err)
+	return read, err
 }
 
 func (p *partial) writeCompanions(o backup.WriteOptions, sum checksum, log []byte) error {

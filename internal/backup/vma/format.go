@@ -40,7 +40,7 @@ const (
 
 // The layout of the archive's header.
 const (
-	headerMagic   = "VMA\x00"
+	headerMagic   = Magic
 	formatVersion = 1
 
 	versionAt     = 4
@@ -105,3 +105,6 @@ func seal(header []byte, at int) bool {
 func corrupt(format string, args ...any) error {
 	return model.Errorf(backup.ErrCorrupt, format, args...)
 }
+
+// Magic is the start of every archive.
+const Magic = "VMA\x00"

@@ -13,6 +13,7 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/backup/archive"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -31,6 +32,22 @@ func with(ctx context.Context, at backup.Location, f func(backup.Target) error) 
 	return errors.Join(f(target), target.Close())
 }
 
+// mover is the part of backup.Target that a stream also has.
+type mover interface {
+	Write(ctx context.Context, src backup.Source, o backup.WriteOptions) (backup.Result, error)
+	Manifest(ctx context.Context, name string) (backup.Manifest, error)
+	Read(ctx context.Context, name string, dst backup.Destination) error
+}
+
+// withMover is [with] for a location that can be a stream.
+func withMover(ctx context.Context, at backup.Location, f func(mover) error) error {
+	if at.Stream == nil {
+		return with(ctx, at, func(t backup.Target) error { return f(t) })
+	}
+	defer context.AfterFunc(ctx, at.Stream.Close)() // the other end may neither read nor write
+	return f(archive.Stream{Pipe: at.Stream.Socket, Head: at.Stream.Head})
+}
+
 // List implements backup.Engine.
 func (Local) List(ctx context.Context, at backup.Location) (all []backup.Info, err error) {
 	err = with(ctx, at, func(t backup.Target) (err error) {
@@ -42,7 +59,7 @@ func (Local) List(ctx context.Context, at backup.Location) (all []backup.Info, e
 
 // Manifest implements backup.Engine.
 func (Local) Manifest(ctx context.Context, at backup.Location, name string) (m backup.Manifest, err error) {
-	err = with(ctx, at, func(t backup.Target) (err error) {
+	err = withMover(ctx, at, func(t mover) (err error) {
 		m, err = t.Manifest(ctx, name)
 		return err
 	})
@@ -97,7 +114,7 @@ func (Local) Backup(ctx context.Context, at backup.Location, r backup.Request) (
 		}
 		src.Images[d.Device] = image
 	}
-	err = with(ctx, at, func(t backup.Target) (err error) {
+	err = withMover(ctx, at, func(t mover) (err error) {
 		res, err = t.Write(ctx, src, r.WriteOptions)
 		return err
 	})
@@ -106,7 +123,7 @@ func (Local) Backup(ctx context.Context, at backup.Location, r backup.Request) (
 
 // Restore implements backup.Engine.
 func (Local) Restore(ctx context.Context, at backup.Location, name string, r backup.RestoreRequest) error {
-	return with(ctx, at, func(t backup.Target) (err error) {
+	return withMover(ctx, at, func(t mover) (err error) {
 		dst := backup.Destination{Disks: map[string]io.WriterAt{}, Tree: r.Tree}
 		flow := newFlow(ctx)
 		var volumes []*volume

@@ -127,8 +127,12 @@ func (p Process) call(ctx context.Context, r request) (outcome, error) {
 			if ctx.Err() != nil {
 				return c.cancel(context.Cause(ctx))
 			}
-			return c.cancel(model.Errorf(model.ErrUnavailable, "no progress for %s; check that storage %s and the "+
-				"guest's storages respond", limit, cmp.Or(r.At.Storage, r.At.Dump)))
+			target := "storage " + cmp.Or(r.At.Storage, r.At.Dump)
+			if r.At.Stream != nil {
+				target = "the other end of the pipe"
+			}
+			return c.cancel(model.Errorf(model.ErrUnavailable, "no progress for %s; check that %s and the guest's "+
+				"storages respond", limit, target))
 		}
 	}
 }

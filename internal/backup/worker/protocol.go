@@ -42,9 +42,9 @@ type request struct {
 	Restore    backup.RestoreRequest
 	Bandwidth  int64
 
-	// Sockets, by device, and Root are the numbers of inherited descriptors. A Root of 0 is none.
-	Sockets map[string]uintptr
-	Root    uintptr
+	// Sockets, by device, Root and Stream are the numbers of inherited descriptors. 0 is none.
+	Sockets      map[string]uintptr
+	Root, Stream uintptr
 
 	// control is the socket of opBrowse, and the only inherited descriptor there.
 	control *os.File
@@ -80,6 +80,9 @@ func (r *request) detach() (files []*os.File) {
 	if t := r.tree(); t != nil {
 		r.Root = add(t.Root)
 	}
+	if r.At.Stream != nil {
+		r.Stream = add(r.At.Stream.Socket)
+	}
 	return files
 }
 
@@ -95,6 +98,9 @@ func (r *request) attach(inherit func(fd uintptr, name string) *os.File) {
 	}
 	if t := r.tree(); t != nil {
 		t.Root = inherit(r.Root, "root")
+	}
+	if r.At.Stream != nil {
+		r.At.Stream.Socket = inherit(r.Stream, "stream")
 	}
 }
 

@@ -28,7 +28,7 @@ func addOptionFlags(cmd *cobra.Command, own ...command.Setting) optionFlags {
 		command.Setting{Flag: "all", Key: "all", Help: "back up all guests", Bool: true},
 		text("exclude", "comma-separated list of guest IDs to leave out of --all or --pool"),
 		text("mode", "how to capture a running guest: snapshot, suspend or stop (default: snapshot)"),
-		text("compress", "compression of archives: zstd, gzip or none (default: zstd)"),
+		text("compress", "compression of archives: zstd, gzip, lzo or none (default: zstd)"),
 		text("bwlimit", "bandwidth limit in KiB/s; 0 means no limit"),
 		text("fleecing", "storage for the scratch images of running guests"),
 		command.Setting{

@@ -177,6 +177,11 @@ func runPVE(env *command.Env, cmd *cobra.Command, p pveCommand, args []string) e
 		return err
 	}
 	defer r.c.Close()
+	done, err := r.offerStdin(p)
+	if err != nil {
+		return err
+	}
+	defer done()
 	if p.do != nil {
 		return r.refusal(p.do(r))
 	}

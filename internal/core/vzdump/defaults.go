@@ -2,6 +2,7 @@ package vzdump
 
 import (
 	"errors"
+	"fmt"
 	"maps"
 	"regexp"
 	"slices"
@@ -56,6 +57,52 @@ func ParseDefaults(data []byte) (defaults map[string]string, warnings []string, 
 	return defaults, append(warnings, o.Warnings...), nil
 }
 
+// NodeDefaults are the defaults of one node, which take precedence over the cluster's.
+type NodeDefaults struct {
+	Values map[string]string
+	// Warnings name the settings that Values lacks because they have no effect. Skipped says what could not be read.
+	Warnings, Skipped []string
+}
+
+// ParseNodeDefaults reads a node's /etc/vzdump.conf. Nothing checks that file when it is saved, so an invalid line is
+// skipped, as in Proxmox VE.
+func ParseNodeDefaults(data []byte) NodeDefaults {
+	text, err := textfile.Settings(data)
+	if err != nil {
+		return UnreadableDefaults(err)
+	}
+	var d NodeDefaults
+	lines := strings.Split(string(text), "\n")
+	for i, line := range lines {
+		_, _, err := ParseDefaults([]byte(line))
+		invalid, ok := errors.AsType[*model.InvalidError](err)
+		if !ok {
+			continue
+		}
+		skipped := fmt.Sprintf("line %d is skipped: %s: %s", i+1, invalid.Param, invalid.Msg)
+		if lines[i] = ""; strings.HasPrefix(line, "prune-backups") { // the cluster's retention may keep less
+			lines[i], skipped = "prune-backups: "+keepEverything, skipped+"; "+keepEverything+" applies instead"
+		}
+		d.Skipped = append(d.Skipped, skipped)
+	}
+	if d.Values, d.Warnings, err = ParseDefaults([]byte(strings.Join(lines, "\n"))); err != nil {
+		return UnreadableDefaults(err)
+	}
+	o, _ := parseSettings(d.Values) // ParseDefaults has checked them
+	d.Warnings = slices.DeleteFunc(d.Warnings, func(w string) bool { return slices.Contains(o.Warnings, w) })
+	return d
+}
+
+const keepEverything = "keep-all=1"
+
+// UnreadableDefaults stands for a node's file of which nothing is known, not even its retention.
+func UnreadableDefaults(cause error) NodeDefaults {
+	return NodeDefaults{
+		Values:  map[string]string{"prune-backups": keepEverything},
+		Skipped: []string{fmt.Sprintf("the file is skipped: %v; prune-backups %s applies instead", cause, keepEverything)},
+	}
+}
+
 // atLine adds the line of its parameter to a *model.InvalidError.
 func atLine(err error, line func(key string) int) error {
 	if invalid, ok := errors.AsType[*model.InvalidError](err); ok {
@@ -66,9 +113,8 @@ func atLine(err error, line func(key string) int) error {
 
 func joinLines(a, b string) string { return strings.Trim(a+"\n"+b, "\n") }
 
-// WithDefaults completes params with the result of [ParseDefaults] and the retention of the target storage, which takes
-// precedence over the file's. Exclusions add up.
-func WithDefaults(params, defaults map[string]string, retention func(storage string) string) map[string]string {
+// Override returns defaults with the values of params. Exclusions add up, and a target replaces one of either kind.
+func Override(defaults, params map[string]string) map[string]string {
 	all := map[string]string{}
 	maps.Copy(all, defaults)
 	if params["storage"] != "" || params["dumpdir"] != "" {
@@ -83,6 +129,13 @@ func WithDefaults(params, defaults map[string]string, retention func(storage str
 			all[key] = value
 		}
 	}
+	return all
+}
+
+// WithDefaults completes params with the result of [ParseDefaults] and the retention of the target storage, which takes
+// precedence over the file's.
+func WithDefaults(params, defaults map[string]string, retention func(storage string) string) map[string]string {
+	all := Override(defaults, params)
 	if all["storage"] == "" && all["dumpdir"] == "" {
 		all["storage"] = DefaultStorage
 	}

@@ -132,13 +132,13 @@ func TestAnEditThatWouldDamageTheFileIsRefused(t *testing.T) {
 func TestOnlyNewErrorsInAWrittenFileAreRefused(t *testing.T) {
 	before := parseJobs(t, jobsText)
 	for added, want := range map[string]string{
-		"vzdump: a\n\tall 1\n\tschedule daily\n":                 "<nil>",
-		"vzdump: a\n\tall 1\n":                                   "line 24: schedule: property is missing",
-		"vzdump: a\n\tall 1\n\tschedule 25:00\n":                 "line 26: schedule",
-		"vzdump: a\n\tall 1\n\tschedule daily\n\tcompress lzo\n": "line 27: compress",
-		"vzdump: a\n\tall 1\n\tall 0\n":                          "line 26: all: is set twice",
-		"vzdump: listed\n\tall 1\n\tschedule daily\n":            "line 24: section: job listed is already defined",
-		"vzdump: two words\n":                                    "line 24: section",
+		"vzdump: a\n\tall 1\n\tschedule daily\n":                "<nil>",
+		"vzdump: a\n\tall 1\n":                                  "line 24: schedule: property is missing",
+		"vzdump: a\n\tall 1\n\tschedule 25:00\n":                "line 26: schedule",
+		"vzdump: a\n\tall 1\n\tschedule daily\n\tcompress xz\n": "line 27: compress",
+		"vzdump: a\n\tall 1\n\tall 0\n":                         "line 26: all: is set twice",
+		"vzdump: listed\n\tall 1\n\tschedule daily\n":           "line 24: section: job listed is already defined",
+		"vzdump: two words\n":                                   "line 24: section",
 	} {
 		if got := fmt.Sprint(parseJobs(t, jobsText+added).CheckEdit(before)); !strings.HasPrefix(got, want) {
 			t.Errorf("%q: got %s, want %s", added, got, want)

@@ -33,10 +33,11 @@ type Selection struct {
 // Options are the validated settings of a backup run, with the defaults applied.
 type Options struct {
 	Selection
-	// Storage or DumpDir is the target. [ParseOptions] sets exactly one.
-	Storage, DumpDir string
-	Mode             Mode
-	// Compression is "zstd", "gzip" or "" for none, and Threads is 0 for the default.
+	// Storage, DumpDir or Stream is the target. [ParseOptions] sets exactly one. Stream is the path of a socket; see
+	// [StreamPrefix].
+	Storage, DumpDir, Stream string
+	Mode                     Mode
+	// Compression is "zstd", "gzip", "lzo" or "" for none, and Threads is 0 for the default.
 	Compression string
 	Threads     int
 	// BandwidthKiB limits reading per second. It is nil if the storage's and the datacenter's limits apply.
@@ -66,13 +67,18 @@ type Options struct {
 	Notification
 	// Warnings name the parameters that have no effect, with the reason. They belong in the task's log.
 	Warnings []string
+	// Command is the result of [CommandLine], for the task's log.
+	Command string
+	// Elsewhere are the guests that were named, but are on other nodes.
+	Elsewhere []model.VMID
 }
 
 // Notification says who learns the result of a run.
 type Notification struct {
 	// NotificationMode is "auto", "legacy-sendmail" or "notification-system".
 	NotificationMode string
-	MailTo           []string
+	// MailTo get an email through the node's sendmail, in addition to the notification.
+	MailTo []string
 	// FailureOnly is mailnotification=failure.
 	FailureOnly bool
 }

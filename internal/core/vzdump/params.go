@@ -6,6 +6,7 @@ import (
 	"maps"
 	"math"
 	"path"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
@@ -97,7 +98,11 @@ func parseSettings(params map[string]string) (Options, error) {
 		StopRunning:   r.boolean("stop"),
 		Notification:  r.notification(),
 	}
-	o.Storage, o.DumpDir = r.target()
+	if r.boolean("stdout") {
+		o.Stream = r.stream()
+	} else {
+		o.Storage, o.DumpDir = r.target()
+	}
 	o.Compression, o.Threads = r.compression()
 	if r.has("bwlimit") {
 		o.BandwidthKiB = new(r.integer("bwlimit", 0, math.MaxInt64>>10))
@@ -214,10 +219,18 @@ func (r *reader) target() (storage, dumpDir string) {
 	case storage != "":
 		r.fail("dumpdir", "cannot use options 'storage' and 'dumpdir' at the same time")
 	}
-	if r.boolean("stdout") {
-		r.fail("stdout", "a backup cannot be written to standard output; use storage or dumpdir, and copy the archive")
-	}
 	return storage, dumpDir
+}
+
+func (r *reader) stream() string {
+	socket, ok := StreamSocket(r.values["dumpdir"])
+	switch {
+	case !ok:
+		r.fail("stdout", "option is only allowed on the command line interface; run vzdump on the guest's node")
+	case r.has("storage"):
+		r.fail("stdout", "cannot use options 'storage' and 'stdout' at the same time")
+	}
+	return socket
 }
 
 func (r *reader) compression() (name string, threads int) {
@@ -230,14 +243,14 @@ func (r *reader) compression() (name string, threads int) {
 	case "gzip":
 		return value, int(pigz)
 	case "1":
-		r.warnings = append(r.warnings, "compress=1 selects zstd, because Sauh does not write lzo")
+		r.warnings = append(r.warnings, "compress=1 selects zstd; for Proxmox VE's meaning, use compress=lzo")
 		fallthrough
 	case "zstd":
 		return "zstd", int(zstd)
 	case "lzo":
-		r.fail("compress", "Sauh reads lzo archives but does not write them; use zstd")
+		return value, 0
 	default:
-		r.fail("compress", "unknown value %q; use zstd, gzip, or 0 for none", value)
+		r.fail("compress", "unknown value %q; use zstd, gzip, lzo, or 0 for none", value)
 	}
 	return "", 0
 }
@@ -283,19 +296,28 @@ func (r *reader) excludePaths() []string {
 	return paths
 }
 
+// recipient excludes what sendmail would take for an option, a file or a program.
+var recipient = regexp.MustCompile(`^\w[\w+~.=-]*(@[A-Za-z0-9.-]+)?$`)
+
 func (r *reader) notification() Notification {
 	n := Notification{
 		NotificationMode: r.oneOf("notification-mode", "auto", "legacy-sendmail", "notification-system"),
 		MailTo:           pveconf.SplitList(r.values["mailto"]),
 		FailureOnly:      r.oneOf("mailnotification", "always", "failure") == "failure",
 	}
-	const targets = "Sauh has no sendmail and notifies its notification targets instead; add an SMTP target and a " +
-		"matcher with 'sauh notification'"
-	if len(n.MailTo) > 0 {
-		r.ignore("mailto", targets)
-	} else if n.NotificationMode == "legacy-sendmail" {
-		r.ignore("notification-mode=legacy-sendmail", targets)
+	switch {
+	case len(n.MailTo) > 0 && n.NotificationMode == "notification-system":
+		n.MailTo = nil
+		r.ignore("mailto", "with notification-mode=notification-system, the matchers select the recipients")
+	case len(n.MailTo) == 0 && n.NotificationMode == "legacy-sendmail":
+		r.ignore("notification-mode=legacy-sendmail", "mailto is not set")
 	}
+	n.MailTo = slices.DeleteFunc(n.MailTo, func(to string) bool {
+		if !recipient.MatchString(to) {
+			r.ignore("mailto "+strconv.Quote(to), "it is neither an email address nor the name of a user")
+		}
+		return !recipient.MatchString(to)
+	})
 	if n.FailureOnly && n.NotificationMode == "notification-system" {
 		n.FailureOnly = false
 		r.ignore("mailnotification", "with notification-mode=notification-system, the matchers select the severities")

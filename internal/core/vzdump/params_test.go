@@ -66,7 +66,7 @@ func TestParametersBecomeOptions(t *testing.T) {
 func TestAnInvalidParameterIsNamed(t *testing.T) {
 	for text, param := range map[string]string{
 		"": "vmid", "all=0": "vmid", "vmid=abc": "vmid", "vmid=100 all=1": "all", "vmid=100 pool=p": "pool",
-		"vmid=100 exclude=101": "exclude", "all=maybe": "all", "all=1 compress=lzo": "compress",
+		"vmid=100 exclude=101": "exclude", "all=maybe": "all", "all=1 compress=xz": "compress",
 		"all=1 stdout=1":  "stdout",
 		"all=1 mode=fast": "mode", "all=1 ionice=9": "ionice", "all=1 bwlimit=-1": "bwlimit",
 		"all=1 dumpdir=b":              "dumpdir",
@@ -84,9 +84,10 @@ func TestAnInvalidParameterIsNamed(t *testing.T) {
 
 func TestAParameterWithoutEffectGivesAWarning(t *testing.T) {
 	for _, text := range []string{
-		"tmpdir=/t", "mailto=a@example.com", "notification-mode=legacy-sendmail", "fleecing=enabled=0",
+		"tmpdir=/t", "mailto=-oQ/tmp", "notification-mode=legacy-sendmail", "fleecing=enabled=0",
 		"performance=max-workers=4", "performance=pbs-entries-max=9", "pbs-change-detection-mode=data", "compress=1",
 		"mailnotification=failure notification-mode=notification-system", "maxfiles=3", "color=red", "all=1",
+		"mailto=root notification-mode=notification-system",
 	} {
 		o, err := vzdump.ParseOptions(params("pool=p " + text))
 		if key, _, _ := strings.Cut(text, "="); err != nil || len(o.Warnings) != 1 ||
@@ -138,5 +139,26 @@ func TestPigzSetsTheThreadsOfGzip(t *testing.T) {
 		if o, err := vzdump.ParseOptions(params("all=1 compress=gzip zstd=8 pigz=" + pigz)); err != nil || o.Threads != want {
 			t.Errorf("pigz=%s: got %d threads, %v", pigz, o.Threads, err)
 		}
+	}
+}
+
+func TestAnInvalidLineOfANodesDefaultsIsSkippedWithoutPruningMore(t *testing.T) {
+	for file, want := range map[string]string{
+		"# none\n": "",
+		"\ufeffCompress : zstd\r\nmode: quick\r\nbwlimit: 5\r\n": "compress=zstd bwlimit=5",
+		"storage nas\nprune-backups: keep-last=many\n":           "prune-backups=keep-all=1",
+		"storage: nas\x00\x01":                                   "prune-backups=keep-all=1",
+	} {
+		d := vzdump.ParseNodeDefaults([]byte(file))
+		if !maps.Equal(d.Values, params(want)) || (len(d.Skipped) == 0) != (want == "") {
+			t.Errorf("%q: got %+v, want %s", file, d, want)
+		}
+	}
+}
+
+func TestTheCommandLineInTheLogIsOneLine(t *testing.T) {
+	got := vzdump.CommandLine(map[string]string{"vmid": "100,101", "exclude-path": "/a\n/b*", "notes-template": "it's"})
+	if want := `vzdump 100 101 --exclude-path /a --exclude-path '/b*' --notes-template 'it'\''s'`; got != want {
+		t.Errorf("got %s, want %s", got, want)
 	}
 }

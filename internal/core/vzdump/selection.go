@@ -55,6 +55,8 @@ type Guest struct {
 type Storage struct {
 	// Backups means that the storage is enabled and has the content type backup.
 	Backups bool
+	// Disabled means that the storage would take backups if it were enabled.
+	Disabled bool
 	// Nodes can use the storage; empty means all.
 	Nodes     []string
 	Retention string
@@ -67,7 +69,7 @@ type Inventory struct {
 	Guests   map[model.VMID]Guest
 	Pools    map[string][]model.VMID
 	Storages map[string]Storage
-	// Defaults is the result of [ParseDefaults].
+	// Defaults are those of the cluster, overridden by those of the node that has made the inventory.
 	Defaults    map[string]string
 	DefaultsErr error
 }
@@ -94,6 +96,7 @@ func (inv Inventory) Options(j Job) (Options, error) {
 	if err != nil {
 		return o, err
 	}
+	o.Command = CommandLine(j.Params())
 	_, poolExists := inv.Pools[j.Pool]
 	storage, storageExists := inv.Storages[o.Storage]
 	_, fleecingExists := inv.Storages[o.Fleecing]
@@ -107,6 +110,7 @@ func (inv Inventory) Options(j Job) (Options, error) {
 	case o.Storage == "":
 	case !storageExists:
 		err = model.Invalidf("storage", "there is no storage '%s'; see 'sauh storage list'", o.Storage)
+	case storage.Disabled && o.Script != "": // it can enable the storage in the phase job-init
 	case !storage.Backups:
 		err = model.Invalidf("storage", "storage '%s' is disabled or lacks the content type backup; change it with "+
 			"'sauh storage set', or choose another storage", o.Storage)

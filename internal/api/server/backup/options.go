@@ -29,7 +29,7 @@ func optionParams() (params []rest.Param) {
 
 // runParams are the parameters of POST /nodes/{node}/vzdump.
 func runParams() []rest.Param {
-	return append(optionParams(), rest.Text("job-id"), rest.Unsupported(rest.Flag("stdout")))
+	return append(optionParams(), rest.Text("job-id"), rest.Flag("stdout"))
 }
 
 // optionValues returns the request's parameters, except those named, in the form that package vzdump reads.
@@ -63,6 +63,7 @@ func runOptions(c *rest.Call, defaults api.BackupDefaults) (vzdump.Options, erro
 	if err != nil {
 		return o, err
 	}
+	o.Command = vzdump.CommandLine(given)
 	if o.StopRunning {
 		if err := c.Who.Need("/nodes/"+c.Node, "Sys.Modify"); err != nil || o.Empty() {
 			return o, err

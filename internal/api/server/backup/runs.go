@@ -48,6 +48,7 @@ func (h *Runs) start(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	for _, id := range o.VMIDs {
 		if !slices.Contains(local, id) {
+			o.Elsewhere = append(o.Elsewhere, id)
 			o.Warnings = append(o.Warnings, fmt.Sprintf("skipping guest %s, which is not on node %s", id, c.Node))
 		}
 	}

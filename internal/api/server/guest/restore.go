@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/vzdump"
 )
 
 const (
@@ -88,7 +89,7 @@ func (h *Restore) verify(ctx context.Context, c *rest.Call) (any, error) {
 // restore starts the restore of a VM or, with a source, of a container.
 func (h *Restore) restore(ctx context.Context, c *rest.Call, archive string, source *api.ContainerSource) (any, error) {
 	if archive == "-" {
-		return nil, rest.InvalidParam("archive", "restoring from standard input is not supported; pass the archive's path")
+		return nil, rest.InvalidParam("archive", "pipe requires cli environment; use qmrestore or pct restore on the node")
 	}
 	if err := h.mayRead(ctx, c, archive); err != nil {
 		return nil, err
@@ -127,7 +128,7 @@ func (h *Restore) mayRead(ctx context.Context, c *rest.Call, archive string) err
 		return nil
 	}
 	storage, _, isVolume := strings.Cut(archive, ":")
-	if !isVolume || path.IsAbs(archive) {
+	if _, isStream := vzdump.StreamSocket(archive); !isVolume || isStream || path.IsAbs(archive) {
 		return model.Errorf(model.ErrForbidden, "Permission check failed (only root can pass arbitrary filesystem paths)")
 	}
 	if err := c.Who.NeedAny("/storage/"+storage, "Datastore.Allocate", "Datastore.AllocateSpace"); err != nil {
