@@ -371,7 +371,7 @@ func Problems() []Problem {
 			SettingIgnored, Warning,
 			"A setting has no effect.",
 			"Correct or remove it: in the file in /etc/sauh/cluster, with 'sauh vm set VMID --delete OPTION' " +
-				"for a guest, or in /etc/sauh/agent.json.",
+				"for a guest, or in /etc/sauh/agent.json or /etc/vzdump.conf.",
 		},
 		{
 			RuleIdle, Warning,
