@@ -239,16 +239,20 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 		if err != nil {
 			return id, e, err
 		}
-		return id, e, mayEditContainer(c, cfg, e)
+		if err := mayEditContainer(c, cfg, e); err != nil {
+			return id, e, err
+		}
+	} else {
+		warnOfNoEffect(c, e.Set)
 	}
-	warnOfNoEffect(c, e.Set)
 	h.warnOfUnmet(ctx, c, id, e)
 	return id, e, nil
 }
 
 // warnOfUnmet names the settings of an edit that will have no effect because of the guest's other settings.
 func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e api.GuestEdit) {
-	if !slices.ContainsFunc(slices.Collect(maps.Keys(e.Set)), pveconf.DependsOnOthers) && e.Set["ostype"] != "unmanaged" {
+	all := e.Set["ostype"] == "unmanaged" // it takes the effect from settings that the edit does not name
+	if !all && !slices.ContainsFunc(slices.Collect(maps.Keys(e.Set)), pveconf.DependsOnOthers) {
 		return
 	}
 	old, err := h.guests.Config(ctx, id)
@@ -263,10 +267,11 @@ func (h *Config) warnOfUnmet(ctx context.Context, c *rest.Call, id model.VMID, e
 	}
 	for key, value := range e.Set {
 		value = strings.Replace(value, ":cloudinit", ":vm-"+id.String()+"-cloudinit", 1) // the volume that it will get
-		_ = conf.Set(key, pveconf.KeysOf(c.Kind).Spelt(key, value))                      // the edit reports an invalid value
+		// The edit reports an invalid value.
+		_ = conf.Set(key, pveconf.KeysOf(c.Kind).Spelt(key, value))
 	}
 	for _, unmet := range pveconf.Unmet(conf) {
-		if key, _, _ := strings.Cut(unmet.What, ":"); e.Set[key] != "" || e.Set["ostype"] == "unmanaged" {
+		if key, _, _ := strings.Cut(unmet.What, ":"); all || e.Set[key] != "" {
 			c.Warn("%s", unmet.Warning())
 		}
 	}
