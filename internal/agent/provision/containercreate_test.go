@@ -55,7 +55,8 @@ func TestANewContainerAndItsLaterMountPointsCanBeSnapshotted(t *testing.T) {
 	if diff := cmp.Diff(want, n.Volumes("nas")); diff != "" {
 		t.Error(diff)
 	}
-	testutil.Must(t, n.Run(n.Member.Backend.Snapshots.CreateSnapshot(t.Context(), 100, api.SnapshotRequest{Name: "one"})))
+	testutil.Must(t, n.Run(n.Member.Backend.Snapshots.CreateSnapshot(t.Context(), 100,
+		api.SnapshotRequest{Name: "one"})))
 }
 
 func TestTheFormatOfAContainersVolume(t *testing.T) {
@@ -84,7 +85,8 @@ func TestTheFormatOfAContainersVolume(t *testing.T) {
 		"rootfs: " + raw: "", "rootfs: tank:subvol-100-disk-0": api.FormatAuto,
 		"rootfs: " + qcow2 + "\nmp0: " + raw + ",mp=/a": "", "rootfs: " + qcow2 + "\nmp0: /a.raw,mp=/a": api.FormatAuto,
 	} {
-		if got := provision.FormatLike(testutil.Value(pveconf.ParseContainer([]byte(file+"\n")))(t), "mp0"); got != want {
+		conf := testutil.Value(pveconf.ParseContainer([]byte(file + "\n")))(t)
+		if got := provision.FormatLike(conf, "mp0"); got != want {
 			t.Errorf("%q: got %q, want %q", file, got, want)
 		}
 	}
@@ -115,15 +117,16 @@ func TestMountPointsGetTheTemplatesFilesAtTheirPaths(t *testing.T) {
 	testutil.Must(t, createContainer(t, n, template.Bytes(), "mp0", "nas:0.02,mp=/var"))
 	c := containerConfig(t, n).Container()
 	image := lxc.Image{Path: filepath.Join(dir, "images/100", path.Base(c.Mounts[1].Volume)), Format: storage.Raw}
-	testutil.Must(t, lxc.WithVolume(t.Context(), t.TempDir(), image, lxc.VolumeOptions{ReadOnly: true}, func(root *os.File) error {
-		info := testutil.Value(root.Stat())(t)
-		text, err := inroot.New(root).ReadFile("/lib/link", 100)
-		got := fmt.Sprint(c.OSType, " ", info.Mode(), info.Sys().(*syscall.Stat_t).Uid, " ", string(text))
-		if diff := cmp.Diff("centos drwxr-x--- 70 init", got); diff != "" {
-			t.Error(diff)
-		}
-		return err
-	}))
+	testutil.Must(t, lxc.WithVolume(t.Context(), t.TempDir(), image, lxc.VolumeOptions{ReadOnly: true},
+		func(root *os.File) error {
+			info := testutil.Value(root.Stat())(t)
+			text, err := inroot.New(root).ReadFile("/lib/link", 100)
+			got := fmt.Sprint(c.OSType, " ", info.Mode(), info.Sys().(*syscall.Stat_t).Uid, " ", string(text))
+			if diff := cmp.Diff("centos drwxr-x--- 70 init", got); diff != "" {
+				t.Error(diff)
+			}
+			return err
+		}))
 	if len(n.Volumes("nas")) != 2 {
 		t.Errorf("the volumes are %v", n.Volumes("nas"))
 	}

@@ -137,7 +137,9 @@ func (containerPlanner) checkStorage(p *importPlan, r pveimport.Reference, stora
 
 // checkContent checks that an image holds an ext4 file system that is complete and not mounted. No lock shows that
 // Proxmox VE has mounted an image, but the file system's own state does.
-func (containerPlanner) checkContent(ctx context.Context, p *importPlan, r pveimport.Reference, src storage.Source) error {
+func (containerPlanner) checkContent(
+	ctx context.Context, p *importPlan, r pveimport.Reference, src storage.Source,
+) error {
 	if src.Format != storage.Raw || !filepath.IsAbs(src.File) {
 		p.note("%s: the file system in %s was not checked; make sure that the container is stopped in Proxmox VE",
 			r.Place(), r.Volume)

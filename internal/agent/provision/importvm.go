@@ -27,7 +27,9 @@ func (vmPlanner) checkContent(context.Context, *importPlan, pveimport.Reference,
 	return nil
 }
 
-func (vmPlanner) checkFile(ctx context.Context, g *Importer, id model.VMID, next *pveconf.Guest, set storages.Set) error {
+func (vmPlanner) checkFile(
+	ctx context.Context, g *Importer, id model.VMID, next *pveconf.Guest, set storages.Set,
+) error {
 	if d, ok := qemuvm.CloudInitDrive(next); ok { // a start creates it
 		if err := next.Set(d.Key, qemuvm.EmptyDrive); err != nil {
 			return err

@@ -162,8 +162,8 @@ func lookUpID(root inroot.Root, file, name string) (identity, error) {
 		}
 	}
 	if !isID(name) {
-		return identity{}, model.Errorf(model.ErrInvalid, "the image runs as %.40q, which is neither in its %s nor an ID "+
-			"below 65536; correct the image", name, file)
+		return identity{}, model.Errorf(model.ErrInvalid, "the image runs as %.40q, which is neither in its %s "+
+			"nor an ID below 65536; correct the image", name, file)
 	}
 	return identity{id: name, primary: "0"}, nil
 }

@@ -35,9 +35,11 @@ func TestTheSettingsOfAnOCIImageAreAdopted(t *testing.T) {
 		t.Errorf("got %q, %v; want %q", got, err, want)
 	}
 	for user, want := range map[string]string{
-		"33": "gid: 34\nlxc.init.groups: 44,101\n", "www:video": "uid: 33\nlxc.init.gid: 44\n", "7": "uid: 7\nlxc.init.gid: 0\n",
+		"33": "gid: 34\nlxc.init.groups: 44,101\n", "www:video": "uid: 33\nlxc.init.gid: 44\n",
+		"7": "uid: 7\nlxc.init.gid: 0\n",
 	} {
-		if got, err := adopt(template.Info{Entrypoint: server, User: user}); err != nil || !strings.HasSuffix(got, want) {
+		got, err := adopt(template.Info{Entrypoint: server, User: user})
+		if err != nil || !strings.HasSuffix(got, want) {
 			t.Errorf("user %s: got %q, %v; want %q at the end", user, got, err, want)
 		}
 	}

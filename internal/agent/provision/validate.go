@@ -41,7 +41,8 @@ func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) er
 		}
 	case key == "lock":
 		if value == disks.LockRollback { // an order to whoever finds it
-			return model.Invalidf(key, "changing the parent snapshot requires rolling back the disks; use `%s rollback`",
+			return model.Invalidf(key,
+				"changing the parent snapshot requires rolling back the disks; use `%s rollback`",
 				conf.Kind().Command())
 		}
 	case key == "tags":
@@ -58,10 +59,12 @@ func refuseTags(key, value string) error {
 	}
 	for _, t := range pveconf.SplitList(value) {
 		if len(t) > maxTagLength {
-			return model.Invalidf(key, "the tag starting with %.20q has %d characters; use at most %d", t, len(t), maxTagLength)
+			return model.Invalidf(key, "the tag starting with %.20q has %d characters; use at most %d", t, len(t),
+				maxTagLength)
 		}
 		if !tag.MatchString(t) {
-			return model.Invalidf(key, "%q is not a valid tag; use letters, digits, '_', '-', '+' and '.', and separate tags with ';'", t)
+			return model.Invalidf(key,
+				"%q is not a valid tag; use letters, digits, '_', '-', '+' and '.', and separate tags with ';'", t)
 		}
 	}
 	return nil

@@ -106,7 +106,8 @@ func (vmPlanner) refuseValue(ctx context.Context, conf *pveconf.Guest, key, valu
 	switch {
 	case isDiskKey(key):
 		if d, err := pveconf.ParseDisk(key, value); err == nil && !d.CDROM && storage.IsForAll(d.Volume) {
-			return model.Invalidf(key, "%s is a shared image and cannot be attached as a writable disk; add media=cdrom", d.Volume)
+			return model.Invalidf(key,
+				"%s is a shared image and cannot be attached as a writable disk; add media=cdrom", d.Volume)
 		}
 	case key == "cpu":
 		return qemu.KnowsCPU(ctx, conf.CPU())
@@ -158,7 +159,9 @@ func (vmPlanner) planEdit(
 
 func (vmPlanner) standIn(newVolume) string { return "none" }
 
-func (vmPlanner) checkEdit(ctx context.Context, x *Editor, _ model.VMID, old, next *pveconf.Guest, e api.GuestEdit) error {
+func (vmPlanner) checkEdit(
+	ctx context.Context, x *Editor, _ model.VMID, old, next *pveconf.Guest, e api.GuestEdit,
+) error {
 	return x.Creator.pinOnOSChange(ctx, old, next, e)
 }
 

@@ -77,7 +77,8 @@ Use --set onboot=1 to start the container whenever its node boots.`,
 			return err
 		}
 		err = createGuest(ctx, env, c, o.node, r, "creation", "created")
-		if slices.Contains(command.RejectedParams(err, command.ReasonUndefined), "format") && r.Format == api.FormatAuto {
+		if slices.Contains(command.RejectedParams(err, command.ReasonUndefined), "format") &&
+			r.Format == api.FormatAuto {
 			r.Format = "" // the node has not been upgraded yet
 			err = createGuest(ctx, env, c, o.node, r, "creation", "created")
 		}

@@ -52,7 +52,8 @@ func unmetByContainer(c Container) (out []Loss) {
 			option, static := n.Key+": "+f[0]+"="+f[1], strings.Contains(f[1], "/")
 			switch idle := c.OSType == "unmanaged" && !n.HostManaged; {
 			case idle && static:
-				out = append(out, Loss{option, unmanaged + "add host-managed=1 to " + n.Key + ", or set the address inside"})
+				remedy := "add host-managed=1 to " + n.Key + ", or set the address inside"
+				out = append(out, Loss{option, unmanaged + remedy})
 			case idle && f[1] == "dhcp":
 				out = append(out, Loss{option, unmanaged + "run a DHCP client inside"})
 			}

@@ -87,7 +87,9 @@ func (l *launch) systemRoot(root *os.File) (*os.File, error) {
 }
 
 // with mounts the first volume and calls itself for the others.
-func (t *tree) with(ctx context.Context, dir string, volumes []TreeVolume, format bool, f func(root *os.File) error) error {
+func (t *tree) with(
+	ctx context.Context, dir string, volumes []TreeVolume, format bool, f func(root *os.File) error,
+) error {
 	if len(volumes) == 0 {
 		root, err := t.detach(dir)
 		if err != nil {

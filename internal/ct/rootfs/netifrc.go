@@ -38,7 +38,8 @@ func (t tree) setNetifrc(links []link, s Settings) error {
 		}
 	}
 	old := t.peek(netifrcFile)
-	if err := t.edit(netifrcFile, 0o644, func(old []string) []string { return withBlock(old, block, nil) }); err != nil {
+	change := func(old []string) []string { return withBlock(old, block, nil) }
+	if err := t.edit(netifrcFile, 0o644, change); err != nil {
 		return err
 	}
 	// netifrc would try DHCP on an interface that has lost its configuration.
@@ -78,5 +79,6 @@ func netifrcLines(l link) []string {
 	if routes == nil {
 		return assign("config", addresses)
 	}
-	return slices.Concat(assign("config", addresses), assign("routes", append(routes, "$"+netifrcVariable("routes", l.name))))
+	routes = append(routes, "$"+netifrcVariable("routes", l.name)) // those of the administrator
+	return slices.Concat(assign("config", addresses), assign("routes", routes))
 }

@@ -130,7 +130,8 @@ func (t tree) setNetwork(system System, links []link, s Settings) error {
 func (t tree) claimed(file string, l link, s Settings) bool {
 	ignored := t.ignored(file)
 	if ignored && l.configured() {
-		s.note("the addresses of %s have no effect, because a .pve-ignore file protects %s in the container", l.name, file)
+		s.note("the addresses of %s have no effect, because a .pve-ignore file protects %s in the container",
+			l.name, file)
 	}
 	return ignored
 }

@@ -39,7 +39,9 @@ var (
 	nixos   = files{"nix/store/x-bash/bin/bash": "", "sbin/init": "#!/nix/store/x-bash/bin/bash\n"}
 
 	// routed has gateways outside its subnets.
-	routed = NIC{Name: "eth1", IP: "192.0.2.10/32", Gateway: "192.0.2.1", IP6: "2001:db8::10/128", Gateway6: "2001:db8::1"}
+	routed = NIC{
+		Name: "eth1", IP: "192.0.2.10/32", Gateway: "192.0.2.1", IP6: "2001:db8::10/128", Gateway6: "2001:db8::1",
+	}
 )
 
 // notes configures the container and returns what it has logged.
@@ -70,7 +72,9 @@ func TestEachFamilyAndItsNetworkServiceAreDetected(t *testing.T) {
 		{"archlinux networkd", system("ID=manjaro\nID_LIKE=arch", "systemd-networkd")},
 		{"gentoo netifrc", gentoo},
 		{"gentoo networkd", gentoo.with(system("ID='gentoo'", "systemd-networkd"))},
-		{"devuan ifupdown", files{"etc/devuan_version": "", "etc/debian_version": "", "sbin/init": "", "sbin/ifup": ""}},
+		{"devuan ifupdown", files{
+			"etc/devuan_version": "", "etc/debian_version": "", "sbin/init": "", "sbin/ifup": "",
+		}},
 		{"nixos networkd", nixos},
 		{"nixos ", nixos.with(files{unitDir + "dhcpcd.service": ""})},
 	} {
@@ -87,7 +91,9 @@ func TestEachFamilyAndItsNetworkServiceAreDetected(t *testing.T) {
 func TestTheRedHatFamilyGetsIfcfgFiles(t *testing.T) {
 	dir := redHatDir[1:]
 	const dns = "DNS1=192.0.2.53\nDOMAIN=\"a.test b.test\"\n>\n"
-	for service, content := range map[string]files{networkScriptLink: rocky8, wantedUnits + "NetworkManager.service": rocky9} {
+	for service, content := range map[string]files{
+		networkScriptLink: rocky8, wantedUnits + "NetworkManager.service": rocky9,
+	} {
 		c := newContainer(t, content.with(files{
 			dir + "ifcfg-eth0": "DEVICE=eth0\nBOOTPROTO=dhcp\nONBOOT=yes\nTYPE=Ethernet\nDHCP_HOSTNAME=LXC_NAME\nZONE=dmz\n",
 			dir + "route-eth1": "10.0.0.0/8 via 192.0.2.1\n", redHatGlobals[1:]: "NETWORKING=yes\nHOSTNAME=LXC_NAME\n",
@@ -154,9 +160,11 @@ func TestOpenSUSEGetsWickedFiles(t *testing.T) {
 }
 
 func TestGentooGetsNetifrcVariablesAndLoginPrompts(t *testing.T) {
-	const own, service = "config_eth0=\"dhcp\"\nroutes_eth0=\"10.0.0.0/8 via 192.0.2.9\"\n", "etc/runlevels/default/net."
+	const own, service = "config_eth0=\"dhcp\"\nroutes_eth0=\"10.0.0.0/8 via 192.0.2.9\"\n",
+		"etc/runlevels/default/net."
 	c := newContainer(t, gentoo.with(files{
-		netifrcFile[1:]: own, "etc/conf.d/hostname": "hostname=\"localhost\"\n", "etc/inittab": "pf::powerfail:/sbin/halt\n",
+		netifrcFile[1:]: own, "etc/conf.d/hostname": "hostname=\"localhost\"\n",
+		"etc/inittab": "pf::powerfail:/sbin/halt\n",
 	}))
 	c.configure(Settings{Hostname: "web.a.test", TTYs: 1, NICs: []NIC{eth0, routed, {Name: "lan-2", IP6: "auto"}}})
 	c.want(files{
@@ -164,7 +172,8 @@ func TestGentooGetsNetifrcVariablesAndLoginPrompts(t *testing.T) {
 		service + "eth1": "-> /etc/init.d/net.eth1",
 		"etc/inittab":    "pf::powerfail:/sbin/halt\n<\ns1:2345:respawn:/sbin/agetty 38400 tty1\n>\n",
 	})
-	out, err := exec.Command("sh", "-c", `. "$0"; echo $config_eth0, $routes_eth0, $config_eth1, $routes_eth1, $config_lan_2`,
+	out, err := exec.Command("sh", "-c",
+		`. "$0"; echo $config_eth0, $routes_eth0, $config_eth1, $routes_eth1, $config_lan_2`,
 		c.path(netifrcFile)).Output()
 	const want = "192.0.2.10/24, default via 192.0.2.1 10.0.0.0/8 via 192.0.2.9, 192.0.2.10/32 2001:db8::10/128, -host " +
 		"192.0.2.1 dev eth1 default via 192.0.2.1 -6 -host 2001:db8::1 dev eth1 -6 default via 2001:db8::1 , null\n"
@@ -178,13 +187,16 @@ func TestGentooGetsNetifrcVariablesAndLoginPrompts(t *testing.T) {
 func TestNixOSGetsAnAddressAndKeepsItsStore(t *testing.T) {
 	const units = "nix/store/x-units/"
 	c := newContainer(t, nixos.with(files{
-		"etc/systemd/system": "-> /" + units, units + networkdUnit: "", "usr/lib/systemd/system/container-getty@.service": "",
+		"etc/systemd/system": "-> /" + units, units + networkdUnit: "",
+		"usr/lib/systemd/system/container-getty@.service": "",
 	}))
-	if notes := c.notes(Settings{Timezone: "host", TTYs: 2, NICs: []NIC{eth0}}); !strings.Contains(notes, "time.timeZone") {
+	notes := c.notes(Settings{Timezone: "host", TTYs: 2, NICs: []NIC{eth0}})
+	if !strings.Contains(notes, "time.timeZone") {
 		t.Errorf("the notes are %q", notes)
 	}
 	got := c.files()
-	if !strings.Contains(got["etc/systemd/network/eth0.network"], "Address=192.0.2.10/24") || got["etc/localtime"] != "" ||
+	if !strings.Contains(got["etc/systemd/network/eth0.network"], "Address=192.0.2.10/24") ||
+		got["etc/localtime"] != "" ||
 		len(testutil.Value(os.ReadDir(c.path(units)))(t)) != 1 {
 		t.Errorf("the files are %q", got)
 	}
@@ -196,12 +208,14 @@ func TestNixOSGetsAnAddressAndKeepsItsStore(t *testing.T) {
 func TestAContainerFromProxmoxKeepsItsDropInsClientIDAndPrecedence(t *testing.T) {
 	dir := networkdDir[1:]
 	c := newContainer(t, ubuntu.with(files{
-		dir + "eth0.network": "Description = Interface eth0 autoconfigured by PVE", dir + "eth0.network.d/route.conf": "mine",
-		dir + "eth1.network": "Description = Interface eth1 autoconfigured by PVE",
+		dir + "eth0.network":              "Description = Interface eth0 autoconfigured by PVE",
+		dir + "eth0.network.d/route.conf": "mine",
+		dir + "eth1.network":              "Description = Interface eth1 autoconfigured by PVE",
 	}))
 	c.configure(Settings{NICs: []NIC{{Name: "eth0", IP: "dhcp"}, {Name: "eth1", IP: "manual"}}})
 	got := c.files()
-	if text := got[dir+"eth0.network"]; !strings.Contains(text, "DHCP=ipv4") || strings.Contains(text, "ClientIdentifier") {
+	text := got[dir+"eth0.network"]
+	if !strings.Contains(text, "DHCP=ipv4") || strings.Contains(text, "ClientIdentifier") {
 		t.Errorf("eth0.network is %q", text)
 	}
 	if text := got[dir+"eth1.network"]; !strings.Contains(text, "Name=eth1") {
@@ -246,7 +260,9 @@ func TestAnAddressWithoutEffectIsReported(t *testing.T) {
 }
 
 func TestInitializeEnablesWhatTemplatesTurnOff(t *testing.T) {
-	c := newContainer(t, rocky9.with(files{unitDir + "getty.target": "-> /dev/null", "var/lib/NetworkManager/secret_key": "x"}))
+	c := newContainer(t, rocky9.with(files{
+		unitDir + "getty.target": "-> /dev/null", "var/lib/NetworkManager/secret_key": "x",
+	}))
 	testutil.Must(t, Initialize(c.root, Secrets{}))
 	c.want(files{unitDir[1:] + "getty.target": "", "var/lib/NetworkManager/secret_key": ""})
 	c = newContainer(t, alpine.with(files{"etc/alpine-release": "", "etc/init.d/networking": ""}))

@@ -77,7 +77,8 @@ func (t tree) hasIfcfgPlugin() bool {
 // keyfile follows nm-settings-keyfile(5). NetworkManager adds the route to a gateway outside the subnet by itself.
 func keyfile(l link, s Settings) []string {
 	text := []string{
-		rewritten, "[connection]", "id=" + l.name, "type=ethernet", "interface-name=" + l.name, "autoconnect-priority=100",
+		rewritten, "[connection]", "id=" + l.name, "type=ethernet", "interface-name=" + l.name,
+		"autoconnect-priority=100",
 	}
 	for i, f := range []family{l.v4, l.v6} {
 		isV6 := i == 1

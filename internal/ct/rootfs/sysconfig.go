@@ -80,7 +80,8 @@ func (t tree) setNetworkScripts(links []link, s Settings) error {
 			var routes []string
 			if f.offLink() {
 				routes = []string{
-					fmt.Sprintf("%s dev %s", f.gateway, l.name), fmt.Sprintf("default via %s dev %s", f.gateway, l.name),
+					fmt.Sprintf("%s dev %s", f.gateway, l.name),
+					fmt.Sprintf("default via %s dev %s", f.gateway, l.name),
 				}
 			}
 			if err := t.setRoutes(redHatDir+prefix+l.name, routes); err != nil {

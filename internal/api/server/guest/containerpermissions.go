@@ -129,7 +129,8 @@ func reserved(key, value string, privileged bool) string {
 		}
 	}
 	// Creating a container from an OCI image sets these. They have an effect only inside it.
-	fromImage := slices.Contains(strings.Fields("lxc.init.cwd lxc.init.gid lxc.init.groups lxc.init.uid lxc.signal.halt"), key)
+	const imageKeys = "lxc.init.cwd lxc.init.gid lxc.init.groups lxc.init.uid lxc.signal.halt"
+	fromImage := slices.Contains(strings.Fields(imageKeys), key)
 	if strings.HasPrefix(key, "lxc.") && (privileged || !fromImage) {
 		return "=" + value // an empty value has an effect too
 	}
