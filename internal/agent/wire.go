@@ -151,9 +151,6 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Mirror, Processes: m.Processes, Total: hostinfo.Memory,
 		FreePages: sys.FreeHugePages, KSM: sys.DefaultKSM,
 	})
-	m.Containers = lxcct.NewService(lxcct.ServiceDeps{
-		Runtime: containers, Files: m.Guests, Processes: m.Processes, Memory: m.Memory,
-	})
 	m.Protector = guest.NewProtector(guest.ProtectorDeps{
 		Node: m.Name, Cluster: m.Cluster.UUID, Paths: paths, Log: m.Log, Store: m.Store, Lease: m.Liveness,
 		Guard: m.Liveness, Processes: m.Processes,
@@ -167,6 +164,10 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Online: m.Liveness.Online, Guards: m.Protector.Guards, Timeout: times.Lease,
 		Volumes:  func(job pveconf.Replication) ([]string, []string, error) { return m.Replication.Volumes(job) },
 		Needless: func(job pveconf.Replication) bool { return m.Replication.Needless(job) },
+	})
+	m.Containers = lxcct.NewService(lxcct.ServiceDeps{
+		Runtime: containers, Files: m.Guests, Processes: m.Processes, Memory: m.Memory, Storages: m.Storages,
+		Protector: m.Protector, Replicates: m.Synchronous.Replicates,
 	})
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
 	m.DiskOps = &disks.Service{
@@ -220,6 +221,7 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Inventory = inventory.New(inventory.Deps{
 		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Mirror, Files: m.Guests, Resources: m.Resources,
 		Roster: m.Roster, Liveness: m.Liveness, Processes: m.Processes, Peers: m.Peers,
+		ContainerPending: m.Containers.PendingReason,
 	})
 	m.Addresses = addresses.NewObserver(addresses.ObserverDeps{
 		Running: addresses.RunningGuests(m.Guests, m.Processes, m.Tasks.Locks.IsHeld), Neighbors: network.Neighbors,

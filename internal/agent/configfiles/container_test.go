@@ -40,7 +40,7 @@ func TestAContainerIsCreatedEditedAndDeletedByItsFile(t *testing.T) {
 		before + "scsi0: " + data + "\n":                       "scsi0",
 		before + "mp1: nas:200/none.raw,mp=/a\n":               "cannot be used",
 		before + "mp1: " + misplaced + ",mp=/a\n":              "rootdir",
-		before + "mp1: " + data + ",mp=/a,quota=1\n":           "quota=1 is not supported",
+		before + "mp1: " + data + ",mp=/a,idmap=1\n":           "not an ID map",
 		strings.Replace(before, "unprivileged: 1\n", "", 1):    "read-only option",
 		strings.Replace(before, "rootfs: "+root+"\n", "", 1):   "needs its root volume",
 		strings.Replace(before, "unused0: "+data+"\n", "", 1):  "`sauh ct set 200 --delete unused0`",

@@ -37,6 +37,8 @@ type Deps struct {
 	Liveness  guest.Observer
 	Processes *guest.Table
 	Peers     *peer.Client
+	// ContainerPending says why a running container does not take the pending change of a key.
+	ContainerPending func(id model.VMID, conf *pveconf.Guest, key string) string
 }
 
 // Inventory shows the guests: what their files say, and what the nodes that own them see.
@@ -216,6 +218,11 @@ func (v *Inventory) Config(_ context.Context, id model.VMID) (api.GuestConfig, e
 			if rows[i].Waits() {
 				rows[i].Why = qemuvm.PendingReason(p.Spec(), f.Config, rows[i].Key)
 			}
+		}
+	}
+	for i := range rows {
+		if rows[i].Waits() && f.Kind() == model.CT {
+			rows[i].Why = v.ContainerPending(id, f.Config, rows[i].Key)
 		}
 	}
 	conf := api.GuestConfig{

@@ -1,20 +1,25 @@
 package lxcct
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"os"
+	"reflect"
 	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/ct/rootfs"
 	"sauh.dev/sauh/internal/host/network"
 )
 
-// Apply gives a running container the values that conf has for keys, as far as it can take them without a restart:
-// limits, the console mode, and a NIC's bridge, VLANs, rate, firewall flag and link state. It returns the keys that are
-// in effect, also together with an error.
+// Apply gives a running container the pending values that conf has for keys, as far as it can take them without a
+// restart. It returns the keys that are in effect, also together with an error. The caller holds the guest's lock.
 func (s *Service) Apply(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, keys []string,
 ) (applied []string, err error) {
@@ -22,27 +27,90 @@ func (s *Service) Apply(
 	if c == nil {
 		return nil, nil
 	}
-	for _, key := range keys {
-		var done bool
-		var failed error
-		if family, _, _ := pveconf.SplitIndex(key); family == "net" {
-			done, failed = s.applyNIC(ctx, c, conf, key)
-		} else {
-			done, failed = s.applySetting(c, conf, key)
+	for _, key := range inOrder(conf, keys) {
+		next := conf.Clone()
+		if _, bad := pending.Apply(next, key); bad != nil {
+			return applied, errors.Join(err, bad)
 		}
-		if err = errors.Join(err, failed); done && failed == nil {
-			applied = append(applied, key)
+		step, _ := s.plan(c, next, key)
+		if step == nil {
+			continue
+		}
+		if failed := step(ctx); failed != nil {
+			err = errors.Join(err, fmt.Errorf("the change to %s is pending until the next start: %w", key, failed))
+		} else {
+			applied, conf = append(applied, key), next
 		}
 	}
 	return applied, err
 }
 
-func (s *Service) applySetting(c *Container, conf *pveconf.Guest, key string) (done bool, err error) {
-	spec, want := c.Spec(), limitsOf(conf)
-	next := spec.Limits
+// inOrder puts deletions first, and a mount point before those inside it.
+func inOrder(conf *pveconf.Guest, keys []string) []string {
+	waiting, _ := conf.Pending() // the caller has read it
+	rank := func(key string) string {
+		value, _ := waiting.Set.Get(key)
+		if m, err := pveconf.ParseMount(key, value); pveconf.IsMountKey(key) && err == nil {
+			return m.Path
+		}
+		return value
+	}
+	return slices.SortedFunc(slices.Values(keys), func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
+}
+
+// PendingReason says why a running container does not take the pending change of a key. It is "" if the key is read
+// only at the start.
+func (s *Service) PendingReason(id model.VMID, conf *pveconf.Guest, key string) string {
+	c, next := Of(s.Processes.Get(id)), conf.Clone()
+	if _, err := pending.Apply(next, key); c == nil || err != nil {
+		return ""
+	}
+	_, why := s.plan(c, next, key)
+	return why
+}
+
+// step changes a running container. It is idempotent.
+type step func(context.Context) error
+
+func nothingToDo(context.Context) error { return nil }
+
+const startedEarlier = "an earlier version of Sauh has started the container"
+
+// plan returns the step that gives a container the value of key in conf, or else the reason why there is none.
+func (s *Service) plan(c *Container, conf *pveconf.Guest, key string) (_ step, why string) {
+	family, _, _ := pveconf.SplitIndex(key)
 	switch key {
 	case "cmode": // it is read when a console is opened
-		return true, nil
+		return nothingToDo, ""
+	case "memory", "swap", "cores", "cpulimit", "cpuunits":
+		return func(context.Context) error { return s.setLimit(c, limitsOf(conf), key) }, ""
+	}
+	if family != "net" && family != "dev" && key != "hostname" && !pveconf.IsMountKey(key) {
+		return nil, ""
+	}
+	has := c.Spec()
+	want, err := specOf(has.VMID, conf, has.RunDir)
+	switch {
+	case err != nil: // it depends on another pending change
+		return nil, err.Error()
+	case family == "net":
+		return s.planNIC(c, want, conf.Container(), key)
+	case !has.Hotplug:
+		return nil, startedEarlier
+	case family == "dev":
+		return planDevice(c, want, key)
+	case key == "hostname":
+		return func(context.Context) error {
+			return errors.Join(c.SetHostname(want.Hostname), c.writeNetwork(want, conf.Container()))
+		}, ""
+	}
+	return s.planMount(c, want, conf, key)
+}
+
+func (s *Service) setLimit(c *Container, want lxc.Limits, key string) error {
+	spec := c.Spec()
+	next := spec.Limits
+	switch key {
 	case "memory":
 		next.MemoryMiB = want.MemoryMiB
 	case "swap":
@@ -53,13 +121,11 @@ func (s *Service) applySetting(c *Container, conf *pveconf.Guest, key string) (d
 		next.CPULimit = want.CPULimit
 	case "cpuunits":
 		next.CPUUnits = want.CPUUnits
-	default:
-		return false, nil
 	}
 	if next.MemoryMiB > spec.Limits.MemoryMiB {
 		release, err := s.Memory.Admit(spec.VMID, next.MemoryMiB)
 		if err != nil {
-			return false, model.Errorf(model.ErrBusy, "%v", err)
+			return model.Errorf(model.ErrBusy, "%v", err)
 		}
 		defer release()
 	}
@@ -68,30 +134,148 @@ func (s *Service) applySetting(c *Container, conf *pveconf.Guest, key string) (d
 		s.Runtime.Log.Warn("cgroup controllers are missing for a container's limits", "vmid", spec.VMID,
 			"limits", strings.Join(missing, ","))
 	}
-	return true, err
+	return err
 }
 
-func (s *Service) applyNIC(ctx context.Context, c *Container, conf *pveconf.Guest, key string) (done bool, err error) {
-	spec, nics := c.Spec(), conf.Container().NICs
-	i := slices.IndexFunc(nics, func(n pveconf.ContainerNIC) bool { return n.Key == key })
-	if i < 0 {
-		return false, nil
+// find returns the first element that matches.
+func find[T any](all []T, matches func(T) bool) (t T, ok bool) {
+	if i := slices.IndexFunc(all, matches); i >= 0 {
+		return all[i], true
 	}
-	want, err := nicOf(spec.VMID, nics[i])
+	return t, false
+}
+
+func planDevice(c *Container, want lxc.Spec, key string) (_ step, why string) {
+	hasKey := func(d pveconf.Device) bool { return d.Key == key }
+	old, had := find(c.Spec().Devices, hasKey)
+	d, _ := find(want.Devices, hasKey)
+	switch {
+	case old == d:
+		return nothingToDo, ""
+	case had:
+		return nil, "a running container cannot release a device"
+	}
+	return func(context.Context) error { return c.AddDevice(d) }, ""
+}
+
+func (s *Service) planMount(c *Container, want lxc.Spec, conf *pveconf.Guest, key string) (_ step, why string) {
+	has := c.Spec()
+	hasKey := func(m lxc.Mount) bool { return m.Key == key }
+	old, had := find(has.Mounts, hasKey)
+	m, wanted := find(want.Mounts, hasKey)
+	old.Image = m.Image
+	same := reflect.DeepEqual(old, m) // only options such as backup have changed
+	other, conflicts := find(has.Mounts, func(o lxc.Mount) bool {
+		return strings.HasPrefix(o.Path+"/", m.Path+"/") || o.Volume == m.Volume && !m.Bind()
+	})
+	switch {
+	case had && !same:
+		return nil, "a running container cannot release or change a mount point"
+	case !m.Bind() && s.Replicates(has.VMID):
+		return nil, "the container is replicated synchronously"
+	case had || !wanted:
+		return nothingToDo, ""
+	case conflicts:
+		return nil, other.Key + " has the same volume, or is mounted at or below " + m.Path
+	case m.Quota:
+		return nil, "quotas are set up at the start"
+	}
+	return func(ctx context.Context) error { return s.addMount(ctx, c, m, conf) }, ""
+}
+
+func (s *Service) addMount(ctx context.Context, c *Container, m lxc.Mount, conf *pveconf.Guest) error {
+	id, mounts := c.Spec().VMID, []lxc.Mount{m}
+	set, err := s.Storages.Read(ctx)
+	if err != nil {
+		return err
+	}
+	if err := resolveVolumes(ctx, lxc.Spec{Mounts: mounts}, set); err != nil {
+		return err
+	}
+	if !m.Bind() && s.Protector.Guards(id) { // the guard must know a storage before the container writes to it
+		if err := s.Protector.Protect(ctx, id, conf, set, s.Protector.Term()); err != nil {
+			return err
+		}
+	}
+	return c.AddMount(ctx, mounts[0])
+}
+
+func (s *Service) planNIC(c *Container, want lxc.Spec, settings pveconf.Container, key string) (_ step, why string) {
+	has := c.Spec()
+	hasKey := func(n lxc.NIC) bool { return n.Key == key }
+	old, had := find(has.NICs, hasKey)
+	nic, wanted := find(want.NICs, hasKey)
+	n, _ := find(settings.NICs, func(n pveconf.ContainerNIC) bool { return n.Key == key })
+	kept := had && old.Name == nic.Name && old.MAC == nic.MAC
+	mtu := func(n lxc.NIC) string { value, _, _ := strings.Cut(n.Setup, " "); return value }
+	dhcp := func(n lxc.NIC) int { return strings.Count(n.Setup, "dhcp") }
+	switch {
+	case kept && old.Setup == nic.Setup:
+		return func(ctx context.Context) error { return s.connect(ctx, nic, n) }, ""
+	case !has.Hotplug:
+		return nil, startedEarlier
+	case !wanted:
+		return func(context.Context) error { return errors.Join(c.RemoveNIC(key), c.writeNetwork(want, settings)) }, ""
+	case kept && mtu(old) != mtu(nic):
+		return nil, "the MTU of a NIC is set at the start"
+	case had && dhcp(nic) > 0 && (!kept || dhcp(old) != dhcp(nic)):
+		return nil, "the NIC would have no address until the container starts its DHCP client"
+	}
+	return func(ctx context.Context) error {
+		err := c.WithRoot(func(root *os.File) error {
+			system, err := rootfs.Detect(root)
+			nic.HostManaged = n.HostManaged || lacksNetworkService(system, want, settings)
+			return err
+		})
+		if err == nil && kept {
+			if err = s.connect(ctx, nic, n); err == nil {
+				err = c.SetNIC(nic)
+			}
+		} else if err == nil {
+			err = s.replaceNIC(ctx, c, nic, n)
+		}
+		if err != nil {
+			return err
+		}
+		c.announce([]pveconf.ContainerNIC{n})
+		return c.writeNetwork(want, settings)
+	}, ""
+}
+
+func (s *Service) connect(ctx context.Context, nic lxc.NIC, n pveconf.ContainerNIC) error {
+	if err := s.Runtime.checkBridge(ctx, n); err != nil {
+		return err
+	}
+	return network.ConnectVeth(ctx, vethOf(nic, n))
+}
+
+// replaceNIC gives the container a new veth pair, in place of the one that it may have for the key.
+func (s *Service) replaceNIC(ctx context.Context, c *Container, nic lxc.NIC, n pveconf.ContainerNIC) error {
+	if err := s.Runtime.checkBridge(ctx, n); err != nil {
+		return err
+	}
+	if err := s.Runtime.Filter.Ready(ctx, c.Spec().VMID); err != nil { // the rules are in place before the first packet
+		return err
+	}
+	if err := c.RemoveNIC(nic.Key); err != nil {
+		return err
+	}
+	err := network.CreateVeth(ctx, vethOf(nic, n))
 	if err == nil {
-		err = s.Runtime.checkBridge(ctx, nics[i])
+		err = c.SetNIC(nic)
 	}
 	if err != nil {
-		return false, err
+		removeVeths(ctx, s.Runtime.Log, []lxc.NIC{nic})
 	}
-	for _, has := range spec.NICs {
-		if has.Key != key || has.Name != want.Name || has.MAC != want.MAC || has.Setup != want.Setup {
-			continue
-		}
-		if err := network.ConnectVeth(ctx, vethOf(has, nics[i])); err != nil {
-			return false, fmt.Errorf("%s: %w", key, err)
-		}
-		return true, nil
+	return err
+}
+
+// writeNetwork updates the container's own network configuration and hostname, which it reads when it reboots.
+func (c *Container) writeNetwork(want lxc.Spec, settings pveconf.Container) error {
+	if want.Mounts[0].ReadOnly {
+		return nil
 	}
-	return false, nil
+	own := settingsOf(want, settings)
+	own.NetworkOnly = true
+	return c.WithRoot(func(root *os.File) error { return rootfs.Configure(root, own) })
 }

@@ -8,6 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ct/lxc"
@@ -19,6 +20,10 @@ type ServiceDeps struct {
 	Files     state.Guests
 	Processes *guest.Table
 	Memory    *guest.Memory
+	Storages  *storages.Service
+	Protector *guest.Protector
+	// Replicates reports whether a guest has a synchronous replication job.
+	Replicates func(model.VMID) bool
 }
 
 // Service works on the running containers of this node.

@@ -42,7 +42,11 @@ func specOf(id model.VMID, conf *pveconf.Guest, runDir string) (s lxc.Spec, err 
 		return s, err
 	}
 	for _, m := range c.Mounts {
-		mount := lxc.Mount{Key: m.Key, Volume: m.Volume, Path: m.Path, ReadOnly: m.ReadOnly, Options: m.Options}
+		mount := lxc.Mount{
+			Key: m.Key, Volume: m.Volume, Path: m.Path, ReadOnly: m.ReadOnly, Options: append([]string(nil), m.Options...),
+			// pveconf.Unmet names the cases in which these have no effect.
+			IDs: m.IDs, KeepAttrs: m.KeepAttrs && !m.ReadOnly, Quota: m.Quota && !m.ReadOnly && !m.Bind() && s.IDMap == nil,
+		}
 		if !m.Bind() {
 			if err := checkWritable(m); err != nil && !conf.Template() { // a template never mounts its volumes
 				return s, err
@@ -132,6 +136,14 @@ func nicOf(id model.VMID, n pveconf.ContainerNIC) (lxc.NIC, error) {
 		Setup: fmt.Sprintf("%d %s %s %s %s %t", vethOf(lxc.NIC{}, n).Port.MTU, n.IP, n.Gateway, n.IP6, n.Gateway6,
 			n.HostManaged),
 	}
+	for _, family := range [][2]string{{n.IP, n.Gateway}, {n.IP6, n.Gateway6}} {
+		if address, err := netip.ParsePrefix(family[0]); err == nil {
+			nic.Static.Addresses = append(nic.Static.Addresses, address)
+			if gateway, err := netip.ParseAddr(family[1]); err == nil {
+				nic.Static.Gateways = append(nic.Static.Gateways, gateway)
+			}
+		}
+	}
 	if n.HostManaged && (n.IP == "dhcp" || n.IP6 == "dhcp") {
 		return nic, model.Invalidf(n.Key, "host-managed=1 does not support DHCP; use a static address, such as "+
 			"ip=192.0.2.10/24")
@@ -181,36 +193,37 @@ func prepare(root *os.File, s *lxc.Spec, c pveconf.Container, logf func(string, 
 		logf("WARN: without nesting, AppArmor keeps systemd from sandboxing services, and some of them fail, such as "+
 			"systemd-logind; allow it with 'sauh ct set %s --features nesting=1'", s.VMID)
 	}
-	managed := cmp.Or(c.OSType, system.OSType) != rootfs.Unmanaged
-	// LXC sets the addresses for a managed system that runs no network service.
-	noService := managed && (system.Network == "" || len(s.Entrypoint) > 0)
-	settings := rootfs.Settings{
-		OSType: c.OSType, Hostname: s.Hostname, Timezone: c.Timezone, Nameservers: c.Nameservers,
-		SearchDomains: c.SearchDomains, TTYs: c.TTYs, Console: c.Console, Logf: logf,
-	}
 	for i, n := range c.NICs {
-		if !n.HostManaged {
-			settings.NICs = append(settings.NICs, rootfs.NIC{
-				Name: n.Name, IP: n.IP, Gateway: n.Gateway, IP6: n.IP6, Gateway6: n.Gateway6,
-			})
-		}
-		if !n.HostManaged && !noService {
-			continue
-		}
-		for _, family := range [][2]string{{n.IP, n.Gateway}, {n.IP6, n.Gateway6}} {
-			if _, err := netip.ParsePrefix(family[0]); err == nil {
-				s.NICs[i].Addresses = append(s.NICs[i].Addresses, family[0])
-				if family[1] != "" {
-					s.NICs[i].Gateways = append(s.NICs[i].Gateways, family[1])
-				}
-			} else if family[0] == "dhcp" {
-				logf("WARN: %s gets no address by DHCP, because the container runs no network service", n.Key)
-			}
+		s.NICs[i].HostManaged = n.HostManaged || lacksNetworkService(system, *s, c)
+		if s.NICs[i].HostManaged && (n.IP == "dhcp" || n.IP6 == "dhcp") {
+			logf("WARN: %s gets no address by DHCP, because the container runs no network service", n.Key)
 		}
 	}
+	settings := settingsOf(*s, c)
+	settings.Logf = logf
 	if s.Mounts[0].ReadOnly {
 		logf("NOTE: the root file system is read-only, so its network, DNS and time zone settings are not updated")
 		return nil
 	}
 	return rootfs.Configure(root, settings)
+}
+
+// lacksNetworkService reports whether a managed system cannot set its own addresses.
+func lacksNetworkService(system rootfs.System, s lxc.Spec, c pveconf.Container) bool {
+	return cmp.Or(c.OSType, system.OSType) != rootfs.Unmanaged && (system.Network == "" || len(s.Entrypoint) > 0)
+}
+
+func settingsOf(s lxc.Spec, c pveconf.Container) rootfs.Settings {
+	settings := rootfs.Settings{
+		OSType: c.OSType, Hostname: s.Hostname, Timezone: c.Timezone, Nameservers: c.Nameservers,
+		SearchDomains: c.SearchDomains, TTYs: c.TTYs, Console: c.Console,
+	}
+	for _, n := range c.NICs {
+		if !n.HostManaged {
+			settings.NICs = append(settings.NICs, rootfs.NIC{
+				Name: n.Name, IP: n.IP, Gateway: n.Gateway, IP6: n.IP6, Gateway6: n.Gateway6,
+			})
+		}
+	}
+	return settings
 }

@@ -1,6 +1,7 @@
 package lxcct
 
 import (
+	"fmt"
 	"os"
 	"testing"
 
@@ -21,23 +22,23 @@ func parse(t *testing.T, text string) *pveconf.Guest {
 func TestAnApplicationGetsItsArgumentsAddressesAndSignal(t *testing.T) {
 	conf := parse(t, `entrypoint: /bin/app -c "two words" '' it's`+"\nostype: unmanaged\n"+
 		"net0: name=eth0,ip=192.0.2.5/24,gw=192.0.2.1,ip6=auto,host-managed=1\nnet3: name=eth1,ip=198.51.100.5/24\n"+
-		"lxc.idmap: u 0 200000 1000\nlxc.idmap: g 0 200000 1000\nlxc.init.cwd: /srv\n")
+		"lxc.idmap: u 0 200000 1000\nlxc.idmap: g 0 200000 1000\nlxc.init.cwd: /srv\n"+
+		"lxc.environment.runtime: PATH=/bin\nlxc.environment.runtime: a.b=c d\n")
 	s := testutil.Value(specOf(200, conf, "/run/ct"))(t)
 	root := testutil.Value(os.Open(t.TempDir()))(t)
 	defer root.Close()
 	testutil.Must(t, prepare(root, &s, conf.Container(), t.Logf))
 	got := []any{
-		s.Entrypoint, s.HaltSignal, s.IDMap[0], s.Raw, s.NICs[0].Addresses, s.NICs[0].Gateways,
-		s.NICs[1].Host, s.NICs[1].Addresses,
+		s.Entrypoint, s.HaltSignal, s.IDMap[0], s.Raw, fmt.Sprint(s.NICs[0].Static), s.NICs[0].HostManaged,
+		s.NICs[1].Host, s.NICs[1].HostManaged, s.Env,
 	}
 	want := []any{
 		[]string{"/bin/app", "-c", "two words", "", "it's"},
 		"SIGTERM",
 		lxc.IDRange{Host: 200000, Count: 1000},
 		[]pveconf.Prop{{Key: "lxc.init.cwd", Value: "/srv"}},
-		[]string{"192.0.2.5/24"},
-		[]string{"192.0.2.1"},
-		"veth200i3", []string(nil),
+		"{[192.0.2.5/24] [192.0.2.1]}", true, "veth200i3", false,
+		[]string{"PATH=/bin", "a.b=c d"},
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
@@ -49,8 +50,6 @@ func TestAnApplicationGetsItsArgumentsAddressesAndSignal(t *testing.T) {
 
 func TestWhatTheRuntimeCannotDoIsRefused(t *testing.T) {
 	for text, want := range map[string]string{
-		"features: mknod=1":                      "mknod",
-		"mp0: /srv,mp=/a,keepattrs=1":            "keepattrs",
 		"mp0: local:9/base-9-disk-0.raw,mp=/a":   "must not be written to",
 		"mp0: local:import/data.raw,mp=/a":       "is a shared file",
 		"mp0: /srv,mp=/dev/a":                    "LXC manages /dev",

@@ -120,7 +120,7 @@ func TestAContainerThatCannotBeCreatedLeavesNothing(t *testing.T) {
 		{"architecture arm64", archive(t, "sbin/init", arm), nil},
 		{"no /sbin/init", archive(t, "notes.txt", "text"), nil},
 		{"is full", archive(t, "sbin/init", strings.Repeat("#", 12<<20)), []string{"rootfs", "nas:0.01"}},
-		{"quota=1 is not supported", good, []string{"rootfs", "nas:1,quota=1"}},
+		{"not an ID map", good, []string{"rootfs", "nas:1,idmap=u:0:0"}},
 		{"number of GiB", good, []string{"rootfs", "nas:4G"}},
 		{"number of GiB", good, []string{"rootfs", "nas:0"}},
 		{"rootdir", good, []string{"rootfs", "vms:1"}},

@@ -26,16 +26,13 @@ func (x *Editor) applyToContainer(ctx context.Context, id model.VMID, keys []str
 	if len(keys) == 0 {
 		return nil
 	}
-	if _, err := pending.Apply(conf, keys...); err != nil {
-		return err
-	}
 	applied, err := x.ApplyToContainer(ctx, id, conf, keys)
 	if len(applied) == 0 {
 		return err
 	}
 	what := "record the applied changes of guest " + id.String()
 	return errors.Join(err, state.EditGuestFile(ctx, x.Store, what, x.Node, id, func(conf *pveconf.Guest) error {
-		_, err := pending.Apply(conf, applied...)
+		_, err := pending.Apply(conf, applied...) // none of them frees a volume
 		return err
 	}))
 }

@@ -35,7 +35,7 @@ type EditorDeps struct {
 	Storages  *storages.Service
 	Volumes   *guest.Volumes
 	Hotplug   *qemuvm.Hotplug
-	// ApplyToContainer gives a running container the values that conf has for keys, and returns those that it took.
+	// ApplyToContainer gives a running container the pending values of keys, and returns the keys that it took.
 	ApplyToContainer func(ctx context.Context, id model.VMID, conf *pveconf.Guest, keys []string) ([]string, error)
 	// Resources say which guests are HA's.
 	Resources *guest.Resources

@@ -38,14 +38,14 @@ func TestAContainerIsImportedWithoutWhatItCannotHave(t *testing.T) {
 		what, _, _ := strings.Cut(line, " (")
 		lost = append(lost, strings.TrimPrefix(what, "without: "))
 	}
-	want := []string{"rootfs: future=1", "novelty", "rootfs: quota=1", "unused0", "snapshot old"}
+	want := []string{"rootfs: future=1", "novelty", "unused0", "snapshot old"}
 	if diff := cmp.Diff(want, lost); diff != "" {
 		t.Error(diff)
 	}
 	testutil.Must(t, n.Member.Backend.Import.ImportGuest(t.Context(), 200, []byte(file)))
 	n.Sync()
 	got := strings.TrimSpace(n.Get(model.CT.ConfigKey("n1", 200)))
-	if want := kept + "rootfs: nas:200/vm-200-disk-0.raw,size=8M"; got != want || n.Member.Guests.Kind(200) != model.CT {
+	if want := kept + "rootfs: nas:200/vm-200-disk-0.raw,quota=1,size=8M"; got != want || n.Member.Guests.Kind(200) != model.CT {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }

@@ -43,7 +43,7 @@ func pctCommand(env *command.Env) *cobra.Command {
 			example: "200 local:backup/vzdump-lxc-200-2026_01_02-03_04_05.tar.zst --storage nas",
 		},
 		{
-			name: "set", args: "VMID", call: "PUT " + ct + "/config",
+			name: "set", args: "VMID", call: "PUT " + ct + "/config", show: warnOfPending,
 			short: "Update a container's configuration", example: "200 --memory 1024",
 		},
 		{

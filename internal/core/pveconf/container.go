@@ -50,6 +50,9 @@ type Mount struct {
 	// Path is where the container sees it: absolute and clean, "/" for rootfs.
 	Path    string
 	Options []string // such as "noatime"
+	IDs     MountIDs
+	// KeepAttrs gives it the owner and the mode of the directory that it covers.
+	KeepAttrs, Quota bool
 }
 
 // Bind reports whether the mount is a path of the node instead of a volume.
@@ -110,13 +113,15 @@ func ParseMount(key, value string) (Mount, error) {
 	if err != nil {
 		return Mount{}, err
 	}
+	ids, _ := parseMountIDs(os.text("idmap")) // its form has been checked
 	return Mount{
 		Disk: Disk{
 			Key: key, Volume: os.text("volume"), Size: os.size(), ReadOnly: os.flag("ro"), Shared: os.flag("shared"),
 			NoBackup: key != "rootfs" && !os.flag("backup"), NoReplicate: os.off("replicate"),
 			Discard: slices.Contains(os.list("mountoptions"), "discard"), Props: os.Props,
 		},
-		Path: path.Clean("/" + os.text("mp")), Options: os.list("mountoptions"),
+		Path: path.Clean("/" + os.text("mp")), Options: os.list("mountoptions"), IDs: ids,
+		KeepAttrs: os.flag("keepattrs"), Quota: os.flag("quota"),
 	}, nil
 }
 
@@ -126,6 +131,12 @@ func ParseContainerNIC(key, value string) (ContainerNIC, error) {
 	if err != nil {
 		return ContainerNIC{}, err
 	}
+	gateway := func(name, address string) string { // see Unmet
+		if os.text(address) == "" {
+			return ""
+		}
+		return os.text(name)
+	}
 	return ContainerNIC{
 		Net: Net{
 			Key: key, Model: "veth", MAC: strings.ToUpper(os.text("hwaddr")), Bridge: os.text("bridge"),
@@ -133,8 +144,8 @@ func ParseContainerNIC(key, value string) (ContainerNIC, error) {
 			Tag: int(os.integer("tag")), Trunks: merged(parseRanges(os.list("trunks"))), Rate: os.number("rate"),
 			Props: os.Props,
 		},
-		Name: os.text("name"), IP: os.text("ip"), IP6: os.text("ip6"), Gateway: os.text("gw"), Gateway6: os.text("gw6"),
-		HostManaged: os.flag("host-managed"),
+		Name: os.text("name"), IP: os.text("ip"), IP6: os.text("ip6"), Gateway: gateway("gw", "ip"),
+		Gateway6: gateway("gw6", "ip6"), HostManaged: os.flag("host-managed"),
 	}, nil
 }
 
@@ -164,6 +175,27 @@ var rawLine = regexp.MustCompile(`^(lxc\.[a-zA-Z0-9_.-]+)\s*[:=]\s*(.*?)\s*$`)
 
 func isRawKey(key string) bool { return strings.HasPrefix(key, "lxc.") }
 
+// envKey is how Proxmox VE stores env: one line for each variable.
+const envKey = "lxc.environment.runtime"
+
+// foldEnv reads a line of env or of envKey into the one entry env, and reports whether it did.
+func (g *Guest) foldEnv(l line) bool {
+	i := g.find("env")
+	switch {
+	case l.key == envKey && envEntry.MatchString(l.value):
+	case l.key == "env" && i >= 0 && strings.HasPrefix(g.lines[i].raw, envKey):
+	default:
+		return false
+	}
+	if l.key = "env"; i < 0 {
+		g.lines = append(g.lines, l)
+	} else {
+		g.lines[i].value += "\x00" + l.value
+		g.lines[i].raw += l.raw
+	}
+	return true
+}
+
 // AddRaw appends an lxc.* line.
 func (g *Guest) AddRaw(key, value string) error {
 	if m := rawLine.FindStringSubmatch(key + ":"); !g.container || m == nil || m[1] != key || !isPrintable(value) {
@@ -173,23 +205,13 @@ func (g *Guest) AddRaw(key, value string) error {
 	return nil
 }
 
-// unsupportedByContainers lists the settings that the container runtime does not implement.
+// unsupportedByContainers lists the keys that containers do not have.
 func unsupportedByContainers(g *Guest) []string {
 	var out []string
 	for _, key := range g.Keys() {
 		if !KeysOf(model.CT).Known(key) {
 			out = append(out, key)
 		}
-	}
-	for _, m := range g.mounts() {
-		for _, p := range m.Props {
-			if p.Key == "idmap" || inList("quota=1 acl=0 keepattrs=1", p.Key+"="+p.Value) {
-				out = append(out, m.Key+": "+p.Key+"="+p.Value)
-			}
-		}
-	}
-	if features, _ := one(g, "features", ParseFeatures); features.Mknod {
-		out = append(out, "features: mknod=1")
 	}
 	slices.Sort(out)
 	return out

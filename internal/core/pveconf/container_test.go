@@ -99,7 +99,8 @@ func TestInvalidContainerValuesAreRefused(t *testing.T) {
 		{"rootfs", "/srv/../etc", "not a volume"},
 		{"dev0", "/etc/shadow", "not a device"},
 		{"net0", "bridge=vmbr0", "name is missing"},
-		{"net0", "name=eth0,gw=192.0.2.1", "requires an address"},
+		{"mp0", "/srv,mp=/a,idmap=u:0:5:2;u:9:6:1", "do not overlap"},
+		{"mp0", "/srv,mp=/a,idmap=u:0:4294967295:1", "not an ID map"},
 		{"net0", "name=../x", "not an interface name"},
 		{"hostname", "a b", "not a host name"},
 		{"timezone", "../../etc/shadow", "not a time zone"},
@@ -110,5 +111,35 @@ func TestInvalidContainerValuesAreRefused(t *testing.T) {
 		if err := NewGuest(model.CT).Set(c[0], c[1]); err == nil || !strings.Contains(err.Error(), c[2]) {
 			t.Errorf("%s=%q: got %v, want %q", c[0], c[1], err, c[2])
 		}
+	}
+}
+
+func TestTheEnvironmentLinesOfProxmoxVEAreTheOptionEnv(t *testing.T) {
+	const file = "hostname: app\nlxc.environment.runtime: PATH=/bin\nlxc.environment.runtime = a.b=c d\nlxc.init.cwd: /\n"
+	g, err := ParseContainer([]byte(file))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if env, _ := g.Get("env"); env != "PATH=/bin\x00a.b=c d" || len(g.Container().Raw) != 1 || string(g.Bytes()) != file {
+		t.Errorf("env is %q, and the file\n%s", env, g.Bytes())
+	}
+	if err := g.Set("env", "A=1"); err != nil || string(g.Bytes()) != "hostname: app\nenv: A=1\nlxc.init.cwd: /\n" {
+		t.Errorf("after a change: %v\n%s", err, g.Bytes())
+	}
+}
+
+func TestOptionsThatProxmoxVEIgnoresAreAcceptedAndNamed(t *testing.T) {
+	g, err := ParseContainer([]byte("unprivileged: 1\nfeatures: nesting=1,mknod=1\nrootfs: nas:a,acl=0,quota=1\n" +
+		"mp0: volume=nas:1,mp=/data,acl=0,quota=0\nmp1: /srv,mp=/b,idmap=passthrough,keepattrs=1,mountoptions=discard\n" +
+		"net0: name=eth0,gw=192.0.2.1\ndev0: /dev/kvm,gid=100000\nlxc.cgroup.cpu.shares: 5\nlxc.cgroup.devices.allow: a\n"))
+	if err != nil {
+		t.Fatal(err)
+	}
+	got := Unsupported(g)
+	for _, l := range Unmet(g) {
+		got = append(got, l.What)
+	}
+	if diff := cmp.Diff([]string{"net0: gw", "rootfs: quota", "mp1: discard", "lxc.cgroup.cpu.shares"}, got); diff != "" {
+		t.Error(diff)
 	}
 }

@@ -7,8 +7,6 @@ import (
 	"slices"
 	"strings"
 	"unicode"
-
-	"sauh.dev/sauh/internal/core/model"
 )
 
 // containerFamily turns "mp12" into "mp[n]" if the number is in range, and leaves other keys alone.
@@ -80,7 +78,7 @@ func containerOptions(key string) (all []option, unnamed string) {
 	flag := func(name string) option { return option{name: name, kind: kindBoolean} }
 	volume := []option{
 		{name: "volume", form: "ct-volume", required: true},
-		{name: "idmap"},
+		{name: "idmap", form: "ct-idmap"},
 		{name: "mountoptions", form: "ct-mountoptions"},
 		{name: "size", form: "disk-size"},
 		flag("acl"), flag("quota"), flag("replicate"), flag("ro"), flag("shared"),
@@ -96,8 +94,8 @@ func containerOptions(key string) (all []option, unnamed string) {
 		return []option{
 			{name: "path", form: "ct-device", required: true},
 			{name: "mode", form: "ct-mode"},
-			{name: "uid", kind: kindInteger, low: "0", high: "65535"},
-			{name: "gid", kind: kindInteger, low: "0", high: "65535"},
+			{name: "uid", kind: kindInteger, low: "0", high: "4294967294"},
+			{name: "gid", kind: kindInteger, low: "0", high: "4294967294"},
 			flag("deny-write"),
 		}, "path"
 	case "features":
@@ -135,20 +133,11 @@ func containerFormat(key string) Format {
 // readContainerOptions splits and checks the value of a structured key.
 func readContainerOptions(key, value string) (options, error) {
 	all, _ := containerOptions(key)
-	os, err := readOptionsWith(key, value, all, containerFormat(key))
-	if err != nil {
-		return os, err
-	}
-	for _, pair := range [][2]string{{"gw", "ip"}, {"gw6", "ip6"}} {
-		if gateway, address := os.text(pair[0]), os.text(pair[1]); gateway != "" && address == "" {
-			return os, model.Invalidf(key, "gateway %s=%s requires an address; also set %s", pair[0], gateway, pair[1])
-		}
-	}
-	return os, nil
+	return readOptionsWith(key, value, all, containerFormat(key))
 }
 
 var (
-	envEntry      = regexp.MustCompile(`^\w+=[^\x00-\x08\x0a-\x1f\x7f]*$`)
+	envEntry      = regexp.MustCompile(`^[^=\x00-\x20\x7f]+=[^\x00-\x08\x0a-\x1f\x7f]*$`)
 	timezoneName  = regexp.MustCompile(`^[A-Za-z][\w+-]*(/[\w+-]+){0,2}$`)
 	interfaceName = regexp.MustCompile(`^\w[-_.\w]{0,14}$`)
 	fileMode      = regexp.MustCompile(`^0[0-7]{3}$`)
@@ -172,6 +161,11 @@ func containerForm(name string) form {
 		return form{what: "a device", write: "use a path such as /dev/net/tun", ok: func(s string) bool {
 			return isCleanPath(s) && strings.HasPrefix(s, "/dev/")
 		}}
+	case "ct-idmap":
+		return form{
+			what: "an ID map", ok: func(s string) bool { _, ok := parseMountIDs(s); return ok },
+			write: "use passthrough, or ranges TYPE:CONTAINER:DISK:COUNT that do not overlap, such as u:1000:1005:1;g:50:100:1",
+		}
 	case "ct-mode":
 		return form{what: "a file mode", write: "use four octal digits, such as 0660", ok: fileMode.MatchString}
 	case "ct-mountoptions":

@@ -97,7 +97,9 @@ func (g *Guest) parseLine(raw string, n int) error {
 		return nil
 	}
 	if m := rawLine.FindStringSubmatch(text); g.container && m != nil {
-		g.lines = append(g.lines, line{key: m[1], value: m[2], raw: raw, number: n})
+		if l := (line{key: m[1], value: m[2], raw: raw, number: n}); !g.foldEnv(l) {
+			g.lines = append(g.lines, l)
+		}
 		return nil
 	}
 	m := entryLine.FindStringSubmatch(text)
@@ -113,6 +115,9 @@ func (g *Guest) parseLine(raw string, n int) error {
 	key, value := Canonical(m[1]), m[2]
 	if key == "description" { // as files of old versions have it
 		g.lines = append(g.lines, line{comment: true, value: decodeText(value), raw: raw, number: n})
+		return nil
+	}
+	if g.container && g.foldEnv(line{key: key, value: value, raw: raw}) {
 		return nil
 	}
 	if i := g.find(key); i >= 0 {

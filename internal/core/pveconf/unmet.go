@@ -10,7 +10,7 @@ import (
 // a colon and an option.
 func Unmet(g *Guest) (out []Loss) {
 	if g.container {
-		return unmetByContainer(g.Container())
+		return append(unmetByContainer(g.Container()), unmetByLXC(g.Container())...)
 	}
 	has := func(key string) bool { _, ok := g.Get(key); return ok }
 	drive := slices.ContainsFunc(g.Drives(), Disk.CloudInit)
@@ -48,7 +48,7 @@ func Unmet(g *Guest) (out []Loss) {
 func unmetByContainer(c Container) (out []Loss) {
 	const unmanaged = "Sauh does not configure a system of type unmanaged; "
 	for _, n := range c.NICs {
-		for _, f := range [][4]string{{"ip", n.IP, "gw", n.Gateway}, {"ip6", n.IP6, "gw6", n.Gateway6}} {
+		for _, f := range [][3]string{{"ip", n.IP, "gw"}, {"ip6", n.IP6, "gw6"}} {
 			option, static := n.Key+": "+f[0]+"="+f[1], strings.Contains(f[1], "/")
 			switch idle := c.OSType == "unmanaged" && !n.HostManaged; {
 			case idle && static:
@@ -57,7 +57,7 @@ func unmetByContainer(c Container) (out []Loss) {
 			case idle && f[1] == "dhcp":
 				out = append(out, Loss{option, unmanaged + "run a DHCP client inside"})
 			}
-			if f[3] != "" && !static {
+			if _, set := n.Props.Get(f[2]); set && !static {
 				out = append(out, Loss{n.Key + ": " + f[2], "a gateway requires a static address"})
 			}
 		}
@@ -69,6 +69,32 @@ func unmetByContainer(c Container) (out []Loss) {
 	} {
 		if p.Value != "" && c.OSType == "unmanaged" {
 			out = append(out, Loss{p.Key, unmanaged + "set it inside"})
+		}
+	}
+	return out
+}
+
+func unmetByLXC(c Container) (out []Loss) {
+	mapped := c.Unprivileged || slices.ContainsFunc(c.Raw, func(p Prop) bool { return p.Key == "lxc.idmap" })
+	for _, m := range c.Mounts {
+		if m.Quota && (mapped || m.Bind() || m.ReadOnly) {
+			out = append(out, Loss{m.Key + ": quota", "quotas require a writable volume of a privileged container"})
+		}
+		if m.KeepAttrs && m.ReadOnly {
+			out = append(out, Loss{m.Key + ": keepattrs", "the mount point is read-only"})
+		}
+		if _, set := m.Props.Get("idmap"); set && !mapped {
+			out = append(out, Loss{m.Key + ": idmap", "a privileged container has the node's IDs"})
+		}
+		for _, o := range m.Options {
+			if m.Bind() && !strings.HasPrefix(m.Volume, "/dev/") && inList("discard lazytime", o) {
+				out = append(out, Loss{m.Key + ": " + o, "a bind mount has this option from the node's mount"})
+			}
+		}
+	}
+	for _, p := range c.Raw {
+		if strings.HasPrefix(p.Key, "lxc.cgroup.") && !strings.HasPrefix(p.Key, "lxc.cgroup.devices.") {
+			out = append(out, Loss{p.Key, "the node uses cgroup v2; use the corresponding key of lxc.cgroup2"})
 		}
 	}
 	return out

@@ -1,7 +1,11 @@
 package lxc
 
 import (
+	"cmp"
+	"encoding/binary"
 	"fmt"
+	"math"
+	"net/netip"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -18,8 +22,6 @@ type host struct {
 	cgroup   string
 	appArmor bool
 	pids     bool // the controller is available
-	// devices has the type and number, such as "c 10:200", by key.
-	devices map[string]string
 	// lxcfs has the directory of lxcfs if it is running, and is otherwise empty.
 	lxcfs string
 }
@@ -46,20 +48,14 @@ func (w *configWriter) set(key, value string) {
 // config returns LXC's configuration file.
 func (s Spec) config(h host) (string, error) {
 	w := &configWriter{}
-	w.set("lxc.include", shareDir+"/common.conf")
-	if len(s.IDMap) > 0 {
-		w.set("lxc.include", shareDir+"/userns.conf")
+	for _, p := range s.includes() {
+		w.set(p.Key, p.Value)
 	}
 	for _, r := range s.IDMap {
 		kind := map[bool]string{false: "u", true: "g"}[r.Group]
 		w.set("lxc.idmap", fmt.Sprintf("%s %d %d %d", kind, r.Container, r.Host, r.Count))
 	}
-	const maxHostname = 64 // the kernel's limit
-	hostname := s.Hostname
-	if len(hostname) > maxHostname {
-		hostname, _, _ = strings.Cut(hostname[:maxHostname], ".")
-	}
-	w.set("lxc.uts.name", hostname)
+	w.set("lxc.uts.name", s.utsName())
 	if s.Arch != "" {
 		w.set("lxc.arch", s.Arch)
 	}
@@ -79,7 +75,12 @@ func (s Spec) config(h host) (string, error) {
 	s.writeOutputConfig(w)
 	s.writeConfinement(w, h)
 	writeLXCFS(w, h)
-	s.writeDevices(w, h)
+	for _, d := range s.allDevices() {
+		w.set("lxc.mount.entry", s.deviceEntry(d.Key, d.Path))
+	}
+	if len(s.Entrypoint) > 0 || !slices.Contains([]string{"", "/sbin/init"}, s.rawValue("lxc.init.cmd")) {
+		w.set("lxc.mount.entry", "shm dev/shm tmpfs nosuid,nodev,create=dir 0 0") // otherwise init mounts it
+	}
 	s.writeNICs(w)
 	w.set("lxc.environment", "TERM=linux")
 	for _, e := range s.Env {
@@ -91,7 +92,40 @@ func (s Spec) config(h host) (string, error) {
 	for _, p := range s.Raw {
 		w.set(p.Key, p.Value)
 	}
+	w.set("lxc.cgroup2.devices.allow", "a") // it empties LXC's list; see deviceRule
+	w.set("lxc.mount.fstab", s.path(fstabFile))
+	w.set("lxc.hook.start-host", "/bin/sh "+shellQuote(s.path(hookFile))+" start")
+	w.set("lxc.hook.stop", "/bin/sh "+shellQuote(s.path(hookFile))+" stop")
 	return w.text.String(), w.err
+}
+
+// includes are the distribution's defaults.
+func (s Spec) includes() []pveconf.Prop {
+	lines := []pveconf.Prop{{Key: "lxc.include", Value: shareDir + "/common.conf"}}
+	if len(s.IDMap) > 0 {
+		lines = append(lines, pveconf.Prop{Key: "lxc.include", Value: shareDir + "/userns.conf"})
+	}
+	return lines
+}
+
+// rawValue returns the last value of a raw key, or "".
+func (s Spec) rawValue(key string) (value string) {
+	for _, p := range s.Raw {
+		if p.Key == key {
+			value = unquote(p.Value)
+		}
+	}
+	return value
+}
+
+// utsName is the hostname that the kernel gets.
+func (s Spec) utsName() string {
+	const maxHostname = 64 // the kernel's limit
+	name := cmp.Or(s.rawValue("lxc.uts.name"), s.Hostname)
+	if len(name) > maxHostname {
+		name, _, _ = strings.Cut(name[:maxHostname], ".")
+	}
+	return name
 }
 
 func (s Spec) writeConfinement(w *configWriter, h host) {
@@ -109,10 +143,8 @@ func (s Spec) writeConfinement(w *configWriter, h host) {
 		w.set("lxc.mount.entry", "proc dev/.lxc/proc proc create=dir,optional 0 0")
 		w.set("lxc.mount.entry", "sys dev/.lxc/sys sysfs create=dir,optional 0 0")
 	}
-	if f.FUSE {
-		w.set("lxc.mount.entry", s.path(mountDir, "dev", "fuse")+" dev/fuse none bind,create=file 0 0")
-	} else if len(s.IDMap) == 0 {
-		w.set("lxc.cgroup2.devices.deny", "c 10:229 rwm")
+	if s.createsDevices() {
+		w.set("lxc.seccomp.notify.proxy", "unix:"+s.mknodSocket())
 	}
 	if !h.appArmor {
 		w.set("lxc.apparmor.profile", "unconfined")
@@ -147,39 +179,19 @@ func writeLXCFS(w *configWriter, h host) {
 	}
 }
 
-func (s Spec) writeDevices(w *configWriter, h host) {
-	// An unprivileged container cannot create device nodes, so it usually needs no list of allowed devices. A rule that
-	// denies writing would not do: LXC lets an open for reading and writing pass it.
-	listed := len(s.IDMap) == 0
-	if !listed && slices.ContainsFunc(s.Devices, func(d pveconf.Device) bool { return d.ReadOnly }) {
-		listed = true
-		w.set("lxc.cgroup2.devices.deny", "a")
-		// null, zero, full, random, urandom, tty, console, ptmx, fuse and pseudo terminals
-		for number := range strings.FieldsSeq("1:3 1:5 1:7 1:8 1:9 5:0 5:1 5:2 10:229 136:*") {
-			w.set("lxc.cgroup2.devices.allow", "c "+number+" rwm")
-		}
-	}
-	for _, d := range s.Devices {
-		target := strings.NewReplacer(`\`, `\134`, " ", `\040`, "\t", `\011`).Replace(strings.TrimPrefix(d.Path, "/"))
-		w.set("lxc.mount.entry", s.path(mountDir, "dev", d.Key)+" "+target+" none bind,create=file 0 0")
-		if listed {
-			w.set("lxc.cgroup2.devices.allow", h.devices[d.Key]+map[bool]string{false: " rw", true: " r"}[d.ReadOnly])
-		}
-	}
+// deviceEntry is the line of fstab that mounts the node mnt/dev/KEY in the container.
+func (s Spec) deviceEntry(key, path string) string {
+	target := strings.NewReplacer(`\`, `\134`, " ", `\040`, "\t", `\011`).Replace(strings.TrimPrefix(path, "/"))
+	return s.path(mountDir, "dev", key) + " " + target + " none bind,create=file 0 0"
 }
 
 func (s Spec) writeNICs(w *configWriter) {
 	if len(s.NICs) == 0 {
 		w.set("lxc.net.0.type", "empty")
 	}
-	family := func(address string) string {
-		if strings.Contains(address, ":") {
-			return "ipv6"
-		}
-		return "ipv4"
-	}
-	for i, n := range s.NICs {
-		prefix := fmt.Sprintf("lxc.net.%d.", i)
+	family := map[bool]string{true: "ipv4", false: "ipv6"}
+	for _, n := range s.NICs {
+		prefix := "lxc.net." + strings.TrimPrefix(n.Key, "net") + "." // raw keys use the same numbers
 		w.set(prefix+"type", "phys")
 		w.set(prefix+"link", n.Peer)
 		w.set(prefix+"name", n.Name)
@@ -187,13 +199,23 @@ func (s Spec) writeNICs(w *configWriter) {
 		if n.MAC != "" {
 			w.set(prefix+"hwaddr", n.MAC)
 		}
-		for _, a := range n.Addresses {
-			w.set(prefix+family(a)+".address", a)
+		for _, a := range n.atBoot().Addresses {
+			w.set(prefix+family[a.Addr().Is4()]+".address", withBroadcast(a))
 		}
-		for _, g := range n.Gateways {
-			w.set(prefix+family(g)+".gateway", g)
+		for _, g := range n.atBoot().Gateways {
+			w.set(prefix+family[g.Is4()]+".gateway", g.String())
 		}
 	}
+}
+
+// withBroadcast appends the broadcast address, if the subnet has one. LXC 5.0 computes a wrong one.
+func withBroadcast(p netip.Prefix) string {
+	if !p.Addr().Is4() || p.Bits() > 30 {
+		return p.String()
+	}
+	last := p.Addr().As4()
+	binary.BigEndian.PutUint32(last[:], binary.BigEndian.Uint32(last[:])|math.MaxUint32>>p.Bits())
+	return p.String() + " " + netip.AddrFrom4(last).String()
 }
 
 // seccomp returns the container's system call filter, which extends the distribution's.
@@ -202,6 +224,9 @@ func (s Spec) seccomp(common string) string {
 	if len(s.IDMap) > 0 && !s.Features.Keyctl {
 		// ENOSYS, which systemd tolerates. Containers with the same ID map would share their users' keyrings.
 		text += "keyctl errno 38\nadd_key errno 38\nrequest_key errno 38\n"
+	}
+	if s.createsDevices() {
+		text += mknodRules
 	}
 	return text
 }

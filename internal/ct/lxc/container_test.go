@@ -150,7 +150,7 @@ func TestAContainerRebootsIsAdoptedAndShutsDownCleanly(t *testing.T) {
 	defer netlink.LinkDel(veth)
 	s.NICs = []NIC{{
 		Key: "net0", Host: veth.Name, Peer: veth.PeerName, Name: "eth0", MAC: "bc:24:11:00:00:01",
-		Addresses: []string{"192.0.2.5/24"},
+		Static: addressing("192.0.2.5/24", ""), HostManaged: true,
 	}}
 	p := start(t, s)
 	awaitOutput(t, p, "cat /boots", "boot")

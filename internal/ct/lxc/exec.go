@@ -43,7 +43,7 @@ func (p *Process) checkAwake() error {
 
 // tool is the command line of one of LXC's programs for this container.
 func (p *Process) tool(name string, args ...string) []string {
-	return append([]string{name, "-P", p.state.Spec.RunDir, "-n", p.state.Spec.VMID.String()}, args...)
+	return slices.Concat([]string{name}, p.state.Spec.toolArgs(), args)
 }
 
 func (p *Process) attachArgs(c Command, defaults ...string) ([]string, error) {

@@ -233,13 +233,8 @@ func (p *Process) asRoot(name string, f func(access) error) error {
 	defer root.Close()
 	a := access{root, p.state.Spec.IDMap}
 	err = sys.OnThread(func() error {
-		uid, gid := a.idmap.root()
-		for _, call := range [][2]uintptr{
-			{unix.SYS_SETGROUPS}, {unix.SYS_SETFSGID, uintptr(gid)}, {unix.SYS_SETFSUID, uintptr(uid)},
-		} {
-			if _, _, errno := unix.RawSyscall(call[0], call[1], 0, 0); errno != 0 {
-				return errno
-			}
+		if err := a.idmap.becomeRoot(); err != nil {
+			return err
 		}
 		return f(a)
 	})
@@ -250,6 +245,19 @@ func (p *Process) asRoot(name string, f func(access) error) error {
 		return model.Errorf(model.ErrNotFound, "%s: no such file or directory in container %s", name, p.state.Spec.VMID)
 	}
 	return model.Invalidf("path", "cannot open %s in container %s: %v", name, p.state.Spec.VMID, err)
+}
+
+// becomeRoot gives the calling thread the file system IDs of the container's root.
+func (m IDMap) becomeRoot() error {
+	uid, gid := m.root()
+	for _, call := range [][2]uintptr{
+		{unix.SYS_SETGROUPS}, {unix.SYS_SETFSGID, uintptr(gid)}, {unix.SYS_SETFSUID, uintptr(uid)},
+	} {
+		if _, _, errno := unix.RawSyscall(call[0], call[1], 0, 0); errno != 0 {
+			return errno
+		}
+	}
+	return nil
 }
 
 // override leaves the thread without capabilities, or with only the one that overrides file permissions.

@@ -15,6 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // cgroupRoot is the only place where LXC looks for the hierarchy.
@@ -42,7 +43,7 @@ func CheckHost(s Spec) error {
 		return err
 	}
 	for _, m := range s.Mounts {
-		if !m.Bind() {
+		if !m.Bind() || m.isDevice() {
 			continue
 		}
 		dir, err := openBindSource(m)
@@ -104,12 +105,38 @@ func openBindSource(m Mount) (*os.File, error) {
 	case errors.Is(err, unix.ELOOP):
 		return nil, model.Invalidf(m.Key, "%s contains a symbolic link; use the directory's real path", m.Volume)
 	case errors.Is(err, unix.ENOTDIR):
-		return nil, model.Invalidf(m.Key, "%s is not a directory; mount a block device on the node, and bind its "+
-			"directory", m.Volume)
+		return nil, model.Invalidf(m.Key, "%s is neither a directory nor a block device", m.Volume)
 	case err != nil:
 		return nil, model.Errorf(model.ErrNotFound, "%s: cannot open directory %s on this node: %v", m.Key, m.Volume, err)
 	}
 	return os.NewFile(uintptr(fd), m.Volume), nil
+}
+
+// isDevice reports whether the mount is a block device of the node.
+func (m Mount) isDevice() bool {
+	var st unix.Stat_t
+	return m.Bind() && strings.HasPrefix(m.Volume, "/dev/") && unix.Stat(m.Volume, &st) == nil &&
+		st.Mode&unix.S_IFMT == unix.S_IFBLK
+}
+
+// mountDevice mounts the file system on a block device of the node, without attaching it anywhere.
+func mountDevice(m Mount) (*os.File, error) {
+	kind, _ := exec.CommandContext(context.Background(), "blkid", "-p", "-o", "value", "-s", "TYPE", m.Volume).Output()
+	if len(kind) == 0 {
+		return nil, model.Invalidf(m.Key, "found no file system on %s; create one, or use dev[n] for the device", m.Volume)
+	}
+	options := []sys.FileSystemOption{{Key: "source", Value: m.Volume}}
+	for _, flag := range m.superblockFlags() {
+		options = append(options, sys.FileSystemOption{Key: flag})
+	}
+	if m.ReadOnly {
+		options = append(options, sys.FileSystemOption{Key: "ro"})
+	}
+	mount, err := sys.CreateMount(strings.TrimSpace(string(kind)), options, unix.MOUNT_ATTR_NODEV)
+	if err != nil {
+		return nil, fmt.Errorf("%s: mount %s: %w", m.Key, m.Volume, err)
+	}
+	return mount, nil
 }
 
 func statDevice(d pveconf.Device) (st unix.Stat_t, err error) {
@@ -142,7 +169,7 @@ func Version(ctx context.Context) string {
 const lxcfsDir = "/var/lib/lxcfs"
 
 // inspectHost collects the facts for a container in the cgroup group, whose controllers are enabled.
-func inspectHost(s Spec, group string) (host, error) {
+func inspectHost(group string) (host, error) {
 	// LXC counts from the cgroup of process 1, without systemd's init.scope.
 	text, err := os.ReadFile("/proc/1/cgroup")
 	if err != nil {
@@ -157,18 +184,9 @@ func inspectHost(s Spec, group string) (host, error) {
 	controllers, _ := os.ReadFile(filepath.Join(group, payloadCgroup, "cgroup.controllers"))
 	h := host{
 		cgroup: relative, appArmor: HasAppArmor(), pids: slices.Contains(strings.Fields(string(controllers)), "pids"),
-		devices: map[string]string{},
 	}
 	if _, err := os.Stat(filepath.Join(lxcfsDir, "proc/meminfo")); err == nil {
 		h.lxcfs = lxcfsDir
-	}
-	for _, d := range s.Devices {
-		st, err := statDevice(d)
-		if err != nil {
-			return host{}, err
-		}
-		kind := map[bool]string{false: "c", true: "b"}[st.Mode&unix.S_IFMT == unix.S_IFBLK]
-		h.devices[d.Key] = fmt.Sprintf("%s %d:%d", kind, unix.Major(st.Rdev), unix.Minor(st.Rdev))
 	}
 	return h, nil
 }

@@ -109,7 +109,8 @@ func (e export) mount(extra ...string) (*os.File, error) {
 		extra = append(extra, "ro", "noinit_itable")
 	}
 	for _, flag := range extra {
-		options = append(options, sys.FileSystemOption{Key: flag})
+		key, value, _ := strings.Cut(flag, "=")
+		options = append(options, sys.FileSystemOption{Key: key, Value: value})
 	}
 	mount, err := sys.CreateMount("ext4", options, attributes)
 	if e.ReadOnly && errors.Is(err, unix.EROFS) { // the journal cannot be replayed

@@ -21,7 +21,11 @@ import (
 
 // superblockFlags are the options that belong to the file system, not to the mount.
 func (m Mount) superblockFlags() []string {
-	return slices.DeleteFunc(slices.Clone(m.Options), func(o string) bool { return o != "discard" && o != "lazytime" })
+	flags := slices.DeleteFunc(slices.Clone(m.Options), func(o string) bool { return o != "discard" && o != "lazytime" })
+	if m.Quota {
+		flags = append(flags, "usrjquota=aquota.user", "grpjquota=aquota.group", "jqfmt=vfsv0")
+	}
+	return flags
 }
 
 func (m Mount) attributes() unix.MountAttr {
@@ -108,22 +112,31 @@ func (t *tree) build() error {
 	if err != nil {
 		return err
 	}
-	mounts := slices.SortedFunc(slices.Values(s.Mounts), func(a, b Mount) int { return cmp.Compare(a.Path, b.Path) })
-	for i, m := range mounts { // a directory sorts before its content
+	mounts := sortedMounts(s.Mounts)
+	for i, m := range mounts {
 		if err := t.add(m, mounts[:i]); err != nil {
 			return err
 		}
 	}
-	devices := s.Devices
-	if s.Features.FUSE {
-		devices = append(slices.Clone(devices), pveconf.Device{Key: "fuse", Path: "/dev/fuse", Mode: 0o666})
-	}
-	for _, d := range devices {
+	for _, d := range s.allDevices() {
 		if err := t.addDevice(d); err != nil {
 			return err
 		}
 	}
 	return nil
+}
+
+// buildShared is build for a container, to which later mounts in the tree propagate.
+func (t *tree) buildShared() error {
+	if err := t.build(); err != nil {
+		return err
+	}
+	return unix.Mount("", t.path("root"), "", unix.MS_REC|unix.MS_SHARED, "")
+}
+
+// sortedMounts puts each directory before its content.
+func sortedMounts(all []Mount) []Mount {
+	return slices.SortedFunc(slices.Values(all), func(a, b Mount) int { return cmp.Compare(a.Path, b.Path) })
 }
 
 // makePublicDir creates a directory that a container's root can traverse, whatever the umask.
@@ -139,35 +152,53 @@ func (t *tree) add(m Mount, earlier []Mount) error {
 	if err := t.addSource(m); err != nil {
 		return err
 	}
-	source := t.sources[m.Key]
-	clone, err := unix.OpenTree(int(source.Fd()), "", unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+	mount, err := cloneMount(int(t.sources[m.Key].Fd()), "")
 	if err != nil {
-		return fmt.Errorf("%s: clone the mount: %w", m.Key, err)
+		return fmt.Errorf("%s: %w", m.Key, err)
 	}
-	mount := os.NewFile(uintptr(clone), m.Key)
 	defer mount.Close()
-	attr := m.attributes()
-	attr.Propagation = unix.MS_PRIVATE
-	if !m.Bind() && t.userns != nil {
-		attr.Attr_set |= unix.MOUNT_ATTR_NODEV // the node's root mounts the volume, so its device nodes would work
-	}
-	if !m.Bind() && t.userns != nil && t.shifted(source) == t.unshift {
-		attr.Attr_set, attr.Userns_fd = attr.Attr_set|unix.MOUNT_ATTR_IDMAP, uint64(t.userns.Fd())
-	}
-	if err := unix.MountSetattr(clone, "", unix.AT_EMPTY_PATH, &attr); err != nil {
-		return fmt.Errorf("%s: set the mount's options and ID map: %w", m.Key, err)
+	if err := t.setAttributes(m, mount); err != nil {
+		return err
 	}
 	target, err := t.mountPoint(m, earlier)
 	if err != nil {
 		return err
 	}
 	defer target.Close()
+	if m.KeepAttrs {
+		if err := inheritAttributes(mount, target); err != nil {
+			return fmt.Errorf("%s: give it the owner and the mode of %s, for keepattrs: %w", m.Key, m.Path, err)
+		}
+	}
+	if m.Quota { // the quota tools name a file system by its device, which the container cannot open
+		var st unix.Stat_t
+		if err := unix.Fstat(int(mount.Fd()), &st); err != nil {
+			return err
+		}
+		if err := unix.Mknod(t.path("dev", m.Key), unix.S_IFBLK|0o600, int(st.Dev)); err != nil {
+			return err
+		}
+	}
 	return sys.AttachMount(mount, target)
+}
+
+func cloneMount(dirFD int, path string) (*os.File, error) {
+	fd, err := unix.OpenTree(dirFD, path, unix.OPEN_TREE_CLONE|unix.OPEN_TREE_CLOEXEC|unix.AT_EMPTY_PATH)
+	if err != nil {
+		return nil, fmt.Errorf("clone the mount: %w", err)
+	}
+	return os.NewFile(uintptr(fd), path), nil
 }
 
 // addSource makes the source of m a mount of this namespace, which is required to clone it.
 func (t *tree) addSource(m Mount) error {
-	if m.Bind() {
+	if m.isDevice() {
+		mount, err := mountDevice(m)
+		if err != nil {
+			return err
+		}
+		t.sources[m.Key] = mount
+	} else if m.Bind() {
 		dir, err := openBindSource(m)
 		if err == nil {
 			t.sources[m.Key] = dir

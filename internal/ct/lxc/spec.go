@@ -40,9 +40,18 @@ type Spec struct {
 	Debug bool `json:"debug,omitempty"`
 	// Raw lines come last in LXC's configuration.
 	Raw []pveconf.Prop `json:"raw,omitempty"`
+
+	// [Start] sets the remaining fields. They are zero if an earlier release has started the container.
+
+	// Hotplug means that mounts, devices, NICs and the hostname can change while the container runs.
+	Hotplug bool `json:"hotplug,omitempty"`
+	// BootNICs are the NICs in LXC's configuration.
+	BootNICs []NIC `json:"boot_nics,omitempty"`
+	// LXCPath is the path under which LXC knows the container; "" is RunDir.
+	LXCPath string `json:"lxc_path,omitempty"`
 }
 
-// Mount is a volume, or a directory of the node.
+// Mount is a volume, or a directory or block device of the node.
 type Mount struct {
 	Key string `json:"key"` // "rootfs", "mp0"
 	// Volume is the volume's ID, or the directory's path.
@@ -54,9 +63,15 @@ type Mount struct {
 	ReadOnly bool   `json:"read_only,omitempty"`
 	// Options are any of discard, lazytime, noatime, nodev, noexec and nosuid.
 	Options []string `json:"options,omitempty"`
+	// IDs overrides the ID map of an unprivileged container.
+	IDs pveconf.MountIDs `json:"ids,omitzero"`
+	// KeepAttrs gives it the owner and the mode of the directory that it covers.
+	KeepAttrs bool `json:"keep_attrs,omitempty"`
+	// Quota prepares a writable volume of a privileged container for user and group quotas.
+	Quota bool `json:"quota,omitempty"`
 }
 
-// Bind reports whether the mount is a directory of the node.
+// Bind reports whether the mount is a directory or a block device of the node.
 func (m Mount) Bind() bool { return m.Image == Image{} }
 
 // Node is the name of the volume's top block node in the storage daemon: "drive-rootfs", "drive-mp0".
@@ -71,11 +86,11 @@ type NIC struct {
 	Peer string `json:"peer"`
 	Name string `json:"name"`
 	MAC  string `json:"mac,omitempty"`
-	// Setup is the caller's record of the other settings that cannot change while the container runs.
+	// Setup is the caller's record of the other settings.
 	Setup string `json:"setup,omitempty"`
-	// Addresses, in CIDR notation, and Gateways are set by LXC. Leave them empty if the container sets its own.
-	Addresses []string `json:"addresses,omitempty"`
-	Gateways  []string `json:"gateways,omitempty"`
+	// Static is set at each boot if HostManaged is. Otherwise the container does that.
+	Static      Addressing `json:"static,omitzero"`
+	HostManaged bool       `json:"host_managed,omitempty"`
 }
 
 // IDRange maps Count user or group IDs of a container to the node's.
@@ -161,8 +176,13 @@ func (s Spec) Validate() error {
 		for _, prefix := range []string{
 			"lxc.cgroup.dir", "lxc.cgroup.relative", "lxc.rootfs", "lxc.ephemeral", "lxc.monitor",
 		} {
-			if strings.HasPrefix(p.Key, prefix) {
+			if strings.HasPrefix(p.Key, prefix) && p.Key != "lxc.rootfs.mount" {
 				return model.Invalidf(p.Key, "Sauh manages the container's cgroups and root file system; remove this key")
+			}
+		}
+		if p.Value = unquote(p.Value); p.Value != "" && deviceKey.MatchString(p.Key) {
+			if _, _, err := parseDeviceRule(p); err != nil {
+				return err
 			}
 		}
 	}
@@ -188,10 +208,15 @@ func (m Mount) validate(earlier []Mount) error {
 	if m.Bind() && m.Path == "/" {
 		return model.Invalidf(m.Key, "the root file system must be a volume on a storage")
 	}
-	if m.Bind() && len(m.superblockFlags()) > 0 {
-		return model.Invalidf(m.Key, "a bind mount does not support the option %s; remove it", m.superblockFlags()[0])
-	}
 	return nil
+}
+
+// allDevices are the devices that the container gets from the node.
+func (s Spec) allDevices() []pveconf.Device {
+	if !s.Features.FUSE {
+		return s.Devices
+	}
+	return append(slices.Clone(s.Devices), pveconf.Device{Key: "fuse", Path: "/dev/fuse", Mode: 0o666})
 }
 
 // isBelow reports whether path is dir or lies in it.
@@ -226,6 +251,8 @@ func (s Spec) haltSignal() (syscall.Signal, error) {
 const (
 	configFile  = "config"
 	seccompFile = "seccomp"
+	fstabFile   = "fstab"
+	hookFile    = "hook"
 	stateFile   = "state.json"
 	logFile     = "lxc.log"
 	pidFile     = "monitor.pid"

@@ -33,7 +33,7 @@ func TestInvalidSpecsAreRefused(t *testing.T) {
 		"must be a volume":     func(s *Spec) { s.Mounts[0].Image = Image{} },
 		"LXC manages /proc":    mount(Mount{Key: "mp0", Path: "/proc/sys"}),
 		"absolute, clean path": mount(Mount{Key: "mp0", Path: "/a/../.."}),
-		"option discard":       mount(Mount{Key: "mp0", Path: "/a", Options: []string{"discard"}}),
+		"not a device rule":    func(s *Spec) { s.Raw = rawLines("lxc.cgroup.devices.allow: 10:200") },
 	} {
 		s := plainSpec()
 		change(&s)

@@ -276,7 +276,7 @@ func (l *launch) prepareRoot(mount *os.File) error {
 
 func (l *launch) writeConfig() error {
 	s := l.Spec
-	h, err := inspectHost(s, string(l.Cgroup))
+	h, err := inspectHost(string(l.Cgroup))
 	if err != nil {
 		return err
 	}
@@ -306,7 +306,7 @@ func (l *launch) startMonitor(ctx context.Context) (err error) {
 	if err := l.prepareRoot(t.sources[l.Spec.Mounts[0].Key]); err != nil {
 		return err
 	}
-	if err := l.writeConfig(); err != nil {
+	if err := errors.Join(l.writeConfig(), l.prepareRuntime(ctx)); err != nil {
 		return err
 	}
 	s := l.Spec
@@ -321,13 +321,11 @@ func (l *launch) startMonitor(ctx context.Context) (err error) {
 	}
 	defer output.Close()
 	level := map[bool]string{false: "ERROR", true: "DEBUG"}[s.Debug]
-	args := []string{
-		"-P", s.RunDir, "-n", s.VMID.String(), "-d", "-p", s.path(pidFile),
-		"-o", s.path(logFile), "-l", level, "--",
-	}
+	args := append(s.toolArgs(), "-d", "-p", s.path(pidFile), "-o", s.path(logFile), "-l", level, "--")
 	cmd := exec.CommandContext(ctx, "lxc-start", append(args, s.Entrypoint...)...)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = "/", []string{"PATH=" + os.Getenv("PATH")}, output, output
-	if err := (sys.Confinement{Cgroup: string(l.Cgroup.Child(startCgroup)), Prepare: t.build}).Start(cmd); err != nil {
+	confined := sys.Confinement{Cgroup: string(l.Cgroup.Child(startCgroup)), Prepare: t.buildShared}
+	if err := confined.Start(cmd); err != nil {
 		return err
 	}
 	err = cmd.Wait()

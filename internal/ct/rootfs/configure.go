@@ -53,6 +53,9 @@ func (t tree) configure(s Settings, node fs.FS) error {
 		{"time zone", func() error { return t.setTimezone(s.Timezone, node) }},
 		{"terminals", func() error { return t.setTerminals(system, s) }},
 	} {
+		if s.NetworkOnly && step.what != "network" && step.what != "hostname" {
+			continue
+		}
 		if err := step.do(); err != nil {
 			return fmt.Errorf("configure the container's %s: %w", step.what, err)
 		}

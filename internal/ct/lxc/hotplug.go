@@ -1,0 +1,268 @@
+package lxc
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strings"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// The methods in this file and in nics.go require Spec.Hotplug, and must not run at the same time. Their changes
+// survive a reboot from inside, for which LXC does not read its configuration again: mounts are in the monitor's tree,
+// devices in a file that LXC reads at each boot, and the rest is repeated by [runHelper].
+
+// recordSpec changes the Spec, and saves the state. The change is kept even if that fails: the container has it.
+func (p *Process) recordSpec(change func(*Spec)) error {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	change(&p.spec)
+	return p.currentLocked().write()
+}
+
+// AddMount mounts a volume or a directory in the running container.
+//
+// It is mounted in the monitor's tree and propagates from there. That way the kernel locks its options, which the
+// container's root could otherwise change.
+func (p *Process) AddMount(ctx context.Context, m Mount) error {
+	s := p.Spec()
+	if err := errors.Join(m.validate(s.Mounts), p.checkStorage(), p.checkBindSource(m)); err != nil {
+		return err
+	}
+	root, err := p.openOfInit("root", unix.O_PATH)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	t, err := p.openTree(ctx)
+	if err != nil {
+		return err
+	}
+	defer t.close()
+	earlier := sortedMounts(s.Mounts)
+	err = p.inMonitor(func() error { // before a volume is opened
+		dir, err := t.mountPoint(m, earlier)
+		if err != nil {
+			return err
+		}
+		defer dir.Close()
+		if !shows(root, m.Path, dir) {
+			return model.Errorf(model.ErrBusy, "%s: the container has mounted another file system on or above %s; "+
+				"unmount that, or choose another path", m.Key, m.Path)
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	if !m.Bind() {
+		source, err := p.addVolume(ctx, m)
+		if err != nil {
+			return err
+		}
+		t.sources[m.Key] = source
+	}
+	if err := p.inMonitor(func() error { return t.add(m, earlier) }); err != nil {
+		return errors.Join(err, p.abandon(ctx, t, m))
+	}
+	if err := p.recordSpec(func(s *Spec) { s.Mounts = append(slices.Clone(s.Mounts), m) }); err != nil {
+		return err
+	}
+	if !shows(root, m.Path, t.sources[m.Key]) {
+		return model.Errorf(model.ErrBusy, "%s appears at the next start, because the container has made its mounts "+
+			"private; run `sauh ct reboot %s`", m.Key, s.VMID)
+	}
+	return nil
+}
+
+// checkStorage refuses what would hang until the volumes are served again.
+func (p *Process) checkStorage() error {
+	if p.Frozen() {
+		return model.Errorf(model.ErrUnavailable, "container %s is frozen because this node's lease has expired",
+			p.Spec().VMID)
+	}
+	return p.Spec().heldError(p.exports())
+}
+
+// checkBindSource refuses a directory that the monitor sees differently, because the node's mounts do not propagate.
+func (p *Process) checkBindSource(m Mount) error {
+	if !m.Bind() || m.isDevice() {
+		return nil
+	}
+	dir, err := openBindSource(m)
+	if err != nil {
+		return err
+	}
+	defer dir.Close()
+	root, err := os.OpenFile(inRootOf(p.PID(), "/"), unix.O_PATH, 0)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if !shows(root, m.Volume, dir) {
+		return model.Errorf(model.ErrBusy, "%s was mounted on the node after the container started; run `sauh ct reboot %s`",
+			m.Volume, p.Spec().VMID)
+	}
+	return nil
+}
+
+// abandon releases the source of a mount that could not be added.
+func (p *Process) abandon(ctx context.Context, t *tree, m Mount) error {
+	t.sources[m.Key].Close()
+	err := p.inMonitor(func() error {
+		_ = unix.Unmount(t.path("volumes", m.Key), unix.MNT_DETACH) // it may not be mounted
+		if err := os.Remove(t.path("volumes", m.Key)); !errors.Is(err, os.ErrNotExist) {
+			return err
+		}
+		return nil
+	})
+	if m.Bind() {
+		return err
+	}
+	return errors.Join(err, p.dropVolume(ctx, m.Key))
+}
+
+// shows reports whether an absolute path below root leads to dir.
+func shows(root *os.File, path string, dir *os.File) bool {
+	seen, err := openBeneath(root, "."+path)
+	if err != nil {
+		return false
+	}
+	defer seen.Close()
+	a, err1 := seen.Stat()
+	b, err2 := dir.Stat()
+	return err1 == nil && err2 == nil && os.SameFile(a, b)
+}
+
+// openTree returns the tree of the running container, for use with [Process.inMonitor].
+func (p *Process) openTree(ctx context.Context) (_ *tree, err error) {
+	s := p.Spec()
+	t := &tree{spec: s, dir: s.path(mountDir), sources: map[string]*os.File{}}
+	for _, m := range s.Mounts {
+		if !m.Bind() && err == nil {
+			t.sources[m.Key], err = p.openVolume(m.Key)
+		}
+	}
+	if len(s.IDMap) > 0 && err == nil {
+		t.userns, err = userNamespace(ctx, s.IDMap)
+	}
+	if err != nil {
+		t.close()
+		return nil, err
+	}
+	return t, nil
+}
+
+// inMonitor runs f in the monitor's mount namespace.
+func (p *Process) inMonitor(f func() error) error {
+	ns, err := os.Open(fmt.Sprintf("/proc/%d/ns/mnt", p.PID()))
+	if err != nil || p.monitor.Ended() {
+		ns.Close()
+		return notRunning(p.Spec().VMID)
+	}
+	defer ns.Close()
+	return sys.InNamespaces([]*os.File{ns}, f)
+}
+
+// AddDevice passes a device of the node to the running container.
+func (p *Process) AddDevice(d pveconf.Device) (err error) {
+	old := p.Spec()
+	s := old
+	s.Devices = append(slices.Clone(s.Devices), d)
+	ns, err := p.openOfInit("ns/mnt", os.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer ns.Close()
+	var node *os.File
+	err = p.inMonitor(func() (err error) {
+		t := &tree{spec: s, dir: s.path(mountDir)}
+		_ = os.Remove(t.path("dev", d.Key)) // an earlier attempt may have left it
+		if err = t.addDevice(d); err == nil {
+			node, err = cloneMount(unix.AT_FDCWD, t.path("dev", d.Key))
+		}
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	defer node.Close()
+	if err := filterDevices(s, p.state.Cgroup); err != nil {
+		return err
+	}
+	if err := sys.InNamespaces([]*os.File{ns}, func() error { return s.attachDevice(node, d.Path) }); err != nil {
+		return errors.Join(fmt.Errorf("%s: create %s in the container: %w", d.Key, d.Path, err),
+			filterDevices(old, p.state.Cgroup))
+	}
+	if err := s.appendToFstab(s.deviceEntry(d.Key, d.Path)); err != nil {
+		return err
+	}
+	return p.recordSpec(func(next *Spec) { next.Devices = s.Devices })
+}
+
+// attachDevice mounts a device node. It runs on a thread of its own in the container's mount namespace, and creates
+// files with the permissions of the container's root.
+func (s Spec) attachDevice(node *os.File, name string) error {
+	if err := s.IDMap.becomeRoot(); err != nil {
+		return err
+	}
+	unix.Umask(0o022)
+	dir, err := os.OpenFile("/", unix.O_PATH, 0)
+	if err != nil {
+		return err
+	}
+	defer func() { dir.Close() }()
+	for part := range strings.FieldsFuncSeq(path.Dir(name), func(r rune) bool { return r == '/' }) {
+		_ = unix.Mkdirat(int(dir.Fd()), part, 0o755) // it usually exists
+		next, err := openBeneath(dir, part)
+		if err != nil {
+			return err
+		}
+		dir.Close()
+		dir = next
+	}
+	if err := unix.Mknodat(int(dir.Fd()), path.Base(name), unix.S_IFREG, 0); err != nil && !errors.Is(err, unix.EEXIST) {
+		return err
+	}
+	return unix.MoveMount(int(node.Fd()), "", int(dir.Fd()), path.Base(name), unix.MOVE_MOUNT_F_EMPTY_PATH)
+}
+
+// SetHostname changes the kernel's hostname of the running container.
+func (p *Process) SetHostname(name string) error {
+	s := p.Spec()
+	s.Hostname = name
+	ns, err := p.openOfInit("ns/uts", os.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	defer ns.Close()
+	if err := errors.Join(s.enableHook(), s.setHostname(ns)); err != nil {
+		return fmt.Errorf("set the hostname of container %s: %w", s.VMID, err)
+	}
+	return p.recordSpec(func(s *Spec) { s.Hostname = name })
+}
+
+func (s Spec) setHostname(ns *os.File) error {
+	return sys.InNamespaces([]*os.File{ns}, func() error { return unix.Sethostname([]byte(s.utsName())) })
+}
+
+// WithRoot calls f with the root file system of the running container, with its owners as on disk.
+func (p *Process) WithRoot(f func(root *os.File) error) error {
+	if err := p.checkStorage(); err != nil {
+		return err
+	}
+	root, err := p.openVolume(p.Spec().Mounts[0].Key)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	return f(root)
+}
