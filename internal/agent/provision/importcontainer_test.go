@@ -31,7 +31,7 @@ func TestAContainerIsImportedWithoutWhatItCannotHave(t *testing.T) {
 	n, _ := newContainerImportNode(t)
 	const kept = "arch: amd64\nhostname: box\nnet0: name=eth0,bridge=vmbr0,hwaddr=BC:24:11:00:02:00,ip=dhcp,type=veth\n" +
 		"template: 1\nunprivileged: 1\n"
-	const file = kept + "rootfs: nas:200/vm-200-disk-0.raw,future=1,quota=1,size=8M\nnovelty: 1\nparent: old\n" +
+	const file = kept + "rootfs: nas:200/vm-200-disk-0.raw,acl=0,future=1,size=8M\nnovelty: 1\nparent: old\n" +
 		"unused0: tank:subvol-200-disk-1\n\n[old]\nrootfs: nas:200/vm-200-disk-0.raw,size=8M\nsnaptime: 1\n"
 	var lost []string
 	for line := range strings.Lines(n.report(200, file)) {
@@ -45,7 +45,7 @@ func TestAContainerIsImportedWithoutWhatItCannotHave(t *testing.T) {
 	testutil.Must(t, n.Member.Backend.Import.ImportGuest(t.Context(), 200, []byte(file)))
 	n.Sync()
 	got := strings.TrimSpace(n.Get(model.CT.ConfigKey("n1", 200)))
-	if want := kept + "rootfs: nas:200/vm-200-disk-0.raw,quota=1,size=8M"; got != want || n.Member.Guests.Kind(200) != model.CT {
+	if want := kept + "rootfs: nas:200/vm-200-disk-0.raw,acl=0,size=8M"; got != want || n.Member.Guests.Kind(200) != model.CT {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }

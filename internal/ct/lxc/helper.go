@@ -81,11 +81,11 @@ func (l *launch) prepareRuntime(ctx context.Context) error {
 }
 
 // publicPath returns LXC's default path, under which its tools find a running container by name. Sauh stores nothing
-// there. It is "" if one of the user's own containers has that name.
+// there. It is "" if that directory is missing, or if one of the user's own containers has that name.
 func publicPath(ctx context.Context, s Spec) string {
 	out, err := exec.CommandContext(ctx, "lxc-config", "lxc.lxcpath").Output()
 	path := strings.TrimSpace(string(out))
-	if err != nil || !filepath.IsAbs(path) {
+	if _, missing := os.Stat(path); err != nil || missing != nil || !filepath.IsAbs(path) {
 		return ""
 	}
 	dir := filepath.Join(path, s.VMID.String())

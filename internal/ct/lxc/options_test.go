@@ -109,7 +109,8 @@ func TestOptionsOfAnUnprivilegedApplication(t *testing.T) {
 		`cat control) 2>&1 | grep -c 'not permitted'; mknod /own/n c 1 3 2>&1 | grep -c denied; mknod whiteout c 0 0`, "4\n1")
 
 	tool := func(args ...string) string {
-		return strings.TrimSpace(string(testutil.Value(exec.Command(args[0], args[1:]...).Output())(t)))
+		out, _ := exec.Command(args[0], args[1:]...).CombinedOutput()
+		return strings.TrimSpace(string(out))
 	}
 	got := []string{
 		tool("lxc-ls", "--running"), tool("lxc-info", "-n", "200", "-sH"),
