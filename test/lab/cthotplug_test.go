@@ -29,7 +29,7 @@ func TestContainerTakesMountPointsAndNICsWhileItRuns(t *testing.T) {
 	}
 	_, _ = c.TrySh("reboot -f") // it is killed
 	r.Eventually("the container has rebooted", patience, func() error {
-		_, err := c.TrySh("test ! -e /dev/before-reboot && mknod /null c 1 3 && echo >/null")
+		_, err := c.TrySh("test ! -e /dev/before-reboot")
 		return err
 	})
 	c.MustPrint(check, want)

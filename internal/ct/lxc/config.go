@@ -145,6 +145,7 @@ func (s Spec) writeConfinement(w *configWriter, h host) {
 	}
 	if s.createsDevices() {
 		w.set("lxc.seccomp.notify.proxy", "unix:"+s.mknodSocket())
+		w.set("lxc.seccomp.profile", s.path(mountDir, seccompFile)) // see writeMknodFilter
 	}
 	if !h.appArmor {
 		w.set("lxc.apparmor.profile", "unconfined")
@@ -224,9 +225,6 @@ func (s Spec) seccomp(common string) string {
 	if len(s.IDMap) > 0 && !s.Features.Keyctl {
 		// ENOSYS, which systemd tolerates. Containers with the same ID map would share their users' keyrings.
 		text += "keyctl errno 38\nadd_key errno 38\nrequest_key errno 38\n"
-	}
-	if s.createsDevices() {
-		text += mknodRules
 	}
 	return text
 }

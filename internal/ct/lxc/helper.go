@@ -77,7 +77,10 @@ func (l *launch) prepareRuntime(ctx context.Context) error {
 	if err := filterDevices(*s, l.Cgroup); err != nil || !s.createsDevices() {
 		return err
 	}
-	return s.startMknod(l.Cgroup.Child(startCgroup))
+	if !HasAppArmor() {
+		l.Logf("NOTE: this node has no AppArmor, so the feature mknod does not apply to `sauh ct exec` and `enter`")
+	}
+	return errors.Join(s.writeMknodFilter(HasAppArmor()), s.startMknod(l.Cgroup.Child(startCgroup)))
 }
 
 // publicPath returns LXC's default path, under which its tools find a running container by name. Sauh stores nothing

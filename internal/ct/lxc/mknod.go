@@ -27,6 +27,20 @@ func (s Spec) createsDevices() bool { return s.Features.Mknod && len(s.IDMap) > 
 
 func (s Spec) mknodSocket() string { return s.path(socketDir, "mknod") }
 
+// writeMknodFilter copies the container's seccomp filter to a path that is different files for the monitor and for
+// lxc-attach. Without AppArmor, lxc-attach must not get mknodRules: it then often mistakes the listener for a process
+// ID, and loses the command's exit status.
+func (s Spec) writeMknodFilter(withRules bool) error {
+	text, err := os.ReadFile(s.path(seccompFile))
+	if err != nil {
+		return err
+	}
+	if withRules {
+		text = append(text, mknodRules...)
+	}
+	return os.WriteFile(s.path(mountDir, seccompFile), text, 0o600)
+}
+
 // startMknod starts [serveMknod] in a process that is killed with the container.
 func (s Spec) startMknod(group sys.Cgroup) error {
 	argv, err := s.helperCommand(mknodJob)

@@ -131,6 +131,11 @@ func (t *tree) buildShared() error {
 	if err := t.build(); err != nil {
 		return err
 	}
+	if t.spec.createsDevices() {
+		if err := t.spec.writeMknodFilter(true); err != nil {
+			return err
+		}
+	}
 	return unix.Mount("", t.path("root"), "", unix.MS_REC|unix.MS_SHARED, "")
 }
 
