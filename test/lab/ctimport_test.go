@@ -19,7 +19,8 @@ func TestContainerIsImportedFromASubvolumeOfProxmoxVE(t *testing.T) {
 	t.Cleanup(func() { _ = os.RemoveAll(filepath.Join(r.NAS(), "proxmox")) })
 	r.Shell("n1", "mkdir -p "+dir+"/tree "+dir+"/pve/lxc /srv/nas/images/130 && cd "+dir+
 		" && tar -xzf /srv/nas/template/cache/"+template+" -C tree && chown -hR 100000:100000 tree && printf '"+
-		`hostname: old\nmemory: 128\nnet0: `+c.nic("")+`\nrootfs: local-zfs:subvol-130-disk-0,future=1,size=256M\nunprivileged: 1\n`+
+		`hostname: old\nmemory: 128\nnet0: `+c.nic("")+
+		`\nrootfs: local-zfs:subvol-130-disk-0,future=1,size=256M\nunprivileged: 1\n`+
 		"' >pve/lxc/130.conf")
 	const command = "sauh import pve " + dir + "/pve --storage local-zfs=nas"
 	report := r.Shell("n1", command)

@@ -43,9 +43,11 @@ func specOf(id model.VMID, conf *pveconf.Guest, runDir string) (s lxc.Spec, err 
 	}
 	for _, m := range c.Mounts {
 		mount := lxc.Mount{
-			Key: m.Key, Volume: m.Volume, Path: m.Path, ReadOnly: m.ReadOnly, Options: append([]string(nil), m.Options...),
+			Key: m.Key, Volume: m.Volume, Path: m.Path, ReadOnly: m.ReadOnly,
+			Options: append([]string(nil), m.Options...),
 			// pveconf.Unmet names the cases in which these have no effect.
-			IDs: m.IDs, KeepAttrs: m.KeepAttrs && !m.ReadOnly, Quota: m.Quota && !m.ReadOnly && !m.Bind() && s.IDMap == nil,
+			IDs: m.IDs, KeepAttrs: m.KeepAttrs && !m.ReadOnly,
+			Quota: m.Quota && !m.ReadOnly && !m.Bind() && s.IDMap == nil,
 		}
 		if !m.Bind() {
 			if err := checkWritable(m); err != nil && !conf.Template() { // a template never mounts its volumes

@@ -45,7 +45,8 @@ func TestAContainerIsImportedWithoutWhatItCannotHave(t *testing.T) {
 	testutil.Must(t, n.Member.Backend.Import.ImportGuest(t.Context(), 200, []byte(file)))
 	n.Sync()
 	got := strings.TrimSpace(n.Get(model.CT.ConfigKey("n1", 200)))
-	if want := kept + "rootfs: nas:200/vm-200-disk-0.raw,acl=0,size=8M"; got != want || n.Member.Guests.Kind(200) != model.CT {
+	if want := kept + "rootfs: nas:200/vm-200-disk-0.raw,acl=0,size=8M"; got != want ||
+		n.Member.Guests.Kind(200) != model.CT {
 		t.Errorf("got\n%s\nwant\n%s", got, want)
 	}
 }

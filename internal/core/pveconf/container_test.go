@@ -131,7 +131,8 @@ func TestTheEnvironmentLinesOfProxmoxVEAreTheOptionEnv(t *testing.T) {
 func TestOptionsThatProxmoxVEIgnoresAreAcceptedAndNamed(t *testing.T) {
 	g, err := ParseContainer([]byte("unprivileged: 1\nfeatures: nesting=1,mknod=1\nrootfs: nas:a,acl=0,quota=1\n" +
 		"mp0: volume=nas:1,mp=/data,acl=0,quota=0\nmp1: /srv,mp=/b,idmap=passthrough,keepattrs=1,mountoptions=discard\n" +
-		"net0: name=eth0,gw=192.0.2.1\ndev0: /dev/kvm,gid=100000\nlxc.cgroup.cpu.shares: 5\nlxc.cgroup.devices.allow: a\n"))
+		"net0: name=eth0,gw=192.0.2.1\ndev0: /dev/kvm,gid=100000\n" +
+		"lxc.cgroup.cpu.shares: 5\nlxc.cgroup.devices.allow: a\n"))
 	if err != nil {
 		t.Fatal(err)
 	}

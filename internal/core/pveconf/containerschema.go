@@ -164,7 +164,8 @@ func containerForm(name string) form {
 	case "ct-idmap":
 		return form{
 			what: "an ID map", ok: func(s string) bool { _, ok := parseMountIDs(s); return ok },
-			write: "use passthrough, or ranges TYPE:CONTAINER:DISK:COUNT that do not overlap, such as u:1000:1005:1;g:50:100:1",
+			write: "use passthrough, or ranges TYPE:CONTAINER:DISK:COUNT that do not overlap, " +
+				"such as u:1000:1005:1;g:50:100:1",
 		}
 	case "ct-mode":
 		return form{what: "a file mode", write: "use four octal digits, such as 0660", ok: fileMode.MatchString}

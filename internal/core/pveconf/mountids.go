@@ -38,7 +38,8 @@ func parseMountIDs(value string) (ids MountIDs, ok bool) {
 		for i, to := range []*int{&r.Container, &r.Disk, &r.Count} {
 			*to, _ = strconv.Atoi(m[2+i]) // it has at most ten digits
 		}
-		if r.Count == 0 || max(r.Container, r.Disk)+r.Count > math.MaxUint32 || slices.ContainsFunc(ids.Ranges, r.overlaps) {
+		if r.Count == 0 || max(r.Container, r.Disk)+r.Count > math.MaxUint32 ||
+			slices.ContainsFunc(ids.Ranges, r.overlaps) {
 			return MountIDs{}, false
 		}
 		ids.Ranges = append(ids.Ranges, r)

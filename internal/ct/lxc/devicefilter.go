@@ -36,7 +36,8 @@ func replaceFilter(group sys.Cgroup, rules []deviceRule) error {
 	defer dir.Close()
 	target := int(dir.Fd())
 	old, err := link.QueryPrograms(link.QueryOptions{Target: target, Attach: ebpf.AttachCGroupDevice})
-	if (err != nil || len(old.Programs) == 0) && !slices.ContainsFunc(rules, func(r deviceRule) bool { return !r.allow }) {
+	denies := slices.ContainsFunc(rules, func(r deviceRule) bool { return !r.allow })
+	if !denies && (err != nil || len(old.Programs) == 0) {
 		return nil // no filter is needed, so the kernel need not support one
 	} else if err != nil {
 		return err

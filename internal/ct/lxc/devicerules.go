@@ -127,7 +127,8 @@ func appendDeviceRules(rules []deviceRule, lines []pveconf.Prop, depth int) (_ [
 			rules, err = appendDeviceRules(rules, included, depth+1)
 		case !deviceKey.MatchString(p.Key):
 		case p.Value == "":
-			rules = slices.DeleteFunc(rules, func(r deviceRule) bool { return r.allow == strings.HasSuffix(p.Key, ".allow") })
+			allow := strings.HasSuffix(p.Key, ".allow")
+			rules = slices.DeleteFunc(rules, func(r deviceRule) bool { return r.allow == allow })
 			if len(rules) > 0 && !rules[0].allow && rules[0].coversAll() {
 				rules = slices.Insert(rules, 1, standardDevices()...)
 			}

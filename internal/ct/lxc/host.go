@@ -123,7 +123,8 @@ func (m Mount) isDevice() bool {
 func mountDevice(m Mount) (*os.File, error) {
 	kind, _ := exec.CommandContext(context.Background(), "blkid", "-p", "-o", "value", "-s", "TYPE", m.Volume).Output()
 	if len(kind) == 0 {
-		return nil, model.Invalidf(m.Key, "found no file system on %s; create one, or use dev[n] for the device", m.Volume)
+		return nil, model.Invalidf(m.Key, "found no file system on %s; create one, or use dev[n] for the device",
+			m.Volume)
 	}
 	options := []sys.FileSystemOption{{Key: "source", Value: m.Volume}}
 	for _, flag := range m.superblockFlags() {

@@ -108,7 +108,8 @@ func (p *Process) checkBindSource(m Mount) error {
 	}
 	defer root.Close()
 	if !shows(root, m.Volume, dir) {
-		return model.Errorf(model.ErrBusy, "%s was mounted on the node after the container started; run `sauh ct reboot %s`",
+		return model.Errorf(model.ErrBusy, "%s was mounted on the node after the container started; "+
+			"run `sauh ct reboot %s`",
 			m.Volume, p.Spec().VMID)
 	}
 	return nil

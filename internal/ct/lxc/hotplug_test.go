@@ -49,7 +49,8 @@ func TestChangesToARunningContainerSurviveItsReboots(t *testing.T) {
 	testutil.Must(t, p.AddDevice(pveconf.Device{Key: "dev0", Path: "/dev/loop-control", Mode: 0o666, ReadOnly: true}))
 
 	wantOutput(t, p, "mkdir /ram; mount -t tmpfs none /ram; ln -s /etc /link", "")
-	testutil.WantErrorWith(t, p.AddMount(t.Context(), newVolume(t, "mp2", "/ram/a")), model.ErrBusy, "another file system")
+	testutil.WantErrorWith(t, p.AddMount(t.Context(), newVolume(t, "mp2", "/ram/a")), model.ErrBusy,
+		"another file system")
 	testutil.WantErrorWith(t, p.AddMount(t.Context(), newVolume(t, "mp2", "/link")), model.ErrInvalid, "symbolic link")
 	refused := newVolume(t, "mp2", "/b")
 	refused.ReadOnly, refused.KeepAttrs = true, true

@@ -93,7 +93,8 @@ func serveMknod(ids IDMap, socket *os.File) error {
 		if conn, err = l.Accept(); err == nil {
 			go func() {
 				defer conn.Close()
-				for answerMknod(ids, conn.(*net.UnixConn)) == nil {
+				for err := error(nil); err == nil; { // LXC connects again after an error
+					err = answerMknod(ids, conn.(*net.UnixConn))
 				}
 			}()
 		}

@@ -18,7 +18,8 @@ func (m IDMap) diskMap(own []pveconf.DiskIDs, shifted bool) IDMap {
 		for _, o := range own {
 			first, end := max(c.Container, o.Container), min(c.Container+c.Count, o.Container+o.Count)
 			if o.Group == c.Group && first < end {
-				mapped = append(mapped, IDRange{c.Group, o.Disk + first - o.Container, c.Host + first - c.Container, end - first})
+				disk, host := o.Disk+first-o.Container, c.Host+first-c.Container
+				mapped = append(mapped, IDRange{c.Group, disk, host, end - first})
 			}
 		}
 		if shifted {

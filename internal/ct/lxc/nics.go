@@ -207,7 +207,8 @@ func (c containerNetwork) readdress(link netlink.Link, old, next Addressing) err
 	}
 	for _, g := range next.Gateways {
 		r := route(g)
-		if !g.IsLinkLocalUnicast() && !slices.ContainsFunc(next.Addresses, func(p netip.Prefix) bool { return p.Contains(g) }) {
+		inSubnet := slices.ContainsFunc(next.Addresses, func(p netip.Prefix) bool { return p.Contains(g) })
+		if !inSubnet && !g.IsLinkLocalUnicast() {
 			r.Flags = int(netlink.FLAG_ONLINK)
 		}
 		if err := c.RouteReplace(r); err != nil {
