@@ -68,7 +68,7 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumberin
 	for line := range strings.Lines(netconf.Diff(f.current, f.staged)) {
 		t.Logf("%s", strings.TrimRight(line, "\r\n"))
 	}
-	note(t, f.staged.Notes())
+	note(t, f.staged.Notes(host))
 	check, err := s.check(ctx, f.staged)
 	if err != nil {
 		return fmt.Errorf("the syntax check failed, and nothing was changed: %w", err)

@@ -29,7 +29,7 @@ func settings() []setting {
 		{"gateway6", "gateway6", "IPv6 default gateway", false},
 		{"mtu", "mtu", "MTU in bytes", false},
 		{"autostart", "autostart", "bring the interface up at boot and when changes are applied", true},
-		{"comment", "comments", "one line of text", false},
+		{"comment", "comments", "description", false},
 		{"ports", "bridge_ports", "ports of a bridge, separated by commas", false},
 		{"vlan-aware", "bridge_vlan_aware", "let a bridge filter VLANs", true},
 		{"vids", "bridge_vids", "VLANs on the ports of a VLAN-aware bridge, such as 10,100-199 (default 2-4094)", false},

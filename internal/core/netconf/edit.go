@@ -23,27 +23,32 @@ type Host struct {
 
 // Create adds an interface. Invalid input is a *model.InvalidError that names the parameter.
 func (c *Config) Create(h Host, name, kind string, p Params) (*Config, error) {
-	if err := checkName("iface", name); err != nil {
+	device, label, isAlias := strings.Cut(name, ":")
+	if err := checkName("iface", device); err != nil {
 		return nil, err
 	}
+	_, hasDevice := (&checker{host: h, all: c.Interfaces()}).resolve(device)
 	_, defined := c.Interface(name)
 	switch running := h.Links[name]; {
-	case !slices.Contains([]string{Bridge, Bond, VLAN, Eth}, kind):
-		return nil, model.Invalidf("type", "%q is not supported; use bridge, bond, vlan or eth", kind)
+	case !slices.Contains([]string{Bridge, Bond, VLAN, Eth, Alias}, kind):
+		return nil, model.Invalidf("type", "%q is not supported; use bridge, bond, vlan, eth or alias", kind)
+	case isAlias != (kind == Alias), isAlias && (!hasDevice || !isLabel(label) || len(name) > maxName):
+		return nil, model.Invalidf("iface", "an alias, and only that, is named after an existing interface, a colon and "+
+			"a number, as in eth0:1, with at most %d characters", maxName)
 	case defined:
 		return nil, model.Invalidf("iface", "interface already exists")
 	case running != "" && running != kind:
 		return nil, model.Invalidf("iface", "%s already exists with type %s; use another name", name, running)
-	case kind == Eth && running == "":
-		return nil, model.Invalidf("iface", "this node has no NIC %s", name)
-	case kind != VLAN && (strings.Contains(name, ".") || strings.HasPrefix(name, "vlan")):
+	case kind != VLAN && !isAlias && (strings.Contains(name, ".") || strings.HasPrefix(name, "vlan")):
 		return nil, model.Invalidf("iface", "ifupdown2 treats a name such as %s as a VLAN; use another name", name)
 	}
-	if _, tag := splitVLAN(name); tag == 0 && strings.Contains(name, ".") {
+	if _, tag := splitVLAN(device); tag == 0 && strings.Contains(name, ".") {
 		return nil, model.Invalidf("iface", "a dot must be followed by a VLAN ID between 1 and %d, as in bond0.20", maxVLAN)
 	}
 	return c.edit(h, Interface{Name: name, Kind: kind, Method: "manual"}, p)
 }
+
+func isLabel(text string) bool { return text != "" && strings.Trim(text, "0123456789") == "" }
 
 // Update changes the given settings of an interface, or of a NIC that has no stanza yet. kind may be "".
 func (c *Config) Update(h Host, name, kind string, p Params) (*Config, error) {
@@ -288,8 +293,9 @@ func (c *Config) setComment(name string, six bool, text string) {
 	if text == "" {
 		return
 	}
-	c.insert(s.body, "#"+text)
-	if after := s.body + 1; after < len(c.lines) && !c.lines[after].blank() {
+	lines := strings.Split("#"+strings.ReplaceAll(text, "\n", "\n#"), "\n")
+	c.insert(s.body, lines...)
+	if after := s.body + len(lines); after < len(c.lines) && !c.lines[after].blank() {
 		c.insert(after, "")
 	}
 }

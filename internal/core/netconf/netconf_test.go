@@ -184,12 +184,8 @@ func TestInvalidInputIsRefusedByField(t *testing.T) {
 		"create vmbr1 bridge bridge_ports=eno1":                              "bridge_ports: eno1 cannot both have an address",
 		"create vmbr1 bridge bridge_ports=vmbr0":                             "bridge_ports: vmbr0 has type bridge",
 		"create vmbr1 bridge bridge_ports=vmbr1.5":                           "bridge_ports: vmbr1 would be built on itself",
-		"create vmbr1 bridge bridge_vids=5":                                  "bridge_vids: applies only",
 		"create vmbr1 bridge bridge_vlan_aware=1 bridge_vids=9-5":            "bridge_vids: \"9-5\"",
-		"create bond0 bond":                                                  "slaves: the bond bond0 needs",
-		"create bond0 bond slaves=ens5,ens5":                                 "slaves: ens5 is listed twice",
 		"create bond0 bond slaves=ens5 bond_mode=balance-slb":                "bond_mode: ",
-		"create bond0 bond slaves=ens5 bond-primary=ens5":                    "bond-primary: applies only",
 		"create b0 bond slaves=ens5 bond_mode=balance-tlb bond-primary=ens6": "bond-primary: the primary",
 		"create ens5.4095 vlan":                                              "iface: the VLAN ID",
 		"create ens5.5 vlan vlan-id=6":                                       "vlan-id: the name ens5.5 implies",
@@ -197,18 +193,16 @@ func TestInvalidInputIsRefusedByField(t *testing.T) {
 		"create ens5.5 vlan mtu=9000":                                        "mtu: the MTU 9000 of ens5.5 exceeds",
 		"create ens5.5 vlan; create vlan5 vlan vlan-raw-device=ens5":         "vlan-id: ens5.5 and vlan5",
 		"set eno2 cidr=10.0.0.1/8":                                           "cidr: eno2 cannot both",
-		"set ens5 cidr=192.0.2.11/25":                                        "cidr: eno1 and ens5 would both have the address",
 		"set ens5 cidr=192.0.2.99/24":                                        "cidr: 192.0.2.99 is an address of node n2",
 		"set ens5 cidr=10.0.0.1":                                             "cidr: \"10.0.0.1\" is not a valid",
-		"set ens5 cidr=10.0.0.255/24":                                        "cidr: 10.0.0.255 is the network or broadcast",
 		"set ens5 cidr6=10.0.0.1/8":                                          "cidr6: ",
 		"set ens5 address=10.0.0.1 netmask=255.0.255.0":                      "netmask: ",
-		"set ens5 gateway=10.0.0.1":                                          "gateway: the gateway 10.0.0.1 needs",
 		"set ens5 cidr=10.0.0.2/8 gateway=10.0.0.1":                          "gateway: eno1 and ens5 would both",
-		"set eno1 cidr=10.0.0.2/8":                                           "gateway: the gateway 192.0.2.1 is outside",
+		"create ens8:1 alias":                                                "iface: an alias",
+		"create eno1:x alias":                                                "iface: an alias",
+		"create eno1:1 bridge":                                               "iface: an alias",
 		"set ens5 mtu=100":                                                   "mtu: ",
-		"set ens5 comments=a\nup":                                            "comments: use a single line",
-		"set ens5 comments=a\rup":                                            "comments: use a single line",
+		"set ens5 comments=a\rup":                                            "comments: use text without",
 		"set ens5 comments=a\\":                                              "comments: remove \\",
 		"set ens5 comments6=${x}":                                            "comments6: remove ${",
 		"set san mtu=1400":                                                   "iface: san is defined in /etc/network/interfaces.d/san",
@@ -224,6 +218,45 @@ func TestInvalidInputIsRefusedByField(t *testing.T) {
 		}
 		if c.String() != sample(t) {
 			t.Errorf("%q changed the configuration", script)
+		}
+	}
+}
+
+func TestWhatProxmoxVEAcceptsIsStagedWithANoteIfItLooksUnintended(t *testing.T) {
+	for _, c := range [][3]string{ // the edit, a part of the file, and a part of the only note
+		{"set eno1 cidr=192.0.2.10/32; create vmbr1 bridge cidr=192.0.2.10/32", "vmbr1 inet static\n\taddress 192.0.2.10/32"},
+		{"create vmbr1 bridge cidr=192.0.2.11/32", "address 192.0.2.11/32"},
+		{"set ens5 cidr=192.0.2.11/25", "address 192.0.2.11/25", "eno1 and ens5 both have"},
+		{"set ens5 cidr=10.0.0.0/24", "address 10.0.0.0/24", "network or broadcast"},
+		{"set eno1 cidr=10.0.0.2/8", "gateway 192.0.2.1", "outside the subnet"},
+		{"set ens5 gateway6=fe80::1", "gateway fe80::1"},
+		{"set ens5 gateway6=fd00::1", "gateway fd00::1", "no static address"},
+		{"create eno1:1 alias cidr=10.0.0.2/8 autostart=1", "auto eno1:1\niface eno1:1 inet static\n\taddress 10.0.0.2/8"},
+		{"create ens8 eth; create vmbr1 bridge bridge_ports=ens8", "bridge-ports ens8", "no NIC ens8"},
+		{"create b0 bond", "bond-slaves none", "has no NICs"},
+		{"create b0 bond slaves=ens5,ens5; create b1 bond slaves=b0,ens6", "bond-slaves ens5\n"},
+		{"create b0 bond slaves=ens5; set ens5 mtu=9000", "mtu 9000", "give both the same"},
+		{"create b0 bond slaves=ens5; create ens5.7 vlan", "iface ens5.7", "bypasses the bond"},
+		{"set ens5 comments=C:\\a\r\n\nup", "#C:\\a\n#\n#up\n"},
+	} {
+		got := parse(mustRun(t, parse(sample(t)), c[0]).String())
+		notes := got.Notes(host())
+		if !strings.Contains(got.String(), c[1]) || len(notes) != min(1, len(c[2])) ||
+			!strings.Contains(strings.Join(notes, ""), c[2]) {
+			t.Errorf("%q: got the notes %q for\n%s", c[0], notes, got)
+		}
+	}
+}
+
+func TestASettingOfAnotherModeIsDroppedWithANote(t *testing.T) {
+	before := mustRun(t, parse(sample(t)), "create b0 bond slaves=ens5")
+	for _, c := range [][3]string{
+		{"vmbr0", "bridge_vids", "5"}, {"b0", "bond-primary", "ens5"}, {"b0", "bond_xmit_hash_policy", "layer2"},
+	} {
+		after := mustRun(t, before, "set "+c[0]+" "+c[1]+"="+c[2])
+		notes := netconf.EditNotes(host(), before, after, c[0], netconf.Params{c[1]: c[2]})
+		if after.String() != before.String() || len(notes) != 1 || !strings.Contains(notes[0], "no effect") {
+			t.Errorf("%s: got the notes %q for\n%s", c[1], notes, after)
 		}
 	}
 }
@@ -252,7 +285,7 @@ func TestAVLANThatItsBridgeDoesNotCarryIsNoted(t *testing.T) {
 	for tag, want := range map[string]int{"1": 0, "10": 0, "11": 1, "150": 0, "200": 1} {
 		c := mustRun(t, parse(sample(t)), "create vmbr1 bridge bridge_ports=ens5 bridge_vlan_aware=1 bridge_vids=10,100-199; "+
 			"create vmbr1."+tag+" vlan autostart=1")
-		if notes := c.Notes(); len(notes) != want {
+		if notes := c.Notes(host()); len(notes) != want {
 			t.Errorf("VLAN %s: got %q", tag, notes)
 		}
 	}

@@ -90,36 +90,29 @@ func (i *Interface) set(key, value string) (err error) {
 			err = checkName(key, value)
 		}
 	case "comments":
-		i.Comment, err = value, checkComment(key, value, i.Comment)
+		i.Comment, err = trimLines(value), checkComment(key, trimLines(value), i.Comment)
 	case "comments6":
-		i.Comment6, err = value, checkComment(key, value, i.Comment6)
+		i.Comment6, err = trimLines(value), checkComment(key, trimLines(value), i.Comment6)
 	}
 	return err
 }
 
-// setDependents fills in defaults, and drops settings that have lost their purpose unless p asks for them.
+// setDependents fills in defaults, and drops settings that have no purpose, as Proxmox VE does. [EditNotes]
+// names those that p asks for.
 func (i *Interface) setDependents(p Params) error {
 	_, awareGiven := p["bridge_vlan_aware"]
 	_, modeGiven := p["bond_mode"]
 	hashes := slices.Contains([]string{"balance-xor", "802.3ad", "balance-tlb"}, i.BondMode)
 	prefers := slices.Contains([]string{"active-backup", "balance-tlb", "balance-alb"}, i.BondMode)
-	switch {
-	case p["bridge_vids"] != "" && !i.VLANAware:
-		return model.Invalidf("bridge_vids", "applies only to a VLAN-aware bridge")
-	case p["bond_xmit_hash_policy"] != "" && !hashes:
-		return model.Invalidf("bond_xmit_hash_policy", "applies only to the modes 802.3ad, balance-xor and balance-tlb")
-	case p["bond-primary"] != "" && !prefers:
-		return model.Invalidf("bond-primary", "applies only to the modes active-backup, balance-tlb and balance-alb")
-	}
 	if _, vidsGiven := p["bridge_vids"]; awareGiven || vidsGiven {
 		if i.VIDs = cmp.Or(i.VIDs, "2-4094"); !i.VLANAware {
 			i.VIDs = ""
 		}
 	}
-	if modeGiven && !hashes {
+	if (modeGiven || p["bond_xmit_hash_policy"] != "") && !hashes {
 		i.HashPolicy = ""
 	}
-	if modeGiven && !prefers {
+	if (modeGiven || p["bond-primary"] != "") && !prefers {
 		i.BondPrimary = ""
 	}
 	if i.Kind == VLAN {
@@ -230,9 +223,6 @@ func parseAddress(p Params, six bool, old netip.Prefix) (_ netip.Prefix, given b
 		!addr.IsGlobalUnicast() && !addr.IsLinkLocalUnicast() {
 		return old, false, model.Invalidf(key, "%q is not a valid address with a prefix length, such as %s", text, example(six))
 	}
-	if !six && prefix.Bits() < 31 && (addr == prefix.Masked().Addr() || !prefix.Contains(addr.Next())) {
-		return old, false, model.Invalidf(key, "%s is the network or broadcast address of its subnet; use a host address", addr)
-	}
 	return prefix, true, nil
 }
 
@@ -263,14 +253,11 @@ func splitList(value string) []string {
 func parsePorts(key, value string) ([]string, error) {
 	var ports []string
 	for _, port := range splitList(value) {
-		if port == "none" {
+		if port == "none" || slices.Contains(ports, port) {
 			continue
 		}
 		if err := checkName(key, port); err != nil {
 			return nil, err
-		}
-		if slices.Contains(ports, port) {
-			return nil, model.Invalidf(key, "%s is listed twice", port)
 		}
 		ports = append(ports, port)
 	}
@@ -307,6 +294,15 @@ func checkName(key, name string) error {
 	return nil
 }
 
+// trimLines returns a comment as it is read from the file.
+func trimLines(text string) string {
+	lines := strings.Split(text, "\n")
+	for n := range lines {
+		lines[n] = strings.TrimSpace(lines[n])
+	}
+	return strings.Join(lines, "\n")
+}
+
 // checkComment refuses what ifupdown2 would not read as a comment: it joins lines at a backslash, and evaluates the
 // file as a Mako template.
 func checkComment(key, text, old string) error {
@@ -315,10 +311,12 @@ func checkComment(key, text, old string) error {
 		return nil
 	case len(text) > maxComment:
 		return model.Invalidf(key, "use at most %d bytes", maxComment)
-	case !utf8.ValidString(text) || strings.ContainsFunc(text, unicode.IsControl):
-		return model.Invalidf(key, "use a single line without control characters")
+	case !utf8.ValidString(text) || strings.ContainsFunc(strings.ReplaceAll(text, "\n", ""), unicode.IsControl):
+		return model.Invalidf(key, "use text without control characters")
+	case strings.Contains(text+"\n", "\\\n"):
+		return model.Invalidf(key, "remove \\ at the end of a line, where ifupdown2 interprets it even in a comment")
 	}
-	for _, special := range []string{`\`, "${", "<%", "</%"} {
+	for _, special := range []string{"${", "<%", "</%"} {
 		if strings.Contains(text, special) {
 			return model.Invalidf(key, "remove %s, which ifupdown2 interprets even in a comment", special)
 		}

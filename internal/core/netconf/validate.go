@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"net/netip"
 	"slices"
-	"strconv"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -100,17 +99,16 @@ func (k *checker) checkLower(i Interface) {
 		lower, ok := k.resolve(name)
 		mtus := map[string]string{i.Name: "mtu", name: "mtu"}
 		switch {
-		case !ok || lower.Kind == Eth && k.host.Links[name] == "":
+		case !ok:
 			k.report(own, "%s uses %s, which does not exist on this node", i.Name, name)
-		case i.Kind == Bond && lower.Kind != Eth, i.Kind == Bridge && lower.Kind == Bridge, lower.Kind == Alias:
+		case i.Kind == Bond && lower.Kind != Eth && lower.Kind != Bond, i.Kind == Bridge && lower.Kind == Bridge,
+			lower.Kind == Alias:
 			k.report(own, "%s has type %s and cannot be part of the %s %s", name, lower.Kind, i.Kind, i.Name)
 		case i.Kind != VLAN && (len(lower.Addresses) > 0 || lower.dynamic()):
 			cidr := "cidr" + suffix(!lower.Address(false).IsValid() && lower.Method != "dhcp")
 			k.report(map[string]string{i.Name: param, name: cidr},
 				"%s cannot both have an address and be a port of %s; delete its address, and set it on %s",
 				name, i.Name, i.Name)
-		case i.Kind == Bond && lower.MTU != 0 && lower.MTU != k.mtuOf(i):
-			k.report(mtus, "the MTU of %s differs from that of its bond %s; set it only on the bond", name, i.Name)
 		case i.Kind != Bond && i.MTU > k.mtuOf(lower):
 			k.report(mtus, "the MTU %d of %s exceeds the MTU %d of %s, which carries its traffic",
 				i.MTU, i.Name, k.mtuOf(lower), name)
@@ -119,29 +117,12 @@ func (k *checker) checkLower(i Interface) {
 }
 
 func (k *checker) checkOwn(i Interface) {
-	if i.Kind == Bond && len(i.Ports) == 0 {
-		k.report(map[string]string{i.Name: "slaves"}, "the bond %s needs at least one NIC", i.Name)
-	}
 	if i.BondPrimary != "" && !slices.Contains(i.Ports, i.BondPrimary) {
 		k.report(map[string]string{i.Name: "bond-primary"}, "the primary %q is not a NIC of %s", i.BondPrimary, i.Name)
 	}
 	for _, a := range i.Addresses {
 		if peer := k.host.Peers[a.Addr()]; peer != "" {
 			k.report(map[string]string{i.Name: "cidr" + suffix(a.Addr().Is6())}, "%v", errPeerAddress(i.Name, a.Addr(), peer))
-		}
-	}
-	for _, g := range i.Gateways {
-		blame := map[string]string{i.Name: "gateway" + suffix(g.Is6())}
-		within := slices.ContainsFunc(i.Addresses, func(a netip.Prefix) bool {
-			return a.Contains(g) || a.IsSingleIP() && a.Addr().Is6() == g.Is6()
-		})
-		switch {
-		case !i.Address(g.Is6()).IsValid():
-			k.report(blame, "the gateway %s needs a static address on %s", g, i.Name)
-		case i.has(g):
-			k.report(blame, "the gateway %s is the address of %s itself", g, i.Name)
-		case !within && !g.IsLinkLocalUnicast():
-			k.report(blame, "the gateway %s is outside the subnet of %s", g, i.Name)
 		}
 	}
 }
@@ -163,11 +144,6 @@ func (k *checker) checkPair(a, b Interface) {
 				a.Name, b.Name)
 		}
 	}
-	for _, address := range a.Addresses {
-		if addr := address.Addr(); b.has(addr) && !addr.IsLinkLocalUnicast() {
-			k.report(both("cidr"+suffix(addr.Is6())), "%s and %s would both have the address %s", a.Name, b.Name, addr)
-		}
-	}
 	for _, name := range a.lower() {
 		switch {
 		case !slices.Contains(b.lower(), name):
@@ -175,7 +151,7 @@ func (k *checker) checkPair(a, b Interface) {
 			if a.Tag == b.Tag {
 				k.report(both("vlan-id"), "%s and %s would both be VLAN %d on %s", a.Name, b.Name, a.Tag, name)
 			}
-		case a.Kind != VLAN && b.Kind != VLAN, a.Kind == Bond, b.Kind == Bond:
+		case a.Kind != VLAN && b.Kind != VLAN:
 			k.report(lowers, "%s cannot be part of both %s and %s", name, a.Name, b.Name)
 		}
 	}
@@ -212,29 +188,6 @@ func CheckApply(h Host, current, staged *Config, keep []netip.Addr) error {
 		}
 	}
 	return checkGuests(h, current, staged)
-}
-
-// Notes describes settings that are valid, but probably not intended.
-func (c *Config) Notes() []string {
-	var notes []string
-	for _, i := range c.Started() {
-		bridge, _ := c.Interface(i.Parent)
-		if i.Kind == VLAN && i.Tag != 1 && bridge.VLANAware && len(bridge.Ports) > 0 && !bridge.carries(i.Tag) {
-			notes = append(notes, fmt.Sprintf("%s reaches only this node's guests, because the VLAN IDs of %s lack %d",
-				i.Name, bridge.Name, i.Tag))
-		}
-	}
-	return notes
-}
-
-// carries reports whether the VLAN IDs of a bridge include tag. Without any, its ports may have their own.
-func (i Interface) carries(tag int) bool {
-	return i.VIDs == "" || slices.ContainsFunc(splitList(i.VIDs), func(item string) bool {
-		from, to, _ := strings.Cut(item, "-")
-		first, _ := strconv.Atoi(from)
-		last, _ := strconv.Atoi(cmp.Or(to, from))
-		return first <= tag && tag <= last
-	})
 }
 
 // holder returns the interface that gets addr at boot, or "".

@@ -115,10 +115,25 @@ func (h *Network) show(ctx context.Context, c *rest.Call) (any, error) {
 	return rows[i], nil
 }
 
-func (h *Network) create(ctx context.Context, c *rest.Call) (any, error) {
-	return nil, h.network.EditNetwork(ctx, func(config *netconf.Config, host netconf.Host) (*netconf.Config, error) {
-		return config.Create(host, c.Args["iface"], c.Args["type"], rest.Settings(c.Args, "node", "iface", "type"))
+// change is [netconf.Config.Create] or [netconf.Config.Update].
+type change func(c *netconf.Config, h netconf.Host, name, kind string, p netconf.Params) (*netconf.Config, error)
+
+// edit stages a change, and warns about what is valid but probably not intended.
+func (h *Network) edit(ctx context.Context, c *rest.Call, apply change, p netconf.Params) error {
+	return h.network.EditNetwork(ctx, func(config *netconf.Config, host netconf.Host) (*netconf.Config, error) {
+		next, err := apply(config, host, c.Args["iface"], c.Args["type"], p)
+		if err != nil {
+			return nil, err
+		}
+		for _, note := range netconf.EditNotes(host, config, next, c.Args["iface"], p) {
+			c.Warn("%s", note)
+		}
+		return next, nil
 	})
+}
+
+func (h *Network) create(ctx context.Context, c *rest.Call) (any, error) {
+	return nil, h.edit(ctx, c, (*netconf.Config).Create, rest.Settings(c.Args, "node", "iface", "type"))
 }
 
 func (h *Network) update(ctx context.Context, c *rest.Call) (any, error) {
@@ -129,9 +144,7 @@ func (h *Network) update(ctx context.Context, c *rest.Call) (any, error) {
 	for _, key := range edit.Delete {
 		edit.Set[key] = ""
 	}
-	return nil, h.network.EditNetwork(ctx, func(config *netconf.Config, host netconf.Host) (*netconf.Config, error) {
-		return config.Update(host, c.Args["iface"], c.Args["type"], edit.Set)
-	})
+	return nil, h.edit(ctx, c, (*netconf.Config).Update, edit.Set)
 }
 
 func (h *Network) remove(ctx context.Context, c *rest.Call) (any, error) {
