@@ -180,6 +180,9 @@ func (c *Service) edit(ctx context.Context, path string, over int64, f func(old 
 		if err == nil {
 			err = limits.CheckFile(key, old.Value, next)
 		}
+		if err == nil {
+			err = checkSizes(path, old.Value, next)
+		}
 		conds := []store.Cond{{Key: key, Revision: old.ModRevision}}
 		if key == state.StorageCfgKey {
 			conds = append(conds, c.Storages.FileConditions(old.Value, next)...)

@@ -68,11 +68,6 @@ func ValidateNode(s mirror.Snapshot, key string, next []byte) error {
 }
 
 func validate(s mirror.Snapshot, kind firewall.Kind, next []byte) error {
-	if len(next) > state.MaxGuestBytes {
-		return model.Invalidf("firewall",
-			"the file would be %d KiB, over the limit of %d KiB; move shared definitions to cluster.fw",
-			len(next)>>10, state.MaxGuestBytes>>10)
-	}
 	file, err := firewall.Parse(kind, next)
 	if err != nil || len(next) == 0 {
 		return err

@@ -8,6 +8,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/disks"
+	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
@@ -16,12 +17,6 @@ import (
 // What follows is asked of values that somebody sets now. A file that has others stays readable: it may come from elsewhere.
 
 var tag = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.+-]*$`)
-
-// maxTagLength keeps a tag displayable: every list of guests includes the tags.
-const maxTagLength = 128
-
-// maxTags bounds the tags of one guest, for the same reason.
-const maxTags = 256
 
 // refuseValues refuses values that could have no good effect, by the first key. conf is the configuration with them in it.
 func refuseValues(ctx context.Context, conf *pveconf.Guest, set map[string]string) error {
@@ -54,13 +49,14 @@ func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) er
 }
 
 func refuseTags(key, value string) error {
-	if n := len(pveconf.SplitList(value)); n > maxTags {
-		return model.Invalidf(key, "%d tags are over the limit of %d for one guest; remove some", n, maxTags)
+	if n := len(pveconf.SplitList(value)); n > limits.MaxTags {
+		return model.Invalidf(key, "%d tags are over the limit of %d for one guest; remove some", n, limits.MaxTags)
 	}
 	for _, t := range pveconf.SplitList(value) {
-		if len(t) > maxTagLength {
-			return model.Invalidf(key, "the tag starting with %.20q has %d characters; use at most %d", t, len(t),
-				maxTagLength)
+		if len(t) > limits.MaxTagLength {
+			return model.Invalidf(key, "the tag starting with %.20q has %d characters; use at most %d",
+				t, len(t),
+				limits.MaxTagLength)
 		}
 		if !tag.MatchString(t) {
 			return model.Invalidf(key,

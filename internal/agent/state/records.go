@@ -114,7 +114,10 @@ func CheckGuestFile(node string, id model.VMID, old, next []byte) error {
 			return err
 		}
 	}
-	return limits.CheckFile(model.GuestConfigKey(node, id), old, next)
+	if err := limits.CheckFile(model.GuestConfigKey(node, id), old, next); err != nil {
+		return err
+	}
+	return limits.CheckSizes(old, next, guestSizes)
 }
 
 // EditRecord changes one record; nil deletes it.

@@ -8,6 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/limits"
 )
 
 const (
@@ -78,10 +79,6 @@ func (b *lentBody) Close() error {
 	return nil
 }
 
-// maxName bounds the name of a new object for which the Proxmox VE schema has no limit. Any user can create tokens, and
-// all users share the file that stores them.
-const maxName = 128
-
 // checkNewName refuses a long name for an object that the route creates. Existing objects stay usable.
 func (rt *Route) checkNewName(a Args) error {
 	if rt.Method != http.MethodPost {
@@ -92,8 +89,8 @@ func (rt *Route) checkNewName(a Args) error {
 		"POST /access/roles": "roleid", "POST /pools": "poolid", "POST /storage": "storage",
 		"POST /cluster/ha/rules": "rule",
 	}[rt.Pattern()]
-	if param != "" && len(a[param]) > maxName {
-		return InvalidParam(param, "value may only be %d characters long", maxName)
+	if param != "" && len(a[param]) > limits.MaxName {
+		return InvalidParam(param, "value may only be %d characters long", limits.MaxName)
 	}
 	return nil
 }

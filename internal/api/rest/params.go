@@ -15,6 +15,7 @@ import (
 	"unicode/utf8"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/schema"
@@ -457,6 +458,4 @@ func ParseEdit(a Args, keys []string, not ...string) (api.Edit, error) {
 
 // Comment is the parameter "comment" of objects in user.cfg. Its length is limited as in Proxmox VE, because any user
 // can write one.
-func Comment() Param { return MaxText("comment", maxComment) }
-
-const maxComment = 2048
+func Comment() Param { return MaxText("comment", limits.MaxComment) }

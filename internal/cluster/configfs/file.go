@@ -19,6 +19,12 @@ import (
 // maxSize of a file: as much as fits into one message between agents, and a third of what the store takes.
 const maxSize = limits.MaxFileBytes
 
+// limit returns the size up to which a file can be written. One that is stored with more than maxSize can be shortened.
+func (t *tree) limit(path string) int64 {
+	kv, _ := t.Snapshot().Get(model.ConfigPrefix + path)
+	return int64(max(maxSize, len(kv.Value)))
+}
+
 // tooLargeError is EFBIG with the limit, for .errors.
 type tooLargeError struct{}
 
@@ -198,7 +204,7 @@ func (h *handle) Write(_ context.Context, data []byte, off int64) (uint32, sysca
 	if h.appends {
 		off = int64(len(h.data))
 	}
-	if off < 0 || off > maxSize-int64(len(data)) {
+	if off < 0 || off > h.f.t.limit(h.f.path)-int64(len(data)) {
 		return 0, h.overflow()
 	}
 	end := off + int64(len(data))
@@ -222,7 +228,7 @@ func (h *handle) overflow() syscall.Errno {
 func (h *handle) resize(size uint64) syscall.Errno {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	if size > maxSize {
+	if size > uint64(h.f.t.limit(h.f.path)) {
 		return h.overflow()
 	}
 	h.data = append(h.data, make([]byte, max(0, int(size)-len(h.data)))...)[:size]

@@ -60,7 +60,7 @@ func (t *tree) publish(ctx context.Context, from, to string, over int64) syscall
 		return fs.ToErrno(err)
 	case !info.Mode().IsRegular():
 		return syscall.EXDEV
-	case info.Size() > maxSize:
+	case info.Size() > t.limit(to):
 		return t.refuse(to, tooLargeError{})
 	}
 	data, err := os.ReadFile(t.here(from))

@@ -19,3 +19,14 @@ func TestTheStartOfAFileThatIsTooLargeDoesNotReplaceTheOldOne(t *testing.T) {
 		t.Errorf("the reasons are\n%s", got)
 	}
 }
+
+func TestAStoredFileThatIsTooLargeCanShrinkButNotGrow(t *testing.T) {
+	p := mounting(t)
+	p.set("config/notes", strings.Repeat("x", 600000))
+	p.refused("head -c 1 /dev/zero >>notes", "File too large")
+	p.sh("head -c 590000 /dev/zero >notes")
+	p.sh("head -c 580000 /dev/zero >.notes.tmp && mv .notes.tmp notes")
+	if got := len(p.get("notes")); got != 580000 {
+		t.Errorf("the store has %d bytes", got)
+	}
+}

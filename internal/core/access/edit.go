@@ -98,8 +98,9 @@ func (c *Config) AddToken(id string, t Token) error {
 		return model.Invalidf("tokenid", "user '%s' already has the maximum of %d tokens; remove one first",
 			owner, maxTokens)
 	}
+	before := u.commentBytes()
 	u.Tokens[name] = &t
-	return u.checkComments()
+	return u.checkComments(before)
 }
 
 // CommentToken changes what is said of a token.
@@ -108,20 +109,25 @@ func (c *Config) CommentToken(id, comment string) error {
 	if err != nil {
 		return err
 	}
-	t.Comment = comment
 	owner, _, _ := SplitToken(id)
-	return c.Users[owner].checkComments()
+	before := c.Users[owner].commentBytes()
+	t.Comment = comment
+	return c.Users[owner].checkComments(before)
 }
 
 // maxComments is how many bytes the comments of all tokens of a user may have in the file, which is full for everybody with some ten thousand lines.
 const maxComments = 8 << 10
 
-func (u *User) checkComments() error {
-	sum := 0
+func (u *User) commentBytes() (sum int) {
 	for _, t := range u.Tokens {
 		sum += len(encode(t.Comment))
 	}
-	if sum > maxComments {
+	return sum
+}
+
+// checkComments refuses comments that have grown beyond the limit.
+func (u *User) checkComments(before int) error {
+	if u.commentBytes() > max(maxComments, before) {
 		return model.Invalidf("comment",
 			"the comments of a user's tokens are limited to %d KiB in total; use a shorter comment", maxComments>>10)
 	}

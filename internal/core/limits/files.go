@@ -56,13 +56,14 @@ func rulesOf(name string) []rule {
 	_, _, isGuest := model.ParseGuestConfigKey(model.ConfigPrefix + name)
 	isNode, _ := path.Match("nodes/*/config", name) // the pattern is valid
 	switch {
-	case isGuest, isNode, name == "datacenter.cfg":
+	case isGuest, isNode, name == "datacenter.cfg", name == "vzdump.conf":
 		return []rule{settings(bracketed)}
 	case name == "storage.cfg":
 		count := func(file []byte) int { n, _ := sections(file, unindented); return n }
 		return []rule{settings(unindented), {count, MaxStorages, "storages", "remove unused ones"}}
 	case path.Dir(name) == "ha" && path.Ext(name) == ".cfg",
-		slices.Contains([]string{"replication.cfg", "jobs.cfg", "domains.cfg", "notifications.cfg"}, name):
+		slices.Contains([]string{"replication.cfg", "jobs.cfg", "domains.cfg", "notifications.cfg"}, name),
+		name == "priv/notifications.cfg", name == "priv/realm/openid.cfg":
 		return []rule{settings(unindented)}
 	case path.Ext(name) == ".fw":
 		kib := func(file []byte) int { return (len(file) + 1023) >> 10 }

@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -54,9 +55,10 @@ func (h *Disks) Routes() []rest.Route {
 	ct := func(method, path string) string { return method + " /nodes/{node}/lxc/{vmid}/" + path }
 	newID := func(name string) rest.Param { return rest.Integer(name, int64(model.MinVMID), int64(model.MaxVMID)) }
 	format := rest.OneOf("format", "raw", "qcow2", "vmdk")
-	snapshot := []rest.Param{rest.Required(rest.Text("snapname")), rest.Text("description")}
+	description := rest.MaxText("description", limits.MaxDescription)
+	snapshot := []rest.Param{rest.Required(rest.Text("snapname")), description}
 	clone := []rest.Param{
-		rest.Required(newID("newid")), rest.Text("description"), rest.Flag("full"), rest.Text("snapname"),
+		rest.Required(newID("newid")), description, rest.Flag("full"), rest.Text("snapname"),
 		rest.Text("storage"), format, rest.Text("target"), rest.Text("pool"), rest.Count("bwlimit"),
 	}
 	move := []rest.Param{
@@ -69,7 +71,7 @@ func (h *Disks) Routes() []rest.Route {
 		rest.OnNode(guest("GET", "snapshot/{snapname}"), h.snapshotIndex),
 		rest.OnNode(guest("DELETE", "snapshot/{snapname}"), h.snapshotDelete, rest.Flag("force")),
 		rest.OnNode(guest("GET", "snapshot/{snapname}/config"), h.snapshotConfig),
-		rest.OnNode(guest("PUT", "snapshot/{snapname}/config"), h.snapshotDescribe, rest.Text("description")),
+		rest.OnNode(guest("PUT", "snapshot/{snapname}/config"), h.snapshotDescribe, description),
 		rest.OnNode(guest("POST", "snapshot/{snapname}/rollback"), h.snapshotRollback, rest.Flag("start")),
 		rest.OnNode(guest("PUT", "resize"), h.resize, rest.Required(rest.Text("disk")),
 			rest.Required(rest.Text("size")), rest.Text("digest"), rest.Flag("skiplock")),
