@@ -39,8 +39,9 @@ type SystemPackages interface {
 	Versions(ctx context.Context) ([]Package, error)
 	// Updates lists what an upgrade would install, according to the last downloaded package index.
 	Updates(ctx context.Context) ([]Package, error)
-	// RefreshPackages starts a task that downloads the package index. It installs nothing.
-	RefreshPackages(ctx context.Context) (upid string, err error)
+	// RefreshPackages starts a task that downloads the package index. It installs nothing. With announce,
+	// it sends a notification about the updates that no earlier one has listed.
+	RefreshPackages(ctx context.Context, announce bool) (upid string, err error)
 	Repositories() ([]RepositoryFile, error)
 }
 

@@ -32,7 +32,7 @@ test("targets and a matcher are created, tested, changed and deleted", async ({ 
 
   await page.getByRole("button", { name: "Add target" }).click();
   await submit(page, "Add", {
-    Name: "mail",
+    Name: "relay",
     Type: "smtp",
     Server: "10.10.1.1",
     Encryption: "starttls",
@@ -46,12 +46,12 @@ test("targets and a matcher are created, tested, changed and deleted", async ({ 
   await finish(page, "Add", { "Sender address": "sauh@example.com" });
 
   // Saving without retyping them keeps the secrets.
-  for (const name of ["chat", "mail"]) {
+  for (const name of ["chat", "relay"]) {
     await chooseWithKeys(page, name, "Edit");
     await finish(page, "Save", { Comment: `<b>${name}</b>` });
   }
   const targets = page.getByRole("table", { name: "Targets" }).locator("tbody tr");
-  await expect(targets).toHaveText([/chat.*No matcher.*<b>chat<\/b>/, /mail.*SMTP/]);
+  await expect(targets).toHaveText([/chat.*No matcher.*<b>chat<\/b>/, /relay.*SMTP/, /mail-to-root.*Sendmail/]);
 
   await page.getByRole("button", { name: "Add matcher" }).click();
   await dialog(page).getByLabel("A node is fenced").check();
@@ -64,7 +64,10 @@ test("targets and a matcher are created, tested, changed and deleted", async ({ 
   await dialog(page).getByLabel("A node is fenced").uncheck();
   await dialog(page).getByLabel("Guests fail over").uncheck();
   await finish(page, "Save");
-  await expect(page.getByRole("table", { name: "Matchers" }).locator("tbody tr")).toHaveText([/All events.*chat/]);
+  await expect(page.getByRole("table", { name: "Matchers" }).locator("tbody tr")).toHaveText([
+    /All events.*chat/,
+    /default-matcher/,
+  ]);
 
   const testButton = page.getByRole("button", { name: "Test target chat" });
   await testButton.press("Enter");
@@ -82,7 +85,7 @@ test("targets and a matcher are created, tested, changed and deleted", async ({ 
     return status;
   });
   await page.reload();
-  await expect(page.getByText("Delivery to mail is failing")).toBeVisible();
+  await expect(page.getByText("Delivery to relay is failing")).toBeVisible();
   await review(page, "notifications");
 
   await chooseWithKeys(page, "chat", "Delete");
@@ -90,9 +93,10 @@ test("targets and a matcher are created, tested, changed and deleted", async ({ 
   await expect(dialog(page).getByText(/referenced by matcher 'failures'/)).toBeVisible();
   await dialog(page).getByRole("button", { name: "Cancel" }).click();
   await page.unrouteAll({ behavior: "wait" });
-  for (const name of ["failures", "chat", "mail"]) {
+  for (const name of ["failures", "chat", "relay"]) {
     await chooseWithKeys(page, name, "Delete");
     await finish(page, "Delete");
   }
-  await expect(page.getByText("No targets")).toBeVisible();
+  await expect(targets).toHaveText([/mail-to-root/]);
+  await expect(page.getByText(/^Nothing is sent until/)).toBeVisible();
 });

@@ -252,7 +252,7 @@ func (l *scheduler) take(r report, now time.Time) {
 	}
 	if failure != "" || !r.failureOnly {
 		n := r.Notification()
-		n.Time = now.Unix()
+		n.Time, n.Data = now.Unix(), r.TemplateData()
 		l.outbox = append(l.outbox[max(0, len(l.outbox)+1-maxOutbox):], n)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/notify"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/doctor"
@@ -24,6 +25,7 @@ func (c *Service) Warnings(file string) (out []string) {
 	for _, complaint := range c.complaints(file, kv.Value) {
 		out = append(out, strings.TrimPrefix(complaint.Text, file+": "))
 	}
+	out = append(out, notify.MissingSecrets(s, file)...)
 	node, id, isGuest := state.GuestAt(s, kv.Key)
 	if isGuest {
 		g := state.GuestOf(s, kv.Key, kv.Value, node, id)
@@ -97,6 +99,9 @@ func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) 
 	}
 	if _, _, isGuest := c.guestFile(file); isGuest {
 		return nil
+	}
+	for _, text := range notify.Ignored(c.Mirror.Snapshot(), file, data) {
+		add(doctor.SettingIgnored, text)
 	}
 	switch {
 	case file == "user.cfg":

@@ -115,7 +115,7 @@ func (s *System) simulateUpgrade(ctx context.Context) ([]api.Package, error) {
 const refreshTimeout = 10 * time.Minute
 
 // RefreshPackages implements api.SystemPackages.
-func (s *System) RefreshPackages(ctx context.Context) (string, error) {
+func (s *System) RefreshPackages(ctx context.Context, announce bool) (string, error) {
 	return s.Tasks.Start(ctx, "aptupdate", "", func(ctx context.Context, t *task.Task) error {
 		ctx, cancel := context.WithTimeout(ctx, refreshTimeout)
 		defer cancel()
@@ -124,6 +124,9 @@ func (s *System) RefreshPackages(ctx context.Context) (string, error) {
 		for line := range strings.Lines(string(out)) {
 			t.Logf("%s", strings.TrimSpace(line))
 		}
-		return err
+		if err != nil || !announce {
+			return err
+		}
+		return s.announceUpdates(ctx, t)
 	})
 }

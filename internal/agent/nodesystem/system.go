@@ -13,6 +13,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/core/notify"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -27,6 +28,8 @@ type Deps struct {
 	Run func(ctx context.Context, argv ...string) ([]byte, error)
 	// HAGuests counts the HA-managed guests on this node; nil asks the guard.
 	HAGuests func(ctx context.Context) (int, error)
+	// Post queues a notification.
+	Post func(ctx context.Context, n notify.Notification) error
 }
 
 // System implements api.NodeSystem.

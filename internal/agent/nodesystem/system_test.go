@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/nodesystem"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/notify"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -184,7 +185,16 @@ func TestPackagesAndRepositories(t *testing.T) {
 		}}, testutil.Value(s.Updates(t.Context()))(t))
 	}
 	same(t, 2, len(*ran)) // the second list came from the cache
-	testutil.Must(t, s.Tasks.Wait(t.Context(), testutil.Value(s.RefreshPackages(t.Context()))(t)))
+	var posted []string
+	s.Paths.State, s.Post = t.TempDir(), func(_ context.Context, n notify.Notification) error {
+		posted = append(posted, n.Message)
+		return nil
+	}
+	for i, announce := range []bool{false, true, true} { // an update is announced once
+		testutil.Must(t, s.Tasks.Wait(t.Context(), testutil.Value(s.RefreshPackages(t.Context(), announce))(t)))
+		same(t, min(i, 1), len(posted))
+	}
+	same(t, "Package  Installed  Available\nchrony   4.3        4.4\n", posted[0])
 	files := testutil.Value(s.Repositories())(t)
 	same(t, []api.Repository{{
 		Types: []string{"deb"}, URIs: []string{"https://mirror.example/d"}, Suites: []string{"bookworm"}, Components: []string{"main"},

@@ -9,7 +9,9 @@ import (
 	"net"
 	"net/http"
 	"strings"
+	"sync/atomic"
 
+	"sauh.dev/sauh/internal/agent/state"
 	core "sauh.dev/sauh/internal/core/notify"
 )
 
@@ -45,8 +47,11 @@ func (s *Service) Deliver(ctx context.Context, d Delivery) Result {
 	ctx, cancel := context.WithTimeout(ctx, s.Timing.Send)
 	defer cancel()
 	send := s.sendRequest
-	if target.Type == core.TypeSMTP {
+	switch target.Type {
+	case core.TypeSMTP:
 		send = s.sendMail
+	case core.TypeSendmail:
+		send = s.sendLocally
 	}
 	result := send(ctx, target, d.Notification)
 	if !result.Sent && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -65,7 +70,7 @@ const maxResponseHeader = 64 << 10
 func (s *Service) sendRequest(ctx context.Context, target core.Entry, n core.Notification) Result {
 	r, err := target.Request(n)
 	if err != nil {
-		return failed(err)
+		return Result{Rejected: true, Error: err.Error()} // its templates may still work for other notifications
 	}
 	req, err := http.NewRequestWithContext(ctx, r.Method, r.URL, strings.NewReader(r.Body))
 	if err != nil {
@@ -80,11 +85,7 @@ func (s *Service) sendRequest(ctx context.Context, target core.Entry, n core.Not
 	req.Host = req.Header.Get("Host")
 	req.Header.Set("User-Agent", cmp.Or(req.Header.Get("User-Agent"), "Sauh"))
 	req.Header.Set("Sauh-Notification-Id", n.ID)
-	transport := &http.Transport{
-		TLSClientConfig: &tls.Config{RootCAs: s.RootCAs}, DisableKeepAlives: true, MaxResponseHeaderBytes: maxResponseHeader,
-		DialContext: func(_ context.Context, _, address string) (net.Conn, error) { return dial(ctx, address) },
-	}
-	resp, err := transport.RoundTrip(req)
+	resp, err := s.roundTrip(req)
 	if err != nil {
 		return failed(err)
 	}
@@ -102,9 +103,44 @@ func (s *Service) sendRequest(ctx context.Context, target core.Entry, n core.Not
 	return Result{Error: status}
 }
 
+// roundTrip uses the cluster's HTTP proxy only if it cannot connect directly. The proxy is set for downloads, and often
+// cannot reach a target in the local network.
+func (s *Service) roundTrip(req *http.Request) (*http.Response, error) {
+	ctx := req.Context()
+	proxy, _ := state.DatacenterIn(s.Mirror.Snapshot()).HTTPProxy() // doctor reports an invalid one
+	if host := req.URL.Hostname(); host == "localhost" || net.ParseIP(host).IsLoopback() {
+		proxy = nil // it would connect to its own machine
+	}
+	dialer := new(net.Dialer)
+	if proxy != nil {
+		dialer.Timeout = s.Timing.Send / 2
+	}
+	var unreachable atomic.Bool
+	transport := &http.Transport{
+		TLSClientConfig: &tls.Config{RootCAs: s.RootCAs}, DisableKeepAlives: true, MaxResponseHeaderBytes: maxResponseHeader,
+		DialContext: func(_ context.Context, _, address string) (net.Conn, error) {
+			conn, err := dial(ctx, dialer, address)
+			unreachable.Store(err != nil)
+			return conn, err
+		},
+	}
+	resp, direct := transport.RoundTrip(req)
+	if proxy == nil || !unreachable.Load() {
+		return resp, direct
+	}
+	transport, req = transport.Clone(), req.Clone(ctx)
+	transport.Proxy = http.ProxyURL(proxy)
+	req.Body, _ = req.GetBody() // the body is a string
+	resp, err := transport.RoundTrip(req)
+	if err != nil {
+		return nil, fmt.Errorf("%w; through the HTTP proxy: %w", direct, err)
+	}
+	return resp, nil
+}
+
 // dial opens a connection that is closed when ctx is done, whatever waits for it then.
-func dial(ctx context.Context, address string) (net.Conn, error) {
-	conn, err := new(net.Dialer).DialContext(ctx, "tcp", address)
+func dial(ctx context.Context, dialer *net.Dialer, address string) (net.Conn, error) {
+	conn, err := dialer.DialContext(ctx, "tcp", address)
 	if err == nil {
 		context.AfterFunc(ctx, func() { conn.Close() })
 	}

@@ -162,3 +162,20 @@ func TestWebhooksAndGotifyOverTLS(t *testing.T) {
 		t.Errorf("after a redirect: %+v", r)
 	}
 }
+
+func TestTheHTTPProxyIsUsedOnlyIfTheTargetCannotBeReachedDirectly(t *testing.T) {
+	c := newCluster(t)
+	n, proxy := c.node("n1"), new(notifytest.Webhook)
+	server := httptest.NewServer(proxy)
+	defer server.Close()
+	c.putFile(n, "datacenter.cfg", "http_proxy: "+server.URL+"\n")
+	n.add(core.TypeWebhook, "near", "method", "post", "url", c.url)
+	// No connection is attempted for a port that is out of range.
+	n.add(core.TypeWebhook, "far", "method", "post", "url", "http://target.invalid:99999/a", "body", b64("{{ severity }}"))
+	n.add(core.TypeWebhook, "local", "method", "post", "url", "http://127.0.0.1:99999/")
+	near, far, local := n.deliver("near"), n.deliver("far"), n.deliver("local")
+	got := proxy.Requests()
+	if !near.Sent || !far.Sent || local.Sent || len(c.hook.Requests()) != 1 || len(got) != 1 || got[0].Body != "error" {
+		t.Errorf("got %+v, %+v and %+v, and the proxy got %+v", near, far, local, got)
+	}
+}

@@ -1,4 +1,4 @@
-// Package notify stores the notification configuration, and delivers notifications by webhook, SMTP and Gotify.
+// Package notify stores the notification configuration, and delivers notifications by webhook, email and Gotify.
 //
 // One node, the sender, derives notifications from the store and from periodic runs of doctor. It queues them in the
 // store, so that another node continues if it fails. Delivery is at least once. The results of backups are events, which
@@ -84,6 +84,8 @@ type Deps struct {
 	Timing  Timing
 	// RootCAs verify the targets' certificates; nil means the system's.
 	RootCAs *x509.CertPool
+	// Sendmail is the program of sendmail targets; "" means the system's.
+	Sendmail string
 }
 
 // Service implements api.Notifications.
@@ -142,23 +144,6 @@ func (s *Service) EditNotifications(ctx context.Context, digest string, change f
 	return state.AwaitCached(ctx, s.Store, s.Mirror, ConfigKey)
 }
 
-// ValidateFile checks new content for the file at key, which is [ConfigKey] or [SecretsKey].
-func ValidateFile(snap mirror.Snapshot, key string, next []byte) error {
-	public, _ := snap.Get(ConfigKey)
-	secrets, _ := snap.Get(SecretsKey)
-	files := map[string][]byte{ConfigKey: public.Value, SecretsKey: secrets.Value}
-	before, damaged := core.Parse(files[ConfigKey], files[SecretsKey])
-	if damaged != nil {
-		clear(files) // check only the syntax of this file, so that each can be repaired by itself
-	}
-	files[key] = next
-	after, err := core.Parse(files[ConfigKey], files[SecretsKey])
-	if err != nil || damaged != nil {
-		return err
-	}
-	return core.CheckEdit(before, after)
-}
-
 // NotificationStatus implements api.Notifications.
 func (s *Service) NotificationStatus() api.NotificationStatus {
 	snap := s.Mirror.Snapshot()
@@ -181,12 +166,15 @@ func (s *Service) TestTarget(ctx context.Context, name string) error {
 		return err
 	}
 	now := time.Now()
-	result := s.Deliver(ctx, Delivery{Target: name, Notification: core.Notification{
+	n := s.overridden(core.Notification{
 		ID: fmt.Sprintf("%d.%s", now.Unix(), rand.Text()), Time: now.Unix(), Severity: core.Info,
-		Title:   "[" + s.Cluster + "] Test notification",
+		Title:   "Test notification",
 		Message: fmt.Sprintf("This is a test of the notification target %s, sent by node %s.", name, s.Node),
-		Fields:  map[string]string{core.FieldType: "test", core.FieldHostname: s.Node},
-	}})
+		Fields:  map[string]string{core.FieldType: core.Test, core.FieldHostname: s.Node},
+		Data:    map[string]any{"target": name},
+	})
+	n.Title = n.Subject(s.Cluster)
+	result := s.Deliver(ctx, Delivery{Target: name, Notification: n})
 	if result.Error != "" {
 		return fmt.Errorf("could not test target %s from node %s: %s", name, s.Node, result.Error)
 	}

@@ -86,7 +86,7 @@ func (s *Service) reportedByAnother(ctx context.Context) bool {
 // sendFromMemory retries like the queue in the store, until ctx is done.
 func (s *Service) sendFromMemory(ctx context.Context, n core.Notification, target string) {
 	queue := (&core.State{Sender: s.Node}).Clone()
-	queue.Enqueue(n, s.Cluster, []string{target})
+	queue.Enqueue(s.overridden(n), s.Cluster, []string{target})
 	for len(queue.Queue) > 0 && ctx.Err() == nil {
 		if queue.Due(target, time.Now()) {
 			queue.Record(s.attempt(ctx, s.Node, target, queue.Waiting(target)))

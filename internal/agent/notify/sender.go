@@ -181,7 +181,7 @@ func (l *loop) update(next *core.State, snap mirror.Snapshot, c configuration, n
 	}
 	for _, r := range reports {
 		for _, n := range next.Observe(r) {
-			next.Enqueue(n, l.Cluster, c.Route(n, time.Local))
+			next.Enqueue(l.overridden(n), l.Cluster, c.Route(n, time.Local))
 		}
 	}
 	next.Prune(c.inUse, now)

@@ -27,7 +27,7 @@ func (s *Service) sendMail(ctx context.Context, target core.Entry, n core.Notifi
 	if err != nil {
 		return failed(err)
 	}
-	recipients, problems := s.recipients(settings)
+	recipients, problems := s.recipients(settings.Mail)
 	if len(recipients) == 0 {
 		return Result{Error: strings.Join(problems, "; ")}
 	}
@@ -54,7 +54,7 @@ func (s *Service) sendMail(ctx context.Context, target core.Entry, n core.Notifi
 	}
 	w, err := c.Data()
 	if err == nil {
-		_, err = w.Write(compose(settings, recipients, n))
+		_, err = w.Write(compose(settings.Mail, recipients, n))
 	}
 	if err == nil {
 		err = w.Close()
@@ -71,7 +71,7 @@ func isPermanent(err error) bool {
 	return ok && reply.Code/100 == 5
 }
 
-func (s *Service) recipients(settings core.SMTP) (addresses, problems []string) {
+func (s *Service) recipients(settings core.Mail) (addresses, problems []string) {
 	addresses = slices.Clone(settings.To)
 	for _, id := range settings.Users {
 		book, err := s.Users()
@@ -103,7 +103,7 @@ func (c limitedConn) Read(p []byte) (int, error) { return c.limited.Read(p) }
 
 // connect returns a session that is encrypted and authenticated as configured. It ends with ctx.
 func (s *Service) connect(ctx context.Context, settings core.SMTP) (*smtp.Client, error) {
-	conn, err := dial(ctx, net.JoinHostPort(settings.Server, strconv.Itoa(settings.Port)))
+	conn, err := dial(ctx, new(net.Dialer), net.JoinHostPort(settings.Server, strconv.Itoa(settings.Port)))
 	if err != nil {
 		return nil, err
 	}
@@ -168,8 +168,8 @@ func (a *passwordAuth) Next(_ []byte, more bool) ([]byte, error) {
 	return []byte(answer), nil
 }
 
-// compose returns a plain-text email.
-func compose(settings core.SMTP, recipients []string, n core.Notification) []byte {
+// compose returns an email in plain text, and also in HTML if the notification has that.
+func compose(settings core.Mail, recipients []string, n core.Notification) []byte {
 	_, domain, _ := strings.Cut(settings.From, "@")
 	subject := mime.QEncoding.Encode("utf-8", core.OneLine(n.Title))
 	var b bytes.Buffer
@@ -181,14 +181,26 @@ func compose(settings core.SMTP, recipients []string, n core.Notification) []byt
 		"Message-ID: <" + core.OneLine(n.ID) + "@" + domain + ">",
 		"Auto-Submitted: auto-generated",
 		"MIME-Version: 1.0",
-		"Content-Type: text/plain; charset=utf-8",
-		"Content-Transfer-Encoding: quoted-printable",
-		"",
 	} {
 		b.WriteString(header + "\r\n")
 	}
-	body := quotedprintable.NewWriter(&b)
-	_, _ = body.Write([]byte(n.Message + "\n")) // a buffer never fails
-	_ = body.Close()
+	if n.HTML == "" {
+		writePart(&b, "text/plain", n.Message)
+		return b.Bytes()
+	}
+	const boundary = "=_part" // quoted-printable text never contains "=_"
+	b.WriteString(`Content-Type: multipart/alternative; boundary="` + boundary + "\"\r\n")
+	for _, part := range [][2]string{{"text/plain", n.Message}, {"text/html", n.HTML}} {
+		b.WriteString("\r\n--" + boundary + "\r\n")
+		writePart(&b, part[0], part[1])
+	}
+	b.WriteString("\r\n--" + boundary + "--\r\n")
 	return b.Bytes()
+}
+
+func writePart(b *bytes.Buffer, contentType, text string) {
+	b.WriteString("Content-Type: " + contentType + "; charset=utf-8\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\n")
+	body := quotedprintable.NewWriter(b)
+	_, _ = body.Write([]byte(text + "\n")) // a buffer never fails
+	_ = body.Close()
 }

@@ -79,8 +79,8 @@ func (r *systemRole) Updates(context.Context) ([]api.Package, error) {
 	return []api.Package{{Package: "chrony", Version: "4.4", OldVersion: "4.3", Origin: "Debian"}}, nil
 }
 
-func (r *systemRole) RefreshPackages(ctx context.Context) (string, error) {
-	return r.f.task(ctx, "aptupdate", 0, false), r.f.call("System.RefreshPackages", "")
+func (r *systemRole) RefreshPackages(ctx context.Context, announce bool) (string, error) {
+	return r.f.task(ctx, "aptupdate", 0, false), r.f.call("System.RefreshPackages", "announce=%t", announce)
 }
 
 func (r *systemRole) Repositories() ([]api.RepositoryFile, error) {

@@ -22,6 +22,10 @@ POST ~/endpoints/webhook {"name":"hook","method":"post","url":"https://example.c
 POST ~/endpoints/smtp name=mail&server=example.com&port=2525&username=u&password=secret&from-address=a@example.com&mailto=b@example.com&mailto=c@example.com
 POST ~/endpoints/gotify name=phone&server=https://example.com&token=secret&disable=1
 POST ~/endpoints/sendmail name=local
+POST ~/endpoints/sendmail name=local&mailto=root
+PUT ~/matchers/default-matcher target=phone
+GET ~/matchers/default-matcher
+DELETE ~/matchers/default-matcher
 POST ~/matchers name=hook
 POST ~/matchers name=all&target=hook&target=mail&match-severity=warning,error&invert-match=1
 PUT ~/endpoints/webhook/hook secret=name%3Da&comment=chat&delete=header&delete=body

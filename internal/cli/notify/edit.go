@@ -88,7 +88,7 @@ func settings(env *command.Env, cmd *cobra.Command, keys []notify.Key, typ strin
 		if !flag.Changed {
 			continue
 		}
-		if !slices.Contains(notify.Keys(typ), k) {
+		if !slices.ContainsFunc(notify.Keys(typ), func(own notify.Key) bool { return own.Name == k.Name }) {
 			return nil, command.UsageError(cmd, "--%s does not apply to %s targets", flag.Name, typ)
 		}
 		values := []string{flag.Value.String()}

@@ -29,6 +29,8 @@ func Commands(env *command.Env) []*cobra.Command {
 		addCommand(env, notify.TypeSMTP, "smtp NAME", "Create a target that sends email through a mail server",
 			"  sauh notification target add smtp mail --server smtp.example.com --from-address sauh@example.com "+
 				"--mailto ops@example.com"),
+		addCommand(env, notify.TypeSendmail, "sendmail NAME", "Create a target that hands email to the node's sendmail",
+			"  sauh notification target add sendmail admins --mailto ops@example.com"),
 		addCommand(env, notify.TypeGotify, "gotify NAME", "Create a target that sends to a Gotify server",
 			"  sauh notification target add gotify phone --server https://gotify.example.com --token-stdin <token"),
 	)

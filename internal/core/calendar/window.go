@@ -12,9 +12,9 @@ type Window struct {
 	from, to int // minutes since midnight; to is excluded
 }
 
-var windowSyntax = regexp.MustCompile(`^(?:([a-z][a-z.,]*)\s*)?(\d\d?)(?::([0-5]\d))?\s*-\s*(\d\d?)(?::([0-5]\d))?$`)
+var windowSyntax = regexp.MustCompile(`^(?:([a-z][a-z.,-]*)\s*)?(\d\d?)(?::([0-5]\d))?\s*-\s*(\d\d?)(?::([0-5]\d))?$`)
 
-// ParseWindow reads a window such as "8-12" or "mon..fri 9:00-17:30".
+// ParseWindow reads a window such as "8-12", "mon..fri 9:00-17:30" or "sun,tue-wed 9-17".
 func ParseWindow(text string) (Window, error) {
 	m := windowSyntax.FindStringSubmatch(strings.ToLower(strings.TrimSpace(text)))
 	if m == nil {
@@ -22,7 +22,7 @@ func ParseWindow(text string) (Window, error) {
 	}
 	var e Event
 	if m[1] != "" {
-		if err := e.readWeekdays(m[1]); err != nil {
+		if err := e.readWeekdays(strings.ReplaceAll(m[1], "-", "..")); err != nil {
 			return Window{}, err
 		}
 	}

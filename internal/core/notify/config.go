@@ -1,6 +1,7 @@
 package notify
 
 import (
+	"cmp"
 	"crypto/sha256"
 	"encoding/hex"
 	"errors"
@@ -10,7 +11,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"time"
 	"unicode"
 	"unicode/utf8"
 
@@ -26,11 +26,10 @@ const (
 
 // The types of sections. All but TypeMatcher are targets.
 const (
-	TypeMatcher = "matcher"
-	TypeWebhook = "webhook"
-	TypeSMTP    = "smtp"
-	TypeGotify  = "gotify"
-	// TypeSendmail is not supported. Such a target, in a file copied from Proxmox VE, can be listed and removed.
+	TypeMatcher  = "matcher"
+	TypeWebhook  = "webhook"
+	TypeSMTP     = "smtp"
+	TypeGotify   = "gotify"
 	TypeSendmail = "sendmail"
 )
 
@@ -65,6 +64,12 @@ func Keys(typ string) []Key {
 			{Name: "mailto", List: true},
 			{Name: "mailto-user", List: true},
 		},
+		TypeSendmail: {
+			{Name: "from-address"},
+			{Name: "author"},
+			{Name: "mailto", List: true},
+			{Name: "mailto-user", List: true},
+		},
 		TypeGotify: {{Name: "server", Required: true}, {Name: "token", Required: true, Secret: true}},
 		TypeMatcher: {
 			{Name: "target", List: true},
@@ -85,6 +90,8 @@ func Keys(typ string) []Key {
 type Entry struct {
 	Type, Name string
 	Values     map[string][]string
+	// Origin is set in the entries that a [Config] returns.
+	Origin string
 }
 
 // Get returns a setting that is not a list, or "".
@@ -147,6 +154,9 @@ func Change(public, secrets []byte, digest string, change func(*Config) error) (
 		return nil, nil, model.Errorf(model.ErrConflict,
 			"detected modified configuration - file changed by other user? Try again.")
 	}
+	// Printing adds blank lines, which must not keep a file beyond the limit from being shortened.
+	oldPublic, _ := c.public.Print() // an error is repeated below, unless the change removes its cause
+	oldSecrets, _ := c.secrets.Print()
 	if err := change(c); err != nil {
 		return nil, nil, err
 	}
@@ -156,24 +166,23 @@ func Change(public, secrets []byte, digest string, change func(*Config) error) (
 	if newSecrets, err = c.secrets.Print(); err != nil {
 		return nil, nil, err
 	}
-	if len(newPublic) > max(maxFile, len(public)) || len(newSecrets) > max(maxFile, len(secrets)) {
-		return nil, nil, model.Errorf(model.ErrInvalid,
-			"the notification configuration would exceed %d KiB; shorten it, or remove targets", maxFile>>10)
+	if err := cmp.Or(CheckSize(oldPublic, newPublic), CheckSize(oldSecrets, newSecrets)); err != nil {
+		return nil, nil, err
 	}
 	return newPublic, newSecrets, nil
 }
 
-// Entries returns the targets and matchers in the order of the file.
+// Entries returns the targets and matchers in the order of the file, and then the built-in ones.
 func (c *Config) Entries() []Entry {
 	var out []Entry
-	for _, s := range c.public.Sections {
+	for s := range c.sections() {
 		out = append(out, c.entry(s))
 	}
 	return out
 }
 
 func (c *Config) entry(s pveconf.Section) Entry {
-	e := Entry{Type: s.Type, Name: s.ID, Values: map[string][]string{}}
+	e := Entry{Type: s.Type, Name: s.ID, Values: map[string][]string{}, Origin: originOf(s)}
 	options := s.Options
 	if i := index(c.secrets, s.Type, s.ID); i >= 0 {
 		options = slices.Concat(options, c.secrets.Sections[i].Options)
@@ -190,11 +199,12 @@ func index(f pveconf.SectionFile, typ, name string) int {
 
 // Entry returns the entry of that type and name, or model.ErrNotFound.
 func (c *Config) Entry(typ, name string) (Entry, error) {
-	i := index(c.public, typ, name)
-	switch {
-	case i >= 0:
-		return c.entry(c.public.Sections[i]), nil
-	case typ == TypeMatcher:
+	for s := range c.sections() {
+		if s.Type == typ && s.ID == name {
+			return c.entry(s), nil
+		}
+	}
+	if typ == TypeMatcher {
 		return Entry{}, model.Errorf(model.ErrNotFound, "matcher '%s' not found", name)
 	}
 	return Entry{}, model.Errorf(model.ErrNotFound, "endpoint '%s' not found", name)
@@ -202,7 +212,7 @@ func (c *Config) Entry(typ, name string) (Entry, error) {
 
 // Target returns the target of that name, of any type, or model.ErrNotFound.
 func (c *Config) Target(name string) (Entry, error) {
-	for _, s := range c.public.Sections {
+	for s := range c.sections() {
 		if s.ID == name && s.Type != TypeMatcher {
 			return c.entry(s), nil
 		}
@@ -212,12 +222,13 @@ func (c *Config) Target(name string) (Entry, error) {
 
 var namePattern = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_-]{1,63}$`)
 
-// Add creates an entry. Targets and matchers share one namespace.
+// Add creates an entry. Targets and matchers share one namespace. A new entry replaces a built-in one
+// that is not in the file.
 func (c *Config) Add(e Entry) error {
 	if !namePattern.MatchString(e.Name) {
 		return model.Invalidf("name", "use 2 to 64 letters, digits, '-' or '_', starting with a letter")
 	}
-	if slices.ContainsFunc(c.public.Sections, func(s pveconf.Section) bool { return s.ID == e.Name }) {
+	if c.isStored(e.Name) {
 		return model.Invalidf("name", "a target or matcher named '%s' already exists", e.Name)
 	}
 	c.secrets.Sections = without(c.secrets, e.Type, e.Name) // left over if the entry was removed with an editor
@@ -236,6 +247,8 @@ func (c *Config) Update(change Entry, del []string) error {
 	if err != nil {
 		return err
 	}
+	// A node of an older release finds a matcher's targets only in the file.
+	c.storeBuiltins(append([]string{change.Name}, change.Values["target"]...)...)
 	keys := Keys(change.Type)
 	for _, name := range slices.Concat(del, slices.Sorted(maps.Keys(change.Values))) {
 		if !slices.ContainsFunc(keys, func(k Key) bool { return k.Name == name }) {
@@ -299,104 +312,20 @@ func setOptions(f *pveconf.SectionFile, e Entry, key string, values []string) {
 	f.Sections[i] = s
 }
 
-// Remove deletes an entry with its secrets. It refuses to delete a target that a matcher uses.
+// Remove deletes an entry with its secrets. It refuses to delete a target that a matcher uses. A built-in entry
+// returns to its defaults.
 func (c *Config) Remove(typ, name string) error {
-	if _, err := c.Entry(typ, name); err != nil {
+	old, err := c.Entry(typ, name)
+	if err != nil {
 		return err
 	}
+	deletesTarget := typ != TypeMatcher && old.Origin == UserCreated
 	for _, e := range c.Entries() {
-		if typ != TypeMatcher && e.Type == TypeMatcher && slices.Contains(e.Values["target"], name) {
+		if deletesTarget && e.Type == TypeMatcher && slices.Contains(e.Values["target"], name) {
 			return model.Errorf(model.ErrInvalid, "cannot delete '%s', referenced by matcher '%s'; "+
 				"change the targets of that matcher, or remove it first", name, e.Name)
 		}
 	}
 	c.public.Sections, c.secrets.Sections = without(c.public, typ, name), without(c.secrets, typ, name)
-	return nil
-}
-
-// Check reports why an entry cannot be used.
-func (c *Config) Check(e Entry) (err error) {
-	for _, k := range Keys(e.Type) {
-		if _, ok := parseBool(e.Get(k.Name)); k.Bool && !ok {
-			return model.Invalidf(k.Name, "%q is not a boolean; use 1 or 0", e.Get(k.Name))
-		}
-		if k.Required && e.Get(k.Name) == "" {
-			return model.Invalidf(k.Name, "is required")
-		}
-	}
-	switch e.Type {
-	case TypeWebhook, TypeGotify:
-		// Every notification has spaces and may have line breaks, which only some helpers make fit for a URL.
-		_, err = e.Request(Notification{Title: "a b", Message: "a b\n"})
-	case TypeSMTP:
-		_, err = e.SMTP()
-	case TypeMatcher:
-		for _, name := range e.Values["target"] {
-			if _, err := c.Target(name); err != nil {
-				return model.Invalidf("target", "%v", err)
-			}
-		}
-		_, err = e.matches(Notification{}, time.Time{})
-	default:
-		err = model.Errorf(model.ErrInvalid, "Sauh does not support %s targets; use smtp, webhook or gotify", e.Type)
-	}
-	return err
-}
-
-// Problems returns the error of each enabled entry that cannot be used, by name. Only a file that was edited directly
-// has any.
-func (c *Config) Problems() map[string]error {
-	out := map[string]error{}
-	for _, e := range c.Entries() {
-		if err := c.Check(e); err != nil && !e.Bool("disable") {
-			out[e.Name] = err
-		}
-	}
-	return out
-}
-
-// checkKeys refuses an unknown setting that an edit adds. A misspelled rule would be ignored, and its matcher would
-// then match too much. Proxmox VE writes the key "origin".
-func checkKeys(old *Config, e Entry) error {
-	keys := Keys(e.Type)
-	was, _ := old.Entry(e.Type, e.Name) // a new entry had no settings
-	for _, name := range slices.Sorted(maps.Keys(e.Values)) {
-		known := slices.ContainsFunc(keys, func(k Key) bool { return k.Name == name })
-		if keys == nil || known || name == "origin" || was.Values[name] != nil {
-			continue
-		}
-		var names []string
-		for _, k := range keys {
-			names = append(names, k.Name)
-		}
-		return model.Invalidf(name, "is not a setting of %s %s; use %s", e.Type, e.Name, strings.Join(names, ", "))
-	}
-	return nil
-}
-
-// CheckEdit refuses a direct edit of a file that breaks an entry. Errors that old already had are accepted.
-func CheckEdit(old, next *Config) error {
-	before := old.Problems()
-	names := map[string]bool{}
-	for _, s := range next.public.Sections {
-		if names[s.ID] {
-			return model.Invalidf("name", "'%s' is used twice; rename one of the sections", s.ID)
-		}
-		names[s.ID] = true
-		for _, k := range Keys(s.Type) {
-			if _, there := s.Get(k.Name); there && k.Secret {
-				return model.Invalidf(k.Name, "of %s belongs in %s", s.ID, SecretsFile)
-			}
-		}
-		if err := checkKeys(old, next.entry(s)); err != nil {
-			return err
-		}
-	}
-	after := next.Problems()
-	for _, name := range slices.Sorted(maps.Keys(after)) {
-		if was := before[name]; was == nil || was.Error() != after[name].Error() {
-			return fmt.Errorf("%s: %w", name, after[name])
-		}
-	}
 	return nil
 }

@@ -106,9 +106,11 @@ func TestInvalidSettingsAreRefusedByName(t *testing.T) {
 		{"hook", "header", pair("Content-Length", "1"), "automatically"},
 		{"hook", "body", "{}", "base64"},
 		{"hook", "url", "https://example.com/?text={{ escape title }}", "has no spaces"},
-		{"hook", "body", b64("{{ titel }}"), "unknown value"},
+		{"hook", "url", "https://{{ url-encode (lookup fields 'type') }}/", "must not depend"},
+		{"hook", "url", `https://a.example.com{{#if (eq severity "info")}}{{ severity }}{{/if}}/`, "must not depend"},
+		{"hook", "body", b64(`{{#if (eq severity "warning")}}{{ json secrets.other }}{{/if}}`), "no secret named"},
 		{"hook", "body", b64("{{ upper title }}"), "unknown helper"},
-		{"hook", "body", b64("{{#if title}}x{{/if}}"), "without blocks"},
+		{"hook", "body", b64("{{#if title}}x"), "closing"},
 		{"hook", "body", b64("{{ title"), "closing"},
 		{"hook", "secret", "name=new", "no value yet"},
 		{"all", "target", "all", "does not exist"},
@@ -130,11 +132,16 @@ func TestADirectEditMayKeepErrorsButNotAddThem(t *testing.T) {
 	old, err := Parse([]byte(publicFile), []byte(secretsFile))
 	testutil.Must(t, err)
 	for addition, want := range map[string]string{
-		"\tcomment fine\n":        "",
-		"\tmatch-severty error\n": "is not a setting of matcher",
-		"\ttarget nobody\n":       "does not exist",
-		"gotify: mail\n":          "used twice",
-		"gotify: gg\n\ttoken t\n": "belongs in priv/",
+		"\tcomment fine\n":                                              "",
+		"\tmatch-severty error\n":                                       "is not a setting of matcher",
+		"\ttarget nobody\n":                                             "does not exist",
+		"\ttarget mail-to-root\n":                                       "",
+		"gotify: gg\n\tserver https://example.com\n":                    "",
+		"gotify: gg\n\tserver example.com\n":                            "expected a URL",
+		"webhook: ww\n\tmethod get\n\turl {{secrets.u}}\n":              "",
+		"webhook: ww\n\tmethod get\n\turl {{secrets.u}}\n\tbody e3s=\n": "expected a name",
+		"gotify: mail\n":                                                "used twice",
+		"gotify: gg\n\ttoken t\n":                                       "belongs in priv/",
 	} {
 		next, err := Parse([]byte(publicFile+addition), []byte(secretsFile))
 		testutil.Must(t, err)
@@ -168,6 +175,9 @@ func TestMatchers(t *testing.T) {
 		"match-calendar 9:30-10":                                      true,
 		"match-calendar 8-9:30":                                       false,
 		"match-calendar mon..fri 0-24":                                false,
+		"match-calendar mon-fri 9:00-17:00":                           false,
+		"match-calendar mon-fri 9-17;invert-match true":               true,
+		"match-calendar sun,tue-wed,fri 9-17":                         true,
 		"match-calendar sat,sun 0-24":                                 true,
 		"match-severity fatal;invert-match":                           false,
 	} {
@@ -220,5 +230,63 @@ func TestANotificationsTextStaysTextInARequest(t *testing.T) {
 	}
 	if got := request("text/plain", "{{message}}").Body; got != text {
 		t.Errorf("the plain body is %q", got)
+	}
+}
+
+func TestBlocksSelectValuesAndKeepTextEncoded(t *testing.T) {
+	hook := entry(TypeWebhook, "hook", "method", "post", "secret", pair("a.b", "s/1"),
+		"url", `https://{{#if (eq severity "error")}}pager{{else}}chat{{/if}}.example.com/{{ secrets.a.b }}`,
+		"header", pair("Priority", `{{#if (eq severity "error")}}5{{else}}3{{/if}}{{#if secrets.none}}!{{/if}}`),
+		"header", pair("Content-Type", "application/json"),
+		"body", b64(`[{{#each fields}}"{{@key}}={{this}}",{{/each}}"{{escape (json title)}}",{{json fields.none}},"{{titel}}"]`))
+	for severity, want := range map[string][2]string{Error: {"pager", "5"}, Info: {"chat", "3"}} {
+		r, err := hook.Request(Notification{Title: "t", Severity: severity, Fields: map[string]string{FieldJob: `a"b`}})
+		if err != nil || r.URL != "https://"+want[0]+".example.com/s/1" || r.Headers[0].Value != want[1] ||
+			r.Body != `["job-id=a\"b","\"t\"","",""]` {
+			t.Errorf("%s: got %+v, %v", severity, r, err)
+		}
+	}
+	if got := hook.Warnings(); len(got) != 1 || !strings.HasPrefix(got[0], "{{ titel }} is always empty") {
+		t.Errorf("the warnings are %q", got)
+	}
+}
+
+func TestBuiltinEntriesSendNothingUntilTheyAreChanged(t *testing.T) {
+	const name = "default-matcher"
+	for _, file := range []string{"", "gotify: default-matcher\n", "matcher: default-matcher\n"} {
+		if got := testutil.Value(Parse([]byte(file), nil))(t).InUse(); len(got) > 0 {
+			t.Errorf("%q sends to %q", file, got)
+		}
+	}
+	c := testutil.Value(Parse(nil, nil))(t)
+	expect := func(origin string, targets ...string) {
+		t.Helper()
+		e, err := c.Entry(TypeMatcher, name)
+		if got := c.Route(Notification{}, time.UTC); err != nil || e.Origin != origin || !slices.Equal(got, targets) {
+			t.Errorf("got %+v, %v, and the targets %q", e, err, got)
+		}
+	}
+	expect(Builtin)
+	testutil.Must(t, c.Update(entry(TypeMatcher, name, "target", "mail-to-root"), nil))
+	expect(ModifiedBuiltin, "mail-to-root")
+	testutil.Must(t, errors.Join(c.Remove(TypeSendmail, "mail-to-root"), c.Remove(TypeMatcher, name)))
+	expect(Builtin)
+	testutil.Must(t, c.Add(entry(TypeGotify, "mail-to-root", "server", "https://example.com", "token", "t")))
+	testutil.Must(t, c.Add(entry(TypeMatcher, name, "target", "mail-to-root")))
+	if err := c.Remove(TypeGotify, "mail-to-root"); err == nil {
+		t.Error("the matcher now sends to the built-in target instead of the user's")
+	}
+}
+
+func TestAStoredFileBeyondTheLimitCanShrinkButNotGrow(t *testing.T) {
+	large := "matcher: big\n\tcomment " + strings.Repeat("x", maxFile) + "\n"
+	for _, name := range strings.Fields("a b c d e f g h i j k l m n o p q r s t") {
+		large += "matcher: " + name + "\n" // printing adds more blank lines than a removal saves
+	}
+	_, _, err := Change([]byte(large), nil, "", func(c *Config) error { return c.Remove(TypeMatcher, "a") })
+	testutil.Must(t, err)
+	_, _, err = Change([]byte(large), nil, "", func(c *Config) error { return c.Add(entry(TypeMatcher, "new")) })
+	if !errors.Is(err, model.ErrInvalid) {
+		t.Errorf("it grew: %v", err)
 	}
 }

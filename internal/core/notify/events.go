@@ -34,6 +34,7 @@ func Fencings(history ha.Failovers, live map[string]model.Live, now time.Time) R
 			Describe: func([]string) Notification {
 				return Notification{
 					Severity: Error, Title: "Node " + node + " was fenced", Fields: map[string]string{FieldHostname: node},
+					Data: map[string]any{"failed-node": node},
 					Message: "Node " + node + " stopped responding and was fenced." + details +
 						"\n\nHA now recovers its guests where it can; see 'sauh ha status'.",
 				}
@@ -156,6 +157,7 @@ func Replications(jobs map[string]model.ReplicationState, now time.Time) Report 
 				return Notification{
 					Severity: Error, Title: "Replication job " + id + " failed",
 					Fields: map[string]string{FieldHostname: job.Source, FieldJob: id, FieldVMID: vmid},
+					Data:   replicationData(id, job),
 					Message: fmt.Sprintf("Node %s could not replicate guest %s: %s\n\nLast successful sync: %s\n\n"+
 						"The job is retried, and not reported again until it has succeeded. See 'sauh replication list'.",
 						job.Source, vmid, job.Error, last),
@@ -164,6 +166,12 @@ func Replications(jobs map[string]model.ReplicationState, now time.Time) Report 
 		})
 	}
 	return r
+}
+
+func replicationData(id string, job model.ReplicationState) map[string]any {
+	return map[string]any{
+		"job-id": id, "job-target": job.Target, "last-sync": job.Sync, "failure-count": job.Failures, "error": job.Error,
+	}
 }
 
 // synchronousFailure has a key for a job's failure and one for the pause of its guest. A planned resync has neither.
@@ -188,6 +196,7 @@ func synchronousFailure(id string, job model.ReplicationState) Condition {
 		return Notification{
 			Severity: Error, Title: title,
 			Fields: map[string]string{FieldHostname: job.Source, FieldJob: id, FieldVMID: vmid},
+			Data:   replicationData(id, job),
 			Message: fmt.Sprintf("Node %s could not replicate guest %s to node %s: %s\n\n%s\n\nLast in sync: %s\n\n%s",
 				job.Source, vmid, job.Target, cmp.Or(job.Error, "the replica is unavailable"), p.Says, last,
 				strings.ReplaceAll(p.Do, "JOB", id)),

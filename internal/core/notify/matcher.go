@@ -23,6 +23,14 @@ func (c *Config) Route(n Notification, zone *time.Location) []string {
 // InUse returns the enabled targets of all enabled matchers.
 func (c *Config) InUse() []string { return c.targetsOf(func(Entry) bool { return true }) }
 
+// UsesSendmail reports whether a sendmail target is in use.
+func (c *Config) UsesSendmail() bool {
+	return slices.ContainsFunc(c.InUse(), func(name string) bool {
+		t, _ := c.Target(name) // a target in use exists
+		return t.Type == TypeSendmail
+	})
+}
+
 func (c *Config) targetsOf(selected func(matcher Entry) bool) (names []string) {
 	for _, m := range c.Entries() {
 		if m.Type != TypeMatcher || m.Bool("disable") || !selected(m) {
@@ -78,7 +86,7 @@ func (e Entry) matches(n Notification, at time.Time) (bool, error) {
 
 // UnknownTypes returns the notification types that a matcher names, but that neither Sauh nor Proxmox VE has.
 func (e Entry) UnknownTypes() (unknown []string) {
-	known := append(Types(), "package-updates", "system-mail")
+	known := append(Types(), "system-mail")
 	for _, rule := range e.Values["match-field"] {
 		if types, ok := strings.CutPrefix(rule, "exact:"+FieldType+"="); ok {
 			unknown = append(unknown, slices.DeleteFunc(commaList(types), func(t string) bool { return slices.Contains(known, t) })...)

@@ -1,5 +1,5 @@
 // Package notify decides which notifications the cluster sends, and to which targets. It has the formats of
-// notifications.cfg and priv/notifications.cfg, the matchers, the webhook templates, and the queue. It sends nothing;
+// notifications.cfg and priv/notifications.cfg, the matchers, the templates, and the queue. It sends nothing;
 // agent/notify does.
 //
 // Events are not observed as they happen. Each source reports the conditions that hold now, and [State] remembers which
@@ -44,10 +44,16 @@ const (
 	DoubleRun   = "double-run"
 	Doctor      = "doctor"
 	Backup      = "vzdump"
+	// PackageUpdates is sent only on request.
+	PackageUpdates = "package-updates"
+	// Test goes to one target, without a matcher.
+	Test = "test"
 )
 
 // Types lists the values of [FieldType] that matchers see.
-func Types() []string { return []string{Fencing, Failover, Replication, DoubleRun, Doctor, Backup} }
+func Types() []string {
+	return []string{Fencing, Failover, Replication, DoubleRun, Doctor, Backup, PackageUpdates}
+}
 
 // Notification is one message.
 type Notification struct {
@@ -58,6 +64,20 @@ type Notification struct {
 	Title    string            `json:"title"`
 	Message  string            `json:"message"`
 	Fields   map[string]string `json:"fields"`
+	// HTML is the alternative to Message in an email. Only a template sets it.
+	HTML string `json:"html,omitempty"`
+	// Data has more values for [Notification.Override], which sets OwnTitle if a template wrote the title.
+	Data     map[string]any `json:"-"`
+	OwnTitle bool           `json:"-"`
+}
+
+// Subject returns the title as it is sent: with the cluster's name, unless a template wrote it.
+func (n Notification) Subject(cluster string) string {
+	title := n.Title
+	if !n.OwnTitle {
+		title = "[" + cluster + "] " + title
+	}
+	return shorten(OneLine(title), maxTitle)
 }
 
 // OneLine replaces line breaks and other control characters with spaces, so that text can be a header's value.

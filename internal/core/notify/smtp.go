@@ -17,14 +17,20 @@ const (
 	ModeInsecure = "insecure"
 )
 
+// Mail holds the sender and the recipients of an SMTP or sendmail target.
+type Mail struct {
+	// From may be empty for a sendmail target.
+	From, Author string
+	// To are addresses, and Users the users whose addresses are added to them.
+	To, Users []string
+}
+
 // SMTP holds the settings of an SMTP target, with the defaults filled in.
 type SMTP struct {
+	Mail
 	Server, Mode       string
 	Port               int
 	Username, Password string
-	From, Author       string
-	// To are addresses, and Users the users whose addresses are added to them.
-	To, Users []string
 }
 
 var (
@@ -42,8 +48,7 @@ func IsAddress(text string) bool { return addressPattern.MatchString(text) }
 func (e Entry) SMTP() (SMTP, error) {
 	s := SMTP{
 		Server: e.Get("server"), Mode: cmp.Or(e.Get("mode"), ModeTLS), Username: e.Get("username"),
-		Password: e.Get("password"), From: e.Get("from-address"), Author: cmp.Or(e.Get("author"), "Sauh"),
-		To: e.Values["mailto"], Users: e.Values["mailto-user"],
+		Password: e.Get("password"),
 	}
 	usualPort := map[string]string{ModeTLS: "465", ModeStartTLS: "587", ModeInsecure: "25"}[s.Mode]
 	s.Port, _ = strconv.Atoi(cmp.Or(e.Get("port"), usualPort)) // 0 is refused below
@@ -55,26 +60,41 @@ func (e Entry) SMTP() (SMTP, error) {
 		return s, model.Invalidf("mode", "use tls, starttls or insecure")
 	case s.Port < 1 || s.Port > 65535:
 		return s, model.Invalidf("port", "must be between 1 and 65535")
-	case s.Username != "" && s.Password == "":
-		return s, model.Invalidf("password", "is required with a username")
-	case !IsAddress(s.From):
-		return s, invalidAddress("from-address", s.From)
-	case len(s.Author) > maxAuthor:
-		return s, model.Invalidf("author", "must not be longer than %d bytes", maxAuthor)
-	case len(s.To)+len(s.Users) == 0:
-		return s, model.Invalidf("mailto", "specify at least one recipient, as mailto or mailto-user")
 	}
-	for _, to := range s.To {
-		if !IsAddress(to) {
-			return s, invalidAddress("mailto", to)
+	var err error
+	if s.Mail, err = e.Mail(); err == nil && s.Username != "" && s.Password == "" {
+		err = secretError{model.Invalidf("password", "is required with a username")}
+	}
+	return s, err
+}
+
+// Mail returns the sender and the recipients of an SMTP or sendmail target.
+func (e Entry) Mail() (Mail, error) {
+	m := Mail{
+		From: e.Get("from-address"), Author: cmp.Or(e.Get("author"), "Sauh"),
+		To: e.Values["mailto"], Users: e.Values["mailto-user"],
+	}
+	local := e.Type == TypeSendmail // it also takes the names of local accounts
+	valid := func(text string) bool { return IsAddress(text) || local && hostPattern.MatchString(text) }
+	switch {
+	case !valid(m.From) && (m.From != "" || !local):
+		return m, invalidAddress("from-address", m.From)
+	case len(m.Author) > maxAuthor:
+		return m, model.Invalidf("author", "must not be longer than %d bytes", maxAuthor)
+	case len(m.To)+len(m.Users) == 0:
+		return m, model.Invalidf("mailto", "specify at least one recipient, as mailto or mailto-user")
+	}
+	for _, to := range m.To {
+		if !valid(to) {
+			return m, invalidAddress("mailto", to)
 		}
 	}
-	for _, user := range s.Users {
+	for _, user := range m.Users {
 		if !strings.Contains(user, "@") {
-			return s, model.Invalidf("mailto-user", "%q is not a user; use a form such as root@pam", user)
+			return m, model.Invalidf("mailto-user", "%q is not a user; use a form such as root@pam", user)
 		}
 	}
-	return s, nil
+	return m, nil
 }
 
 func invalidAddress(key, text string) error {

@@ -18,6 +18,7 @@ const (
 
 	// These limits keep the state well below the size of one store transaction.
 	maxTitle, maxMessage, maxError, maxQueue = 200, 8 << 10, 500, 256 << 10
+	maxHTML                                  = 64 << 10
 )
 
 // State is the cluster's record of what was reported and what is still to be delivered. Times are Unix seconds.
@@ -160,7 +161,8 @@ func (s *State) Enqueue(n Notification, cluster string, targets []string) {
 	}
 	s.Serial++
 	n.ID = fmt.Sprintf("%d.%d.%s.%s", n.Time, s.Serial, s.Sender, cluster)
-	n.Title, n.Message = shorten(OneLine("["+cluster+"] "+n.Title), maxTitle), shorten(n.Message, maxMessage)
+	n.Title, n.Message = n.Subject(cluster), shorten(n.Message, maxMessage)
+	n.Data = nil
 	s.Queue = append(s.Queue, Queued{n, targets})
 	for _, name := range targets {
 		s.RetryNow(name)
@@ -187,7 +189,8 @@ func (s *State) Prune(inUse []string, now time.Time) {
 			continue
 		}
 		const overhead = 300 // the ID, fields and targets
-		if size += len(q.Title) + len(q.Message) + overhead; size <= maxQueue && now.Sub(time.Unix(q.Time, 0)) < Expiry {
+		size += len(q.Title) + len(q.Message) + len(q.HTML) + overhead
+		if size <= maxQueue && now.Sub(time.Unix(q.Time, 0)) < Expiry {
 			continue
 		}
 		for _, name := range q.To {

@@ -3,98 +3,95 @@ package notify
 import (
 	"bytes"
 	"encoding/json"
-	"errors"
-	"fmt"
 	"net/url"
+	"slices"
 	"strings"
+
+	"sauh.dev/sauh/internal/core/handlebars"
 )
 
-// scope is the data of a webhook's templates.
+// scope is the data of a template.
 type scope struct {
-	Notification
-	secrets map[string]string
+	data    map[string]any
+	helpers map[string]handlebars.Helper
+	// unknown collects the names that templates used and that no notification has.
+	unknown []string
 }
 
-// render expands the part of Handlebars that Proxmox VE documents for webhooks: {{ VALUE }} and {{ HELPER VALUE }}.
-// encode is applied to the notification's own text where no helper is named. Expanded text is never expanded again.
-func (s scope) render(template string, encode func(string) string) (string, error) {
-	var out strings.Builder
-	for {
-		text, rest, found := strings.Cut(template, "{{")
-		if literal, escaped := strings.CutSuffix(text, `\`); found && escaped {
-			out.WriteString(literal + "{{")
-			template = rest
-			continue
-		}
-		out.WriteString(text)
-		if !found {
-			return out.String(), nil
-		}
-		end := "}}"
-		if inner, triple := strings.CutPrefix(rest, "{"); triple {
-			rest, end = inner, "}}}"
-		}
-		expression, rest, closed := strings.Cut(rest, end)
-		if !closed {
-			return "", fmt.Errorf("a placeholder lacks its closing %s", end)
-		}
-		value, err := s.evaluate(strings.Fields(expression), encode)
-		if err != nil {
-			return "", err
-		}
-		out.WriteString(value)
-		template = rest
+func newScope(n Notification) *scope {
+	fields := map[string]any{}
+	for name, value := range n.Fields {
+		fields[name] = value
+	}
+	return &scope{
+		data: map[string]any{
+			"title": n.Title, "message": n.Message, "severity": n.Severity, "timestamp": n.Time, "fields": fields,
+		},
+		helpers: map[string]handlebars.Helper{
+			"json":       encoder(toJSON),
+			"escape":     encoder(func(v any) string { return escapeJSON(textOf(v)) }),
+			"url-encode": encoder(func(v any) string { return escapeURL(textOf(v)) }),
+		},
 	}
 }
 
-func (s scope) evaluate(words []string, encode func(string) string) (string, error) {
-	if len(words) == 0 || len(words) > 2 || strings.ContainsAny(words[0][:1], "#/>^") {
-		return "", errors.New("unsupported placeholder; use {{ VALUE }} or {{ HELPER VALUE }}, without blocks")
-	}
-	path := words[len(words)-1]
-	value, err := s.lookup(path)
-	if err != nil {
-		return "", err
-	}
-	text, isText := value.(string)
-	if !isText {
-		text = toJSON(value)
-	}
-	switch helper := words[0]; {
-	case len(words) == 1 && strings.HasPrefix(path, "secrets."):
-		return text, nil
-	case len(words) == 1:
-		return encode(text), nil
-	case helper == "json":
-		return toJSON(value), nil
-	case helper == "escape":
-		return escapeJSON(text), nil
-	case helper == "url-encode":
-		return escapeURL(text), nil
-	default:
-		return "", fmt.Errorf("unknown helper %q; use escape, json or url-encode", helper)
+// encoder returns a helper whose result is not encoded again.
+func encoder(encode func(any) string) handlebars.Helper {
+	return func(value any) (any, error) {
+		switch value := value.(type) {
+		case error:
+			return nil, value
+		case handlebars.Literal:
+			return handlebars.Literal(encode(value)), nil
+		}
+		return handlebars.Safe(encode(value)), nil
 	}
 }
 
-func (s scope) lookup(path string) (any, error) {
-	group, name, nested := strings.Cut(path, ".")
-	name = strings.Trim(name, "[]")
-	switch {
-	case nested && group == "fields":
-		return s.Fields[name], nil
-	case nested && group == "secrets":
-		if value, ok := s.secrets[name]; ok {
-			return value, nil
-		}
-		return nil, fmt.Errorf("the target has no secret named %q", name)
+// render expands a template. encode is applied to the notification's own text, unless a helper has encoded it.
+func (s *scope) render(template string, encode func(string) string) (string, error) {
+	return s.renderWith(template, encode, verbatim)
+}
+
+// renderWith also applies encoded, to the notification's text that a helper has encoded.
+func (s *scope) renderWith(template string, encode, encoded func(string) string) (string, error) {
+	return handlebars.Render(template, s.data, handlebars.Options{
+		Helpers: s.helpers, Undefined: s.undefined,
+		Print: func(value any) (string, error) {
+			switch value := value.(type) {
+			case error:
+				return "", value
+			case handlebars.Literal:
+				return string(value), nil
+			case handlebars.Safe:
+				return encoded(string(value)), nil
+			}
+			return encode(textOf(value)), nil
+		},
+	})
+}
+
+// undefined makes a missing secret an error where it is written, because the request could reach the wrong address.
+func (s *scope) undefined(path string) any {
+	if name, ok := strings.CutPrefix(path, "secrets."); ok {
+		return missingSecret(name)
 	}
-	values := map[string]any{
-		"title": s.Title, "message": s.Message, "severity": s.Severity, "timestamp": s.Time, "fields": s.Fields,
+	if !strings.HasPrefix(path, "fields.") && !slices.Contains(s.unknown, path) && len(s.unknown) < maxUnknown {
+		s.unknown = append(s.unknown, path)
 	}
-	if value, ok := values[path]; ok {
-		return value, nil
+	return ""
+}
+
+// maxUnknown bounds the warnings about one target or template.
+const maxUnknown = 10
+
+func verbatim(text string) string { return text }
+
+func textOf(value any) string {
+	if text, ok := handlebars.Text(value); ok || value == nil {
+		return text
 	}
-	return nil, fmt.Errorf("unknown value %q; use title, message, severity, timestamp, fields.NAME or secrets.NAME", path)
+	return toJSON(value)
 }
 
 func toJSON(value any) string {

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/core/handlebars"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -26,7 +27,8 @@ func (p Pair) String() string {
 	return "name=" + p.Name + ",value=" + base64.StdEncoding.EncodeToString([]byte(p.Value))
 }
 
-var pairName = regexp.MustCompile(`^[A-Za-z0-9_.-]+$`)
+// pairName matches what HTTP allows as the name of a header.
+var pairName = regexp.MustCompile("^[\\w.!#$%&'*+^`|~-]+$")
 
 // ParsePair decodes a value of the setting key. Its errors do not quote the text, which may be a secret.
 func ParsePair(key, text string) (Pair, error) {
@@ -75,54 +77,53 @@ func (e Entry) Request(n Notification) (Request, error) {
 	if e.Type == TypeGotify {
 		return e.gotify(n)
 	}
+	return e.webhook(newScope(n))
+}
+
+func (e Entry) webhook(s *scope) (Request, error) {
 	r := Request{Method: strings.ToUpper(e.Get("method"))}
 	if !slices.Contains([]string{"post", "put", "get"}, e.Get("method")) {
 		return r, model.Invalidf("method", "use post, put or get")
 	}
-	s := scope{Notification: n, secrets: map[string]string{}}
+	secrets := map[string]any{}
 	for _, line := range e.Values["secret"] {
 		p, err := ParsePair("secret", line)
 		if err != nil {
 			return r, err
 		}
-		if _, twice := s.secrets[p.Name]; twice {
+		if _, twice := secrets[p.Name]; twice {
 			return r, model.Invalidf("secret", "'%s' is defined twice", p.Name)
 		}
-		s.secrets[p.Name] = p.Value
+		secrets[p.Name] = handlebars.Literal(p.Value)
 	}
-	var err error
-	if r.URL, err = s.url(e.Get("url")); err != nil {
-		return r, err
-	}
-	if r.Headers, err = s.headers(e.Values["header"]); err != nil {
-		return r, err
-	}
+	s.data["secrets"] = secrets
 	body, err := base64.StdEncoding.DecodeString(e.Get("body"))
 	if err != nil {
 		return r, model.Invalidf("body", "must be encoded in base64")
 	}
-	if r.Body, err = s.render(string(body), bodyEncoding(r.Headers)); err != nil {
-		return r, model.Invalidf("body", "%v", err)
-	}
-	return r, nil
+	var urlErr, headerErr error
+	r.URL, urlErr = s.url(e.Get("url"))
+	r.Headers, headerErr = s.headers(e.Values["header"])
+	r.Body, err = s.render(string(body), bodyEncoding(r.Headers))
+	return r, gravest(urlErr, headerErr, invalid("body", "", err))
 }
 
-func (s scope) url(template string) (string, error) {
+// completeHost matches a URL up to the character after its host.
+var completeHost = regexp.MustCompile(`^[^/]*//[^/?]*[/?]`)
+
+// url keeps the notification's text out of the host, which receives the secrets.
+func (s *scope) url(template string) (string, error) {
 	text, err := s.render(template, escapeURL)
 	if err != nil {
-		return "", model.Invalidf("url", "%v", err)
+		return "", invalid("url", "", err)
 	}
-	_, rest, _ := strings.Cut(template, "://")
-	host, _, _ := strings.Cut(strings.ReplaceAll(rest, "?", "/"), "/")
-	for _, m := range placeholder.FindAllStringSubmatch(host, -1) {
-		if !strings.Contains(m[1], "secrets.") {
-			return "", model.Invalidf("url", "the host must not depend on the notification")
-		}
+	mark := func(string) string { return "\x00" }
+	marked, err := s.renderWith(template, mark, mark)
+	if fixed, _, varies := strings.Cut(marked, "\x00"); err != nil || varies && !completeHost.MatchString(fixed) {
+		return "", model.Invalidf("url", "the host must not depend on the notification's text; select it with {{#if}}")
 	}
 	return text, checkURL("url", text)
 }
-
-var placeholder = regexp.MustCompile(`\{\{(.*?)\}\}`)
 
 func checkURL(key, text string) error {
 	u, err := url.Parse(text)
@@ -132,25 +133,33 @@ func checkURL(key, text string) error {
 	return nil
 }
 
-func (s scope) headers(lines []string) (out []Pair, err error) {
+// maxHeaders bounds all headers of a request together, in bytes.
+const maxHeaders = handlebars.MaxOutput
+
+func (s *scope) headers(lines []string) (out []Pair, missing error) {
+	size := 0
 	for _, line := range lines {
 		p, err := ParsePair("header", line)
 		if err != nil {
 			return nil, err
 		}
-		if !p.HasValue || p.Value != OneLine(p.Value) {
+		if p.Value != OneLine(p.Value) {
 			return nil, model.Invalidf("header", "%s needs a value of one line without control characters", p.Name)
 		}
-		if slices.Contains([]string{"content-length", "transfer-encoding", "connection"}, strings.ToLower(p.Name)) {
+		if slices.Contains([]string{"content-length", "transfer-encoding"}, strings.ToLower(p.Name)) {
 			return nil, model.Invalidf("header", "%s is set automatically; omit it", p.Name)
 		}
-		if p.Value, err = s.render(p.Value, OneLine); err != nil {
-			return nil, model.Invalidf("header", "%s: %v", p.Name, err)
+		p.Value, err = s.render(p.Value, OneLine)
+		if err = invalid("header", p.Name+": ", err); err != nil && !lacksSecret(err) {
+			return nil, err
+		}
+		if size += len(p.Value); size > maxHeaders {
+			return nil, model.Invalidf("header", "the headers exceed %d MiB; use fewer placeholders", maxHeaders>>20)
 		}
 		p.Value = OneLine(p.Value) // a secret may have a line break too
-		out = append(out, p)
+		out, missing = append(out, p), cmp.Or(missing, err)
 	}
-	return out, nil
+	return out, missing
 }
 
 // bodyEncoding returns the encoding under which a notification's text cannot change the structure of the body.
@@ -166,7 +175,7 @@ func bodyEncoding(headers []Pair) func(string) string {
 			return html.EscapeString
 		}
 	}
-	return func(text string) string { return text }
+	return verbatim
 }
 
 func (e Entry) gotify(n Notification) (Request, error) {

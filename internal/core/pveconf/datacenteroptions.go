@@ -15,7 +15,8 @@ import (
 // DatacenterKeys returns the keys of datacenter.cfg that take effect.
 func DatacenterKeys() []string {
 	return strings.Fields("ha crs failures-to-tolerate memory-overcommit migration convergence multipath bwlimit " +
-		"keyboard console tag-style description next-id mac_prefix max_workers http_proxy registered-tags user-tag-access")
+		"keyboard console tag-style description next-id mac_prefix max_workers http_proxy registered-tags " +
+		"user-tag-access email_from")
 }
 
 // ForeignDatacenterKeys returns Proxmox VE's other keys. They are accepted only with values that Sauh follows.
@@ -26,7 +27,6 @@ func ForeignDatacenterKeys() []string {
 func foreignReasons() map[string]string {
 	return map[string]string{
 		"consent-text": "the login page shows no consent text",
-		"email_from":   "email is sent only through SMTP targets; set their from-address",
 		"fencing":      "nodes are always fenced by their watchdog, and also by the devices in ha/fence.cfg",
 		"language":     "the web UI follows the browser's language, and each user can change it there",
 		"location":     "the web UI does not show locations",
@@ -71,6 +71,10 @@ func CheckDatacenterOption(key, value string) error {
 		}
 	case "max_workers":
 		_, err = parseInt(key, value, 1, math.MaxInt32)
+	case "email_from":
+		if d.EmailFrom() == "" {
+			err = model.Invalidf(key, "%s is not an email address; use a form such as sauh@example.com", quote(value))
+		}
 	case "http_proxy":
 		_, err = d.HTTPProxy()
 	case "registered-tags", "user-tag-access":
@@ -177,7 +181,15 @@ func (d Datacenter) MaxWorkers() int64 {
 	return n
 }
 
-// HTTPProxy returns the proxy for downloads, or nil. The error does not quote the value, which can have a password.
+var emailFrom = regexp.MustCompile(`^\w[\w.+~=-]{0,63}(@\w[\w.-]{0,252})?$`)
+
+// EmailFrom returns the default sender of sendmail targets, or "" if it is not set or invalid.
+func (d Datacenter) EmailFrom() string {
+	value, _, _ := d.Get("email_from")
+	return emailFrom.FindString(value)
+}
+
+// HTTPProxy returns the proxy, or nil. The error does not quote the value, which can have a password.
 func (d Datacenter) HTTPProxy() (*url.URL, error) {
 	value, _, _ := d.Get("http_proxy")
 	if value == "" {

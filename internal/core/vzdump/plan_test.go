@@ -70,3 +70,16 @@ VMID  Name                   Status  Time  Size     Backup
 		t.Error(n.Severity, diff)
 	}
 }
+
+func TestATemplateGetsTheValuesOfARun(t *testing.T) {
+	r := vzdump.Report{Node: "n1", Outcomes: []vzdump.Outcome{{VMID: 100, Name: "db", Size: 2048, Error: "full"}}}
+	n := r.Notification()
+	n.Data = r.TemplateData()
+	got := n.Override("demo", time.UTC, func(string) []byte {
+		return []byte("{{status-text}}; {{error}}; {{human-bytes total-size}}; {{table guest-table}}")
+	})
+	const want = "backup failed; guest 100: full; 2.0 KiB; VMID Name Status Time Size Filename 100 db err 0s 2.0 KiB"
+	if text := strings.Join(strings.Fields(got.Message), " "); text != want {
+		t.Errorf("got %q", text)
+	}
+}

@@ -7,6 +7,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"io"
 	"os/exec"
 	"strings"
 	"syscall"
@@ -22,9 +23,14 @@ const maxStderr = 500
 // Output runs argv to its end and returns what it wrote to its standard output. When ctx ends, it and all that it
 // started are killed, and the error is that of ctx. A status other than 0 is an error with what it wrote to standard error.
 func Output(ctx context.Context, argv ...string) ([]byte, error) {
+	return OutputWithInput(ctx, nil, argv...)
+}
+
+// OutputWithInput is [Output] for a program that reads its standard input.
+func OutputWithInput(ctx context.Context, input io.Reader, argv ...string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
 	var out, complaint bytes.Buffer
-	cmd.Stdout, cmd.Stderr = &out, &complaint
+	cmd.Stdin, cmd.Stdout, cmd.Stderr = input, &out, &complaint
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}
 	cmd.Cancel = func() error { return syscall.Kill(-cmd.Process.Pid, syscall.SIGKILL) }
 	// A child that left the group may hold the pipes; nobody waits for it longer than a busy machine takes to read them.

@@ -53,9 +53,9 @@ func (h *System) Routes() []rest.Route {
 		rest.WithTimeout(time.Minute, rest.OnNode("GET /nodes/{node}/apt/update",
 			func(ctx context.Context, _ *rest.Call) (any, error) { return rest.OrEmpty(h.system.Updates(ctx)) })),
 		// A task log never has progress indicators, which is what quiet asks for.
-		rest.OnNode("POST /nodes/{node}/apt/update", func(ctx context.Context, _ *rest.Call) (any, error) {
-			return h.system.RefreshPackages(ctx)
-		}, rest.Flag("quiet")),
+		rest.OnNode("POST /nodes/{node}/apt/update", func(ctx context.Context, c *rest.Call) (any, error) {
+			return h.system.RefreshPackages(ctx, c.Args.Bool("notify"))
+		}, rest.Flag("quiet"), rest.Flag("notify")),
 		rest.OnNode("GET /nodes/{node}/apt/repositories", h.repositories),
 	}
 	for _, action := range []string{"start", "stop", "restart", "reload"} {

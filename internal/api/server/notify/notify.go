@@ -20,9 +20,6 @@ import (
 
 const base = "/cluster/notifications"
 
-// origin is that of every entry: Sauh has no built-in ones.
-const origin = "user-created"
-
 // Handler serves the notification routes.
 type Handler struct {
 	notifications api.Notifications
@@ -81,9 +78,6 @@ func (h *Handler) entryRoutes(typ string) []rest.Route {
 			params = append(params, rest.Text(k.Name))
 		}
 	}
-	if params == nil {
-		return routes
-	}
 	return append(routes,
 		rest.Handle("POST "+path, e.add, append(slices.Clone(params), rest.Required(rest.Text("name")))...),
 		rest.Handle("PUT "+path+"/{name}", e.update, append(params, rest.NoSchema(rest.List("delete")), rest.Text("digest"))...),
@@ -92,12 +86,8 @@ func (h *Handler) entryRoutes(typ string) []rest.Route {
 
 // row lists only the known settings that are not secret, and the names of a webhook's secrets.
 func row(e notify.Entry) rest.Object {
-	o := rest.Object{"name": e.Name, "origin": origin}
-	keys := notify.Keys(e.Type)
-	if keys == nil {
-		keys = []notify.Key{{Name: "comment"}, {Name: "disable", Bool: true}}
-	}
-	for _, k := range keys {
+	o := rest.Object{"name": e.Name, "origin": e.Origin}
+	for _, k := range notify.Keys(e.Type) {
 		values := e.Values[k.Name]
 		switch {
 		case len(values) == 0:
@@ -175,21 +165,42 @@ func (e entries) requested(a rest.Args) notify.Entry {
 	return entry
 }
 
+// edit applies change, and warns about what has no effect in the entry afterwards.
+func (e entries) edit(ctx context.Context, call *rest.Call, change func(*notify.Config) error) error {
+	var warnings []string
+	err := e.EditNotifications(ctx, call.Args["digest"], func(c *notify.Config) error {
+		err := change(c)
+		entry, _ := c.Entry(e.typ, call.Args["name"]) // it exists unless the change failed
+		warnings = entry.Warnings()
+		return err
+	})
+	for _, text := range warnings {
+		call.Warn("%s", text)
+	}
+	return err
+}
+
 func (e entries) add(ctx context.Context, call *rest.Call) (any, error) {
-	return nil, e.EditNotifications(ctx, "", func(c *notify.Config) error { return c.Add(e.requested(call.Args)) })
+	return nil, e.edit(ctx, call, func(c *notify.Config) error { return c.Add(e.requested(call.Args)) })
 }
 
 func (e entries) update(ctx context.Context, call *rest.Call) (any, error) {
 	del := pveconf.SplitList(strings.Join(call.Args.List("delete"), ","))
-	return nil, notFound(e.EditNotifications(ctx, call.Args["digest"], func(c *notify.Config) error {
-		return c.Update(e.requested(call.Args), del)
-	}))
+	return nil, notFound(e.edit(ctx, call, func(c *notify.Config) error { return c.Update(e.requested(call.Args), del) }))
 }
 
 func (e entries) remove(ctx context.Context, call *rest.Call) (any, error) {
-	return nil, notFound(e.EditNotifications(ctx, "", func(c *notify.Config) error {
-		return c.Remove(e.typ, call.Args["name"])
-	}))
+	name, stays := call.Args["name"], false
+	err := e.EditNotifications(ctx, "", func(c *notify.Config) error {
+		err := c.Remove(e.typ, name)
+		_, missing := c.Entry(e.typ, name)
+		stays = missing == nil
+		return err
+	})
+	if stays {
+		call.Warn("%s is built in, so it stays with its default settings", name)
+	}
+	return nil, notFound(err)
 }
 
 func (h *Handler) targets(context.Context, *rest.Call) (any, error) {
@@ -200,7 +211,7 @@ func (h *Handler) targets(context.Context, *rest.Call) (any, error) {
 	out := []rest.Object{}
 	for _, e := range c.Entries() {
 		if e.Type != notify.TypeMatcher {
-			o := rest.Object{"name": e.Name, "type": e.Type, "origin": origin, "disable": rest.Bit(e.Bool("disable"))}
+			o := rest.Object{"name": e.Name, "type": e.Type, "origin": e.Origin, "disable": rest.Bit(e.Bool("disable"))}
 			rest.SetNonEmpty(o, "comment", e.Get("comment"))
 			out = append(out, o)
 		}

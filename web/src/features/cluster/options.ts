@@ -179,7 +179,8 @@ export function settingGroups(): { title: string; settings: Setting[] }[] {
     { option: "next-id", part: "upper", label: t("Suggest guest IDs below"), unset: "1000000" },
     { option: "mac_prefix", label: t("Prefix of new MAC addresses"), unset: "BC:24:11" },
     { option: "max_workers", label: t("Guests at once in bulk actions"), unset: t("Default") },
-    { option: "http_proxy", label: t("HTTP proxy for downloads"), unset: t("Default") },
+    { option: "http_proxy", label: t("HTTP proxy"), unset: t("Default") },
+    { option: "email_from", label: t("Sender address for sendmail"), unset: t("Default") },
   ];
   return [
     { title: t("Migration"), settings: migration },

@@ -1,5 +1,5 @@
 import { Button, Text } from "@mantine/core";
-import { IconBell, IconFilter, IconPencil, IconTrash } from "@tabler/icons-react";
+import { IconPencil, IconTrash } from "@tabler/icons-react";
 import { type ReactNode, useState } from "react";
 
 import { api, path, useCan, useGet } from "@/api";
@@ -10,7 +10,6 @@ import {
   AddButton,
   confirm,
   DataTable,
-  Empty,
   Loaded,
   Notice,
   notify,
@@ -37,7 +36,13 @@ function editAction(apiPath: string, dialog: (stored: Entry) => ReactNode, hidde
   return { label: t("Edit"), icon: IconPencil, hidden, onClick: () => void open() };
 }
 
-function deleteAction(apiPath: string, title: string, message: string, hidden: boolean): Action {
+/** Deleting one of these only restores its defaults. */
+const builtinPaths = [entryPath(matchersPath, "default-matcher"), entryPath(targetsPath("sendmail"), "mail-to-root")];
+
+function deleteAction(apiPath: string, title: string, deleted: string, hidden: boolean): Action {
+  const message = builtinPaths.includes(apiPath)
+    ? t("It is built in, so it stays with its default settings.")
+    : deleted;
   const ask = () =>
     confirm({ title, message, submitLabel: t("Delete"), danger: true, onConfirm: () => api.delete(apiPath) });
   return { label: t("Delete"), icon: IconTrash, danger: true, hidden, onClick: ask };
@@ -104,11 +109,7 @@ function Targets({ targets }: { targets: NotificationTarget[] }) {
         rows={targets}
         rowKey={({ name }) => name}
         actions={actions}
-        empty={
-          <Empty icon={IconBell} title={t("No targets")}>
-            {t("Add a webhook, a mail server or a Gotify server, and then a matcher.")}
-          </Empty>
-        }
+        empty={null}
         columns={[
           { title: t("Name"), render: ({ name }) => name },
           { title: t("Type"), render: ({ type }) => targetTypes()[type] ?? type, wide: true },
@@ -150,11 +151,7 @@ function Matchers({ targets }: { targets: string[] }) {
             rows={matchers}
             rowKey={({ name }) => name}
             actions={actions}
-            empty={
-              <Empty icon={IconFilter} title={t("No matchers")}>
-                {t("Nothing is sent until a matcher routes events to a target.")}
-              </Empty>
-            }
+            empty={null}
             columns={[
               {
                 title: t("Name"),
@@ -199,6 +196,9 @@ export default function NotificationsPage() {
                       {sentence(error)}
                     </Notice>
                   ),
+              )}
+              {!targets.some(({ state }) => state === "ok" || state === "failing") && (
+                <Notice tone="info">{t("Nothing is sent until a matcher routes events to a target.")}</Notice>
               )}
               <Targets targets={targets} />
               <Matchers targets={targets.map(({ name }) => name)} />

@@ -93,13 +93,14 @@ function settingsOf(values: Values): Params {
       body: toBase64(values.body),
       secret: values.secrets.map(({ name, value }) => encodePair(name.trim(), value || undefined)),
     };
-  return {
-    ...{ server, port, mode, username, author },
-    password: username ? values.password || undefined : "",
+  const mail = {
+    author,
     "from-address": values["from-address"],
     mailto: split(values.mailto, /[\s,]/),
     "mailto-user": split(values["mailto-user"], /[\s,]/),
   };
+  if (values.type === "sendmail") return mail;
+  return { ...mail, server, port, mode, username, password: username ? values.password || undefined : "" };
 }
 
 const code = { input: { fontFamily: "var(--mantine-font-family-monospace)" } };
@@ -160,10 +161,32 @@ function WebhookFields({ form, unchanged }: FieldsProps) {
   );
 }
 
-function SmtpFields({ form, unchanged }: FieldsProps) {
-  const text = (key: keyof Values, label: string, placeholder?: string) => (
-    <TextInput label={label} placeholder={placeholder} autoComplete="off" {...form.getInputProps(key)} />
+const textInputs = (form: FieldsProps["form"]) => (key: keyof Values, label: string, placeholder?: string) => (
+  <TextInput label={label} placeholder={placeholder} autoComplete="off" {...form.getInputProps(key)} />
+);
+
+function AddressFields({ form }: FieldsProps) {
+  const text = textInputs(form);
+  return (
+    <>
+      {text("from-address", t("Sender address"), "sauh@example.com")}
+      {text("author", t("Sender name"), "Sauh")}
+      {text("mailto", t("Recipient addresses"), "ops@example.com, oncall@example.com")}
+      {text("mailto-user", t("Recipient users"), "root@pam")}
+    </>
   );
+}
+
+function SendmailFields({ form }: FieldsProps) {
+  return (
+    <SimpleGrid cols={{ base: 1, xs: 2 }}>
+      <AddressFields form={form} />
+    </SimpleGrid>
+  );
+}
+
+function SmtpFields({ form, unchanged }: FieldsProps) {
+  const text = textInputs(form);
   return (
     <SimpleGrid cols={{ base: 1, xs: 2 }}>
       {text("server", t("Server"), "smtp.example.com")}
@@ -187,10 +210,7 @@ function SmtpFields({ form, unchanged }: FieldsProps) {
         disabled={!form.values.username}
         {...form.getInputProps("password")}
       />
-      {text("from-address", t("Sender address"), "sauh@example.com")}
-      {text("author", t("Sender name"), "Sauh")}
-      {text("mailto", t("Recipient addresses"), "ops@example.com, oncall@example.com")}
-      {text("mailto-user", t("Recipient users"), "root@pam")}
+      <AddressFields form={form} />
     </SimpleGrid>
   );
 }
@@ -224,7 +244,8 @@ export function TargetDialog({ type = "webhook", stored }: { type?: string; stor
       token: stored ? undefined : requiredFor("gotify"),
     },
   });
-  const Fields = { smtp: SmtpFields, gotify: GotifyFields }[form.values.type] ?? WebhookFields;
+  const Fields =
+    { smtp: SmtpFields, sendmail: SendmailFields, gotify: GotifyFields }[form.values.type] ?? WebhookFields;
   return (
     <FormDialog
       title={stored ? t("Edit target {{name}}", { name: stored.name }) : t("Add target")}

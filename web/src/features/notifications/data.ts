@@ -14,7 +14,12 @@ export const entryPath = (base: string, name: string) => base + path`/${name}`;
 
 export const aclPath = "/mapping/notifications";
 
-export const targetTypes = (): Record<string, string> => ({ webhook: "Webhook", smtp: "SMTP", gotify: "Gotify" });
+export const targetTypes = (): Record<string, string> => ({
+  webhook: "Webhook",
+  smtp: "SMTP",
+  sendmail: "Sendmail",
+  gotify: "Gotify",
+});
 
 export const eventTypes = (): Record<string, string> => ({
   fencing: t("A node is fenced"),
@@ -23,6 +28,7 @@ export const eventTypes = (): Record<string, string> => ({
   vzdump: t("A backup finishes or fails"),
   "double-run": t("A guest runs on two nodes"),
   doctor: t("A health check finds a new error"),
+  "package-updates": t("Package updates are available"),
 });
 
 export const textOf = (entry: Entry | undefined, key: string) => String(entry?.[key] ?? "");
