@@ -52,6 +52,7 @@ func (m *Member) wireBackups(a *Agent) {
 		ClusterDump: a.Recovery.ClusterDump,
 		Restarts:    filepath.Join(a.Opts.Paths.Run, "backup-restarts"), Log: m.Log, HAStatus: m.haStatusForBackups,
 		NodeDefaults: func() core.NodeDefaults { return m.BackupJobs.NodeDefaults() },
+		UsesSendmail: m.Notifications.UsesSendmail,
 		Notify: func(ctx context.Context, o core.Options, upid string, outcomes []core.Outcome, err error) {
 			m.BackupJobs.Notify(ctx, o, upid, outcomes, err)
 		},

@@ -160,6 +160,17 @@ func TestAFailedBackupHasTheLinesThatScriptsReadAndIsMailed(t *testing.T) {
 	n.wantLines(log, "ERROR: Backup job failed - hook script .* job-init: .*", "TASK ERROR: .*")
 }
 
+func TestAJobIsMailedOnlyOnceTheClusterUsesSendmail(t *testing.T) {
+	n := newScripted(t, "exit 1")
+	n.write("sendmail", "#!/bin/sh\ncat >/dev/null\n")
+	t.Setenv("PATH", n.dir+":"+os.Getenv("PATH"))
+	log, _ := n.run("mailto=root", "job-id=nightly")
+	n.wantLines(log, ".*a job's mailto has no effect until .*")
+	n.Put("config/notifications.cfg", "matcher: fenced\n\tmatch-field exact:type=fencing\n\ttarget mail-to-root\n")
+	log, _ = n.run("mailto=root", "job-id=nightly")
+	n.wantLines(log, ".*sent an email to root")
+}
+
 func TestTheNodesDefaultsOverrideTheClusters(t *testing.T) {
 	n := newScripted(t, "")
 	if file := n.Member.BackupJobs.DefaultsFile; file != "" {

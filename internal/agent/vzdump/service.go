@@ -54,6 +54,8 @@ type Deps struct {
 	ClusterDump func(ctx context.Context, encrypted bool) ([]byte, error)
 	// NodeDefaults reads the node's vzdump.conf. Its values are already in a run's options.
 	NodeDefaults func() vzdump.NodeDefaults
+	// UsesSendmail reports whether a notification matcher has a sendmail target.
+	UsesSendmail func() bool
 	// Notify is called once at the end of each run. It may be nil.
 	Notify func(ctx context.Context, o vzdump.Options, upid string, outcomes []vzdump.Outcome, err error)
 }
