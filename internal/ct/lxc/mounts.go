@@ -123,7 +123,7 @@ func (t *tree) build() error {
 			return err
 		}
 	}
-	return nil
+	return t.addSwitchUser()
 }
 
 // buildShared is build for a container, to which later mounts in the tree propagate.

@@ -322,7 +322,7 @@ func (l *launch) startMonitor(ctx context.Context) (err error) {
 	defer output.Close()
 	level := map[bool]string{false: "ERROR", true: "DEBUG"}[s.Debug]
 	args := append(s.toolArgs(), "-d", "-p", s.path(pidFile), "-o", s.path(logFile), "-l", level, "--")
-	cmd := exec.CommandContext(ctx, "lxc-start", append(args, s.Entrypoint...)...)
+	cmd := exec.CommandContext(ctx, "lxc-start", s.withCommand(args)...)
 	cmd.Dir, cmd.Env, cmd.Stdout, cmd.Stderr = "/", []string{"PATH=" + os.Getenv("PATH")}, output, output
 	confined := sys.Confinement{Cgroup: string(l.Cgroup.Child(startCgroup)), Prepare: t.buildShared}
 	if err := confined.Start(cmd); err != nil {
