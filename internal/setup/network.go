@@ -231,7 +231,8 @@ func (p *planner) withClusterAddress(c *netconf.Config) (*netconf.Config, error)
 	case slices.Contains(nic.Addresses, want) && nic.Autostart:
 		return c, nil
 	case !netconf.IsHostAddress(want):
-		return nil, model.Invalidf("cluster", "%s is the network or broadcast address of its subnet; use a host address", cluster)
+		return nil, model.Invalidf("cluster",
+			"%s is the network or broadcast address of its subnet; use a host address", cluster)
 	case !defined && hostOf(p.links).Links[p.ClusterNIC] == "":
 		return nil, model.Invalidf("cluster-nic", "this machine has no NIC %q; use one that 'ip link' shows", p.ClusterNIC)
 	case nic.Method == "dhcp", has.IsValid() && has != cluster && (has.String() != earlier.Cluster || has.String() == p.Mgmt):

@@ -64,7 +64,8 @@ func TestTheLimitsOfTheAPIHoldForFilesAndStoredFilesCanShrink(t *testing.T) {
 		}},
 	} {
 		refused := func(size int) {
-			if err := write(n, c.path, c.file(size)); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), c.want) {
+			err := write(n, c.path, c.file(size))
+			if !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), c.want) {
 				t.Errorf("%s: got %.200v, want %q", c.path, err, c.want)
 			}
 		}
@@ -88,7 +89,8 @@ func TestTheLimitsOfTheAPIHoldForFilesAndStoredFilesCanShrink(t *testing.T) {
 		{"nodes/n1/qemu-server/101.conf", "cores: 1\n[" + x(41) + "]\ncores: 1\n"},
 		{"nodes/n1/qemu-server/101.conf", "cores: 1\n[one]\n#" + x(8193) + "\ncores: 1\n"},
 	} {
-		if err := write(n, c[0], c[1]); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "over the limit") {
+		err := write(n, c[0], c[1])
+		if !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "over the limit") {
 			t.Errorf("%s: %.20s: got %.200v", c[0], c[1], err)
 		}
 	}

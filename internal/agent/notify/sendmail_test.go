@@ -40,7 +40,8 @@ func TestSendmailGetsTheSenderTheRecipientsAndTheTemplatesText(t *testing.T) {
 	r := n.deliver("mail-to-root")
 	args, text := last()
 	m := testutil.Value(mail.ReadMessage(strings.NewReader(text)))(t)
-	if !r.Sent || args != "-i -f root@n1 -- root@example.com" || m.Header.Get("Bcc") != "" || strings.Contains(text, "\r") {
+	if !r.Sent || args != "-i -f root@n1 -- root@example.com" || m.Header.Get("Bcc") != "" ||
+		strings.Contains(text, "\r") {
 		t.Errorf("got %+v, %q and %q", r, args, text)
 	}
 

@@ -199,7 +199,8 @@ func compose(settings core.Mail, recipients []string, n core.Notification) []byt
 }
 
 func writePart(b *bytes.Buffer, contentType, text string) {
-	b.WriteString("Content-Type: " + contentType + "; charset=utf-8\r\nContent-Transfer-Encoding: quoted-printable\r\n\r\n")
+	b.WriteString("Content-Type: " + contentType + "; charset=utf-8\r\n")
+	b.WriteString("Content-Transfer-Encoding: quoted-printable\r\n\r\n")
 	body := quotedprintable.NewWriter(b)
 	_, _ = body.Write([]byte(text + "\n")) // a buffer never fails
 	_ = body.Close()

@@ -1,6 +1,6 @@
 // Package handlebars renders the Handlebars templates of notifications, in the dialect of the Rust library that Proxmox
-// VE uses: paths, literals, subexpressions, comments, whitespace control, the blocks if, unless, each and with, and that
-// library's comparison helpers. It has no partials.
+// VE uses: paths, literals, subexpressions, comments, whitespace control, the blocks if, unless, each and with, and
+// that library's comparison helpers. It has no partials.
 //
 // Templates come from users and run in the agent, so output, work and recursion are bounded, and the caller decides how
 // each value is encoded. The Go libraries offer neither. A value is never expanded again. Start reading with [Render].

@@ -28,7 +28,10 @@ func TestTemplatesRender(t *testing.T) {
 		{`{{#if (and (or none text) (not zero) list)}}y{{^}}n{{/if}}`, "y"},
 		{`{{#if zero}}a{{/if}}{{#if zero includeZero=true}}b{{/if}}{{#unless fields.none}}c{{/unless}}`, "bc"},
 		{`{{gt time 6}} {{gte time 7.5}} {{lt fields.vmid 20}} {{lte "a" "b"}} {{gt none 1}}`, "true false false true false"},
-		{`{{#each fields}}{{@key}}={{this}}{{#unless @last}},{{/unless}}{{/each}}`, "a.b=dotted,job-id=j1,type=vzdump,vmid=100"},
+		{
+			`{{#each fields}}{{@key}}={{this}}{{#unless @last}},{{/unless}}{{/each}}`,
+			"a.b=dotted,job-id=j1,type=vzdump,vmid=100",
+		},
 		{`{{#each list as |v i|}}{{i}}{{v}}{{@first}}{{../zero}}{{@root.time}}{{time}} {{/each}}`, "0atrue07 1bfalse07 "},
 		{`{{#each rows}}{{this.id}}{{id}}{{./id}}{{/each}}{{#each none}}a{{else}}b{{/each}}`, "111b"},
 		{`{{#each ["x", 2]}}{{.}}{{/each}}`, "x2"},

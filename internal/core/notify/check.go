@@ -95,7 +95,8 @@ func (c *Config) checkValues(e Entry) (err error) {
 		}
 		_, err = e.matches(Notification{}, time.Time{})
 	default:
-		err = model.Errorf(model.ErrInvalid, "Sauh does not support %s targets; use smtp, sendmail, webhook or gotify", e.Type)
+		err = model.Errorf(model.ErrInvalid,
+			"Sauh does not support %s targets; use smtp, sendmail, webhook or gotify", e.Type)
 	}
 	return err
 }

@@ -238,7 +238,8 @@ func TestBlocksSelectValuesAndKeepTextEncoded(t *testing.T) {
 		"url", `https://{{#if (eq severity "error")}}pager{{else}}chat{{/if}}.example.com/{{ secrets.a.b }}`,
 		"header", pair("Priority", `{{#if (eq severity "error")}}5{{else}}3{{/if}}{{#if secrets.none}}!{{/if}}`),
 		"header", pair("Content-Type", "application/json"),
-		"body", b64(`[{{#each fields}}"{{@key}}={{this}}",{{/each}}"{{escape (json title)}}",{{json fields.none}},"{{titel}}"]`))
+		"body", b64(`[{{#each fields}}"{{@key}}={{this}}",{{/each}}`+
+			`"{{escape (json title)}}",{{json fields.none}},"{{titel}}"]`))
 	for severity, want := range map[string][2]string{Error: {"pager", "5"}, Info: {"chat", "3"}} {
 		r, err := hook.Request(Notification{Title: "t", Severity: severity, Fields: map[string]string{FieldJob: `a"b`}})
 		if err != nil || r.URL != "https://"+want[0]+".example.com/s/1" || r.Headers[0].Value != want[1] ||
