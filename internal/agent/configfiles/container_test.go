@@ -65,6 +65,41 @@ func TestAContainerIsCreatedEditedAndDeletedByItsFile(t *testing.T) {
 	testutil.WantErrorWith(t, write(n, conf200, text), model.ErrExists, "VM 200 has that ID")
 }
 
+func TestLinesThatAreAppendedToAContainersFileAreSaved(t *testing.T) {
+	const (
+		tun     = "lxc.cgroup2.devices.allow: c 10:200 rwm\n"
+		profile = "lxc.apparmor.profile: unconfined\n"
+	)
+	n := agenttest.NewNode(t)
+	n.StorageFor("nas", "images,rootdir")
+	key, top := model.ConfigPrefix+conf200, "rootfs: "+n.Allocate("nas", 200)+"\n"
+	snapshot := "\n[old]\n" + top
+	appendLines := func(text, want string) {
+		t.Helper()
+		testutil.Must(t, write(n, conf200, n.Get(key)+text))
+		if got := n.Get(key); got != want {
+			t.Fatalf("after appending %q, the file is\n%s\nwant\n%s", text, got, want)
+		}
+	}
+	testutil.Must(t, write(n, conf200, top+"onboot: 0\n"))
+	appendLines("onboot: 1\n", top+"onboot: 1\n")
+	n.Put(key, top+snapshot)
+	appendLines(tun, top+tun+snapshot)
+
+	n.Put(key, top)
+	n.AddRunning(200)
+	appendLines(tun, top+tun)
+	const waiting = "\n[pve:pending]\nfeatures: nesting=1\n"
+	appendLines("features: nesting=1\n", top+tun+waiting)
+	appendLines(profile+"onboot: 1\n", top+"onboot: 1\n"+tun+profile+waiting)
+	testutil.Must(t, write(n, conf200, strings.Replace(n.Get(key), tun, "", 1)))
+	want := top + "onboot: 1\n" + profile + waiting
+	testutil.WantErrorWith(t, write(n, conf200, want+"lxc.rootfs.path: /\n"), model.ErrInvalid, "remove this key")
+	if got := n.Get(key); got != want {
+		t.Errorf("after a deleted and a refused line, the file is\n%s", got)
+	}
+}
+
 func TestFilesThatAVersionWithoutContainersStoredRemainPlainFiles(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.StorageFor("nas", "images,rootdir")

@@ -142,6 +142,9 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	if err != nil || old.ModRevision == 0 || r.Over != configfs.Any && r.Over != old.ModRevision {
 		return 0, state.WriteError(what, cmp.Or(err, store.ErrConflict))
 	}
+	if model.KindOfKey(old.Key) == model.CT {
+		r.Data = placeAppended(old.Value, r.Data)
+	}
 	j, err := w.judge(ctx, id, old, r.Data)
 	if err != nil {
 		return 0, err
@@ -174,20 +177,29 @@ func (w *FileWriter) logf(id model.VMID) func(format string, args ...any) {
 }
 
 // editRunning does it as `sauh vm set` would, because the upper part of the file says what the machine has.
+// Raw LXC keys cannot be pending, so they are saved there too, and apply at the next start.
 func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, j judged) error {
-	if j.changesRaw {
-		return model.Errorf(model.ErrBusy, "raw LXC keys can be changed only while the container is stopped")
-	}
 	e := j.edit
 	for _, key := range editedKeys(e) {
 		if !pveconf.KeysOf(j.conf.Kind()).Known(key) {
 			return model.Invalidf(key, "no such option; unknown options can be written only while the guest is stopped")
 		}
 	}
-	if len(e.Set)+len(e.Delete) == 0 {
-		return nil // lines in another order, say
+	if len(e.Set)+len(e.Delete) > 0 { // or else only the order of the lines may differ
+		if err := w.Editor.EditLocked(ctx, id, e, w.logf(id)); err != nil {
+			return err
+		}
 	}
-	return w.Editor.EditLocked(ctx, id, e, w.logf(id))
+	if !j.changesRaw {
+		return nil
+	}
+	what := "save the raw LXC keys of guest " + id.String()
+	return state.EditGuestFile(ctx, w.Editor.Store, what, w.Editor.Node, id, func(conf *pveconf.Guest) error {
+		for _, p := range conf.Container().Raw {
+			conf.Delete(p.Key)
+		}
+		return addRawKeys(conf, j.conf.Container().Raw)
+	})
 }
 
 // judged is a guest's file that may be written.
