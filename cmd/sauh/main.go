@@ -44,6 +44,7 @@ func run() int {
 	context.AfterFunc(ctx, stop) // a second signal ends the program at once
 	v := buildVersion()
 	o := agent.Options{Paths: nodeconfig.DefaultPaths(), Version: v, Probe: []string{"/proc/self/exe", "agent", "probe"}, Unmount: []string{"/proc/self/exe", "agent", "unmount"}}
+	o.Paths.PVEFiles = os.Getenv("SAUH_PVE_DIR")
 	o.BackupWorker = []string{"/proc/self/exe", "agent", "backup"}
 	p := &cli.Program{
 		Name: filepath.Base(os.Args[0]),

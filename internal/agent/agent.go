@@ -34,6 +34,7 @@ import (
 	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
@@ -215,10 +216,22 @@ func (a *Agent) leaseOf(c model.Cluster) (lease.Params, error) {
 
 // mounts are the directories where the configuration is shown as files.
 func (a *Agent) mounts() []string {
-	if a.Cfg.Mounts == nil && a.Opts.Paths.Files != "" {
-		return []string{a.Opts.Paths.Files}
+	p := a.Opts.Paths
+	if a.Cfg.Mounts != nil || p.Files == "" {
+		return a.Cfg.Mounts
 	}
-	return a.Cfg.Mounts
+	if p.PVEFiles == "" {
+		return []string{p.Files}
+	}
+	err := configfs.CheckVacant(p.PVEFiles)
+	if _, absent := os.Stat("/usr/bin/pmxcfs"); absent == nil { // it may only be stopped
+		err = errors.New("Proxmox VE is installed")
+	}
+	if err != nil {
+		a.Log.Warn("the configuration is not mounted for Proxmox VE's scripts", "dir", p.PVEFiles, "reason", err)
+		return []string{p.Files}
+	}
+	return []string{p.Files, p.PVEFiles}
 }
 
 // nodeName is the name in the cluster, or the configured one before that.

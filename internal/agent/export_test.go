@@ -48,3 +48,6 @@ var LookAtCeph = lookAtCeph
 const MostWaiting = apiport.MostWaiting
 
 var Offset = offset
+
+// Mounts returns the directories where the agent would mount the configuration.
+func (a *Agent) Mounts() []string { return a.mounts() }

@@ -49,6 +49,9 @@ type Paths struct {
 	CgroupRoot string // mount point of cgroup v2
 	Files      string // where the configuration is shown as files unless agent.json says otherwise; "" for nowhere
 	VZDump     string // the node's defaults for backups; "" for none
+	// PVEFiles shows the configuration too, unless agent.json says otherwise or the directory is in use. Only the
+	// service of an installed node sets it, to /etc/pve.
+	PVEFiles string
 }
 
 // DefaultPaths are the places on a node.
@@ -71,6 +74,12 @@ func (p Paths) QEMURun() string { return filepath.Join(p.Run, "qemu") }
 // LXCRun is the directory of the containers' runtime files. It is not below Run, because a container's root user must
 // be able to traverse it.
 func (p Paths) LXCRun() string { return filepath.Clean(p.Run) + "-lxc" }
+
+// ContainerRoot is where a container's file tree is mounted on request. On a node, it is Proxmox VE's
+// /var/lib/lxc/ID/rootfs.
+func (p Paths) ContainerRoot(id model.VMID) string {
+	return filepath.Join(filepath.Dir(p.State), "lxc", id.String(), "rootfs")
+}
 
 // Mounts is the directory that records which NFS exports the agent has mounted.
 func (p Paths) Mounts() string { return filepath.Join(p.Run, "mounts") }
