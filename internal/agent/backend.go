@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/hardware"
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/inventory"
+	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/maintenance"
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/migration"
@@ -108,6 +109,11 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Agent: qemuvm.NewGuestAgents(qemuvm.GuestAgentsDeps{
 			Files: m.Guests, Processes: m.Processes, LeaveStopped: m.Power.LeaveStopped, Log: m.Log,
 			BeginTrim: m.Synchronous.BeginTrim,
+		}),
+
+		ContainerVolumes: lxcct.NewVolumes(lxcct.VolumesDeps{
+			Containers: m.Containers, Storages: m.Storages, Tasks: m.Tasks, Ended: m.Ctx.Done(),
+			Editor: state.GuestEditor{Node: m.Name, Store: m.Store}, WithDisks: m.Starter.WithDisks,
 		}),
 
 		Containers:    m.Containers,

@@ -32,6 +32,8 @@ type Containers interface {
 	Pull(ctx context.Context, id model.VMID, path string) (io.ReadCloser, error)
 	// Interfaces lists the container's network interfaces; it is empty for a stopped container.
 	Interfaces(ctx context.Context, id model.VMID) ([]ContainerInterface, error)
+	// CPUSet lists the CPUs on which the container can run; it is empty for a stopped container.
+	CPUSet(ctx context.Context, id model.VMID) ([]int, error)
 }
 
 // ExecRequest is a command for a container.

@@ -77,6 +77,8 @@ type PowerRequest struct {
 	Overrule bool
 	// SkipLock goes past the lock in the guest's configuration.
 	SkipLock bool
+	// Debug has Start copy LXC's whole log of a container's start to the task.
+	Debug bool
 }
 
 // Power switches guests of this node. Each method returns the id of the task that does it.

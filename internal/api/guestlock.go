@@ -2,6 +2,7 @@ package api
 
 import (
 	"fmt"
+	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -28,6 +29,9 @@ type GuestBusyError struct {
 }
 
 func (e *GuestBusyError) Error() string {
+	if strings.HasSuffix(e.What, "mount") {
+		return fmt.Sprintf("CT is locked (mounted); unmount it with `sauh ct unmount %s`", e.VMID)
+	}
 	text := fmt.Sprintf("guest %s is busy (%s); wait for the operation to finish", e.VMID, e.What)
 	if e.What == "backup" { // it may take hours
 		text += ", or find it with `sauh task list` and stop it with `sauh task cancel`"

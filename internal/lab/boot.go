@@ -185,7 +185,10 @@ func prepareContainers() error {
 
 // CompatiblePrograms returns the Proxmox VE commands that are on the PATH of lab nodes.
 func CompatiblePrograms() []string {
-	return []string{"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh", "qmrestore", "vzdump"}
+	return []string{
+		"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh", "qmrestore", "vzdump",
+		"pveversion",
+	}
 }
 
 // linkPrograms creates the links of `sauh compat install`. They replace what the host has under these names.

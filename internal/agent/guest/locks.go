@@ -52,6 +52,14 @@ const (
 	moment          = 3 * time.Second
 )
 
+// The locks of a container whose file systems the node uses. A live mount writes through the running container's
+// storage daemon, and a measurement does not write.
+const (
+	LockMount     = "mount"
+	LockLiveMount = "live mount"
+	LockDiskUsage = "disk usage measurement"
+)
+
 // LockInterrupted holds a guest until the store has decided a migration that an earlier agent left.
 const LockInterrupted = "cleanup of an interrupted migration"
 

@@ -78,7 +78,7 @@ func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (s
 			}
 		}
 		if !o.AwaitsManager(id) {
-			return o.Starter.Start(ctx, Request{ID: id, SkipLock: r.SkipLock, Log: t.Logf})
+			return o.Starter.Start(ctx, Request{ID: id, SkipLock: r.SkipLock, Debug: r.Debug, Log: t.Logf})
 		}
 		t.Logf("NOTE: HA will start the guest, but rules or limits may delay the start or select another node; see 'sauh ha explain %s'", kind.SID(id))
 		return nil

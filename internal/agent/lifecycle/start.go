@@ -114,6 +114,8 @@ type Request struct {
 	Markers []ha.Pill
 	// SkipLock goes past the lock in the guest's file.
 	SkipLock bool
+	// Debug copies LXC's whole log of a container's start to Log.
+	Debug bool
 	// admitted is shown the configuration of a guest against whose start nothing speaks; its error ends the start.
 	admitted func(conf *pveconf.Guest) error
 	// From is the memory that the guest goes on from; nil boots it, unless it is suspended.
@@ -309,6 +311,12 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 			return p, err
 		}
 	}
+	if r.Debug {
+		launched = launched.Clone()
+		if err := launched.Set("debug", "1"); err != nil {
+			return p, err
+		}
+	}
 	p.Plan, err = rt.Plan(ctx, r.ID, launched, o.Storages, p.from)
 	if pausable, ok := p.Plan.(guest.Pausable); ok && r.Paused {
 		p.Plan = pausable.Paused()
@@ -366,20 +374,30 @@ func (s *Starter) commit(ctx context.Context, id model.VMID, conf *pveconf.Guest
 	return nil
 }
 
-// launch protects the guest if it must be, and has the runtime start it. at is the lease from before o was read.
-func (s *Starter) launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, say guest.Logf) error {
-	conf := p.Config
+// createCgroup creates the guest's cgroup, under the guard if it must be. at is the lease from before o was read.
+func (s *Starter) createCgroup(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, o guest.Ownership, at guest.Term,
+) (protect bool, err error) {
 	mine := o.Protected.Revision != 0 && o.Protected.Value.Node == s.Node
 	tied := conf.HostAccess() != "" || o.Storages.LocalReason(state.RequiredDisks(conf.Disks(), o.Storages.All)) != ""
-	protect := mine || o.State != "" && !tied
+	protect = mine || o.State != "" && !tied
 	if err := s.Protector.CreateCgroup(ctx, id, conf.Disks(), o.Storages, protect, at); err != nil {
-		return err
+		return false, err
 	}
 	if protect && !mine {
 		if _, err := s.Protector.Acknowledge(ctx, id, o.Protected.Revision, o.Config); err != nil {
 			s.Protector.RemoveCgroup(ctx, id, protect)
-			return err
+			return false, err
 		}
+	}
+	return protect, nil
+}
+
+// launch has the runtime start the guest in its cgroup.
+func (s *Starter) launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, say guest.Logf) error {
+	protect, err := s.createCgroup(ctx, id, p.Config, o, at)
+	if err != nil {
+		return err
 	}
 	started, err := p.Plan.Start(ctx, sys.Cgroup(s.Paths.CgroupOf(id.String())), say)
 	if err != nil {

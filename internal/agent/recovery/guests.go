@@ -38,7 +38,13 @@ func (w *Watcher) stopSharedGuests() {
 		return
 	}
 	b, unreadable := w.board()
-	for _, id := range slices.AppendSeq(w.Processes.UnknownIDs(), maps.Keys(w.Processes.List())) {
+	ids := slices.AppendSeq(w.Processes.UnknownIDs(), maps.Keys(w.Processes.List()))
+	for _, id := range (state.Guests{Node: w.Node, Mirror: w.Mirror}).Of(w.Node) {
+		if !slices.Contains(ids, id) { // a stopped container may be mounted
+			ids = append(ids, id)
+		}
+	}
+	for _, id := range ids {
 		if disks := w.disksOf(id); unreadable == nil && len(b.writtenBy(disks)) == 0 {
 			continue
 		}

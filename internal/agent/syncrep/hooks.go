@@ -38,7 +38,8 @@ func effectOf(what, target string) effect {
 	case guest.LockReplication, guest.LockDeviceSync, guest.LockCleanup, guest.LockInterrupted, guest.LockBackup,
 		guest.LockClone, "live clone", "start", "start at boot", "stop", "reboot", "reset", "suspend", "resume", "unlock",
 		"node shutdown", "failover", "monitor command", "snapshot description update",
-		"cleanup of an interrupted backup", "restart after an interrupted backup":
+		"cleanup of an interrupted backup", "restart after an interrupted backup", guest.LockLiveMount,
+		guest.LockDiskUsage:
 		return harmless
 	}
 	for _, prefix := range []string{"HA: ", "copy of ", "export of ", "failback to ", "failover to "} {

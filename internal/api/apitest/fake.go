@@ -192,8 +192,11 @@ func New() *Fake {
 func (f *Fake) Backend() server.Backend {
 	return server.Backend{
 		Cluster: clusterRole{f}, Tasks: tasksRole{f}, Storages: storagesRole{f}, Files: filesRole{f}, Peers: peersRole{f},
-		Guests:        guestsRole{f},
-		Containers:    containersRole{f},
+		Guests:     guestsRole{f},
+		Containers: containersRole{f},
+
+		ContainerVolumes: containerVolumesRole{f},
+
 		Recovery:      recoveryRole{f},
 		Agent:         agentRole{f},
 		CloudInit:     cloudInitRole{f},

@@ -22,7 +22,7 @@ func (r powerRole) began(ctx context.Context, method, typ string, id model.VMID,
 	for _, f := range []struct {
 		word string
 		set  bool
-	}{{" force", q.Force}, {" overrule", q.Overrule}, {" skiplock", q.SkipLock}} {
+	}{{" force", q.Force}, {" overrule", q.Overrule}, {" skiplock", q.SkipLock}, {" debug", q.Debug}} {
 		if f.set {
 			how.WriteString(f.word)
 		}

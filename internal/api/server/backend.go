@@ -74,6 +74,8 @@ type Backend struct {
 	TaskRunner    api.TaskRunner
 	// Containers runs commands and copies files in containers.
 	Containers api.Containers
+	// ContainerVolumes mounts, trims, checks and measures their file systems.
+	ContainerVolumes api.ContainerVolumes
 	// BackupJobs also has the defaults of backup runs.
 	BackupJobs api.BackupJobs
 	// Notifications also reports failing targets to doctor.

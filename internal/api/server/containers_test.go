@@ -42,6 +42,12 @@ PUT /nodes/n1/lxc/200/config name=a
 GET /nodes/n1/lxc/200/pending
 POST /nodes/n1/lxc/200/status/start debug=0
 POST /nodes/n1/lxc/200/status/start debug=1
+POST /sauh/nodes/n1/lxc/200/mount
+POST /sauh/nodes/n1/lxc/200/unmount
+POST /sauh/nodes/n1/lxc/200/fstrim ignore-mountpoints=1
+POST /sauh/nodes/n1/lxc/200/fsck device=mp0&force=1
+GET /sauh/nodes/n1/lxc/200/df
+GET /sauh/nodes/n1/lxc/200/cpuset
 POST /nodes/n1/lxc/200/status/shutdown timeout=5&forceStop=1
 POST /nodes/n1/lxc/200/status/stop overrule-shutdown=1
 POST /nodes/n1/lxc/200/status/reboot

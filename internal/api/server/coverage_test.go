@@ -91,6 +91,19 @@ A browser application can log in with ~POST /sauh/session~, which takes the cred
 ~POST /access/openid/login~ and puts the ticket in an ~HttpOnly~ cookie. Without credentials it renews the cookie. ~GET~
 returns the user, the CSRF token, the quorum and the nodes' addresses, and ~DELETE~ removes the cookie.
 
+### File systems of containers
+
+These routes are below ~/sauh/nodes/{node}/lxc/{vmid}~. ~cpuset~ requires ~VM.Audit~, and the others ~root@pam~.
+
+| Request | Result |
+|---|---|
+| ~POST mount~ | The directory on the node in which the container's files are mounted |
+| ~POST unmount~ | A task that ends when all writes have reached the storage |
+| ~POST fstrim~ | A task that trims all writable volumes, or with ~ignore-mountpoints=1~ only ~rootfs~ |
+| ~POST fsck~ | A task that checks ~device~ (default ~rootfs~); ~force~ and ~repair~ are optional |
+| ~GET df~ | ~key~, ~volume~, ~path~, and ~total~, ~used~ and ~avail~ in bytes, for each mount point |
+| ~GET cpuset~ | The numbers of the CPUs on which the container can run |
+
 ### Commands and files in containers
 
 These routes are below ~/sauh/nodes/{node}/lxc/{vmid}~ and require ~VM.GuestAgent.Unrestricted~, or ~root@pam~ for a

@@ -46,6 +46,11 @@ POST /sauh/nodes/{node}/qemu/{vmid}/failover
 POST /sauh/nodes/{node}/lxc/{vmid}/unlock
 POST /sauh/nodes/{node}/lxc/{vmid}/rescan
 POST /sauh/nodes/{node}/lxc/{vmid}/export
+POST /sauh/nodes/{node}/lxc/{vmid}/mount
+POST /sauh/nodes/{node}/lxc/{vmid}/unmount
+POST /sauh/nodes/{node}/lxc/{vmid}/fstrim
+POST /sauh/nodes/{node}/lxc/{vmid}/fsck
+GET /sauh/nodes/{node}/lxc/{vmid}/df
 POST /sauh/nodes/{node}/lxc/{vmid}/failover
 POST /sauh/drain
 GET /sauh/ha/fence
@@ -111,6 +116,7 @@ func ownChecks() map[string]access.Check {
 		"GET " + ct + "/snapshot/{snapname}": guestAudit,
 		"GET /sauh" + ct + "/console":        needs("/vms/{vmid}", "VM.Console"),
 		"POST /sauh" + ct + "/template":      needs("/vms/{vmid}", "VM.Allocate"),
+		"GET /sauh" + ct + "/cpuset":         guestAudit,
 		"GET /sauh" + ct + "/exec":           enter,
 		"GET /sauh" + ct + "/file":           enter,
 		"PUT /sauh" + ct + "/file":           enter,

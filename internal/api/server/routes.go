@@ -72,6 +72,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		inventory.NewAddresses(b.Addresses).Routes(),
 		guest.NewImport(b.Import, b.Firewalls).Routes(),
 		guest.NewDisks(b.Snapshots, b.Guests, b.Access, b.Storages, b.Disks, b.Tasks, owned).Routes(),
+		guest.NewContainerVolumes(b.ContainerVolumes, owned).Routes(),
 		guest.NewContainers(b.Containers, b.Guests, owned).Routes(),
 		console.New(b.Access, b.Guests, b.Containers, guest.MayEnter, b.Login, owned, consoleTimeouts).Routes(),
 		spice.Routes(),

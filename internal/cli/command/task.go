@@ -32,6 +32,24 @@ func (env *Env) WaitTask(ctx context.Context, c *client.Client, upid, what strin
 		said(line)
 	}, onProgress)
 	a.Clear()
+	return explainTask(ctx, err, upid, what)
+}
+
+// PrintTask is WaitTask for a task whose log is the command's output. It prints the text that pick returns for a line.
+func (env *Env) PrintTask(
+	ctx context.Context, c *client.Client, upid, what string, pick func(line string) (text string, ok bool),
+) error {
+	err := c.WaitTask(ctx, upid, func(line string) {
+		if IsNotable(line) {
+			env.Warn(line)
+		} else if text, ok := pick(line); ok {
+			env.Say("%s", output.OneLine(text))
+		}
+	}, nil)
+	return explainTask(ctx, err, upid, what)
+}
+
+func explainTask(ctx context.Context, err error, upid, what string) error {
 	var failed *client.TaskError
 	switch {
 	case errors.As(err, &failed):

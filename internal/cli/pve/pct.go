@@ -15,7 +15,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-const pctCreate = "POST /nodes/{node}/lxc"
+const (
+	pctCreate    = "POST /nodes/{node}/lxc"
+	pctStartCall = "POST /nodes/{node}/lxc/{vmid}/status/start"
+)
 
 func pctCommand(env *command.Env) *cobra.Command {
 	const ct = "/nodes/{node}/lxc/{vmid}"
@@ -111,18 +114,17 @@ func pctCommand(env *command.Env) *cobra.Command {
 			name: "pull", as: "ct pull", args: "VMID PATH DESTINATION",
 			short: "Copy a file out of a container", example: "200 /etc/motd motd",
 		},
-		{name: "df", refuse: "Sauh does not report the use of each volume; use 'pct exec VMID df' while the container runs"},
-		{name: "fstrim", refuse: "Sauh does not trim volumes on request; add mountoptions=discard to the volume instead"},
-		{name: "mount", refuse: "Sauh does not mount the volumes of a stopped container; start it, and use " +
-			"'pct enter', 'pct push' or 'pct pull'"},
-		{name: "unmount", refuse: "Sauh does not mount the volumes of a stopped container, so there is nothing to unmount"},
-		{name: "fsck", refuse: "stop the container, and run e2fsck on the raw volume that 'pvesm path VOLUME' prints; " +
-			"convert another volume first with 'sauh ct move-volume VMID VOLUME --format raw'"},
-		{name: "cpusets", refuse: "Sauh has no list of CPU sets; see 'pct exec VMID grep Cpus_allowed_list /proc/1/status'"},
+		{name: "df", args: "VMID", do: pctDF, short: "Show the size and use of a container's file systems", example: "200"},
+		{name: "fstrim", as: "ct fstrim", args: "VMID", short: "Trim a container's volumes", example: "200"},
+		{name: "mount", as: "ct mount", args: "VMID", short: "Mount a container's file systems on its node", example: "200"},
+		{name: "unmount", as: "ct unmount", args: "VMID", short: "Unmount a container's file systems", example: "200"},
+		{name: "fsck", as: "ct fsck", args: "VMID", short: "Check a stopped container's file system", example: "200 --force"},
+		{name: "cpusets", do: pctCPUSets, short: "Show the CPUs of the running containers on this node"},
+		{name: "start", args: "VMID", call: pctStartCall, do: pctStart, short: "Start a container", example: "200"},
 		{name: "remote-migrate", refuse: "Sauh cannot migrate a container to another cluster"},
 	}
 	for verb, short := range map[string]string{
-		"start": "Start a container", "stop": "Stop a container immediately", "shutdown": "Shut down a container cleanly",
+		"stop": "Stop a container immediately", "shutdown": "Shut down a container cleanly",
 		"reboot": "Reboot a container", "suspend": "Pause a container", "resume": "Resume a container",
 	} {
 		list = append(list, pveCommand{
@@ -164,15 +166,39 @@ func pctAttach(verb string) func(*pveRun) error {
 				return command.UsageError(r.cmd, "unknown option --%s; put -- before a command that has options", name)
 			}
 		}
-		if r.params.Get("keep-env") == "1" {
-			return command.UsageError(r.cmd, "Sauh does not pass on its environment; use 'sauh ct %s --env NAME=VALUE'", verb)
-		}
 		g, err := r.guest()
 		if err != nil {
 			return err
 		}
-		return r.env.Dispatch(r.ctx, append([]string{"ct", verb, g.VMID.String(), "--"}, r.rest...)...)
+		args := []string{"ct", verb}
+		if r.params.Get("keep-env") == "1" {
+			args = append(args, keptEnvironment()...)
+		}
+		return r.env.Dispatch(r.ctx, slices.Concat(args, []string{g.VMID.String(), "--"}, r.rest)...)
 	}
+}
+
+// keptEnvironment returns an --env flag for each variable, except for Sauh's own and the host's certificate paths.
+func keptEnvironment() (flags []string) {
+	for _, entry := range os.Environ() {
+		if strings.Index(entry, "=") > 0 && !strings.HasPrefix(entry, "SAUH_") && !strings.HasPrefix(entry, "SSL_CERT_") {
+			flags = append(flags, "--env="+entry)
+		}
+	}
+	return flags
+}
+
+// pctStart prints the task's log if --debug is set.
+func pctStart(r *pveRun) error {
+	data, err := r.call(pctStartCall)
+	if err != nil {
+		return err
+	}
+	var upid string
+	if r.params.Get("debug") != "1" || json.Unmarshal(data, &upid) != nil {
+		return r.wait(data)
+	}
+	return r.env.PrintTask(r.ctx, r.c, upid, "pct start", func(line string) (string, bool) { return line, true })
 }
 
 func showPCTList(r *pveRun, data json.RawMessage) error {

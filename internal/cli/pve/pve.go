@@ -28,7 +28,7 @@ import (
 func Commands(env *command.Env) []*cobra.Command {
 	hidden := []*cobra.Command{
 		qmCommand(env), pctCommand(env), pvesmCommand(env), pvesrCommand(env), pveumCommand(env), pvecephCommand(env),
-		pveshCommand(env), qmrestoreCommand(env), vzdumpCommand(env),
+		pveshCommand(env), qmrestoreCommand(env), vzdumpCommand(env), pveversionCommand(env),
 	}
 	for _, program := range hidden {
 		program.Hidden = true // 'sauh compat' names them
@@ -80,7 +80,10 @@ type pveRun struct {
 
 // Programs returns the names of the Proxmox VE tools that sauh can be invoked as.
 func Programs() []string {
-	return []string{"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh", "qmrestore", "vzdump"}
+	return []string{
+		"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh", "qmrestore", "vzdump",
+		"pveversion",
+	}
 }
 
 // CalledAs prepends the program name to args if it is one of [Programs].

@@ -24,6 +24,9 @@ func parseEscape(text string) (key byte, ok bool) {
 	if len(text) == 2 && text[0] == '^' && text[1] >= '@' && text[1] <= 'z' {
 		return text[1] & 0x1f, true
 	}
+	if len(text) == 1 && text[0] >= 'a' && text[0] <= 'z' { // as pct takes it
+		return text[0] & 0x1f, true
+	}
 	code, err := strconv.ParseUint(text, 0, 5)
 	return byte(code), err == nil
 }

@@ -8,10 +8,12 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"os/user"
 	"path"
 	"path/filepath"
 	"strconv"
 	"strings"
+	"syscall"
 
 	"github.com/spf13/cobra"
 
@@ -32,19 +34,43 @@ func permsFlag(cmd *cobra.Command, otherwise string) func() (fs.FileMode, error)
 		if *text == "" {
 			return 0, nil
 		}
-		mode, err := strconv.ParseUint(*text, 8, 9)
+		mode, err := strconv.ParseUint(*text, 8, 12)
+		if hex, ok := strings.CutPrefix(*text, "0x"); ok {
+			mode, err = strconv.ParseUint(hex, 16, 12)
+		}
 		if err != nil || mode == 0 {
-			return 0, command.UsageError(cmd, "--perms must be an octal number from 0001 to 0777, not %q", *text)
+			return 0, command.UsageError(cmd, "--perms must be an octal number from 0001 to 7777, not %q", *text)
 		}
 		return fs.FileMode(mode), nil
 	}
 }
 
-func checkContainerPath(cmd *cobra.Command, name string) error {
-	if !path.IsAbs(name) {
-		return command.UsageError(cmd, "the path in the container must be absolute, not %q", name)
+// inContainer makes a path absolute. A relative one starts at the container's root directory.
+func inContainer(name string) string { return "/" + strings.TrimPrefix(name, "/") }
+
+// owner is a user and a group of this host; -1 leaves one unchanged.
+type owner struct{ uid, gid int }
+
+// lookUpOwner takes names or numbers, which may be empty.
+func lookUpOwner(userName, groupName string) (owner, error) {
+	if u, err := user.Lookup(userName); err == nil {
+		userName = u.Uid
 	}
-	return nil
+	if g, err := user.LookupGroup(groupName); err == nil {
+		groupName = g.Gid
+	}
+	o := owner{-1, -1}
+	for _, id := range []struct {
+		flag, text string
+		number     *int
+	}{{"user", userName, &o.uid}, {"group", groupName, &o.gid}} {
+		if n, err := strconv.ParseUint(id.text, 10, 31); err == nil {
+			*id.number = int(n)
+		} else if id.text != "" {
+			return o, fmt.Errorf("--%s: this host has no %[1]s %q; use an existing name or a number", id.flag, id.text)
+		}
+	}
+	return o, nil
 }
 
 func ctPush(env noun) *cobra.Command {
@@ -63,11 +89,8 @@ func ctPush(env noun) *cobra.Command {
 		if file.Mode, err = perms(); err != nil {
 			return err
 		}
-		if file.Path = args[2]; strings.HasSuffix(file.Path, "/") && args[1] != standardStream {
+		if file.Path = inContainer(args[2]); strings.HasSuffix(file.Path, "/") && args[1] != standardStream {
 			file.Path += filepath.Base(args[1])
-		}
-		if err := checkContainerPath(cmd, file.Path); err != nil {
-			return err
 		}
 		sent := false
 		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
@@ -106,16 +129,19 @@ func ctPull(env noun) *cobra.Command {
 		Args:    command.Args("VMID", "PATH", "FILE"),
 	}
 	perms := permsFlag(cmd, "those of an existing file, or 0600")
+	userName := cmd.Flags().String("user", "", "owner on this host, as a name or number")
+	groupName := cmd.Flags().String("group", "", "group on this host, as a name or number")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		mode, err := perms()
 		if err != nil {
 			return err
 		}
-		if err := checkContainerPath(cmd, args[1]); err != nil {
+		to, err := lookUpOwner(*userName, *groupName)
+		if err != nil {
 			return err
 		}
 		return onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
-			content, err := c.Pull(ctx, node, id, args[1])
+			content, err := c.Pull(ctx, node, id, inContainer(args[1]))
 			if err != nil {
 				return err
 			}
@@ -128,7 +154,7 @@ func ctPull(env noun) *cobra.Command {
 			if info, err := os.Stat(name); err == nil && info.IsDir() || strings.HasSuffix(name, "/") {
 				name = filepath.Join(name, path.Base(args[1]))
 			}
-			if err := save(name, content, mode); err != nil {
+			if err := save(name, content, mode, to); err != nil {
 				return fmt.Errorf("save %s: %w", name, err)
 			}
 			return nil
@@ -139,7 +165,7 @@ func ctPull(env noun) *cobra.Command {
 
 // save writes a file. It replaces a regular file only once all of the content has arrived. A mode of 0 keeps the file's
 // permissions, and makes a new file private: the original may be secret.
-func save(name string, content io.Reader, mode fs.FileMode) error {
+func save(name string, content io.Reader, mode fs.FileMode, to owner) error {
 	if target, err := filepath.EvalSymlinks(name); err == nil {
 		name = target
 	}
@@ -158,8 +184,11 @@ func save(name string, content io.Reader, mode fs.FileMode) error {
 		}
 		return err
 	}
+	if err := syscall.Chown(part, to.uid, to.gid); err != nil { // first, because it clears the setuid bit
+		return fmt.Errorf("set the owner: %w", err)
+	}
 	if mode != 0 {
-		if err := os.Chmod(part, mode); err != nil {
+		if err := syscall.Chmod(part, uint32(mode)); err != nil {
 			return err
 		}
 	}

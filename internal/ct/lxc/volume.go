@@ -61,25 +61,30 @@ func withMount(ctx context.Context, e export, format bool, f func(mount, root *o
 				return err
 			}
 		}
-		mount, err := e.mount()
-		if err != nil {
-			return err
-		}
-		defer mount.Close()
-		attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID}
-		if err := unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &attr); err != nil {
-			return fmt.Errorf("restrict the mount of %s: %w", e.Image.Path, err)
-		}
-		root, err := openRoot(mount)
-		if err != nil {
-			return err
-		}
-		defer root.Close()
-		if err := f(mount, root); err != nil || e.ReadOnly {
-			return err
-		}
-		return unix.Syncfs(int(root.Fd()))
+		return e.withMount(f)
 	})
+}
+
+// withMount mounts the export, which has a loop device, for the duration of f.
+func (e export) withMount(f func(mount, root *os.File) error) error {
+	mount, err := e.mount()
+	if err != nil {
+		return err
+	}
+	defer mount.Close()
+	attr := unix.MountAttr{Attr_set: unix.MOUNT_ATTR_NODEV | unix.MOUNT_ATTR_NOSUID}
+	if err := unix.MountSetattr(int(mount.Fd()), "", unix.AT_EMPTY_PATH, &attr); err != nil {
+		return fmt.Errorf("restrict the mount of %s: %w", e.Image.Path, err)
+	}
+	root, err := openRoot(mount)
+	if err != nil {
+		return err
+	}
+	defer root.Close()
+	if err := f(mount, root); err != nil || e.ReadOnly {
+		return err
+	}
+	return unix.Syncfs(int(root.Fd()))
 }
 
 // Grow extends the file system in img, which must not be mounted, to the size of the image. Errors as [WithVolume].
@@ -103,25 +108,48 @@ func Check(ctx context.Context, dir string, img Image) error {
 
 // runTool runs a program of e2fsprogs on device. Exit statuses up to tolerated are no error.
 func runTool(ctx context.Context, device *os.File, tolerated int, program string, args ...string) error {
+	_, status, err := toolOutput(ctx, device, "volume", program, args...)
+	if status >= 0 && status <= tolerated {
+		return nil
+	}
+	return err
+}
+
+// toolOutput runs a program of e2fsprogs on device, which its output calls name. status is -1 if it did not exit.
+func toolOutput(
+	ctx context.Context, device *os.File, name, program string, args ...string,
+) (output string, status int, err error) {
 	cmd := exec.CommandContext(ctx, program, append(args, device.Name())...)
 	out, err := cmd.CombinedOutput()
-	text := strings.ReplaceAll(string(out[max(0, len(out)-1000):]), device.Name(), "volume")
-	var exit *exec.ExitError
+	output = strings.ReplaceAll(string(out[max(0, len(out)-maxOutput):]), device.Name(), name)
+	text := output[max(0, len(output)-1000):]
 	switch {
-	case err == nil || errors.As(err, &exit) && exit.Exited() && exit.ExitCode() <= tolerated:
-		return nil
+	case err == nil:
+		return output, 0, nil
 	case errors.Is(err, exec.ErrNotFound):
-		return notInstalled(program, "e2fsprogs")
+		return "", -1, notInstalled(program, "e2fsprogs")
 	case strings.Contains(text, "Input/output error"):
 		err = unix.EIO
 	case strings.Contains(text, "No space left on device"):
 		err = unix.ENOSPC
 	}
-	return fmt.Errorf("%s: %w: %s", program, err, oneLine(text))
+	return output, cmd.ProcessState.ExitCode(), fmt.Errorf("%s: %w: %s", program, err, oneLine(text))
 }
 
 // withDevice serves e on a loop device for the duration of f.
-func withDevice(ctx context.Context, e export, f func(export, *os.File) error) (err error) {
+func withDevice(ctx context.Context, e export, f func(export, *os.File) error) error {
+	return withDeviceIn(ctx, e, confinement{}, f)
+}
+
+// confinement is for a daemon that the guard may freeze or kill. Both fields are optional.
+type confinement struct {
+	// cgroup is entered before the daemon's first instruction. It is never created here.
+	cgroup sys.Cgroup
+	// exited is called when the daemon has exited, for whatever reason.
+	exited func()
+}
+
+func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *os.File) error) (err error) {
 	dir, img := filepath.Dir(e.File), e.Image
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
@@ -136,9 +164,17 @@ func withDevice(ctx context.Context, e export, f func(export, *os.File) error) (
 		return err
 	}
 	defer d.close()
+	if c.cgroup != "" {
+		const enter = `echo 0 >"$0/cgroup.procs" && exec "$@"`
+		d.cmd.Args = append([]string{"sh", "-c", enter, string(c.cgroup), d.cmd.Path}, d.cmd.Args[1:]...)
+		d.cmd.Path = "/bin/sh"
+	}
 	exited, err := d.startTied()
 	if err != nil {
 		return fmt.Errorf("start %s: %w", DaemonBinary, err)
+	}
+	if c.exited != nil {
+		go func() { <-exited; c.exited() }()
 	}
 	kill := func() { _ = d.cmd.Process.Kill() } // it may have exited
 	defer func() {

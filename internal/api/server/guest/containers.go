@@ -45,7 +45,18 @@ func (h *Containers) Routes() []rest.Route {
 	push := rest.WithTimeout(transferTimeout, rest.OnNode("PUT"+file, nil, path,
 		rest.Text("perms"), rest.Text("user"), rest.Text("group")))
 	push.Stream, push.FileBody = h.push, true
-	return []rest.Route{pull, push, rest.OnNode("GET /nodes/{node}/lxc/{vmid}/interfaces", h.interfaces)}
+	return []rest.Route{
+		pull, push, rest.OnNode("GET /nodes/{node}/lxc/{vmid}/interfaces", h.interfaces),
+		rest.OnNode("GET /sauh/nodes/{node}/lxc/{vmid}/cpuset", h.cpuSet),
+	}
+}
+
+func (h *Containers) cpuSet(ctx context.Context, c *rest.Call) (any, error) {
+	id, err := h.owned(ctx, c)
+	if err != nil {
+		return nil, err
+	}
+	return rest.OrEmpty(h.containers.CPUSet(ctx, id))
 }
 
 func (h *Containers) interfaces(ctx context.Context, c *rest.Call) (any, error) {
@@ -138,9 +149,9 @@ func (h *Containers) push(w http.ResponseWriter, r *http.Request, c *rest.Call) 
 }
 
 func parsePerms(text string) (fs.FileMode, error) {
-	mode, err := strconv.ParseUint(text, 8, 32)
-	if err != nil || mode == 0 || mode > uint64(fs.ModePerm) {
-		return 0, rest.InvalidParam("perms", "must be an octal number from 001 to 777, such as 0644")
+	mode, err := strconv.ParseUint(text, 8, 12)
+	if err != nil || mode == 0 {
+		return 0, rest.InvalidParam("perms", "must be an octal number from 0001 to 7777, such as 0644")
 	}
 	return fs.FileMode(mode), nil
 }

@@ -40,7 +40,7 @@ func (h *Power) Routes() []rest.Route {
 	const ct = "/nodes/{node}/lxc/{vmid}/status"
 	routes = append(routes, rest.OnNode("GET "+ct, rest.Index(ct)))
 	for verb, more := range map[string][]rest.Param{
-		"start": {timeout, skip}, "stop": {timeout, skip, rest.Flag("overrule-shutdown")},
+		"start": {timeout, skip, rest.Flag("debug")}, "stop": {timeout, skip, rest.Flag("overrule-shutdown")},
 		"shutdown": {timeout, skip, rest.Flag("forceStop")}, "reboot": {timeout}, "suspend": {skip}, "resume": {skip},
 	} {
 		routes = append(routes, rest.OnNode("POST "+ct+"/"+verb, h.handler(verb), more...))
@@ -78,6 +78,6 @@ func (h *Power) switchGuest(ctx context.Context, c *rest.Call, verb string) (any
 	}[verb]
 	return do(ctx, id, api.PowerRequest{
 		Timeout: time.Duration(c.Args.Int("timeout", 0)) * time.Second, Force: c.Args.Bool("forceStop"),
-		Overrule: c.Args.Bool("overrule-shutdown"), SkipLock: c.Args.Bool("skiplock"),
+		Overrule: c.Args.Bool("overrule-shutdown"), SkipLock: c.Args.Bool("skiplock"), Debug: c.Args.Bool("debug"),
 	})
 }
