@@ -185,7 +185,7 @@ setup-storages: # Ceph, ZFS, LVM, and NFS, SFTP and S3 servers, for the tests an
 setup-images: # mmdebstrap, for `sauh image build`
 	@scripts/setup.sh images
 
-setup-clients: # Packer and fence_pve, for clients-test
+setup-clients: # Packer, OpenTofu and fence_pve, for clients-test
 	@scripts/setup.sh clients
 
 setup-file-restore: # libguestfs, for restoring single files from a repository

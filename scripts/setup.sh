@@ -11,7 +11,7 @@
 #   setup.sh test      storages and browser; without root, only what needs none
 #   setup.sh race      a C compiler, for the race detector
 #   setup.sh images    run, and mmdebstrap for `sauh image build`
-#   setup.sh clients   run, fence_pve and, on Debian 12, Packer, for `make clients-test`
+#   setup.sh clients   run, fence_pve, OpenTofu and, on Debian 12, Packer, for `make clients-test`
 #   setup.sh study     storages, and ffmpeg and the report tools for `sauh study`
 #   setup.sh files     lab, and libguestfs for restoring single files from a repository
 #   setup.sh web       Node.js, if the machine has no recent one, and the packages of the web UI
@@ -182,7 +182,7 @@ test)
 race) command -v gcc >/dev/null && [ -e /usr/include/stdlib.h ] || install_missing gcc libc6-dev ;;
 images) lab '' $OPTIONS $TESTS mmdebstrap ;;
 # The tests skip a client that is not installed. Only Debian 12 is known to have the Packer that they are written for.
-clients) lab '' $OPTIONS $TESTS fence-agents python3 $(! bookworm || echo packer) ;;
+clients) lab '' $OPTIONS $TESTS fence-agents python3 $(! bookworm || echo packer); install_opentofu ;;
 study) storages $STUDY ;;
 files) file_restore ;;
 bench) install_missing fio ;;

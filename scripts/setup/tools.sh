@@ -6,6 +6,7 @@ NODE_VERSION=22.22.0
 NODE_SHA256=9aa8e9d2298ab68c600bd6fb86a6c13bce11a4eca1ba9b39d79fa021755d7c37
 GOLANGCI_VERSION=v2.15.0
 MINIO_VERSION=2025.01.20.14.49.07
+OPENTOFU_VERSION=1.11.5
 
 go_version() { (cd / && GOTOOLCHAIN=local "$1" env GOVERSION 2>/dev/null) || true; }
 
@@ -119,6 +120,17 @@ install_minio() {
 		micromamba create -q -y -p "$CACHE/minio" -c conda-forge "minio-server=$MINIO_VERSION" >/dev/null
 	else
 		say "the S3 tests are skipped without MinIO: install micromamba, or copy MinIO to $CACHE/minio/bin/minio"
+	fi
+}
+
+install_opentofu() {
+	if command -v tofu >/dev/null || [ -x "$CACHE/opentofu/bin/tofu" ]; then
+		return
+	elif command -v micromamba >/dev/null; then
+		say "installing OpenTofu $OPENTOFU_VERSION from conda-forge into $CACHE/opentofu"
+		micromamba create -q -y -p "$CACHE/opentofu" -c conda-forge "opentofu=$OPENTOFU_VERSION" >/dev/null
+	else
+		say "the OpenTofu test is skipped: install tofu or micromamba"
 	fi
 }
 

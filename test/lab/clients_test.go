@@ -62,6 +62,7 @@ func TestOthersClients(t *testing.T) {
 		return err
 	})
 	r.Must("n1", "vm create 900 --name display --memory 64 --start") // whose display a suite looks at
+	t.Run("OpenTofu", r.runOpenTofu)
 	for _, s := range suites() {
 		t.Run(s.pkg, func(t *testing.T) { r.runs(t, s) })
 	}
