@@ -83,6 +83,8 @@ func TestLinesThatAreAppendedToAContainersFileAreSaved(t *testing.T) {
 	}
 	testutil.Must(t, write(n, conf200, top+"onboot: 0\n"))
 	appendLines("onboot: 1\n", top+"onboot: 1\n")
+	appendLines("#one\n", top+"onboot: 1\n#one\n")
+	appendLines("#two\n", top+"onboot: 1\n#one\n#two\n")
 	n.Put(key, top+snapshot)
 	appendLines(tun, top+tun+snapshot)
 

@@ -3,7 +3,6 @@ package provision
 import (
 	"bytes"
 	"slices"
-	"strings"
 
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -24,8 +23,11 @@ func placeAppended(old, next []byte) []byte {
 	}
 	for _, key := range added.Keys() {
 		value, _ := added.Get(key)
-		if key == "description" {
-			value = strings.TrimPrefix(conf.Description()+"\n"+value, "\n")
+		switch before, set := conf.Get(key); { // each line of these adds to the value
+		case set && key == "description":
+			value = before + "\n" + value
+		case set && key == "env" && bytes.Contains(text, []byte("lxc.environment.runtime")):
+			value = before + "\x00" + value
 		}
 		if conf.Set(key, value) != nil {
 			return next
