@@ -85,6 +85,8 @@ func TestLinesThatAreAppendedToAContainersFileAreSaved(t *testing.T) {
 	appendLines("onboot: 1\n", top+"onboot: 1\n")
 	appendLines("#one\n", top+"onboot: 1\n#one\n")
 	appendLines("#two\n", top+"onboot: 1\n#one\n#two\n")
+	n.Put(key, top+"env: A=1\n"+snapshot)
+	appendLines("lxc.environment.runtime: B=2\n", top+"env: A=1\x00B=2\n"+snapshot)
 	n.Put(key, top+snapshot)
 	appendLines(tun, top+tun+snapshot)
 

@@ -69,7 +69,7 @@ func (v *Volumes) configured(ctx context.Context, conf *pveconf.Guest, set stora
 	}
 	s.Dir = v.Containers.Runtime.Paths.QEMURun()
 	for _, m := range c.Mounts {
-		mount := lxc.Mount{Key: m.Key, Volume: m.Volume, Path: m.Path, ReadOnly: m.ReadOnly}
+		mount := lxc.Mount{Key: m.Key, Volume: m.Volume, Path: m.Path, ReadOnly: m.ReadOnly, IDs: m.IDs}
 		if !m.Bind() {
 			mount.Image.Path = m.Volume
 			mount.ReadOnly = m.ReadOnly || conf.Template() || checkWritable(m) != nil
@@ -192,7 +192,7 @@ func (v *Volumes) Check(ctx context.Context, id model.VMID, r api.FsckRequest) (
 				return model.Invalidf("device", "container %s has no mount point %s; list them with `sauh ct df %[1]s`",
 					id, key)
 			case s.mounts[i].Bind():
-				return model.Invalidf("device", "%s is a directory of the node, not a volume", key)
+				return model.Invalidf("device", "%s is a path of the node, not a volume", key)
 			case s.mounts[i].ReadOnly:
 				return model.Invalidf("device", "%s is read-only; remove ro=1, or check a full clone of a template", key)
 			}

@@ -24,9 +24,6 @@ func parseEscape(text string) (key byte, ok bool) {
 	if len(text) == 2 && text[0] == '^' && text[1] >= '@' && text[1] <= 'z' {
 		return text[1] & 0x1f, true
 	}
-	if len(text) == 1 && text[0] >= 'a' && text[0] <= 'z' { // as pct takes it
-		return text[0] & 0x1f, true
-	}
 	code, err := strconv.ParseUint(text, 0, 5)
 	return byte(code), err == nil
 }
@@ -50,6 +47,9 @@ func consoleCommand(env noun) *cobra.Command {
 	escape := cmd.Flags().String("escape", "^]", "control key that detaches, such as ^O or 0x0f; 0 disables it")
 	cmd.RunE = onGuest(env, func(ctx context.Context, c *client.Client, node string, id model.VMID) error {
 		leaveKey, ok := parseEscape(*escape)
+		if !ok && env.containers() { // pct also takes the letter alone
+			leaveKey, ok = parseEscape("^" + *escape)
+		}
 		if !ok {
 			return command.UsageError(cmd, "--escape must be a control key such as ^O or 0x0f, not %q", *escape)
 		}

@@ -81,10 +81,17 @@ func (p *Process) cloneVolume(key string) (mount *os.File, err error) {
 
 // Space returns the size and use of a volume or bind mount. It writes nothing, and needs no Cgroup.
 func (v Maintenance) Space(ctx context.Context, m Mount) (fs sys.FileSystem, err error) {
-	if m.Bind() {
+	m.ReadOnly = m.ReadOnly || v.Running == nil
+	if m.isDevice() {
+		mount, err := mountDevice(m)
+		if err != nil {
+			return fs, err
+		}
+		defer mount.Close()
+		return sys.StatFS(fmt.Sprintf("/proc/self/fd/%d", mount.Fd()))
+	} else if m.Bind() {
 		return sys.StatFS(m.Volume)
 	}
-	m.ReadOnly = true
 	err = v.with(ctx, m, nil, func(_, root *os.File) (err error) {
 		fs, err = sys.StatFS(fmt.Sprintf("/proc/self/fd/%d", root.Fd()))
 		return err

@@ -37,7 +37,9 @@ const forcedUnmountTimeout = 2 * time.Minute
 // with model.ErrBusy, and changes nothing, while a process uses a stopped container's tree. When f returns, the tree is
 // removed in any case. If the result is nil, all writes to a stopped container have reached the storage.
 func (v Maintenance) Mount(ctx context.Context, n NodeMount, f func(_ context.Context, unmount func() error)) error {
+	n.Mounts = slices.Clone(n.Mounts)
 	for i, m := range n.Mounts {
+		n.Mounts[i].KeepAttrs = false // only a start changes them
 		if err := m.validate(n.Mounts[:i]); err != nil {
 			return err
 		}
