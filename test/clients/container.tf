@@ -6,6 +6,7 @@ terraform {
 
 variable "size" { type = number }
 variable "memory" { type = number }
+variable "started" { type = bool }
 
 provider "proxmox" {
   endpoint = "https://127.0.0.1:8006/"
@@ -17,6 +18,7 @@ resource "proxmox_virtual_environment_container" "web" {
   node_name    = "pve"
   vm_id        = 230
   unprivileged = true
+  started      = var.started
 
   operating_system {
     template_file_id = "local:vztmpl/alpine-3.21-default_20241217_amd64.tar.xz"
@@ -37,6 +39,6 @@ resource "proxmox_virtual_environment_container" "web" {
     volume = "local-lvm"
     size   = "1G" # the provider replaces the container when this changes
     path   = "/data"
-    backup = var.size > 1
+    backup = var.memory > 64
   }
 }

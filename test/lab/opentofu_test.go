@@ -55,18 +55,22 @@ func (r *room) runOpenTofu(t *testing.T) {
 			}
 		}
 	}
-	apply := func(size, memory int, result string) {
+	apply := func(size, memory int, started bool, result string) {
 		t.Helper()
-		vars := fmt.Sprintf(" -var size=%d -var memory=%d", size, memory)
+		vars := fmt.Sprintf(" -var size=%d -var memory=%d -var started=%t", size, memory, started)
 		run("./tofu apply -auto-approve"+vars, result)
 		run("./tofu plan -detailed-exitcode" + vars)
 		run("pct config 230 --current", fmt.Sprintf("^memory: %d$", memory), fmt.Sprintf("^rootfs: .*size=%dG", size))
 	}
-	apply(1, 64, "1 added, 0 changed, 0 destroyed")
+	apply(1, 64, true, "1 added, 0 changed, 0 destroyed")
 	run("pct exec 230 -- sh -c 'echo kept >/data/file'")
-	apply(2, 96, "0 added, 1 changed, 0 destroyed")
+	const changed = "0 added, 1 changed, 0 destroyed"
+	apply(1, 96, true, changed)
+	apply(1, 96, false, changed) // growing a mounted file system needs CAP_SYS_RESOURCE, which a lab may lack
+	apply(2, 96, false, changed)
+	apply(2, 96, true, changed)
 	run("pct exec 230 cat /data/file; pct df 230; pct config 230", "^kept$", `^rootfs +\S+ +(1\.9|2\.0)G`,
 		"^mp0: .*backup=1")
-	run("./tofu destroy -auto-approve -var size=2 -var memory=96", "1 destroyed")
+	run("./tofu destroy -auto-approve -var size=2 -var memory=96 -var started=true", "1 destroyed")
 	run("! pct status 230 && ! pvesm list local-lvm | grep 230")
 }

@@ -31,7 +31,8 @@ func pctDF(r *pveRun) error {
 	}
 	w := widths(cells)
 	for _, c := range cells {
-		r.env.Say("%-*s %-*s %*s %*s %*s %*s %s", w[0], c[0], w[1], c[1], w[2], c[2], w[3], c[3], w[4], c[4], w[5], c[5], c[6])
+		r.env.Say("%-*s %-*s %*s %*s %*s %*s %s",
+			w[0], c[0], w[1], c[1], w[2], c[2], w[3], c[3], w[4], c[4], w[5], c[5], c[6])
 	}
 	return nil
 }
