@@ -30,9 +30,10 @@ func TestContainerWaitsWhileItsStorageIsFullAndHARestartsItWhenReadOnly(t *testi
 			return nil
 		})
 	}
+	list := func() string { return r.Shell("n2", "sauh ct list || true") }
 	awaitFault := func(status, code, details string) {
 		t.Helper()
-		await("the list", func() string { return r.Shell("n2", "sauh ct list") }, "running ("+status+")")
+		await("the list", list, "running ("+status+")")
 		await("doctor", func() string { return r.Shell("n2", "sauh doctor --json || true") }, code)
 		await("the webhook", func() string { return fmt.Sprint(hook.Requests()) }, details)
 	}
@@ -47,7 +48,7 @@ func TestContainerWaitsWhileItsStorageIsFullAndHARestartsItWhenReadOnly(t *testi
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
 	r.Shell("n1", "rm "+dir+"/rest")
 	l.MustGoOn(patience)
-	await("the state", func() string { return "<" + c.state() + ">" }, "<running>")
+	await("the list", list, "running  ")
 	if c.MustAnswer(patience).BootID != boot {
 		t.Error("the container booted again")
 	}
