@@ -167,7 +167,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	})
 	m.Containers = lxcct.NewService(lxcct.ServiceDeps{
 		Runtime: containers, Files: m.Guests, Processes: m.Processes, Memory: m.Memory, Storages: m.Storages,
-		Protector: m.Protector, Replicates: m.Synchronous.Replicates,
+		Protector: m.Protector, Replicates: m.Synchronous.Replicates, Admit: m.admitDisk,
 	})
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
 	m.DiskOps = &disks.Service{
@@ -197,6 +197,14 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 			return m.Failovers.Adopt(ctx, id, logf)
 		},
 	})
+}
+
+// admitDisk is the start path's check for another generation of the cluster, for a disk that is added to a running
+// guest. It waits only briefly, because the guest is locked meanwhile.
+func (m *Member) admitDisk(ctx context.Context, conf *pveconf.Guest, set storages.Set) error {
+	ctx, cancel := context.WithTimeout(ctx, m.Storages.Timeout())
+	defer cancel()
+	return m.Generation.Admit(ctx, conf, set, nil, func(string, ...any) {})
 }
 
 // watchGuest follows a guest's health and devices until it exits or ctx is done.
@@ -238,7 +246,7 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Hotplug = qemuvm.NewHotplug(qemuvm.HotplugDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages,
 		Runtime: m.Runtime, Protector: m.Protector, Memory: m.Memory, Volumes: m.Volumes,
-		BeforeDiskChange: m.Synchronous.BeforeDiskChange,
+		BeforeDiskChange: m.Synchronous.BeforeDiskChange, Admit: m.admitDisk,
 	})
 	m.Creator = provision.NewCreator(provision.CreatorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes,

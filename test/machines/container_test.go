@@ -34,6 +34,7 @@ func containerIsLimitedAndConfined(t *testing.T, release string) {
 	c.wantProcessLimit()
 	c.wantConfinement()
 	c.want("cat /proc/1/uid_map", "100000")
+	c.wantVolumeChangesAndFaults()
 
 	// A privileged container has the capabilities for these operations, so only the confinement can stop them.
 	privileged := create(201, "--unprivileged 0")
@@ -74,6 +75,23 @@ func (c container) counter(file, key string) int {
 	c.t.Helper()
 	text := c.run(fmt.Sprintf(`awk '$1 == "%s" { print $2 }' %s/%s`, key, c.cgroup(), file))
 	return testutil.Value(strconv.Atoi(text))(c.t)
+}
+
+// wantVolumeChangesAndFaults covers what depends on the kernel's version or on capabilities that a lab may lack.
+func (c container) wantVolumeChangesAndFaults() {
+	c.run("mkdir /srv/small && mount -t tmpfs -o size=64m small /srv/small && " +
+		"sauh storage add dir small --path /srv/small --content rootdir --nodes $(hostname)")
+	c.run(fmt.Sprintf("sauh pct set %d --mp0 small:0.03125,mp=/data && sauh pct resize %[1]d mp0 56M", c.id))
+	c.want("dd if=/dev/zero of=/data/large bs=1M count=36 conv=fsync && rm /data/large && echo grown", "grown")
+	c.run(fmt.Sprintf("sauh pct fstrim %d; dd if=/dev/zero of=/srv/small/rest bs=64k 2>/dev/null || true", c.id))
+	c.exec("(dd if=/dev/urandom of=/data/held bs=1M count=8 conv=fsync && touch /done) >/dev/null 2>&1 &")
+	c.until("the write to be held", "sauh ct list | grep io-error")
+	c.run("rm /srv/small/rest")
+	c.until("the write to succeed", fmt.Sprintf("sauh ct exec %d -- test -e /done </dev/null", c.id))
+	c.run(`for fs in /sys/fs/ext4/loop*; do echo test >$fs/trigger_fs_error; done`)
+	c.until("the file system to be read-only", "sauh ct list | grep read-only")
+	c.run(fmt.Sprintf("sauh ct reboot %d", c.id))
+	c.want("touch /data/file && stat -c %s /data/held", "8388608")
 }
 
 func (c container) wantCPULimit() {

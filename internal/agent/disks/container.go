@@ -36,6 +36,8 @@ type Container interface {
 	// Execute runs a QMP command in its storage daemon.
 	Execute(ctx context.Context, command string, args, out any) error
 	Volumes() []ServedVolume
+	// CheckListed returns an error if it uses a volume that its configuration lacks.
+	CheckListed(mounts []pveconf.Mount) error
 	// FreezeFilesystems writes out all file systems and blocks writes until Thaw, or until the agent exits.
 	FreezeFilesystems(ctx context.Context) error
 	// Thaw is idempotent.
@@ -116,9 +118,9 @@ func (c container) thaw(ctx context.Context) error {
 	return nil
 }
 
-// checkReadOnlyMounts refuses a snapshot inside an image that a running container has opened read-only, which nothing
-// can write.
-func (s *Service) checkReadOnlyMounts(id model.VMID, by map[string]storage.Maker) error {
+// checkMounts refuses a snapshot that would lack a volume of a running container, or be inside an image that the
+// container has opened read-only, which nothing can write.
+func (s *Service) checkMounts(id model.VMID, conf *pveconf.Guest, by map[string]storage.Maker) error {
 	h, _ := s.holder(id) // the snapshot reports an unknown state
 	c, running := h.(container)
 	if !running {
@@ -130,7 +132,7 @@ func (s *Service) checkReadOnlyMounts(id model.VMID, by map[string]storage.Maker
 				"running; stop it first", v.Key, id)
 		}
 	}
-	return nil
+	return c.CheckListed(conf.Container().Mounts)
 }
 
 // growContainer enlarges a container's volume and its file system. h is nil if the container is stopped.

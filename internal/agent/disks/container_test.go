@@ -82,6 +82,7 @@ func (f *fakeContainers) Grow(_ context.Context, key string, size int64) error {
 }
 
 func (f *fakeContainers) NBDSocket() string                         { return "" }
+func (f *fakeContainers) CheckListed([]pveconf.Mount) error         { return nil }
 func (f *fakeContainers) DaemonPID() int                            { return os.Getpid() }
 func (f *fakeContainers) PID() int                                  { return 1 }
 func (f *fakeContainers) SocketDir() string                         { return "" }

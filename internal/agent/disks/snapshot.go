@@ -44,7 +44,7 @@ func (s *Service) CheckSnapshot(ctx context.Context, id model.VMID, r SnapshotRe
 	if err != nil {
 		return err
 	}
-	if err := s.checkReadOnlyMounts(id, by); err != nil {
+	if err := s.checkMounts(id, conf, by); err != nil {
 		return err
 	}
 	return s.unnamed(ctx, conf, r.Name)

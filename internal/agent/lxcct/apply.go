@@ -192,6 +192,11 @@ func (s *Service) addMount(ctx context.Context, c *Container, m lxc.Mount, conf 
 	if err := resolveVolumes(ctx, lxc.Spec{Mounts: mounts}, set); err != nil {
 		return err
 	}
+	if !m.Bind() {
+		if err := s.Admit(ctx, conf, set); err != nil {
+			return err
+		}
+	}
 	if !m.Bind() && s.Protector.Guards(id) { // the guard must know a storage before the container writes to it
 		if err := s.Protector.Protect(ctx, id, conf, set, s.Protector.Term()); err != nil {
 			return err

@@ -132,6 +132,9 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 	if s.container == nil {
 		return nil, nil
 	}
+	if err := s.container.CheckListed(s.Config.Container().Mounts); err != nil {
+		return nil, err
+	}
 	space, err := s.Scratch.Reserve(ctx, s.ID, s.Fleecing, s.Logf)
 	if err != nil {
 		return nil, err

@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/lxc"
 )
 
@@ -22,6 +23,8 @@ type ServiceDeps struct {
 	Memory    *guest.Memory
 	Storages  *storages.Service
 	Protector *guest.Protector
+	// Admit returns an error while another generation of the cluster can write to the guest's shared storages.
+	Admit func(context.Context, *pveconf.Guest, storages.Set) error
 	// Replicates reports whether a guest has a synchronous replication job.
 	Replicates func(model.VMID) bool
 }

@@ -33,6 +33,8 @@ type HotplugDeps struct {
 	Protector *guest.Protector
 	Memory    *guest.Memory
 	Volumes   *guest.Volumes
+	// Admit returns an error while another generation of the cluster can write to the guest's shared storages.
+	Admit func(context.Context, *pveconf.Guest, storages.Set) error
 	// BeforeDiskChange suspends synchronous replication until the guest is unlocked.
 	BeforeDiskChange func(context.Context, model.VMID, *pveconf.Guest) error
 }
@@ -272,6 +274,11 @@ func (x *Hotplug) forgetTap(ctx context.Context, s qemu.Spec, key string) {
 func (x *Hotplug) prepare(ctx context.Context, id model.VMID, conf *pveconf.Guest, next qemu.Spec, key string, set storages.Set) error {
 	n, isCard := next.NIC(key)
 	if !isCard {
+		if _, isDisk := next.Disk(key); isDisk {
+			if err := x.Admit(ctx, conf, set); err != nil {
+				return err
+			}
+		}
 		if !x.Protector.Guards(id) {
 			return nil
 		}

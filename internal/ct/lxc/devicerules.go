@@ -90,7 +90,8 @@ func (s Spec) deviceRules() ([]deviceRule, error) {
 	lines := s.includes()
 	switch {
 	case s.createsDevices(): // its volumes may have working nodes for any device
-		lines = append(lines, pveconf.Prop{Key: "lxc.cgroup2.devices.deny", Value: "a"})
+		lines = append(lines, pveconf.Prop{Key: "lxc.cgroup2.devices.deny", Value: "a"},
+			pveconf.Prop{Key: "lxc.cgroup2.devices.deny", Value: "c 5:1 rw"}) // the node's console
 	case len(s.IDMap) == 0:
 		lines = append(lines, pveconf.Prop{Key: "lxc.cgroup2.devices.deny", Value: "c 10:229 rwm"}) // see Features.FUSE
 	}

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // The methods in this file and in nics.go require Spec.Hotplug, and must not run at the same time. Their changes
@@ -255,7 +256,8 @@ func (s Spec) setHostname(ns *os.File) error {
 	return sys.InNamespaces([]*os.File{ns}, func() error { return unix.Sethostname([]byte(s.utsName())) })
 }
 
-// WithRoot calls f with the root file system of the running container, with its owners as on disk.
+// WithRoot calls f with the root file system of the running container, with its owners as on disk. If the
+// storage fails meanwhile, it returns an error, and f continues when the storage is back.
 func (p *Process) WithRoot(f func(root *os.File) error) error {
 	if err := p.checkStorage(); err != nil {
 		return err
@@ -264,6 +266,30 @@ func (p *Process) WithRoot(f func(root *os.File) error) error {
 	if err != nil {
 		return err
 	}
-	defer root.Close()
-	return f(root)
+	result := make(chan error, 1)
+	go func() { // it ends with the daemon at the latest
+		defer root.Close()
+		result <- f(root)
+	}()
+	ctx, cancel := context.WithTimeout(p.life, openTimeout)
+	defer cancel()
+	if poll(ctx, func() bool { err = p.checkStorage(); return err != nil || len(result) > 0 }) != nil {
+		return storage.Away("the storage of container %s is not responding", p.Spec().VMID)
+	}
+	if err != nil {
+		return err
+	}
+	return <-result
+}
+
+// CheckListed returns an error if the container has a volume open that listed does not have by its key. That is left by
+// an AddMount whose caller could not record it.
+func (p *Process) CheckListed(listed []pveconf.Mount) error {
+	for _, e := range p.exports() {
+		if !slices.ContainsFunc(listed, func(m pveconf.Mount) bool { return m.Key == e.Key }) {
+			return model.Errorf(model.ErrBusy, "container %s uses %s, but adding it was interrupted, so it would be left "+
+				"out; run `sauh ct reboot %[1]s`", p.Spec().VMID, e.Key)
+		}
+	}
+	return nil
 }

@@ -32,8 +32,13 @@ func (e *export) attach(pid int) (*os.File, error) {
 	}
 	file := os.NewFile(uintptr(fd), e.Image.Path)
 	defer file.Close()
+	// Before Linux 6.17, a loop device takes the cached size of its file, which is 0 until somebody has asked for it.
+	var st unix.Stat_t
+	if err := unix.Fstat(fd, &st); err != nil {
+		return nil, fmt.Errorf("get the size of %s: %w", e.Key, err)
+	}
 	if !e.Served {
-		if err := serializeRequests(fd); err != nil {
+		if err := serializeRequests(st.Dev); err != nil {
 			return nil, fmt.Errorf("configure the export of %s: %w", e.Key, err)
 		}
 	}
@@ -45,19 +50,15 @@ func (e *export) attach(pid int) (*os.File, error) {
 	return loop, nil
 }
 
-// serializeRequests lets the kernel send the FUSE export of fd one request at a time. The export of QEMU 10.0 has one
+// serializeRequests lets the kernel send a FUSE export one request at a time. The export of QEMU 10.0 has one
 // buffer, and reads the next request into it while it waits for the storage, which corrupts a write in progress.
-func serializeRequests(fd int) error {
-	var st unix.Stat_t
-	if err := unix.Fstat(fd, &st); err != nil {
-		return err
-	}
+func serializeRequests(device uint64) error {
 	control, err := sys.CreateMount("fusectl", nil, 0)
 	if err != nil {
 		return err
 	}
 	defer control.Close()
-	limit, err := unix.Openat(int(control.Fd()), strconv.Itoa(int(unix.Minor(st.Dev)))+"/max_background",
+	limit, err := unix.Openat(int(control.Fd()), strconv.Itoa(int(unix.Minor(device)))+"/max_background",
 		unix.O_WRONLY|unix.O_CLOEXEC, 0)
 	if err != nil {
 		return err

@@ -102,12 +102,13 @@ func TestOptionsOfAnUnprivilegedApplication(t *testing.T) {
 	testutil.Must(t, exec.Command("debugfs", "-w", "-R", "mknod control c 10 237", s.Mounts[1].Image.Path).Run())
 	const script = `(cd /home; umask 027; mknod z c 1 5; mknod /n c 1 3; stat -c '%u %a %t:%T' z /n; head -c 2 z | wc -c
 		chmod 666 control; (mknod mem c 1 1; mknod disk b 7 0; mknod /dev/shm/n c 1 3; cat control) 2>&1 | grep -c permitted
-		mknod /own/n c 1 3 2>&1 | grep -c denied; mknod whiteout c 0 0) >/part 2>&1; mv /part /result; sleep 1000`
+		mknod /own/n c 1 3 2>&1 | grep -c denied; mknod whiteout c 0 0
+		mknod console c 5 1; (: <console) 2>&1 | grep -c permitted) >/part 2>&1; mv /part /result; sleep 1000`
 	s.Entrypoint, s.Features.Mknod = []string{"/bin/sh", "-c", script}, true
 	p := start(t, s)
 	wantOutput(t, p, "stat -c '%u:%g %a' /home /own/a /all/a /dev/shm", "33:44 750\n1000:7 644\n1005:65534 644\n0:0 1777")
 	awaitOutput(t, p, "ls /result", "/result")
-	wantOutput(t, p, "cat /result", "0 640 1:5\n0 640 1:3\n2\n4\n1")
+	wantOutput(t, p, "cat /result", "0 640 1:5\n0 640 1:3\n2\n4\n1\n1")
 
 	tool := func(args ...string) string {
 		out, err := exec.Command(args[0], args[1:]...).CombinedOutput()

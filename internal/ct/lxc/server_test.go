@@ -15,6 +15,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/block"
@@ -136,8 +138,9 @@ func TestAContainerWaitsWhileItsStorageFails(t *testing.T) {
 	}
 
 	store.failWith("write", unix.ENOSPC)
-	go func() { _, _ = shell(t, p, "echo lost | dd of=/lost conv=fsync") }()
-	testutil.Eventually(t, "the write is held", func() bool { return p.Faults() != nil })
+	testutil.WantErrorWith(t, p.WithRoot(func(root *os.File) error {
+		return errors.Join(os.WriteFile(in(root, "lost"), []byte("lost"), 0o600), root.Sync())
+	}), storage.ErrNoSpace, "its storage is full")
 	testutil.Must(t, errors.Join(p.Stop(t.Context(), hangTimeout/600), p.Cleanup()))
 	_, err := tryStart(t, s)
 	testutil.WantErrorWith(t, err, storage.ErrNoSpace, "rootfs: cannot write to")
@@ -194,6 +197,8 @@ func TestZeroedRangesReadAsZeroesAndKeepTheirNeighbors(t *testing.T) {
 		testutil.Must(t, exec.Command("qemu-img", "convert", "-O", string(format), m.Image.Path, image.Path).Run())
 		m.Image = image
 		mount := testutil.Value(p.addVolume(t.Context(), m))(t)
+		listed := []pveconf.Mount{{Disk: pveconf.Disk{Key: "rootfs"}}}
+		testutil.WantErrorWith(t, p.CheckListed(listed), model.ErrBusy, "uses "+m.Key)
 		device := testutil.Value(os.OpenFile(p.exports()[1].Loop, os.O_RDWR, 0))(t)
 		testutil.Must(t, errors.Join(mount.Close(), flush(t.Context(), device, false)))
 		want := bytes.Repeat([]byte{7}, 4<<20)

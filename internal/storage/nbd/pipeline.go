@@ -42,13 +42,14 @@ type Pipeline struct {
 	mu     sync.Mutex
 	cookie uint64
 	calls  map[uint64]*call // nil when the connection has ended
-	queue  net.Buffers
+	queue  []*call
 }
 
 type call struct {
 	header [28]byte
-	into   []byte
-	result chan error
+	// payload is the data of a write, and into takes that of a read.
+	payload, into []byte
+	result        chan error
 }
 
 // DialPipeline connects to an export of the server on a unix socket. ctx applies to the handshake only.
@@ -113,6 +114,11 @@ func (p *Pipeline) do(command, flags uint16, offset, length int64, data []byte) 
 	be.PutUint16(c.header[6:], command)
 	be.PutUint64(c.header[16:], uint64(offset)) //nolint:gosec // not negative
 	be.PutUint32(c.header[24:], uint32(length)) //nolint:gosec // bounded by the callers
+	if command == cmdWrite {
+		c.payload = data
+	} else {
+		c.into = data
+	}
 	p.mu.Lock()
 	if p.calls == nil {
 		p.mu.Unlock()
@@ -120,12 +126,7 @@ func (p *Pipeline) do(command, flags uint16, offset, length int64, data []byte) 
 	}
 	p.cookie++
 	be.PutUint64(c.header[8:], p.cookie)
-	p.calls[p.cookie], p.queue = c, append(p.queue, c.header[:])
-	if command == cmdWrite {
-		p.queue = append(p.queue, data)
-	} else {
-		c.into = data
-	}
+	p.calls[p.cookie], p.queue = c, append(p.queue, c)
 	p.mu.Unlock()
 	select {
 	case p.queued <- struct{}{}:
@@ -152,9 +153,10 @@ func (p *Pipeline) run(r io.Reader) {
 	}
 }
 
-// send writes all queued requests with one system call.
+// send writes the queued requests with few system calls.
 func (p *Pipeline) send(stop <-chan struct{}) {
-	var batch net.Buffers
+	var batch []*call
+	var message net.Buffers
 	for {
 		select {
 		case <-stop:
@@ -164,12 +166,30 @@ func (p *Pipeline) send(stop <-chan struct{}) {
 		p.mu.Lock()
 		batch, p.queue = p.queue, batch[:0]
 		p.mu.Unlock()
-		rest := batch
-		if _, err := rest.WriteTo(p.conn); err != nil {
-			p.Close()
-			return
+		for rest := batch; len(rest) > 0; {
+			message, rest = nextMessage(message[:0], rest)
+			unsent := message
+			if _, err := unsent.WriteTo(p.conn); err != nil {
+				p.Close()
+				return
+			}
 		}
 	}
+}
+
+// atomicBytes is how much of the start of a write to a unix socket reaches the peer in one piece.
+const atomicBytes = 16 << 10
+
+// nextMessage appends the first calls to message, so that none of their headers can be split. If QEMU drains a node
+// while it waits for the rest of a header, it forgets the first part.
+func nextMessage(message net.Buffers, calls []*call) (_ net.Buffers, rest []*call) {
+	for size := 0; len(calls) > 0 && size+len(calls[0].header) <= atomicBytes; calls = calls[1:] {
+		c := calls[0]
+		if message, size = append(message, c.header[:]), size+len(c.header)+len(c.payload); c.payload != nil {
+			message = append(message, c.payload)
+		}
+	}
+	return message, calls
 }
 
 // receive completes requests until the connection ends, which is no error.
