@@ -13,8 +13,8 @@ import (
 )
 
 const (
-	// connections is how many a volume has. QEMU works on at most 16 requests for each.
-	connections = 4
+	// connections is how many a volume has. QEMU works on perConnection requests for each.
+	connections, perConnection = 4, 16
 	// retryInterval is the time after which a failed request is repeated.
 	retryInterval = time.Second
 	// redialInterval is short, because the export is replaced whenever a volume grows.
@@ -35,6 +35,11 @@ type link struct {
 	conns []*nbd.Pipeline
 	// replaced is closed when the disk has a newer link.
 	replaced chan struct{}
+}
+
+// pick fills one connection after the other, because larger batches need fewer system calls.
+func (l *link) pick() *nbd.Pipeline {
+	return l.conns[max(0, slices.IndexFunc(l.conns, func(c *nbd.Pipeline) bool { return c.Pending() < perConnection }))]
 }
 
 func (l *link) close() {
@@ -129,7 +134,7 @@ func (d *disk) do(ctx context.Context, optional bool, request func(*nbd.Pipeline
 	defer func() { d.held.release(mine) }()
 	for {
 		l := d.link.Load()
-		err := request(slices.MinFunc(l.conns, func(a, b *nbd.Pipeline) int { return a.Pending() - b.Pending() }))
+		err := request(l.pick())
 		if err == nil {
 			return nil
 		}

@@ -4,15 +4,14 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"math/bits"
 	"os"
 	"sync"
 	"unsafe"
 
 	"github.com/hanwen/go-fuse/v2/fuse"
-	"golang.org/x/sync/semaphore"
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage/nbd"
 )
 
@@ -34,20 +33,18 @@ const (
 
 const (
 	page = 4096
-	// maxRequest is the largest read or write, and maxBytes the sum of those in flight.
-	maxRequest, maxBytes = 256 << 10, 8 << 20
+	// maxRequest is the largest read or write. The parts of a longer one overlap on their way through both processes.
+	maxRequest = 128 << 10
 	// maxRequests is how many reads and writes are in flight.
-	maxRequests = 16 * connections
+	maxRequests = perConnection * connections
 )
 
 // file is a FUSE file system whose root is the content of a disk.
 type file struct {
 	*disk
-	device *os.File
-	fd     int // of device
-	budget *semaphore.Weighted
-	// buffers has a pool for each power of two from a page to maxRequest.
-	buffers [7]sync.Pool
+	device  *os.File
+	quick   sys.QuickIO // of device
+	buffers buffers
 	running sync.WaitGroup
 }
 
@@ -64,19 +61,29 @@ func mount(path string, d *disk) (*file, error) {
 		return nil, errors.Join(fmt.Errorf("mount a FUSE file system: %w", err), unix.Close(fd))
 	}
 	device := os.NewFile(uintptr(fd), "/dev/fuse") // it can be polled only after the mount
-	return &file{disk: d, device: device, fd: fd, budget: semaphore.NewWeighted(maxBytes)}, nil
+	raw, err := device.SyscallConn()
+	if err != nil {
+		return nil, errors.Join(err, device.Close())
+	}
+	return &file{disk: d, device: device, quick: sys.QuickIO{RawConn: raw}}, nil
 }
 
 // serve answers the kernel until the file is unmounted, and then calls cancel.
 func (f *file) serve(ctx context.Context, cancel func()) {
 	defer f.device.Close()
+	defer f.buffers.free()
 	defer f.running.Wait()
 	defer cancel()
-	message := make([]byte, maxRequest+page)
+	go f.buffers.trim(ctx)
 	for {
-		if _, err := f.device.Read(message); err == nil {
-			f.handle(ctx, message)
-		} else if !errors.Is(err, unix.ENOENT) { // that request was interrupted
+		message, err := f.buffers.take()
+		if err != nil {
+			return
+		}
+		if _, err = f.quick.Read(message); err != nil || !f.begin(ctx, message) {
+			f.buffers.put(message)
+		}
+		if err != nil && !errors.Is(err, unix.ENOENT) { // that request was interrupted
 			return
 		}
 	}
@@ -87,15 +94,17 @@ func as[T any](message []byte) *T { return (*T)(unsafe.Pointer(&message[0])) } /
 
 func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) } //nolint:gosec // exact
 
-// handle must not keep message.
-func (f *file) handle(ctx context.Context, message []byte) {
+// begin answers a request, or starts a goroutine for it. If the result is true, that releases message.
+func (f *file) begin(ctx context.Context, message []byte) (kept bool) {
 	header := as[fuse.InHeader](message)
 	id := header.Unique
 	switch header.Opcode {
-	case opRead:
-		f.handleRead(ctx, *as[fuse.ReadIn](message))
-	case opWrite:
-		f.handleWrite(ctx, *as[fuse.WriteIn](message), message[unsafe.Sizeof(fuse.WriteIn{}):])
+	case opRead, opWrite:
+		f.running.Go(func() {
+			defer f.buffers.put(message)
+			f.transfer(ctx, message)
+		})
+		return true
 	case opFsync:
 		f.running.Go(func() { f.reply(id, nil, f.flush(ctx)) })
 	case opFallocate:
@@ -122,6 +131,7 @@ func (f *file) handle(ctx context.Context, message []byte) {
 	default:
 		f.reply(id, nil, unix.ENOSYS)
 	}
+	return false
 }
 
 // reply answers a request. err is nil or an Errno.
@@ -133,7 +143,7 @@ func (f *file) reply(id uint64, data []byte, err error) {
 		header.Status, data = -int32(errno), nil //nolint:gosec // a small number
 	}
 	header.Length = uint32(unsafe.Sizeof(header)) + uint32(len(data)) //nolint:gosec // at most maxRequest
-	_, _ = unix.Writev(f.fd, [][]byte{bytesOf(&header), data})        // it fails if nobody waits any more
+	_ = f.quick.WriteAll([][]byte{bytesOf(&header), data})            // it fails if nobody waits any more
 }
 
 // within reports whether a range is part of the disk. The daemon would refuse any other for ever.
@@ -142,45 +152,19 @@ func (f *file) within(offset, length uint64) bool {
 	return length > 0 && offset <= size && length <= size-offset
 }
 
-// take returns a buffer of n bytes, at most maxRequest. It waits while too many bytes are in flight.
-func (f *file) take(n uint32) (data []byte, release func()) {
-	class := bits.Len32((n - 1) / page)
-	size := int64(page) << class
-	_ = f.budget.Acquire(context.Background(), size) // it fails only with its context
-	buffer, ok := f.buffers[class].Get().(*[]byte)
-	if !ok {
-		buffer = new(make([]byte, size))
-	}
-	return (*buffer)[:n], func() {
-		f.buffers[class].Put(buffer)
-		f.budget.Release(size)
-	}
-}
-
-func (f *file) handleRead(ctx context.Context, in fuse.ReadIn) {
+// transfer carries out a read or a write, whose messages have the same layout. The data of both is in message.
+func (f *file) transfer(ctx context.Context, message []byte) {
+	in := as[fuse.WriteIn](message)
 	if !f.within(in.Offset, uint64(in.Size)) || in.Size > maxRequest {
 		f.reply(in.Unique, nil, unix.EINVAL)
 		return
 	}
-	data, release := f.take(in.Size)
-	f.running.Go(func() {
-		defer release()
-		f.reply(in.Unique, data, f.read(ctx, data, int64(in.Offset))) //nolint:gosec // checked above
-	})
-}
-
-func (f *file) handleWrite(ctx context.Context, in fuse.WriteIn, payload []byte) {
-	if !f.within(in.Offset, uint64(in.Size)) || in.Size > maxRequest {
-		f.reply(in.Unique, nil, unix.EINVAL)
-		return
+	data, offset := message[unsafe.Sizeof(*in):][:in.Size], int64(in.Offset) //nolint:gosec // checked above
+	if in.Opcode == opRead {
+		f.reply(in.Unique, data, f.read(ctx, data, offset))
+	} else {
+		f.reply(in.Unique, bytesOf(&fuse.WriteOut{Size: in.Size}), f.write(ctx, data, offset))
 	}
-	data, release := f.take(in.Size)
-	copy(data, payload)
-	f.running.Go(func() {
-		defer release()
-		err := f.write(ctx, data, int64(in.Offset)) //nolint:gosec // checked above
-		f.reply(in.Unique, bytesOf(&fuse.WriteOut{Size: in.Size}), err)
-	})
 }
 
 func (f *file) fallocate(ctx context.Context, in fuse.FallocateIn) error {

@@ -50,7 +50,7 @@ func Command(ctx context.Context, listener *os.File, daemon int) (*exec.Cmd, err
 	program := "/proc/self/fd/" + strconv.Itoa(programFD)
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), program, argument, strconv.Itoa(daemon))
 	// With one thread, requests are passed on in batches and without context switches.
-	cmd.Dir, cmd.Env, cmd.ExtraFiles = "/", []string{"GOMAXPROCS=1"}, []*os.File{listener, self}
+	cmd.Dir, cmd.Env, cmd.ExtraFiles = "/", []string{"GOMAXPROCS=1", "GOGC=50"}, []*os.File{listener, self}
 	return cmd, nil
 }
 

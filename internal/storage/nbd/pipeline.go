@@ -9,6 +9,8 @@ import (
 	"io"
 	"net"
 	"sync"
+
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // ErrDisconnected means that the connection of a [Pipeline] has ended. The server may have carried out the request.
@@ -33,8 +35,9 @@ const (
 // Pipeline is a connection to one export with many requests in flight. It is safe for concurrent use. A request fails
 // with an [*Error] or with [ErrDisconnected].
 type Pipeline struct {
-	conn net.Conn
-	size int64
+	conn  net.Conn
+	quick sys.QuickIO
+	size  int64
 	// queued has a token while the queue is not empty. done is closed when err is set.
 	queued, done chan struct{}
 	err          error
@@ -58,12 +61,18 @@ func DialPipeline(ctx context.Context, path, export string) (*Pipeline, error) {
 	if err != nil {
 		return nil, err
 	}
-	c := &Conn{conn: conns[0], r: bufio.NewReaderSize(conns[0], 64<<10), simple: true}
+	raw, err := conns[0].SyscallConn()
+	if err != nil {
+		return nil, errors.Join(err, conns[0].Close())
+	}
+	quick := sys.QuickIO{RawConn: raw}
+	c := &Conn{conn: conns[0], r: bufio.NewReaderSize(quick, 32<<10), simple: true}
 	if err := c.open(ctx, export, nil); err != nil {
 		return nil, err
 	}
 	p := &Pipeline{
-		conn: conns[0], size: c.size, calls: map[uint64]*call{}, queued: make(chan struct{}, 1), done: make(chan struct{}),
+		conn: conns[0], quick: quick, size: c.size, calls: map[uint64]*call{},
+		queued: make(chan struct{}, 1), done: make(chan struct{}),
 	}
 	go p.run(c.r)
 	return p, nil
@@ -168,8 +177,7 @@ func (p *Pipeline) send(stop <-chan struct{}) {
 		p.mu.Unlock()
 		for rest := batch; len(rest) > 0; {
 			message, rest = nextMessage(message[:0], rest)
-			unsent := message
-			if _, err := unsent.WriteTo(p.conn); err != nil {
+			if p.quick.WriteAll(message) != nil {
 				p.Close()
 				return
 			}
