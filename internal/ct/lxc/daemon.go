@@ -82,8 +82,6 @@ func newDaemon(
 ) (_ *daemon, err error) {
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), DaemonBinary)
 	cmd.Dir, cmd.ExtraFiles = "/", []*os.File{monitor}
-	// Otherwise glibc maps and unmaps the buffer of each large request.
-	cmd.Env = append(os.Environ(), "MALLOC_MMAP_THRESHOLD_=262144", "MALLOC_TRIM_THRESHOLD_=4194304")
 	d := &daemon{cmd: cmd, dir: dir, exports: exports}
 	defer func() {
 		if err != nil {

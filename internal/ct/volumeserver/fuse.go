@@ -33,8 +33,8 @@ const (
 
 const (
 	page = 4096
-	// maxRequest is the largest read or write. The parts of a longer one overlap on their way through both processes.
-	maxRequest = 128 << 10
+	// maxRequest is the largest read or write, and maxBytes the sum of those in flight.
+	maxRequest, maxBytes = nbd.MaxRequest, 4 << 20
 	// maxRequests is how many reads and writes are in flight.
 	maxRequests = perConnection * connections
 )
@@ -44,8 +44,18 @@ type file struct {
 	*disk
 	device  *os.File
 	quick   sys.QuickIO // of device
-	buffers buffers
+	buffers *buffers
+	// idle takes a transfer if a worker waits for one.
+	idle    chan transfer
 	running sync.WaitGroup
+}
+
+// transfer is a read or a write.
+type transfer struct {
+	id     uint64
+	offset int64
+	data   []byte
+	write  bool
 }
 
 func mount(path string, d *disk) (*file, error) {
@@ -65,7 +75,9 @@ func mount(path string, d *disk) (*file, error) {
 	if err != nil {
 		return nil, errors.Join(err, device.Close())
 	}
-	return &file{disk: d, device: device, quick: sys.QuickIO{RawConn: raw}}, nil
+	return &file{
+		disk: d, device: device, quick: sys.QuickIO{RawConn: raw}, buffers: newBuffers(), idle: make(chan transfer),
+	}, nil
 }
 
 // serve answers the kernel until the file is unmounted, and then calls cancel.
@@ -73,17 +85,14 @@ func (f *file) serve(ctx context.Context, cancel func()) {
 	defer f.device.Close()
 	defer f.buffers.free()
 	defer f.running.Wait()
+	defer close(f.idle)
 	defer cancel()
 	go f.buffers.trim(ctx)
+	message := make([]byte, maxRequest+page)
 	for {
-		message, err := f.buffers.take()
-		if err != nil {
-			return
-		}
-		if _, err = f.quick.Read(message); err != nil || !f.begin(ctx, message) {
-			f.buffers.put(message)
-		}
-		if err != nil && !errors.Is(err, unix.ENOENT) { // that request was interrupted
+		if _, err := f.quick.Read(message); err == nil {
+			f.handle(ctx, message)
+		} else if !errors.Is(err, unix.ENOENT) { // that request was interrupted
 			return
 		}
 	}
@@ -94,17 +103,13 @@ func as[T any](message []byte) *T { return (*T)(unsafe.Pointer(&message[0])) } /
 
 func bytesOf[T any](v *T) []byte { return unsafe.Slice((*byte)(unsafe.Pointer(v)), unsafe.Sizeof(*v)) } //nolint:gosec // exact
 
-// begin answers a request, or starts a goroutine for it. If the result is true, that releases message.
-func (f *file) begin(ctx context.Context, message []byte) (kept bool) {
+// handle does not keep message.
+func (f *file) handle(ctx context.Context, message []byte) {
 	header := as[fuse.InHeader](message)
 	id := header.Unique
 	switch header.Opcode {
 	case opRead, opWrite:
-		f.running.Go(func() {
-			defer f.buffers.put(message)
-			f.transfer(ctx, message)
-		})
-		return true
+		f.begin(ctx, message)
 	case opFsync:
 		f.running.Go(func() { f.reply(id, nil, f.flush(ctx)) })
 	case opFallocate:
@@ -131,7 +136,6 @@ func (f *file) begin(ctx context.Context, message []byte) (kept bool) {
 	default:
 		f.reply(id, nil, unix.ENOSYS)
 	}
-	return false
 }
 
 // reply answers a request. err is nil or an Errno.
@@ -152,18 +156,34 @@ func (f *file) within(offset, length uint64) bool {
 	return length > 0 && offset <= size && length <= size-offset
 }
 
-// transfer carries out a read or a write, whose messages have the same layout. The data of both is in message.
-func (f *file) transfer(ctx context.Context, message []byte) {
+// begin gives a read or a write, whose messages have the same layout, to a worker.
+func (f *file) begin(ctx context.Context, message []byte) {
 	in := as[fuse.WriteIn](message)
 	if !f.within(in.Offset, uint64(in.Size)) || in.Size > maxRequest {
 		f.reply(in.Unique, nil, unix.EINVAL)
 		return
 	}
-	data, offset := message[unsafe.Sizeof(*in):][:in.Size], int64(in.Offset) //nolint:gosec // checked above
-	if in.Opcode == opRead {
-		f.reply(in.Unique, data, f.read(ctx, data, offset))
-	} else {
-		f.reply(in.Unique, bytesOf(&fuse.WriteOut{Size: in.Size}), f.write(ctx, data, offset))
+	t := transfer{in.Unique, int64(in.Offset), f.buffers.take(in.Size), in.Opcode == opWrite} //nolint:gosec // checked
+	if t.write {
+		copy(t.data, message[unsafe.Sizeof(*in):])
+	}
+	select {
+	case f.idle <- t:
+	default:
+		f.running.Go(func() { f.work(ctx, t) })
+	}
+}
+
+// work carries out t and later transfers. A new goroutine for each would have to grow its stack again.
+func (f *file) work(ctx context.Context, t transfer) {
+	for more := true; more; t, more = <-f.idle {
+		if t.write {
+			size := uint32(len(t.data)) //nolint:gosec // at most maxRequest
+			f.reply(t.id, bytesOf(&fuse.WriteOut{Size: size}), f.write(ctx, t.data, t.offset))
+		} else {
+			f.reply(t.id, t.data, f.read(ctx, t.data, t.offset))
+		}
+		f.buffers.put(t.data)
 	}
 }
 
