@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-H54S1ZYM.js";

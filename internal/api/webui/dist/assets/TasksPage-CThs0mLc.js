@@ -1,1 +1,0 @@
-import{Gn as e,O as t}from"./frame-wS9LoXp_.js";import{t as n}from"./TaskHistory-xLVOk7PB.js";import{kn as r}from"./vendor-xuWbd-sE.js";var i=r();function a(){return i.jsx(t,{title:e(`Tasks`),children:i.jsx(n,{})})}export{a as default};
