@@ -61,7 +61,7 @@ func (p *pipe) receive(out io.Writer) error {
 	if err != nil {
 		return err
 	}
-	defer conn.Close()
+	defer func() { _ = conn.Close() }()
 	size, err := io.Copy(struct{ io.Writer }{out}, conn) // without splice, whose errors do not name the file
 	if err == nil {
 		err = syncIfFile(out)

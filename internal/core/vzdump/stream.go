@@ -2,8 +2,8 @@ package vzdump
 
 import "strings"
 
-// StreamPrefix, followed by the absolute path of a unix socket, stands for the standard input or output of a command
-// that listens there. It is the value of "dumpdir" with "stdout", or the archive of a restore. Like any path, only root
+// StreamPrefix and the absolute path of a unix socket stand for the standard input or output of a command that
+// listens there. It is the value of "dumpdir" with "stdout", or the archive of a restore. Like any path, only root
 // can pass it.
 //
 // The archive is the whole content of the connection. After a successful backup, the agent closes only its own

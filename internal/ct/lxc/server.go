@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"slices"
 	"time"
@@ -60,10 +61,13 @@ func (l *launch) startServer(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	cmd, err := volumeserver.Command(ctx, listener, l.Daemon.PID)
+	self, err := os.Open("/proc/self/exe")
 	if err != nil {
-		return err
+		return errors.Join(err, listener.Close())
 	}
+	args, env := volumeserver.Command(l.Daemon.PID)
+	cmd := exec.CommandContext(context.WithoutCancel(ctx), inherited(1), args...)
+	cmd.Dir, cmd.Env, cmd.ExtraFiles = "/", env, []*os.File{listener, self}
 	err = sys.Confinement{
 		Cgroup:  string(l.Cgroup.Child(sys.DiskCgroup)),
 		Prepare: func() error { return prepareThread(s.path(exportDir), nil) },

@@ -13,7 +13,6 @@ import (
 	"fmt"
 	"net"
 	"os"
-	"os/exec"
 	"strconv"
 	"sync"
 
@@ -24,9 +23,8 @@ import (
 
 const (
 	// argument makes any program that has this package act as the server.
-	argument = "serve-container-volumes"
-	// The files that the server inherits.
-	listenerFD, programFD = 3, 4
+	argument   = "serve-container-volumes"
+	listenerFD = 3
 )
 
 // The server starts before the rest of the program is initialized, which saves memory in each container.
@@ -40,18 +38,11 @@ func init() { //nolint:gochecknoinits // see above
 	}
 }
 
-// Command returns the command of a server that takes requests on listener, and exits with the process daemon. It must
-// get a mount namespace of its own. The caller closes its ExtraFiles, which include listener.
-func Command(ctx context.Context, listener *os.File, daemon int) (*exec.Cmd, error) {
-	self, err := os.Open("/proc/self/exe")
-	if err != nil {
-		return nil, errors.Join(err, listener.Close())
-	}
-	program := "/proc/self/fd/" + strconv.Itoa(programFD)
-	cmd := exec.CommandContext(context.WithoutCancel(ctx), program, argument, strconv.Itoa(daemon))
+// Command returns the arguments and the environment that make this program a server, which exits with the process
+// daemon. It must get a mount namespace of its own, and a listening socket as descriptor 3.
+func Command(daemon int) (args, env []string) {
 	// With one thread, requests are passed on in batches and without context switches.
-	cmd.Dir, cmd.Env, cmd.ExtraFiles = "/", []string{"GOMAXPROCS=1", "GOGC=50"}, []*os.File{listener, self}
-	return cmd, nil
+	return []string{argument, strconv.Itoa(daemon)}, []string{"GOMAXPROCS=1", "GOGC=50"}
 }
 
 // Volume is an export that the server presents as a file.
