@@ -59,6 +59,10 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Store: m.Store, Roster: m.Roster, End: m.Shutdown.EndNode, Drain: m.Shutdown.DrainNode,
 		RackChanged: m.Ceph.RackChanged,
 	})
+	m.ContainerVolumes = lxcct.NewVolumes(lxcct.VolumesDeps{
+		Containers: m.Containers, Storages: m.Storages, Tasks: m.Tasks, Ended: m.Ctx.Done(),
+		Editor: state.GuestEditor{Node: m.Name, Store: m.Store}, WithDisks: m.Starter.WithDisks,
+	})
 	return server.Backend{
 		Cluster:      a,
 		Recovery:     a.Recovery,
@@ -111,10 +115,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			BeginTrim: m.Synchronous.BeginTrim,
 		}),
 
-		ContainerVolumes: lxcct.NewVolumes(lxcct.VolumesDeps{
-			Containers: m.Containers, Storages: m.Storages, Tasks: m.Tasks, Ended: m.Ctx.Done(),
-			Editor: state.GuestEditor{Node: m.Name, Store: m.Store}, WithDisks: m.Starter.WithDisks,
-		}),
+		ContainerVolumes: m.ContainerVolumes,
 
 		Containers:    m.Containers,
 		Storages:      m.Storages,

@@ -158,11 +158,13 @@ type Member struct {
 	Notifications *notify.Service
 
 	Backend server.Backend
-	Handler http.Handler  // the API with these roles
-	Woken   chan struct{} // has an element after something of this node changed that the worker looks at
-	Quorum  chan struct{} // has an element after the quorum came or went, for the manager
-	servers []*http.Server
-	Own     *certs.Own
+
+	ContainerVolumes *lxcct.Volumes
+	Handler          http.Handler  // the API with these roles
+	Woken            chan struct{} // has an element after something of this node changed that the worker looks at
+	Quorum           chan struct{} // has an element after the quorum came or went, for the manager
+	servers          []*http.Server
+	Own              *certs.Own
 	// viewLoaded is set once Mirror has read the store.
 	viewLoaded atomic.Bool
 
@@ -331,7 +333,10 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Renewer().Run(m.Ctx) })
 	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeats, which load the stored alarms
 	m.Routines.Go(func() { m.BackupJobs.Run(m.Ctx) })
-	m.Routines.Go(func() { m.Power.StartOnBoot(m.Ctx) })
+	m.Routines.Go(func() {
+		m.ContainerVolumes.RecoverMounts(m.Ctx, m.Log) // their locks would prevent the start
+		m.Power.StartOnBoot(m.Ctx)
+	})
 	a.Current.Store(m)
 	a.wg.Go(func() { a.watchGeneration(m) })
 	a.wg.Go(func() { a.watchMembership(m) })

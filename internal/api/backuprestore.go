@@ -36,6 +36,8 @@ type GuestRestoreRequest struct {
 	Params map[string]string
 	// Container has the parameters that only a container has. Its Template and Storage are not used.
 	Container *ContainerSource
+	// Notes name the parameters that have no effect, for the task's log.
+	Notes []string
 	// Authorize is called before anything is changed, and refuses the request with its error. It may be nil.
 	Authorize func(ctx context.Context, p RestorePlan) error
 }

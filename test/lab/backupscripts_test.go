@@ -31,7 +31,7 @@ log-end) grep -q "Finished Backup of VM $3" $LOGFILE;;
 esac
 END
 chmod +x hook
-printf 'compress: zstd\nstorage: nas\nscript: /tmp/hook\n' >/etc/vzdump.conf
+printf 'apply-all: 1\ncompress: zstd\nstorage: nas\nscript: /tmp/hook\n' >/etc/vzdump.conf
 vzdump 200 --mode snapshot | tee out
 rm /etc/vzdump.conf
 archive=$(awk '/tar.zst/ {print $NF}' out | tr -d "'")

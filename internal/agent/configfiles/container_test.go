@@ -96,11 +96,14 @@ func TestLinesThatAreAppendedToAContainersFileAreSaved(t *testing.T) {
 	const waiting = "\n[pve:pending]\nfeatures: nesting=1\n"
 	appendLines("features: nesting=1\n", top+tun+waiting)
 	appendLines(profile+"onboot: 1\n", top+"onboot: 1\n"+tun+profile+waiting)
-	testutil.Must(t, write(n, conf200, strings.Replace(n.Get(key), tun, "", 1)))
-	want := top + "onboot: 1\n" + profile + waiting
+	want := n.Get(key)
+	testutil.Must(t, write(n, conf200, want+"lxc.cap.drop: mknod\n"))
+	testutil.Must(t, write(n, conf200, want))
+	untied := strings.NewReplacer(tun, "", "onboot: 1", "onboot: 0").Replace(want)
+	testutil.WantErrorWith(t, write(n, conf200, untied), model.ErrBusy, "`sauh ct shutdown 200` first")
 	testutil.WantErrorWith(t, write(n, conf200, want+"lxc.rootfs.path: /\n"), model.ErrInvalid, "remove this key")
 	if got := n.Get(key); got != want {
-		t.Errorf("after a deleted and a refused line, the file is\n%s", got)
+		t.Errorf("after a deleted line and refused changes, the file is\n%s", got)
 	}
 }
 

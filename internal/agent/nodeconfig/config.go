@@ -81,6 +81,9 @@ func (p Paths) ContainerRoot(id model.VMID) string {
 	return filepath.Join(filepath.Dir(p.State), "lxc", id.String(), "rootfs")
 }
 
+// MountLocks has a file for each container on which this node has set `lock: mounted`.
+func (p Paths) MountLocks() string { return filepath.Join(p.State, "mounted") }
+
 // Mounts is the directory that records which NFS exports the agent has mounted.
 func (p Paths) Mounts() string { return filepath.Join(p.Run, "mounts") }
 

@@ -179,6 +179,10 @@ func (w *FileWriter) logf(id model.VMID) func(format string, args ...any) {
 // editRunning does it as `sauh vm set` would, because the upper part of the file says what the machine has.
 // Raw LXC keys cannot be pending, so they are saved there too, and apply at the next start.
 func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, j judged) error {
+	if j.untied != "" {
+		return model.Errorf(model.ErrBusy, "%s cannot be removed while container %s runs, because HA would not know "+
+			"that it still has access to the node; run `sauh ct shutdown %[2]s` first", j.untied, id)
+	}
 	e := j.edit
 	for _, key := range editedKeys(e) {
 		if !pveconf.KeysOf(j.conf.Kind()).Known(key) {
@@ -211,6 +215,20 @@ type judged struct {
 	mends bool
 	// changesRaw is set if a container's lxc.* lines differ, which edit cannot express.
 	changesRaw bool
+	// untied is a raw key that prevented the container's recovery by HA and is no longer in the file, or "".
+	untied string
+}
+
+func removedRawTie(was, conf *pveconf.Guest) string {
+	has := func(g *pveconf.Guest, key string) bool {
+		return slices.ContainsFunc(g.Container().Raw, func(p pveconf.Prop) bool { return p.Key == key })
+	}
+	for _, t := range was.Ties(pveconf.Recovery) {
+		if has(was, t.Key) && !has(conf, t.Key) {
+			return t.Key
+		}
+	}
+	return ""
 }
 
 // judge refuses what `sauh vm set` would. A file that could not be read before is not compared: whatever can be read is better.
@@ -249,6 +267,7 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old store.KV, nex
 	j = judged{conf: conf, edit: e, free: free}
 	if conf.Kind() == model.CT {
 		j.changesRaw = !slices.Equal(was.Container().Raw, conf.Container().Raw)
+		j.untied = removedRawTie(was, conf)
 		known.Set = maps.Clone(e.Set) // the file keeps the values as they were written
 		if _, err := w.Editor.Creator.planContainerEdit(ctx, id, was, known); err != nil {
 			return j, err

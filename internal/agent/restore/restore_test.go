@@ -492,3 +492,10 @@ vga: qxl
 		t.Error(diff)
 	}
 }
+
+func TestTheTaskNamesTheParametersWithoutEffect(t *testing.T) {
+	n := newVMNode(t)
+	const note = "live-restore has no effect"
+	r := api.GuestRestoreRequest{VMID: 100, Archive: n.save(oneDisk, "drive-scsi0"), Notes: []string{note}}
+	wantText(t, testutil.Value(n.restore(r))(t), "NOTE: "+note)
+}

@@ -100,6 +100,9 @@ func (s *Service) RestoreBackup(ctx context.Context, r api.GuestRestoreRequest) 
 	}
 	run := func(ctx context.Context, t *task.Task) error {
 		defer j.close()
+		for _, note := range r.Notes {
+			t.Logf("NOTE: %s", note)
+		}
 		if err := s.restore(ctx, k, j, t.Logf); errors.Is(err, context.Canceled) {
 			return fmt.Errorf("the restore was cancelled: %w", err)
 		} else if err != nil {

@@ -178,12 +178,38 @@ func TestTheNodesDefaultsOverrideTheClusters(t *testing.T) {
 	}
 	n.Put(model.ConfigPrefix+vzdump.DefaultsFile, "compress: 0\nstorage: other\nbwlimit: 1024\n")
 	n.Sync()
-	n.Member.BackupJobs.DefaultsFile = n.write("vzdump.conf", "compress: gzip\nmode: quick\nstorage: dumps\n")
+	const file = "compress: gzip\nmode: quick\nstorage: dumps\napply-all: 1\n"
+	n.Member.BackupJobs.DefaultsFile = n.write("vzdump.conf", file)
 	log, err := n.run("storage=")
 	testutil.Must(t, err)
 	n.wantLines(log, `.* NOTE: .*/vzdump.conf: line 2 is skipped: mode: .*`, ".* bandwidth limit: 1.*MiB/s",
 		`.* created dumps:.*\.vma\.gz in .*`)
 	if got := n.Member.BackupJobs.Complaints(); len(got) != 1 || !strings.Contains(got[0].Text, "line 2") {
 		t.Errorf("the doctor reports %v", got)
+	}
+}
+
+func TestALeftoverFileOfTheNodePrunesNothing(t *testing.T) {
+	n := newScripted(t, "")
+	old := filepath.Join(n.dump, "vzdump-qemu-100-2020_01_01-00_00_00.vma")
+	testutil.Must(t, errors.Join(os.MkdirAll(n.dump, 0o700), os.WriteFile(old, []byte("old"), 0o600)))
+	const file = "prune-backups: keep-last=1\nmaxfiles: 1\ntmpdir: /t\nfleecing: 0\nperformance: max-workers=2\n"
+	n.Member.BackupJobs.DefaultsFile = n.write("vzdump.conf", file)
+	log, err := n.run()
+	testutil.Must(t, err)
+	testutil.Value(os.Stat(old))(t)
+	n.wantLines(log, `.* NOTE: .*/vzdump.conf: line 1 is skipped: prune-backups .*'apply-all: 1'.*`)
+	if got := n.Member.BackupJobs.Complaints(); len(got) == 0 || !strings.Contains(got[0].Text, "apply-all: 1") {
+		t.Errorf("the doctor reports %v", got)
+	}
+
+	n.write("vzdump.conf", file+"apply-all: 1\n")
+	log, err = n.run()
+	testutil.Must(t, err)
+	if _, err := os.Stat(old); err == nil {
+		t.Error("the old backup is kept after the opt-in")
+	}
+	for _, setting := range []string{"maxfiles", "tmpdir", "fleecing", "performance"} {
+		n.wantLines(log, ".* NOTE: "+setting+" .*has no effect: .*")
 	}
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
@@ -16,6 +17,9 @@ const maxWarnings, maxWarningLength = 10, 300
 func (c *Call) Warn(format string, args ...any) {
 	c.warnings = append(c.warnings, fmt.Sprintf(format, args...))
 }
+
+// Warnings returns the warnings so far.
+func (c *Call) Warnings() []string { return slices.Clone(c.warnings) }
 
 func (c *Call) sendWarnings(h http.Header) {
 	for i, text := range c.warnings {

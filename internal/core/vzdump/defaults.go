@@ -60,8 +60,45 @@ func ParseDefaults(data []byte) (defaults map[string]string, warnings []string, 
 // NodeDefaults are the defaults of one node, which take precedence over the cluster's.
 type NodeDefaults struct {
 	Values map[string]string
-	// Warnings name the settings that Values lacks because they have no effect. Skipped says what could not be read.
+	// Warnings name the settings that Values lacks because they have no effect. Skipped says what is not applied.
 	Warnings, Skipped []string
+}
+
+// applyAll is the option with which a node's file opts in to the settings of [needsOptIn].
+const applyAll = "apply-all"
+
+// needsOptIn reports whether a setting decides what is backed up or kept and where, what runs, or who is notified.
+// Earlier releases ignored the node's file, and an upgrade alone must change none of that.
+func needsOptIn(key string) bool {
+	return slices.Contains([]string{
+		"prune-backups", "remove", "protected", "storage", "dumpdir", "fleecing", "script", "mode", ExcludePath,
+		"stdexcludes", "mailto", "mailnotification", "notification-mode",
+	}, key)
+}
+
+// applyOptIn blanks the lines of applyAll and, unless it is on, those that need it. It says which of these it skipped.
+func applyOptIn(lines []string) (skipped []string) {
+	optedIn, held := false, map[int]string{}
+	for i, line := range lines {
+		values, _, _ := ParseDefaults([]byte(line)) // the caller reports an invalid line
+		for key, value := range values {
+			if key == applyAll {
+				optedIn, _ = ParseBool(value)
+				lines[i] = ""
+			} else if needsOptIn(key) {
+				held[i] = key
+			}
+		}
+	}
+	if optedIn {
+		return nil
+	}
+	for _, i := range slices.Sorted(maps.Keys(held)) {
+		lines[i] = ""
+		skipped = append(skipped, fmt.Sprintf("line %d is skipped: %s has no effect until you check the file and add "+
+			"the line '%s: 1', which also affects existing jobs", i+1, held[i], applyAll))
+	}
+	return skipped
 }
 
 // ParseNodeDefaults reads a node's /etc/vzdump.conf. Nothing checks that file when it is saved, so an invalid line is
@@ -71,8 +108,8 @@ func ParseNodeDefaults(data []byte) NodeDefaults {
 	if err != nil {
 		return UnreadableDefaults(err)
 	}
-	var d NodeDefaults
 	lines := strings.Split(string(text), "\n")
+	d := NodeDefaults{Skipped: applyOptIn(lines)}
 	for i, line := range lines {
 		_, _, err := ParseDefaults([]byte(line))
 		invalid, ok := errors.AsType[*model.InvalidError](err)

@@ -311,6 +311,9 @@ func (r *reader) notification() Notification {
 		r.ignore("mailto", "with notification-mode=notification-system, the matchers select the recipients")
 	case len(n.MailTo) == 0 && n.NotificationMode == "legacy-sendmail":
 		r.ignore("notification-mode=legacy-sendmail", "mailto is not set")
+	case n.NotificationMode == "legacy-sendmail": // stored jobs rely on the matchers
+		r.ignore("notification-mode=legacy-sendmail", "the matchers are notified in addition to mailto; to prevent "+
+			"that, exclude the type vzdump from them")
 	}
 	n.MailTo = slices.DeleteFunc(n.MailTo, func(to string) bool {
 		if !recipient.MatchString(to) {

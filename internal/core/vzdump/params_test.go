@@ -87,7 +87,7 @@ func TestAParameterWithoutEffectGivesAWarning(t *testing.T) {
 		"tmpdir=/t", "mailto=-oQ/tmp", "notification-mode=legacy-sendmail", "fleecing=enabled=0",
 		"performance=max-workers=4", "performance=pbs-entries-max=9", "pbs-change-detection-mode=data", "compress=1",
 		"mailnotification=failure notification-mode=notification-system", "maxfiles=3", "color=red", "all=1",
-		"mailto=root notification-mode=notification-system",
+		"mailto=root notification-mode=notification-system", "notification-mode=legacy-sendmail mailto=root",
 	} {
 		o, err := vzdump.ParseOptions(params("pool=p " + text))
 		if key, _, _ := strings.Cut(text, "="); err != nil || len(o.Warnings) != 1 ||
@@ -160,5 +160,22 @@ func TestTheCommandLineInTheLogIsOneLine(t *testing.T) {
 	got := vzdump.CommandLine(map[string]string{"vmid": "100,101", "exclude-path": "/a\n/b*", "notes-template": "it's"})
 	if want := `vzdump 100 101 --exclude-path /a --exclude-path '/b*' --notes-template 'it'\''s'`; got != want {
 		t.Errorf("got %s, want %s", got, want)
+	}
+}
+
+func TestANodesFileChangesWhatIsKeptOnlyAfterAnOptIn(t *testing.T) {
+	for _, line := range []string{
+		"prune-backups: keep-last=1", "remove: 1", "protected: 0", "storage: nas", "dumpdir: /b", "Script : /hook",
+		"exclude-path: /srv", "mode: stop",
+	} {
+		for optIn, applies := range map[string]bool{
+			"": false, "#apply-all: 1": false, "apply-all: 0": false, "apply-all: maybe": false, "apply-all: 1": true,
+		} {
+			d := vzdump.ParseNodeDefaults([]byte("bwlimit: 5\r\n" + line + "\r\n" + optIn))
+			explained := strings.Contains(strings.Join(d.Skipped, ""), "add the line 'apply-all: 1'")
+			if d.Values["bwlimit"] != "5" || (len(d.Values) > 1) != applies || explained == applies {
+				t.Errorf("%q with %q: got %+v", line, optIn, d)
+			}
+		}
 	}
 }

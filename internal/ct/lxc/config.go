@@ -186,13 +186,33 @@ func (s Spec) deviceEntry(key, path string) string {
 	return s.path(mountDir, "dev", key) + " " + target + " none bind,create=file 0 0"
 }
 
+// numbersNICsByPosition reports whether LXC's index of a NIC is its position, as in earlier releases, instead of the
+// number in its key, as in Proxmox VE. It is so if a raw key could otherwise change its meaning: one that names the
+// position of a NIC with another number, or that defines an additional NIC with such a number.
+func (s Spec) numbersNICsByPosition() bool {
+	for i, n := range s.NICs {
+		number := strings.TrimPrefix(n.Key, "net")
+		if number != strconv.Itoa(i) && slices.ContainsFunc(s.Raw, func(p pveconf.Prop) bool {
+			return strings.HasPrefix(p.Key, fmt.Sprintf("lxc.net.%d.", i)) || p.Key == "lxc.net."+number+".type" ||
+				p.Key == "lxc.include"
+		}) {
+			return true
+		}
+	}
+	return false
+}
+
 func (s Spec) writeNICs(w *configWriter) {
 	if len(s.NICs) == 0 {
 		w.set("lxc.net.0.type", "empty")
 	}
 	family := map[bool]string{true: "ipv4", false: "ipv6"}
-	for _, n := range s.NICs {
-		prefix := "lxc.net." + strings.TrimPrefix(n.Key, "net") + "." // raw keys use the same numbers
+	byPosition := s.numbersNICsByPosition()
+	for i, n := range s.NICs {
+		prefix := "lxc.net." + strings.TrimPrefix(n.Key, "net") + "."
+		if byPosition {
+			prefix = fmt.Sprintf("lxc.net.%d.", i)
+		}
 		w.set(prefix+"type", "phys")
 		w.set(prefix+"link", n.Peer)
 		w.set(prefix+"name", n.Name)

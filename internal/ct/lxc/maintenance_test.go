@@ -109,7 +109,11 @@ func TestARunningContainerIsMountedTrimmedAndMeasured(t *testing.T) {
 	stopped := make(chan error, 1)
 	testutil.Must(t, v.Mount(t.Context(), n, func(ctx context.Context, _ func() error) {
 		testutil.Must(t, os.WriteFile(n.Target+"/note", []byte("from the node"), 0o644))
-		wantOutput(t, p, "busybox chown 0:0 /note && busybox cat /note", "from the node")
+		wantOutput(t, p, "busybox stat -c %u:%g /note && busybox cat /note", "65534:65534\nfrom the node")
+		wantOutput(t, p, "busybox touch /own && busybox chown 65534:65534 /own", "")
+		if own := statOf(t, n.Target+"/own"); own.Uid != 165534 || own.Gid != 165534 {
+			t.Errorf("a file of the container's nobody belongs to %d:%d", own.Uid, own.Gid)
+		}
 		go func() { stopped <- p.Shutdown(t.Context(), hangTimeout) }()
 		<-ctx.Done()
 	}))
@@ -128,4 +132,26 @@ func TestFsckMakesRiskyRepairsOnlyOnRequest(t *testing.T) {
 	}
 	testutil.Value(v.Fsck(t.Context(), m, FsckOptions{Repair: true}))(t)
 	testutil.Must(t, Check(t.Context(), v.Dir, m.Image))
+}
+
+func TestUnmountingARunningContainerWritesOutItsVolumesOrFails(t *testing.T) {
+	s := newSpec(t)
+	image := s.Mounts[0].Image.Path
+	store := onFaultyStorage(t, &s.Mounts[0])
+	n, v := nodeMountOf(t, s), Maintenance{Dir: t.TempDir(), Running: start(t, s)}
+	write := func(name, text string) error {
+		return v.Mount(t.Context(), n, func(_ context.Context, unmount func() error) {
+			testutil.Must(t, errors.Join(os.WriteFile(n.Target+name, []byte(text), 0o644), unmount()))
+		})
+	}
+	const text = "written on the node without fsync"
+	testutil.Must(t, write("/first", text))
+	if !strings.Contains(string(testutil.Value(os.ReadFile(image))(t)), text) {
+		t.Error("the data has not reached the image")
+	}
+	store.failWith("write", unix.ENOSPC)
+	defer store.failWith("", 0)
+	if err := write("/second", "held"); err == nil || !strings.Contains(err.Error(), "No space left") {
+		t.Errorf("with a full storage, the result is %v", err)
+	}
 }

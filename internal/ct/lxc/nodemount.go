@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -35,7 +36,7 @@ const forcedUnmountTimeout = 2 * time.Minute
 //
 // f must return when its context ends: with ctx, when a running container stops, or when a daemon dies. unmount fails
 // with model.ErrBusy, and changes nothing, while a process uses a stopped container's tree. When f returns, the tree is
-// removed in any case. If the result is nil, all writes to a stopped container have reached the storage.
+// removed in any case. If the result is nil, all writes to the volumes have reached the storage.
 func (v Maintenance) Mount(ctx context.Context, n NodeMount, f func(_ context.Context, unmount func() error)) error {
 	n.Mounts = slices.Clone(n.Mounts)
 	for i, m := range n.Mounts {
@@ -71,8 +72,9 @@ func (v Maintenance) Mount(ctx context.Context, n NodeMount, f func(_ context.Co
 		}
 	}()
 	var lost error
+	roots := map[string]*os.File{}
 	volumes := slices.DeleteFunc(slices.Clone(n.Mounts), Mount.Bind)
-	err := v.withAll(serving, volumes, t, func() { end(errDaemonExited) }, func() error {
+	err := v.withAll(serving, volumes, t, roots, func() { end(errDaemonExited) }, func() error {
 		if err := n.attach(t, v.Dir); err != nil {
 			return err
 		}
@@ -84,41 +86,95 @@ func (v Maintenance) Mount(ctx context.Context, n NodeMount, f func(_ context.Co
 		})
 		lost = context.Cause(session)
 		_, err := Detach(n.Target)
+		if v.Running != nil { // a stopped container's volumes are written out when they are closed
+			err = errors.Join(err, v.Running.syncVolumes(serving, volumes, roots))
+		}
 		return err
 	})
 	return explainLoss(err, lost)
 }
 
-// withAll adds the volumes to the sources of t, and calls f.
-func (v Maintenance) withAll(ctx context.Context, volumes []Mount, t *tree, exited func(), f func() error) error {
+// withAll adds the volumes to the sources of t and their root directories to roots, and calls f.
+func (v Maintenance) withAll(
+	ctx context.Context, volumes []Mount, t *tree, roots map[string]*os.File, exited func(), f func() error,
+) error {
 	if len(volumes) == 0 {
 		return f()
 	}
-	return v.with(ctx, volumes[0], exited, func(mount, _ *os.File) error {
-		t.sources[volumes[0].Key] = mount
-		return v.withAll(ctx, volumes[1:], t, exited, f)
+	return v.with(ctx, volumes[0], exited, func(mount, root *os.File) error {
+		t.sources[volumes[0].Key], roots[volumes[0].Key] = mount, root
+		return v.withAll(ctx, volumes[1:], t, roots, exited, f)
 	})
 }
 
-// withNodeRoot maps the container's user and group nobody to the node's root, which could otherwise create no file in
-// an idmapped mount. In Proxmox VE, too, its files belong to nobody in the container.
-func (m IDMap) withNodeRoot() (out IDMap) {
-	const nobody = 65534
-	for _, r := range m {
-		before := nobody - r.Container
-		if m.covers(r.Group, 0) || before < 0 || before >= r.Count {
-			out = append(out, r)
+// syncVolumes writes out the writable volumes. It fails instead of waiting for held requests.
+func (p *Process) syncVolumes(ctx context.Context, volumes []Mount, roots map[string]*os.File) (err error) {
+	ctx, cancel := context.WithTimeoutCause(ctx, forcedUnmountTimeout, errors.New("the storage is not responding"))
+	defer cancel()
+	for _, m := range volumes {
+		if m.ReadOnly {
 			continue
 		}
-		out = append(out, IDRange{r.Group, r.Container, r.Host, before},
-			IDRange{r.Group, nobody + 1, r.Host + before + 1, r.Count - before - 1})
-	}
-	for _, group := range []bool{false, true} {
-		if !m.covers(group, 0) {
-			out = append(out, IDRange{group, nobody, 0, 1})
+		if failed := p.syncVolume(ctx, m.Key, roots[m.Key]); failed != nil {
+			err = errors.Join(err, fmt.Errorf("%s is unmounted, but recent writes may not have reached the storage; "+
+				"see `sauh doctor`, and check the files: %w", m.Key, failed))
 		}
 	}
-	return slices.DeleteFunc(out, func(r IDRange) bool { return r.Count == 0 })
+	return err
+}
+
+func (p *Process) syncVolume(ctx context.Context, key string, root *os.File) error {
+	// The call can outlast root. Unlike a new descriptor, a duplicate reports the errors since root was opened.
+	fd, err := unix.FcntlInt(root.Fd(), unix.F_DUPFD_CLOEXEC, 0)
+	if err != nil {
+		return err
+	}
+	synced := make(chan error, 1)
+	go func() { // it ends with the daemon at the latest
+		err := unix.Syncfs(fd)
+		synced <- errors.Join(err, unix.Close(fd))
+	}()
+	var fault error
+	err = poll(ctx, func() bool {
+		done := len(synced) > 0
+		fault = p.unwritable(key)
+		return done || fault != nil
+	})
+	if err = cmp.Or(err, fault); err != nil {
+		return err
+	}
+	return <-synced
+}
+
+// unwritable says why writes to a volume do not reach its storage now.
+func (p *Process) unwritable(key string) error {
+	if p.Frozen() {
+		return p.checkAwake()
+	}
+	for _, f := range p.Faults() {
+		if f.Mount.Key == key && f.Held != nil {
+			return fmt.Errorf("the writes are waiting for the storage: %s", f.Held.Reason)
+		} else if f.Mount.Key == key {
+			return errors.New("the file system has become read-only after an error")
+		}
+	}
+	return nil
+}
+
+// nodeRootOnDisk owns the files that the node's root creates in an unprivileged container. The container cannot give a
+// file that owner, so none of its own appears as root's.
+const nodeRootOnDisk = math.MaxInt32
+
+// withNodeRoot adds the node's root, which could otherwise create no file in an idmapped mount. As in Proxmox VE, the
+// container sees its files as nobody's and cannot change their owner.
+func (m IDMap) withNodeRoot() IDMap {
+	out := slices.Clone(m)
+	for _, group := range []bool{false, true} {
+		if _, taken := m.toHost(group, nodeRootOnDisk); !taken && !m.covers(group, 0) {
+			out = append(out, IDRange{group, nodeRootOnDisk, 0, 1})
+		}
+	}
+	return out
 }
 
 func (n NodeMount) attach(t *tree, dir string) error {

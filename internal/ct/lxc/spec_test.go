@@ -103,3 +103,16 @@ func TestSubordinateIDsMayBeSplitOverSeveralLines(t *testing.T) {
 		t.Error("only root's ranges count, and they must cover all IDs")
 	}
 }
+
+func TestRawNetworkKeysKeepTheirNIC(t *testing.T) {
+	for raw, want := range map[string]string{
+		"lxc.net.0.mtu: 1400": "lxc.net.0.name = eth1", "lxc.net.1.type: veth": "lxc.net.0.name = eth1",
+		"lxc.include: /more": "lxc.net.0.name = eth1", "lxc.net.1.mtu: 1400": "lxc.net.1.name = eth1",
+	} {
+		s := plainSpec()
+		s.NICs, s.Raw = []NIC{{Key: "net1", Name: "eth1"}}, rawLines(raw)
+		if text := testutil.Value(s.config(host{}))(t); !strings.Contains(text, want) {
+			t.Errorf("with %q, %q is missing in\n%s", raw, want, text)
+		}
+	}
+}
