@@ -239,7 +239,7 @@ func Problems() []Problem {
 			DiskFull, Error,
 			"A disk is full or nearly full.",
 			"Free up space or enlarge the disk. " +
-				"VMs pause when their storage is full, containers get I/O errors and may need a reboot, " +
+				"Guests wait while their storage is full, " +
 				"and a node stops voting when its configuration store cannot write.",
 		},
 		{
