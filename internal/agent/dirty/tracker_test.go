@@ -45,7 +45,7 @@ func servedVolume(t *testing.T) (dirty.Tracker, *os.File) {
 	t.Cleanup(func() { conn.Close() })
 	f := testutil.Value(os.OpenFile(file, os.O_RDWR|os.O_SYNC, 0))(t)
 	t.Cleanup(func() { f.Close() })
-	return dirty.Tracker{Daemon: conn, Node: "root", Dir: dir}, f
+	return dirty.Tracker{Daemon: conn, Node: "root", Dir: dir, Socket: filepath.Join(dir, "nbd")}, f
 }
 
 // firstWrite runs f before it passes on its first write.

@@ -428,6 +428,7 @@ export interface Node {
   rivals?: string[];
   lvm_unfiltered?: boolean;
   containers?: Containers;
+  disk_faults?: Defect[];
   qemu_defects?: Defect[];
   set_aside?: Volume[];
   settings?: Complaint[];
