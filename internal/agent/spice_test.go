@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"strings"
 	"testing"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/qemuvm"
@@ -42,6 +43,8 @@ func background(t *testing.T, cmd *exec.Cmd) (stop func()) {
 	testutil.Must(t, cmd.Start())
 	stop = func() {
 		_ = cmd.Process.Signal(os.Interrupt) // it may have exited
+		// Xvfb can miss a signal that arrives just before it sleeps.
+		defer time.AfterFunc(5*time.Second, func() { _ = cmd.Process.Kill() }).Stop()
 		_ = cmd.Wait()
 	}
 	t.Cleanup(stop)
