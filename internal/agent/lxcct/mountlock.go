@@ -60,9 +60,9 @@ func (v *Volumes) RecoverMounts(ctx context.Context, log *slog.Logger) {
 
 func (v *Volumes) recoverMount(ctx context.Context, id model.VMID, log *slog.Logger) error {
 	// Other operations soon fail on the lock in the configuration.
-	const patience, pause = 10 * time.Second, 100 * time.Millisecond
+	const timeout, pause = 10 * time.Second, 100 * time.Millisecond
 	release, err := v.Tasks.Locks.TryLock(id, "cleanup of an interrupted mount")
-	for deadline := time.Now().Add(patience); err != nil && ctx.Err() == nil && time.Now().Before(deadline); {
+	for deadline := time.Now().Add(timeout); err != nil && ctx.Err() == nil && time.Now().Before(deadline); {
 		state.Sleep(ctx, pause)
 		release, err = v.Tasks.Locks.TryLock(id, "cleanup of an interrupted mount")
 	}
