@@ -1,0 +1,118 @@
+// Package sdn describes guest networks: Proxmox VE's zones, VNets and subnets, the addresses that guests have in them,
+// and port forwards. It does no I/O; agent/guestnet makes a node's kernel follow it.
+//
+// The files below sdn/ hold pending changes. Applying them resolves them into one [Applied] record, which is all that
+// nodes read. Invariant: an address has one key in the store, so it cannot be leased twice. Start with [Network].
+package sdn
+
+import (
+	"cmp"
+	"net/netip"
+	"slices"
+)
+
+// Keys of the store. The values are JSON of the type named.
+const (
+	Prefix        = "sdn/"
+	AppliedKey    = Prefix + "applied"  // Applied
+	StatusPrefix  = Prefix + "status/"  // + node: Status
+	LeasePrefix   = Prefix + "lease/"   // + vnet + "/" + address: Lease
+	ForwardPrefix = Prefix + "forward/" // + protocol + "/" + port: Forward
+)
+
+// ZoneType says how the nodes' bridges of a network are connected.
+type ZoneType string
+
+// The supported zone types.
+const (
+	Simple ZoneType = "simple" // not connected
+	VLAN   ZoneType = "vlan"   // by a VLAN on an existing bridge
+	VXLAN  ZoneType = "vxlan"  // by a tunnel
+)
+
+// VXLANPort is the default UDP port of tunnels, and VXLANOverhead the bytes that one adds to a packet over IPv4.
+const (
+	VXLANPort     = 4789
+	VXLANOverhead = 50
+)
+
+// Applied is the configuration in force.
+type Applied struct {
+	// Networks are sorted by name.
+	Networks []Network `json:"networks"`
+}
+
+// Network returns the network of that name.
+func (a Applied) Network(name string) (Network, bool) {
+	i := slices.IndexFunc(a.Networks, func(n Network) bool { return n.Name == name })
+	if i < 0 {
+		return Network{}, false
+	}
+	return a.Networks[i], true
+}
+
+// Network is a VNet with its subnets and the settings of its zone. On each node it is a bridge of the same name.
+type Network struct {
+	Name string   `json:"name"`
+	Zone string   `json:"zone"`
+	Type ZoneType `json:"type"`
+	// Nodes have the network. Empty means all.
+	Nodes []string `json:"nodes,omitempty"`
+	// Tag is the VLAN ID or the VXLAN network identifier.
+	Tag int `json:"tag,omitempty"`
+	// MTU is 0 for the largest that the underlying interface allows.
+	MTU int `json:"mtu,omitempty"`
+	// Bridge carries a VLAN zone.
+	Bridge string `json:"bridge,omitempty"`
+	// Peers are the tunnel's endpoints. Empty means the management addresses of the network's nodes.
+	Peers []netip.Addr `json:"peers,omitempty"`
+	// Port is the tunnel's UDP port, or 0 for [VXLANPort].
+	Port int `json:"port,omitempty"`
+	// DHCP makes the nodes serve DHCP and DNS in the subnets that have a gateway.
+	DHCP bool `json:"dhcp,omitempty"`
+	// Domain is the DNS domain of the guests' names, or "" for the default.
+	Domain  string   `json:"domain,omitempty"`
+	Subnets []Subnet `json:"subnets,omitempty"`
+}
+
+// On reports whether a node has the network.
+func (n Network) On(node string) bool { return len(n.Nodes) == 0 || slices.Contains(n.Nodes, node) }
+
+// DNSDomain is the domain of the guests' names.
+func (n Network) DNSDomain() string { return cmp.Or(n.Domain, n.Name+".internal") }
+
+// Routed returns the subnets in which the nodes are the gateway. In the others, the gateway is another machine: always
+// in a VLAN zone, and in a VXLAN zone without DHCP and NAT. Only IPv4 is routed.
+func (n Network) Routed() []Subnet {
+	return slices.DeleteFunc(slices.Clone(n.Subnets), func(s Subnet) bool {
+		return !s.Gateway.Is4() || n.Type == VLAN || n.Type == VXLAN && !n.DHCP && !s.SNAT
+	})
+}
+
+// Subnet is a range of addresses in a network.
+type Subnet struct {
+	Prefix  netip.Prefix `json:"prefix"`
+	Gateway netip.Addr   `json:"gateway,omitzero"`
+	// SNAT lets guests connect to the outside, with the address of their node.
+	SNAT bool `json:"snat,omitempty"`
+	// Allow opens parts of the management network to NAT. Nodes, storage servers and fence devices stay closed.
+	Allow []netip.Prefix `json:"allow,omitempty"`
+	// Ranges are the addresses that are leased.
+	Ranges []Range `json:"ranges,omitempty"`
+	// DNSServer is announced by DHCP instead of the gateway.
+	DNSServer netip.Addr `json:"dns_server,omitzero"`
+}
+
+// Range is the addresses from Start to End, both included.
+type Range struct {
+	Start netip.Addr `json:"start"`
+	End   netip.Addr `json:"end"`
+}
+
+// Status is what a node has made of the configuration.
+type Status struct {
+	// Revision is that of the [Applied] record.
+	Revision int64 `json:"revision"`
+	// Problems says, by network, why it does not work on the node.
+	Problems map[string]string `json:"problems,omitempty"`
+}
