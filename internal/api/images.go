@@ -1,17 +1,13 @@
 package api
 
-import (
-	"context"
-
-	"sauh.dev/sauh/internal/core/model"
-)
+import "context"
 
 // Image is a row of the image catalog.
 type Image struct {
-	Name   string          `json:"name"` // such as "debian:13"
-	Kind   model.GuestKind `json:"kind"`
-	Title  string          `json:"title"`
-	Source string          `json:"source"`
+	Name   string `json:"name"` // such as "debian:13"
+	Kind   string `json:"kind"` // "qemu" or "lxc"
+	Title  string `json:"title"`
+	Source string `json:"source"`
 	// User is the default login, or "" if the source does not name one.
 	User string `json:"user"`
 	// NoSSH is set if the image is known to have no SSH server.
@@ -23,7 +19,7 @@ type Image struct {
 // ImagePull asks for the current version of an image on a storage.
 type ImagePull struct {
 	Name string
-	Kind model.GuestKind
+	Kind string
 	// Storage is chosen by the node if it is empty.
 	Storage string
 }

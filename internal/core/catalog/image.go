@@ -16,13 +16,19 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
+// The kinds of images. They are the values of model.GuestKind.Type.
+const (
+	VM = "qemu"
+	CT = "lxc"
+)
+
 // Image is one entry of an [Index].
 type Image struct {
 	// Name is "distribution:version" in lower case, such as "debian:13". The version is optional.
 	Name string `json:"name"`
 	// Kind is "qemu" for a disk image with cloud-init, or "lxc" for a container template.
-	Kind  model.GuestKind `json:"kind"`
-	Title string          `json:"title,omitempty"`
+	Kind  string `json:"kind"`
+	Title string `json:"title,omitempty"`
 	// User is the default login.
 	User string `json:"user,omitempty"`
 	// NoSSH is set if the image is known to have no SSH server.
@@ -56,16 +62,16 @@ var (
 // Compressions lists the values of [Image.Compression].
 func Compressions() []string { return []string{"gz", "bz2", "xz", "zst"} }
 
-func formats(kind model.GuestKind) []string {
-	if kind == model.CT {
+func formats(kind string) []string {
+	if kind == CT {
 		return []string{"tar", "tar.gz", "tar.xz", "tar.zst"}
 	}
 	return []string{"qcow2", "raw", "vmdk"}
 }
 
 // Content is the content type of the storages that can keep an image of a kind.
-func Content(kind model.GuestKind) string {
-	if kind == model.CT {
+func Content(kind string) string {
+	if kind == CT {
 		return "vztmpl"
 	}
 	return "import"
@@ -83,7 +89,7 @@ func (i Image) FileName() string {
 // withDefaults fills in what an index can omit.
 func (i Image) withDefaults() Image {
 	file := strings.ToLower(i.FileName())
-	if ext := strings.TrimPrefix(path.Ext(file), "."); i.Kind == model.VM && slices.Contains(Compressions(), ext) {
+	if ext := strings.TrimPrefix(path.Ext(file), "."); i.Kind == VM && slices.Contains(Compressions(), ext) {
 		i.Compression, file = cmp.Or(i.Compression, ext), strings.TrimSuffix(file, "."+ext)
 	}
 	for _, format := range formats(i.Kind) {
@@ -91,7 +97,7 @@ func (i Image) withDefaults() Image {
 			i.Format = cmp.Or(i.Format, format)
 		}
 	}
-	if i.Kind == model.CT {
+	if i.Kind == CT {
 		i.User = cmp.Or(i.User, "root")
 	}
 	i.Title, i.Checksum = cmp.Or(i.Title, i.Name), strings.ToLower(i.Checksum)
@@ -104,7 +110,7 @@ func (i Image) Validate() error {
 	case !imageName.MatchString(i.Name):
 		return model.Invalidf("name", "%q is not an image name; use lower-case letters, digits, '.' and '-', "+
 			"as in debian:13", i.Name)
-	case i.Kind != model.VM && i.Kind != model.CT:
+	case i.Kind != VM && i.Kind != CT:
 		return model.Invalidf("kind", "%q is not a kind of image; use qemu or lxc", i.Kind)
 	case i.User != "" && !loginName.MatchString(i.User):
 		return model.Invalidf("user", "%q is not a login name", i.User)
@@ -118,7 +124,7 @@ func (i Image) Validate() error {
 		return model.Invalidf("checksum-url", "must be an http or https URL, or a path relative to the index")
 	case !slices.Contains(formats(i.Kind), i.Format):
 		return model.Invalidf("format", "set it to one of %s", strings.Join(formats(i.Kind), ", "))
-	case i.Compression != "" && (i.Kind == model.CT || !slices.Contains(Compressions(), i.Compression)):
+	case i.Compression != "" && (i.Kind == CT || !slices.Contains(Compressions(), i.Compression)):
 		return model.Invalidf("compression", "use one of %s, and only for a disk image",
 			strings.Join(Compressions(), ", "))
 	}
