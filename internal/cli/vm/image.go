@@ -23,13 +23,13 @@ func imageDebian(env *command.Env) *cobra.Command {
 	var out string
 	var container bool
 	cmd := &cobra.Command{
-		Use: "debian", Short: "Build a Debian 12 image with cloud-init, or a container template",
-		Long: "Build a Debian 12 disk image with the cloud kernel, cloud-init, the guest agent and an SSH server.\n" +
+		Use: "debian", Short: "Build a Debian image with cloud-init, or a container template",
+		Long: "Build a Debian disk image with the cloud kernel, cloud-init, the guest agent and an SSH server.\n" +
 			"The image boots with BIOS or UEFI, has a serial console, and grows its file system to fit the disk.\n" +
 			"With --container, build a container template (.tar.zst) with systemd and an SSH server instead.\n" +
 			"It is built once and kept in the cache directory. Requires root and the mmdebstrap package.",
 		Example: "  sauh image build debian --out debian.qcow2\n  sauh image build debian --include curl,postgresql --out db.raw\n" +
-			"  sauh image build debian --container --out debian-12.tar.zst",
+			"  sauh image build debian --release 13 --container --out debian-13.tar.zst",
 		Args: command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) error {
 			if _, err := os.Lstat(out); out != "" && err == nil {
@@ -63,8 +63,9 @@ func imageDebian(env *command.Env) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&out, "out", "", "output file: qcow2 if named *.qcow2, otherwise raw (default: keep the image in the cache only)")
 	f.BoolVar(&container, "container", false, "build a container template; --out must then be named *.tar.zst")
+	f.StringVar(&o.Release, "release", osimage.DefaultRelease, "Debian release: "+strings.Join(osimage.Releases(), " or "))
 	f.StringSliceVar(&o.Include, "include", nil, "comma-separated list of additional packages")
-	f.StringVar(&o.Mirror, "mirror", "", "package mirror (default: the official Debian servers)")
+	f.StringVar(&o.Mirror, "mirror", "", "package mirror (default: this machine's Debian mirror)")
 	f.StringVar(&o.CacheDir, "cache", osimage.DefaultCacheDir, "cache directory for images")
 	f.BoolVar(&o.Fresh, "fresh", false, "rebuild the image with current packages")
 	return cmd

@@ -10,6 +10,19 @@ rm -f "$root"/etc/ssh/ssh_host_* "$root/etc/hostname"
 echo "UUID=$uuid / ext4 rw,discard,errors=remount-ro 0 1" >"$root/etc/fstab"
 chroot "$root" systemctl --quiet enable systemd-networkd
 
+# The option that speeds up the build would make later installations unsafe.
+rm -f "$root/etc/dpkg/dpkg.cfg.d/99mmdebstrap"
+
+# systemd-networkd ignores the MTU and the search domain from DHCP unless told otherwise. cloud-init writes one file for
+# each NIC, itself or through netplan.
+printf '[DHCPv4]\nUseMTU=yes\nUseDomains=yes\n' >"$root/etc/systemd/dhcp-options.conf"
+for i in $(seq 0 31); do
+	for writer in cloud-init netplan; do
+		mkdir -p "$root/etc/systemd/network/10-$writer-eth$i.network.d"
+		ln -s ../../dhcp-options.conf "$root/etc/systemd/network/10-$writer-eth$i.network.d/dhcp-options.conf"
+	done
+done
+
 cat >"$root/etc/cloud/cloud.cfg.d/90_dpkg.cfg" <<EOF
 # Where this machine's identity comes from: its drive, and nobody on the network.
 datasource_list: [ NoCloud, ConfigDrive, None ]

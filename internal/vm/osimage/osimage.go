@@ -1,12 +1,13 @@
 // Package osimage builds disk images of operating systems from their distribution's packages, for guests that get
 // their identity by cloud-init, and container templates.
-// It is no part of a running cluster: a person builds an image and imports it.
+// It knows nothing of a cluster: `sauh image build` and the image catalog call it.
 //
 // Invariant: an image's name in the cache is a hash of the recipe, and a file under its name is complete. The packages are those
 // of the day on which it was built; Options.Fresh builds anew. Start reading with [Debian].
 package osimage
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"crypto/sha256"
@@ -14,20 +15,29 @@ import (
 	"encoding/hex"
 	"errors"
 	"fmt"
+	"maps"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
+	"time"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
 // DefaultCacheDir is where images are kept if Options do not say otherwise.
 const DefaultCacheDir = "/var/cache/sauh/images"
 
-// release is the Debian that is built.
-const release = "bookworm"
+// DefaultRelease is the Debian that is built if Options name none.
+const DefaultRelease = "12"
+
+// Releases returns the versions of Debian that can be built, oldest first.
+func Releases() []string { return slices.Sorted(maps.Keys(suites())) }
+
+func suites() map[string]string { return map[string]string{"12": "bookworm", "13": "trixie"} }
 
 // debianScript is run in what was installed.
 //
@@ -37,9 +47,11 @@ var debianScript string
 // Options of a build.
 type Options struct {
 	CacheDir string // "" is DefaultCacheDir; it is made
+	// Release is one of [Releases], or "" for DefaultRelease.
+	Release string
 	// Include are further packages.
 	Include []string
-	// Mirror is where packages come from, "" for Debian's own servers.
+	// Mirror is where packages come from, "" for this machine's Debian mirror, or else Debian's own servers.
 	Mirror string
 	// Fresh builds although the cache has the image.
 	Fresh bool
@@ -50,12 +62,13 @@ func debianPackages() []string {
 	return []string{
 		"linux-image-cloud-amd64", "initramfs-tools", "grub2-common", "grub-pc-bin", "grub-efi-amd64-bin", "systemd-sysv", "systemd-resolved",
 		"systemd-timesyncd", "dbus", "udev", "cloud-init", "cloud-guest-utils", "qemu-guest-agent", "openssh-server", "sudo", "ca-certificates",
-		"iproute2", "iputils-ping", "netbase", "less", "nano",
+		"iproute2", "iputils-ping", "netbase", "less", "nano", "e2fsprogs",
 	}
 }
 
-// Debian returns the path of a qcow2 image of Debian 12, building it if the cache does not have it: a few minutes. The
-// file belongs to the cache. It needs root, and says which packages of this machine it misses.
+// Debian returns the path of a qcow2 image of Debian, building it if the cache does not have it: a few minutes. The
+// file belongs to the cache. It needs root, and says which packages of this machine it misses. A second call for the
+// same image, also in another process, waits for the first.
 func Debian(ctx context.Context, o Options) (string, error) {
 	return recipe{
 		packages: debianPackages(), script: debianScript, extension: ".qcow2",
@@ -83,38 +96,93 @@ type recipe struct {
 }
 
 func (r recipe) build(ctx context.Context, o Options) (string, error) {
-	if o.CacheDir == "" {
-		o.CacheDir = DefaultCacheDir
+	o.CacheDir, o.Release = cmp.Or(o.CacheDir, DefaultCacheDir), cmp.Or(o.Release, DefaultRelease)
+	suite, ok := suites()[o.Release]
+	if !ok {
+		return "", model.Invalidf("release", "cannot build Debian %q: use %s", o.Release, strings.Join(Releases(), " or "))
 	}
 	packages := slices.Concat(r.packages, o.Include)
+	if o.Release != "12" {
+		packages = append(packages, "login") // no longer essential, but the consoles need it
+	}
 	slices.Sort(packages)
 	packages = slices.Compact(packages)
 	h := sha256.New()
-	fmt.Fprintln(h, formatVersion, release, o.Mirror, packages, r.script)
-	path := filepath.Join(o.CacheDir, "debian-12-"+hex.EncodeToString(h.Sum(nil))[:16]+r.extension)
-	if _, err := os.Stat(path); err == nil && !o.Fresh {
+	fmt.Fprintln(h, formatVersion, suite, o.Mirror, packages, r.script)
+	name := "debian-" + o.Release + "-" + hex.EncodeToString(h.Sum(nil))[:16]
+	path := filepath.Join(o.CacheDir, name+r.extension)
+	cached := func() bool {
+		_, err := os.Stat(path)
+		return err == nil && !o.Fresh
+	}
+	if cached() {
 		return path, nil
 	}
 	if err := r.ready(); err != nil {
 		return "", err
 	}
-	if err := os.MkdirAll(o.CacheDir, 0o755); err != nil {
-		return "", fmt.Errorf("create cache directory: %w", err)
-	}
-	dir, err := os.MkdirTemp(o.CacheDir, "build-")
+	dir := filepath.Join(o.CacheDir, "build-"+name)
+	unlock, err := claim(ctx, dir)
 	if err != nil {
 		return "", fmt.Errorf("create build directory: %w", err)
 	}
-	defer func() { _ = os.RemoveAll(dir) }()
+	defer unlock()
+	if cached() { // by the build that this one has waited for
+		return path, nil
+	}
+	sources := []string{o.Mirror}
+	if o.Mirror == "" {
+		sources = machineSources(ctx, suite)
+	}
 	root, uuid := filepath.Join(dir, "root"), newUUID()
-	if err := r.install(ctx, root, uuid, o.Mirror, packages); err != nil {
+	if err := r.install(ctx, root, uuid, suite, sources, packages); err != nil {
 		return "", err
 	}
 	built := filepath.Join(dir, "image"+r.extension)
 	if err := r.pack(ctx, root, uuid, built); err != nil {
 		return "", err
 	}
+	if err := syncFile(built); err != nil {
+		return "", err
+	}
 	return path, os.Rename(built, path)
+}
+
+// claim waits until no other build uses dir, and creates it without what a killed build has left. release removes it.
+func claim(ctx context.Context, dir string) (release func(), err error) {
+	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
+		return nil, err
+	}
+	lock, err := sys.TryLockFile(dir + ".lock")
+	for errors.Is(err, syscall.EWOULDBLOCK) {
+		select {
+		case <-ctx.Done():
+			return nil, context.Cause(ctx)
+		case <-time.After(lockInterval):
+		}
+		lock, err = sys.TryLockFile(dir + ".lock")
+	}
+	if err != nil {
+		return nil, err
+	}
+	release = func() { _, _ = os.RemoveAll(dir), lock.Close() }
+	if err := errors.Join(os.RemoveAll(dir), os.Mkdir(dir, 0o700)); err != nil {
+		release()
+		return nil, err
+	}
+	return release, nil
+}
+
+// lockInterval is short compared with a build.
+const lockInterval = 200 * time.Millisecond
+
+func syncFile(path string) error {
+	f, err := os.Open(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return f.Sync()
 }
 
 // ready says what a build misses here.
@@ -128,26 +196,33 @@ func (r recipe) ready() error {
 			missing = append(missing, p[1])
 		}
 	}
+	if _, err := os.Stat(keyring); err != nil {
+		missing = append(missing, "debian-archive-keyring")
+	}
 	if len(missing) > 0 {
 		return fmt.Errorf("building an image requires additional packages: run `apt-get install %s`", strings.Join(missing, " "))
 	}
 	return nil
 }
 
-// install puts Debian into the directory root.
-func (r recipe) install(ctx context.Context, root, uuid, mirror string, packages []string) error {
+// install puts Debian into the directory root. sources are mirrors or lines of sources.list.
+func (r recipe) install(ctx context.Context, root, uuid, suite string, sources, packages []string) error {
 	script := root + ".sh"
 	if err := os.WriteFile(script, []byte(r.script), 0o600); err != nil {
 		return err
 	}
 	argv := []string{
+		// If it is killed, its mounts of /dev, /proc and /sys must not stay in a directory that is then removed.
+		"unshare", "--mount", "--propagation=private",
 		"mmdebstrap", "--quiet", "--mode=root", "--variant=minbase", "--include=" + strings.Join(packages, ","),
-		"--aptopt=Acquire::Languages none", "--dpkgopt=force-unsafe-io", "--customize-hook=sh " + script + " \"$1\" " + uuid, release, root,
+		"--keyring=" + keyring, "--aptopt=Acquire::Languages none", "--dpkgopt=force-unsafe-io",
+		"--customize-hook=sh " + script + " \"$1\" " + uuid, suite, root,
 	}
-	if mirror != "" {
-		argv = append(argv, mirror)
-	}
-	if _, err := sys.Output(ctx, argv...); err != nil {
+	_, err := sys.Output(ctx, append(argv, sources...)...)
+	if err != nil && strings.Contains(err.Error(), "NO_PUBKEY") {
+		return fmt.Errorf("this machine lacks the key that signs Debian %s: run `apt-get update` and "+
+			"`apt-get install debian-archive-keyring`: %w", suite, err)
+	} else if err != nil {
 		return fmt.Errorf("install Debian packages: %w", err)
 	}
 	return nil
