@@ -95,7 +95,10 @@ func setUpNetwork(spec bootSpec) error {
 	if err := addAddress("vmbr0", MgmtAddress(spec.Index)); err != nil {
 		return err
 	}
-	return addAddress("eth1", ClusterAddress(spec.Index))
+	if err := addAddress("eth1", ClusterAddress(spec.Index)); err != nil {
+		return err
+	}
+	return followUplink()
 }
 
 // setUpCgroups leaves the node's root cgroup, so that it may hand controllers down.

@@ -12,7 +12,8 @@ import (
 )
 
 // Internal runs the commands behind `sauh lab internal`, which the room starts
-// itself: room DIR, init, exec DIR NODE ARGV…, chassis DIR NODE WORDS…, zfs-fuse ARGS…. It returns the exit status.
+// itself: room DIR, init, exec DIR NODE ARGV…, chassis DIR NODE WORDS…, zfs-fuse ARGS…, uplink. It returns the
+// exit status.
 // A test binary that builds rooms must call it from TestMain when its arguments
 // start with "lab internal".
 func Internal(args []string) int {
@@ -37,6 +38,12 @@ func Internal(args []string) int {
 			return 1
 		}
 		return code
+	case command == "uplink" && len(args) == 1:
+		if err := followUplink(); err != nil {
+			fmt.Fprintln(os.Stderr, "sauh lab:", err)
+			return 1
+		}
+		return 0
 	case command == "zfs-fuse":
 		// In each unmount, zfs-fuse calls sync(2) and serves nothing meanwhile. That deadlocks with the file system of
 		// a container on the pool.
