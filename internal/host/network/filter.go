@@ -139,6 +139,18 @@ func (t *table) ensure(ctx context.Context, name, text, remove string) error {
 	return nil
 }
 
+// Table keeps one nftables table. The zero value is ready. It is not safe for concurrent use.
+type Table struct{ table }
+
+// Ensure replaces the table's contents in one step, unless they are in force already. An empty body removes the table.
+func (t *Table) Ensure(ctx context.Context, family, name, body string) error {
+	text, remove := "", fmt.Sprintf("table %s %s\ndelete table %[1]s %[2]s\n", family, name)
+	if body != "" {
+		text = fmt.Sprintf("%stable %s %s {\n%s}\n", remove, family, name, body)
+	}
+	return t.ensure(ctx, name, text, remove)
+}
+
 func nftError(err error) error {
 	if errors.Is(err, sys.ErrNoProgram) {
 		return model.Errorf(model.ErrUnavailable, "nft is not installed on this node: run `apt install nftables`")

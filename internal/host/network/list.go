@@ -10,6 +10,8 @@ import (
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/sdn"
 )
 
 // Interface is one of the node's own. The loopback and what belongs to guests are none.
@@ -75,6 +77,9 @@ func WithTunnels(ctx context.Context) ([]Interface, error) {
 	return list, ctx.Err()
 }
 
+// OfGuestNetwork reports whether an interface belongs to a guest network.
+func OfGuestNetwork(l netlink.Link) bool { return sdn.IsDevice(l.Attrs().Name, l.Attrs().Alias) }
+
 // describe is nil for what is not the node's own.
 func describe(l netlink.Link, names map[int]string) *Interface {
 	a := l.Attrs()
@@ -92,7 +97,7 @@ func describe(l netlink.Link, names map[int]string) *Interface {
 	default:
 		i.Kind = unknownKind
 	}
-	if i.Kind == "" || a.Flags&net.FlagLoopback != 0 || isContainerNIC(l) {
+	if i.Kind == "" || a.Flags&net.FlagLoopback != 0 || isContainerNIC(l) || OfGuestNetwork(l) {
 		return nil
 	}
 	return i

@@ -7,14 +7,16 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 
 	"github.com/vishvananda/netlink"
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/netconf"
+	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// Taps returns the names of the guests' taps, by bridge.
+// Taps returns the names of the guests' taps and of the ports of VLAN networks, by bridge.
 func Taps() (map[string][]string, error) {
 	links, err := netlink.LinkList()
 	if err != nil {
@@ -25,7 +27,7 @@ func Taps() (map[string][]string, error) {
 		names[l.Attrs().Index] = l.Attrs().Name
 	}
 	for _, l := range links {
-		if a := l.Attrs(); netconf.IsTap(a.Name) && a.MasterIndex != 0 {
+		if a := l.Attrs(); (netconf.IsTap(a.Name) || strings.HasPrefix(a.Name, sdn.VLANPort)) && a.MasterIndex != 0 {
 			out[names[a.MasterIndex]] = append(out[names[a.MasterIndex]], a.Name)
 		}
 	}

@@ -1,0 +1,28 @@
+package sdn
+
+import "strings"
+
+// The interfaces of a network on a node are its bridge, and those named by one of these prefixes and the network's name.
+// A port is the other end of the device before it.
+const (
+	TunnelDevice  = "sauhvx_"
+	GatewayDevice = "sauhgw_"
+	GatewayPort   = "sauhgp_"
+	NodeDevice    = "sauhnd_"
+	NodePort      = "sauhnp_"
+	VLANDevice    = "sauhvl_"
+	VLANPort      = "sauhlp_" // on the zone's bridge
+)
+
+// DeviceAlias marks a network's bridge, so that another interface of that name is never taken for it.
+const DeviceAlias = "sauh guest network"
+
+// IsDevice reports whether an interface belongs to a network.
+func IsDevice(name, alias string) bool {
+	for _, prefix := range []string{TunnelDevice, GatewayDevice, GatewayPort, NodeDevice, NodePort, VLANDevice, VLANPort} {
+		if strings.HasPrefix(name, prefix) {
+			return true
+		}
+	}
+	return alias == DeviceAlias
+}

@@ -1,0 +1,154 @@
+// Package vnet builds a node's part of the guest networks: bridges, tunnels, gateways, NAT, port forwards, DHCP and DNS.
+// It knows nothing of the store, and works in the network namespace of the calling thread. All that it builds outlives
+// the process.
+//
+// Invariant: no bridge is created before the rules that isolate it are in force. Start with [Host.Set];
+// docs/explanation/guest-networks.md describes the path of a packet.
+package vnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"slices"
+
+	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// Spec is what one node is to have.
+type Spec struct {
+	Node     string
+	Networks []Network
+	Forwards []Forward
+	// Closed are the addresses that guests never reach by NAT.
+	Closed []netip.Addr
+	// Private are networks that guests reach only where a subnet allows it. The node's own are added to them.
+	Private []netip.Prefix
+	// Internal is an address of the node on which no port is forwarded.
+	Internal netip.Addr
+}
+
+// Network is a network as one node has it.
+type Network struct {
+	sdn.Network
+
+	// Endpoints are the ends of the tunnel, including this node's. Senders are all addresses that they may send from.
+	Endpoints, Senders []netip.Addr
+	// Own has this node's address in each routed subnet of a tunnel, and Others have the other nodes'.
+	Own, Others []netip.Addr
+	Guests      []Guest
+}
+
+// Guest is an address that DHCP and DNS serve.
+type Guest struct {
+	Address netip.Addr
+	MAC     string
+	Name    string // a DNS name without the domain, or ""
+}
+
+// Forward is a port forward with its guest's address.
+type Forward struct {
+	sdn.Forward
+
+	To netip.Addr
+}
+
+// Host is the kernel and the DHCP servers of a node. It is not safe for concurrent use.
+type Host struct {
+	// Dir holds the servers' files. It must be accessible to all users, and empty after a boot.
+	Dir string
+	// Cgroup, if set, takes the servers out of the caller's cgroup.
+	Cgroup sys.Cgroup
+
+	rules, handover network.Table
+}
+
+// Set makes the node follow spec, and removes what an earlier call built beyond it. It is idempotent. The result says,
+// by network, what does not work; one network's problem does not affect the others.
+func (h *Host) Set(ctx context.Context, spec Spec) map[string]error {
+	if _, err := os.Stat(h.Dir); len(spec.Networks) == 0 && errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	problems := map[string]error{}
+	if err := h.set(ctx, spec, problems); err != nil {
+		for _, n := range spec.Networks {
+			problems[n.Name] = err
+		}
+		if len(spec.Networks) == 0 {
+			problems[""] = err
+		}
+	}
+	return problems
+}
+
+func (h *Host) set(ctx context.Context, spec Spec, problems map[string]error) error {
+	if err := publicDir(h.Dir); err != nil {
+		return err
+	}
+	uplinks, err := network.WithTunnels(ctx)
+	if err != nil {
+		return err
+	}
+	// The rules for a network would cut off an interface of the node that has its name or its addresses.
+	spec.Networks = slices.DeleteFunc(slices.Clone(spec.Networks), func(n Network) bool {
+		err := conflict(n, uplinks)
+		if err != nil {
+			problems[n.Name] = err
+		}
+		return err != nil
+	})
+	if err := errors.Join(h.removeServers(ctx, spec), removeLinks(spec)); err != nil {
+		return err
+	}
+	routing, err := h.planRouting(spec, uplinks)
+	if err != nil {
+		return err
+	}
+	if err := h.rules.Ensure(ctx, "inet", table, ruleset(spec, uplinks, routing)); err != nil {
+		return fmt.Errorf("apply the rules of guest networks: %w", err)
+	}
+	if err := startRouting(routing); err != nil {
+		return err
+	}
+	for _, n := range spec.Networks {
+		mtu, err := ensureLinks(ctx, spec.Node, n, uplinks)
+		if err == nil && serves(n) {
+			err = h.server(n.Name).ensure(ctx, n, mtu)
+		}
+		if err != nil {
+			problems[n.Name] = err
+		}
+	}
+	// A kernel without nft_dup_ipv4 only loses a guest's outgoing connections when it migrates.
+	_ = h.handover.Ensure(ctx, "ip", handoverTable, handoverRules(spec))
+	if len(spec.Networks) == 0 {
+		return os.RemoveAll(h.Dir)
+	}
+	return nil
+}
+
+func conflict(n Network, uplinks []network.Interface) error {
+	for _, i := range uplinks {
+		if i.Name == n.Name {
+			return fmt.Errorf("the node has another interface named %s; rename one of them", n.Name)
+		}
+		for _, s := range n.Routed() {
+			if slices.ContainsFunc(i.Addresses, s.Prefix.Overlaps) {
+				return fmt.Errorf("subnet %s overlaps an address of interface %s; use another subnet", s.Prefix, i.Name)
+			}
+		}
+	}
+	return nil
+}
+
+func publicDir(dir string) error {
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return err
+	}
+	return os.Chmod(dir, 0o755) // whatever the umask is
+}
