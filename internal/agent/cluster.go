@@ -26,6 +26,7 @@ import (
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/vnet"
 )
 
 // Version implements api.Cluster.
@@ -310,6 +311,9 @@ func (a *Agent) wipeMembership() {
 	// Without the cluster's configuration, nobody could change these rules.
 	if err := network.ClearNodeFilter(context.Background()); err != nil {
 		a.Log.Error("cannot remove the node's firewall rules", "err", err)
+	}
+	for _, err := range networkHost(p).Set(context.Background(), vnet.Spec{}) {
+		a.Log.Error("cannot remove the guest networks", "err", err)
 	}
 }
 

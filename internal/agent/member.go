@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/agent/fencing"
 	"sauh.dev/sauh/internal/agent/filerestore"
 	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/guestnet"
 	"sauh.dev/sauh/internal/agent/hacontrol"
 	"sauh.dev/sauh/internal/agent/history"
 	"sauh.dev/sauh/internal/agent/inventory"
@@ -159,6 +160,7 @@ type Member struct {
 
 	Backend server.Backend
 
+	GuestNetworks    *guestnet.Service
 	ContainerVolumes *lxcct.Volumes
 	Handler          http.Handler  // the API with these roles
 	Woken            chan struct{} // has an element after something of this node changed that the worker looks at
@@ -294,6 +296,8 @@ func (a *Agent) activate(m *Member) error {
 	m.StartLease()
 	m.runVoting()
 	a.runRecovery(m)
+	m.GuestNetworks.Apply(m.Ctx) // before anything starts a guest
+	m.Routines.Go(func() { m.GuestNetworks.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
 	m.Routines.Go(func() { m.Restores.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })

@@ -136,12 +136,13 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Networks: network.LocalNetworks, Set: new(network.NodeFilter).Set,
 		Moved: m.Readdress.Moved,
 	})
+	m.GuestNetworks = m.newGuestNetworks(a)
 	m.FirewallLog = nicfilter.NewPacketLog(nicfilter.LogDeps{Log: m.Log, Mirror: m.Mirror, Read: network.ReadPacketLog})
 	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{
-		Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, Filter: m.Filter,
+		Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, PrepareNICs: m.prepareNICs,
 		ReplicatesDisk: func(id model.VMID, key string) bool { return m.Synchronous.ReplicatesDisk(id, key) },
 	})
-	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, Filter: m.Filter})
+	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, PrepareNICs: m.prepareNICs})
 	runtimes := []guest.Runtime{m.Runtime, containers}
 	m.Processes = guest.NewTable(guest.TableDeps{
 		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.kick, Busy: m.Tasks.Locks.Blocks,

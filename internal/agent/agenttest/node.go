@@ -30,6 +30,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/host/vnet"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
@@ -258,6 +259,8 @@ func (n *Node) StartCache() {
 func NewTestMember(a *agent.Agent, st membership.Store, fingerprint string) *agent.Member {
 	m := agent.NewMember(agent.Identity{Name: "n1", Cluster: model.Cluster{Name: "test", UUID: state.NewUUID()}, CAFingerprint: fingerprint}, a.Log)
 	m.Wire(a, st, a.Opts.Lease)
+	// The machine's own network stays as it is.
+	m.GuestNetworks.Set = func(context.Context, vnet.Spec) map[string]error { return nil }
 	return m
 }
 

@@ -259,7 +259,7 @@ func (s *Service) replaceNIC(ctx context.Context, c *Container, nic lxc.NIC, n p
 	if err := s.Runtime.checkBridge(ctx, n); err != nil {
 		return err
 	}
-	if err := s.Runtime.Filter.Ready(ctx, c.Spec().VMID); err != nil { // the rules are in place before the first packet
+	if err := s.Runtime.PrepareNICs(ctx, c.Spec().VMID); err != nil { // the rules are in place before the first packet
 		return err
 	}
 	if err := c.RemoveNIC(nic.Key); err != nil {

@@ -9,7 +9,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
-	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/core/model"
@@ -21,10 +20,11 @@ import (
 
 // RuntimeDeps are the dependencies of [Runtime].
 type RuntimeDeps struct {
-	Node   string
-	Paths  nodeconfig.Paths
-	Log    *slog.Logger
-	Filter *nicfilter.Filter
+	Node  string
+	Paths nodeconfig.Paths
+	Log   *slog.Logger
+	// PrepareNICs returns when a guest's firewall rules and addresses are in place.
+	PrepareNICs func(context.Context, model.VMID) error
 }
 
 // Runtime runs LXC containers.
@@ -141,7 +141,7 @@ func (p plan) Start(ctx context.Context, group sys.Cgroup, logf guest.Logf) (_ *
 		}
 	}()
 	if len(p.spec.NICs) > 0 { // the rules are in place before the first packet
-		if err := p.rt.Filter.Ready(ctx, p.spec.VMID); err != nil {
+		if err := p.rt.PrepareNICs(ctx, p.spec.VMID); err != nil {
 			return nil, err
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
 )
 
 // NodeDeps are the dependencies of [NodeFilter].
@@ -41,7 +42,7 @@ func NewNodeFilter(d NodeDeps) *NodeFilter { return &NodeFilter{NodeDeps: d} }
 
 // Run keeps the kernel's rules current until ctx is done. The rules stay in force afterwards.
 func (f *NodeFilter) Run(ctx context.Context) {
-	inputs := mirror.Prefixes(state.ClusterFirewallKey, state.NodeFirewallKey(f.Node), model.NodePrefix,
+	inputs := mirror.Prefixes(state.ClusterFirewallKey, state.NodeFirewallKey(f.Node), model.NodePrefix, sdn.AppliedKey,
 		state.DatacenterKey, state.ReadableKey(state.DatacenterKey), model.ConfigPrefix+daemons.Conf)
 	follow(ctx, f.Mirror, inputs, func() { f.Apply(ctx) })
 }
@@ -102,6 +103,8 @@ func (f *NodeFilter) apply(ctx context.Context) error {
 		node.Members = append(node.Members, f.Moved()...)
 	}
 	node.Migration, node.Ceph = serviceNetworks(s)
+	applied, _ := mirror.Get[sdn.Applied](s, sdn.AppliedKey) // the mirror logs an unreadable record
+	node.Guests = applied.Value.Networks
 	return f.Set(ctx, cluster, node)
 }
 

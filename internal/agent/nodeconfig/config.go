@@ -75,6 +75,9 @@ func (p Paths) QEMURun() string { return filepath.Join(p.Run, "qemu") }
 // be able to traverse it.
 func (p Paths) LXCRun() string { return filepath.Clean(p.Run) + "-lxc" }
 
+// NetworkRun has the files of the guest networks' DHCP servers, which do not run as root.
+func (p Paths) NetworkRun() string { return filepath.Clean(p.Run) + "-net" }
+
 // ContainerRoot is where a container's file tree is mounted on request. On a node, it is Proxmox VE's
 // /var/lib/lxc/ID/rootfs.
 func (p Paths) ContainerRoot(id model.VMID) string {

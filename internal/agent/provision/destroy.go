@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/agent/accounts"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/guestnet"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
@@ -128,6 +129,9 @@ func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, skipLock bool, 
 		txn.Then = append(txn.Then, store.Put(kv.Key, []byte("1")))
 	}
 	if err := forgetFailovers(ctx, c.Store, id, &txn); err != nil {
+		return nil, err
+	}
+	if err := guestnet.RemoveForwards(ctx, c.Store, id, &txn); err != nil {
 		return nil, err
 	}
 	if err := accounts.RemovePermissions(ctx, c.Store, id, &txn); err != nil {

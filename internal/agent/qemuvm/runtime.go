@@ -9,7 +9,6 @@ import (
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/move"
-	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
@@ -27,7 +26,8 @@ type RuntimeDeps struct {
 	Log    *slog.Logger
 	Host   *hostinfo.Host
 	Roster state.Roster
-	Filter *nicfilter.Filter
+	// PrepareNICs returns when a guest's firewall rules and addresses are in place.
+	PrepareNICs func(context.Context, model.VMID) error
 	// ReplicatesDisk reports whether a guest's synchronous replication job includes the disk with a key. It may be nil.
 	ReplicatesDisk func(id model.VMID, key string) bool
 }

@@ -57,7 +57,7 @@ func (s *Runtime) makeTap(ctx context.Context, spec qemu.Spec, n qemu.NIC) error
 	if n.Tap == "" {
 		return nil
 	}
-	if err := s.Filter.Ready(ctx, spec.VMID); err != nil {
+	if err := s.PrepareNICs(ctx, spec.VMID); err != nil {
 		return err
 	}
 	t := network.Tap{Name: n.Tap, Bridge: n.Bridge, MTU: n.MTU, Tag: n.Tag, BytesPerSecond: n.RateBytes, MultiQueue: n.Queues > 1, Owner: spec.User}

@@ -4,6 +4,8 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+
+	"sauh.dev/sauh/internal/core/sdn"
 )
 
 // NodeTable is the name of the tables that filter the node's own traffic.
@@ -25,6 +27,8 @@ type Node struct {
 	Networks []netip.Prefix
 	// Migration and Ceph are the networks of these services, in which members may have further addresses.
 	Migration, Ceph []netip.Prefix
+	// Guests are the guest networks.
+	Guests []sdn.Network
 }
 
 // HasNodeRules reports whether cluster.fw has rules, or a policy other than ACCEPT, for nodes.
@@ -81,6 +85,7 @@ func NodeRuleset(cluster *File, n Node) string {
 			}
 			b.service(c.peer, n, n.Migration, migrationPorts)
 			b.service(c.peer, n, n.Ceph, cephPorts)
+			b.guestNetworks(c.peer, c.way, n.Guests)
 			b.line(2, "ct state established,related ct zone != %d accept", bridgedZone)
 			if host.Options["nf_conntrack_allow_invalid"] != "1" {
 				b.line(2, "ct state invalid drop")
@@ -111,6 +116,22 @@ func (b *builder) service(peer string, n Node, networks []netip.Prefix, ports st
 	}
 	for _, m := range addresses(peer, is, merge(own)) {
 		b.line(2, "%stcp dport %s accept", m, ports)
+	}
+}
+
+// guestNetworks accepts the tunnels and the node's services in guest networks, which have rules of their own.
+func (b *builder) guestNetworks(peer, way string, networks []sdn.Network) {
+	if len(networks) > 0 {
+		b.line(2, "%cifname \"%s*\" accept", way[0], sdn.GatewayDevice)
+	}
+	for _, n := range networks {
+		var peers []span
+		for _, a := range n.Peers {
+			peers = append(peers, span{a, a})
+		}
+		for _, m := range addresses(peer, is, merge(peers)) {
+			b.line(2, "%sudp dport %d accept", m, cmp.Or(n.Port, sdn.VXLANPort))
+		}
 	}
 }
 
