@@ -267,7 +267,7 @@ func (v view) has(n sdn.Network, node string) bool {
 }
 
 // batch keeps a transaction within the store's limit on operations. Its changes cause the next round.
-const batch = 20
+const batch = 200
 
 // sweep deletes the leases, forwards and statuses of networks, guests and nodes that no longer exist.
 func (v view) sweep(c *changes) {

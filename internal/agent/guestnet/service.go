@@ -12,6 +12,7 @@ import (
 	"maps"
 	"net/netip"
 	"reflect"
+	"slices"
 	"sync"
 	"time"
 
@@ -205,7 +206,9 @@ type changes struct {
 func (c *changes) compare(keys ...string) {
 	for _, key := range keys {
 		kv, _ := c.seen.Get(key)
-		c.If = append(c.If, store.Cond{Key: key, Revision: kv.ModRevision})
+		if cond := (store.Cond{Key: key, Revision: kv.ModRevision}); !slices.Contains(c.If, cond) {
+			c.If = append(c.If, cond)
+		}
 	}
 }
 

@@ -3,10 +3,12 @@ package vnet
 import (
 	"fmt"
 	"net/netip"
+	"os"
 	"slices"
 	"strconv"
 	"strings"
 
+	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/host/network"
 )
@@ -132,8 +134,13 @@ type layout struct {
 
 // input lets guests reach nothing on the node but DHCP, DNS and ping, and lets only peers into a tunnel.
 func (t *layout) input() {
-	t.chain("unmark", "filter", "prerouting", -310, func() {
+	t.chain("zone", "filter", "prerouting", -310, func() {
 		t.add("iifname %s meta mark set 0", t.ends) // the mark of the guest's firewall
+		// With br_netfilter, a packet is tracked on the bridge before the gateway gets it. In the same zone, that would
+		// settle that its connection is not translated.
+		if _, err := os.Stat("/proc/sys/net/bridge"); err == nil {
+			t.add("iifname %s ct zone set %d", t.bridges, firewall.BridgedZone)
+		}
 	})
 	t.chain("input", "filter", "input", -10, func() {
 		t.add("iifname %s ct direction reply accept", t.ends)
