@@ -1,0 +1,134 @@
+package guestnet
+
+import (
+	"errors"
+	"fmt"
+	"net/netip"
+	"strings"
+	"sync"
+	"testing"
+
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestNodesThatCompeteForTheLastAddressesLeaseEachOnce(t *testing.T) {
+	c := newCluster(t, nil)
+	c.apply(private("net", 1, "10.50.0.0/27")) // 30 addresses, less the gateway and three nodes
+	nodeOf := func(id model.VMID) string { return fmt.Sprint("n", id%3+1) }
+	for id := model.VMID(100); id < 130; id++ {
+		c.create(nodeOf(id), id, "g", "net", "lock: create\n") // so that only Ready leases
+	}
+	errs := make([]error, 30)
+	var wg sync.WaitGroup
+	for i := range errs {
+		id := model.VMID(100 + i)
+		wg.Go(func() { errs[i] = c.nodes[nodeOf(id)].Ready(t.Context(), id) })
+	}
+	wg.Wait()
+	c.sync()
+	owners := map[netip.Addr]int{}
+	for i, err := range errs {
+		leases := c.nodes["n1"].AddressesOf(model.VMID(100 + i))
+		switch {
+		case err == nil && len(leases) == 1:
+			owners[leases[0].Address] = i
+		case !errors.Is(err, model.ErrUnavailable) || len(leases) != 0:
+			t.Errorf("guest %d: %v, with %v", 100+i, err, leases)
+		}
+	}
+	if all := c.nodes["n1"].Leases(); len(owners) != 26 || len(all) != 29 {
+		t.Errorf("%d guests have distinct addresses, want 26; the leases are %v", len(owners), all)
+	}
+}
+
+func TestAnAddressStaysWithItsNIC(t *testing.T) {
+	c := newCluster(t, nil)
+	c.apply(private("net", 1, "10.50.0.0/24"))
+	c.create("n1", 100, "web", "net", "")
+	first := c.start("n1", 100)
+	c.move(100, "n1", "n2")
+	key := model.VM.ConfigKey("n2", 100)
+	for _, placeholder := range []string{"lock: create\n", "net0: virtio=" + macOf(100) + ",bridge=net\n[PENDING]\ndelete: net0\n"} {
+		c.write(map[string][]byte{key: []byte(placeholder)})
+		testutil.Must(t, c.nodes["n2"].tend(t.Context()))
+		c.create("n2", 100, "web", "net", "lock: backup\n")
+		if got := c.nodes["n2"].AddressesOf(100); len(got) != 1 || got[0].Address != first {
+			t.Fatalf("after %q, the guest has %v, want %s", placeholder, got, first)
+		}
+	}
+	c.write(map[string][]byte{key: []byte("name: web\n")})
+	testutil.Eventually(t, "only the nodes have leases", func() bool { return len(c.nodes["n1"].Leases()) == 3 })
+}
+
+func TestAGuestWithAnotherOnesAddressDoesNotStart(t *testing.T) {
+	c := newCluster(t, nil)
+	c.apply(private("net", 1, "10.50.0.0/24"))
+	c.create("n1", 100, "a", "net", "ipconfig0: ip=10.50.0.7/24\n")
+	if got := c.start("n1", 100).String(); got != "10.50.0.7" {
+		t.Fatalf("the static address is leased as %s", got)
+	}
+	for config, want := range map[string]string{
+		"ipconfig0: ip=10.50.0.7/24\n":                 "leased to guest 100",
+		"ipconfig0: ip=10.50.0.1/24\n":                 "is the gateway",
+		"ipconfig0: ip=10.50.0.254/24\n":               "leased to node",
+		"net1: virtio=" + macOf(100) + ",bridge=net\n": "guest 100 has the same MAC address",
+	} {
+		c.create("n2", 101, "b", "net", config)
+		if err := c.nodes["n2"].Ready(t.Context(), 101); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%q: got %v, want %q", config, err, want)
+		}
+	}
+}
+
+func TestAReservedAddressGoesToItsMACAddressAndOutlivesTheGuest(t *testing.T) {
+	c, address := newCluster(t, nil), netip.MustParseAddr("10.50.0.9")
+	c.apply(private("net", 1, "10.50.0.0/24"))
+	n1 := c.nodes["n1"]
+	testutil.Must(t, n1.Reserve(t.Context(), sdn.Lease{Network: "net", Address: address, MAC: "bc:24:11:00:00:64"}))
+	testutil.WantErrorWith(t, n1.Reserve(t.Context(), sdn.Lease{Network: "net", Address: address}), model.ErrExists, "reserved")
+	c.create("n2", 100, "a", "net", "")
+	if got := c.start("n2", 100); got != address {
+		t.Fatalf("the guest has %s", got)
+	}
+	err := n1.Reserve(t.Context(), sdn.Lease{Network: "net", Address: address.Next(), MAC: macOf(100)})
+	testutil.WantErrorWith(t, err, model.ErrBusy, "may be using")
+	c.destroy("n2", 100)
+	testutil.Eventually(t, "the reservation is free", func() bool { l := n1.Leases()[0]; return l.Address == address && l.VMID == 0 })
+	testutil.Must(t, n1.Release(t.Context(), "net", address))
+	testutil.WantErrorWith(t, n1.Release(t.Context(), "net", address), model.ErrNotFound, "is not leased")
+}
+
+func TestForwardsHavePortsOfTheirOwnAndEndWithTheGuest(t *testing.T) {
+	c := newCluster(t, nil)
+	c.apply(private("net", 1, "10.50.0.0/24"))
+	c.create("n1", 100, "a", "net", "")
+	c.create("n1", 101, "b", "vmbr0", "")
+	n2, ssh := c.nodes["n2"], sdn.Forward{Protocol: "tcp", VMID: 100, GuestPort: 22}
+	for _, want := range []int{22100, 22101} {
+		if f := testutil.Value(n2.AddForward(t.Context(), ssh))(t); f.Port != want || f.Network != "net" {
+			t.Errorf("got %+v, want port %d", f, want)
+		}
+	}
+	for want, f := range map[string]sdn.Forward{
+		"already forwarded": {Protocol: "tcp", Port: 22100, VMID: 100, GuestPort: 80},
+		"for the cluster":   {Protocol: "tcp", Port: 2380, VMID: 100, GuestPort: 80},
+		"for migrations":    {Protocol: "tcp", Port: 40000, VMID: 100, GuestPort: 80},
+		"use tcp or udp":    {Protocol: "tcp; flush", VMID: 100, GuestPort: 80},
+		"has no NIC":        {Protocol: "tcp", VMID: 101, GuestPort: 80},
+		"does not exist":    {Protocol: "tcp", VMID: 102, GuestPort: 80},
+	} {
+		if _, err := n2.AddForward(t.Context(), f); err == nil || !strings.Contains(err.Error(), want) {
+			t.Errorf("%+v: got %v, want %q", f, err, want)
+		}
+	}
+	var txn store.Txn
+	testutil.Must(t, RemoveForwards(t.Context(), c.store, 100, &txn))
+	if len(txn.Then) != 2 {
+		t.Errorf("destroying the guest would do %v", txn.Then)
+	}
+	c.destroy("n1", 100)
+	testutil.Eventually(t, "forwards and lease are gone", func() bool { return len(n2.Forwards()) == 0 && len(n2.Leases()) == 3 })
+}
