@@ -1,0 +1,374 @@
+package sdn
+
+import (
+	"errors"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+const (
+	maxVLAN = 4094
+	maxVNI  = 1<<24 - 1
+	// minMTU is what every IPv4 host accepts, and maxMTU the limit of a NIC's mtu option.
+	minMTU = 576
+	maxMTU = 65520
+)
+
+var (
+	// objectName is Proxmox VE's format for zones and VNets.
+	objectName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9]{1,7}$`)
+	// reservedName matches interfaces that are missing from a node's list: the loopback and those of guests.
+	reservedName  = regexp.MustCompile(`^(lo|all|default|(tap|veth|ifb)\d+i\d+)$`)
+	interfaceName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,14}$`)
+	domainName    = regexp.MustCompile(`^(?i)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?){0,7}$`)
+)
+
+const nameRule = "is not a valid name; use 2 to 8 letters and digits, starting with a letter"
+
+// resolver turns the sections into networks. It goes on after a problem, so that fixing one reveals no other.
+type resolver struct {
+	world    World
+	applied  Applied
+	problems []Problem
+	zones    map[string]Network
+	networks []Network
+	vnets    []string // including those of zones that are not supported
+}
+
+// Resolve returns the networks that the files describe, and why they cannot replace applied. The networks are
+// meaningful only if there is no problem. The error is for a file that cannot be parsed.
+func Resolve(f Files, applied Applied, w World) (Applied, []Problem, error) {
+	r := &resolver{world: w, applied: applied, zones: map[string]Network{}}
+	for k, read := range []func(object){ZoneKind: r.zone, VNetKind: r.vnet, SubnetKind: r.subnet} {
+		file, err := f.Sections(Kind(k))
+		if err != nil {
+			return Applied{}, nil, err
+		}
+		for i, s := range file.Sections {
+			o := object{Section: s, kind: Kind(k), problems: &r.problems}
+			if indexOf(file.Sections, s.ID) < i {
+				o.invalid(o.kind.String(), "is defined twice; remove or rename one of the two")
+				continue
+			}
+			read(o)
+		}
+	}
+	slices.SortFunc(r.networks, func(a, b Network) int { return strings.Compare(a.Name, b.Name) })
+	next := Applied{Networks: r.networks}
+	return next, append(r.problems, w.inUse(applied, next)...), nil
+}
+
+// CheckFile refuses new problems within the sections of a file that was written by hand. References are checked when
+// the files are applied, so that they can be written in any order.
+func CheckFile(k Kind, old, next []byte) error {
+	if _, err := pveconf.ParseSectionsWithLists(next, []string{RangeKey}); err != nil {
+		return err
+	}
+	local := func(text []byte) []Problem {
+		var f Files
+		f[k] = string(text)
+		_, problems, _ := Resolve(f, Applied{}, World{}) // an unreadable old file has no problems to tolerate
+		return slices.DeleteFunc(problems, func(p Problem) bool { return !p.Local })
+	}
+	if p, found := firstNew(local(old), local(next)); found {
+		return &model.InvalidError{Param: p.Key, Line: p.Line, Msg: p.Text}
+	}
+	return nil
+}
+
+func (r *resolver) zone(o object) {
+	z := Network{Zone: o.ID, Type: ZoneType(o.Type)}
+	defer func() { r.zones[o.ID] = z }()
+	if !objectName.MatchString(o.ID) {
+		o.invalid("zone", "%q %s", o.ID, nameRule)
+	}
+	switch z.Type {
+	case Simple:
+		o.only("nodes mtu ipam dhcp dnszone")
+	case VLAN:
+		o.only("nodes mtu ipam bridge")
+		if z.Bridge = o.text("bridge"); !interfaceName.MatchString(z.Bridge) {
+			o.invalid("bridge", "a VLAN zone needs the name of the bridge that carries its VLANs, such as vmbr0")
+		}
+	case VXLAN:
+		o.only("nodes mtu ipam dhcp dnszone peers vxlan-port")
+		z.Port = o.number("vxlan-port", 1, 65535)
+		for _, peer := range pveconf.SplitList(o.text("peers")) {
+			z.Peers = append(z.Peers, o.parseAddress("peers", peer))
+		}
+		if slices.ContainsFunc(z.Peers, netip.Addr.Is4) && slices.ContainsFunc(z.Peers, netip.Addr.Is6) {
+			o.invalid("peers", "mixes IPv4 and IPv6; list the addresses of one family")
+		}
+	default:
+		o.invalid("type", "Sauh has no %s zones; use simple, vlan or vxlan", o.Type)
+		z.Type = ""
+		return
+	}
+	z.MTU = o.number("mtu", minMTU, maxMTU)
+	z.Nodes = pveconf.SplitList(o.text("nodes"))
+	for _, node := range z.Nodes {
+		if !slices.Contains(r.world.Hosts, node) {
+			o.conflict("nodes", "%s is not a node of this cluster that runs guests; remove it from the list", node)
+		}
+	}
+	if o.has("ipam") && o.text("ipam") != BuiltinIPAM {
+		o.invalid("ipam", "Sauh has no external IPAM plugins; use %s", BuiltinIPAM)
+	}
+	if z.Type != VLAN {
+		z.DHCP, z.Domain = readDHCP(o)
+	}
+}
+
+// BuiltinIPAM is Proxmox VE's name for leases in the cluster's own store.
+const BuiltinIPAM = "pve"
+
+func readDHCP(o object) (dhcp bool, domain string) {
+	dhcp, domain = o.has("dhcp"), strings.ToLower(o.text("dnszone"))
+	if dhcp && o.text("dhcp") != "dnsmasq" {
+		o.invalid("dhcp", "%q is not a DHCP server; use dnsmasq", o.text("dhcp"))
+	}
+	switch {
+	case !o.has("dnszone"):
+	case !domainName.MatchString(domain):
+		o.invalid("dnszone", "%q is not a DNS domain, such as lab.internal", o.text("dnszone"))
+	case !dhcp:
+		o.invalid("dnszone", "guests get DNS names only with DHCP; set dhcp to dnsmasq, or remove this option")
+	}
+	return dhcp, domain
+}
+
+func (r *resolver) vnet(o object) {
+	r.vnets = append(r.vnets, o.ID)
+	if o.Type != "vnet" {
+		o.invalid("type", "%q is not a section of this file; use vnet", o.Type)
+	}
+	o.only("zone tag alias")
+	r.checkName(o)
+	tag := o.number("tag", 1, maxVNI)
+	n, known := r.zones[o.text("zone")]
+	switch {
+	case o.text("zone") == "":
+		o.invalid("zone", "is missing; name the VNet's zone")
+	case !known:
+		o.conflict("zone", "zone %s does not exist; create it first", o.text("zone"))
+	case n.Type != "":
+		n.Name, n.Tag = o.ID, tag
+		r.checkTag(o, n)
+		r.networks = append(r.networks, n)
+	}
+}
+
+func (r *resolver) checkName(o object) {
+	if !objectName.MatchString(o.ID) {
+		o.invalid("vnet", "%q %s", o.ID, nameRule)
+	} else if reservedName.MatchString(o.ID) {
+		o.invalid("vnet", "%s is reserved for the nodes' own interfaces; choose another name", o.ID)
+	}
+	for _, zone := range r.zones {
+		if zone.Bridge == o.ID {
+			o.conflict("vnet", "%s is the bridge of a VLAN zone; choose another name", o.ID)
+			break
+		}
+	}
+	if _, ours := r.applied.Network(o.ID); ours {
+		return
+	}
+	if i := slices.IndexFunc(r.world.Interfaces, func(i Interface) bool { return i.Name == o.ID }); i >= 0 {
+		o.conflict("vnet", "node %s already has an interface named %s; choose another name",
+			r.world.Interfaces[i].Node, o.ID)
+	}
+}
+
+func (r *resolver) checkTag(o object, n Network) {
+	switch {
+	case n.Type == Simple && o.has("tag"):
+		o.conflict("tag", "a VNet in a simple zone has no tag; remove it, or use a vlan or vxlan zone")
+	case n.Type != Simple && !o.has("tag"):
+		o.conflict("tag", "is missing; a VNet in a %s zone needs one", n.Type)
+	case n.Type == VLAN && n.Tag > maxVLAN:
+		o.conflict("tag", "%d is not a VLAN ID; use 1 to %d", n.Tag, maxVLAN)
+	case n.Tag != 0:
+		for _, other := range r.networks {
+			if other.Type == n.Type && other.Bridge == n.Bridge && other.Tag == n.Tag {
+				o.conflict("tag", "%d is already used by VNet %s; choose another tag", n.Tag, other.Name)
+			}
+		}
+	}
+}
+
+func (r *resolver) subnet(o object) {
+	if o.Type != "subnet" {
+		o.invalid("type", "%q is not a section of this file; use subnet", o.Type)
+	}
+	o.only("vnet gateway snat " + AllowKey + " " + RangeKey + " dhcp-dns-server")
+	zone, prefix := ParseSubnetID(o.ID)
+	if !prefix.IsValid() {
+		o.invalid("subnet", "%q does not name a subnet; for 192.0.2.0/24, use ZONE-192.0.2.0-24", o.ID)
+		return
+	}
+	if err := checkPrefix(prefix); err != nil {
+		o.invalid("subnet", "%v", err)
+		return
+	}
+	s, vnet := readSubnet(o, prefix), o.text("vnet")
+	i := slices.IndexFunc(r.networks, func(n Network) bool { return n.Name == vnet })
+	switch {
+	case vnet == "":
+		o.invalid("vnet", "is missing; name the subnet's VNet")
+	case !slices.Contains(r.vnets, vnet):
+		o.conflict("vnet", "VNet %s does not exist; create it first", vnet)
+	case i < 0: // its zone has a problem
+	case r.networks[i].Zone != zone:
+		o.conflict("vnet", "VNet %s is in zone %s, but the subnet is in zone %s; delete the subnet, and create it again",
+			vnet, r.networks[i].Zone, zone)
+	default:
+		r.checkServices(o, r.networks[i], s)
+		r.checkOverlap(o, r.networks[i], prefix)
+		r.networks[i].Subnets = append(r.networks[i].Subnets, s)
+	}
+}
+
+// checkServices refuses the options of a subnet that would have no effect in its network.
+func (r *resolver) checkServices(o object, n Network, s Subnet) {
+	for _, key := range []string{RangeKey, "dhcp-dns-server"} {
+		switch {
+		case !o.has(key) || n.DHCP:
+		case n.Type == VLAN:
+			o.conflict(key, "the nodes serve no DHCP in a VLAN zone; remove this option, and use the VLAN's own server")
+		default:
+			o.conflict(key, "zone %s has no DHCP; set its option dhcp to dnsmasq, or remove this option", n.Zone)
+		}
+	}
+	if s.SNAT && n.Type == VLAN {
+		o.conflict("snat", "the nodes are not the gateway in a VLAN zone; remove this option, and use the VLAN's router")
+	}
+}
+
+func (r *resolver) checkOverlap(o object, n Network, prefix netip.Prefix) {
+	for _, other := range r.networks {
+		for _, s := range other.Subnets {
+			if s.Prefix.Overlaps(prefix) {
+				o.conflict("subnet", "%s overlaps %s of network %s; choose another subnet", prefix, s.Prefix, other.Name)
+			}
+		}
+	}
+	// A VLAN is a physical network, in which a node may well have an address.
+	if i, network, found := r.world.overlap(prefix, r.applied); found && n.Type != VLAN {
+		o.conflict("subnet", "%s overlaps %s, a network of node %s; choose another subnet", prefix, network, i.Node)
+	}
+}
+
+func checkPrefix(p netip.Prefix) error {
+	special := slices.ContainsFunc(strings.Fields("0.0.0.0/8 127.0.0.0/8 169.254.0.0/16 224.0.0.0/3 ::/8 fe80::/10 ff00::/8"),
+		func(s string) bool { return netip.MustParsePrefix(s).Overlaps(p) })
+	switch {
+	case p != p.Masked():
+		return errors.New(p.String() + " is an address, not a subnet; use " + p.Masked().String())
+	case special:
+		return errors.New(p.String() + " has reserved addresses; use a private subnet, such as 10.100.0.0/24")
+	}
+	return nil
+}
+
+func readSubnet(o object, prefix netip.Prefix) Subnet {
+	s := Subnet{
+		Prefix: prefix, Gateway: o.address4("gateway"), SNAT: o.flag("snat"), DNSServer: o.address4("dhcp-dns-server"),
+	}
+	if s.Gateway.IsValid() && !isHost(prefix, s.Gateway) {
+		o.invalid("gateway", "%s is not a host address of %s; choose one inside the subnet", s.Gateway, prefix)
+	}
+	for _, key := range []string{"snat", RangeKey, "dhcp-dns-server"} {
+		switch {
+		case !o.has(key) || key == "snat" && !s.SNAT:
+		case prefix.Addr().Is6():
+			o.invalid(key, noIPv6)
+		case !o.has("gateway"):
+			o.invalid(key, "needs a gateway; set the subnet's gateway, such as %s", prefix.Addr().Next())
+		}
+	}
+	for _, text := range pveconf.SplitList(o.text(AllowKey)) {
+		allowed, err := ParseSource(text)
+		if err != nil {
+			o.invalid(AllowKey, "%v", err)
+		}
+		s.Allow = append(s.Allow, allowed)
+	}
+	if o.has(AllowKey) && !s.SNAT {
+		o.invalid(AllowKey, "applies only to NAT; set snat, or remove this option")
+	}
+	for _, text := range SettingsOf(o.Section)[RangeKey] {
+		if r, err := s.parseRange(text); err != nil {
+			o.invalid(RangeKey, "%v", err)
+		} else {
+			s.Ranges = append(s.Ranges, r)
+		}
+	}
+	return s
+}
+
+// ParseSource reads an IPv4 address or subnet.
+func ParseSource(text string) (netip.Prefix, error) {
+	cidr := text
+	if !strings.Contains(text, "/") {
+		cidr += "/32"
+	}
+	p, err := netip.ParsePrefix(cidr)
+	if err != nil || !p.Addr().Is4() {
+		return netip.Prefix{}, model.Errorf(model.ErrInvalid, "%q is not an IPv4 address or subnet, such as 192.0.2.0/24", text)
+	}
+	return p.Masked(), nil
+}
+
+// ParseRange reads a value of [RangeKey].
+func ParseRange(text string) (Range, error) {
+	var r Range
+	parts := strings.Split(text, ",")
+	for _, part := range parts {
+		switch key, value, _ := strings.Cut(strings.TrimSpace(part), "="); key {
+		case "start-address":
+			r.Start, _ = netip.ParseAddr(value) // checked below
+		case "end-address":
+			r.End, _ = netip.ParseAddr(value)
+		}
+	}
+	if len(parts) != 2 || !r.Start.IsValid() || !r.End.IsValid() {
+		return r, model.Errorf(model.ErrInvalid, "%q is not a range; use start-address=ADDRESS,end-address=ADDRESS", text)
+	}
+	return r, nil
+}
+
+func (s Subnet) parseRange(text string) (Range, error) {
+	r, err := ParseRange(text)
+	name := r.Start.String() + "-" + r.End.String()
+	switch {
+	case err != nil:
+		return r, err
+	case !isHost(s.Prefix, r.Start) || !isHost(s.Prefix, r.End):
+		return r, errors.New(name + " is not within the host addresses of " + s.Prefix.String() + "; use at most " +
+			s.Prefix.Addr().Next().String() + "-" + broadcastOf(s.Prefix).Prev().String())
+	case r.End.Less(r.Start):
+		return r, errors.New(name + " ends before it starts; swap the addresses")
+	case slices.ContainsFunc(s.Ranges, func(q Range) bool { return !r.End.Less(q.Start) && !q.End.Less(r.Start) }):
+		return r, errors.New(name + " overlaps another range; merge the two")
+	}
+	return r, nil
+}
+
+// isHost reports whether a is in p, and neither its first nor its last address.
+func isHost(p netip.Prefix, a netip.Addr) bool {
+	return p.Contains(a) && p.Contains(a.Next()) && a != p.Addr()
+}
+
+func broadcastOf(p netip.Prefix) netip.Addr {
+	b := p.Addr().AsSlice()
+	for bit := p.Bits(); bit < 8*len(b); bit++ {
+		b[bit/8] |= 0x80 >> (bit % 8)
+	}
+	a, _ := netip.AddrFromSlice(b) // it has the length of an address
+	return a
+}
