@@ -81,6 +81,8 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		}),
 		NodeDisks:     nodedisks.New(nodedisks.Deps{Node: m.Name, Tasks: a.Tasks, Storages: m.Storages}),
 		Network:       m.Network,
+		SDN:           m.SDN,
+		Networks:      m.SDN,
 		NodeAddresses: m.Readdress,
 		Hardware:      hardware.New(hardware.Deps{Root: os.DirFS("/"), Nodes: m.Roster.Nodes, QEMU: a.Host.AwaitQEMU}),
 		TaskRunner:    a.Tasks,

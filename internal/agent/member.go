@@ -49,6 +49,7 @@ import (
 	"sauh.dev/sauh/internal/agent/removal"
 	"sauh.dev/sauh/internal/agent/replication"
 	"sauh.dev/sauh/internal/agent/restore"
+	"sauh.dev/sauh/internal/agent/sdnadmin"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/syncrep"
@@ -90,6 +91,7 @@ type Member struct {
 	Readdress   *readdress.Service
 	Storages    *storages.Service
 	ConfigFiles *configfiles.Service
+	SDN         *sdnadmin.Service
 
 	// Running guests.
 	Arbiters    *arbiter.Guests

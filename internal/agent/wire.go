@@ -70,6 +70,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.wireFencing(a, times)
 	m.Network = m.nodeNetwork(a, times)
 	m.wireHA(a, times)
+	m.wireSDN(a)
 	m.wireConfiguration(a)
 	m.wireNotifications()
 	m.wireDiskFaults()

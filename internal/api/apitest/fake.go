@@ -190,6 +190,7 @@ func New() *Fake {
 
 // Backend are the fake's roles.
 func (f *Fake) Backend() server.Backend {
+	networks := &sdnRole{f: f}
 	return server.Backend{
 		Cluster: clusterRole{f}, Tasks: tasksRole{f}, Storages: storagesRole{f}, Files: filesRole{f}, Peers: peersRole{f},
 		Guests:     guestsRole{f},
@@ -228,6 +229,8 @@ func (f *Fake) Backend() server.Backend {
 		System:        newSystemRole(f),
 		NodeDisks:     newNodeDisksRole(f),
 		Network:       newNetworkRole(f),
+		SDN:           networks,
+		Networks:      networks,
 		NodeAddresses: addressRole{f},
 		Preflight:     newPreflightRole(f),
 		Hardware:      hardwareRole{},

@@ -66,6 +66,8 @@ type Backend struct {
 	System        api.NodeSystem
 	NodeDisks     api.NodeDisks
 	Network       api.NodeNetwork
+	SDN           api.SDN
+	Networks      api.GuestNetworks
 	NodeAddresses api.NodeAddresses
 	Preflight     api.MigrationChecks
 	Hardware      api.Hardware

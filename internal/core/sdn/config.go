@@ -183,3 +183,6 @@ func ParseSubnetID(id string) (zone string, prefix netip.Prefix) {
 	prefix, _ = netip.ParsePrefix(strings.Replace(rest, "-", "/", 1))
 	return zone, prefix
 }
+
+// ACLPath is where the permissions on a VNet are granted, or on its zone if vnet is "".
+func ACLPath(zone, vnet string) string { return strings.TrimSuffix("/sdn/zones/"+zone+"/"+vnet, "/") }

@@ -137,3 +137,15 @@ func (s State) Changes() (out []Comparison, err error) {
 	}
 	return out, nil
 }
+
+// Acquire locks the configuration with a token.
+func (s *State) Acquire(token string, allowPending bool) error {
+	if err := s.CheckLock(""); err != nil {
+		return err
+	}
+	if changes, err := s.Changes(); !allowPending && (err != nil || len(changes) > 0) {
+		return model.Errorf(model.ErrBusy, "configuration has pending changes; apply or roll them back, or set allow-pending")
+	}
+	s.Lock = token
+	return nil
+}
