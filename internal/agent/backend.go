@@ -83,6 +83,8 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Network:       m.Network,
 		SDN:           m.SDN,
 		Networks:      m.SDN,
+		Leases:        m.GuestNetworks,
+		Forwards:      m.GuestNetworks,
 		NodeAddresses: m.Readdress,
 		Hardware:      hardware.New(hardware.Deps{Root: os.DirFS("/"), Nodes: m.Roster.Nodes, QEMU: a.Host.AwaitQEMU}),
 		TaskRunner:    a.Tasks,

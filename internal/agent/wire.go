@@ -321,6 +321,7 @@ func (m *Member) wireConfiguration(a *Agent) {
 	m.ConfigFiles = configfiles.New(configfiles.Deps{
 		HA: m.HAFiles, Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,
 		Writable: m.Membership.Writable, Online: m.Liveness.Online, Storages: m.Storages, Replication: m.Replication,
+		SDNWarnings: m.SDN.Warnings,
 		Guests: provision.NewFileWriter(provision.FileWriterDeps{
 			Editor: m.Editor, Importer: m.Importer, Migrate: m.MigrationSource.Migrate, Tasks: a.Tasks,
 			MayDelete: m.Replication.BeforeDestroy, Storages: m.Storages,

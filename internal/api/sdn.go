@@ -3,6 +3,7 @@ package api
 import (
 	"context"
 	"net/netip"
+	"slices"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
@@ -14,7 +15,8 @@ type SDN interface {
 	SDNState() (sdn.State, error)
 	// SDNProblems says why the pending changes cannot be applied, as far as this node knows without asking the others.
 	SDNProblems() ([]sdn.Problem, error)
-	// EditSDN stages a change of the object id of kind k. It refuses one that could not be applied.
+	// EditSDN stages a change of the object id of kind k, or of a new one if id is "". It refuses a change
+	// that could not be applied.
 	EditSDN(ctx context.Context, token string, k sdn.Kind, id string, edit func(*sdn.Files) error) error
 	// ApplySDN puts the pending changes in force, and starts a task that waits for the nodes.
 	ApplySDN(ctx context.Context, token string, unlock bool) (upid string, err error)
@@ -36,6 +38,13 @@ type GuestNetworks interface {
 	DeleteNetwork(ctx context.Context, name string) error
 	// AwaitNetworks waits a few seconds for the online nodes to follow the last change.
 	AwaitNetworks(ctx context.Context)
+	// Addresses are sorted by network and address.
+	Addresses() []NetworkAddress
+	// ForwardNetwork returns the network through which a guest's ports are forwarded. name may be "".
+	ForwardNetwork(id model.VMID, name string) (sdn.Network, error)
+	// ForwardAddress returns where clients reach a forward: the option forward-address, or else the management address
+	// of this node. If this node does not forward the port, it is that of the guest's node.
+	ForwardAddress(f sdn.Forward) string
 }
 
 // NetworkRequest asks for a private network.
@@ -127,7 +136,7 @@ type NetworkAddress struct {
 	Gateway  int        `json:"gateway,omitempty"`
 	// Node is set for a node's own address, and Reserved for one that was assigned by hand.
 	Node     string `json:"node,omitempty"`
-	Reserved int    `json:"reserved,omitempty"`
+	Reserved bool   `json:"reserved,omitempty"`
 }
 
 // PortForward passes connections to Port of Address on to a guest.
@@ -139,4 +148,42 @@ type PortForward struct {
 	Network   string     `json:"network"`
 	Source    string     `json:"source,omitempty"`
 	Address   string     `json:"address"`
+}
+
+// NetworkLeases changes the addresses in guest networks by hand.
+type NetworkLeases interface {
+	// Reserve gives an address to a MAC address, instead of the one that it has. Errors: model.ErrExists.
+	Reserve(ctx context.Context, l sdn.Lease) error
+	// Release ends a reservation. Errors: model.ErrNotFound, model.ErrBusy.
+	Release(ctx context.Context, network string, address netip.Addr) error
+}
+
+// PortForwards are the forwards from the nodes' ports to guests.
+type PortForwards interface {
+	// Forwards are sorted by port.
+	Forwards() []sdn.Forward
+	// AddForward picks a port if f has none. Errors: model.ErrExists, model.ErrInvalid.
+	AddForward(ctx context.Context, f sdn.Forward) (sdn.Forward, error)
+	RemoveForward(ctx context.Context, protocol string, port int) error
+}
+
+// ListAddresses returns the gateways and leases of each subnet, in the order of their addresses, without host names.
+func ListAddresses(applied sdn.Applied, leases []sdn.Lease) (out []NetworkAddress) {
+	leases = slices.SortedFunc(slices.Values(leases), func(a, b sdn.Lease) int { return a.Address.Compare(b.Address) })
+	for _, n := range applied.Networks {
+		for _, s := range n.Subnets {
+			subnet := NetworkAddress{Zone: n.Zone, VNet: n.Name, Subnet: s.Prefix.String()}
+			if a := subnet; s.Gateway.IsValid() {
+				a.IP, a.Gateway = s.Gateway.String(), 1
+				out = append(out, a)
+			}
+			for _, l := range leases {
+				if a := subnet; l.Network == n.Name && s.Prefix.Contains(l.Address) {
+					a.IP, a.MAC, a.VMID, a.Node, a.Reserved = l.Address.String(), l.MAC, l.VMID, l.Node, l.Manual
+					out = append(out, a)
+				}
+			}
+		}
+	}
+	return out
 }

@@ -42,6 +42,8 @@ type Deps struct {
 	Guests      *provision.FileWriter
 	Storages    *storages.Service
 	Replication *replication.Scheduler
+	// SDNWarnings says why a file of guest networks cannot be applied.
+	SDNWarnings func(file string) []string
 }
 
 // Service changes the configuration for those who write files; it implements configfs.Changer. What is refused stands in

@@ -103,6 +103,9 @@ func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) 
 	for _, text := range notify.Ignored(c.Mirror.Snapshot(), file, data) {
 		add(doctor.SettingIgnored, text)
 	}
+	for _, text := range c.SDNWarnings(file) {
+		add(doctor.SettingIgnored, text)
+	}
 	switch {
 	case file == "user.cfg":
 		_, warnings := access.Parse(data)
@@ -189,7 +192,7 @@ func whyUnread(file string) string {
 	case !configName.MatchString(file), strings.HasPrefix(file, "priv/"):
 		return ""
 	case strings.HasPrefix(file, "sdn/"):
-		return "Sauh has no SDN; create bridges and VLANs with 'sauh network'"
+		return "Sauh reads only zones.cfg, vnets.cfg and subnets.cfg; it has no SDN controllers, fabrics or plugins"
 	case dir == "mapping":
 		return "Sauh does not pass host devices or directories through to guests"
 	case path.Base(dir) == "openvz":

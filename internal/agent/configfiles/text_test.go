@@ -95,7 +95,7 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 		{"jobs.cfg", "realm-sync: a\n\trealm corp\n", "runs only jobs of type vzdump"},
 		{"vzdump.cron", "0 2 * * * root vzdump --all 1\n", "no backup will run"},
 		{"status.cfg", "influxdb: a\n", "metric servers"},
-		{"sdn/zones.cfg", "simple: a\n", "no SDN"},
+		{"sdn/controllers.cfg", "evpn: a\n", "no SDN controllers"},
 		{"mapping/pci.cfg", "gpu\n", "host devices"},
 		{"nodes/n1/openvz/200.conf", "arch: amd64\n", "containers"},
 		{"nodes/n1/config", "wakeonlan: BC:24:11:00:00:01\n", "wakeonlan has no effect"},

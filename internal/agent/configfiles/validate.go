@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/core/vzdump"
 )
 
@@ -27,7 +28,10 @@ func (c *Service) rule(path string) fileRule {
 		return func(_ context.Context, old, next []byte) error { return check(old, next) }
 	}
 	_, isGuestFirewall := nicfilter.ParseKey(key)
+	sdnKind, isSDN := sdn.KindOfFile(path)
 	switch {
+	case isSDN:
+		return plain(func(old, next []byte) error { return sdn.CheckFile(sdnKind, old, next) })
 	case key == state.StorageCfgKey:
 		return c.Storages.ValidateFile
 	case key == state.HAResourcesKey:

@@ -207,3 +207,21 @@ func (s *Service) SDNProblems() ([]sdn.Problem, error) {
 	_, problems, err := sdn.Resolve(st.Pending, st.Applied, s.worldIn(snap))
 	return problems, err
 }
+
+// Warnings says what keeps the pending changes in a configuration file from being applied.
+func (s *Service) Warnings(file string) (out []string) {
+	k, isSDN := sdn.KindOfFile(file)
+	if !isSDN {
+		return nil
+	}
+	problems, err := s.SDNProblems()
+	if err != nil {
+		return []string{"the pending changes cannot be applied: " + err.Error()}
+	}
+	for _, p := range problems {
+		if p.Kind == k {
+			out = append(out, "the pending changes cannot be applied: "+p.String())
+		}
+	}
+	return out
+}

@@ -231,6 +231,8 @@ func (f *Fake) Backend() server.Backend {
 		Network:       newNetworkRole(f),
 		SDN:           networks,
 		Networks:      networks,
+		Leases:        networks,
+		Forwards:      networks,
 		NodeAddresses: addressRole{f},
 		Preflight:     newPreflightRole(f),
 		Hardware:      hardwareRole{},

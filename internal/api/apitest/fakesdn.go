@@ -1,12 +1,16 @@
 package apitest
 
 import (
+	"cmp"
 	"context"
 	"net/netip"
 	"slices"
+	"strings"
 	"sync"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
@@ -150,3 +154,77 @@ func (r *sdnRole) DeleteNetwork(_ context.Context, name string) error {
 
 // AwaitNetworks implements api.GuestNetworks.
 func (r *sdnRole) AwaitNetworks(context.Context) {}
+
+// Addresses implements api.GuestNetworks.
+func (r *sdnRole) Addresses() []api.NetworkAddress {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return api.ListAddresses(r.state.Applied, r.leases)
+}
+
+// ForwardNetwork implements api.GuestNetworks.
+func (r *sdnRole) ForwardNetwork(id model.VMID, name string) (sdn.Network, error) {
+	conf, err := guestsRole{r.f}.Config(context.Background(), id)
+	if err != nil {
+		return sdn.Network{}, err
+	}
+	var nics []pveconf.Net
+	for _, key := range conf.Keys {
+		if _, bridge, ok := strings.Cut(conf.Values[key], "bridge="); ok {
+			bridge, _, _ = strings.Cut(bridge, ",")
+			nics = append(nics, pveconf.Net{Key: key, Bridge: bridge})
+		}
+	}
+	return r.Applied().ForwardNetwork(id, nics, name)
+}
+
+// ForwardAddress implements api.GuestNetworks.
+func (r *sdnRole) ForwardAddress(sdn.Forward) string { return "192.0.2.11" }
+
+// Reserve implements api.NetworkLeases.
+func (r *sdnRole) Reserve(_ context.Context, l sdn.Lease) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	n, _ := r.state.Applied.Network(l.Network)
+	if err := n.CheckAddress(l.Address); err != nil {
+		return err
+	}
+	l.Manual = true
+	r.leases = append(r.leases, l)
+	return r.f.call("Leases.Reserve", "%s %s %s", l.Network, l.Address, l.MAC)
+}
+
+// Release implements api.NetworkLeases.
+func (r *sdnRole) Release(_ context.Context, network string, address netip.Addr) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.leases = slices.DeleteFunc(r.leases, func(l sdn.Lease) bool { return l.Network == network && l.Address == address })
+	return r.f.call("Leases.Release", "%s %s", network, address)
+}
+
+// Forwards implements api.PortForwards.
+func (r *sdnRole) Forwards() []sdn.Forward {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.forwards)
+}
+
+// AddForward implements api.PortForwards.
+func (r *sdnRole) AddForward(_ context.Context, f sdn.Forward) (sdn.Forward, error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err := f.Check(r.state.Applied); err != nil {
+		return f, err
+	}
+	f.Port = cmp.Or(f.Port, sdn.FirstForwardPort+len(r.forwards))
+	r.forwards = append(r.forwards, f)
+	return f, r.f.call("Forwards.AddForward", "%s/%d %s:%d", f.Protocol, f.Port, f.VMID, f.GuestPort)
+}
+
+// RemoveForward implements api.PortForwards.
+func (r *sdnRole) RemoveForward(_ context.Context, protocol string, port int) error {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.forwards = slices.DeleteFunc(r.forwards, func(f sdn.Forward) bool { return f.Protocol == protocol && f.Port == port })
+	return r.f.call("Forwards.RemoveForward", "%s/%d", protocol, port)
+}

@@ -23,6 +23,7 @@ func untold() []string {
 		"command", "input-data", "url", "http_proxy", "config", "text", // may have a password in them
 		"token", "header", "body", // of notification targets
 		"secret-key", "ssh-key", "ssh-password", "host-key", "ca-cert", // of repositories; the last two by mistake
+		"lock-token",   // of the SDN configuration
 		"new-password", // of a repository
 		"comment", "description", "notes",
 		"env", "entrypoint", // of a container; may have a password in them

@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/schema"
+	"sauh.dev/sauh/internal/core/sdn"
 )
 
 // Pattern returns the route as the schema names it: "GET /nodes/{node}/qemu".
@@ -106,3 +107,13 @@ const EnterPrivilege = "VM.GuestAgent.Unrestricted"
 
 // LocalBridges is the ACL path above the bridges that guests can be attached to.
 const LocalBridges = "/sdn/zones/localnetwork"
+
+// BridgePath returns the ACL path of what a NIC is connected to: a VNet in its zone, or else a node's own bridge.
+func (c *Call) BridgePath(bridge string) string {
+	if networks := c.server.cfg.Networks; networks != nil {
+		if n, ok := networks.Applied().Network(bridge); ok {
+			return sdn.ACLPath(n.Zone, n.Name)
+		}
+	}
+	return strings.TrimSuffix(LocalBridges+"/"+bridge, "/")
+}

@@ -35,6 +35,8 @@ type Config struct {
 	// Access and Peers are nil on a node that is not a cluster member.
 	Access api.Access
 	Peers  api.Peers
+	// Networks tells VNets from bridges. It may be nil.
+	Networks api.GuestNetworks
 	// Owned is used by [Index] for paths below a guest.
 	Owned OwnerCheck
 	// Cluster tells whether an unreachable node is known to be offline, and the name of a node that is not a member.

@@ -68,6 +68,8 @@ type Backend struct {
 	Network       api.NodeNetwork
 	SDN           api.SDN
 	Networks      api.GuestNetworks
+	Leases        api.NetworkLeases
+	Forwards      api.PortForwards
 	NodeAddresses api.NodeAddresses
 	Preflight     api.MigrationChecks
 	Hardware      api.Hardware

@@ -147,6 +147,15 @@ func ownChecks() map[string]access.Check {
 		checks["GET"+st+"file-restore/"+action] = access.LoggedIn{}
 	}
 	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
+	maps.Copy(checks, map[string]access.Check{                      // for those open to all, package networks checks each network or guest
+		"GET /cluster/sdn/changes":                       needs("/sdn", "SDN.Audit"),
+		"GET /cluster/sdn/networks":                      access.LoggedIn{},
+		"POST /cluster/sdn/networks":                     needs("/sdn/zones", "SDN.Allocate"),
+		"DELETE /cluster/sdn/networks/{name}":            access.LoggedIn{},
+		"GET /cluster/sdn/forwards":                      access.LoggedIn{},
+		"POST /cluster/sdn/forwards":                     needs("/vms/{vmid}", "VM.Config.Network"),
+		"DELETE /cluster/sdn/forwards/{protocol}/{port}": access.LoggedIn{},
+	})
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
 		checks[pattern] = access.RootOnly{}

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/api/server/ha"
 	"sauh.dev/sauh/internal/api/server/inventory"
 	"sauh.dev/sauh/internal/api/server/metrics"
+	"sauh.dev/sauh/internal/api/server/networks"
 	"sauh.dev/sauh/internal/api/server/node"
 	"sauh.dev/sauh/internal/api/server/notify"
 	"sauh.dev/sauh/internal/api/server/storage"
@@ -32,6 +33,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		owned       = rest.NewOwnerCheck(b.Guests, b.Peers)
 		policy      = guest.NewPolicy(b.Guests, b.Options)
 		restore     = guest.NewRestore(b.Restores, b.BackupCatalog, b.Guests, b.Access, b.Storages, policy)
+		sdnStatus   = networks.NewStatus(b.SDN, b.Networks, b.Cluster)
 		haResources = ha.NewResources(b.HA, b.Services)
 		haStatus    = ha.NewStatus(b.Alarms, b.HA, b.Cluster, members)
 		login       = access.NewLogin(b.Access, b.Cluster, b.OpenID, opts.loginClock, opts.Logger)
@@ -50,7 +52,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		cluster.NewMembership(b.Cluster, b.Guests).Routes(),
 		cluster.NewRecovery(b.Recovery).Routes(),
 		newDoctor(b).Routes(),
-		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, b.HA, members).Routes(),
+		inventory.NewResources(b.Cluster, b.Access, b.Guests, b.Storages, b.HA, members, sdnStatus.Resources).Routes(),
 		node.NewStatus(b.Cluster).Routes(),
 		task.New(b.Tasks, b.Cluster, members).Routes(),
 		[]rest.Route{rest.Handle("GET /sauh/coverage", rest.ServeCoverage)},
@@ -104,12 +106,17 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		cluster.NewOptions(b.Options).Routes(),
 		cluster.NewEvents(b.Events, opts.ConsolePatience).Routes(),
 		node.NewHost(b.Surroundings, b.NodeDisks).Routes(),
-		node.NewNetwork(b.Surroundings, b.Network).Routes(),
+		node.NewNetwork(b.Surroundings, b.Network, b.Networks).Routes(),
 		node.NewAddresses(b.NodeAddresses).Routes(),
 		node.NewSystem(b.System).Routes(),
 		node.NewDisks(b.NodeDisks).Routes(),
 		node.NewNotes(b.Notes).Routes(),
 		metrics.New(b.Measurements, owned).Routes(),
+		networks.NewConfig(b.SDN).Routes(),
+		networks.NewPrivate(b.Networks).Routes(),
+		networks.NewAddresses(b.Networks, b.Leases).Routes(),
+		networks.NewForwards(b.Networks, b.Forwards).Routes(),
+		sdnStatus.Routes(),
 		firewall.New(b.Firewalls, owned).Routes(),
 		firewall.NewLog(b.FirewallLog, owned).Routes(),
 		backup.NewJobs(b.BackupJobs).Routes(),

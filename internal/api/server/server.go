@@ -55,6 +55,7 @@ func New(b Backend, opts Options) http.Handler {
 	return webui.New(spice.Wrap(rest.NewServer(rest.Config{
 		Access:       b.Access,
 		Peers:        b.Peers,
+		Networks:     b.Networks,
 		Owned:        rest.NewOwnerCheck(b.Guests, b.Peers),
 		Cluster:      b.Cluster,
 		ReadOnly:     b.ReadOnly,

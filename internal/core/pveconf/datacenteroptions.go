@@ -16,7 +16,7 @@ import (
 func DatacenterKeys() []string {
 	return strings.Fields("ha crs failures-to-tolerate memory-overcommit migration convergence multipath bwlimit " +
 		"keyboard console tag-style description next-id mac_prefix max_workers http_proxy registered-tags " +
-		"user-tag-access email_from")
+		"user-tag-access email_from forward-address")
 }
 
 // ForeignDatacenterKeys returns Proxmox VE's other keys. They are accepted only with values that Sauh follows.
@@ -74,6 +74,10 @@ func CheckDatacenterOption(key, value string) error {
 	case "email_from":
 		if d.EmailFrom() == "" {
 			err = model.Invalidf(key, "%s is not an email address; use a form such as sauh@example.com", quote(value))
+		}
+	case "forward-address":
+		if d.ForwardAddress() == "" {
+			err = model.Invalidf(key, "%s is not an IPv4 address or a host name; omit any scheme and port", quote(value))
 		}
 	case "http_proxy":
 		_, err = d.HTTPProxy()
@@ -187,6 +191,14 @@ var emailFrom = regexp.MustCompile(`^\w[\w.+~=-]{0,63}(@\w[\w.-]{0,252})?$`)
 func (d Datacenter) EmailFrom() string {
 	value, _, _ := d.Get("email_from")
 	return emailFrom.FindString(value)
+}
+
+var forwardAddress = regexp.MustCompile(`^[A-Za-z0-9]([A-Za-z0-9.-]{0,251}[A-Za-z0-9])?$`)
+
+// ForwardAddress returns where clients reach port forwards, or "" if it is not set or invalid.
+func (d Datacenter) ForwardAddress() string {
+	value, _, _ := d.Get("forward-address")
+	return forwardAddress.FindString(value)
 }
 
 // HTTPProxy returns the proxy, or nil. The error does not quote the value, which can have a password.

@@ -48,12 +48,12 @@ func firstNew(before, after []Problem) (Problem, bool) {
 	return Problem{}, false
 }
 
-// refusal returns p as the error of a request about the object id of kind k.
+// refusal returns p as the error of a request about the object id of kind k, or about a new one if id is "".
 func (p Problem) refusal(k Kind, id string) error {
 	switch {
 	case p.InUse:
 		return model.Errorf(model.ErrBusy, "%s", p)
-	case p.Kind == k && p.ID == id:
+	case p.Kind == k && (id == "" || p.ID == id):
 		return model.Invalidf(p.Key, "%s", p.Text)
 	}
 	return model.Errorf(model.ErrInvalid, "%s", p)

@@ -7,6 +7,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // World is what a configuration must fit: the cluster's nodes, and what guests use.
@@ -81,7 +82,7 @@ func (w World) guestsOn(network string, matches func(Attachment) bool) (users []
 
 // stranded lists the addresses that are usable in was, but not in n.
 func (w World) stranded(was, n Network) (users []string) {
-	lost := func(a netip.Addr) bool { return was.usable(a) && !n.usable(a) }
+	lost := func(a netip.Addr) bool { return was.CheckAddress(a) == nil && n.CheckAddress(a) != nil }
 	for _, a := range w.NICs {
 		if a.Network == was.Name && lost(a.Static) {
 			users = append(users, fmt.Sprintf("%s (guest %s)", a.Static, a.VMID))
@@ -111,10 +112,6 @@ func (w World) forwarded(network string) (users []string) {
 	})
 }
 
-func (n Network) usable(a netip.Addr) bool {
-	return slices.ContainsFunc(n.Subnets, func(s Subnet) bool { return isHost(s.Prefix, a) && a != s.Gateway })
-}
-
 // maxListed keeps an error within the length of a status line.
 const maxListed = 10
 
@@ -123,4 +120,15 @@ func listUsers(users []string) string {
 		return fmt.Sprintf("%s and %d more", strings.Join(users[:maxListed], ", "), len(users)-maxListed)
 	}
 	return strings.Join(users, ", ")
+}
+
+// ForwardNetwork returns the first routed network among a guest's NICs, which must have the name unless that is "".
+func (a Applied) ForwardNetwork(id model.VMID, nics []pveconf.Net, name string) (Network, error) {
+	for _, nic := range nics {
+		if n, _ := a.Network(nic.Bridge); len(n.Routed()) > 0 && (name == "" || name == n.Name) {
+			return n, nil
+		}
+	}
+	return Network{}, model.Invalidf("network", "guest %s has no NIC in %s whose gateway is the cluster; create a network "+
+		"with 'sauh net create', and use it as the NIC's bridge", id, strings.TrimSpace("a network "+name))
 }

@@ -356,7 +356,7 @@ func mayConnect(c *rest.Call, card string) error {
 	if err != nil {
 		return err
 	}
-	bridge := strings.TrimSuffix(rest.LocalBridges+"/"+net.Bridge, "/")
+	bridge := c.BridgePath(net.Bridge)
 	if net.Bridge == "" || net.Tag == 0 {
 		return c.Who.Need(bridge, "SDN.Use")
 	}

@@ -22,8 +22,12 @@ type Resources struct {
 	storages api.Storages
 	ha       api.HA
 	members  *rest.Members
+	zones    Rows
 	lookout  lookout
 }
+
+// Rows returns the resources of one type that the user may see.
+type Rows func(context.Context, *rest.Call) ([]rest.Object, error)
 
 // NewResources returns a handler that uses the given dependencies.
 func NewResources(
@@ -33,8 +37,11 @@ func NewResources(
 	storages api.Storages,
 	ha api.HA,
 	members *rest.Members,
+	zones Rows,
 ) *Resources {
-	return &Resources{cluster: cluster, accounts: accounts, guests: guests, storages: storages, ha: ha, members: members}
+	return &Resources{
+		cluster: cluster, accounts: accounts, guests: guests, storages: storages, ha: ha, members: members, zones: zones,
+	}
 }
 
 // Routes returns the routes that h serves.
@@ -116,6 +123,13 @@ func (h *Resources) resources(ctx context.Context, c *rest.Call) (any, error) {
 		rows, err := h.resourceRows(ctx, now, book)
 		if err != nil {
 			return nil, err
+		}
+		if want := c.Args["type"]; want == "" || want == "sdn" {
+			zones, err := h.zones(ctx, now)
+			if err != nil {
+				return nil, err
+			}
+			rows = append(rows, zones...)
 		}
 		others, err := rest.Marshal(rows)
 		if len(rows) > 0 {

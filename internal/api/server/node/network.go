@@ -16,11 +16,12 @@ import (
 type Network struct {
 	surroundings api.Surroundings
 	network      api.NodeNetwork
+	vnets        api.GuestNetworks
 }
 
 // NewNetwork returns a handler that uses the given dependencies.
-func NewNetwork(surroundings api.Surroundings, network api.NodeNetwork) *Network {
-	return &Network{surroundings: surroundings, network: network}
+func NewNetwork(surroundings api.Surroundings, network api.NodeNetwork, vnets api.GuestNetworks) *Network {
+	return &Network{surroundings: surroundings, network: network, vnets: vnets}
 }
 
 // interfaceSettings are the parameters that can be set and deleted.
@@ -87,10 +88,27 @@ func (h *Network) list(ctx context.Context, c *rest.Call) (any, error) {
 			out = append(out, rest.Object{"iface": name, "type": row["type"], "active": rest.Bit(row["active"] != nil)})
 		}
 	}
+	out = append(out, h.vnetRows(c)...)
 	if all && changes != "" {
 		return rest.WithField(out, "changes", changes), nil
 	}
 	return out, nil
+}
+
+// vnetRows returns this node's VNets that the user may use or audit, if the request asks for them.
+func (h *Network) vnetRows(c *rest.Call) (out []rest.Object) {
+	if !slices.Contains([]string{"vnet", "any_bridge", "include_sdn"}, c.Args["type"]) {
+		return nil
+	}
+	for _, n := range h.vnets.Networks() {
+		i := slices.IndexFunc(n.Nodes, func(on api.NetworkNode) bool { return on.Node == c.Node })
+		if i >= 0 && c.Who.NeedAny(n.ACLPath(), "SDN.Use", "SDN.Audit") == nil {
+			out = append(out, rest.Object{
+				"iface": n.Name, "type": "vnet", "zone": n.Zone, "active": rest.Bit(n.Nodes[i].Status != api.NetworkError),
+			})
+		}
+	}
+	return out
 }
 
 func hasType(row rest.Object, want string) bool {

@@ -14,10 +14,6 @@ const emptyLists = `/nodes/{node}/aplinfo
 /cluster/mapping/usb
 /cluster/sdn/controllers
 /cluster/sdn/dns
-/cluster/sdn/ipams
-/cluster/sdn/vnets
-/cluster/sdn/zones
-/nodes/{node}/sdn/zones
 /cluster/acme/account
 /cluster/acme/plugins
 /cluster/metrics/server`
@@ -26,9 +22,6 @@ const emptyLists = `/nodes/{node}/aplinfo
 const absent = `/cluster/mapping/dir/{id} mapping '{id}' does not exist
 /cluster/mapping/pci/{id} mapping '{id}' does not exist
 /cluster/mapping/usb/{id} mapping '{id}' does not exist
-/cluster/sdn/vnets/{vnet} sdn '{vnet}' does not exist
-/cluster/sdn/vnets/{vnet}/subnets sdn '{vnet}' does not exist
-/cluster/sdn/zones/{zone} sdn '{zone}' does not exist
 /cluster/acme/account/{name} ACME account config file '{name}' does not exist
 /cluster/acme/plugins/{id} ACME plugin '{id}' does not exist
 /cluster/metrics/server/{id} status server entry '{id}' does not exist`
