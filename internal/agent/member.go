@@ -149,6 +149,7 @@ type Member struct {
 	Network    *nodenetwork.Service
 	Load       *nodestatus.Load
 	Idle       *nodestatus.Idle
+	Bridges    nodestatus.Bridges
 	Fencing    *fencing.Fencer
 	Manager    *hacontrol.Manager
 	Worker     *hacontrol.Worker
@@ -331,6 +332,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { zfs.ResolveStalls(m.Ctx) })
 	m.Routines.Go(func() { m.Failovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Idle.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Bridges.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Readdress.Run(m.Ctx) })
 	m.Routines.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks}).Runner(m.Ctx))
 	m.MountConfig(a)

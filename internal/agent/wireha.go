@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -71,6 +72,9 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Processes: m.Processes,
 		Locks: m.Tasks.Locks,
 	})
+	m.Bridges = nodestatus.Bridges{
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, List: network.Bridges,
+	}
 }
 
 // held returns why a guest is not expected to respond: it is frozen, or an operation holds its lock.

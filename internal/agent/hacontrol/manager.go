@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -100,15 +101,28 @@ func (m *Manager) view(complete bool) ha.View {
 	}
 	loads := m.measured(snap, c, v.Guests)
 	measure(v.Guests, loads)
+	networks := networksOf(v.Guests)
 	for name, n := range c.nodes {
 		if n.Value.Witness {
 			continue
 		}
 		member := m.member(snap, c, name, n)
 		member.Load = ha.Load(loads.Nodes[name])
+		member.NetworkFaults = state.NetworkFaults(snap, name, networks)
 		v.Members = append(v.Members, member)
 	}
 	return v
+}
+
+// networksOf returns the bridges that any of the guests needs.
+func networksOf(guests []ha.Guest) []string {
+	all := map[string]bool{}
+	for i := range guests {
+		for _, name := range guests[i].Networks {
+			all[name] = true
+		}
+	}
+	return slices.Collect(maps.Keys(all))
 }
 
 // member is a member as this node sees it. A history that cannot be read is an empty one: it is written over.

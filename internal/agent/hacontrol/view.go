@@ -134,7 +134,7 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 		g := ha.Guest{
 			VMID: f.ID, Node: f.Node, Revision: f.Revision, MemoryMiB: f.Config.MemoryMiB(), CPUs: f.Config.Cores() * f.Config.Sockets(),
 			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: live,
-			Idle: f.Config.Template(), Kind: ha.KindOf(f.Kind()),
+			Idle: f.Config.Template(), Kind: ha.KindOf(f.Kind()), Networks: state.NetworksOf(s, f.Config),
 		}
 		if f.Kind() == model.CT {
 			g.CPUs = f.Config.Container().Cores // 0 is all of the node's, also to the placement

@@ -3,6 +3,7 @@ package migration_test
 import (
 	"fmt"
 	"net/http"
+	"os"
 	"sync/atomic"
 	"testing"
 
@@ -13,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -170,4 +172,19 @@ func TestTheCheckAppliesRulesOnRacksAndSoftRules(t *testing.T) {
 		wantIssues(t, got.Reasons, issues(c.reason)...)
 		wantIssues(t, got.Warnings, issues(c.warning)...)
 	}
+}
+
+func TestARunningGuestDoesNotMigrateToABrokenNetwork(t *testing.T) {
+	n, _ := preflightNode(t, "")
+	n.Put(model.GuestConfigKey("n1", 100), "net0: virtio=BC:24:11:00:00:01,bridge=lab\n")
+	revision := n.Put(sdn.AppliedKey, `{"networks":[{"name":"lab"}]}`)
+	n.Put(sdn.StatusPrefix+"n2", fmt.Sprintf(`{"revision":%d,"problems":{"lab":"no tunnel"}}`, revision))
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons)
+
+	testutil.Must(t, os.MkdirAll(n.Paths.QEMURun(), 0o700))
+	n.AddRunningVM(agenttest.RunningSpec())
+	const why = "network lab does not work on n2 (no tunnel); choose another node, or correct the network first"
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueRefused, Message: why})
+	_, err := n.Member.MigrationSource.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2", Online: true})
+	testutil.WantErrorWith(t, err, model.ErrUnavailable, why)
 }

@@ -312,6 +312,9 @@ func (d *Source) negotiate(
 	if err := d.online(r.Target); err != nil {
 		return how, "", check, err
 	}
+	if err := d.checkNetworks(f, r.Target); err != nil {
+		return how, "", check, err
+	}
 	if p != nil {
 		if err := d.checkSnapshots(f, r.Target, along); err != nil {
 			return how, "", check, err

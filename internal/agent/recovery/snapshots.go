@@ -50,7 +50,7 @@ func transient(key string) bool {
 // perStore reports whether a key means nothing in another store.
 func perStore(key string) bool {
 	return hasPrefix(key, model.AppliedPrefix, model.TaskPrefix, model.JoinPrefix, model.ManagerKey,
-		model.HAHealthPrefix, model.HALoadPrefix, model.HAIdlePrefix, restore.IncompletePrefix)
+		model.HAHealthPrefix, model.HALoadPrefix, model.HAIdlePrefix, model.HABridgesPrefix, restore.IncompletePrefix)
 }
 
 func hasPrefix(key string, prefixes ...string) bool {

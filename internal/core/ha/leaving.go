@@ -28,7 +28,7 @@ func (p Picture) Leaves(id model.VMID, refused map[string]string) (node, why str
 // leaves chooses among the nodes that have storages; nil stands for the guest's own.
 func (p Picture) leaves(g Guest, storages []string, refused map[string]string) (node, why string) {
 	pl := p.d.placing()
-	r := pl.request(g, place.Request{})
+	r := pl.request(g, place.Request{Planned: true})
 	if storages != nil {
 		r.Storages = storages
 	}

@@ -245,6 +245,14 @@ type NodeIdle struct {
 	Guests []model.VMID `json:"guests,omitempty"`
 }
 
+// NodeBridges is the JSON under ha/bridges/<node>: the bridges that exist there, sorted. It says nothing after a reboot
+// or a change of the node's version, because an older agent does not keep it current.
+type NodeBridges struct {
+	BootID  string   `json:"boot_id"`
+	Version string   `json:"version,omitempty"`
+	Bridges []string `json:"bridges,omitempty"`
+}
+
 // NodeHealth is the JSON under ha/health/<node>: the node itself writes it when it has lost something for long enough to be sure.
 type NodeHealth struct {
 	// Lost are storages that give errors or do not answer: guests with volumes there relocate.

@@ -6,6 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rules"
 )
@@ -113,6 +114,8 @@ type Member struct {
 	MemoryMiB int64
 	// Storages are those on which this member finds the volumes of other nodes' guests: configured for it, enabled, shared.
 	Storages []string
+	// NetworkFaults are the bridges of the cluster's guests that do not work on this member.
+	NetworkFaults map[string]place.NetworkFault
 	// Live and LiveRevision are live/<name>; revision 0 means that it never registered.
 	Live         model.Live
 	LiveRevision int64
@@ -178,6 +181,8 @@ type Guest struct {
 	MemoryMiB int64
 	// Storages are those of its volumes.
 	Storages []string
+	// Networks are the bridges that it needs to start.
+	Networks []string
 	// Local names a volume or device that only Node has, "" if there is none. It is put under the guard only if it has Replicas.
 	Local string
 	// Replicas are what other nodes have of all that only Node has, nil if nobody may go on from that when Node is lost.

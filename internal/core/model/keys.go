@@ -22,6 +22,7 @@ const (
 	HAHealthPrefix          = "ha/health/"          // + name: what a node lost: storages, the guests' network
 	HALoadPrefix            = "ha/load/"            // + name: what a node measured that it and its guests use, core/load.Record
 	HAIdlePrefix            = "ha/idle/"            // + name: which of its guests outside HA do not run
+	HABridgesPrefix         = "ha/bridges/"         // + name: the bridges that exist on a node, core/ha.NodeBridges
 	HAHistoryPrefix         = "ha/history/"         // + name: when a node was silent
 	HAServedPrefix          = "ha/served/"          // + name: when Ceph was last told to serve a node again that it had refused, in Unix nanoseconds
 	HAModeKey               = "ha/mode"             // whether HA is disarmed

@@ -58,7 +58,7 @@ func (o Orphan) Changes() []KeyChange {
 func NodeStateKeys(node string) []string {
 	keys := []string{
 		TaskPrefix, HARequestPrefix, HANodePrefix, HAHealthPrefix, HALoadPrefix, HAIdlePrefix, HAHistoryPrefix,
-		HAServedPrefix, HARehearsals,
+		HAServedPrefix, HARehearsals, HABridgesPrefix,
 	}
 	for i := range keys {
 		keys[i] += node

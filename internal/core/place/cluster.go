@@ -50,6 +50,8 @@ type Node struct {
 	CPUs int
 	// Storages are those on which this node finds the volumes of guests that come from other nodes.
 	Storages []string
+	// NetworkFaults are by bridge. The node counts as having every other bridge.
+	NetworkFaults map[string]NetworkFault
 	// Rack and Site are the node's failure domains, "" where nobody said.
 	Rack, Site string
 	// UsedCPUs and UsedMiB are what the node measured last, its guests included, if Measured is set. Dynamic needs them of
@@ -91,6 +93,8 @@ type Guest struct {
 	Storages []string
 	// MoveStorages, if not nil, replace Storages when the guest migrates rather than being recovered.
 	MoveStorages []string
+	// Networks are the bridges of its NICs.
+	Networks []string
 }
 
 // needs are the storages that the guest's next node must have.
@@ -138,6 +142,9 @@ type Request struct {
 	MemoryMiB int64
 	CPUs      float64  // 0 means as much as there is
 	Storages  []string // that the node must have
+	Networks  []string // bridges that the node must have
+	// Planned means that the guest runs and may stay, so it has no last resort; see [NetworkFault]. Stay implies it.
+	Planned bool
 	// Exclude maps a node to the reason why it must not be chosen.
 	Exclude map[string]string
 	// Prefer, and what Stay and Next need: the node where it is, those where its start failed, and the rest as in [Guest].
@@ -159,7 +166,7 @@ func (r Request) Name() string {
 // Request is what g needs to be placed anew.
 func (g Guest) Request(p Preference) Request {
 	return Request{
-		VMID: g.VMID, SID: g.SID, MemoryMiB: g.MemoryMiB, CPUs: g.CPUs, Storages: g.needs(p),
+		VMID: g.VMID, SID: g.SID, MemoryMiB: g.MemoryMiB, CPUs: g.CPUs, Storages: g.needs(p), Networks: g.Networks,
 		Prefer: p, Node: g.Node, NoFailback: g.NoFailback, Home: g.Home,
 	}
 }

@@ -20,11 +20,16 @@ type query struct {
 	alongMiB int64
 	storages []string // those of the partners too
 	alone    []string // its own
-	exclude  map[string]string
-	tried    []string
-	prefer   Preference
-	node     int
-	home     int
+	// networks and ownNetworks are like storages and alone.
+	networks, ownNetworks []string
+	// planned is [Request.Planned]. lastResort accepts the network faults with which the guest may start.
+	planned, lastResort bool
+
+	exclude map[string]string
+	tried   []string
+	prefer  Preference
+	node    int
+	home    int
 	// keep: it stays where it is allowed, even if there is a better class.
 	keep bool
 }
@@ -33,6 +38,7 @@ func (p *Planner) query(r Request) query {
 	q := query{
 		sid: r.Name(), self: -1, memMiB: r.MemoryMiB, cpus: r.CPUs, storages: r.Storages, exclude: r.Exclude, tried: r.Tried,
 		prefer: r.Prefer, node: p.index(r.Node), home: p.index(r.Home), keep: r.NoFailback,
+		networks: r.Networks, ownNetworks: r.Networks, planned: r.Planned || r.Prefer == Stay,
 	}
 	if i, ok := p.bySID[q.sid]; ok {
 		q.self = i
@@ -52,11 +58,7 @@ func (p *Planner) bringAlong(q *query) {
 			continue
 		}
 		q.alongMiB += g.MemoryMiB
-		for _, s := range g.needs(q.prefer) {
-			if !slices.Contains(q.storages, s) {
-				q.storages = append(slices.Clip(q.storages), s)
-			}
-		}
+		q.storages, q.networks = union(q.storages, g.needs(q.prefer)), union(q.networks, g.Networks)
 	}
 	q.alone = own
 }
@@ -78,7 +80,11 @@ func (p *Planner) decide(q *query) decision {
 	d := p.search(q)
 	if d.node < 0 && q.prefer == Best && q.alongMiB > 0 {
 		// no node has room for all of them: better one than none
-		q.alongMiB, q.storages = 0, q.alone
+		q.alongMiB, q.storages, q.networks = 0, q.alone, q.ownNetworks
+		d = p.search(q)
+	}
+	if d.node < 0 && !q.planned && p.anyNetworkFault(q.networks) {
+		q.lastResort = true
 		d = p.search(q)
 	}
 	return d
@@ -321,6 +327,9 @@ func (p *Planner) capacity(q *query, n int) refusal {
 		if !nd.storages[s] {
 			return refusal{kind: noStorage, text: s}
 		}
+	}
+	if r := p.networkRefusal(q, n); r.kind != fine {
+		return r
 	}
 	if nd.MemoryMiB <= 0 {
 		return refusal{kind: noMemory}

@@ -96,6 +96,11 @@ func (p *Planner) compared(q *query, n int) Verdict {
 		v.Reason += fmt.Sprintf(" (%s: currently %.0f %% CPU and %.0f %% memory, score %.2f)",
 			p.mode, 100*cpu, 100*mem, v.Score)
 	}
+	for _, name := range q.ownNetworks {
+		if f, faulty := nd.NetworkFaults[name]; faulty {
+			v.Reason += ", although " + f.Reason
+		}
+	}
 	if v.Penalty > 0 {
 		v.Reason += fmt.Sprintf(", violating non-strict rules with a total weight of %d", v.Penalty)
 	}

@@ -239,7 +239,10 @@ func (p *Planner) load(n int) (cpu, mem float64) {
 func (p *Planner) Place(r Request, node string) {
 	i, ok := p.bySID[r.Name()]
 	if !ok {
-		i = p.add(Guest{VMID: r.VMID, SID: r.SID, MemoryMiB: r.MemoryMiB, CPUs: r.CPUs, Storages: r.Storages, Idle: true})
+		i = p.add(Guest{
+			VMID: r.VMID, SID: r.SID, MemoryMiB: r.MemoryMiB, CPUs: r.CPUs, Storages: r.Storages, Networks: r.Networks,
+			Idle: true,
+		})
 		p.partners = map[*rules.Resource]partners{}
 	}
 	p.remember(i)

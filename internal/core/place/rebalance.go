@@ -287,9 +287,10 @@ func (p *Planner) targets(c *candidate) []int {
 		return nil
 	}
 	q := p.query(g.Request(Best))
-	q.memMiB = c.memMiB
+	q.memMiB, q.planned = c.memMiB, true
 	for _, m := range c.members[1:] {
 		q.storages = append(slices.Clone(q.storages), p.guests[m].Storages...)
+		q.networks = union(q.networks, p.guests[m].Networks)
 	}
 	if g.rules != nil {
 		p.rulesOut(&q)

@@ -24,6 +24,7 @@ const (
 	triedBefore
 	excluded
 	noStorage
+	noNetwork
 	noMemory
 	full
 )
@@ -86,6 +87,8 @@ func (p *Planner) refusal(name string, r refusal) string {
 			return name + " cannot run containers until it is upgraded"
 		}
 		return name + " has no storage " + r.text
+	case noNetwork:
+		return r.text
 	case noMemory:
 		return name + " has not reported its memory size"
 	case full:
