@@ -12,6 +12,8 @@ type GuestAddresses struct {
 	MACs []string   `json:"macs"`
 	// IPs come from the cloud-init options and from the neighbor table of the guest's node.
 	IPs []string `json:"ips"`
+	// Conflicts are the configured IP and MAC addresses that another running guest has on the same network.
+	Conflicts []string `json:"conflicts,omitempty"`
 	// Reported come from the guest agent. The server adds them to IPs for users who may query that agent.
 	Reported []string `json:"-"`
 }

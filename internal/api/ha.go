@@ -150,7 +150,7 @@ type HATolerance struct {
 	// Failed are the first nodes found whose loss is too much, Lost the guests that would not come back then.
 	Failed []string      `json:"failed,omitempty"`
 	Lost   []HAPlacement `json:"lost,omitempty"`
-	// Quorum: guests would find places, but one node more would take the majority, and nothing would be decided.
+	// Quorum is set if the loss of one more node would break quorum, which freezes the HA guests of the others.
 	Quorum bool `json:"quorum,omitempty"`
 	// Wanted is failures-to-tolerate of datacenter.cfg; Warn: a start that breaks it is allowed with a word.
 	Wanted int  `json:"wanted,omitempty"`
@@ -176,6 +176,8 @@ type HAPlan struct {
 	Down []HAPlacement `json:"down"`
 	// Quorate: the nodes that are left are enough to decide anything.
 	Quorate bool `json:"quorate"`
+	// Frozen are the HA guests of the remaining nodes, if those would lose quorum.
+	Frozen []HAPlacement `json:"frozen,omitempty"`
 	// Unmanaged are, in a maintenance plan, the running guests outside HA and where a drain would migrate them.
 	Unmanaged []HAPlacement `json:"unmanaged,omitempty"`
 }

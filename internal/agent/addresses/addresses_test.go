@@ -163,3 +163,40 @@ func TestTheBookCombinesConfigurationsWithTheNodesThatAnswer(t *testing.T) {
 		}
 	})
 }
+
+func TestRunningGuestsWithTheSameAddressOnOneNetworkConflict(t *testing.T) {
+	container := func(id model.VMID, options string) state.Guest {
+		text := "rootfs: nas:" + id.String() + "/disk.raw\nnet0: name=eth0,ip=10.0.0.7/24," + options + "\n"
+		conf := testutil.Value(pveconf.ParseAt(model.CT.ConfigKey("n1", id), []byte(text)))(t)
+		return state.Guest{ID: id, Node: "n1", Config: conf}
+	}
+	guests := []state.Guest{
+		guestOn(t, "n1", 100, nic+"ipconfig0: ip=10.0.0.7/24\n"),
+		guestOn(t, "n1", 101, nic+"ipconfig0: ip=dhcp\n"),
+		container(102, "bridge=vmbr0"),
+		container(103, "bridge=vmbr1"),
+		container(104, "bridge=vmbr0,tag=5"),
+		container(105, "bridge=vmbr0,link_down=1"),
+		container(106, "bridge=vmbr1"), // stopped
+	}
+	o := addresses.NewObserver(addresses.ObserverDeps{
+		Neighbors: func() (map[string][]string, error) { return nil, nil },
+		Running: func() (running []addresses.Running) {
+			for _, g := range guests[:6] {
+				running = append(running, addresses.Running{Guest: g})
+			}
+			return running
+		},
+	})
+	b := addresses.NewBook(addresses.BookDeps{
+		Guests: func() []state.Guest { return guests },
+		Ask:    func(context.Context, string) (map[model.VMID]addresses.Observed, error) { return o.Observed(), nil },
+	})
+	var got [][]string
+	for _, row := range b.GuestAddresses(t.Context()) {
+		got = append(got, row.Conflicts)
+	}
+	if diff := cmp.Diff([][]string{{"10.0.0.7", mac}, {mac}, {"10.0.0.7"}, nil, nil, nil, nil}, got); diff != "" {
+		t.Error(diff)
+	}
+}

@@ -49,6 +49,7 @@ type Book struct {
 type configured struct {
 	revision  int64
 	macs, ips []string
+	claims    []Claim
 }
 
 // NewBook returns a new [Book]. It starts nothing.
@@ -64,16 +65,24 @@ func (b *Book) GuestAddresses(ctx context.Context) []api.GuestAddresses {
 	guests := b.Guests()
 	observed := b.askNodes(context.WithoutCancel(ctx), guests) // other clients wait for the same answers
 	rows, parsed := make([]api.GuestAddresses, len(guests)), make(map[model.VMID]configured, len(guests))
+	running := map[model.VMID][]Claim{}
 	for i, g := range guests {
 		c, ok := b.configured[g.ID]
 		if !ok || c.revision != g.Revision {
-			c = configured{revision: g.Revision, macs: macsOf(g.Config), ips: staticIPs(g.Config)}
+			c = configured{revision: g.Revision, macs: macsOf(g.Config), ips: staticIPs(g.Config), claims: claimsOf(g.Config)}
 		}
 		parsed[g.ID] = c
-		seen := observed[g.Node][g.ID]
+		seen, runs := observed[g.Node][g.ID]
+		if runs {
+			running[g.ID] = c.claims
+		}
 		rows[i] = api.GuestAddresses{
 			VMID: g.ID, MACs: c.macs, IPs: slices.Concat(c.ips, seen.Neighbor), Reported: seen.Agent,
 		}
+	}
+	shared := conflicts(running)
+	for i := range rows {
+		rows[i].Conflicts = shared[rows[i].VMID]
 	}
 	b.rows, b.configured, b.built = rows, parsed, time.Now()
 	return rows

@@ -82,7 +82,7 @@ func (o *Observer) Run(ctx context.Context) {
 	}
 }
 
-// Observed returns what is known of the running guests. A slow guest agent does not delay it; a later call has its answer.
+// Observed has an entry for each running guest. A slow guest agent does not delay it; a later call has its answer.
 func (o *Observer) Observed() map[model.VMID]Observed {
 	done := make(chan struct{})
 	select {
@@ -101,9 +101,7 @@ func (o *Observer) Observed() map[model.VMID]Observed {
 			seen = append(seen, neighbors[mac]...)
 		}
 		slices.Sort(seen) // the kernel's order changes
-		if found := (Observed{o.report(g).ips, usable(seen)}); len(found.Agent)+len(found.Neighbor) > 0 {
-			out[g.ID] = found
-		}
+		out[g.ID] = Observed{o.report(g).ips, usable(seen)}
 	}
 	return out
 }

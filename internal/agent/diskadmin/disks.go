@@ -299,6 +299,7 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 		return "", err
 	}
 	return g.begin(ctx, g.moveType(id), id, "move of "+r.Disk, check, func(ctx context.Context, t *task.Task) error {
+		t.SetSubject(r.Disk)
 		err := g.Disks.Move(limited(ctx, limit, t), id, want, t.Logf)
 		if job := g.Storages.ReplicationOf(id, r.Storage); err == nil && job != "" && !g.Disks.Shared(r.Storage) && g.Resources.States()[id] != "" {
 			t.Logf("NOTE: %s has no replica until the next sync, so HA cannot recover guest %s; run `sauh replication run %s` to sync now", r.Disk, id, job)
@@ -320,8 +321,8 @@ func (g *Service) staysInReach(id model.VMID, to string) error {
 		return nil
 	}
 	return model.Invalidf("storage", "guest %s is an HA resource, and no other node could start it from storage %s, which is not shared; "+
-		"choose a shared storage, use `sauh replication add --move-to`, or run `sauh ha remove %s` first",
-		id, to, g.Files.Kind(id).SID(id))
+		"choose a shared storage, or move and replicate its disks with `sauh replication add %[1]s --to NODE --move-to %[2]s`",
+		id, to)
 }
 
 // Clone implements api.GuestDisks. A template never changes, so any number of its clones are made at once.

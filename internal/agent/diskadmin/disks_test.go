@@ -53,11 +53,12 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 		}
 	}
 	_, err := n.Member.Backend.Disks.MoveDisk(t.Context(), 101, api.MoveDiskRequest{Disk: "virtio0", Storage: "nope"})
-	if err == nil || !strings.Contains(err.Error(), "does not exist") || strings.Contains(err.Error(), "ha remove") {
+	if err == nil || !strings.Contains(err.Error(), "does not exist") || strings.Contains(err.Error(), "move-to") {
 		t.Errorf("a move to an unknown storage: %v", err)
 	}
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n\tmax-loss 0\n")
-	testutil.WantError(t, check(), model.ErrInvalid, "storage: guest 101 is an HA resource, and no other node could start it from storage own, which is not shared; choose a shared storage, use `sauh replication add --move-to`, or run `sauh ha remove vm:101` first")
+	testutil.WantError(t, check(), model.ErrInvalid, "storage: guest 101 is an HA resource, and no other node could start it from storage own, which is not shared; choose a shared storage, "+
+		"or move and replicate its disks with `sauh replication add 101 --to NODE --move-to own`")
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n")
 	testutil.Must(t, check())
 	n.Put(state.ReplicationCfgKey, "")
@@ -65,7 +66,9 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 		return n.Member.Backend.Edits.EditGuest(t.Context(), 101, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{key: value}}})
 	}
 	testutil.WantError(t, set("scsi1", "own:0.01"), model.ErrInvalid,
-		"guest 101 is an HA resource, and no other node could start it: scsi1 is on storage own, which is not shared; choose a shared storage, replicate the guest, or run `sauh ha remove vm:101` first")
+		"guest 101 is an HA resource, and no other node could start it: scsi1 is on storage own, which is not shared; choose a shared storage, "+
+			"or run `sauh ha set vm:101 --state ignored`, repeat this change, replicate the guest with "+
+			"`sauh replication add 101 --to NODE`, and set the state back")
 	testutil.Must(t, set("scsi1", "fast:0.01"))
 	testutil.Must(t, set("ide2", "own:cloudinit"))
 	n.Put(state.HAResourcesKey, "")

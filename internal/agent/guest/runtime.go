@@ -73,6 +73,8 @@ type Info struct {
 	PID       int
 	Started   time.Time
 	MemoryMiB int64
+	// Booted is when the guest started on another node, or zero if it has not migrated live.
+	Booted time.Time
 	// Disks are the attached volumes.
 	Disks []Disk
 	// MovingTo is the target of a disk move in progress, or nil. The guest writes to it as well.

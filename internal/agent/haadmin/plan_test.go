@@ -63,3 +63,27 @@ func TestTheFenceFileListsDisabledDevices(t *testing.T) {
 		t.Error(diff)
 	}
 }
+
+func TestALossOfQuorumFreezesTheHAGuestsOfTheRemainingNode(t *testing.T) {
+	n := agenttest.NewAPINode(t, 100, 101)
+	for id, st := range map[string]ha.StatusState{"100": ha.StatusStarted, "101": ha.StatusStopped} {
+		n.Put(model.HAStatusPrefix+"vm:"+id, string(state.MustJSON(ha.Status{State: st, Node: "n1"})))
+		n.Put(model.ProtectedPrefix+id, `{"node":"n1"}`)
+	}
+	frozen := func(nodes ...string) (sids []string) {
+		for _, g := range testutil.Value(n.Member.Backend.HA.HAWhatIf(t.Context(), nodes))(t).Frozen {
+			sids = append(sids, g.SID)
+		}
+		return sids
+	}
+	got := [][]string{frozen("n2", "n3"), frozen("n2"), frozen("n1", "n2")}
+	if diff := cmp.Diff([][]string{{"vm:100"}, nil, nil}, got); diff != "" {
+		t.Error(diff)
+	}
+
+	n.Put(state.HARulesKey, "node-affinity: two\n\tresources vm:100\n\tnodes n1,n3\n\tstrict 1\n")
+	tolerance := testutil.Value(n.Member.Backend.HA.HAStatus(t.Context()))(t).Tolerance
+	if tolerance.Nodes != 1 || len(tolerance.Lost) != 1 || !tolerance.Quorum {
+		t.Errorf("two failures strand a guest and break quorum, but got %+v", tolerance)
+	}
+}

@@ -239,9 +239,11 @@ func (h *Status) tolerance(p ha.Picture, view ha.View) *api.HATolerance {
 		out.Lost = append(out.Lost, placement(pl))
 	}
 	online, quorum := h.votes(nil)
-	if spare := max(online-quorum, 0); spare < out.Nodes || !out.Exact && spare == out.Nodes {
-		out.Nodes, out.Exact, out.Quorum, out.Failed, out.Lost = spare, true, true, nil, nil
+	spare := max(online-quorum, 0)
+	if spare < out.Nodes || !out.Exact && spare == out.Nodes {
+		out.Nodes, out.Exact, out.Failed, out.Lost = spare, true, nil, nil
 	}
+	out.Quorum = spare == out.Nodes && len(h.Roster.Nodes()) > 1
 	return out
 }
 
@@ -313,8 +315,23 @@ func (h *Status) HAWhatIf(_ context.Context, nodes []string) (api.HAPlan, error)
 		}
 	}
 	online, quorum := h.votes(nodes)
-	out.Quorate = online >= quorum
+	if out.Quorate = online >= quorum; !out.Quorate {
+		out.Frozen = frozenWithout(view, nodes)
+	}
 	return out, nil
+}
+
+// frozenWithout lists the running guests that the guards of the other nodes freeze when their leases expire.
+func frozenWithout(v ha.View, lost []string) (out []api.HAPlacement) {
+	for _, g := range v.Guests {
+		st := v.Statuses[g.VMID].State
+		runs := st == ha.StatusStarted || st == ha.StatusMigrate
+		if runs && v.Protected[g.VMID].Node == g.Node && !slices.Contains(lost, g.Node) {
+			why := g.Node + " would lose quorum, so its guard would freeze the guest or reset the node"
+			out = append(out, api.HAPlacement{SID: g.SID(), From: g.Node, Reason: why})
+		}
+	}
+	return out
 }
 
 // whyDown says why nobody would bring a guest back.

@@ -148,7 +148,11 @@ func (v *Inventory) statusOf(ctx context.Context, f state.Guest) model.Guest {
 		return row
 	}
 	info := p.Info()
-	row.Status, row.PID, row.Uptime = "running", info.PID, int64(time.Since(info.Started).Seconds())
+	row.Status, row.PID = "running", info.PID
+	row.Uptime = max(int64(time.Since(cmp.Or(info.Booted, info.Started)).Seconds()), 0) // the nodes' clocks may differ
+	if info.MovingTo != nil {
+		row.MovingTo = info.MovingTo.Volume
+	}
 	row.Use = p.Usage()
 	row.Frozen = v.Processes.Frozen(f.ID)
 	if m, ok := guest.As[guest.Meter](p); ok {

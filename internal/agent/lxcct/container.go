@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"log/slog"
+	"strings"
 	"sync"
 	"time"
 
@@ -51,6 +52,7 @@ func (c *Container) Describe(row *model.Guest) {
 	row.MemoryMiB, row.SwapMiB, row.CPUs = limits.MemoryMiB, limits.SwapMiB, limits.CPUs()
 	row.Use.Memory, row.Use.Swap, row.Use.Disk = u.Memory, u.Swap, u.Disk
 	row.Use.DiskRead, row.Use.DiskWrite = u.DiskRead, u.DiskWrite
+	row.Unenforced = strings.Join(c.UnenforcedLimits(), ",")
 	switch {
 	case row.Frozen:
 		row.QMPStatus = "frozen"

@@ -425,7 +425,7 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	if err := p.Look(ctx); err != nil {
 		return err
 	}
-	check.Machine = state.MustJSON(p.Spec())
+	check.Machine = state.MustJSON(p.MigratingSpec())
 	deps := d.deps(func(_ model.VMID, line string) { t.Logf("%s", line) })
 	deps.Config = how
 	share := d.Queue.shareMiB() << 20
@@ -572,7 +572,7 @@ func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) 
 		r.Kind, r.Running = model.CT, d.Processes.Get(f.ID) != nil
 	}
 	if p != nil {
-		s := p.Spec()
+		s := p.MigratingSpec()
 		r.Running, r.Machine, r.Accel, r.QEMU = true, state.MustJSON(s), s.Accel, d.Host.QEMUVersion()
 		resident, merr := sys.ProcessMemory(p.PID())
 		swapped, serr := sys.ProcessSwap(p.PID())

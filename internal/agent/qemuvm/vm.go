@@ -1,6 +1,7 @@
 package qemuvm
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -42,6 +43,13 @@ func NewVM(p *qemu.Process, incoming bool, log *slog.Logger) *VM {
 	return vm
 }
 
+// MigratingSpec is the Spec for the target of a live migration, where the guest's uptime continues.
+func (p *VM) MigratingSpec() qemu.Spec {
+	s := p.Spec()
+	s.Booted = cmp.Or(s.Booted, p.Facts().Started.Unix())
+	return s
+}
+
 // Disconnect removes the machine's taps, and logs a failure. It is idempotent.
 func (p *VM) Disconnect(ctx context.Context) { removeTaps(ctx, p.log, p.Spec()) }
 
@@ -73,6 +81,9 @@ func (i vmInstance) PressReset(ctx context.Context) error {
 func (i vmInstance) Info() guest.Info {
 	s := i.vm.Spec()
 	info := guest.Info{PID: i.vm.PID(), Started: i.vm.Facts().Started, MemoryMiB: s.MemoryMiB}
+	if s.Booted != 0 {
+		info.Booted = time.Unix(s.Booted, 0)
+	}
 	for _, d := range s.Disks {
 		info.Disks = append(info.Disks, guest.Disk{Key: d.ID, Volume: d.Volume, ReadOnly: d.ReadOnly || d.CDROM})
 	}

@@ -253,7 +253,9 @@ func (c Cycle) before(ctx context.Context, volume, snapshot string) (storage.Lin
 }
 
 func noCopy(volume string) error {
-	return model.Errorf(model.ErrConflict, "volume %s exists on the target and is not a replica; delete it there if no guest needs it", volume)
+	return model.Errorf(model.ErrConflict, "volume %s exists on the target and is not a replica, so it was left "+
+		"unchanged. After a migration or failover, the target converts it and the job retries by itself. If this "+
+		"persists, the volume may have data that the guest lacks; inspect it before you delete it there", volume)
 }
 
 // common is the snapshot here that a replica has as its newest, or a bookmark of it, "" for none.

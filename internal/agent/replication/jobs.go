@@ -4,6 +4,8 @@ import (
 	"bytes"
 	"context"
 	"encoding/json"
+	"errors"
+	"fmt"
 	"slices"
 	"time"
 
@@ -99,7 +101,9 @@ func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[st
 			return model.Errorf(model.ErrExists, "replication job '%s' already exists", id)
 		}
 		s, err := r.section(pveconf.Section{Type: "local", ID: id}, api.Edit{Set: state.Without(values, "source")})
-		if err != nil {
+		if errors.As(err, new(needlessError)) {
+			return fmt.Errorf("%w; to move its disks to a local storage first, add --move-to STORAGE", err)
+		} else if err != nil {
 			return err
 		}
 		if target, _ := s.Get("target"); target == f.Node {

@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -60,4 +61,19 @@ func TestAMigrationDoesNotWaitForTheSyncsOfOtherGuests(t *testing.T) {
 		defer cancel()
 		testutil.Value(r.AwaitClaim(ctx, job))(t)()
 	})
+}
+
+// The volume may be the guest's disk from before a failover, with writes that were never replicated.
+func TestASyncLeavesAVolumeAloneThatIsNotAReplica(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	const volume = "tank:vm-300-disk-1"
+	k.Volumes[volume] = storage.Lineage{}
+	keeper := n.Member.Replicas.Keeper
+	err := keeper.Take(t.Context(), volume, replicate.Transfer{Whole: true}, strings.NewReader("other data"))
+	testutil.WantErrorWith(t, err, model.ErrConflict, "the job retries by itself")
+	testutil.WantErrorWith(t, err, model.ErrConflict, "may have data that the guest lacks")
+	testutil.Must(t, keeper.Tidy(t.Context(), 300, replicate.Keep{Job: "300-0"}))
+	if l, kept := k.Volumes[volume]; !kept || l.Replica || len(l.Marks) > 0 {
+		t.Errorf("the volume was changed: %+v", k.Volumes)
+	}
 }

@@ -93,6 +93,11 @@ func TestAJobWithNothingToCopyRestsAndSaysHowToEndIt(t *testing.T) {
 		if testutil.Must(t, err); len(all) != 1 || all[0].Rests != want || all[0].Needless != (want != "") {
 			t.Errorf("with %s: %+v", volume, all)
 		}
+		if want != "" {
+			n.Put(model.NodePrefix+"n3", `{"name":"n3"}`)
+			err := n.Member.Replication.AddReplication(t.Context(), "100-1", map[string]string{"target": "n3"})
+			testutil.WantErrorWith(t, err, model.ErrInvalid, "add --move-to STORAGE")
+		}
 	}
 }
 

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/state"
@@ -211,6 +212,7 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 		j.note("%s", loss.Warning())
 	}
 	s.warnOfDuplicateMACs(j)
+	s.warnOfDuplicateIdentity(j)
 	return nil
 }
 
@@ -243,6 +245,24 @@ func (s *Service) warnOfDuplicateMACs(j *job) {
 				j.warn("%s: guest %s has the same MAC address %s; do not run both, or restore with --unique",
 					nic.Key, g.ID, nic.MAC)
 			}
+		}
+	}
+}
+
+// warnOfDuplicateIdentity names the guests with the same static IP address or name, which --unique does not change.
+func (s *Service) warnOfDuplicateIdentity(j *job) {
+	claims := addresses.StaticClaims(j.conf)
+	for _, g := range s.Files.List() {
+		if g.ID == j.VMID || g.Err != nil || g.Config.Lock() == pveconf.LockCreate || g.Config.Template() {
+			continue
+		}
+		for _, c := range addresses.StaticClaims(g.Config) {
+			if slices.Contains(claims, c) {
+				j.warn("guest %s has the same IP address %s on %s; change it before you run both", g.ID, c.Address, c.Bridge)
+			}
+		}
+		if name := j.conf.Name(); j.old == nil && name != "" && name == g.Config.Name() {
+			j.note("guest %s is also named %s; consider another name, such as %[2]s-restored", g.ID, name)
 		}
 	}
 }

@@ -44,6 +44,7 @@ func (s *Service) VerifyBackup(ctx context.Context, r api.VerifyRequest) (string
 		}
 	}
 	return s.Tasks.List.Start(ctx, "verify", id, func(ctx context.Context, t *task.Task) error {
+		t.SetSubject(r.Volume)
 		result, err := check(ctx, t.Logf)
 		if result.State == "" { // nothing was learned about the backup
 			return err

@@ -91,6 +91,13 @@ func (t *Task) Progress(p model.MigrationProgress, rounds []model.MigrationRound
 	t.rec.Rounds = rounds
 }
 
+// SetSubject sets model.Task.Subject.
+func (t *Task) SetSubject(subject string) {
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	t.rec.Subject = subject
+}
+
 // began receives the reports of storage.Phase.
 func (t *Task) began(phase string) {
 	t.mu.Lock()

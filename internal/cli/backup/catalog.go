@@ -73,6 +73,14 @@ func backupKind(typ string) string {
 	return strings.NewReplacer("qemu", "vm", "lxc", "ct").Replace(typ)
 }
 
+// describeSize explains the size of a backup in a repository, which shares its stored data with others.
+func describeSize(b client.Backup) string {
+	if strings.HasPrefix(b.Format, "kopia-") {
+		return units.FormatBytes(b.Size) + " (before compression and deduplication)"
+	}
+	return units.FormatBytes(b.Size)
+}
+
 func backupNode(b client.Backup) string {
 	if b.Shared {
 		return "shared"
@@ -120,7 +128,7 @@ func showBackup(env *command.Env) *cobra.Command {
 				verification += " (" + env.FormatTime(b.Verification.Time) + ")"
 			}
 			output.Fields(w, "backup", b.ID, "guest", output.Number(int(b.VMID)), "type", backupKind(b.Type),
-				"time", env.FormatTime(b.Time), "format", b.Format, "size", units.FormatBytes(b.Size), "node", backupNode(b),
+				"time", env.FormatTime(b.Time), "format", b.Format, "size", describeSize(b), "node", backupNode(b),
 				"encrypted", output.YesNo(b.Encrypted), "protected", output.YesNo(b.Protected), "verified", verification)
 			printBlock(w, "notes", b.Notes)
 			printBlock(w, "configuration", shown.Config)

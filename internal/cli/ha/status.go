@@ -388,6 +388,9 @@ func printPlan(w io.Writer, p api.HAPlan) {
 	when := "If " + output.Enumerate(p.Lost) + " failed"
 	if !p.Quorate {
 		fmt.Fprintf(w, "%s, THE REMAINING NODES WOULD HAVE NO QUORUM and would recover nothing.\n", when)
+		for _, g := range p.Frozen {
+			fmt.Fprintf(w, "  %s: %s\n", g.SID, g.Reason)
+		}
 		when = "Once quorum returned"
 	}
 	if len(p.Moves) == 0 {

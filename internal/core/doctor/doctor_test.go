@@ -193,6 +193,12 @@ func clusterSigns() []sign {
 			cluster(func(c *Cluster) { c.Replicas = nil }),
 		},
 		{
+			GuestAddressTwice, cluster(func(c *Cluster) {
+				c.Problems = []Complaint{{Code: GuestAddressTwice, Text: "guests 140, 141 use 10.0.0.7"}}
+			}), "", "guests 140, 141 use 10.0.0.7",
+			cluster(func(c *Cluster) { c.Problems = nil }),
+		},
+		{
 			CopiesNeedless, cluster(func(c *Cluster) { c.Copies[0].Needless, c.Copies[0].Failed = true, "there is nothing to replicate" }), "n1", "job 100-0 to n2",
 			cluster(func(c *Cluster) { c.Copies = nil }),
 		},

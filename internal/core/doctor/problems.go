@@ -39,6 +39,7 @@ const (
 	NoQuorum          Code = "no-quorum"
 	VotesTight        Code = "votes-tight"
 	GuestTwice        Code = "guest-twice"
+	GuestAddressTwice Code = "guest-address-twice"
 	ConfigUnreadable  Code = "config-unreadable"
 	SettingIgnored    Code = "setting-ignored"
 	BackupsIgnored    Code = "backups-ignored"
@@ -354,6 +355,11 @@ func Problems() []Problem {
 			"A backup job is configured, but cannot run.",
 			"Correct the job with 'sauh backup job set', or the reported line in /etc/sauh/cluster. " +
 				"Replace the lines of vzdump.cron by 'sauh backup job create', then delete that file.",
+		},
+		{
+			GuestAddressTwice, Warning,
+			"Several running guests have the same IP or MAC address on one network, such as a guest and its restored copy.",
+			"Stop all but one of them, or change the address in their network or cloud-init settings.",
 		},
 		{
 			BackupFails, Warning,

@@ -213,6 +213,10 @@ type Guest struct {
 	BalloonMiB int64 `json:"balloon_mib,omitempty"`
 	// DiskSize is that of the first disk from which the guest boots, in bytes, as its configuration says; 0 if it does not.
 	DiskSize int64 `json:"disk_size,omitempty"`
+	// MovingTo is the volume to which a disk of the running guest is being moved.
+	MovingTo string `json:"moving_to,omitempty"`
+	// Unenforced names the limits of a running container for which its node has no cgroup controller, by commas.
+	Unenforced string `json:"unenforced,omitempty"`
 	// Use is what a guest that runs uses.
 	Use GuestUse `json:"use,omitzero"`
 }
@@ -244,6 +248,8 @@ type Task struct {
 	End int64 `json:"endtime,omitempty"`
 	// ExitStatus is "OK", "WARNINGS: 2" or the error's text once the task ended.
 	ExitStatus string `json:"exitstatus,omitempty"`
+	// Subject is the disk that the task moves, or the backup that it verifies.
+	Subject string `json:"subject,omitempty"`
 	// Progress is the current step of a long task, or its last transfer after its end. Rounds are a migration's.
 	Progress *MigrationProgress `json:"progress,omitempty"`
 	Rounds   []MigrationRound   `json:"rounds,omitempty"`

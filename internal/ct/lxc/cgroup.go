@@ -102,6 +102,29 @@ func (l Limits) apply(group sys.Cgroup) (missing []string, err error) {
 	return missing, err
 }
 
+// unenforced returns the names of the limits that have no controller in group, as apply does, but changes nothing.
+func (l Limits) unenforced(group sys.Cgroup) (names []string) {
+	for _, limit := range []struct {
+		name, file string
+		wanted     bool
+	}{
+		{"swap", "memory.swap.max", true},
+		{"memory", "memory.max", true},
+		{"cores", "cpuset.cpus", l.Cores > 0},
+		{"cpulimit", "cpu.max", l.CPULimit > 0},
+		{"cpuunits", "cpu.weight", l.CPUUnits > 0},
+	} {
+		_, err := os.Stat(filepath.Join(string(group), payloadCgroup, limit.file))
+		if limit.wanted && errors.Is(err, fs.ErrNotExist) {
+			names = append(names, limit.name)
+		}
+	}
+	return names
+}
+
+// UnenforcedLimits returns the names of the container's limits for which the node has no cgroup controller.
+func (p *Process) UnenforcedLimits() []string { return p.Spec().Limits.unenforced(p.state.Cgroup) }
+
 // pinCPUs gives the container the CPUs that the fewest other containers have.
 func pinCPUs(group sys.Cgroup, cores int) error {
 	payload := group.Child(payloadCgroup)

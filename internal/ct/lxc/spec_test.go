@@ -116,3 +116,15 @@ func TestRawNetworkKeysKeepTheirNIC(t *testing.T) {
 		}
 	}
 }
+
+func TestLimitsWithoutAControllerAreReported(t *testing.T) {
+	group := sys.Cgroup(t.TempDir())
+	payload := string(group.Child(payloadCgroup))
+	testutil.Must(t, os.Mkdir(payload, 0o755))
+	testutil.Must(t, os.WriteFile(filepath.Join(payload, "memory.max"), nil, 0o644))
+	limits := Limits{MemoryMiB: 512, Cores: 1}
+	got, want := limits.unenforced(group), testutil.Value(limits.apply(group))(t)
+	if !slices.Equal(got, want) || !slices.Equal(got, []string{"swap", "cores"}) {
+		t.Errorf("got %v, and the start reports %v; want swap and cores", got, want)
+	}
+}

@@ -96,6 +96,8 @@ type Spec struct {
 	CloudInit map[string]string `json:"cloud_init,omitempty"`
 	// Extra are further arguments, the key args, appended last.
 	Extra []string `json:"extra,omitempty"`
+	// Booted is when a guest that has migrated live was started, in Unix seconds; 0 for any other.
+	Booted int64 `json:"booted,omitempty"`
 	// Incoming waits for a live migration (-incoming defer).
 	Incoming bool `json:"incoming,omitempty"`
 	// Paused starts without running the guest (-S); QMP cont runs it.

@@ -260,6 +260,7 @@ export interface HAPlan {
   moves: HAPlacement[] | null;
   down: HAPlacement[] | null;
   quorate: boolean;
+  frozen?: HAPlacement[];
   unmanaged?: HAPlacement[];
 }
 
@@ -677,6 +678,7 @@ export interface Task {
   starttime: number;
   endtime?: number;
   exitstatus?: string;
+  subject?: string;
   progress?: MigrationProgress;
   rounds?: MigrationRound[];
 }

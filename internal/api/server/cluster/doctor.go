@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"slices"
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
@@ -29,6 +30,7 @@ type Doctor struct {
 	replications  api.Replications
 	notifications api.Notifications
 	removal       api.Removal
+	addresses     api.AddressBook
 	absent        func() error
 	members       *rest.Members
 	haStatus      func(context.Context) (api.HAStatus, error)
@@ -42,6 +44,7 @@ func NewDoctor(
 	replications api.Replications,
 	notifications api.Notifications,
 	removal api.Removal,
+	addresses api.AddressBook,
 	absent func() error,
 	members *rest.Members,
 	haStatus func(context.Context) (api.HAStatus, error),
@@ -52,6 +55,7 @@ func NewDoctor(
 		replications:  replications,
 		notifications: notifications,
 		removal:       removal,
+		addresses:     addresses,
 		absent:        absent,
 		members:       members,
 		haStatus:      haStatus,
@@ -140,7 +144,8 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 		c.Unseen = append(c.Unseen, doctor.Unseen{What: "high availability", Why: err.Error()})
 	}
 	c.Problems = ha.Problems
-	c.Problems = slices.Concat(c.Problems, h.notifications.NotificationStatus().Complaints(), h.orphans(ctx, c))
+	c.Problems = slices.Concat(c.Problems, h.notifications.NotificationStatus().Complaints(), h.orphans(ctx, c),
+		addressConflicts(h.addresses.GuestAddresses(ctx)))
 	if t := ha.Tolerance; t != nil {
 		c.Tolerance = &doctor.Tolerance{Nodes: t.Nodes, Wanted: t.Wanted, More: !t.Exact, Failed: t.Failed}
 		for _, l := range t.Lost {
@@ -174,6 +179,21 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 	}
 	c.Copies, c.Replicas = copies(jobs), staleReplicas(jobs)
 	return c
+}
+
+// addressConflicts reports each address that several running guests have.
+func addressConflicts(guests []api.GuestAddresses) (out []doctor.Complaint) {
+	users := map[string][]string{}
+	for _, g := range guests {
+		for _, address := range g.Conflicts {
+			users[address] = append(users[address], g.VMID.String())
+		}
+	}
+	for _, address := range slices.Sorted(maps.Keys(users)) {
+		text := fmt.Sprintf("guests %s use %s", strings.Join(users[address], ", "), address)
+		out = append(out, doctor.Complaint{Code: doctor.GuestAddressTwice, Text: text})
+	}
+	return out
 }
 
 // orphans reports the orphaned guests, once for each removed node.

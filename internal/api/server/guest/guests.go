@@ -84,6 +84,7 @@ func guestRow(g model.Guest) rest.Object {
 	for key, v := range map[string]string{
 		"name": render.GuestName(g), "qmpstatus": g.QMPStatus, "lock": g.Lock, "hastate": g.HA, "reason": g.Reason,
 		"tags": g.Tags, "running-machine": g.Machine, "running-qemu": g.QEMU,
+		"moving-to": g.MovingTo, "unenforced-limits": g.Unenforced,
 	} {
 		if v != "" {
 			o[key] = v

@@ -36,7 +36,9 @@ func (h *Addresses) list(ctx context.Context, c *rest.Call) (any, error) {
 				ips = append(ips, ip)
 			}
 		}
-		out = append(out, api.GuestAddresses{VMID: g.VMID, MACs: append([]string{}, g.MACs...), IPs: ips})
+		out = append(out, api.GuestAddresses{
+			VMID: g.VMID, MACs: append([]string{}, g.MACs...), IPs: ips, Conflicts: g.Conflicts,
+		})
 	}
 	return out, nil
 }

@@ -101,6 +101,9 @@ func (h *Replication) stateRow(r api.Replication) rest.Object {
 	if r.Rests != "" {
 		o["rests"] = r.Rests
 	}
+	if r.Needless {
+		o["needless"] = 1
+	}
 	if r.Synchronous() {
 		o["status"] = r.State.Synchronous.Status
 	}
