@@ -86,7 +86,7 @@ test("a guest is backed up, verified, restored as a copy and replaced", async ({
   await dialog(page).getByLabel("Storage").selectOption(dump);
   await review(page, "backup-create");
   await finish(page, "Back up", { Notes: "<b>{{guestname}}</b>" });
-  await expect(row(page, "<b>books</b>")).toContainText("vma.zst");
+  await expect(row(page, "<b>books</b>")).toContainText(/vma.zst.*Stored size/);
 
   await act(page, dump, "Edit notes");
   await finish(page, "Save", { Notes: "before the upgrade" });
@@ -100,6 +100,7 @@ test("a guest is backed up, verified, restored as a copy and replaced", async ({
   await page.keyboard.press("Escape");
 
   await act(page, dump, "Restore");
+  await expect(dialog(page).getByLabel("Name", { exact: true })).toHaveValue("books-restored");
   await submit(page, "Restore", { "VM ID": String(vmid) });
   await expect(dialog(page).getByLabel("VM ID")).toHaveAttribute("aria-invalid", "true");
   await review(page, "backup-restore");

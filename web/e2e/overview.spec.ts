@@ -19,7 +19,10 @@ test("the overview shows quorum, tolerance, nodes and findings", async ({ page }
   await expect(stat(page, "Quorum")).toContainText("3 of 3 votes present, 2 required");
   await expect(stat(page, "Failure tolerance")).toContainText("1 node");
   await expect(stat(page, "Storage").getByRole("meter")).toBeVisible();
+  await expect(stat(page, "Failure tolerance")).toContainText("HA guests on the remaining nodes would then freeze.");
   await expect(page.getByText("HA manager")).toHaveCount(1);
+  const meter = (node: string) => card(page, node).getByRole("meter", { name: "CPU" }).boundingBox();
+  expect(new Set((await Promise.all(["n1", "n2", "n3"].map(meter))).map((box) => box?.y)).size).toBe(1);
 
   const checks = page.getByRole("region", { name: "Health checks" });
   const checked = page.waitForResponse("**/sauh/doctor");

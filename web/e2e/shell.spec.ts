@@ -44,6 +44,9 @@ test("the keyboard reaches a guest by its address through the search, and by the
   await expect(page).toHaveURL("/guests/100");
 
   const tree = page.getByRole("navigation", { name: "Resources" });
+  await expect(tree.getByRole("link", { name: "Online n3" })).toBeInViewport();
+  await expect(tree.getByRole("link", { name: "nas" })).toHaveCount(0);
+  await tree.getByRole("button", { name: "Show storages" }).click();
   await tree.getByRole("link", { name: /n1/ }).focus();
   await page.keyboard.press("End");
   await expect(tree.getByRole("link").last()).toBeFocused();

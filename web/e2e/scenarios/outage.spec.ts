@@ -9,6 +9,11 @@ test("the UI outlasts its own node, and stays readable without quorum", async ({
   const alert = page.getByRole("alert").filter({ hasText: "Node n1 does not respond" });
   await expect(alert).toContainText(/The data on this page is \d+ s old/);
   await expect(page.getByRole("heading", { name: "probe-dir" })).toBeVisible();
+  const online = page.getByRole("navigation", { name: "Resources" }).getByRole("img", { name: "Online" }).first();
+  const tones = await online.evaluate((dot) =>
+    ["--tone", "--neutral"].map((name) => getComputedStyle(dot).getPropertyValue(name)),
+  );
+  expect(tones[0]).toBe(tones[1]);
   await review(page, "outage-own-node");
 
   // The lab's nodes share a host name, so the login carries over.
@@ -24,7 +29,9 @@ test("the UI outlasts its own node, and stays readable without quorum", async ({
   await review(page, "outage-failover");
 
   await lab("link", "n3", "all", "down");
-  await expect(page.getByRole("alert").filter({ hasText: "cannot reach a majority" })).toBeVisible();
+  await expect(page.getByRole("alert").filter({ hasText: "cannot reach a majority" })).toContainText(
+    "HA guests on this node are frozen",
+  );
   for (const [address, text] of [
     ["/", "probe-dir"],
     ["/guests", "probe-dir"],

@@ -25,6 +25,7 @@ test("a machine joins as a witness, and is not offered for guests", async ({ pag
   await page.goto("/");
   await expect(page.getByRole("region", { name: "Node n3" })).toContainText("Witness");
   await expect(page.getByRole("group", { name: "Quorum" })).toContainText("3 of 3 votes");
+  await page.getByRole("button", { name: "Show storages" }).click();
   await expect(page.getByRole("navigation", { name: "Resources" }).getByRole("link", { name: "nas" })).toHaveCount(2);
   await review(page, "witness-overview");
 

@@ -109,8 +109,24 @@ async function request<T>(method: string, apiPath: string, params?: Params, sign
   return parseResponse(response.status, response.statusText, response.headers.get("Sauh-Error"), text);
 }
 
-export function get<T>(apiPath: string, params?: Params, timeoutMs = readTimeoutMs): Promise<T> {
-  return request("GET", apiPath, params, AbortSignal.timeout(timeoutMs));
+/** The path on the guest's new node, if the error says that the guest has migrated. */
+function followGuest(apiPath: string, error: unknown): string | undefined {
+  if (!(error instanceof ApiError) || error.kind !== "not-found") return undefined;
+  const node = error.message.match(/guest \d+ is on node ([\w.-]+)$/)?.[1];
+  const moved = node && apiPath.replace(/^(\/sauh)?\/nodes\/[^/]+\//, `$1/nodes/${node}/`);
+  return moved && moved !== apiPath ? moved : undefined;
+}
+
+/** A read follows a guest that has migrated since the list of guests was loaded. */
+export async function get<T>(apiPath: string, params?: Params, timeoutMs = readTimeoutMs): Promise<T> {
+  const signal = AbortSignal.timeout(timeoutMs);
+  try {
+    return await request<T>("GET", apiPath, params, signal);
+  } catch (error) {
+    const moved = followGuest(apiPath, error);
+    if (!moved) throw error;
+    return request<T>("GET", moved, params, signal);
+  }
 }
 
 let afterWrite = () => {};

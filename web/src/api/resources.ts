@@ -29,6 +29,10 @@ export interface Guest {
   maxmem: number;
   maxdisk: number;
   uptime: number;
+  /** The volume to which a disk is being moved. Only the guest's own page has this and the next. */
+  "moving-to"?: string;
+  /** The limits of a running container that its node cannot enforce, separated by commas. */
+  "unenforced-limits"?: string;
 }
 
 /** The figures are missing if the node is offline or the user may not see them. */
@@ -127,6 +131,8 @@ export interface GuestAddresses {
   vmid: number;
   macs: string[];
   ips: string[];
+  /** The IP and MAC addresses that another running guest has on the same network. */
+  conflicts?: string[];
 }
 
 export function useGuestAddresses(enabled = true): Query<GuestAddresses[]> {
@@ -135,6 +141,11 @@ export function useGuestAddresses(enabled = true): Query<GuestAddresses[]> {
 
 export function isContainer(guest: Pick<Guest, "type">): boolean {
   return guest.type === "lxc";
+}
+
+/** Whether this is the temporary guest of a backup's boot test, which is locked and has one of the highest IDs. */
+export function isBootTest(guest: Pick<Guest, "lock" | "vmid">): boolean {
+  return guest.lock === "create" && guest.vmid >= 999_000_000;
 }
 
 /** The API path of a guest. It changes when the guest migrates. */

@@ -1,8 +1,8 @@
 import { ApiError, get, path, sleep } from "./client";
 import { useCan } from "./permissions";
-import { refresh } from "./query";
+import { refresh, useGet } from "./query";
 import { useSession } from "./session";
-import type { Task } from "./wire";
+import type { LogLine, Task, TaskList } from "./wire";
 
 export type { Task };
 
@@ -70,4 +70,17 @@ export function useMayCancel(task: Task | undefined): boolean {
   const can = useCan();
   const { username } = useSession();
   return task !== undefined && !task.endtime && (task.user === username || can(`/nodes/${task.node}`, "Sys.Modify"));
+}
+
+/** The running tasks that the user may see, of the types named. */
+export function useRunningTasks(...types: string[]): Task[] {
+  const tasks = useGet<TaskList>("/sauh/tasks", undefined, { poll: 15_000 }).data?.tasks ?? [];
+  return tasks.filter((task) => !task.endtime && types.includes(task.type));
+}
+
+/** The warnings in a task's log, without their prefix. */
+export async function taskWarnings(upid: string): Promise<string[]> {
+  // A limit of 0 returns all lines.
+  const lines = await get<LogLine[]>(`${taskApiPath(upid)}/log`, { limit: 0 });
+  return lines.flatMap((line) => line.t.match(/^(?:[\d-]+ [\d:.]+ )?WARN: (.+)/)?.[1] ?? []);
 }

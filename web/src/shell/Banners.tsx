@@ -64,7 +64,8 @@ export function Banners() {
             "Node {{node}} cannot reach a majority of the nodes. You can view its last known data, but not change anything. Bring the other nodes back, or continue on one that has quorum.",
             { node },
           )}{" "}
-          {t("If they are lost for good, root@pam can recover the cluster here.")}
+          {t("If they are lost for good, root@pam can recover the cluster here.")}{" "}
+          {t("HA guests on this node are frozen until quorum returns.")}
         </Notice>
       )}
     </div>

@@ -4,7 +4,7 @@ import { IconCubePlus, IconLogout, IconPlus, IconSearch, IconUser } from "@table
 import { lazy, Suspense, useState } from "react";
 import { Link, useLocation } from "wouter";
 
-import { logOut, useCan, usePermissions, useSession } from "@/api";
+import { logOut, useCan, usePermissions, useSession, useSessionQuery } from "@/api";
 import { TaskBar } from "@/features/tasks/TaskBar";
 import { t } from "@/i18n";
 import { Boundary, Loaded, Loading, notifyError, openDialog } from "@/ui";
@@ -120,12 +120,13 @@ function Sections({ page }: { page: string }) {
 export function Frame() {
   const [page] = useLocation();
   const permissions = usePermissions();
+  const stale = useSessionQuery().isError;
   // On a phone the navigation covers the page on which it was opened.
   const [menuPage, setMenuPage] = useState<string>();
   if (menuPage !== undefined && menuPage !== page) setMenuPage(undefined);
   const menuOpen = menuPage === page;
   return (
-    <div className={classes.frame} data-menu={menuOpen || undefined}>
+    <div className={classes.frame} data-menu={menuOpen || undefined} data-stale={stale || undefined}>
       <a href="#main" className={classes.skip}>
         {t("Skip to content")}
       </a>

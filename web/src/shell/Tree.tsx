@@ -1,4 +1,4 @@
-import { UnstyledButton } from "@mantine/core";
+import { ActionIcon, UnstyledButton } from "@mantine/core";
 import { useLocalStorage } from "@mantine/hooks";
 import { IconChevronRight, IconDatabase, IconTemplate } from "@tabler/icons-react";
 import { useVirtualizer } from "@tanstack/react-virtual";
@@ -55,7 +55,12 @@ function RowContent({ row }: { row: TreeRow }) {
 export function Tree({ page }: { page: string }) {
   const { nodes, guests, storages } = useResources();
   const [closed, setClosed] = useLocalStorage<string[]>({ key: "sauh.closedNodes", defaultValue: [] });
-  const rows = useMemo(() => treeRows(nodes, guests, storages, closed), [nodes, guests, storages, closed]);
+  // Each node repeats the shared storages, which would push the later nodes off the screen.
+  const [withStorages, setWithStorages] = useLocalStorage({ key: "sauh.treeStorages", defaultValue: false });
+  const rows = useMemo(
+    () => treeRows(nodes, guests, withStorages ? storages : [], closed),
+    [nodes, guests, storages, withStorages, closed],
+  );
   const [focused, setFocused] = useState(0);
   // Other parameters, such as a list's filter, change with each keystroke and must not render the tree again.
   const storageNode = useLocationProperty(() => new URLSearchParams(location.search).get("node"));
@@ -100,7 +105,19 @@ export function Tree({ page }: { page: string }) {
 
   return (
     <nav className={classes.tree} aria-label={t("Resources")}>
-      <div className={ui.label}>{t("Resources")}</div>
+      <div>
+        <div className={ui.label}>{t("Resources")}</div>
+        <ActionIcon
+          size={24}
+          variant={withStorages ? "default" : undefined}
+          aria-pressed={withStorages}
+          aria-label={t("Show storages")}
+          title={t("Show storages")}
+          onClick={() => setWithStorages(!withStorages)}
+        >
+          <IconDatabase size={14} aria-hidden />
+        </ActionIcon>
+      </div>
       <div ref={scroller} className={classes.treeScroll}>
         <div style={{ height: list.getTotalSize(), position: "relative" }}>
           {items.map(({ index, start }) => {

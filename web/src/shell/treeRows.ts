@@ -1,4 +1,4 @@
-import type { ClusterNode, Guest, NodeStorage } from "@/api";
+import { type ClusterNode, type Guest, isBootTest, type NodeStorage } from "@/api";
 
 export type TreeRow = { key: string } & (
   | { kind: "node"; node: ClusterNode; open: boolean; guests: number }
@@ -15,7 +15,7 @@ export function treeRows(
 ): TreeRow[] {
   const rows: TreeRow[] = [];
   for (const node of nodes) {
-    const own = guests.filter((guest) => guest.node === node.node);
+    const own = guests.filter((guest) => guest.node === node.node && !isBootTest(guest));
     const open = !closed.includes(node.node);
     rows.push({ key: `node/${node.node}`, kind: "node", node, open, guests: own.length });
     if (!open) continue;

@@ -1,9 +1,10 @@
 import { notifications } from "@mantine/notifications";
 import { IconAlertTriangle, IconCheck, IconX } from "@tabler/icons-react";
 
-import { isUpid, taskState, waitTask } from "@/api";
+import { isUpid, taskState, taskWarnings, waitTask } from "@/api";
 import { t } from "@/i18n";
 
+import { sentence } from "./format";
 import { href, TextLink } from "./links";
 import { errorText } from "./states";
 import { LiveTaskProgress } from "./TaskProgress";
@@ -11,7 +12,15 @@ import { LiveTaskProgress } from "./TaskProgress";
 const common = () => ({ withBorder: true, closeButtonProps: { "aria-label": t("Dismiss") } });
 const success = { color: "sea", icon: <IconCheck size={16} aria-hidden />, autoClose: 4000, role: "status" };
 const failure = { color: "red", icon: <IconX size={16} aria-hidden />, autoClose: false, role: "alert" } as const;
-const warning = { color: "yellow", icon: <IconAlertTriangle size={16} aria-hidden />, autoClose: false } as const;
+const warning = {
+  color: "yellow",
+  icon: <IconAlertTriangle size={16} aria-hidden />,
+  autoClose: 20_000,
+  role: "status",
+};
+
+/** The log has the other warnings. */
+const shownWarnings = 2;
 
 export function notify(title: string): void {
   notifications.show({ ...common(), ...success, title, message: undefined });
@@ -52,10 +61,17 @@ export async function followTask(title: string, request: Promise<unknown>): Prom
     notifications.show({ ...common(), ...look, title, message: withLog(text) });
   };
   waitTask(upid).then(
-    (task) =>
-      task && taskState(task) === "warning"
-        ? finish(warning, t("Finished with warnings."))
-        : finish(success, t("Done.")),
+    async (task) => {
+      if (!task || taskState(task) !== "warning") return finish(success, t("Done."));
+      const reasons = await taskWarnings(upid).catch(() => []);
+      finish(
+        warning,
+        [
+          t("Finished with warnings."),
+          ...reasons.slice(0, shownWarnings).map((text) => sentence(text).replace(/\.?$/, ".")),
+        ].join(" "),
+      );
+    },
     (error: unknown) => finish(failure, errorText(error)),
   );
 }

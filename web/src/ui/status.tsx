@@ -2,7 +2,7 @@ import { Group, Text } from "@mantine/core";
 import { type Icon, IconCube, IconDeviceDesktop } from "@tabler/icons-react";
 import { type ReactNode, useEffect, useState } from "react";
 
-import { type Guest, isContainer } from "@/api";
+import { type Guest, isBootTest, isContainer, useSession } from "@/api";
 import type { Task } from "@/api/wire";
 import { t } from "@/i18n";
 
@@ -15,9 +15,9 @@ export function Dot({ tone, label }: { tone: Tone; label?: string }) {
   return <span className={classes.dot} data-tone={tone} role={label && "img"} aria-label={label} title={label} />;
 }
 
-export function Status({ tone, children }: { tone: Tone; children: ReactNode }) {
+export function Status({ tone, title, children }: { tone: Tone; title?: string; children: ReactNode }) {
   return (
-    <span className={classes.badge} data-tone={tone}>
+    <span className={classes.badge} data-tone={tone} title={title}>
       {children}
     </span>
   );
@@ -27,6 +27,7 @@ export function guestState(guest: Guest): { tone: Tone; label: string } {
   if (guest.template) return { tone: "neutral", label: t("Template") };
   if (guest.status === "unknown") return { tone: "warn", label: t("Unknown") };
   if (guest.frozen) return { tone: "bad", label: t("Frozen") };
+  if (isBootTest(guest)) return { tone: "info", label: t("Boot test") };
   if (guest.lock === "migrate") return { tone: "info", label: t("Migrating") };
   if (guest.lock === "backup") return { tone: "info", label: t("Backing up") };
   if (guest.lock === "suspended") return { tone: "neutral", label: t("Hibernated") };
@@ -67,8 +68,9 @@ export function NodeMode({ mode }: { mode: string | undefined }) {
   return mode ? <Status tone="warn">{nodeModeLabel(mode)}</Status> : null;
 }
 
-/** The state of an HA resource, such as a guest's hastate. */
+/** The state of an HA resource, such as a guest's hastate. Without quorum nobody updates it, so it is grey. */
 export function HaStatus({ state }: { state: string }) {
+  const { quorate } = useSession();
   const states: Record<string, [Tone, string]> = {
     started: ["good", t("Started")],
     stopped: ["neutral", t("Stopped")],
@@ -85,6 +87,12 @@ export function HaStatus({ state }: { state: string }) {
     error: ["bad", t("Error")],
   };
   const [tone, label] = states[state] ?? ["info", state];
+  if (!quorate)
+    return (
+      <Status tone="neutral" title={t("The last known state. HA is inactive without quorum.")}>
+        {label}
+      </Status>
+    );
   return <Status tone={tone}>{label}</Status>;
 }
 

@@ -14,7 +14,7 @@ import {
 import type { ReactNode } from "react";
 import { Link } from "wouter";
 
-import { api, type Can, guestAcl, path, useCan, useResources, waitTask } from "@/api";
+import { api, type Can, guestAcl, path, useCan, useResources, useRunningTasks, waitTask } from "@/api";
 import { downloadConfig } from "@/features/cluster/download";
 import { t } from "@/i18n";
 import {
@@ -32,7 +32,16 @@ import {
   type Tone,
 } from "@/ui";
 
-import { type Backup, backupName, backupPath, mayUse, sourceName, type Verification } from "./backups";
+import {
+  type Backup,
+  backupName,
+  backupPath,
+  mayUse,
+  sizeKind,
+  sourceName,
+  type Verification,
+  verifies,
+} from "./backups";
 import { ConfigDialog, NotesDialog, VerifyDialog } from "./dialogs";
 import FilesDialog from "./FilesDialog";
 import RestoreDialog from "./RestoreDialog";
@@ -139,6 +148,7 @@ interface Props {
 export function BackupTable({ backups, origin, empty }: Props) {
   const can = useCan();
   const { guests } = useResources();
+  const verifications = useRunningTasks("verify");
   const existing = new Set(guests.map(({ vmid }) => vmid));
   const columns: Column<Backup>[] = [
     {
@@ -187,13 +197,24 @@ export function BackupTable({ backups, origin, empty }: Props) {
       align: "right",
       wide: true,
       sort: ({ size }) => size,
-      render: ({ size }) => <span style={{ whiteSpace: "nowrap" }}>{formatBytes(size)}</span>,
+      render: (backup) => (
+        <div style={{ whiteSpace: "nowrap" }}>
+          {formatBytes(backup.size)}
+          <Text size="xs" c="dimmed">
+            {sizeKind(backup)}
+          </Text>
+        </div>
+      ),
     },
     {
       title: t("Status"),
       render: (backup) => (
         <Group gap={4}>
-          <Verified result={backup.verification} />
+          {verifications.some((task) => verifies(task, backup)) ? (
+            <Status tone="info">{t("Verifying")}</Status>
+          ) : (
+            <Verified result={backup.verification} />
+          )}
           {Boolean(backup.protected) && <Status tone="info">{t("Protected")}</Status>}
         </Group>
       ),

@@ -21,7 +21,7 @@ import { BandwidthInput } from "@/ui/BandwidthInput";
 
 import { type Backup, backupName } from "./backups";
 import { useSavedConfig } from "./dialogs";
-import { originalStorages, parseConfig, restoreParams, typeOf } from "./restore";
+import { originalStorages, parseConfig, restoreParams, staticAddresses, suggestName, typeOf } from "./restore";
 
 /** Why a backup cannot replace the guest that has its ID, if it cannot. */
 function obstacle(backup: Backup, guest: Guest, nodes: string[]): string | undefined {
@@ -50,7 +50,8 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
       vmid: "" as number | string,
       node: backup.node,
       storage: "",
-      name: "",
+      // Until the user edits it, the name is the suggested one.
+      name: undefined as string | undefined,
       pool: "",
       // Two guests with the same MAC address would disturb each other.
       unique: mayCreate && existing !== undefined,
@@ -77,8 +78,12 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
   const vmid = replaced?.vmid ?? (form.values.vmid === "" ? freeId : form.values.vmid);
 
   const saved = parseConfig(useSavedConfig(backup).data ?? "");
+  const savedName = saved.name ?? saved.hostname;
+  const suggestion = replaced ? "" : suggestName(savedName, resources.guests);
+  const name = form.values.name ?? suggestion;
+  const addresses = existing && !replaced ? staticAddresses(saved) : [];
   const storages = useDiskStorages(node, type).map(({ value, label }) => ({ value, label }));
-  const missing = originalStorages(saved).filter((name) => !storages.some(({ value }) => value === name));
+  const missing = originalStorages(saved).filter((one) => !storages.some(({ value }) => value === one));
   const offered = missing.length > 0 ? storages : [{ value: "", label: t("Same as in the backup") }, ...storages];
   const storage = pick(
     form.values.storage,
@@ -101,7 +106,7 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
       fields={{ hostname: "name" }}
       fieldFor={(error) => (error.kind === "exists" ? "vmid" : undefined)}
       onSubmit={(values) => {
-        const chosen = { vmid: vmid ?? "", replace: replaced !== undefined, storage, pool };
+        const chosen = { vmid: vmid ?? "", replace: replaced !== undefined, storage, pool, name };
         return followTask(
           `${t("Restore")}: ${t("Guest {{vmid}}", { vmid: chosen.vmid })}`,
           api.post(
@@ -146,6 +151,13 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
           <NativeSelect label={t("Node")} data={nodes} {...form.getInputProps("node")} value={node} />
         </SimpleGrid>
       )}
+      <TextInput
+        label={type === "lxc" ? t("Hostname") : t("Name")}
+        description={suggestion && t("Another guest is already named {{name}}.", { name: savedName ?? "" })}
+        placeholder={savedName}
+        {...form.getInputProps("name")}
+        value={name}
+      />
       <NativeSelect
         label={t("Storage")}
         description={
@@ -164,15 +176,18 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
         description={!replaced && t("Use this if the original guest still exists. Static IP addresses stay the same.")}
         {...form.getInputProps("unique", { type: "checkbox" })}
       />
+      {addresses.length > 0 && (
+        <Notice tone="warn">
+          {t(
+            "The copy keeps the static IP address {{addresses}}. Change it before you run the copy beside the original.",
+            { addresses: addresses.join(", ") },
+          )}
+        </Notice>
+      )}
       {mayStart && (
         <Checkbox label={t("Start after the restore")} {...form.getInputProps("start", { type: "checkbox" })} />
       )}
       <Advanced>
-        <TextInput
-          label={type === "lxc" ? t("Hostname") : t("Name")}
-          placeholder={saved.name ?? saved.hostname}
-          {...form.getInputProps("name")}
-        />
         {!replaced && pools.length > 0 && (
           <NativeSelect
             label={t("Pool")}

@@ -2,11 +2,11 @@ import { expect, test } from "vitest";
 
 import { type NodeStorage, resolver } from "@/api";
 
-import { mayUse, sourcesOf } from "./backups";
+import { mayUse, sizeKind, sourcesOf, verifies } from "./backups";
 import { createParams, jobValues, updateParams } from "./jobForm";
 import { covers, type Job } from "./jobs";
 import { fromTemplate, toTemplate } from "./options";
-import { originalStorages, parseConfig, restoreParams } from "./restore";
+import { originalStorages, parseConfig, restoreParams, staticAddresses, suggestName } from "./restore";
 import { describeRetention, retentionRules } from "./retention";
 
 test("retention is read from a storage's text and from a job's object", () => {
@@ -106,4 +106,27 @@ test("only a replacement sends force", () => {
     hostname: "a",
     force: true,
   });
+});
+
+test("a copy gets a free name, and its static addresses are found", () => {
+  const guests = ["web", "web-restored", "db.example.org"].map((name) => ({ name }));
+  const names = ["web", "db.example.org", "mail", undefined].map((name) => suggestName(name, guests));
+  expect(names).toEqual(["web-restored2", "db-restored.example.org", "", ""]);
+  const config = { net0: "name=eth0,gw=10.0.0.1,ip=10.0.0.7/24,ip6=dhcp", ipconfig1: "ip6=2001:db8::7/64" };
+  expect(staticAddresses(config)).toEqual(["10.0.0.7", "2001:db8::7"]);
+});
+
+test("a size says what it measures", () => {
+  expect(["tar.zst", "kopia-ct"].map((format) => sizeKind({ format }))).toEqual(["Stored size", "Disk size"]);
+});
+
+test("a verification marks only the backup that it reads", () => {
+  const task = { node: "n1", subject: "dump:backup/a" };
+  const marked = [
+    { volid: "dump:backup/a", node: "n1" },
+    { volid: "dump:backup/a", node: "n2", shared: true },
+    { volid: "dump:backup/a", node: "n2" },
+    { volid: "dump:backup/b", node: "n1" },
+  ].map((backup) => verifies(task, backup));
+  expect(marked).toEqual([true, true, false, false]);
 });

@@ -1,6 +1,17 @@
 import { useQueries } from "@tanstack/react-query";
 
-import { api, type Can, guestAcl, holds, type NodeStorage, path, queryClient, useCan, useResources } from "@/api";
+import {
+  api,
+  type Can,
+  guestAcl,
+  holds,
+  type NodeStorage,
+  path,
+  queryClient,
+  type Task,
+  useCan,
+  useResources,
+} from "@/api";
 import { type Place, placePath, storageAcl } from "@/features/storage/storages";
 import { t } from "@/i18n";
 import { formatTime } from "@/ui";
@@ -48,6 +59,16 @@ export function subjectName({ subtype, vmid }: Pick<Entry, "subtype" | "vmid">):
 export function backupName(backup: Entry): string {
   return backup.ctime ? `${subjectName(backup)}, ${formatTime(backup.ctime)}` : backup.volid.replace(/^.*\//, "");
 }
+
+/** What a backup's size measures. Backups in a repository share their stored data, so each has no stored size. */
+export function sizeKind({ format, subtype }: Entry): string {
+  if (!format.startsWith("kopia-")) return t("Stored size");
+  return subtype === "config" ? t("Original size") : t("Disk size");
+}
+
+/** Whether a verification task reads this backup. Local storages of two nodes can have the same volume ID. */
+export const verifies = (task: Task, backup: Backup) =>
+  task.subject === backup.volid && (backup.shared || task.node === backup.node);
 
 export const newestFirst = (a: Entry, b: Entry) => (b.ctime ?? 0) - (a.ctime ?? 0);
 

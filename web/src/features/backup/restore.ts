@@ -17,6 +17,27 @@ export function originalStorages(config: Config): string[] {
   return [...new Set(saved.map((key) => storageOf(read(config, `${key}:file`))).filter(Boolean))];
 }
 
+/** Another name for a restored guest, or "" if no guest has its own. */
+export function suggestName(name: string | undefined, guests: Pick<Guest, "name">[]): string {
+  const taken = new Set(guests.map((guest) => guest.name));
+  if (!name || !taken.has(name)) return "";
+  const [host = "", ...domain] = name.split(".");
+  for (let number = 1; ; number++) {
+    // A label of a host name has at most 63 characters.
+    const candidate = [`${host.slice(0, 50)}-restored${number > 1 ? number : ""}`, ...domain].join(".");
+    if (!taken.has(candidate)) return candidate;
+  }
+}
+
+/** The static addresses of a container's NICs and of a VM's cloud-init settings. */
+export function staticAddresses(config: Config): string[] {
+  return Object.entries(config)
+    .filter(([key]) => /^(net|ipconfig)\d+$/.test(key))
+    .flatMap(([, value = ""]) =>
+      [...value.matchAll(/(?:^|,)ip6?=([\da-f.:]+)\//gi)].flatMap((match) => match[1] ?? []),
+    );
+}
+
 export interface RestoreValues {
   vmid: number | string;
   replace: boolean;

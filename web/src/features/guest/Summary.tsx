@@ -8,6 +8,7 @@ import {
   isActive,
   isContainer,
   setOrDelete,
+  splitList,
   useCan,
   useGuestAddresses,
   useGuestConfig,
@@ -25,6 +26,7 @@ import {
   Loaded,
   NodeLink,
   Notes,
+  Notice,
   noValue,
   Panel,
   Properties,
@@ -101,6 +103,29 @@ function GuestNotes({ guest }: { guest: Guest }) {
   );
 }
 
+function Warnings({ guest }: { guest: Guest }) {
+  const conflicts = useGuestAddresses().data?.find(({ vmid }) => vmid === guest.vmid)?.conflicts;
+  const limits = splitList(guest["unenforced-limits"]).join(", ");
+  return (
+    <>
+      {conflicts && (
+        <Notice tone="warn" title={t("Address conflict")}>
+          {t("Another running guest also uses {{addresses}}.", { addresses: conflicts.join(", ") })}{" "}
+          {t("Stop one of them, or change its address.")}
+        </Notice>
+      )}
+      {limits && (
+        <Notice tone="warn" title={t("Some limits do not apply")}>
+          {t(
+            "Node {{node}} lacks the cgroup controllers for these limits, so the container can exceed them: {{limits}}.",
+            { node: guest.node, limits },
+          )}
+        </Notice>
+      )}
+    </>
+  );
+}
+
 export function Summary({ guest }: { guest: Guest }) {
   const active = isActive(guest);
   const reachable = guest.status !== "unknown";
@@ -109,6 +134,7 @@ export function Summary({ guest }: { guest: Guest }) {
     : plural(guest.maxcpu, "{{count}} vCPU", "{{count}} vCPUs");
   return (
     <>
+      <Warnings guest={guest} />
       <SimpleGrid cols={{ base: 2, sm: 4 }}>
         {active ? (
           <>

@@ -1,6 +1,6 @@
 import { type Guest, guestPath, useGet, withPause } from "@/api";
 
-interface CurrentStatus {
+interface CurrentStatus extends Pick<Guest, "moving-to" | "unenforced-limits"> {
   status: string;
   qmpstatus?: string;
   lock?: string;
@@ -18,5 +18,6 @@ export function useLiveGuest(guest: Guest): Guest {
   });
   if (!data || error || !enabled) return guest;
   const { status, qmpstatus, lock, uptime, cpu, mem } = data;
-  return withPause({ ...guest, status, qmpstatus, lock, uptime, cpu, mem });
+  const details = { "moving-to": data["moving-to"], "unenforced-limits": data["unenforced-limits"] };
+  return withPause({ ...guest, ...details, status, qmpstatus, lock, uptime, cpu, mem });
 }

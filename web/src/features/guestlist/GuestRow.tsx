@@ -1,3 +1,4 @@
+import { IconAlertTriangle } from "@tabler/icons-react";
 import { type KeyboardEvent, memo } from "react";
 import { Link } from "wouter";
 
@@ -47,6 +48,9 @@ export const GuestRow = memo(function GuestRow(props: GuestRowProps) {
   const { row, withNode, withMenu, selected, onToggle, onKeyDown } = props;
   const { guest, ips } = row;
   const active = hasUsage(guest);
+  const conflict =
+    row.conflicts.length > 0 &&
+    t("Another running guest also uses {{addresses}}.", { addresses: row.conflicts.join(", ") });
   const dash = <span className={classes.dim}>{noValue}</span>;
   return (
     <>
@@ -74,6 +78,11 @@ export const GuestRow = memo(function GuestRow(props: GuestRowProps) {
         {guest.vmid}
       </div>
       <div role="cell" data-column="name">
+        {conflict && (
+          <span role="img" aria-label={conflict} title={conflict}>
+            <IconAlertTriangle size={14} color="var(--warn)" aria-hidden />
+          </span>
+        )}
         <Link href={href.guest(guest.vmid)} title={guest.name}>
           <GuestIcon guest={guest} size={14} /> {guest.name}
         </Link>

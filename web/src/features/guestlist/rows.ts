@@ -4,6 +4,8 @@ export interface Row {
   guest: Guest;
   ips: string[];
   macs: string[];
+  /** The addresses that another running guest has too. */
+  conflicts: string[];
   /** The name, ID and tags in lower case, separated by spaces. */
   text: string;
 }
@@ -17,6 +19,7 @@ export function toRows(guests: Guest[], addresses: GuestAddresses[] = []): Row[]
     guest,
     ips: byGuest.get(guest.vmid)?.ips ?? none,
     macs: byGuest.get(guest.vmid)?.macs ?? none,
+    conflicts: byGuest.get(guest.vmid)?.conflicts ?? none,
     text: `${guest.name} ${guest.vmid} ${guest.tags ?? ""}`.toLowerCase(),
   }));
 }

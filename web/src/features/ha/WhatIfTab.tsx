@@ -3,7 +3,7 @@ import { IconHelpHexagon } from "@tabler/icons-react";
 
 import { splitList, useGet, useResources } from "@/api";
 import type { HAPlan, HAStatus } from "@/api/wire";
-import { t } from "@/i18n";
+import { plural, t } from "@/i18n";
 import { Empty, formatNumber, Loaded, Panel, Stat, Status, useUrlState } from "@/ui";
 
 import { PlanTable } from "./PlanTable";
@@ -17,7 +17,9 @@ function Plan({ plan }: { plan: HAPlan }) {
   const recovered = plan.quorate ? moves.filter(({ to }) => to) : [];
   const stranded = moves.filter(({ to }) => !to || !plan.quorate);
   const down = (plan.down ?? []).filter(({ sid }) => !idle.has(vmidOf(sid)));
+  const frozen = plan.frozen ?? [];
   const rows = [
+    ...frozen.map((move) => ({ ...move, badge: <Status tone="bad">{t("Frozen")}</Status> })),
     ...stranded.map((move) => ({
       ...move,
       reason: move.to ? t("It waits for quorum, and then starts on {{node}}.", { node: move.to }) : move.reason,
@@ -33,7 +35,13 @@ function Plan({ plan }: { plan: HAPlan }) {
     <>
       <SimpleGrid cols={{ base: 2, md: 4 }} spacing={12}>
         <Stat label={t("Quorum")} value={plan.quorate ? t("Kept") : t("Lost")} tone={plan.quorate ? "good" : "bad"}>
-          {plan.quorate ? t("A majority of the votes remains.") : t("HA recovers nothing until a majority is back.")}
+          {plan.quorate ? t("A majority of the votes remains.") : t("HA recovers nothing until a majority is back.")}{" "}
+          {frozen.length > 0 &&
+            plural(
+              frozen.length,
+              "{{count}} HA guest on the remaining nodes freezes too.",
+              "{{count}} HA guests on the remaining nodes freeze too.",
+            )}
         </Stat>
         <Stat label={t("Recovered")} value={formatNumber(recovered.length)}>
           {t("HA guests that start elsewhere")}

@@ -1,7 +1,7 @@
 import { Text } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { useQuery } from "@tanstack/react-query";
-import { useId } from "react";
+import { type ReactNode, useId } from "react";
 
 import { api, ApiError, type Guest, type GuestConfig, guestPath, invalid, useGuest } from "@/api";
 import { t } from "@/i18n";
@@ -18,6 +18,8 @@ export interface EditorProps {
   guest: Guest;
   title: string;
   note?: string;
+  /** Shown below the fields. */
+  children?: ReactNode;
   submitLabel?: string;
   /** current returns what the user has entered for a field, or else the setting of that name. */
   fields: Field[] | ((current: (id: string) => string, config: Config) => Field[]);
@@ -113,6 +115,7 @@ function EditorForm(props: EditorProps & { config: Config; reload: () => Promise
       {props.note && <Text size="sm">{props.note}</Text>}
       {grid(fields.filter((field) => !field.advanced))}
       {rare.length > 0 && <Advanced>{grid(rare)}</Advanced>}
+      {props.children}
     </FormDialog>
   );
 }

@@ -18,6 +18,8 @@ export interface Setting {
   summary: (config: Config) => ReactNode;
   /** Whether the user may edit it and revert its changes. */
   allowed: boolean;
+  /** What a task is doing with the device. */
+  activity?: string;
   editor?: ReactNode;
   actions?: Action[];
 }
@@ -35,7 +37,12 @@ const pendingOf = (setting: Setting, { pending }: Versions) => pending.filter(({
 
 function Value({ guest, setting, versions, noRevert }: Omit<TableProps, "label" | "settings"> & { setting: Setting }) {
   const pending = pendingOf(setting, versions);
-  if (pending.length === 0) return <div className={classes.value}>{setting.summary(versions.next)}</div>;
+  if (pending.length === 0)
+    return (
+      <div className={classes.value}>
+        {setting.summary(versions.next)} {setting.activity && <Status tone="info">{setting.activity}</Status>}
+      </div>
+    );
   const keys = pending.map(({ key }) => key);
   const [before, after] = [setting.summary(versions.current), setting.summary(versions.next)];
   const why = pending.find((row) => row.why)?.why;

@@ -1,6 +1,6 @@
 import type { ComponentType } from "react";
 
-import { type Guest, guestAcl, useCan, useIsRoot } from "@/api";
+import { type Guest, guestAcl, useCan, useIsRoot, useRunningTasks } from "@/api";
 import { Loaded } from "@/ui";
 
 import type { Context } from "./devices";
@@ -11,9 +11,10 @@ export function WithContext({ guest, view: View }: { guest: Guest; view: Compone
   const can = useCan();
   const root = useIsRoot();
   const may = (name: string) => can(guestAcl(guest), `VM.Config.${name}`);
+  const move = useRunningTasks("qmmove", "move_volume").find(({ id }) => id === String(guest.vmid));
   return (
     <Loaded query={usePending(guest)}>
-      {(rows) => <View guest={guest} versions={versions(rows)} may={may} root={root} />}
+      {(rows) => <View guest={guest} versions={versions(rows)} may={may} root={root} moving={move?.subject} />}
     </Loaded>
   );
 }

@@ -31,6 +31,8 @@ export interface Context {
   /** Whether the user has VM.Config.NAME. */
   may: (name: string) => boolean;
   root: boolean;
+  /** The key of the disk that a task is moving. */
+  moving?: string;
 }
 
 interface Device extends Omit<Setting, "keys" | "summary"> {
@@ -39,7 +41,14 @@ interface Device extends Omit<Setting, "keys" | "summary"> {
   removal?: { label?: string; title?: string; message?: string; typeName?: string; allowed?: boolean };
 }
 
-export function device({ guest, versions: { next } }: Context, key: string, { removal = {}, ...row }: Device): Setting {
+/** The new volume of a live move is an unused disk until it is complete. */
+function isMoveTarget(guest: Guest, config: Config, key: string): boolean {
+  return key.startsWith("unused") && read(config, `${key}:file`) === guest["moving-to"];
+}
+
+export function device(context: Context, key: string, { removal = {}, ...row }: Device): Setting {
+  const { guest, moving } = context;
+  const { next } = context.versions;
   const label = removal.label ?? t("Remove");
   const names = { name: row.label, guest: guestLabel(guest) };
   const remove: Action = {
@@ -57,6 +66,9 @@ export function device({ guest, versions: { next } }: Context, key: string, { re
       }),
   };
   const setting = { ...row, keys: [key], summary: (config: Config) => config[key] && row.summary(config, key) };
+  // The task holds the guest's lock, so the server would refuse every action.
+  if (key === moving || isMoveTarget(guest, next, key))
+    return { ...setting, activity: t("Moving"), editor: undefined, actions: [] };
   // A device whose removal is pending can only be reverted.
   if (!next[key]) return { ...setting, editor: undefined, actions: [] };
   return { ...setting, actions: [...(row.actions ?? []), remove] };
@@ -143,7 +155,9 @@ export function unused(
   const file = read(all, `${key}:file`);
   const attach = () => openDialog(<Attach guest={guest} volume={file} />);
   return device(context, key, {
-    label: t("Unused disk {{number}}", { number: key.slice("unused".length) }),
+    label: isMoveTarget(guest, all, key)
+      ? t("Target of the move")
+      : t("Unused disk {{number}}", { number: key.slice("unused".length) }),
     icon: IconDatabaseOff,
     summary: summaries.driveSummary,
     allowed: may("Disk"),

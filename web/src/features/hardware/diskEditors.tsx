@@ -1,3 +1,5 @@
+import { lazy, Suspense } from "react";
+
 import {
   api,
   type Guest,
@@ -31,6 +33,8 @@ import { busField, sizeField, slotOn, storageField } from "./driveFields";
 import { Editor } from "./Editor";
 import type { Field } from "./fields";
 import { buses, cacheModes } from "./labels";
+
+const MoveOffer = lazy(() => import("@/features/replication/MoveOffer"));
 
 interface Props {
   guest: Guest;
@@ -185,7 +189,9 @@ export function MoveEditor({ guest, slot }: Props & { slot: string }) {
           move(guest, apiPath, slot, { ...values, format: values.format || undefined, digest }),
         )
       }
-    />
+    >
+      <Suspense>{guest.hastate && !slot.startsWith("unused") && <MoveOffer guest={guest} />}</Suspense>
+    </Editor>
   );
 }
 

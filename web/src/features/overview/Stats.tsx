@@ -54,12 +54,14 @@ function Tolerance({ ha }: { ha?: HAStatus }) {
       "Losing {{nodes}} would leave {{count}} HA guests without a node.",
       { nodes: new Intl.ListFormat(language()).format(failed) },
     );
+    if (quorum) reason += ` ${t("That many failures would also break quorum.")}`;
   } else if (quorum || exact) {
     reason =
       nodes === 0
         ? t("The next node failure would break quorum.")
         : t("All HA guests would be recovered. Losing {{n}} nodes would break quorum.", { n: nodes + 1 });
   }
+  if (quorum) reason += ` ${t("HA guests on the remaining nodes would then freeze.")}`;
   return (
     <Stat
       label={label}

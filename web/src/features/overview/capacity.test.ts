@@ -2,12 +2,13 @@ import { expect, test } from "vitest";
 
 import { capacity } from "./capacity";
 
-test("a shared storage counts once, and what is offline not at all", () => {
+test("a shared storage counts once, and one that is offline or takes no disks not at all", () => {
   const storage = (name, node, shared, status = "available") => ({
     storage: name,
     node,
     shared,
     status,
+    content: name === "nas" ? "backup,images" : "rootdir",
     disk: 1,
     maxdisk: 10,
   });
@@ -19,6 +20,8 @@ test("a shared storage counts once, and what is offline not at all", () => {
   const storages = [
     ...["n1", "n2"].flatMap((node) => [storage("nas", node, 1), storage("tank", node, 0)]),
     storage("tank", "n3", 0, "unknown"),
+    { ...storage("vault", "n1", 1), content: "backup" },
+    { ...storage("media", "n1", 1), content: "iso,vztmpl" },
   ];
   expect(capacity(nodes, storages)).toEqual({
     cpu: { used: 6, total: 10 },

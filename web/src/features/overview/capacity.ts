@@ -1,4 +1,4 @@
-import type { ClusterNode, NodeStorage } from "@/api";
+import { type ClusterNode, holds, type NodeStorage } from "@/api";
 
 export interface Capacity {
   used: number;
@@ -14,12 +14,15 @@ function sum<T>(rows: T[], figures: (row: T) => [used: number | undefined, total
   return result;
 }
 
-/** The capacity that is online. A shared storage is listed once for each node, and counts once. */
+/**
+ * The capacity that is online. A shared storage is listed once for each node, and counts once. A storage that takes no
+ * guest disks does not count: it adds no room for guests, and is often a directory of another one.
+ */
 export function capacity(nodes: ClusterNode[], storages: NodeStorage[]) {
   const online = nodes.filter((node) => node.status === "online");
   const distinct = new Map(
     storages
-      .filter((storage) => storage.status === "available" && storage.maxdisk)
+      .filter((storage) => (holds(storage, "images") || holds(storage, "rootdir")) && storage.maxdisk)
       .map((storage) => [storage.shared ? storage.storage : `${storage.storage}/${storage.node}`, storage]),
   );
   return {

@@ -45,7 +45,9 @@ export function RemoveDialog({ job }: { job: Job }) {
       <Text size="sm">
         {force
           ? t("The job is removed at once, without cleanup. Its snapshots and its replicas on {{node}} remain.", names)
-          : t("Guest {{vmid}} can no longer fail over to {{node}}, and its replicas there are deleted.", names)}
+          : job.needless
+            ? t("The outdated replicas of guest {{vmid}} on {{node}} are deleted. Its disks are not affected.", names)
+            : t("Guest {{vmid}} can no longer fail over to {{node}}, and its replicas there are deleted.", names)}
       </Text>
       {!force && (
         <Checkbox

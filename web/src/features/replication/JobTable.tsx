@@ -1,4 +1,4 @@
-import { Stack, Text } from "@mantine/core";
+import { Button, Stack, Text } from "@mantine/core";
 import {
   IconChecks,
   IconCopy,
@@ -138,9 +138,16 @@ export function JobTable({ jobs, showGuest, obstacle }: { jobs: Job[]; showGuest
       render: (job) => {
         const [tone, label, detail] = jobState(job, reachable(job));
         return (
-          <Cell below={detail && sentence(detail)}>
-            <Status tone={tone}>{label}</Status>
-          </Cell>
+          <>
+            <Cell below={detail && sentence(detail)}>
+              <Status tone={tone}>{label}</Status>
+            </Cell>
+            {job.needless && mayEdit && !job.remove_job && (
+              <Button variant="default" h={26} mt={6} onClick={() => openDialog(<RemoveDialog job={job} />)}>
+                {t("Remove job")}
+              </Button>
+            )}
+          </>
         );
       },
     },

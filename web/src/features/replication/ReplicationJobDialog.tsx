@@ -2,7 +2,18 @@ import { Checkbox, NativeSelect, Radio, Select, SimpleGrid, Stack, Switch, Text,
 import { useForm, type UseFormReturnType } from "@mantine/form";
 import { useEffect } from "react";
 
-import { api, get, type Guest, type GuestConfig, guestLabel, guestPath, setOrDelete, useResources } from "@/api";
+import {
+  api,
+  get,
+  type Guest,
+  type GuestConfig,
+  guestLabel,
+  guestPath,
+  isContainer,
+  setOrDelete,
+  useResources,
+} from "@/api";
+import { diskContent } from "@/features/hardware/choices";
 import { t } from "@/i18n";
 import {
   changedOnly,
@@ -144,7 +155,8 @@ function GuestFields({ guest, form }: { guest: Guest; form: Form }) {
       node === guest.node &&
       status === "available" &&
       !shared &&
-      content.split(",").includes("images") &&
+      content.split(",").includes(diskContent(guest.type)) &&
+      !(isContainer(guest) && plugintype === "dir") &&
       isReplicable(plugintype, true),
   );
   const type = choices.find((one) => one.storage === storage)?.plugintype;

@@ -1,4 +1,15 @@
-import { api, get, type Guest, guestPath, guestSid, type Params, path, setOrDelete, waitTask } from "@/api";
+import {
+  api,
+  get,
+  type Guest,
+  guestPath,
+  guestSid,
+  isContainer,
+  type Params,
+  path,
+  setOrDelete,
+  waitTask,
+} from "@/api";
 import { t } from "@/i18n";
 
 import type { JobConfig } from "./jobs";
@@ -53,10 +64,11 @@ export async function moveAndCreateJob(guest: Guest, disks: string[], values: Va
       throw new Error(t("HA still ignores the guest. Set its requested state on its HA tab."), { cause });
     }
   };
+  const noun = isContainer(guest) ? "volume" : "disk";
   await setState("ignored");
   try {
     for (const disk of disks)
-      await waitTask(api.post(`${guestPath(guest)}/move_disk`, { disk, storage: values.storage }));
+      await waitTask(api.post(`${guestPath(guest)}/move_${noun}`, { [noun]: disk, storage: values.storage }));
     return await createJob(values);
   } finally {
     await restore();

@@ -1,6 +1,7 @@
 import {
   type Guest,
   type GuestConfig,
+  isActive,
   isContainer,
   type NodeStorage,
   useCan,
@@ -60,6 +61,15 @@ export function guestObstacle(guest: Guest, disks: LocalDisk[], synchronous = fa
   );
 }
 
+const canMoveNow = (guest: Guest) => !isContainer(guest) || !isActive(guest);
+
+/** How a guest whose disks are all on shared storage gets a job. */
+export function moveAdvice(guest: Guest): string {
+  return canMoveNow(guest)
+    ? t("The guest's disks are on shared storage. A new job can move them to a local storage, and then replicate them.")
+    : t("The container's volumes are on shared storage. Shut it down, and a new job can move and replicate them.");
+}
+
 /** Why a guest with these jobs cannot have another. */
 export function jobsObstacle(own: JobConfig[], synchronous: boolean): string | undefined {
   const [job] = own;
@@ -76,19 +86,19 @@ export function useMayReplicate(): boolean {
 }
 
 /**
- * A guest's local disks, undefined while they load, and why it cannot be replicated in any mode. If a VM has none,
- * movable are those that the user may move to a local storage.
+ * A guest's local disks, undefined while they load, and why it cannot be replicated in any mode. If it has none,
+ * movable are those that the user may move to a local storage now.
  */
 export function useReplicable(guest: Guest) {
   const { storages } = useResources();
   const can = useCan();
   const config = useGuestConfig(guest);
   const disks = config.data && localDisks(config.data, storages);
-  const vm = !isContainer(guest);
   const mayMove =
-    vm && !guest.template && can(`/vms/${guest.vmid}`, "VM.Config.Disk") && (!guest.hastate || can("/", "Sys.Console"));
-  const movable = config.data && disks?.length === 0 && mayMove ? sharedDisks(config.data, storages) : [];
-  return { config, disks, movable, obstacle: disks && guestObstacle(guest, disks, true) };
+    !guest.template && can(`/vms/${guest.vmid}`, "VM.Config.Disk") && (!guest.hastate || can("/", "Sys.Console"));
+  const shared = config.data && disks?.length === 0 && mayMove ? sharedDisks(config.data, storages) : [];
+  const obstacle = shared.length > 0 ? moveAdvice(guest) : disks && guestObstacle(guest, disks, true);
+  return { config, disks, movable: canMoveNow(guest) ? shared : [], obstacle };
 }
 
 /** Whether to suggest a first job: the guest can be replicated, has no job yet, and the user may add one. */

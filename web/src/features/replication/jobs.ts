@@ -29,6 +29,8 @@ export interface Job extends JobConfig {
   error?: string;
   /** Why the job does not run. */
   rests?: string;
+  /** The guest has no local disks any more. */
+  needless?: 1;
   /** Set while a sync runs. */
   pid?: number;
   /** Only a synchronous job has it. Unless it is in sync, last_sync is when it last was. */
@@ -78,5 +80,5 @@ export const sourcePath = (job: JobConfig) => path`/nodes/${job.source ?? "local
 
 /** Whether the target has a replica that a failover could use. */
 export function hasReplica(job: Job): boolean {
-  return job.last_sync > 0 && !job.remove_job && job.source !== job.target;
+  return job.last_sync > 0 && !job.remove_job && !job.needless && job.source !== job.target;
 }

@@ -1,6 +1,6 @@
 import { expect, test } from "vitest";
 
-import { guestObstacle, jobsObstacle, localDisks, sharedDisks } from "./eligibility";
+import { guestObstacle, jobsObstacle, localDisks, moveAdvice, sharedDisks } from "./eligibility";
 import { describeSchedule, presets } from "./schedule";
 import { jobState } from "./status";
 
@@ -60,3 +60,14 @@ test.each([
   [{ status: "stale", paused: 1, error: "no space" }, ["bad", "Guest paused", "no space"]],
   [{ last_sync: 900 }, ["good", "Synced"]],
 ])("state of %j", (job, state) => expect(jobState(job, true)).toEqual(state));
+
+test("a guest on shared storage is told how to get a job", () => {
+  expect(moveAdvice({ type: "qemu", status: "running" })).toContain("can move them");
+  expect(moveAdvice({ type: "lxc", status: "stopped" })).toContain("can move them");
+  expect(moveAdvice({ type: "lxc", status: "running" })).toContain("Shut it down");
+});
+
+test("a job without disks names no command", () => {
+  const job = { source: "n1", needless: 1, status: "stale", rests: "run `sauh replication remove 100-0`" };
+  expect(jobState(job, true)).toEqual(["neutral", "Not needed", "The guest has no local disks to replicate."]);
+});

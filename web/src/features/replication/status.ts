@@ -15,6 +15,7 @@ function synchronousState(job: Job): State {
 
 export function jobState(job: Job, sourceOnline: boolean): State {
   if (job.remove_job) return ["warn", t("Removing"), job.error];
+  if (job.needless) return ["neutral", t("Not needed"), t("The guest has no local disks to replicate.")];
   if (job.disable) return ["neutral", t("Disabled")];
   if (job.source && !sourceOnline) return ["bad", t("Source offline")];
   if (job.status) return synchronousState(job);
