@@ -69,7 +69,9 @@ func (b *Book) GuestAddresses(ctx context.Context) []api.GuestAddresses {
 	for i, g := range guests {
 		c, ok := b.configured[g.ID]
 		if !ok || c.revision != g.Revision {
-			c = configured{revision: g.Revision, macs: macsOf(g.Config), ips: staticIPs(g.Config), claims: claimsOf(g.Config)}
+			c = configured{
+				revision: g.Revision, macs: macsOf(g.Config), ips: staticIPs(g.Config), claims: claimsOf(g.Config),
+			}
 		}
 		parsed[g.ID] = c
 		seen, runs := observed[g.Node][g.ID]

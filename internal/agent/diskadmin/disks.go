@@ -321,8 +321,8 @@ func (g *Service) staysInReach(id model.VMID, to string) error {
 		return nil
 	}
 	return model.Invalidf("storage", "guest %s is an HA resource, and no other node could start it from storage %s, which is not shared; "+
-		"choose a shared storage, or move and replicate its disks with `sauh replication add %[1]s --to NODE --move-to %[2]s`",
-		id, to)
+		"choose a shared storage, or move and replicate its disks with "+
+		"`sauh replication add %[1]s --to NODE --move-to %[2]s`", id, to)
 }
 
 // Clone implements api.GuestDisks. A template never changes, so any number of its clones are made at once.

@@ -34,7 +34,9 @@ func TestOnlyCurrentRecordsKeepAGuestFromANodeWithoutItsNetwork(t *testing.T) {
 			conf: nic, applied: `{"networks":[{"name":"lab","zone":"z","nodes":["n1","n3"]}]}`,
 			refusal: "n2 is not in zone z of network lab",
 		},
-		"problem":     {conf: nic, applied: vnet, status: problem, refusal: "network lab does not work on n2 (no dnsmasq)"},
+		"problem": {
+			conf: nic, applied: vnet, status: problem, refusal: "network lab does not work on n2 (no dnsmasq)",
+		},
 		"old problem": {conf: nic, applied: vnet, status: strings.Replace(problem, "%d", "%d0", 1)},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -22,7 +22,8 @@ func TestAGuestKeepsItsUptimeThroughLiveMigrations(t *testing.T) {
 
 	target, _, _ := agenttest.NewStartNode(t)
 	set := testutil.Value(target.Member.Storages.Cached())(t)
-	target.AddRunningVM(testutil.Value(target.Member.Runtime.IncomingSpec(t.Context(), 100, state.MustJSON(sent), set))(t))
+	arrived := testutil.Value(target.Member.Runtime.IncomingSpec(t.Context(), 100, state.MustJSON(sent), set))(t)
+	target.AddRunningVM(arrived)
 	row := testutil.Value(target.Member.Inventory.Get(t.Context(), 100))(t)
 	if row.Uptime < 3600 || row.Uptime > time.Now().Unix()-sent.Booted {
 		t.Errorf("uptime %d s, want an hour", row.Uptime)

@@ -55,7 +55,10 @@ func (b Bridges) Publish(ctx context.Context) error {
 		return nil
 	}
 	_, err := b.Store.Txn(ctx, store.Txn{
-		If:   []store.Cond{{Key: key, Revision: old.ModRevision}, {Key: model.NodePrefix + b.Node, Revision: self.Revision}},
+		If: []store.Cond{
+			{Key: key, Revision: old.ModRevision},
+			{Key: model.NodePrefix + b.Node, Revision: self.Revision}, // a removed node leaves no record
+		},
 		Then: []store.Op{op},
 	})
 	return err

@@ -243,8 +243,8 @@ func (x *Editor) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes [
 		return nil
 	}
 	return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and no other node could start it: %s; choose a shared storage, "+
-		"or run `sauh ha set %[3]s --state ignored`, repeat this change, replicate the guest with `sauh replication add "+
-		"%[1]s --to NODE`, and set the state back", id, why, old.Kind().SID(id))
+		"or run `sauh ha set %[3]s --state ignored`, repeat this change, replicate the guest with "+
+		"`sauh replication add %[1]s --to NODE`, and set the state back", id, why, old.Kind().SID(id))
 }
 
 // asKept gives keys and values the one spelling that files have, generates a requested vmgenid, and

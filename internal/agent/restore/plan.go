@@ -258,7 +258,8 @@ func (s *Service) warnOfDuplicateIdentity(j *job) {
 		}
 		for _, c := range addresses.StaticClaims(g.Config) {
 			if slices.Contains(claims, c) {
-				j.warn("guest %s has the same IP address %s on %s; change it before you run both", g.ID, c.Address, c.Bridge)
+				j.warn("guest %s has the same IP address %s on %s; change it before you run both",
+					g.ID, c.Address, c.Bridge)
 			}
 		}
 		if name := j.conf.Name(); j.old == nil && name != "" && name == g.Config.Name() {

@@ -229,10 +229,11 @@ func TestASecondCopyWarnsOfItsMACAddressUnlessItIsUnique(t *testing.T) {
 func TestASecondCopyWarnsOfItsIPAddressAndName(t *testing.T) {
 	n := newVMNode(t)
 	volid := n.save("name: web\nnet0: virtio=BC:24:11:00:00:01,bridge=vmbr0\nipconfig0: ip=10.0.0.7/24\n")
-	if log := testutil.Value(n.restore(api.GuestRestoreRequest{VMID: 100, Archive: volid}))(t); strings.Contains(log, "same IP") {
+	log := testutil.Value(n.restore(api.GuestRestoreRequest{VMID: 100, Archive: volid}))(t)
+	if strings.Contains(log, "same IP") {
 		t.Errorf("the only guest conflicts:\n%s", log)
 	}
-	log := testutil.Value(n.restore(api.GuestRestoreRequest{VMID: 101, Archive: volid, Unique: true}))(t)
+	log = testutil.Value(n.restore(api.GuestRestoreRequest{VMID: 101, Archive: volid, Unique: true}))(t)
 	wantText(t, log, "WARN: guest 100 has the same IP address 10.0.0.7 on vmbr0", "such as web-restored")
 }
 

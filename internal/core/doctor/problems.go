@@ -358,7 +358,8 @@ func Problems() []Problem {
 		},
 		{
 			GuestAddressTwice, Warning,
-			"Several running guests have the same IP or MAC address on one network, such as a guest and its restored copy.",
+			"Several running guests have the same IP or MAC address on one network, " +
+				"such as a guest and its restored copy.",
 			"Stop all but one of them, or change the address in their network or cloud-init settings.",
 		},
 		{

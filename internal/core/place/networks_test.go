@@ -16,7 +16,8 @@ func withNetworkFaults(faults string) place.Cluster {
 	for i, name := range []string{"n1", "n2", "n3"} {
 		n := place.Node{Name: name, State: place.Online, MemoryMiB: 16384, CPUs: 8}
 		if faults[i] != '-' {
-			n.NetworkFaults = map[string]place.NetworkFault{"lab": {Reason: name + " lacks lab", Missing: faults[i] == 'm'}}
+			fault := place.NetworkFault{Reason: name + " lacks lab", Missing: faults[i] == 'm'}
+			n.NetworkFaults = map[string]place.NetworkFault{"lab": fault}
 		}
 		c.Nodes = append(c.Nodes, n)
 	}

@@ -10,7 +10,11 @@ import (
 
 func TestAnAddressConflictIsReportedOnceWithItsGuests(t *testing.T) {
 	shared := []string{"10.0.0.7"}
-	got := addressConflicts([]api.GuestAddresses{{VMID: 100}, {VMID: 140, Conflicts: shared}, {VMID: 141, Conflicts: shared}})
+	got := addressConflicts([]api.GuestAddresses{
+		{VMID: 100},
+		{VMID: 140, Conflicts: shared},
+		{VMID: 141, Conflicts: shared},
+	})
 	want := []doctor.Complaint{{Code: doctor.GuestAddressTwice, Text: "guests 140, 141 use 10.0.0.7"}}
 	if !slices.Equal(got, want) {
 		t.Errorf("got %v, want %v", got, want)
