@@ -48,8 +48,8 @@ LAB='nftables iproute2 iputils-ping procps syslinux syslinux-common mtools xz-ut
 CONTAINERS='lxc uidmap fuse3 e2fsprogs zstd busybox-static'
 # A simulated BMC (ipmi_sim), UEFI and TPM support, and the compressor of old backups.
 OPTIONS='openipmi ovmf swtpm lzop'
-# For the tests: the guest agent, and tools for testing the configuration file system.
-TESTS='qemu-guest-agent rsync vim'
+# For the tests: the guest agent, tools for testing the configuration file system, and an OCI registry.
+TESTS='qemu-guest-agent rsync vim docker-registry bzip2'
 CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
 NFS='nfs-ganesha-vfs rpcbind netbase'
 DISKS='gdisk smartmontools xfsprogs'

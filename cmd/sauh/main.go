@@ -26,6 +26,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/daemon"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/catalog"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
@@ -46,6 +47,7 @@ func run() int {
 	o := agent.Options{Paths: nodeconfig.DefaultPaths(), Version: v, Probe: []string{"/proc/self/exe", "agent", "probe"}, Unmount: []string{"/proc/self/exe", "agent", "unmount"}}
 	o.Paths.PVEFiles = os.Getenv("SAUH_PVE_DIR")
 	o.BackupWorker = []string{"/proc/self/exe", "agent", "backup"}
+	o.ImageSources = catalog.Builtin()
 	p := &cli.Program{
 		Name: filepath.Base(os.Args[0]),
 		Env: command.Env{

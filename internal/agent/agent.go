@@ -35,6 +35,7 @@ import (
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/configfs"
+	"sauh.dev/sauh/internal/core/catalog"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
@@ -61,6 +62,8 @@ type Options struct {
 	Unmount []string
 	// BackupWorker is the command that moves the data of backups. If it is nil, the agent does that itself.
 	BackupWorker []string
+	// ImageSources are the built-in sources of the image catalog. Tests have none, so that they contact no publisher.
+	ImageSources []catalog.Source
 }
 
 // Agent is a node's agent. It serves the API on the local socket from its

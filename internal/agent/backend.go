@@ -124,6 +124,8 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Containers:    m.Containers,
 		Storages:      m.Storages,
 		Appliances:    m.Storages,
+		Images:        m.Images,
+		ImageSources:  m.Images,
 		BackupCatalog: m.Backups,
 		BackupFiles:   m.BackupFiles,
 		Files: storages.NewFiles(storages.FilesDeps{

@@ -27,6 +27,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guestnet"
 	"sauh.dev/sauh/internal/agent/hacontrol"
 	"sauh.dev/sauh/internal/agent/history"
+	"sauh.dev/sauh/internal/agent/images"
 	"sauh.dev/sauh/internal/agent/inventory"
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/liveness"
@@ -90,6 +91,7 @@ type Member struct {
 	Membership  *membership.Service
 	Readdress   *readdress.Service
 	Storages    *storages.Service
+	Images      *images.Service
 	ConfigFiles *configfiles.Service
 	SDN         *sdnadmin.Service
 

@@ -63,6 +63,7 @@ import (
 func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Store, m.Own = st, m.ownCertificate(a.Opts.Paths)
 	m.wireState(a, times)
+	m.wireImages(a)
 	m.Readdress = m.newReaddress(a)
 	m.wireStartPath(a, times)
 	m.wireGuests(a)

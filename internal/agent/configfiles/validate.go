@@ -8,6 +8,7 @@ import (
 	"sauh.dev/sauh/internal/agent/accounts"
 	"sauh.dev/sauh/internal/agent/cephadmin"
 	"sauh.dev/sauh/internal/agent/haadmin"
+	"sauh.dev/sauh/internal/agent/images"
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/notify"
 	"sauh.dev/sauh/internal/agent/state"
@@ -63,6 +64,8 @@ func (c *Service) rule(path string) fileRule {
 		return plain(func(_, next []byte) error { _, _, err := vzdump.ParseDefaults(next); return err })
 	case key == notify.ConfigKey, key == notify.SecretsKey:
 		return plain(func(_, next []byte) error { return notify.ValidateFile(c.Mirror.Snapshot(), key, next) })
+	case key == images.SourcesKey:
+		return plain(images.ValidateFile)
 	case key == cephadmin.ConfKey:
 		return plain(cephadmin.ValidateConf)
 	case slices.Contains(state.AccessKeys(), key):

@@ -12,9 +12,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// downloadExisting answers a download to a file that exists. As in Proxmox VE, it succeeds without a transfer if the
+// DownloadExisting answers a download to a file that exists. As in Proxmox VE, it succeeds without a transfer if the
 // file has the requested checksum. exists is the storage's error.
-func (s *Files) downloadExisting(
+func (s *Files) DownloadExisting(
 	ctx context.Context, name string, f storage.File, sum api.Checksum, exists error,
 ) (upid string, err error) {
 	refusal := fmt.Errorf("refusing to override existing file: %w", exists) // clients match on these words

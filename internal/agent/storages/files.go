@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/catalog"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
@@ -60,10 +61,14 @@ func (s *Files) keeper(name, content string) (storage.Keeper, error) {
 // CheckFile implements api.StorageFiles.
 func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) error {
 	f.Replace = !f.Ambiguous
-	return s.check(ctx, name, f)
+	return s.Check(ctx, name, f)
 }
 
-func (s *Files) check(ctx context.Context, name string, f storage.File) error {
+// Check returns an error if a storage would refuse a file whose name a user has chosen.
+func (s *Files) Check(ctx context.Context, name string, f storage.File) error {
+	if catalog.IsReserved(f.Name) { // other users' guests would be created from it
+		return model.Invalidf("filename", "%s is reserved for the image catalog; choose another name", f.Name)
+	}
 	k, err := s.keeper(name, f.Content)
 	if err != nil {
 		return err
@@ -77,7 +82,7 @@ func (s *Files) check(ctx context.Context, name string, f storage.File) error {
 // does not.
 func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader) (string, error) {
 	f.Replace = !f.Ambiguous
-	if err := s.check(ctx, name, f); err != nil {
+	if err := s.Check(ctx, name, f); err != nil {
 		return "", err
 	}
 	checked, err := sum.Reader(r)
@@ -88,7 +93,7 @@ func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api
 	upid, err := s.Tasks.Start(ctx, "imgcopy", name, func(ctx context.Context, t *task.Task) error {
 		defer read.end()
 		storage.Phase(ctx, model.PhaseCopy)
-		return s.receive(ctx, name, f, sum, read, t)
+		return s.Receive(ctx, name, f, sum, read, t.Logf)
 	})
 	if err != nil {
 		return "", err
@@ -100,7 +105,10 @@ func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api
 	return upid, nil
 }
 
-func (s *Files) receive(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader, t *task.Task) error {
+// Receive saves what r returns as a file. sum is only for the log: r verifies it. Errors as [storage.Keeper].
+func (s *Files) Receive(
+	ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader, logf func(string, ...any),
+) error {
 	release, err := s.Storages.Hold(ctx, "transfer of "+f.Name, name)
 	if err != nil {
 		return err
@@ -110,15 +118,15 @@ func (s *Files) receive(ctx context.Context, name string, f storage.File, sum ap
 	if err != nil {
 		return err
 	}
-	t.Logf("file %s, content type %s", f.Name, f.Content)
+	logf("file %s, content type %s", f.Name, f.Content)
 	v, err := k.ReceiveFile(ctx, f, storage.Counted(ctx, r, f.Size))
 	if err != nil {
 		return err
 	}
 	if sum.Algorithm != "" {
-		t.Logf("%s checksum verified", sum.Algorithm)
+		logf("%s checksum verified", sum.Algorithm)
 	}
-	t.Logf("saved %s (%s)", v.ID, units.FormatBytes(v.Used))
+	logf("saved %s (%s)", v.ID, units.FormatBytes(v.Used))
 	return nil
 }
 
@@ -147,8 +155,8 @@ func (s *Files) Download(ctx context.Context, name string, f storage.File, sum a
 	if _, err := sum.Reader(nil); err != nil {
 		return "", err
 	}
-	if err := s.check(ctx, name, f); errors.Is(err, storage.ErrExists) {
-		return s.downloadExisting(ctx, name, f, sum, err)
+	if err := s.Check(ctx, name, f); errors.Is(err, storage.ErrExists) {
+		return s.DownloadExisting(ctx, name, f, sum, err)
 	} else if err != nil {
 		return "", err
 	}
@@ -165,7 +173,17 @@ func (s *Files) Download(ctx context.Context, name string, f storage.File, sum a
 		if err != nil {
 			return err
 		}
-		return s.receive(ctx, name, f, sum, checked, t)
+		if from.Compression != "" {
+			checked, f.Size = storage.Counted(ctx, checked, size), 0
+			ctx = storage.WithProgress(ctx, func(int64, int64) {}) // only the compressed size is known
+		}
+		plain, err := fetch.Decompress(ctx, checked, from.Compression)
+		if err != nil {
+			return err
+		}
+		defer plain.Close()
+		defer body.Close() // first, because the decompressor may be waiting for it
+		return s.Receive(ctx, name, f, sum, plain, t.Logf)
 	})
 }
 

@@ -209,6 +209,8 @@ func (f *Fake) Backend() server.Backend {
 		BackupRuns:    backupRunsRole{f},
 		Restores:      restoresRole{f},
 		Appliances:    appliancesRole{f},
+		Images:        imagesRole{f},
+		ImageSources:  imagesRole{f},
 		BackupCatalog: backupCatalogRole{f},
 		BackupFiles:   backupFilesRole{f},
 		Replications:  replicationsRole{f},
@@ -708,6 +710,9 @@ func (r filesRole) Upload(ctx context.Context, name string, f storage.File, sum 
 
 func (r filesRole) Download(ctx context.Context, name string, f storage.File, sum api.Checksum, from api.Source) (string, error) {
 	err := r.f.call("Files.Download", "%s %s/%s from %s, any certificate %t, %s:%s", name, f.Content, f.Name, from.URL, from.AnyCertificate, sum.Algorithm, sum.Value)
+	if err == nil && from.Compression != "" {
+		err = r.f.call("Files.Decompress", "%s", from.Compression)
+	}
 	return r.f.task(ctx, "download", 0, false), err
 }
 

@@ -104,6 +104,9 @@ func (c *Client) Upload(ctx context.Context, node, name string, f storage.File, 
 func (c *Client) Download(ctx context.Context, node, name string, f storage.File, sum api.Checksum, from api.Source) (upid string, err error) {
 	v := fileValues(f, sum)
 	v.Set("url", from.URL)
+	if from.Compression != "" {
+		v.Set("compression", from.Compression)
+	}
 	if from.AnyCertificate {
 		v.Set("verify-certificates", "0")
 	}

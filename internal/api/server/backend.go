@@ -35,6 +35,9 @@ type Backend struct {
 	BackupFiles   api.BackupFiles
 	// Appliances are OVA and OVF files on storages.
 	Appliances api.Appliances
+	// Images and ImageSources are the image catalog.
+	Images       api.Images
+	ImageSources api.ImageSources
 	// Snapshots and Disks concern all disks of a guest.
 	Snapshots api.GuestSnapshots
 	Disks     api.GuestDisks

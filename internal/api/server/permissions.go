@@ -7,6 +7,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server/backup"
 	"sauh.dev/sauh/internal/api/server/guest"
+	"sauh.dev/sauh/internal/api/server/images"
 	"sauh.dev/sauh/internal/api/server/storage"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
@@ -156,6 +157,7 @@ func ownChecks() map[string]access.Check {
 		"POST /cluster/sdn/forwards":                     needs("/vms/{vmid}", "VM.Config.Network"),
 		"DELETE /cluster/sdn/forwards/{protocol}/{port}": access.LoggedIn{},
 	})
+	maps.Copy(checks, images.Checks())
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
 		checks[pattern] = access.RootOnly{}

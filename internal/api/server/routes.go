@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/api/server/firewall"
 	"sauh.dev/sauh/internal/api/server/guest"
 	"sauh.dev/sauh/internal/api/server/ha"
+	"sauh.dev/sauh/internal/api/server/images"
 	"sauh.dev/sauh/internal/api/server/inventory"
 	"sauh.dev/sauh/internal/api/server/metrics"
 	"sauh.dev/sauh/internal/api/server/networks"
@@ -83,6 +84,8 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		storage.NewFileRestore(b.BackupFiles, b.BackupCatalog, reads).Routes(),
 		storage.NewFiles(b.Files).Routes(),
 		storage.NewAppliances(b.Appliances).Routes(),
+		images.New(b.Images).Routes(),
+		images.NewSources(b.ImageSources).Routes(),
 		storage.NewReplication(b.Replications, b.Guests).Routes(),
 		ceph.New(b.Ceph, b.CephNode).Routes(),
 

@@ -27,6 +27,8 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.ConfigSnapshot{},
 		api.RecoveryPlan{},
 		api.StorageInfo{},
+		api.Image{},
+		api.ImageSource{},
 		api.Examination{},
 		api.NotificationStatus{},
 		api.HAStatus{},

@@ -28,7 +28,7 @@ import (
 func Commands(env *command.Env) []*cobra.Command {
 	hidden := []*cobra.Command{
 		qmCommand(env), pctCommand(env), pvesmCommand(env), pvesrCommand(env), pveumCommand(env), pvecephCommand(env),
-		pveshCommand(env), qmrestoreCommand(env), vzdumpCommand(env), pveversionCommand(env),
+		pveshCommand(env), qmrestoreCommand(env), vzdumpCommand(env), pveversionCommand(env), pveamCommand(env),
 	}
 	for _, program := range hidden {
 		program.Hidden = true // 'sauh compat' names them
@@ -82,7 +82,7 @@ type pveRun struct {
 func Programs() []string {
 	return []string{
 		"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh", "qmrestore", "vzdump",
-		"pveversion",
+		"pveversion", "pveam",
 	}
 }
 

@@ -55,6 +55,8 @@ func upstreamCommands() map[string]string {
 		"pveceph osd":  daemon + " details",
 		"pveceph pool": daemon + " get ls set",
 
+		"pveam": "available download help list remove update",
+
 		"pvesh": "create delete get help ls set usage",
 	}
 }

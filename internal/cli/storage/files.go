@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io/fs"
@@ -109,6 +110,8 @@ func storageDownload(env *command.Env) *cobra.Command {
 	}
 	flags := newFileFlags(cmd)
 	insecure := cmd.Flags().Bool("insecure", false, "do not verify the server certificate; use together with --checksum")
+	compression := cmd.Flags().String("compression", "", "decompress the download: "+
+		"gz, bz2, xz, zst, lzo or none (default: based on the URL's extension)")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		from, err := url.Parse(args[1])
 		if err != nil {
@@ -117,17 +120,33 @@ func storageDownload(env *command.Env) *cobra.Command {
 		if from.Host == "" || from.Scheme != "http" && from.Scheme != "https" {
 			return command.UsageError(cmd, "invalid file URL %q: expected https://SERVER/FILE", args[1])
 		}
-		file, sum, err := flags.read(path.Base(from.Path))
+		name, format := splitCompression(path.Base(from.Path))
+		file, sum, err := flags.read(name)
 		if err != nil {
 			return err
 		}
-		upid, err := c.Download(ctx, *flags.node, args[0], file, sum, api.Source{URL: args[1], AnyCertificate: *insecure})
+		if format = cmp.Or(*compression, format); format == "none" {
+			format = ""
+		}
+		source := api.Source{URL: args[1], AnyCertificate: *insecure, Compression: format}
+		upid, err := c.Download(ctx, *flags.node, args[0], file, sum, source)
 		if err != nil {
 			return err
 		}
 		return brought(ctx, env, c, upid, "download", args[0], file)
 	})
 	return cmd
+}
+
+// splitCompression splits "disk.raw.xz" into "disk.raw" and "xz". A container template stays compressed.
+func splitCompression(name string) (plain, compression string) {
+	switch ext := path.Ext(name); ext {
+	case ".gz", ".bz2", ".xz", ".zst", ".lzo":
+		if storage.TemplateFormat(name) == "" {
+			return strings.TrimSuffix(name, ext), ext[1:]
+		}
+	}
+	return name, ""
 }
 
 // brought waits for a file and says where it is.

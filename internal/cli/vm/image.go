@@ -12,9 +12,11 @@ import (
 	"sauh.dev/sauh/internal/vm/osimage"
 )
 
-// imageCommand is `sauh image`. It speaks to no agent: images are built on any Debian machine.
+// imageCommand is `sauh image`. Its build command needs no agent: images are built on any Debian machine.
 func imageCommand(env *command.Env) *cobra.Command {
-	return command.Group("image", "Build operating system images", "  sauh image build debian --out debian.qcow2",
+	return command.Group("image", "Download and build cloud images and container templates",
+		"  sauh image list\n  sauh image pull debian:13\n  sauh image build debian --out debian.qcow2",
+		imageList(env), imagePull(env), imageTags(env), imageUpdate(env), imageSource(env),
 		command.Group("build", "Build an image from distribution packages", "  sauh image build debian", imageDebian(env)))
 }
 

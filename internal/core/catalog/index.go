@@ -5,7 +5,6 @@ import (
 	"encoding/json"
 	"errors"
 	"net/url"
-	"slices"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -42,22 +41,21 @@ func ParseIndex(text []byte, base string) ([]Image, error) {
 		return nil, model.Errorf(model.ErrInvalid, `the index has no "images" list`)
 	}
 	var images []Image
+	seen := map[[2]string]bool{}
 	for n, i := range index.Images {
 		i.URL, i.ChecksumURL = absolute(base, i.URL), absolute(base, i.ChecksumURL)
 		i = i.withDefaults()
 		if err := i.Validate(); err != nil {
 			return nil, model.Errorf(model.ErrInvalid, "image %d of the index (%q): %v", n+1, i.Name, err)
 		}
-		if slices.ContainsFunc(images, i.Same) {
+		if seen[[2]string{i.Name, i.Kind}] {
 			return nil, model.Errorf(model.ErrInvalid, "the index lists %s (%s) twice; remove one", i.Name, i.Kind)
 		}
+		seen[[2]string{i.Name, i.Kind}] = true
 		images = append(images, i)
 	}
 	return images, nil
 }
-
-// Same reports whether two images have the same name and kind.
-func (i Image) Same(other Image) bool { return i.Name == other.Name && i.Kind == other.Kind }
 
 // absolute resolves ref against base. An empty or invalid ref stays as it is.
 func absolute(base, ref string) string {

@@ -63,7 +63,7 @@ func rulesOf(name string) []rule {
 		return []rule{settings(unindented), {count, MaxStorages, "storages", "remove unused ones"}}
 	case path.Dir(name) == "ha" && path.Ext(name) == ".cfg",
 		slices.Contains([]string{"replication.cfg", "jobs.cfg", "domains.cfg", "notifications.cfg"}, name),
-		name == "priv/notifications.cfg", name == "priv/realm/openid.cfg":
+		name == "images.cfg", name == "priv/notifications.cfg", name == "priv/realm/openid.cfg":
 		return []rule{settings(unindented)}
 	case path.Ext(name) == ".fw":
 		kib := func(file []byte) int { return (len(file) + 1023) >> 10 }

@@ -5,14 +5,17 @@
 package fetch
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
+	"fmt"
 	"io"
 	"mime"
 	"net/http"
 	"net/url"
 	"path"
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -31,6 +34,10 @@ type Source struct {
 	AnyCertificate bool
 	// Proxy is used for HTTP and HTTPS. If it is nil, the environment decides.
 	Proxy *url.URL
+	// Timeout replaces AnswerDeadline, for a server that creates the file on request.
+	Timeout time.Duration
+	// Compression is for [Decompress]. Open returns the file as it is served.
+	Compression string
 }
 
 // String is the address for logs and errors: without what may be secret in it, which is who asks for the file, and a signature or key behind a question mark.
@@ -61,16 +68,61 @@ func (s Source) Check() error {
 // Open begins to fetch a file; the caller closes it. size is 0 if the server does not tell. model.ErrInvalid, and model.ErrUnavailable, also of
 // the file's Read, when it breaks off, or when the server sends nothing for a minute.
 func Open(ctx context.Context, from Source) (file io.ReadCloser, size int64, err error) {
+	file, _, size, err = OpenAt(ctx, from, 0)
+	return file, size, err
+}
+
+// OpenAt is [Open] for the rest of a file. start is offset, or 0 if the server sends the whole file. size is that of
+// the whole file.
+func OpenAt(ctx context.Context, from Source, offset int64) (file io.ReadCloser, start, size int64, err error) {
 	if err := from.Check(); err != nil {
-		return nil, 0, err
+		return nil, 0, 0, err
 	}
-	ctx, cancel := context.WithCancel(ctx)
-	resp, err := request(ctx, http.MethodGet, from) //nolint:bodyclose // prompt.Close does
+	reading, cancel := context.WithCancel(ctx)
+	resp, err := request(reading, http.MethodGet, from, offset) //nolint:bodyclose // prompt.Close does
 	if err != nil {
 		cancel()
-		return nil, 0, err
+		return nil, 0, 0, err
 	}
-	return &prompt{body: resp.Body, cancel: cancel, from: from}, max(0, resp.ContentLength), nil
+	file = &prompt{body: resp.Body, cancel: cancel, from: from}
+	if resp.StatusCode == http.StatusOK {
+		return file, 0, max(0, resp.ContentLength), nil
+	}
+	var last int64
+	_, err = fmt.Sscanf(resp.Header.Get("Content-Range"), "bytes %d-%d/%d", &start, &last, &size)
+	if err == nil && start == offset && last == size-1 {
+		return file, start, size, nil
+	}
+	file.Close()
+	return OpenAt(ctx, from, 0)
+}
+
+// ReadAll returns a small document, such as an index. Because nothing else may vouch for its content, it refuses a
+// redirection from HTTPS to HTTP. Errors as Open.
+func ReadAll(ctx context.Context, from Source, limit int64) ([]byte, error) {
+	if err := from.Check(); err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, AnswerDeadline+max(AnswerDeadline, from.Timeout))
+	defer cancel()
+	resp, err := request(ctx, http.MethodGet, from, 0)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	for r := resp.Request; r.Response != nil; r = r.Response.Request {
+		if r.URL.Scheme == "http" && r.Response.Request.URL.Scheme == "https" {
+			return nil, model.Errorf(model.ErrUnavailable, "cannot download %s: the server redirects to plain HTTP", from)
+		}
+	}
+	text, err := io.ReadAll(io.LimitReader(resp.Body, limit+1))
+	if err != nil {
+		return nil, model.Errorf(model.ErrUnavailable, "download of %s was interrupted: %v", from, err)
+	}
+	if int64(len(text)) > limit {
+		return nil, model.Errorf(model.ErrInvalid, "%s is larger than %d MiB; check the URL", from, limit>>20)
+	}
+	return text, nil
 }
 
 // Ask asks a server for what it tells of a file. Errors as Open.
@@ -80,7 +132,7 @@ func Ask(ctx context.Context, from Source) (Info, error) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, AnswerDeadline)
 	defer cancel()
-	resp, err := request(ctx, http.MethodHead, from)
+	resp, err := request(ctx, http.MethodHead, from, 0)
 	if err != nil {
 		return Info{}, err
 	}
@@ -117,19 +169,23 @@ func (p *prompt) Close() error {
 	return p.body.Close()
 }
 
-// request returns an answer of 200 alone; the caller closes its body.
-func request(ctx context.Context, method string, from Source) (*http.Response, error) {
+// request returns a response of 200, or, with an offset, one of 206 or 416. The caller closes its body.
+func request(ctx context.Context, method string, from Source, offset int64) (*http.Response, error) {
 	req, err := http.NewRequestWithContext(ctx, method, from.URL, http.NoBody)
 	if err != nil {
 		return nil, model.Invalidf("url", "cannot download %s", from)
+	}
+	if offset > 0 {
+		req.Header.Set("Range", fmt.Sprintf("bytes=%d-", offset))
 	}
 	proxy := http.ProxyFromEnvironment
 	if from.Proxy != nil {
 		proxy = http.ProxyURL(from.Proxy)
 	}
 	client := &http.Client{Transport: &http.Transport{
-		Proxy: proxy, DisableKeepAlives: true, DisableCompression: true, ResponseHeaderTimeout: AnswerDeadline,
-		TLSHandshakeTimeout: AnswerDeadline, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate}, //nolint:gosec // the caller's wish
+		Proxy: proxy, DisableKeepAlives: true, DisableCompression: true,
+		ResponseHeaderTimeout: cmp.Or(from.Timeout, AnswerDeadline),
+		TLSHandshakeTimeout:   AnswerDeadline, TLSClientConfig: &tls.Config{InsecureSkipVerify: from.AnyCertificate}, //nolint:gosec // the caller's wish
 	}}
 	resp, err := client.Do(req)
 	var failed *url.Error // which repeats the address
@@ -139,9 +195,22 @@ func request(ctx context.Context, method string, from Source) (*http.Response, e
 	if err != nil {
 		return nil, model.Errorf(model.ErrUnavailable, "cannot download %s: %v", from, err)
 	}
-	if resp.StatusCode != http.StatusOK {
-		resp.Body.Close()
-		return nil, model.Errorf(model.ErrUnavailable, "cannot download %s: the server returned %s", from, resp.Status)
+	code := resp.StatusCode
+	ranged := code == http.StatusPartialContent || code == http.StatusRequestedRangeNotSatisfiable
+	if code == http.StatusOK || ranged && offset > 0 {
+		return resp, nil
 	}
-	return resp, nil
+	defer resp.Body.Close()
+	return nil, model.Errorf(model.ErrUnavailable, "cannot download %s: the server returned %s%s",
+		from, resp.Status, reason(resp, from))
+}
+
+// reason returns the explanation of a server that has failed to create a file on request.
+func reason(resp *http.Response, from Source) string {
+	if from.Timeout == 0 || resp.StatusCode < http.StatusInternalServerError ||
+		!strings.HasPrefix(resp.Header.Get("Content-Type"), "text/plain") {
+		return ""
+	}
+	text, _ := io.ReadAll(io.LimitReader(resp.Body, 1024)) // the status is enough
+	return fmt.Sprintf(" (%q)", strings.Join(strings.Fields(string(text)), " "))
 }

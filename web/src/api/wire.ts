@@ -323,6 +323,29 @@ export interface HAVerdict {
   reason: string;
 }
 
+export interface Image {
+  name: string;
+  kind: string;
+  title: string;
+  source: string;
+  user: string;
+  "no-ssh"?: boolean;
+  cached: string[] | null;
+}
+
+export interface ImageSource {
+  name: string;
+  type: string;
+  url?: string;
+  keys?: string[];
+  comment?: string;
+  builtin: boolean;
+  disabled: boolean;
+  images: number;
+  updated?: number;
+  error?: string;
+}
+
 export interface JoinKey {
   key: string;
   fingerprint: string;

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/fetch"
 )
 
 // uploadPatience bounds an upload that one node passes on to another: 100 GiB at 3 MiB/s.
@@ -42,7 +43,7 @@ func (h *Files) Routes() []rest.Route {
 		rest.OnNode(place("content/{volume...}"), h.copyVolume, rest.Required(rest.Text("target")), rest.Text("target_node")),
 		rest.OnNode(place("download-url"), h.download,
 			append(append(fileParams(storage.ISO, storage.Template, storage.Import), from...),
-				rest.Unsupported(rest.Text("compression")))...),
+				rest.OneOf("compression", fetch.Compressions()...))...),
 		rest.OnNode("GET /nodes/{node}/query-url-metadata", h.askSource, from...),
 	}
 }
@@ -204,10 +205,6 @@ func brokenOff(err error) error {
 }
 
 func (h *Files) download(ctx context.Context, c *rest.Call) (any, error) {
-	if c.Args.Has("compression") {
-		return nil, rest.InvalidParam("compression",
-			"decompression is not supported; omit this option and decompress the file beforehand")
-	}
 	f, sum, err := wantedFile(c.Args)
 	if err != nil {
 		return nil, err
@@ -217,7 +214,9 @@ func (h *Files) download(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func sourceOf(a rest.Args) api.Source {
-	return api.Source{URL: a["url"], AnyCertificate: cmp.Or(a["verify-certificates"], "1") == "0"}
+	return api.Source{
+		URL: a["url"], AnyCertificate: cmp.Or(a["verify-certificates"], "1") == "0", Compression: a["compression"],
+	}
 }
 
 func (h *Files) askSource(ctx context.Context, c *rest.Call) (any, error) {

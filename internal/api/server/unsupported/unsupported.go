@@ -8,8 +8,7 @@ import (
 )
 
 // emptyLists are lists of such things; whatever they are filtered by, they are empty.
-const emptyLists = `/nodes/{node}/aplinfo
-/cluster/mapping/dir
+const emptyLists = `/cluster/mapping/dir
 /cluster/mapping/pci
 /cluster/mapping/usb
 /cluster/sdn/controllers

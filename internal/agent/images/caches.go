@@ -1,0 +1,111 @@
+package images
+
+import (
+	"cmp"
+	"context"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+
+	"sauh.dev/sauh/internal/core/catalog"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nfs"
+)
+
+// cache is a storage that can keep images for this node.
+type cache struct {
+	pveconf.Storage
+	volumes []storage.Volume
+	err     error // of listing them
+}
+
+// caches lists the storages that allow one of the kinds of images, shared ones first.
+func (s *Service) caches(ctx context.Context, kinds ...string) ([]cache, error) {
+	set, err := s.Storages.Cached()
+	if err != nil {
+		return nil, err
+	}
+	var shared, local []cache
+	for _, st := range set.All {
+		d, _ := set.Driver(st.ID) // nil if this node cannot use it
+		_, keepsFiles := d.(storage.Keeper)
+		_, unmounted := d.(*nfs.Direct) // nothing can be imported from it
+		allows := func(kind string) bool { return slices.Contains(st.Content, catalog.Content(kind)) }
+		switch {
+		case !keepsFiles || unmounted || !slices.ContainsFunc(kinds, allows):
+		case st.Shared:
+			shared = append(shared, cache{Storage: st})
+		default:
+			local = append(local, cache{Storage: st})
+		}
+	}
+	all := append(shared, local...)
+	var wg sync.WaitGroup
+	for i := range all { // at once, because one may hang
+		wg.Go(func() { all[i].volumes, all[i].err = s.Storages.Content(ctx, all[i].ID) })
+	}
+	wg.Wait()
+	return all, nil
+}
+
+// copiesOf returns the volume IDs of an image's copies: the current version if it is known, and then the newest.
+func copiesOf(image catalog.Image, caches []cache) []string {
+	var copies []storage.Volume
+	for _, c := range caches {
+		for _, v := range c.volumes {
+			if v.Content == catalog.Content(image.Kind) && image.HasCopy(path.Base(v.ID)) {
+				copies = append(copies, v)
+			}
+		}
+	}
+	current := image.CopyName()
+	outdated := func(v storage.Volume) int {
+		if path.Base(v.ID) == current {
+			return 0
+		}
+		return 1
+	}
+	slices.SortStableFunc(copies, func(a, b storage.Volume) int {
+		return cmp.Or(outdated(a)-outdated(b), cmp.Compare(b.Changed, a.Changed))
+	})
+	ids := make([]string, len(copies))
+	for i, v := range copies {
+		ids[i] = v.ID
+	}
+	return ids
+}
+
+// choose returns the storage for a download: wish if it is usable, and otherwise the first that is.
+func (s *Service) choose(caches []cache, kind, wish string) (string, error) {
+	for _, wanted := range []string{wish, ""} {
+		for _, c := range caches {
+			if c.err == nil && (c.ID == wanted || wanted == "") {
+				return c.ID, nil
+			}
+		}
+	}
+	if len(caches) > 0 {
+		return "", caches[0].err
+	}
+	return "", s.noStorage(kind)
+}
+
+func (s *Service) noStorage(kind string) error {
+	content := catalog.Content(kind)
+	remedy := "add one with `sauh pvesm add dir NAME --path PATH --content " + content + "`"
+	set, _ := s.Storages.Cached() // the caller has read it
+	for _, st := range set.All {
+		if st.Type == "dir" && set.Uses(st) && !st.Disable && !slices.Contains(st.Content, content) {
+			remedy = "run `sauh pvesm set " + st.ID + " --content " +
+				strings.Join(append(slices.DeleteFunc(slices.Clone(st.Content), isNone), content), ",") + "`"
+			break
+		}
+	}
+	return model.Errorf(model.ErrInvalid, "node %s has no mounted storage with content type %s to keep the image; %s",
+		s.Node, content, remedy)
+}
+
+func isNone(content string) bool { return content == "none" }

@@ -1,0 +1,50 @@
+package server_test
+
+import (
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/api/apitest"
+)
+
+func TestImages(t *testing.T) {
+	transcript(t, "images", apitest.New(), `
+GET /cluster/images
+POST /sauh/nodes/n1/images/pull name=debian:13
+POST /sauh/nodes/n1/images/pull name=debian:13&kind=lxc&storage=nas
+POST /sauh/nodes/n1/images/pull name=debian:13&kind=vm
+POST /sauh/nodes/n1/images/update
+GET /cluster/images/sources
+POST /cluster/images/sources name=site&url=https://example.org/index.json
+POST /cluster/images/sources name=site&type=builtin
+PUT /cluster/images/sources/site disable=1&delete=key
+DELETE /cluster/images/sources/site
+GET /nodes/n1/aplinfo
+POST /nodes/n1/aplinfo storage=nas&template=a.tar.zst
+GET /nodes/n1/query-oci-repo-tags?reference=example.org/team/app
+POST /nodes/n1/storage/nas/oci-registry-pull reference=example.org:5000/team/app:1.0
+POST /nodes/n1/storage/nas/oci-registry-pull reference=app:1.0&filename=../my+app
+POST /nodes/n1/storage/nas/oci-registry-pull reference=app
+`)
+}
+
+func TestImagesRequirePrivileges(t *testing.T) {
+	const pull, add = "POST /sauh/nodes/n1/images/pull name=a&storage=nas", "POST /cluster/images/sources name=a&type=builder"
+	for _, c := range []struct{ grant, request, status, body string }{
+		{"/vms VM.Audit", "GET /cluster/images", "200", `"user":"debian","cached":[]`},
+		{"/storage/nas Datastore.AllocateSpace", "GET /cluster/images", "200", `"cached":["nas:`},
+		{"/storage/nas Datastore.AllocateTemplate", pull, "200", "UPID"},
+		{"/storage/ssd Datastore.AllocateTemplate", pull, "403", ""},
+		{"/vms VM.Audit", "GET /cluster/images/sources", "403", ""},
+		{"/ Sys.Audit", add, "403", ""},
+		{"/ Sys.Modify", add, "200", ""},
+		{"/ Datastore.AllocateTemplate", "POST /nodes/n1/storage/nas/oci-registry-pull reference=a:1", "403", ""},
+	} {
+		path, privilege, _ := strings.Cut(c.grant, " ")
+		srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nrole:One:"+privilege+":\nacl:1:"+path+":joe@pve:One:\n")
+		r := ask(t, srv, c.request, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
+		if !strings.HasPrefix(r.status, c.status) || !strings.Contains(string(r.body), c.body) {
+			t.Errorf("%s with %s: got %s %s", c.request, c.grant, r.status, r.body)
+		}
+	}
+}

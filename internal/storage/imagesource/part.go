@@ -1,0 +1,135 @@
+package imagesource
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"path/filepath"
+	"time"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/fetch"
+)
+
+const (
+	// partLifetime is how long an unfinished download is kept.
+	partLifetime = 7 * 24 * time.Hour
+	// reserve stays free on the file system, which may also hold the cluster's store. On a small one, a tenth does.
+	reserve = 1 << 30
+	// step is how much is written between two checks of the free space.
+	step = 16 << 20
+	// lockInterval is short compared with a download.
+	lockInterval = 50 * time.Millisecond
+)
+
+// part is a locked file with the start of a download. It is named after the checksum of the whole, so the parts of
+// two versions are never joined.
+type part struct {
+	file *os.File
+	size int64
+	keep bool // after close
+}
+
+// openPart waits until no other download uses the file.
+func openPart(ctx context.Context, dir, name string) (*part, error) {
+	if err := os.MkdirAll(dir, 0o700); err != nil {
+		return nil, err
+	}
+	removeOldParts(dir)
+	for {
+		p, err := tryPart(filepath.Join(dir, name))
+		if !errors.Is(err, unix.EWOULDBLOCK) {
+			return p, err
+		}
+		if err := sleep(ctx, lockInterval); err != nil {
+			return nil, err
+		}
+	}
+}
+
+func tryPart(path string) (*part, error) {
+	f, err := sys.TryLockFile(path)
+	if err != nil {
+		return nil, err
+	}
+	opened, err := f.Stat()
+	if err != nil {
+		f.Close()
+		return nil, err
+	}
+	if named, err := os.Stat(path); err != nil || !os.SameFile(opened, named) { // its last owner has just removed it
+		f.Close()
+		return nil, unix.EWOULDBLOCK
+	}
+	return &part{file: f, size: opened.Size()}, nil
+}
+
+func removeOldParts(dir string) {
+	entries, _ := os.ReadDir(dir) // the next download retries
+	for _, e := range entries {
+		if info, err := e.Info(); err != nil || time.Since(info.ModTime()) < partLifetime {
+			continue
+		}
+		if p, err := tryPart(filepath.Join(dir, e.Name())); err == nil {
+			p.close()
+		}
+	}
+}
+
+func (p *part) close() {
+	if !p.keep {
+		_ = os.Remove(p.file.Name()) // or else removeOldParts does
+	}
+	p.file.Close()
+}
+
+func (p *part) reader() io.Reader { return io.NewSectionReader(p.file, 0, p.size) }
+
+func (p *part) truncate(size int64) error {
+	p.size = size
+	return p.file.Truncate(size)
+}
+
+// append adds all of r. total is the size of the whole file, or 0.
+func (p *part) append(ctx context.Context, r io.Reader, total int64) error {
+	start := p.size
+	r = storage.Counted(storage.WithProgress(ctx, func(done, _ int64) { storage.Progress(ctx, start+done, total) }), r, 0)
+	for {
+		if err := p.fits(total - p.size); err != nil {
+			return err
+		}
+		n, err := io.CopyN(io.NewOffsetWriter(p.file, p.size), r, step)
+		if p.size += n; errors.Is(err, io.EOF) {
+			return nil
+		} else if err != nil {
+			return err
+		}
+	}
+}
+
+func (p *part) fits(more int64) error {
+	var fs unix.Statfs_t
+	if err := unix.Fstatfs(int(p.file.Fd()), &fs); err != nil {
+		return err
+	}
+	free, needed := int64(fs.Bavail)*fs.Bsize, max(more, 0)+min(reserve, int64(fs.Blocks)*fs.Bsize/10)
+	if free < needed {
+		return model.Errorf(storage.ErrNoSpace, "the download needs %s of free space in %s, which has %s",
+			units.FormatBytes(needed), filepath.Dir(p.file.Name()), units.FormatBytes(free))
+	}
+	return nil
+}
+
+func (p *part) verify(ctx context.Context, sum fetch.Checksum) error {
+	checked, err := sum.Reader(storage.Counted(ctx, p.reader(), p.size))
+	if err == nil {
+		_, err = io.Copy(io.Discard, checked)
+	}
+	return err
+}
