@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/backupjobs"
@@ -94,6 +95,7 @@ type Member struct {
 	Images      *images.Service
 	ConfigFiles *configfiles.Service
 	SDN         *sdnadmin.Service
+	Quotas *quotas.Service
 
 	// Running guests.
 	Arbiters    *arbiter.Guests
@@ -305,6 +307,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.GuestNetworks.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
 	m.Routines.Go(func() { m.Restores.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Quotas.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.MigrationSource.ResumeRestarts(m.Ctx, m.Log) })
 	m.Routines.Go(func() { m.Manager.Run(m.Ctx) })

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/cephadmin"
@@ -103,6 +104,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 		Admit:   func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
 		Deleted: func(ctx context.Context, volid string) error { return m.Synchronous.Forget(ctx, volid) },
 	})
+	m.Quotas = quotas.New(quotas.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages})
 	m.Arbiters = new(arbiter.Guests)
 	locks := guest.NewLocks(guest.LocksDeps{
 		Released: m.kick, Before: m.Arbiters.EndView,
@@ -177,7 +179,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
 		ScratchDir: paths.Scratch(), Hold: m.Storages.Hold, Containers: m.containerDisks(),
 		Now: time.Now, NewUUID: state.NewUUID, NewMAC: func() string { return state.RandomMAC(m.datacenter()) },
-		Arbiters: m.Arbiters, Synchronous: m.Synchronous,
+		Arbiters: m.Arbiters, Synchronous: m.Synchronous, Quotas: m.Quotas,
 		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
 			Files: files, Storages: m.Storages, Processes: m.Processes, Protector: m.Protector,
@@ -253,7 +255,7 @@ func (m *Member) wireGuests(a *Agent) {
 	})
 	m.Creator = provision.NewCreator(provision.CreatorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes,
-		Processes: m.Processes, RunDir: paths.LXCRun(), Datacenter: m.datacenter,
+		Processes: m.Processes, RunDir: paths.LXCRun(), Datacenter: m.datacenter, Quotas: m.Quotas,
 	})
 	m.Editor = provision.NewEditor(provision.EditorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks,
@@ -262,7 +264,7 @@ func (m *Member) wireGuests(a *Agent) {
 	})
 	m.Importer = provision.NewImporter(provision.ImporterDeps{
 		Node: m.Name, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages, Volumes: m.Volumes,
-		Runtime: m.Runtime, Starter: m.Starter,
+		Runtime: m.Runtime, Starter: m.Starter, Quotas: m.Quotas,
 	})
 }
 
@@ -310,7 +312,7 @@ func (m *Member) wireConfiguration(a *Agent) {
 	m.Disks = diskadmin.New(diskadmin.Deps{
 		Node: m.Name, Log: m.Log, Files: m.Guests, Roster: m.Roster, Store: m.Store, Quorate: m.Store.Quorate,
 		Processes: m.Processes, Tasks: m.Tasks, Resources: m.Resources, Storages: m.Storages, Disks: m.DiskOps,
-		Migrations: m.MigrationSource, Editor: m.Editor, LeaveStopped: m.Power.LeaveStopped,
+		Migrations: m.MigrationSource, Editor: m.Editor, LeaveStopped: m.Power.LeaveStopped, Quotas: m.Quotas,
 	})
 	cephLog := m.Log.With("part", "ceph")
 	m.Ceph = cephadmin.New(cephadmin.Deps{
@@ -320,7 +322,8 @@ func (m *Member) wireConfiguration(a *Agent) {
 		Fencing:  m.HAFiles.Fencing,
 	})
 	m.ConfigFiles = configfiles.New(configfiles.Deps{
-		HA: m.HAFiles, Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,
+		HA: m.HAFiles, Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,
+		Store: m.Quotas.MembersStore(),
 		Writable: m.Membership.Writable, Online: m.Liveness.Online, Storages: m.Storages, Replication: m.Replication,
 		SDNWarnings: m.SDN.Warnings,
 		Guests: provision.NewFileWriter(provision.FileWriterDeps{

@@ -68,7 +68,7 @@ func (m *Member) wireBackups(a *Agent) {
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Storages: m.Storages, Volumes: m.Volumes,
 		Processes: m.Processes, Resources: m.Resources, Creator: m.Creator, Starter: m.Starter, Disks: m.DiskOps,
 		Catalog: m.Backups, Engine: m.BackupEngine, Arbiters: m.Arbiters, Protect: m.HAFiles.Resources.HAAdd,
-		Forget: m.Metrics.Forget,
+		Forget: m.Metrics.Forget, Quotas: m.Quotas,
 	})
 	m.Storages.Disown = m.Restores.Disown
 }

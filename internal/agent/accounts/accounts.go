@@ -93,6 +93,9 @@ func ValidateFile(number int, old, next []byte) error {
 		_, err := access.ParseRealms(next)
 		return err
 	}
+	if access.Files()[number] == access.PoolsFile {
+		return new(access.Config).ReadPools(next)
+	}
 	if number == 0 {
 		return access.CheckEdit(old, next)
 	}

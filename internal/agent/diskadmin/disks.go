@@ -10,6 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/migration"
@@ -40,6 +41,7 @@ type Deps struct {
 	Disks      *disks.Service
 	Migrations *migration.Source
 	Editor     *provision.Editor
+	Quotas *quotas.Service
 	// LeaveStopped is lifecycle.Power.LeaveStopped.
 	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
 }
@@ -344,6 +346,7 @@ func (g *Service) Clone(ctx context.Context, id model.VMID, r api.CloneRequest) 
 			want.Set[key] = value
 		}
 	}
+	want.CapCores = g.Quotas.CapsCores(r.NewID, r.Pool)
 	if err := g.Disks.CheckClone(ctx, id, want); err != nil {
 		return "", err
 	}

@@ -103,7 +103,7 @@ func (s *Service) CheckResize(ctx context.Context, id model.VMID, key string, wa
 	if storage.RoundUp(size, sizeUnit) < now {
 		return "", 0, model.Invalidf("size", "%s is already %s; shrinking disks is not supported because it would truncate the file system", key, units.FormatBytes(now))
 	}
-	return d.volume, size, nil
+	return d.volume, size, s.checkQuota(ctx, resized(id, conf, key, size))
 }
 
 // sizeUnit is what the size of a raw image must be a multiple of for QEMU to open it past the kernel's cache: a page at most.
@@ -124,6 +124,11 @@ func (s *Service) Resize(ctx context.Context, id model.VMID, key string, want Si
 	if err != nil {
 		return err
 	}
+	unreserve, err := s.reserve(ctx, resized(id, conf, key, size))
+	if err != nil {
+		return err
+	}
+	defer unreserve()
 	if conf.Kind() == model.CT {
 		err = s.growContainer(ctx, id, h, volume, storage.RoundUp(size, sizeUnit), logf)
 	} else {

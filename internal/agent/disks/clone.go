@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
@@ -20,6 +21,8 @@ type CloneRequest struct {
 	NewID model.VMID
 	Pool  string            // that the clone gets into, "" for none
 	Set   map[string]string // name or hostname, and description
+	// CapCores gives a container one core if it has no cores limit.
+	CapCores bool
 	// Full copies all data. Otherwise disks of a template share it with their clones.
 	Full bool
 	// Linked refuses what would be a copy.
@@ -45,8 +48,11 @@ func halfCloned(conf *pveconf.Guest) bool {
 
 // CheckClone says at once what speaks against a clone.
 func (s *Service) CheckClone(ctx context.Context, id model.VMID, r CloneRequest) error {
-	_, _, err := s.planClone(ctx, id, r)
-	return err
+	conf, all, err := s.planClone(ctx, id, r)
+	if err != nil {
+		return err
+	}
+	return s.checkQuota(ctx, s.clonedGuest(id, r, conf, all))
 }
 
 // planClone returns the configuration of the clone, without its disks, and these.
@@ -124,6 +130,9 @@ func (s *Service) likeness(from *pveconf.Guest, id model.VMID, r CloneRequest) (
 		set = s.vmIdentity(conf, id)
 	}
 	set["lock"], set["snapstate"] = LockClone, pveconf.SnapshotPrepare
+	if r.CapCores && quota.Uncapped(conf) {
+		set["cores"] = "1"
+	}
 	maps.Copy(set, r.Set)
 	for _, d := range disksOf(from) {
 		conf.Delete(d.key)
@@ -192,6 +201,11 @@ func (s *Service) Clone(ctx context.Context, id model.VMID, r CloneRequest, logf
 	if err != nil {
 		return err
 	}
+	unreserve, err := s.reserve(ctx, s.clonedGuest(id, r, conf, all))
+	if err != nil {
+		return err
+	}
+	defer unreserve()
 	if err := s.Files.Create(ctx, r.NewID, id, conf, r.Pool); err != nil {
 		return err
 	}

@@ -7,6 +7,7 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -117,6 +118,8 @@ type Service struct {
 	Now          func() time.Time
 	// Hold keeps storages configured until release is called. It may be nil.
 	Hold func(ctx context.Context, what string, storages ...string) (release func(), err error)
+	// Quotas may be nil.
+	Quotas quota.Gate
 	// NewUUID and NewMAC give a guest an identity of its own.
 	NewUUID, NewMAC func() string
 }

@@ -10,6 +10,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
@@ -46,6 +47,12 @@ func (s *Service) newMemory(ctx context.Context, id model.VMID, conf *pveconf.Gu
 	}
 	memory := p.Spec().MemoryMiB * units.MiB
 	size := memoryVolumeSize(memory)
+	sizes := func(context.Context) ([]int64, error) { return []int64{size}, nil }
+	unreserve, err := s.reserve(ctx, quota.Change{ID: id, NewVolumes: sizes})
+	if err != nil {
+		return pveconf.SavedMemory{}, err
+	}
+	defer unreserve()
 	a := storage.Allocation{VMID: id, Name: memoryName(id, name), Format: storage.Raw, Size: size, Data: memory}
 	storage.Phase(ctx, model.PhaseAllocate)
 	actx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)

@@ -22,8 +22,11 @@ type MoveRequest struct {
 
 // CheckMove says at once what speaks against a move.
 func (s *Service) CheckMove(ctx context.Context, id model.VMID, r MoveRequest) error {
-	_, err := s.planMove(ctx, id, r)
-	return err
+	d, err := s.planMove(ctx, id, r)
+	if err != nil {
+		return err
+	}
+	return s.checkQuota(ctx, s.moved(id, d, r))
 }
 
 func (s *Service) planMove(ctx context.Context, id model.VMID, r MoveRequest) (disk, error) {
@@ -96,6 +99,11 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	if err != nil {
 		return err
 	}
+	unreserve, err := s.reserve(ctx, s.moved(id, d, r))
+	if err != nil {
+		return err
+	}
+	defer unreserve()
 	a := storage.Allocation{VMID: id, Format: s.formatOn(d, r.Storage, r.Format, logf)}
 	if p := vmOf(h); p != nil && opened(h, d) {
 		return s.moveLive(ctx, id, p, d, r, a, logf)

@@ -94,8 +94,10 @@ func (s *Service) PlanReassign(ctx context.Context, id model.VMID, r ReassignReq
 		return plan, fmt.Errorf("the options of %s are not valid for %s; choose another target disk, or remove them: %w",
 			d.key, r.TargetDisk, err)
 	}
-	plan.replicated, err = s.hasReplicationSnapshots(ctx, d.volume)
-	return plan, err
+	if plan.replicated, err = s.hasReplicationSnapshots(ctx, d.volume); err != nil {
+		return plan, err
+	}
+	return plan, s.checkQuota(ctx, s.reassigned(plan))
 }
 
 // checkKinds refuses what cannot be reassigned between containers, or between a container and a VM.
@@ -193,6 +195,11 @@ func (s *Service) Reassign(ctx context.Context, r Reassignment, logf Logf) (stri
 	if err != nil {
 		return "", err
 	}
+	unreserve, err := s.reserve(ctx, s.reassigned(r))
+	if err != nil {
+		return "", err
+	}
+	defer unreserve()
 	renamer, ok := drv.(storage.Reassigner)
 	if !ok || r.replicated {
 		return s.reassignCopy(ctx, r, logf)

@@ -33,6 +33,9 @@ func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string)
 	if err := unlocked(conf, LockRollback); err != nil { // one that was cut short is repeated
 		return err
 	}
+	if err := s.checkQuota(ctx, rolledBack(id, conf, name)); err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, quick)
 	defer cancel()
 	for _, d := range disksOf(snap.Config) {
@@ -62,6 +65,15 @@ func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, star
 	if err := s.CheckRollback(ctx, id, name); err != nil {
 		return err
 	}
+	conf, err := s.Files.Read(ctx, id)
+	if err != nil {
+		return err
+	}
+	unreserve, err := s.reserve(ctx, rolledBack(id, conf, name))
+	if err != nil {
+		return err
+	}
+	defer unreserve()
 	release, err := s.Arbiters.Of(id).Exclusive(ctx)
 	if err != nil {
 		return err

@@ -158,6 +158,13 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 			return 0, err
 		}
 	}
+	if !j.mends { // a repair is never refused
+		release, err := x.Creator.Quotas.Reserve(ctx, x.Creator.growth(id, j.conf, nil))
+		if err != nil {
+			return 0, err
+		}
+		defer release()
+	}
 	rev, err := x.Store.Txn(ctx, store.Txn{
 		If: []store.Cond{{Key: old.Key, Revision: old.ModRevision}}, Then: []store.Op{store.Put(old.Key, next)},
 	})

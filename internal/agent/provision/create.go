@@ -12,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/qemuvm"
@@ -36,6 +37,7 @@ type CreatorDeps struct {
 	Storages  *storages.Service
 	Volumes   *guest.Volumes
 	Processes *guest.Table
+	Quotas *quotas.Service
 	// RunDir holds the runtime files of a container's volume while it is filled.
 	RunDir string
 	// Datacenter returns the cluster's current options.

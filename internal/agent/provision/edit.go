@@ -70,7 +70,7 @@ func (x *Editor) BeginEdit(ctx context.Context, id model.VMID, e api.GuestEdit) 
 	if _, err := x.Files.Own(id); err != nil {
 		return "", err
 	}
-	if _, err := x.plan(ctx, id, e); err != nil {
+	if err := x.check(ctx, id, e); err != nil {
 		return "", err
 	}
 	return x.Tasks.Start(ctx, "qmconfig", id, guest.LockConfig, func(ctx context.Context, t *task.Task) error {
@@ -80,10 +80,15 @@ func (x *Editor) BeginEdit(ctx context.Context, id model.VMID, e api.GuestEdit) 
 
 // EditLocked does it all; the caller holds the guest's lock.
 func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit, logf func(string, ...any)) error {
-	volumes, err := x.plan(ctx, id, e)
+	next, volumes, err := x.plan(ctx, id, e)
 	if err != nil {
 		return err
 	}
+	unreserve, err := x.Creator.Quotas.Reserve(ctx, x.Creator.growth(id, next, volumes))
+	if err != nil {
+		return err
+	}
+	defer unreserve()
 	file, err := state.ReadGuestFile(ctx, x.Store, x.Node, id)
 	if err != nil {
 		return state.WriteError("update guest "+id.String(), err)
@@ -176,20 +181,21 @@ func noteEdit(ctx context.Context, id model.VMID, file store.KV, e api.GuestEdit
 }
 
 // plan finds out which volumes an edit asks for, and refuses what can be refused before one is made. A card of the edit without an
-// address gets one, and keys get the name that files have.
-func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]newVolume, error) {
+// address gets one, and keys get the name that files have. It also returns the configuration after the edit, with stand-ins
+// for those volumes.
+func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pveconf.Guest, []newVolume, error) {
 	kv, err := state.ReadGuestFile(ctx, x.Store, x.Node, id)
 	if err != nil {
-		return nil, state.WriteError("update guest "+id.String(), err)
+		return nil, nil, state.WriteError("update guest "+id.String(), err)
 	}
 	old, err := pveconf.ParseAt(kv.Key, kv.Value)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	rules := plannerOf(old.Kind())
 	volumes, err := rules.planEdit(ctx, x, id, old, e)
 	if err != nil {
-		return nil, err
+		return nil, nil, err
 	}
 	dry := e
 	dry.Set = maps.Clone(e.Set)
@@ -203,7 +209,7 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) ([]ne
 	if err == nil {
 		err = rules.checkEdit(ctx, x, id, old, next, e)
 	}
-	return volumes, err
+	return next, volumes, err
 }
 
 // staysInReach refuses a change from old to next, with the volumes that are to be made, that ties an HA resource to this node: nobody could take it over. One that is tied

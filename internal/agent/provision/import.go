@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"slices"
 
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/lifecycle"
@@ -31,6 +32,7 @@ type ImporterDeps struct {
 	Volumes  *guest.Volumes
 	Runtime  *qemuvm.Runtime
 	Starter  *lifecycle.Starter
+	Quotas *quotas.Service
 }
 
 // Importer takes over guests whose files and disks are there already; it implements api.GuestImport.
@@ -61,8 +63,7 @@ func (g *Importer) ImportGuest(ctx context.Context, id model.VMID, file []byte) 
 	if len(p.Problems) > 0 {
 		return model.Errorf(model.ErrInvalid, "cannot import guest %s: %s", id, p.Problems[0])
 	}
-	_, err = state.NewGuest{Node: g.Node, ID: id, Kind: p.conf.Kind(), File: p.conf.Bytes()}.Commit(ctx, g.Store)
-	return err
+	return g.commit(ctx, id, p.conf, p.conf.Bytes())
 }
 
 // importPlan is the configuration that a guest would get, and the report on it. Each change to the configuration is

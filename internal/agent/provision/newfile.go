@@ -31,8 +31,7 @@ func (g *Importer) addFile(ctx context.Context, kind model.GuestKind, id model.V
 	if file, err = plannerOf(kind).completeFile(ctx, g, conf, file); err != nil {
 		return err
 	}
-	_, err = state.NewGuest{Node: g.Node, ID: id, Kind: kind, File: file}.Commit(ctx, g.Store)
-	return err
+	return g.commit(ctx, id, conf, file)
 }
 
 func (g *Importer) checkFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) (*pveconf.Guest, error) {

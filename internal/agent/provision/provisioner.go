@@ -125,11 +125,15 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 	if err != nil {
 		return "", err
 	}
-	return o.Tasks.Start(ctx, kind.TaskType("create"), r.VMID, "create", func(ctx context.Context, t *task.Task) error {
-		if err := o.Creator.create(ctx, r.VMID, plan, t); err != nil {
+	release, err := o.Creator.reserveNew(ctx, r.VMID, plan)
+	if err != nil {
+		return "", err
+	}
+	upid, err := o.Tasks.Start(ctx, kind.TaskType("create"), r.VMID, "create", func(ctx context.Context, t *task.Task) error {
+		err := o.Creator.create(ctx, r.VMID, plan, t)
+		if release(); err != nil {
 			return err
 		}
-		var err error
 		if r.Start {
 			if err = o.Starter.Start(ctx, lifecycle.Request{ID: r.VMID, Log: t.Logf}); err != nil {
 				err = fmt.Errorf("the guest was created but failed to start: %w", err)
@@ -140,4 +144,8 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 		}
 		return err
 	})
+	if err != nil {
+		release()
+	}
+	return upid, err
 }

@@ -213,7 +213,7 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 	}
 	s.warnOfDuplicateMACs(j)
 	s.warnOfDuplicateIdentity(j)
-	return nil
+	return s.checkQuota(ctx, j)
 }
 
 func (j *job) checkHA(planned *pveconf.Guest, managed bool) error {

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
@@ -47,6 +48,7 @@ type Deps struct {
 	Creator   *provision.Creator
 	Starter   *lifecycle.Starter
 	Disks     *disks.Service
+	Quotas *quotas.Service
 	Catalog   Catalog
 	Engine    backup.Engine
 	Arbiters  *arbiter.Guests
@@ -125,8 +127,13 @@ func (s *Service) BackupConfig(ctx context.Context, archive string) (string, err
 
 // restore replaces or creates the guest. The caller holds its lock.
 func (s *Service) restore(ctx context.Context, k kind, j *job, logf guest.Logf) error {
+	unreserve, err := s.Quotas.Reserve(ctx, j.growth())
+	if err != nil {
+		return err
+	}
+	defer unreserve()
 	rec := newRecord(j)
-	err := s.write(ctx, k, j, rec, logf)
+	err = s.write(ctx, k, j, rec, logf)
 	if err == nil {
 		var release func()
 		if release, err = s.Arbiters.Of(j.VMID).Exclusive(ctx); err == nil { // ZFS does not delete a volume that it is sending

@@ -119,6 +119,11 @@ func (s *Service) boot(
 		return backup.Verification{}, err
 	}
 	defer unlock()
+	unreserve, err := s.Quotas.ReserveTemporary(ctx, j.manifest.VMID, j.growth())
+	if err != nil {
+		return backup.Verification{}, err
+	}
+	defer unreserve()
 	defer s.Tasks.AwaitCache(ctx)
 	rec := newRecord(j)
 	defer s.finish(ctx, rec, logf)

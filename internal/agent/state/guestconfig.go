@@ -42,7 +42,7 @@ func (g Guest) SID() string { return g.Kind().SID(g.ID) }
 
 // KindIn returns the kind of a guest of any node, and model.VM for an ID that no node owns.
 func KindIn(s mirror.Snapshot, id model.VMID) model.GuestKind {
-	g, _ := ownerIn(s, id)
+	g, _ := OwnerIn(s, id)
 	return g.Kind()
 }
 
@@ -92,13 +92,14 @@ func GuestOf(s mirror.Snapshot, key string, raw []byte, node string, id model.VM
 // Owner says under whose path a guest's file is.
 func (f Guests) Owner(id model.VMID) (Guest, error) {
 	s := f.Mirror.Snapshot()
-	if g, ok := ownerIn(s, id); ok {
+	if g, ok := OwnerIn(s, id); ok {
 		return g, nil
 	}
 	return Guest{}, missingGuest(s, id)
 }
 
-func ownerIn(s mirror.Snapshot, id model.VMID) (Guest, bool) {
+// OwnerIn returns a guest of any node.
+func OwnerIn(s mirror.Snapshot, id model.VMID) (Guest, bool) {
 	for _, kind := range model.GuestKinds() {
 		for node := range s.Dirs(NodesPrefix) {
 			if kv, ok := s.Get(kind.ConfigKey(node, id)); ok && (kind == model.VM || !IsStray(s, kv.Key)) {

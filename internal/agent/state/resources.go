@@ -17,7 +17,7 @@ func WithoutStaleResources(s mirror.Snapshot, all []pveconf.HAResource) []pvecon
 		protected, _ := mirror.Get[model.Protected](s, model.ProtectedPrefix+r.ID) // it only saves the search
 		g, found := GuestOn(s, protected.Value.Node, r.VMID)
 		if !found {
-			g, found = ownerIn(s, r.VMID)
+			g, found = OwnerIn(s, r.VMID)
 		}
 		return found && g.Kind() != model.CT
 	}

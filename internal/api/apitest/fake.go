@@ -219,7 +219,7 @@ func (f *Fake) Backend() server.Backend {
 		Failovers:     replicationsRole{f},
 		Removal:       removalRole{f},
 		Certificates:  surroundingsRole{f},
-		Access:        accessRole{f}, OpenID: openIDRole{},
+		Access:        accessRole{f}, OpenID: openIDRole{}, Quotas: accessRole{f},
 		Measurements:  measurementsRole{f},
 		Events:        eventsRole{f},
 		Surroundings:  surroundingsRole{f},

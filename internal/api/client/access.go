@@ -4,6 +4,8 @@ import (
 	"context"
 	"net/url"
 	"strings"
+
+	"sauh.dev/sauh/internal/core/quota"
 )
 
 // User is a row of `user list`.
@@ -188,6 +190,9 @@ type Pool struct {
 	Members []struct {
 		ID string `json:"id"` // "qemu/100", "storage/n1/nas"
 	} `json:"members,omitempty"`
+	// Usage is nil in a list if the pool has no limits.
+	Usage *quota.Usage `json:"usage,omitempty"`
+	Limits quota.Limits `json:"limits,omitempty"`
 }
 
 // Pools lists the pools, without their members.

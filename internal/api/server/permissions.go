@@ -147,6 +147,9 @@ func ownChecks() map[string]access.Check {
 	for _, action := range []string{"list", "download"} { // and storage.MayHaveBackups and api.MayUseBackup
 		checks["GET"+st+"file-restore/"+action] = access.LoggedIn{}
 	}
+	for _, pattern := range []string{"PUT /sauh/pools/quota", "POST /sauh/pools/setup", "DELETE /sauh/pools/setup"} {
+		checks[pattern] = access.LoggedIn{} // and Rights.MayLimit
+	}
 	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
 	maps.Copy(checks, map[string]access.Check{                      // for those open to all, package networks checks each network or guest
 		"GET /cluster/sdn/changes":                       needs("/sdn", "SDN.Audit"),
@@ -189,6 +192,10 @@ func further() map[string]func(*rest.Call) error {
 
 		"POST /sauh/nodes/{node}/drain":   mayMigrateAll,
 		"POST /sauh/ha/fence-test/{node}": mayTestFencing,
+
+		"POST /nodes/{node}/storage/{storage}/content": func(c *rest.Call) error {
+			return c.Who.MayAllocateVolume(c.Args["storage"], c.Args.VMID())
+		},
 
 		"POST /storage":           storage.MaySetLocation,
 		"PUT /storage/{storage}":  storage.MaySetLocation,

@@ -102,7 +102,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		access.NewUsers(b.Access, login.Confirm).Routes(),
 		access.NewRoles(b.Access).Routes(),
 		access.NewFactors(b.Access, login.Confirm).Routes(),
-		inventory.NewPools(b.Access, b.Guests, b.Cluster, b.Storages, members).Routes(),
+		inventory.NewPools(b.Access, b.Quotas, b.Guests, b.Cluster, b.Storages, members).Routes(),
 
 		cluster.NewRemoval(b.Removal).Routes(),
 		node.RenewalRoutes(b.Certificates),

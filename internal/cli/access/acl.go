@@ -185,6 +185,7 @@ func roleSet(env *command.Env) *cobra.Command {
 func poolCommand(env *command.Env) *cobra.Command {
 	return command.Group("pool", "Manage resource pools", "  sauh pool create shop\n  sauh pool add shop --guests 100,101\n  sauh acl add /pool/shop joe@pve PVEVMAdmin",
 		poolList(env), poolCreate(env), poolChange(env, "add", "Add guests and storages to a pool", false), poolChange(env, "take", "Remove guests and storages from a pool", true),
+		poolQuota(env), poolSetup(env), poolTeardown(env),
 		remover(env, "pool", "NAME", "shop", "Delete an empty pool and its ACL entries", (*client.Client).RemovePool))
 }
 

@@ -8,7 +8,7 @@ import (
 
 // Book is all that a cluster keeps of who may do what. Each part is a file of its own.
 type Book struct {
-	*Config           // user.cfg
+	*Config           // user.cfg and pools.cfg
 	Passwords Secrets // priv/shadow.cfg, by the name in the realm pve
 	Secrets   Secrets // priv/token.cfg, by token
 	Factors   Factors // priv/tfa.cfg
@@ -18,13 +18,17 @@ type Book struct {
 
 // Files are the paths below the configuration of a book's parts, in the order in which [ReadBook] takes them.
 func Files() []string {
-	return []string{"user.cfg", "priv/shadow.cfg", "priv/token.cfg", "priv/tfa.cfg", "priv/authkey.key", "domains.cfg", "priv/realm/openid.cfg"}
+	return []string{
+"user.cfg", "priv/shadow.cfg", "priv/token.cfg", "priv/tfa.cfg", "priv/authkey.key", "domains.cfg",
+"priv/realm/openid.cfg", PoolsFile,
+}
 }
 
 // ReadBook reads the contents of [Files]; nil is a file that is not there. What cannot be read is an error, but for lines of user.cfg,
 // which are passed over, and for the two of the realms, without which the users of the cluster log in all the same.
 func ReadBook(files [][]byte) (*Book, error) {
 	c, _ := Parse(files[0])
+	_ = c.ReadPools(files[7]) // it is validated when it is written, and must not prevent a login
 	b := &Book{Config: c, Passwords: ParseSecrets(files[1], ":"), Secrets: ParseSecrets(files[2], " ")}
 	var err error
 	if b.Factors, err = ParseFactors(files[3]); err != nil {
@@ -40,7 +44,10 @@ func ReadBook(files [][]byte) (*Book, error) {
 
 // Print is the other side of [ReadBook].
 func (b *Book) Print() [][]byte {
-	return [][]byte{b.Config.Print(), b.Passwords.Print(":"), b.Secrets.Print(" "), b.Factors.Print(), b.Keys.Print(), b.Realms.Print(), b.Realms.PrintKeys()}
+	return [][]byte{
+b.Config.Print(), b.Passwords.Print(":"), b.Secrets.Print(" "), b.Factors.Print(), b.Keys.Print(),
+b.Realms.Print(), b.Realms.PrintKeys(), b.printPools(),
+}
 }
 
 // Password is what is kept of a user's password: "" for the realm pam, whose passwords each host has for itself.

@@ -61,12 +61,31 @@ func Allow(c Check, r *Rights, params map[string]string) error {
 	return c.allows(r, params)
 }
 
-// forbidden has the words of Proxmox VE, which clients show.
-func forbidden(what string) error {
-	if what == "" {
-		return model.Errorf(model.ErrForbidden, "Permission check failed")
+// refusal begins with the words of Proxmox VE, which clients match.
+const refusal = "Permission check failed"
+
+// forbidden names what is missing.
+func forbidden(what string) error { return model.Errorf(model.ErrForbidden, "%s (%s)", refusal, what) }
+
+// missing says what would satisfy a check that has failed with err. It depends only on the request and on the caller's
+// privileges, so it does not reveal which objects exist.
+func missing(c Check, r *Rights, params map[string]string, err error) string {
+	switch c := c.(type) {
+	case Self:
+		return "user != " + params["userid"]
+	case UserGroup:
+		return "/access/groups or a group of that user, " + strings.Join(c.Privileges, "|")
+	case All:
+		for _, one := range c {
+			if err := one.allows(r, params); err != nil {
+				return missing(one, r, params, err)
+			}
+		}
 	}
-	return model.Errorf(model.ErrForbidden, "Permission check failed (%s)", what)
+	if what, ok := strings.CutPrefix(err.Error(), refusal+" ("); ok {
+		return strings.TrimSuffix(what, ")")
+	}
+	return err.Error()
 }
 
 func (Anybody) allows(*Rights, map[string]string) error  { return nil }
@@ -83,12 +102,17 @@ func (c All) allows(r *Rights, params map[string]string) error {
 }
 
 func (c AnyOf) allows(r *Rights, params map[string]string) error {
+	var ways []string
 	for _, one := range c {
-		if one.allows(r, params) == nil {
+		err := one.allows(r, params)
+		if err == nil {
 			return nil
 		}
+		if way := missing(one, r, params, err); !slices.Contains(ways, way) {
+			ways = append(ways, way)
+		}
 	}
-	return forbidden("")
+	return forbidden(strings.Join(ways, "; or "))
 }
 
 var placeholder = regexp.MustCompile(`\{[^}]*\}`)
@@ -99,7 +123,8 @@ func fill(path string, params map[string]string) string {
 
 func (c Needs) allows(r *Rights, params map[string]string) error {
 	if _, given := params[c.Param]; c.Param != "" && !given {
-		return forbidden("")
+		separator := map[bool]string{false: " and ", true: "|"}[c.Any]
+		return forbidden(c.Path + ", " + strings.Join(c.Privileges, separator) + " with the parameter '" + c.Param + "'")
 	}
 	return r.need(fill(c.Path, params), c.Any, c.Privileges...)
 }
@@ -133,12 +158,12 @@ func (r *Rights) need(path string, one bool, privileges ...string) error {
 	return nil
 }
 
-func (Self) allows(r *Rights, params map[string]string) error {
+func (c Self) allows(r *Rights, params map[string]string) error {
 	if _, err := r.cfg.User(params["userid"]); err != nil {
 		return err
 	}
 	if params["userid"] != r.id {
-		return forbidden("")
+		return forbidden(missing(c, r, params, nil))
 	}
 	return nil
 }
@@ -177,7 +202,7 @@ func (c UserGroup) allows(r *Rights, params map[string]string) error {
 	if c.Groups == "create" || slices.Contains(r.UsersWith(c.Privileges...), user) {
 		return nil
 	}
-	return forbidden("")
+	return forbidden(missing(c, r, params, nil))
 }
 
 // UsersWith lists the members of all groups on which one of the privileges is granted, in order.
@@ -199,7 +224,7 @@ func (c Grant) allows(r *Rights, params map[string]string) error {
 func (r *Rights) MayGrant(path string) error {
 	path, ok := NormalizePath(path)
 	if !ok {
-		return forbidden("")
+		return forbidden("invalid ACL path, " + permissionsModify)
 	}
 	enough := []string{permissionsModify}
 	for below, privilege := range map[string]string{"/storage/": "Datastore.Allocate", "/vms/": "VM.Allocate", "/pool/": "Pool.Allocate"} {

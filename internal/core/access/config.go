@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -45,6 +46,14 @@ type Pool struct {
 	Comment  string
 	Guests   map[model.VMID]bool // a guest is in one pool at most
 	Storages map[string]bool
+
+	// The other fields are kept in [PoolsFile].
+
+	// Limits apply to the guests of this pool and of the pools inside it, together.
+	Limits quota.Limits
+	// CreatedNetwork and NetworkGrants are what [Config.SetUp] has added outside the pool.
+	CreatedNetwork string
+	NetworkGrants  []NetworkGrant
 }
 
 // Grants are roles or privileges, each with whether it also holds below the path.

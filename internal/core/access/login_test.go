@@ -59,7 +59,7 @@ func TestATicketIsValidForTwoHoursAndForItsUserAlone(t *testing.T) {
 }
 
 func TestATicketEndsWithThePassword(t *testing.T) {
-	b, err := access.ReadBook([][]byte{nil, []byte("ada:old:\n"), nil, nil, nil, nil, nil})
+	b, err := access.ReadBook([][]byte{nil, []byte("ada:old:\n"), nil, nil, nil, nil, nil, nil})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -159,7 +159,7 @@ func TestTheProvidersGroupsAreKeptAsTheRealmSays(t *testing.T) {
 }
 
 func TestNobodyOfARealmThatIsGoneCanBeUsed(t *testing.T) {
-	b, err := access.ReadBook([][]byte{[]byte("user:joe@corp:1:0::::::\ntoken:joe@corp!t1:0:0::\n"), nil, nil, nil, nil, []byte(domains), nil})
+	b, err := access.ReadBook([][]byte{[]byte("user:joe@corp:1:0::::::\ntoken:joe@corp!t1:0:0::\n"), nil, nil, nil, nil, []byte(domains), nil, nil})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -16,6 +16,7 @@ import (
 // Pools serves resource pools and their members.
 type Pools struct {
 	accounts api.Access
+	quotas api.Quotas
 	guests   api.Guests
 	cluster  api.Cluster
 	storages api.Storages
@@ -25,12 +26,13 @@ type Pools struct {
 // NewPools returns a handler that uses the given dependencies.
 func NewPools(
 	accounts api.Access,
+	quotas api.Quotas,
 	guests api.Guests,
 	cluster api.Cluster,
 	storages api.Storages,
 	members *rest.Members,
 ) *Pools {
-	return &Pools{accounts: accounts, guests: guests, cluster: cluster, storages: storages, members: members}
+	return &Pools{accounts: accounts, quotas: quotas, guests: guests, cluster: cluster, storages: storages, members: members}
 }
 
 // Routes returns the routes that h serves.
@@ -41,7 +43,15 @@ func (h *Pools) Routes() []rest.Route {
 		rest.Flag("delete"),
 	}
 	remove := func(ctx context.Context, c *rest.Call) (any, error) {
-		return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.RemovePool(c.Args["poolid"]) })
+		name := c.Args["poolid"]
+		return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+			if p := b.Pools[name]; p != nil && len(p.Limits) > 0 { // or its user could create it again without them
+				if err := c.Who.MayLimit(name); err != nil {
+					return err
+				}
+			}
+			return b.RemovePool(name)
+		})
 	}
 	return []rest.Route{
 		rest.Handle("GET /pools", h.poolList, rest.Text("poolid"), kind),
@@ -56,7 +66,7 @@ func (h *Pools) Routes() []rest.Route {
 	}
 }
 
-// poolList shows the pools that the asker may see, and of one that is named the members, too.
+// poolList shows the pools that the asker may see or create guests in, and of one that is named the members, too.
 func (h *Pools) poolList(ctx context.Context, c *rest.Call) (any, error) {
 	book, err := h.accounts.Book()
 	if err != nil {
@@ -69,15 +79,32 @@ func (h *Pools) poolList(ctx context.Context, c *rest.Call) (any, error) {
 		o, err := h.poolGet(ctx, c)
 		return []any{o}, err
 	}
-	out := []rest.Object{}
+	out, limited := []rest.Object{}, map[string]rest.Object{}
 	for _, name := range slices.Sorted(maps.Keys(book.Pools)) {
+		o := rest.Object{"poolid": name}
 		if c.Who.Has("/pool/"+name, "Pool.Audit") {
-			o := rest.Object{"poolid": name}
 			rest.SetNonEmpty(o, "comment", book.Pools[name].Comment)
-			out = append(out, o)
+		} else if !c.Who.Has("/pool/"+name, "VM.Allocate") {
+			continue
+		}
+		if out = append(out, o); len(book.Pools[name].Limits) > 0 {
+			limited[name] = o
 		}
 	}
+	h.addQuotas(book, limited)
 	return out, nil
+}
+
+// addQuotas adds the usage, and the limits if there are any, to the rows of pools.
+func (h *Pools) addQuotas(book *access.Book, rows map[string]rest.Object) {
+	if len(rows) == 0 {
+		return
+	}
+	for name, usage := range h.quotas.PoolUsage(slices.Collect(maps.Keys(rows))) {
+		if rows[name]["usage"] = usage; len(book.Pools[name].Limits) > 0 {
+			rows[name]["limits"] = book.Pools[name].Limits
+		}
+	}
 }
 
 func (h *Pools) poolGet(ctx context.Context, c *rest.Call) (any, error) {
@@ -112,6 +139,7 @@ func (h *Pools) poolGet(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	o := rest.Object{"poolid": c.Args["poolid"], "members": members}
 	rest.SetNonEmpty(o, "comment", p.Comment)
+	h.addQuotas(book, map[string]rest.Object{c.Args["poolid"]: o})
 	return o, nil
 }
 
@@ -145,6 +173,13 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 				if err := c.Who.MayGrant("/pool/" + other); err != nil {
 					return err
 				}
+			}
+			to := name
+			if c.Args.Bool("delete") {
+				to = ""
+			}
+			if err := c.Who.MayLeave(b.Config, b.PoolOf(id), to); err != nil {
+				return err
 			}
 		}
 		if c.Args.Has("comment") {

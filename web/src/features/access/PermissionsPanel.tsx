@@ -7,6 +7,7 @@ import { t } from "@/i18n";
 import { AddButton, confirm, DataTable, Empty, FormDialog, Loaded, Panel, required, yesNo } from "@/ui";
 
 import { useGroups, useRoles, useUsers } from "./data";
+import { useConnections } from "./networks";
 
 interface Entry {
   path: string;
@@ -25,6 +26,7 @@ function mayGrant(can: Can, aclPath: string): boolean {
 
 function GrantDialog({ aclPath }: { aclPath?: string }) {
   const { guests, nodes, storages, pools } = useResources();
+  const connections = useConnections();
   const users = useUsers().data ?? [];
   const groups = useGroups().data ?? [];
   const roles = useRoles().data ?? [];
@@ -34,6 +36,7 @@ function GrantDialog({ aclPath }: { aclPath?: string }) {
   });
   const paths = new Set([
     ..."/ /vms /nodes /storage /pool /access /sdn".split(" "),
+    ...connections.map((connection) => connection.aclPath),
     ...pools.map(({ pool }) => `/pool/${pool}`),
     ...nodes.map(({ node }) => `/nodes/${node}`),
     ...storages.map(({ storage }) => `/storage/${storage}`),

@@ -1,4 +1,4 @@
-import { MultiSelect, TextInput } from "@mantine/core";
+import { Button, MultiSelect, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 import { IconFolders } from "@tabler/icons-react";
 
@@ -18,8 +18,10 @@ import {
   TextLink,
 } from "@/ui";
 
-interface Pool {
-  poolid: string;
+import { quotaColumns, QuotaDialog, type PoolQuota } from "./Quotas";
+import { SetupDialog } from "./SetupDialog";
+
+interface Pool extends PoolQuota {
   comment?: string;
   members?: { vmid?: number; storage?: string }[];
 }
@@ -130,12 +132,26 @@ export function Pools() {
       danger: true,
       onConfirm: () => api.delete("/pools", { poolid }),
     });
+  const tearDown = ({ poolid }: Pool) =>
+    confirm({
+      title: t("Tear down pool {{name}}?", { name: poolid }),
+      message: t(
+        "The pool and the pools inside it must have no guests. They are deleted with their quotas, their permissions and the network that was created for them.",
+      ),
+      submitLabel: t("Tear down"),
+      danger: true,
+      onConfirm: () => api.delete("/sauh/pools/setup", { poolid }),
+    });
+  const actions = can.anywhere("Pool.Allocate") && (
+    <>
+      <Button variant="default" onClick={() => openDialog(<SetupDialog />)}>
+        {t("Set up self-service")}
+      </Button>
+      <AddButton label={t("Create pool")} dialog={<PoolDialog />} />
+    </>
+  );
   return (
-    <Panel
-      title={t("Pools")}
-      actions={can.anywhere("Pool.Allocate") && <AddButton label={t("Create pool")} dialog={<PoolDialog />} />}
-      flush
-    >
+    <Panel title={t("Pools")} actions={actions} flush>
       <Loaded query={query}>
         {(pools) => (
           <DataTable
@@ -144,8 +160,11 @@ export function Pools() {
             rowKey={({ poolid }) => poolid}
             actions={(pool) => {
               const hidden = !can(`/pool/${pool.poolid}`, "Pool.Allocate");
+              const mayLimit = can(`/pool/${pool.poolid}`.replace(/\/[^/]+$/, ""), "Pool.Allocate");
               return [
                 { label: t("Edit"), hidden, onClick: () => openDialog(<EditDialog poolid={pool.poolid} />) },
+                { label: t("Set quota"), hidden: !mayLimit, onClick: () => openDialog(<QuotaDialog pool={pool} />) },
+                { label: t("Tear down"), hidden: !mayLimit, danger: true, onClick: () => tearDown(pool) },
                 { label: t("Delete"), hidden, danger: true, onClick: () => remove(pool) },
               ];
             }}
@@ -157,6 +176,7 @@ export function Pools() {
             columns={[
               { title: t("Name"), render: ({ poolid }) => poolid },
               { title: t("Members"), render: ({ poolid }) => <Members poolid={poolid} /> },
+              ...(pools.some(({ limits }) => limits) ? quotaColumns(true) : []),
               { title: t("Comment"), render: ({ comment }) => comment, wide: true },
             ]}
           />

@@ -1,0 +1,221 @@
+package access
+
+import (
+	"cmp"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/quota"
+)
+
+// networkRole lets a user connect guests to a network.
+const networkRole = "PVESDNUser"
+
+// poolRoleNames let a user create and manage guests on a pool's storages, and see the pool.
+func poolRoleNames() []string { return []string{"PVEVMAdmin", "PVEDatastoreUser", "PVEPoolUser"} }
+
+// NetworkGrant is the use of a network that [Config.SetUp] has granted to a user or an @group.
+type NetworkGrant struct{ Path, Who string }
+
+// Setup gives users a pool in which they manage their own guests.
+type Setup struct {
+	Pool string
+	// Who are users and @groups.
+	Who []string
+	// Each gives every user, and every member of the groups, an own pool inside Pool, with its own limits.
+	Each     bool
+	Storages []string
+	// NetworkPath is the ACL path of a network or bridge, or "".
+	NetworkPath string
+	// CreatedNetwork is the network's name if it was created for this pool.
+	CreatedNetwork string
+	Limits         map[quota.Resource]string
+}
+
+// SetUp creates what is missing of s, and returns the pools that the users work in. It removes nothing, so it can be
+// repeated. by must be allowed to make each of the changes.
+func (c *Config) SetUp(by *Rights, s Setup) (pools []string, err error) {
+	if err := s.allowed(by); err != nil {
+		return nil, err
+	}
+	owners, err := c.ownersByPool(s)
+	if err != nil {
+		return nil, err
+	}
+	pools = slices.Sorted(maps.Keys(owners))
+	for _, name := range append([]string{s.Pool}, pools...) {
+		if c.Pools[name] == nil {
+			if err := c.AddPool(name, ""); err != nil {
+				return nil, err
+			}
+		}
+	}
+	if old := c.Pools[s.Pool].CreatedNetwork; old == "" {
+		c.Pools[s.Pool].CreatedNetwork = s.CreatedNetwork
+	} else if s.CreatedNetwork != "" && s.CreatedNetwork != old {
+		return nil, model.Invalidf("new-network", "pool '%s' already has its own network %s; create another one with "+
+			"`sauh net create`, and specify it as an existing network", s.Pool, old)
+	}
+	for _, name := range pools {
+		if err := c.setUpPool(by, name, owners[name], s); err != nil {
+			return nil, err
+		}
+	}
+	return pools, nil
+}
+
+func (s Setup) allowed(by *Rights) error {
+	if !poolID.MatchString(s.Pool) {
+		return model.Invalidf("poolid", "pool name '%s' contains invalid characters or more than two slashes", s.Pool)
+	}
+	err := by.MayLimit(s.Pool)
+	if s.Each {
+		err = by.Need("/pool/"+s.Pool, "Pool.Allocate")
+	}
+	if by.cfg.Pools[s.Pool] == nil {
+		err = cmp.Or(by.MayLimit(s.Pool), err)
+	}
+	for _, name := range s.Storages {
+		err = cmp.Or(err, by.MayGrant("/storage/"+name))
+	}
+	if s.NetworkPath != "" {
+		err = cmp.Or(err, by.MayGrant(s.NetworkPath))
+	}
+	return err
+}
+
+var notInPoolName = regexp.MustCompile(`[^A-Za-z0-9._-]`)
+
+// ownersByPool returns the users and groups of each pool of a setup.
+func (c *Config) ownersByPool(s Setup) (map[string][]string, error) {
+	if len(s.Who) == 0 {
+		return nil, model.Invalidf("users", "specify at least one user or group")
+	}
+	if _, err := c.grantees(granting("", s.Who)); err != nil {
+		return nil, model.Invalidf("users", "%v; create it first", err)
+	}
+	if !s.Each {
+		return map[string][]string{s.Pool: s.Who}, nil
+	}
+	owners := map[string][]string{}
+	for _, who := range s.Who {
+		users := []string{who}
+		if group, ok := strings.CutPrefix(who, "@"); ok {
+			users = slices.Sorted(maps.Keys(c.Groups[group].Members))
+		}
+		for _, user := range users {
+			name, realm, _ := SplitUser(user)
+			if realm != "pve" {
+				name += "-" + realm
+			}
+			pool := s.Pool + "/" + notInPoolName.ReplaceAllString(name, "-")
+			if other := c.otherOwner(pool, user, owners[pool]); other != "" {
+				return nil, model.Invalidf("users", "%s and %s would share the pool '%s'; set up a pool of another name "+
+					"for %[1]s", user, other, pool)
+			}
+			owners[pool] = []string{user}
+		}
+	}
+	if len(owners) == 0 {
+		return nil, model.Invalidf("users", "the groups have no members; add the users first")
+	}
+	return owners, nil
+}
+
+// otherOwner returns somebody else who has, or is about to get, a pool that is meant to be a user's own.
+func (c *Config) otherOwner(pool, user string, planned []string) string {
+	if e := c.ACL["/pool/"+pool]; e != nil && e.Users[user] == nil {
+		planned = append(slices.Sorted(maps.Keys(e.Users)), planned...)
+	}
+	if i := slices.IndexFunc(planned, func(other string) bool { return other != user }); i >= 0 {
+		return planned[i]
+	}
+	return ""
+}
+
+func (c *Config) setUpPool(by *Rights, name string, owners []string, s Setup) error {
+	p := c.Pools[name]
+	missing := slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(s.Storages))),
+		func(storage string) bool { return p.Storages[storage] })
+	err := cmp.Or(by.MayLimit(name), by.MayGrant("/pool/"+name), p.SetLimits(s.Limits), c.AddToPool(name, nil, missing, false),
+		c.Grant(by, granting("/pool/"+name, owners, poolRoleNames()...)))
+	if err != nil || s.NetworkPath == "" {
+		return err
+	}
+	for _, who := range owners {
+		// A grant that an administrator has made is not recorded, so that TearDown leaves it.
+		g := NetworkGrant{Path: s.NetworkPath, Who: who}
+		if !slices.Contains(p.NetworkGrants, g) && (!c.isGranted(g) || c.isRecorded(g)) {
+			p.NetworkGrants = append(p.NetworkGrants, g)
+		}
+	}
+	return c.Grant(by, granting(s.NetworkPath, owners, networkRole))
+}
+
+func granting(path string, who []string, roles ...string) Granting {
+	g := Granting{Path: path, Roles: roles, Propagate: true}
+	for _, id := range who {
+		if group, ok := strings.CutPrefix(id, "@"); ok {
+			g.Groups = append(g.Groups, group)
+		} else {
+			g.Users = append(g.Users, id)
+		}
+	}
+	return g
+}
+
+func (c *Config) isGranted(g NetworkGrant) bool {
+	e := cmp.Or(c.ACL[g.Path], newEntry())
+	roles := e.Users[g.Who]
+	if group, ok := strings.CutPrefix(g.Who, "@"); ok {
+		roles = e.Groups[group]
+	}
+	_, ok := roles[networkRole]
+	return ok
+}
+
+func (c *Config) isRecorded(g NetworkGrant) bool {
+	for _, p := range c.Pools {
+		if slices.Contains(p.NetworkGrants, g) {
+			return true
+		}
+	}
+	return false
+}
+
+// TearDown undoes [Config.SetUp]: it removes a pool and those inside it, with their limits and grants. It returns the
+// networks that were created for them. It refuses pools that have guests.
+func (c *Config) TearDown(by *Rights, pool string) (networks []string, err error) {
+	if err := by.MayLimit(pool); err != nil {
+		return nil, err
+	}
+	if _, err := c.Pool(pool); err != nil {
+		return nil, err
+	}
+	var grants []NetworkGrant
+	for _, name := range slices.Backward(slices.Sorted(maps.Keys(c.Pools))) { // a pool sorts before those inside it
+		p := c.Pools[name]
+		if name != pool && !strings.HasPrefix(name, pool+"/") {
+			continue
+		}
+		if err := by.Need("/pool/"+name, "Pool.Allocate"); err != nil {
+			return nil, err
+		}
+		clear(p.Storages)
+		if err := c.RemovePool(name); err != nil {
+			return nil, model.Errorf(model.ErrBusy, "%v; destroy the guests, or remove them with `sauh pool take`", err)
+		}
+		if grants = append(grants, p.NetworkGrants...); p.CreatedNetwork != "" {
+			networks = append(networks, p.CreatedNetwork)
+		}
+	}
+	for _, g := range grants {
+		if !c.isRecorded(g) {
+			c.revoke(g.Path, granting(g.Path, []string{g.Who}, networkRole))
+		}
+	}
+	return networks, nil
+}
