@@ -6,7 +6,7 @@ const secret = "a long password";
 async function cleanUp() {
   await removeGuests(165);
   if ((await rootApi("get", "/pools")).some(({ poolid }) => poolid === "course"))
-    await rootApi("delete", "/sauh/pools/setup?poolid=course");
+    await rootApi("delete", "/sauh/pools/setup", { poolid: "course" });
   await rootApi("delete", "/access/users/ada@pve");
 }
 

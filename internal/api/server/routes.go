@@ -103,6 +103,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		access.NewRoles(b.Access).Routes(),
 		access.NewFactors(b.Access, login.Confirm).Routes(),
 		inventory.NewPools(b.Access, b.Quotas, b.Guests, b.Cluster, b.Storages, members).Routes(),
+		inventory.NewSelfService(b.Access, b.Storages, b.Networks).Routes(),
 
 		cluster.NewRemoval(b.Removal).Routes(),
 		node.RenewalRoutes(b.Certificates),

@@ -27,8 +27,8 @@ export function SetupDialog() {
     },
     validate: {
       poolid: required,
-      users: (chosen) => required(chosen.join()),
-      storage: (chosen) => required(chosen.join()),
+      users: required,
+      storage: required,
       newNetwork: (name, { network }) => (network === "new" ? required(name) : null),
     },
   });

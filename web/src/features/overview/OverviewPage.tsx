@@ -1,3 +1,5 @@
+import { lazy, Suspense } from "react";
+
 import { useCan, useClusterStatus, useHaStatus, useResources, useSession } from "@/api";
 import type { HAStatus } from "@/api/wire";
 import { plural, t } from "@/i18n";
@@ -6,6 +8,8 @@ import { Loaded, Notice, Page, sentence, TextLink } from "@/ui";
 import { CephHealth, Findings, ReplicationProblems } from "./Health";
 import { NodeCards } from "./NodeCards";
 import { Stats } from "./Stats";
+
+const QuotaPanel = lazy(() => import("../access/Quotas"));
 
 function HaProblems({ ha }: { ha: HAStatus }) {
   const details = <TextLink to="/ha">{t("Details")}</TextLink>;
@@ -50,6 +54,7 @@ export default function OverviewPage() {
             {ha && <HaProblems ha={ha} />}
             {audit && <ReplicationProblems />}
             <Stats {...{ audit, cluster, ha }} />
+            <Suspense>{!audit && <QuotaPanel />}</Suspense>
             <NodeCards {...{ cluster, ha }} />
             {audit && <Findings />}
           </>

@@ -1,0 +1,207 @@
+package inventory
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/quota"
+)
+
+// zonesPath is the ACL path above all networks.
+const zonesPath = "/sdn/zones"
+
+// SelfService sets the limits of pools, and gives users pools of their own.
+type SelfService struct {
+	accounts api.Access
+	storages api.Storages
+	networks api.GuestNetworks
+}
+
+// NewSelfService returns a handler that uses the given dependencies.
+func NewSelfService(accounts api.Access, storages api.Storages, networks api.GuestNetworks) *SelfService {
+	return &SelfService{accounts: accounts, storages: storages, networks: networks}
+}
+
+// Routes returns the routes that h serves.
+func (h *SelfService) Routes() []rest.Route {
+	id := rest.Required(rest.Text("poolid"))
+	limits := []rest.Param{id}
+	for _, r := range quota.Resources() {
+		limits = append(limits, rest.Text(string(r)))
+	}
+	setup := []rest.Param{
+		rest.Required(rest.Text("users")), rest.Flag("each"), rest.Text("storage"), rest.Text("network"),
+		rest.Text("new-network"), rest.Text("bridge"),
+	}
+	return []rest.Route{
+		rest.Handle("PUT /sauh/pools/quota", h.setQuota, limits...),
+		rest.Handle("POST /sauh/pools/setup", h.setUp, slices.Concat(limits, setup)...),
+		rest.Handle("DELETE /sauh/pools/setup", h.tearDown, id),
+	}
+}
+
+func limitsOf(c *rest.Call) map[quota.Resource]string {
+	limits := map[quota.Resource]string{}
+	for _, r := range quota.Resources() {
+		if c.Args.Has(string(r)) {
+			limits[r] = c.Args[string(r)]
+		}
+	}
+	return limits
+}
+
+func (h *SelfService) setQuota(ctx context.Context, c *rest.Call) (any, error) {
+	if err := c.Who.MayLimit(c.Args["poolid"]); err != nil {
+		return nil, err
+	}
+	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		p, err := b.Pool(c.Args["poolid"])
+		if err != nil {
+			return err
+		}
+		return p.SetLimits(limitsOf(c))
+	})
+}
+
+// setUp returns the pools that the users work in. If it fails, it leaves nothing.
+func (h *SelfService) setUp(ctx context.Context, c *rest.Call) (any, error) {
+	s := access.Setup{
+		Pool: c.Args["poolid"], Who: pveconf.SplitList(c.Args["users"]), Each: c.Args.Bool("each"),
+		Storages: pveconf.SplitList(c.Args["storage"]), Limits: limitsOf(c),
+	}
+	book, err := h.accounts.Book()
+	if err != nil {
+		return nil, err
+	}
+	if err := h.planNetwork(c, book, &s); err != nil {
+		return nil, err
+	}
+	if err := h.check(ctx, c, book, s); err != nil {
+		return nil, err
+	}
+	if s.CreatedNetwork != "" {
+		n, err := h.networks.CreateNetwork(ctx, api.NetworkRequest{Name: s.CreatedNetwork})
+		if invalid := new(model.InvalidError); errors.As(err, &invalid) {
+			err = model.Invalidf("new-network", "%s", invalid.Msg)
+		}
+		if err != nil {
+			return nil, err
+		}
+		s.NetworkPath, ctx = n.ACLPath(), context.WithoutCancel(ctx)
+	}
+	var pools []string
+	err = h.accounts.ChangeBook(ctx, func(b *access.Book) (err error) {
+		pools, err = b.SetUp(c.Who, s)
+		return err
+	})
+	switch {
+	case s.CreatedNetwork == "":
+	case err == nil:
+		h.networks.AwaitNetworks(ctx)
+	case !errors.Is(err, model.ErrNoQuorum): // without a quorum, the change may still have been written
+		h.deleteNetwork(ctx, c, s.CreatedNetwork)
+	}
+	return pools, err
+}
+
+// check tries a setup on a copy of the book, so that no network is created for one that is refused.
+func (h *SelfService) check(ctx context.Context, c *rest.Call, book *access.Book, s access.Setup) error {
+	trial, err := access.ReadBook(book.Print())
+	if err != nil {
+		return err
+	}
+	if _, err := trial.SetUp(c.Who, s); err != nil || len(s.Storages) == 0 {
+		return err
+	}
+	all, err := h.storages.ListStorages(ctx)
+	if err != nil {
+		return err
+	}
+	for _, name := range s.Storages {
+		if !slices.ContainsFunc(all, func(st api.StorageInfo) bool { return st.Storage == name }) {
+			return rest.InvalidParam("storage", "storage '%s' does not exist; run `sauh storage list`", name)
+		}
+	}
+	return nil
+}
+
+// planNetwork sets the network of a setup. Until a new network exists, the path is that of all networks.
+func (h *SelfService) planNetwork(c *rest.Call, book *access.Book, s *access.Setup) error {
+	given := slices.DeleteFunc([]string{"network", "new-network", "bridge"}, func(p string) bool { return c.Args[p] == "" })
+	if len(given) > 1 {
+		return rest.InvalidParam(given[1], "specify only one of network, new-network and bridge")
+	}
+	if len(given) == 0 {
+		return nil
+	}
+	param, name := given[0], c.Args[given[0]]
+	n, exists := h.network(name)
+	switch p := book.Pools[s.Pool]; {
+	case param == "bridge" && !exists:
+		if path, _ := access.NormalizePath(name); path != "/"+name || strings.Contains(name, "/") {
+			return rest.InvalidParam(param, "%q is not the name of a bridge, such as vmbr0", name)
+		}
+		s.NetworkPath = rest.LocalBridges + "/" + name
+	case exists && (param != "new-network" || p != nil && p.CreatedNetwork == name):
+		if s.NetworkPath = n.ACLPath(); c.Who.NeedAny(s.NetworkPath, "SDN.Use", "SDN.Audit", "Permissions.Modify") != nil {
+			return c.Who.MayGrant(zonesPath) // without its path, which the user may not see
+		}
+	case c.Who.MayGrant(zonesPath) != nil:
+		return c.Who.MayGrant(zonesPath)
+	case param == "network":
+		return rest.InvalidParam(param, "network %s does not exist; create it, or run `sauh net list`", name)
+	case exists:
+		return rest.InvalidParam(param, "network %s already exists; choose another name, or use it as an existing network", name)
+	default:
+		s.NetworkPath, s.CreatedNetwork = zonesPath, name
+		return c.Who.Need(zonesPath, "SDN.Allocate")
+	}
+	return nil
+}
+
+func (h *SelfService) network(name string) (api.GuestNetwork, bool) {
+	for _, n := range h.networks.Networks() {
+		if n.Name == name {
+			return n, true
+		}
+	}
+	return api.GuestNetwork{}, false
+}
+
+func (h *SelfService) tearDown(ctx context.Context, c *rest.Call) (any, error) {
+	var created []string
+	var left map[string]*access.Entry
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) (err error) {
+		created, err = b.TearDown(c.Who, c.Args["poolid"])
+		left = b.ACL
+		return err
+	})
+	if err != nil {
+		return nil, err
+	}
+	for _, name := range created {
+		switch n, exists := h.network(name); {
+		case !exists:
+		case left[n.ACLPath()] != nil:
+			c.Warn("network %s was kept, because others have permissions on it", name)
+		case !c.Who.Has(zonesPath, "SDN.Allocate"):
+			c.Warn("network %s was kept: deleting it requires SDN.Allocate on %s", name, zonesPath)
+		default:
+			h.deleteNetwork(context.WithoutCancel(ctx), c, name)
+		}
+	}
+	return nil, nil
+}
+
+func (h *SelfService) deleteNetwork(ctx context.Context, c *rest.Call, name string) {
+	if err := h.networks.DeleteNetwork(ctx, name); err != nil {
+		c.Warn("network %s was kept: %v; delete it later with `sauh net remove %[1]s`", name, err)
+	}
+}
