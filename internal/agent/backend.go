@@ -72,7 +72,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		ReadOnly:     m.Membership.Writable,
 		Events:       m.Events,
 		Access:       accounts.New(accounts.Deps{Store: m.Quotas.MembersStore(), Mirror: m.Mirror}),
-		Quotas: m.Quotas,
+		Quotas:       m.Quotas,
 		OpenID:       openid.New(),
 		Login:        func(user string) (api.Terminal, error) { return sys.Login(user) },
 		Surroundings: hostinfo.Settings{Paths: a.Opts.Paths, Own: m.Own},

@@ -10,7 +10,6 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/backupjobs"
@@ -46,6 +45,7 @@ import (
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/readdress"
 	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/removal"
@@ -95,7 +95,7 @@ type Member struct {
 	Images      *images.Service
 	ConfigFiles *configfiles.Service
 	SDN         *sdnadmin.Service
-	Quotas *quotas.Service
+	Quotas      *quotas.Service
 
 	// Running guests.
 	Arbiters    *arbiter.Guests

@@ -7,7 +7,6 @@ import (
 	"sync"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/cephadmin"
@@ -32,6 +31,7 @@ import (
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/agent/replication"
@@ -323,7 +323,7 @@ func (m *Member) wireConfiguration(a *Agent) {
 	})
 	m.ConfigFiles = configfiles.New(configfiles.Deps{
 		HA: m.HAFiles, Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,
-		Store: m.Quotas.MembersStore(),
+		Store:    m.Quotas.MembersStore(),
 		Writable: m.Membership.Writable, Online: m.Liveness.Online, Storages: m.Storages, Replication: m.Replication,
 		SDNWarnings: m.SDN.Warnings,
 		Guests: provision.NewFileWriter(provision.FileWriterDeps{

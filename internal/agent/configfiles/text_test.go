@@ -21,7 +21,7 @@ func TestFilesFromOtherEditorsAreStoredClean(t *testing.T) {
 		"datacenter.cfg":      "keyboard: de\nnext-id: lower=5000\n",
 		"storage.cfg":         "dir: nas\n\tpath " + t.TempDir() + "\n\tshared 1\n",
 		"user.cfg":            "user:joe@pve:1:0::::::\ngroup:ops:joe@pve::\n",
-		"pools.cfg": "pool: class\n\tcores 4\n\tmemory 8G\n",
+		"pools.cfg":           "pool: class\n\tcores 4\n\tmemory 8G\n",
 		"domains.cfg":         "pve: pve\n\tdefault 1\n",
 		"ha/groups.cfg":       "group: near\n\tnodes n1\n",
 		"ha/resources.cfg":    "vm: 100\n\tstate ignored\n",

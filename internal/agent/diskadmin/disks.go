@@ -10,12 +10,12 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/migration"
 	"sauh.dev/sauh/internal/agent/provision"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/task"
@@ -41,7 +41,7 @@ type Deps struct {
 	Disks      *disks.Service
 	Migrations *migration.Source
 	Editor     *provision.Editor
-	Quotas *quotas.Service
+	Quotas     *quotas.Service
 	// LeaveStopped is lifecycle.Power.LeaveStopped.
 	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
 }

@@ -9,9 +9,9 @@ import (
 	"slices"
 	"strings"
 
-	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
 )

@@ -7,10 +7,10 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"

@@ -10,9 +10,9 @@ import (
 	"path/filepath"
 	"strings"
 
-	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"

@@ -12,10 +12,10 @@ import (
 	"strconv"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/task"
@@ -37,7 +37,7 @@ type CreatorDeps struct {
 	Storages  *storages.Service
 	Volumes   *guest.Volumes
 	Processes *guest.Table
-	Quotas *quotas.Service
+	Quotas    *quotas.Service
 	// RunDir holds the runtime files of a container's volume while it is filled.
 	RunDir string
 	// Datacenter returns the cluster's current options.

@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"slices"
 
-	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/api"
@@ -32,7 +32,7 @@ type ImporterDeps struct {
 	Volumes  *guest.Volumes
 	Runtime  *qemuvm.Runtime
 	Starter  *lifecycle.Starter
-	Quotas *quotas.Service
+	Quotas   *quotas.Service
 }
 
 // Importer takes over guests whose files and disks are there already; it implements api.GuestImport.

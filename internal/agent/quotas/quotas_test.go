@@ -189,6 +189,15 @@ func TestARollbackNeedsRoomForTheSnapshotsSettings(t *testing.T) {
 	testutil.Must(t, rollBack())
 }
 
+func TestSavedMemoryNeedsDiskSpace(t *testing.T) {
+	n := newNode(t, "disk 256M")
+	testutil.Must(t, n.create(100, "class", "scsi0", eighth+",format=qcow2"))
+	n.MachineOf(true)
+	n.refuses("hibernation", "disk: 128.0 MiB of 256.0 MiB in use, 500.0 MiB more", func() error {
+		return n.run(n.Member.Disks.SuspendToDisk(t.Context(), 100, ""))
+	})
+}
+
 func TestAPoolOverItsLimitsAllowsWhatDoesNotGrow(t *testing.T) {
 	n := newNode(t, "guests 2")
 	ctx, disks := t.Context(), n.Member.Disks

@@ -6,12 +6,12 @@ import (
 	"fmt"
 	"log/slog"
 
-	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/provision"
+	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/task"
@@ -48,7 +48,7 @@ type Deps struct {
 	Creator   *provision.Creator
 	Starter   *lifecycle.Starter
 	Disks     *disks.Service
-	Quotas *quotas.Service
+	Quotas    *quotas.Service
 	Catalog   Catalog
 	Engine    backup.Engine
 	Arbiters  *arbiter.Guests

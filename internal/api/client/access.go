@@ -191,7 +191,7 @@ type Pool struct {
 		ID string `json:"id"` // "qemu/100", "storage/n1/nas"
 	} `json:"members,omitempty"`
 	// Usage is nil in a list if the pool has no limits.
-	Usage *quota.Usage `json:"usage,omitempty"`
+	Usage  *quota.Usage `json:"usage,omitempty"`
 	Limits quota.Limits `json:"limits,omitempty"`
 }
 

@@ -59,7 +59,7 @@ type Backend struct {
 	Certificates api.NodeCertificates
 	// Access is nil on a node that is no member: root alone can use it, over its socket.
 	Access        api.Access
-	Quotas api.Quotas
+	Quotas        api.Quotas
 	OpenID        api.OpenID
 	Measurements  api.Measurements
 	Events        api.Events

@@ -19,9 +19,9 @@ type Book struct {
 // Files are the paths below the configuration of a book's parts, in the order in which [ReadBook] takes them.
 func Files() []string {
 	return []string{
-"user.cfg", "priv/shadow.cfg", "priv/token.cfg", "priv/tfa.cfg", "priv/authkey.key", "domains.cfg",
-"priv/realm/openid.cfg", PoolsFile,
-}
+		"user.cfg", "priv/shadow.cfg", "priv/token.cfg", "priv/tfa.cfg", "priv/authkey.key", "domains.cfg",
+		"priv/realm/openid.cfg", PoolsFile,
+	}
 }
 
 // ReadBook reads the contents of [Files]; nil is a file that is not there. What cannot be read is an error, but for lines of user.cfg,
@@ -45,9 +45,9 @@ func ReadBook(files [][]byte) (*Book, error) {
 // Print is the other side of [ReadBook].
 func (b *Book) Print() [][]byte {
 	return [][]byte{
-b.Config.Print(), b.Passwords.Print(":"), b.Secrets.Print(" "), b.Factors.Print(), b.Keys.Print(),
-b.Realms.Print(), b.Realms.PrintKeys(), b.printPools(),
-}
+		b.Config.Print(), b.Passwords.Print(":"), b.Secrets.Print(" "), b.Factors.Print(), b.Keys.Print(),
+		b.Realms.Print(), b.Realms.PrintKeys(), b.printPools(),
+	}
 }
 
 // Password is what is kept of a user's password: "" for the realm pam, whose passwords each host has for itself.

@@ -5,8 +5,8 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/core/quota"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/quota"
 )
 
 // Config is what user.cfg says. Its maps are never nil after [Parse]. Whoever shares one with others does not change it.

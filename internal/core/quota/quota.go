@@ -37,7 +37,9 @@ const maxAmount = math.MaxInt64 / 2
 func Resources() []Resource { return []Resource{Guests, Cores, Memory, Disk} }
 
 // unit is that of a limit which is written as a plain number, as in a guest's configuration.
-func (r Resource) unit() int64 { return max(1, map[Resource]int64{Memory: units.MiB, Disk: units.GiB}[r]) }
+func (r Resource) unit() int64 {
+	return max(1, map[Resource]int64{Memory: units.MiB, Disk: units.GiB}[r])
+}
 
 // Format prints an amount for a person.
 func (r Resource) Format(n int64) string {

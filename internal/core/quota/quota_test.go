@@ -12,17 +12,17 @@ import (
 
 func TestWhatAGuestCounts(t *testing.T) {
 	const gib, memory = units.GiB, 512 * units.MiB
-	measured := quota.Sizes{"a:vm-100-disk-0": 2 * gib, "a:vm-100-state-s": gib}
+	measured := quota.Sizes{"aa:vm-100-disk-0": 2 * gib, "aa:vm-100-state-s": gib}
 	for text, want := range map[string]quota.Usage{
-		"cores: 2\nsockets: 3\nvcpus: 1\n":                                 {Cores: 6, Memory: memory},
-		"cores: 4\n[PENDING]\ncores: 1\nmemory: 1024\n":                    {Cores: 4, Memory: gib},
-		"ide2: a:iso/x.iso,media=cdrom,size=3G\nefidisk0: a:vm-100-e,size=4M\n": {Cores: 1, Memory: memory},
-		"scsi0: a:vm-100-disk-0,size=1M\n":                                 {Cores: 1, Memory: memory, Disk: 2 * gib},
-		"[PENDING]\nscsi1: a:vm-100-disk-1,size=5G\n":                      {Cores: 1, Memory: memory, Disk: 5 * gib},
-		"unused0: b:vm-100-disk-7\n":                                       {Cores: 1, Memory: memory, Disk: 3 * gib},
-		"vmstate: a:vm-100-state-s\n":                                      {Cores: 1, Memory: memory, Disk: gib},
-		"lock: rollback\nparent: s1\n[s1]\ncores: 8\n":                     {Cores: 8, Memory: memory},
-		"[s1]\ncores: 8\nscsi0: a:vm-100-disk-0,size=4G\nvmstate: a:vm-100-state-s\n": {
+		"cores: 2\nsockets: 3\nvcpus: 1\n":                                        {Cores: 6, Memory: memory},
+		"cores: 4\n[PENDING]\ncores: 1\nmemory: 1024\n":                           {Cores: 4, Memory: gib},
+		"ide2: aa:iso/x.iso,media=cdrom,size=3G\nefidisk0: aa:vm-100-e,size=4M\n": {Cores: 1, Memory: memory},
+		"scsi0: aa:vm-100-disk-0,size=1M\n":                                       {Cores: 1, Memory: memory, Disk: 2 * gib},
+		"[PENDING]\nscsi1: aa:vm-100-disk-1,size=5G\n":                            {Cores: 1, Memory: memory, Disk: 5 * gib},
+		"unused0: bb:vm-100-disk-7\n":                                             {Cores: 1, Memory: memory, Disk: 3 * gib},
+		"vmstate: aa:vm-100-state-s\n":                                            {Cores: 1, Memory: memory, Disk: gib},
+		"lock: rollback\nparent: s1\n[s1]\ncores: 8\n":                            {Cores: 8, Memory: memory},
+		"[s1]\ncores: 8\nscsi0: aa:vm-100-disk-0,size=4G\nvmstate: aa:vm-100-state-s\n": {
 			Cores: 1, Memory: memory, Disk: 5 * gib,
 		},
 	} {

@@ -16,7 +16,7 @@ import (
 // Pools serves resource pools and their members.
 type Pools struct {
 	accounts api.Access
-	quotas api.Quotas
+	quotas   api.Quotas
 	guests   api.Guests
 	cluster  api.Cluster
 	storages api.Storages
