@@ -118,6 +118,9 @@ GET /nodes/{node}/storage/{storage}/file-restore/list
 GET /nodes/{node}/storage/{storage}/file-restore/download
 POST /sauh/nodes/{node}/storage/{storage}/verify
 GET /sauh/guests/addresses
+PUT /sauh/pools/quota
+POST /sauh/pools/setup
+DELETE /sauh/pools/setup
 `
 
 // ownPath matches the routes that Sauh may add to those of Proxmox VE.

@@ -63,7 +63,9 @@ export function QuotaDialog({ pool }: { pool: PoolQuota }) {
       form={form}
       onSubmit={(values) => api.put("/sauh/pools/quota", { poolid: pool.poolid, ...limitParams(values, "unlimited") })}
     >
-      <Text size="sm">{t("Stopped guests count too. A limit below the current usage only refuses further growth.")}</Text>
+      <Text size="sm">
+        {t("Stopped guests count too. A limit below the current usage only refuses further growth.")}
+      </Text>
       <LimitFields form={form} />
     </FormDialog>
   );

@@ -51,7 +51,9 @@ export function SetupDialog() {
         });
       }}
     >
-      <Text size="sm">{t("The users get a pool in which they create and manage their own guests, within a quota.")}</Text>
+      <Text size="sm">
+        {t("The users get a pool in which they create and manage their own guests, within a quota.")}
+      </Text>
       <TextInput data-autofocus label={t("Pool")} {...form.getInputProps("poolid")} />
       <MultiSelect
         label={t("Users and groups")}
