@@ -10,7 +10,7 @@
 #   setup.sh storages  run, Ceph, ZFS, LVM, restic, and NFS, SFTP and S3 servers, for tests and benchmarks
 #   setup.sh test      storages and browser; without root, only what needs none
 #   setup.sh race      a C compiler, for the race detector
-#   setup.sh images    run, and mmdebstrap for `sauh image build`
+#   setup.sh images    run, mmdebstrap for `sauh image build`, and an SSH client
 #   setup.sh clients   run, fence_pve, OpenTofu and, on Debian 12, Packer, for `make clients-test`
 #   setup.sh study     storages, and ffmpeg and the report tools for `sauh study`
 #   setup.sh files     lab, and libguestfs for restoring single files from a repository
@@ -42,14 +42,16 @@ older() { [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" != "$2" ]; }
 . scripts/setup/tools.sh
 trap 'exit 130' INT TERM HUP # so that the EXIT trap runs
 
-# For the lab: firewall and network tools, and the probe guest's boot loader.
-LAB='nftables iproute2 iputils-ping procps syslinux syslinux-common mtools xz-utils ca-certificates'
+# For the lab: firewall and network tools, DHCP and DNS for guests, and the probe guest's boot loader.
+LAB='nftables dnsmasq-base iproute2 iputils-ping procps syslinux syslinux-common mtools xz-utils ca-certificates'
 # For containers. The probe container is built from BusyBox.
 CONTAINERS='lxc uidmap fuse3 e2fsprogs zstd busybox-static'
 # A simulated BMC (ipmi_sim), UEFI and TPM support, and the compressor of old backups.
 OPTIONS='openipmi ovmf swtpm lzop'
-# For the tests: the guest agent, tools for testing the configuration file system, and an OCI registry.
-TESTS='qemu-guest-agent rsync vim docker-registry bzip2'
+# To build Debian images, and to log in to a guest.
+BUILDER='mmdebstrap debian-archive-keyring openssh-client'
+# For the tests: the guest agent, tools for testing the configuration file system, an OCI registry and the lab's way out.
+TESTS='qemu-guest-agent rsync vim docker-registry bzip2 slirp4netns'
 CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
 NFS='nfs-ganesha-vfs rpcbind netbase'
 DISKS='gdisk smartmontools xfsprogs'
@@ -59,7 +61,7 @@ STUDY='ffmpeg pandoc librsvg2-bin weasyprint fonts-liberation fonts-dejavu-core'
 QEMU='qemu-system-x86 qemu-utils'
 QEMU_MODULES='qemu-block-extra qemu-system-modules-spice'
 # What the lab cannot do without.
-PROGRAMS='qemu-system-x86_64 qemu-img nft ip ping syslinux mcopy dpkg-deb xz'
+PROGRAMS='qemu-system-x86_64 qemu-img nft dnsmasq ip ping syslinux mcopy dpkg-deb xz'
 
 # Keep an existing OpenZFS installation: the zfs-fuse package would replace it.
 command -v zfs >/dev/null && ZFS= || ZFS=zfs-fuse
@@ -165,7 +167,7 @@ up() {
 	nfs) set -- $NFS ;;
 	*) die "unknown storage '$1': use dir, zfs, ceph or nfs" ;;
 	esac
-	lab "$QEMU_MODULES" $OPTIONS curl $CEPH $DISKS $ZFS "$@"
+	lab "$QEMU_MODULES" $OPTIONS $BUILDER curl slirp4netns $CEPH $DISKS $ZFS "$@"
 }
 
 case "${1:-run}" in
@@ -180,7 +182,7 @@ test)
 	scripts/setup.sh web || say "continuing without the tests of the web UI"
 	;;
 race) command -v gcc >/dev/null && [ -e /usr/include/stdlib.h ] || install_missing gcc libc6-dev ;;
-images) lab '' $OPTIONS $TESTS mmdebstrap ;;
+images) lab '' $OPTIONS $TESTS $BUILDER ;;
 # The tests skip a client that is not installed. Only Debian 12 is known to have the Packer that they are written for.
 clients) lab '' $OPTIONS $TESTS fence-agents python3 $(! bookworm || echo packer); install_opentofu ;;
 study) storages $STUDY ;;

@@ -132,7 +132,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		n = n.WithoutGuests()
 	}
 	n.Name, n.Agent, n.Member, n.Firewall = m.Name, true, true, m.NodeFilter.Problem()
-	n.Store = storeFacts(m.storeStatus(a.Opts.Paths))
+	n.Store, n.Lab = storeFacts(m.storeStatus(a.Opts.Paths)), a.Cfg.Lab
 	n.Settings = append(m.ConfigFiles.Complaints(), unknownKeys(a.Opts.Paths, m.Name)...)
 	n.Settings = append(n.Settings, m.BackupJobs.Complaints()...)
 	n.Settings = append(n.Settings, m.Backups.Complaints()...)

@@ -34,6 +34,8 @@ type Config struct {
 	LocalStorage string `json:"local_storage"`
 	// StoreQuotaMiB is the size at which this node's copy of the configuration store refuses writes; 0 means 1024.
 	StoreQuotaMiB int64 `json:"store_quota_mib,omitempty"`
+	// Lab marks a node of `make up`, where the doctor reports what a lab always lacks as notes.
+	Lab bool `json:"lab,omitempty"`
 	// UnknownKeys are the file's other keys, which have no effect.
 	UnknownKeys []string `json:"-"`
 }

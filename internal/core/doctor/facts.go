@@ -94,6 +94,8 @@ type Node struct {
 	Member bool `json:"member"`
 	// Starting: its agent is about to take its place in the cluster, or to leave it.
 	Starting bool `json:"starting,omitempty"`
+	// Lab is set if the node runs in a lab, on one host with the others.
+	Lab bool `json:"lab,omitempty"`
 	// Former says how the node lost its membership, if it did not ask to leave.
 	Former string `json:"former,omitempty"`
 	// Unseen is what could not be looked at.

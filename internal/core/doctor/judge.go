@@ -53,7 +53,19 @@ func Judge(f Facts) []Finding {
 		out.setAside(n)
 		out.certificates(n, f.Now)
 	}
+	if len(f.Nodes) > 0 && !slices.ContainsFunc(f.Nodes, func(n Node) bool { return !n.Lab }) {
+		out.excuseLab()
+	}
 	return out.sorted()
+}
+
+// excuseLab turns the warnings about what a lab's nodes cannot have into notes.
+func (f findings) excuseLab() {
+	for i := range f {
+		if slices.Contains([]Code{ClockFree, NamesSilent, KVMMissing, VhostMissing, GuardWeak, AppArmorMissing}, f[i].Code) {
+			f[i].Severity, f[i].Do = Note, "This is usual in a lab, and needs no action there."
+		}
+	}
 }
 
 func (f *findings) node(n Node) {

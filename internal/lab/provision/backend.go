@@ -130,7 +130,7 @@ func SetBootScripts(ctx context.Context, room *lab.Room, script string) error {
 
 func addDir(ctx context.Context, _ *lab.Room, c *client.Client) error {
 	return c.AddStorage(ctx, dirStorage, map[string]string{
-		"type": "dir", "path": NAS, "shared": "1", "content": "images,rootdir,iso,vztmpl,import,snippets",
+		"type": "dir", "path": NAS, "shared": "1", "content": "images,rootdir,iso,vztmpl,import,snippets,backup",
 		"late-writes": "no", // the directory is local to the host
 	})
 }

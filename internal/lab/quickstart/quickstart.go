@@ -88,7 +88,7 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	for _, step := range []func(context.Context) error{
-		s.clearFaults, s.prepareNodes, s.setWebURLs, s.formCluster,
+		s.clearFaults, s.prepareNodes, s.configureAgents, s.formCluster,
 		s.addLogin, s.addFenceDevices, s.addStorages, s.addGuest, s.addContainer,
 	} {
 		if err := step(ctx); err != nil {

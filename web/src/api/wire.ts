@@ -431,6 +431,7 @@ export interface Node {
   agent: boolean;
   member: boolean;
   starting?: boolean;
+  lab?: boolean;
   former?: string;
   unseen?: Unseen[];
   clock?: Clock;

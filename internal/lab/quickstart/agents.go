@@ -10,14 +10,14 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 )
 
-// setWebURLs tells each node its port on the host, since a browser cannot reach the nodes' own addresses. It restarts
-// one agent at a time, so that a running cluster keeps its quorum.
-func (s *setup) setWebURLs(ctx context.Context) error {
+// configureAgents tells each node that it is in a lab, and its port on the host, since a browser cannot reach the nodes'
+// own addresses. It restarts one agent at a time, so that a running cluster keeps its quorum.
+func (s *setup) configureAgents(ctx context.Context) error {
 	if err := s.readNodes(ctx); err != nil {
 		return err
 	}
 	for _, n := range s.nodes {
-		changed, err := s.lab.SetWebURL(n.Node, "https://"+n.Forward)
+		changed, err := s.lab.SetAgentConfig(n.Node, map[string]any{"web_url": "https://" + n.Forward, "lab": true})
 		if err == nil && changed {
 			err = s.restartAgent(ctx, n.Node)
 		}

@@ -7,9 +7,9 @@ import (
 	"path/filepath"
 )
 
-// SetWebURL sets web_url in a node's agent.json and keeps the other keys. If that changed the file, the node's agent
-// must be restarted.
-func (r *Room) SetWebURL(node, url string) (changed bool, err error) {
+// SetAgentConfig sets keys of a node's agent.json to strings or booleans, and keeps the other keys. If that changed the
+// file, the node's agent must be restarted.
+func (r *Room) SetAgentConfig(node string, values map[string]any) (changed bool, err error) {
 	file := filepath.Join(nodesPath(r.dir), node, "etc", "agent.json")
 	text, err := os.ReadFile(file)
 	if err != nil {
@@ -19,9 +19,12 @@ func (r *Room) SetWebURL(node, url string) (changed bool, err error) {
 	if err := json.Unmarshal(text, &config); err != nil {
 		return false, fmt.Errorf("%s: %w", file, err)
 	}
-	if config["web_url"] == url {
+	for key, value := range values {
+		changed = changed || config[key] != value
+		config[key] = value
+	}
+	if !changed {
 		return false, nil
 	}
-	config["web_url"] = url
 	return true, writeJSON(file, config)
 }
