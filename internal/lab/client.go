@@ -124,7 +124,7 @@ func (r *Room) Status(ctx context.Context) (Status, error) {
 		return Status{}, err
 	}
 	st := *resp.Status
-	st.Cgroup = r.cgroup
+	st.Cgroup, st.Ports, st.Internet = r.cgroup, r.HostPorts(), r.ServiceRuns(internetService)
 	st.PID = first(r.pids(filepath.Join(RoomName, "supervisor")))
 	for i := range st.Nodes {
 		n := &st.Nodes[i]

@@ -95,7 +95,9 @@ func (f *forwarder) replace(ctx context.Context, wg *sync.WaitGroup, files []*os
 		}
 		f.listeners = append(f.listeners, l)
 		target := net.JoinHostPort(MgmtAddress(i+1), strconv.Itoa(APIPort))
-		wg.Go(func() { acceptAndRelay(ctx, wg, l, target) })
+		dialer := net.Dialer{Timeout: forwardDialTimeout}
+		dial := func(ctx context.Context) (net.Conn, error) { return dialer.DialContext(ctx, "tcp4", target) }
+		wg.Go(func() { Relay(ctx, wg, l, dial) })
 	}
 	return nil
 }
@@ -110,7 +112,9 @@ func (f *forwarder) address(i int) string {
 	return f.listeners[i-1].Addr().String()
 }
 
-func acceptAndRelay(ctx context.Context, wg *sync.WaitGroup, l net.Listener, target string) {
+// Relay connects each client of l to a new connection from dial, until l is closed or ctx is done. The connections
+// are served in wg, and end with ctx.
+func Relay(ctx context.Context, wg *sync.WaitGroup, l net.Listener, dial func(context.Context) (net.Conn, error)) {
 	defer context.AfterFunc(ctx, func() { _ = l.Close() })()
 	for {
 		c, err := l.Accept()
@@ -120,16 +124,15 @@ func acceptAndRelay(ctx context.Context, wg *sync.WaitGroup, l net.Listener, tar
 		case err != nil:
 			time.Sleep(acceptBackoff)
 		default:
-			wg.Go(func() { relay(ctx, c, target) })
+			wg.Go(func() { relay(ctx, c, dial) })
 		}
 	}
 }
 
 // relay copies in both directions until both have ended. TCP keep-alive ends a connection to a node that lost power.
-func relay(ctx context.Context, client net.Conn, target string) {
+func relay(ctx context.Context, client net.Conn, dial func(context.Context) (net.Conn, error)) {
 	defer client.Close()
-	dialer := net.Dialer{Timeout: forwardDialTimeout}
-	node, err := dialer.DialContext(ctx, "tcp4", target)
+	node, err := dial(ctx)
 	if err != nil {
 		return // the client sees its connection closed
 	}

@@ -72,6 +72,10 @@ type Status struct {
 	Since  time.Time    `json:"since"`
 	Nodes  []NodeStatus `json:"nodes"`
 	Drops  []Drop       `json:"drops"`
+	// Ports are the cluster's port forwards on the host's loopback.
+	Ports []HostPort `json:"ports,omitempty"`
+	// Internet is set while the lab has a way out.
+	Internet bool `json:"internet,omitempty"`
 }
 
 // NodeStatus is one node of it.

@@ -156,6 +156,12 @@ func printRoom(w io.Writer, st lab.Status) error {
 			fmt.Fprintf(w, "%s was reset at %s: %s\n", n.Node, r.At.Format(time.TimeOnly), r.Why)
 		}
 	}
+	for _, p := range st.Ports {
+		fmt.Fprintln(w, p)
+	}
+	if st.Internet {
+		fmt.Fprintln(w, "nodes and guests can connect to the host's network and the internet")
+	}
 	for _, d := range st.Drops {
 		fmt.Fprintf(w, "dropped on %s: %s → %s\n", d.Network, d.From, d.To)
 	}
