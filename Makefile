@@ -33,10 +33,11 @@ help:
 
 ##@ Get started
 
-up: ## start a three-node test cluster with its web UI (root); STORAGE=zfs|ceph|nfs, API_PORT=8006
+up: ## start a three-node test cluster with its web UI (root); STORAGE=zfs|ceph|nfs, API_PORT=8006, INTERNET=1, IMAGES=build
 	@scripts/prerequisites.sh "$$STORAGE" "$$API_PORT"
 	+@$(call prepare,setup-up)
-	@bin/sauh lab quickstart $${STORAGE:+--storage "$$STORAGE"} $${API_PORT:+--port "$$API_PORT"}
+	@bin/sauh lab quickstart $${STORAGE:+--storage "$$STORAGE"} $${API_PORT:+--port "$$API_PORT"} \
+		$${IMAGES:+--images "$$IMAGES"} $${INTERNET:+--internet="$$INTERNET"}
 
 LAB_FILES = $(wildcard /var/lib/sauh-lab/room /run/sauh-lab/room.json)
 down: $(if $(LAB_FILES),$(if $(wildcard bin/sauh),,build)) ## remove the test cluster and all its guests (root)

@@ -77,6 +77,9 @@ name_limits() {
 	if lacks NF_TABLES_BRIDGE && { lacks NF_TABLES_NETDEV || lacks NETFILTER_EGRESS; }; then
 		echo "note: this kernel has no nftables egress hook either (Linux 5.16), so the lab cannot partition its networks"
 	fi
+	if lacks VXLAN; then
+		echo "note: this kernel has no VXLAN, so private guest networks do not work in the lab"
+	fi
 	if lacks BLK_DEV_LOOP; then
 		echo "note: this kernel has no loop devices, so the lab has no containers and no spare disks"
 	fi
@@ -92,6 +95,11 @@ check_storage() {
 		;;
 	*) problem "STORAGE=$storage is not a storage back end: use zfs, ceph or nfs, or dir for the lab's shared directory" ;;
 	esac
+}
+
+check_options() {
+	case ${IMAGES:-} in '' | publisher | build) ;; *) problem "IMAGES=$IMAGES is not valid: use publisher or build" ;; esac
+	case ${INTERNET:-} in '' | 0 | 1) ;; *) problem "INTERNET=$INTERNET is not valid: use 1 or 0" ;; esac
 }
 
 # lab_ports prints the ports that the running lab forwards.
@@ -130,7 +138,7 @@ heading='Nothing was installed or built. Fix this first:'
 case $storage in
 --lab) ;;
 --tests) heading='No lab can run here, so the tests that need one are left out:' ;;
-*) check_storage; check_ports ;;
+*) check_storage; check_options; check_ports ;;
 esac
 if [ -n "$problems" ]; then
 	printf '%s\n%s' "$heading" "$problems" >&2

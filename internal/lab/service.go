@@ -80,6 +80,13 @@ func (r *Room) startService(ctx context.Context, name string, argv []string) err
 	return nil
 }
 
+// ServiceReady is what a service calls, once, to end the wait of [Room.StartService].
+func ServiceReady() {
+	ready := inherited(3, "ready")
+	_, _ = ready.WriteString("ok") // nobody waits if the start was interrupted
+	_ = ready.Close()
+}
+
 // StopService kills a service, if it runs.
 func (r *Room) StopService(ctx context.Context, name string) error {
 	_, err := removeCgroup(ctx, r.serviceCgroup(name))

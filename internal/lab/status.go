@@ -1,6 +1,9 @@
 package lab
 
-import "time"
+import (
+	"fmt"
+	"time"
+)
 
 // PowerAction is what can be done to a node's power.
 type PowerAction string
@@ -104,3 +107,6 @@ type NodeStatus struct {
 	PID  int   `json:"pid,omitempty"`
 	PIDs []int `json:"pids"`
 }
+
+// Path is where the host sees a file of the node, until the node loses power.
+func (n NodeStatus) Path(file string) string { return fmt.Sprintf("/proc/%d/root%s", n.PID, file) }

@@ -102,14 +102,14 @@ func (u *upLab) find(pattern string) string {
 	return m[1]
 }
 
-// up runs quickstart and checks that the password never changes.
+// up runs quickstart, with images that need no publisher, and checks that the password never changes.
 func (u *upLab) up(flags string) {
 	u.t.Helper()
 	guest, err := binary("SAUH_GUEST_BIN", "sauh-guest")
 	if err != nil {
 		u.t.Fatal(err)
 	}
-	u.summary = u.lab(fmt.Sprintf("quickstart --guest-binary %s --port %d %s", guest, u.port, flags))
+	u.summary = u.lab(fmt.Sprintf("quickstart --images build --guest-binary %s --port %d %s", guest, u.port, flags))
 	password := u.find(`admin@pve, password (\S+)`)
 	if u.password != "" && password != u.password {
 		u.t.Errorf("the password changed from %s to %s", u.password, password)

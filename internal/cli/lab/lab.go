@@ -35,7 +35,8 @@ func labCommand() *cobra.Command {
 	name := cmd.PersistentFlags().String("name", lab.DefaultName, "lab name")
 	cmd.AddCommand(
 		labUp(name), labDown(name), labStatus(name), labExec(name),
-		labPower(name), labLink(name), labBMC(name), labPartition(name), labQuickstart(name), labInternal(),
+		labPower(name), labLink(name), labBMC(name), labPartition(name), labQuickstart(name),
+		labServe(name), labInternal(),
 	)
 	return cmd
 }

@@ -12,13 +12,14 @@ import (
 // labQuickstart is what `make up` runs.
 func labQuickstart(name *string) *cobra.Command {
 	var o quickstart.Options
+	var internet bool
 	cmd := &cobra.Command{
 		Use:   "quickstart",
 		Short: "Start a three-node cluster with storage, fence devices, a VM and a container",
-		Long: "Start a lab, form a cluster of its three nodes, add a storage and the BMCs, start a VM and a\n" +
-			"container under HA, and forward each node's API to a port on 127.0.0.1. Running it again completes\n" +
-			"what is missing, powers on the nodes, clears injected faults and prints the login again. It never\n" +
-			"deletes guests or disks. 'sauh lab down' removes everything.",
+		Long: "Start a lab, form a cluster of its three nodes, add a storage, the BMCs, a private network and an image\n" +
+			"source, and start a VM and a container under HA. Each node's API and the cluster's port forwards are\n" +
+			"on 127.0.0.1. Running it again completes what is missing, powers on the nodes, clears injected faults\n" +
+			"and prints the login again. It never deletes guests or disks. 'sauh lab down' removes everything.",
 		Example: "  sudo sauh lab quickstart\n  sudo sauh lab quickstart --storage ceph --port 9006",
 		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {
@@ -27,6 +28,12 @@ func labQuickstart(name *string) *cobra.Command {
 			}
 			if err := quickstart.CheckStorage(o.Storage); err != nil {
 				return command.UsageError(cmd, "%v", err)
+			}
+			if o.Images != "" && o.Images != quickstart.ImagesFromPublisher && o.Images != quickstart.ImagesBuilt {
+				return command.UsageError(cmd, "--images must be publisher or build, not %q", o.Images)
+			}
+			if cmd.Flags().Changed("internet") {
+				o.Internet = &internet
 			}
 			if o.GuestBinary == "" {
 				if o.GuestBinary, err = guestProgram(); err != nil {
@@ -40,6 +47,10 @@ func labQuickstart(name *string) *cobra.Command {
 	f := cmd.Flags()
 	f.StringVar(&o.Storage, "storage", "", "dir, zfs, ceph or nfs (default: the last one used, or dir)")
 	f.IntVar(&o.Port, "port", 0, "first of three ports on 127.0.0.1 (default: those of the running lab, or 8006)")
+	f.StringVar(&o.Images, "images", "",
+		"publisher, or build for only Debian from this machine's mirror (default: the last one used, or publisher)")
+	f.BoolVar(&internet, "internet", false,
+		"let nodes and guests connect to the host's network and the internet, until --internet=false")
 	f.BoolVar(&o.NoContainer, "no-container", false, "do not create or start the probe container")
 	f.StringVar(&o.GuestBinary, "guest-binary", "", "path to the probe guest binary (default: the installed sauh-guest)")
 	return cmd

@@ -41,7 +41,7 @@ type Cluster interface {
 }
 
 // pollInterval is shorter than a guest takes to boot, so the port is open when its first login is printed.
-const pollInterval = time.Second
+const pollInterval = 500 * time.Millisecond
 
 // Run follows the cluster's forwards until ctx is done.
 func Run(ctx context.Context, c Cluster) {

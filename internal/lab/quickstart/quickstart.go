@@ -1,5 +1,6 @@
 // Package quickstart turns a lab into a cluster that is ready to use: three nodes, a storage, tested fence devices, a
-// login, the API on the host's loopback, and a VM and a container under HA. It is `sauh lab quickstart` and `make up`.
+// login, the API on the host's loopback, a private network, an image source, and a VM and a container under HA. It is
+// `sauh lab quickstart` and `make up`.
 //
 // It measures nothing (that is study) and configures the nodes only through their public API.
 //
@@ -34,6 +35,10 @@ type Options struct {
 	Storage string
 	// Port is the first of three ports on 127.0.0.1. 0 keeps those of a running lab, or is lab.APIPort.
 	Port int
+	// Images is ImagesFromPublisher or ImagesBuilt. "" is that of the previous run, or the first.
+	Images string
+	// Internet gives nodes and guests a way out of the lab. nil is that of the previous run, or false.
+	Internet *bool
 	// NoContainer leaves the probe container out.
 	NoContainer bool
 	// GuestBinary is the path of sauh-guest.
@@ -64,6 +69,7 @@ type setup struct {
 	image    string // of the probe guest, in the cache
 	template string // of the probe container, in the cache
 
+	network       api.GuestNetwork
 	guest         model.Guest
 	container     model.Guest       // zero if this machine cannot run containers
 	target        string            // a node that the guest can migrate to
@@ -88,8 +94,8 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	for _, step := range []func(context.Context) error{
-		s.clearFaults, s.prepareNodes, s.configureAgents, s.formCluster,
-		s.addLogin, s.addFenceDevices, s.addStorages, s.addGuest, s.addContainer,
+		s.clearFaults, s.prepareNodes, s.setInternet, s.configureAgents, s.formCluster, s.addLogin, s.addFenceDevices,
+		s.addStorages, s.addNetwork, s.addImageSource, s.addGuest, s.addContainer,
 	} {
 		if err := step(ctx); err != nil {
 			return fmt.Errorf("%w; the lab is still running (logs: %s): run the command again to continue",
@@ -224,7 +230,7 @@ func (s *setup) on(ctx context.Context, node string, f func(*client.Client) erro
 	if n.PID == 0 {
 		return fmt.Errorf("%s is off", node)
 	}
-	c := client.New(client.Options{Socket: fmt.Sprintf("/proc/%d/root%s", n.PID, client.DefaultSocket)})
+	c := client.New(client.Options{Socket: n.Path(client.DefaultSocket)})
 	defer c.Close()
 	if err := f(c); err != nil {
 		return fmt.Errorf("%s: %w", node, err)

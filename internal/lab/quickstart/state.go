@@ -23,6 +23,9 @@ type state struct {
 	Guests map[string]model.VMID `json:"guests"`
 	// Container is the probe container, which is on the shared directory.
 	Container model.VMID `json:"container,omitempty"`
+	// Images and Internet are the options that were chosen last.
+	Images   string `json:"images,omitempty"`
+	Internet bool   `json:"internet,omitempty"`
 }
 
 func (s *setup) statePath() string { return filepath.Join(s.lab.SetupDir(), "quickstart.json") }
@@ -38,6 +41,10 @@ func (s *setup) loadState() error {
 	}
 	s.state.Password = cmp.Or(s.state.Password, rand.Text())
 	s.state.Storage = cmp.Or(s.Storage, s.state.Storage)
+	s.state.Images = cmp.Or(s.Images, s.state.Images, ImagesFromPublisher)
+	if s.Internet != nil {
+		s.state.Internet = *s.Internet
+	}
 	if s.state.Guests == nil {
 		s.state.Guests = map[string]model.VMID{}
 	}

@@ -1,0 +1,77 @@
+package quickstart
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"slices"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/lab"
+)
+
+// networkName is the private network, which new guests get by default.
+const networkName = "private"
+
+// addNetwork creates the private network and opens the cluster's port forwards on the host. A node on which the
+// network does not work is only reported, since the probe guests are on vmbr0.
+func (s *setup) addNetwork(ctx context.Context) error {
+	s.progress("creating the guest network %s", networkName)
+	if err := s.ensure(ctx, "create the network "+networkName, firstNode(), s.createNetwork); err != nil {
+		return err
+	}
+	for _, n := range s.network.Nodes {
+		if n.Status == api.NetworkError {
+			s.progress("  the network does not work on %s: %s", n.Node, n.Message)
+		}
+	}
+	if err := s.ensure(ctx, "set the address of port forwards", firstNode(), setForwardAddress); err != nil {
+		return err
+	}
+	if s.lab.ServiceRuns(lab.PortsService) {
+		return nil // its connections continue
+	}
+	return s.startService(ctx, lab.PortsService)
+}
+
+func (s *setup) createNetwork(ctx context.Context, c *client.Client) error {
+	list, err := c.Networks(ctx)
+	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusNotImplemented {
+		return permanentError{fmt.Errorf("the lab runs an earlier version of Sauh: stop it with `%s`",
+			s.command("down --keep-data"))}
+	} else if err != nil {
+		return err
+	}
+	if i := slices.IndexFunc(list, func(n api.GuestNetwork) bool { return n.Name == networkName }); i >= 0 {
+		s.network = list[i]
+		return nil
+	}
+	s.network, err = c.CreateNetwork(ctx, api.NetworkRequest{Name: networkName})
+	return err
+}
+
+// setForwardAddress keeps an address that the user has set.
+func setForwardAddress(ctx context.Context, c *client.Client) error {
+	const key = "forward-address"
+	options, err := c.Options(ctx)
+	if err != nil || options[key] != "" {
+		return err
+	}
+	return c.SetOptions(ctx, api.Edit{Set: map[string]string{key: "127.0.0.1"}})
+}
+
+// setInternet comes before the guests start, so that they get the right name server.
+func (s *setup) setInternet(ctx context.Context) error {
+	if s.state.Internet {
+		s.progress("connecting the lab to the internet")
+	}
+	return s.lab.SetInternet(ctx, s.state.Internet)
+}
+
+// startService runs `sauh lab serve` on the host.
+func (s *setup) startService(ctx context.Context, name string, flags ...string) error {
+	argv := append([]string{s.lab.Binary(), "lab", "--name", s.Name, "serve", name}, flags...)
+	return s.lab.StartService(ctx, name, argv...)
+}
