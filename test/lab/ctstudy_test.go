@@ -101,23 +101,17 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 	}
 }
 
-func TestContainerOfMakeUpFollowsTheTutorialAndIsRestored(t *testing.T) {
+func TestContainerOfMakeUpMigratesAndIsRestored(t *testing.T) {
 	skipWithoutLXC(t)
 	u := newUpLab(t, "ct")
 	u.up("")
 	if got := u.find(`CT +(.*)`); got != "140 (probe-ct), a container, is on n1 under HA, at 10.10.1.140" {
 		t.Errorf("the summary has the container %s", got)
 	}
-	tutorial := string(testutil.Value(os.ReadFile("../../docs/tutorial/first-cluster.md"))(t))
-	var printed string
-	for line := range strings.Lines(tutorial) {
-		if args, ok := strings.CutPrefix(line, "sudo bin/sauh lab "); ok && strings.Contains(args, "sauh ct ") {
-			printed += u.lab(args)
-		}
+	if name := u.lab("exec n1 -- sauh ct exec 140 -- hostname"); name != "probe-ct\n" {
+		t.Errorf("its hostname is %q", name)
 	}
-	if !strings.Contains(printed, "\nprobe-ct\n") {
-		t.Errorf("the tutorial's commands print:\n%s", printed)
-	}
+	u.lab("exec n1 -- sauh ct migrate 140 --to n3 --restart")
 	u.awaitGuest(140, "n3")
 	u.lab("power n3 off")
 	u.awaitGuest(140, "n1", "n2")

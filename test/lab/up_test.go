@@ -25,7 +25,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/provision"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/osimage"
 )
 
 // upLab is a lab that a test uses as the user of `make up` does: through commands and the host's ports.
@@ -49,7 +51,7 @@ func newUpLab(t *testing.T, kind string) *upLab {
 		t.Fatal(err)
 	}
 	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", roomPrefix, os.Getpid(), kind)}
-	for u.port = 20000 + os.Getpid()%10000; ; u.port += 3 { // below the ports that the kernel assigns
+	for u.port = 10000 + os.Getpid()%10000; ; u.port += 3 { // below the ports that the cluster and the kernel assign
 		ls, err := lab.ListenLoopback(u.port, 4) // one more, for a change of ports
 		if ls.Close(); err == nil {
 			break
@@ -214,7 +216,7 @@ func (u *upLab) tryPrintedCommands(storage string) {
 	u.shell(u.find(`sudo (.* ha status)`))
 	u.shell(u.find(`sudo (.* power n\d on)`))
 	if _, err := exec.LookPath("curl"); err != nil {
-		u.t.Log("curl is not installed: the third command is not run")
+		u.t.Log("curl is not installed: the last command is not run")
 	} else if answer := u.shell(u.find(`(echo .*\n.*)`)); !strings.Contains(answer, `"ticket"`) {
 		u.t.Errorf("the login returns %s", answer)
 	}
@@ -268,6 +270,89 @@ func (u *upLab) tryOtherJobs() {
 	upWithOneJob("every 15s")
 }
 
+func (u *upLab) mustServeImagesAndNetworkWithoutAWayOut() {
+	u.t.Helper()
+	u.await("the catalog has the host's Debian, and the network has DHCP and NAT", "n1",
+		func(ctx context.Context, c *client.Client) error {
+			images, err := c.Images(ctx)
+			if !slices.ContainsFunc(images, func(i api.Image) bool { return i.Name == "debian:13" && i.Source == "lab" }) {
+				return errors.Join(err, fmt.Errorf("the images are %+v", images))
+			}
+			list, err := c.Networks(ctx)
+			if len(list) != 1 || list[0].Type != "vxlan" || !list[0].DHCP || !list[0].NAT {
+				return errors.Join(err, fmt.Errorf("the networks are %+v", list))
+			}
+			return nil
+		})
+	for _, place := range []string{"n1", "room"} {
+		if route := u.lab("exec " + place + " -- ip route show default"); route != "" {
+			u.t.Errorf("%s has the route %s", place, route)
+		}
+	}
+}
+
+// skipWithoutDebian skips a test that launches a Debian container and logs in. It builds the template, so that no
+// timeout of the test has to allow for that.
+func skipWithoutDebian(t *testing.T) {
+	t.Helper()
+	skipWithoutLXC(t)
+	err := provision.CheckPrograms(
+		provision.Program{Name: "mmdebstrap", Package: "mmdebstrap"}, provision.Program{Name: "ssh", Package: "openssh-client"})
+	if err != nil {
+		t.Skip(err)
+	}
+	testutil.Value(osimage.DebianTemplate(t.Context(), osimage.Options{Release: "13"}))(t)
+}
+
+// asNewUser is the start of a script. It creates a home directory with an SSH key, which the nodes see as /srv/nas/home,
+// and makes the SSH programs use only that.
+const asNewUser = `set -e
+mkdir -p "$KEYS" && ssh-keygen -q -t ed25519 -N '' -f "$KEYS/id"
+export HOME=/srv/nas/home; unset SUDO_USER SUDO_HOME SSH_AUTH_SOCK
+ssh() {
+	command ssh -n -F none -i "$KEYS/id" -o IdentitiesOnly=yes -o BatchMode=yes -o ConnectTimeout=15 \
+		-o StrictHostKeyChecking=accept-new -o UserKnownHostsFile="$KEYS/known_hosts" "$@"
+}
+`
+
+// script runs commands from the documentation in this lab, as a user with an SSH key.
+func (u *upLab) script(text string) string {
+	u.t.Helper()
+	text = strings.ReplaceAll(text, "sudo bin/sauh lab", u.sauh+" lab --name "+u.name)
+	return u.shell("KEYS=" + u.path("nas/home/.ssh") + "\n" + asNewUser + text)
+}
+
+func TestTheTutorialLaunchesDebianAndRecoversIt(t *testing.T) {
+	testutil.Slow(t, "builds a cluster of its own and boots Debian twice")
+	skipWithoutDebian(t)
+	u := newUpLab(t, "tutorial")
+	u.up("")
+	page := string(testutil.Value(os.ReadFile("../../docs/tutorial/first-cluster.md"))(t))
+	_, page, _ = strings.Cut(page, "## Launch Debian")
+	page, _, _ = strings.Cut(page, "## Remove the cluster")
+	var commands strings.Builder
+	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllStringSubmatch(page, -1) {
+		commands.WriteString(block[1])
+	}
+	// The guest must also have taken its MTU and its names from DHCP.
+	printed := u.script(commands.String() +
+		`ssh -p 22101 root@127.0.0.1 'echo "MTU $(cat /sys/class/net/eth0/mtu)"; cat /etc/resolv.conf'`)
+	for _, want := range []string{
+		"web is guest 101 on node n2\nlog in with: ssh -p 22101 root@127.0.0.1\n", "Debian GNU/Linux 13",
+		"\nwritten before the power cut\n", "fenced", "probe-dir 10.10.1.100, up", "MTU 1450", "private.internal",
+	} {
+		if !strings.Contains(printed, want) {
+			t.Errorf("the commands do not print %q:\n%s", want, printed)
+		}
+	}
+	u.awaitGuest(100, "n3")
+	if status := u.lab("status"); !strings.Contains(status, "tcp port 22101 is forwarded") {
+		t.Errorf("the status is\n%s", status)
+	}
+	u.down()
+	testutil.Value(net.Listen("tcp4", "127.0.0.1:22101"))(t).Close()
+}
+
 func TestMakeUpGivesAClusterThatSurvivesPowerCycles(t *testing.T) {
 	for _, c := range []struct{ backend, storage string }{
 		{"dir", "nas"}, {"zfs", "tank"}, {"nfs", "nfs"}, {"ceph", "ceph"},
@@ -282,6 +367,7 @@ func TestMakeUpGivesAClusterThatSurvivesPowerCycles(t *testing.T) {
 			u.tryPrintedCommands(c.storage)
 			u.rebootHost()
 			u.up("")
+			u.mustServeImagesAndNetworkWithoutAWayOut()
 			if guest := u.find(`guest +(\d+ \S+)`); guest != "100 (probe-"+c.backend+")" {
 				t.Errorf("after a reboot of the host the guest is %s", guest)
 			}

@@ -60,6 +60,11 @@ func TestTheWebUIRecoversALostMajority(t *testing.T) { webLab(t).runSpecs("scena
 
 func TestTheWebUIAddsAWitness(t *testing.T) { webLab(t).runSpecs("scenarios/witness.spec.ts") }
 
+func TestTheWebUIGivesAUserADebianContainerThatSurvivesAPowerCut(t *testing.T) {
+	skipWithoutDebian(t)
+	webLab(t).runSpecs("scenarios/selfservice.spec.ts")
+}
+
 func TestEveryScreenOfTheWebUI(t *testing.T) {
 	specs, err := filepath.Glob("../../web/e2e/*.spec.ts")
 	if err != nil || len(specs) == 0 {

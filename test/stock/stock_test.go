@@ -53,6 +53,7 @@ func newMachine(t *testing.T, suite string) machine {
 
 func (m machine) command(script string) *exec.Cmd {
 	const hangGuard = "2h"
+	script = strings.ReplaceAll(script, "sudo make up", "sudo make up IMAGES=build") // no test contacts a publisher
 	return exec.Command("timeout", "--foreground", hangGuard, "./root.sh", "enter", string(m), script)
 }
 
@@ -80,10 +81,15 @@ func (m machine) followTutorial(t *testing.T, want ...string) {
 	t.Helper()
 	page := testutil.Value(os.ReadFile("../../docs/tutorial/first-cluster.md"))(t)
 	var script strings.Builder
+	// The SSH client is there from an earlier `make up`.
+	script.WriteString(`[ -e ~/.ssh/id_ed25519 ] || ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519
+		printf 'BatchMode yes\nStrictHostKeyChecking accept-new\n' >~/.ssh/config; chmod 600 ~/.ssh/config
+		`)
 	for _, block := range regexp.MustCompile("(?s)```sh\n(.*?)```").FindAllSubmatch(page, -1) {
 		script.Write(block[1])
 	}
-	m.run(t, script.String(), append(want, "The cluster is ready", "web 10.10.1.101, up", "fenced", "probe-ct")...)
+	m.run(t, script.String(), append(want, "The cluster is ready", "Debian GNU/Linux 13", "written before the power cut",
+		"fenced", "probe-dir 10.10.1.100, up")...)
 }
 
 // firstRun returns the durations of `make up` and `make test`.
@@ -132,7 +138,7 @@ case $* in *'-f -') set -- -f $file ;; esac
 /usr/sbin/nft.real "$@"
 `
 	m.run(t, `sudo mv /usr/sbin/nft /usr/sbin/nft.real
-			printf 'CONFIG_%s=y\n' NF_TABLES_NETDEV NETFILTER_EGRESS BLK_DEV_LOOP | sudo tee /boot/config-$(uname -r)`)
+			printf 'CONFIG_%s=y\n' NF_TABLES_NETDEV NETFILTER_EGRESS BLK_DEV_LOOP VXLAN | sudo tee /boot/config-$(uname -r)`)
 	defer m.run(t, "sudo mv /usr/sbin/nft.real /usr/sbin/nft; sudo rm /boot/config-$(uname -r)")
 	testutil.Must(t, os.WriteFile(string(m)+"/usr/sbin/nft", []byte(nft), 0o755))
 	m.followTutorial(t, "firewalls do not work", "no Multipath TCP")

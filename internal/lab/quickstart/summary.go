@@ -4,9 +4,10 @@ import (
 	"fmt"
 
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/provision"
 )
 
-// printSummary prints the addresses, the login and three things to try, and ends with the web UI. The commands can be
+// printSummary prints the addresses, the login and four things to try, and ends with the web UI. The commands can be
 // pasted in this order.
 func (s *setup) printSummary() {
 	id, home := s.guest.VMID, s.guest.Node
@@ -26,6 +27,7 @@ func (s *setup) printSummary() {
 		s.progress("  root     root@pam, password %s (for node shells, Ceph OSDs and fence devices)", s.state.Password)
 	}
 	s.progress("  storage  %s: %s", s.backend.Storage, s.backend.About)
+	s.printNetwork()
 	s.progress("  guest    %d (%s) runs on %s under HA, at %s inside the lab", id, s.guest.Name, home, guestAddress(id))
 	if ct := s.container; ct.VMID != 0 {
 		s.progress("  CT       %d (%s), a container, is on %s under HA, at %s", ct.VMID, ct.Name, ct.Node, guestAddress(ct.VMID))
@@ -44,22 +46,29 @@ func (s *setup) printSummary() {
 		migrate += "\n     # " + comment +
 			"\n     until " + s.command("exec %s -- sauh replication run %s", home, j.ID) + "; do sleep 2; done"
 	}
+	kind := "" // a VM, on a machine that cannot run containers
+	if provision.CheckContainers() == nil {
+		kind = "--container "
+	}
 	remove := s.command("down")
 	if s.Name == lab.DefaultName && s.Program == "bin/sauh" { // as `make up` runs it
 		remove = "sudo make down"
 	}
 	fmt.Fprintf(s.Out, `
-Three things to try:
+Four things to try:
 
-  1. Migrate the running guest:
+  1. Launch Debian, and log in with the command that this prints:
      %s
 
-  2. Cut the power of its new node, see HA recover the guest, and power the node on again:
+  2. Migrate the running guest %d:
+     %s
+
+  3. Cut the power of its new node, see HA recover the guest, and power the node on again:
      %s
      sleep 15; %s
      %s
 
-  3. Log in to the API from this machine:
+  4. Log in to the API from this machine:
      echo 'username=%s&password=%s' |
        curl -sS --cacert %s -d @- https://%s/api2/json/access/ticket
 
@@ -71,8 +80,19 @@ Open the web UI. Your browser warns about the certificate, because the cluster h
   user      %s
   password  %s
 `,
-		migrate,
+		s.command("exec %s -- sauh launch debian:13 web %s--ha", home, kind), id, migrate,
 		s.command("power %s off", s.target), s.command("exec %s -- sauh ha status", home), s.command("power %s on", s.target),
 		adminUser, password, s.caPath(), s.node(home).Forward, remove,
 		s.nodes[0].Forward, adminUser, password)
+}
+
+func (s *setup) printNetwork() {
+	access := "no internet access (turn it on with INTERNET=1 or --internet)"
+	if s.state.Internet {
+		access = "internet access"
+	}
+	s.progress("  network  %s: %s, with %s", s.network.Name, s.network.Subnet, access)
+	for _, p := range s.lab.HostPorts() {
+		s.progress("           %s", p)
+	}
 }
