@@ -38,6 +38,8 @@ type upLab struct {
 	port     int
 	summary  string // of the last quickstart
 	password string
+	// hangGuard bounds one command.
+	hangGuard time.Duration
 }
 
 // upHangGuard bounds one command or one wait.
@@ -50,7 +52,7 @@ func newUpLab(t *testing.T, kind string) *upLab {
 	if err != nil {
 		t.Fatal(err)
 	}
-	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", roomPrefix, os.Getpid(), kind)}
+	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", roomPrefix, os.Getpid(), kind), hangGuard: upHangGuard}
 	for u.port = 10000 + os.Getpid()%10000; ; u.port += 3 { // below the ports that the cluster and the kernel assign
 		ls, err := lab.ListenLoopback(u.port, 4) // one more, for a change of ports
 		if ls.Close(); err == nil {
@@ -78,10 +80,12 @@ func (u *upLab) path(file string) string { return filepath.Join(lab.StateRoot, u
 // shell runs a command line, which must succeed.
 func (u *upLab) shell(line string) string {
 	u.t.Helper()
-	ctx, cancel := context.WithTimeout(u.t.Context(), upHangGuard)
+	ctx, cancel := context.WithTimeout(u.t.Context(), u.hangGuard)
 	defer cancel()
 	began := time.Now()
-	out, err := exec.CommandContext(ctx, "sh", "-c", line).CombinedOutput()
+	cmd := exec.CommandContext(ctx, "sh", "-c", line)
+	cmd.WaitDelay = attempt // for a child that outlives the shell
+	out, err := cmd.CombinedOutput()
 	if err != nil {
 		u.t.Fatalf("%s: %v\n%s", line, err, out)
 	}
@@ -307,7 +311,8 @@ func skipWithoutDebian(t *testing.T) {
 // asNewUser is the start of a script. It creates a home directory with an SSH key, which the nodes see as /srv/nas/home,
 // and makes the SSH programs use only that.
 const asNewUser = `set -e
-mkdir -p "$KEYS" && ssh-keygen -q -t ed25519 -N '' -f "$KEYS/id"
+mkdir -p "$KEYS"
+[ -e "$KEYS/id" ] || ssh-keygen -q -t ed25519 -N '' -f "$KEYS/id"
 export HOME=/srv/nas/home; unset SUDO_USER SUDO_HOME SSH_AUTH_SOCK
 ssh() {
 	command ssh -n -F none -i "$KEYS/id" -o IdentitiesOnly=yes -o BatchMode=yes -o ConnectTimeout=15 \

@@ -14,13 +14,11 @@ chroot "$root" systemctl --quiet enable systemd-networkd
 rm -f "$root/etc/dpkg/dpkg.cfg.d/99mmdebstrap"
 
 # systemd-networkd ignores the MTU and the search domain from DHCP unless told otherwise. cloud-init writes one file for
-# each NIC, itself or through netplan.
+# each NIC.
 printf '[DHCPv4]\nUseMTU=yes\nUseDomains=yes\n' >"$root/etc/systemd/dhcp-options.conf"
 for i in $(seq 0 31); do
-	for writer in cloud-init netplan; do
-		mkdir -p "$root/etc/systemd/network/10-$writer-eth$i.network.d"
-		ln -s ../../dhcp-options.conf "$root/etc/systemd/network/10-$writer-eth$i.network.d/dhcp-options.conf"
-	done
+	mkdir -p "$root/etc/systemd/network/10-cloud-init-eth$i.network.d"
+	ln -s ../../dhcp-options.conf "$root/etc/systemd/network/10-cloud-init-eth$i.network.d/dhcp-options.conf"
 done
 
 cat >"$root/etc/cloud/cloud.cfg.d/90_dpkg.cfg" <<EOF
