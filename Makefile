@@ -33,7 +33,7 @@ help:
 
 ##@ Get started
 
-up: ## start a three-node test cluster with its web UI (root); STORAGE=zfs|ceph|nfs, API_PORT=8006, INTERNET=1, IMAGES=build
+up: ## start a three-node test cluster with its web UI (root); STORAGE=zfs|ceph|nfs, API_PORT=8006, INTERNET=1
 	@scripts/prerequisites.sh "$$STORAGE" "$$API_PORT"
 	+@$(call prepare,setup-up)
 	@bin/sauh lab quickstart $${STORAGE:+--storage "$$STORAGE"} $${API_PORT:+--port "$$API_PORT"} \

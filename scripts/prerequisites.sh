@@ -98,8 +98,14 @@ check_storage() {
 }
 
 check_options() {
-	case ${IMAGES:-} in '' | publisher | build) ;; *) problem "IMAGES=$IMAGES is not valid: use publisher or build" ;; esac
-	case ${INTERNET:-} in '' | 0 | 1) ;; *) problem "INTERNET=$INTERNET is not valid: use 1 or 0" ;; esac
+	case ${IMAGES:-} in
+	'' | publisher | build) ;;
+	*) problem "IMAGES=$IMAGES is not valid: use publisher or build" ;;
+	esac
+	case ${INTERNET:-} in
+	'' | 0 | 1) ;;
+	*) problem "INTERNET=$INTERNET is not valid: use 1 or 0" ;;
+	esac
 }
 
 # lab_ports prints the ports that the running lab forwards.

@@ -50,7 +50,7 @@ CONTAINERS='lxc uidmap fuse3 e2fsprogs zstd busybox-static'
 OPTIONS='openipmi ovmf swtpm lzop'
 # To build Debian images, and to log in to a guest.
 BUILDER='mmdebstrap debian-archive-keyring openssh-client'
-# For the tests: the guest agent, tools for testing the configuration file system, an OCI registry and the lab's way out.
+# For the tests: the guest agent, tools for the configuration file system, an OCI registry and the lab's way out.
 TESTS='qemu-guest-agent rsync vim docker-registry bzip2 slirp4netns'
 CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
 NFS='nfs-ganesha-vfs rpcbind netbase'

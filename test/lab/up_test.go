@@ -279,7 +279,8 @@ func (u *upLab) mustServeImagesAndNetworkWithoutAWayOut() {
 	u.await("the catalog has the host's Debian, and the network has DHCP and NAT", "n1",
 		func(ctx context.Context, c *client.Client) error {
 			images, err := c.Images(ctx)
-			if !slices.ContainsFunc(images, func(i api.Image) bool { return i.Name == "debian:13" && i.Source == "lab" }) {
+			fromHost := func(i api.Image) bool { return i.Name == "debian:13" && i.Source == "lab" }
+			if !slices.ContainsFunc(images, fromHost) {
 				return errors.Join(err, fmt.Errorf("the images are %+v", images))
 			}
 			list, err := c.Networks(ctx)
@@ -300,16 +301,16 @@ func (u *upLab) mustServeImagesAndNetworkWithoutAWayOut() {
 func skipWithoutDebian(t *testing.T) {
 	t.Helper()
 	skipWithoutLXC(t)
-	err := provision.CheckPrograms(
-		provision.Program{Name: "mmdebstrap", Package: "mmdebstrap"}, provision.Program{Name: "ssh", Package: "openssh-client"})
+	err := provision.CheckPrograms(provision.Program{Name: "mmdebstrap", Package: "mmdebstrap"},
+		provision.Program{Name: "ssh", Package: "openssh-client"})
 	if err != nil {
 		t.Skip(err)
 	}
 	testutil.Value(osimage.DebianTemplate(t.Context(), osimage.Options{Release: "13"}))(t)
 }
 
-// asNewUser is the start of a script. It creates a home directory with an SSH key, which the nodes see as /srv/nas/home,
-// and makes the SSH programs use only that.
+// asNewUser is the start of a script. It creates a home directory with an SSH key, which the nodes see as
+// /srv/nas/home, and makes the SSH programs use only that.
 const asNewUser = `set -e
 mkdir -p "$KEYS"
 [ -e "$KEYS/id" ] || ssh-keygen -q -t ed25519 -N '' -f "$KEYS/id"

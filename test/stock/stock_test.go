@@ -138,7 +138,8 @@ case $* in *'-f -') set -- -f $file ;; esac
 /usr/sbin/nft.real "$@"
 `
 	m.run(t, `sudo mv /usr/sbin/nft /usr/sbin/nft.real
-			printf 'CONFIG_%s=y\n' NF_TABLES_NETDEV NETFILTER_EGRESS BLK_DEV_LOOP VXLAN | sudo tee /boot/config-$(uname -r)`)
+			printf 'CONFIG_%s=y\n' NF_TABLES_NETDEV NETFILTER_EGRESS BLK_DEV_LOOP VXLAN |
+				sudo tee /boot/config-$(uname -r)`)
 	defer m.run(t, "sudo mv /usr/sbin/nft.real /usr/sbin/nft; sudo rm /boot/config-$(uname -r)")
 	testutil.Must(t, os.WriteFile(string(m)+"/usr/sbin/nft", []byte(nft), 0o755))
 	m.followTutorial(t, "firewalls do not work", "no Multipath TCP")

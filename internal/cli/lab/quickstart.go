@@ -16,10 +16,11 @@ func labQuickstart(name *string) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "quickstart",
 		Short: "Start a three-node cluster with storage, fence devices, a VM and a container",
-		Long: "Start a lab, form a cluster of its three nodes, add a storage, the BMCs, a private network and an image\n" +
-			"source, and start a VM and a container under HA. Each node's API and the cluster's port forwards are\n" +
-			"on 127.0.0.1. Running it again completes what is missing, powers on the nodes, clears injected faults\n" +
-			"and prints the login again. It never deletes guests or disks. 'sauh lab down' removes everything.",
+		Long: "Start a lab, form a cluster of its three nodes, add a storage, the BMCs, a private network and\n" +
+			"an image source, and start a VM and a container under HA. Each node's API and the cluster's port\n" +
+			"forwards are on 127.0.0.1. Running it again completes what is missing, powers on the nodes, clears\n" +
+			"injected faults and prints the login again. It never deletes guests or disks. 'sauh lab down'\n" +
+			"removes everything.",
 		Example: "  sudo sauh lab quickstart\n  sudo sauh lab quickstart --storage ceph --port 9006",
 		Args:    command.Args(),
 		RunE: func(cmd *cobra.Command, _ []string) (err error) {

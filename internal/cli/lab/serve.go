@@ -18,13 +18,15 @@ import (
 func labServe(name *string) *cobra.Command {
 	logger := log.New(os.Stderr, "", log.LstdFlags)
 	service := func(use string, run func(context.Context, *lab.Room) error) *cobra.Command {
-		return &cobra.Command{Use: use, Hidden: true, Args: command.Args(), RunE: func(cmd *cobra.Command, _ []string) error {
+		cmd := &cobra.Command{Use: use, Hidden: true, Args: command.Args()}
+		cmd.RunE = func(cmd *cobra.Command, _ []string) error {
 			r, err := lab.Open(cmd.Context(), *name)
 			if err != nil {
 				return err
 			}
 			return run(cmd.Context(), r)
-		}}
+		}
+		return cmd
 	}
 	ports := service(lab.PortsService, func(ctx context.Context, r *lab.Room) error {
 		lab.ServiceReady()

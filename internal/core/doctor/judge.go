@@ -61,8 +61,9 @@ func Judge(f Facts) []Finding {
 
 // excuseLab turns the warnings about what a lab's nodes cannot have into notes.
 func (f findings) excuseLab() {
+	usual := []Code{ClockFree, NamesSilent, KVMMissing, VhostMissing, GuardWeak, AppArmorMissing}
 	for i := range f {
-		if slices.Contains([]Code{ClockFree, NamesSilent, KVMMissing, VhostMissing, GuardWeak, AppArmorMissing}, f[i].Code) {
+		if slices.Contains(usual, f[i].Code) {
 			f[i].Severity, f[i].Do = Note, "This is usual in a lab, and needs no action there."
 		}
 	}

@@ -31,14 +31,15 @@ func (s *Server) offered() []catalog.Image {
 			catalog.Image{Name: name, Kind: catalog.CT, Title: title})
 	}
 	for _, c := range candidates {
-		if slices.ContainsFunc(all, c.Same) {
+		if slices.ContainsFunc(all, sameAs(c)) {
 			continue
 		}
 		// Only the publisher's index tells how a template is compressed. Nodes recognize that by its content.
 		format := cmp.Or(c.Format, osimage.TemplateExtension[1:])
 		url := c.Kind + "/" + strings.ReplaceAll(c.Name, ":", "_") + "." + format
 		all = append(all, catalog.Image{
-			Name: c.Name, Kind: c.Kind, Title: c.Title, User: c.User, NoSSH: c.NoSSH, URL: url, ChecksumURL: url + ".sha256",
+			Name: c.Name, Kind: c.Kind, Title: c.Title, User: c.User, NoSSH: c.NoSSH,
+			URL: url, ChecksumURL: url + ".sha256",
 		})
 	}
 	return all
@@ -71,7 +72,9 @@ func (s *Server) get(ctx context.Context, image catalog.Image) (string, error) {
 // download keeps the current version of an image in dir, and removes the others.
 func (s *Server) download(ctx context.Context, wanted catalog.Image, dir string) (string, error) {
 	c := imagesource.Client{Dir: s.dir, Log: s.log.Printf}
-	i := slices.IndexFunc(s.publishers, func(p catalog.Source) bool { return slices.ContainsFunc(p.Images, wanted.Same) })
+	i := slices.IndexFunc(s.publishers, func(p catalog.Source) bool {
+		return slices.ContainsFunc(p.Images, sameAs(wanted))
+	})
 	if i < 0 {
 		return "", model.Errorf(model.ErrNotFound, "no publisher has %s", wanted.Name)
 	}
@@ -79,7 +82,7 @@ func (s *Server) download(ctx context.Context, wanted catalog.Image, dir string)
 	if err != nil {
 		return "", err
 	}
-	j := slices.IndexFunc(listed, wanted.Same)
+	j := slices.IndexFunc(listed, sameAs(wanted))
 	if j < 0 {
 		return "", model.Errorf(model.ErrNotFound, "image source %s no longer has %s", s.publishers[i].Name, wanted.Name)
 	}
@@ -114,11 +117,8 @@ func versions(dir string) (paths []string) {
 	return paths
 }
 
-func buildDebian(ctx context.Context, kind string, o osimage.Options) (string, error) {
-	if kind == catalog.CT {
-		return osimage.DebianTemplate(ctx, o)
-	}
-	return osimage.Debian(ctx, o)
+func sameAs(a catalog.Image) func(catalog.Image) bool {
+	return func(b catalog.Image) bool { return a.Name == b.Name && a.Kind == b.Kind }
 }
 
 // file is an image in a cache, which other labs and `sauh image build --fresh` can replace.

@@ -16,6 +16,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/images"
 	"sauh.dev/sauh/internal/core/catalog"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/vm/osimage"
@@ -42,7 +43,7 @@ type Server struct {
 
 // New returns a server. With buildOnly it offers only Debian, and never contacts a publisher.
 func New(buildOnly bool, logger *log.Logger) *Server {
-	s := &Server{dir: cacheDir, build: buildDebian, log: logger}
+	s := &Server{dir: cacheDir, build: images.BuildDebian, log: logger}
 	if !buildOnly {
 		s.publishers = catalog.Builtin()
 	}
@@ -55,12 +56,8 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	index := catalog.Index{Images: s.offered()}
 	for _, image := range index.Images {
 		e := &entry{get: func() (string, error) { return s.get(ctx, image) }}
-		mux.HandleFunc("GET /"+image.ChecksumURL, s.handle(image, e, func(w http.ResponseWriter, _ *http.Request, f file) {
-			fmt.Fprintln(w, f.sha256)
-		}))
-		mux.HandleFunc("GET /"+image.URL, s.handle(image, e, func(w http.ResponseWriter, r *http.Request, f file) {
-			http.ServeFile(w, r, f.path)
-		}))
+		mux.HandleFunc("GET /"+image.ChecksumURL, s.handle(e, serveChecksum))
+		mux.HandleFunc("GET /"+image.URL, s.handle(e, serveFile))
 	}
 	mux.HandleFunc("GET /index.json", func(w http.ResponseWriter, _ *http.Request) {
 		w.Header().Set("Content-Type", "application/json")
@@ -74,13 +71,15 @@ func (s *Server) Serve(ctx context.Context, l net.Listener) error {
 	return nil
 }
 
-func (s *Server) handle(
-	image catalog.Image, e *entry, respond func(http.ResponseWriter, *http.Request, file),
-) http.HandlerFunc {
+func serveChecksum(w http.ResponseWriter, _ *http.Request, f file) { fmt.Fprintln(w, f.sha256) }
+
+func serveFile(w http.ResponseWriter, r *http.Request, f file) { http.ServeFile(w, r, f.path) }
+
+func (s *Server) handle(e *entry, respond func(http.ResponseWriter, *http.Request, file)) http.HandlerFunc {
 	return func(w http.ResponseWriter, r *http.Request) {
 		f, err := e.file()
 		if err != nil {
-			s.log.Printf("%s: %v", image.URL, err)
+			s.log.Printf("%s: %v", r.URL.Path, err)
 			http.Error(w, "the lab's host: "+err.Error(), http.StatusBadGateway)
 			return
 		}

@@ -156,7 +156,7 @@ func TestTheIndexOfThePublishersImagesIsValid(t *testing.T) {
 	listed := testutil.Value(catalog.ParseIndex(text, IndexURL))(t)
 	for _, source := range catalog.Builtin() {
 		for _, image := range source.Images {
-			if !slices.ContainsFunc(listed, image.Same) {
+			if !slices.ContainsFunc(listed, sameAs(image)) {
 				t.Errorf("the index lacks %s (%s)", image.Name, image.Kind)
 			}
 		}
