@@ -12,6 +12,7 @@ const FirewallPage = lazy(() => import("@/features/firewall/FirewallPage"));
 const GuestPage = lazy(() => import("@/features/guest/GuestPage"));
 const GuestsPage = lazy(() => import("@/features/guestlist/GuestsPage"));
 const HaPage = lazy(() => import("@/features/ha/HaPage"));
+const ImagesPage = lazy(() => import("@/features/images/ImagesPage"));
 const NodePage = lazy(() => import("@/features/nodes/NodePage"));
 const NodesPage = lazy(() => import("@/features/nodes/NodesPage"));
 const NotificationsPage = lazy(() => import("@/features/notifications/NotificationsPage"));
@@ -45,6 +46,7 @@ export function Routes() {
       <Route path="/storage/:storage/:tab?">
         {({ storage, tab }) => <StoragePage storage={decode(storage)} tab={tab} />}
       </Route>
+      <Route path="/images/:tab?">{({ tab }) => <ImagesPage tab={tab} />}</Route>
       <Route path="/backups">{() => <BackupsPage />}</Route>
       <Route path="/replication">{() => <ReplicationPage />}</Route>
       <Route path="/ceph/:tab?">{({ tab }) => <CephPage tab={tab} />}</Route>

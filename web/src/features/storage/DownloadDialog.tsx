@@ -6,7 +6,15 @@ import { api, path, useGet } from "@/api";
 import { t } from "@/i18n";
 import { errorText, followTask, formatBytes, FormDialog } from "@/ui";
 
-import { checksumError, checksumHint, checksumParams, fileField, nameError, suggestName } from "./files";
+import {
+  checksumError,
+  checksumHint,
+  checksumParams,
+  fileField,
+  nameError,
+  splitCompression,
+  suggestName,
+} from "./files";
 import { type Place, placePath, useVolumes } from "./storages";
 
 const isWebUrl = (text: string) => /^https?:\/\/[^/\s]+/i.test(text);
@@ -35,9 +43,10 @@ export function DownloadDialog({ state: place, content }: { state: Place; conten
     suggested.current = name;
   });
   const name = metadata.data?.filename ?? /\/\/.*\/([^/]+)$/.exec(finished.replace(/[?#].*/, ""))?.[1];
+  const [plain, compression] = splitCompression(name ?? "", content);
   useEffect(() => {
-    if (name) suggest(suggestName(name));
-  }, [name]);
+    if (plain) suggest(suggestName(plain));
+  }, [plain]);
 
   const hint = () => {
     if (metadata.error) return errorText(metadata.error);
@@ -59,6 +68,7 @@ export function DownloadDialog({ state: place, content }: { state: Place; conten
             url: url.trim(),
             content,
             filename,
+            compression,
             "verify-certificates": verify,
             ...checksumParams(checksum),
           }),
@@ -73,7 +83,11 @@ export function DownloadDialog({ state: place, content }: { state: Place; conten
         {...form.getInputProps("url")}
         onBlur={finish}
       />
-      <TextInput label={t("File name")} {...form.getInputProps("filename")} />
+      <TextInput
+        label={t("File name")}
+        description={compression && t("The download is decompressed. The checksum is that of the compressed file.")}
+        {...form.getInputProps("filename")}
+      />
       <TextInput
         label={t("Checksum")}
         description={checksumHint(form.values.checksum)}

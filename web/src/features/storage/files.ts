@@ -19,6 +19,12 @@ export function suggestName(name: string): string {
     .replace(/^[^a-z0-9]+/i, "");
 }
 
+/** Splits "disk.raw.xz" into "disk.raw" and "xz". A container template stays compressed. */
+export function splitCompression(name: string, content: string): [plain: string, compression?: string] {
+  const match = content === "vztmpl" ? null : /\.(gz|bz2|xz|zst|lzo)$/.exec(name);
+  return match ? [name.slice(0, match.index), match[1]] : [name];
+}
+
 /** A browser sends the whole file before it reads a refusal, so the name is checked beforehand. */
 export function nameError(name: string, content: string, volumes: Volume[] = []): string | null {
   if (!/^[a-z0-9][\w.+-]{0,249}$/i.test(name))
