@@ -36,7 +36,7 @@ export function useSections(): Section[] {
     [can.anywhere("Sys.Audit"), "/nodes", t("Nodes"), IconServer2],
     [audit, "/ha", t("High availability"), IconHeartRateMonitor],
     [can.anywhere("Datastore.Audit", "Datastore.Allocate"), "/storage", t("Storage"), IconDatabase],
-    [true, "/images", t("Images"), IconDisc],
+    [audit || can.anywhere("VM.Allocate", "Datastore.AllocateTemplate"), "/images", t("Images"), IconDisc],
     [audit, "/backups", t("Backups"), IconArchive],
     [audit, "/replication", t("Replication"), IconCopy],
     [audit, "/ceph", "Ceph", IconTopologyStar3],

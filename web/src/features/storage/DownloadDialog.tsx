@@ -68,7 +68,7 @@ export function DownloadDialog({ state: place, content }: { state: Place; conten
             url: url.trim(),
             content,
             filename,
-            compression,
+            compression: url.trim() === finished ? compression : splitCompression(url.trim(), content)[1],
             "verify-certificates": verify,
             ...checksumParams(checksum),
           }),
