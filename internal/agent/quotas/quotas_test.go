@@ -135,12 +135,15 @@ func TestAFullPoolRefusesEachWayToGrowAndLeavesNothing(t *testing.T) {
 	n.refuses("resize", disk, func() error {
 		return n.run(disks.ResizeDisk(ctx, 100, api.ResizeDiskRequest{Disk: "scsi0", Size: "+128M"}))
 	})
-	n.refuses("clone", disk, func() error { return n.run(disks.Clone(ctx, 200, api.CloneRequest{NewID: 101, Pool: "class"})) })
+	n.refuses("clone", disk, func() error {
+		return n.run(disks.Clone(ctx, 200, api.CloneRequest{NewID: 101, Pool: "class"}))
+	})
 	n.refuses("move that keeps the source", disk, func() error {
 		return n.run(disks.MoveDisk(ctx, 100, api.MoveDiskRequest{Disk: "scsi0", Format: "qcow2"}))
 	})
 	n.refuses("reassign", disk, func() error {
-		return n.run(disks.ReassignDisk(ctx, 200, api.ReassignDiskRequest{Disk: "scsi0", Target: 100, TargetDisk: "unused0"}))
+		r := api.ReassignDiskRequest{Disk: "scsi0", Target: 100, TargetDisk: "unused0"}
+		return n.run(disks.ReassignDisk(ctx, 200, r))
 	})
 	n.refuses("pool move", disk, func() error { return n.join(200, "class/ada") })
 	n.refuses("user.cfg", disk, func() error { return n.write("user.cfg", "pool:class::100,200::\n") })

@@ -27,7 +27,8 @@ func (c *Config) ReadPools(text []byte) (first error) {
 	}
 	for _, s := range file.Sections {
 		if s.Type != "pool" || !poolID.MatchString(s.ID) {
-			first = cmp.Or[error](first, &model.InvalidError{Line: s.Line, Param: "section", Msg: `use the header "pool: NAME"`})
+			first = cmp.Or[error](first,
+				&model.InvalidError{Line: s.Line, Param: "section", Msg: `use the header "pool: NAME"`})
 			continue
 		}
 		p := cmp.Or(c.Pools[s.ID], newPool())

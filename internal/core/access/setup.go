@@ -140,8 +140,8 @@ func (c *Config) setUpPool(by *Rights, name string, owners []string, s Setup) er
 	p := c.Pools[name]
 	missing := slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(s.Storages))),
 		func(storage string) bool { return p.Storages[storage] })
-	err := cmp.Or(by.MayLimit(name), by.MayGrant("/pool/"+name), p.SetLimits(s.Limits), c.AddToPool(name, nil, missing, false),
-		c.Grant(by, granting("/pool/"+name, owners, poolRoleNames()...)))
+	err := cmp.Or(by.MayLimit(name), by.MayGrant("/pool/"+name), p.SetLimits(s.Limits),
+		c.AddToPool(name, nil, missing, false), c.Grant(by, granting("/pool/"+name, owners, poolRoleNames()...)))
 	if err != nil || s.NetworkPath == "" {
 		return err
 	}

@@ -99,7 +99,8 @@ func (l Limits) Check(pool string, before, after Usage) error {
 		was, is := before.Of(r), after.Of(r)
 		if l.Has(r) && is > was && is > l[r] {
 			return model.Errorf(model.ErrForbidden, "quota of pool '%s' exceeded: %s: %s of %s in use, %s more requested; "+
-				"free some, or ask an administrator to raise the limit", pool, r, r.Format(was), r.Format(l[r]), r.Format(is-was))
+				"free some, or ask an administrator to raise the limit",
+				pool, r, r.Format(was), r.Format(l[r]), r.Format(is-was))
 		}
 	}
 	return nil
@@ -130,7 +131,10 @@ func (u Usage) Of(r Resource) int64 {
 }
 
 func (u Usage) combine(o Usage, f func(a, b int64) int64) Usage {
-	return Usage{f(u.Guests, o.Guests), f(u.Cores, o.Cores), f(u.Memory, o.Memory), f(u.Disk, o.Disk), f(u.Uncapped, o.Uncapped)}
+	return Usage{
+		Guests: f(u.Guests, o.Guests), Cores: f(u.Cores, o.Cores), Memory: f(u.Memory, o.Memory),
+		Disk: f(u.Disk, o.Disk), Uncapped: f(u.Uncapped, o.Uncapped),
+	}
 }
 
 // Plus returns the sum of two usages.

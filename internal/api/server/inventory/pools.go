@@ -32,7 +32,9 @@ func NewPools(
 	storages api.Storages,
 	members *rest.Members,
 ) *Pools {
-	return &Pools{accounts: accounts, quotas: quotas, guests: guests, cluster: cluster, storages: storages, members: members}
+	return &Pools{
+		accounts: accounts, quotas: quotas, guests: guests, cluster: cluster, storages: storages, members: members,
+	}
 }
 
 // Routes returns the routes that h serves.

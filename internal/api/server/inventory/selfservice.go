@@ -158,7 +158,8 @@ func (h *SelfService) planNetwork(c *rest.Call, book *access.Book, s *access.Set
 	case param == "network":
 		return rest.InvalidParam(param, "network %s does not exist; create it, or run `sauh net list`", name)
 	case exists:
-		return rest.InvalidParam(param, "network %s already exists; choose another name, or use it as an existing network", name)
+		return rest.InvalidParam(param,
+			"network %s already exists; choose another name, or use it as an existing network", name)
 	default:
 		s.NetworkPath, s.CreatedNetwork = zonesPath, name
 		return c.Who.Need(zonesPath, "SDN.Allocate")
