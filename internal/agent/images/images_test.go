@@ -47,7 +47,8 @@ func newSite(t *testing.T) *site {
 }
 
 func (s *site) release(content string) {
-	s.Publish(catalog.Image{Name: "a:1", Kind: catalog.VM, User: "joe", URL: "a.raw", Checksum: s.Publisher.Put("a.raw", content)})
+	sum := s.Publisher.Put("a.raw", content)
+	s.Publish(catalog.Image{Name: "a:1", Kind: catalog.VM, User: "joe", URL: "a.raw", Checksum: sum})
 }
 
 func (s *site) add(name, typ, file string) error {
@@ -103,7 +104,9 @@ func TestACachedImageNeedsNoSourceAndIsNeverReplaced(t *testing.T) {
 	second := testutil.Value(s.ensure(s.images, ""))(t)
 	s.wantContent(first, "first")
 	s.wantContent(second, "second")
-	want := []api.Image{{Name: "a:1", Kind: "qemu", Title: "a:1", Source: "site", User: "joe", Cached: []string{second, first}}}
+	want := []api.Image{{
+		Name: "a:1", Kind: "qemu", Title: "a:1", Source: "site", User: "joe", Cached: []string{second, first},
+	}}
 	if diff := cmp.Diff(want, testutil.Value(s.images.Images(t.Context()))(t)); diff != "" {
 		t.Error(diff)
 	}
@@ -176,7 +179,8 @@ func TestADownloadGoesToTheWishedStorageOrElseASharedOne(t *testing.T) {
 		}
 		_, err = s.images.PullImage(t.Context(), api.ImagePull{Name: "a:1", Kind: catalog.VM, Storage: "disks"})
 		testutil.WantErrorWith(t, err, model.ErrInvalid, "does not allow content type import")
-		_, err = s.images.PullImage(t.Context(), api.ImagePull{Name: "a:1", Kind: catalog.VM, Allowed: func(string) bool { return false }})
+		none := func(string) bool { return false }
+		_, err = s.images.PullImage(t.Context(), api.ImagePull{Name: "a:1", Kind: catalog.VM, Allowed: none})
 		testutil.WantErrorWith(t, err, model.ErrForbidden, "Datastore.AllocateTemplate")
 	}
 }
@@ -245,7 +249,8 @@ func TestATemplateIsDownloadedUnderThePublishersName(t *testing.T) {
 	const name = "debian-13-standard_13.1-1_amd64.tar.zst"
 	s.Publisher.Put("system/"+name, "template")
 	s.PutSigned("aplinfo.dat", fmt.Sprintf("Package: debian-13-standard\nVersion: 13.1-1\nType: lxc\nOS: debian-13\n"+
-		"Section: system\nLocation: system/%s\nsha512sum: %x\nDescription: Debian\n", name, sha512.Sum512([]byte("template"))))
+		"Section: system\nLocation: system/%s\nsha512sum: %x\nDescription: Debian\n", name,
+		sha512.Sum512([]byte("template"))))
 	testutil.Must(t, s.add("templates", catalog.TypeAplinfo, "aplinfo.dat"))
 	rows := testutil.Value(s.images.Templates(t.Context()))(t)
 	if len(rows) != 1 || rows[0]["template"] != name || rows[0]["os"] != "debian-13" || rows[0]["headline"] != "Debian" {
@@ -269,8 +274,10 @@ func TestACompressedURLIsVerifiedAndDecompressed(t *testing.T) {
 	w.Close()
 	_, sum, _ := strings.Cut(s.Publisher.Put("disk.raw.gz", packed.String()), ":")
 	download := func(sum, compression string) error {
-		return s.Run(s.Member.Backend.Files.Download(t.Context(), "nas", storage.File{Content: storage.Import, Name: "disk.raw"},
-			api.Checksum{Algorithm: "sha256", Value: sum}, api.Source{URL: s.URL + "/disk.raw.gz", Compression: compression}))
+		return s.Run(s.Member.Backend.Files.Download(t.Context(), "nas",
+			storage.File{Content: storage.Import, Name: "disk.raw"},
+			api.Checksum{Algorithm: "sha256", Value: sum},
+			api.Source{URL: s.URL + "/disk.raw.gz", Compression: compression}))
 	}
 	wantFailure(t, download(strings.Repeat("0", 64), "gz"), "checksum mismatch")
 	wantFailure(t, download(sum, "bz2"), "not compressed with bz2")

@@ -84,7 +84,8 @@ func (s *Service) PullImage(ctx context.Context, p api.ImagePull) (string, error
 	if err != nil {
 		return "", err
 	}
-	return s.Tasks.Start(ctx, "imgpull", strings.Replace(image.Name, ":", "-", 1), func(ctx context.Context, t *task.Task) error {
+	id := strings.Replace(image.Name, ":", "-", 1) // a colon separates the fields of a UPID
+	return s.Tasks.Start(ctx, "imgpull", id, func(ctx context.Context, t *task.Task) error {
 		unlock, err := s.lock(ctx, image, t.Logf)
 		if err != nil {
 			return err

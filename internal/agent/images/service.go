@@ -115,7 +115,8 @@ func (s *Service) offered(ctx context.Context, publishers bool) ([]catalog.Image
 		}
 		var read time.Time
 		lists[i], read, _ = s.client(nil).Saved(source)
-		if source.Builtin && !publishers || time.Since(read) < maxAge || time.Since(s.failureOf(source, read).at) < retryAfter {
+		recent := time.Since(read) < maxAge || time.Since(s.failureOf(source, read).at) < retryAfter
+		if recent || source.Builtin && !publishers {
 			continue
 		}
 		wg.Go(func() {
@@ -135,7 +136,8 @@ func (s *Service) Images(ctx context.Context) ([]api.Image, error) {
 		return nil, err
 	}
 	slices.SortStableFunc(all, func(a, b catalog.Image) int {
-		return cmp.Or(catalog.CompareVersions(a.Name, b.Name), strings.Compare(a.Name, b.Name), strings.Compare(a.Kind, b.Kind))
+		return cmp.Or(catalog.CompareVersions(a.Name, b.Name), strings.Compare(a.Name, b.Name),
+			strings.Compare(a.Kind, b.Kind))
 	})
 	all = slices.CompactFunc(all, func(a, b catalog.Image) bool { return a.Name == b.Name && a.Kind == b.Kind })
 	return s.rows(ctx, all...)

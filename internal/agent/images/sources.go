@@ -125,7 +125,8 @@ func (s *Service) ChangeImageSource(ctx context.Context, name string, e api.Edit
 // RemoveImageSource implements api.ImageSources.
 func (s *Service) RemoveImageSource(ctx context.Context, name string) error {
 	if indexOf(s.Builtin, name) >= 0 {
-		return model.Errorf(model.ErrInvalid, "image source %s is built in; run `sauh image source set %[1]s --disable`", name)
+		return model.Errorf(model.ErrInvalid,
+			"image source %s is built in; run `sauh image source set %[1]s --disable`", name)
 	}
 	return s.edit(ctx, "remove image source "+name, name, func(f *pveconf.SectionFile) error {
 		i := state.FindSection(*f, "", name)

@@ -13,9 +13,15 @@ const cachedImage = "nas:import/catalog_debian_13_debian_0123456789abcdef.qcow2"
 
 func (r imagesRole) Images(context.Context) ([]api.Image, error) {
 	return []api.Image{
-		{Name: "alpine:3.24", Kind: "lxc", Title: "Alpine 3.24", Source: "site", User: "root", NoSSH: true, Cached: []string{}},
+		{
+			Name: "alpine:3.24", Kind: "lxc", Title: "Alpine 3.24", Source: "site", User: "root",
+			NoSSH: true, Cached: []string{},
+		},
 		{Name: "debian:13", Kind: "lxc", Title: "Debian 13", Source: "site", User: "root", Cached: []string{}},
-		{Name: "debian:13", Kind: "qemu", Title: "Debian 13", Source: "debian", User: "debian", Cached: []string{cachedImage}},
+		{
+			Name: "debian:13", Kind: "qemu", Title: "Debian 13", Source: "debian", User: "debian",
+			Cached: []string{cachedImage},
+		},
 	}, r.f.fail("Images.Images")
 }
 

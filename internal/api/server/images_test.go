@@ -29,7 +29,8 @@ POST /nodes/n1/storage/nas/oci-registry-pull reference=app
 }
 
 func TestImagesRequirePrivileges(t *testing.T) {
-	const pull, add = "POST /sauh/nodes/n1/images/pull name=a&storage=nas", "POST /cluster/images/sources name=a&type=builder"
+	const pull = "POST /sauh/nodes/n1/images/pull name=a&storage=nas"
+	const add = "POST /cluster/images/sources name=a&type=builder"
 	for _, c := range []struct{ grant, request, status, body string }{
 		{"/vms VM.Audit", "GET /cluster/images", "200", `"user":"debian","cached":[]`},
 		{"/storage/nas Datastore.AllocateSpace", "GET /cluster/images", "200", `"cached":["nas:`},
@@ -41,7 +42,8 @@ func TestImagesRequirePrivileges(t *testing.T) {
 		{"/ Datastore.AllocateTemplate", "POST /nodes/n1/storage/nas/oci-registry-pull reference=a:1", "403", ""},
 	} {
 		path, privilege, _ := strings.Cut(c.grant, " ")
-		srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nrole:One:"+privilege+":\nacl:1:"+path+":joe@pve:One:\n")
+		srv, _, _ := office(t,
+			"user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nrole:One:"+privilege+":\nacl:1:"+path+":joe@pve:One:\n")
 		r := ask(t, srv, c.request, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if !strings.HasPrefix(r.status, c.status) || !strings.Contains(string(r.body), c.body) {
 			t.Errorf("%s with %s: got %s %s", c.request, c.grant, r.status, r.body)

@@ -66,7 +66,7 @@ func sourceFlags(cmd *cobra.Command) *command.Settings {
 		command.Setting{Flag: "url", Key: "url", Help: "URL of the index, or of the builder's Debian mirror"},
 		command.Setting{Flag: "key", Key: "key", Help: "file with the OpenPGP public key that must have signed the index"},
 		command.Setting{Flag: "comment", Key: "comment", Help: "description of the source"},
-		command.Setting{Flag: "disable", Key: "disable", Help: "do not use the source; --disable=false enables it", Bool: true},
+		command.Setting{Flag: "disable", Key: "disable", Help: "disable the source, or enable it with =false", Bool: true},
 	)
 }
 
@@ -87,7 +87,7 @@ func readKey(settings map[string]string) error {
 	case err != nil:
 		return fmt.Errorf("--key: %w", err)
 	case len(key) > limit:
-		return fmt.Errorf("--key: %s is too large; use the output of `gpg --export --export-options export-minimal KEY`", path)
+		return fmt.Errorf("--key: %s is too large; use `gpg --export --export-options export-minimal KEY`", path)
 	case strings.Contains(string(key), "PRIVATE KEY"):
 		return fmt.Errorf("--key: %s is a private key; use the output of `gpg --export --armor KEY`", path)
 	}

@@ -161,7 +161,9 @@ func TestACopyBelongsToOneImageAndSource(t *testing.T) {
 	if name != "catalog_a_1_site_abababababababab.tar.zst" || !image.HasCopy(name) || !catalog.IsReserved(name) {
 		t.Errorf("the copy is %s", name)
 	}
-	for _, other := range []catalog.Image{{Name: "a", Source: "site"}, {Name: "a:1", Source: "debian"}, {Name: "a", Source: "1"}} {
+	for _, other := range []catalog.Image{
+		{Name: "a", Source: "site"}, {Name: "a:1", Source: "debian"}, {Name: "a", Source: "1"},
+	} {
 		if other.HasCopy(name) {
 			t.Errorf("%+v claims %s", other, name)
 		}

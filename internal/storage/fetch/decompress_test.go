@@ -16,7 +16,8 @@ import (
 
 func TestADecompressedFileEndsOnlyIfItIsCompleteAndVerified(t *testing.T) {
 	content := strings.Repeat("a disk image ", 1000)
-	for format, program := range map[string]string{"gz": "gzip", "bz2": "bzip2", "xz": "xz", "zst": "zstd", "lzo": "lzop"} {
+	programs := map[string]string{"gz": "gzip", "bz2": "bzip2", "xz": "xz", "zst": "zstd", "lzo": "lzop"}
+	for format, program := range programs {
 		t.Run(format, func(t *testing.T) {
 			if _, err := exec.LookPath(program); err != nil {
 				t.Skip(err)

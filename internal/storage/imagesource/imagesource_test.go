@@ -65,7 +65,8 @@ func wantRequests(t *testing.T, p *imagetest.Publisher, want ...string) {
 
 func setUp(t *testing.T) (*imagetest.Publisher, imagesource.Client, catalog.Image) {
 	p := imagetest.New(t)
-	image := catalog.Image{Name: "a:1", Kind: catalog.VM, URL: p.URL + "/a.raw", Format: "raw", Checksum: p.Put("a.raw", content)}
+	image := catalog.Image{Name: "a:1", Kind: catalog.VM, URL: p.URL + "/a.raw", Format: "raw"}
+	image.Checksum = p.Put("a.raw", content)
 	return p, imagesource.Client{Dir: t.TempDir()}, image
 }
 
@@ -128,7 +129,9 @@ func TestAnIndexWithoutAValidSignatureIsNeitherUsedNorSaved(t *testing.T) {
 func TestOnlyPublicKeysAreAccepted(t *testing.T) {
 	var private bytes.Buffer
 	testutil.Must(t, imagetest.New(t).Signer.SerializePrivate(&private, nil))
-	for text, want := range map[string]string{private.String(): "private key", "": "not an", "ssh-ed25519 AAAA": "not an"} {
+	for text, want := range map[string]string{
+		private.String(): "private key", "": "not an", "ssh-ed25519 AAAA": "not an",
+	} {
 		_, err := imagesource.ParseKey([]byte(text))
 		testutil.WantErrorWith(t, err, model.ErrInvalid, want)
 	}

@@ -74,7 +74,7 @@ func Pull(ctx context.Context, reference string, proxy *url.URL, use func(archiv
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
-		w.CloseWithError(explain(reference, write(w, files)))
+		_ = w.CloseWithError(explain(reference, write(w, files))) // it always succeeds
 	}()
 	err = use(r, size)
 	cancel()

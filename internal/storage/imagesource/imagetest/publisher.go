@@ -37,7 +37,8 @@ func New(t testing.TB) *Publisher {
 	t.Helper()
 	p := &Publisher{t: t, files: map[string]http.HandlerFunc{}}
 	var err error
-	p.Signer, err = openpgp.NewEntity("Publisher", "", "images@example.org", &packet.Config{Algorithm: packet.PubKeyAlgoEdDSA})
+	quick := &packet.Config{Algorithm: packet.PubKeyAlgoEdDSA}
+	p.Signer, err = openpgp.NewEntity("Publisher", "", "images@example.org", quick)
 	p.must(err)
 	var key bytes.Buffer
 	p.must(p.Signer.Serialize(&key))
