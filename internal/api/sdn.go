@@ -55,7 +55,8 @@ type NetworkRequest struct {
 	NoNAT  bool
 }
 
-// GuestNetwork summarizes a VNet. Subnet and Gateway are those of its first subnet, preferring one that the nodes route.
+// GuestNetwork summarizes a VNet. Subnet and Gateway are those of its first subnet, preferring one that the nodes
+// route.
 type GuestNetwork struct {
 	Name    string `json:"name"`
 	Zone    string `json:"zone"`

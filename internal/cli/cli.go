@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/daemon"
 	"sauh.dev/sauh/internal/cli/disk"
+	"sauh.dev/sauh/internal/cli/guestnet"
 	"sauh.dev/sauh/internal/cli/ha"
 	"sauh.dev/sauh/internal/cli/lab"
 	"sauh.dev/sauh/internal/cli/network"
@@ -131,7 +132,7 @@ func (p *Program) root() *cobra.Command {
 		"  sauh init\n  sauh cluster create demo\n  sauh vm create 100 --memory 512 --virtio0 nas:1 --start")
 	addGroup(root, "guests", "Guests:", vm.Commands(env))
 	addGroup(root, "cluster", "Cluster:", slices.Concat(setup.Commands(env), cluster.Commands(env, p.Examine), network.Commands(env),
-		notify.Commands(env)))
+		guestnet.Commands(env), notify.Commands(env)))
 	addGroup(root, "storage", "Storage:", slices.Concat(storage.Commands(env), disk.Commands(env), ceph.Commands(env),
 		backup.Commands(env)))
 	addGroup(root, "ha", "High availability:", ha.Commands(env))

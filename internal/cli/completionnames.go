@@ -36,6 +36,8 @@ func argumentLister(path, name string) lister {
 		return words("node-affinity", "resource-affinity")
 	case "network show INTERFACE", "network set INTERFACE", "network remove INTERFACE":
 		return interfaceNames()
+	case "net show NETWORK", "net remove NETWORK", "net reserve NETWORK", "net release NETWORK":
+		return networkNames()
 	case "ha fence set TYPE":
 		return words("ipmi", "redfish", "ceph")
 	case "vm rollback NAME", "vm snapshots delete NAME", "ct rollback NAME", "ct snapshots delete NAME":
@@ -130,6 +132,10 @@ func templateNames(ctx context.Context, c *client.Client, args []string, word st
 }
 
 // nodeNames asks the store alone: nodes that are away would take their time.
+func networkNames() lister {
+	return each((*client.Client).Networks, func(n api.GuestNetwork) string { return explained(n.Name, n.Subnet) })
+}
+
 func nodeNames() lister {
 	return each(func(c *client.Client, ctx context.Context) ([]api.NodeStatus, error) {
 		st, err := c.ClusterStatus(ctx)

@@ -70,7 +70,8 @@ func (s *Service) DeleteNetwork(ctx context.Context, name string) error {
 	return err
 }
 
-// revokeBelow removes the permissions on a path and below it, so that they do not apply to a later network of that name.
+// revokeBelow removes the permissions on a path and below it, so that they do not apply to a later network of that
+// name.
 func revokeBelow(snap mirror.Snapshot, path string) []store.Op {
 	key := state.AccessKeys()[0]
 	file, _ := snap.Get(key)

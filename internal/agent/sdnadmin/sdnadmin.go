@@ -146,7 +146,9 @@ func (s *Service) changeIn(ctx context.Context, what, token string, f func(*upda
 
 // EditSDN implements api.SDN.
 func (s *Service) EditSDN(ctx context.Context, token string, k sdn.Kind, id string, edit func(*sdn.Files) error) error {
-	_, err := s.changeIn(ctx, "update "+k.File(), token, func(u *update, w sdn.World) error { return u.Edit(w, k, id, edit) })
+	_, err := s.changeIn(ctx, "update "+k.File(), token, func(u *update, w sdn.World) error {
+		return u.Edit(w, k, id, edit)
+	})
 	return err
 }
 
@@ -181,7 +183,9 @@ func (s *Service) RollBackSDN(ctx context.Context, token string, unlock bool) er
 // LockSDN implements api.SDN.
 func (s *Service) LockSDN(ctx context.Context, allowPending bool) (string, error) {
 	token := state.NewUUID()
-	_, err := s.change(ctx, "lock the SDN configuration", func(u *update) error { return u.Acquire(token, allowPending) })
+	_, err := s.change(ctx, "lock the SDN configuration", func(u *update) error {
+		return u.Acquire(token, allowPending)
+	})
 	return token, err
 }
 

@@ -88,7 +88,17 @@ func (s *Service) report(ctx context.Context, revision int64, logf func(string, 
 		}
 	}
 	if len(failures) > 0 {
-		return errors.New("the configuration is in force, but does not work everywhere: " + strings.Join(failures, "; "))
+		return errors.New("the configuration is in force, but does not work everywhere: " +
+			strings.Join(failures, "; "))
 	}
 	return nil
+}
+
+// Failures says, for doctor, which networks do not work on this node and why.
+func (s *Service) Failures() (out []string) {
+	problems := statusOf(s.Mirror.Snapshot(), s.Node).Problems
+	for _, network := range state.SortedKeys(problems) {
+		out = append(out, "network "+network+": "+problems[network])
+	}
+	return out
 }

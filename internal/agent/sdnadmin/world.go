@@ -15,7 +15,8 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// askTimeout is how long a change waits for a node's interfaces. A node that misses it reports a conflict in its status.
+// askTimeout is how long a change waits for a node's interfaces. A node that misses it reports a conflict in its
+// status.
 const askTimeout = 3 * time.Second
 
 // interfaces asks the online nodes for their interfaces. Of the others, it knows only the addresses.
@@ -60,7 +61,9 @@ func knownAddresses(n model.Node) sdn.Interface {
 
 // worldIn returns the world without the nodes' interfaces.
 func (s *Service) worldIn(snap mirror.Snapshot) sdn.World {
-	w := sdn.World{Leases: records[sdn.Lease](snap, sdn.LeasePrefix), Forwards: records[sdn.Forward](snap, sdn.ForwardPrefix)}
+	w := sdn.World{
+		Leases: records[sdn.Lease](snap, sdn.LeasePrefix), Forwards: records[sdn.Forward](snap, sdn.ForwardPrefix),
+	}
 	for _, n := range (state.Roster{Mirror: s.Mirror}).Hosts() {
 		w.Hosts = append(w.Hosts, n.Name)
 	}

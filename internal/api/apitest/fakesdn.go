@@ -3,6 +3,7 @@ package apitest
 import (
 	"cmp"
 	"context"
+	"maps"
 	"net/netip"
 	"slices"
 	"strings"
@@ -72,7 +73,9 @@ func (r *sdnRole) SDNProblems() ([]sdn.Problem, error) {
 
 // EditSDN implements api.SDN.
 func (r *sdnRole) EditSDN(_ context.Context, token string, k sdn.Kind, id string, edit func(*sdn.Files) error) error {
-	return r.change("EditSDN", k.String()+" "+id, token, func(s *sdn.State) error { return s.Edit(r.world(), k, id, edit) })
+	return r.change("EditSDN", k.String()+" "+id, token, func(s *sdn.State) error {
+		return s.Edit(r.world(), k, id, edit)
+	})
 }
 
 // ApplySDN implements api.SDN.
@@ -168,11 +171,15 @@ func (r *sdnRole) ForwardNetwork(id model.VMID, name string) (sdn.Network, error
 	if err != nil {
 		return sdn.Network{}, err
 	}
+	values := slices.Sorted(maps.Values(conf.Values))
+	for _, row := range conf.Rows { // the fake keeps edits only as pending ones
+		values = append(values, row.Pending)
+	}
 	var nics []pveconf.Net
-	for _, key := range conf.Keys {
-		if _, bridge, ok := strings.Cut(conf.Values[key], "bridge="); ok {
+	for _, value := range values {
+		if _, bridge, ok := strings.Cut(value, "bridge="); ok {
 			bridge, _, _ = strings.Cut(bridge, ",")
-			nics = append(nics, pveconf.Net{Key: key, Bridge: bridge})
+			nics = append(nics, pveconf.Net{Bridge: bridge})
 		}
 	}
 	return r.Applied().ForwardNetwork(id, nics, name)
@@ -198,7 +205,9 @@ func (r *sdnRole) Reserve(_ context.Context, l sdn.Lease) error {
 func (r *sdnRole) Release(_ context.Context, network string, address netip.Addr) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.leases = slices.DeleteFunc(r.leases, func(l sdn.Lease) bool { return l.Network == network && l.Address == address })
+	r.leases = slices.DeleteFunc(r.leases, func(l sdn.Lease) bool {
+		return l.Network == network && l.Address == address
+	})
 	return r.f.call("Leases.Release", "%s %s", network, address)
 }
 
@@ -225,6 +234,8 @@ func (r *sdnRole) AddForward(_ context.Context, f sdn.Forward) (sdn.Forward, err
 func (r *sdnRole) RemoveForward(_ context.Context, protocol string, port int) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.forwards = slices.DeleteFunc(r.forwards, func(f sdn.Forward) bool { return f.Protocol == protocol && f.Port == port })
+	r.forwards = slices.DeleteFunc(r.forwards, func(f sdn.Forward) bool {
+		return f.Protocol == protocol && f.Port == port
+	})
 	return r.f.call("Forwards.RemoveForward", "%s/%d", protocol, port)
 }

@@ -42,7 +42,7 @@ func (c *Client) NetworkAddresses(ctx context.Context) (list []api.NetworkAddres
 
 // NetworkChanges returns the pending changes of zones, VNets and subnets.
 func (c *Client) NetworkChanges(ctx context.Context) (changes api.NetworkChanges, err error) {
-	err = c.get(ctx, sdnPath+"/changes", nil, &changes)
+	err = c.get(ctx, "/sauh/sdn/changes", nil, &changes)
 	return changes, err
 }
 
@@ -86,4 +86,18 @@ func (c *Client) AddForward(ctx context.Context, f api.PortForward) (added api.P
 // RemoveForward deletes a port forward.
 func (c *Client) RemoveForward(ctx context.Context, protocol string, port int) error {
 	return c.del(ctx, sdnPath+"/forwards/"+esc(protocol)+"/"+strconv.Itoa(port), nil, nil)
+}
+
+// ReserveAddress gives an address in a network to a MAC address or, if mac is "", keeps it from being leased.
+func (c *Client) ReserveAddress(ctx context.Context, n api.GuestNetwork, address, mac string) error {
+	params := url.Values{"zone": {n.Zone}, "ip": {address}}
+	if mac != "" {
+		params.Set("mac", mac)
+	}
+	return c.post(ctx, sdnPath+"/vnets/"+esc(n.Name)+"/ips", params, nil)
+}
+
+// ReleaseAddress ends a reservation.
+func (c *Client) ReleaseAddress(ctx context.Context, n api.GuestNetwork, address string) error {
+	return c.del(ctx, sdnPath+"/vnets/"+esc(n.Name)+"/ips", url.Values{"zone": {n.Zone}, "ip": {address}}, nil)
 }

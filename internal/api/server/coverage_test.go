@@ -166,10 +166,10 @@ func document(c api.Coverage) string {
 func TestWhatIsNotBuiltAnswersWithItsName(t *testing.T) {
 	srv := serve(t, apitest.New())
 	for line, want := range map[string]string{
-		"GET /nodes/n1/lxc/100/rrd":       "501 Method 'GET /nodes/n1/lxc/100/rrd' not implemented: Sauh does not support the Proxmox VE method GET /nodes/{node}/lxc/{vmid}/rrd yet",
-		"POST /cluster/sdn/zones zone=z1": "501 Method 'POST /cluster/sdn/zones' not implemented: Sauh does not support the Proxmox VE method POST /cluster/sdn/zones yet",
-		"GET /no/such/path":               "501 Method 'GET /no/such/path' not implemented\n",
-		"PUT /version":                    "501 Method 'PUT /version' not implemented\n",
+		"GET /nodes/n1/lxc/100/rrd":    "501 Method 'GET /nodes/n1/lxc/100/rrd' not implemented: Sauh does not support the Proxmox VE method GET /nodes/{node}/lxc/{vmid}/rrd yet",
+		"POST /cluster/sdn/dns dns=d1": "501 Method 'POST /cluster/sdn/dns' not implemented: Sauh does not support the Proxmox VE method POST /cluster/sdn/dns yet",
+		"GET /no/such/path":            "501 Method 'GET /no/such/path' not implemented\n",
+		"PUT /version":                 "501 Method 'PUT /version' not implemented\n",
 	} {
 		if got := exchange(t, srv, line); !strings.Contains(got, "< "+want) {
 			t.Errorf("got\n%swant %s", got, want)

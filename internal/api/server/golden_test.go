@@ -468,7 +468,8 @@ GET /cluster/sdn/vnets?pending=1&running=0
 GET /cluster/sdn/zones?type=bogus
 GET /cluster/sdn/zones/z1
 GET /cluster/sdn/vnets/v1/subnets
-POST /cluster/sdn/zones zone=z1&type=simple
+GET /cluster/sdn/controllers
+POST /cluster/sdn/controllers controller=c1&type=evpn
 GET /cluster/acme/account
 GET /cluster/acme/plugins/dns
 GET /cluster/metrics/server/influx

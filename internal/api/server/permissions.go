@@ -152,7 +152,7 @@ func ownChecks() map[string]access.Check {
 	}
 	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
 	maps.Copy(checks, map[string]access.Check{                      // for those open to all, package networks checks each network or guest
-		"GET /cluster/sdn/changes":                       needs("/sdn", "SDN.Audit"),
+		"GET /sauh/sdn/changes":                          needs("/sdn", "SDN.Audit"),
 		"GET /cluster/sdn/networks":                      access.LoggedIn{},
 		"POST /cluster/sdn/networks":                     needs("/sdn/zones", "SDN.Allocate"),
 		"DELETE /cluster/sdn/networks/{name}":            access.LoggedIn{},

@@ -29,7 +29,7 @@ func OptionDefaults() map[string]string {
 		"keyboard": "none", "console": "html5", "tag-style": "automatic colors", "description": "none",
 		"next-id": "lower=100,upper=1000000", "mac_prefix": "BC:24:11", "max_workers": "depends on the action",
 		"http_proxy": "none", "registered-tags": "none", "user-tag-access": "user-allow=free",
-		"email_from": "root@NODE",
+		"email_from": "root@NODE", "forward-address": "the node's address",
 	}
 }
 

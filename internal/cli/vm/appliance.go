@@ -154,7 +154,7 @@ func (t *applianceTarget) fitFormat(ctx context.Context, env *command.Env, c *cl
 // warnOfMissingBridges says nothing if the node's interfaces cannot be listed.
 func warnOfMissingBridges(ctx context.Context, env *command.Env, c *client.Client, node string, bridges []string) {
 	var links []struct{ Iface string }
-	data, err := c.Call(ctx, http.MethodGet, "/nodes/"+url.PathEscape(node)+"/network", nil)
+	data, err := c.Call(ctx, http.MethodGet, "/nodes/"+url.PathEscape(node)+"/network", url.Values{"type": {"include_sdn"}})
 	if err != nil || json.Unmarshal(data, &links) != nil {
 		return
 	}

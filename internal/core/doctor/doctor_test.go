@@ -330,6 +330,7 @@ func guestSigns() []sign {
 			}, "n3", "", func(f *Facts) { f.Cluster.Members[2].Online, f.Nodes = false, f.Nodes[:2] },
 		},
 		{FirewallFailed, first(func(n *Node) { n.Firewall = "no nft" }), "n1", "no nft", first(func(*Node) {})},
+		{NetworkFailed, first(func(n *Node) { n.Networks = []string{"no dnsmasq"} }), "n1", "no dnsmasq", first(func(*Node) {})},
 		{GuestsCutOff, first(func(n *Node) { n.CutOff = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier", first(func(*Node) {})},
 		{QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program", first(func(n *Node) { n.QEMU.Accel = "tcg" })},
 		{

@@ -112,6 +112,7 @@ type Node struct {
 	Ceph         *Ceph         `json:"ceph,omitempty"`           // nil where the cluster has none of its own
 	CutOff       string        `json:"guests_cut_off,omitempty"` // the guests' network without a way out, and why
 	Firewall     string        `json:"firewall,omitempty"`       // why the node's own rules are not in force
+	Networks     []string      `json:"networks,omitempty"`       // why guest networks do not work on the node
 	QEMU         *QEMU         `json:"qemu,omitempty"`
 	Guard        *Guard        `json:"guard,omitempty"`
 	KSM          *KSM          `json:"ksm,omitempty"`

@@ -147,6 +147,9 @@ func (f *findings) network(n Node) {
 	for _, rival := range n.Rivals {
 		f.add(n.Name, OtherGeneration, "node %s", rival)
 	}
+	for _, failure := range n.Networks {
+		f.add(n.Name, NetworkFailed, "%s", failure)
+	}
 	if n.Firewall != "" {
 		f.add(n.Name, FirewallFailed, "%s", n.Firewall)
 	}

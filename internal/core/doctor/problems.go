@@ -70,6 +70,7 @@ const (
 	StorageLost       Code = "storage-lost"
 	GuestsCutOff      Code = "guests-cut-off"
 	FirewallFailed    Code = "firewall-failed"
+	NetworkFailed     Code = "network-failed"
 	QEMUMissing       Code = "qemu-missing"
 	QEMUOld           Code = "qemu-old"
 	QEMURestart       Code = "qemu-restart"
@@ -253,6 +254,11 @@ func Problems() []Problem {
 			CephFails, Error,
 			"Ceph does not respond, or reports that data is at risk or unavailable.",
 			"See 'sauh ceph status'. Bring the missing nodes and disks back online.",
+		},
+		{
+			NetworkFailed, Error,
+			"A guest network does not work on a node.",
+			"Fix the reported cause. The node tries again every five seconds; 'sauh net list' shows the result.",
 		},
 		{
 			FirewallFailed, Error,

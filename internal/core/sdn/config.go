@@ -74,6 +74,9 @@ func (f Files) locate(k Kind, id string) (file pveconf.SectionFile, i int, err e
 
 // NotFound is the error for an object that does not exist.
 func NotFound(k Kind, id string) error {
+	if k == ZoneKind { // Proxmox VE's wording
+		return model.Errorf(model.ErrNotFound, "sdn '%s' does not exist", id)
+	}
 	return model.Errorf(model.ErrNotFound, "sdn %s '%s' does not exist", k, id)
 }
 

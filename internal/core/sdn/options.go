@@ -131,7 +131,7 @@ func (o object) address4(key string) netip.Addr {
 	return a
 }
 
-const noIPv6 = "Sauh has no gateway, DHCP or NAT for IPv6; remove this option, and let a router in the network provide them"
+const noIPv6 = "Sauh has no gateway, DHCP or NAT for IPv6; remove this option, and let a router provide them"
 
 // only reports the options that are not among known. A flag that is off asks for nothing, and is accepted.
 func (o object) only(known string) {

@@ -17,6 +17,8 @@ const (
 	// minMTU is what every IPv4 host accepts, and maxMTU the limit of a NIC's mtu option.
 	minMTU = 576
 	maxMTU = 65520
+	// maxDomain leaves room for a host name within the 253 characters of a DNS name.
+	maxDomain = 189
 )
 
 var (
@@ -25,7 +27,7 @@ var (
 	// reservedName matches interfaces that are missing from a node's list: the loopback and those of guests.
 	reservedName  = regexp.MustCompile(`^(lo|all|default|(tap|veth|ifb)\d+i\d+)$`)
 	interfaceName = regexp.MustCompile(`^[A-Za-z][A-Za-z0-9_.-]{0,14}$`)
-	domainName    = regexp.MustCompile(`^(?i)[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?){0,7}$`)
+	domainName    = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?(\.[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?)*$`)
 )
 
 const nameRule = "is not a valid name; use 2 to 8 letters and digits, starting with a letter"
@@ -134,7 +136,7 @@ func readDHCP(o object) (dhcp bool, domain string) {
 	}
 	switch {
 	case !o.has("dnszone"):
-	case !domainName.MatchString(domain):
+	case !domainName.MatchString(domain) || len(domain) > maxDomain:
 		o.invalid("dnszone", "%q is not a DNS domain, such as lab.internal", o.text("dnszone"))
 	case !dhcp:
 		o.invalid("dnszone", "guests get DNS names only with DHCP; set dhcp to dnsmasq, or remove this option")
@@ -224,7 +226,8 @@ func (r *resolver) subnet(o object) {
 		o.conflict("vnet", "VNet %s does not exist; create it first", vnet)
 	case i < 0: // its zone has a problem
 	case r.networks[i].Zone != zone:
-		o.conflict("vnet", "VNet %s is in zone %s, but the subnet is in zone %s; delete the subnet, and create it again",
+		o.conflict("vnet",
+			"VNet %s is in zone %s, but the subnet is in zone %s; delete the subnet, and create it again",
 			vnet, r.networks[i].Zone, zone)
 	default:
 		r.checkServices(o, r.networks[i], s)
@@ -245,7 +248,8 @@ func (r *resolver) checkServices(o object, n Network, s Subnet) {
 		}
 	}
 	if s.SNAT && n.Type == VLAN {
-		o.conflict("snat", "the nodes are not the gateway in a VLAN zone; remove this option, and use the VLAN's router")
+		o.conflict("snat",
+			"the nodes are not the gateway in a VLAN zone; remove this option, and use the VLAN's router")
 	}
 }
 
@@ -253,7 +257,8 @@ func (r *resolver) checkOverlap(o object, n Network, prefix netip.Prefix) {
 	for _, other := range r.networks {
 		for _, s := range other.Subnets {
 			if s.Prefix.Overlaps(prefix) {
-				o.conflict("subnet", "%s overlaps %s of network %s; choose another subnet", prefix, s.Prefix, other.Name)
+				o.conflict("subnet", "%s overlaps %s of network %s; choose another subnet", prefix, s.Prefix,
+					other.Name)
 			}
 		}
 	}
@@ -264,8 +269,8 @@ func (r *resolver) checkOverlap(o object, n Network, prefix netip.Prefix) {
 }
 
 func checkPrefix(p netip.Prefix) error {
-	special := slices.ContainsFunc(strings.Fields("0.0.0.0/8 127.0.0.0/8 169.254.0.0/16 224.0.0.0/3 ::/8 fe80::/10 ff00::/8"),
-		func(s string) bool { return netip.MustParsePrefix(s).Overlaps(p) })
+	reserved := strings.Fields("0.0.0.0/8 127.0.0.0/8 169.254.0.0/16 224.0.0.0/3 ::/8 fe80::/10 ff00::/8")
+	special := slices.ContainsFunc(reserved, func(s string) bool { return netip.MustParsePrefix(s).Overlaps(p) })
 	switch {
 	case p != p.Masked():
 		return errors.New(p.String() + " is an address, not a subnet; use " + p.Masked().String())
@@ -319,7 +324,8 @@ func ParseSource(text string) (netip.Prefix, error) {
 	}
 	p, err := netip.ParsePrefix(cidr)
 	if err != nil || !p.Addr().Is4() {
-		return netip.Prefix{}, model.Errorf(model.ErrInvalid, "%q is not an IPv4 address or subnet, such as 192.0.2.0/24", text)
+		return netip.Prefix{}, model.Errorf(model.ErrInvalid,
+			"%q is not an IPv4 address or subnet, such as 192.0.2.0/24", text)
 	}
 	return p.Masked(), nil
 }
@@ -337,7 +343,8 @@ func ParseRange(text string) (Range, error) {
 		}
 	}
 	if len(parts) != 2 || !r.Start.IsValid() || !r.End.IsValid() {
-		return r, model.Errorf(model.ErrInvalid, "%q is not a range; use start-address=ADDRESS,end-address=ADDRESS", text)
+		return r, model.Errorf(model.ErrInvalid, "%q is not a range; use start-address=ADDRESS,end-address=ADDRESS",
+			text)
 	}
 	return r, nil
 }

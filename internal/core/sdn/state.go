@@ -66,7 +66,8 @@ func (s *State) Apply(w World) error {
 		for i, p := range problems {
 			texts[i] = p.String()
 		}
-		return model.Errorf(model.ErrInvalid, "nothing was applied: %s", strings.Join(texts[:min(len(texts), maxListed)], "\n"))
+		return model.Errorf(model.ErrInvalid, "nothing was applied: %s",
+			strings.Join(texts[:min(len(texts), maxListed)], "\n"))
 	}
 	s.Running, s.Applied = s.Pending, next
 	return nil
@@ -144,7 +145,8 @@ func (s *State) Acquire(token string, allowPending bool) error {
 		return err
 	}
 	if changes, err := s.Changes(); !allowPending && (err != nil || len(changes) > 0) {
-		return model.Errorf(model.ErrBusy, "configuration has pending changes; apply or roll them back, or set allow-pending")
+		return model.Errorf(model.ErrBusy,
+			"configuration has pending changes; apply or roll them back, or set allow-pending")
 	}
 	s.Lock = token
 	return nil

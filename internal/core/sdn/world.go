@@ -61,8 +61,9 @@ func (w World) inUse(old, next Applied) (out []Problem) {
 		n, stays := next.Network(was.Name)
 		report("nodes", "network %s is in use by %s; first remove those NICs, or connect them to another network",
 			w.guestsOn(was.Name, func(a Attachment) bool { return was.On(a.Node) && (!stays || !n.On(a.Node)) }))
-		report("subnet", "the change leaves addresses in network %s without a subnet, or gives them to the gateway: %s; "+
-			"first remove those NICs or reservations, or change their addresses", w.stranded(was, n))
+		report("subnet",
+			"the change leaves addresses in network %s without a subnet, or gives them to the gateway: %s; "+
+				"first remove those NICs or reservations, or change their addresses", w.stranded(was, n))
 		if len(n.Routed()) == 0 {
 			report("gateway", "port forwards need the nodes to be the gateway of network %s; first remove those of %s",
 				w.forwarded(was.Name))
@@ -129,6 +130,10 @@ func (a Applied) ForwardNetwork(id model.VMID, nics []pveconf.Net, name string) 
 			return n, nil
 		}
 	}
-	return Network{}, model.Invalidf("network", "guest %s has no NIC in %s whose gateway is the cluster; create a network "+
-		"with 'sauh net create', and use it as the NIC's bridge", id, strings.TrimSpace("a network "+name))
+	where := "a network whose gateway is the cluster"
+	if name != "" {
+		where = "network " + name + ", or the cluster is not its gateway"
+	}
+	return Network{}, model.Invalidf("network",
+		"guest %s has no NIC in %s; create a network with 'sauh net create', and use it as the NIC's bridge", id, where)
 }

@@ -131,6 +131,20 @@ export interface GuardStatus {
   watchdog_timeout_s?: number;
 }
 
+export interface GuestNetwork {
+  name: string;
+  zone: string;
+  type: string;
+  tag?: number;
+  subnet?: string;
+  gateway?: string;
+  routed: boolean;
+  dhcp: boolean;
+  nat: boolean;
+  domain?: string;
+  nodes: NetworkNode[] | null;
+}
+
 export interface HAAlarm {
   sid: string;
   unix: number;
@@ -419,6 +433,38 @@ export interface Name {
   known: string[] | null;
 }
 
+export interface NetworkAddress {
+  ip: string;
+  zone: string;
+  vnet: string;
+  subnet: string;
+  mac?: string;
+  vmid?: number;
+  hostname?: string;
+  gateway?: number;
+  node?: string;
+  reserved?: boolean;
+}
+
+export interface NetworkChange {
+  kind: string;
+  id: string;
+  state: string;
+  settings?: string[];
+}
+
+export interface NetworkChanges {
+  changes: NetworkChange[] | null;
+  problems?: string[];
+  locked?: boolean;
+}
+
+export interface NetworkNode {
+  node: string;
+  status: string;
+  message?: string;
+}
+
 export interface NetworkStatus {
   manager: string;
   read_only?: string;
@@ -445,6 +491,7 @@ export interface Node {
   ceph?: Ceph;
   guests_cut_off?: string;
   firewall?: string;
+  networks?: string[];
   qemu?: QEMU;
   guard?: Guard;
   ksm?: KSM;
@@ -572,6 +619,16 @@ export interface Path {
   round_trip_ns?: number;
   mtu?: number;
   passes?: number;
+}
+
+export interface PortForward {
+  protocol: string;
+  port: number;
+  vmid: number;
+  "guest-port": number;
+  network: string;
+  source?: string;
+  address: string;
 }
 
 export interface QEMU {

@@ -13,6 +13,8 @@ const GuestPage = lazy(() => import("@/features/guest/GuestPage"));
 const GuestsPage = lazy(() => import("@/features/guestlist/GuestsPage"));
 const HaPage = lazy(() => import("@/features/ha/HaPage"));
 const ImagesPage = lazy(() => import("@/features/images/ImagesPage"));
+const NetworkPage = lazy(() => import("@/features/networks/NetworkPage"));
+const NetworksPage = lazy(() => import("@/features/networks/NetworksPage"));
 const NodePage = lazy(() => import("@/features/nodes/NodePage"));
 const NodesPage = lazy(() => import("@/features/nodes/NodesPage"));
 const NotificationsPage = lazy(() => import("@/features/notifications/NotificationsPage"));
@@ -47,6 +49,8 @@ export function Routes() {
         {({ storage, tab }) => <StoragePage storage={decode(storage)} tab={tab} />}
       </Route>
       <Route path="/images/:tab?">{({ tab }) => <ImagesPage tab={tab} />}</Route>
+      <Route path="/networks">{() => <NetworksPage />}</Route>
+      <Route path="/networks/:name">{({ name }) => <NetworkPage name={decode(name)} />}</Route>
       <Route path="/backups">{() => <BackupsPage />}</Route>
       <Route path="/replication">{() => <ReplicationPage />}</Route>
       <Route path="/ceph/:tab?">{({ tab }) => <CephPage tab={tab} />}</Route>

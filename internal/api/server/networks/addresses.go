@@ -47,7 +47,8 @@ func (h *Addresses) Routes() []rest.Route {
 
 func checkIPAM(c *rest.Call) error {
 	if c.Args["ipam"] != sdn.BuiltinIPAM {
-		return rest.NotFoundf("sdn ipam '%s' does not exist; Sauh has only the built-in one, '%s'", c.Args["ipam"], sdn.BuiltinIPAM)
+		return rest.NotFoundf("sdn ipam '%s' does not exist; Sauh has only the built-in one, '%s'", c.Args["ipam"],
+			sdn.BuiltinIPAM)
 	}
 	return nil
 }
@@ -64,7 +65,8 @@ func (h *Addresses) list(_ context.Context, c *rest.Call) (any, error) {
 func (h *Addresses) lease(c *rest.Call) (l sdn.Lease, err error) {
 	n, ok := h.networks.Applied().Network(c.Args["vnet"])
 	if !ok || n.Zone != c.Args["zone"] {
-		return l, rest.NotFoundf("sdn vnet '%s' does not exist in zone '%s', or is not applied yet", c.Args["vnet"], c.Args["zone"])
+		return l, rest.NotFoundf("sdn vnet '%s' does not exist in zone '%s', or is not applied yet", c.Args["vnet"],
+			c.Args["zone"])
 	}
 	l = sdn.Lease{Network: n.Name, MAC: strings.ToUpper(c.Args["mac"]), VMID: c.Args.VMID()}
 	if l.Address, err = netip.ParseAddr(c.Args["ip"]); err != nil {
@@ -88,7 +90,8 @@ func (h *Addresses) release(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	for _, a := range h.networks.Addresses() {
 		if l.MAC != "" && a.VNet == l.Network && a.IP == l.Address.String() && a.MAC != l.MAC {
-			return nil, rest.InvalidParam("mac", "%s does not belong to %s; check both, or omit the MAC address", a.IP, l.MAC)
+			return nil, rest.InvalidParam("mac", "%s does not belong to %s; check both, or omit the MAC address",
+				a.IP, l.MAC)
 		}
 	}
 	return nil, h.leases.Release(ctx, l.Network, l.Address)

@@ -69,7 +69,7 @@ func (h *Config) Routes() []rest.Route {
 		rest.Handle("DELETE /cluster/sdn/lock", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.sdn.UnlockSDN(ctx, c.Args[token], c.Args.Bool("force"))
 		}, lock, rest.Flag("force")),
-		rest.Handle("GET /cluster/sdn/changes", h.changes),
+		rest.Handle("GET /sauh/sdn/changes", h.changes),
 	}
 	paths := []string{"/cluster/sdn/zones", "/cluster/sdn/vnets", "/cluster/sdn/vnets/{vnet}/subnets"}
 	for _, k := range sdn.Kinds() {
@@ -358,7 +358,9 @@ func (o objects) update(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, o.edit(ctx, c, func(f *sdn.Files, id string) error { return f.Update(o.kind, id, set, c.Args["digest"]) })
+	return nil, o.edit(ctx, c, func(f *sdn.Files, id string) error {
+		return f.Update(o.kind, id, set, c.Args["digest"])
+	})
 }
 
 func (o objects) remove(ctx context.Context, c *rest.Call) (any, error) {

@@ -33,7 +33,8 @@ func (h *Forwards) Routes() []rest.Route {
 	return []rest.Route{
 		rest.Handle("GET /cluster/sdn/forwards", h.list, rest.VMID()),
 		rest.Handle("POST /cluster/sdn/forwards", h.add, rest.Required(rest.VMID()),
-			rest.Required(rest.Integer("guest-port", 1, maxPort)), protocol, port, rest.Text("network"), rest.Text("source")),
+			rest.Required(rest.Integer("guest-port", 1, maxPort)), protocol, port, rest.Text("network"),
+			rest.Text("source")),
 		rest.Handle("DELETE /cluster/sdn/forwards/{protocol}/{port}", h.remove, protocol, port),
 	}
 }
@@ -54,7 +55,8 @@ func guestPath(id model.VMID) string { return "/vms/" + id.String() }
 func (h *Forwards) list(_ context.Context, c *rest.Call) (any, error) {
 	out := []api.PortForward{}
 	for _, f := range h.forwards.Forwards() {
-		if (!c.Args.Has("vmid") || f.VMID == c.Args.VMID()) && c.Who.NeedAny(guestPath(f.VMID), "VM.Audit", editNetwork) == nil {
+		if (!c.Args.Has("vmid") || f.VMID == c.Args.VMID()) &&
+			c.Who.NeedAny(guestPath(f.VMID), "VM.Audit", editNetwork) == nil {
 			out = append(out, h.row(f))
 		}
 	}

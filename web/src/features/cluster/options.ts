@@ -180,6 +180,7 @@ export function settingGroups(): { title: string; settings: Setting[] }[] {
     { option: "mac_prefix", label: t("Prefix of new MAC addresses"), unset: "BC:24:11" },
     { option: "max_workers", label: t("Guests at once in bulk actions"), unset: t("Default") },
     { option: "http_proxy", label: t("HTTP proxy"), unset: t("Default") },
+    { option: "forward-address", label: t("Address of port forwards"), unset: t("Default") },
     { option: "email_from", label: t("Sender address for sendmail"), unset: t("Default") },
   ];
   return [

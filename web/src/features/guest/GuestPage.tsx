@@ -14,6 +14,7 @@ const ConsoleTab = lazy(() => import("@/features/console/ConsoleTab"));
 const DnsTab = lazy(() => import("@/features/hardware/container/DnsTab"));
 const GuestBackupsTab = lazy(() => import("@/features/backup/GuestBackupsTab"));
 const GuestFirewallTab = lazy(() => import("@/features/firewall/GuestFirewallTab"));
+const GuestForwardsTab = lazy(() => import("@/features/networks/GuestForwardsTab"));
 const GuestHaTab = lazy(() => import("@/features/ha/GuestHaTab"));
 const GuestReplicationTab = lazy(() => import("@/features/replication/GuestReplicationTab"));
 const HardwareTab = lazy(() => import("@/features/hardware/HardwareTab"));
@@ -119,6 +120,7 @@ function Content({ listed, tab }: { listed: Guest; tab?: string }) {
             hidden: template || !can("/", "Sys.Audit"),
           },
           { id: "replication", label: t("Replication"), content: <GuestReplicationTab guest={guest} /> },
+          { id: "forwards", label: t("Port forwards"), content: <GuestForwardsTab guest={guest} />, hidden: template },
           { id: "firewall", label: t("Firewall"), content: <GuestFirewallTab guest={guest} /> },
           { id: "tasks", label: t("Tasks"), content: <TaskHistory vmid={guest.vmid} /> },
           {

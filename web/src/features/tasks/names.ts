@@ -70,6 +70,7 @@ export function taskName(type: string, id?: string): string {
     srvstart: () => t("Start service"),
     srvstop: () => t("Stop service"),
     srvrestart: () => t("Restart service"),
+    reloadnetworkall: () => t("Apply guest networks"),
     srvreload: () => t("Reload service"),
     cephstart: () => t("Start Ceph"),
     cephstop: () => t("Stop Ceph"),

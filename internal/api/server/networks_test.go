@@ -1,0 +1,112 @@
+package server_test
+
+import (
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+func TestSDNEndpoints(t *testing.T) {
+	transcript(t, "sdn", apitest.New(), `
+POST /cluster/sdn/zones zone=z1&type=evpn
+POST /cluster/sdn/zones zone=z1&type=simple&dns=powerdns
+POST /cluster/sdn/zones zone=z1&type=simple&dhcp=dnsmasq&ipam=pve&nodes=n1,n2
+POST /cluster/sdn/zones zone=z1&type=simple
+POST /cluster/sdn/vnets vnet=vmbr0&zone=z1
+POST /cluster/sdn/vnets vnet=v1&zone=z1&vlanaware=1
+POST /cluster/sdn/vnets vnet=v1&zone=z1&vlanaware=0&alias=First
+POST /cluster/sdn/vnets/v1/subnets type=subnet&subnet=10.9.0.0/24&gateway=10.9.1.1
+POST /cluster/sdn/vnets/v1/subnets {"type":"subnet","subnet":"10.9.0.0/24","gateway":"10.9.0.1","snat":1,"dhcp-range":["start-address=10.9.0.10,end-address=10.9.0.19","start-address=10.9.0.30,end-address=10.9.0.39"]}
+GET /cluster/sdn/vnets/v1/subnets
+GET /cluster/sdn/vnets/v1/subnets?pending=1
+GET /cluster/sdn/zones?running=1
+POST /cluster/sdn/lock
+POST /cluster/sdn/lock allow-pending=1
+PUT /cluster/sdn
+PUT /cluster/sdn lock-token=the-token
+PUT /cluster/sdn/zones/z1 mtu=1400&digest=0123456789012345678901234567890123456789
+PUT /cluster/sdn/zones/z1 mtu=1400&delete=nodes
+GET /cluster/sdn/zones/z1?pending=1
+DELETE /cluster/sdn/zones/z1
+DELETE /cluster/sdn/vnets/v1/subnets/z1-10.9.0.0-24
+DELETE /cluster/sdn/vnets/v1
+GET /cluster/sdn/vnets?pending=1
+GET /sauh/sdn/changes
+POST /cluster/sdn/rollback
+GET /cluster/sdn/vnets/v1
+GET /cluster/sdn/vnets/v2
+POST /cluster/sdn/vnets/v1/ips zone=z2&ip=10.9.0.5
+POST /cluster/sdn/vnets/v1/ips zone=z1&ip=10.9.0.5&mac=bc:24:11:00:00:01
+GET /cluster/sdn/ipams
+GET /cluster/sdn/ipams/pve/status
+GET /cluster/sdn/ipams/netbox/status
+DELETE /cluster/sdn/vnets/v1/ips?zone=z1&ip=10.9.0.5&mac=bc:24:11:00:00:02
+DELETE /cluster/sdn/vnets/v1/ips?zone=z1&ip=10.9.0.5
+GET /nodes/n1/sdn/zones
+GET /nodes/n1/sdn/zones/z1/content
+GET /nodes/n1/network?type=vnet
+GET /cluster/resources?type=sdn
+POST /cluster/sdn/networks name=office
+DELETE /cluster/sdn/networks/v1
+GET /cluster/sdn/networks
+`)
+}
+
+func TestNetworksAndForwardsNeedTheirPermissions(t *testing.T) {
+	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\n"+
+		"acl:1:/vms/101:joe@pve:PVEVMAdmin:\nacl:1:/sdn/zones/localnetwork:joe@pve:PVESDNUser:\n"+
+		"acl:1:/sdn/zones/mine/mine:joe@pve:PVESDNUser:\nacl:1:/sdn/zones/admin:joe@pve:PVESDNAdmin:\n"+
+		"user:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/:ann@pve:Administrator:\n")
+	const ann = "Authorization: PVEAPIToken=ann@pve!tk=" + tokenSecret
+	f.Change(func() {
+		for id, network := range map[model.VMID]string{100: "mine", 101: "theirs", 102: "theirs"} {
+			values := map[string]string{"net0": "virtio,bridge=" + network}
+			f.Configs[id] = api.GuestConfig{Node: "n1", Keys: []string{"net0"}, Values: values}
+		}
+	})
+	for _, line := range []string{
+		"POST /cluster/sdn/networks name=mine", "POST /cluster/sdn/networks name=theirs",
+		"POST /cluster/sdn/networks name=admin",
+		"POST /cluster/sdn/forwards vmid=102&guest-port=22&port=2222",
+	} {
+		if r := ask(t, srv, line, ann); r.status != "200 OK" {
+			t.Fatalf("%s: %s", line, r.status)
+		}
+	}
+	const denied, subnets = "403 Permission check failed ", "/cluster/sdn/vnets/admin/subnets/"
+	for _, c := range [][2]string{
+		{"POST /cluster/sdn/forwards vmid=100&guest-port=22", "200 OK"},
+		{"POST /cluster/sdn/forwards vmid=100&guest-port=80&port=80", denied + "(/, Sys.Modify)"},
+		{"POST /cluster/sdn/forwards vmid=101&guest-port=22", denied + "(/sdn/zones/theirs/theirs, SDN.Use)"},
+		{"POST /cluster/sdn/forwards vmid=102&guest-port=22", denied + "(/vms/102, VM.Config.Network)"},
+		{"DELETE /cluster/sdn/forwards/tcp/2222", denied + "(/vms/102, VM.Config.Network)"},
+		{"PUT /nodes/n1/qemu/100/config net1=virtio,bridge=mine", "200 OK"},
+		{"PUT /nodes/n1/qemu/100/config net1=virtio,bridge=vmbr0", "200 OK"},
+		{"PUT /nodes/n1/qemu/100/config net1=virtio,bridge=theirs", denied + "(/sdn/zones/theirs/theirs, SDN.Use)"},
+		{"POST /cluster/sdn/networks name=more", denied + "(/sdn/zones, SDN.Allocate)"},
+		{"DELETE /cluster/sdn/networks/mine", denied + "(/sdn/zones/mine, SDN.Allocate)"},
+		{"PUT /cluster/sdn/vnets/mine alias=x", denied + "(/sdn/zones/mine/mine, SDN.Allocate)"},
+		{"PUT /cluster/sdn/vnets/admin zone=theirs", denied + "(/sdn/zones/theirs, SDN.Allocate)"},
+		{"GET /cluster/sdn/vnets/theirs/subnets", denied},
+		{"PUT " + subnets + "admin-10.100.2.0-24 nat-allow=192.0.2.0/24", denied + "(/, Sys.Modify)"},
+		{"PUT " + subnets + "admin-10.100.2.0-24 snat=0", "200 OK"},
+		{"DELETE " + subnets + "theirs-10.100.1.0-24", "500 sdn subnet 'theirs-10.100.1.0-24' does not exist"},
+		{"POST /cluster/sdn/vnets/theirs/ips zone=admin&ip=10.100.1.9", "500 sdn vnet 'theirs' does not exist in zone"},
+	} {
+		if r := ask(t, srv, c[0], hostileToken); !strings.HasPrefix(r.status, c[1]) {
+			t.Errorf("%s: got %s, want %s", c[0], r.status, c[1])
+		}
+	}
+	for _, path := range []string{
+		"/cluster/sdn/networks", "/cluster/sdn/forwards", "/cluster/sdn/vnets", "/cluster/sdn/ipams/pve/status",
+		"/nodes/n1/network?type=any_bridge",
+	} {
+		r := ask(t, srv, "GET "+path, hostileToken)
+		if !strings.Contains(r.body, "mine") || strings.Contains(r.body, "theirs") {
+			t.Errorf("%s: %s", path, r.body)
+		}
+	}
+}
