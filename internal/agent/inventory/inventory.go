@@ -181,6 +181,9 @@ func (v *Inventory) NextID(context.Context) (model.VMID, error) {
 	for _, o := range state.OrphansIn(v.Mirror.Snapshot()) {
 		taken = append(taken, o.ID)
 	}
+	for id := range state.ReservationsIn(v.Mirror.Snapshot(), time.Now()) {
+		taken = append(taken, id)
+	}
 	slices.Sort(taken)
 	lower, upper, _ := state.DatacenterIn(v.Mirror.Snapshot()).IDRange() // the default range, if it is invalid
 	next := lower

@@ -61,6 +61,9 @@ func (containerPlanner) finishNew(
 			volumes = append(volumes, lxc.TreeVolume{Key: m.Key, Path: m.Path, Image: image})
 		}
 	}
+	if plan.volumes[0].base != "" {
+		return c.finishClone(ctx, plan, volumes[0], logf)
+	}
 	return lxc.CreateTree(ctx, c.RunDir, volumes, func(root *os.File) error { return plan.fill(ctx, root, logf) })
 }
 

@@ -66,6 +66,8 @@ type newVolume struct {
 	storage   string
 	file      string // image to copy, "" for an empty volume
 	guestDisk string // the ID of file if it is a guest's volume
+	base      string // the volume to make a linked clone of, "" for none
+	baseSize  int64
 	alloc     storage.Allocation
 	props     pveconf.Props
 	warning   string // for the task log
@@ -343,7 +345,10 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string,
 	}
 	var vol storage.Volume
 	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
-		if v.file != "" {
+		if v.base != "" {
+			storage.Phase(ctx, model.PhaseAllocate)
+			vol, err = cloneBase(ctx, drv, v)
+		} else if v.file != "" {
 			storage.Phase(ctx, model.PhaseCopy)
 			vol, err = c.importImage(ctx, drv, v)
 		} else {

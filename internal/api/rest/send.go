@@ -35,7 +35,11 @@ func (c *Call) Sender() (Sender, error) {
 		ctx, cancel := context.WithTimeout(ctx, forwardTimeout)
 		defer cancel()
 		target := url.URL{Scheme: "https", Host: Localhost, Path: api.Prefix + path, RawQuery: params.Encode()}
-		r, err := http.NewRequestWithContext(ctx, method, target.String(), http.NoBody)
+		form := io.Reader(http.NoBody)
+		if method == http.MethodPost { // the parameters may be secret, or too long for a URL
+			form, target.RawQuery = strings.NewReader(target.RawQuery), ""
+		}
+		r, err := http.NewRequestWithContext(ctx, method, target.String(), form)
 		if err != nil {
 			return err
 		}
@@ -76,6 +80,7 @@ func (s *Server) sendAs(r *http.Request, path []string, who *access.Rights, from
 	c := &Call{
 		Args: a, Node: s.members.LocalName(vars["node"]), From: from, Who: who, LogAttrs: rt.tell(a, vars), server: s,
 	}
+	c.Kind, _ = guestKind(rt.segments)
 	w := &responseBuffer{header: http.Header{}}
 	err = s.carryOut(w, r, rt, c)
 	if r.Method != http.MethodGet {

@@ -102,6 +102,8 @@ func stepLabel(p model.MigrationProgress) string {
 		model.PhaseBootTest:    "testing the boot",
 		model.PhaseMaintenance: "freeing space",
 		model.PhaseDownload:    "downloading",
+		"start":                "starting",
+		"wait-ssh":             "waiting for SSH",
 	}[p.Phase], p.Phase)
 	switch {
 	case p.Round > 0:

@@ -25,6 +25,7 @@ import (
 // Commands returns the top-level commands for guests.
 func Commands(env *command.Env) []*cobra.Command {
 	return []*cobra.Command{
+		launchCommand(env),
 		vmCommand(noun{env, model.VM}), ctCommand(noun{env, model.CT}), imageCommand(env), importCommand(env),
 	}
 }

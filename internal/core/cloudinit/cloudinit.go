@@ -31,6 +31,10 @@ const (
 	maxText = 3 << 20
 )
 
+// PasswordLogin, as the only line of sshkeys, makes the SSH server accept the password. It is a comment, so that the
+// configuration stays valid for earlier releases and for Proxmox VE.
+const PasswordLogin = "# SSH accepts the password"
+
 // Node is what a configuration without nameserver and searchdomain takes from the node: its own.
 type Node struct {
 	NameServers  []string
@@ -127,7 +131,13 @@ func (g Guest) UserData() string {
 	if g.ci.Password != "" {
 		t.line("password: %s", scalar(g.ci.Password))
 	}
-	if len(g.ci.SSHKeys) > 0 {
+	if slices.Equal(g.ci.SSHKeys, []string{PasswordLogin}) {
+		t.line("ssh_pwauth: true")
+		if g.ci.User == "root" {
+			t.line("write_files:")
+			t.line("  - {path: /etc/ssh/sshd_config.d/00-sauh-password.conf, content: PermitRootLogin yes}")
+		}
+	} else if len(g.ci.SSHKeys) > 0 {
 		t.line("ssh_authorized_keys:")
 		for _, k := range g.ci.SSHKeys {
 			t.line("  - %s", scalar(k))

@@ -158,7 +158,7 @@ func (h *Lifecycle) create(ctx context.Context, c *rest.Call, source *api.Contai
 		return nil, err
 	}
 	if err := nothingLeft(ctx, h.guests, h.storages, c, id); err != nil {
-		return nil, err
+		return nil, leftoverError{err}
 	}
 	params := settingsOf(c)
 	if source != nil {
@@ -167,7 +167,7 @@ func (h *Lifecycle) create(ctx context.Context, c *rest.Call, source *api.Contai
 	if err := mayAttach(ctx, h.guests, c, params); err != nil {
 		return nil, err
 	}
-	return h.guests.Create(ctx, api.CreateGuestRequest{
+	return h.begin(ctx, api.CreateGuestRequest{
 		VMID: id, Params: params, Start: c.Args.Bool("start"),
 		Pool: c.Args["pool"], HAManaged: c.Args.Bool("ha-managed"), Container: source, Format: c.Args["format"],
 	})

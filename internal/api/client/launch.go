@@ -1,0 +1,14 @@
+package client
+
+import (
+	"context"
+	"net/url"
+
+	"sauh.dev/sauh/internal/api"
+)
+
+// Launch starts a task that creates a guest from an image. params are those of POST /cluster/launch.
+func (c *Client) Launch(ctx context.Context, params url.Values) (l api.Launched, err error) {
+	err = c.post(ctx, "/cluster/launch", params, &l)
+	return l, err
+}

@@ -1,0 +1,82 @@
+package api
+
+import (
+	"context"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sdn"
+)
+
+// Lines of a launch's task log that clients show: one for each step, and the command that logs in to the guest.
+const (
+	LaunchStepPrefix  = "step: "
+	LaunchLoginPrefix = "log in with: "
+)
+
+// The phases of a launch, besides those of the download and of the disks. From PhaseWaitSSH on, the guest stays.
+const (
+	PhaseStart   = "start"
+	PhaseWaitSSH = "wait-ssh"
+)
+
+// Launched is the response to POST /cluster/launch.
+type Launched struct {
+	UPID    string     `json:"upid"`
+	VMID    model.VMID `json:"vmid"`
+	Type    string     `json:"type"` // "qemu" or "lxc"
+	Node    string     `json:"node"`
+	Storage string     `json:"storage"`
+	Network string     `json:"network,omitempty"`
+	Pool    string     `json:"pool,omitempty"`
+	// User is the account in the guest, or "" if custom user data defines it.
+	User string `json:"user,omitempty"`
+	// Password is set if the server has generated one. It is stored only as a hash.
+	Password string `json:"password,omitempty"`
+}
+
+// Launch is a guest to create from an image, with all choices made and all permissions checked.
+type Launch struct {
+	// Guest lacks the image: its system disk is an empty volume.
+	Guest CreateGuestRequest
+	// Disk is the key of the system disk, which is on Storage and has at least DiskBytes.
+	Disk, Storage string
+	DiskBytes     int64
+	// Volume is the image on a storage. If it is "", Image is taken from the catalog.
+	Volume string
+	Image  Image
+	// Full copies the image even if a linked clone is possible.
+	Full bool
+	// User logs in, with a password if PasswordLogin is set.
+	User          string
+	PasswordLogin bool
+	// Wait limits the wait for the SSH server; 0 skips it.
+	Wait time.Duration
+	// Forward adds a port forward to the guest's SSH server, as the caller.
+	Forward func(ctx context.Context) (host string, port int, err error)
+	// Done is called when the task ends, if one was started.
+	Done func()
+}
+
+// NewGuestNeeds is what the node of a new guest must offer.
+type NewGuestNeeds struct {
+	Kind             model.GuestKind
+	MemoryMiB, Cores int64
+	Storage, Network string
+	// Exclude maps a node to the reason why it must not be chosen.
+	Exclude map[string]string
+}
+
+// Launcher creates guests from images, and starts them.
+type Launcher interface {
+	// FindImage returns model.ErrNotFound, with the names that exist, for an image that the catalog lacks.
+	FindImage(ctx context.Context, name string, kind model.GuestKind) (Image, error)
+	// Networks lists the applied guest networks.
+	Networks() []sdn.Network
+	// Place chooses a node. Its error has the reason for each node if none fits.
+	Place(needs NewGuestNeeds) (node string, err error)
+	// ReserveID keeps the next free ID from other launches, and counts the memory on this node, until release.
+	ReserveID(ctx context.Context, memoryMiB int64) (id model.VMID, release func(), err error)
+	// Launch starts the task on this node.
+	Launch(ctx context.Context, l Launch) (upid string, err error)
+}

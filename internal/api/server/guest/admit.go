@@ -1,0 +1,43 @@
+package guest
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"net/url"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+type admittedKey struct{}
+
+// Admit sends a request to this node's create route, which makes all its checks and then creates nothing. It returns
+// the guest that the route would have created. params must not ask for a restore.
+func Admit(
+	ctx context.Context, send rest.Sender, kind model.GuestKind, params url.Values,
+) (r api.CreateGuestRequest, err error) {
+	ctx = context.WithValue(ctx, admittedKey{}, &r)
+	err = send(ctx, http.MethodPost, "/nodes/"+rest.Localhost+"/"+kind.Type(), params, new(any))
+	return r, err
+}
+
+// begin starts the creation, unless the request comes from [Admit].
+func (h *Lifecycle) begin(ctx context.Context, r api.CreateGuestRequest) (upid string, err error) {
+	if admitted, ok := ctx.Value(admittedKey{}).(*api.CreateGuestRequest); ok {
+		*admitted = r
+		return "", nil
+	}
+	return h.guests.Create(ctx, r)
+}
+
+// leftoverError marks an error of nothingLeft.
+type leftoverError struct{ error }
+
+func (e leftoverError) Unwrap() error { return e.error }
+
+// NeedsOtherID reports whether [Admit] has refused only the guest's ID.
+func NeedsOtherID(err error) bool {
+	return errors.Is(err, model.ErrExists) || errors.As(err, new(leftoverError)) && errors.Is(err, model.ErrForbidden)
+}
