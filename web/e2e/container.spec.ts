@@ -82,7 +82,7 @@ test("a storage is opened to containers, and takes a template", async ({ page })
 test("a container is created, and its console runs commands", async ({ page }) => {
   await page.goto("/guests");
   await page.getByRole("banner").getByRole("button", { name: "Create container" }).click();
-  await dialog(page).getByRole("combobox", { name: "Template" }).click();
+  await dialog(page).getByRole("combobox", { name: "Image" }).click();
   await page.getByRole("option", { name: `${template} (${spare})` }).click();
   await toggleAdvanced(page);
   await expect(dialog(page).getByLabel("Unprivileged")).toHaveCount(0);
@@ -91,6 +91,7 @@ test("a container is created, and its console runs commands", async ({ page }) =
     Storage: spare,
     "Disk size (GiB)": "0.125",
     "Memory (MiB)": "64",
+    Network: "vmbr0",
     IPv4: "static",
     "IP address": "10.10.1.220",
     "Container ID": String(vmid),
@@ -110,7 +111,13 @@ test("a container is created, and its console runs commands", async ({ page }) =
   });
   await expect(page.getByRole("region", { name: "Details" })).toContainText("Unprivileged");
   await expect(page.getByRole("button", { name: "Shut down" })).toBeVisible();
+  const login = page.getByRole("region", { name: "How to log in" });
+  await expect(login).toContainText("Generated password of root");
+  await expect(login).toContainText("The image has no SSH server");
+  await expect(login).toContainText(`sauh ct enter ${vmid}`);
   await review(page, "ct-summary");
+  await login.getByRole("button", { name: "Hide" }).click();
+  await expect(login).not.toContainText("Generated password");
 
   await openTab(page, "Console");
   await expect(page.getByRole("status", { name: "Connection" })).toHaveText("Connected to n1");

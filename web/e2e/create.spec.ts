@@ -6,7 +6,13 @@ const address = "10.10.1.170";
 const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIOMqqnkVzrm0SdG6UOoqKLsabgH5C9okWi0dh2l9GKJl ann@example";
 const small = { cores: 1, memoryMib: 64, diskGib: 0.125 };
 const configOf = (vmid: number) => rootApi("get", `/sauh/guests/${vmid}/config`);
-const cleanUp = () => removeGuests(700, 701, 702, 703);
+
+async function cleanUp() {
+  await removeGuests(700, 701, 702, 703);
+  // A launch leaves the template of its image.
+  for (const { vmid, name } of await rootApi("get", "/cluster/resources", { type: "vm" }))
+    if (name?.startsWith(`image-probe-${address.replaceAll(".", "-")}`)) await removeGuests(vmid);
+}
 
 test.beforeAll(() => addImages(address));
 test.beforeEach(async ({ page }) => {
@@ -159,9 +165,27 @@ test("Windows gets UEFI, a TPM and devices that its installer supports", async (
 });
 
 test("an empty image list links to a storage", async ({ page }) => {
-  await page.route(/\/content\?content=iso/, (route) => route.fulfill({ json: { data: [] } }));
+  await page.route(/\/content\?content=(iso|import)|\/cluster\/images$/, (route) => route.fulfill({ json: { data: [] } }));
   await page.getByRole("banner").getByRole("button", { name: "Create VM" }).click();
-  await expect(page.getByText("No ISO images yet")).toBeVisible();
+  await expect(page.getByText("No images yet")).toBeVisible();
   await page.getByRole("link", { name: /^Open storage/ }).click();
   await expect(page).toHaveURL(/\/storage\/./);
+});
+
+test("an empty network list names the missing privilege", async ({ page }) => {
+  await page.route(/\/network\?type=any_bridge|\/cluster\/sdn\/networks$/, (route) => route.fulfill({ json: { data: [] } }));
+  await page.getByRole("banner").getByRole("button", { name: "Create container" }).click();
+  await expect(page.getByRole("dialog")).toContainText("You need the privilege SDN.Use");
+});
+
+test("a key from a file is remembered, and the guest's page shows how to log in", async ({ page }) => {
+  const options = { source: { cloudImage: probeImage(address) }, vmid: 703, ...small, start: false };
+  const dialog = await fillCreateDialog(page, options);
+  await dialog.getByLabel("Key file").setInputFiles({ name: "id.pub", mimeType: "text/plain", buffer: Buffer.from(key) });
+  await expect(dialog.getByLabel("SSH public keys")).toHaveValue(key);
+  await submit(page, "Create", { IPv4: "static", "IP address": `${address}/24` });
+  await expect(page.getByRole("region", { name: "How to log in" })).toContainText(`ssh cloud@${address}`);
+  await page.reload();
+  await page.getByRole("banner").getByRole("button", { name: "Create container" }).click();
+  await expect(page.getByLabel("SSH public keys")).toHaveValue(key);
 });

@@ -25,12 +25,14 @@ export async function addImages(ip?: string): Promise<void> {
 }
 
 export interface CreateOptions {
-  /** A file name or a template's name. The default is no media. */
+  /** A file name, a name in the catalog, or a template's name. The default is no media. */
   source?: { iso: string } | { cloudImage: string } | { template: string; full?: boolean };
   name?: string;
   vmid?: number;
   node?: string;
   storage?: string;
+  /** The default is vmbr0, where the probe guest has its address. */
+  network?: string;
   cores?: number;
   memoryMib?: number;
   diskGib?: number;
@@ -41,18 +43,14 @@ export interface CreateOptions {
 }
 
 async function chooseSource(page: Page, dialog: Locator, source: CreateOptions["source"]): Promise<void> {
-  const [kind, label, name] = !source
-    ? ["No media"]
-    : "iso" in source
-      ? ["ISO", "ISO image", source.iso]
-      : "cloudImage" in source
-        ? ["Cloud image", "Cloud image", source.cloudImage]
-        : ["Template", "Template", source.template];
-  if (kind !== "ISO") await dialog.getByRole("radiogroup").getByText(kind, { exact: true }).click();
-  if (!label) return;
-  await dialog.getByRole("combobox", { name: label, exact: true }).click();
+  const choose = (kind: string) => dialog.getByRole("radiogroup").getByText(kind, { exact: true }).click();
+  if (!source) return choose("No media");
+  const clone = "template" in source;
+  if (clone) await choose("Template");
+  const name = clone ? source.template : "iso" in source ? source.iso : source.cloudImage;
+  await dialog.getByRole("combobox", { name: clone ? "Template" : "Image", exact: true }).click();
   await page.getByRole("option", { name: `${name} (` }).click();
-  if (source && "template" in source) await dialog.getByLabel("Mode").selectOption(source.full ? "full" : "linked");
+  if (clone) await dialog.getByLabel("Mode").selectOption(source.full ? "full" : "linked");
 }
 
 /** Opens the Create VM dialog from any page and fills it in. */
@@ -63,6 +61,7 @@ export async function fillCreateDialog(page: Page, options: CreateOptions): Prom
   const field = (label: string) => dialog.getByLabel(label, { exact: true });
   if (options.node) await field("Node").selectOption(options.node);
   if (options.storage) await field("Storage").selectOption(options.storage);
+  await field("Network").selectOption(options.network ?? "vmbr0");
   if (options.vmid) await toggleAdvanced(page);
   const texts = {
     Name: options.name,

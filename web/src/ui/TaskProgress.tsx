@@ -26,6 +26,8 @@ function phaseName(phase: string): string {
     "boot-test": () => t("Testing the boot"),
     maintenance: () => t("Freeing space"),
     download: () => t("Downloading"),
+    start: () => t("Starting"),
+    "wait-ssh": () => t("Waiting for SSH"),
   };
   return names[phase]?.() ?? t("In progress");
 }

@@ -48,7 +48,7 @@ export function CloudInitFields({ plan, input }: SectionProps) {
           <SimpleGrid cols={2}>
             <TextInput
               label={t("User name")}
-              placeholder={t("The image's default user")}
+              placeholder={plan.defaultUser || t("The image's default user")}
               autoComplete="off"
               {...input.text("ciuser")}
             />
@@ -59,7 +59,7 @@ export function CloudInitFields({ plan, input }: SectionProps) {
               {...input.text("cipassword")}
             />
           </SimpleGrid>
-          <SshKeysField input={input} />
+          <SshKeysField input={input} generates={draft.source === "cloud"} />
         </>
       )}
     </>

@@ -1,20 +1,18 @@
-import { Checkbox, NativeSelect, PasswordInput, Select, SimpleGrid, TextInput } from "@mantine/core";
+import { Checkbox, NativeSelect, PasswordInput, SimpleGrid, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
-import { useState } from "react";
 import { useLocation } from "wouter";
 
-import { ApiError, invalid, useResources, waitTask } from "@/api";
+import { ApiError, invalid, useResources } from "@/api";
 import { t } from "@/i18n";
 import {
   Advanced,
   ErrorNotice,
   FormDialog,
   href,
+  LiveTaskProgress,
   Notice,
   notify,
-  notifyError,
   NumberInput,
-  TextLink,
   useIsMounted,
 } from "@/ui";
 
@@ -26,13 +24,15 @@ import {
   BridgeFields,
   DnsField,
   IdentityFields,
+  MissingChoices,
   SshKeysField,
   StartFields,
-  StorageLink,
 } from "./commonFields";
-import { type ContainerDraft, containerFieldOf, newContainer } from "./containerDraft";
-import { awaitListed, createContainer, createdDespite } from "./submit";
+import { type ContainerDraft, containerFieldOf, launchContainer } from "./containerDraft";
+import { ImageField } from "./ImageField";
+import { awaitListed } from "./submit";
 import { type ContainerPlan, useContainerPlan } from "./useContainerPlan";
+import { useLaunch } from "./useLaunch";
 
 interface Props {
   plan: ContainerPlan;
@@ -40,37 +40,6 @@ interface Props {
 }
 
 const twoColumns = { base: 1, xs: 2 };
-
-function NoTemplates({ plan }: Pick<Props, "plan">) {
-  const [storage] = plan.templates.storages;
-  return (
-    <Notice title={t("No container templates yet")}>
-      {storage
-        ? t("Upload one to a storage, or let the storage download it from a URL.")
-        : t("First allow container templates on a storage.")}{" "}
-      {storage ? <StorageLink storage={storage} /> : <TextLink to="/storage">{t("Open the storage list")}</TextLink>}
-    </Notice>
-  );
-}
-
-function TemplateField({ plan, input }: Props) {
-  const { files, loading, error } = plan.templates;
-  return (
-    <>
-      <Select
-        label={t("Template")}
-        placeholder={loading ? t("Loading") : t("Select a template")}
-        searchable
-        nothingFoundMessage={files.length > 0 && t("Nothing matches your search.")}
-        data={files.map(({ value, label }) => ({ value, label }))}
-        {...input.text("ostemplate")}
-        value={plan.draft.ostemplate || null}
-      />
-      {error && <ErrorNotice title={t("Cannot list all templates")} error={error} />}
-      {!loading && !error && files.length === 0 && <NoTemplates plan={plan} />}
-    </>
-  );
-}
 
 function MainFields({ plan, input }: Props) {
   const { bridge, addressing } = plan.draft;
@@ -103,7 +72,7 @@ function MainFields({ plan, input }: Props) {
         autoComplete="new-password"
         {...input.text("password")}
       />
-      <BridgeFields input={input} bridges={[...plan.bridges, { value: "", label: t("No NIC") }]} />
+      <BridgeFields input={input} withDhcp={plan.withDhcp} bridges={[...plan.bridges, { value: "", label: t("No NIC") }]} />
       {bridge !== "" && <AddressingField input={input} />}
       {bridge !== "" && addressing === "static" && <AddressFields input={input} />}
     </SimpleGrid>
@@ -142,9 +111,8 @@ function atFields(error: unknown): unknown {
 export default function CreateContainerDialog() {
   const [, navigate] = useLocation();
   const form = useForm<Partial<ContainerDraft>>({ initialValues: {} });
-  // The default ID and node change as the cluster does, but not for a container that is being created.
-  const [fixed, setFixed] = useState<Pick<ContainerDraft, "vmid" | "node">>();
-  const plan = useContainerPlan({ ...form.values, ...fixed });
+  const plan = useContainerPlan(form.values);
+  const { launch, upid } = useLaunch();
   const { draft } = plan;
   const { guests } = useResources();
   const isOpen = useIsMounted();
@@ -152,18 +120,10 @@ export default function CreateContainerDialog() {
   const submit = async () => {
     const problems = checkContainer(draft, guests);
     if (Object.keys(problems).length > 0) throw invalid(problems);
-    const { vmid, node } = draft;
-    setFixed({ vmid, node });
-    try {
-      await waitTask(createContainer(node, newContainer(draft)));
-      if (!isOpen()) notify(t("Container {{vmid}} was created", { vmid }));
-    } catch (error) {
-      if (!createdDespite(error)) {
-        setFixed(undefined);
-        throw atFields(error);
-      }
-      notifyError(t("Container {{vmid}} was created, but its setup is incomplete", { vmid }), error);
-    }
+    const vmid = await launch(launchContainer(draft, Boolean(form.values.vmid))).catch((error: unknown) => {
+      throw atFields(error);
+    });
+    if (!isOpen()) notify(t("Container {{vmid}} was created", { vmid }));
     if (isOpen()) await awaitListed(Number(vmid));
     if (isOpen()) navigate(href.guest(vmid));
   };
@@ -178,9 +138,10 @@ export default function CreateContainerDialog() {
       disabled={plan.loading}
       onSubmit={submit}
     >
-      <TemplateField {...section} />
+      <ImageField catalog={plan.catalog} stored={{ [t("Container templates")]: plan.templates }} {...section.input.text("ostemplate")} />
       <MainFields {...section} />
-      <SshKeysField {...section} />
+      <MissingChoices plan={plan} />
+      <SshKeysField {...section} generates />
       <Advanced>
         <AdvancedFields {...section} typedId={form.values.vmid ?? ""} />
       </Advanced>
@@ -190,6 +151,7 @@ export default function CreateContainerDialog() {
         </Notice>
       )}
       <StartFields {...section} />
+      {upid && <LiveTaskProgress upid={upid} poll={500} />}
       {plan.error && <ErrorNotice title={t("Cannot load the data")} error={plan.error} />}
     </FormDialog>
   );

@@ -4,16 +4,17 @@ import { useLocation } from "wouter";
 
 import { ApiError, invalid, useResources } from "@/api";
 import { t } from "@/i18n";
-import { Advanced, ErrorNotice, FormDialog, href, Notice, notify, notifyError, useIsMounted } from "@/ui";
+import { Advanced, ErrorNotice, FormDialog, href, LiveTaskProgress, Notice, notify, notifyError, useIsMounted } from "@/ui";
 
 import { bind } from "./bind";
 import { check } from "./check";
 import { CloudInitFields } from "./CloudInitFields";
-import { StartFields } from "./commonFields";
-import { type Draft, fieldOf } from "./draft";
+import { MissingChoices, StartFields } from "./commonFields";
+import { type Draft, fieldOf, launchVm } from "./draft";
 import { AdvancedFields, MachineFields } from "./MachineFields";
 import { SourceFields } from "./SourceFields";
-import { awaitListed, create, createdDespite, finish } from "./submit";
+import { awaitListed, create, createdDespite, finish, withUserData } from "./submit";
+import { useLaunch } from "./useLaunch";
 import { usePlan } from "./usePlan";
 
 export default function CreateDialog() {
@@ -28,6 +29,7 @@ export default function CreateDialog() {
   const { draft } = plan;
   const { guests } = useResources();
   const isOpen = useIsMounted();
+  const { launch, upid } = useLaunch();
 
   const atFields = (error: unknown) => {
     if (!(error instanceof ApiError)) return error;
@@ -40,12 +42,14 @@ export default function CreateDialog() {
   const submit = async () => {
     const problems = check(plan, created ? [] : guests);
     if (Object.keys(problems).length > 0) throw invalid(problems);
-    const { vmid, node } = draft;
+    const { node } = draft;
+    let { vmid } = draft;
     let exists = created;
     setFixed({ vmid, node });
     setWorking(true);
     try {
-      if (!exists) await create(plan);
+      if (draft.source === "cloud") vmid = await launch(launchVm(await withUserData(plan), Boolean(form.values.vmid)));
+      else if (!exists) await create(plan);
       exists = true;
       await finish(plan);
       if (!isOpen()) notify(t("VM {{vmid}} was created", { vmid }));
@@ -82,13 +86,15 @@ export default function CreateDialog() {
       )}
       <SourceFields {...section} />
       <MachineFields {...section} />
+      <MissingChoices plan={plan} />
       {plan.cloudInit && <CloudInitFields {...section} />}
       <Advanced>
         <AdvancedFields {...section} typedId={form.values.vmid ?? ""} />
       </Advanced>
       <StartFields {...section} />
       {plan.error && <ErrorNotice title={t("Cannot load the data")} error={plan.error} />}
-      {working && (draft.source === "cloud" || draft.source === "template") && (
+      {upid && <LiveTaskProgress upid={upid} poll={500} />}
+      {working && draft.source === "template" && (
         <Notice>{t("Preparing the disk. Keep this browser tab open until the guest is set up.")}</Notice>
       )}
     </FormDialog>

@@ -34,6 +34,7 @@ export function MachineFields({ plan, input, created }: SectionProps) {
         </SimpleGrid>
         <BridgeFields
           input={input}
+          withDhcp={plan.withDhcp}
           bridges={including([...plan.bridges, { value: "", label: nat ? "NAT" : t("No NIC") }], draft.bridge)}
         />
         <NumberInput

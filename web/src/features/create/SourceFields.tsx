@@ -2,35 +2,10 @@ import { NativeSelect, SegmentedControl, Select, SimpleGrid } from "@mantine/cor
 
 import { osTypes } from "@/features/hardware/labels";
 import { t } from "@/i18n";
-import { choices, ErrorNotice, guestChoices, Notice, TextLink } from "@/ui";
+import { choices, guestChoices, Notice, TextLink } from "@/ui";
 
 import type { SectionProps } from "./bind";
-import { StorageLink } from "./commonFields";
-import type { Plan } from "./usePlan";
-
-function NoImages({ plan: { draft, images } }: { plan: Plan }) {
-  const iso = draft.source === "iso";
-  const [storage] = images.storages;
-  const title = iso ? t("No ISO images yet") : t("No cloud images yet");
-  if (!storage) {
-    return (
-      <Notice title={title}>
-        {iso ? t("First allow ISO images on a storage.") : t("First allow import images on a storage.")}{" "}
-        <TextLink to="/storage">{t("Open the storage list")}</TextLink>
-      </Notice>
-    );
-  }
-  return (
-    <Notice title={title}>
-      {iso
-        ? t("Upload one to a storage, or let the storage download it from a URL.")
-        : t(
-            "Upload your distribution's qcow2 or raw image to a storage, or let the storage download it from a URL.",
-          )}{" "}
-      <StorageLink storage={storage} />
-    </Notice>
-  );
-}
+import { ImageField } from "./ImageField";
 
 function TemplateFields({ plan: { draft, cloning }, input, created }: SectionProps) {
   return (
@@ -68,27 +43,17 @@ function TemplateFields({ plan: { draft, cloning }, input, created }: SectionPro
 }
 
 function ImageFields({ plan, input }: SectionProps) {
-  const { draft, images } = plan;
-  const needsImage = draft.source !== "none";
+  const { draft, catalog, cloudImages, isoImages } = plan;
   return (
     <>
-      <SimpleGrid cols={{ base: 1, xs: 2 }}>
-        {needsImage && (
-          <Select
-            key={draft.source}
-            label={draft.source === "iso" ? t("ISO image") : t("Cloud image")}
-            placeholder={images.loading ? t("Loading") : t("Select an image")}
-            searchable
-            nothingFoundMessage={images.files.length > 0 && t("Nothing matches your search.")}
-            data={images.files.map(({ value, label }) => ({ value, label }))}
-            {...input.text("image")}
-            value={draft.image || null}
-          />
-        )}
-        <NativeSelect label={t("Operating system")} data={choices(osTypes())} {...input.text("ostype")} />
-      </SimpleGrid>
-      {needsImage && images.error && <ErrorNotice title={t("Cannot list all images")} error={images.error} />}
-      {needsImage && !images.loading && !images.error && images.files.length === 0 && <NoImages plan={plan} />}
+      {draft.source !== "none" && (
+        <ImageField
+          catalog={catalog}
+          stored={{ [t("Cloud images")]: cloudImages, [t("ISO images")]: isoImages }}
+          {...input.text("image")}
+        />
+      )}
+      <NativeSelect label={t("Operating system")} data={choices(osTypes())} {...input.text("ostype")} />
     </>
   );
 }
@@ -100,9 +65,10 @@ export function SourceFields(props: SectionProps) {
       <SegmentedControl
         aria-label={t("Source")}
         fullWidth
-        data={choices({ iso: "ISO", cloud: t("Cloud image"), template: t("Template"), none: t("No media") })}
+        data={choices({ cloud: t("Image"), template: t("Template"), none: t("No media") })}
         disabled={props.created}
-        {...{ value, onChange }}
+        value={value === "iso" ? "cloud" : value}
+        onChange={onChange}
       />
       {value === "template" ? <TemplateFields {...props} /> : <ImageFields {...props} />}
     </>

@@ -110,7 +110,7 @@ export function check(plan: Plan, taken: Pick<Guest, "vmid">[]): Record<string, 
 /** Like check, for a container. */
 export function checkContainer(draft: ContainerDraft, taken: Pick<Guest, "vmid">[]): Record<string, string> {
   return found({
-    ostemplate: !draft.ostemplate && t("Select a template."),
+    ostemplate: !draft.ostemplate && t("Select an image."),
     hostname: checkNames(draft.hostname.trim()),
     node: !draft.node && t("No online node can read this source."),
     cores: draft.cores !== "" && atLeast(draft.cores, 1),

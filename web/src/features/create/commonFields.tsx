@@ -1,9 +1,8 @@
 // The fields that the dialogs for VMs and containers have in common.
-import { Checkbox, Divider, NativeSelect, SimpleGrid, Textarea, TextInput } from "@mantine/core";
+import { Button, Checkbox, Divider, FileButton, NativeSelect, SimpleGrid, Stack, Textarea, TextInput } from "@mantine/core";
 
-import type { NodeStorage } from "@/api";
 import { t } from "@/i18n";
-import { type Choice, choices, href, NumberInput, TextLink } from "@/ui";
+import { type Choice, choices, Notice, NumberInput } from "@/ui";
 
 import type { Inputs } from "./bind";
 import type { CommonDraft } from "./draft";
@@ -12,21 +11,53 @@ interface Props {
   input: Inputs<CommonDraft>;
 }
 
-export function StorageLink({ storage: { storage, shared, node } }: { storage: NodeStorage }) {
-  return (
-    <TextLink to={href.storage(storage, shared ? undefined : node)}>
-      {t("Open storage {{storage}}", { storage })}
-    </TextLink>
-  );
+interface NetworkProps extends Props {
+  bridges: Choice[];
+  /** The networks on which the cluster serves DHCP. */
+  withDhcp: string[];
 }
 
-export function BridgeFields({ input, bridges }: Props & { bridges: Choice[] }) {
+export function BridgeFields({ input, bridges, withDhcp }: NetworkProps) {
   const bridge = input.text("bridge");
   return (
     <SimpleGrid cols={2}>
-      <NativeSelect label={t("Bridge")} data={bridges} {...bridge} />
+      <NativeSelect
+        label={t("Network")}
+        data={bridges}
+        description={bridge.value !== "" && !withDhcp.includes(bridge.value) && t("DHCP needs your own server here.")}
+        inputWrapperOrder={["label", "input", "description", "error"]}
+        {...bridge}
+      />
       <NumberInput label="VLAN" placeholder={t("None")} disabled={!bridge.value} {...input.text("tag")} />
     </SimpleGrid>
+  );
+}
+
+interface Offered {
+  loading: boolean;
+  nodes: Choice[];
+  storages: Choice[];
+  bridges: Choice[];
+}
+
+/** Names the privilege behind each list that is empty. */
+export function MissingChoices({ plan }: { plan: Offered }) {
+  if (plan.loading || plan.nodes.length === 0) return null;
+  return (
+    <>
+      {plan.storages.length === 0 && (
+        <Notice tone="warn" title={t("No storage for the disk")}>
+          {t(
+            "You need the privilege Datastore.AllocateSpace (role PVEDatastoreUser) on a storage of this node that allows such disks.",
+          )}
+        </Notice>
+      )}
+      {plan.bridges.length === 0 && (
+        <Notice tone="warn" title={t("No network for the guest")}>
+          {t("You need the privilege SDN.Use (role PVESDNUser) on a network or bridge of this node.")}
+        </Notice>
+      )}
+    </>
   );
 }
 
@@ -49,16 +80,34 @@ export function DnsField({ input }: Props) {
   return <TextInput label={t("DNS servers")} placeholder={t("The node's servers")} {...input.text("nameserver")} />;
 }
 
-export function SshKeysField({ input }: Props) {
+/** More than any list of public keys needs. */
+const maxKeyFileBytes = 64 * 1024;
+
+export function SshKeysField({ input, generates }: Props & { generates: boolean }) {
+  const keys = input.text("sshkeys");
+  const add = async (file: File | null) => {
+    const text = await file?.slice(0, maxKeyFileBytes).text();
+    if (text) keys.onChange([keys.value.trim(), text.trim()].filter(Boolean).join("\n"));
+  };
   return (
-    <Textarea
-      label={t("SSH public keys")}
-      placeholder={t("One key per line")}
-      rows={3}
-      spellCheck={false}
-      styles={{ input: { wordBreak: "break-all" } }}
-      {...input.text("sshkeys")}
-    />
+    <Stack gap={6}>
+      <Textarea
+        label={t("SSH public keys")}
+        description={generates && t("This browser remembers them. Without a key or a password, you get a generated password.")}
+        placeholder={t("One key per line")}
+        rows={3}
+        spellCheck={false}
+        styles={{ input: { wordBreak: "break-all" } }}
+        {...keys}
+      />
+      <FileButton onChange={(file) => void add(file)} accept=".pub,text/plain" inputProps={{ "aria-label": t("Key file") }}>
+        {(button) => (
+          <Button variant="default" size="xs" style={{ alignSelf: "start" }} {...button}>
+            {t("Add a key from a file")}
+          </Button>
+        )}
+      </FileButton>
+    </Stack>
   );
 }
 

@@ -1,7 +1,7 @@
 import { expect, test } from "vitest";
 
 import { checkContainer } from "./check";
-import { containerDefaults, containerFieldOf, newContainer } from "./containerDraft";
+import { containerDefaults, containerFieldOf, launchContainer } from "./containerDraft";
 
 const draft = {
   ...containerDefaults,
@@ -17,31 +17,32 @@ const draft = {
 };
 const problems = (edits) => Object.keys(checkContainer({ ...draft, ...edits }, [{ vmid: 100 }]));
 
-test("empty fields are not sent", () => {
-  expect(newContainer(draft)).toEqual({
-    vmid: "101",
-    ostemplate: "nas:vztmpl/a.tar.zst",
-    cores: "1",
+const nic = (edits) => launchContainer({ ...draft, ...edits }, false).config.find((one) => one.startsWith("net0="));
+
+test("the server picks the ID unless the user has entered one", () => {
+  expect(launchContainer(draft, false)).toMatchObject({
+    image: "nas:vztmpl/a.tar.zst",
+    type: "lxc",
+    storage: "nas",
+    disk: 4,
     memory: "512",
-    swap: "512",
-    rootfs: "nas:8",
-    format: "auto",
-    net0: "name=eth0,bridge=vmbr0,ip=dhcp",
-    unprivileged: true,
+    vmid: undefined,
+    pool: undefined,
   });
+  expect(launchContainer(draft, true).vmid).toBe("101");
 });
 
 test("a privileged container is requested explicitly, and a password keeps its spaces", () => {
-  expect(newContainer({ ...draft, unprivileged: false, password: " a b c " })).toMatchObject({
-    unprivileged: false,
+  expect(launchContainer({ ...draft, unprivileged: false, password: " a b c " }, false)).toMatchObject({
+    config: expect.arrayContaining(["unprivileged=0"]),
     password: " a b c ",
   });
 });
 
 test("the NIC has the chosen address, and needs a bridge", () => {
-  const fixed = { ...draft, tag: "5", addressing: "static", ip: " 192.0.2.10/24", gw: "192.0.2.1" };
-  expect(newContainer(fixed).net0).toBe("name=eth0,bridge=vmbr0,tag=5,ip=192.0.2.10/24,gw=192.0.2.1");
-  expect(newContainer({ ...fixed, bridge: "" })).not.toHaveProperty("net0");
+  const fixed = { tag: "5", addressing: "static", ip: " 192.0.2.10/24", gw: "192.0.2.1" };
+  expect(nic(fixed)).toBe("net0=name=eth0,bridge=vmbr0,tag=5,ip=192.0.2.10/24,gw=192.0.2.1");
+  expect(nic({ ...fixed, bridge: "" })).toBe("net0=");
 });
 
 test("all bad fields are reported at once", () => {

@@ -1,6 +1,6 @@
 import { type Params, printProperties, splitList } from "@/api";
 
-import type { CommonDraft } from "./draft";
+import { type CommonDraft, launchFields, launchParams } from "./draft";
 
 /** The values of the form for a container. */
 export interface ContainerDraft extends CommonDraft {
@@ -18,7 +18,7 @@ export const containerDefaults = {
   cores: "1",
   memory: "512",
   swap: "512",
-  size: "8",
+  size: "4",
   tag: "",
   addressing: "dhcp",
   ip: "",
@@ -35,30 +35,30 @@ function firstNic({ bridge, tag, addressing, ip, gw }: ContainerDraft): string {
   return bridge && printProperties({ name: "eth0", bridge, tag, ...address });
 }
 
-/** The parameters that create the container. */
-export function newContainer(draft: ContainerDraft): Params {
-  const { vmid, ostemplate, cores, memory, swap, password, pool, unprivileged } = draft;
-  const params = {
-    ...{ vmid, ostemplate, cores, memory, swap, password, pool, unprivileged },
-    hostname: draft.hostname.trim(),
-    rootfs: `${draft.storage}:${Number(draft.size)}`,
-    format: "auto",
+/** The parameters that launch the container. */
+export function launchContainer(draft: ContainerDraft, typedId: boolean): Params {
+  const options = {
+    cores: draft.cores,
+    swap: draft.swap,
+    unprivileged: Number(draft.unprivileged),
     net0: firstNic(draft),
     nameserver: splitList(draft.nameserver).join(" "),
     searchdomain: splitList(draft.searchdomain).join(" "),
-    "ssh-public-keys": draft.sshkeys.trim(),
     tags: splitList(draft.tags).join(";"),
     features: draft.nesting ? "nesting=1" : "",
-    start: draft.start || "",
-    "ha-managed": draft.ha || "",
   };
-  return Object.fromEntries(Object.entries(params).filter(([, value]) => value !== ""));
+  return {
+    ...launchParams(draft, typedId, options),
+    ...{ image: draft.ostemplate, type: "lxc" },
+    name: draft.hostname.trim() || undefined,
+    password: draft.password || undefined,
+  };
 }
 
 /** The field that an error about a parameter concerns. */
 export function containerFieldOf(param: string, message: string): string {
   if (param === "net0") return /\b(tag|gw|ip)\b/.exec(message)?.[1] ?? "bridge";
   if (param === "rootfs") return /\bsize\b|too (large|small)|GiB/.test(message) ? "size" : "storage";
-  const fields: Record<string, string> = { "ssh-public-keys": "sshkeys", "ha-managed": "ha", features: "nesting" };
-  return fields[param] ?? param;
+  const fields: Record<string, string> = { image: "ostemplate", features: "nesting" };
+  return fields[param] ?? launchFields[param] ?? param;
 }

@@ -6,7 +6,7 @@ export type Source = "iso" | "cloud" | "template" | "none";
 /** The values of the form. */
 export interface Draft {
   source: Source;
-  /** The ISO image or cloud image. */
+  /** A name in the catalog, or the volume of an ISO image or cloud image. */
   image: string;
   template: string;
   mode: "linked" | "full";
@@ -114,7 +114,7 @@ export function newGuest(draft: Draft): Params {
   const cloud = source === "cloud";
   const uefi = draft.bios === "ovmf";
   const windows = isWindows(draft.ostype);
-  const volume = cloud ? `${storage}:0,import-from=${draft.image}` : `${storage}:${Number(draft.size)}`;
+  const volume = `${storage}:${Number(draft.size)}`;
   const config: Config = {
     ostype: draft.ostype,
     scsihw: "virtio-scsi-single",
@@ -136,6 +136,38 @@ export function newGuest(draft: Draft): Params {
   return applySettings(config, draft, cloud);
 }
 
+/** The parameters of a launch that both kinds of guests have. An empty option removes the launch's default. */
+export function launchParams(draft: CommonDraft, typedId: boolean, options: Params): Params {
+  const { node, storage, memory, start, ha } = draft;
+  return {
+    ...{ node, storage, memory, start, ha },
+    vmid: typedId ? draft.vmid : undefined,
+    pool: draft.pool || undefined,
+    disk: draft.size === "" ? undefined : Number(draft.size),
+    "ssh-public-keys": draft.sshkeys.trim(),
+    config: Object.entries(options).map(([key, value]) => `${key}=${String(value ?? "")}`),
+  };
+}
+
+/** The parameters that launch a VM from a cloud image. */
+export function launchVm(draft: Draft, typedId: boolean): Params {
+  const { bus, image } = draft;
+  const own = [`${bus}0`, "memory", "sshkeys", "cipassword", "ciuser"];
+  const options = Object.entries({ net0: "", ...newGuest(draft) }).filter(([key]) => !own.includes(key));
+  const generated = draft.userData === "";
+  const ciuser = generated && draft.ciuser.trim();
+  return {
+    ...launchParams(draft, typedId, { ...Object.fromEntries(options), ...(ciuser && { ciuser }) }),
+    ...{ image, bus, type: "qemu" },
+    name: draft.name.trim() || undefined,
+    password: (generated && draft.cipassword) || undefined,
+    ...(!generated && { "ssh-public-keys": undefined }),
+  };
+}
+
+/** The form's names for the parameters of a launch. */
+export const launchFields: Config = { disk: "size", network: "bridge", "ssh-public-keys": "sshkeys", "ha-managed": "ha" };
+
 /** The field that an error about a parameter concerns. */
 export function fieldOf(param: string, message: string, draft: Draft): string {
   if (param === "net0") return /\btag\b/.test(message) ? "tag" : "bridge";
@@ -145,6 +177,6 @@ export function fieldOf(param: string, message: string, draft: Draft): string {
     if (draft.source === "cloud" && (message.includes(draft.image) || message.includes("import"))) return "image";
     return /\bsize\b|too large|GiB/.test(message) ? "size" : "storage";
   }
-  const fields: Config = { newid: "vmid", target: "node", full: "mode", cicustom: "userData", "ha-managed": "ha" };
-  return fields[param] ?? param;
+  const fields: Config = { newid: "vmid", target: "node", full: "mode", cicustom: "userData", password: "cipassword" };
+  return fields[param] ?? launchFields[param] ?? param;
 }

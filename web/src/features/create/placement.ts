@@ -1,6 +1,6 @@
-// The choices that every new guest needs: its node, its ID and its pool.
-import { byName, type ClusterNode, freeMemory, type Guest, holds, useCan, useGet, useResources } from "@/api";
-import { diskContent } from "@/features/hardware/choices";
+// The choices that every new guest needs: its node, its network, its ID and its pool.
+import { byName, type ClusterNode, freeMemory, type Guest, holds, useCan, useGet, usePermissions, useResources } from "@/api";
+import { diskContent, useBridges } from "@/features/hardware/choices";
 import { gib } from "@/features/hardware/config";
 import { t } from "@/i18n";
 import { type Choice, formatBytes, pick } from "@/ui";
@@ -33,16 +33,56 @@ export function useNodes(type: Guest["type"], wanted: string | undefined, withSo
   };
 }
 
+/** A row of /cluster/sdn/networks. */
+interface Network {
+  name: string;
+  zone: string;
+  type: string;
+  tag?: number;
+  subnet?: string;
+  dhcp: boolean;
+  nodes: { node: string }[];
+}
+
+/** The networks and bridges of a node that the user may use, in the order in which a launch prefers them. */
+export function useNetworks(node: string) {
+  const can = useCan();
+  const local = useBridges(node);
+  const query = useGet<Network[]>("/cluster/sdn/networks", undefined, { poll: false, live: false });
+  const all = query.data ?? [];
+  const rank = (one: Network) => (one.type === "vxlan" ? (one.tag ?? 0) : Number.MAX_SAFE_INTEGER);
+  const usable = all
+    .filter((one) => one.nodes.some((has) => has.node === node) && can(`/sdn/zones/${one.zone}/${one.name}`, "SDN.Use"))
+    .sort((a, b) => rank(a) - rank(b));
+  const choice = ({ name, subnet }: Network) => ({ value: name, label: subnet ? `${name} (${subnet})` : name });
+  const withDhcp = usable.filter((one) => one.dhcp).map(choice);
+  const bridges = [
+    ...withDhcp,
+    // The node lists only the bridges that the user may use or audit; a VLAN on one may need less than SDN.Use on it.
+    ...local.bridges.filter(({ value }) => !all.some(({ name }) => name === value)),
+    ...usable.filter((one) => !one.dhcp).map(choice),
+  ];
+  return {
+    bridges,
+    withDhcp: withDhcp.map(({ value }) => value),
+    loading: local.loading || query.isLoading,
+    error: local.error ?? query.error,
+  };
+}
+
 /** The ID and the pool of a new guest, and what they allow the user to do with it. */
 export function useIdentity(edits: { vmid?: string; pool?: string }) {
   const can = useCan();
   const nextId = useGet<string>("/cluster/nextid");
   const vmid = edits.vmid || String(nextId.data ?? "");
-  const pools = useResources()
-    .pools.map(({ pool }) => pool)
-    .filter((pool) => can(`/pool/${pool}`, "VM.Allocate", "Pool.Allocate"));
+  const outside = can(`/vms/${vmid}`, "VM.Allocate");
+  // The resource list has a pool only with Pool.Audit, which creating a guest in it does not need.
+  const granted = Object.keys(usePermissions().data ?? {}).flatMap((aclPath) => /^\/pool\/(.+)/.exec(aclPath)?.[1] ?? []);
+  const pools = [...new Set([...useResources().pools.map(({ pool }) => pool), ...granted])]
+    .filter((pool) => can(`/pool/${pool}`, "VM.Allocate") || (outside && can(`/pool/${pool}`, "Pool.Allocate")))
+    .sort(byName);
   // Some users may create guests only in a pool.
-  const poolOptional = can(`/vms/${vmid}`, "VM.Allocate") || pools.length === 0;
+  const poolOptional = outside || pools.length === 0;
   const pool = pick(edits.pool, poolOptional ? ["", ...pools] : pools);
   const may = (privilege: string) => can(`/vms/${vmid}`, privilege) || (pool !== "" && can(`/pool/${pool}`, privilege));
   return { nextId, vmid, pool, pools, poolOptional, mayStart: may("VM.PowerMgmt"), mayHa: can("/", "Sys.Console") };

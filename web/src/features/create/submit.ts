@@ -4,7 +4,6 @@ import {
   type GuestConfig,
   guestPath,
   guestSid,
-  type Params,
   path,
   queryClient,
   sleep,
@@ -34,7 +33,7 @@ async function storeUserData({ draft, snippetStorage = "" }: Plan): Promise<stri
   return volume;
 }
 
-async function withUserData(plan: Plan): Promise<Draft> {
+export async function withUserData(plan: Plan): Promise<Draft> {
   if (!plan.cloudInit || plan.draft.userData !== "text") return plan.draft;
   try {
     return { ...plan.draft, userData: await storeUserData(plan) };
@@ -49,7 +48,7 @@ const apiPathOf = (draft: Draft) => guestPath(guestOf(draft));
 const identity = (draft: Draft) => ({ name: draft.name.trim() || undefined, pool: draft.pool || undefined });
 const readConfig = async (draft: Draft) => toConfig(await api.get<GuestConfig>(`${apiPathOf(draft)}/config`));
 
-/** Creates the guest. An imported or cloned disk gets its size afterwards, so those guests start in finish. */
+/** Creates a guest that is not launched. A cloned disk gets its size afterwards, so a clone starts in finish. */
 export async function create(plan: Plan): Promise<void> {
   const draft = await withUserData(plan);
   const { template } = plan.cloning;
@@ -66,7 +65,7 @@ export async function create(plan: Plan): Promise<void> {
     await waitTask(api.post(`${guestPath(template)}/clone`, params));
     return;
   }
-  const start = (draft.source !== "cloud" && draft.start) || undefined;
+  const start = draft.start || undefined;
   const params = {
     ...newGuest(draft),
     ...identity(draft),
@@ -77,17 +76,6 @@ export async function create(plan: Plan): Promise<void> {
   await waitTask(api.post(path`/nodes/${draft.node}/qemu`, params));
 }
 
-/** Starts the creation of a container. A node that has not been upgraded yet does not know the parameter format. */
-export async function createContainer(node: string, params: Params): Promise<string> {
-  const apiPath = path`/nodes/${node}/lxc`;
-  try {
-    return await api.post<string>(apiPath, params);
-  } catch (error) {
-    if (!(error instanceof ApiError) || !error.fields.format?.includes("not defined in schema")) throw error;
-    return api.post<string>(apiPath, { ...params, format: undefined });
-  }
-}
-
 async function growDisk(draft: Draft): Promise<void> {
   const config = await readConfig(draft);
   const disk = bootDisk(config);
@@ -95,21 +83,18 @@ async function growDisk(draft: Draft): Promise<void> {
   await waitTask(api.put(`${apiPathOf(draft)}/resize`, { disk, size: sizeParameter(Number(draft.size)) }));
 }
 
-/** Configures and starts a guest from a cloud image or a template. It can be repeated after an error. */
+/** Configures and starts a clone of a template. It can be repeated after an error. */
 export async function finish(plan: Plan): Promise<void> {
   const { source, vmid, start, ha } = plan.draft;
-  if (source !== "cloud" && source !== "template") return;
+  if (source !== "template") return;
   const apiPath = apiPathOf(plan.draft);
-  if (source === "template") {
-    const config = await readConfig(plan.draft);
-    const changes = difference(config, applySettings({ ...config }, await withUserData(plan), plan.cloudInit));
-    if (Object.keys(changes).length > 0) await api.put(`${apiPath}/config`, { ...changes, digest: config.digest });
-  }
+  const config = await readConfig(plan.draft);
+  const changes = difference(config, applySettings({ ...config }, await withUserData(plan), plan.cloudInit));
+  if (Object.keys(changes).length > 0) await api.put(`${apiPath}/config`, { ...changes, digest: config.digest });
   await growDisk(plan.draft);
   const sid = guestSid(guestOf(plan.draft));
   const state = start ? "started" : "stopped";
-  if (ha && source === "template") await api.post("/cluster/ha/resources", { sid, state });
-  else if (ha) await api.put(path`/cluster/ha/resources/${sid}`, { state });
+  if (ha) await api.post("/cluster/ha/resources", { sid, state });
   else if (start) run(`${t("Start")}: ${plan.draft.name.trim() || vmid}`, api.post(`${apiPath}/status/start`));
 }
 

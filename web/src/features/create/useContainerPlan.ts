@@ -1,26 +1,32 @@
 import { useIsRoot } from "@/api";
-import { useBridges, useDiskStorages, useFiles } from "@/features/hardware/choices";
+import { useDiskStorages, useFiles } from "@/features/hardware/choices";
 import { pick } from "@/ui";
 
 import { containerDefaults, type ContainerDraft } from "./containerDraft";
-import { useIdentity, useNodes } from "./placement";
+import { useCatalog } from "./images";
+import { useIdentity, useNetworks, useNodes } from "./placement";
+import { useRememberedKeys } from "./useLaunch";
 
 /** Completes what the user has entered with defaults, and lists the choices that fit it. */
 export function useContainerPlan(edits: Partial<ContainerDraft>) {
   const root = useIsRoot();
   const templates = useFiles("vztmpl");
-  const only = templates.files.length === 1 ? templates.files[0] : undefined;
-  const template = templates.files.find(({ value }) => value === edits.ostemplate) ?? only;
+  const catalog = useCatalog("lxc");
+  const all = [...catalog.images, ...templates.files].map(({ value }) => value);
+  const wanted = edits.ostemplate ?? catalog.fallback ?? (all.length === 1 ? all[0] : undefined);
+  const template = templates.files.find(({ value }) => value === wanted);
+  const sshkeys = useRememberedKeys();
   const { nodes, node } = useNodes("lxc", edits.node, template?.nodes);
   const storages = useDiskStorages(node, "lxc");
-  const { bridges, ...network } = useBridges(node);
+  const { bridges, withDhcp, ...network } = useNetworks(node);
   const { nextId, vmid, pool, ...identity } = useIdentity(edits);
   const unprivileged = !root || (edits.unprivileged ?? true);
   const draft: ContainerDraft = {
     ...containerDefaults,
+    sshkeys,
     ...edits,
     ...{ node, vmid, pool },
-    ostemplate: template?.value ?? "",
+    ostemplate: all.find((value) => value === wanted) ?? "",
     storage: pick(
       edits.storage,
       storages.map(({ value }) => value),
@@ -29,11 +35,13 @@ export function useContainerPlan(edits: Partial<ContainerDraft>) {
     unprivileged,
     nesting: edits.nesting ?? unprivileged,
     start: identity.mayStart && (edits.start ?? true),
-    ha: identity.mayHa && (edits.ha ?? false),
+    ha: identity.mayStart && (edits.ha ?? false),
   };
   return {
-    ...{ draft, root, templates, nodes, storages, bridges },
+    ...{ draft, root, catalog, templates, nodes, storages, bridges, withDhcp },
     ...identity,
+    // A launch adds the HA resource for anyone who may start the guest.
+    mayHa: identity.mayStart,
     loading: network.loading || nextId.isLoading,
     error: network.error ?? nextId.error,
   };

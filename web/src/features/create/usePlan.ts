@@ -9,12 +9,14 @@ import {
   useGet,
   useResources,
 } from "@/api";
-import { useBridges, useDiskStorages, useFiles } from "@/features/hardware/choices";
+import { useDiskStorages, useFiles } from "@/features/hardware/choices";
 import { decodeKeys, drives, driveSize, read, toConfig } from "@/features/hardware/config";
-import { pick } from "@/ui";
+import { type Choice, pick } from "@/ui";
 
 import { bootDisk, type Draft, guessOs, isWindows } from "./draft";
-import { useIdentity, useNodes } from "./placement";
+import { useCatalog } from "./images";
+import { useIdentity, useNetworks, useNodes } from "./placement";
+import { useRememberedKeys } from "./useLaunch";
 
 function useTemplate(edits: Partial<Draft>) {
   const can = useCan();
@@ -49,18 +51,28 @@ function useSnippets(node: string) {
 
 /** Completes what the user has entered with defaults, and lists the choices that fit it. */
 export function usePlan(edits: Partial<Draft>) {
-  const source = edits.source ?? "iso";
-  const images = useFiles(source === "cloud" ? "import" : "iso");
-  const image = images.files.find(({ value }) => value === edits.image && source !== "template" && source !== "none");
+  const catalog = useCatalog("qemu");
+  const [cloudImages, isoImages] = [useFiles("import"), useFiles("iso")];
+  const fromImage = edits.source !== "template" && edits.source !== "none";
+  const wanted = fromImage ? (edits.image ?? catalog.fallback) : undefined;
+  const isWanted = ({ value }: Choice) => value === wanted;
+  const listed = catalog.images.find(isWanted);
+  const file = cloudImages.files.find(isWanted) ?? isoImages.files.find(isWanted);
+  const image = listed ?? file;
+  const source = isoImages.files.some(isWanted) ? "iso" : (edits.source ?? "cloud");
+  const cloud = source === "cloud";
+  const rememberedKeys = useRememberedKeys();
   const cloning = useTemplate(edits);
   const { config, template } = cloning;
 
-  const { nodes, node } = useNodes("qemu", edits.node, image?.nodes ?? cloning.nodes);
+  const { nodes, node } = useNodes("qemu", edits.node, file?.nodes ?? cloning.nodes);
   const storages = useDiskStorages(node).filter((one) => one.shared || !template || template.node === node);
-  const { bridges, ...network } = useBridges(node);
+  const { bridges, withDhcp, ...network } = useNetworks(node);
   const { snippets, snippetStorage } = useSnippets(node);
 
-  const { nextId, vmid, pool, pools, poolOptional, mayStart, mayHa } = useIdentity(edits);
+  const { nextId, vmid, pool, pools, poolOptional, mayStart, ...identity } = useIdentity(edits);
+  // A launch adds the HA resource for anyone who may start the guest.
+  const mayHa = cloud ? mayStart : identity.mayHa;
 
   const ostype = template ? (config.ostype ?? "other") : (edits.ostype ?? guessOs(image?.value ?? ""));
   const windows = isWindows(ostype);
@@ -68,14 +80,14 @@ export function usePlan(edits: Partial<Draft>) {
   const ownBridge = template ? [read(config, "net0:bridge")] : [];
   const draft: Draft = {
     name: "",
-    cores: template ? (config.cores ?? "1") : "2",
-    memory: template ? read(config, "memory:current") || "512" : windows ? "4096" : "2048",
-    size: source === "template" ? "" : windows ? "64" : "32",
+    cores: template ? (config.cores ?? "1") : cloud && !windows ? "1" : "2",
+    memory: template ? read(config, "memory:current") || "512" : windows ? "4096" : cloud ? "1024" : "2048",
+    size: source === "template" ? "" : windows ? "64" : cloud ? "10" : "32",
     tag: read(config, "net0:tag"),
     userText: "#cloud-config\n",
     ciuser: config.ciuser ?? "",
     cipassword: "",
-    sshkeys: decodeKeys(config.sshkeys),
+    sshkeys: cloud ? rememberedKeys : decodeKeys(config.sshkeys),
     addressing: address.includes("/") ? "static" : "dhcp",
     ip: "",
     gw: read(config, "ipconfig0:gw"),
@@ -101,7 +113,10 @@ export function usePlan(edits: Partial<Draft>) {
   return {
     ...{
       draft,
-      images,
+      catalog,
+      cloudImages,
+      isoImages,
+      withDhcp,
       cloning,
       nodes,
       storages,
@@ -113,8 +128,9 @@ export function usePlan(edits: Partial<Draft>) {
       mayStart,
       mayHa,
     },
+    defaultUser: cloud ? listed?.user || "cloud" : undefined,
     templateDiskBytes: disk ? driveSize(config, disk) : undefined,
-    cloudInit: source === "cloud" || drives(config, "cloudinit").length > 0,
+    cloudInit: cloud || drives(config, "cloudinit").length > 0,
     loading: network.loading || cloning.loading || nextId.isLoading,
     error: network.error ?? cloning.error ?? nextId.error,
   };

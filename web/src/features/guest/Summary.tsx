@@ -35,6 +35,8 @@ import {
   UsageCharts,
 } from "@/ui";
 
+import { LoginPanel } from "./LoginPanel";
+
 function Charts({ guest }: { guest: Guest }) {
   return (
     <UsageCharts basePath={guestPath(guest)}>
@@ -163,6 +165,7 @@ export function Summary({ guest }: { guest: Guest }) {
         <Details guest={guest} />
         {reachable && <GuestNotes guest={guest} />}
       </SimpleGrid>
+      {reachable && !guest.template && <LoginPanel guest={guest} />}
       {reachable && !guest.template && <Charts guest={guest} />}
     </>
   );

@@ -5,6 +5,7 @@ export function taskName(type: string, id?: string): string {
   if (type === "srvreload" && id === "networking") return t("Apply network changes");
   const names: Record<string, () => string> = {
     qmcreate: () => t("Create VM"),
+    launch: () => t("Launch"),
     qmdestroy: () => t("Destroy"),
     qmstart: () => t("Start"),
     qmstop: () => t("Stop"),

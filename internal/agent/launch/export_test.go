@@ -1,0 +1,15 @@
+package launch
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// AwaitLogin is the end of the launch of a VM that runs.
+func (s *Service) AwaitLogin(ctx context.Context, l api.Launch, t *task.Task) string {
+	j := &job{Service: s, Launch: l, task: t, id: l.Guest.VMID, kind: model.VM, hasSSH: !l.Image.NoSSH}
+	return j.awaitLogin(ctx)
+}
