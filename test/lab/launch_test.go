@@ -1,0 +1,61 @@
+//go:build room && os
+
+package labtest
+
+import (
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/osimage"
+)
+
+func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
+	const cloudImage = "nas:import/debian.qcow2"
+	disk := testutil.Value(osimage.Debian(t.Context(), osimage.Options{}))(t)
+	template := testutil.Value(osimage.DebianTemplate(t.Context(), osimage.Options{}))(t)
+	r := open(t)
+	l := r.Launcher(template)
+	testutil.Must(t, os.MkdirAll(filepath.Join(r.NAS(), "import"), 0o755))
+	testutil.Must(t, image.Copy(filepath.Join(r.NAS(), "import", "debian.qcow2"), disk))
+
+	// Each login is tried once: it must work when the launch ends.
+	var identities []string
+	logIn := func(g launchedGuest, name string) {
+		t.Helper()
+		lines := strings.Split(testutil.Value(g.Run("hostname; cat /etc/machine-id /etc/ssh/ssh_host_ed25519_key.pub"))(t), "\n")
+		if len(lines) != 3 || lines[0] != name || slices.Contains(identities, lines[1]) || slices.Contains(identities, lines[2]) {
+			t.Errorf("%s is %q; the guests before it are %q", name, lines, identities)
+		}
+		identities = append(identities, lines...)
+	}
+	p := r.HowTo("launch.md", "Launch a VM or a container")
+	web := l.Launch("n1", p.Command("debian:13", cloudImage))
+	logIn(web, "web")
+	db := l.Launch("n1", p.Command("debian:13", launchTemplate))
+	logIn(db, "db")
+	if web.password != "" || db.password != "" {
+		t.Error("the key of the user who ran sudo was not found")
+	}
+	for _, config := range []string{r.Must("n1", "vm config "+web.id).out, r.Must("n1", "ct config "+db.id).out} {
+		if !strings.Contains(config, "/base-") {
+			t.Errorf("the guest is not a linked clone:\n%s", config)
+		}
+	}
+	r.Must("n1", "vm migrate "+web.id+" --online --to "+r.otherThan(web.node))
+	r.Eventually("the migrated VM answers", patience, func() error { _, err := web.Run("true"); return err })
+	r.Must("n1", "vm stop "+web.id)
+
+	// The containers' template is on the node that fails.
+	other := r.otherThan(db.node)
+	mail := l.Launch(other, "sauh launch "+launchTemplate+" mail --password --ha --disk 5 --node "+db.node)
+	logIn(mail, "mail")
+	r.PowerOff(db.node)
+	r.Eventually("the container answers on another node", patience, func() error { _, err := mail.Run("true"); return err })
+	logIn(l.Launch(other, "sauh launch "+launchTemplate+" late"), "late")
+	logIn(l.Launch(other, "sauh launch "+cloudImage+" shop --password"), "shop")
+}
