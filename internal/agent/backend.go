@@ -127,6 +127,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Appliances:    m.Storages,
 		Images:        m.Images,
 		ImageSources:  m.Images,
+		Launcher:      m.newLaunch(seen.Picture),
 		BackupCatalog: m.Backups,
 		BackupFiles:   m.BackupFiles,
 		Files: storages.NewFiles(storages.FilesDeps{

@@ -37,7 +37,7 @@ type Launched struct {
 
 // Launch is a guest to create from an image, with all choices made and all permissions checked.
 type Launch struct {
-	// Guest lacks the image: its system disk is an empty volume.
+	// Guest lacks a catalog image, which has no volume yet.
 	Guest CreateGuestRequest
 	// Disk is the key of the system disk, which is on Storage and has at least DiskBytes.
 	Disk, Storage string

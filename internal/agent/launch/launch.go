@@ -33,19 +33,19 @@ import (
 
 // Deps are the dependencies of [Service].
 type Deps struct {
-	Node        string
-	Log         *slog.Logger
-	Store       store.Store
-	Mirror      *mirror.Mirror
-	Files       state.Guests
-	Tasks       guest.Tasks
-	Processes   *guest.Table
-	Storages    *storages.Service
-	Images      images.Catalog
-	Provisioner *provision.Provisioner
-	Disks       *disks.Service
+	Node          string
+	Log           *slog.Logger
+	Store         store.Store
+	Mirror        *mirror.Mirror
+	Files         state.Guests
+	Tasks         guest.Tasks
+	Processes     *guest.Table
+	Storages      *storages.Service
+	Images        images.Catalog
+	Provisioner   *provision.Provisioner
+	Disks         *disks.Service
 	GuestNetworks *guestnet.Service
-	NextID      func(context.Context) (model.VMID, error)
+	NextID        func(context.Context) (model.VMID, error)
 	// Picture is the cluster as the HA manager's placement sees it.
 	Picture func() ha.Picture
 	// Neighbors returns IP addresses by MAC address in upper case.
@@ -75,6 +75,9 @@ func (s *Service) Networks() []sdn.Network {
 
 // Launch implements api.Launcher.
 func (s *Service) Launch(ctx context.Context, l api.Launch) (string, error) {
+	if err := s.Provisioner.CheckBuild(ctx, l.Guest, l.Volume != ""); err != nil {
+		return "", err
+	}
 	return s.Tasks.List.Start(ctx, "launch", l.Guest.VMID.String(), func(ctx context.Context, t *task.Task) error {
 		j := &job{Service: s, Launch: l, task: t, id: l.Guest.VMID, kind: model.VM, hasSSH: !l.Image.NoSSH}
 		if l.Guest.Container != nil {

@@ -109,7 +109,7 @@ func TestASelfServiceUserLaunchesWithinTheirPrivilegesAndQuota(t *testing.T) {
 	f.addNetworks("admins", "class")
 	f.Allocate("disk", 100) // of an earlier guest
 	f.must("POST /pools poolid=class", "PUT /pools poolid=class storage=nas", "POST /access/users userid=ann@pve",
-		"PUT /sauh/pools/quota poolid=class max-guests=1")
+		"PUT /sauh/pools/quota poolid=class guests=1")
 	var token struct{ Value string }
 	testutil.Must(t, f.request("POST /access/users/ann@pve/token/cli privsep=0", &token))
 	for _, step := range [][3]string{

@@ -64,7 +64,11 @@ func (j *job) awaitLogin(ctx context.Context) (command string) {
 	}
 	j.step("waiting for SSH at %s", address)
 	if err := j.awaitSSH(ctx, netip.AddrPortFrom(address, j.SSHPort)); err != nil {
-		j.task.Logf("WARN: the SSH server has not answered (%v); use the console, or try `%s` later", err, command)
+		level := "WARN"
+		if errors.Is(err, errGone) || ctx.Err() != nil {
+			level = "NOTE"
+		}
+		j.task.Logf("%s: the SSH server has not answered (%v); use the console, or try `%s` later", level, err, command)
 		return console
 	}
 	return command

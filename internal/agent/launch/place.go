@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
 )
 
 // reservationTime covers a slow download. A launch that takes longer fails if another guest has taken its ID.
@@ -36,6 +37,9 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 		SID: "the new guest", MemoryMiB: needs.MemoryMiB, CPUs: float64(needs.Cores), Exclude: map[string]string{},
 	}
 	maps.Copy(r.Exclude, needs.Exclude)
+	if needs.Network != "" {
+		r.Networks, r.Planned = []string{needs.Network}, true
+	}
 	if needs.Kind == model.CT {
 		r.Storages = append(r.Storages, place.Containers)
 	}
@@ -48,10 +52,8 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 		}) {
 			r.Exclude[n.Name] = "it has no storage " + needs.Storage
 		}
-		for _, network := range s.Networks() {
-			if network.Name == needs.Network && !network.On(n.Name) {
-				r.Exclude[n.Name] = "it has no network " + needs.Network
-			}
+		if slices.ContainsFunc(s.Networks(), func(x sdn.Network) bool { return x.Name == needs.Network && !x.On(n.Name) }) {
+			r.Exclude[n.Name] = "it has no network " + needs.Network
 		}
 	}
 	node, verdicts := place.NewPlanner(cluster).Choose(r)

@@ -37,17 +37,38 @@ type Blueprint struct {
 	Created func(ctx context.Context) error
 }
 
+// CheckBuild refuses what Build would, before an image is downloaded. Without hasImage, r lacks the image.
+func (o *Provisioner) CheckBuild(ctx context.Context, r api.CreateGuestRequest, hasImage bool) error {
+	plan, err := o.planBuild(ctx, r, hasImage)
+	if err != nil {
+		return err
+	}
+	release, err := o.Creator.reserveNew(ctx, r.VMID, plan)
+	if err == nil {
+		release()
+	}
+	return err
+}
+
+func (o *Provisioner) planBuild(ctx context.Context, r api.CreateGuestRequest, hasImage bool) (*newGuest, error) {
+	r.Params = maps.Clone(r.Params)
+	plan, err := o.Creator.planGuest(ctx, r)
+	if invalid, ok := errors.AsType[*model.InvalidError](err); ok && invalid.Param == "ostemplate" && !hasImage {
+		err = nil // a container's template is planned last
+	}
+	if err == nil && r.HAManaged {
+		err = o.checkHAManaged(plan)
+	}
+	return plan, err
+}
+
 // Build is Create within the caller's task, except that it removes the guest again if a later step fails. undo removes
 // the guest and the volumes that Build has created, and nothing else.
 func (o *Provisioner) Build(
 	ctx context.Context, b Blueprint, t *task.Task,
 ) (undo func(context.Context) error, err error) {
 	id := b.VMID
-	b.Params = maps.Clone(b.Params)
-	plan, err := o.Creator.planGuest(ctx, b.CreateGuestRequest)
-	if err == nil && b.HAManaged {
-		err = o.checkHAManaged(plan)
-	}
+	plan, err := o.planBuild(ctx, b.CreateGuestRequest, true)
 	if err == nil {
 		err = plan.adapt(ctx, b, t.Logf)
 	}
@@ -60,7 +81,12 @@ func (o *Provisioner) Build(
 	}
 	defer unlock()
 	defer o.Tasks.AwaitCache(ctx)
-	if err := o.Creator.create(ctx, id, plan, t); err != nil {
+	release, err := o.Creator.reserveNew(ctx, id, plan)
+	if err != nil {
+		return nil, err
+	}
+	err = o.Creator.create(ctx, id, plan, t)
+	if release(); err != nil {
 		return nil, err
 	}
 	created, err := state.Read(context.WithoutCancel(ctx), o.Creator.Store, model.VMIDPrefix+id.String())

@@ -210,6 +210,7 @@ func (f *Fake) Backend() server.Backend {
 		Restores:      restoresRole{f},
 		Appliances:    appliancesRole{f},
 		Images:        imagesRole{f},
+		Launcher:      launchRole{f},
 		ImageSources:  imagesRole{f},
 		BackupCatalog: backupCatalogRole{f},
 		BackupFiles:   backupFilesRole{f},

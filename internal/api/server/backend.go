@@ -35,6 +35,8 @@ type Backend struct {
 	BackupFiles   api.BackupFiles
 	// Appliances are OVA and OVF files on storages.
 	Appliances api.Appliances
+	// Launcher creates guests from images.
+	Launcher api.Launcher
 	// Images and ImageSources are the image catalog.
 	Images       api.Images
 	ImageSources api.ImageSources

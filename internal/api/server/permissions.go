@@ -150,6 +150,9 @@ func ownChecks() map[string]access.Check {
 	for _, pattern := range []string{"PUT /sauh/pools/quota", "POST /sauh/pools/setup", "DELETE /sauh/pools/setup"} {
 		checks[pattern] = access.LoggedIn{} // and Rights.MayLimit
 	}
+	for _, pattern := range []string{"POST /cluster/launch", "POST /sauh/nodes/{node}/launch"} {
+		checks[pattern] = access.LoggedIn{} // and all checks of the create routes
+	}
 	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
 	maps.Copy(checks, map[string]access.Check{                      // for those open to all, package networks checks each network or guest
 		"GET /sauh/sdn/changes":                          needs("/sdn", "SDN.Audit"),

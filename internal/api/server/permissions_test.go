@@ -118,13 +118,15 @@ GET /nodes/{node}/storage/{storage}/file-restore/list
 GET /nodes/{node}/storage/{storage}/file-restore/download
 POST /sauh/nodes/{node}/storage/{storage}/verify
 GET /sauh/guests/addresses
+POST /cluster/launch
+POST /sauh/nodes/{node}/launch
 PUT /sauh/pools/quota
 POST /sauh/pools/setup
 DELETE /sauh/pools/setup
 `
 
 // ownPath matches the routes that Sauh may add to those of Proxmox VE.
-var ownPath = regexp.MustCompile(` /(sauh/|cluster/(images|launch|sdn/networks|sdn/forwards))`)
+var ownPath = regexp.MustCompile(` /(sauh/|cluster/(images|launch|launch|sdn/networks|sdn/forwards))`)
 
 func TestNoRouteIsOpenByMistake(t *testing.T) {
 	own := ownChecks()

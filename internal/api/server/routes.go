@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/api/server/ha"
 	"sauh.dev/sauh/internal/api/server/images"
 	"sauh.dev/sauh/internal/api/server/inventory"
+	"sauh.dev/sauh/internal/api/server/launch"
 	"sauh.dev/sauh/internal/api/server/metrics"
 	"sauh.dev/sauh/internal/api/server/networks"
 	"sauh.dev/sauh/internal/api/server/node"
@@ -84,6 +85,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		storage.NewFileRestore(b.BackupFiles, b.BackupCatalog, reads).Routes(),
 		storage.NewFiles(b.Files).Routes(),
 		storage.NewAppliances(b.Appliances).Routes(),
+		launch.New(b.Launcher, b.Access, b.Storages).Routes(),
 		images.New(b.Images).Routes(),
 		images.NewSources(b.ImageSources).Routes(),
 		storage.NewReplication(b.Replications, b.Guests).Routes(),

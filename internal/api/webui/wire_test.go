@@ -46,6 +46,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.NodeRemoval{},
 		api.TaskList{},
 		api.LogLine{},
+		api.Launched{},
 		model.Task{},
 	} {
 		g.name(reflect.TypeOf(root))

@@ -115,7 +115,7 @@ func (h *Handler) usableStorages(ctx context.Context, r *request) ([]api.Storage
 // the one with the lowest tag, which is usually the oldest.
 func (h *Handler) privateNetworks(r *request) []sdn.Network {
 	all := slices.DeleteFunc(slices.Clone(h.launcher.Networks()), func(n sdn.Network) bool {
-		return !n.DHCP || len(n.Routed()) == 0 || !r.Who.Has("/sdn/zones/"+n.Zone+"/"+n.Name, "SDN.Use")
+		return !n.DHCP || len(n.Routed()) == 0 || !r.Who.Has(sdn.ACLPath(n.Zone, n.Name), "SDN.Use")
 	})
 	slices.SortStableFunc(all, func(a, b sdn.Network) int {
 		return cmp.Or(first(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN), cmp.Compare(a.Tag, b.Tag))
@@ -241,7 +241,7 @@ func chooseBridge(ctx context.Context, r *request) (string, error) {
 	}
 	var bridges []string
 	for _, row := range rows {
-		if row.Active == 1 && r.Who.Has(rest.LocalBridges+"/"+row.Iface, "SDN.Use") {
+		if row.Active == 1 && r.Who.Has(r.BridgePath(row.Iface), "SDN.Use") {
 			bridges = append(bridges, row.Iface)
 		}
 	}

@@ -73,7 +73,7 @@ func (h *Handler) launch(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, err
 		}
 		params.Set("storage", r.storage)
-		if r.network != "" && r.config["net0"] == "" {
+		if _, given := r.config["net0"]; r.network != "" && !given {
 			params.Set("network", r.network)
 		}
 	} else if err := model.ValidateNodeName(node); err != nil {
@@ -163,10 +163,7 @@ func (r *request) wait() time.Duration {
 // forwardSSH returns the function that adds a port forward through the ordinary route.
 func forwardSSH(send rest.Sender, id model.VMID) func(context.Context) (string, int, error) {
 	return func(ctx context.Context) (string, int, error) {
-		var added struct {
-			Address string
-			Port    int
-		}
+		var added api.PortForward
 		params := url.Values{"vmid": {id.String()}, "guest-port": {"22"}, "protocol": {"tcp"}}
 		if err := send(ctx, http.MethodPost, "/cluster/sdn/forwards", params, &added); err != nil {
 			return "", 0, errors.New(rest.Explain(err))
