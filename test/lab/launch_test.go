@@ -27,8 +27,10 @@ func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
 	var identities []string
 	logIn := func(g launchedGuest, name string) {
 		t.Helper()
-		lines := strings.Split(testutil.Value(g.Run("hostname; cat /etc/machine-id /etc/ssh/ssh_host_ed25519_key.pub"))(t), "\n")
-		if len(lines) != 3 || lines[0] != name || slices.Contains(identities, lines[1]) || slices.Contains(identities, lines[2]) {
+		out := testutil.Value(g.Run("hostname; cat /etc/machine-id /etc/ssh/ssh_host_ed25519_key.pub"))(t)
+		lines := strings.Split(out, "\n")
+		shared := slices.ContainsFunc(lines, func(line string) bool { return slices.Contains(identities, line) })
+		if len(lines) != 3 || lines[0] != name || shared {
 			t.Errorf("%s is %q; the guests before it are %q", name, lines, identities)
 		}
 		identities = append(identities, lines...)
@@ -55,7 +57,7 @@ func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
 	mail := l.Launch(other, "sauh launch "+launchTemplate+" mail --password --ha --disk 5 --node "+db.node)
 	logIn(mail, "mail")
 	r.PowerOff(db.node)
-	r.Eventually("the container answers on another node", patience, func() error { _, err := mail.Run("true"); return err })
+	r.Eventually("the container is recovered", patience, func() error { _, err := mail.Run("true"); return err })
 	logIn(l.Launch(other, "sauh launch "+launchTemplate+" late"), "late")
 	logIn(l.Launch(other, "sauh launch "+cloudImage+" shop --password"), "shop")
 }

@@ -40,8 +40,9 @@ func (r *room) Launcher(template string) launcher {
 	t.Helper()
 	r.Must("n1", "storage set nas --content images,rootdir,vztmpl,import")
 	r.Must("n1", "net create private")
-	testutil.Must(t, os.MkdirAll(filepath.Join(r.NAS(), "template", "cache"), 0o755))
-	testutil.Must(t, image.Copy(filepath.Join(r.NAS(), "template", "cache", "debian"+osimage.TemplateExtension), template))
+	cache := filepath.Join(r.NAS(), "template", "cache")
+	testutil.Must(t, os.MkdirAll(cache, 0o755))
+	testutil.Must(t, image.Copy(filepath.Join(cache, "debian"+osimage.TemplateExtension), template))
 	_, private, err := ed25519.GenerateKey(nil)
 	testutil.Must(t, err)
 	l := launcher{r: r, key: testutil.Value(ssh.NewSignerFromKey(private))(t)}
@@ -95,7 +96,9 @@ func (g launchedGuest) Run(command string) (string, error) {
 	if g.password != "" {
 		auth = ssh.Password(g.password)
 	}
-	config := &ssh.ClientConfig{User: g.user, Auth: []ssh.AuthMethod{auth}, HostKeyCallback: ssh.InsecureIgnoreHostKey()}
+	config := &ssh.ClientConfig{
+		User: g.user, Auth: []ssh.AuthMethod{auth}, HostKeyCallback: ssh.InsecureIgnoreHostKey(),
+	}
 	deadline := conn.SetDeadline(time.Now().Add(patience))
 	c, channels, requests, err := ssh.NewClientConn(conn, g.host, config)
 	if err = errors.Join(deadline, err); err != nil {

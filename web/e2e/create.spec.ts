@@ -165,7 +165,9 @@ test("Windows gets UEFI, a TPM and devices that its installer supports", async (
 });
 
 test("an empty image list links to a storage", async ({ page }) => {
-  await page.route(/\/content\?content=(iso|import)|\/cluster\/images$/, (route) => route.fulfill({ json: { data: [] } }));
+  await page.route(/\/content\?content=(iso|import)|\/cluster\/images$/, (route) =>
+    route.fulfill({ json: { data: [] } }),
+  );
   await page.getByRole("banner").getByRole("button", { name: "Create VM" }).click();
   await expect(page.getByText("No images yet")).toBeVisible();
   await page.getByRole("link", { name: /^Open storage/ }).click();
@@ -173,7 +175,9 @@ test("an empty image list links to a storage", async ({ page }) => {
 });
 
 test("an empty network list names the missing privilege", async ({ page }) => {
-  await page.route(/\/network\?type=any_bridge|\/cluster\/sdn\/networks$/, (route) => route.fulfill({ json: { data: [] } }));
+  await page.route(/\/network\?type=any_bridge|\/cluster\/sdn\/networks$/, (route) =>
+    route.fulfill({ json: { data: [] } }),
+  );
   await page.getByRole("banner").getByRole("button", { name: "Create container" }).click();
   await expect(page.getByRole("dialog")).toContainText("You need the privilege SDN.Use");
 });
@@ -181,7 +185,9 @@ test("an empty network list names the missing privilege", async ({ page }) => {
 test("a key from a file is remembered, and the guest's page shows how to log in", async ({ page }) => {
   const options = { source: { cloudImage: probeImage(address) }, vmid: 703, ...small, start: false };
   const dialog = await fillCreateDialog(page, options);
-  await dialog.getByLabel("Key file").setInputFiles({ name: "id.pub", mimeType: "text/plain", buffer: Buffer.from(key) });
+  await dialog
+    .getByLabel("Key file")
+    .setInputFiles({ name: "id.pub", mimeType: "text/plain", buffer: Buffer.from(key) });
   await expect(dialog.getByLabel("SSH public keys")).toHaveValue(key);
   await submit(page, "Create", { IPv4: "static", "IP address": `${address}/24` });
   await expect(page.getByRole("region", { name: "How to log in" })).toContainText(`ssh cloud@${address}`);

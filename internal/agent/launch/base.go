@@ -154,7 +154,8 @@ var notInHostName = regexp.MustCompile(`[^a-z0-9]+`)
 // templateRequest describes a guest in no pool that has only the image.
 func (j *job) templateRequest() (r api.CreateGuestRequest, disk string) {
 	image := cmp.Or(j.Image.Name, storage.BaseName(j.Volume))
-	name := strings.TrimRight(fmt.Sprintf("image-%.50s", notInHostName.ReplaceAllString(strings.ToLower(image), "-")), "-")
+	image = notInHostName.ReplaceAllString(strings.ToLower(image), "-")
+	name := strings.TrimRight(fmt.Sprintf("image-%.50s", image), "-")
 	r.VMID = model.VMID(firstTemplateID + rand.IntN(templateIDs))
 	r.Params = map[string]string{"description": fmt.Sprintf("Guests that are launched from %s are linked clones of "+
 		"this template. You can destroy it when they are gone.", j.Volume)}

@@ -48,10 +48,11 @@ func TestClonedContainersShareNoIdentityOrCredentials(t *testing.T) {
 		var err error
 		image.Path, image.Format, err = testutil.Value(f.Member.Storages.Cached())(t).File(t.Context(), volume)
 		testutil.Must(t, err)
+		names := []string{"/etc/machine-id", "/etc/ssh/ssh_host_ed25519_key", "/etc/shadow", dropIn}
 		files := map[string]string{}
 		testutil.Must(t, lxc.WithVolume(t.Context(), t.TempDir(), image, lxc.VolumeOptions{ReadOnly: true},
 			func(root *os.File) error {
-				for _, name := range []string{"/etc/machine-id", "/etc/ssh/ssh_host_ed25519_key", "/etc/shadow", dropIn} {
+				for _, name := range names {
 					text, _ := inroot.New(root).ReadFile(name, 1<<12)
 					files[name] = string(text)
 				}

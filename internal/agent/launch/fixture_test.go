@@ -99,7 +99,8 @@ func (f *fixture) request(line string, into any) error {
 	if f.token == "" {
 		ctx = rest.WithLocal(ctx)
 	}
-	r := httptest.NewRequestWithContext(ctx, words[0], "https://n1"+api.Prefix+words[1], strings.NewReader(form.Encode()))
+	body := strings.NewReader(form.Encode())
+	r := httptest.NewRequestWithContext(ctx, words[0], "https://n1"+api.Prefix+words[1], body)
 	if f.token != "" {
 		r.Header.Set("Authorization", "PVEAPIToken="+f.token)
 	}

@@ -40,7 +40,8 @@ func TestConcurrentLaunchesGetTheirOwnIDsAndShareOneTemplate(t *testing.T) {
 	}
 	base := templates[0].Config.Disks()[0].Volume
 	for _, id := range ids {
-		if disk := f.GuestConfig(id)["virtio0"]; !strings.HasPrefix(disk, base+"/") || !strings.Contains(disk, "size=11M") {
+		disk := f.GuestConfig(id)["virtio0"]
+		if !strings.HasPrefix(disk, base+"/") || !strings.Contains(disk, "size=11M") {
 			t.Errorf("guest %s has the disk %s, want a larger clone of %s", id, disk, base)
 		}
 	}
@@ -50,7 +51,8 @@ func TestConcurrentLaunchesGetTheirOwnIDsAndShareOneTemplate(t *testing.T) {
 
 	// Such clones could not migrate, or were not wanted.
 	for _, params := range []string{"storage=disk", "full=1"} {
-		if disk := f.GuestConfig(f.mustLaunch(vm + "network=none " + params).VMID)["virtio0"]; strings.Contains(disk, "base-") {
+		disk := f.GuestConfig(f.mustLaunch(vm + "network=none " + params).VMID)["virtio0"]
+		if strings.Contains(disk, "base-") {
 			t.Errorf("with %s, the disk is %s", params, disk)
 		}
 	}

@@ -21,7 +21,7 @@ import (
 const (
 	// A container boots in about a second, so the port is polled closely, and a lost SYN is not waited for.
 	poll, dialTimeout = 25 * time.Millisecond, 250 * time.Millisecond
-	// retryPause follows a handshake. OpenSSH blocks a client that disconnects without logging in more than once a second.
+	// retryPause follows a handshake. OpenSSH blocks a client that leaves without a login more than once a second.
 	retryPause = 2 * time.Second
 	// handshakeTimeout allows for an emulated VM that is busy booting.
 	handshakeTimeout = 30 * time.Second
@@ -56,7 +56,7 @@ func (j *job) awaitLogin(ctx context.Context) (command string) {
 		if host, port, err := j.Forward(context.WithoutCancel(ctx)); err == nil {
 			command = fmt.Sprintf("ssh -p %d %s%s", port, target, host)
 		} else {
-			j.task.Logf("WARN: no port forward was added, so only the nodes and the guest's network can reach it: %v", err)
+			j.task.Logf("WARN: no port forward was added, so only the nodes and its network can reach it: %v", err)
 		}
 	}
 	if j.Wait == 0 {

@@ -65,7 +65,9 @@ func TestALaunchEndsWithAWayToLogIn(t *testing.T) {
 		{func(*api.Launch) {}, "ssh -p 22000 debian@192.0.2.1", "host key SHA256:"},
 		{func(l *api.Launch) { l.Image.NoSSH = true }, "sauh vm console 100", "has no SSH server"},
 		{func(l *api.Launch) { l.Guest.VMID = 101 }, "sauh vm console 101", "no known address"},
-		{func(l *api.Launch) { l.PasswordLogin, l.Wait = true, 100*time.Millisecond }, "sauh vm console 100", "not answered"},
+		{func(l *api.Launch) {
+			l.PasswordLogin, l.Wait = true, 100*time.Millisecond
+		}, "sauh vm console 100", "not answered"},
 		{func(l *api.Launch) {
 			l.Forward = func(context.Context) (string, int, error) { return "", 0, errors.New("refused") }
 		}, "ssh debian@127.0.0.1", "no port forward"},

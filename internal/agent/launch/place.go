@@ -46,13 +46,14 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 	if s.Storages.Shared(needs.Storage) { // the placement also knows which nodes have lost it
 		r.Storages = append(r.Storages, needs.Storage)
 	}
+	applied := sdn.Applied{Networks: s.Networks()}
 	for _, n := range cluster.Nodes {
 		if !slices.ContainsFunc(set.All, func(st pveconf.Storage) bool {
 			return st.ID == needs.Storage && !st.Disable && st.OnNode(n.Name)
 		}) {
 			r.Exclude[n.Name] = "it has no storage " + needs.Storage
 		}
-		if slices.ContainsFunc(s.Networks(), func(x sdn.Network) bool { return x.Name == needs.Network && !x.On(n.Name) }) {
+		if network, ok := applied.Network(needs.Network); ok && !network.On(n.Name) {
 			r.Exclude[n.Name] = "it has no network " + needs.Network
 		}
 	}

@@ -136,7 +136,9 @@ func (o *Provisioner) bringUp(ctx context.Context, b Blueprint, t *task.Task) er
 
 // discard removes a guest that Build has created at that revision. Unlike a destruction, it keeps what was prepared
 // for the ID before: permissions, firewall rules, backup jobs and volumes. The caller holds the guest's lock.
-func (o *Provisioner) discard(ctx context.Context, id model.VMID, revision int64, plan *newGuest, logf guest.Logf) error {
+func (o *Provisioner) discard(
+	ctx context.Context, id model.VMID, revision int64, plan *newGuest, logf guest.Logf,
+) error {
 	c, what, number := o.Creator, "remove guest "+id.String(), model.VMIDPrefix+id.String()
 	if kv, err := state.Read(ctx, c.Store, number); err != nil || kv.CreateRevision != revision {
 		return err // or someone else has destroyed it

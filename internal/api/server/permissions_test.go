@@ -126,7 +126,7 @@ DELETE /sauh/pools/setup
 `
 
 // ownPath matches the routes that Sauh may add to those of Proxmox VE.
-var ownPath = regexp.MustCompile(` /(sauh/|cluster/(images|launch|launch|sdn/networks|sdn/forwards))`)
+var ownPath = regexp.MustCompile(` /(sauh/|cluster/(images|launch|sdn/networks|sdn/forwards))`)
 
 func TestNoRouteIsOpenByMistake(t *testing.T) {
 	own := ownChecks()

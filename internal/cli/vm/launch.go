@@ -56,7 +56,7 @@ func launchCommand(env *command.Env) *cobra.Command {
 	f.String("cores", "", "number of CPU cores (default 1)")
 	f.StringVar(&o.memory, "memory", "", "memory in MiB, or with a unit (default 1G; 512M for a container)")
 	f.StringVar(&o.disk, "disk", "", "disk size in GiB, or with a unit (default 10G; 4G for a container)")
-	f.StringArrayVar(&o.keyFiles, "sshkeys", nil, "file with public SSH keys to install instead of yours; can be repeated")
+	f.StringArrayVar(&o.keyFiles, "sshkeys", nil, "file with public SSH keys to use instead of yours; can be repeated")
 	f.BoolVar(&o.password, "password", false, "generate a password instead of installing SSH keys")
 	f.StringArrayVar(&o.set, "set", nil, "set any other guest option as KEY=VALUE; can be repeated")
 	f.DurationVar(&o.wait, "wait", 0, "how long to wait for SSH; 0 does not wait (default 15m; 2m for a container)")

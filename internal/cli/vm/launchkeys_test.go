@@ -24,7 +24,8 @@ func TestTheAgentsKeysComeBeforeRootsAuthorizedKeys(t *testing.T) {
 	sources := func() []string { return findKeys(t.Context(), func(name string) string { return env[name] }).sources }
 	authorized := filepath.Join(env["HOME"], ".ssh", "authorized_keys")
 	testutil.Must(t, os.Mkdir(filepath.Dir(authorized), 0o700))
-	testutil.Must(t, os.WriteFile(authorized, ssh.MarshalAuthorizedKey(testutil.Value(ssh.NewPublicKey(public))(t)), 0o600))
+	line := ssh.MarshalAuthorizedKey(testutil.Value(ssh.NewPublicKey(public))(t))
+	testutil.Must(t, os.WriteFile(authorized, line, 0o600))
 	if diff := cmp.Diff([]string{authorized}, sources()); diff != "" {
 		t.Error(diff)
 	}
@@ -50,7 +51,8 @@ func TestTheAgentsKeysComeBeforeRootsAuthorizedKeys(t *testing.T) {
 
 func TestTheHomeOfTheSudoUserIsLookedUp(t *testing.T) {
 	want := testutil.Value(user.Lookup("daemon"))(t).HomeDir
-	if got := sudoHome(func(name string) string { return map[string]string{"SUDO_USER": "daemon"}[name] }); got != want {
+	env := map[string]string{"SUDO_USER": "daemon"}
+	if got := sudoHome(func(name string) string { return env[name] }); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

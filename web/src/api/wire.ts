@@ -377,6 +377,18 @@ export interface KeptDisk {
   bytes: number;
 }
 
+export interface Launched {
+  upid: string;
+  vmid: number;
+  type: string;
+  node: string;
+  storage: string;
+  network?: string;
+  pool?: string;
+  user?: string;
+  password?: string;
+}
+
 export interface LogLine {
   n: number;
   t: string;

@@ -99,7 +99,8 @@ func (h *Handler) launchHere(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	// The create routes ask for Sys.Console, as Proxmox VE's do. A launch adds only a default resource for its own
 	// guest, whose state the caller may change anyway by starting and stopping it.
-	if admitted.HAManaged = c.Args.Bool("ha"); admitted.HAManaged && !c.Who.Has("/pool/"+r.pool, "VM.PowerMgmt") {
+	byPool := r.pool != "" && c.Who.Has("/pool/"+r.pool, "VM.PowerMgmt")
+	if admitted.HAManaged = c.Args.Bool("ha"); admitted.HAManaged && !byPool {
 		err = c.Who.Need("/vms/"+admitted.VMID.String(), "VM.PowerMgmt")
 	}
 	out := api.Launched{
@@ -111,9 +112,9 @@ func (h *Handler) launchHere(ctx context.Context, c *rest.Call) (any, error) {
 	}
 	if err == nil {
 		out.UPID, err = h.launcher.Launch(ctx, api.Launch{
-			Guest: admitted, Disk: r.disk, Storage: r.storage, DiskBytes: int64(r.diskGiB * (1 << 30)), Volume: r.volume,
-			Image: r.image, Full: c.Args.Bool("full"), User: login.user, PasswordLogin: login.overSSH, Wait: r.wait(),
-			Forward: forwardSSH(r.send, admitted.VMID), Done: release,
+			Guest: admitted, Disk: r.disk, Storage: r.storage, DiskBytes: int64(r.diskGiB * (1 << 30)),
+			Volume: r.volume, Image: r.image, Full: c.Args.Bool("full"), User: login.user, PasswordLogin: login.overSSH,
+			Wait: r.wait(), Forward: forwardSSH(r.send, admitted.VMID), Done: release,
 		})
 	}
 	if err != nil {

@@ -72,7 +72,11 @@ function MainFields({ plan, input }: Props) {
         autoComplete="new-password"
         {...input.text("password")}
       />
-      <BridgeFields input={input} withDhcp={plan.withDhcp} bridges={[...plan.bridges, { value: "", label: t("No NIC") }]} />
+      <BridgeFields
+        input={input}
+        withDhcp={plan.withDhcp}
+        bridges={[...plan.bridges, { value: "", label: t("No NIC") }]}
+      />
       {bridge !== "" && <AddressingField input={input} />}
       {bridge !== "" && addressing === "static" && <AddressFields input={input} />}
     </SimpleGrid>
@@ -138,7 +142,11 @@ export default function CreateContainerDialog() {
       disabled={plan.loading}
       onSubmit={submit}
     >
-      <ImageField catalog={plan.catalog} stored={{ [t("Container templates")]: plan.templates }} {...section.input.text("ostemplate")} />
+      <ImageField
+        catalog={plan.catalog}
+        stored={{ [t("Container templates")]: plan.templates }}
+        {...section.input.text("ostemplate")}
+      />
       <MainFields {...section} />
       <MissingChoices plan={plan} />
       <SshKeysField {...section} generates />

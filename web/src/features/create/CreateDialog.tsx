@@ -4,7 +4,17 @@ import { useLocation } from "wouter";
 
 import { ApiError, invalid, useResources } from "@/api";
 import { t } from "@/i18n";
-import { Advanced, ErrorNotice, FormDialog, href, LiveTaskProgress, Notice, notify, notifyError, useIsMounted } from "@/ui";
+import {
+  Advanced,
+  ErrorNotice,
+  FormDialog,
+  href,
+  LiveTaskProgress,
+  Notice,
+  notify,
+  notifyError,
+  useIsMounted,
+} from "@/ui";
 
 import { bind } from "./bind";
 import { check } from "./check";

@@ -1,5 +1,15 @@
 // The fields that the dialogs for VMs and containers have in common.
-import { Button, Checkbox, Divider, FileButton, NativeSelect, SimpleGrid, Stack, Textarea, TextInput } from "@mantine/core";
+import {
+  Button,
+  Checkbox,
+  Divider,
+  FileButton,
+  NativeSelect,
+  SimpleGrid,
+  Stack,
+  Textarea,
+  TextInput,
+} from "@mantine/core";
 
 import { t } from "@/i18n";
 import { type Choice, choices, Notice, NumberInput } from "@/ui";
@@ -93,14 +103,20 @@ export function SshKeysField({ input, generates }: Props & { generates: boolean 
     <Stack gap={6}>
       <Textarea
         label={t("SSH public keys")}
-        description={generates && t("This browser remembers them. Without a key or a password, you get a generated password.")}
+        description={
+          generates && t("This browser remembers them. Without a key or a password, you get a generated password.")
+        }
         placeholder={t("One key per line")}
         rows={3}
         spellCheck={false}
         styles={{ input: { wordBreak: "break-all" } }}
         {...keys}
       />
-      <FileButton onChange={(file) => void add(file)} accept=".pub,text/plain" inputProps={{ "aria-label": t("Key file") }}>
+      <FileButton
+        onChange={(file) => void add(file)}
+        accept=".pub,text/plain"
+        inputProps={{ "aria-label": t("Key file") }}
+      >
         {(button) => (
           <Button variant="default" size="xs" style={{ alignSelf: "start" }} {...button}>
             {t("Add a key from a file")}

@@ -166,7 +166,12 @@ export function launchVm(draft: Draft, typedId: boolean): Params {
 }
 
 /** The form's names for the parameters of a launch. */
-export const launchFields: Config = { disk: "size", network: "bridge", "ssh-public-keys": "sshkeys", "ha-managed": "ha" };
+export const launchFields: Config = {
+  disk: "size",
+  network: "bridge",
+  "ssh-public-keys": "sshkeys",
+  "ha-managed": "ha",
+};
 
 /** The field that an error about a parameter concerns. */
 export function fieldOf(param: string, message: string, draft: Draft): string {

@@ -1,5 +1,15 @@
 // The choices that every new guest needs: its node, its network, its ID and its pool.
-import { byName, type ClusterNode, freeMemory, type Guest, holds, useCan, useGet, usePermissions, useResources } from "@/api";
+import {
+  byName,
+  type ClusterNode,
+  freeMemory,
+  type Guest,
+  holds,
+  useCan,
+  useGet,
+  usePermissions,
+  useResources,
+} from "@/api";
 import { diskContent, useBridges } from "@/features/hardware/choices";
 import { gib } from "@/features/hardware/config";
 import { t } from "@/i18n";
@@ -77,7 +87,9 @@ export function useIdentity(edits: { vmid?: string; pool?: string }) {
   const vmid = edits.vmid || String(nextId.data ?? "");
   const outside = can(`/vms/${vmid}`, "VM.Allocate");
   // The resource list has a pool only with Pool.Audit, which creating a guest in it does not need.
-  const granted = Object.keys(usePermissions().data ?? {}).flatMap((aclPath) => /^\/pool\/(.+)/.exec(aclPath)?.[1] ?? []);
+  const granted = Object.keys(usePermissions().data ?? {}).flatMap(
+    (aclPath) => /^\/pool\/(.+)/.exec(aclPath)?.[1] ?? [],
+  );
   const pools = [...new Set([...useResources().pools.map(({ pool }) => pool), ...granted])]
     .filter((pool) => can(`/pool/${pool}`, "VM.Allocate") || (outside && can(`/pool/${pool}`, "Pool.Allocate")))
     .sort(byName);
