@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/hardware"
 	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/inventory"
+	"sauh.dev/sauh/internal/agent/launch"
 	"sauh.dev/sauh/internal/agent/lxcct"
 	"sauh.dev/sauh/internal/agent/maintenance"
 	"sauh.dev/sauh/internal/agent/membership"
@@ -42,6 +43,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -127,7 +129,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Appliances:    m.Storages,
 		Images:        m.Images,
 		ImageSources:  m.Images,
-		Launcher:      m.newLaunch(seen.Picture),
+		Launcher:      m.newLaunch(seen),
 		BackupCatalog: m.Backups,
 		BackupFiles:   m.BackupFiles,
 		Files: storages.NewFiles(storages.FilesDeps{
@@ -161,6 +163,15 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			Managed: m.Worker.Resources, Maintain: nodes.Maintenance, Interrupt: m.Tasks.Interrupt,
 		}),
 	}
+}
+
+func (m *Member) newLaunch(seen haadmin.ManagerView) *launch.Service {
+	return launch.New(launch.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Tasks: m.Tasks,
+		Processes: m.Processes, Storages: m.Storages, Images: m.Images, Provisioner: m.Provisioner, Disks: m.DiskOps,
+		GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Picture: seen.Picture,
+		Neighbors: network.Neighbors, SSHPort: 22,
+	})
 }
 
 func (m *Member) nodeNetwork(a *Agent, times lease.Params) *nodenetwork.Service {

@@ -161,7 +161,9 @@ func TestABulkActionNeedsThePrivilegesOfTheSingleRequest(t *testing.T) {
 type nodeStub struct{ requests []string }
 
 func (n *nodeStub) RoundTrip(r *http.Request) (*http.Response, error) {
-	n.requests = append(n.requests, r.Header.Get("Sauh-User")+" "+r.Method+" "+r.URL.RequestURI())
+	form, _ := io.ReadAll(r.Body)
+	request := r.Header.Get("Sauh-User") + " " + r.Method + " " + r.URL.RequestURI() + " " + string(form)
+	n.requests = append(n.requests, strings.TrimSpace(request))
 	body := `{"data":"UPID:n2:1"}`
 	if r.Method == http.MethodGet {
 		body = `{"data":{"status":"stopped","exitstatus":"OK"}}`
@@ -176,7 +178,7 @@ func TestABulkActionReachesOtherNodesAsTheCallingUser(t *testing.T) {
 	sendAs(srv, "joe@pve", "POST", "/cluster/bulk-action/guest/shutdown", "force-stop=0")
 	wantBulkLog(t, f, "guest 102 (mail): shut down", "TASK OK")
 	want := []string{
-		"joe@pve POST /api2/json/nodes/n2/qemu/102/status/shutdown?timeout=180",
+		"joe@pve POST /api2/json/nodes/n2/qemu/102/status/shutdown timeout=180",
 		"joe@pve GET /api2/json/nodes/n2/tasks/UPID:n2:1/status",
 	}
 	if diff := cmp.Diff(want, n2.requests); diff != "" {

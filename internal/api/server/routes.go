@@ -85,7 +85,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		storage.NewFileRestore(b.BackupFiles, b.BackupCatalog, reads).Routes(),
 		storage.NewFiles(b.Files).Routes(),
 		storage.NewAppliances(b.Appliances).Routes(),
-		launch.New(b.Launcher, b.Access, b.Storages).Routes(),
+		launch.New(b.Launcher, b.Access, b.Storages, guest.Admission{}).Routes(),
 		images.New(b.Images).Routes(),
 		images.NewSources(b.ImageSources).Routes(),
 		storage.NewReplication(b.Replications, b.Guests).Routes(),

@@ -11,11 +11,14 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
+// Admission gives other handlers the checks of the create routes.
+type Admission struct{}
+
 type admittedKey struct{}
 
 // Admit sends a request to this node's create route, which makes all its checks and then creates nothing. It returns
 // the guest that the route would have created. params must not ask for a restore.
-func Admit(
+func (Admission) Admit(
 	ctx context.Context, send rest.Sender, kind model.GuestKind, params url.Values,
 ) (r api.CreateGuestRequest, err error) {
 	ctx = context.WithValue(ctx, admittedKey{}, &r)
@@ -23,7 +26,7 @@ func Admit(
 	return r, err
 }
 
-// begin starts the creation, unless the request comes from [Admit].
+// begin starts the creation, unless the request comes from [Admission.Admit].
 func (h *Lifecycle) begin(ctx context.Context, r api.CreateGuestRequest) (upid string, err error) {
 	if admitted, ok := ctx.Value(admittedKey{}).(*api.CreateGuestRequest); ok {
 		*admitted = r
@@ -37,7 +40,7 @@ type leftoverError struct{ error }
 
 func (e leftoverError) Unwrap() error { return e.error }
 
-// NeedsOtherID reports whether [Admit] has refused only the guest's ID.
-func NeedsOtherID(err error) bool {
+// NeedsOtherID reports whether Admit has refused only the guest's ID.
+func (Admission) NeedsOtherID(err error) bool {
 	return errors.Is(err, model.ErrExists) || errors.As(err, new(leftoverError)) && errors.Is(err, model.ErrForbidden)
 }

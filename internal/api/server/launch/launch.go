@@ -16,20 +16,26 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
-	"sauh.dev/sauh/internal/api/server/guest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
+// Admission makes the checks of the ordinary create routes; see guest.Admission.
+type Admission interface {
+	Admit(context.Context, rest.Sender, model.GuestKind, url.Values) (api.CreateGuestRequest, error)
+	NeedsOtherID(err error) bool
+}
+
 // Handler serves launches.
 type Handler struct {
-	launcher api.Launcher
-	accounts api.Access
-	storages api.Storages
+	launcher  api.Launcher
+	accounts  api.Access
+	storages  api.Storages
+	admission Admission
 }
 
 // New returns a handler that uses the given dependencies.
-func New(launcher api.Launcher, accounts api.Access, storages api.Storages) *Handler {
-	return &Handler{launcher: launcher, accounts: accounts, storages: storages}
+func New(launcher api.Launcher, accounts api.Access, storages api.Storages, admission Admission) *Handler {
+	return &Handler{launcher: launcher, accounts: accounts, storages: storages, admission: admission}
 }
 
 const (
@@ -131,7 +137,7 @@ func (h *Handler) admit(
 	params := r.createParams(login)
 	if r.Args.Has("vmid") {
 		params.Set("vmid", r.Args["vmid"])
-		admitted, err = guest.Admit(ctx, r.send, r.kind, params)
+		admitted, err = h.admission.Admit(ctx, r.send, r.kind, params)
 		return admitted, func() {}, err
 	}
 	for range maxIDs {
@@ -140,11 +146,11 @@ func (h *Handler) admit(
 			break
 		}
 		params.Set("vmid", id.String())
-		if admitted, err = guest.Admit(ctx, r.send, r.kind, params); err == nil {
+		if admitted, err = h.admission.Admit(ctx, r.send, r.kind, params); err == nil {
 			return admitted, release, nil
 		}
 		defer release() // until then, the next reservation skips this ID
-		if !guest.NeedsOtherID(err) {
+		if !h.admission.NeedsOtherID(err) {
 			break
 		}
 	}
