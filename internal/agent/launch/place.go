@@ -47,7 +47,9 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 		r.Storages = append(r.Storages, needs.Storage)
 	}
 	applied := sdn.Applied{Networks: s.Networks()}
-	for _, n := range cluster.Nodes {
+	for i, n := range cluster.Nodes {
+		// The picture has only the faults of networks that other guests use.
+		cluster.Nodes[i].NetworkFaults = state.NetworkFaults(s.Mirror.Snapshot(), n.Name, r.Networks)
 		if !slices.ContainsFunc(set.All, func(st pveconf.Storage) bool {
 			return st.ID == needs.Storage && !st.Disable && st.OnNode(n.Name)
 		}) {
