@@ -19,7 +19,7 @@ type labArea struct {
 func labAreas() []labArea {
 	return []labArea{
 		{"cluster", "", lab("access", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore")},
-		{"guests", "", lab("console", "disks", "firewall", "grow", "import", "life", "nodefirewall", "power")},
+		{"guests", "", lab("console", "disks", "firewall", "grow", "guestnet", "import", "life", "nodefirewall", "power")},
 		{"migration", "", lab("drain", "migrate*", "movedisk")},
 		{"integrity", "", lab("integrity*")},
 		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "placement", "silence")},

@@ -32,6 +32,7 @@ const dhcpScript = `#!/bin/sh
 [ "$1" = bound ] || exit 0
 ip address add "$ip/${mask:-24}" dev "$interface"
 [ -z "$router" ] || ip route add default via "${router%% *}" dev "$interface"
+[ -z "$dns" ] || printf 'search %s\nnameserver %s\n' "$domain" "${dns%% *}" >/etc/resolv.conf
 `
 
 // Template returns the path of the probe container's template, a .tar.gz file, and builds it if the cache does not

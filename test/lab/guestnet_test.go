@@ -1,0 +1,93 @@
+//go:build room
+
+package labtest
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
+	r := fresh(t, "guestnet", 3)
+	r.BuildCluster()
+	outside := testutil.Value(r.AddOutside(t.Context()))(t)
+	defer outside.Close()
+	server := testutil.Value(outside.Listen(80))(t)
+	defer server.Close()
+	go func() {
+		for c, err := server.Accept(); err == nil; c, err = server.Accept() {
+			fmt.Fprintln(c, c.RemoteAddr().(*net.TCPAddr).IP)
+			c.Close()
+		}
+	}()
+
+	r.Must("n1", "net create office --subnet 10.50.0.0/24")
+	r.Refused("n2", "net create other --subnet 10.50.0.128/25", "overlaps")
+	r.Refused("n2", "net create other --subnet 10.10.2.0/24", "overlaps")
+
+	// The test reaches the VM only by the forwards on n3.
+	vm := r.Guest(101)
+	disk := vm.disk(image.Config{Quiet: true})
+	testutil.Must(t, image.Personalize(filepath.Join(r.NAS(), filepath.Base(disk)), image.Config{
+		Quiet: true, Hostname: "web", IP: netip.MustParsePrefix("10.50.0.10/24"), Gateway: netip.MustParseAddr("10.50.0.1"),
+	}))
+	vm.ip = "10.10.1.3"
+	vm.task(func(ctx context.Context, c *client.Client) (string, error) {
+		return c.CreateGuest(ctx, "n1", api.CreateGuestRequest{VMID: 101, Start: true, Params: map[string]string{
+			"name": "web", "memory": "256", "virtio0": "nas:0,import-from=" + disk, "net0": "virtio,bridge=office,firewall=1",
+			"ipconfig0": "ip=10.50.0.10/24", "serial0": "socket", "vga": "serial0",
+		}})
+	})
+	r.Must("n1", "net forward add 101 80 --port 80")
+	r.Must("n1", "net forward add 101 7 --port 7 --protocol udp")
+	boot, echo := vm.MustAnswer(patience).BootID, vm.Echo()
+
+	ct := r.ProbeContainer(200, "n3", map[string]string{"net0": "name=eth0,bridge=office,ip=dhcp"})
+	sees := func(script, want string) {
+		t.Helper()
+		r.Eventually(script, patience, func() error {
+			got, err := ct.TrySh(script)
+			if err == nil && !strings.Contains(got, want) {
+				err = fmt.Errorf("got %q, want %q", got, want)
+			}
+			return err
+		})
+	}
+	const askWeb = "timeout 5 wget -qO- http://web/stats"
+	sees(askWeb, boot)
+	sees("timeout 5 nc "+lab.OutsideAddress+" 80 </dev/null", "10.10.1.3")
+	for _, node := range []string{"10.10.1.1", "10.10.1.3", "10.10.2.1", "10.50.0.1"} {
+		sees("nc -w 1 "+node+" 8006 </dev/null 2>&1 || true", "timed out")
+	}
+
+	for _, hop := range [][2]string{{"n1", "n3"}, {"n3", "n2"}} {
+		since := time.Now()
+		vm.Migrate(hop[0], hop[1], true)
+		sees(askWeb, boot)
+		if vm.MustAnswer(patience).BootID != boot {
+			t.Error("the guest booted again")
+		}
+		r.Record("downtime through a forward", longestGap(echo, since))
+	}
+
+	vm.Protected()
+	vm.MustStartElsewhere("n2", r.PowerOff("n2"))
+	sees(askWeb, vm.MustAnswer(patience).BootID)
+	r.PowerOn("n2")
+	r.AllWell()
+	vm.ip = "10.10.1.2"
+	vm.MustAnswer(patience)
+	r.Refused("n1", "net remove office", "101")
+}
