@@ -3,6 +3,8 @@ package agent
 import (
 	"context"
 	"errors"
+	"net"
+	"net/netip"
 	"path/filepath"
 	"sync"
 	"time"
@@ -15,8 +17,10 @@ import (
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/events"
 	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/guestnet"
 	"sauh.dev/sauh/internal/agent/history"
 	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/images"
 	"sauh.dev/sauh/internal/agent/inventory"
 	"sauh.dev/sauh/internal/agent/lifecycle"
 	"sauh.dev/sauh/internal/agent/liveness"
@@ -27,6 +31,7 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/move"
 	"sauh.dev/sauh/internal/agent/nicfilter"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/notify"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/provision"
@@ -35,6 +40,7 @@ import (
 	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/replicate"
 	"sauh.dev/sauh/internal/agent/replication"
+	"sauh.dev/sauh/internal/agent/sdnadmin"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/syncrep"
@@ -52,6 +58,7 @@ import (
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/vnet"
 )
 
 // Wire creates all components on an open store, each from those before it. Nothing runs yet.
@@ -364,4 +371,54 @@ func (m *Member) startMigrated(ctx context.Context, id model.VMID, logf guest.Lo
 		return nil
 	}
 	return err
+}
+
+func networkHost(p nodeconfig.Paths) *vnet.Host {
+	return &vnet.Host{Dir: p.NetworkRun(), Cgroup: sys.Cgroup(filepath.Join(p.CgroupRoot, "sauh", "dnsmasq"))}
+}
+
+func (m *Member) newGuestNetworks(a *Agent) *guestnet.Service {
+	return guestnet.New(guestnet.Deps{
+		Node: m.Name, Log: m.Log.With("part", "guest networks"), Store: m.Store, Mirror: m.Mirror,
+		Set:     networkHost(a.Opts.Paths).Set,
+		Running: func(id model.VMID) bool { return m.Processes.Get(id) != nil },
+		Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
+			return net.DefaultResolver.LookupNetIP(ctx, "ip4", host)
+		},
+	})
+}
+
+// prepareNICs puts a guest's firewall rules and addresses in place. The filter first brings the mirror up to date.
+func (m *Member) prepareNICs(ctx context.Context, id model.VMID) error {
+	if err := m.Filter.Ready(ctx, id); err != nil {
+		return err
+	}
+	return m.GuestNetworks.Ready(ctx, id)
+}
+
+// wireSDN creates the component that changes the configuration of guest networks.
+func (m *Member) wireSDN(a *Agent) {
+	const path = "interfaces"
+	local := hostinfo.Settings{}.Interfaces
+	peer.Handle(m.Peers, "peer/"+path, func(ctx context.Context, _ string, _ struct{}) ([]api.Interface, error) {
+		return local(ctx)
+	})
+	m.SDN = sdnadmin.New(sdnadmin.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Online: m.Liveness.Online,
+		Interfaces: func(ctx context.Context, node string) ([]api.Interface, error) {
+			if node == m.Name {
+				return local(ctx)
+			}
+			return peer.Call[[]api.Interface](ctx, m.Peers, node, path, struct{}{})
+		},
+	})
+}
+
+// wireImages creates the image catalog.
+func (m *Member) wireImages(a *Agent) {
+	m.Images = images.New(images.Deps{
+		Node: m.Name, Dir: filepath.Join(a.Opts.Paths.State, "catalog"), Builtin: a.Opts.ImageSources,
+		Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Storages: m.Storages, Build: images.BuildDebian,
+		Files: storages.NewFiles(storages.FilesDeps{Storages: m.Storages, Tasks: a.Tasks}),
+	})
 }

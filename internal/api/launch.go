@@ -20,7 +20,7 @@ const (
 	PhaseWaitSSH = "wait-ssh"
 )
 
-// Launched is the response to POST /cluster/launch.
+// Launched is the response to POST /sauh/launch.
 type Launched struct {
 	UPID    string     `json:"upid"`
 	VMID    model.VMID `json:"vmid"`

@@ -4,8 +4,8 @@ import { choose, dialog, finish, submit } from "./support/page";
 async function cleanUp() {
   await removeGuests(176);
   await rootApi("post", "/cluster/sdn/rollback");
-  const networks = await rootApi("get", "/cluster/sdn/networks");
-  if (networks.some(({ name }) => name === "office")) await rootApi("delete", "/cluster/sdn/networks/office");
+  const networks = await rootApi("get", "/sauh/sdn/networks");
+  if (networks.some(({ name }) => name === "office")) await rootApi("delete", "/sauh/sdn/networks/office");
 }
 
 test.beforeAll(cleanUp);

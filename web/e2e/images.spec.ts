@@ -23,7 +23,7 @@ test.beforeAll(async () => {
 });
 
 test.afterAll(async () => {
-  const images: { source: string; cached: string[] }[] = await rootApi("get", "/cluster/images");
+  const images: { source: string; cached: string[] }[] = await rootApi("get", "/sauh/images");
   for (const volid of images.filter((image) => image.source === source).flatMap(({ cached }) => cached))
     await sauh("storage", "free", volid);
   await sauh("image", "source", "remove", source).catch(() => undefined);

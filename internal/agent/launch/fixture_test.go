@@ -120,7 +120,7 @@ func (f *fixture) must(lines ...string) {
 
 // launch waits for the task, and also returns its log.
 func (f *fixture) launch(params string) (l api.Launched, log string, err error) {
-	if err := f.request("POST /cluster/launch "+params, &l); err != nil {
+	if err := f.request("POST /sauh/launch "+params, &l); err != nil {
 		return l, "", err
 	}
 	err = f.Agent.Tasks.Wait(f.t.Context(), l.UPID)

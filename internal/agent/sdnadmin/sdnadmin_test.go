@@ -171,7 +171,8 @@ func TestALockHoldsOffEveryChangeWithoutItsToken(t *testing.T) {
 func TestAForwardNamesAnAddressThatForwardsIt(t *testing.T) {
 	n, s := newCluster(t)
 	n.Put(sdn.AppliedKey, string(state.MustJSON(sdn.Applied{Networks: []sdn.Network{
-		{Name: "far", Type: sdn.VXLAN, Nodes: []string{"n2"}}, {Name: "local", Type: sdn.Simple},
+		{Name: "far", Type: sdn.VXLAN, Nodes: []string{"n2"}},
+		{Name: "local", Type: sdn.Simple},
 		{Name: "wide", Type: sdn.VXLAN},
 	}})))
 	n.Put(model.GuestConfigKey("n2", 100), "memory: 64\n")

@@ -10,7 +10,7 @@ import (
 
 // Images lists the image catalog.
 func (c *Client) Images(ctx context.Context) (images []api.Image, err error) {
-	err = c.get(ctx, "/cluster/images", nil, &images)
+	err = c.get(ctx, "/sauh/images", nil, &images)
 	return images, err
 }
 
@@ -47,7 +47,7 @@ func (c *Client) PullFromRegistry(ctx context.Context, node, storage, reference 
 	return upid, err
 }
 
-const imageSources = "/cluster/images/sources"
+const imageSources = "/sauh/images/sources"
 
 func sourceValues(e api.Edit) url.Values {
 	v := values("delete", strings.Join(e.Delete, ","))

@@ -7,8 +7,8 @@ import (
 	"sauh.dev/sauh/internal/api"
 )
 
-// Launch starts a task that creates a guest from an image. params are those of POST /cluster/launch.
+// Launch starts a task that creates a guest from an image. params are those of POST /sauh/launch.
 func (c *Client) Launch(ctx context.Context, params url.Values) (l api.Launched, err error) {
-	err = c.post(ctx, "/cluster/launch", params, &l)
+	err = c.post(ctx, "/sauh/launch", params, &l)
 	return l, err
 }

@@ -12,7 +12,7 @@ const sdnPath = "/cluster/sdn"
 
 // Networks lists the guest networks that the caller may use or audit.
 func (c *Client) Networks(ctx context.Context) (list []api.GuestNetwork, err error) {
-	err = c.get(ctx, sdnPath+"/networks", nil, &list)
+	err = c.get(ctx, "/sauh/sdn/networks", nil, &list)
 	return list, err
 }
 
@@ -25,13 +25,13 @@ func (c *Client) CreateNetwork(ctx context.Context, r api.NetworkRequest) (n api
 	if r.NoNAT {
 		params.Set("nat", "0")
 	}
-	err = c.post(ctx, sdnPath+"/networks", params, &n)
+	err = c.post(ctx, "/sauh/sdn/networks", params, &n)
 	return n, err
 }
 
 // DeleteNetwork removes a guest network that no guest uses.
 func (c *Client) DeleteNetwork(ctx context.Context, name string) error {
-	return c.del(ctx, sdnPath+"/networks/"+esc(name), nil, nil)
+	return c.del(ctx, "/sauh/sdn/networks/"+esc(name), nil, nil)
 }
 
 // NetworkAddresses lists the addresses in the guest networks.
@@ -64,7 +64,7 @@ func (c *Client) UnlockSDN(ctx context.Context) error {
 
 // Forwards lists the port forwards of the guests that the caller may see.
 func (c *Client) Forwards(ctx context.Context) (list []api.PortForward, err error) {
-	err = c.get(ctx, sdnPath+"/forwards", nil, &list)
+	err = c.get(ctx, "/sauh/sdn/forwards", nil, &list)
 	return list, err
 }
 
@@ -79,13 +79,13 @@ func (c *Client) AddForward(ctx context.Context, f api.PortForward) (added api.P
 			params.Set(name, value)
 		}
 	}
-	err = c.post(ctx, sdnPath+"/forwards", params, &added)
+	err = c.post(ctx, "/sauh/sdn/forwards", params, &added)
 	return added, err
 }
 
 // RemoveForward deletes a port forward.
 func (c *Client) RemoveForward(ctx context.Context, protocol string, port int) error {
-	return c.del(ctx, sdnPath+"/forwards/"+esc(protocol)+"/"+strconv.Itoa(port), nil, nil)
+	return c.del(ctx, "/sauh/sdn/forwards/"+esc(protocol)+"/"+strconv.Itoa(port), nil, nil)
 }
 
 // ReserveAddress gives an address in a network to a MAC address or, if mac is "", keeps it from being leased.

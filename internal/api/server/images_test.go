@@ -9,16 +9,16 @@ import (
 
 func TestImages(t *testing.T) {
 	transcript(t, "images", apitest.New(), `
-GET /cluster/images
+GET /sauh/images
 POST /sauh/nodes/n1/images/pull name=debian:13
 POST /sauh/nodes/n1/images/pull name=debian:13&kind=lxc&storage=nas
 POST /sauh/nodes/n1/images/pull name=debian:13&kind=vm
 POST /sauh/nodes/n1/images/update
-GET /cluster/images/sources
-POST /cluster/images/sources name=site&url=https://example.org/index.json
-POST /cluster/images/sources name=site&type=builtin
-PUT /cluster/images/sources/site disable=1&delete=key
-DELETE /cluster/images/sources/site
+GET /sauh/images/sources
+POST /sauh/images/sources name=site&url=https://example.org/index.json
+POST /sauh/images/sources name=site&type=builtin
+PUT /sauh/images/sources/site disable=1&delete=key
+DELETE /sauh/images/sources/site
 GET /nodes/n1/aplinfo
 POST /nodes/n1/aplinfo storage=nas&template=a.tar.zst
 GET /nodes/n1/query-oci-repo-tags?reference=example.org/team/app
@@ -30,13 +30,13 @@ POST /nodes/n1/storage/nas/oci-registry-pull reference=app
 
 func TestImagesRequirePrivileges(t *testing.T) {
 	const pull = "POST /sauh/nodes/n1/images/pull name=a&storage=nas"
-	const add = "POST /cluster/images/sources name=a&type=builder"
+	const add = "POST /sauh/images/sources name=a&type=builder"
 	for _, c := range []struct{ grant, request, status, body string }{
-		{"/vms VM.Audit", "GET /cluster/images", "200", `"user":"debian","cached":[]`},
-		{"/storage/nas Datastore.AllocateSpace", "GET /cluster/images", "200", `"cached":["nas:`},
+		{"/vms VM.Audit", "GET /sauh/images", "200", `"user":"debian","cached":[]`},
+		{"/storage/nas Datastore.AllocateSpace", "GET /sauh/images", "200", `"cached":["nas:`},
 		{"/storage/nas Datastore.AllocateTemplate", pull, "200", "UPID"},
 		{"/storage/ssd Datastore.AllocateTemplate", pull, "403", ""},
-		{"/vms VM.Audit", "GET /cluster/images/sources", "403", ""},
+		{"/vms VM.Audit", "GET /sauh/images/sources", "403", ""},
 		{"/ Sys.Audit", add, "403", ""},
 		{"/ Sys.Modify", add, "200", ""},
 		{"/ Datastore.AllocateTemplate", "POST /nodes/n1/storage/nas/oci-registry-pull reference=a:1", "403", ""},

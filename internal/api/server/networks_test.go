@@ -49,9 +49,9 @@ GET /nodes/n1/sdn/zones
 GET /nodes/n1/sdn/zones/z1/content
 GET /nodes/n1/network?type=vnet
 GET /cluster/resources?type=sdn
-POST /cluster/sdn/networks name=office
-DELETE /cluster/sdn/networks/v1
-GET /cluster/sdn/networks
+POST /sauh/sdn/networks name=office
+DELETE /sauh/sdn/networks/v1
+GET /sauh/sdn/networks
 `)
 }
 
@@ -68,9 +68,9 @@ func TestNetworksAndForwardsNeedTheirPermissions(t *testing.T) {
 		}
 	})
 	for _, line := range []string{
-		"POST /cluster/sdn/networks name=mine", "POST /cluster/sdn/networks name=theirs",
-		"POST /cluster/sdn/networks name=admin",
-		"POST /cluster/sdn/forwards vmid=102&guest-port=22&port=2222",
+		"POST /sauh/sdn/networks name=mine", "POST /sauh/sdn/networks name=theirs",
+		"POST /sauh/sdn/networks name=admin",
+		"POST /sauh/sdn/forwards vmid=102&guest-port=22&port=2222",
 	} {
 		if r := ask(t, srv, line, ann); r.status != "200 OK" {
 			t.Fatalf("%s: %s", line, r.status)
@@ -78,16 +78,16 @@ func TestNetworksAndForwardsNeedTheirPermissions(t *testing.T) {
 	}
 	const denied, subnets = "403 Permission check failed ", "/cluster/sdn/vnets/admin/subnets/"
 	for _, c := range [][2]string{
-		{"POST /cluster/sdn/forwards vmid=100&guest-port=22", "200 OK"},
-		{"POST /cluster/sdn/forwards vmid=100&guest-port=80&port=80", denied + "(/, Sys.Modify)"},
-		{"POST /cluster/sdn/forwards vmid=101&guest-port=22", denied + "(/sdn/zones/theirs/theirs, SDN.Use)"},
-		{"POST /cluster/sdn/forwards vmid=102&guest-port=22", denied + "(/vms/102, VM.Config.Network)"},
-		{"DELETE /cluster/sdn/forwards/tcp/2222", denied + "(/vms/102, VM.Config.Network)"},
+		{"POST /sauh/sdn/forwards vmid=100&guest-port=22", "200 OK"},
+		{"POST /sauh/sdn/forwards vmid=100&guest-port=80&port=80", denied + "(/, Sys.Modify)"},
+		{"POST /sauh/sdn/forwards vmid=101&guest-port=22", denied + "(/sdn/zones/theirs/theirs, SDN.Use)"},
+		{"POST /sauh/sdn/forwards vmid=102&guest-port=22", denied + "(/vms/102, VM.Config.Network)"},
+		{"DELETE /sauh/sdn/forwards/tcp/2222", denied + "(/vms/102, VM.Config.Network)"},
 		{"PUT /nodes/n1/qemu/100/config net1=virtio,bridge=mine", "200 OK"},
 		{"PUT /nodes/n1/qemu/100/config net1=virtio,bridge=vmbr0", "200 OK"},
 		{"PUT /nodes/n1/qemu/100/config net1=virtio,bridge=theirs", denied + "(/sdn/zones/theirs/theirs, SDN.Use)"},
-		{"POST /cluster/sdn/networks name=more", denied + "(/sdn/zones, SDN.Allocate)"},
-		{"DELETE /cluster/sdn/networks/mine", denied + "(/sdn/zones/mine, SDN.Allocate)"},
+		{"POST /sauh/sdn/networks name=more", denied + "(/sdn/zones, SDN.Allocate)"},
+		{"DELETE /sauh/sdn/networks/mine", denied + "(/sdn/zones/mine, SDN.Allocate)"},
 		{"PUT /cluster/sdn/vnets/mine alias=x", denied + "(/sdn/zones/mine/mine, SDN.Allocate)"},
 		{"PUT /cluster/sdn/vnets/admin zone=theirs", denied + "(/sdn/zones/theirs, SDN.Allocate)"},
 		{"GET /cluster/sdn/vnets/theirs/subnets", denied},
@@ -101,7 +101,7 @@ func TestNetworksAndForwardsNeedTheirPermissions(t *testing.T) {
 		}
 	}
 	for _, path := range []string{
-		"/cluster/sdn/networks", "/cluster/sdn/forwards", "/cluster/sdn/vnets", "/cluster/sdn/ipams/pve/status",
+		"/sauh/sdn/networks", "/sauh/sdn/forwards", "/cluster/sdn/vnets", "/cluster/sdn/ipams/pve/status",
 		"/nodes/n1/network?type=any_bridge",
 	} {
 		r := ask(t, srv, "GET "+path, hostileToken)

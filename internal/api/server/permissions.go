@@ -150,18 +150,18 @@ func ownChecks() map[string]access.Check {
 	for _, pattern := range []string{"PUT /sauh/pools/quota", "POST /sauh/pools/setup", "DELETE /sauh/pools/setup"} {
 		checks[pattern] = access.LoggedIn{} // and Rights.MayLimit
 	}
-	for _, pattern := range []string{"POST /cluster/launch", "POST /sauh/nodes/{node}/launch"} {
+	for _, pattern := range []string{"POST /sauh/launch", "POST /sauh/nodes/{node}/launch"} {
 		checks[pattern] = access.LoggedIn{} // and all checks of the create routes
 	}
 	checks["POST /sauh/backup/{id}/run"] = needs("/", "Sys.Modify") // and Datastore.Allocate on the job's storage
 	maps.Copy(checks, map[string]access.Check{                      // for those open to all, package networks checks each network or guest
-		"GET /sauh/sdn/changes":                          needs("/sdn", "SDN.Audit"),
-		"GET /cluster/sdn/networks":                      access.LoggedIn{},
-		"POST /cluster/sdn/networks":                     needs("/sdn/zones", "SDN.Allocate"),
-		"DELETE /cluster/sdn/networks/{name}":            access.LoggedIn{},
-		"GET /cluster/sdn/forwards":                      access.LoggedIn{},
-		"POST /cluster/sdn/forwards":                     needs("/vms/{vmid}", "VM.Config.Network"),
-		"DELETE /cluster/sdn/forwards/{protocol}/{port}": access.LoggedIn{},
+		"GET /sauh/sdn/changes":                       needs("/sdn", "SDN.Audit"),
+		"GET /sauh/sdn/networks":                      access.LoggedIn{},
+		"POST /sauh/sdn/networks":                     needs("/sdn/zones", "SDN.Allocate"),
+		"DELETE /sauh/sdn/networks/{name}":            access.LoggedIn{},
+		"GET /sauh/sdn/forwards":                      access.LoggedIn{},
+		"POST /sauh/sdn/forwards":                     needs("/vms/{vmid}", "VM.Config.Network"),
+		"DELETE /sauh/sdn/forwards/{protocol}/{port}": access.LoggedIn{},
 	})
 	maps.Copy(checks, images.Checks())
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")

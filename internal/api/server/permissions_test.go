@@ -1,7 +1,6 @@
 package server
 
 import (
-	"regexp"
 	"strings"
 	"testing"
 
@@ -57,7 +56,7 @@ GET /nodes/{node}/certificates/info
 GET /nodes/{node}/subscription
 GET /nodes/{node}/lxc
 GET /nodes/{node}/aplinfo
-GET /cluster/images
+GET /sauh/images
 POST /sauh/nodes/{node}/images/pull
 GET /nodes/{node}/sdn/zones
 GET /cluster/firewall
@@ -81,10 +80,10 @@ POST /cluster/sdn/vnets/{vnet}/subnets
 GET /cluster/sdn/vnets/{vnet}/subnets/{subnet}
 PUT /cluster/sdn/vnets/{vnet}/subnets/{subnet}
 DELETE /cluster/sdn/vnets/{vnet}/subnets/{subnet}
-GET /cluster/sdn/networks
-DELETE /cluster/sdn/networks/{name}
-GET /cluster/sdn/forwards
-DELETE /cluster/sdn/forwards/{protocol}/{port}
+GET /sauh/sdn/networks
+DELETE /sauh/sdn/networks/{name}
+GET /sauh/sdn/forwards
+DELETE /sauh/sdn/forwards/{protocol}/{port}
 GET /cluster/acme/account
 GET /access/openid
 GET /nodes/{node}/capabilities
@@ -118,15 +117,12 @@ GET /nodes/{node}/storage/{storage}/file-restore/list
 GET /nodes/{node}/storage/{storage}/file-restore/download
 POST /sauh/nodes/{node}/storage/{storage}/verify
 GET /sauh/guests/addresses
-POST /cluster/launch
+POST /sauh/launch
 POST /sauh/nodes/{node}/launch
 PUT /sauh/pools/quota
 POST /sauh/pools/setup
 DELETE /sauh/pools/setup
 `
-
-// ownPath matches the routes that Sauh may add to those of Proxmox VE.
-var ownPath = regexp.MustCompile(` /(sauh/|cluster/(images|launch|sdn/networks|sdn/forwards))`)
 
 func TestNoRouteIsOpenByMistake(t *testing.T) {
 	own := ownChecks()
@@ -134,7 +130,7 @@ func TestNoRouteIsOpenByMistake(t *testing.T) {
 		p := rt.Permission
 		switch {
 		case rt.Params.Method != nil:
-		case !ownPath.MatchString(rt.Pattern()):
+		case !strings.Contains(rt.Pattern(), " /sauh/"):
 			t.Errorf("%s is no method of Proxmox VE: what is Sauh's own stands below /sauh", rt.Pattern())
 		case own[rt.Pattern()] == nil:
 			t.Errorf("%s is Sauh's own: say in ownChecks what it needs", rt.Pattern())

@@ -129,7 +129,8 @@ func TestAChangeThatCutsGuestsOffNamesThem(t *testing.T) {
 	const subnet = "nat-10.1.0.0-24"
 	w, ip := sampleWorld(), netip.MustParseAddr
 	w.NICs = []sdn.Attachment{
-		{VMID: 100, Node: "n2", Network: "va"}, {VMID: 101, Node: "n1", Network: "va", Static: ip("10.1.0.5")},
+		{VMID: 100, Node: "n2", Network: "va"},
+		{VMID: 101, Node: "n1", Network: "va", Static: ip("10.1.0.5")},
 		{VMID: 102, Node: "n1", Network: "vb"},
 	}
 	w.Leases = []sdn.Lease{

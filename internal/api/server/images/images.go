@@ -20,7 +20,7 @@ const allocateTemplate = "Datastore.AllocateTemplate"
 func Checks() map[string]access.Check {
 	modify := access.Needs{Path: "/", Privileges: []string{"Sys.Modify"}}
 	return map[string]access.Check{
-		"GET /cluster/images":                 access.LoggedIn{}, // and access to the storage for each copy
+		"GET /sauh/images":                    access.LoggedIn{}, // and access to the storage for each copy
 		"POST /sauh/nodes/{node}/images/pull": access.LoggedIn{}, // and allocateTemplate on the storage
 
 		"POST /sauh/nodes/{node}/images/update": access.Needs{Path: "/nodes/{node}", Privileges: []string{"Sys.Modify"}},
@@ -44,7 +44,7 @@ func New(images api.Images) *Catalog { return &Catalog{images: images} }
 func (h *Catalog) Routes() []rest.Route {
 	reference := rest.Required(rest.Text("reference"))
 	return []rest.Route{
-		rest.Handle("GET /cluster/images", h.list),
+		rest.Handle("GET /sauh/images", h.list),
 		rest.OnNode("POST /sauh/nodes/{node}/images/pull", h.pull,
 			rest.Required(rest.MaxText("name", 255)), rest.OneOf("kind", catalog.VM, catalog.CT), rest.Text("storage")),
 		rest.OnNode("GET /nodes/{node}/aplinfo", h.templates),

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/catalog"
 )
 
-const sources = "/cluster/images/sources"
+const sources = "/sauh/images/sources"
 
 // Sources serves the sources of the catalog.
 type Sources struct {

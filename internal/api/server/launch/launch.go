@@ -1,4 +1,4 @@
-// Package launch serves POST /cluster/launch: it completes a request with an ID, a node, a storage, a pool and a
+// Package launch serves POST /sauh/launch: it completes a request with an ID, a node, a storage, a pool and a
 // network, and hands it to agent/launch on that node.
 //
 // Invariant: the guest passes the ordinary create route's checks as the caller before a task starts. Only two things
@@ -56,7 +56,7 @@ func (h *Handler) Routes() []rest.Route {
 			rest.Integer("wait", 0, maxWaitSeconds), rest.List("config"))
 	}
 	return []rest.Route{
-		rest.Handle("POST /cluster/launch", h.launch, params(rest.Text("node"))...),
+		rest.Handle("POST /sauh/launch", h.launch, params(rest.Text("node"))...),
 		rest.OnNode("POST /sauh/nodes/{node}/launch", h.launchHere, params()...),
 	}
 }
@@ -172,7 +172,7 @@ func forwardSSH(send rest.Sender, id model.VMID) func(context.Context) (string, 
 	return func(ctx context.Context) (string, int, error) {
 		var added api.PortForward
 		params := url.Values{"vmid": {id.String()}, "guest-port": {"22"}, "protocol": {"tcp"}}
-		if err := send(ctx, http.MethodPost, "/cluster/sdn/forwards", params, &added); err != nil {
+		if err := send(ctx, http.MethodPost, "/sauh/sdn/forwards", params, &added); err != nil {
 			return "", 0, errors.New(rest.Explain(err))
 		}
 		return added.Address, added.Port, nil

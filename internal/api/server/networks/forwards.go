@@ -31,11 +31,11 @@ func NewForwards(networks api.GuestNetworks, forwards api.PortForwards) *Forward
 func (h *Forwards) Routes() []rest.Route {
 	protocol, port := rest.OneOf("protocol", "tcp", "udp"), rest.Integer("port", 1, maxPort)
 	return []rest.Route{
-		rest.Handle("GET /cluster/sdn/forwards", h.list, rest.VMID()),
-		rest.Handle("POST /cluster/sdn/forwards", h.add, rest.Required(rest.VMID()),
+		rest.Handle("GET /sauh/sdn/forwards", h.list, rest.VMID()),
+		rest.Handle("POST /sauh/sdn/forwards", h.add, rest.Required(rest.VMID()),
 			rest.Required(rest.Integer("guest-port", 1, maxPort)), protocol, port, rest.Text("network"),
 			rest.Text("source")),
-		rest.Handle("DELETE /cluster/sdn/forwards/{protocol}/{port}", h.remove, protocol, port),
+		rest.Handle("DELETE /sauh/sdn/forwards/{protocol}/{port}", h.remove, protocol, port),
 	}
 }
 

@@ -19,14 +19,14 @@ func NewPrivate(networks api.GuestNetworks) *Private { return &Private{networks:
 // Routes returns the routes that h serves.
 func (h *Private) Routes() []rest.Route {
 	return []rest.Route{
-		rest.Handle("GET /cluster/sdn/networks", func(_ context.Context, c *rest.Call) (any, error) {
+		rest.Handle("GET /sauh/sdn/networks", func(_ context.Context, c *rest.Call) (any, error) {
 			return rest.OrEmpty(slices.DeleteFunc(h.networks.Networks(), func(n api.GuestNetwork) bool {
 				return c.Who.NeedAny(n.ACLPath(), use, audit, allocate) != nil
 			}), nil)
 		}),
-		rest.Handle("POST /cluster/sdn/networks", h.create,
+		rest.Handle("POST /sauh/sdn/networks", h.create,
 			rest.Required(rest.Text("name")), rest.Text("subnet"), rest.Flag("nat")),
-		rest.Handle("DELETE /cluster/sdn/networks/{name}", h.remove),
+		rest.Handle("DELETE /sauh/sdn/networks/{name}", h.remove),
 	}
 }
 

@@ -10,7 +10,7 @@ export interface Connection {
 export function useConnections(): Connection[] {
   const node = useResources().nodes.find(({ status }) => status === "online")?.node;
   const slow = { poll: 30_000 };
-  const networks = useGet<{ name: string; zone: string }[]>("/cluster/sdn/networks", undefined, slow).data ?? [];
+  const networks = useGet<{ name: string; zone: string }[]>("/sauh/sdn/networks", undefined, slow).data ?? [];
   const bridges =
     useGet<{ iface: string }[]>(
       path`/nodes/${node ?? ""}/network`,

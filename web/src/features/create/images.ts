@@ -11,7 +11,7 @@ export interface CatalogChoice extends Choice {
 }
 
 export function useCatalog(type: Guest["type"]) {
-  const query = useGet<Image[]>("/cluster/images", undefined, { poll: false, live: false });
+  const query = useGet<Image[]>("/sauh/images", undefined, { poll: false, live: false });
   const images: CatalogChoice[] = (query.data ?? [])
     .filter(({ kind }) => kind === type)
     .map(({ name, title, user }) => ({ value: name, label: `${name} (${title})`, user }));

@@ -43,7 +43,7 @@ export function useNodes(type: Guest["type"], wanted: string | undefined, withSo
   };
 }
 
-/** A row of /cluster/sdn/networks. */
+/** A row of /sauh/sdn/networks. */
 interface Network {
   name: string;
   zone: string;
@@ -58,7 +58,7 @@ interface Network {
 export function useNetworks(node: string) {
   const can = useCan();
   const local = useBridges(node);
-  const query = useGet<Network[]>("/cluster/sdn/networks", undefined, { poll: false, live: false });
+  const query = useGet<Network[]>("/sauh/sdn/networks", undefined, { poll: false, live: false });
   const all = query.data ?? [];
   const rank = (one: Network) => (one.type === "vxlan" ? (one.tag ?? 0) : Number.MAX_SAFE_INTEGER);
   const usable = all

@@ -30,7 +30,7 @@ export function useLaunch() {
   const { username } = useSession();
   const [upid, setUpid] = useState<string>();
   const launch = async (params: Params): Promise<string> => {
-    const launched = await api.post<Launched>("/cluster/launch", params);
+    const launched = await api.post<Launched>("/sauh/launch", params);
     const keys = params["ssh-public-keys"];
     if (typeof keys === "string") localStorage.setItem(keysKey(username), keys);
     launches.set({ ...launches.get(), [launched.vmid]: { ...launched, by: username } });

@@ -41,7 +41,7 @@ export function LoginPanel({ guest }: { guest: Guest }) {
   const stored = launches.useValue()[guest.vmid];
   const launch = stored?.by === username ? stored : undefined;
   const config = useGuestConfig(guest).data;
-  const forwards = useGet<Forward[]>("/cluster/sdn/forwards", undefined, { poll: 15_000 }).data ?? [];
+  const forwards = useGet<Forward[]>("/sauh/sdn/forwards", undefined, { poll: 15_000 }).data ?? [];
   const ips = useGuestAddresses().data?.find(({ vmid }) => vmid === guest.vmid)?.ips ?? [];
   const user = isContainer(guest) ? "root" : String(config?.ciuser ?? "");
   const ssh = sshCommand(guest.vmid, user, forwards, ips);

@@ -1,4 +1,4 @@
-/** A row of /cluster/sdn/forwards. */
+/** A row of /sauh/sdn/forwards. */
 export interface Forward {
   protocol: string;
   address: string;

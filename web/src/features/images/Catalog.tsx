@@ -38,7 +38,7 @@ function PullButton({ image }: { image: Image }) {
 }
 
 export function Catalog() {
-  const query = useGet<Image[]>("/cluster/images", undefined, { poll: 15_000 });
+  const query = useGet<Image[]>("/sauh/images", undefined, { poll: 15_000 });
   const [filter, setFilter] = useUrlState("q");
   const can = useCan();
   const mayPull = can.anywhere("Datastore.AllocateTemplate");

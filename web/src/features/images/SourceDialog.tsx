@@ -6,7 +6,7 @@ import type { ImageSource } from "@/api/wire";
 import { t } from "@/i18n";
 import { choices, FormDialog, required } from "@/ui";
 
-export const sourcesPath = "/cluster/images/sources";
+export const sourcesPath = "/sauh/images/sources";
 export const sourcePath = (name: string) => sourcesPath + path`/${name}`;
 
 export const sourceTypes = (): Record<string, string> => ({

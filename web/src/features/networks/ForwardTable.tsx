@@ -5,7 +5,7 @@ import type { PortForward } from "@/api/wire";
 import { t } from "@/i18n";
 import { confirm, DataTable, Empty, GuestLink } from "@/ui";
 
-import { base } from "./data";
+import { ownBase } from "./data";
 
 const nameOf = ({ protocol, port }: PortForward) => `${protocol}/${port}`;
 
@@ -17,7 +17,7 @@ const confirmRemoval = (forward: PortForward) =>
     message: t("New connections no longer reach the guest. Open ones continue."),
     submitLabel: t("Remove"),
     danger: true,
-    onConfirm: () => api.delete(base + path`/forwards/${forward.protocol}/${forward.port}`),
+    onConfirm: () => api.delete(ownBase + path`/forwards/${forward.protocol}/${forward.port}`),
   });
 
 /** hint is shown while the list is empty. */

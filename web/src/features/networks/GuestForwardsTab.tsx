@@ -5,7 +5,7 @@ import { api, type Guest, guestAcl, guestLabel, useCan, useGuestConfig } from "@
 import { t } from "@/i18n";
 import { AddButton, FormDialog, Loaded, NumberInput, Panel, required } from "@/ui";
 
-import { base, networkAcl, useForwards, useNetworks } from "./data";
+import { ownBase, networkAcl, useForwards, useNetworks } from "./data";
 import { ForwardTable } from "./ForwardTable";
 
 function AddDialog({ guest, networks }: { guest: Guest; networks: string[] }) {
@@ -20,7 +20,7 @@ function AddDialog({ guest, networks }: { guest: Guest; networks: string[] }) {
       form={form}
       fieldFor={(error) => (error.kind === "exists" ? "port" : undefined)}
       onSubmit={({ port, source, ...values }) =>
-        api.post(`${base}/forwards`, {
+        api.post(`${ownBase}/forwards`, {
           ...values,
           vmid: guest.vmid,
           port: port === "" ? undefined : port,

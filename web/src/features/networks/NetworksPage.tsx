@@ -7,7 +7,7 @@ import type { GuestNetwork } from "@/api/wire";
 import { t } from "@/i18n";
 import { AddButton, confirm, DataTable, Empty, FormDialog, Loaded, Page, Panel, required, TextLink, yesNo } from "@/ui";
 
-import { base, useNetworks } from "./data";
+import { ownBase, useNetworks } from "./data";
 import { NetworkStatus, worstStatus } from "./NetworkStatus";
 import { PendingChanges } from "./PendingChanges";
 
@@ -20,7 +20,7 @@ function CreateDialog() {
       form={form}
       fieldFor={(error) => (error.kind === "exists" ? "name" : undefined)}
       onSubmit={({ name, subnet, nat }) =>
-        api.post(`${base}/networks`, { name: name.trim(), subnet: subnet.trim() || undefined, nat })
+        api.post(`${ownBase}/networks`, { name: name.trim(), subnet: subnet.trim() || undefined, nat })
       }
     >
       <TextInput
@@ -48,7 +48,7 @@ const confirmRemoval = ({ name }: GuestNetwork) =>
     message: t("Its subnets and the permissions on it are removed too. No guest may have a NIC in it."),
     submitLabel: t("Remove"),
     danger: true,
-    onConfirm: () => api.delete(base + path`/networks/${name}`),
+    onConfirm: () => api.delete(ownBase + path`/networks/${name}`),
   });
 
 export default function NetworksPage() {

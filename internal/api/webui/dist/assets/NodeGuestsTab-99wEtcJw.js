@@ -1,1 +1,0 @@
-import{t as e}from"./GuestList-B4_BbfBV.js";import{kn as t}from"./vendor-xuWbd-sE.js";var n=t();function r({node:t}){return n.jsx(e,{node:t})}export{r as default};

@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-RE6MEEG_.js";

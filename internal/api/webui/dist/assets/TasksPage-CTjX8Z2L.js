@@ -1,1 +1,0 @@
-import{Gn as e,O as t}from"./frame-CKt-qkgk.js";import{t as n}from"./TaskHistory-DMeRSPkH.js";import{kn as r}from"./vendor-xuWbd-sE.js";var i=r();function a(){return i.jsx(t,{title:e(`Tasks`),children:i.jsx(n,{})})}export{a as default};

@@ -1,1 +1,0 @@
-import{Mn as e,Mt as t,dn as n,sn as r}from"./frame-CKt-qkgk.js";import{a as i,o as a}from"./SettingsTable-ZLB_mb_Q.js";import{kn as o}from"./vendor-xuWbd-sE.js";var s=o();function c({guest:o,view:c}){let l=e(),u=r(),d=e=>l(n(o),`VM.Config.${e}`);return s.jsx(t,{query:i(o),children:e=>s.jsx(c,{guest:o,versions:a(e),may:d,root:u})})}export{c as t};
