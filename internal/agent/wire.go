@@ -267,7 +267,7 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Editor = provision.NewEditor(provision.EditorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks,
 		Creator: m.Creator, Storages: m.Storages, Volumes: m.Volumes, Hotplug: m.Hotplug, Resources: m.Resources,
-		ApplyToContainer: m.Containers.Apply,
+		ApplyToContainer: m.Containers.Apply, CheckAddresses: m.GuestNetworks.CheckEdit,
 	})
 	m.Importer = provision.NewImporter(provision.ImporterDeps{
 		Node: m.Name, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages, Volumes: m.Volumes,
@@ -405,6 +405,7 @@ func (m *Member) wireSDN(a *Agent) {
 	})
 	m.SDN = sdnadmin.New(sdnadmin.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Online: m.Liveness.Online,
+		Servers: m.GuestNetworks.Servers,
 		Interfaces: func(ctx context.Context, node string) ([]api.Interface, error) {
 			if node == m.Name {
 				return local(ctx)

@@ -65,6 +65,7 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 			return err
 		})
 	}
+	r.Refused("n1", "pct set 200 --net0 name=eth0,bridge=office,ip=10.50.0.10/24", "leased to guest 101")
 	const askWeb = "timeout 5 wget -qO- http://web/stats"
 	sees(askWeb, boot)
 	sees("timeout 5 nc "+lab.OutsideAddress+" 80 </dev/null", "10.10.1.3")

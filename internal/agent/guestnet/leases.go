@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"net/netip"
 	"slices"
 	"strings"
@@ -20,77 +19,6 @@ func (s *Service) Leases() []sdn.Lease { return s.view().leases }
 // AddressesOf returns the leases of a guest's NICs, in their order.
 func (s *Service) AddressesOf(id model.VMID) []sdn.Lease { return s.view().addressesOf(id) }
 
-// Reserve leases an address by hand, instead of any that the MAC address has in the network. Without a MAC address, it
-// only keeps the address from being leased. Errors: model.ErrExists, model.ErrNotFound, model.ErrInvalid.
-func (s *Service) Reserve(ctx context.Context, l sdn.Lease) error {
-	if l.MAC != "" {
-		mac, err := net.ParseMAC(l.MAC)
-		if err != nil || len(mac) != 6 || mac[0]&1 != 0 {
-			return model.Invalidf("mac", "%q is not a unicast MAC address; write it like BC:24:11:00:00:01", l.MAC)
-		}
-		l.MAC = strings.ToUpper(mac.String())
-	}
-	l.Manual, l.Node = true, ""
-	return s.request(ctx, "reserve "+l.Address.String(), func(v view, c *changes) error {
-		n, ok := v.applied.Network(l.Network)
-		if !ok {
-			return model.Errorf(model.ErrNotFound, "network '%s' does not exist or is not applied; see `sauh net list`", l.Network)
-		}
-		if err := n.CheckAddress(l.Address); err != nil {
-			return err
-		}
-		if old, ok := v.byMAC[[2]string{l.Network, l.MAC}]; ok && l.MAC != "" {
-			if old.Address != l.Address && s.inUse(v, old) {
-				return errInUse(old)
-			}
-			l.VMID = old.VMID
-			c.delete(old.Key())
-		}
-		if c.exists(l.Key()) {
-			return v.errTaken(l.Key())
-		}
-		c.compare(sdn.AppliedKey)
-		c.put(l.Key(), l)
-		return nil
-	})
-}
-
-// Release deletes a lease. If a NIC needs it, it only stops being a manual one. Errors: model.ErrNotFound, and
-// model.ErrBusy for an automatic lease that is in use.
-func (s *Service) Release(ctx context.Context, network string, address netip.Addr) error {
-	return s.request(ctx, "release "+address.String(), func(v view, c *changes) error {
-		at := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Network == network && l.Address == address })
-		if at < 0 {
-			return model.Errorf(model.ErrNotFound, "%s is not leased in network %s; see `sauh net show %[2]s`", address, network)
-		}
-		switch l := v.leases[at]; {
-		case !s.inUse(v, l):
-			c.delete(l.Key())
-		case l.Manual:
-			l.Manual = false
-			c.put(l.Key(), l)
-		default:
-			return errInUse(l)
-		}
-		return nil
-	})
-}
-
-// inUse reports whether a node or a guest may be using the address. A guest keeps an address until it asks again.
-func (s *Service) inUse(v view, l sdn.Lease) bool {
-	g, exists := v.guests[l.VMID]
-	holds := slices.ContainsFunc(g.nics, func(nic sdn.NIC) bool { return nic.Network == l.Network && nic.MAC == l.MAC })
-	return l.Node != "" || exists && holds && (g.node != s.Node || s.Running(g.id))
-}
-
-func errInUse(l sdn.Lease) error {
-	if l.Node != "" {
-		return model.Errorf(model.ErrBusy, "node %s needs %s for port forwards; use another address", l.Node, l.Address)
-	}
-	return model.Errorf(model.ErrBusy, "guest %s may be using %s; stop it and repeat this on its node, or remove its NIC",
-		l.VMID, l.Address)
-}
-
 func (v view) errTaken(key string) error {
 	at := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Key() == key })
 	if at < 0 {
@@ -103,6 +31,10 @@ func (v view) errTaken(key string) error {
 		owner = "leased to node " + l.Node
 	}
 	return model.Errorf(model.ErrExists, "address %s of network %s is %s; use another one, or DHCP", l.Address, l.Network, owner)
+}
+
+func (g guest) uses(l sdn.Lease) bool {
+	return slices.ContainsFunc(g.nics, func(nic sdn.NIC) bool { return nic.Network == l.Network && nic.MAC == l.MAC })
 }
 
 // leaseFor brings the leases of a guest of this node in line with its NICs. A NIC that cannot get an address does not
@@ -120,13 +52,15 @@ func (s *Service) leaseFor(ctx context.Context, id model.VMID) error {
 
 func (s *Service) planLeases(v view, g guest, c *changes) (refused error) {
 	for _, l := range v.leases {
-		if l.VMID == g.id && !g.unsettled &&
-			!slices.ContainsFunc(g.nics, func(nic sdn.NIC) bool { return nic.Network == l.Network && nic.MAC == l.MAC }) {
+		if l.VMID == g.id && !g.unsettled && !g.uses(l) {
 			release(l, c)
 		}
 	}
 	for _, nic := range g.nics {
-		if err := s.planLease(v, g, nic, c); err != nil && !nic.Down {
+		if l, ok := v.leaseOf(nic); ok && l.VMID == g.id && model.KindOfKey(g.key) == model.VM && s.Running(g.id) {
+			continue // cloud-init changes an address only at the next boot
+		}
+		if err := v.planLease(g, nic, c); err != nil && !nic.Down {
 			refused = errors.Join(refused, fmt.Errorf("guest %s: %s: %w", g.id, nic.Key, err))
 		}
 	}
@@ -145,7 +79,7 @@ func release(l sdn.Lease, c *changes) {
 	}
 }
 
-func (s *Service) planLease(v view, g guest, nic sdn.NIC, c *changes) error {
+func (v view) planLease(g guest, nic sdn.NIC, c *changes) error {
 	n, _ := v.applied.Network(nic.Network)
 	old, has := v.leaseOf(nic)
 	switch {
@@ -156,8 +90,8 @@ func (s *Service) planLease(v view, g guest, nic sdn.NIC, c *changes) error {
 		old.VMID = g.id
 		c.put(old.Key(), old)
 		return nil
-	case has && nic.Fits(n, old), has && model.KindOfKey(g.key) == model.VM && s.Running(g.id):
-		return nil // cloud-init changes an address only at the next boot
+	case has && nic.Fits(n, old):
+		return nil
 	}
 	next := sdn.Lease{Network: n.Name, Address: nic.Static, MAC: nic.MAC, VMID: g.id}
 	routed := slices.ContainsFunc(n.Routed(), func(s sdn.Subnet) bool { return s.Prefix.Contains(nic.Static) })

@@ -10,6 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -63,7 +64,7 @@ func TestAnAddressStaysWithItsNIC(t *testing.T) {
 	testutil.Eventually(t, "only the nodes have leases", func() bool { return len(c.nodes["n1"].Leases()) == 3 })
 }
 
-func TestAGuestWithAnotherOnesAddressDoesNotStart(t *testing.T) {
+func TestAGuestCannotTakeAnotherOnesAddress(t *testing.T) {
 	c := newCluster(t, nil)
 	c.apply(private("net", 1, "10.50.0.0/24"))
 	c.create("n1", 100, "a", "net", "ipconfig0: ip=10.50.0.7/24\n")
@@ -76,11 +77,24 @@ func TestAGuestWithAnotherOnesAddressDoesNotStart(t *testing.T) {
 		"ipconfig0: ip=10.50.0.254/24\n":               "leased to node",
 		"net1: virtio=" + macOf(100) + ",bridge=net\n": "guest 100 has the same MAC address",
 	} {
+		c.create("n2", 101, "b", "net", "")
+		next := testutil.Value(pveconf.ParseGuest([]byte("net0: virtio=" + macOf(101) + ",bridge=net\n[PENDING]\n" + config)))(t)
+		testutil.WantErrorWith(t, c.nodes["n2"].CheckEdit(101, next), model.ErrInvalid, want)
 		c.create("n2", 101, "b", "net", config)
+		testutil.Must(t, c.nodes["n2"].CheckEdit(101, next)) // other edits stay possible
 		if err := c.nodes["n2"].Ready(t.Context(), 101); err == nil || !strings.Contains(err.Error(), want) {
 			t.Errorf("%q: got %v, want %q", config, err, want)
 		}
 	}
+}
+
+func TestANodeCannotJoinFromAGuestSubnet(t *testing.T) {
+	c := newCluster(t, nil)
+	c.apply(private("net", 1, "10.50.0.0/24"))
+	s := c.nodes["n1"].Mirror.Snapshot()
+	testutil.Must(t, CheckJoin(s, model.Node{Name: "n4", Mgmt: "10.10.1.4", Cluster: "10.10.2.4"}))
+	err := CheckJoin(s, model.Node{Name: "n4", Mgmt: "10.10.1.4", Cluster: "10.50.0.4"})
+	testutil.WantErrorWith(t, err, model.ErrInvalid, "guest network net")
 }
 
 func TestAReservedAddressGoesToItsMACAddressAndOutlivesTheGuest(t *testing.T) {

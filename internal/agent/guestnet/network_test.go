@@ -183,7 +183,17 @@ func TestANodeReportsProblemsRepairsDamageAndRemovesEverything(t *testing.T) {
 	s.apply(private("net", 7, "10.50.0.0/24"))
 	pidFile := filepath.Join(s.dir, "n1", "net", "pid")
 	n1.sh("kill -KILL $(cat %s); ip link del sauhvx_net; ip link del sauhgw_net", pidFile)
-	s.boot("n1", 100, "a", "net", "").connect(s.boot("n2", 101, "b", "net", "").server())
+	a, b := s.boot("n1", 100, "a", "net", ""), s.boot("n2", 101, "b", "net", "")
+	a.connect(b.server())
+
+	// An overlap that passes takes only the gateway away.
+	n1.sh("ip addr add 10.50.7.1/16 dev eth1")
+	s.boot("n2", 102, "c", "net", "") // a change, so that the node looks again
+	testutil.Eventually(t, "the overlap is reported", func() bool { return len(s.nodes["n1"].Apply(t.Context()).Problems) > 0 })
+	n1.sh("ip addr del 10.50.7.1/16 dev eth1")
+	s.settle()
+	a.connect(b.server())
+	n1.connect(a.server())
 
 	pid := strings.TrimSpace(string(testutil.Value(os.ReadFile(pidFile))(t)))
 	n1.sh("ip link del veth100i0")

@@ -75,6 +75,27 @@ func (s *Service) serverAddresses(snapshot mirror.Snapshot) (out []netip.Addr) {
 	return out
 }
 
+// Servers returns the addresses and networks of the machines, other than nodes, that the nodes depend on. A guest subnet
+// that overlapped one would take its route.
+func (s *Service) Servers(ctx context.Context) []netip.Prefix {
+	snapshot := s.Mirror.Snapshot()
+	for _, host := range servers(snapshot) {
+		if len(parseAll(host)) == 0 {
+			s.resolve(ctx, host)
+		}
+	}
+	addresses := s.serverAddresses(snapshot)
+	applied, _ := s.Applied() // the mirror logs an unreadable record
+	for _, n := range applied.Networks {
+		addresses = append(addresses, n.Peers...)
+	}
+	out := serviceNetworks(snapshot)
+	for _, a := range addresses {
+		out = append(out, netip.PrefixFrom(a, a.BitLen()))
+	}
+	return out
+}
+
 // resolveServers looks up the servers' names until ctx is done, so that no start of a guest waits for DNS.
 func (s *Service) resolveServers(ctx context.Context, changed chan<- struct{}) {
 	edited, stop := s.Mirror.SubscribeFunc(func(now mirror.Snapshot, key string) bool {

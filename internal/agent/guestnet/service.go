@@ -107,7 +107,7 @@ func isInput(s mirror.Snapshot, key string) bool {
 }
 
 // Ready returns when the guest's NICs have their addresses and this node serves them. It fails only if a NIC cannot
-// have an address, so a guest that has run before does not depend on it.
+// have an address, which [Service.CheckEdit] prevents for a guest that has run before.
 func (s *Service) Ready(ctx context.Context, id model.VMID) error {
 	v := s.view()
 	if len(v.guests[id].nics) == 0 {

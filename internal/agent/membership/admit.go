@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/guestnet"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/state"
@@ -81,6 +82,9 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 		return JoinReply{}, model.Errorf(model.ErrInvalid, "the clock of %s differs by %.1f s from that of %s (maximum %s); synchronize it (for example with chrony) and join again", r.Node.Name, -d.Seconds(), m.Node, maxClockDifference)
 	}
 	if err := nicfilter.CheckJoin(m.Mirror.Snapshot(), r.Node); err != nil {
+		return JoinReply{}, err
+	}
+	if err := guestnet.CheckJoin(m.Mirror.Snapshot(), r.Node); err != nil {
 		return JoinReply{}, err
 	}
 	m.admitting.Lock()

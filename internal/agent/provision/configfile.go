@@ -159,6 +159,9 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 		}
 	}
 	if !j.mends { // a repair is never refused
+		if err := x.CheckAddresses(id, j.conf); err != nil {
+			return 0, err
+		}
 		release, err := x.Creator.Quotas.Reserve(ctx, x.Creator.growth(id, j.conf, nil))
 		if err != nil {
 			return 0, err

@@ -39,6 +39,8 @@ type EditorDeps struct {
 	ApplyToContainer func(ctx context.Context, id model.VMID, conf *pveconf.Guest, keys []string) ([]string, error)
 	// Resources say which guests are HA's.
 	Resources *guest.Resources
+	// CheckAddresses refuses a configuration whose NICs cannot have their addresses in a guest network.
+	CheckAddresses func(model.VMID, *pveconf.Guest) error
 }
 
 // Editor changes the configurations of this node's guests; it implements api.GuestEdits. The order of its steps, and what each
@@ -208,6 +210,9 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pve
 	}
 	if err == nil {
 		err = rules.checkEdit(ctx, x, id, old, next, e)
+	}
+	if err == nil {
+		err = x.CheckAddresses(id, next)
 	}
 	return next, volumes, err
 }

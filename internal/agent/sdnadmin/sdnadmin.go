@@ -10,6 +10,7 @@ import (
 	"errors"
 	"log/slog"
 	"math/rand/v2"
+	"net/netip"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -32,6 +33,8 @@ type Deps struct {
 	Online func(node string) bool
 	// Interfaces lists the network interfaces of an online node.
 	Interfaces func(ctx context.Context, node string) ([]api.Interface, error)
+	// Servers returns the addresses of the storage servers and other machines that the nodes depend on.
+	Servers func(context.Context) []netip.Prefix
 }
 
 // Service implements api.SDN and api.GuestNetworks.

@@ -84,6 +84,8 @@ func TestANetworkMustFitEveryNode(t *testing.T) {
 	wantError(t, create(t, s, "office", "192.0.2.128/25"), "overlaps 192.0.2.0/24")
 	n.Put(model.NodePrefix+"n3", string(state.MustJSON(model.Node{Name: "n3", ID: 3, Mgmt: "10.7.0.3"})))
 	wantError(t, create(t, s, "office", "10.7.0.0/24"), "of node n3")
+	n.Put(state.StorageCfgKey, "nfs: far\n\tserver 10.100.0.9\n\texport /far\n\tpath /mnt/far\n")
+	wantError(t, create(t, s, "office", "10.100.0.0/24"), "where the nodes reach storage")
 	if left := n.Get(sdn.AppliedKey) + n.Get(model.ConfigPrefix+sdn.ZoneKind.File()); left != "" {
 		t.Errorf("left %q", left)
 	}

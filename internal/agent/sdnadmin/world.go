@@ -30,7 +30,7 @@ func (s *Service) interfaces(ctx context.Context) []sdn.Interface {
 		wg.Go(func() { lists[i] = append(s.ask(ctx, n), knownAddresses(n)) })
 	}
 	wg.Wait()
-	return slices.Concat(lists...)
+	return append(slices.Concat(lists...), sdn.Interface{Addresses: s.Servers(ctx)})
 }
 
 func (s *Service) ask(ctx context.Context, n model.Node) (out []sdn.Interface) {

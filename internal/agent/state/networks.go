@@ -39,13 +39,14 @@ func isVNet(s mirror.Snapshot, name string) bool {
 }
 
 // NetworkFaults returns those of the bridges and VNets that do not work on a node. Records that are absent, unreadable
-// or out of date report no fault.
+// or out of date report no fault, except for a VNet on a node that has never published any.
 func NetworkFaults(s mirror.Snapshot, node string, bridges []string) map[string]place.NetworkFault {
 	if len(bridges) == 0 {
 		return nil
 	}
 	existing, known := bridgesOn(s, node)
 	applied, problems := vnetsOn(s, node)
+	_, reports := s.Get(sdn.StatusPrefix + node)
 	faults := map[string]place.NetworkFault{}
 	for _, name := range bridges {
 		f := place.NetworkFault{Missing: known && !slices.Contains(existing, name)}
@@ -56,6 +57,8 @@ func NetworkFaults(s mirror.Snapshot, node string, bridges []string) map[string]
 			f.Reason = fmt.Sprintf("network %s does not work on %s (%s)", name, node, problems[name])
 		case f.Missing:
 			f.Reason = fmt.Sprintf("%s has no bridge %s", node, name)
+		case isVNet && !known && !reports:
+			f.Reason = fmt.Sprintf("%s has never reported guest networks; it may run an older version", node)
 		default:
 			continue
 		}

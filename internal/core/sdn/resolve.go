@@ -264,7 +264,11 @@ func (r *resolver) checkOverlap(o object, n Network, prefix netip.Prefix) {
 	}
 	// A VLAN is a physical network, in which a node may well have an address.
 	if i, network, found := r.world.overlap(prefix, r.applied); found && n.Type != VLAN {
-		o.conflict("subnet", "%s overlaps %s, a network of node %s; choose another subnet", prefix, network, i.Node)
+		what := "a network of node " + i.Node
+		if i.Node == "" {
+			what = "where the nodes reach storage, a fence device or a tunnel's peer"
+		}
+		o.conflict("subnet", "%s overlaps %s, %s; choose another subnet", prefix, network, what)
 	}
 }
 

@@ -20,7 +20,8 @@ type World struct {
 	Forwards   []Forward
 }
 
-// Interface is a network interface of a node. Its name is "" if only its addresses are known.
+// Interface is a network interface of a node. Its name is "" if only its addresses are known. Without a node, it
+// stands for the other machines that the nodes depend on.
 type Interface struct {
 	Node, Name string
 	Addresses  []netip.Prefix

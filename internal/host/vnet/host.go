@@ -94,14 +94,7 @@ func (h *Host) set(ctx context.Context, spec Spec, problems map[string]error) er
 	if err != nil {
 		return err
 	}
-	// The rules for a network would cut off an interface of the node that has its name or its addresses.
-	spec.Networks = slices.DeleteFunc(slices.Clone(spec.Networks), func(n Network) bool {
-		err := conflict(n, uplinks)
-		if err != nil {
-			problems[n.Name] = err
-		}
-		return err != nil
-	})
+	spec.Networks = withoutConflicts(spec.Networks, uplinks, problems)
 	if err := errors.Join(h.removeServers(ctx, spec), removeLinks(spec)); err != nil {
 		return err
 	}
@@ -132,18 +125,25 @@ func (h *Host) set(ctx context.Context, spec Spec, problems map[string]error) er
 	return nil
 }
 
-func conflict(n Network, uplinks []network.Interface) error {
-	for _, i := range uplinks {
-		if i.Name == n.Name {
-			return fmt.Errorf("the node has another interface named %s; rename one of them", n.Name)
+// withoutConflicts leaves out what would cut off an interface of the node: a network with its name, and the gateway of
+// one with its addresses. The bridge of the latter stays, because its guests would not be connected again.
+func withoutConflicts(networks []Network, uplinks []network.Interface, problems map[string]error) (out []Network) {
+	for _, n := range networks {
+		if slices.ContainsFunc(uplinks, func(i network.Interface) bool { return i.Name == n.Name }) {
+			problems[n.Name] = fmt.Errorf("the node has another interface named %s; rename one of them", n.Name)
+			continue
 		}
 		for _, s := range n.Routed() {
-			if slices.ContainsFunc(i.Addresses, s.Prefix.Overlaps) {
-				return fmt.Errorf("subnet %s overlaps an address of interface %s; use another subnet", s.Prefix, i.Name)
+			for _, i := range uplinks {
+				if slices.ContainsFunc(i.Addresses, s.Prefix.Overlaps) {
+					problems[n.Name] = fmt.Errorf("subnet %s overlaps an address of interface %s; change one", s.Prefix, i.Name)
+					n.Subnets, n.Own = nil, nil
+				}
 			}
 		}
+		out = append(out, n)
 	}
-	return nil
+	return out
 }
 
 func publicDir(dir string) error {

@@ -199,7 +199,7 @@ func (t *layout) forward(routing []string) {
 		t.add("oifname %s ct status dnat accept", t.ends)
 		t.add("oifname %s drop", t.ends)
 		for _, name := range routing {
-			t.add("iifname %q oifname != %[1]q drop", name)
+			t.add("meta nfproto ipv4 iifname %q oifname != %[1]q drop", name)
 		}
 	})
 }
