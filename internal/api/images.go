@@ -18,6 +18,8 @@ type Image struct {
 	User string `json:"user"`
 	// NoSSH is set if the image is known to have no SSH server.
 	NoSSH bool `json:"no-ssh,omitempty"`
+	// CPU is the lowest level that the image boots with, such as "x86-64-v3", if the source names one.
+	CPU string `json:"cpu,omitempty"`
 	// Cached are the IDs of the downloaded copies that the answering node can use, newest first.
 	Cached []string `json:"cached"`
 }

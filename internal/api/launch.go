@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -13,6 +14,14 @@ const (
 	LaunchStepPrefix  = "step: "
 	LaunchLoginPrefix = "log in with: "
 )
+
+// LaunchLeftover is part of the error of a launch that could not remove its guest.
+const LaunchLeftover = "the guest may remain"
+
+// LaunchMayRemain reports whether a guest can exist after its launch has failed with an exit status.
+func LaunchMayRemain(status string) bool {
+	return strings.HasPrefix(status, "interrupted:") || strings.Contains(status, LaunchLeftover)
+}
 
 // The phases of a launch, besides those of the download and of the disks. From PhaseWaitSSH on, the guest stays.
 const (
@@ -63,6 +72,8 @@ type NewGuestNeeds struct {
 	Kind             model.GuestKind
 	MemoryMiB, Cores int64
 	Storage, Network string
+	// CPU is the image's lowest CPU level, or "".
+	CPU string
 	// Exclude maps a node to the reason why it must not be chosen.
 	Exclude map[string]string
 }

@@ -22,12 +22,12 @@ func BuildDebian(ctx context.Context, kind string, o osimage.Options) (string, e
 }
 
 // buildable returns the images of a source of type builder.
-func buildable(source string) []catalog.Image {
+func buildable(source catalog.Source) []catalog.Image {
 	var all []catalog.Image
 	for _, release := range osimage.Releases() {
 		vm := catalog.Image{
 			Name: "debian:" + release, Kind: catalog.VM, Title: "Debian " + release, User: "debian", Format: "qcow2",
-			Source: source,
+			Source: source.Name, Origin: source.Origin(),
 		}
 		ct := vm
 		ct.Kind, ct.User, ct.Format = catalog.CT, "root", osimage.TemplateExtension[1:]
@@ -43,7 +43,7 @@ func (s *Service) build(
 	logf("building %s from Debian's packages, which takes a few minutes", image.Name)
 	path, err := s.Build(ctx, image.Kind, osimage.Options{
 		CacheDir: filepath.Join(s.Dir, "builds"), Release: strings.TrimPrefix(image.Name, "debian:"), Mirror: mirror,
-		Fresh: true,
+		Fresh: true, Proxy: s.client(nil).Proxy,
 	})
 	if err != nil {
 		return image, nil, nil, fmt.Errorf("build %s on node %s: %w", image.Name, s.Node, err)

@@ -228,10 +228,11 @@ func TestAnImageThatWasJustPublishedIsFound(t *testing.T) {
 
 func TestTheBuilderBuildsAnImageOnce(t *testing.T) {
 	s := newSite(t)
+	s.Node.Put(model.ConfigPrefix+"datacenter.cfg", "http_proxy: "+s.URL+"\n")
 	var builds []string
 	built := filepath.Join(t.TempDir(), "built")
 	s.images.Build = func(_ context.Context, kind string, o osimage.Options) (string, error) {
-		builds = append(builds, kind+" "+o.Release+" "+o.Mirror)
+		builds = append(builds, kind+" "+o.Release+" "+o.Mirror+" "+fmt.Sprint(o.Proxy))
 		return built, os.WriteFile(built, []byte("built"), 0o600)
 	}
 	testutil.Must(t, s.images.AddImageSource(t.Context(), "local", catalog.TypeBuilder, map[string]string{"url": s.URL}))
@@ -239,7 +240,7 @@ func TestTheBuilderBuildsAnImageOnce(t *testing.T) {
 		volid := testutil.Value(s.images.Ensure(t.Context(), images.Request{Name: "debian:13", Kind: model.CT}, t.Logf))(t)
 		s.wantContent(volid, "built")
 	}
-	if _, err := os.Stat(built); err == nil || !slices.Equal(builds, []string{"lxc 13 " + s.URL}) {
+	if _, err := os.Stat(built); err == nil || !slices.Equal(builds, []string{"lxc 13 " + s.URL + " " + s.URL}) {
 		t.Errorf("the builds are %v, or their file was kept: %v", builds, err)
 	}
 }

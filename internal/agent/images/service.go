@@ -72,7 +72,7 @@ func New(d Deps) *Service {
 // client applies http_proxy of datacenter.cfg. The doctor reports an invalid one.
 func (s *Service) client(logf logFunc) imagesource.Client {
 	proxy, _ := state.DatacenterIn(s.Mirror.Snapshot()).HTTPProxy()
-	return imagesource.Client{Dir: s.Dir, Proxy: proxy, Log: logf}
+	return imagesource.Client{Dir: s.Dir, Proxy: proxy, Log: logf, Fetched: s.share}
 }
 
 // fetch reads a source's index, and remembers a failure.
@@ -150,7 +150,7 @@ func (s *Service) rows(ctx context.Context, images ...catalog.Image) ([]api.Imag
 	rows := make([]api.Image, len(images))
 	for n, i := range images {
 		rows[n] = api.Image{
-			Name: i.Name, Kind: i.Kind, Title: i.Title, Source: i.Source, User: i.User, NoSSH: i.NoSSH,
+			Name: i.Name, Kind: i.Kind, Title: i.Title, Source: i.Source, User: i.User, NoSSH: i.NoSSH, CPU: i.CPU,
 			Cached: copiesOf(i, caches),
 		}
 	}

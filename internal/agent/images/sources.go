@@ -56,7 +56,9 @@ func (s *Service) sources() ([]catalog.Source, error) {
 	all, err := catalog.ParseSources(file.Value, s.Builtin)
 	for i, source := range all {
 		if source.Type == catalog.TypeBuilder {
-			all[i].Images = buildable(source.Name)
+			all[i].Images = buildable(source)
+		} else if source.HasIndex() {
+			all[i].Listed = s.listed(source)
 		}
 	}
 	return all, state.InFile(SourcesKey, err)
@@ -165,17 +167,26 @@ func (s *Service) edit(ctx context.Context, what, name string, change func(*pvec
 	if err != nil {
 		return err
 	}
-	if err := s.try(ctx, next, name); err != nil {
+	c, share := s.client(nil), func() {}
+	c.Fetched = func(_ context.Context, source catalog.Source, images []catalog.Image) {
+		share = func() { s.share(ctx, source, images) } // only if the source is saved
+	}
+	if err := s.try(ctx, c, next, name); err != nil {
 		return err
 	}
 	if err := state.EditSections(ctx, s.Store, e); err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, s.Store, s.Mirror, SourcesKey)
+	share()
+	if err := state.AwaitCached(ctx, s.Store, s.Mirror, SourcesKey); err != nil {
+		return err
+	}
+	s.pruneListed(ctx)
+	return nil
 }
 
 // try reads the index of a source in file, unless the source was enabled with the same URL and key before.
-func (s *Service) try(ctx context.Context, file []byte, name string) error {
+func (s *Service) try(ctx context.Context, c imagesource.Client, file []byte, name string) error {
 	all, err := catalog.ParseSources(file, s.Builtin)
 	i := indexOf(all, name)
 	if i < 0 || all[i].Disabled || all[i].Builtin {
@@ -186,7 +197,7 @@ func (s *Service) try(ctx context.Context, file []byte, name string) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	_, err = s.client(nil).Fetch(ctx, all[i])
+	_, err = c.Fetch(ctx, all[i])
 	return err
 }
 

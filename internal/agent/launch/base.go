@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
+	cttemplate "sauh.dev/sauh/internal/ct/template"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -29,9 +30,6 @@ const (
 	basePrefix = "launch/base/"
 	// Templates get IDs far above those that people use.
 	firstTemplateID, templateIDs = 900_000_000, 90_000_000
-	// claimTime is how long other launches wait for one that prepares a template, before they prepare their own.
-	claimTime = 5 * time.Minute
-	claimPoll = 100 * time.Millisecond
 )
 
 // baseRecord names the template of an image. Launches trust only this record: anyone who may create guests could
@@ -41,8 +39,9 @@ type baseRecord struct {
 	// Created is the revision that created the ID's key. It tells the template from a later guest with its ID.
 	Created int64  `json:"created,omitempty"`
 	Volume  string `json:"volume,omitempty"`
-	// Until, in Unix seconds, is set instead while a launch prepares the template.
-	Until int64 `json:"until,omitempty"`
+	// Claim and Until, in Unix seconds, are set instead while a launch prepares the template.
+	Claim string `json:"claim,omitempty"`
+	Until int64  `json:"until,omitempty"`
 }
 
 // base is the template that a guest is cloned from. A new one stays unknown to other launches until its first guest
@@ -79,15 +78,26 @@ func (j *job) findBase(ctx context.Context) (base, error) {
 			announced = true
 			continue
 		}
-		claim := baseRecord{Until: time.Now().Add(claimTime).Unix()}
-		revision, err := j.swap(ctx, kv.ModRevision, store.Put(key, state.MustJSON(claim)))
+		if j.isOCI(ctx) { // only now, so that a launch with a template does not read the image
+			break
+		}
+		settle, err := j.claim(ctx, kv)
 		if err == nil {
-			return j.createBase(ctx, key, revision)
+			return j.createBase(ctx, key, settle)
 		} else if !errors.Is(err, store.ErrConflict) {
 			return base{}, state.WriteError("prepare the image's template", err)
 		}
 	}
 	return existing(nil), nil
+}
+
+// isOCI reports whether the image also sets options of its container, which a clone would not get.
+func (j *job) isOCI(ctx context.Context) bool {
+	if j.kind != model.CT {
+		return false
+	}
+	path, err := j.Storages.VolumePath(ctx, j.Volume) // the creation reports what is wrong
+	return err == nil && cttemplate.IsOCI(ctx, path)
 }
 
 // baseGiB is the size of a container's template. There are only three, because they count against no quota.
@@ -168,13 +178,9 @@ func (j *job) templateRequest() (r api.CreateGuestRequest, disk string) {
 	return r, "rootfs"
 }
 
-// createBase creates the template for a key that was claimed at a revision. If that fails, the guest gets a full copy:
+// createBase creates the template for a claimed key. If that fails, the guest gets a full copy:
 // its own disk may be large enough, and otherwise it reports the same error.
-func (j *job) createBase(ctx context.Context, key string, claim int64) (base, error) {
-	settle := func(ctx context.Context, op store.Op) error {
-		_, err := j.swap(context.WithoutCancel(ctx), claim, op)
-		return err
-	}
+func (j *job) createBase(ctx context.Context, key string, settle settleFunc) (base, error) {
 	r, disk := j.templateRequest()
 	j.step("preparing the image for linked clones, as template %s", r.VMID)
 	record := baseRecord{VMID: r.VMID}
@@ -186,7 +192,7 @@ func (j *job) createBase(ctx context.Context, key string, claim int64) (base, er
 		if template, err = j.Disks.Files.Read(ctx, r.VMID); err != nil {
 			return err
 		}
-		if j.kind == model.CT && template.Container().Entrypoint != "" {
+		if j.kind == model.CT && template.Container().Entrypoint != "" { // the file has just been replaced
 			return errors.New("an OCI image also sets options of its container")
 		}
 		kv, err := state.Read(ctx, j.Store, model.VMIDPrefix+r.VMID.String())

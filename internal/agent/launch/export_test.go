@@ -2,6 +2,7 @@ package launch
 
 import (
 	"context"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
@@ -13,3 +14,6 @@ func (s *Service) AwaitLogin(ctx context.Context, l api.Launch, t *task.Task) st
 	j := &job{Service: s, Launch: l, task: t, id: l.Guest.VMID, kind: model.VM, hasSSH: !l.Image.NoSSH}
 	return j.awaitLogin(ctx)
 }
+
+// RenewClaimsEvery changes the interval of renewals.
+func (s *Service) RenewClaimsEvery(d time.Duration) { s.renewal = d }

@@ -29,7 +29,8 @@ import (
 type catalog struct{}
 
 func (catalog) Find(_ context.Context, name string, _ model.GuestKind) (api.Image, error) {
-	return api.Image{Name: name, User: "debian"}, nil
+	levels := map[string]string{"rocky:9": "x86-64-v2", "rocky:10": "x86-64-v3"}
+	return api.Image{Name: name, User: "debian", CPU: levels[name]}, nil
 }
 
 func (catalog) Ensure(_ context.Context, r images.Request, _ func(string, ...any)) (string, error) {
@@ -86,6 +87,7 @@ func (f *fixture) addNetworks(names ...string) {
 			sdn.Network{Name: name, Zone: name, Type: sdn.VXLAN, Tag: i + 1, DHCP: true, Subnets: []sdn.Subnet{subnet}})
 	}
 	f.Put(sdn.AppliedKey, string(state.MustJSON(applied)))
+	f.Put(sdn.StatusPrefix+"n1", string(state.MustJSON(sdn.Status{})))
 }
 
 // request sends a line such as "POST /pools poolid=class", whose parameters are separated by blanks.

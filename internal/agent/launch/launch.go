@@ -12,6 +12,7 @@ import (
 	"log/slog"
 	"maps"
 	"os"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/disks"
 	"sauh.dev/sauh/internal/agent/guest"
@@ -55,12 +56,16 @@ type Deps struct {
 }
 
 // Service implements api.Launcher.
-type Service struct{ Deps }
+type Service struct {
+	Deps
+	// renewal is the interval at which a claim is renewed.
+	renewal time.Duration
+}
 
 var _ api.Launcher = (*Service)(nil)
 
 // New returns a new [Service]. It starts nothing.
-func New(d Deps) *Service { return &Service{Deps: d} }
+func New(d Deps) *Service { return &Service{Deps: d, renewal: claimRenewal} }
 
 // FindImage implements api.Launcher.
 func (s *Service) FindImage(ctx context.Context, name string, kind model.GuestKind) (api.Image, error) {
@@ -74,7 +79,10 @@ func (s *Service) Networks() []sdn.Network {
 }
 
 // Launch implements api.Launcher.
-func (s *Service) Launch(ctx context.Context, l api.Launch) (string, error) {
+func (s *Service) Launch(ctx context.Context, l api.Launch) (upid string, err error) {
+	if l.Guest.Params, err = s.withCPU(l); err != nil {
+		return "", err
+	}
 	if err := s.Provisioner.CheckBuild(ctx, l.Guest, l.Volume != ""); err != nil {
 		return "", err
 	}
@@ -138,12 +146,23 @@ func (j *job) create(ctx context.Context) (err error) {
 	}
 	j.step("creating %s %s on node %s and storage %s%s", j.kind.Noun(), j.id, j.Node, j.Storage, how)
 	if _, err := j.Provisioner.Build(ctx, b, j.task); err != nil {
-		return errors.Join(err, base.abandon(ctx))
+		return errors.Join(j.withLeftover(ctx, err), base.abandon(ctx))
 	}
 	if err := base.publish(ctx); err != nil {
 		j.task.Logf("NOTE: later launches cannot use the template: %v", err)
 	}
 	return nil
+}
+
+// withLeftover marks the error of a creation unless its guest is known to be gone, so that clients show its password.
+func (j *job) withLeftover(ctx context.Context, cause error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), state.QuorumTimeout)
+	defer cancel()
+	kv, err := state.Read(ctx, j.Store, model.VMIDPrefix+j.id.String())
+	if err == nil && kv.CreateRevision == 0 || errors.Is(cause, model.ErrExists) { // then it is another guest
+		return cause
+	}
+	return fmt.Errorf("%s: %w", api.LaunchLeftover, cause)
 }
 
 // withImage is the request for the guest, with the image that is now known.

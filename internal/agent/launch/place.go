@@ -55,6 +55,9 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 		}) {
 			r.Exclude[n.Name] = "it has no storage " + needs.Storage
 		}
+		if s.lacksCPU(n.Name, needs.CPU) {
+			r.Exclude[n.Name] = "the image needs an " + needs.CPU + " CPU"
+		}
 		if network, ok := applied.Network(needs.Network); ok && !network.On(n.Name) {
 			r.Exclude[n.Name] = "it has no network " + needs.Network
 		}

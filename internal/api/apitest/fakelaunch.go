@@ -34,7 +34,9 @@ func (r launchRole) Launch(ctx context.Context, l api.Launch) (string, error) {
 	return tasksRole(r).RunTask(ctx, "launch", func(_ context.Context, logf func(string, ...any)) error {
 		defer l.Done()
 		logf("12:00 %sstarting", api.LaunchStepPrefix)
-		if failure != nil {
+		if failure != nil && api.LaunchMayRemain(failure.Error()) {
+			return failure
+		} else if failure != nil {
 			return fmt.Errorf("start guest %s: %w", l.Guest.VMID, failure)
 		}
 		logf("12:00 %sssh %s@192.0.2.10", api.LaunchLoginPrefix, l.User)

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 )
 
@@ -80,11 +81,13 @@ func launchCommand(env *command.Env) *cobra.Command {
 			return err
 		}
 		result.Login, err = followLaunch(ctx, env, c, result.UPID)
-		if errors.As(err, new(*client.TaskError)) {
-			return fmt.Errorf("launch of %s: %w", args[1], err)
-		}
-		// The task goes on without this command, and the password cannot be shown later.
-		if err != nil {
+		// The password cannot be shown later, so the result is printed unless the guest is known to be gone.
+		if failed, ok := errors.AsType[*client.TaskError](err); ok {
+			if err = fmt.Errorf("launch of %s: %w", args[1], err); !api.LaunchMayRemain(failed.Task.ExitStatus) {
+				return err
+			}
+			err = fmt.Errorf("%w; check whether guest %s exists", err, result.VMID)
+		} else if err != nil {
 			err = fmt.Errorf("%w; the launch may still be running: see 'sauh task log %s'", err, result.UPID)
 		}
 		return errors.Join(err, out.Print(result, func(w io.Writer) { result.print(w, args[1]) }))
@@ -113,6 +116,9 @@ func (o *launchOptions) params(cmd *cobra.Command) (url.Values, error) {
 	if o.password && len(o.keyFiles) > 0 {
 		return nil, command.UsageError(cmd, "use only one of --password and --sshkeys")
 	}
+	if o.password && o.hasUserData() {
+		return nil, command.UsageError(cmd, "custom user data replaces the password; omit --password")
+	}
 	for _, size := range []struct {
 		name, text string
 		unit       int64
@@ -133,6 +139,17 @@ func (o *launchOptions) params(cmd *cobra.Command) (url.Values, error) {
 	return params, nil
 }
 
+// hasUserData reports whether a snippet defines the guest's users. The last cicustom counts.
+func (o *launchOptions) hasUserData() (has bool) {
+	for _, entry := range o.set {
+		if value, ok := strings.CutPrefix(entry, "cicustom="); ok {
+			custom, _ := pveconf.ParseCICustom(value) // the server reports an error
+			has = custom.User != ""
+		}
+	}
+	return has
+}
+
 // keys returns the public keys to install, and says where they come from.
 func (o *launchOptions) keys(ctx context.Context, env *command.Env) (string, error) {
 	var all []string
@@ -146,7 +163,7 @@ func (o *launchOptions) keys(ctx context.Context, env *command.Env) (string, err
 		}
 		all = append(all, text)
 	}
-	if len(all) > 0 || o.password {
+	if len(all) > 0 || o.password || o.hasUserData() {
 		return strings.Join(all, "\n"), nil
 	}
 	found := findKeys(ctx, env.Getenv)

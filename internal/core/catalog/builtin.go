@@ -16,7 +16,7 @@ func Builtin() []Source {
 			ubuntu("26.04", "resolute"), ubuntu("24.04", "noble"), ubuntu("22.04", "jammy"),
 		}},
 		{Name: "alpine", Type: TypeBuiltin, Images: []Image{alpine("3.24", "generic_alpine-3.24.1")}},
-		{Name: "rocky", Type: TypeBuiltin, Images: []Image{rocky("10"), rocky("9")}},
+		{Name: "rocky", Type: TypeBuiltin, Images: []Image{rocky("10", "x86-64-v3"), rocky("9", "x86-64-v2")}},
 		// The distributions publish no container templates with an SSH server. Proxmox does, of Debian and Ubuntu.
 		{
 			Name: "proxmox", Type: TypeAplinfo, URL: "http://download.proxmox.com/images/aplinfo-pve-9.dat.gz",
@@ -35,7 +35,7 @@ func Builtin() []Source {
 	for n, s := range sources {
 		sources[n].Builtin = true
 		for i, image := range s.Images {
-			image.Source = s.Name
+			image.Source, image.Origin = s.Name, s.Origin()
 			s.Images[i] = image.withDefaults()
 		}
 	}
@@ -69,11 +69,11 @@ func alpine(version, release string) Image {
 	}
 }
 
-func rocky(version string) Image {
+func rocky(version, cpu string) Image {
 	file := "https://dl.rockylinux.org/pub/rocky/" + version + "/images/x86_64/Rocky-" + version +
 		"-GenericCloud-Base.latest.x86_64.qcow2"
 	return Image{
-		Name: "rocky:" + version, Kind: VM, Title: "Rocky Linux " + version, User: "rocky",
+		Name: "rocky:" + version, Kind: VM, Title: "Rocky Linux " + version, User: "rocky", CPU: cpu,
 		URL: file, ChecksumURL: file + ".CHECKSUM",
 	}
 }

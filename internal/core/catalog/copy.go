@@ -9,11 +9,15 @@ import (
 var copyName = regexp.MustCompile(`^(catalog_.+_)[0-9a-f]{16}\.(?:qcow2|raw|vmdk|tar|tar\.gz|tar\.xz|tar\.zst)$`)
 
 func (i Image) copyPrefix() string {
-	return "catalog_" + strings.Replace(i.Name, ":", "_", 1) + "_" + i.Source + "_"
+	source := i.Source
+	if i.Origin != "" {
+		source += "." + i.Origin
+	}
+	return "catalog_" + strings.Replace(i.Name, ":", "_", 1) + "_" + source + "_"
 }
 
-// CopyName is the file name of a cached copy, such as catalog_debian_13_debian_0123456789abcdef.qcow2. It is "" for an
-// image whose checksum is not known yet.
+// CopyName is the file name of a cached copy, such as catalog_debian_13_site.89abcdef_0123456789abcdef.qcow2. It is ""
+// for an image whose checksum is not known yet.
 func (i Image) CopyName() string {
 	if !checksum.MatchString(i.Checksum) {
 		return ""

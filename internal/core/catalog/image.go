@@ -13,6 +13,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/core/cpu"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -33,6 +34,8 @@ type Image struct {
 	User string `json:"user,omitempty"`
 	// NoSSH is set if the image is known to have no SSH server.
 	NoSSH bool `json:"no-ssh,omitempty"`
+	// CPU is the lowest level that a VM boots with, such as "x86-64-v3".
+	CPU string `json:"cpu,omitempty"`
 	// URL locates the file. In an index, it can be relative to the index.
 	URL string `json:"url"`
 	// Checksum is "sha256:HEX" or "sha512:HEX", of the file as it is served.
@@ -48,6 +51,8 @@ type Image struct {
 
 	// Source is the name of the source that offers the image.
 	Source string `json:"-"`
+	// Origin is the source's [Source.Origin].
+	Origin string `json:"-"`
 	// Fields is the stanza of an appliance index, with its keys in lower case.
 	Fields map[string]string `json:"-"`
 }
@@ -114,6 +119,8 @@ func (i Image) Validate() error {
 		return model.Invalidf("kind", "%q is not a kind of image; use qemu or lxc", i.Kind)
 	case i.User != "" && !loginName.MatchString(i.User):
 		return model.Invalidf("user", "%q is not a login name", i.User)
+	case i.CPU != "" && (i.Kind == CT || cpu.Of(i.CPU) == nil):
+		return model.Invalidf("cpu", "use x86-64-v2, x86-64-v3 or x86-64-v4, and only for a disk image")
 	case !isWebURL(i.URL):
 		return model.Invalidf("url", "must be an http or https URL, or a path relative to the index")
 	case (i.Checksum == "") == (i.ChecksumURL == ""):

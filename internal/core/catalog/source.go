@@ -1,6 +1,7 @@
 package catalog
 
 import (
+	"crypto/sha256"
 	"encoding/base64"
 	"fmt"
 	"net/url"
@@ -37,7 +38,22 @@ type Source struct {
 	// Images are all images of a source without an index. For a source with one, they name what it is expected to
 	// list, and have no URL.
 	Images []Image
+	// Listed are the images of the index when any node last read it, without URLs. It is nil if that is not known.
+	Listed []Image
 }
+
+// Origin is a short hash of the URL and the key, so that nothing is trusted after one of them was replaced. It is ""
+// for a source without a URL.
+func (s Source) Origin() string {
+	if s.URL == "" {
+		return ""
+	}
+	sum := sha256.Sum256(fmt.Appendf(nil, "%s %s %x", s.Type, s.URL, s.Key))
+	return fmt.Sprintf("%x", sum[:4])
+}
+
+// UsesHTTPS reports whether the source's URL does.
+func (s Source) UsesHTTPS() bool { return strings.HasPrefix(strings.ToLower(s.URL), "https:") }
 
 // HasIndex reports whether the source's images are listed at its URL.
 func (s Source) HasIndex() bool { return s.Type == TypeIndex || s.Type == TypeAplinfo }

@@ -114,6 +114,21 @@ func unpack(ctx context.Context, file string, root inroot.Root, o Options) (Info
 	return Info{}, (&extractor{root: root, Options: o}).extract(ctx, r)
 }
 
+// IsOCI reports whether a file is an OCI image archive. It is false for one that cannot be read.
+func IsOCI(ctx context.Context, file string) bool {
+	f, err := os.OpenFile(file, os.O_RDONLY|syscall.O_NONBLOCK, 0)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	stat, err := f.Stat()
+	if err != nil || !stat.Mode().IsRegular() {
+		return false
+	}
+	first, err := archive{f, stat.Size()}.firstFile(ctx)
+	return err == nil && ociMember.MatchString(first)
+}
+
 // The names with which image archives start.
 var (
 	ociMember    = regexp.MustCompile(`^/(oci-layout|index\.json|manifest\.json|blobs/sha(256|512)/[0-9a-f]+)$`)

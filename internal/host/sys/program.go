@@ -28,7 +28,18 @@ func Output(ctx context.Context, argv ...string) ([]byte, error) {
 
 // OutputWithInput is [Output] for a program that reads its standard input.
 func OutputWithInput(ctx context.Context, input io.Reader, argv ...string) ([]byte, error) {
+	return output(ctx, input, nil, argv)
+}
+
+// OutputWithEnv is [Output] with further NAME=VALUE settings. Unlike arguments, other users cannot see them, and errors
+// do not repeat them.
+func OutputWithEnv(ctx context.Context, env []string, argv ...string) ([]byte, error) {
+	return output(ctx, nil, env, argv)
+}
+
+func output(ctx context.Context, input io.Reader, env, argv []string) ([]byte, error) {
 	cmd := exec.CommandContext(ctx, argv[0], argv[1:]...)
+	cmd.Env = append(cmd.Environ(), env...)
 	var out, complaint bytes.Buffer
 	cmd.Stdin, cmd.Stdout, cmd.Stderr = input, &out, &complaint
 	cmd.SysProcAttr = &syscall.SysProcAttr{Setpgid: true}

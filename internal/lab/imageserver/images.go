@@ -38,7 +38,7 @@ func (s *Server) offered() []catalog.Image {
 		format := cmp.Or(c.Format, osimage.TemplateExtension[1:])
 		url := c.Kind + "/" + strings.ReplaceAll(c.Name, ":", "_") + "." + format
 		all = append(all, catalog.Image{
-			Name: c.Name, Kind: c.Kind, Title: c.Title, User: c.User, NoSSH: c.NoSSH,
+			Name: c.Name, Kind: c.Kind, Title: c.Title, User: c.User, NoSSH: c.NoSSH, CPU: c.CPU,
 			URL: url, ChecksumURL: url + ".sha256",
 		})
 	}

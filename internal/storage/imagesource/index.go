@@ -31,6 +31,8 @@ type Client struct {
 	Proxy *url.URL
 	// Log receives the steps of a download. It may be nil.
 	Log func(format string, args ...any)
+	// Fetched receives each index that was read and verified. It may be nil.
+	Fetched func(context.Context, catalog.Source, []catalog.Image)
 }
 
 func (c Client) logf(format string, args ...any) {
@@ -55,12 +57,27 @@ func (c Client) Fetch(ctx context.Context, s catalog.Source) ([]catalog.Image, e
 	if err != nil {
 		return nil, fmt.Errorf("image source %s: %w", s.Name, err)
 	}
+	if c.Fetched != nil {
+		c.Fetched(ctx, s, images)
+	}
 	return images, nil
 }
 
-// Saved returns a source's images without contacting it, and when its index was read. known is false if the source has
-// an index that was never read; images are then those that it is expected to list.
+// Saved returns a source's images without contacting it, and when its index was read here. known is false if the source
+// has an index that no node has read; images are then those that it is expected to list.
 func (c Client) Saved(s catalog.Source) (images []catalog.Image, read time.Time, known bool) {
+	images, read, known = c.savedHere(s)
+	have := map[[2]string]bool{}
+	for _, i := range images {
+		have[[2]string{i.Name, i.Kind}] = true
+	}
+	more := slices.DeleteFunc(slices.Clone(s.Listed), func(i catalog.Image) bool {
+		return have[[2]string{i.Name, i.Kind}]
+	})
+	return slices.Concat(images, more), read, known || s.Listed != nil
+}
+
+func (c Client) savedHere(s catalog.Source) (images []catalog.Image, read time.Time, known bool) {
 	if !s.HasIndex() {
 		return s.Images, read, true
 	}
@@ -116,12 +133,18 @@ func parse(s catalog.Source, text []byte) ([]catalog.Image, error) {
 		read = catalog.ParseAplinfo
 	}
 	images, err := read(text, s.URL)
+	protection, origin := "", s.Origin()
+	if s.Key != nil {
+		protection = "the signature"
+	} else if s.UsesHTTPS() {
+		protection = "the index's HTTPS"
+	}
 	for n, image := range images {
-		if s.Key != nil && strings.HasPrefix(image.ChecksumURL, "http:") {
-			return nil, model.Errorf(model.ErrInvalid, "the signature does not protect %s, because its checksum-url "+
-				"uses plain HTTP; use checksum, or HTTPS", image.Name)
+		if protection != "" && strings.HasPrefix(image.ChecksumURL, "http:") {
+			return nil, model.Errorf(model.ErrInvalid, "%s does not protect %s, because its checksum-url "+
+				"uses plain HTTP; use checksum, or HTTPS", protection, image.Name)
 		}
-		images[n].Source = s.Name
+		images[n].Source, images[n].Origin = s.Name, origin
 	}
 	return images, err
 }

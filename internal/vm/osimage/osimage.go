@@ -16,6 +16,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net/url"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -53,6 +54,8 @@ type Options struct {
 	Include []string
 	// Mirror is where packages come from, "" for this machine's Debian mirror, or else Debian's own servers.
 	Mirror string
+	// Proxy is used to reach the mirror, and does not get into the image. If it is nil, the environment decides.
+	Proxy *url.URL
 	// Fresh builds although the cache has the image.
 	Fresh bool
 }
@@ -135,7 +138,7 @@ func (r recipe) build(ctx context.Context, o Options) (string, error) {
 		sources = machineSources(ctx, suite)
 	}
 	root, uuid := filepath.Join(dir, "root"), newUUID()
-	if err := r.install(ctx, root, uuid, suite, sources, packages); err != nil {
+	if err := r.install(ctx, root, uuid, suite, sources, packages, o.Proxy); err != nil {
 		return "", err
 	}
 	built := filepath.Join(dir, "image"+r.extension)
@@ -206,7 +209,9 @@ func (r recipe) ready() error {
 }
 
 // install puts Debian into the directory root. sources are mirrors or lines of sources.list.
-func (r recipe) install(ctx context.Context, root, uuid, suite string, sources, packages []string) error {
+func (r recipe) install(
+	ctx context.Context, root, uuid, suite string, sources, packages []string, proxy *url.URL,
+) error {
 	script := root + ".sh"
 	if err := os.WriteFile(script, []byte(r.script), 0o600); err != nil {
 		return err
@@ -218,7 +223,11 @@ func (r recipe) install(ctx context.Context, root, uuid, suite string, sources, 
 		"--keyring=" + keyring, "--aptopt=Acquire::Languages none", "--dpkgopt=force-unsafe-io",
 		"--customize-hook=sh " + script + " \"$1\" " + uuid, suite, root,
 	}
-	_, err := sys.Output(ctx, append(argv, sources...)...)
+	var env []string
+	if proxy != nil { // --aptopt would store it, with its password, in the image
+		env = []string{"http_proxy=" + proxy.String(), "https_proxy=" + proxy.String()}
+	}
+	_, err := sys.OutputWithEnv(ctx, env, append(argv, sources...)...)
 	if err != nil && strings.Contains(err.Error(), "NO_PUBKEY") {
 		return fmt.Errorf("this machine lacks the key that signs Debian %s: run `apt-get update` and "+
 			"`apt-get install debian-archive-keyring`: %w", suite, err)

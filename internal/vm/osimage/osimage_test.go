@@ -3,6 +3,7 @@ package osimage
 import (
 	"context"
 	"errors"
+	"net/url"
 	"os"
 	"path/filepath"
 	"strings"
@@ -66,5 +67,21 @@ func TestABuildWaitsForAnotherAndRemovesWhatAKilledOneLeft(t *testing.T) {
 	release()
 	if _, err := os.Stat(dir); err == nil {
 		t.Error("the directory is left")
+	}
+}
+
+func TestTheProxyIsOnlyInTheEnvironmentOfMmdebstrap(t *testing.T) {
+	dir := t.TempDir()
+	script := "#!/bin/sh\necho \"$http_proxy $https_proxy\" >\"$0.env\"\nexit 1\n"
+	testutil.Must(t, os.WriteFile(filepath.Join(dir, "unshare"), []byte(script), 0o755))
+	t.Setenv("PATH", dir)
+	const proxy = "http://ann:secret@proxy.invalid:3128"
+	root := filepath.Join(dir, "root")
+	err := recipe{}.install(t.Context(), root, "", "trixie", nil, nil, testutil.Value(url.Parse(proxy))(t))
+	if err == nil || strings.Contains(err.Error()+os.Getenv("http_proxy"), "secret") {
+		t.Errorf("the proxy is in the arguments or in this process: %v", err)
+	}
+	if got, err := os.ReadFile(filepath.Join(dir, "unshare.env")); string(got) != proxy+" "+proxy+"\n" {
+		t.Errorf("the proxies are %q: %v", got, err)
 	}
 }

@@ -344,6 +344,7 @@ export interface Image {
   source: string;
   user: string;
   "no-ssh"?: boolean;
+  cpu?: string;
   cached: string[] | null;
 }
 

@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"slices"
-	"strings"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
@@ -45,10 +44,16 @@ func (h *Sources) list(ctx context.Context, _ *rest.Call) (any, error) {
 func (h *Sources) add(ctx context.Context, c *rest.Call) (any, error) {
 	typ := cmp.Or(c.Args["type"], catalog.TypeIndex)
 	err := h.sources.AddImageSource(ctx, c.Args["name"], typ, rest.Settings(c.Args, "name", "type"))
-	if err == nil && typ != catalog.TypeBuilder && c.Args["key"] == "" && strings.HasPrefix(c.Args["url"], "http:") {
-		c.Warn("the index has neither a signature nor HTTPS, so anyone on its network path can replace the images")
+	if err == nil && c.Args["key"] == "" {
+		warnUnsigned(c, catalog.Source{Type: typ, URL: c.Args["url"]})
 	}
 	return nil, err
+}
+
+func warnUnsigned(c *rest.Call, s catalog.Source) {
+	if s.HasIndex() && !s.UsesHTTPS() {
+		c.Warn("the index has neither a signature nor HTTPS, so anyone on its network path can replace the images")
+	}
 }
 
 func (h *Sources) change(ctx context.Context, c *rest.Call) (any, error) {
@@ -56,7 +61,17 @@ func (h *Sources) change(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	return nil, h.sources.ChangeImageSource(ctx, c.Args["name"], e)
+	err = h.sources.ChangeImageSource(ctx, c.Args["name"], e)
+	if err != nil || !c.Args.Has("url") && !slices.Contains(e.Delete, "key") {
+		return nil, err
+	}
+	all, _ := h.sources.ImageSources(ctx) // the change has been made
+	for _, s := range all {
+		if s.Name == c.Args["name"] && len(s.Keys) == 0 {
+			warnUnsigned(c, catalog.Source{Type: s.Type, URL: s.URL})
+		}
+	}
+	return nil, nil //nolint:nilnil // the response has no data
 }
 
 func (h *Sources) remove(ctx context.Context, c *rest.Call) (any, error) {

@@ -129,7 +129,7 @@ func (h *Handler) chooseNode(ctx context.Context, r *request) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	needs := api.NewGuestNeeds{Kind: r.kind, MemoryMiB: r.memoryMiB, Cores: r.cores}
+	needs := api.NewGuestNeeds{Kind: r.kind, MemoryMiB: r.memoryMiB, Cores: r.cores, CPU: r.image.CPU}
 	if needs.Exclude, err = h.nodesWithoutImage(ctx, r); err != nil {
 		return "", err
 	}

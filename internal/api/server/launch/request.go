@@ -70,8 +70,33 @@ func (h *Handler) read(ctx context.Context, c *rest.Call) (r *request, err error
 	if r.keys = strings.TrimSpace(r.keys); !hasKey(r.keys) {
 		r.keys = ""
 	}
+	if err := r.checkLogin(); err != nil {
+		return nil, err
+	}
 	r.send, err = c.Sender()
 	return r, err
+}
+
+func (r *request) hasUserData() bool {
+	custom, _ := pveconf.ParseCICustom(r.config["cicustom"]) // the create route reports an error
+	return custom.User != ""
+}
+
+// checkLogin refuses a login that the guest would not get.
+func (r *request) checkLogin() error {
+	const replaced = "custom user data replaces %s; omit it here, and put it in the snippet"
+	user, hasUser := r.config["ciuser"]
+	switch custom := r.hasUserData(); {
+	case custom && r.keys != "":
+		return rest.InvalidParam("ssh-public-keys", replaced, "the SSH key")
+	case custom && r.Args["password"] != "":
+		return rest.InvalidParam("password", replaced, "the password")
+	case custom && user != "":
+		return rest.InvalidParam("config", replaced, "ciuser")
+	case !custom && hasUser && user == "":
+		return rest.InvalidParam("config", "ciuser cannot be empty; name a user, or omit it for the default one")
+	}
+	return nil
 }
 
 func hasKey(text string) bool {
@@ -171,8 +196,8 @@ func (r *request) credentials() credentials {
 	c := credentials{user: "root", password: r.Args["password"], overSSH: r.keys == ""}
 	needed := c.overSSH
 	if r.kind == model.VM {
-		if custom, _ := pveconf.ParseCICustom(r.config["cicustom"]); custom.User != "" { // the route reports an error
-			return credentials{password: c.password}
+		if r.hasUserData() {
+			return credentials{}
 		}
 		c.user = cmp.Or(r.config["ciuser"], r.image.User, defaultUser)
 		static := strings.Contains(r.config["ipconfig0"], "/")

@@ -3,7 +3,7 @@ import { useState } from "react";
 import { api, get, type Params, refresh, sleep, type Task, taskPath, useSession, waitTask } from "@/api";
 import type { Launched } from "@/api/wire";
 
-import { forgetLaunch, launches } from "./launched";
+import { launches, launchFailed } from "./launched";
 
 const keysKey = (username: string) => `sauh.sshkeys.${username}`;
 
@@ -38,8 +38,7 @@ export function useLaunch() {
     try {
       await awaitStarted(launched.upid);
     } catch (error) {
-      forgetLaunch(launched.vmid);
-      throw error;
+      throw launchFailed(launched, error);
     } finally {
       setUpid(undefined);
     }
