@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-RE6MEEG_.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-B_H9DU-9.js";

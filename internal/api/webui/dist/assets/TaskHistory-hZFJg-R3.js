@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-C4z6TQXq.js";

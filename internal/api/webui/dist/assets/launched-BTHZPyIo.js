@@ -1,1 +1,0 @@
-import{kt as e}from"./frame-C4W-W5y0.js";var t=e({});function n(e){t.set({...t.get(),[e]:void 0})}export{t as n,n as t};
