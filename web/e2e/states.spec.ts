@@ -60,3 +60,17 @@ test("a replication job without disks offers its removal", async ({ page }) => {
   await page.getByRole("button", { name: "Remove job" }).click();
   await expect(dialog(page)).toContainText("Its disks are not affected.");
 });
+
+for (const [qmpstatus, title] of [
+  ["io-error", "Waiting for storage"],
+  ["read-only", "A file system is read-only"],
+]) {
+  test(`a guest in the state ${qmpstatus} says so`, async ({ page }) => {
+    await rewrite(page, "/cluster/resources", (rows) =>
+      rows.map((row) => (row.vmid === vmid ? { ...row, status: "running", qmpstatus } : row)),
+    );
+    await page.goto(`/guests/${vmid}`);
+    await expect(page.getByRole("main")).toContainText(title);
+    await review(page, `guest-${qmpstatus}`);
+  });
+}

@@ -31,7 +31,7 @@ const (
 	maxText = 3 << 20
 )
 
-// PasswordLogin, as the only line of sshkeys, makes the SSH server accept the password. It is a comment, so that the
+// PasswordLogin makes the SSH server accept the password if it is the only line of sshkeys. It is a comment, so that the
 // configuration stays valid for earlier releases and for Proxmox VE.
 const PasswordLogin = "# SSH accepts the password"
 

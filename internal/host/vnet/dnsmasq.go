@@ -181,7 +181,7 @@ func (s server) stop(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
-	defer process.Close()
+	defer func() { _ = process.Close() }()
 	_ = syscall.Kill(pid, syscall.SIGTERM) // it may have ended
 	for !process.Ended() {
 		select {
