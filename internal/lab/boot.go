@@ -190,7 +190,7 @@ func prepareContainers() error {
 func CompatiblePrograms() []string {
 	return []string{
 		"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh", "qmrestore", "vzdump",
-		"pveversion",
+		"pveversion", "pveam",
 	}
 }
 

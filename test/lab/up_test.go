@@ -241,6 +241,18 @@ func (u *upLab) tryPrintedCommands(storage string) {
 		}
 		return errors.Join(err, jobsErr)
 	})
+	// A node that has just booted is still finding out whether KVM works.
+	u.await(target+" accepts the guest", home, func(ctx context.Context, c *client.Client) error {
+		g, err := c.Guest(ctx, id)
+		if err != nil {
+			return err
+		}
+		check, err := c.CheckMigration(ctx, g.Node, id, api.MigrateRequest{Target: target})
+		if err == nil && !check.Targets[0].Eligible {
+			err = fmt.Errorf("%+v", check)
+		}
+		return err
+	})
 	u.lab(fmt.Sprintf("exec %s -- sauh vm migrate %d --to %s --online", home, id, target))
 	u.awaitGuest(id, target)
 }

@@ -178,6 +178,7 @@ func TestARunningGuestDoesNotMigrateToABrokenNetwork(t *testing.T) {
 	n, _ := preflightNode(t, "")
 	n.Put(model.GuestConfigKey("n1", 100), "net0: virtio=BC:24:11:00:00:01,bridge=lab\n")
 	revision := n.Put(sdn.AppliedKey, `{"networks":[{"name":"lab"}]}`)
+	n.Put(sdn.StatusPrefix+"n1", fmt.Sprintf(`{"revision":%d}`, revision))
 	n.Put(sdn.StatusPrefix+"n2", fmt.Sprintf(`{"revision":%d,"problems":{"lab":"no tunnel"}}`, revision))
 	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons)
 
