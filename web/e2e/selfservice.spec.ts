@@ -21,7 +21,7 @@ test("one dialog gives a user a pool, a network and a quota, which the user sees
     ["Users and groups", "ada@pve"],
     ["Storage", "nas"],
   ]) {
-    await dialog(page).getByRole("combobox", { name }).click();
+    await dialog(page).getByRole("combobox", { name }).press("ArrowDown");
     await page.getByRole("option", { name: option, exact: true }).click();
     await page.keyboard.press("Escape");
   }

@@ -44,7 +44,7 @@ test("a self-service user launches Debian, and reaches it before and after a pow
       ["Users and groups", "ada@pve"],
       ["Storage", "nas"],
     ]) {
-      await dialog(page).getByRole("combobox", { name }).click();
+      await dialog(page).getByRole("combobox", { name }).press("ArrowDown");
       await page.getByRole("option", { name: option, exact: true }).click();
       await page.keyboard.press("Escape");
     }
