@@ -95,7 +95,7 @@ test("an OVA becomes a running guest with all its disks", async ({ page }) => {
     [config.scsi0, config.scsi1, config.scsi2].map((disk) => /^([^:]+):.*size=(\w+)/.exec(disk)?.slice(1)),
   ).toEqual(["8M", "4M", "16M"].map((size) => [storage, size]));
   expect([String(config.memory), config.net1]).toEqual(["64", undefined]);
-  expect(config.net0).toMatch(/^vmxnet3=.*,bridge=vmbr0$/);
+  expect(config.net0).toMatch(/^vmxnet3=.*,bridge=private$/);
   await expect.poll(async () => (await findGuest(300)).status).toBe("running");
 });
 

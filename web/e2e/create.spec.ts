@@ -165,9 +165,7 @@ test("Windows gets UEFI, a TPM and devices that its installer supports", async (
 });
 
 test("an empty image list links to a storage", async ({ page }) => {
-  await page.route(/\/content\?content=(iso|import)|\/cluster\/images$/, (route) =>
-    route.fulfill({ json: { data: [] } }),
-  );
+  await page.route(/\/content\?content=(iso|import)|\/sauh\/images$/, (route) => route.fulfill({ json: { data: [] } }));
   await page.getByRole("banner").getByRole("button", { name: "Create VM" }).click();
   await expect(page.getByText("No images yet")).toBeVisible();
   await page.getByRole("link", { name: /^Open storage/ }).click();
@@ -175,7 +173,7 @@ test("an empty image list links to a storage", async ({ page }) => {
 });
 
 test("an empty network list names the missing privilege", async ({ page }) => {
-  await page.route(/\/network\?type=any_bridge|\/cluster\/sdn\/networks$/, (route) =>
+  await page.route(/\/network\?type=any_bridge|\/sauh\/sdn\/networks$/, (route) =>
     route.fulfill({ json: { data: [] } }),
   );
   await page.getByRole("banner").getByRole("button", { name: "Create container" }).click();

@@ -69,8 +69,10 @@ for (const [qmpstatus, title] of [
     await rewrite(page, "/cluster/resources", (rows) =>
       rows.map((row) => (row.vmid === vmid ? { ...row, status: "running", qmpstatus } : row)),
     );
+    await rewrite(page, `${guestPath}/status/current`, (status) => ({ ...status, status: "running", qmpstatus }));
     await page.goto(`/guests/${vmid}`);
     await expect(page.getByRole("main")).toContainText(title);
     await review(page, `guest-${qmpstatus}`);
+    await expect(page.getByRole("main")).toContainText(title);
   });
 }
