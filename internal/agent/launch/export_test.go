@@ -15,5 +15,10 @@ func (s *Service) AwaitLogin(ctx context.Context, l api.Launch, t *task.Task) st
 	return j.awaitLogin(ctx)
 }
 
+// Finish is AwaitLogin with the task's result.
+func (s *Service) Finish(ctx context.Context, id model.VMID, t *task.Task) error {
+	return (&job{Service: s, task: t, id: id, kind: model.VM, hasSSH: true}).finish(ctx)
+}
+
 // RenewClaimsEvery changes the interval of renewals.
 func (s *Service) RenewClaimsEvery(d time.Duration) { s.renewal = d }

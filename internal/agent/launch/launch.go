@@ -95,7 +95,7 @@ func (s *Service) Launch(ctx context.Context, l api.Launch) (upid string, err er
 		l.Done()
 		if err == nil && l.Guest.Start {
 			storage.Phase(ctx, api.PhaseWaitSSH)
-			t.Logf("%s%s", api.LaunchLoginPrefix, j.awaitLogin(ctx))
+			return j.finish(ctx)
 		}
 		return err
 	})

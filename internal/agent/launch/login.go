@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/guest"
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -34,6 +35,16 @@ const (
 )
 
 var errGone = errors.New("the guest no longer runs on this node")
+
+// finish logs how to log in, unless the guest has been destroyed meanwhile.
+func (j *job) finish(ctx context.Context) error {
+	command := j.awaitLogin(ctx)
+	if _, err := j.Files.Owner(j.id); errors.Is(err, model.ErrNotFound) {
+		return model.Errorf(model.ErrNotFound, "guest %s was destroyed while it was booting; see `sauh task list`", j.id)
+	}
+	j.task.Logf("%s%s", api.LaunchLoginPrefix, command)
+	return nil
+}
 
 // awaitLogin returns the command that logs in to the running guest. If that is not SSH, the task log says why.
 func (j *job) awaitLogin(ctx context.Context) (command string) {

@@ -88,3 +88,12 @@ func TestALaunchEndsWithAWayToLogIn(t *testing.T) {
 		}
 	}
 }
+
+func TestALaunchFailsIfItsGuestIsDestroyedMeanwhile(t *testing.T) {
+	f := newFixture(t)
+	upid, err := f.Agent.Tasks.Start(t.Context(), "launch", "", func(ctx context.Context, t *task.Task) error {
+		return f.service.Finish(ctx, 100, t)
+	})
+	testutil.Must(t, err)
+	wantError(t, f.Agent.Tasks.Wait(t.Context(), upid), "was destroyed while it was booting")
+}
