@@ -124,7 +124,7 @@ test("devices are added and changed", async ({ page, context }) => {
       rng0: "/dev/urandom",
     },
     scsi1: expect.stringContaining("size=128M"),
-    net1: expect.stringContaining("bridge=vmbr0"),
+    net1: expect.stringContaining("bridge=private"),
     efidisk0: expect.stringContaining("efitype=4m"),
     tpmstate0: expect.stringContaining("v2.0"),
     watchdog: expect.stringContaining("i6300esb"),
