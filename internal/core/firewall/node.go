@@ -86,7 +86,7 @@ func NodeRuleset(cluster *File, n Node) string {
 			b.service(c.peer, n, n.Migration, migrationPorts)
 			b.service(c.peer, n, n.Ceph, cephPorts)
 			b.guestNetworks(c.peer, c.way, n.Guests)
-			b.line(2, "ct state established,related ct zone != %d accept", BridgedZone)
+			b.line(2, "ct state established,related ct zone != %d accept", bridgedZone)
 			if host.Options["nf_conntrack_allow_invalid"] != "1" {
 				b.line(2, "ct state invalid drop")
 			}

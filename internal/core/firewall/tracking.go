@@ -28,9 +28,9 @@ const (
 const (
 	idBits = 14
 	idMask = 1<<idBits - 1
-	// BridgedZone is the conntrack zone of traffic that passes through a bridge. Traffic to, from or routed by the node
+	// bridgedZone is the conntrack zone of traffic that passes through a bridge. Traffic to, from or routed by the node
 	// stays in the default zone, where the node's firewall and NAT expect it.
-	BridgedZone = 8006
+	bridgedZone = 8006
 )
 
 // With [ByMark], a packet's mark carries the mark of its connection between the two tables, with these flags.
@@ -154,9 +154,9 @@ const throughBridge = "meta protocol { ip, ip6 } meta pkttype != host"
 // zones writes the chains of a bridge table that keep bridged traffic out of the node's conntrack zone.
 func (b *builder) zones(guests []Guest) {
 	if b.tracking == InBridge {
-		b.hook("zone", "prerouting", -300, fmt.Sprintf("%s ct zone set %d", throughBridge, BridgedZone))
+		b.hook("zone", "prerouting", -300, fmt.Sprintf("%s ct zone set %d", throughBridge, bridgedZone))
 		// The kernel does not track a malformed packet, and leaves the zone's placeholder entry on it.
-		b.hook("malformed", "prerouting", -190, fmt.Sprintf("ct zone %d ct protocol 0 drop", BridgedZone))
+		b.hook("malformed", "prerouting", -190, fmt.Sprintf("ct zone %d ct protocol 0 drop", bridgedZone))
 		return
 	}
 	rules := []string{fmt.Sprintf("%s meta mark set meta mark | 0x%08x", throughBridge, uint32(bridged))}
@@ -170,7 +170,7 @@ func (b *builder) zones(guests []Guest) {
 
 // zoneByMark writes the chain of an inet table that completes [builder.zones] with [ByMark].
 func (b *builder) zoneByMark() {
-	b.hook("zone", "prerouting", -300, fmt.Sprintf("%s ct zone set %d", flagged(bridged), BridgedZone))
+	b.hook("zone", "prerouting", -300, fmt.Sprintf("%s ct zone set %d", flagged(bridged), bridgedZone))
 }
 
 // marks writes the table that, with [ByMark], copies a connection's state and mark to its packets before the guests'

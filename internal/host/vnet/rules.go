@@ -3,12 +3,10 @@ package vnet
 import (
 	"fmt"
 	"net/netip"
-	"os"
 	"slices"
 	"strconv"
 	"strings"
 
-	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/host/network"
 )
@@ -134,15 +132,21 @@ type layout struct {
 
 // input lets guests reach nothing on the node but DHCP, DNS and ping, and lets only peers into a tunnel.
 func (t *layout) input() {
-	t.chain("zone", "filter", "prerouting", -310, func() {
+	t.chain("untracked", "filter", "prerouting", -310, func() {
 		t.add("iifname %s meta mark set 0", t.ends) // the mark of the guest's firewall
-		// With br_netfilter, a packet is tracked on the bridge before the gateway gets it. In the same zone, that would
-		// settle that its connection is not translated.
-		if _, err := os.Stat("/proc/sys/net/bridge"); err == nil {
-			t.add("iifname %s ct zone set %d", t.bridges, firewall.BridgedZone)
-		}
+		// With br_netfilter, a packet would be tracked on the bridge before the gateway gets it, which would settle that
+		// its connection is not translated. The firewall marks those that it tracks in a zone of its own.
+		t.add("iifname %s meta mark 0 notrack", t.bridges)
+		t.untrackTunnels()
 	})
+	t.chain("untracked-output", "filter", "output", -310, t.untrackTunnels)
 	t.chain("input", "filter", "input", -10, func() {
+		for _, n := range t.Networks { // first, because they are most of the packets
+			if guests := slices.Concat(t.bridges, t.ends); n.Type == sdn.VXLAN {
+				t.add("%s iifname != %s ip saddr %s accept", tunnelPackets(n), guests, addresses(n.Senders, true))
+				t.add("%s iifname != %s ip6 saddr %s accept", tunnelPackets(n), guests, addresses(n.Senders, false))
+			}
+		}
 		t.add("iifname %s ct direction reply accept", t.ends)
 		for _, n := range t.Networks {
 			if serves(n) {
@@ -159,13 +163,24 @@ func (t *layout) input() {
 		t.add(`iifname != "lo" ip daddr %s drop`, t.routed)
 		for _, n := range t.Networks {
 			if n.Type == sdn.VXLAN {
-				tunnel := fmt.Sprintf("udp dport %d @th,96,24 %d", tunnelPort(n), n.Tag) // by its identifier
-				t.add("%s ip saddr %s accept", tunnel, addresses(n.Senders, true))
-				t.add("%s ip6 saddr %s accept", tunnel, addresses(n.Senders, false))
-				t.add("%s drop", tunnel)
+				t.add("%s drop", tunnelPackets(n))
 			}
 		}
 	})
+}
+
+// tunnelPackets matches by the port and the network identifier, so that other tunnels of the node are not affected.
+func tunnelPackets(n Network) string {
+	return fmt.Sprintf("udp dport %d @th,96,24 %d", tunnelPort(n), n.Tag)
+}
+
+// untrackTunnels saves time, and keeps guests from filling the connection table with the tunnels' source ports.
+func (t *layout) untrackTunnels() {
+	for _, n := range t.Networks {
+		if n.Type == sdn.VXLAN {
+			t.add("%s notrack", tunnelPackets(n))
+		}
+	}
 }
 
 // forward isolates the networks. With br_netfilter, bridged packets pass it too, with their bridge on both sides.
@@ -190,7 +205,8 @@ func (t *layout) forward(routing []string) {
 	})
 	t.chain("forward", "filter", "forward", -10, func() {
 		for _, n := range t.Networks {
-			t.add("iifname %q oifname != %[1]q drop", n.Name)
+			t.add("iifname %q oifname %[1]q accept", n.Name)
+			t.add("iifname %q drop", n.Name)
 			t.add("iifname %s oifname %[1]s accept", hostEnds(n))
 			t.add("iifname %s ip saddr %s jump outbound", hostEnds(n), subnets(n.Routed()))
 		}
