@@ -37,6 +37,9 @@ func TestOnlyCurrentRecordsKeepAGuestFromANodeWithoutItsNetwork(t *testing.T) {
 		"problem": {
 			conf: nic, applied: vnet, status: problem, refusal: "network lab does not work on n2 (no dnsmasq)",
 		},
+		"release without guest networks": {
+			conf: nic, applied: vnet, refusal: "n2 has never reported guest networks; it may run an older version",
+		},
 		"old problem": {conf: nic, applied: vnet, status: strings.Replace(problem, "%d", "%d0", 1)},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -46,6 +49,7 @@ func TestOnlyCurrentRecordsKeepAGuestFromANodeWithoutItsNetwork(t *testing.T) {
 				n.Put(model.HABridgesPrefix+"n2", tc.bridges)
 			}
 			if tc.applied != "" {
+				n.Put(sdn.StatusPrefix+"n3", "{}")
 				if revision := n.Put(sdn.AppliedKey, tc.applied); tc.status != "" {
 					n.Put(sdn.StatusPrefix+"n2", fmt.Sprintf(tc.status, revision))
 				}
