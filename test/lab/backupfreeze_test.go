@@ -96,9 +96,9 @@ func TestBackupFreezesAndThawsThroughARealGuestAgent(t *testing.T) {
 		return strings.Contains(r.Shell("n1", "dumpe2fs -h "+file), "needs_recovery")
 	}
 
-	// At this rate, writing out 70 MiB takes more than a minute. Below 16 MiB a minute, the guest would count as idle.
-	r.Must("n1", "qm set 166 --virtio0 nas:166/vm-166-disk-0.raw,mbps_wr=1")
-	line := g.writeUnsynced("first", 70)
+	// At this rate, writing out 34 MiB takes more than a minute. Below 16 MiB a minute, the guest would count as idle.
+	r.Must("n1", "qm set 166 --virtio0 nas:166/vm-166-disk-0.raw,mbps_wr=0.5")
+	line := g.writeUnsynced("first", 34)
 	if onDisk(line) || !needsRecovery(disk) {
 		t.Fatal("the disk is clean before the backup, so the test would prove nothing")
 	}
@@ -110,7 +110,7 @@ func TestBackupFreezesAndThawsThroughARealGuestAgent(t *testing.T) {
 	r.Shell("n1", "e2fsck -fn "+restored)
 	r.Shell("n1", "debugfs -R 'dump first /run/first' "+restored)
 	got := r.Shell("n1", "head -n1 /run/first; wc -c </run/first")
-	if want := fmt.Sprintf("%s\n%d", line, len(line)+1+70<<20); got != want {
+	if want := fmt.Sprintf("%s\n%d", line, len(line)+1+34<<20); got != want {
 		t.Errorf("the first line and the size of the file are %q, want %q", got, want)
 	}
 
