@@ -125,7 +125,7 @@ func (c *Config) ownersByPool(s Setup) (map[string][]string, error) {
 	return owners, nil
 }
 
-// otherOwner returns somebody else who has, or is about to get, a pool that is meant to be a user's own.
+// otherOwner returns another user who has, or is about to get, a pool that is meant to be a user's own.
 func (c *Config) otherOwner(pool, user string, planned []string) string {
 	if e := c.ACL["/pool/"+pool]; e != nil && e.Users[user] == nil {
 		planned = append(slices.Sorted(maps.Keys(e.Users)), planned...)

@@ -32,7 +32,7 @@ var (
 
 const nameRule = "is not a valid name; use 2 to 8 letters and digits, starting with a letter"
 
-// resolver turns the sections into networks. It goes on after a problem, so that fixing one reveals no other.
+// resolver turns the sections into networks. It continues after a problem, so that fixing one reveals no other.
 type resolver struct {
 	world    World
 	applied  Applied
