@@ -351,6 +351,7 @@ func TestANodeWhoseMachineStaysUpServesAgain(t *testing.T) {
 	}
 	down.Store(false)
 	testutil.Eventually(t, "the node serves again", n.serves)
+	down.Store(true)                                // else the short timeout can expire before the machine is told
 	testutil.Must(t, e.EndNode(t.Context(), false)) // and can end, by another task
 	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.diary()) == 2 })
 }
