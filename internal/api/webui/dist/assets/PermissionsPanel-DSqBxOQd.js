@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-D4sF-0QM.js";

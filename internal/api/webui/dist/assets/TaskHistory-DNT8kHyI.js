@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-C88tiOBj.js";
