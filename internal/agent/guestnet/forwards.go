@@ -6,6 +6,7 @@ import (
 	"encoding/json"
 	"slices"
 
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -17,13 +18,14 @@ const maxForwards = 32
 
 // Forwards returns all port forwards, by port.
 func (s *Service) Forwards() []sdn.Forward {
-	all := records[sdn.Forward](s.Mirror.Snapshot(), sdn.ForwardPrefix)
+	all := mirror.Values[sdn.Forward](s.Mirror.Snapshot(), sdn.ForwardPrefix)
 	slices.SortStableFunc(all, func(a, b sdn.Forward) int { return cmp.Compare(a.Port, b.Port) })
 	return all
 }
 
 // AddForward stores a forward and returns it. Port 0 picks a free port, and Network "" the guest's first NIC in a
-// routed network. Errors: model.ErrExists, model.ErrNotFound, model.ErrInvalid.
+// routed network. A forward that the guest already has is returned as it is.
+// Errors: model.ErrExists, model.ErrNotFound, model.ErrInvalid.
 func (s *Service) AddForward(ctx context.Context, asked sdn.Forward) (f sdn.Forward, err error) {
 	asked.Source = asked.Source.Masked()
 	err = s.request(ctx, "add the port forward", func(v view, c *changes) error {
@@ -42,6 +44,13 @@ func (s *Service) AddForward(ctx context.Context, asked sdn.Forward) (f sdn.Forw
 		}
 		f.Network = g.nics[at].Network
 		others := slices.DeleteFunc(s.Forwards(), func(o sdn.Forward) bool { return o.VMID != f.VMID })
+		for _, old := range others {
+			same := f
+			if same.Port = cmp.Or(f.Port, old.Port); same == old {
+				f = old
+				return nil
+			}
+		}
 		if len(others) >= maxForwards {
 			return model.Invalidf("vmid", "guest %s has %d forwards, which is the limit; remove one", f.VMID, len(others))
 		}

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
 )
@@ -225,7 +226,7 @@ func (v view) sweep(c *changes) {
 			release(l, c)
 		}
 	}
-	for _, f := range records[sdn.Forward](v.Snapshot, sdn.ForwardPrefix) {
+	for _, f := range mirror.Values[sdn.Forward](v.Snapshot, sdn.ForwardPrefix) {
 		if _, ok := v.applied.Network(f.Network); len(c.Then) < batch && (!ok || gone(f.VMID)) {
 			c.delete(f.Key())
 		}

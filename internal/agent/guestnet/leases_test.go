@@ -121,9 +121,11 @@ func TestForwardsHavePortsOfTheirOwnAndEndWithTheGuest(t *testing.T) {
 	c.create("n1", 100, "a", "net", "")
 	c.create("n1", 101, "b", "vmbr0", "")
 	n2, ssh := c.nodes["n2"], sdn.Forward{Protocol: "tcp", VMID: 100, GuestPort: 22}
-	for _, want := range []int{22100, 22101} {
-		if f := testutil.Value(n2.AddForward(t.Context(), ssh))(t); f.Port != want || f.Network != "net" {
-			t.Errorf("got %+v, want port %d", f, want)
+	limited, again := ssh, ssh
+	limited.Source, again.Port = netip.MustParsePrefix("192.0.2.0/24"), 22100
+	for i, asked := range []sdn.Forward{ssh, limited, ssh, limited, again} { // a repetition adds nothing
+		if f := testutil.Value(n2.AddForward(t.Context(), asked))(t); f.Port != 22100+i%2 || f.Network != "net" {
+			t.Errorf("request %d: got %+v, want port %d", i, f, 22100+i%2)
 		}
 	}
 	for want, f := range map[string]sdn.Forward{

@@ -5,6 +5,7 @@ import (
 	"net/netip"
 	"slices"
 
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/host/vnet"
@@ -33,7 +34,7 @@ func (s *Service) specOf(v view) vnet.Spec {
 	}
 	spec.Closed = append(spec.Closed, s.serverAddresses(v.Snapshot)...)
 	spec.Private = append(spec.Private, serviceNetworks(v.Snapshot)...)
-	for _, f := range records[sdn.Forward](v.Snapshot, sdn.ForwardPrefix) {
+	for _, f := range mirror.Values[sdn.Forward](v.Snapshot, sdn.ForwardPrefix) {
 		n, ok := v.applied.Network(f.Network)
 		if !ok || !v.has(n, s.Node) || n.Type == sdn.Simple && v.guests[f.VMID].node != s.Node {
 			continue

@@ -2,11 +2,8 @@ package guestnet
 
 import (
 	"cmp"
-	"maps"
-	"net/netip"
 	"regexp"
 	"slices"
-	"strconv"
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -56,7 +53,8 @@ func (s *Service) view() view {
 	for _, g := range guests {
 		v.guests[g.id] = g
 	}
-	v.nodes, v.leases = records[model.Node](v.Snapshot, model.NodePrefix), records[sdn.Lease](v.Snapshot, sdn.LeasePrefix)
+	v.nodes = mirror.Values[model.Node](v.Snapshot, model.NodePrefix)
+	v.leases = mirror.Values[sdn.Lease](v.Snapshot, sdn.LeasePrefix)
 	slices.SortFunc(v.leases, func(a, b sdn.Lease) int {
 		return cmp.Or(cmp.Compare(a.Network, b.Network), a.Address.Compare(b.Address))
 	})
@@ -64,15 +62,6 @@ func (s *Service) view() view {
 		v.byMAC[[2]string{l.Network, l.MAC}] = l
 	}
 	return v
-}
-
-// records returns those below a prefix that can be read, by key. The mirror logs the others.
-func records[T any](s mirror.Snapshot, prefix string) (out []T) {
-	all, _ := mirror.List[T](s, prefix)
-	for _, key := range slices.Sorted(maps.Keys(all)) {
-		out = append(out, all[key].Value)
-	}
-	return out
 }
 
 // leaseOf returns the lease of a NIC's MAC address, which may be another guest's.
@@ -117,19 +106,9 @@ func nicsOf(applied sdn.Applied, conf *pveconf.Guest) (out []sdn.NIC) {
 		if network, ok := applied.Network(n.Bridge); !ok || len(network.Routed()) == 0 || n.MAC == "" {
 			continue
 		}
-		_, index, _ := pveconf.SplitIndex(n.Key)
-		options, _ := conf.Get("ipconfig" + strconv.Itoa(index))
-		if conf.Kind() == model.CT {
-			options, _ = conf.Get(n.Key)
-		}
-		nic := sdn.NIC{Key: n.Key, Network: n.Bridge, MAC: n.MAC, Down: n.LinkDown}
-		for option := range strings.SplitSeq(options, ",") {
-			if text, ok := strings.CutPrefix(strings.TrimSpace(option), "ip="); ok {
-				static, _ := netip.ParsePrefix(text) // zero for dhcp and manual
-				nic.Static = static.Addr()
-			}
-		}
-		out = append(out, nic)
+		out = append(out, sdn.NIC{
+			Key: n.Key, Network: n.Bridge, MAC: n.MAC, Down: n.LinkDown, Static: conf.StaticAddress(n.Key),
+		})
 	}
 	return out
 }

@@ -113,7 +113,8 @@ func (j *job) awaitAddress(ctx context.Context) (address netip.Addr, leased bool
 	if len(f.Config.Nets()) == 0 {
 		return address, false, errors.New("it has no NIC")
 	}
-	nic, static, limit := f.Config.Nets()[0], staticAddress(f.Config), vmAddressWait
+	nic, limit := f.Config.Nets()[0], vmAddressWait
+	static := firstUsable(f.Config.StaticAddress(nic.Key).String())
 	if j.kind == model.CT {
 		limit = containerAddressWait
 	}
@@ -133,17 +134,6 @@ func (j *job) awaitAddress(ctx context.Context) (address netip.Addr, leased bool
 		return address.IsValid()
 	})
 	return address, leased, err
-}
-
-func staticAddress(conf *pveconf.Guest) netip.Addr {
-	text := ""
-	if conf.Kind() == model.CT {
-		text = conf.Container().NICs[0].IP
-	} else if all := conf.CloudInit().Addresses; len(all) > 0 {
-		text = all[0].IP
-	}
-	text, _, _ = strings.Cut(text, "/")
-	return firstUsable(text)
 }
 
 func firstUsable(texts ...string) netip.Addr {

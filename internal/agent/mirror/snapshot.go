@@ -148,6 +148,16 @@ func List[T any](s Snapshot, prefix string) (map[string]Record[T], error) {
 	return out, errors.Join(errs...)
 }
 
+// Values returns the JSON records under prefix in the order of their keys. Those that cannot be read are only logged.
+func Values[T any](s Snapshot, prefix string) (out []T) {
+	for e := range s.all.from(prefix) {
+		if r, err := decode(s, e, fromJSON[T]); err == nil {
+			out = append(out, r.Value)
+		}
+	}
+	return out
+}
+
 // Read is Get for those who may not trust the copy: it reads st itself, linearizably. Errors: those of store.Get but
 // ErrNotFound, and a record that cannot be decoded.
 func Read[T any](ctx context.Context, st store.Store, key string) (Record[T], error) {

@@ -1,6 +1,7 @@
 package sdnadmin
 
 import (
+	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
@@ -9,7 +10,7 @@ import (
 
 // Addresses implements api.GuestNetworks.
 func (s *Service) Addresses() []api.NetworkAddress {
-	list := api.ListAddresses(s.Applied(), records[sdn.Lease](s.Mirror.Snapshot(), sdn.LeasePrefix))
+	list := api.ListAddresses(s.Applied(), mirror.Values[sdn.Lease](s.Mirror.Snapshot(), sdn.LeasePrefix))
 	for i, a := range list {
 		if a.VMID == 0 {
 			continue

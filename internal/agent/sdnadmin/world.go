@@ -62,7 +62,8 @@ func knownAddresses(n model.Node) sdn.Interface {
 // worldIn returns the world without the nodes' interfaces.
 func (s *Service) worldIn(snap mirror.Snapshot) sdn.World {
 	w := sdn.World{
-		Leases: records[sdn.Lease](snap, sdn.LeasePrefix), Forwards: records[sdn.Forward](snap, sdn.ForwardPrefix),
+		Leases:   mirror.Values[sdn.Lease](snap, sdn.LeasePrefix),
+		Forwards: mirror.Values[sdn.Forward](snap, sdn.ForwardPrefix),
 	}
 	for _, n := range (state.Roster{Mirror: s.Mirror}).Hosts() {
 		w.Hosts = append(w.Hosts, n.Name)
@@ -76,31 +77,10 @@ func (s *Service) worldIn(snap mirror.Snapshot) sdn.World {
 	return w
 }
 
-func records[T any](snap mirror.Snapshot, prefix string) (out []T) {
-	all, _ := mirror.List[T](snap, prefix) // an unreadable record is in the log
-	for _, rec := range all {
-		out = append(out, rec.Value)
-	}
-	return out
-}
-
 func attachments(g state.Guest, conf *pveconf.Guest) (out []sdn.Attachment) {
 	for _, nic := range conf.Nets() {
-		static, _ := netip.ParsePrefix(configuredIP(conf, nic.Key)) // "dhcp" is no address
-		out = append(out, sdn.Attachment{VMID: g.ID, Node: g.Node, Network: nic.Bridge, Static: static.Addr()})
+		static := conf.StaticAddress(nic.Key)
+		out = append(out, sdn.Attachment{VMID: g.ID, Node: g.Node, Network: nic.Bridge, Static: static})
 	}
 	return out
-}
-
-// configuredIP returns the ip option for a NIC, or "" if there is none or it is invalid.
-func configuredIP(conf *pveconf.Guest, key string) string {
-	if conf.Kind() == model.CT {
-		value, _ := conf.Get(key)
-		nic, _ := pveconf.ParseContainerNIC(key, value)
-		return nic.IP
-	}
-	key = "ipconfig" + strings.TrimPrefix(key, "net")
-	value, _ := conf.Get(key)
-	ip, _ := pveconf.ParseIPConfig(key, value)
-	return ip.IP
 }

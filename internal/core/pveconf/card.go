@@ -1,6 +1,9 @@
 package pveconf
 
-import "strings"
+import (
+	"net/netip"
+	"strings"
+)
 
 // Net is a network card of a guest: net[n].
 type Net struct {
@@ -33,4 +36,22 @@ func ParseNet(key, value string) (Net, error) {
 		Tag: int(os.integer("tag")), Trunks: merged(parseRanges(os.list("trunks"))), Rate: os.number("rate"), Queues: int(os.integer("queues")),
 		Props: os.Props,
 	}, nil
+}
+
+// StaticAddress returns the IPv4 address that is configured for a NIC such as net0: in the NIC of a container, or in
+// the ipconfig with the same number. It is zero for dhcp, manual and an invalid value.
+func (g *Guest) StaticAddress(key string) netip.Addr {
+	var text string
+	if g.container {
+		value, _ := g.Get(key)
+		nic, _ := ParseContainerNIC(key, value)
+		text = nic.IP
+	} else {
+		key = "ipconfig" + strings.TrimPrefix(key, "net")
+		value, _ := g.Get(key)
+		config, _ := ParseIPConfig(key, value)
+		text = config.IP
+	}
+	prefix, _ := netip.ParsePrefix(text)
+	return prefix.Addr()
 }
