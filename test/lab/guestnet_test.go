@@ -9,6 +9,7 @@ import (
 	"net/netip"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -73,6 +74,21 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 		sees("nc -w 1 "+node+" 8006 </dev/null 2>&1 || true", "timed out")
 	}
 
+	// The networks need neither a particular agent process nor a quorum.
+	r.restartAgent("n3")
+	r.AllWell()
+	for _, node := range []string{"n1", "n2"} {
+		r.Signal(node, agentUnit, syscall.SIGSTOP)
+	}
+	r.awaitNoQuorum("n3")
+	vm.MustAnswer(patience)
+	sees(askWeb, boot)
+	sees("timeout 5 nc "+lab.OutsideAddress+" 80 </dev/null", "10.10.1.3")
+	for _, node := range []string{"n1", "n2"} {
+		r.Signal(node, agentUnit, syscall.SIGCONT)
+	}
+	r.AllWell()
+
 	for _, hop := range [][2]string{{"n1", "n3"}, {"n3", "n2"}} {
 		since := time.Now()
 		vm.Migrate(hop[0], hop[1], true)
@@ -83,7 +99,12 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 		r.Record("downtime through a forward", longestGap(echo, since))
 	}
 
+	// A quota never blocks a recovery.
 	vm.Protected()
+	r.Must("n1", "pool create full")
+	r.Must("n1", "pool add full --guests 101")
+	r.Must("n1", "pool quota full --guests 0 --cores 0 --memory 0 --disk 0")
+	r.Refused("n1", "qm set 101 --memory 512", "pool 'full'")
 	vm.MustStartElsewhere("n2", r.PowerOff("n2"))
 	sees(askWeb, vm.MustAnswer(patience).BootID)
 	r.PowerOn("n2")

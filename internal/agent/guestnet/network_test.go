@@ -139,6 +139,27 @@ func TestGuestsReachNeitherTheClusterNorOtherNetworks(t *testing.T) {
 	s.router.blocked("10.10.1.3:2222")
 }
 
+func TestATunnelOverIPv6CarriesFullPacketsOnlyBetweenItsPeers(t *testing.T) {
+	s := newSite(t)
+	n := private("net", 7, "10.50.0.0/24")
+	for name, m := range s.machines {
+		m.sh("ip addr add fd00::%s/64 dev vmbr0 nodad", name[1:])
+		n.Peers = append(n.Peers, netip.MustParseAddr("fd00::"+name[1:]))
+	}
+	s.apply(n)
+	a, b := s.boot("n1", 100, "a", "net", ""), s.boot("n2", 101, "b", "net", "")
+	if !strings.HasSuffix(a.options, "mtu=1430") {
+		t.Errorf("DHCP said %q", a.options)
+	}
+	c, _ := a.connect(b.server())
+	echoes(t, c)
+
+	s.router.sh(`ip addr add fd00::fe/64 dev lan nodad
+		ip link add name vx up type vxlan id 7 dstport 4789 remote fd00::1 local fd00::fe
+		ip addr add 10.50.0.2/24 dev vx`)
+	s.router.blocked(a.server())
+}
+
 func TestAReleasedAddressServesTheNextGuestAtOnce(t *testing.T) {
 	s := newSite(t)
 	n := private("net", 7, "10.50.0.0/24")

@@ -81,21 +81,15 @@ func (m *machine) serve(ports ...int) {
 	}
 }
 
-func (m *machine) dial(address string, timeout time.Duration) (c net.Conn, err error) {
-	err = m.do(func() error {
-		c, err = (&net.Dialer{Timeout: timeout}).DialContext(m.t.Context(), "tcp4", address)
-		return err
-	})
-	if err == nil {
-		m.t.Cleanup(func() { c.Close() })
-	}
-	return c, err
-}
-
 // connect returns a connection to a server, and the client's address as the server sees it.
 func (m *machine) connect(address string) (net.Conn, string) {
 	m.t.Helper()
-	c := testutil.Value(m.dial(address, 20*time.Second))(m.t)
+	var c net.Conn
+	testutil.Must(m.t, m.do(func() (err error) {
+		c, err = (&net.Dialer{Timeout: 20 * time.Second}).DialContext(m.t.Context(), "tcp4", address)
+		return err
+	}))
+	m.t.Cleanup(func() { c.Close() })
 	return c, strings.TrimSpace(string(receive(m.t, c, 16)))
 }
 
@@ -115,22 +109,25 @@ func echoes(t testing.TB, c net.Conn) {
 	receive(t, c, 20000)
 }
 
-// blocked checks that none of the servers can be reached.
+// blocked checks that none of the servers can be reached. It reads each socket's state after the wait, so a slow
+// machine gives a connection more time, not less.
 func (m *machine) blocked(addresses ...string) {
 	m.t.Helper()
-	reached := make(chan string, len(addresses))
+	sockets := map[string]int{}
 	for _, address := range addresses {
-		go func() {
-			if _, err := m.dial(address, 300*time.Millisecond); err != nil {
-				address = ""
-			}
-			reached <- address
-		}()
+		testutil.Must(m.t, m.do(func() (err error) {
+			sockets[address], err = unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_NONBLOCK|unix.SOCK_CLOEXEC, 0)
+			return err
+		}))
+		to := netip.MustParseAddrPort(address)
+		_ = unix.Connect(sockets[address], &unix.SockaddrInet4{Addr: to.Addr().As4(), Port: int(to.Port())})
 	}
-	for range addresses {
-		if address := <-reached; address != "" {
+	time.Sleep(300 * time.Millisecond)
+	for address, socket := range sockets {
+		if _, err := unix.Getpeername(socket); err == nil {
 			m.t.Errorf("reached %s", address)
 		}
+		testutil.Must(m.t, unix.Close(socket))
 	}
 }
 
