@@ -30,6 +30,12 @@ func TestDebianFromTheLabsHostTakesItsNetworkSettingsFromDHCP(t *testing.T) {
 					t.Errorf("%s lacks %q:\n%s", name, want, got)
 				}
 			}
+			if kind == "ct" {
+				got := u.script(m[2] + " 'systemctl is-system-running --wait || systemctl --failed'")
+				if !strings.Contains(got, "running\n") {
+					t.Errorf("%s has not booted cleanly:\n%s", name, got)
+				}
+			}
 			u.lab("exec n1 -- sauh " + kind + " stop " + m[1])
 		}
 	}

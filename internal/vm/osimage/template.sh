@@ -15,4 +15,4 @@ rm -f "$root/etc/dpkg/dpkg.cfg.d/99mmdebstrap"
 
 # These units need privileges over the node's kernel.
 chroot "$root" systemctl --quiet mask sys-kernel-config.mount sys-kernel-debug.mount sys-kernel-tracing.mount \
-	systemd-journald-audit.socket
+	systemd-journald-audit.socket systemd-modules-load.service
