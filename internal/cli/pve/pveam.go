@@ -64,6 +64,14 @@ func availableTemplates(r *pveRun) error {
 		return cmp.Or(strings.Compare(field(a, "section"), field(b, "section")),
 			strings.Compare(field(a, "template"), field(b, "template")))
 	})
+	sections := []string{"mail", "system", "test", "turnkeylinux"} // scripts may ask for one that is empty here
+	for _, t := range rows {
+		sections = append(sections, field(t, "section"))
+	}
+	if section != "" && !slices.Contains(sections, section) {
+		return command.UsageError(r.cmd, "there is no section %q; use one of %s", section,
+			strings.Join(slices.Compact(slices.Sorted(slices.Values(sections))), ", "))
+	}
 	for _, t := range rows {
 		if section == "" || section == field(t, "section") {
 			r.env.Say("%-15s %-60s %s", field(t, "section"), field(t, "template"), cmp.Or(field(t, "architecture"), "unknown"))
