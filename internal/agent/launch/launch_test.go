@@ -135,7 +135,8 @@ func TestASelfServiceUserLaunchesWithinTheirPrivilegesAndQuota(t *testing.T) {
 		"image=cache:import/debian.raw node=n1":   "/storage/cache",
 		"image=cache:vztmpl/debian.tar node=n1":   "/storage/cache",
 		"image=a type=lxc config=unprivileged=0":  "only root",
-		"image=a type=lxc config=ostemplate=/etc": "cannot be set",
+		"image=a type=lxc config=ostemplate=/etc": "has no option",
+		vm + "config=lock=backup":                 "cannot be set",
 	} {
 		_, _, err := f.launch(params)
 		wantError(t, err, want)

@@ -22,4 +22,8 @@ func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
 	if got := testutil.Value(f.service.Place(needs))(t); got != "n2" {
 		t.Errorf("placed on %s, which has no bridge", got)
 	}
+
+	f.Delete(model.NodePrefix + "n2")
+	_, err := f.service.Place(needs)
+	testutil.WantErrorWith(t, err, model.ErrInvalid, `no node has a network or bridge "vmbr9"`)
 }

@@ -47,9 +47,12 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 		r.Storages = append(r.Storages, needs.Storage)
 	}
 	applied := sdn.Applied{Networks: s.Networks()}
+	network, exists := applied.Network(needs.Network)
+	isVNet := exists
 	for i, n := range cluster.Nodes {
 		// The picture has only the faults of networks that other guests use.
 		cluster.Nodes[i].NetworkFaults = state.NetworkFaults(s.Mirror.Snapshot(), n.Name, r.Networks)
+		exists = exists || !cluster.Nodes[i].NetworkFaults[needs.Network].Missing
 		if !slices.ContainsFunc(set.All, func(st pveconf.Storage) bool {
 			return st.ID == needs.Storage && !st.Disable && st.OnNode(n.Name)
 		}) {
@@ -58,9 +61,13 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 		if s.lacksCPU(n.Name, needs.CPU) {
 			r.Exclude[n.Name] = "the image needs an " + needs.CPU + " CPU"
 		}
-		if network, ok := applied.Network(needs.Network); ok && !network.On(n.Name) {
+		if isVNet && !network.On(n.Name) {
 			r.Exclude[n.Name] = "it has no network " + needs.Network
 		}
+	}
+	if !exists && needs.Network != "" {
+		return "", model.Invalidf("network", "no node has a network or bridge %q; see 'sauh net list', or omit it "+
+			"for the default one", needs.Network)
 	}
 	node, verdicts := place.NewPlanner(cluster).Choose(r)
 	if node == "" {

@@ -1,6 +1,7 @@
 package imagesource
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -20,6 +21,8 @@ import (
 const (
 	// checksumTimeout lets a server build or download an image before it responds with the checksum.
 	checksumTimeout = 30 * time.Minute
+	// slowAnswer is how long that takes before the user is told why.
+	slowAnswer = 10 * time.Second
 	// maxAttempts bounds the connections of one download that end early.
 	maxAttempts = 8
 	// retryDelay is the pause before the first of them is repeated. It doubles each time.
@@ -33,7 +36,11 @@ func (c Client) Resolve(ctx context.Context, image catalog.Image) (catalog.Image
 	}
 	from := fetch.Source{URL: image.ChecksumURL, Proxy: c.Proxy, Timeout: checksumTimeout}
 	c.logf("waiting for the checksum from %s", from)
+	slow := time.AfterFunc(cmp.Or(c.slowAfter, slowAnswer), func() {
+		c.logf("NOTE: the source has not answered yet; if it builds %s first, as a lab does, that takes minutes", image.Name)
+	})
 	text, err := fetch.ReadAll(ctx, from, maxDocument)
+	slow.Stop()
 	if err != nil {
 		return image, fmt.Errorf("image %s: %w", image.Name, err)
 	}

@@ -33,6 +33,8 @@ type Client struct {
 	Log func(format string, args ...any)
 	// Fetched receives each index that was read and verified. It may be nil.
 	Fetched func(context.Context, catalog.Source, []catalog.Image)
+
+	slowAfter time.Duration // replaces slowAnswer in tests
 }
 
 func (c Client) logf(format string, args ...any) {
