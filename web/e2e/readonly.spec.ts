@@ -42,10 +42,11 @@ test("an auditor can open every page without an error, and is offered no change"
       offered.push(...(await page.getByRole("menuitem").allInnerTexts()));
       await page.keyboard.press("Escape");
     }
-    // Every user may create tokens for their own account.
+    // Every user may create tokens for their own account, and Mapping.Audit allows a test notification.
+    const allowed = address === "/notifications" ? "Test" : "Create token";
     expect
       .soft(
-        offered.filter((label) => changes.test(label) && label !== "Create token"),
+        offered.filter((label) => changes.test(label) && label !== allowed),
         address,
       )
       .toEqual([]);
