@@ -163,7 +163,8 @@ type NetworkLeases interface {
 type PortForwards interface {
 	// Forwards are sorted by port.
 	Forwards() []sdn.Forward
-	// AddForward picks a port if f has none. Errors: model.ErrExists, model.ErrInvalid.
+	// AddForward picks a port if f has none, and returns an equal forward that exists.
+	// Errors: model.ErrExists, model.ErrInvalid.
 	AddForward(ctx context.Context, f sdn.Forward) (sdn.Forward, error)
 	RemoveForward(ctx context.Context, protocol string, port int) error
 }

@@ -59,6 +59,9 @@ func availableTemplates(r *pveRun) error {
 		return err
 	}
 	rows, err := pveRows(data)
+	if err != nil {
+		return err
+	}
 	field := func(row map[string]any, name string) string { return output.OneLine(text(row[name])) }
 	slices.SortFunc(rows, func(a, b map[string]any) int {
 		return cmp.Or(strings.Compare(field(a, "section"), field(b, "section")),
@@ -77,10 +80,10 @@ func availableTemplates(r *pveRun) error {
 			r.env.Say("%-15s %-60s %s", field(t, "section"), field(t, "template"), cmp.Or(field(t, "architecture"), "unknown"))
 		}
 	}
-	if err == nil && len(rows) == 0 {
+	if len(rows) == 0 {
 		r.env.Warn("NOTE: no template is known; `sauh pveam update` shows the errors of the sources")
 	}
-	return err
+	return nil
 }
 
 // showDownload prints the task's log, as Proxmox VE does.
