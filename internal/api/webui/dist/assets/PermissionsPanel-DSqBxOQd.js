@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-D4sF-0QM.js";

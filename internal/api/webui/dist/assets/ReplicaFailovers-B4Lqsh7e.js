@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-Z1L84T3d.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-Y3iDwYG4.js";
