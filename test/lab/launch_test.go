@@ -57,6 +57,7 @@ func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
 	mail := l.Launch(other, "sauh launch "+launchTemplate+" mail --password --ha --disk 5 --node "+db.node)
 	logIn(mail, "mail")
 	r.PowerOff(db.node)
+	mail.host = "10.10.1." + strings.TrimPrefix(other, "n")
 	r.Eventually("the container is recovered", patience, func() error { _, err := mail.Run("true"); return err })
 	logIn(l.Launch(other, "sauh launch "+launchTemplate+" late"), "late")
 	logIn(l.Launch(other, "sauh launch "+cloudImage+" shop --password"), "shop")

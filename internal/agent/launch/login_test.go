@@ -71,6 +71,10 @@ func TestALaunchEndsWithAWayToLogIn(t *testing.T) {
 		{func(l *api.Launch) {
 			l.Forward = func(context.Context) (string, int, error) { return "", 0, errors.New("refused") }
 		}, "ssh debian@127.0.0.1", "no port forward"},
+		{func(l *api.Launch) {
+			l.Guest.HAManaged = true
+			l.Forward = func(context.Context) (string, int, error) { return "10.0.0.1", 22000, nil }
+		}, "ssh -p 22000 debian@10.0.0.1", "10.0.0.1 is node n1; if it fails"},
 	} {
 		l := api.Launch{
 			Guest: api.CreateGuestRequest{VMID: 100}, User: "debian", Wait: time.Minute,
