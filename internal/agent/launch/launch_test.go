@@ -158,8 +158,10 @@ func TestASelfServiceUserLaunchesWithinTheirPrivilegesAndQuota(t *testing.T) {
 		t.Errorf("the password %q is short, logged or stored", got.Password)
 	}
 	userData := testutil.Value(f.Member.Backend.CloudInit.CloudInitText(t.Context(), 101, "user"))(t)
-	if !strings.Contains(userData, "ssh_pwauth: true") {
-		t.Errorf("SSH does not accept the password:\n%s", userData)
+	for _, want := range []string{"ssh_pwauth: true", "name: debian\n  hashed_passwd: ", "PasswordAuthentication yes"} {
+		if !strings.Contains(userData, want) {
+			t.Errorf("SSH does not accept the password from its start; %q is missing:\n%s", want, userData)
+		}
 	}
 	_, _, err = f.launch(vm)
 	wantError(t, err, "403")

@@ -122,7 +122,15 @@ func (g Guest) UserData() string {
 	t.line("hostname: %s", scalar(host))
 	t.line("manage_etc_hosts: true")
 	t.line("fqdn: %s", scalar(fqdn))
-	if g.ci.User != "" {
+	// Older versions of cloud-init apply password and ssh_pwauth only after the SSH server has started, and then restart
+	// it. They create users and write files before that.
+	passwordLogin := slices.Equal(g.ci.SSHKeys, []string{PasswordLogin})
+	if g.ci.User != "" && passwordLogin && strings.HasPrefix(g.ci.Password, "$") {
+		t.line("user:")
+		t.line("  name: %s", scalar(g.ci.User))
+		t.line("  hashed_passwd: %s", scalar(g.ci.Password))
+		t.line("  lock_passwd: false")
+	} else if g.ci.User != "" {
 		t.line("user: %s", scalar(g.ci.User))
 	}
 	if g.ci.User == "root" {
@@ -131,10 +139,11 @@ func (g Guest) UserData() string {
 	if g.ci.Password != "" {
 		t.line("password: %s", scalar(g.ci.Password))
 	}
-	if slices.Equal(g.ci.SSHKeys, []string{PasswordLogin}) {
+	if passwordLogin {
 		t.line("ssh_pwauth: true")
+		t.line("write_files:")
+		t.line("  - {path: /etc/ssh/sshd_config.d/50-cloud-init.conf, content: PasswordAuthentication yes}")
 		if g.ci.User == "root" {
-			t.line("write_files:")
 			t.line("  - {path: /etc/ssh/sshd_config.d/00-sauh-password.conf, content: PermitRootLogin yes}")
 		}
 	} else if len(g.ci.SSHKeys) > 0 {
