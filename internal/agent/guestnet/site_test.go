@@ -10,6 +10,7 @@ import (
 	"os/exec"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -25,6 +26,8 @@ import (
 type machine struct {
 	t  testing.TB
 	ns *os.File
+	// using keeps ns open. A name lookup can go on after its timeout.
+	using sync.RWMutex
 }
 
 func newMachine(t testing.TB) *machine {
@@ -35,14 +38,22 @@ func newMachine(t testing.TB) *machine {
 		}
 		return err
 	}))
-	t.Cleanup(func() { m.ns.Close() })
+	t.Cleanup(func() {
+		m.using.Lock()
+		defer m.using.Unlock()
+		m.ns.Close()
+	})
 	m.sh("echo 0 >/proc/sys/net/ipv4/ip_forward; echo 1 >/proc/sys/net/ipv4/conf/all/rp_filter; ip link set lo up")
 	return m
 }
 
 func (m *machine) path() string { return fmt.Sprintf("/proc/%d/fd/%d", os.Getpid(), m.ns.Fd()) }
 
-func (m *machine) do(f func() error) error { return sys.InNamespaces([]*os.File{m.ns}, f) }
+func (m *machine) do(f func() error) error {
+	m.using.RLock()
+	defer m.using.RUnlock()
+	return sys.InNamespaces([]*os.File{m.ns}, f)
+}
 
 func (m *machine) sh(format string, args ...any) string {
 	m.t.Helper()
