@@ -2,6 +2,7 @@ package lxc
 
 import (
 	"cmp"
+	"debug/elf"
 	"errors"
 	"fmt"
 	"os"
@@ -93,6 +94,9 @@ func (t *tree) addSwitchUser() error {
 	if err != nil {
 		return err
 	}
+	if isDynamic(program) {
+		return errors.New("lxc.init.groups needs a statically linked sauh; build it with CGO_ENABLED=0, as make does")
+	}
 	target := t.path("dev", switchUserFile)
 	if err := os.WriteFile(target, nil, 0o600); err != nil {
 		return err
@@ -101,4 +105,14 @@ func (t *tree) addSwitchUser() error {
 		return fmt.Errorf("lxc.init.groups: mount %s: %w", program, err)
 	}
 	return unix.MountSetattr(unix.AT_FDCWD, target, 0, &unix.MountAttr{Attr_set: unix.MOUNT_ATTR_RDONLY})
+}
+
+// isDynamic reports whether a program needs the node's libraries, which a container lacks.
+func isDynamic(program string) bool {
+	f, err := elf.Open(program)
+	if err != nil {
+		return false
+	}
+	defer f.Close()
+	return f.Section(".interp") != nil
 }

@@ -1,6 +1,7 @@
 package lxc
 
 import (
+	"strings"
 	"testing"
 
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -16,6 +17,12 @@ func TestAnApplicationGetsItsSupplementaryGroups(t *testing.T) {
 				{Key: "lxc.init.uid", Value: "33"},
 				{Key: "lxc.init.gid", Value: "34"},
 				{Key: "lxc.init.groups", Value: "44,101"},
+			}
+			if ids != nil && isDynamic("/proc/self/exe") { // as with the race detector
+				if _, err := tryStart(t, s); err == nil || !strings.Contains(err.Error(), "CGO_ENABLED=0") {
+					t.Errorf("a dynamically linked program starts the container with the error %v", err)
+				}
+				return
 			}
 			awaitOutput(t, start(t, s), "! grep -q echo /proc/1/cmdline && "+
 				"echo $(grep -E '^(Uid|Gid|Groups|CapEff)' /proc/1/status)",
