@@ -113,6 +113,6 @@ func isDynamic(program string) bool {
 	if err != nil {
 		return false
 	}
-	defer f.Close()
+	defer func() { _ = f.Close() }()
 	return f.Section(".interp") != nil
 }
