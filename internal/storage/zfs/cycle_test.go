@@ -210,7 +210,8 @@ func TestACopyThatWasReplacedByHandIsNoBaseForChanges(t *testing.T) {
 	_, err = j.far.Allocate(t.Context(), storage.Allocation{VMID: 100, Name: "vm-100-disk-0", Size: 8 * units.MiB})
 	must(t, err, qemuIO(t, j.far, replicated, "write -P 9 0 1M"))
 	before := j.newest(j.near)
-	if _, err := j.cycle().Run(t.Context()); !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "delete it there if no guest needs it") {
+	_, err = j.cycle().Run(t.Context())
+	if !errors.Is(err, model.ErrConflict) || !strings.Contains(err.Error(), "not a replica, so it was left unchanged") {
 		t.Errorf("a disk that is no copy was taken for one: %v", err)
 	}
 	if j.holds(9); j.newest(j.near) != before {
