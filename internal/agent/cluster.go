@@ -145,7 +145,7 @@ func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
 	if err := a.refuseIfMember(); err != nil {
 		return err
 	}
-	if err := validateClusterName(r.Name); err != nil {
+	if err := model.ValidateClusterName(r.Name); err != nil {
 		return err
 	}
 	if _, err := lease.Profile(r.HAProfile); err != nil {
@@ -274,13 +274,6 @@ func localAddress(ctx context.Context, addr string) error {
 		return err
 	}
 	return ln.Close()
-}
-
-func validateClusterName(s string) error {
-	if len(s) == 0 || len(s) > 15 || strings.Trim(strings.ToLower(s), "abcdefghijklmnopqrstuvwxyz0123456789-") != "" || strings.HasPrefix(s, "-") {
-		return model.Invalidf("clustername", "%q is not a valid cluster name; use 1 to 15 letters, digits and '-'", s)
-	}
-	return nil
 }
 
 // issueOwnCert writes the certificates of a node that holds the CA.

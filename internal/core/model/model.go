@@ -49,6 +49,16 @@ func ValidateNodeName(s string) error {
 	return nil
 }
 
+// ValidateClusterName reports whether s can name a cluster.
+func ValidateClusterName(s string) error {
+	if !clusterName.MatchString(s) {
+		return Invalidf("clustername", "%q is not a valid cluster name; use 1 to 15 letters, digits and '-'", s)
+	}
+	return nil
+}
+
+var clusterName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9-]{0,14}$`)
+
 // Node is a member of the cluster, as recorded when it joined.
 type Node struct {
 	Name string `json:"name"`
