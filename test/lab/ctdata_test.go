@@ -227,6 +227,8 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	r := open(t)
 	addOwnStorage(r)
 	c := newDataContainer(r, "own")
+	// At a random time after the first mount, ext4 zeroes up to 16 MiB of inode tables, which also count as changes.
+	c.write("old", 24<<20)
 	c.sh("sync")
 	c.write("cached", 256<<10)
 	r.Refused("n1", "ct migrate 200 --to n2", "--restart")
@@ -236,8 +238,8 @@ func TestContainerMigratesWithOnlyTheLastChangesAsDowntime(t *testing.T) {
 	c.mustLeaveNothing("n1", "own")
 	last := regexp.MustCompile(`copied ([0-9.]+) ?(\w+) after the shutdown`).FindAllStringSubmatch(log, -1)
 	for _, m := range last {
-		if n, _ := strconv.ParseFloat(m[1], 64); m[2] == "MiB" && n > 4 || m[2] == "GiB" {
-			t.Errorf("%s, of more than 8 MiB of which 256 KiB had changed", m[0])
+		if n, _ := strconv.ParseFloat(m[1], 64); m[2] == "MiB" && n > 16+4 || m[2] == "GiB" {
+			t.Errorf("%s, of more than 32 MiB of which 256 KiB had changed", m[0])
 		}
 	}
 	if len(last) != 2 || !strings.Contains(log, "downtime: ") {
