@@ -2,8 +2,9 @@
 // them, and serves the API; the components are its subpackages, and each receives its dependencies through its
 // constructor.
 //
-// [Run] serves the local socket from the start. While the node belongs to a cluster, a [Member] runs as well. Start
-// reading at wire.go, which shows what each component depends on; docs/ARCHITECTURE.md describes the packages.
+// [Run] serves the local socket from the start. While the node belongs to a cluster, a [Member] runs as well; otherwise
+// package standalone has the API port. Start reading at wire.go, which shows what each component depends on;
+// docs/ARCHITECTURE.md describes the packages.
 //
 // These invariants hold across the components:
 //
@@ -32,7 +33,9 @@ import (
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/nodenetwork"
 	"sauh.dev/sauh/internal/agent/recovery"
+	"sauh.dev/sauh/internal/agent/standalone"
 	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/core/catalog"
@@ -75,9 +78,10 @@ type Agent struct {
 	Tasks  *task.List
 	Host   *hostinfo.Host
 	BootID string       // boot id
-	alone  http.Handler // the API of a node that is no member
+	alone  http.Handler // the API on the socket of a node that is no member
 
-	Recovery *recovery.Service
+	Recovery   *recovery.Service
+	standalone *standalone.Server
 
 	joining sync.Mutex // held by Create, Join and Leave
 	Current atomic.Pointer[Member]
@@ -138,6 +142,13 @@ func New(ctx context.Context, opts Options) (*Agent, error) {
 	}
 	a.Recovery = a.newRecovery()
 	a.alone = server.New(server.Backend{Cluster: a, Recovery: a.Recovery, Tasks: a.Tasks, Doctor: &checkup{Look: a.examine}, Absent: a.noMember}, server.Options{Logger: opts.Log})
+	a.standalone = standalone.New(standalone.Deps{
+		Config: cfg, Paths: opts.Paths, Log: opts.Log, Cluster: a, HTTP: a.httpServer,
+		API: func(cluster api.Cluster, root api.Access) http.Handler {
+			b := server.Standalone{Node: cfg.Node, Cluster: cluster, Access: root, Absent: a.noMember}
+			return server.NewStandalone(b, server.Options{Logger: opts.Log})
+		},
+	})
 	return a, nil
 }
 
@@ -166,10 +177,12 @@ func (a *Agent) run(ctx context.Context) error {
 	}
 	a.Host.SetVersion(qemu.QEMUVersion(ctx))
 	ms, err := nodeconfig.LoadMembership(a.Opts.Paths.Membership())
+	endSetup := a.startSetup(ctx) // after that read, because a browser could create a membership
 	if err == nil && ms != nil {
 		err = a.startMember(ctx, ms)
 	}
 	if err != nil {
+		endSetup()
 		_ = srv.Close()
 		a.Log.Debug("local API stopped", "err", <-served)
 		return err
@@ -182,6 +195,7 @@ func (a *Agent) run(ctx context.Context) error {
 	case err = <-a.fatal:
 	}
 	a.Tasks.Stop(stoppedError{})
+	endSetup()
 	a.stopMember()
 	stop, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*time.Second)
 	defer cancel()

@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/banner"
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
@@ -47,6 +48,11 @@ func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
 		info.CommonLevel = cpu.Level(info.CommonCPU)
 	} else {
 		info.Guard = a.askGuard(ctx)
+		if b, err := a.banner(); err == nil && b.Cluster == "" {
+			info.Standalone = &api.StandaloneInfo{
+				URL: b.URL, Fingerprint: banner.Fingerprint(b.Cert), Former: string(a.former()),
+			}
+		}
 	}
 	return info, nil
 }

@@ -51,3 +51,5 @@ var Offset = offset
 
 // Mounts returns the directories where the agent would mount the configuration.
 func (a *Agent) Mounts() []string { return a.mounts() }
+
+func (a *Agent) OpenStandalone(ctx context.Context) { a.openStandalone(ctx) }

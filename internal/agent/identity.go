@@ -105,6 +105,12 @@ func (m *Member) configForBrowser(hello *tls.ClientHelloInfo) (*tls.Config, erro
 	if m.Certs == nil || !certs.IsBrowser(hello) {
 		return nil, nil // the listener's configuration
 	}
+	config := m.Server.Clone()
+	config.Certificates, config.GetCertificate = []tls.Certificate{m.browserCertificate()}, m.Own.For
+	return config, nil
+}
+
+func (m *Member) browserCertificate() tls.Certificate {
 	cert, err := m.Certs.Browser().Certificate(time.Now(), func() []byte {
 		kv, _ := m.Mirror.Snapshot().Get(state.CAKeyKey) // the local copy, which needs no quorum
 		return kv.Value
@@ -112,9 +118,7 @@ func (m *Member) configForBrowser(hello *tls.ClientHelloInfo) (*tls.Config, erro
 	if err != nil {
 		m.Log.Warn("Apple devices may reject this node's certificate", "err", err)
 	}
-	config := m.Server.Clone()
-	config.Certificates, config.GetCertificate = []tls.Certificate{cert}, m.Own.For
-	return config, nil
+	return cert
 }
 
 // ownCertificate is what clients see that ask for this node by name. One that cannot be read any more keeps nobody out.

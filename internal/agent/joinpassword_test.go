@@ -134,14 +134,21 @@ func startImpostor(t *testing.T, address string) *atomic.Int32 {
 	return &requests
 }
 
+// setRootPassword replaces the host's password check with one that accepts rootPassword for users, such as "a|b".
+func setRootPassword(t *testing.T, users string) {
+	dir := t.TempDir()
+	checker := "#!/bin/sh\ncase $1 in " + users + ") ;; *) exit 1 ;; esac\n" +
+		"[ \"$2\" = chkexpiry ] || [ \"$(tr -d '\\0')\" = '" + rootPassword + "' ]\n"
+	testutil.Must(t, os.WriteFile(filepath.Join(dir, "unix_chkpwd"), []byte(checker), 0o700))
+	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+}
+
 func TestANodeJoinsWithTheRootPassword(t *testing.T) {
 	if !isolated(t) {
 		return
 	}
 	dir, ctx := t.TempDir(), t.Context()
-	checker := "#!/bin/sh\n[ \"$1\" = root ] && { [ \"$2\" = chkexpiry ] || [ \"$(tr -d '\\0')\" = '" + rootPassword + "' ]; }\n"
-	testutil.Must(t, os.WriteFile(filepath.Join(dir, "unix_chkpwd"), []byte(checker), 0o700))
-	t.Setenv("PATH", dir+":"+os.Getenv("PATH"))
+	setRootPassword(t, "root")
 	log := testutil.Value(os.Create(filepath.Join(dir, "agents.log")))(t)
 	t.Cleanup(func() { log.Close() })
 

@@ -294,6 +294,7 @@ func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) erro
 func (a *Agent) activate(m *Member) error {
 	m.Memory.SetupCgroups()
 	m.Processes.AdoptAll(m.Ctx)
+	a.standalone.Release()
 	if err := m.serve(a.httpServer); err != nil {
 		m.Close()
 		return err

@@ -12,9 +12,12 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/apiport"
+	"sauh.dev/sauh/internal/agent/banner"
+	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
@@ -95,6 +98,84 @@ func (a *Agent) serveAPI(w http.ResponseWriter, r *http.Request) {
 		return
 	}
 	a.alone.ServeHTTP(w, r)
+}
+
+// How soon the API port and the console follow a change. On a member, only a renewed certificate waits for this.
+const (
+	standaloneInterval = 250 * time.Millisecond
+	bannerInterval     = 10 * time.Second
+)
+
+// startSetup serves the web UI whenever the node has no cluster, and keeps the console's banner current, until end.
+func (a *Agent) startSetup(ctx context.Context) (end func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for warned := false; ctx.Err() == nil; {
+			m := a.Current.Load()
+			a.openStandalone(ctx)
+			err := a.writeBanner()
+			if err != nil && !warned {
+				a.Log.Warn("cannot update the console banner", "err", err)
+			}
+			warned = err != nil
+			interval, ended := standaloneInterval, (<-chan struct{})(nil)
+			if m != nil && m.Ctx.Err() == nil {
+				interval, ended = bannerInterval, m.Ctx.Done()
+			}
+			select {
+			case <-ctx.Done():
+			case <-ended:
+			case <-time.After(interval):
+			}
+		}
+	})
+	return func() {
+		cancel()
+		wg.Wait()
+		a.standalone.Wait()
+	}
+}
+
+// openStandalone takes the API port, unless the node has a membership or is creating or ending one.
+func (a *Agent) openStandalone(ctx context.Context) {
+	if a.Current.Load() != nil || !a.joining.TryLock() {
+		return
+	}
+	defer a.joining.Unlock()
+	if a.refuseIfMember() == nil {
+		a.standalone.Open(ctx)
+	}
+}
+
+func (a *Agent) writeBanner() error {
+	b, err := a.banner()
+	if err != nil {
+		return err
+	}
+	return b.Write(a.Opts.Paths.Banner(), a.Opts.Paths.AgettyReload)
+}
+
+// banner describes the node's web UI. It reads the membership from disk, which a starting member has too.
+func (a *Agent) banner() (banner.Banner, error) {
+	url := func(mgmt string) string { return "https://" + net.JoinHostPort(mgmt, peer.APIPort) + "/" }
+	ms, err := nodeconfig.LoadMembership(a.Opts.Paths.Membership())
+	if err != nil {
+		return banner.Banner{}, err
+	}
+	if ms == nil {
+		own, err := a.standalone.Certificate(time.Now())
+		return banner.Banner{
+			Node: a.Cfg.Node, URL: url(a.Cfg.Mgmt), Unavailable: a.standalone.Unavailable(), Cert: own.Cert,
+		}, err
+	}
+	b := banner.Banner{Node: ms.Node.Name, Cluster: ms.Cluster.Name, URL: url(ms.Node.Mgmt)}
+	if m := a.Current.Load(); m != nil {
+		b.Cert, b.BrowserCert = m.Certs.Cert(), m.browserCertificate().Leaf
+	} else {
+		b.Cert, err = certs.LoadCert(a.Opts.Paths.NodeCert())
+	}
+	return b, err
 }
 
 // listenUnix makes the root-only socket, replacing one that a dead agent left.

@@ -68,6 +68,16 @@ type NodeInfo struct {
 	Machine     Machine  `json:"machine"`
 	// Store is nil on a node that is not a cluster member.
 	Store *StoreStatus `json:"store,omitempty"`
+	// Standalone is set only on a node without a cluster.
+	Standalone *StandaloneInfo `json:"standalone,omitempty"`
+}
+
+// StandaloneInfo describes a node without a cluster, and its web UI.
+type StandaloneInfo struct {
+	URL         string `json:"url"`
+	Fingerprint string `json:"fingerprint"` // SHA-256 of the self-signed certificate, "AB:CD:…"
+	// Former says how the last membership ended, such as "left cluster demo at TIME"; "" if there was none.
+	Former string `json:"former,omitempty"`
 }
 
 // Interface is a network interface of a node.

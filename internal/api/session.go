@@ -6,8 +6,8 @@ type Session struct {
 	Username string `json:"username"`
 	// CSRF is the token that requests other than GET must carry.
 	CSRF    string        `json:"CSRFPreventionToken"`
-	Cluster string        `json:"cluster"`
-	Node    string        `json:"node"` // the node that responds
+	Cluster string        `json:"cluster"` // "" on a node without a cluster
+	Node    string        `json:"node"`    // the node that responds
 	Version string        `json:"version"`
 	Quorate bool          `json:"quorate"`
 	Nodes   []SessionNode `json:"nodes"`

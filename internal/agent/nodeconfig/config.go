@@ -54,13 +54,15 @@ type Paths struct {
 	// PVEFiles shows the configuration too, unless agent.json says otherwise or the directory is in use. Only the
 	// service of an installed node sets it, to /etc/pve.
 	PVEFiles string
+	// AgettyReload is the file whose change makes agetty read the console banner again; "" for none.
+	AgettyReload string
 }
 
 // DefaultPaths are the places on a node.
 func DefaultPaths() Paths {
 	return Paths{
 		Config: "/etc/sauh/agent.json", State: "/var/lib/sauh", Run: "/run/sauh", CgroupRoot: "/sys/fs/cgroup",
-		Files: "/etc/sauh/cluster", VZDump: "/etc/vzdump.conf",
+		Files: "/etc/sauh/cluster", VZDump: "/etc/vzdump.conf", AgettyReload: "/run/agetty.reload",
 	}
 }
 
@@ -145,6 +147,15 @@ func (p Paths) OwnCert() string { return filepath.Join(p.State, "certs", "own.pe
 
 // NodeKey is the private key of NodeCert.
 func (p Paths) NodeKey() string { return filepath.Join(p.State, "certs", "node.key") }
+
+// StandaloneCert is the self-signed certificate of a node without a cluster. It outlasts memberships.
+func (p Paths) StandaloneCert() string { return filepath.Join(p.State, "standalone.pem") }
+
+// StandaloneKey is the private key of StandaloneCert.
+func (p Paths) StandaloneKey() string { return filepath.Join(p.State, "standalone.key") }
+
+// Banner is the text for the console's login prompt.
+func (p Paths) Banner() string { return filepath.Join(p.Run, "issue") }
 
 // Membership is what a node must remember to find its cluster again; it is
 // written last when the node creates or joins one, and removed first when it leaves.

@@ -51,7 +51,7 @@ func (s *Server) asker(r *http.Request, path []string) (*access.Rights, error) {
 	if r.TLS == nil {
 		return nil, notLoggedIn("No ticket")
 	}
-	kind, credentials := shown(r)
+	kind, credentials := s.shown(r)
 	switch kind {
 	case ticketCookie:
 		return s.byTicket(r, path, credentials)
@@ -75,9 +75,11 @@ const (
 )
 
 // shown finds a ticket in the cookie, or else a ticket or token in the header Authorization. Clients differ in whether they encode them.
-func shown(r *http.Request) (kind, credentials string) {
-	if c, err := r.Cookie(ticketCookie); err == nil && c.Value != "" {
-		return ticketCookie, decoded(c.Value)
+func (s *Server) shown(r *http.Request) (kind, credentials string) {
+	for _, name := range []string{s.cfg.SessionCookie, ticketCookie} {
+		if c, err := r.Cookie(name); err == nil && c.Value != "" {
+			return ticketCookie, decoded(c.Value)
+		}
 	}
 	header := r.Header.Get("Authorization")
 	for _, kind := range []string{ticketCookie, tokenKey} {
@@ -87,6 +89,9 @@ func shown(r *http.Request) (kind, credentials string) {
 	}
 	return "", ""
 }
+
+// SessionCookie returns the name of the cookie in which the web UI keeps its ticket.
+func (c *Call) SessionCookie() string { return c.server.cfg.SessionCookie }
 
 func decoded(s string) string {
 	if plain, err := url.PathUnescape(s); err == nil {

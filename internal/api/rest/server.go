@@ -2,6 +2,7 @@ package rest
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -45,6 +46,10 @@ type Config struct {
 	ReadOnly func() error
 	// Absent returns the error for [MemberOnly] routes. It is nil on a cluster member.
 	Absent func() error
+	// NoRoute returns the error for a request that matches no route. If nil, that is "not implemented".
+	NoRoute func() error
+	// SessionCookie is the name of the web UI's ticket cookie. "" means PVEAuthCookie, which is always accepted too.
+	SessionCookie string
 	// Follow waits until this node's reads reflect its writes. It may be nil.
 	Follow func(ctx context.Context)
 	// Logger receives the audit log and server errors.
@@ -69,6 +74,7 @@ func NewServer(cfg Config, table *Table) *Server {
 	if cfg.Local == nil {
 		cfg.Local = isLocal
 	}
+	cfg.SessionCookie = cmp.Or(cfg.SessionCookie, ticketCookie)
 	s := &Server{cfg: cfg, table: table, members: NewMembers(cfg.Peers), log: cfg.Logger}
 	s.root, _ = access.Parse(nil)
 	for i := range table.Routes {
@@ -158,6 +164,9 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c
 	}
 	c.Who = who
 	r.Body = &steady{r.Body, http.NewResponseController(w)}
+	if rt == nil && s.cfg.NoRoute != nil {
+		return s.cfg.NoRoute()
+	}
 	if rt == nil {
 		return s.notImplemented(r.Method, path)
 	}

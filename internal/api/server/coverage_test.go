@@ -91,6 +91,21 @@ A browser application can log in with ~POST /sauh/session~, which takes the cred
 ~POST /access/openid/login~ and puts the ticket in an ~HttpOnly~ cookie. Without credentials it renews the cookie. ~GET~
 returns the user, the CSRF token, the quorum and the nodes' addresses, and ~DELETE~ removes the cookie.
 
+### A node without a cluster
+
+Such a node serves these routes on port 8006, with a self-signed certificate and only to ~root@pam~. After a login, all
+other routes fail with "this node is not in a cluster".
+
+| Route | Purpose |
+|---|---|
+| ~GET /access/domains~, ~POST /access/ticket~, ~/sauh/session~ | Log in. The only realm is ~pam~, and the session's ~cluster~ is empty |
+| ~GET /version~, ~GET /sauh/nodes/{node}/info~ | The latter has ~standalone~, with the UI's ~url~, the certificate's ~fingerprint~, and in ~former~ how the last membership ended |
+| ~POST /cluster/config~ | Create a cluster with ~clustername~ and optionally ~ha-profile~ |
+| ~POST /sauh/cluster/join~ | Join with the ~key~ from ~POST /sauh/cluster/key~ on a member; ~witness=1~ joins as a witness |
+
+A create or join responds when it is complete, and continues if the client disconnects. The next connection gets the
+cluster's certificate and needs a new login.
+
 ### File systems of containers
 
 These routes are below ~/sauh/nodes/{node}/lxc/{vmid}~. ~cpuset~ requires ~VM.Audit~, and the others ~root@pam~.

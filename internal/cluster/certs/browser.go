@@ -35,6 +35,22 @@ type Browser struct {
 	tried time.Time         // the last renewal; guarded by mu
 }
 
+// SelfSigned creates the server certificate of a node that has no cluster, and therefore no CA.
+func SelfSigned(node string, addresses []string, now time.Time) (Pair, error) {
+	ips, err := parseIPs(addresses)
+	if err != nil {
+		return Pair{}, err
+	}
+	key, err := newKey()
+	if err != nil {
+		return Pair{}, err
+	}
+	t := Pair{Cert: &x509.Certificate{NotAfter: now.Add(browserValidity)}}.template(node, ips, now)
+	t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
+	cert, err := Pair{Cert: t, Key: key}.create(t, key.Public())
+	return Pair{Cert: cert, Key: key}, err
+}
+
 // IsBrowser reports whether a client offers one of the reserved GREASE cipher suites of RFC 8701. Apple's TLS stack and
 // Chromium do. Go, OpenSSL and Firefox do not, and they accept a certificate of any lifetime from a private CA.
 func IsBrowser(hello *tls.ClientHelloInfo) bool {

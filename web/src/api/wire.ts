@@ -542,6 +542,7 @@ export interface NodeInfo {
   common_level?: string;
   machine: Machine;
   store?: StoreStatus;
+  standalone?: StandaloneInfo;
 }
 
 export interface NodeReference {
@@ -716,6 +717,12 @@ export interface Session {
 export interface SessionNode {
   name: string;
   url: string;
+}
+
+export interface StandaloneInfo {
+  url: string;
+  fingerprint: string;
+  former?: string;
 }
 
 export interface Storage {

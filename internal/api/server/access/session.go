@@ -15,8 +15,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-const ticketCookie = "PVEAuthCookie"
-
 // sessionRoutes are the login of the web UI. They issue the same ticket as /access/ticket, but only in an HttpOnly
 // cookie, where the page's scripts cannot read it.
 func (h *Login) sessionRoutes() []rest.Route {
@@ -45,7 +43,7 @@ func (h *Login) openSession(w http.ResponseWriter, r *http.Request, c *rest.Call
 		client.Browser = true // this route sets the session cookie, so its client keeps cookies
 		login = func(ctx context.Context, c *rest.Call) (any, error) { return h.openIDLogin(ctx, c, client) }
 	case !c.Args.Has("username"):
-		cookie, err := r.Cookie(ticketCookie)
+		cookie, err := r.Cookie(c.SessionCookie())
 		if err != nil || c.Who == nil {
 			return rest.Errorf(http.StatusUnauthorized, "authentication failure")
 		}
@@ -61,15 +59,15 @@ func (h *Login) openSession(w http.ResponseWriter, r *http.Request, c *rest.Call
 	if fields["NeedTFA"] != nil {
 		return rest.Reply(w, r, rest.Object{"username": fields["username"], "tfa-challenge": ticket})
 	}
-	setTicket(w, url.PathEscape(ticket), 0)
+	setTicket(w, c, url.PathEscape(ticket), 0)
 	return rest.Reply(w, r, rest.Object{"username": fields["username"]})
 }
 
-func endSession(w http.ResponseWriter, r *http.Request, _ *rest.Call) error {
+func endSession(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	if err := checkSameOrigin(r); err != nil {
 		return err
 	}
-	setTicket(w, "", -1)
+	setTicket(w, c, "", -1)
 	return rest.Reply(w, r, nil)
 }
 
@@ -81,9 +79,9 @@ func checkSameOrigin(r *http.Request) error {
 	return nil
 }
 
-func setTicket(w http.ResponseWriter, value string, maxAge int) {
+func setTicket(w http.ResponseWriter, c *rest.Call, value string, maxAge int) {
 	http.SetCookie(w, &http.Cookie{
-		Name: ticketCookie, Value: value, Path: "/", MaxAge: maxAge,
+		Name: c.SessionCookie(), Value: value, Path: "/", MaxAge: maxAge,
 		Secure: true, HttpOnly: true, SameSite: http.SameSiteStrictMode,
 	})
 }
