@@ -26,7 +26,7 @@ func runInit(t *testing.T, d *setuptest.Debian, stdin, args string, doctor error
 	ln, err := new(net.ListenConfig).Listen(t.Context(), "unix", env.Socket)
 	testutil.Must(t, err)
 	agent := &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, _ *http.Request) {
-		_, _ = w.Write([]byte(`{"data":{}}`))
+		_, _ = w.Write([]byte(`{"data":{"standalone":{"url":"https://10.9.1.11:8006/","fingerprint":"AB:CD"}}}`))
 	})}
 	go func() { _ = agent.Serve(ln) }()
 	defer agent.Close()
@@ -41,7 +41,10 @@ func TestInitSuggestsWhatItDetects(t *testing.T) {
 	d := setuptest.New(t)
 	out, err := runInit(t, d, "n1\n\n10.9.2.11/24\n\n\nyes\n", "", command.ExitStatus(2))
 	testutil.Must(t, err)
-	for _, want := range []string{"Node name [debian]", "address [10.9.1.11]", "network [ens5]", "+ auto vmbr0", "node is ready"} {
+	for _, want := range []string{
+		"Node name [debian]", "address [10.9.1.11]", "network [ens5]", "+ auto vmbr0", "node is ready",
+		"log in as root at https://10.9.1.11:8006/\n", "  AB:CD\n",
+	} {
 		if !strings.Contains(out, want) {
 			t.Errorf("%q is missing from:\n%s", want, out)
 		}
