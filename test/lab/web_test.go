@@ -58,6 +58,8 @@ func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) {
 
 func TestTheWebUIRecoversALostMajority(t *testing.T) { webLab(t).runSpecs("scenarios/recover.spec.ts") }
 
+func TestTheWebUICreatesAndJoinsACluster(t *testing.T) { webLab(t).runSpecs("scenarios/setup.spec.ts") }
+
 func TestTheWebUIAddsAWitness(t *testing.T) { webLab(t).runSpecs("scenarios/witness.spec.ts") }
 
 func TestTheWebUIGivesAUserADebianContainerThatSurvivesAPowerCut(t *testing.T) {

@@ -28,7 +28,7 @@ test("root gets a join command", async ({ page, context }) => {
   await logIn(context, "root@pam");
   await page.goto("/nodes");
   await button(page, "Add node").click();
-  await button(page, "Create join command").click();
+  await button(page, "Create join key").click();
   await expect(page.getByRole("dialog")).toContainText(/echo '[^' ]{40,}' \| sauh cluster join -/);
   await review(page, "node-add");
 });

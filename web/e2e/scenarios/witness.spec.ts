@@ -10,7 +10,8 @@ test("a machine joins as a witness, and is not offered for guests", async ({ pag
   await expect(page.getByRole("row", { name: /Voter/ })).toHaveCount(2);
   await page.getByRole("button", { name: "Add node" }).click();
   await dialog(page).getByLabel("Join as a witness").check();
-  await dialog(page).getByRole("button", { name: "Create join command" }).click();
+  await dialog(page).getByRole("button", { name: "Create join key" }).click();
+  await dialog(page).getByText("Use the command line instead").click();
   const command = dialog(page).getByText(/sauh witness join -$/);
   await expect(command).toBeVisible();
   await review(page, "witness-add");

@@ -26,7 +26,9 @@ export function useSessionQuery() {
         throw error;
       }
     },
-    refetchInterval: (query) => (query.state.data === null ? false : heartbeatMs),
+    // A node without a cluster ends the session when it gets one, and its page must stay to show that result.
+    refetchInterval: ({ state: { data } }) => (data === null || data?.cluster === "" ? false : heartbeatMs),
+    refetchOnWindowFocus: ({ state: { data } }) => data?.cluster !== "",
   });
 }
 

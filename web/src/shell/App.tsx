@@ -1,7 +1,7 @@
 import { Center, MantineProvider } from "@mantine/core";
 import { Notifications } from "@mantine/notifications";
 import { QueryClientProvider } from "@tanstack/react-query";
-import { useEffect, useMemo } from "react";
+import { lazy, Suspense, useEffect, useMemo } from "react";
 
 import { api, queryClient, type Session, SessionContext, useSessionQuery } from "@/api";
 import { followEvents } from "@/api/events";
@@ -11,6 +11,9 @@ import { cssVariables, theme } from "@/ui/theme";
 
 import { Frame } from "./Frame";
 import { Login } from "./Login";
+import { Preferences } from "./Preferences";
+
+const SetupPage = lazy(() => import("@/features/setup/SetupPage"));
 
 /** A ticket is valid for two hours. */
 const renewIntervalMs = 15 * 60_000;
@@ -49,6 +52,12 @@ function LoggedIn({ session }: { session: Session }) {
 
 function Root() {
   const { data: session, error, refetch } = useSessionQuery();
+  if (session?.cluster === "")
+    return (
+      <Suspense>
+        <SetupPage node={session.node} footer={<Preferences />} />
+      </Suspense>
+    );
   if (session) return <LoggedIn key={session.username} session={session} />;
   if (session === null) return <Login />;
   if (!error) return null;

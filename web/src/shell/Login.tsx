@@ -5,7 +5,7 @@ import { useEffect, useState } from "react";
 import { api, ApiError, type Params, reloadSession, useGet } from "@/api";
 import { type Realm, realmTypeName } from "@/features/access/data";
 import { t } from "@/i18n";
-import { FormError, Panel, required, useSubmit } from "@/ui";
+import { FormError, Notice, Panel, required, useSubmit } from "@/ui";
 
 import { Preferences } from "./Preferences";
 
@@ -58,10 +58,13 @@ function PasswordStep({ onChallenge }: { onChallenge: (result: LoginResult) => v
   const realms = domains.data ?? [];
   const openIdError = useOpenIdReturn();
   const form = useForm({ initialValues: { username: "", password: "", realm: localStorage.getItem(realmKey) ?? "" } });
-  const { username } = form.values;
+  // Every cluster has the realm pve.
+  const standalone = domains.data?.every((one) => one.realm !== "pve");
+  const username = standalone ? "root" : form.values.username;
   const realm =
     realms.find((one) => username.endsWith(`@${one.realm}`)) ??
     realms.find((one) => one.realm === form.values.realm) ??
+    realms.find((one) => username.trim() === "root" && one.realm === "pam") ??
     realms.find((one) => one.default) ??
     realms.find((one) => one.realm === "pve");
   const openId = realm?.type === "openid";
@@ -90,6 +93,11 @@ function PasswordStep({ onChallenge }: { onChallenge: (result: LoginResult) => v
   return (
     <form onSubmit={submit} noValidate>
       <Stack>
+        {standalone && (
+          <Notice title={t("This node is not in a cluster yet.")}>
+            {t("Log in with its root password to create or join one.")}
+          </Notice>
+        )}
         {!openId && (
           <>
             <TextInput
@@ -98,11 +106,20 @@ function PasswordStep({ onChallenge }: { onChallenge: (result: LoginResult) => v
               autoComplete="username"
               autoCapitalize="none"
               {...form.getInputProps("username")}
+              value={username}
+              readOnly={standalone}
             />
-            <PasswordInput label={t("Password")} autoComplete="current-password" {...form.getInputProps("password")} />
+            <PasswordInput
+              key={standalone ? "focused" : ""}
+              autoFocus={standalone}
+              label={t("Password")}
+              autoComplete="current-password"
+              {...form.getInputProps("password")}
+            />
           </>
         )}
         <NativeSelect
+          display={standalone ? "none" : undefined}
           label={t("Realm")}
           data={realms.map((one) => ({ value: one.realm, label: `${realmName(one)} (${one.realm})` }))}
           value={realm?.realm ?? ""}

@@ -5,9 +5,9 @@ import { useState } from "react";
 import { api, useIsRoot } from "@/api";
 import type { JoinKey } from "@/api/wire";
 import { t } from "@/i18n";
-import { CopyBlock, Dialog, DialogActions, ErrorNotice, formatTime, Notice, useCloseDialog } from "@/ui";
+import { CopyBlock, Dialog, DialogActions, Disclosure, ErrorNotice, formatTime, Notice, useCloseDialog } from "@/ui";
 
-export function AddNodeDialog() {
+export default function AddNodeDialog() {
   const root = useIsRoot();
   const close = useCloseDialog();
   const key = useMutation({ mutationFn: () => api.post<JoinKey>("/sauh/cluster/key"), gcTime: 0 });
@@ -37,11 +37,21 @@ export function AddNodeDialog() {
       {key.error && <ErrorNotice error={key.error} />}
       {key.data && (
         <>
-          <Text size="sm">{t("Run this as root on the new node:")}</Text>
-          {/* The shell's own echo keeps the key out of the process list. */}
-          <CopyBlock value={`echo '${key.data.key}' | ${join} -`} />
+          <Text size="sm">
+            {witness
+              ? t(
+                  "Open the new node's web UI, select Join cluster and, under Advanced, Join as a witness. Paste this key:",
+                )
+              : t("Open the new node's web UI, select Join cluster, and paste this key:")}
+          </Text>
+          <CopyBlock value={key.data.key} label={t("Copy join key")} />
+          <Disclosure label={t("Use the command line instead")}>
+            <Text size="sm">{t("Run this as root on the new node:")}</Text>
+            {/* The shell's own echo keeps the key out of the process list. */}
+            <CopyBlock value={`echo '${key.data.key}' | ${join} -`} />
+          </Disclosure>
           <Notice tone="warn">
-            {t("Keep the command secret: it gives one machine full access to the cluster. It expires at {{time}}.", {
+            {t("Keep the key secret: it gives one machine full access to the cluster. It expires at {{time}}.", {
               time: formatTime(key.data.expires),
             })}
           </Notice>
@@ -53,7 +63,7 @@ export function AddNodeDialog() {
         </Button>
         {offered && (
           <Button data-autofocus loading={key.isPending} onClick={() => key.mutate()}>
-            {t("Create join command")}
+            {t("Create join key")}
           </Button>
         )}
       </DialogActions>

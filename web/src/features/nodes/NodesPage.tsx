@@ -19,7 +19,7 @@ import {
   Usage,
 } from "@/ui";
 
-import { AddNodeDialog } from "./AddNodeDialog";
+import AddNodeDialog from "./AddNodeDialog";
 
 export default function NodesPage() {
   const { nodes, guests, query } = useResources();

@@ -9,6 +9,7 @@ import { CephHealth, Findings, ReplicationProblems } from "./Health";
 import { NodeCards } from "./NodeCards";
 import { Stats } from "./Stats";
 
+const Checklist = lazy(() => import("./Checklist"));
 const QuotaPanel = lazy(() => import("../access/Quotas"));
 
 function HaProblems({ ha }: { ha: HAStatus }) {
@@ -53,6 +54,7 @@ export default function OverviewPage() {
           <>
             {ha && <HaProblems ha={ha} />}
             {audit && <ReplicationProblems />}
+            <Suspense>{cluster && <Checklist {...{ cluster, ha }} />}</Suspense>
             <Stats {...{ audit, cluster, ha }} />
             <Suspense>{!audit && <QuotaPanel />}</Suspense>
             <NodeCards {...{ cluster, ha }} />

@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-Z1L84T3d.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-Y3iDwYG4.js";

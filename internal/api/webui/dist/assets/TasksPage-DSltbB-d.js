@@ -1,1 +1,0 @@
-import{Jn as e,O as t}from"./frame-DTxCnA0k.js";import{t as n}from"./TaskHistory-Y3iDwYG4.js";import{jn as r}from"./vendor-Der_Yz7q.js";var i=r();function a(){return i.jsx(t,{title:e(`Tasks`),children:i.jsx(n,{})})}export{a as default};

@@ -1,0 +1,1 @@
+var e={stats:`_stats_bnxs0_1`,nodes:`_nodes_bnxs0_11`,node:`_node_bnxs0_11`,nodeBody:`_nodeBody_bnxs0_33`,nodeName:`_nodeName_bnxs0_41`,load:`_load_bnxs0_57`,guests:`_guests_bnxs0_72`,chip:`_chip_bnxs0_80`,findings:`_findings_bnxs0_108`,steps:`_steps_bnxs0_131`};export{e as t};
