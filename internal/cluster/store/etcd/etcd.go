@@ -27,6 +27,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"go.etcd.io/etcd/client/pkg/v3/transport"
@@ -146,6 +147,7 @@ type Server struct {
 	damaged  chan error    // damage that was found while it runs
 	cancel   context.CancelFunc
 	routines sync.WaitGroup // watches and supervise
+	alarm    atomic.Bool    // see Usage.Alarm
 
 	mu      sync.Mutex
 	closing bool

@@ -3,7 +3,6 @@ package etcd
 import (
 	"context"
 	"errors"
-	"slices"
 
 	"go.etcd.io/etcd/api/v3/etcdserverpb"
 	"go.etcd.io/etcd/api/v3/v3rpc/rpctypes"
@@ -19,7 +18,8 @@ import (
 // Usage describes a member's database.
 type Usage struct {
 	SizeBytes, InUseBytes, QuotaBytes int64
-	// Alarm is set while the store refuses writes because some member has reached its quota.
+	// Alarm is set while the store refuses writes because some member has reached its quota. A member that has room
+	// learns of that from its next write.
 	Alarm bool
 }
 
@@ -28,7 +28,7 @@ func (s *Server) Usage() Usage {
 	db := s.etcd.Server.Backend()
 	return Usage{
 		SizeBytes: db.Size(), InUseBytes: db.SizeInUse(), QuotaBytes: s.etcd.Server.Cfg.QuotaBackendBytes,
-		Alarm: len(s.quotaAlarms()) > 0,
+		Alarm: s.alarm.Load(),
 	}
 }
 
@@ -37,15 +37,22 @@ func (u Usage) hasRoom() bool {
 	return u.SizeBytes < u.QuotaBytes-max(u.QuotaBytes/20, maxRequestBytes)
 }
 
-func (s *Server) quotaAlarms() []*etcdserverpb.AlarmMember {
-	return slices.DeleteFunc(s.etcd.Server.Alarms(), func(a *etcdserverpb.AlarmMember) bool {
-		return a.GetAlarm() != etcdserverpb.AlarmType_NOSPACE
+// quotaAlarms asks through the log, which costs a write: etcd's local query is not synchronized with the installation
+// of a snapshot.
+func (s *Server) quotaAlarms(ctx context.Context) ([]*etcdserverpb.AlarmMember, error) {
+	resp, err := s.etcd.Server.Alarm(ctx, &etcdserverpb.AlarmRequest{
+		Action: etcdserverpb.AlarmRequest_GET, Alarm: etcdserverpb.AlarmType_NOSPACE,
 	})
+	if err == nil {
+		s.alarm.Store(len(resp.GetAlarms()) > 0)
+	}
+	return resp.GetAlarms(), err
 }
 
 // refusedAtQuota returns the outcome of an attempt that etcd answered with "no space". It commits the write that
 // crosses the quota and reports the error all the same, so only the slot can tell.
 func (s *Server) refusedAtQuota(ctx context.Context, a Attempt) (Outcome, error) {
+	s.alarm.Store(true)
 	resp, err := s.client.Get(ctx, a.Slot)
 	if err != nil {
 		return Outcome{}, store.ErrNoQuorum
@@ -57,7 +64,7 @@ func (s *Server) refusedAtQuota(ctx context.Context, a Attempt) (Outcome, error)
 		"discarding old revisions; retry in a minute, and run `sauh doctor` if the error persists")
 }
 
-// reclaim shrinks this member's database if it is at the quota, and then clears its alarm. With all, the leader also
+// reclaim shrinks this member's database if it is at the quota, and then clears its alarm. With all, it also
 // clears those of others, which may be offline or removed; a member that is still full raises its alarm again. shrunk
 // is the revision at which the database was last defragmented, since repeating that gains nothing.
 func (s *Server) reclaim(ctx context.Context, shrunk *int64, all bool) error {
@@ -71,8 +78,12 @@ func (s *Server) reclaim(ctx context.Context, shrunk *int64, all bool) error {
 	if !s.Usage().hasRoom() {
 		return errors.New("its current data fills the quota; `sauh doctor` has the remedy")
 	}
-	for _, alarm := range s.quotaAlarms() {
-		if alarm.GetMemberID() != uint64(server.MemberID()) && (!all || server.Leader() != server.MemberID()) {
+	alarms, err := s.quotaAlarms(ctx)
+	if err != nil {
+		return err
+	}
+	for _, alarm := range alarms {
+		if alarm.GetMemberID() != uint64(server.MemberID()) && !all {
 			continue
 		}
 		_, err := server.Alarm(ctx, &etcdserverpb.AlarmRequest{

@@ -63,7 +63,10 @@ func TestAQuotaAlarmClearsItself(t *testing.T) {
 	fillStore(t, s, func(int) string { return "large" })
 	awaitWritable(t, s, "second")
 	for _, s := range c.servers {
-		testutil.Eventually(t, s.name+" sees no alarm", func() bool { return !s.Usage().Alarm })
+		testutil.Eventually(t, s.name+" sees no alarm", func() bool {
+			alarms, err := s.quotaAlarms(t.Context())
+			return err == nil && len(alarms) == 0 && !s.Usage().Alarm
+		})
 	}
 }
 

@@ -28,12 +28,17 @@ func (s *Server) trimHistory(log *slog.Logger) {
 	defer tick.Stop()
 	kept := int64(0) // what was in use after the last time
 	shrunk, alarmed, logged := int64(0), false, ""
-	rounds := 0 // with an alarm; from the second on, every running member has seen it
+	rounds := 0 // with an alarm; from the second on, every member that is full has seen it
 	for {
 		select {
 		case <-tick.C:
 		case <-s.ctx.Done():
 			return
+		}
+		if u := s.Usage(); u.Alarm || !u.hasRoom() {
+			ctx, cancel := context.WithTimeout(s.ctx, historyPace)
+			_, _ = s.quotaAlarms(ctx) // without quorum, the last result stands
+			cancel()
 		}
 		usage := s.Usage()
 		if usage.Alarm != alarmed {
