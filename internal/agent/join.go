@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store/hybrid"
+	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -41,7 +42,7 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 	if err := a.refuseIfMember(); err != nil {
 		return err
 	}
-	k, err := membership.ParseJoinKey(joinKeyText)
+	k, err := joinkey.Parse(joinKeyText)
 	if err != nil {
 		return err
 	}
@@ -120,7 +121,7 @@ func (a *Agent) keepCerts(reply membership.JoinReply, key *ecdsa.PrivateKey) err
 
 // askToJoin sends the request to each address of the key until a member
 // answers. A refusal is final; only a member that does not answer is passed over.
-func askToJoin(ctx context.Context, k membership.JoinKey, r membership.JoinRequest) (membership.JoinReply, error) {
+func askToJoin(ctx context.Context, k joinkey.Key, r membership.JoinRequest) (membership.JoinReply, error) {
 	var last error
 	for _, addr := range k.Addresses {
 		if !reachable(ctx, addr) {

@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -38,9 +39,9 @@ func TestAKeyIsMadeForOneSecondToSevenDays(t *testing.T) {
 	if d := time.Until(time.Unix(k.Expires, 0)); d < 50*time.Minute || d > time.Hour {
 		t.Errorf("a key is valid for %s unless the person says otherwise, want an hour", d)
 	}
-	got, err := membership.ParseJoinKey(k.Key)
+	got, err := joinkey.Parse(k.Key)
 	testutil.Must(t, err)
-	want := membership.JoinKey{
+	want := joinkey.Key{
 		Cluster: "test", Fingerprint: n.Member.CAFingerprint, Addresses: []string{"10.0.0.1:8006", "10.0.1.1:8006"},
 		ID: got.ID, Secret: got.Secret, Expires: k.Expires,
 	}

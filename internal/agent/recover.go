@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/nodeconfig"
 	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -123,7 +124,7 @@ func (a *Agent) watchGeneration(m *Member) {
 // the old membership has ended, or at once if the key is for anything else.
 func (a *Agent) yieldToKey(ctx context.Context, text string) {
 	m := a.Current.Load()
-	key, err := membership.ParseJoinKey(text)
+	key, err := joinkey.Parse(text)
 	if m == nil || err != nil || !m.Generation.YieldTo(ctx, key.Addresses) {
 		return
 	}

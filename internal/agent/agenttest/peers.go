@@ -14,12 +14,13 @@ import (
 	"sauh.dev/sauh/internal/agent/peer"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestKey() membership.JoinKey {
-	return membership.JoinKey{Cluster: "test", Fingerprint: "ab", Addresses: []string{"10.0.0.1:8006"}, ID: "id", Secret: "s", Expires: 7}
+func TestKey() joinkey.Key {
+	return joinkey.Key{Cluster: "test", Fingerprint: "ab", Addresses: []string{"10.0.0.1:8006"}, ID: "id", Secret: "s", Expires: 7}
 }
 
 // JoinRequest makes a new key and the request with which node number i joins by it.
@@ -27,7 +28,7 @@ func (n *Node) JoinRequest(i int, now time.Time) membership.JoinRequest {
 	n.T.Helper()
 	text, err := n.Agent.Key(n.T.Context(), time.Hour)
 	testutil.Must(n.T, err)
-	k, err := membership.ParseJoinKey(text.Key)
+	k, err := joinkey.Parse(text.Key)
 	testutil.Must(n.T, err)
 	self := model.Node{Name: fmt.Sprintf("n%d", i), Mgmt: fmt.Sprintf("10.0.0.%d", i), Cluster: fmt.Sprintf("10.0.1.%d", i)}
 	_, csr, err := certs.NewRequest(self.Name, []string{self.Mgmt, self.Cluster})

@@ -2,6 +2,4 @@ package membership
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-const JoinKeyPrefix = joinKeyPrefix
-
 type JoinSecret = joinSecret

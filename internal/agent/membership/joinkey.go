@@ -6,55 +6,16 @@ import (
 	"crypto/subtle"
 	"encoding/base64"
 	"encoding/hex"
-	"encoding/json"
-	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/textfile"
 )
-
-// JoinKey is what a person carries from a member to the machine that joins:
-// where to ask, whom to trust, and a secret that works once.
-type JoinKey struct {
-	Cluster     string   `json:"cluster"`
-	Fingerprint string   `json:"fingerprint"` // SHA-256 of the cluster CA
-	Addresses   []string `json:"addresses"`   // of members, best first
-	ID          string   `json:"id"`
-	Secret      string   `json:"secret"`
-	Expires     int64    `json:"expires"` // Unix seconds
-}
 
 // joinSecret is the store's side of a key: the secret itself is not kept.
 type joinSecret struct {
 	Hash    string `json:"hash"` // SHA-256 of the secret, hexadecimal
 	Expires int64  `json:"expires"`
 	By      string `json:"by"`
-}
-
-const joinKeyPrefix = "sauh1-"
-
-// Encode returns the key as the text that a user copies.
-func (k JoinKey) Encode() string {
-	return joinKeyPrefix + base64.RawURLEncoding.EncodeToString(state.MustJSON(k))
-}
-
-// ParseJoinKey is the inverse of [JoinKey.Encode].
-func ParseJoinKey(s string) (JoinKey, error) {
-	var k JoinKey
-	bad := model.Invalidf("key", "invalid join key; copy the whole line printed by `sauh cluster key` on a cluster member, starting with %s", joinKeyPrefix)
-	s = strings.Trim(strings.Join(strings.Fields(textfile.PlainSpaces(s)), ""), `"'`) // email wraps and quotes it
-	bad = textfile.Explain([]byte(s), bad)
-	enc, ok := strings.CutPrefix(s, joinKeyPrefix)
-	if !ok {
-		return k, bad
-	}
-	data, err := base64.RawURLEncoding.DecodeString(enc)
-	if err != nil || json.Unmarshal(data, &k) != nil || k.ID == "" || k.Secret == "" || len(k.Addresses) == 0 {
-		return JoinKey{}, bad
-	}
-	return k, nil
 }
 
 func newSecret() (secret string, stored joinSecret) {

@@ -10,13 +10,14 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/membership"
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestAJoinKeyComesBackAsItWas(t *testing.T) {
 	want := agenttest.TestKey()
-	got, err := membership.ParseJoinKey(" " + want.Encode() + "\n")
+	got, err := joinkey.Parse(" " + want.Encode() + "\n")
 	testutil.Must(t, err)
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
@@ -43,26 +44,26 @@ func TestAKeyEndsAtItsSecond(t *testing.T) {
 
 func TestWhatIsNoJoinKeyIsRefused(t *testing.T) {
 	whole := agenttest.TestKey().Encode()
-	without := func(change func(*membership.JoinKey)) string {
+	without := func(change func(*joinkey.Key)) string {
 		k := agenttest.TestKey()
 		change(&k)
 		return k.Encode()
 	}
 	for name, text := range map[string]string{
 		"nothing":        "",
-		"another prefix": strings.Replace(whole, membership.JoinKeyPrefix, "sauh2-", 1),
-		"no prefix":      strings.TrimPrefix(whole, membership.JoinKeyPrefix),
+		"another prefix": strings.Replace(whole, "sauh1-", "sauh2-", 1),
+		"no prefix":      strings.TrimPrefix(whole, "sauh1-"),
 		"cut off":        whole[:len(whole)-9],
 		"a foreign sign": whole[:20] + "!" + whole[21:],
-		"no JSON":        membership.JoinKeyPrefix + "QUJD",
-		"no id":          without(func(k *membership.JoinKey) { k.ID = "" }),
-		"no secret":      without(func(k *membership.JoinKey) { k.Secret = "" }),
-		"no address":     without(func(k *membership.JoinKey) { k.Addresses = nil }),
+		"no JSON":        "sauh1-QUJD",
+		"no id":          without(func(k *joinkey.Key) { k.ID = "" }),
+		"no secret":      without(func(k *joinkey.Key) { k.Secret = "" }),
+		"no address":     without(func(k *joinkey.Key) { k.Addresses = nil }),
 	} {
 		t.Run(name, func(t *testing.T) {
-			k, err := membership.ParseJoinKey(text)
+			k, err := joinkey.Parse(text)
 			testutil.WantError(t, err, model.ErrInvalid, "key: invalid join key; copy the whole line printed by `sauh cluster key` on a cluster member, starting with sauh1-")
-			if diff := cmp.Diff(membership.JoinKey{}, k); diff != "" {
+			if diff := cmp.Diff(joinkey.Key{}, k); diff != "" {
 				t.Error(diff)
 			}
 		})

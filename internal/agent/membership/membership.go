@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -79,7 +80,7 @@ func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.Join
 	}
 	secret, stored := newSecret()
 	stored.Expires, stored.By = time.Now().Add(valid).Unix(), m.Node
-	k := JoinKey{Cluster: m.Cluster.Name, Fingerprint: m.CAFingerprint, ID: state.NewUUID(), Secret: secret, Expires: stored.Expires}
+	k := joinkey.Key{Cluster: m.Cluster.Name, Fingerprint: m.CAFingerprint, ID: state.NewUUID(), Secret: secret, Expires: stored.Expires}
 	if m.Certs != nil {
 		k.Fingerprint = certs.Fingerprint(m.Certs.CA()) // it changes when the CA is renewed
 	}
