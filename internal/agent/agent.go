@@ -241,7 +241,7 @@ func (a *Agent) mounts() []string {
 		return []string{p.Files}
 	}
 	err := configfs.CheckVacant(p.PVEFiles)
-	if _, absent := os.Stat("/usr/bin/pmxcfs"); absent == nil { // it may only be stopped
+	if hasProxmoxVE() {
 		err = errors.New("Proxmox VE is installed")
 	}
 	if err != nil {
@@ -249,6 +249,12 @@ func (a *Agent) mounts() []string {
 		return []string{p.Files}
 	}
 	return []string{p.Files, p.PVEFiles}
+}
+
+// hasProxmoxVE reports whether Proxmox VE is installed. It may only be stopped, and then needs its directory and port.
+func hasProxmoxVE() bool {
+	_, err := os.Stat("/usr/bin/pmxcfs")
+	return err == nil
 }
 
 // nodeName is the name in the cluster, or the configured one before that.

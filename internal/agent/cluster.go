@@ -50,7 +50,7 @@ func (a *Agent) Info(ctx context.Context) (api.NodeInfo, error) {
 		info.Guard = a.askGuard(ctx)
 		if b, err := a.banner(); err == nil && b.Cluster == "" {
 			info.Standalone = &api.StandaloneInfo{
-				URL: b.URL, Fingerprint: banner.Fingerprint(b.Cert), Former: string(a.former()),
+				URL: b.URL, Fingerprint: banner.Fingerprint(b.Cert), Former: string(a.former()), Unavailable: b.Unavailable,
 			}
 		}
 	}

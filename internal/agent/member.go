@@ -280,6 +280,8 @@ func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) erro
 		return nil
 	}
 	if errors.Is(err, etcd.ErrRemoved) {
+		a.joining.Lock() // or a create or join could lose its new files
+		defer a.joining.Unlock()
 		a.wipeMembership()
 		a.noteEnd(membership.Removed, ms.Cluster.Name)
 		return nil

@@ -143,7 +143,7 @@ func (a *Agent) openStandalone(ctx context.Context) {
 		return
 	}
 	defer a.joining.Unlock()
-	if a.refuseIfMember() == nil {
+	if a.refuseIfMember() == nil && !hasProxmoxVE() {
 		a.standalone.Open(ctx)
 	}
 }
@@ -165,9 +165,9 @@ func (a *Agent) banner() (banner.Banner, error) {
 	}
 	if ms == nil {
 		own, err := a.standalone.Certificate(time.Now())
-		return banner.Banner{
-			Node: a.Cfg.Node, URL: url(a.Cfg.Mgmt), Unavailable: a.standalone.Unavailable(), Cert: own.Cert,
-		}, err
+		// Listening also succeeds on an address that the node does not have.
+		unavailable := a.standalone.Unavailable() || hasProxmoxVE() || localAddress(context.Background(), a.Cfg.Mgmt) != nil
+		return banner.Banner{Node: a.Cfg.Node, URL: url(a.Cfg.Mgmt), Unavailable: unavailable, Cert: own.Cert}, err
 	}
 	b := banner.Banner{Node: ms.Node.Name, Cluster: ms.Cluster.Name, URL: url(ms.Node.Mgmt)}
 	if m := a.Current.Load(); m != nil {

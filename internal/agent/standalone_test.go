@@ -104,6 +104,11 @@ func TestANodeWithoutAClusterServesOnlyItsSetupToRoot(t *testing.T) {
 	testutil.Must(t, occupant.Close())
 	fingerprint := n.awaitBanner(t, "127.0.1.1", "none")
 
+	join := api.PasswordJoin{Host: "127.0.1.1", Password: rootPassword, Fingerprint: fingerprint}
+	if _, err := client.FetchJoinKey(t.Context(), join, time.Minute); err == nil || !strings.Contains(err.Error(), "is not a cluster member") {
+		t.Errorf("a join through this node: %v", err)
+	}
+
 	b := newBrowser(t, "127.0.1.1")
 	for _, request := range []string{
 		"GET /sauh/session", "GET /version", "GET /sauh/nodes/localhost/info", "POST /cluster/config clustername=demo",
@@ -186,9 +191,9 @@ func TestTheAPIPortFollowsTheMembership(t *testing.T) {
 		t.Error("the member presents the self-signed certificate")
 	}
 	n1.awaitBanner(t, "127.0.1.1", "demo")
-	if text := testutil.Value(os.ReadFile(n1.agent.Opts.Paths.Banner()))(t); !strings.Contains(string(text), "Safari") {
-		t.Errorf("the browsers' certificate is missing from:\n%s", text)
-	}
+	testutil.Eventually(t, "the banner has the browsers' certificate", func() bool {
+		return strings.Contains(string(testutil.Value(os.ReadFile(n1.agent.Opts.Paths.Banner()))(t)), "Safari")
+	})
 	testutil.Eventually(t, "n2 serves the cluster", func() bool { return n2.agent.Current.Load() != nil })
 
 	testutil.Must(t, n2.Leave(ctx))

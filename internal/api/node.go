@@ -78,6 +78,8 @@ type StandaloneInfo struct {
 	Fingerprint string `json:"fingerprint"` // SHA-256 of the self-signed certificate, "AB:CD:…"
 	// Former says how the last membership ended, such as "left cluster demo at TIME"; "" if there was none.
 	Former string `json:"former,omitempty"`
+	// Unavailable means that the agent does not listen at URL.
+	Unavailable bool `json:"unavailable,omitempty"`
 }
 
 // Interface is a network interface of a node.

@@ -18,6 +18,9 @@ install -D -m 644 "$here/needrestart.conf" "$root/etc/needrestart/conf.d/sauh.co
 # As a configuration file, the boot order of ifupdown2 stays in place when the package is removed.
 mkdir -p "$root/etc/systemd/system" "$root/DEBIAN" "$out"
 mv "$root/usr/lib/systemd/system/networking.service.d" "$root/etc/systemd/system/"
+# The agent writes the web UI's address and fingerprint there, for the login prompt.
+mkdir "$root/etc/issue.d"
+ln -s /run/sauh/issue "$root/etc/issue.d/sauh.issue"
 
 (
 	cd "$root"

@@ -47,6 +47,10 @@ func FetchJoinKey(ctx context.Context, r api.PasswordJoin, valid time.Duration) 
 	defer root.Close()
 	key, err := root.ClusterKey(ctx, valid)
 	if err != nil {
+		// The advice of such a node is meant for its own user.
+		if info, infoErr := root.NodeInfo(ctx, LocalNode); infoErr == nil && info.Standalone != nil {
+			return api.JoinKey{}, fmt.Errorf("%s is not a cluster member; use a member's address", r.Host)
+		}
 		return api.JoinKey{}, fmt.Errorf("create a join key on %s: %w", r.Host, err)
 	}
 	return key, nil

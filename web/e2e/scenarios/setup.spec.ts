@@ -57,8 +57,6 @@ test("root creates a cluster, joins two nodes, and follows the checklist", async
   await review(page, "setup-done");
   expect(JSON.parse(await on("n1", "cat", "/var/lib/sauh/member.json")).cluster.ha_profile).toBe("slow");
 
-  // Like a browser that has never been here, and therefore remembers no realm.
-  await page.evaluate(() => localStorage.clear());
   await button(page, "Continue to the login").click();
   await expect(page.getByLabel("Realm")).toHaveValue("pve");
   await page.getByLabel("User name").fill("root");

@@ -723,6 +723,7 @@ export interface StandaloneInfo {
   url: string;
   fingerprint: string;
   former?: string;
+  unavailable?: boolean;
 }
 
 export interface Storage {

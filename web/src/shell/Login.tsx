@@ -57,7 +57,7 @@ function PasswordStep({ onChallenge }: { onChallenge: (result: LoginResult) => v
   const domains = useGet<Realm[]>("/access/domains", undefined, { poll: false, live: false });
   const realms = domains.data ?? [];
   const openIdError = useOpenIdReturn();
-  const form = useForm({ initialValues: { username: "", password: "", realm: localStorage.getItem(realmKey) ?? "" } });
+  const form = useForm({ initialValues: { username: "", password: "", realm: "" } });
   // Every cluster has the realm pve.
   const standalone = domains.data?.every((one) => one.realm !== "pve");
   const username = standalone ? "root" : form.values.username;
@@ -65,6 +65,7 @@ function PasswordStep({ onChallenge }: { onChallenge: (result: LoginResult) => v
     realms.find((one) => username.endsWith(`@${one.realm}`)) ??
     realms.find((one) => one.realm === form.values.realm) ??
     realms.find((one) => username.trim() === "root" && one.realm === "pam") ??
+    realms.find((one) => one.realm === localStorage.getItem(realmKey)) ??
     realms.find((one) => one.default) ??
     realms.find((one) => one.realm === "pve");
   const openId = realm?.type === "openid";
@@ -72,7 +73,7 @@ function PasswordStep({ onChallenge }: { onChallenge: (result: LoginResult) => v
   const { submit, pending, error } = useSubmit({
     form,
     onSubmit: async ({ password }) => {
-      if (realm) localStorage.setItem(realmKey, realm.realm);
+      if (realm && !standalone) localStorage.setItem(realmKey, realm.realm);
       if (openId) {
         const params = { realm: realm.realm, "redirect-url": location.origin };
         const provider = new URL(await api.post("/access/openid/auth-url", params));

@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel--46b-azS.js";
