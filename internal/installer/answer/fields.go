@@ -1,0 +1,145 @@
+package answer
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/pelletier/go-toml/v2"
+
+	"sauh.dev/sauh/internal/core/textfile"
+)
+
+// fields are the values of a file by their dotted names. Reading a field removes it, so the unknown ones remain. Only
+// the first error is kept, because later ones often follow from it.
+type fields struct {
+	values map[string]any
+	err    error
+}
+
+func decode(data []byte) (*fields, error) {
+	data, err := textfile.Decode(data)
+	if err != nil {
+		return nil, err
+	}
+	var tables map[string]any
+	err = toml.Unmarshal(data, &tables)
+	if syntax := new(toml.DecodeError); errors.As(err, &syntax) {
+		number, _ := syntax.Position()
+		lines := strings.Split(string(data), "\n")
+		line := lines[min(max(number, 1), len(lines))-1]
+		if found := textfile.Lookalike(line); found != "" {
+			return nil, fmt.Errorf("line %d contains %s", number, found)
+		}
+		// Neither the value nor the parser's message is shown: they can contain a password.
+		if key, _, ok := strings.Cut(line, "="); ok {
+			return nil, fmt.Errorf(`line %d: %q is repeated, or its value is not valid TOML; put text in double quotes, `+
+				`and write \ as \\`, number, strings.TrimSpace(key))
+		}
+		return nil, fmt.Errorf(`line %d is not valid TOML: write each [section] once, and each field as name = "value"`, number)
+	} else if err != nil {
+		return nil, err
+	}
+	f := &fields{values: map[string]any{}}
+	f.flatten("", tables)
+	return f, f.err
+}
+
+func (f *fields) flatten(prefix string, table map[string]any) {
+	for key, value := range table {
+		if !strings.HasSuffix(prefix, ".filter.") { // older files have root_password, but udev's names keep theirs
+			key = strings.ReplaceAll(key, "_", "-")
+		}
+		if inner, ok := value.(map[string]any); ok {
+			f.flatten(prefix+key+".", inner)
+			continue
+		}
+		if f.has(prefix + key) {
+			f.fail(prefix+key, "is set twice; remove one spelling")
+		}
+		f.values[prefix+key] = value
+	}
+}
+
+func (f *fields) check(name string, err error) {
+	if f.err == nil && err != nil {
+		f.err = fmt.Errorf("%s: %w", name, err)
+	}
+}
+
+func (f *fields) fail(name, format string, args ...any) { f.check(name, fmt.Errorf(format, args...)) }
+
+func (f *fields) has(name string) bool {
+	_, ok := f.values[name]
+	return ok
+}
+
+// take returns the zero value for a missing field.
+func take[T any](f *fields, name, kind string) T {
+	value, ok := f.values[name].(T)
+	if !ok && f.has(name) {
+		f.fail(name, "must be %s", kind)
+	}
+	delete(f.values, name)
+	return value
+}
+
+func (f *fields) text(name string) string { return take[string](f, name, "text in double quotes") }
+func (f *fields) flag(name string) bool   { return take[bool](f, name, "true or false, without quotes") }
+
+func (f *fields) list(name string) (texts []string) {
+	const kind = `a list of texts, such as ["a"]`
+	for _, item := range take[[]any](f, name, kind) {
+		text, ok := item.(string)
+		if !ok {
+			f.fail(name, "must be %s", kind)
+		}
+		texts = append(texts, text)
+	}
+	return texts
+}
+
+// set passes a required field to a setter of the plan.
+func (f *fields) set(name string, setter func(string) error) {
+	if !f.has(name) {
+		f.fail(name, "is missing")
+	}
+	f.check(name, setter(f.text(name)))
+}
+
+// choice returns the first of the choices for a missing field.
+func (f *fields) choice(name string, choices ...string) string {
+	value := cmp.Or(f.text(name), choices[0])
+	if !slices.Contains(choices, value) {
+		f.fail(name, "%q is not supported; use %s", value, strings.Join(choices, ", "))
+	}
+	return value
+}
+
+// refuse fails for those of the fields that are set.
+func (f *fields) refuse(why string, names ...string) {
+	for _, name := range names {
+		if f.has(name) {
+			f.fail(name, "%s", why)
+			delete(f.values, name)
+		}
+	}
+}
+
+// below returns the sorted names that start with prefix.
+func (f *fields) below(prefix string) []string {
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(f.values)), func(name string) bool {
+		return !strings.HasPrefix(name, prefix)
+	})
+}
+
+// finish prefers an unknown field to other errors: a misspelled one is also reported as missing.
+func (f *fields) finish() error {
+	if unknown := f.below(""); len(unknown) > 0 {
+		return fmt.Errorf("%s: unknown field; correct or remove it", unknown[0])
+	}
+	return f.err
+}

@@ -1,0 +1,73 @@
+package answer
+
+import (
+	"context"
+	"fmt"
+	"path"
+	"strings"
+
+	"sauh.dev/sauh/internal/installer"
+)
+
+// filter selects devices by their udev properties.
+type filter struct {
+	field    string
+	patterns map[string]string // for path.Match
+	all      bool              // otherwise one matching property is enough
+}
+
+// noSlash keeps path.Match from treating '/' as a separator.
+func noSlash(text string) string { return strings.ReplaceAll(text, "/", "\x00") }
+
+func (f *fields) filter(name string) filter {
+	out := filter{field: name, patterns: map[string]string{}}
+	if f.has(name) {
+		f.refuse(fmt.Sprintf(`must name a udev property, as in %s.ID_SERIAL = "*1234"`, name[strings.Index(name, ".")+1:]), name)
+	}
+	for _, field := range f.below(name + ".") {
+		pattern := strings.ReplaceAll(noSlash(f.text(field)), "[!", "[^")
+		if _, err := path.Match(pattern, ""); err != nil || pattern == "" {
+			f.fail(field, "is not a pattern; use *, ? and [...] as in a shell")
+		}
+		out.patterns[strings.TrimPrefix(field, name+".")] = pattern
+	}
+	return out
+}
+
+func (f filter) empty() bool { return len(f.patterns) == 0 }
+
+func (f filter) matches(properties map[string]string) bool {
+	matching := 0
+	for key, pattern := range f.patterns {
+		value, known := properties[key]
+		if ok, _ := path.Match(pattern, noSlash(value)); ok && known { // the pattern was checked
+			matching++
+		}
+	}
+	return matching == len(f.patterns) || matching > 0 && !f.all
+}
+
+// one returns the name of the only matching device of a class in /sys/class. Where Proxmox VE takes the first of
+// several, this is an error.
+func (f filter) one(ctx context.Context, m installer.Machine, class string, names []string) (string, error) {
+	var found, seen []string
+	for _, name := range names {
+		properties, err := m.Properties(ctx, class+"/"+name)
+		if err != nil {
+			return "", err
+		}
+		if f.matches(properties) {
+			found = append(found, name)
+		}
+		for key := range f.patterns {
+			seen = append(seen, fmt.Sprintf("%s has %s=%q", name, key, properties[key]))
+		}
+	}
+	switch len(found) {
+	case 0:
+		return "", fmt.Errorf("%s: matches none of this machine's %d devices: %s", f.field, len(names), strings.Join(seen, ", "))
+	case 1:
+		return found[0], nil
+	}
+	return "", fmt.Errorf("%s: matches %s; make it match only one", f.field, strings.Join(found, " and "))
+}
