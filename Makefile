@@ -20,7 +20,7 @@ BIN     := bin
 PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build deb install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-file-restore setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
+.PHONY: help build deb iso install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-file-restore setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
 
 # scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
 RUNTESTS = $(GO) tool runtests
@@ -65,6 +65,11 @@ build: setup-go ## build bin/sauh and bin/sauh-guest
 deb: ## build the Debian package out/sauh_VERSION_amd64.deb
 	@$(MAKE) --no-print-directory build BIN=out/deb
 	@packaging/deb/build.sh '$(VERSION)' out/deb out
+
+iso: deb ## build the installer out/sauh_VERSION_amd64.iso (root; downloads Debian 13)
+	@scripts/setup.sh iso
+	$(GO) build -ldflags '-s -w' -o out/iso/sauh-installer ./cmd/sauh-installer
+	@packaging/iso/build.sh '$(VERSION)' out/sauh_$(VERSION)_amd64.deb out/iso/sauh-installer out
 
 install: build ## install Sauh and the packages that its lab needs (root); PREFIX=/usr/local, DESTDIR=
 	@$(if $(DESTDIR),,scripts/setup.sh lab)

@@ -11,6 +11,7 @@
 #   setup.sh test      storages and browser; without root, only what needs none
 #   setup.sh race      a C compiler, for the race detector
 #   setup.sh images    run, mmdebstrap for `sauh image build`, and an SSH client
+#   setup.sh iso       the tools that build the installer ISO
 #   setup.sh clients   run, fence_pve, OpenTofu and, on Debian 12, Packer, for `make clients-test`
 #   setup.sh study     storages, and ffmpeg and the report tools for `sauh study`
 #   setup.sh files     lab, and libguestfs for restoring single files from a repository
@@ -183,6 +184,7 @@ test)
 	;;
 race) command -v gcc >/dev/null && [ -e /usr/include/stdlib.h ] || install_missing gcc libc6-dev ;;
 images) lab '' $OPTIONS $TESTS $BUILDER ;;
+iso) install_missing mmdebstrap debian-archive-keyring squashfs-tools xorriso mtools cpio ;;
 # The tests skip a client that is not installed. Only Debian 12 is known to have the Packer that they are written for.
 clients) lab '' $OPTIONS $TESTS fence-agents python3 $(! bookworm || echo packer); install_opentofu ;;
 study) storages $STUDY ;;
@@ -191,5 +193,5 @@ bench) install_missing fio ;;
 web) install_web ;;
 browser) install_missing $BROWSER; install_web ;;
 lint) install_go; install_linter ;;
-*) die "unknown command '$1': use go, lab, up, run, storages, test, race, images, clients, study, files, bench, web, browser or lint" ;;
+*) die "unknown command '$1': use go, lab, up, run, storages, test, race, images, iso, clients, study, files, bench, web, browser or lint" ;;
 esac
