@@ -30,7 +30,9 @@ type machine struct {
 	name    string
 	number  int
 	options []string // of QEMU, besides those that every machine has
-	agent   *qga.Client
+	// nicModel is QEMU's device for the NICs; "" is virtio.
+	nicModel string
+	agent    *qga.Client
 
 	process *exec.Cmd
 	exited  chan struct{}
@@ -49,11 +51,8 @@ func (m *machine) boot() {
 	m.process = exec.Command("qemu-system-x86_64", append([]string{
 		"-name", m.name, "-nodefaults", "-no-user-config", "-display", "none", "-machine", "pc",
 		"-accel", "tcg,tb-size=1024", "-cpu", "EPYC,+svm,+npt",
-		"-kernel", m.site.stock + "/vmlinuz", "-initrd", m.site.stock + "/initrd",
-		// Hardening, huge pages and the checks of the emulated timers only cost time here.
-		"-append", "root=/dev/vda ro console=ttyS0 quiet mitigations=off no_timer_check tsc=reliable " +
-			"init_on_alloc=0 transparent_hugepage=never",
-		"-chardev", "file,id=console,append=on,path=" + m.site.log(m.name+"-console"), "-serial", "chardev:console",
+		"-chardev", "socket,id=console,server=on,wait=off,logappend=on,path=" + m.file(".serial") +
+			",logfile=" + m.site.log(m.name+"-console"), "-serial", "chardev:console",
 		"-qmp", "unix:" + m.file(".qmp") + ",server=on,wait=off",
 		"-chardev", "socket,id=agent,server=on,wait=off,path=" + m.file(".qga"),
 		"-device", "virtio-serial,addr=10", "-device", "virtserialport,chardev=agent,name=org.qemu.guest_agent.0",

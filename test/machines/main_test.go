@@ -41,6 +41,7 @@ func scenarios() []scenario {
 		{"replica", []string{"12"}, synchronousReplicasSurviveAPowerLoss},
 		{"containers", both, containerIsLimitedAndConfined},
 		{"upgrade", []string{"13"}, packageUpgradeRestartsNoGuest},
+		{"iso", []string{"13"}, blankMachinesBecomeAClusterFromTheISO},
 	}
 }
 
@@ -64,7 +65,7 @@ func TestScenarios(t *testing.T) {
 	}
 	for _, name := range wanted {
 		s := all[slices.Index(known, name)]
-		if *onlyRelease != "" {
+		if *onlyRelease != "" && name != "iso" { // it brings its own Debian
 			s.releases = []string{*onlyRelease}
 		}
 		for _, release := range s.releases {

@@ -3,6 +3,7 @@
 package machines
 
 import (
+	"cmp"
 	"fmt"
 	"os"
 	"os/exec"
@@ -36,8 +37,17 @@ type site struct {
 
 func newSite(t *testing.T, release string) *site {
 	t.Helper()
+	stock := stockImage(t, release)
+	s := newEmptySite(t)
+	s.stock = stock
+	return s
+}
+
+// newEmptySite has only the switches.
+func newEmptySite(t *testing.T) *site {
+	t.Helper()
 	// Not t.TempDir: its names are too long for sockets, and /tmp may be in memory.
-	s := &site{t: t, stock: stockImage(t, release), dir: testutil.Value(os.MkdirTemp("/var/tmp", "sauh-machines-"))(t)}
+	s := &site{t: t, dir: testutil.Value(os.MkdirTemp("/var/tmp", "sauh-machines-"))(t)}
 	t.Cleanup(func() { testutil.Must(t, os.RemoveAll(s.dir)) })
 	testutil.Must(t, os.Mkdir(s.share(), 0o755))
 	testutil.Must(t, os.RemoveAll(filepath.Dir(s.log(""))))
@@ -103,6 +113,10 @@ func (s *site) addMachine(name string, number int, image, diskDir string) *machi
 	disk, format := filepath.Join(diskDir, name+".qcow2"), strings.TrimPrefix(filepath.Ext(image), ".")
 	host(s.t, "qemu-img", "create", "-q", "-f", "qcow2", "-b", image, "-F", format, disk)
 	m.addDisk(3, disk)
+	m.options = append(m.options, "-kernel", s.stock+"/vmlinuz", "-initrd", s.stock+"/initrd",
+		// Hardening, huge pages and the checks of the emulated timers only cost time here.
+		"-append", "root=/dev/vda ro console=ttyS0 quiet mitigations=off no_timer_check tsc=reliable "+
+			"init_on_alloc=0 transparent_hugepage=never")
 	s.machines = append(s.machines, m)
 	return m
 }
@@ -130,9 +144,11 @@ func (m *machine) addDisk(slot int, file string) {
 // addNIC adds the interface ensSLOT with a QEMU network backend. LACP needs to know a link's speed.
 func (m *machine) addNIC(slot int, backend string) {
 	m.options = append(m.options, "-netdev", fmt.Sprintf("%s,id=ens%d", backend, slot), "-device",
-		fmt.Sprintf("virtio-net-pci,netdev=ens%d,addr=%x,mac=52:54:00:09:%02x:%02x,speed=1000,duplex=full,romfile=",
-			slot, slot, slot, m.number))
+		fmt.Sprintf("%s,netdev=ens%d,addr=%x,mac=%s,romfile=",
+			cmp.Or(m.nicModel, "virtio-net-pci,speed=1000,duplex=full"), slot, slot, m.mac(slot)))
 }
+
+func (m *machine) mac(slot int) string { return fmt.Sprintf("52:54:00:09:%02x:%02x", slot, m.number) }
 
 // plug connects the interface ensSLOT to a bridge of the host.
 func (m *machine) plug(slot int, bridge string) {
