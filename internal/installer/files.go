@@ -66,7 +66,7 @@ func (i *installation) writeFiles() error {
 		}
 	}
 	for name, to := range map[string]string{
-		"/etc/localtime":          "/usr/share/zoneinfo/" + i.TimeZone,
+		"/etc/localtime": "/usr/share/zoneinfo/" + i.TimeZone,
 		"/etc/systemd/system/multi-user.target.wants/sauh-first-boot.service": "../sauh-first-boot.service",
 	} {
 		path := i.path(target + name)
