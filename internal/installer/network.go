@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/netip"
 	"os"
-	"os/exec"
 	"slices"
 	"strings"
 	"time"
@@ -94,7 +93,8 @@ func (m Machine) CheckUnused(ctx context.Context, l Link) error {
 	}
 	_, err := m.Run(ctx, nil, "arping", "-D", "-c", "2", "-I", l.NIC, l.Address.Addr().String())
 	// Status 2 is a link that is down, on which nothing can be checked.
-	if exit := new(exec.ExitError); errors.As(err, &exit) && exit.ExitCode() == 1 {
+	var exit interface{ ExitCode() int }
+	if errors.As(err, &exit) && exit.ExitCode() == 1 {
 		return problem("another machine on %s already has the address %s; use another one", l.NIC, l.Address.Addr())
 	}
 	return ctx.Err()
