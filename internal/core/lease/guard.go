@@ -176,7 +176,7 @@ func (g Guard) Retime(now time.Duration, p Params) Guard {
 // Params returns the guard's timings.
 func (g Guard) Params() Params { return g.p }
 
-// Next is when Step wants to be called again at the latest.
+// Next is when Step wants to be called again at the latest. It is before now if a freeze is overdue.
 func (g Guard) Next(now time.Duration) time.Duration {
 	const confirmPace = 10 * time.Millisecond // how often an unconfirmed freeze or kill is looked at
 	at := now + g.p.feedEvery()
@@ -185,9 +185,7 @@ func (g Guard) Next(now time.Duration) time.Duration {
 		case Freezing, Killing:
 			return now + min(confirmPace, g.p.feedEvery())
 		case Running:
-			if begin := g.freezeAt(); begin > now {
-				at = min(at, begin)
-			}
+			at = min(at, g.freezeAt())
 		case Frozen:
 		}
 	}

@@ -268,7 +268,12 @@ func TestAGuardWithoutAWatchdogNeverFeeds(t *testing.T) {
 
 func TestGuardWakesToFreezeAndToConfirm(t *testing.T) {
 	d := protected(t)
-	for _, tt := range []struct{ now, want time.Duration }{{2 * sec, 2250 * ms}, {9900 * ms, 10 * sec}} {
+	for _, tt := range []struct{ now, want time.Duration }{
+		{2 * sec, 2250 * ms},
+		{9900 * ms, 10 * sec},
+		{10 * sec, 10 * sec}, // the time to freeze has come since the last step
+		{10*sec + 5*ms, 10 * sec},
+	} {
 		if got := d.g.Next(tt.now); got != tt.want {
 			t.Errorf("Next(%v) = %v, want %v", tt.now, got, tt.want)
 		}

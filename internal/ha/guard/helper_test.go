@@ -161,6 +161,7 @@ func shortParams() lease.Params {
 type fakeDog struct {
 	mu       sync.Mutex
 	feeds    int
+	stamped  int // the feedings after which the guard has read the clock
 	disarmed bool
 	closed   bool
 	timeout  time.Duration
@@ -195,6 +196,17 @@ func (w *fakeDog) Disarm() error          { w.mu.Lock(); defer w.mu.Unlock(); w.
 
 func (w *fakeDog) Close() error { w.mu.Lock(); defer w.mu.Unlock(); w.closed = true; return nil }
 func (w *fakeDog) count() int   { w.mu.Lock(); defer w.mu.Unlock(); return w.feeds }
+
+// isStamped reports whether the guard has recorded the time of more than n feedings.
+func (w *fakeDog) isStamped(n int) bool { w.mu.Lock(); defer w.mu.Unlock(); return w.stamped > n }
+
+// now is the guard's clock. If the test advanced it between a feeding and this reading, no further feeding would be due.
+func (r *rig) now() time.Duration {
+	r.dog.mu.Lock()
+	defer r.dog.mu.Unlock()
+	r.dog.stamped = r.dog.feeds
+	return r.clock.now()
+}
 
 // testRoot makes a cgroup v2 "root" of its own, which the test's end kills and removes.
 func testRoot(t *testing.T) string {
@@ -241,7 +253,7 @@ func startRig(t *testing.T, changes ...func(*Config)) *rig {
 	r.stop = cancel
 	socket := filepath.Join(t.TempDir(), "g.sock")
 	cfg := Config{
-		Socket: socket, CgroupRoot: r.root, Params: shortParams(), Watchdog: "simulated", now: r.clock.now,
+		Socket: socket, CgroupRoot: r.root, Params: shortParams(), Watchdog: "simulated", now: r.now,
 		Reset: func() error { r.resets <- struct{}{}; return nil },
 		Log:   slog.New(slog.NewTextHandler(t.Output(), nil)),
 		open:  func(string) (watchdog, error) { return r.dog, r.dog.Feed() },
@@ -286,7 +298,7 @@ func (r *rig) keepsFeeding() {
 	for range 3 {
 		feeds := r.dog.count()
 		r.clock.set(r.t, r.clock.now()+shortParams().Watchdog/10)
-		testutil.Eventually(r.t, "the watchdog is fed", func() bool { return r.dog.count() > feeds })
+		testutil.Eventually(r.t, "the watchdog is fed", func() bool { return r.dog.isStamped(feeds) })
 	}
 }
 

@@ -192,16 +192,18 @@ func (l *loop) stop() {
 // be done now. The error is the machine's refusal of ev.
 func (l *loop) step(ev lease.GuardEvent) error {
 	before := l.state
-	next, actions, refused := l.state.Step(l.cfg.now(), ev)
+	now := l.cfg.now()
+	next, actions, refused := l.state.Step(now, ev)
 	l.state = next
 	for len(actions) > 0 {
 		done, progress := l.perform(actions)
 		if !progress {
 			break
 		}
-		l.state, actions, _ = l.state.Step(l.cfg.now(), done)
+		now = l.cfg.now()
+		l.state, actions, _ = l.state.Step(now, done)
 	}
-	now := l.cfg.now()
+	// From the time of the last step, so that whatever has become due since then is done at once.
 	l.wake = l.state.Next(now)
 	l.report(before)
 	return refused
