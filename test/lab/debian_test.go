@@ -12,8 +12,11 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/osimage"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // bootPatience is for a whole operating system that is emulated, with cloud-init, on a busy machine.
@@ -66,6 +69,7 @@ func (d debian) remove() {
 }
 
 // givesBackSpace deletes a file, and looks whether its space is free on the storage once the agent was asked to trim.
+// On a QEMU whose discards can corrupt a qcow2 image, the space must stay allocated.
 func (d debian) givesBackSpace() {
 	d.r.t.Helper()
 	disk, err := filepath.Glob(filepath.Join(d.r.NAS(), "images", d.id, "*disk-0.qcow2"))
@@ -85,8 +89,9 @@ func (d debian) givesBackSpace() {
 	d.inside("rm /passing")
 	d.inside("sync")
 	d.r.Must("n1", "vm agent "+d.id+" trim")
-	if free := full - takes(); free < size/2 {
-		d.r.t.Errorf("after a file of %d bytes was deleted, the disk takes %d bytes less", size, free)
+	version := qemubug.Parse(testutil.Value(qemu.QEMUVersion(d.r.t.Context()))(d.r.t))
+	if free := full - takes(); (free < size/2) != qemubug.QCOW2Discard.Affects(version) {
+		d.r.t.Errorf("after a file of %d bytes was deleted, the disk takes %d bytes less with QEMU %s", size, free, version)
 	}
 }
 
