@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/apiport"
+	"sauh.dev/sauh/internal/agent/banner"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
@@ -53,3 +54,6 @@ var Offset = offset
 func (a *Agent) Mounts() []string { return a.mounts() }
 
 func (a *Agent) OpenStandalone(ctx context.Context) { a.openStandalone(ctx) }
+
+// Banner returns the text for the node's console.
+func (a *Agent) Banner() (banner.Banner, error) { return a.banner() }

@@ -12,8 +12,11 @@ import (
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
+
+	"github.com/vishvananda/netlink"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
@@ -221,4 +224,32 @@ func TestAMemberThatIsStartingOffersNoSetup(t *testing.T) {
 		t.Fatalf("the member cannot have its port: %v", err)
 	}
 	testutil.Must(t, ln.Close())
+}
+
+func TestTheBannerOffersTheWebUIOnlyWhereItCanWork(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	a := agenttest.NewAgentAt(t)
+	unavailable := func() bool { return testutil.Value(a.Banner())(t).Unavailable }
+	if !unavailable() {
+		t.Error("the banner offers an address that the node does not have")
+	}
+	lo, address := testutil.Value(netlink.LinkByName("lo"))(t), testutil.Value(netlink.ParseAddr(a.Cfg.Mgmt+"/24"))(t)
+	testutil.Must(t, netlink.AddrAdd(lo, address))
+	if unavailable() {
+		t.Error("the banner does not offer the node's address")
+	}
+
+	testutil.Must(t, syscall.Mount("tmpfs", "/usr/bin", "tmpfs", 0, "")) // in this test's mount namespace
+	testutil.Must(t, os.WriteFile("/usr/bin/pmxcfs", nil, 0o700))
+	a.OpenStandalone(t.Context())
+	ln, err := network.ListenTCP(t.Context(), a.Cfg.Mgmt+":8006")
+	if err != nil {
+		t.Fatalf("Proxmox VE cannot have its port: %v", err)
+	}
+	testutil.Must(t, ln.Close())
+	if !unavailable() {
+		t.Error("the banner offers the port of Proxmox VE")
+	}
 }

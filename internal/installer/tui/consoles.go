@@ -72,8 +72,8 @@ func (c Consoles) Write(text []byte) (int, error) {
 	return len(text), nil
 }
 
-// Run runs the installer on the console where the user presses Enter first.
-func (c Consoles) Run(ctx context.Context, m installer.Machine) error {
+// awaitEnter returns the console where the user presses Enter first.
+func (c Consoles) awaitEnter(ctx context.Context) (*os.File, error) {
 	fmt.Fprint(c, "Press Enter to start the Sauh installer.\nTekan Enter untuk memulai pemasang Sauh.\n")
 	pressed := make(outcome[*os.File], 1)
 	for _, f := range c {
@@ -92,7 +92,12 @@ func (c Consoles) Run(ctx context.Context, m installer.Machine) error {
 			pressed.set(f)
 		}()
 	}
-	chosen, err := pressed.wait(ctx)
+	return pressed.wait(ctx)
+}
+
+// Run runs the installer on the console that the user chooses.
+func (c Consoles) Run(ctx context.Context, m installer.Machine) error {
+	chosen, err := c.awaitEnter(ctx)
 	if err != nil {
 		return err
 	}
