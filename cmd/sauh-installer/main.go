@@ -79,6 +79,7 @@ func install(ctx context.Context) error {
 			time.Sleep(30 * time.Second) // to read the error
 			return sys.EndMachine(true)
 		}
+		fmt.Fprintln(consoles, "Correct this and restart the machine, or install without the file.")
 	}
 	if err := consoles.Run(ctx, m); err != nil {
 		return err

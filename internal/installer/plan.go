@@ -95,11 +95,19 @@ func (p *Plan) SetTimeZone(text string) error {
 	return nil
 }
 
+func reserved(addr netip.Addr) error {
+	return problem("%s is a loopback, link-local or other reserved address; use one of your network", addr)
+}
+
 func parsePrefix(text string) (netip.Prefix, error) {
 	prefix, err := netip.ParsePrefix(strings.TrimSpace(text))
 	switch addr := prefix.Addr(); {
-	case err != nil || !addr.IsGlobalUnicast() || addr.Is4In6() || prefix.Bits() == 0 || prefix.IsSingleIP():
+	case err != nil || addr.Is4In6():
 		return netip.Prefix{}, problem("%q is not an address with its prefix length, such as 192.0.2.11/24", text)
+	case !addr.IsGlobalUnicast():
+		return netip.Prefix{}, reserved(addr)
+	case prefix.Bits() == 0 || prefix.IsSingleIP():
+		return netip.Prefix{}, problem("/%d is not a usable prefix length; use that of the subnet, such as /24", prefix.Bits())
 	case !netconf.IsHostAddress(prefix):
 		return netip.Prefix{}, problem("%s is the network or broadcast address of its subnet; use another one", addr)
 	}
@@ -112,9 +120,11 @@ func parseOptional(text string) (netip.Addr, error) {
 		return netip.Addr{}, nil
 	}
 	addr, err := netip.ParseAddr(strings.TrimSpace(text))
-	usable := addr.IsGlobalUnicast() || addr.Is6() && addr.IsLinkLocalUnicast()
-	if err != nil || !usable || addr.Is4In6() || addr.Zone() != "" {
+	if err != nil || addr.Is4In6() || addr.Zone() != "" {
 		return netip.Addr{}, problem("%q is not an IP address, such as 192.0.2.1", text)
+	}
+	if usable := addr.IsGlobalUnicast() || addr.Is6() && addr.IsLinkLocalUnicast(); !usable {
+		return netip.Addr{}, reserved(addr)
 	}
 	return addr, nil
 }
@@ -132,7 +142,7 @@ func (p *Plan) SetGateway(text string) (err error) {
 	}
 	own := p.Mgmt.Address
 	onLink := own.Contains(p.Gateway) || own.Addr().Is6() && p.Gateway.IsLinkLocalUnicast()
-	if !onLink || p.Gateway == own.Addr() {
+	if !onLink || p.Gateway == own.Addr() || !netconf.IsHostAddress(netip.PrefixFrom(p.Gateway, own.Bits())) {
 		return problem("the gateway must be another machine in the subnet %s", own.Masked())
 	}
 	return nil
@@ -161,6 +171,21 @@ func (p *Plan) SetClusterName(text string) error {
 	}
 	p.ClusterName, p.JoinKey = name, ""
 	return nil
+}
+
+// Member returns the host in a member's address, name or web UI URL. Call it after the addresses are set.
+func (p *Plan) Member(text string) (string, error) {
+	host := strings.Trim(strings.TrimPrefix(strings.TrimSpace(text), "https://"), "/")
+	if _, err := netip.ParseAddr(host); err != nil { // an IPv6 address can end like the port
+		host = strings.Trim(strings.TrimSuffix(host, ":8006"), "[]")
+	}
+	switch addr, err := netip.ParseAddr(host); {
+	case err != nil && new(Plan).SetHostName(host) != nil:
+		return "", problem("%q is not a member's address; use the one on its console, such as 192.0.2.11", text)
+	case err == nil && (addr == p.Mgmt.Address.Addr() || addr == p.Cluster.Address.Addr()):
+		return "", problem("%s is this node's own address; use that of a node in the cluster", addr)
+	}
+	return host, nil
 }
 
 // URL is the address of the installed node's web UI.

@@ -49,8 +49,7 @@ func Parse(data []byte) (*File, error) {
 	a.membership(f)
 	a.plan.Serial = strings.TrimPrefix(f.choice("console.serial", "none", "ttyS0", "ttyS1", "ttyS2", "ttyS3"), "none")
 	for _, section := range []string{
-		"first-boot.", "post-installation-webhook.", "network.interface-name-pinning.",
-		"disk-setup.lvm.", "disk-setup.zfs.", "disk-setup.btrfs.",
+		"network.interface-name-pinning.", "disk-setup.lvm.", "disk-setup.zfs.", "disk-setup.btrfs.",
 	} {
 		f.refuse("is not supported; remove it", f.below(section)...)
 	}
@@ -80,6 +79,9 @@ func (a *File) global(f *fields) {
 		}
 	} else {
 		f.set("global.fqdn", p.SetHostName)
+		if p.Node == "from-dhcp" {
+			f.fail("global.fqdn", `would be the node's name; write fqdn.source = "from-dhcp" instead`)
+		}
 	}
 	f.set("global.timezone", p.SetTimeZone)
 	layouts := keyboards()
@@ -110,11 +112,18 @@ func (a *File) password(f *fields) {
 		}
 	} else {
 		f.set(plain, p.SetPassword)
+		if passwordHash.MatchString(p.Password) {
+			f.fail(plain, "is a password hash; name the field root-password-hashed")
+		}
 	}
-	keys, err := sshkeys.Clean(strings.Join(f.list("global.root-ssh-keys"), "\n"))
-	f.check("global.root-ssh-keys", err)
-	if keys = strings.TrimSpace(keys); keys != "" {
-		p.SSHKeys = keys + "\n"
+	for i, entry := range f.list("global.root-ssh-keys") {
+		field := fmt.Sprint("global.root-ssh-keys: entry ", i+1)
+		key, err := sshkeys.Clean(entry)
+		f.check(field, err)
+		if key = strings.TrimSpace(key); key == "" {
+			f.fail(field, "is empty; paste a public key, or remove it")
+		}
+		p.SSHKeys += key + "\n"
 	}
 }
 
@@ -137,6 +146,9 @@ func (a *File) diskSetup(f *fields) {
 	f.choice("disk-setup.filesystem", "ext4")
 	a.overwrite = f.flag("disk-setup.overwrite")
 	a.disks = f.filter("disk-setup.filter")
+	if a.disks.empty() && f.has("disk-setup.filter-match") {
+		a.Notices = append(a.Notices, "disk-setup.filter-match has no effect without a filter")
+	}
 	a.disks.all = f.choice("disk-setup.filter-match", "any", "all") == "all"
 	switch list := f.list("disk-setup.disk-list"); {
 	case len(list) == 1 && list[0] != "" && a.disks.empty():
@@ -163,12 +175,17 @@ func (a *File) membership(f *fields) {
 	case f.has("cluster.join-key"):
 		f.set("cluster.join-key", p.SetJoinKey)
 	case f.has("cluster.join"):
-		f.set("cluster.join", nonEmpty(&a.join.Host))
-		f.set("cluster.password", nonEmpty(&a.join.Password))
+		f.set("cluster.join", func(text string) (err error) {
+			a.join.Host, err = p.Member(text)
+			return err
+		})
+		if a.join.Password = f.text("cluster.password"); a.join.Password == "" {
+			f.fail("cluster.password", "is missing")
+		}
 		f.set("cluster.fingerprint", func(text string) error {
 			sum, err := hex.DecodeString(strings.Join(strings.Fields(strings.ReplaceAll(text, ":", " ")), ""))
 			if err != nil || len(sum) != 32 {
-				return errors.New("is not a SHA-256 fingerprint; copy both of its lines from the member's console")
+				return errors.New("is not a SHA-256 fingerprint; copy both of its lines from the member's console into one")
 			}
 			a.join.Fingerprint = strings.ReplaceAll(fmt.Sprintf("% X", sum), " ", ":")
 			return nil
@@ -177,13 +194,4 @@ func (a *File) membership(f *fields) {
 	f.refuse("use only one of create, join and join-key", "cluster.join", "cluster.join-key")
 	f.refuse("requires cluster.create; a node that joins uses its cluster's profile", "cluster.ha-profile")
 	f.refuse("requires cluster.join", "cluster.password", "cluster.fingerprint")
-}
-
-func nonEmpty(to *string) func(string) error {
-	return func(text string) error {
-		if *to = text; text == "" {
-			return errors.New("is empty")
-		}
-		return nil
-	}
 }

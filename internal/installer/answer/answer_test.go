@@ -119,7 +119,7 @@ func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 		{"global.keyboard: \"us\" is not supported; use en-us, de", "fr-ch", "us"},
 		{"global.timezone:", "Asia/Jakarta", "../../etc/passwd"},
 		{"global.root-password: the password must", "top secret", `top secret\nbin:x`},
-		{"global.root-password: must be text", `"top secret"`, "12345678"},
+		{"global.root-password: must be one text", `"top secret"`, "12345678"},
 		{"global.root-password: is set twice", password, password + "\nroot_password = 'top secret'"},
 		{"global.root-password-hashed: is not a complete", password, `root-password-hashed = "$6$top secret"`},
 		{"global.root-ssh-keys:", password, password + "\nroot-ssh-keys = ['ssh-rsa']"},
@@ -144,7 +144,7 @@ func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 		{`disk-setup.disk-list: "sdc" is not among this machine's disks [sda sdb]`, "sda", "sdc"},
 		{"disk-setup.disk-list: /dev/sdb  4000 GiB  [red]HDD  B2 holds data (ceph_bluestore)", "sda", "sdb"},
 		{"disk-setup.filter: matches sda and sdb", disks, `filter = {ID_SERIAL = "A1", DEVNAME = "*b"}`},
-		{"first-boot.source: is not supported", create, "[first-boot]\nsource = 'from-iso'"},
+		{"[first-boot]: is not supported", create, "[first-boot]\nsource = 'from-iso'"},
 		{"cluster.cidr: the cluster network must not overlap", "10.10.10.2/24", "192.0.2.99/25"},
 		{"cluster.cidr: requires the NIC", `filter.ID_NET_NAME = "*2"`, ""},
 		{"cluster.filter: eno1 is the NIC of the management", "*2", "*1"},
@@ -153,9 +153,30 @@ func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 		{"cluster.join: use only one", create, create + "\n" + join},
 		{"cluster.fingerprint: is missing", create, "join = 'n1'\npassword = 'top secret'"},
 		{"cluster.join: authentication failure", create, join, installertest.Password, "top secret"},
-		{"cluster.join-key: key: invalid join key", create, "join-key = 'sauh1-abc'"},
+		{"cluster.join-key: invalid join key", create, "join-key = 'sauh1-abc'"},
 		{"cluster.join-key: the join key has expired", create, key(-time.Hour)},
 		{"cluster.join-key: a node of cluster demo has the address 10.10.10.1", create, key(time.Hour), "10.2/24", "10.1/24"},
+		{"line 7 is not valid", password, `root-password: "top secret=="`},
+		{"line 7 is not valid", password, "top secret=="},
+		{`line 19: "overwrite"`, disks, disks + "\noverwrite = True"},
+		{"country: is in no section", "[global]", ""},
+		{"[netwrok]: unknown section", "[network]", "[netwrok]"},
+		{"global.fqdn: would be the node's name", "n2.example.com", "from-dhcp"},
+		{"global.root-password: is a password hash", "top secret", "$6$salt$" + strings.Repeat("a", 86)},
+		{"global.root-ssh-keys: entry 1: is empty", password, password + "\nroot-ssh-keys = ['']"},
+		{"network.cidr: /32 is not a usable prefix length", "2.12/24", "2.12/32"},
+		{"network.cidr: 169.254.1.2 is a loopback, link-local", "192.0.2.12", "169.254.1.2"},
+		{"network.gateway: the gateway must", `"192.0.2.1"`, `"192.0.2.0"`},
+		{"network.gateway: the gateway must", `"192.0.2.1"`, `"192.0.2.255"`},
+		{"network.dns: 127.0.0.53 is a loopback", `"192.0.2.2"`, `"127.0.0.53"`},
+		{"network.filter: must name a udev property, as in filter.ID_NET_NAME", "filter.ID_NET_NAME", "filter"},
+		{"network.filter.ID_NET_NAME_MAC: cannot match", `NAME = "eno[!2]"`, `NAME_MAC = "*080027AABB01"`},
+		{"network.filter.ID_NET_NAME_MAC: cannot match", `NAME = "eno[!2]"`, `NAME_MAC = "*08:00:27:aa:bb:01"`},
+		{"network.filter.ID_NET_NAME_MAC: cannot match", `NAME = "eno[!2]"`, `NAME_MAC = "080027aabb01"`},
+		{"network.filter: matches none", `NAME = "eno[!2]"`, `NAME_MAC = "enx080027aabb01"`},
+		{`cluster.join: "192.0.2.300" is not a member's`, create, join, installertest.Member, "192.0.2.300"},
+		{`cluster.join: "root@n1" is not a member's`, create, join, installertest.Member, "root@n1"},
+		{"cluster.join: 192.0.2.12 is this node's own", create, join, installertest.Member, "192.0.2.12"},
 		{"console.serial:", create, "[console]\nserial = 'com1'"},
 	} {
 		_, err := plan(t, installertest.New(t), edited(t, c[1:]...), false)
@@ -209,17 +230,38 @@ func TestALeaseBecomesTheStaticAddress(t *testing.T) {
 }
 
 func TestAMembersPasswordIsExchangedForAKey(t *testing.T) {
-	p := testutil.Value(plan(t, installertest.New(t), edited(t, `create = "demo"`, join), false))(t)
-	if !strings.HasPrefix(p.JoinKey, "sauh1-") || strings.Contains(fmt.Sprint(*p), installertest.Password) {
-		t.Errorf("got %+v", *p)
+	for _, member := range []string{installertest.Member, "https://" + installertest.Member + ":8006/"} {
+		text := edited(t, `create = "demo"`, join, installertest.Member, member)
+		p := testutil.Value(plan(t, installertest.New(t), text, false))(t)
+		if !strings.HasPrefix(p.JoinKey, "sauh1-") || strings.Contains(fmt.Sprint(*p), installertest.Password) {
+			t.Errorf("through %s: got %+v", member, *p)
+		}
 	}
 }
 
 func TestTheManualsExampleIsValid(t *testing.T) {
 	page := testutil.Value(os.ReadFile("../../../docs/reference/answer-file.md"))(t)
-	example := regexp.MustCompile("(?s)```toml\n(.*?)```").FindSubmatch(page)[1]
-	if p := testutil.Value(plan(t, installertest.New(t), string(example), false))(t); p.ClusterName != "demo" {
+	examples := regexp.MustCompile("(?s)```toml\n(.*?)```").FindAllStringSubmatch(string(page), -1)
+	if p := testutil.Value(plan(t, installertest.New(t), examples[0][1], false))(t); p.ClusterName != "demo" {
 		t.Errorf("got %+v", *p)
+	}
+	joining := strings.NewReplacer(`create = "demo"`, examples[1][1], "2.21/24", "2.22/24").Replace(examples[0][1])
+	testutil.Value(answer.Parse([]byte(joining)))(t)
+}
+
+func TestASyntaxErrorNamesEachFieldOfTheManual(t *testing.T) {
+	page := testutil.Value(os.ReadFile("../../../docs/reference/answer-file.md"))(t)
+	names := 0
+	for _, cell := range regexp.MustCompile("(?m)^\\| `[a-z][^|]*").FindAllString(string(page), -1) {
+		for _, name := range strings.FieldsFunc(cell, func(r rune) bool { return strings.ContainsRune("|`, ", r) }) {
+			names++
+			if _, err := answer.Parse([]byte(name + " = ?")); !strings.HasPrefix(fmt.Sprint(err), `line 1: "`+name+`"`) {
+				t.Errorf("%s: got %v", name, err)
+			}
+		}
+	}
+	if names == 0 {
+		t.Error("the manual lists no fields")
 	}
 }
 

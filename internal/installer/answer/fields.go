@@ -5,11 +5,13 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 	"strings"
 
 	"github.com/pelletier/go-toml/v2"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/textfile"
 )
 
@@ -19,6 +21,11 @@ type fields struct {
 	values map[string]any
 	err    error
 }
+
+// knownField matches the start of a line that sets a field of the format.
+var knownField = regexp.MustCompile(strings.ReplaceAll(`^\s*(fqdn(\.source|\.domain)?|timezone|root~password(~hashed)?|`+
+	`root~ssh~keys|keyboard|reboot~(mode|on~error)|country|mailto|source|cidr|gateway|dns|filter(\.\w+|~match)?|`+
+	`filesystem|disk~list|overwrite|create|ha~profile|join(~key)?|fingerprint|password|serial)\s*=`, "~", "[-_]"))
 
 func decode(data []byte) (*fields, error) {
 	data, err := textfile.Decode(data)
@@ -34,16 +41,27 @@ func decode(data []byte) (*fields, error) {
 		if found := textfile.Lookalike(line); found != "" {
 			return nil, fmt.Errorf("line %d contains %s", number, found)
 		}
-		// Neither the value nor the parser's message is shown: they can contain a password.
-		if key, _, ok := strings.Cut(line, "="); ok {
-			return nil, fmt.Errorf(`line %d: %q is repeated, or its value is not valid TOML; put text in double quotes, `+
-				`and write \ as \\`, number, strings.TrimSpace(key))
+		// Neither the rest of the line nor the parser's message is shown: they can contain a password.
+		if key := knownField.FindStringSubmatch(line); key != nil {
+			return nil, fmt.Errorf(`line %d: %q is repeated, or its value is not valid TOML; write "text" in double quotes `+
+				`on one line with \\ for \, a list as ["text"], and true or false in lower case`, number, key[1])
 		}
 		return nil, fmt.Errorf(`line %d is not valid TOML: write each [section] once, and each field as name = "value"`, number)
 	} else if err != nil {
 		return nil, err
 	}
 	f := &fields{values: map[string]any{}}
+	for _, name := range slices.Sorted(maps.Keys(tables)) {
+		_, isSection := tables[name].(map[string]any)
+		switch section := strings.ReplaceAll(name, "_", "-"); {
+		case !isSection:
+			f.fail(name, "is in no section; write the section's name above it, such as [global]")
+		case section == "first-boot", section == "post-installation-webhook":
+			f.fail("["+name+"]", "is not supported; remove it")
+		case !slices.Contains([]string{"global", "network", "disk-setup", "cluster", "console"}, section):
+			f.fail("["+name+"]", "unknown section; use global, network, disk-setup, cluster or console")
+		}
+	}
 	f.flatten("", tables)
 	return f, f.err
 }
@@ -65,6 +83,9 @@ func (f *fields) flatten(prefix string, table map[string]any) {
 }
 
 func (f *fields) check(name string, err error) {
+	if invalid := new(model.InvalidError); errors.As(err, &invalid) { // its own name for the field is another
+		err = errors.New(invalid.Msg)
+	}
 	if f.err == nil && err != nil {
 		f.err = fmt.Errorf("%s: %w", name, err)
 	}
@@ -87,7 +108,7 @@ func take[T any](f *fields, name, kind string) T {
 	return value
 }
 
-func (f *fields) text(name string) string { return take[string](f, name, "text in double quotes") }
+func (f *fields) text(name string) string { return take[string](f, name, "one text in double quotes") }
 func (f *fields) flag(name string) bool   { return take[bool](f, name, "true or false, without quotes") }
 
 func (f *fields) list(name string) (texts []string) {
@@ -139,7 +160,7 @@ func (f *fields) below(prefix string) []string {
 // finish prefers an unknown field to other errors: a misspelled one is also reported as missing.
 func (f *fields) finish() error {
 	if unknown := f.below(""); len(unknown) > 0 {
-		return fmt.Errorf("%s: unknown field; correct or remove it", unknown[0])
+		return fmt.Errorf("%s: unknown field; correct its name or its section, or remove it", unknown[0])
 	}
 	return f.err
 }

@@ -4,6 +4,7 @@ import (
 	"context"
 	"fmt"
 	"path"
+	"regexp"
 	"strings"
 
 	"sauh.dev/sauh/internal/installer"
@@ -16,18 +17,26 @@ type filter struct {
 	all      bool              // otherwise one matching property is enough
 }
 
+// macPattern matches the patterns that can match a name such as enx080027aabb01.
+var macPattern = regexp.MustCompile(`^(e[^0-9]|[*?[])[^:A-Z]*$`)
+
 // noSlash keeps path.Match from treating '/' as a separator.
 func noSlash(text string) string { return strings.ReplaceAll(text, "/", "\x00") }
 
 func (f *fields) filter(name string) filter {
 	out := filter{field: name, patterns: map[string]string{}}
-	if f.has(name) {
-		f.refuse(fmt.Sprintf(`must name a udev property, as in %s.ID_SERIAL = "*1234"`, name[strings.Index(name, ".")+1:]), name)
+	example := `filter.ID_NET_NAME = "eno1"`
+	if strings.HasPrefix(name, "disk-setup.") {
+		example = `filter.ID_SERIAL = "*1234"`
 	}
+	f.refuse("must name a udev property, as in "+example, name)
 	for _, field := range f.below(name + ".") {
 		pattern := strings.ReplaceAll(noSlash(f.text(field)), "[!", "[^")
 		if _, err := path.Match(pattern, ""); err != nil || pattern == "" {
 			f.fail(field, "is not a pattern; use *, ? and [...] as in a shell")
+		}
+		if field == name+".ID_NET_NAME_MAC" && !macPattern.MatchString(pattern) {
+			f.fail(field, `cannot match; write * and the MAC address in lower case without colons, as in "*080027aabb01"`)
 		}
 		out.patterns[strings.TrimPrefix(field, name+".")] = pattern
 	}

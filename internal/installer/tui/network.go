@@ -6,10 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/installer"
 )
 
@@ -113,14 +113,34 @@ func (w *wizard) membership(ctx context.Context) (err error) {
 		if err != nil {
 			return err
 		}
-		w.plan.ClusterName, w.plan.JoinKey = "", ""
+		w.plan.ClusterName, w.plan.HAProfile, w.plan.JoinKey = "", "", ""
 		switch w.clusterChoice {
 		case 0:
-			w.clusterName = cmp.Or(w.clusterName, "sauh")
-			err = w.ask(ctx, page{title: w.t("Create a cluster"), text: w.t("You cannot change the name later.")}, w.t("Next"),
-				field{label: w.t("Cluster name"), value: &w.clusterName, accept: w.plan.SetClusterName})
+			err = w.create(ctx)
 		case 1:
 			err = w.join(ctx)
+		}
+		if !errors.Is(err, errBack) {
+			return err
+		}
+	}
+}
+
+func (w *wizard) create(ctx context.Context) error {
+	w.clusterName = cmp.Or(w.clusterName, "sauh")
+	for {
+		err := w.ask(ctx, page{title: w.t("Create a cluster"), text: w.t("You cannot change the name later.")}, w.t("Next"),
+			field{label: w.t("Cluster name"), value: &w.clusterName, accept: w.plan.SetClusterName})
+		if err != nil {
+			return err
+		}
+		choice, err := w.choose(ctx, page{title: w.t("HA profile"), text: w.t("The profile sets how long a node may be " +
+			"unresponsive before its guests restart on another one. You cannot change it later.")}, w.profileChoice,
+			w.t("Default: for physical machines"), w.t("Fast: if network outages never last 4 seconds"),
+			w.t("Slow: for VMs on a laptop or another busy host"))
+		if err == nil {
+			w.profileChoice = choice
+			w.plan.HAProfile = []string{lease.ProfileDefault, lease.ProfileFast, lease.ProfileSlow}[choice]
 		}
 		if !errors.Is(err, errBack) {
 			return err
@@ -135,9 +155,8 @@ func (w *wizard) join(ctx context.Context) error {
 	}
 	title, request, password := w.t("Join a cluster"), api.PasswordJoin{}, ""
 	contact := func(text string) (err error) {
-		request.Host = strings.TrimSuffix(strings.Trim(strings.TrimPrefix(strings.TrimSpace(text), "https://"), "/"), ":8006")
-		if request.Host = strings.Trim(request.Host, "[]"); request.Host == "" {
-			return &installer.Problem{Format: "enter the member's IP address"}
+		if request.Host, err = w.plan.Member(text); err != nil {
+			return err
 		}
 		w.busy(title, w.t("Contacting %s.", request.Host))
 		request.Fingerprint, err = w.machine.Fingerprint(ctx, request.Host)

@@ -25,7 +25,7 @@ type wizard struct {
 	hostName, password, repeated, timeZone string
 	address, gateway, dns, clusterAddress  string
 	clusterName, member                    string
-	clusterChoice                          int
+	clusterChoice, profileChoice           int
 }
 
 // Run asks for the plan on terminal, installs it, and returns when the user wants to reboot. serial is the name of the
@@ -123,7 +123,8 @@ func (w *wizard) system(ctx context.Context) error {
 		return nil
 	}
 	return w.ask(ctx, page{title: w.t("Name and password"), text: w.t("Give each node its own name, such as n1. You log in " +
-		"as root with this password, on the console and in the web UI. The keyboard has the US layout.")}, w.t("Next"),
+		"as root with this password, on the console and in the web UI. It needs at least 8 characters. The keyboard has " +
+		"the US layout.")}, w.t("Next"),
 		field{label: w.t("Host name"), value: &w.hostName, accept: w.plan.SetHostName},
 		field{label: w.t("Root password"), value: &w.password, secret: true, accept: w.plan.SetPassword},
 		field{label: w.t("Repeat the password"), value: &w.repeated, secret: true, accept: same},
@@ -137,7 +138,7 @@ func (w *wizard) summary() string {
 		cluster = p.Cluster.NIC + "  " + p.Cluster.Address.String()
 	}
 	if p.ClusterName != "" {
-		membership = w.t("create %s", p.ClusterName)
+		membership = w.t("create %s, with the HA profile %s", p.ClusterName, p.HAProfile)
 	} else if p.JoinKey != "" {
 		membership = w.t("join the cluster of %s", w.member)
 	}

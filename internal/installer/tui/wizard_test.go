@@ -113,11 +113,15 @@ func TestAUserCorrectsMistakesAndCreatesACluster(t *testing.T) {
 	c.on("only the nodes use", "10.10.10.2/24\n\n")
 	c.on("Decide later", "\n")
 	c.on("Cluster name sauh", erase+"demo\n\n")
+	c.on("Slow: for VMs", escape)
+	c.on("Cluster name demo", "\n\n")
+	c.on("Slow: for VMs", down+down+"\n")
 	c.on("ERASED: /dev/sda 64 GiB Boot SSD A1", "\n\n")
 	c.on("Error: type sda to erase", escape)
 	c.on("Decide later", "\n")
 	c.on("Cluster name demo", "\n\n")
-	c.on("Cluster: create demo", "sdb\n\n")
+	c.on("Slow: for VMs", "\n")
+	c.on("Cluster: create demo, with the HA profile slow", "sdb\n\n")
 	c.on("Error: type sda to erase", "")
 	if changes := s.Changes(); len(changes) > 0 {
 		t.Fatalf("before the confirmation, it ran %q", changes)
@@ -125,7 +129,7 @@ func TestAUserCorrectsMistakesAndCreatesACluster(t *testing.T) {
 	c.on("Type sda to confirm", erase+"sda\n\n")
 	c.on("https://192.0.2.12:8006/", "\n")
 	c.wantInstalled(s, map[string]string{
-		"/var/lib/sauh-first-boot/settings": "NODE='n1'\nMGMT='192.0.2.12'\nCLUSTER='10.10.10.2/24'\nCLUSTER_NIC='eno2'\nCLUSTER_NAME='demo'",
+		"/var/lib/sauh-first-boot/settings": "NODE='n1'\nMGMT='192.0.2.12'\nCLUSTER='10.10.10.2/24'\nCLUSTER_NIC='eno2'\nCLUSTER_NAME='demo'\nHA_PROFILE='slow'",
 		"/etc/resolv.conf":                  "nameserver 192.0.2.2",
 		"/etc/default/grub.d/sauh.cfg":      "console=ttyS1,115200",
 	})
