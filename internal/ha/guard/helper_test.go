@@ -197,8 +197,8 @@ func (w *fakeDog) Disarm() error          { w.mu.Lock(); defer w.mu.Unlock(); w.
 func (w *fakeDog) Close() error { w.mu.Lock(); defer w.mu.Unlock(); w.closed = true; return nil }
 func (w *fakeDog) count() int   { w.mu.Lock(); defer w.mu.Unlock(); return w.feeds }
 
-// isStamped reports whether the guard has recorded the time of more than n feedings.
-func (w *fakeDog) isStamped(n int) bool { w.mu.Lock(); defer w.mu.Unlock(); return w.stamped > n }
+// recorded counts the feedings whose time the guard has recorded.
+func (w *fakeDog) recorded() int { w.mu.Lock(); defer w.mu.Unlock(); return w.stamped }
 
 // now is the guard's clock. If the test advanced it between a feeding and this reading, no further feeding would be due.
 func (r *rig) now() time.Duration {
@@ -296,9 +296,9 @@ func (r *rig) renew(epoch uint64) {
 func (r *rig) keepsFeeding() {
 	r.t.Helper()
 	for range 3 {
-		feeds := r.dog.count()
+		feeds := r.dog.recorded()
 		r.clock.set(r.t, r.clock.now()+shortParams().Watchdog/10)
-		testutil.Eventually(r.t, "the watchdog is fed", func() bool { return r.dog.isStamped(feeds) })
+		testutil.Eventually(r.t, "the watchdog is fed", func() bool { return r.dog.recorded() > feeds })
 	}
 }
 

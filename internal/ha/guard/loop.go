@@ -197,13 +197,13 @@ func (l *loop) step(ev lease.GuardEvent) error {
 	l.state = next
 	for len(actions) > 0 {
 		done, progress := l.perform(actions)
+		now = l.cfg.now() // also without progress, so that the loop pauses after a slow attempt
 		if !progress {
 			break
 		}
-		now = l.cfg.now()
 		l.state, actions, _ = l.state.Step(now, done)
 	}
-	// From the time of the last step, so that whatever has become due since then is done at once.
+	// A later reading of the clock would postpone a feeding that has become due since the last step.
 	l.wake = l.state.Next(now)
 	l.report(before)
 	return refused
