@@ -173,6 +173,9 @@ func (p *Plan) SetClusterName(text string) error {
 	return nil
 }
 
+// dnsName has a letter in its last label, unlike a mistyped IPv4 address.
+var dnsName = regexp.MustCompile(`^([\w-]{1,63}\.)*[\w-]{0,31}[A-Za-z][\w-]{0,31}\.?$`)
+
 // Member returns the host in a member's address, name or web UI URL. Call it after the addresses are set.
 func (p *Plan) Member(text string) (string, error) {
 	host := strings.Trim(strings.TrimPrefix(strings.TrimSpace(text), "https://"), "/")
@@ -180,8 +183,8 @@ func (p *Plan) Member(text string) (string, error) {
 		host = strings.Trim(strings.TrimSuffix(host, ":8006"), "[]")
 	}
 	switch addr, err := netip.ParseAddr(host); {
-	case err != nil && new(Plan).SetHostName(host) != nil:
-		return "", problem("%q is not a member's address; use the one on its console, such as 192.0.2.11", text)
+	case err != nil && !dnsName.MatchString(host): // the text is not shown: it may be a join key, or have a password
+		return "", problem("this is not a member's address; use the one on its console, such as 192.0.2.11")
 	case err == nil && (addr == p.Mgmt.Address.Addr() || addr == p.Cluster.Address.Addr()):
 		return "", problem("%s is this node's own address; use that of a node in the cluster", addr)
 	}

@@ -174,8 +174,10 @@ func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 		{"network.filter.ID_NET_NAME_MAC: cannot match", `NAME = "eno[!2]"`, `NAME_MAC = "*08:00:27:aa:bb:01"`},
 		{"network.filter.ID_NET_NAME_MAC: cannot match", `NAME = "eno[!2]"`, `NAME_MAC = "080027aabb01"`},
 		{"network.filter: matches none", `NAME = "eno[!2]"`, `NAME_MAC = "enx080027aabb01"`},
-		{`cluster.join: "192.0.2.300" is not a member's`, create, join, installertest.Member, "192.0.2.300"},
-		{`cluster.join: "root@n1" is not a member's`, create, join, installertest.Member, "root@n1"},
+		{"cluster.join: this is not a member's", create, join, installertest.Member, "192.0.2.300"},
+		{"cluster.join: this is not a member's", create, join, installertest.Member, "root:top secret@n1"},
+		{"cluster.fingerprint: is missing", create, "join = '1.pve_a.example.com.'\npassword = 'top secret'"},
+		{"network.filter: matches none", `NAME = "eno[!2]"`, `NAME_MAC = "*080027[aA][aA]bb01"`},
 		{"cluster.join: 192.0.2.12 is this node's own", create, join, installertest.Member, "192.0.2.12"},
 		{"console.serial:", create, "[console]\nserial = 'com1'"},
 	} {

@@ -109,7 +109,8 @@ func take[T any](f *fields, name, kind string) T {
 }
 
 func (f *fields) text(name string) string { return take[string](f, name, "one text in double quotes") }
-func (f *fields) flag(name string) bool   { return take[bool](f, name, "true or false, without quotes") }
+
+func (f *fields) flag(name string) bool { return take[bool](f, name, "true or false, without quotes") }
 
 func (f *fields) list(name string) (texts []string) {
 	const kind = `a list of texts, such as ["a"]`

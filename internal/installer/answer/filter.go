@@ -18,7 +18,7 @@ type filter struct {
 }
 
 // macPattern matches the patterns that can match a name such as enx080027aabb01.
-var macPattern = regexp.MustCompile(`^(e[^0-9]|[*?[])[^:A-Z]*$`)
+var macPattern = regexp.MustCompile(`^(e[^0-9]|[*?]|\[.+?\])(\[.+?\]|[^:A-Z])*$`)
 
 // noSlash keeps path.Match from treating '/' as a separator.
 func noSlash(text string) string { return strings.ReplaceAll(text, "/", "\x00") }
