@@ -160,7 +160,7 @@ func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 		{"line 7 is not valid", password, "top secret=="},
 		{`line 19: "overwrite"`, disks, disks + "\noverwrite = True"},
 		{"country: is in no section", "[global]", ""},
-		{"[netwrok]: unknown section", "[network]", "[netwrok]"},
+		{"[networks]: unknown section", "[network]", "[networks]"},
 		{"global.fqdn: would be the node's name", "n2.example.com", "from-dhcp"},
 		{"global.root-password: is a password hash", "top secret", "$6$salt$" + strings.Repeat("a", 86)},
 		{"global.root-ssh-keys: entry 1: is empty", password, password + "\nroot-ssh-keys = ['']"},
