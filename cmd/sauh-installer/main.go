@@ -74,17 +74,25 @@ func install(ctx context.Context) error {
 		return sys.EndMachine(!file.PowerOff)
 	}
 	if !errors.Is(err, installer.ErrNoAnswer) {
-		fmt.Fprintf(consoles, "The installation has stopped.\nerror: %v\n", err)
+		fmt.Fprint(consoles, stopped(err))
 		if file != nil && file.RebootOnError && !errors.Is(err, answer.ErrInstalled) {
 			time.Sleep(30 * time.Second) // to read the error
 			return sys.EndMachine(true)
 		}
-		fmt.Fprintln(consoles, "Correct this and restart the machine, or install without the file.")
 	}
 	if err := consoles.Run(ctx, m); err != nil {
 		return err
 	}
 	return sys.EndMachine(true)
+}
+
+// stopped says why an unattended installation has stopped, and what to do.
+func stopped(err error) string {
+	text := fmt.Sprintf("The installation has stopped.\nerror: %v\n", err)
+	if errors.Is(err, answer.ErrInstalled) {
+		return text // the error has its own remedy
+	}
+	return text + "Correct this and restart the machine, or install without the file.\n"
 }
 
 // unattended returns the file if it is valid, also with an error.

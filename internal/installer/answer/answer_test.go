@@ -106,6 +106,22 @@ func TestSpellingsOfAFileGiveTheSamePlan(t *testing.T) {
 	}
 }
 
+func TestSSHKeysAreInstalledOnePerLine(t *testing.T) {
+	const key = "ssh-ed25519 AAAAC3NzaC1lZDI1NTE5AAAAIC7TSMBdLjgbQNDtchQgUxPSYIF9312M3u6OrWQUlNnE"
+	text := edited(t, "[network]", fmt.Sprintf("root-ssh-keys = [%q, %q]\n[network]", key+" laptop\n", " "+key+" desk"))
+	got := testutil.Value(plan(t, installertest.New(t), text, false))(t).SSHKeys
+	if want := key + " laptop\n" + key + " desk\n"; got != want {
+		t.Errorf("got %q, want %q", got, want)
+	}
+}
+
+func TestFilterMatchWithoutAFilterGivesANotice(t *testing.T) {
+	file := testutil.Value(answer.Parse([]byte(edited(t, "disk-list", "filter-match = 'all'\ndisk-list"))))(t)
+	if notices := strings.Join(file.Notices, "\n"); !strings.Contains(notices, "filter-match has no effect") {
+		t.Errorf("got the notices %q", notices)
+	}
+}
+
 func TestAnInvalidFileNamesTheFieldAndShowsNoPassword(t *testing.T) {
 	key := func(valid time.Duration) string {
 		return fmt.Sprintf("join-key = %q", installertest.Key(time.Now().Add(valid)))
