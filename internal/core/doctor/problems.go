@@ -468,8 +468,9 @@ func Problems() []Problem {
 		{
 			QEMURestart, Warning,
 			"Guests that an earlier release started run without the workaround for a QEMU defect.",
-			"Live-migrate each VM to an upgraded node, or run 'sauh vm reboot VMID' or 'sauh ct reboot VMID'. " +
-				"A reboot inside a VM is not enough.",
+			"Run 'sauh vm reboot VMID' or 'sauh ct reboot VMID'; a reboot inside a VM is not enough. A VM on " +
+				"shared storage can be live-migrated to an upgraded node instead, but that can hang a busy disk " +
+				"that has an I/O thread.",
 		},
 		{
 			QEMUDefect, Warning,
