@@ -346,10 +346,22 @@ func (l *ledger) MustGoOn(within time.Duration) {
 	before := l.Acknowledged()
 	l.g.r.Eventually(fmt.Sprintf("guest %d acknowledges records", l.g.id), within, func() error {
 		if l.Acknowledged() == before {
-			return errors.New("none")
+			return fmt.Errorf("none; the probe's last disconnect: %s", l.lastDisconnect())
 		}
 		return nil
 	})
+}
+
+// lastDisconnect tells an unreachable guest ("connect to ledger") from a hung disk ("wait for ledger").
+func (l *ledger) lastDisconnect() string {
+	l.out.mu.Lock()
+	defer l.out.mu.Unlock()
+	i := bytes.LastIndex(l.out.text.Bytes(), []byte(`{"kind":"`+probe.KindDisconnect))
+	if i < 0 {
+		return "none"
+	}
+	line, _, _ := bytes.Cut(l.out.text.Bytes()[i:], []byte("\n"))
+	return string(line)
 }
 
 // ledgerPace keeps the ledger short enough to be read back quickly.
