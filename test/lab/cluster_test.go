@@ -148,7 +148,8 @@ func altered(t *testing.T, key, field, value string) string {
 func (r *room) stillAlone(node string) {
 	r.t.Helper()
 	r.Refused(node, "cluster status", "is not in a cluster")
-	if left := r.Shell(node, "ls -A /var/lib/sauh | grep -v -e '^tasks$' -e '^accel' -e '^probe-' -e '^former$' || true"); left != "" {
+	if left := r.Shell(node, "ls -A /var/lib/sauh | grep -v -e '^tasks$' -e '^accel' -e '^probe-' -e '^former$' "+
+		"-e '^standalone[.]pem$' -e '^standalone[.]key$' || true"); left != "" {
 		r.t.Errorf("%s keeps %q in /var/lib/sauh", node, left)
 	}
 }
