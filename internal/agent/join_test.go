@@ -87,12 +87,12 @@ func TestANodeIsAdmitted(t *testing.T) {
 	second := r
 	second.Node.Name, second.Node.Mgmt, second.Node.Cluster = "n3", "10.0.0.3", "10.0.1.3"
 	_, err = n.Member.Membership.Admit(t.Context(), second, now)
-	testutil.WantError(t, err, model.ErrInvalid, "the join key is unknown or has already been used; create a new one with `sauh cluster key` on a cluster member")
+	testutil.WantError(t, err, model.ErrInvalid, "the join key is unknown or has already been used; create a new one on a cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)")
 }
 
 func TestARefusedJoinChangesNothing(t *testing.T) {
 	now := time.Unix(time.Now().Unix(), 0)
-	newKey := "; create a new one with `sauh cluster key` on a cluster member"
+	newKey := "; create a new one on a cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)"
 	setClock := " from that of n1 (maximum 2s); synchronize it (for example with chrony) and join again"
 	for name, c := range map[string]struct {
 		change func(*membership.JoinRequest)

@@ -138,7 +138,8 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 
 func (m *Service) checkSecret(ctx context.Context, r JoinRequest, now time.Time) (mirror.Record[joinSecret], error) {
 	refuse := func(why string) error {
-		return model.Errorf(model.ErrInvalid, "the join key %s; create a new one with `sauh cluster key` on a cluster member", why)
+		return model.Errorf(model.ErrInvalid, "the join key %s; create a new one on a cluster member "+
+			"(`sauh cluster key`, or Nodes > Add node in the web UI)", why)
 	}
 	s, err := mirror.Read[joinSecret](ctx, m.Store, model.JoinPrefix+r.ID)
 	switch {

@@ -24,6 +24,16 @@ func TestAJoinKeyComesBackAsItWas(t *testing.T) {
 	}
 }
 
+func TestAJoinKeyIsFoundInAPastedCommand(t *testing.T) {
+	want := agenttest.TestKey()
+	for _, around := range []string{"echo 'KEY' | sauh cluster join -", "sauh cluster join KEY", "`KEY`", `"KEY"`, "KEY."} {
+		got, err := joinkey.Parse(strings.Replace(around, "KEY", want.Encode(), 1))
+		if diff := cmp.Diff(want, got); err != nil || diff != "" {
+			t.Errorf("%s: %v\n%s", around, err, diff)
+		}
+	}
+}
+
 func TestAKeyEndsAtItsSecond(t *testing.T) {
 	n := agenttest.NewNode(t)
 	r := n.JoinRequest(2, time.Now())
@@ -33,7 +43,7 @@ func TestAKeyEndsAtItsSecond(t *testing.T) {
 	r.Time = end.UnixNano()
 	before := n.Dump()
 	_, err = n.Member.Membership.Admit(t.Context(), r, end)
-	testutil.WantError(t, err, model.ErrInvalid, "the join key expired at "+end.UTC().Format("2006-01-02 15:04:05 UTC")+"; create a new one with `sauh cluster key` on a cluster member")
+	testutil.WantError(t, err, model.ErrInvalid, "the join key expired at "+end.UTC().Format("2006-01-02 15:04:05 UTC")+"; create a new one on a cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)")
 	if diff := cmp.Diff(before, n.Dump()); diff != "" {
 		t.Error(diff)
 	}
@@ -62,7 +72,11 @@ func TestWhatIsNoJoinKeyIsRefused(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			k, err := joinkey.Parse(text)
-			testutil.WantError(t, err, model.ErrInvalid, "key: invalid join key; copy the whole line printed by `sauh cluster key` on a cluster member, starting with sauh1-")
+			why := "it is incomplete or altered"
+			if !strings.HasPrefix(text, "sauh1-") {
+				why = "it does not start with sauh1-"
+			}
+			testutil.WantErrorWith(t, err, model.ErrInvalid, "key: invalid join key: "+why+"; copy the whole key")
 			if diff := cmp.Diff(joinkey.Key{}, k); diff != "" {
 				t.Error(diff)
 			}

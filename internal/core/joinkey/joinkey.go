@@ -4,6 +4,7 @@ package joinkey
 import (
 	"encoding/base64"
 	"encoding/json"
+	"regexp"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -29,19 +30,23 @@ func (k Key) Encode() string {
 	return prefix + base64.RawURLEncoding.EncodeToString(data)
 }
 
-// Parse is the inverse of [Key.Encode].
+var encoded = regexp.MustCompile(prefix + `([\w-]*)`)
+
+// Parse is the inverse of [Key.Encode]. It also finds a key that is wrapped, quoted or part of a pasted command.
 func Parse(s string) (Key, error) {
-	var k Key
-	bad := model.Invalidf("key", "invalid join key; copy the whole line printed by `sauh cluster key` on a cluster member, starting with %s", prefix)
-	s = strings.Trim(strings.Join(strings.Fields(textfile.PlainSpaces(s)), ""), `"'`) // email wraps and quotes it
-	bad = textfile.Explain([]byte(s), bad)
-	enc, ok := strings.CutPrefix(s, prefix)
-	if !ok {
-		return k, bad
+	s = strings.Join(strings.Fields(textfile.PlainSpaces(s)), "")
+	bad := func(why string) error {
+		return textfile.Explain([]byte(s), model.Invalidf("key", "invalid join key: %s; copy the whole key from a "+
+			"cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)", why))
 	}
-	data, err := base64.RawURLEncoding.DecodeString(enc)
+	found := encoded.FindStringSubmatch(s)
+	if found == nil {
+		return Key{}, bad("it does not start with " + prefix)
+	}
+	var k Key
+	data, err := base64.RawURLEncoding.DecodeString(found[1])
 	if err != nil || json.Unmarshal(data, &k) != nil || k.ID == "" || k.Secret == "" || len(k.Addresses) == 0 {
-		return Key{}, bad
+		return Key{}, bad("it is incomplete or altered")
 	}
 	return k, nil
 }
