@@ -167,7 +167,7 @@ func (p *Plan) SetClusterAddress(text string) (err error) {
 func (p *Plan) SetClusterName(text string) error {
 	name := strings.TrimSpace(text)
 	if model.ValidateClusterName(name) != nil {
-		return problem("%q is not a cluster name; use 1 to 15 letters, digits and '-'", text)
+		return problem("%q is not a cluster name; use 1 to 15 letters, digits and '-', without '-' at the start", text)
 	}
 	p.ClusterName, p.JoinKey = name, ""
 	return nil

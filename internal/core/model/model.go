@@ -52,7 +52,8 @@ func ValidateNodeName(s string) error {
 // ValidateClusterName reports whether s can name a cluster.
 func ValidateClusterName(s string) error {
 	if !clusterName.MatchString(s) {
-		return Invalidf("clustername", "%q is not a valid cluster name; use 1 to 15 letters, digits and '-'", s)
+		return Invalidf("clustername",
+			"%q is not a valid cluster name; use 1 to 15 letters, digits and '-', without '-' at the start", s)
 	}
 	return nil
 }
