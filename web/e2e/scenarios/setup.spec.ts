@@ -42,7 +42,7 @@ test("root creates a cluster, joins two nodes, and follows the checklist", async
   await expect(page.getByLabel("Password", { exact: true })).toBeFocused();
   await review(page, "setup-login");
   await enterPassword(page, "wrong");
-  await expect(page.getByText("Wrong user name, password or realm.")).toBeVisible();
+  await expect(page.getByText("Wrong password.")).toBeVisible();
   await enterPassword(page);
   await expect(page.getByText(`cluster ${name} at`)).toBeVisible();
   await page.getByLabel("Cluster name").fill("my cloud");
@@ -52,8 +52,13 @@ test("root creates a cluster, joins two nodes, and follows the checklist", async
   await page.getByText("Advanced", { exact: true }).click();
   await page.getByLabel("HA profile").selectOption("slow");
   await review(page, "setup-create");
+  const other = await context.newPage();
+  await other.goto(address(1));
+  await expect(other.getByText(`cluster ${name} at`)).toBeVisible();
   await button(page, "Create cluster").click();
   await expect(page.getByText("n1 is now a member of the cluster.")).toBeVisible();
+  await expect(other.getByText("The node may be in a cluster by now")).toBeVisible();
+  await review(other, "setup-other-tab");
   await review(page, "setup-done");
   expect(JSON.parse(await on("n1", "cat", "/var/lib/sauh/member.json")).cluster.ha_profile).toBe("slow");
 
@@ -71,7 +76,6 @@ test("root creates a cluster, joins two nodes, and follows the checklist", async
   ]);
   await review(page, "setup-checklist");
 
-  const other = await context.newPage();
   let used = "";
   for (const number of [2, 3]) {
     await openLogin(other, address(number));
@@ -83,12 +87,14 @@ test("root creates a cluster, joins two nodes, and follows the checklist", async
 
     await button(page, "Add node").click();
     await button(page, "Create join key").click();
-    used = await dialog(page)
-      .getByText(/^sauh1-/)
-      .innerText();
+    const key = dialog(page).getByText(/^sauh1-/);
+    const first = await key.innerText();
+    await button(page, "Create another key").click();
+    await expect(key).not.toHaveText(first);
+    used = await key.innerText();
     if (number === 2) await review(page, "setup-key");
     await button(page, "Done").click();
-    await join(other, used);
+    await join(other, number === 2 ? used : `echo '${used}' | sauh cluster join -`);
     await expect(other.getByText(`n${number} is now a member of the cluster.`)).toBeVisible();
     await button(other, "Continue to the login").click();
     await expect(other.getByText(`Cluster home · ${number} nodes`)).toBeVisible();

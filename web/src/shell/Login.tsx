@@ -84,7 +84,9 @@ function PasswordStep({ onChallenge }: { onChallenge: (result: LoginResult) => v
       }
       if (!username.trim()) return form.setFieldError("username", required(username));
       const suffix = realm && !username.endsWith(`@${realm.realm}`) ? `@${realm.realm}` : "";
-      const refusal = t("Wrong user name, password or realm. After several failures, wait a minute before you retry.");
+      const refusal = standalone
+        ? t("Wrong password. After several failures, wait a minute before you retry.")
+        : t("Wrong user name, password or realm. After several failures, wait a minute before you retry.");
       const result = await logIn({ username: username.trim() + suffix, password }, "password", refusal);
       if (result["tfa-challenge"]) onChallenge(result);
     },

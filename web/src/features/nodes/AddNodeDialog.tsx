@@ -13,7 +13,6 @@ export default function AddNodeDialog() {
   const key = useMutation({ mutationFn: () => api.post<JoinKey>("/sauh/cluster/key"), gcTime: 0 });
   const [witness, setWitness] = useState(false);
   const join = witness ? "sauh witness join" : "sauh cluster join";
-  const offered = root && !key.data;
   return (
     <Dialog title={t("Add node")} size="lg">
       <Text size="sm">
@@ -51,7 +50,7 @@ export default function AddNodeDialog() {
             <CopyBlock value={`echo '${key.data.key}' | ${join} -`} />
           </Disclosure>
           <Notice tone="warn">
-            {t("Keep the key secret: it gives one machine full access to the cluster. It expires at {{time}}.", {
+            {t("Keep the key secret: it gives one machine full access to the cluster. It works once, until {{time}}.", {
               time: formatTime(key.data.expires),
             })}
           </Notice>
@@ -61,9 +60,9 @@ export default function AddNodeDialog() {
         <Button variant="default" onClick={close}>
           {t("Done")}
         </Button>
-        {offered && (
+        {root && (
           <Button data-autofocus loading={key.isPending} onClick={() => key.mutate()}>
-            {t("Create join key")}
+            {key.data ? t("Create another key") : t("Create join key")}
           </Button>
         )}
       </DialogActions>

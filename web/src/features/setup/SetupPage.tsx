@@ -21,10 +21,28 @@ import { Advanced, choices, FormError, Notice, Panel, required, useSubmit } from
 /** The member has another certificate, which the browser accepts only when it loads a page. */
 const reload = () => location.assign("/");
 
+/** A node that gets a cluster ends its sessions, and presents a certificate that the browser does not accept yet. */
+const mayHaveJoined = (error: unknown) => error instanceof ApiError && [0, 401].includes(error.status);
+
+function ReloadNotice() {
+  const button = (
+    <Button variant="default" onClick={reload}>
+      {t("Reload")}
+    </Button>
+  );
+  return (
+    <Notice tone="warn" action={button}>
+      {t("The node did not respond, or your session has ended. The node may be in a cluster by now: reload the page.")}
+    </Notice>
+  );
+}
+
 interface ClusterFormProps<V> {
   form: UseFormReturnType<V>;
   apiPath: string;
   submitLabel: string;
+  /** The node no longer answers this session. */
+  lost: boolean;
   onPending: (pending: boolean) => void;
   onDone: () => void;
   children: ReactNode;
@@ -34,6 +52,7 @@ function ClusterForm<V extends Params>({
   form,
   apiPath,
   submitLabel,
+  lost,
   onPending,
   onDone,
   children,
@@ -43,12 +62,6 @@ function ClusterForm<V extends Params>({
     return api.post(apiPath, values).finally(() => onPending(false));
   };
   const { submit, pending, error } = useSubmit({ form, onSubmit }, onDone);
-  const status = error instanceof ApiError ? error.status : undefined;
-  const reloadButton = (
-    <Button variant="default" onClick={reload}>
-      {t("Reload")}
-    </Button>
-  );
   return (
     <form onSubmit={submit} noValidate>
       <Stack>
@@ -58,15 +71,7 @@ function ClusterForm<V extends Params>({
             "The node then gets a certificate from the cluster. Your browser will warn you once more, and you log in again.",
           )}
         </Notice>
-        {status === 0 || status === 401 ? (
-          <Notice tone="bad" action={reloadButton}>
-            {status === 0
-              ? t("The node did not respond. It may be in a cluster by now: reload the page to find out.")
-              : t("Your session has expired. Log in again.")}
-          </Notice>
-        ) : (
-          <FormError error={error} />
-        )}
+        {!pending && (lost || mayHaveJoined(error)) ? <ReloadNotice /> : <FormError error={error} />}
         <Button type="submit" h={38} loading={pending}>
           {submitLabel}
         </Button>
@@ -75,7 +80,7 @@ function ClusterForm<V extends Params>({
   );
 }
 
-type Progress = Pick<ClusterFormProps<unknown>, "onPending" | "onDone">;
+type Progress = Pick<ClusterFormProps<unknown>, "lost" | "onPending" | "onDone">;
 
 function CreateForm(progress: Progress) {
   const form = useForm({
@@ -137,10 +142,11 @@ function JoinForm(progress: Progress) {
 }
 
 function Choice({ onDone }: { onDone: () => void }) {
-  const info = useGet<NodeInfo>("/sauh/nodes/localhost/info", undefined, { poll: false, live: false });
-  const former = info.data?.standalone?.former;
   const [mode, setMode] = useState("create");
   const [pending, setPending] = useState(false);
+  // The node can also get a cluster from another tab, from its console, or from this page before a reload.
+  const info = useGet<NodeInfo>("/sauh/nodes/localhost/info", undefined, { poll: !pending && 2000, live: false });
+  const former = info.data?.standalone?.former;
   const Form = mode === "create" ? CreateForm : JoinForm;
   return (
     <Stack>
@@ -153,7 +159,7 @@ function Choice({ onDone }: { onDone: () => void }) {
         value={mode}
         onChange={setMode}
       />
-      <Form onPending={setPending} onDone={onDone} />
+      <Form lost={mayHaveJoined(info.error)} onPending={setPending} onDone={onDone} />
     </Stack>
   );
 }

@@ -1,0 +1,1 @@
+export{t as default}from"./AddNodeDialog-5ewj4fpi.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel--46b-azS.js";

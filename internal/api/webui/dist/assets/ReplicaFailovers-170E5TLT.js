@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-b241fL-z.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-BWkBZAO2.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-Dgi5dy-P.js";
