@@ -468,9 +468,9 @@ func Problems() []Problem {
 		{
 			QEMURestart, Warning,
 			"Guests that an earlier release started run without the workaround for a QEMU defect.",
-			"Run 'sauh vm reboot VMID' or 'sauh ct reboot VMID'; a reboot inside a VM is not enough. A VM on " +
-				"shared storage can be live-migrated to an upgraded node instead, but that can hang a busy disk " +
-				"that has an I/O thread.",
+			"Run 'sauh vm reboot VMID' or 'sauh ct reboot VMID'; a reboot inside a VM is not enough. A VM " +
+				"whose disks are all on shared storage can be live-migrated to an upgraded node instead, but that " +
+				"can hang a busy disk that has an I/O thread.",
 		},
 		{
 			QEMUDefect, Warning,
