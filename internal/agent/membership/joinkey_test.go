@@ -34,6 +34,16 @@ func TestAJoinKeyIsFoundInAPastedCommand(t *testing.T) {
 	}
 }
 
+func TestAPastedCommandWhoseMeaningWouldBeLostIsRefused(t *testing.T) {
+	for _, command := range []string{
+		"echo 'KEY' | sauh witness join -", "sauh witness join KEY", "sauh cluster join KEY --node-name n2",
+		"echo 'KEY' | sauh cluster join - --node-name n2",
+	} {
+		_, err := joinkey.Parse(strings.Replace(command, "KEY", agenttest.TestKey().Encode(), 1))
+		testutil.WantErrorWith(t, err, model.ErrInvalid, "other text")
+	}
+}
+
 func TestAKeyEndsAtItsSecond(t *testing.T) {
 	n := agenttest.NewNode(t)
 	r := n.JoinRequest(2, time.Now())
@@ -72,11 +82,11 @@ func TestWhatIsNoJoinKeyIsRefused(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			k, err := joinkey.Parse(text)
-			why := "it is incomplete or altered"
+			why := "it is incomplete, altered or followed by other text"
 			if !strings.HasPrefix(text, "sauh1-") {
 				why = "it does not start with sauh1-"
 			}
-			testutil.WantErrorWith(t, err, model.ErrInvalid, "key: invalid join key: "+why+"; copy the whole key")
+			testutil.WantErrorWith(t, err, model.ErrInvalid, "key: invalid join key: "+why+"; copy exactly the key")
 			if diff := cmp.Diff(joinkey.Key{}, k); diff != "" {
 				t.Error(diff)
 			}

@@ -30,23 +30,29 @@ func (k Key) Encode() string {
 	return prefix + base64.RawURLEncoding.EncodeToString(data)
 }
 
-var encoded = regexp.MustCompile(prefix + `([\w-]*)`)
+// pasted matches a key without white space, in quotes or in a plain join command. Other commands do not match, because
+// their options, or joining as a witness, would be lost.
+var pasted = regexp.MustCompile(
+	"^(?:echo|sauhclusterjoin)?[\"'`]*" + prefix + "([^\"'`.|]*)[\"'`.]*(?:[|]sauhclusterjoin-)?$")
 
-// Parse is the inverse of [Key.Encode]. It also finds a key that is wrapped, quoted or part of a pasted command.
+// Parse is the inverse of [Key.Encode]. It also accepts a key that is wrapped, quoted or in a plain join command.
 func Parse(s string) (Key, error) {
 	s = strings.Join(strings.Fields(textfile.PlainSpaces(s)), "")
 	bad := func(why string) error {
-		return textfile.Explain([]byte(s), model.Invalidf("key", "invalid join key: %s; copy the whole key from a "+
+		return textfile.Explain([]byte(s), model.Invalidf("key", "invalid join key: %s; copy exactly the key from a "+
 			"cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)", why))
 	}
-	found := encoded.FindStringSubmatch(s)
-	if found == nil {
+	found := pasted.FindStringSubmatch(s)
+	switch {
+	case !strings.Contains(s, prefix):
 		return Key{}, bad("it does not start with " + prefix)
+	case found == nil:
+		return Key{}, bad("there is other text around it")
 	}
 	var k Key
 	data, err := base64.RawURLEncoding.DecodeString(found[1])
 	if err != nil || json.Unmarshal(data, &k) != nil || k.ID == "" || k.Secret == "" || len(k.Addresses) == 0 {
-		return Key{}, bad("it is incomplete or altered")
+		return Key{}, bad("it is incomplete, altered or followed by other text")
 	}
 	return k, nil
 }
