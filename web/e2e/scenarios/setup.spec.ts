@@ -75,6 +75,10 @@ test("root creates a cluster, joins two nodes, and follows the checklist", async
     /^Scheduled backups/,
   ]);
   await review(page, "setup-checklist");
+  // After the login, the other tab's requests succeed again.
+  await other.waitForResponse((response) => response.url().endsWith("/info") && response.ok());
+  await other.waitForResponse((response) => response.url().endsWith("/info"));
+  await expect(other.getByText("The node may be in a cluster by now")).toBeVisible();
 
   let used = "";
   for (const number of [2, 3]) {

@@ -32,7 +32,7 @@ function ReloadNotice() {
   );
   return (
     <Notice tone="warn" action={button}>
-      {t("The node did not respond, or your session has ended. The node may be in a cluster by now: reload the page.")}
+      {t("The node may be in a cluster by now, or your session has ended. Reload the page.")}
     </Notice>
   );
 }
@@ -41,7 +41,7 @@ interface ClusterFormProps<V> {
   form: UseFormReturnType<V>;
   apiPath: string;
   submitLabel: string;
-  /** The node no longer answers this session. */
+  /** The node no longer answers as one without a cluster. */
   lost: boolean;
   onPending: (pending: boolean) => void;
   onDone: () => void;
@@ -147,6 +147,7 @@ function Choice({ onDone }: { onDone: () => void }) {
   // The node can also get a cluster from another tab, from its console, or from this page before a reload.
   const info = useGet<NodeInfo>("/sauh/nodes/localhost/info", undefined, { poll: !pending && 2000, live: false });
   const former = info.data?.standalone?.former;
+  const lost = mayHaveJoined(info.error) || Boolean(info.data?.cluster_member);
   const Form = mode === "create" ? CreateForm : JoinForm;
   return (
     <Stack>
@@ -159,7 +160,7 @@ function Choice({ onDone }: { onDone: () => void }) {
         value={mode}
         onChange={setMode}
       />
-      <Form lost={mayHaveJoined(info.error)} onPending={setPending} onDone={onDone} />
+      <Form lost={lost} onPending={setPending} onDone={onDone} />
     </Stack>
   );
 }

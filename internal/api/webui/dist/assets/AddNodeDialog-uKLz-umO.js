@@ -1,1 +1,0 @@
-export{t as default}from"./AddNodeDialog-5ewj4fpi.js";

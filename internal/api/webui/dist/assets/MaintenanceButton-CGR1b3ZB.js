@@ -1,0 +1,1 @@
+export{t as default}from"./MaintenanceButton-Vsl0KTL_.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./MaintenanceButton-Bp5MZmsj.js";

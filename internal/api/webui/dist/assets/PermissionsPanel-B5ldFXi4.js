@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-Ck4wKYA0.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-Dgi5dy-P.js";
