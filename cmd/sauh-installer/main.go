@@ -74,9 +74,10 @@ func install(ctx context.Context) error {
 		return sys.EndMachine(!file.PowerOff)
 	}
 	if !errors.Is(err, installer.ErrNoAnswer) {
-		fmt.Fprint(consoles, stopped(err))
-		if file != nil && file.RebootOnError && !errors.Is(err, answer.ErrInstalled) {
-			time.Sleep(30 * time.Second) // to read the error
+		text, reboot := stopped(err, file != nil && file.RebootOnError)
+		fmt.Fprint(consoles, text)
+		if reboot {
+			time.Sleep(rebootDelay)
 			return sys.EndMachine(true)
 		}
 	}
@@ -86,13 +87,19 @@ func install(ctx context.Context) error {
 	return sys.EndMachine(true)
 }
 
-// stopped says why an unattended installation has stopped, and what to do.
-func stopped(err error) string {
-	text := fmt.Sprintf("The installation has stopped.\nerror: %v\n", err)
-	if errors.Is(err, answer.ErrInstalled) {
-		return text // the error has its own remedy
+// rebootDelay is the time to read an error.
+const rebootDelay = 30 * time.Second
+
+// stopped says why an unattended installation has stopped and what comes next, and decides whether to reboot.
+func stopped(err error, rebootOnError bool) (text string, reboot bool) {
+	text = fmt.Sprintf("The installation has stopped.\nerror: %v\n", err)
+	switch {
+	case errors.Is(err, answer.ErrInstalled):
+		return text, false // the error has its own remedy
+	case rebootOnError:
+		return text + fmt.Sprintf("The machine restarts in %v, because the file sets reboot-on-error.\n", rebootDelay), true
 	}
-	return text + "Correct this and restart the machine, or install without the file.\n"
+	return text + "Correct this and restart the machine, or install without the file.\n", false
 }
 
 // unattended returns the file if it is valid, also with an error.

@@ -9,13 +9,21 @@ import (
 	"sauh.dev/sauh/internal/installer/answer"
 )
 
-func TestAnInstalledMachineIsNotToldToInstallAgain(t *testing.T) {
-	const invitation = "install without the file"
-	if text := stopped(errors.New("network.cidr: is missing")); !strings.Contains(text, invitation) {
-		t.Errorf("an invalid file gives %q", text)
-	}
-	text := stopped(fmt.Errorf("%w on /dev/sda", answer.ErrInstalled))
-	if !strings.Contains(text, "/dev/sda") || strings.Contains(text, invitation) {
-		t.Errorf("an installed machine gives %q", text)
+func TestAStoppedInstallationSaysWhatComesNext(t *testing.T) {
+	invalid, installed := errors.New("network.cidr: is missing"), fmt.Errorf("%w on /dev/sda", answer.ErrInstalled)
+	for _, c := range []struct {
+		err                   error
+		rebootOnError, reboot bool
+		end                   string
+	}{
+		{invalid, false, false, "or install without the file.\n"},
+		{invalid, true, true, "restarts in 30s, because the file sets reboot-on-error.\n"},
+		{installed, false, false, "/dev/sda\n"},
+		{installed, true, false, "/dev/sda\n"},
+	} {
+		text, reboot := stopped(c.err, c.rebootOnError)
+		if !strings.Contains(text, c.err.Error()) || !strings.HasSuffix(text, c.end) || reboot != c.reboot {
+			t.Errorf("%v with reboot-on-error=%v: reboot=%v, %q", c.err, c.rebootOnError, reboot, text)
+		}
 	}
 }
