@@ -139,7 +139,7 @@ func askToJoin(ctx context.Context, k joinkey.Key, r membership.JoinRequest) (me
 		last = err
 	}
 	return membership.JoinReply{}, model.Errorf(model.ErrUnavailable, "cannot reach any member of cluster %s: %v; check the network and the cluster's addresses, then "+
-		"create a new key with `sauh cluster key` on a cluster member", k.Cluster, last)
+		"create a new key on a cluster member (`sauh cluster key`, or Nodes > Add node in the web UI)", k.Cluster, last)
 }
 
 func reachable(ctx context.Context, addr string) bool {
