@@ -86,8 +86,13 @@ test("root creates a cluster, joins two nodes, and follows the checklist", async
     await enterPassword(other);
     await expect(other.getByRole("heading", { name: `Set up n${number}` })).toBeVisible();
     await join(other, used || "not a key");
-    await expect(other.getByText(used ? /has already been used/ : /Invalid join key/)).toBeVisible();
+    const refusal = other.getByText(used ? /has already been used/ : /Invalid join key/);
+    await expect(refusal).toBeVisible();
     await review(other, `setup-join-refused-n${number}`);
+    await other.route("**/info", (route) => route.abort());
+    await expect(other.getByText("The node may be in a cluster by now")).toBeVisible();
+    await expect(refusal).toBeVisible();
+    await other.unroute("**/info");
 
     await button(page, "Add node").click();
     await button(page, "Create join key").click();

@@ -71,7 +71,8 @@ function ClusterForm<V extends Params>({
             "The node then gets a certificate from the cluster. Your browser will warn you once more, and you log in again.",
           )}
         </Notice>
-        {!pending && (lost || mayHaveJoined(error)) ? <ReloadNotice /> : <FormError error={error} />}
+        {!mayHaveJoined(error) && <FormError error={error} />}
+        {!pending && (lost || mayHaveJoined(error)) && <ReloadNotice />}
         <Button type="submit" h={38} loading={pending}>
           {submitLabel}
         </Button>

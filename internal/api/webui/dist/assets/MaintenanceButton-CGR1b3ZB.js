@@ -1,1 +1,0 @@
-export{t as default}from"./MaintenanceButton-Vsl0KTL_.js";

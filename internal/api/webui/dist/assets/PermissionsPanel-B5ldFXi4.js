@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-Ck4wKYA0.js";

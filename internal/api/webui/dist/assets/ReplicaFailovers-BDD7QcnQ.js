@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-gLxy5N2s.js";

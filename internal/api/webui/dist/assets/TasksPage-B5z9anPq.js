@@ -1,1 +1,0 @@
-import{O as e,Yn as t}from"./frame-BZSLSNhR.js";import{t as n}from"./TaskHistory-Dg5wrDiP.js";import{jn as r}from"./vendor-Der_Yz7q.js";var i=r();function a(){return i.jsx(e,{title:t(`Tasks`),children:i.jsx(n,{})})}export{a as default};
