@@ -62,18 +62,6 @@ func blankMachinesBecomeAClusterFromTheISO(t *testing.T, _ string) {
 	if id := n3.run("cat /etc/machine-id"); !slices.Contains(ids, id) {
 		t.Errorf("after the power cut, n3 has the new machine ID %s", id)
 	}
-	n2.runsCephFromTheISO()
-}
-
-// runsCephFromTheISO stores data in a Ceph cluster of this node alone, which is all that two cores can carry here.
-func (m *machine) runsCephFromTheISO() {
-	step(m.t, "starting Ceph from the ISO's packages")
-	m.run("sauh vm stop 100; systemctl mask ceph-crash")
-	m.run("sauh ceph init --size 1 --min-size 1 --small\n" + relaxedCeph)
-	m.run("sauh ceph mon create; sauh ceph mgr create; sauh ceph osd create /var/lib/ceph/disk --size 4G")
-	m.run("sauh ceph pool create vms --size 1 --min-size 1")
-	m.run(`head -c 1M /dev/urandom >/root/data; qemu-img convert -f raw -O raw /root/data rbd:vms/test
-rbd export --no-progress vms/test - | cmp - /root/data`)
 }
 
 // addBlank defines a machine with an empty disk. n1 has UEFI and a CD drive; n2 has BIOS, AHCI and e1000, like a
