@@ -8,7 +8,7 @@
 #   setup.sh up [STORAGE]  lab, and what `make up` needs for dir, zfs, ceph or nfs
 #   setup.sh run       lab, and the packages for the tests
 #   setup.sh storages  run, Ceph, ZFS, LVM, restic, and NFS, SFTP and S3 servers, for tests and benchmarks
-#   setup.sh test      storages and browser; without root, only what needs none
+#   setup.sh test      storages, browser and LDAP and DNS servers; without root, only what needs none
 #   setup.sh race      a C compiler, for the race detector
 #   setup.sh images    run, mmdebstrap for `sauh image build`, and an SSH client
 #   setup.sh iso       the tools that build the installer ISO
@@ -53,6 +53,8 @@ OPTIONS='openipmi ovmf swtpm lzop'
 BUILDER='mmdebstrap debian-archive-keyring openssh-client'
 # For the tests: the guest agent, tools for the configuration file system, an OCI registry and the lab's way out.
 TESTS='qemu-guest-agent rsync vim docker-registry bzip2 slirp4netns'
+# The tests of realms and of ACME start these servers on loopback.
+DIRECTORIES='bind9 bind9-dnsutils slapd samba-ad-dc samba-ad-provision samba-dsdb-modules samba-vfs-modules openssl'
 CEPH='ceph-mon ceph-mgr ceph-osd ceph-common'
 NFS='nfs-ganesha-vfs rpcbind netbase'
 DISKS='gdisk smartmontools xfsprogs'
@@ -179,7 +181,7 @@ run) lab '' $OPTIONS $TESTS ;;
 storages) storages ;;
 test)
 	optional=yes
-	storages $BROWSER
+	storages $BROWSER $DIRECTORIES
 	scripts/setup.sh web || say "continuing without the tests of the web UI"
 	;;
 race) command -v gcc >/dev/null && [ -e /usr/include/stdlib.h ] || install_missing gcc libc6-dev ;;

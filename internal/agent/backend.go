@@ -8,7 +8,6 @@ import (
 	"slices"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/accounts"
 	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/failover"
@@ -34,6 +33,7 @@ import (
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/directory"
 	"sauh.dev/sauh/internal/api/openid"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
@@ -73,12 +73,14 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Peers:        m.Peers,
 		ReadOnly:     m.Membership.Writable,
 		Events:       m.Events,
-		Access:       accounts.New(accounts.Deps{Store: m.Quotas.MembersStore(), Mirror: m.Mirror}),
+		Access:       m.Accounts,
+		Directory:    directory.Client{},
+		RealmSync:    m.RealmSync,
 		Quotas:       m.Quotas,
 		OpenID:       openid.New(),
 		Login:        func(user string) (api.Terminal, error) { return sys.Login(user) },
 		Surroundings: hostinfo.Settings{Paths: a.Opts.Paths, Own: m.Own},
-		Notes:        hostinfo.NewNotes(hostinfo.NotesDeps{Node: m.Name, Store: m.Store, Mirror: m.Mirror}),
+		NodeConfig:   m.nodeConfig(),
 		System: nodesystem.New(nodesystem.Deps{
 			Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Post: m.Notifications.Post,
 		}),
@@ -141,6 +143,9 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Failovers:    m.Failovers,
 		Removal:      m.Removal,
 		Certificates: m.Renewer(),
+
+		ClusterAddress: m.ClusterAddress,
+		ACME:           m.ACME,
 
 		HA: haadmin.View{ResourceService: files.Resources, Status: haadmin.NewStatus(haadmin.StatusDeps{
 			ManagerView: seen, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
@@ -221,6 +226,7 @@ func (m *Member) registerPeers() {
 	m.Synchronous.Register(m.Peers)
 	m.ConfigFiles.Register(m.Peers)
 	m.Storages.Register(m.Peers)
+	m.ACME.Register(m.Peers)
 }
 
 // errRestart makes [Run] start the agent again in the same process.

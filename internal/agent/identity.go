@@ -67,12 +67,20 @@ func (m *Member) verifier() trust.Verifier {
 func (m *Member) secureConnections() {
 	node := m.Server.GetCertificate
 	m.Server.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
-		if own, err := m.Own.For(hello); own != nil || err != nil {
+		if own, err := m.namedCertificate(hello); own != nil || err != nil {
 			return own, err
 		}
 		return node(hello)
 	}
 	m.Server.VerifyConnection = m.verifyMember
+}
+
+// namedCertificate returns the certificate from another CA for the name that a client asks for, or nil.
+func (m *Member) namedCertificate(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+	if cert := m.ACME.ForName(hello.ServerName); cert != nil {
+		return cert, nil
+	}
+	return m.Own.For(hello)
 }
 
 // verifyServer checks the agents that this node calls. A client of the store needs one to get its first view.
@@ -106,7 +114,7 @@ func (m *Member) configForBrowser(hello *tls.ClientHelloInfo) (*tls.Config, erro
 		return nil, nil // the listener's configuration
 	}
 	config := m.Server.Clone()
-	config.Certificates, config.GetCertificate = []tls.Certificate{m.browserCertificate()}, m.Own.For
+	config.Certificates, config.GetCertificate = []tls.Certificate{m.browserCertificate()}, m.namedCertificate
 	return config, nil
 }
 

@@ -10,11 +10,14 @@ import (
 	"sync/atomic"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/accounts"
+	"sauh.dev/sauh/internal/agent/acme"
 	"sauh.dev/sauh/internal/agent/addresses"
 	"sauh.dev/sauh/internal/agent/arbiter"
 	"sauh.dev/sauh/internal/agent/backupjobs"
 	"sauh.dev/sauh/internal/agent/backups"
 	"sauh.dev/sauh/internal/agent/cephadmin"
+	"sauh.dev/sauh/internal/agent/clusteraddress"
 	"sauh.dev/sauh/internal/agent/configfiles"
 	"sauh.dev/sauh/internal/agent/diskadmin"
 	"sauh.dev/sauh/internal/agent/diskfault"
@@ -47,6 +50,7 @@ import (
 	"sauh.dev/sauh/internal/agent/qemuvm"
 	"sauh.dev/sauh/internal/agent/quotas"
 	"sauh.dev/sauh/internal/agent/readdress"
+	"sauh.dev/sauh/internal/agent/realmsync"
 	"sauh.dev/sauh/internal/agent/recovery"
 	"sauh.dev/sauh/internal/agent/removal"
 	"sauh.dev/sauh/internal/agent/replication"
@@ -163,7 +167,11 @@ type Member struct {
 	HAFiles    configfiles.HA
 	Ceph       *cephadmin.Service
 
-	Notifications *notify.Service
+	Notifications  *notify.Service
+	Accounts       *accounts.Service
+	ACME           *acme.Service
+	ClusterAddress *clusteraddress.Service
+	RealmSync      *realmsync.Service
 
 	Backend server.Backend
 
@@ -349,6 +357,9 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Renewer().Run(m.Ctx) })
 	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeats, which load the stored alarms
 	m.Routines.Go(func() { m.BackupJobs.Run(m.Ctx) })
+	m.Routines.Go(func() { m.RealmSync.Run(m.Ctx) })
+	m.Routines.Go(func() { m.ClusterAddress.Run(m.Ctx) })
+	m.Routines.Go(func() { m.ACME.Run(m.Ctx) })
 	m.Routines.Go(func() {
 		m.ContainerVolumes.RecoverMounts(m.Ctx, m.Log) // their locks would prevent the start
 		m.Power.StartOnBoot(m.Ctx)

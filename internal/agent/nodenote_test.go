@@ -4,25 +4,29 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestANodesNoteLeavesWhatElseItsFileSays(t *testing.T) {
 	n := agenttest.NewNode(t)
-	notes := n.Member.Backend.Notes
-	n.Put(model.ConfigPrefix+"nodes/n1/config", "#old\nwakeonlan: mac=AA:BB:CC:DD:EE:FF\n")
-	text, digest, err := notes.NodeNote()
-	if testutil.Must(t, err); text != "old" {
-		t.Errorf("the note is %q", text)
+	config := n.Member.Backend.NodeConfig
+	describe := func(text, digest string) error {
+		return config.EditNodeConfig(t.Context(), api.Edit{Set: map[string]string{"description": text}, Digest: digest})
 	}
-	testutil.Must(t, notes.SetNodeNote(t.Context(), "in the cellar\nbehind the door", digest))
+	n.Put(model.ConfigPrefix+"nodes/n1/config", "#old\nwakeonlan: mac=AA:BB:CC:DD:EE:FF\n")
+	options, digest, err := config.NodeConfig()
+	if testutil.Must(t, err); options["description"] != "old" {
+		t.Errorf("the options are %q", options)
+	}
+	testutil.Must(t, describe("in the cellar\nbehind the door", digest))
 	if got, want := n.Get(model.ConfigPrefix+"nodes/n1/config"), "#in the cellar\n#behind the door\nwakeonlan: mac=AA:BB:CC:DD:EE:FF\n"; got != want {
 		t.Errorf("the file is\n%swant\n%s", got, want)
 	}
-	testutil.WantError(t, notes.SetNodeNote(t.Context(), "x", digest), model.ErrConflict, "detected modified configuration - file changed by other user? Try again.")
-	testutil.Must(t, notes.SetNodeNote(t.Context(), "", ""))
-	if text, _, err := notes.NodeNote(); err != nil || text != "" {
-		t.Errorf("the note is %q: %v", text, err)
+	testutil.WantError(t, describe("x", digest), model.ErrConflict, "detected modified configuration - file changed by other user? Try again.")
+	testutil.Must(t, describe("", ""))
+	if options, _, err := config.NodeConfig(); err != nil || options["description"] != "" {
+		t.Errorf("the options are %q: %v", options, err)
 	}
 }

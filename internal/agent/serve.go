@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -48,13 +49,32 @@ func (m *Member) serve(newServer func() *http.Server) error {
 // ServeOn serves the API with TLS, and the SPICE proxy, on ln until the member is closed.
 func (m *Member) ServeOn(ln net.Listener, srv *http.Server) {
 	m.servers = append(m.servers, srv)
+	config := m.Server.Clone()
+	config.GetConfigForClient = m.configForBrowser
+	m.serveTLS(ln, srv, config)
+}
+
+// serveClusterAddress serves the API on the cluster address until stop is called.
+func (m *Member) serveClusterAddress(addr netip.Addr, srv *http.Server) (stop func(), err error) {
+	ln, err := network.ListenFloating(m.Ctx, net.JoinHostPort(addr.String(), peer.APIPort))
+	if err != nil {
+		return nil, fmt.Errorf("serve the API: %w", err)
+	}
+	config := m.Server.Clone()
+	config.GetCertificate = func(hello *tls.ClientHelloInfo) (*tls.Certificate, error) {
+		named, err := m.namedCertificate(hello)
+		return cmp.Or(named, m.ClusterAddress.Certificate()), err
+	}
+	m.serveTLS(ln, srv, config)
+	return func() { m.endServer(srv) }, nil
+}
+
+func (m *Member) serveTLS(ln net.Listener, srv *http.Server, config *tls.Config) {
 	srv.Handler = apiport.OnlyConnectWithoutTLS(srv.Handler)
 	certs.Restrict(srv, m.verifier().Member, func(w http.ResponseWriter, _ *http.Request, err error) {
 		http.Error(w, err.Error(), http.StatusUnauthorized)
 	})
 	secure, plain := apiport.SplitConnect(ln)
-	config := m.Server.Clone()
-	config.GetConfigForClient = m.configForBrowser
 	for _, l := range []net.Listener{tls.NewListener(secure, config), plain} {
 		m.Routines.Go(func() {
 			if err := srv.Serve(l); !errors.Is(err, http.ErrServerClosed) {

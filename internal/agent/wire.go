@@ -82,6 +82,8 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.wireSDN(a)
 	m.wireConfiguration(a)
 	m.wireNotifications()
+	m.wireAccess(a)
+	m.wireClusterAddress(a, times)
 	m.wireDiskFaults()
 	m.wireBackups(a)
 	m.Removal = m.newRemoval(a, times)
@@ -350,7 +352,7 @@ func (m *Member) wireNotifications() {
 		Node: m.Name, Cluster: m.Cluster.Name, Log: m.Log.With("part", "notify"), Store: m.Store, Mirror: m.Mirror,
 		Peers: notify.Agents{Client: m.Peers}, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
 		Alarms: m.Heartbeats.Alarms, Timing: notify.DefaultTiming(),
-		Users:   func() (*access.Book, error) { return m.Backend.Access.Book() },
+		Users:   func() (*access.Book, error) { return m.Accounts.Book() },
 		Examine: func(ctx context.Context) (api.Examination, error) { return server.Examine(ctx, m.Backend) },
 	})
 	m.Notifications.Register(m.Peers)

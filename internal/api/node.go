@@ -127,12 +127,12 @@ type BlockDevice struct {
 	Partitions                 []BlockDevice
 }
 
-// NodeNotes is what people write down about this node.
-type NodeNotes interface {
-	// NodeNote gives the text, and the digest of the file that it is in.
-	NodeNote() (text, digest string, err error)
-	// SetNodeNote changes it; "" takes it away, and a digest of another file is ErrConflict.
-	SetNodeNote(ctx context.Context, text, digest string) error
+// NodeConfig is this node's file nodes/NAME/config.
+type NodeConfig interface {
+	// NodeConfig returns the options, among them description, and the file's digest.
+	NodeConfig() (options map[string]string, digest string, err error)
+	// EditNodeConfig changes the description and the ACME options.
+	EditNodeConfig(ctx context.Context, e Edit) error
 }
 
 // Terminal is a login at a node.

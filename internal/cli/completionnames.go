@@ -52,8 +52,10 @@ func argumentLister(path, name string) lister {
 		return words(optionWords()...)
 	case "group set NAME", "group remove NAME":
 		return groupNames()
-	case "realm set NAME", "realm remove NAME":
+	case "realm set NAME", "realm remove NAME", "realm sync NAME":
 		return realmNames()
+	case "realm job set ID", "realm job remove ID":
+		return each((*client.Client).SyncJobs, func(j api.RealmSyncJob) string { return explained(j.ID, j.Realm) })
 	case "role set NAME", "role remove NAME":
 		return roleNames()
 	case "pool list NAME", "pool add NAME", "pool take NAME", "pool remove NAME":
@@ -173,7 +175,7 @@ func groupNames() lister {
 }
 
 func realmNames() lister {
-	return each((*client.Client).Realms, func(r client.Realm) string { return explained(r.Name, r.Comment) })
+	return each((*client.Client).Realms, func(r api.Realm) string { return explained(r.Name, r.Comment) })
 }
 
 func roleNames() lister {

@@ -120,7 +120,7 @@ func TestWhoLogsInWithABrowserIsLoggedInOnTheCommandLine(t *testing.T) {
 	srv.StartTLS()
 	defer srv.Close()
 	f.Change(func() {
-		f.Book, _ = access.ReadBook(make([][]byte, len(access.Files())))
+		f.Book, _ = access.ReadBook(nil)
 		_ = f.Book.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: map[string]string{"issuer-url": "https://x", "client-id": "y", "autocreate": "1"}})
 	})
 	shown, err := client.New(client.Options{URL: srv.URL}).Fingerprint(t.Context())

@@ -3,7 +3,9 @@ package accounts
 import (
 	"bytes"
 	"context"
+	"errors"
 	"slices"
+	"strings"
 	"sync"
 
 	"sauh.dev/sauh/internal/agent/mirror"
@@ -37,11 +39,14 @@ func New(d Deps) *Service {
 // Book implements api.Access. The files are read anew when one of them changed.
 func (a *Service) Book() (*access.Book, error) {
 	snap := a.Mirror.Snapshot()
-	var files [][]byte
+	files := map[string][]byte{}
 	var revisions []int64
-	for _, key := range state.AccessKeys() {
-		kv, _ := snap.Get(key)
-		files, revisions = append(files, kv.Value), append(revisions, kv.ModRevision)
+	for _, path := range access.Files() {
+		kv, _ := snap.Get(model.ConfigPrefix + path)
+		files[path], revisions = kv.Value, append(revisions, kv.ModRevision)
+	}
+	for kv := range snap.All(model.ConfigPrefix + access.RealmSecretsDir) {
+		files[strings.TrimPrefix(kv.Key, model.ConfigPrefix)], revisions = kv.Value, append(revisions, kv.ModRevision)
 	}
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -58,28 +63,46 @@ func (a *Service) Book() (*access.Book, error) {
 
 // ChangeBook implements api.Access. This node knows the change when it returns, so that whoever was just given a ticket can use it.
 func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) error {
-	err := state.EditKeys(ctx, a.Store, "update access control configuration", state.AccessKeys(), func(old [][]byte) ([][]byte, error) {
-		book, err := access.ReadBook(old)
-		if err != nil {
-			return nil, err
-		}
-		before := book.Print()
-		if err := f(book); err != nil {
-			return nil, err
-		}
-		book.Realms.HideKeys()
-		next := book.Print()
-		for i := range next {
-			if bytes.Equal(next[i], before[i]) {
-				next[i] = old[i] // with the lines that mean nothing to us, too
+	paths := access.Files()
+	// The realms determine which files a book has. If it has more than were read, the change starts again with those.
+	errMoreFiles := errors.New("more files")
+	extend := func(printed map[string][]byte) (err error) {
+		for path := range printed {
+			if !slices.Contains(paths, path) {
+				paths, err = append(paths, path), errMoreFiles
 			}
 		}
-		return next, nil
-	})
+		return err
+	}
+	change := func(files map[string][]byte) error {
+		book, err := access.ReadBook(files)
+		if err != nil {
+			return err
+		}
+		before := book.Print()
+		if err := extend(before); err != nil {
+			return err
+		}
+		if err := f(book); err != nil {
+			return err
+		}
+		book.Realms.HideKeys()
+		after := book.Print()
+		for path, next := range after {
+			if !bytes.Equal(next, before[path]) { // an unchanged file keeps the lines that Sauh does not understand
+				files[path] = next
+			}
+		}
+		return extend(after)
+	}
+	err := errMoreFiles
+	for errors.Is(err, errMoreFiles) {
+		err = state.EditFiles(ctx, a.Store, "update access control configuration", paths, change)
+	}
 	if err != nil {
 		return err
 	}
-	return state.AwaitCached(ctx, a.Store, a.Mirror, state.AccessKeys()[0])
+	return state.AwaitCached(ctx, a.Store, a.Mirror, state.UserCfgKey)
 }
 
 // HostPassword implements api.Access.
@@ -87,21 +110,18 @@ func (a *Service) HostPassword(ctx context.Context, name, password string) error
 	return sys.CheckPassword(ctx, name, password)
 }
 
-// ValidateFile refuses what cannot be read, or would keep everybody out, in the file of that number among [access.Files].
-func ValidateFile(number int, old, next []byte) error {
-	if slices.Contains([]string{"domains.cfg", "priv/realm/openid.cfg"}, access.Files()[number]) {
+// ValidateFile refuses content of one of [access.Files] that cannot be read, or would lock everybody out.
+func ValidateFile(path string, old, next []byte) error {
+	switch path {
+	case access.RealmsFile, access.ClientKeysFile:
 		_, err := access.ParseRealms(next)
 		return err
-	}
-	if access.Files()[number] == access.PoolsFile {
+	case access.PoolsFile:
 		return new(access.Config).ReadPools(next)
-	}
-	if number == 0 {
+	case access.UsersFile:
 		return access.CheckEdit(old, next)
 	}
-	files := make([][]byte, len(state.AccessKeys()))
-	files[number] = next
-	book, err := access.ReadBook(files)
+	book, err := access.ReadBook(map[string][]byte{path: next})
 	if err != nil {
 		return model.Errorf(model.ErrInvalid, "%s", err)
 	}
@@ -113,7 +133,7 @@ func ValidateFile(number int, old, next []byte) error {
 
 // RemovePermissions adds to txn that nobody has rights on a guest any more, or the next one of that number would begin with them.
 func RemovePermissions(ctx context.Context, st store.Store, id model.VMID, txn *store.Txn) error {
-	kv, err := state.Read(ctx, st, state.AccessKeys()[0])
+	kv, err := state.Read(ctx, st, state.UserCfgKey)
 	if err != nil {
 		return state.WriteError("update guest "+id.String()+" entries in user.cfg", err)
 	}

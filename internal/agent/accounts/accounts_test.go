@@ -104,7 +104,7 @@ func TestTheNextGuestOfANumberHasNobodysRights(t *testing.T) {
 			t.Error(err)
 		}
 	}
-	if kv, err := st.Get(t.Context(), state.AccessKeys()[0], store.Linearizable); err != nil || strings.Contains(string(kv.Value), "/vms/100") {
+	if kv, err := st.Get(t.Context(), state.UserCfgKey, store.Linearizable); err != nil || strings.Contains(string(kv.Value), "/vms/100") {
 		t.Errorf("left: %s %v", kv.Value, err)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
-	"net"
 	"net/netip"
 	"path/filepath"
 	"slices"
@@ -22,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/network"
 )
 
 // The cluster's files of Ceph in the store, where Proxmox VE has them: ceph.conf, and the keyrings in priv.
@@ -159,7 +159,7 @@ func (c *Service) InitCeph(ctx context.Context, r api.CephInit) error {
 
 // network is the one given, in which this node has an address, or that of the cluster's network.
 func (c *Service) network(given, param string) (netip.Prefix, error) {
-	addresses, err := ownPrefixes()
+	addresses, err := network.OwnPrefixes()
 	if err != nil {
 		return netip.Prefix{}, err
 	}
@@ -183,21 +183,6 @@ func (c *Service) network(given, param string) (netip.Prefix, error) {
 		return want, model.Invalidf(param, "node %s has no address in %s; specify a network that all nodes are connected to", c.Node, given)
 	}
 	return want.Masked(), nil
-}
-
-// ownPrefixes are this machine's addresses with their networks.
-func ownPrefixes() ([]netip.Prefix, error) {
-	all, err := net.InterfaceAddrs()
-	if err != nil {
-		return nil, fmt.Errorf("list this node's addresses: %w", err)
-	}
-	var out []netip.Prefix
-	for _, a := range all {
-		if p, err := netip.ParsePrefix(a.String()); err == nil {
-			out = append(out, p)
-		}
-	}
-	return out, nil
 }
 
 // background starts a task of Ceph's and returns its id.
@@ -257,17 +242,17 @@ func (c *Service) monAddress(files map[string][]byte) (netip.Addr, error) {
 	return c.addressIn(public)
 }
 
-func (c *Service) addressIn(network netip.Prefix) (netip.Addr, error) {
-	all, err := ownPrefixes()
+func (c *Service) addressIn(subnet netip.Prefix) (netip.Addr, error) {
+	all, err := network.OwnPrefixes()
 	if err != nil {
 		return netip.Addr{}, err
 	}
 	for _, p := range all {
-		if network.Contains(p.Addr()) {
+		if subnet.Contains(p.Addr()) {
 			return p.Addr(), nil
 		}
 	}
-	return netip.Addr{}, fmt.Errorf("node %s has no address in the Ceph network %s", c.Node, network)
+	return netip.Addr{}, fmt.Errorf("node %s has no address in the Ceph network %s", c.Node, subnet)
 }
 
 // editMons changes which monitors ceph.conf names, in the store and on this node.

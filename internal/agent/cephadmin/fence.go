@@ -7,6 +7,7 @@ import (
 
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/network"
 )
 
 // unrefused is the address from which a node with these addresses speaks to Ceph in its network, if Ceph would refuse the node by others alone; else it is not valid.
@@ -30,7 +31,7 @@ func (c *Service) coverPool(ctx context.Context, storage string, conf []byte) (s
 	if err != nil {
 		return "", err
 	}
-	addresses, err := ownPrefixes()
+	addresses, err := network.OwnPrefixes()
 	if err != nil {
 		return "", err
 	}

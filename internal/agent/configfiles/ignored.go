@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/notify"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/acmeconf"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -125,7 +126,7 @@ func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) 
 		for _, text := range warnings {
 			add(doctor.SettingIgnored, text)
 		}
-	case c.rule(file) != nil || isNodeConfig(file):
+	case c.rule(file) != nil || isNodeConfig(file) || file == acmeconf.PluginsFile:
 		for _, loss := range append(ignoredIn(file, data), c.danglingIn(file, data)...) {
 			add(doctor.SettingIgnored, loss.Warning())
 		}
@@ -159,6 +160,8 @@ func ignoredIn(file string, data []byte) (out []pveconf.Loss) {
 		return d.Ignored()
 	case "storage.cfg":
 		return pveconf.IgnoredStorageSettings(data)
+	case acmeconf.PluginsFile:
+		return acmeconf.Ignored(data)
 	case "domains.cfg":
 		realms, _ := access.ParseRealms(data)
 		return realms.Ignored()
@@ -172,8 +175,13 @@ func ignoredIn(file string, data []byte) (out []pveconf.Loss) {
 	if err != nil {
 		return []pveconf.Loss{{What: "the file", Why: err.Error()}}
 	}
-	for _, key := range slices.DeleteFunc(conf.Keys(), func(key string) bool { return key == "description" }) {
-		out = append(out, pveconf.Loss{What: key, Why: "Sauh reads only the description from a node's file"})
+	for _, key := range conf.Keys() {
+		if key != "description" && !slices.Contains(acmeconf.NodeKeys(), key) {
+			out = append(out, pveconf.Loss{What: key, Why: "Sauh reads only the description and the ACME options from a node's file"})
+		}
+	}
+	if _, err := acmeconf.ParseNode(conf.Values()); err != nil {
+		out = append(out, pveconf.Loss{What: "ACME", Why: err.Error()})
 	}
 	return out
 }
@@ -187,8 +195,6 @@ func whyUnread(file string) string {
 		return "Sauh has no custom CPU models; set the model and its flags in each guest's cpu option"
 	case file == "corosync.conf":
 		return "Sauh does not use Corosync; manage the members with 'sauh cluster'"
-	case file == "priv/acme/plugins.cfg":
-		return "Sauh does not order certificates; install one with 'sauh node certificate set'"
 	case !configName.MatchString(file), strings.HasPrefix(file, "priv/"):
 		return ""
 	case strings.HasPrefix(file, "sdn/"):

@@ -1,6 +1,7 @@
 package configfiles
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -11,8 +12,10 @@ import (
 	"sauh.dev/sauh/internal/agent/images"
 	"sauh.dev/sauh/internal/agent/nicfilter"
 	"sauh.dev/sauh/internal/agent/notify"
+	"sauh.dev/sauh/internal/agent/realmsync"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/configfs"
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
@@ -68,10 +71,8 @@ func (c *Service) rule(path string) fileRule {
 		return plain(images.ValidateFile)
 	case key == cephadmin.ConfKey:
 		return plain(cephadmin.ValidateConf)
-	case slices.Contains(state.AccessKeys(), key):
-		return plain(func(old, next []byte) error {
-			return accounts.ValidateFile(slices.Index(state.AccessKeys(), key), old, next)
-		})
+	case slices.Contains(access.Files(), path):
+		return plain(func(old, next []byte) error { return accounts.ValidateFile(path, old, next) })
 	case key == state.CACertKey, key == state.CAKeyKey, strings.HasPrefix(key, cephadmin.PrivPrefix+"ceph."):
 		return plain(func(_, _ []byte) error {
 			return model.Errorf(configfs.ErrFixed, "this file is managed by Sauh and is read-only")
@@ -97,5 +98,5 @@ func checkJobs(old, next []byte) error {
 		return err
 	}
 	before, _ := vzdump.ParseJobs(old) // an unreadable file has no sections
-	return jobs.CheckEdit(before)
+	return cmp.Or(jobs.CheckEdit(before), realmsync.CheckJobs(before, jobs))
 }

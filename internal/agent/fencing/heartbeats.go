@@ -134,6 +134,22 @@ func (b *Heartbeats) Wait() {
 	}
 }
 
+// OnlyClusterNetwork reports whether heartbeats arrive, but none has arrived in the management network for limit.
+func (b *Heartbeats) OnlyClusterNetwork(limit time.Duration) (only bool) {
+	s := b.sender.Load()
+	if s == nil {
+		return false
+	}
+	for _, n := range b.Roster.Nodes() {
+		silence, ok := s.Heard(n.Name)
+		if ok && silence.Networks[0] < limit { // as in Members
+			return false
+		}
+		only = only || ok && silence.Any < limit/2
+	}
+	return only
+}
+
 // LastSeen is when the last beacon of a node arrived, on any network.
 func (b *Heartbeats) LastSeen(node string) (corefence.Sign, bool) {
 	s := b.sender.Load()

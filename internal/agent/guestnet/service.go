@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/host/vnet"
@@ -102,7 +103,7 @@ func isInput(s mirror.Snapshot, key string) bool {
 		return key == sdn.AppliedKey
 	}
 	_, _, isGuest := model.ParseGuestConfigKey(key)
-	return isGuest || key == sdn.AppliedKey ||
+	return isGuest || key == sdn.AppliedKey || key == floating.ConfigKey ||
 		mirror.Prefixes(sdn.LeasePrefix, sdn.ForwardPrefix, model.NodePrefix, model.VMIDPrefix)(s, key) || namesServers(s, key)
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/host/vnet"
@@ -31,6 +32,9 @@ func (s *Service) specOf(v view) vnet.Spec {
 		if node.Name == s.Node && node.Cluster != node.Mgmt {
 			spec.Internal, _ = netip.ParseAddr(node.Cluster) // zero if it has none
 		}
+	}
+	if spec.Floating = state.ClusterAddressIn(v.Snapshot).Address.Addr(); spec.Floating.IsValid() {
+		spec.Closed = append(spec.Closed, spec.Floating)
 	}
 	spec.Closed = append(spec.Closed, s.serverAddresses(v.Snapshot)...)
 	spec.Private = append(spec.Private, serviceNetworks(v.Snapshot)...)

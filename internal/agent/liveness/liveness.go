@@ -165,6 +165,14 @@ func (l *Liveness) Valid() (epoch uint64, ok bool) {
 	return l.epoch, l.validLocked()
 }
 
+// LastSent is when, on Clock, this node sent the latest renewal that was committed and that the guard has accepted.
+// It is negative while the node has no lease.
+func (l *Liveness) LastSent() time.Duration {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.deadline - l.Params.Lease
+}
+
 func (l *Liveness) validLocked() bool {
 	return l.deadline-l.Params.FreezeMargin-time.Duration(l.last.SpreadMS)*time.Millisecond > l.Clock()
 }

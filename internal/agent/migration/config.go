@@ -2,7 +2,6 @@ package migration
 
 import (
 	"fmt"
-	"net"
 	"net/netip"
 	"strconv"
 	"time"
@@ -13,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	hostnetwork "sauh.dev/sauh/internal/host/network"
 )
 
 // moveConfig is how a guest is moved: by what the person says now, else by the guest's file, else by datacenter.cfg, else as usual. disks: it runs and
@@ -145,12 +145,12 @@ func addressIn(node, network string) (string, error) {
 	if err != nil {
 		return "", pveconf.ValidateNetwork("migration_network", network)
 	}
-	all, err := net.InterfaceAddrs()
+	all, err := hostnetwork.OwnPrefixes()
 	if err != nil {
 		return "", err
 	}
-	for _, a := range all {
-		if p, err := netip.ParsePrefix(a.String()); err == nil && want.Contains(p.Addr()) {
+	for _, p := range all {
+		if want.Contains(p.Addr()) {
 			return p.Addr().String(), nil
 		}
 	}

@@ -152,7 +152,7 @@ func (o *Provisioner) discard(
 		}
 	}
 	var conf *pveconf.Guest
-	keys := []string{plan.Config.Kind().ConfigKey(c.Node, id), number, state.AccessKeys()[0]}
+	keys := []string{plan.Config.Kind().ConfigKey(c.Node, id), number, state.UserCfgKey}
 	err := state.EditKeys(ctx, c.Store, what, keys, func(old [][]byte) (_ [][]byte, err error) {
 		if len(old[0]) == 0 {
 			return nil, state.NoGuest(id)

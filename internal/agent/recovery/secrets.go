@@ -38,8 +38,8 @@ func (s *Service) ClusterDump(ctx context.Context, encrypted bool) ([]byte, erro
 }
 
 var (
-	proxyUser = regexp.MustCompile(`(?im)^([ \t#]*http_proxy[ \t]*:[ \t]*(?:\w+://)?).*@`)
-	clientKey = regexp.MustCompile(`(?im)^[ \t#]*client-key\b.*\n?`)
+	proxyUser   = regexp.MustCompile(`(?im)^([ \t#]*http_proxy[ \t]*:[ \t]*(?:\w+://)?).*@`)
+	realmSecret = regexp.MustCompile(`(?im)^[ \t#]*(client-key|password)\b.*\n?`)
 )
 
 // withoutSecrets removes the cluster's credentials. What users have put into guests' settings and into the URLs and
@@ -55,7 +55,7 @@ func withoutSecrets(d dump.Dump) dump.Dump {
 		case "datacenter.cfg":
 			d.KVs[i].Value = proxyUser.ReplaceAll(kv.Value, []byte("$1"))
 		case "domains.cfg":
-			d.KVs[i].Value = clientKey.ReplaceAll(kv.Value, nil)
+			d.KVs[i].Value = realmSecret.ReplaceAll(kv.Value, nil)
 		}
 	}
 	return d

@@ -16,11 +16,13 @@ import (
 
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/realmsync"
 	"sauh.dev/sauh/internal/agent/restore"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -44,13 +46,14 @@ const (
 func transient(key string) bool {
 	return hasPrefix(key, model.LivePrefix, model.IntentPrefix, model.HAStatusPrefix, model.HACommandPrefix,
 		model.HANodePrefix, model.HAHistoryPrefix, model.HARehearsals, model.ReplicationPrefix,
-		model.BackupJobPrefix) || perStore(key)
+		model.BackupJobPrefix, realmsync.RunPrefix) || perStore(key)
 }
 
 // perStore reports whether a key means nothing in another store.
 func perStore(key string) bool {
 	return hasPrefix(key, model.AppliedPrefix, model.TaskPrefix, model.JoinPrefix, model.ManagerKey,
-		model.HAHealthPrefix, model.HALoadPrefix, model.HAIdlePrefix, model.HABridgesPrefix, restore.IncompletePrefix)
+		model.HAHealthPrefix, model.HALoadPrefix, model.HAIdlePrefix, model.HABridgesPrefix, restore.IncompletePrefix,
+		floating.StatePrefix)
 }
 
 func hasPrefix(key string, prefixes ...string) bool {

@@ -221,7 +221,7 @@ func TestAnOrphanKeepsItsIDDisksAndSettingsUntilItIsDiscarded(t *testing.T) {
 	settings := map[string]string{
 		state.GuestFirewallKey(100): "[OPTIONS]\nenable: 1\n",
 		state.HAResourcesKey:        "vm: 100\n\tstate started\n",
-		state.AccessKeys()[0]:       "pool:shop::100::\n",
+		state.UserCfgKey:            "pool:shop::100::\n",
 		state.ReplicationCfgKey:     "local: 100-0\n\ttarget n1\n",
 	}
 	for key, text := range settings {

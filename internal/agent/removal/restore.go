@@ -315,7 +315,7 @@ func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 				changes = append(changes, model.KeyChange{Key: kv.Key})
 			}
 		}
-		users, _ := snap.Get(state.AccessKeys()[0])
+		users, _ := snap.Get(state.UserCfgKey)
 		if c, _ := access.Parse(users.Value); c.ForgetGuest(id) {
 			changes = append(changes, model.KeyChange{Key: users.Key, Value: append([]byte{}, c.Print()...)})
 		}

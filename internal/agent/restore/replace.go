@@ -272,7 +272,7 @@ func (s *Service) addToPool(ctx context.Context, j *job, txn *store.Txn) error {
 	if j.Pool == "" {
 		return nil
 	}
-	users, err := state.Read(ctx, s.Store, state.AccessKeys()[0])
+	users, err := state.Read(ctx, s.Store, state.UserCfgKey)
 	if err != nil {
 		return state.WriteError("look up pool "+j.Pool, err)
 	}

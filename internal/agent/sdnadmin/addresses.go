@@ -1,6 +1,8 @@
 package sdnadmin
 
 import (
+	"slices"
+
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
@@ -41,7 +43,12 @@ func (s *Service) ForwardAddress(f sdn.Forward) string {
 		return address
 	}
 	roster, name := state.Roster{Mirror: s.Mirror}, s.Node
-	if n, _ := s.Applied().Network(f.Network); n.Type == sdn.Simple || !n.On(name) || roster.IsWitness(name) {
+	n, _ := s.Applied().Network(f.Network)
+	everywhere := n.Type != sdn.Simple && !slices.ContainsFunc(roster.Hosts(), func(h model.Node) bool { return !n.On(h.Name) })
+	if addr := state.ClusterAddressIn(s.Mirror.Snapshot()).Address.Addr(); addr.Is4() && everywhere {
+		return addr.String()
+	}
+	if n.Type == sdn.Simple || !n.On(name) || roster.IsWitness(name) {
 		if g, err := s.guest(f.VMID); err == nil {
 			name = g.Node
 		}

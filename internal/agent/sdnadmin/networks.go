@@ -73,7 +73,7 @@ func (s *Service) DeleteNetwork(ctx context.Context, name string) error {
 // revokeBelow removes the permissions on a path and below it, so that they do not apply to a later network of that
 // name.
 func revokeBelow(snap mirror.Snapshot, path string) []store.Op {
-	key := state.AccessKeys()[0]
+	key := state.UserCfgKey
 	file, _ := snap.Get(key)
 	users, _ := access.Parse(file.Value)
 	before := len(users.ACL)

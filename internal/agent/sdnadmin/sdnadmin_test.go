@@ -94,7 +94,7 @@ func TestANetworkMustFitEveryNode(t *testing.T) {
 func TestDeletingANetworkNamesItsGuestsAndRevokesItsPermissions(t *testing.T) {
 	n, s := newCluster(t)
 	testutil.Must(t, create(t, s, "office", ""))
-	users := state.AccessKeys()[0]
+	users := state.UserCfgKey
 	n.Put(users, "user:joe@pve:1:\nacl:1:/sdn/zones/office/office:joe@pve:PVESDNUser:\n"+
 		"acl:1:/sdn/zones/office2:joe@pve:PVESDNUser:\n")
 	vm, ct := model.GuestConfigKey("n2", 100), model.CT.ConfigKey("n3", 101)

@@ -11,11 +11,7 @@ import (
 // rootAccount implements api.Access with root@pam as the only user. The ticket keys are only in memory.
 type rootAccount struct {
 	mu    sync.Mutex
-	files [][]byte // of the book; guarded by mu
-}
-
-func newRootAccount() *rootAccount {
-	return &rootAccount{files: make([][]byte, len(access.Files()))}
+	files map[string][]byte // of the book; guarded by mu
 }
 
 func (a *rootAccount) Book() (*access.Book, error) {

@@ -71,7 +71,7 @@ func (s *Server) Open(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.handler == nil {
-		s.handler = s.API(detached{s.Cluster, ctx}, newRootAccount())
+		s.handler = s.API(detached{s.Cluster, ctx}, new(rootAccount))
 	}
 	var failed error
 	for _, addr := range s.addresses() {

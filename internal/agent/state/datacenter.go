@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
@@ -21,4 +22,10 @@ func RandomMAC(d pveconf.Datacenter) string {
 	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux
 	prefix := d.MACPrefix()
 	return prefix + strings.ReplaceAll(fmt.Sprintf("% X", b[:]), " ", ":")[len(prefix):]
+}
+
+// ClusterAddressIn returns the cluster address. It is the zero value if there is none, or if its record is damaged.
+func ClusterAddressIn(s mirror.Snapshot) floating.Config {
+	c, _ := mirror.Get[floating.Config](s, floating.ConfigKey) // the mirror logs an unreadable record
+	return c.Value
 }

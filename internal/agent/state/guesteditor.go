@@ -47,7 +47,7 @@ func (f GuestEditor) Remove(ctx context.Context, id model.VMID) error {
 		if err != nil {
 			return WriteError("remove guest "+id.String(), err)
 		}
-		keys := []string{file.Key, model.VMIDPrefix + id.String(), AccessKeys()[0], GuestFirewallKey(id)}
+		keys := []string{file.Key, model.VMIDPrefix + id.String(), UserCfgKey, GuestFirewallKey(id)}
 		return EditKeys(ctx, f.Store, "remove guest "+id.String(), keys, func(old [][]byte) ([][]byte, error) {
 			if c, _ := access.Parse(old[2]); c.ForgetGuest(id) {
 				return [][]byte{nil, nil, c.Print(), nil}, nil

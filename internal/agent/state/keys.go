@@ -22,14 +22,8 @@ const FenceCfgKey = model.ConfigPrefix + "ha/fence.cfg"
 
 const ReplicationCfgKey = model.ConfigPrefix + "replication.cfg"
 
-// AccessKeys are the keys of the access control files, user.cfg first.
-func AccessKeys() []string {
-	var keys []string
-	for _, path := range access.Files() {
-		keys = append(keys, model.ConfigPrefix+path)
-	}
-	return keys
-}
+// UserCfgKey holds the users, groups, pools and permissions.
+const UserCfgKey = model.ConfigPrefix + access.UsersFile
 
 // The firewall's files.
 const (

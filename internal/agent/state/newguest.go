@@ -71,7 +71,7 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	if err := n.withFirewall(ctx, st, &txn); err != nil || n.Pool == "" {
 		return txn, err
 	}
-	users, err := Read(ctx, st, AccessKeys()[0])
+	users, err := Read(ctx, st, UserCfgKey)
 	if err != nil {
 		return txn, n.said(err)
 	}

@@ -80,6 +80,26 @@ func EditKeys(ctx context.Context, st store.Store, what string, keys []string, f
 	return WriteError(what, store.ErrConflict)
 }
 
+// EditFiles is [EditKeys] for configuration files by their paths. f changes the map in place; nil deletes a file.
+func EditFiles(ctx context.Context, st store.Store, what string, paths []string, f func(map[string][]byte) error) error {
+	keys := make([]string, len(paths))
+	for i, path := range paths {
+		keys[i] = model.ConfigPrefix + path
+	}
+	return EditKeys(ctx, st, what, keys, func(old [][]byte) ([][]byte, error) {
+		files := map[string][]byte{}
+		for i, path := range paths {
+			files[path] = old[i]
+		}
+		err := f(files)
+		next := make([][]byte, len(paths))
+		for i, path := range paths {
+			next[i] = files[path]
+		}
+		return next, err
+	})
+}
+
 // EditFile changes one configuration file, which may become empty and stays.
 func EditFile(ctx context.Context, st store.Store, what, key string, f func(old []byte) ([]byte, error)) error {
 	return EditRecord(ctx, st, what, key, func(old []byte) ([]byte, error) {

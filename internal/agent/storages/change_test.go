@@ -106,15 +106,15 @@ func TestTheNextStorageOfANameHasNobodysRights(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
 	n.Storage("nas2", "")
-	n.Put(state.AccessKeys()[0], "user:ada@pve:1::::::\npool:shop::100:nas,nas2:\nacl:1:/storage/nas:ada@pve:PVEDatastoreUser:\n")
+	n.Put(state.UserCfgKey, "user:ada@pve:1::::::\npool:shop::100:nas,nas2:\nacl:1:/storage/nas:ada@pve:PVEDatastoreUser:\n")
 	testutil.Must(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "nas"))
-	if got := n.Get(state.AccessKeys()[0]); strings.Contains(got, "acl:") || !strings.Contains(got, "pool:shop::100:nas2:") || !strings.Contains(got, "ada@pve") {
+	if got := n.Get(state.UserCfgKey); strings.Contains(got, "acl:") || !strings.Contains(got, "pool:shop::100:nas2:") || !strings.Contains(got, "ada@pve") {
 		t.Errorf("user.cfg has\n%s", got)
 	}
-	before := n.Get(state.AccessKeys()[0])
+	before := n.Get(state.UserCfgKey)
 	n.Storage("more", "")
 	testutil.Must(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "more"))
-	if got := n.Get(state.AccessKeys()[0]); got != before {
+	if got := n.Get(state.UserCfgKey); got != before {
 		t.Errorf("without rights on it user.cfg became\n%s", got)
 	}
 }

@@ -522,7 +522,7 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 		}
 		return slices.Delete(all, i, i+1), s.unused(ctx, name, nil)
 	}
-	keys := append([]string{state.StorageCfgKey, state.FenceCfgKey, state.AccessKeys()[0]}, s.holdKeys()...)
+	keys := append([]string{state.StorageCfgKey, state.FenceCfgKey, state.UserCfgKey}, s.holdKeys()...)
 	kept := len(keys)
 	if set, err := s.Read(ctx); err == nil && find(set.All, name) != nil && find(set.All, name).Type == pveconf.TypeKopia {
 		keys = append(keys, secretKeys(name)...)

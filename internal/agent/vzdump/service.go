@@ -95,7 +95,7 @@ func (s *Service) SelectBackups(ctx context.Context, sel vzdump.Selection) ([]mo
 		}
 	}
 	if sel.Pool != "" {
-		users, err := state.Read(ctx, s.Store, state.AccessKeys()[0])
+		users, err := state.Read(ctx, s.Store, state.UserCfgKey)
 		if err != nil {
 			return nil, err
 		}

@@ -224,7 +224,7 @@ func (f *Fake) Backend() server.Backend {
 		Measurements:  measurementsRole{f},
 		Events:        eventsRole{f},
 		Surroundings:  surroundingsRole{f},
-		Notes:         surroundingsRole{f},
+		NodeConfig:    surroundingsRole{f},
 		Firewalls:     firewallsRole{f},
 		Notifications: notificationsRole{f},
 		BackupJobs:    backupJobsRole{f},

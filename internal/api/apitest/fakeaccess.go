@@ -15,7 +15,7 @@ type accessRole struct{ f *Fake }
 
 // copied is a book that shares nothing with the fake's. f.mu is held.
 func (a accessRole) copied() (*access.Book, error) {
-	files := make([][]byte, len(access.Files()))
+	var files map[string][]byte
 	if a.f.Book != nil {
 		files = a.f.Book.Print()
 	}

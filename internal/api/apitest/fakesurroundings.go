@@ -86,12 +86,12 @@ func (r surroundingsRole) RemoveOwnCertificate() error {
 	return r.f.call("Surroundings.RemoveOwnCertificate", "")
 }
 
-// NodeNote implements api.NodeNotes.
-func (r surroundingsRole) NodeNote() (text, note string, err error) {
-	return "in the cellar", digest, r.f.fail("Notes.NodeNote")
+// NodeConfig implements api.NodeConfig.
+func (r surroundingsRole) NodeConfig() (map[string]string, string, error) {
+	return map[string]string{"description": "in the cellar"}, digest, r.f.fail("Notes.NodeNote")
 }
 
-// SetNodeNote implements api.NodeNotes.
-func (r surroundingsRole) SetNodeNote(_ context.Context, text, note string) error {
-	return r.f.call("Notes.SetNodeNote", "%q %s", text, note)
+// EditNodeConfig implements api.NodeConfig.
+func (r surroundingsRole) EditNodeConfig(_ context.Context, e api.Edit) error {
+	return r.f.call("Notes.SetNodeNote", "%q %s", e.Set["description"], e.Digest)
 }

@@ -4,22 +4,16 @@ import (
 	"context"
 	"net/http"
 	"net/url"
+
+	"sauh.dev/sauh/internal/api"
 )
 
-// Realm is a row of `realm list`.
-type Realm struct {
-	Name    string `json:"realm"`
-	Type    string `json:"type"`
-	Default int    `json:"default,omitempty"`
-	Comment string `json:"comment,omitempty"`
-}
-
 // Realms lists the realms.
-func (c *Client) Realms(ctx context.Context) (list []Realm, err error) {
+func (c *Client) Realms(ctx context.Context) (list []api.Realm, err error) {
 	return list, c.get(ctx, "/access/domains", nil, &list)
 }
 
-// AddRealm makes a realm whose users an OpenID Connect provider knows. settings are parameters of Proxmox VE's API.
+// AddRealm creates a realm. settings are parameters of Proxmox VE's API; the type is openid unless they have one.
 func (c *Client) AddRealm(ctx context.Context, name string, settings url.Values) error {
 	v := url.Values{"realm": {name}, "type": {"openid"}}
 	for key, values := range settings {
@@ -36,6 +30,38 @@ func (c *Client) SetRealm(ctx context.Context, name string, settings url.Values)
 // RemoveRealm deletes a realm.
 func (c *Client) RemoveRealm(ctx context.Context, name string) error {
 	return c.del(ctx, "/access/domains/"+esc(name), nil, nil)
+}
+
+// SyncRealm starts the task that copies a directory's users and groups.
+func (c *Client) SyncRealm(ctx context.Context, name string, options url.Values) (upid string, err error) {
+	return upid, c.post(ctx, "/access/domains/"+esc(name)+"/sync", options, &upid)
+}
+
+const syncJobs = "/cluster/jobs/realm-sync"
+
+// SyncJobs lists the scheduled syncs of realms.
+func (c *Client) SyncJobs(ctx context.Context) (list []api.RealmSyncJob, err error) {
+	return list, c.get(ctx, syncJobs, nil, &list)
+}
+
+// SyncJob returns one sync job.
+func (c *Client) SyncJob(ctx context.Context, id string) (job api.RealmSyncJob, err error) {
+	return job, c.get(ctx, syncJobs+"/"+esc(id), nil, &job)
+}
+
+// AddSyncJob schedules the sync of a realm.
+func (c *Client) AddSyncJob(ctx context.Context, id string, settings url.Values) error {
+	return c.post(ctx, syncJobs+"/"+esc(id), settings, nil)
+}
+
+// SetSyncJob changes a sync job. settings must have its schedule.
+func (c *Client) SetSyncJob(ctx context.Context, id string, settings url.Values) error {
+	return c.put(ctx, syncJobs+"/"+esc(id), settings, nil)
+}
+
+// RemoveSyncJob deletes a sync job.
+func (c *Client) RemoveSyncJob(ctx context.Context, id string) error {
+	return c.del(ctx, syncJobs+"/"+esc(id), nil, nil)
 }
 
 // OpenIDAddress is where a browser logs in to a realm, to come back to the address back with a code and a state.

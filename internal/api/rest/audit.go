@@ -15,28 +15,11 @@ import (
 // longestTold is how much the log has of one parameter.
 const longestTold = 200
 
-// untold are the parameters whose values the log never has: secrets, and texts in which people may have put some.
-func untold() []string {
-	return []string{
-		"password", "confirmation-password", "cipassword", "otp", "tfa-challenge", "totp", "value", "keys", "code", "vncticket", // how people log in
-		"client-key", "key", "secret", // how machines do; also the keys that a guest is sent
-		"command", "input-data", "url", "http_proxy", "config", "text", // may have a password in them
-		"token", "header", "body", // of notification targets
-		"secret-key", "ssh-key", "ssh-password", "host-key", "ca-cert", // of repositories; the last two by mistake
-		"lock-token",   // of the SDN configuration
-		"new-password", // of a repository
-		"comment", "description", "notes",
-		"env", "entrypoint", // of a container; may have a password in them
-		"sshkeys", "ssh-public-keys", // may be a private key by mistake
-	}
-}
-
-// LogsValue reports whether the audit log may contain the value of the parameter.
+// LogsValue reports whether the audit log may contain the value of the parameter. It has neither those marked [Secret]
+// nor free text, in which users may have noted a password.
 func (rt *Route) LogsValue(name string) bool {
-	if name == "content" { // of a guest's file here, what a storage takes there
-		return !strings.HasSuffix(rt.Pattern(), "/agent/file-write")
-	}
-	return !slices.Contains(untold(), name)
+	p, _ := rt.Params.find(name)
+	return !p.secret && !slices.Contains([]string{"comment", "description", "notes"}, name)
 }
 
 // Audit logs the user, the request and its result. Only streaming GET routes call it; the server logs all changes.

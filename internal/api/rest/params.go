@@ -10,6 +10,7 @@ import (
 	"mime"
 	"net/http"
 	"net/url"
+	"slices"
 	"strconv"
 	"strings"
 	"unicode/utf8"
@@ -43,6 +44,7 @@ type Param struct {
 	most     int   // characters of a text; 0 for any number
 	ours     bool
 	refused  bool // see Unsupported
+	secret   bool // see Secret
 }
 
 // Spec lists the parameters that a route accepts; others are rejected. The Proxmox VE schema applies in addition.
@@ -97,6 +99,16 @@ func Unsupported(p Param) Param {
 	p.refused = true
 	return p
 }
+
+// Secret keeps a parameter's value out of the audit log. Use it for credentials, for text in which users may have put
+// some, such as commands and URLs, and for public keys, because users paste private ones by mistake.
+func Secret(p Param) Param {
+	p.secret = true
+	return p
+}
+
+// IsSecret reports whether the parameter is marked with [Secret].
+func (p Param) IsSecret() bool { return p.secret }
 
 // Required marks a parameter as mandatory.
 func Required(p Param) Param {
@@ -368,7 +380,9 @@ func (sp Spec) find(name string) (Param, bool) {
 		}
 	}
 	if sp.isGuestKey(name) {
-		return Text(name), true // what it must be, the schema says
+		p := Text(name) // what it must be, the schema says
+		p.secret = slices.Contains([]string{"cipassword", "sshkeys", "env", "entrypoint"}, name)
+		return p, true
 	}
 	return Param{}, false
 }

@@ -51,7 +51,7 @@ func TestTheLogOfChangesSaysWhoLoggedIn(t *testing.T) {
 	}
 }
 
-// A new parameter is told unless it is in untold: whoever writes this file with -update looks whether it may have a secret in it.
+// A new parameter is logged unless it is marked with rest.Secret. After -update, check that none can contain a secret.
 func TestTheParametersThatTheLogHasAreKnown(t *testing.T) {
 	golden.Check(t, "testdata/audit.txt", server.ToldParameters())
 }

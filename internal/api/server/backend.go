@@ -60,28 +60,32 @@ type Backend struct {
 	Removal      api.Removal
 	Certificates api.NodeCertificates
 	// Access is nil on a node that is no member: root alone can use it, over its socket.
-	Access        api.Access
-	Quotas        api.Quotas
-	OpenID        api.OpenID
-	Measurements  api.Measurements
-	Events        api.Events
-	Surroundings  api.Surroundings
-	Notes         api.NodeNotes
-	Firewalls     api.Firewalls
-	FirewallLog   api.FirewallLog
-	System        api.NodeSystem
-	NodeDisks     api.NodeDisks
-	Network       api.NodeNetwork
-	SDN           api.SDN
-	Networks      api.GuestNetworks
-	Leases        api.NetworkLeases
-	Forwards      api.PortForwards
-	NodeAddresses api.NodeAddresses
-	Preflight     api.MigrationChecks
-	Hardware      api.Hardware
-	Features      api.GuestFeatures
-	Addresses     api.AddressBook
-	TaskRunner    api.TaskRunner
+	Access         api.Access
+	Quotas         api.Quotas
+	OpenID         api.OpenID
+	Directory      api.Directory
+	RealmSync      api.RealmSync
+	Measurements   api.Measurements
+	Events         api.Events
+	Surroundings   api.Surroundings
+	NodeConfig     api.NodeConfig
+	Firewalls      api.Firewalls
+	FirewallLog    api.FirewallLog
+	System         api.NodeSystem
+	NodeDisks      api.NodeDisks
+	Network        api.NodeNetwork
+	SDN            api.SDN
+	Networks       api.GuestNetworks
+	Leases         api.NetworkLeases
+	Forwards       api.PortForwards
+	NodeAddresses  api.NodeAddresses
+	Preflight      api.MigrationChecks
+	Hardware       api.Hardware
+	Features       api.GuestFeatures
+	Addresses      api.AddressBook
+	TaskRunner     api.TaskRunner
+	ClusterAddress api.ClusterAddress
+	ACME           api.ACME
 	// Containers runs commands and copies files in containers.
 	Containers api.Containers
 	// ContainerVolumes mounts, trims, checks and measures their file systems.

@@ -470,8 +470,7 @@ GET /cluster/sdn/zones/z1
 GET /cluster/sdn/vnets/v1/subnets
 GET /cluster/sdn/controllers
 POST /cluster/sdn/controllers controller=c1&type=evpn
-GET /cluster/acme/account
-GET /cluster/acme/plugins/dns
+GET /cluster/metrics/server/influx
 GET /cluster/metrics/server/influx
 GET /cluster/config/qdevice
 GET /cluster/mapping/pci

@@ -56,7 +56,7 @@ func (w *world) realm(options map[string]string) {
 	options["issuer-url"], options["client-id"], options["client-key"] = w.provider.URL, "sauh", "of the cluster"
 	w.fake.Change(func() {
 		if w.fake.Book == nil {
-			w.fake.Book, _ = access.ReadBook(make([][]byte, len(access.Files())))
+			w.fake.Book, _ = access.ReadBook(nil)
 		}
 		if err := w.fake.Book.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: options}); err != nil {
 			w.t.Fatal(err)

@@ -5,7 +5,9 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/server/acme"
 	"sauh.dev/sauh/internal/api/server/backup"
+	"sauh.dev/sauh/internal/api/server/cluster"
 	"sauh.dev/sauh/internal/api/server/guest"
 	"sauh.dev/sauh/internal/api/server/images"
 	"sauh.dev/sauh/internal/api/server/storage"
@@ -164,6 +166,8 @@ func ownChecks() map[string]access.Check {
 		"DELETE /sauh/sdn/forwards/{protocol}/{port}": access.LoggedIn{},
 	})
 	maps.Copy(checks, images.Checks())
+	maps.Copy(checks, cluster.Checks())
+	maps.Copy(checks, acme.Checks())
 	checks["GET /sauh/notifications"] = needs("/mapping/notifications", "Mapping.Audit")
 	for _, pattern := range strings.Split(rootsOwn, "\n") {
 		checks[pattern] = access.RootOnly{}

@@ -84,7 +84,7 @@ GET /sauh/sdn/networks
 DELETE /sauh/sdn/networks/{name}
 GET /sauh/sdn/forwards
 DELETE /sauh/sdn/forwards/{protocol}/{port}
-GET /cluster/acme/account
+GET /cluster/acme/directories
 GET /access/openid
 GET /nodes/{node}/capabilities
 GET /nodes/{node}/capabilities/qemu

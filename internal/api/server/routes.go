@@ -6,6 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server/access"
+	"sauh.dev/sauh/internal/api/server/acme"
 	"sauh.dev/sauh/internal/api/server/backup"
 	"sauh.dev/sauh/internal/api/server/bulk"
 	"sauh.dev/sauh/internal/api/server/ceph"
@@ -38,7 +39,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		sdnStatus   = networks.NewStatus(b.SDN, b.Networks, b.Cluster)
 		haResources = ha.NewResources(b.HA, b.Services)
 		haStatus    = ha.NewStatus(b.Alarms, b.HA, b.Cluster, members)
-		login       = access.NewLogin(b.Access, b.Cluster, b.OpenID, opts.loginClock, opts.Logger)
+		login       = access.NewLogin(b.Access, b.Cluster, b.OpenID, b.Directory, opts.loginClock, opts.Logger)
 		// Polling has its own limiter, so that it does not wait for downloads of files and screenshots.
 		reads, polls    = rest.NewLimiter(), rest.NewLimiter()
 		consoleTimeouts = console.Timeouts{
@@ -100,7 +101,8 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		ha.NewFailover(b.Failovers, b.Guests).Routes(),
 
 		login.Routes(),
-		access.NewRealms(b.Access).Routes(),
+		access.NewRealms(b.Access, b.Directory).Routes(),
+		access.NewSync(b.RealmSync).Routes(),
 		access.NewUsers(b.Access, login.Confirm).Routes(),
 		access.NewRoles(b.Access).Routes(),
 		access.NewFactors(b.Access, login.Confirm).Routes(),
@@ -108,6 +110,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		inventory.NewSelfService(b.Access, b.Storages, b.Networks).Routes(),
 
 		cluster.NewRemoval(b.Removal).Routes(),
+		cluster.AddressRoutes(b.ClusterAddress),
 		node.RenewalRoutes(b.Certificates),
 		cluster.NewOptions(b.Options).Routes(),
 		cluster.NewEvents(b.Events, opts.ConsolePatience).Routes(),
@@ -116,7 +119,8 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		node.NewAddresses(b.NodeAddresses).Routes(),
 		node.NewSystem(b.System).Routes(),
 		node.NewDisks(b.NodeDisks).Routes(),
-		node.NewNotes(b.Notes).Routes(),
+		node.ConfigRoutes(b.NodeConfig),
+		acme.New(b.ACME).Routes(),
 		metrics.New(b.Measurements, owned).Routes(),
 		networks.NewConfig(b.SDN).Routes(),
 		networks.NewPrivate(b.Networks).Routes(),

@@ -5,6 +5,8 @@ import (
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/core/access"
 )
 
 const school = `user:boss@pve:1:
@@ -33,7 +35,7 @@ func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 			all = append(all, n.Name)
 		}
 		files := f.Book.Print()
-		return append(all, string(files[0]), string(files[len(files)-1]))
+		return append(all, string(files[access.UsersFile]), string(files[access.PoolsFile]))
 	}
 	same := func(what string, before []string) {
 		t.Helper()

@@ -37,11 +37,11 @@ func NewStandalone(b Standalone, opts Options) http.Handler {
 	opts = opts.withDefaults()
 	// The login page recognizes a node without a cluster by the absence of the realm pve.
 	realms := rest.Handle("GET /access/domains", func(context.Context, *rest.Call) (any, error) {
-		return []rest.Object{{"realm": "pam", "type": "pam", "default": 1}}, nil
+		return []api.Realm{{Name: "pam", Type: "pam", Default: 1}}, nil
 	})
 	routes := slices.Concat(
 		[]rest.Route{realms},
-		access.NewLogin(b.Access, unnamedCluster{b.Cluster, b.Node}, nil, opts.loginClock, opts.Logger).Routes(),
+		access.NewLogin(b.Access, unnamedCluster{b.Cluster, b.Node}, nil, nil, opts.loginClock, opts.Logger).Routes(),
 		cluster.NewMembership(b.Cluster, nil).Routes(),
 		node.NewStatus(b.Cluster).Routes(),
 	)

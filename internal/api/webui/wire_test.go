@@ -20,6 +20,13 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 	g := generator{t: t, types: map[string]reflect.Type{}, bodies: map[string]string{}}
 	for _, root := range []any{
 		api.Session{},
+		api.Realm{},
+		api.ACMEAccount{},
+		api.ACMEAccountName{},
+		api.ACMEPlugin{},
+		api.ClusterCertificate{},
+		api.ClusterAddressStatus{},
+		api.RealmSyncJob{},
 		api.ClusterStatus{},
 		api.NodeInfo{},
 		api.NetworkStatus{},

@@ -12,7 +12,7 @@ import (
 func nodeCertificate(env *command.Env) *cobra.Command {
 	return command.Group("certificate", "Manage node certificates",
 		"  sauh node certificate set n1 --chain fullchain.pem --key privkey.pem\n  sauh node certificate remove n1",
-		certificateSet(env), certificateRemove(env), certificateRenew(env))
+		certificateSet(env), certificateRemove(env), certificateRenew(env), certificateOrder(env), certificateRevoke(env))
 }
 
 func certificateSet(env *command.Env) *cobra.Command {

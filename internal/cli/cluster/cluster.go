@@ -26,14 +26,15 @@ import (
 func Commands(env *command.Env, local Examiner) []*cobra.Command {
 	return []*cobra.Command{
 		clusterCommand(env), witnessCommand(env), nodeCommand(env), configCommand(env), taskCommand(env), eventCommand(env),
-		doctorCommand(env, local), apiCommand(env),
+		acmeCommand(env), doctorCommand(env, local), apiCommand(env),
 	}
 }
 
 func clusterCommand(env *command.Env) *cobra.Command {
 	return command.Group("cluster", "Manage the cluster and its members", "  sauh cluster create demo\n  sauh cluster key\n  sauh cluster status",
 		clusterCreate(env), clusterKey(env), clusterJoin(env), clusterStatus(env), clusterLeave(env), clusterRemove(env),
-		clusterDestroy(env), clusterRecover(env), clusterBackup(env), clusterSnapshots(env), clusterRestore(env))
+		clusterDestroy(env), clusterRecover(env), clusterBackup(env), clusterSnapshots(env), clusterRestore(env),
+		clusterAddress(env), clusterCertificate(env))
 }
 
 func clusterCreate(env *command.Env) *cobra.Command {

@@ -49,6 +49,17 @@ func (env *Env) PrintTask(
 	return explainTask(ctx, err, upid, what)
 }
 
+// Messages returns a filter for [Env.PrintTask] that passes all lines except the heading and the result, without their
+// times.
+func Messages() func(line string) (string, bool) {
+	lines := 0
+	return func(line string) (string, bool) {
+		lines++
+		fields := strings.SplitN(line, " ", 3)
+		return fields[len(fields)-1], lines > 1 && !strings.HasPrefix(line, "TASK ")
+	}
+}
+
 func explainTask(ctx context.Context, err error, upid, what string) error {
 	var failed *client.TaskError
 	switch {

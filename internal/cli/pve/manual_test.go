@@ -2,66 +2,20 @@ package pve_test
 
 import (
 	"context"
-	"net"
-	"net/http"
-	"os"
-	"path/filepath"
-	"regexp"
-	"strings"
 	"testing"
-	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
-	"sauh.dev/sauh/internal/api/server"
-	"sauh.dev/sauh/internal/cli"
-	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/cli/clitest"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/testutil"
 )
 
-var shellWord = regexp.MustCompile(`'[^']*'|\S+`)
-
-// runTable runs a table of commands against a backend, with a password on standard input. A row is a command line,
-// optionally followed by " => " and a pattern for its output. A command that starts with "! " must fail.
-func runTable(t *testing.T, backend server.Backend, table string) {
-	t.Helper()
-	dir := testutil.Value(os.MkdirTemp("", "sauh"))(t) // the test's directory is too long for a socket's path
-	t.Cleanup(func() { _ = os.RemoveAll(dir) })
-	socket := filepath.Join(dir, "api.sock")
-	listener := testutil.Value((&net.ListenConfig{}).Listen(t.Context(), "unix", socket))(t)
-	srv := &http.Server{Handler: server.New(backend, server.Options{}), ConnContext: server.LocalConnContext}
-	served := make(chan error, 1)
-	go func() { served <- srv.Serve(listener) }()
-	t.Cleanup(func() { _ = srv.Close(); <-served })
-
-	for row := range strings.Lines(strings.TrimSpace(table)) {
-		line, want, _ := strings.Cut(strings.TrimSpace(row), " => ")
-		line, fails := strings.CutPrefix(line, "! ")
-		args := shellWord.FindAllString(line, -1)
-		for i := range args {
-			args[i] = strings.Trim(args[i], "'")
-		}
-		var out strings.Builder
-		program := &cli.Program{Name: args[0], Env: command.Env{
-			Socket: socket, Stdin: strings.NewReader("long password\n"), Stdout: &out, Stderr: &out,
-			Getenv: func(string) string { return "" }, Now: time.Now,
-		}}
-		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
-		status := program.Run(ctx, args[1:])
-		cancel()
-		if (status != 0) != fails || !regexp.MustCompile("(?ms)"+want).MatchString(out.String()) {
-			t.Errorf("%s\nexit status %d, output:\n%s", strings.TrimSpace(row), status, out.String())
-		}
-	}
-}
-
 func TestExamplesOfThePveumManual(t *testing.T) {
-	runTable(t, agenttest.NewAPINode(t).Member.Backend, `
+	clitest.Run(t, agenttest.NewAPINode(t).Member.Backend, `
 pveum user add joe@pve
 pveum group add customers
-! pveum realm sync corp => only LDAP and Active Directory
+! pveum realm sync pve => only LDAP and Active Directory
 pveum realm add myrealm1 --type openid --issuer-url https://accounts.example.com --client-id XXXX --client-key YYYY --username-claim email
 pveum realm add myrealm2 --type openid --issuer-url https://your.server:8080/realms/your-realm --client-id XXX --username-claim username
 pveum user tfa unlock joe@pve
@@ -103,7 +57,7 @@ func TestSynopsisOfPveum(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 64\n")
 	n.Put(model.ConfigPrefix+"user.cfg", "user:bob@pve:1:0::::::\n")
 	n.Put(model.ConfigPrefix+"priv/tfa.cfg", `{"bob@pve":{"totp":[{"id":"one"},{"id":"two"}],"recovery":{"hashes":["a"]}}}`)
-	runTable(t, n.Member.Backend, `
+	clitest.Run(t, n.Member.Backend, `
 pveum help --verbose => Manage users
 pveum help --extra-args 'user token permissions' --verbose 1 => effective permissions
 pveum groupadd ops --comment a
@@ -152,9 +106,9 @@ pveum realm add corp --type openid --issuer-url https://a.example.com --client-i
 pveum realm modify corp --issuer-url https://b.example.com --client-id b --client-key c --acr-values d --autocreate 0 --comment e --default 0 --groups-autocreate 0 --groups-claim f --groups-overwrite 0 --query-userinfo 1 --scopes profile --delete prompt
 ! pveum realm modify corp --comment f --digest 0123 => modified configuration
 pveum realm list --noborder => ^corp +openid +e
-! pveum realm add dir --type ldap --server1 a --base_dn dc=a --user_attr uid => does not support LDAP
-! pveum realm add dir --type ad --server1 a --domain a => does not support LDAP or Active Directory
-! pveum realm modify corp --sync-defaults-options scope=both => does not support LDAP
+pveum realm add dir --type ldap --server1 a --base_dn dc=a --user_attr uid => unencrypted
+pveum realm add office --type ad --server1 a --domain a
+! pveum realm modify corp --sync-defaults-options scope=both => has no such option
 ! pveum realm modify pve --tfa type=oath => second factor for a whole realm
 ! pveum realm sync corp --dry-run --enable-new --full --purge --remove-vanished acl --scope both => only LDAP
 pveum realm delete corp
@@ -184,7 +138,7 @@ func TestExamplesAndSynopsisOfPvesr(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	n.Storage("tank", "")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+n.Allocate("tank", 100)+"\n")
-	runTable(t, n.Member.Backend, `
+	clitest.Run(t, n.Member.Backend, `
 pvesr help --verbose => create-local-job
 pvesr create-local-job 100-0 n2 --schedule */5 --rate 10
 pvesr disable 100-0
@@ -209,7 +163,7 @@ pvesr delete 100-0 --keep
 ! pvesr set-state 100 {} => internal`)
 	fake := apitest.New().Backend()
 	fake.Replications = finishingJobs{fake.Replications, fake.TaskRunner}
-	runTable(t, fake, `
+	clitest.Run(t, fake, `
 pvesr schedule-now 100-0 => up to date
 pvesr run 100-0 => up to date
 pvesr run --id 100-0 --verbose => up to date\n.+
@@ -222,7 +176,7 @@ func TestExamplesAndSynopsisOfHAManager(t *testing.T) {
 		n.Put(model.GuestConfigKey("n1", id), "memory: 64\n")
 	}
 	n.Put(model.CT.ConfigKey("n1", 102), "memory: 64\n")
-	runTable(t, n.Member.Backend, `
+	clitest.Run(t, n.Member.Backend, `
 ha-manager help --verbose => crm-command
 ha-manager add vm:100
 ha-manager set vm:100 --state stopped
@@ -257,7 +211,7 @@ ha-manager set vm:100 --state disabled
 ha-manager remove vm:100
 ha-manager remove vm:501 --purge 0`)
 	// These commands need the HA manager and the other nodes, which the fake stands in for.
-	runTable(t, apitest.New().Backend(), `
+	clitest.Run(t, apitest.New().Backend(), `
 ha-manager status => ^quorum OK
 ha-manager status --verbose => full cluster state
 ha-manager migrate vm:100 n2

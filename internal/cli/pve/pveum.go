@@ -60,11 +60,10 @@ func pveumCommand(env *command.Env) *cobra.Command {
 		{name: "pool modify", args: "POOLID", call: "PUT /pools", short: "Add or remove guests and storages in a pool", example: "shop --vms 100,101"},
 		{name: "pool delete", args: "POOLID", call: "DELETE /pools", short: "Delete an empty pool", example: "shop"},
 		{name: "realm list", call: "GET /access/domains", short: "List realms", columns: []string{"realm", "type", "comment"}},
-		{name: "realm add", args: "REALM", call: "POST /access/domains", do: changeRealm("POST /access/domains"), short: "Add an OpenID Connect realm", example: "corp --type openid --issuer-url https://login.example.com --client-id sauh"},
+		{name: "realm add", args: "REALM", call: "POST /access/domains", do: changeRealm("POST /access/domains"), short: "Add a realm", example: "corp --type openid --issuer-url https://login.example.com --client-id sauh"},
 		{name: "realm modify", args: "REALM", call: "PUT " + realm, do: changeRealm("PUT " + realm), short: "Update a realm", example: "corp --autocreate 1"},
 		{name: "realm delete", args: "REALM", call: "DELETE " + realm, short: "Delete a realm", example: "corp"},
-		{name: "realm sync", refuse: "only LDAP and Active Directory realms can be synchronized, and Sauh does not support them; " +
-			"an OpenID Connect realm with --autocreate 1 creates its users when they log in"},
+		{name: "realm sync", args: "REALM", call: "POST " + realm + "/sync", short: "Copy users and groups from a directory", example: "corp --scope both"},
 	})
 }
 

@@ -3,11 +3,9 @@ package pve
 import (
 	"encoding/json"
 	"errors"
-	"fmt"
 	"maps"
 	"net/url"
 	"slices"
-	"strings"
 
 	"sauh.dev/sauh/internal/cli/output"
 )
@@ -176,18 +174,8 @@ func deleteSecondFactors(r *pveRun) error {
 
 // changeRealm explains the options that belong to features which Sauh does not have.
 func changeRealm(call string) func(*pveRun) error {
-	const remedy = "Sauh does not support LDAP or Active Directory realms; connect the directory to an OpenID Connect " +
-		"provider, such as Keycloak or Dex, and add a realm of type openid"
-	ldapOptions := strings.Fields("base_dn bind_dn capath case-sensitive cert certkey check-connection domain filter " +
-		"group_classes group_dn group_filter group_name_attr mode password port secure server1 server2 sslversion " +
-		"sync-defaults-options sync_attributes user_attr user_classes verify")
 	return func(r *pveRun) error {
-		switch i := slices.IndexFunc(ldapOptions, r.params.Has); {
-		case r.params.Get("type") == "ldap" || r.params.Get("type") == "ad":
-			return errors.New(remedy)
-		case i >= 0:
-			return fmt.Errorf("--%s: %s", ldapOptions[i], remedy)
-		case r.params.Has("tfa"):
+		if r.params.Has("tfa") {
 			return errors.New("--tfa: Sauh does not support requiring a second factor for a whole realm; " +
 				"add one for each user with 'sauh user tfa add'")
 		}

@@ -1,6 +1,7 @@
 package access
 
 import (
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -13,41 +14,65 @@ type Book struct {
 	Secrets   Secrets // priv/token.cfg, by token
 	Factors   Factors // priv/tfa.cfg
 	Keys      Keys    // priv/authkey.key
-	Realms    Realms  // domains.cfg and priv/realm/openid.cfg
+	Realms    Realms  // domains.cfg and the files in priv/realm
 }
 
-// Files are the paths below the configuration of a book's parts, in the order in which [ReadBook] takes them.
+// Paths of a book's files below the configuration directory. [PoolsFile] is one of them too.
+const (
+	UsersFile      = "user.cfg"
+	PasswordsFile  = "priv/shadow.cfg"
+	TokensFile     = "priv/token.cfg"
+	FactorsFile    = "priv/tfa.cfg"
+	TicketKeysFile = "priv/authkey.key"
+	RealmsFile     = "domains.cfg"
+	ClientKeysFile = "priv/realm/openid.cfg"
+)
+
+// Files lists the paths that every book has. A directory realm also has its [BindPasswordFile].
 func Files() []string {
 	return []string{
-		"user.cfg", "priv/shadow.cfg", "priv/token.cfg", "priv/tfa.cfg", "priv/authkey.key", "domains.cfg",
-		"priv/realm/openid.cfg", PoolsFile,
+		UsersFile, PasswordsFile, TokensFile, FactorsFile, TicketKeysFile, RealmsFile, ClientKeysFile, PoolsFile,
 	}
 }
 
-// ReadBook reads the contents of [Files]; nil is a file that is not there. What cannot be read is an error, but for lines of user.cfg,
-// which are passed over, and for the two of the realms, without which the users of the cluster log in all the same.
-func ReadBook(files [][]byte) (*Book, error) {
-	c, _ := Parse(files[0])
-	_ = c.ReadPools(files[7]) // it is validated when it is written, and must not prevent a login
-	b := &Book{Config: c, Passwords: ParseSecrets(files[1], ":"), Secrets: ParseSecrets(files[2], " ")}
+// ReadBook reads a book from the contents of its files by path; any of them may be missing. Invalid lines of user.cfg
+// are skipped, and unreadable realm files are ignored, because the cluster's own users can log in without them.
+func ReadBook(files map[string][]byte) (*Book, error) {
+	c, _ := Parse(files[UsersFile])
+	_ = c.ReadPools(files[PoolsFile]) // it is validated when it is written, and must not prevent a login
+	b := &Book{Config: c, Passwords: ParseSecrets(files[PasswordsFile], ":"), Secrets: ParseSecrets(files[TokensFile], " ")}
 	var err error
-	if b.Factors, err = ParseFactors(files[3]); err != nil {
+	if b.Factors, err = ParseFactors(files[FactorsFile]); err != nil {
 		return nil, err
 	}
-	if len(files[4]) > 0 {
-		b.Keys, err = ParseKeys(files[4])
+	if len(files[TicketKeysFile]) > 0 {
+		b.Keys, err = ParseKeys(files[TicketKeysFile])
 	}
-	b.Realms, _ = ParseRealms(files[5])
-	b.Realms.keys, _ = pveconf.ParseSections(files[6])
+	b.Realms, _ = ParseRealms(files[RealmsFile])
+	b.Realms.keys, _ = pveconf.ParseSections(files[ClientKeysFile])
+	for _, x := range b.Realms.All() {
+		if x.IsDirectory() {
+			line, _, _ := strings.Cut(strings.TrimPrefix(string(files[BindPasswordFile(x.Name)]), "\ufeff"), "\n")
+			b.Realms.setPassword(x.Name, strings.TrimSuffix(line, "\r"))
+		}
+	}
 	return b, err
 }
 
-// Print is the other side of [ReadBook].
-func (b *Book) Print() [][]byte {
-	return [][]byte{
-		b.Config.Print(), b.Passwords.Print(":"), b.Secrets.Print(" "), b.Factors.Print(), b.Keys.Print(),
-		b.Realms.Print(), b.Realms.PrintKeys(), b.printPools(),
+// Print is the inverse of [ReadBook]. The content of a file that is to be deleted is nil.
+func (b *Book) Print() map[string][]byte {
+	files := map[string][]byte{
+		UsersFile: b.Config.Print(), PasswordsFile: b.Passwords.Print(":"), TokensFile: b.Secrets.Print(" "),
+		FactorsFile: b.Factors.Print(), TicketKeysFile: b.Keys.Print(), RealmsFile: b.Realms.Print(),
+		ClientKeysFile: b.Realms.PrintKeys(), PoolsFile: b.printPools(),
 	}
+	for realm, password := range b.Realms.passwords {
+		files[BindPasswordFile(realm)] = nil
+		if password != "" {
+			files[BindPasswordFile(realm)] = []byte(password + "\n")
+		}
+	}
+	return files
 }
 
 // Password is what is kept of a user's password: "" for the realm pam, whose passwords each host has for itself.

@@ -63,7 +63,7 @@ func FuzzRealms(f *testing.F) {
 		if err != nil {
 			return
 		}
-		b, err := access.ReadBook(make([][]byte, len(access.Files())))
+		b, err := access.ReadBook(nil)
 		if err != nil {
 			t.Fatal(err)
 		}

@@ -11,9 +11,18 @@ func (r Realms) Ignored() (out []pveconf.Loss) {
 		case OpenID:
 			known += " issuer-url client-id client-key username-claim autocreate groups-claim groups-autocreate " +
 				"groups-overwrite query-userinfo scopes prompt acr-values"
+		case LDAP, AD:
+			known += " password " + directoryOptions
+			if s.Type == AD {
+				known += " domain"
+			}
+			x, _ := r.Realm(s.ID) // it is in the file
+			if _, err := x.Directory(); err != nil {
+				out = append(out, pveconf.Loss{What: s.Type + " " + s.ID, Why: "its users cannot log in: " + err.Error()})
+			}
 		default:
 			out = append(out, pveconf.Loss{
-				What: s.Type + " " + s.ID, Why: "its users cannot log in; Sauh supports the realm types pam, pve and openid",
+				What: s.Type + " " + s.ID, Why: "its users cannot log in; Sauh supports the realm types pam, pve, ldap, ad and openid",
 			})
 			continue
 		}

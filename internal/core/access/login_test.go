@@ -59,7 +59,7 @@ func TestATicketIsValidForTwoHoursAndForItsUserAlone(t *testing.T) {
 }
 
 func TestATicketEndsWithThePassword(t *testing.T) {
-	b, err := access.ReadBook([][]byte{nil, []byte("ada:old:\n"), nil, nil, nil, nil, nil, nil})
+	b, err := access.ReadBook(map[string][]byte{access.PasswordsFile: []byte("ada:old:\n")})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -30,6 +30,8 @@ const clientKey = "client-key"
 type Realms struct {
 	file pveconf.SectionFile
 	keys pveconf.SectionFile // priv/realm/openid.cfg: of each realm the client-key alone
+	// passwords has the bind passwords of directories, by realm.
+	passwords map[string]string
 }
 
 // ParseRealms reads domains.cfg.
@@ -60,7 +62,18 @@ func (r *Realms) HideKeys() {
 			r.keys = withKey(r.keys, s.Type, s.ID, key)
 			r.file.Sections[i] = s.Without(clientKey)
 		}
+		if password, ok := s.Get(bindPassword); ok && (Realm{Type: s.Type}).IsDirectory() {
+			r.setPassword(s.ID, password)
+			r.file.Sections[i] = r.file.Sections[i].Without(bindPassword)
+		}
 	}
+}
+
+func (r *Realms) setPassword(realm, password string) {
+	next := map[string]string{}
+	maps.Copy(next, r.passwords)
+	next[realm] = password
+	r.passwords = next
 }
 
 // withKey is the file of secrets with that of a realm, or without it if that is "".
@@ -85,6 +98,9 @@ func (r Realms) All() []Realm {
 				realm.Options[clientKey] = key
 			}
 		}
+		if password := r.passwords[s.ID]; password != "" {
+			realm.Options[bindPassword] = password
+		}
 		for _, o := range s.Options {
 			realm.Options[o.Key] = optionValue(o)
 		}
@@ -100,11 +116,12 @@ func (r Realms) All() []Realm {
 
 // optionValue returns booleans as 1 or 0, in whichever way domains.cfg spells them.
 func optionValue(o pveconf.Option) string {
-	booleans := []string{"default", "autocreate", "groups-autocreate", "groups-overwrite", "query-userinfo"}
+	booleans := strings.Fields("default autocreate groups-autocreate groups-overwrite query-userinfo secure verify " +
+		"case-sensitive")
 	if !slices.Contains(booleans, o.Key) {
 		return o.Value
 	}
-	return flag(slices.Contains([]string{"", "1", "yes", "on", "true"}, strings.ToLower(o.Value)))
+	return flag(o.Value == "" || isTrue(o.Value))
 }
 
 // Realm returns model.ErrNotFound with the words of Proxmox VE.
@@ -135,6 +152,14 @@ func (r *Realms) Set(x Realm) error {
 				"is required; use the client ID that the provider assigned to this application")
 		}
 	}
+	if x.IsDirectory() {
+		if _, err := x.Directory(); err != nil {
+			return err
+		}
+		if strings.ContainsAny(x.Options[bindPassword], "\r\n") {
+			return model.Invalidf(bindPassword, "must be a single line")
+		}
+	}
 	for _, other := range r.All() {
 		if strings.HasSuffix(other.Name, "-"+x.Name) || strings.HasSuffix(x.Name, "-"+other.Name) {
 			return model.Invalidf("realm",
@@ -148,7 +173,7 @@ func (r *Realms) Set(x Realm) error {
 		s.Comments = r.file.Sections[at].Comments
 	}
 	for _, key := range slices.Sorted(maps.Keys(x.Options)) {
-		if key != clientKey {
+		if key != clientKey && key != bindPassword {
 			s = s.With(key, x.Options[key])
 		}
 	}
@@ -170,6 +195,10 @@ func (r *Realms) Set(x Realm) error {
 		}
 	}
 	r.file, r.keys = next, keys
+	// A new realm without a password keeps a file that was written for it beforehand.
+	if password := x.Options[bindPassword]; x.IsDirectory() && (at >= 0 || password != "") {
+		r.setPassword(x.Name, password)
+	}
 	return nil
 }
 
@@ -178,8 +207,12 @@ func (r *Realms) Remove(name string) error {
 	if name == "pam" || name == "pve" {
 		return model.Invalidf("realm", "unable to delete built-in realm '%s'", name)
 	}
-	if _, err := r.Realm(name); err != nil {
+	x, err := r.Realm(name)
+	if err != nil {
 		return err
+	}
+	if x.IsDirectory() {
+		r.setPassword(name, "")
 	}
 	r.file.Sections = slices.DeleteFunc(slices.Clone(r.file.Sections), func(s pveconf.Section) bool { return s.ID == name })
 	r.keys = withKey(r.keys, "", name, "")

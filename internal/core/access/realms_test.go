@@ -46,8 +46,8 @@ func TestRealmsArePrintedAsTheyWereRead(t *testing.T) {
 }
 
 func TestTheSecretOfARealmStandsInAFileOfItsOwn(t *testing.T) {
-	files := make([][]byte, len(access.Files()))
-	files[5] = []byte("openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n") // of an earlier version
+	files := map[string][]byte{}
+	files[access.RealmsFile] = []byte("openid: corp\n\tclient-id sauh\n\tclient-key hush\n\tissuer-url https://login.example.com\n") // of an earlier version
 	b, err := access.ReadBook(files)
 	if err != nil {
 		t.Fatal(err)
@@ -63,7 +63,7 @@ func TestTheSecretOfARealmStandsInAFileOfItsOwn(t *testing.T) {
 	written := func(domains, secrets string) {
 		t.Helper()
 		files := b.Print()
-		if diff := cmp.Diff([]string{domains, secrets}, []string{string(files[5]), string(files[6])}); diff != "" {
+		if diff := cmp.Diff([]string{domains, secrets}, []string{string(files[access.RealmsFile]), string(files[access.ClientKeysFile])}); diff != "" {
 			t.Error(diff)
 		}
 		if b, err = access.ReadBook(files); err != nil {
@@ -122,7 +122,7 @@ func TestWhatAProviderClaimsBecomesAPerson(t *testing.T) {
 }
 
 func TestTheProvidersGroupsAreKeptAsTheRealmSays(t *testing.T) {
-	b, err := access.ReadBook(make([][]byte, len(access.Files())))
+	b, err := access.ReadBook(nil)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -159,7 +159,9 @@ func TestTheProvidersGroupsAreKeptAsTheRealmSays(t *testing.T) {
 }
 
 func TestNobodyOfARealmThatIsGoneCanBeUsed(t *testing.T) {
-	b, err := access.ReadBook([][]byte{[]byte("user:joe@corp:1:0::::::\ntoken:joe@corp!t1:0:0::\n"), nil, nil, nil, nil, []byte(domains), nil, nil})
+	b, err := access.ReadBook(map[string][]byte{
+		access.UsersFile: []byte("user:joe@corp:1:0::::::\ntoken:joe@corp!t1:0:0::\n"), access.RealmsFile: []byte(domains),
+	})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -304,7 +304,8 @@ func Problems() []Problem {
 		{
 			OwnCertBad, Error,
 			"The custom certificate for a node's domain name is invalid: browsers show a warning.",
-			"Obtain a new certificate and install it with 'sauh node certificate set'. " +
+			"Order a new certificate with 'sauh node certificate order NODE --force', or install one with " +
+				"'sauh node certificate set'. " +
 				"It is not used between cluster nodes.",
 		},
 		{

@@ -38,12 +38,15 @@ func Fields() []string { return []string{FieldType, FieldHostname, FieldJob, Fie
 
 // The values of [FieldType].
 const (
-	Fencing     = "fencing"
-	Failover    = "failover"
-	Replication = "replication"
-	DoubleRun   = "double-run"
-	Doctor      = "doctor"
-	Backup      = "vzdump"
+	Fencing       = "fencing"
+	Failover      = "failover"
+	Replication   = "replication"
+	DoubleRun     = "double-run"
+	Doctor        = "doctor"
+	Backup        = "vzdump"
+	RealmSync     = "realm-sync"
+	Certificate   = "certificate"
+	ClusterUpdate = "cluster-update"
 	// PackageUpdates is sent only on request.
 	PackageUpdates = "package-updates"
 	// Test goes to one target, without a matcher.
@@ -52,7 +55,9 @@ const (
 
 // Types lists the values of [FieldType] that matchers see.
 func Types() []string {
-	return []string{Fencing, Failover, Replication, DoubleRun, Doctor, Backup, PackageUpdates}
+	return []string{
+		Fencing, Failover, Replication, DoubleRun, Doctor, Backup, PackageUpdates, RealmSync, Certificate, ClusterUpdate,
+	}
 }
 
 // Notification is one message.

@@ -97,6 +97,9 @@ func readBlock(lines []string, offset int) block {
 		b.syntax = &model.InvalidError{Param: invalid.Param, Line: offset + invalid.Line, Msg: msg}
 	}
 	if b.typ != JobType {
+		if b.typ == RealmSyncType && b.syntax == nil {
+			b.section = parsed.Sections[0]
+		}
 		return b
 	}
 	if b.syntax != nil {
@@ -190,9 +193,13 @@ func (f JobFile) Ignored() (warnings []string) {
 			for _, w := range b.job.Warnings {
 				warnings = append(warnings, "job "+b.id+": "+w)
 			}
+		case b.typ == RealmSyncType:
+			for _, loss := range b.section.UnknownKeys("realm schedule enabled comment scope enable-new remove-vanished full purge") {
+				warnings = append(warnings, loss.Warning())
+			}
 		case b.typ != "" && b.syntax == nil:
-			warnings = append(warnings,
-				fmt.Sprintf("%s: %s has no effect: Sauh runs only jobs of type %s", b.typ, b.id, JobType))
+			warnings = append(warnings, fmt.Sprintf("%s: %s has no effect: Sauh runs only jobs of type %s and %s",
+				b.typ, b.id, JobType, RealmSyncType))
 		}
 	}
 	return warnings
@@ -221,17 +228,14 @@ func (b block) err() error {
 
 // Add appends a job. It returns model.ErrExists if a job of any type has its ID.
 func (f *JobFile) Add(j Job) error {
-	if slices.ContainsFunc(f.blocks, func(b block) bool { return b.id == j.ID }) {
-		return model.Errorf(model.ErrExists, "Job '%s' already exists", j.ID)
+	if err := f.CheckUnused(j.ID); err != nil {
+		return err
 	}
 	b := block{typ: JobType, id: j.ID, section: pveconf.Section{Type: JobType, ID: j.ID}, job: &Job{}}
 	if err := b.set(j); err != nil {
 		return err
 	}
-	if n := len(f.blocks); n > 0 {
-		f.blocks[n-1].text = strings.TrimRight(f.blocks[n-1].text, "\n") + "\n\n"
-	}
-	f.blocks = append(f.blocks, b)
+	f.append(b)
 	return nil
 }
 

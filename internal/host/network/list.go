@@ -111,7 +111,7 @@ func addAddresses(to map[int]*Interface) error {
 	for _, a := range addrs {
 		i, ip := to[a.LinkIndex], a.IP
 		addr, ok := netip.AddrFromSlice(ip)
-		if i == nil || !ok || ip.IsLinkLocalUnicast() {
+		if i == nil || !ok || ip.IsLinkLocalUnicast() || isFloating(a) {
 			continue
 		}
 		bits, _ := a.Mask.Size()

@@ -31,6 +31,8 @@ type Spec struct {
 	Private []netip.Prefix
 	// Internal is an address of the node on which no port is forwarded.
 	Internal netip.Addr
+	// Floating is the cluster address, on which ports are forwarded too, or the zero value.
+	Floating netip.Addr
 }
 
 // Network is a network as one node has it.

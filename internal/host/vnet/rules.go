@@ -107,6 +107,9 @@ func ruleset(spec Spec, uplinks []network.Interface, routing []string) string {
 			}
 		}
 	}
+	if spec.Floating.IsValid() {
+		t.public = append(t.public, spec.Floating)
+	}
 	t.tunnelPorts = set{strconv.Itoa(sdn.VXLANPort)}
 	for _, n := range spec.Networks {
 		t.bridges, t.ends = append(t.bridges, names(n.Name)...), append(t.ends, hostEnds(n)...)

@@ -25,7 +25,7 @@ func NewFactors(accounts api.Access, confirm ConfirmFunc) *Factors {
 
 // Routes returns the routes that h serves.
 func (h *Factors) Routes() []rest.Route {
-	password := rest.MaxText("password", 64)
+	password := rest.Secret(rest.MaxText("password", 64))
 	return []rest.Route{
 		rest.Handle("GET /access/tfa", h.factorsOfAll),
 		rest.Handle("GET /access/tfa/{userid}", func(_ context.Context, c *rest.Call) (any, error) {
@@ -36,7 +36,7 @@ func (h *Factors) Routes() []rest.Route {
 			return factorRows(book.Factors[c.Args["userid"]]), nil
 		}),
 		rest.Handle("POST /access/tfa/{userid}", h.factorAdd, rest.Required(rest.OneOf("type", "totp", "recovery")),
-			rest.MaxText("description", 255), rest.MaxText("totp", 2048), rest.MaxText("value", 64), password),
+			rest.MaxText("description", 255), rest.Secret(rest.MaxText("totp", 2048)), rest.Secret(rest.MaxText("value", 64)), password),
 		rest.Handle("GET /access/tfa/{userid}/{id}", h.factorGet),
 		rest.Handle("PUT /access/tfa/{userid}/{id}", h.factorSet, rest.MaxText("description", 255), rest.Flag("enable"),
 			password),

@@ -16,19 +16,15 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// loginsAtOnce bounds the memory and the processors that strangers can have a node spend on passwords.
-const loginsAtOnce = 2
-
 // logins slows down who guesses.
 type logins struct {
 	mu    sync.Mutex
 	brake access.Brake
-	turns chan struct{}
 	now   func() time.Time
 }
 
 func newLogins(now func() time.Time) *logins {
-	return &logins{turns: make(chan struct{}, loginsAtOnce), now: now}
+	return &logins{now: now}
 }
 
 // sources are what wrong logins are counted by: the address, and what it tries of one user, which another user's login from there does not forgive.
@@ -48,7 +44,7 @@ func (l *logins) wait(from, user string) error {
 
 // ended counts a login by how it ended. One that failed for a reason that says nothing of who tried counts neither for nor against him.
 func (l *logins) ended(from, user string, err error) {
-	for _, nobodysFault := range []error{model.ErrNoQuorum, context.Canceled, context.DeadlineExceeded} {
+	for _, nobodysFault := range []error{model.ErrNoQuorum, model.ErrUnavailable, context.Canceled, context.DeadlineExceeded} {
 		if errors.Is(err, nobodysFault) {
 			return
 		}
@@ -66,11 +62,13 @@ func (l *logins) ended(from, user string, err error) {
 
 // Login serves password and OpenID Connect logins, and throttles failed attempts.
 type Login struct {
-	accounts api.Access
-	cluster  api.Cluster
-	openID   api.OpenID
-	logins   *logins
-	log      *slog.Logger
+	accounts  api.Access
+	cluster   api.Cluster
+	openID    api.OpenID
+	directory api.Directory
+	byType    map[string]authenticator
+	logins    *logins
+	log       *slog.Logger
 }
 
 // NewLogin returns the login handler. now is the clock for throttling; log receives the reasons for failed logins.
@@ -78,10 +76,13 @@ func NewLogin(
 	accounts api.Access,
 	cluster api.Cluster,
 	openID api.OpenID,
+	directory api.Directory,
 	now func() time.Time,
 	log *slog.Logger,
 ) *Login {
-	return &Login{accounts: accounts, cluster: cluster, openID: openID, logins: newLogins(now), log: log}
+	h := &Login{accounts: accounts, cluster: cluster, openID: openID, directory: directory, logins: newLogins(now), log: log}
+	h.byType = h.authenticators()
+	return h
 }
 
 // Routes returns the routes that h serves.
@@ -89,8 +90,8 @@ func (h *Login) Routes() []rest.Route {
 	return append(h.sessionRoutes(),
 		rest.Handle("GET /access/ticket", func(context.Context, *rest.Call) (any, error) { return nil, nil }),
 		rest.Handle("POST /access/ticket", h.login, rest.Required(rest.MaxText("username", 64)),
-			rest.MaxText("realm", 32), rest.Required(rest.Text("password")), rest.Text("otp"),
-			rest.Text("tfa-challenge"),
+			rest.MaxText("realm", 32), rest.Required(rest.Secret(rest.Text("password"))), rest.Secret(rest.Text("otp")),
+			rest.Secret(rest.Text("tfa-challenge")),
 			rest.MaxText("path", 64), rest.MaxText("privs", 64), rest.Flag("new-format")),
 		rest.Handle("DELETE /sauh/token", h.giveUpToken),
 		rest.Handle("GET /access/openid", rest.Index("/access/openid")),
@@ -113,6 +114,11 @@ func (h *Login) login(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, error) {
+	book, err := rest.LoadBook(h.accounts)
+	if err != nil {
+		return nil, err
+	}
+	user = book.LoginName(user)
 	if err := h.logins.wait(c.From, user); err != nil {
 		return nil, err
 	}
@@ -120,8 +126,7 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 	if err != nil {
 		return nil, err
 	}
-	book, err := rest.LoadBook(h.accounts)
-	if err != nil {
+	if book, err = rest.LoadBook(h.accounts); err != nil { // the keys may be new
 		return nil, err
 	}
 	now, challenge := time.Now(), access.Challenge{}
@@ -202,31 +207,6 @@ func (h *Login) firstFactor(ctx context.Context, from string, book *access.Book,
 	return h.password(ctx, from, book, user, password)
 }
 
-// password does the same work for a user who does not exist.
-func (h *Login) password(ctx context.Context, from string, book *access.Book, user, password string) error {
-	select {
-	case h.logins.turns <- struct{}{}:
-		defer func() { <-h.logins.turns }()
-	case <-ctx.Done():
-		return ctx.Err()
-	}
-	if err := h.logins.wait(from, user); err != nil { // others from there were wrong while this one waited for its turn
-		return err
-	}
-	name, realm, _ := access.SplitUser(user)
-	if _, err := book.User(user); err == nil && realm == "pam" {
-		return h.accounts.HostPassword(ctx, name, password)
-	}
-	hash := ""
-	if realm == "pve" {
-		hash = book.Passwords[name]
-	}
-	if !access.VerifyPassword(hash, password) {
-		return errors.New("wrong password")
-	}
-	return nil
-}
-
 // secondFactor takes the answer only once it is written down that it was used.
 func (h *Login) secondFactor(ctx context.Context, user, answer string) error {
 	var wrong error
@@ -262,6 +242,9 @@ func (h *Login) Confirm(ctx context.Context, c *rest.Call, param string) error {
 	}
 	err = h.password(ctx, c.From, book, user, c.Args[param])
 	h.logins.ended(c.From, user, err)
+	if errors.Is(err, model.ErrUnavailable) {
+		return model.Errorf(model.ErrUnavailable, "your password cannot be checked now; try again later")
+	}
 	if err != nil {
 		return model.Errorf(model.ErrForbidden, "your current password is incorrect")
 	}

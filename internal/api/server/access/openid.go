@@ -63,7 +63,7 @@ func (h *Login) openIDBeginRoute() rest.Route {
 }
 
 func (h *Login) openIDLoginRoute() rest.Route {
-	route := rest.Handle("POST /access/openid/login", nil, rest.Required(rest.MaxText("code", 4096)),
+	route := rest.Handle("POST /access/openid/login", nil, rest.Required(rest.Secret(rest.MaxText("code", 4096))),
 		rest.Required(rest.MaxText("redirect-url", 255)), rest.Required(rest.MaxText("state", 1024)))
 	route.Stream = func(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 		answer, err := h.openIDLogin(r.Context(), c, bindingOf(r))

@@ -2,9 +2,10 @@ package access
 
 import (
 	"context"
+	"errors"
 	"maps"
-	"net/http"
 	"slices"
+	"strings"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
@@ -13,46 +14,58 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// realmOptions are those that domains.cfg keeps, by the types that have them.
-func realmOptions() (all, openID []rest.Param) {
-	return []rest.Param{rest.MaxText("comment", 4096), rest.Flag("default")}, []rest.Param{
-		rest.MaxText("issuer-url", 256), rest.MaxText("client-id", 256), rest.MaxText("client-key", 256),
-		rest.Flag("autocreate"), rest.MaxText("groups-claim", 256), rest.Flag("groups-autocreate"),
-		rest.Flag("groups-overwrite"), rest.Flag("query-userinfo"), rest.MaxText("scopes", 1024),
-		rest.MaxText("prompt", 256), rest.MaxText("acr-values", 1024),
+// realmOptions returns the options that a realm of a type has, or with "" those of all types.
+func realmOptions(typ string) []rest.Param {
+	options := []rest.Param{rest.MaxText("comment", 4096), rest.Flag("default")}
+	if typ == "" || typ == access.OpenID {
+		options = append(options,
+			rest.MaxText("issuer-url", 256), rest.MaxText("client-id", 256), rest.Secret(rest.MaxText("client-key", 256)),
+			rest.Flag("autocreate"), rest.MaxText("groups-claim", 256), rest.Flag("groups-autocreate"),
+			rest.Flag("groups-overwrite"), rest.Flag("query-userinfo"), rest.MaxText("scopes", 1024),
+			rest.MaxText("prompt", 256), rest.MaxText("acr-values", 1024), rest.MaxText("username-claim", 256))
 	}
+	if typ == "" || typ == access.LDAP || typ == access.AD {
+		options = append(options, rest.Secret(rest.MaxText("password", 1024)), rest.Integer("port", 1, 65535),
+			rest.Flag("secure"), rest.Flag("verify"), rest.Flag("case-sensitive"), rest.Flag(checkConnection))
+		for name := range strings.FieldsSeq("server1 server2 mode capath cert certkey sslversion base_dn bind_dn " +
+			"user_attr user_classes filter group_dn group_classes group_filter group_name_attr sync_attributes " +
+			"sync-defaults-options") {
+			options = append(options, rest.MaxText(name, 2048))
+		}
+	}
+	if typ == "" || typ == access.AD {
+		options = append(options, rest.Text("domain"))
+	}
+	return options
 }
+
+// checkConnection is a parameter of a change, and is not stored.
+const checkConnection = "check-connection"
 
 // Realms serves authentication realms.
 type Realms struct {
-	accounts api.Access
+	accounts  api.Access
+	directory api.Directory
 }
 
 // NewRealms returns a handler that uses the given dependencies.
-func NewRealms(accounts api.Access) *Realms {
-	return &Realms{accounts: accounts}
+func NewRealms(accounts api.Access, directory api.Directory) *Realms {
+	return &Realms{accounts: accounts, directory: directory}
 }
 
 // Routes returns the routes that h serves.
 func (h *Realms) Routes() []rest.Route {
 	const one = "/access/domains/{realm}"
-	all, openID := realmOptions()
-	options := slices.Concat(all, openID)
+	changeable := slices.DeleteFunc(realmOptions(""), func(p rest.Param) bool { return p.Name == "username-claim" })
 	return []rest.Route{
 		rest.Handle("GET /access/domains", h.realmList),
 		rest.Handle("POST /access/domains", h.realmAdd,
-			append([]rest.Param{
-				rest.Required(rest.Text("realm")), rest.Required(rest.Text("type")),
-				rest.MaxText("username-claim", 256),
-			}, options...)...),
+			append(realmOptions(""), rest.Required(rest.Text("realm")), rest.Required(rest.Text("type")))...),
 		rest.Handle("GET "+one, h.realmGet),
-		rest.Handle("PUT "+one, h.realmSet, append([]rest.Param{rest.Text("delete"), rest.Text("digest")},
-			options...)...),
+		rest.Handle("PUT "+one, h.realmSet, append(changeable, rest.Text("delete"), rest.Text("digest"))...),
 		rest.Handle("DELETE "+one, func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.Realms.Remove(c.Args["realm"]) })
 		}),
-		rest.Handle("POST "+one+"/sync", h.realmSync, rest.Flag("dry-run"), rest.Flag("enable-new"), rest.Flag("full"),
-			rest.Flag("purge"), rest.Text("remove-vanished"), rest.Text("scope")),
 	}
 }
 
@@ -62,19 +75,16 @@ func (h *Realms) realmList(context.Context, *rest.Call) (any, error) {
 	if book, err := rest.LoadBook(h.accounts); err == nil && book != nil {
 		realms = book.Realms
 	}
-	out := []rest.Object{}
+	var out []api.Realm
 	for _, r := range realms.All() {
-		o := rest.Object{"realm": r.Name, "type": r.Type}
-		rest.SetNonEmpty(o, "comment", r.Options["comment"])
-		if r.Options["default"] == "1" {
-			o["default"] = 1
-		}
-		out = append(out, o)
+		out = append(out, api.Realm{
+			Name: r.Name, Type: r.Type, Comment: r.Options["comment"], Default: rest.Bit(r.Options["default"] == "1"),
+		})
 	}
 	return out, nil
 }
 
-// realmGet does not tell the secret that the provider knows this cluster by.
+// realmGet omits the secrets.
 func (h *Realms) realmGet(_ context.Context, c *rest.Call) (any, error) {
 	book, err := h.accounts.Book()
 	if err != nil {
@@ -85,11 +95,12 @@ func (h *Realms) realmGet(_ context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	o := rest.Object{"realm": r.Name, "type": r.Type, "digest": pveconf.Digest(book.Realms.Print())}
-	all, openID := realmOptions()
-	for _, p := range append(slices.Concat(all, openID), rest.Text("username-claim")) {
+	for _, p := range realmOptions(r.Type) {
 		value, ok := r.Options[p.Name]
 		switch {
-		case !ok || p.Name == "client-key":
+		case !ok || p.IsSecret():
+		case p.Kind == rest.KindInt:
+			o[p.Name] = rest.NumberOf(value)
 		case p.Kind == rest.KindBool:
 			o[p.Name] = rest.Bit(value == "1")
 		default:
@@ -101,11 +112,7 @@ func (h *Realms) realmGet(_ context.Context, c *rest.Call) (any, error) {
 
 // givenOptions are those that were given and that a realm of the type has.
 func givenOptions(c *rest.Call, kind string) (map[string]string, error) {
-	all, openID := realmOptions()
-	has := all
-	if kind == access.OpenID {
-		has = append(slices.Concat(all, openID), rest.Text("username-claim"))
-	}
+	has := realmOptions(kind)
 	out := map[string]string{}
 	for _, name := range slices.Sorted(maps.Keys(c.Args)) {
 		if slices.Contains([]string{"realm", "type", "delete", "digest"}, name) {
@@ -116,19 +123,20 @@ func givenOptions(c *rest.Call, kind string) (map[string]string, error) {
 		}
 		out[name] = c.Args[name]
 	}
+	delete(out, checkConnection)
 	return out, nil
 }
 
 func (h *Realms) realmAdd(ctx context.Context, c *rest.Call) (any, error) {
 	name, kind := c.Args["realm"], c.Args["type"]
-	if kind != access.OpenID {
-		return nil, rest.InvalidParam("type", "only realms of type openid can be created; pam and pve are built in")
+	if kind == "pam" || kind == "pve" {
+		return nil, rest.InvalidParam("type", "only realms of type ldap, ad or openid can be created; pam and pve are built in")
 	}
 	options, err := givenOptions(c, kind)
 	if err != nil {
 		return nil, err
 	}
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	return nil, h.change(ctx, c, func(b *access.Book) error {
 		if _, err := b.Realms.Realm(name); err == nil {
 			return model.Errorf(model.ErrExists, "domain '%s' already exists", name)
 		}
@@ -143,7 +151,7 @@ func (h *Realms) realmAdd(ctx context.Context, c *rest.Call) (any, error) {
 }
 
 func (h *Realms) realmSet(ctx context.Context, c *rest.Call) (any, error) {
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	return nil, h.change(ctx, c, func(b *access.Book) error {
 		r, err := b.Realms.Realm(c.Args["realm"])
 		if err != nil {
 			return err
@@ -166,17 +174,31 @@ func (h *Realms) realmSet(ctx context.Context, c *rest.Call) (any, error) {
 	})
 }
 
-// realmSync refuses each type that there is, as Proxmox VE does: only from LDAP and Active Directory could users be fetched before they log in.
-func (h *Realms) realmSync(_ context.Context, c *rest.Call) (any, error) {
-	book, err := h.accounts.Book()
-	if err != nil {
-		return nil, err
+// change applies edit. If the realm is a directory, it checks the resulting settings on a copy of the book first.
+func (h *Realms) change(ctx context.Context, c *rest.Call, edit func(*access.Book) error) error {
+	var realm access.Realm
+	discard := errors.New("trial")
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		if err := edit(b); err != nil {
+			return err
+		}
+		if realm, _ = b.Realms.Realm(c.Args["realm"]); realm.IsDirectory() { // edit has set it
+			return discard
+		}
+		return nil
+	})
+	if !errors.Is(err, discard) {
+		return err
 	}
-	r, err := book.Realms.Realm(c.Args["realm"])
-	if err != nil {
-		return nil, err
+	d, err := realm.Directory()
+	if err == nil {
+		err = h.directory.Check(ctx, d, c.Args.Bool(checkConnection))
 	}
-	return nil, rest.Errorf(http.StatusInternalServerError,
-		"realm '%s' is of type %s, which does not support user sync; only LDAP and Active Directory do",
-		r.Name, r.Type)
+	if err != nil {
+		return err
+	}
+	for _, text := range d.Warnings() {
+		c.Warn("%s", text)
+	}
+	return h.accounts.ChangeBook(ctx, edit)
 }

@@ -31,7 +31,7 @@ func NewUsers(accounts api.Access, confirm ConfirmFunc) *Users {
 func (h *Users) Routes() []rest.Route {
 	person := []rest.Param{
 		rest.Flag("enable"), rest.Count("expire"), rest.MaxText("firstname", 1024),
-		rest.MaxText("lastname", 1024), rest.MaxText("email", 254), rest.Comment(), rest.MaxText("keys", 4096),
+		rest.MaxText("lastname", 1024), rest.MaxText("email", 254), rest.Comment(), rest.Secret(rest.MaxText("keys", 4096)),
 		rest.Text("groups"),
 	}
 	token := []rest.Param{rest.Comment(), rest.Count("expire"), rest.Flag("privsep")}
@@ -40,7 +40,7 @@ func (h *Users) Routes() []rest.Route {
 		rest.Handle("GET /access", rest.Index("/access")),
 		rest.Handle("GET /access/users", h.userList, rest.Flag("enabled"), rest.Flag("full")),
 		rest.Handle("POST /access/users", h.userAdd,
-			append([]rest.Param{rest.Required(rest.MaxText("userid", 64)), rest.Text("password")}, person...)...),
+			append([]rest.Param{rest.Required(rest.MaxText("userid", 64)), rest.Secret(rest.Text("password"))}, person...)...),
 		rest.Handle("GET "+user, h.userGet),
 		rest.Handle("PUT "+user, h.userSet, append([]rest.Param{rest.Flag("append")}, person...)...),
 		rest.Handle("DELETE "+user, func(ctx context.Context, c *rest.Call) (any, error) {
@@ -51,7 +51,7 @@ func (h *Users) Routes() []rest.Route {
 			return nil, err
 		}),
 		rest.Handle("PUT /access/password", h.setPassword, rest.Required(rest.MaxText("userid", 64)),
-			rest.Required(rest.Text("password")), rest.MaxText("confirmation-password", 64)),
+			rest.Required(rest.Secret(rest.Text("password"))), rest.Secret(rest.MaxText("confirmation-password", 64))),
 		rest.Handle("GET "+tokens, h.tokenList),
 		rest.Handle("GET "+tokens+"/{tokenid}", h.tokenGet),
 		rest.Handle("POST "+tokens+"/{tokenid}", h.tokenAdd, token...),

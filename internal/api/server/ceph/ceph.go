@@ -28,7 +28,7 @@ func (h *Handler) Routes() []rest.Route {
 	return slices.Concat(h.cephAnswers(at), h.maintenanceRoutes(at), []rest.Route{
 		rest.Handle("PUT /sauh/ceph/conf", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.cluster.SetCephConf(ctx, c.Args["text"])
-		}, rest.Required(rest.Text("text"))),
+		}, rest.Required(rest.Secret(rest.Text("text")))),
 		rest.Handle("PUT /sauh/ceph/rack", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.cluster.SetCephRack(ctx, c.Args["node"], c.Args["rack"])
 		}, rest.Required(rest.Text("node")), rest.Text("rack")),

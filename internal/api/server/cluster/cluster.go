@@ -47,7 +47,7 @@ func (h *Membership) Routes() []rest.Route {
 			return h.cluster.Status(ctx)
 		}),
 		rest.Handle("POST /sauh/cluster/key", h.clusterKey, rest.Integer("valid", 1, int64(maxKeyValid/time.Second))),
-		rest.Handle("POST /sauh/cluster/join", h.clusterJoin, rest.Required(rest.Text("key")), rest.Text("nodename"),
+		rest.Handle("POST /sauh/cluster/join", h.clusterJoin, rest.Required(rest.Secret(rest.Text("key"))), rest.Text("nodename"),
 			rest.Flag("witness")),
 		rest.AllowReadOnly(rest.Handle("POST /sauh/cluster/leave",
 			func(ctx context.Context, _ *rest.Call) (any, error) {

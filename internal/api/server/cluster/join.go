@@ -18,7 +18,7 @@ const (
 
 func (h *Membership) joinRoute() rest.Route {
 	params := []rest.Param{
-		rest.Required(rest.MaxText("hostname", 253)), rest.Required(rest.Text("password")),
+		rest.Required(rest.MaxText("hostname", 253)), rest.Required(rest.Secret(rest.Text("password"))),
 		rest.Required(rest.Text("fingerprint")), rest.Text("link0"), rest.Text("link1"), rest.Count("votes"),
 		rest.Unsupported(rest.Count("nodeid")), rest.Unsupported(rest.Flag("force")),
 	}

@@ -25,7 +25,11 @@ func NewOptions(datacenter api.DatacenterOptions) *Options {
 func (h *Options) Routes() []rest.Route {
 	params := []rest.Param{rest.Text("delete"), rest.Text("digest")}
 	for _, k := range api.OptionKeys() {
-		params = append(params, rest.Text(k))
+		p := rest.Text(k)
+		if k == "http_proxy" {
+			p = rest.Secret(p)
+		}
+		params = append(params, p)
 	}
 	for _, k := range pveconf.ForeignDatacenterKeys() {
 		params = append(params, rest.Unsupported(rest.Text(k)))

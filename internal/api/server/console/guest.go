@@ -27,7 +27,7 @@ const displayPatience = 5 * time.Second
 
 func (h *Handler) vncWebsocketRoute() rest.Route {
 	rt := rest.OnNode("GET /nodes/{node}/qemu/{vmid}/vncwebsocket", nil,
-		rest.Required(rest.Integer("port", firstPort, firstPort+99)), rest.Required(rest.MaxText("vncticket", 512)))
+		rest.Required(rest.Integer("port", firstPort, firstPort+99)), rest.Required(rest.Secret(rest.MaxText("vncticket", 512))))
 	rt.Stream = h.vncWebsocket
 	return rt
 }

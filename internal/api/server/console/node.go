@@ -17,7 +17,7 @@ import (
 
 func (h *Handler) nodeConsoleRoutes() []rest.Route {
 	open := rest.OnNode("GET /nodes/{node}/vncwebsocket", nil,
-		rest.Required(rest.Integer("port", firstPort, firstPort+99)), rest.Required(rest.MaxText("vncticket", 512)))
+		rest.Required(rest.Integer("port", firstPort, firstPort+99)), rest.Required(rest.Secret(rest.MaxText("vncticket", 512))))
 	open.Stream = h.nodeWebsocket
 	return []rest.Route{
 		rest.AllowReadOnly(rest.OnNode("POST /nodes/{node}/termproxy", h.terminalTicket, rest.OneOf("cmd", "login"))),

@@ -32,11 +32,11 @@ func (h *Import) Routes() []rest.Route {
 	return []rest.Route{
 		rest.WithTimeout(importTimeout, rest.OnNode("POST "+path+"/check", func(ctx context.Context, c *rest.Call) (any, error) {
 			return h.imports.CheckImport(ctx, c.Args.VMID(), []byte(c.Args["config"]))
-		}, rest.Required(rest.Text("config")))),
+		}, rest.Required(rest.Secret(rest.Text("config"))))),
 		rest.WithTimeout(importTimeout, rest.OnNode("POST "+path, func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.imports.ImportGuest(ctx, c.Args.VMID(), []byte(c.Args["config"]))
-		}, rest.Required(rest.Text("config")))),
-		rest.OnNode("PUT "+path+"/firewall", h.importFirewall, rest.Required(rest.Text("config"))),
+		}, rest.Required(rest.Secret(rest.Text("config"))))),
+		rest.OnNode("PUT "+path+"/firewall", h.importFirewall, rest.Required(rest.Secret(rest.Text("config")))),
 	}
 }
 

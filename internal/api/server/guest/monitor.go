@@ -23,9 +23,9 @@ func NewMonitor(monitor api.Monitor, reads *rest.Limiter, owned rest.OwnerCheck)
 // Routes returns the routes that h serves.
 func (h *Monitor) Routes() []rest.Route {
 	return []rest.Route{
-		rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/sendkey", h.guestSendKey, rest.Required(rest.Text("key")),
+		rest.OnNode("PUT /nodes/{node}/qemu/{vmid}/sendkey", h.guestSendKey, rest.Required(rest.Secret(rest.Text("key"))),
 			rest.Flag("skiplock")),
-		rest.OnNode("POST /nodes/{node}/qemu/{vmid}/monitor", h.guestMonitor, rest.Required(rest.Text("command"))),
+		rest.OnNode("POST /nodes/{node}/qemu/{vmid}/monitor", h.guestMonitor, rest.Required(rest.Secret(rest.Text("command")))),
 		rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/showcmd", h.guestCommandLine, rest.Text("snapshot")),
 		rest.WithLimiter(h.reads, rest.OnNode("GET /sauh/nodes/{node}/qemu/{vmid}/screenshot", h.guestScreenshot)),
 	}

@@ -21,11 +21,11 @@ func NewFencing(fencing api.HAFencing, members *rest.Members) *Fencing {
 
 // Routes returns the routes that h serves.
 func (h *Fencing) Routes() []rest.Route {
-	keys := append(fenceParams(), rest.Text("delete"), rest.Text("digest"), rest.Text("secret"),
+	keys := append(fenceParams(), rest.Text("delete"), rest.Text("digest"), rest.Secret(rest.Text("secret")),
 		rest.OneOf("type", "ipmi", "redfish", "ceph"))
 	return []rest.Route{
 		rest.Handle("GET /sauh/ha/fence", h.fenceFile),
-		rest.Handle("PUT /sauh/ha/fence", h.fenceFileSet, rest.Required(rest.Text("config")), rest.Text("digest")),
+		rest.Handle("PUT /sauh/ha/fence", h.fenceFileSet, rest.Required(rest.Secret(rest.Text("config"))), rest.Text("digest")),
 		rest.Handle("GET /sauh/ha/fence/methods", func(ctx context.Context, _ *rest.Call) (any, error) {
 			return rest.OrEmpty(h.fencing.FenceMethods(ctx))
 		}),
@@ -35,7 +35,7 @@ func (h *Fencing) Routes() []rest.Route {
 		}),
 		rest.Handle("PUT /sauh/ha/fence/secrets/{name}", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.fencing.SetFenceSecret(ctx, c.Args["name"], c.Args["secret"])
-		}, rest.Required(rest.Text("secret"))),
+		}, rest.Required(rest.Secret(rest.Text("secret")))),
 		rest.Handle("DELETE /sauh/ha/fence/secrets/{name}", func(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, h.fencing.SetFenceSecret(ctx, c.Args["name"], "")
 		}),

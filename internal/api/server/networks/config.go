@@ -54,7 +54,7 @@ func options(k sdn.Kind) (params []rest.Param) {
 
 // Routes returns the routes that h serves.
 func (h *Config) Routes() []rest.Route {
-	lock, release := rest.Text(token), rest.Flag("release-lock")
+	lock, release := rest.Secret(rest.Text(token)), rest.Flag("release-lock")
 	routes := []rest.Route{
 		rest.Handle("GET /cluster/sdn", rest.Index("/cluster/sdn")),
 		rest.Handle("PUT /cluster/sdn", func(ctx context.Context, c *rest.Call) (any, error) {

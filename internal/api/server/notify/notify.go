@@ -67,16 +67,19 @@ func (h *Handler) entryRoutes(typ string) []rest.Route {
 	}
 	var params []rest.Param
 	for _, k := range notify.Keys(typ) {
+		p := rest.Text(k.Name)
 		switch {
 		case k.List:
-			params = append(params, rest.List(k.Name))
+			p = rest.List(k.Name)
 		case k.Bool:
-			params = append(params, rest.Flag(k.Name))
+			p = rest.Flag(k.Name)
 		case k.Name == "comment":
-			params = append(params, rest.Comment())
-		default:
-			params = append(params, rest.Text(k.Name))
+			p = rest.Comment()
 		}
+		if k.Secret || slices.Contains([]string{"url", "header", "body"}, k.Name) {
+			p = rest.Secret(p)
+		}
+		params = append(params, p)
 	}
 	return append(routes,
 		rest.Handle("POST "+path, e.add, append(slices.Clone(params), rest.Required(rest.Text("name")))...),

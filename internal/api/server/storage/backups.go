@@ -206,8 +206,8 @@ func MayUseVolume(privilege string) func(*rest.Call) error {
 // repositoryParams are the options that only a kopia storage has, apart from those that cannot be changed.
 func repositoryParams() []rest.Param {
 	return []rest.Param{
-		rest.Text("endpoint"), rest.Text("region"), rest.Text("access-key"), rest.Flag("tls"), rest.Text("ca-cert"),
-		rest.Integer("port", 1, 65535), rest.Text("host-key"),
-		rest.Text("password"), rest.Text("secret-key"), rest.Text("ssh-key"), rest.Text("ssh-password"),
+		rest.Text("endpoint"), rest.Text("region"), rest.Text("access-key"), rest.Flag("tls"), rest.Secret(rest.Text("ca-cert")),
+		rest.Integer("port", 1, 65535), rest.Secret(rest.Text("host-key")),
+		rest.Secret(rest.Text("password")), rest.Secret(rest.Text("secret-key")), rest.Secret(rest.Text("ssh-key")), rest.Secret(rest.Text("ssh-password")),
 	}
 }

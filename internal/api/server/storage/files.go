@@ -37,7 +37,7 @@ func (h *Files) Routes() []rest.Route {
 	place := func(what string) string { return "POST /nodes/{node}/storage/{storage}/" + what }
 	upload := rest.WithTimeout(uploadPatience, rest.OnNode(place("upload"), nil, uploadParams()...))
 	upload.Stream, upload.FileBody = h.upload, true
-	from := []rest.Param{rest.Required(rest.Text("url")), rest.Flag("verify-certificates")}
+	from := []rest.Param{rest.Required(rest.Secret(rest.Text("url"))), rest.Flag("verify-certificates")}
 	return []rest.Route{
 		upload,
 		rest.OnNode(place("content/{volume...}"), h.copyVolume, rest.Required(rest.Text("target")), rest.Text("target_node")),

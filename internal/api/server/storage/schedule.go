@@ -15,7 +15,7 @@ const lastStartTime = 253402300799
 func scheduleRoutes() []rest.Route {
 	return []rest.Route{
 		rest.Handle("GET /cluster/jobs", func(context.Context, *rest.Call) (any, error) {
-			return []rest.Object{{"subdir": "schedule-analyze"}}, nil
+			return []rest.Object{{"subdir": "realm-sync"}, {"subdir": "schedule-analyze"}}, nil
 		}),
 		rest.Handle("GET /cluster/jobs/schedule-analyze", analyzeSchedule, rest.Required(rest.MaxText("schedule", 128)),
 			rest.Integer("iterations", 1, 100), rest.Integer("starttime", 0, lastStartTime)),

@@ -60,7 +60,7 @@ func (h *Storages) Routes() []rest.Route {
 		rest.Handle("POST /storage", h.storageAdd, slices.Concat(fixed, changeable)...),
 		rest.Handle("GET /storage/{storage}", h.storageGet),
 		rest.Handle("PUT /storage/{storage}", h.storageSet,
-			append([]rest.Param{rest.Text("delete"), rest.Text("digest"), rest.Text("new-password")}, changeable...)...),
+			append([]rest.Param{rest.Text("delete"), rest.Text("digest"), rest.Secret(rest.Text("new-password"))}, changeable...)...),
 		rest.Handle("DELETE /storage/{storage}", h.storageRemove),
 		rest.OnNode("GET /nodes/{node}/storage", h.storageList, rest.Text("storage"), rest.Text("content"),
 			rest.Flag("enabled"), rest.Flag("format"), rest.Text("target")),

@@ -13,16 +13,12 @@ const emptyLists = `/cluster/mapping/dir
 /cluster/mapping/usb
 /cluster/sdn/controllers
 /cluster/sdn/dns
-/cluster/acme/account
-/cluster/acme/plugins
 /cluster/metrics/server`
 
 // absent are single things of this kind, each with the words in which clients look for "does not exist".
 const absent = `/cluster/mapping/dir/{id} mapping '{id}' does not exist
 /cluster/mapping/pci/{id} mapping '{id}' does not exist
 /cluster/mapping/usb/{id} mapping '{id}' does not exist
-/cluster/acme/account/{name} ACME account config file '{name}' does not exist
-/cluster/acme/plugins/{id} ACME plugin '{id}' does not exist
 /cluster/metrics/server/{id} status server entry '{id}' does not exist`
 
 // Routes returns the read-only routes of unsupported features.

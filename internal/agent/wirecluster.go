@@ -1,0 +1,43 @@
+package agent
+
+import (
+	"net/netip"
+
+	"sauh.dev/sauh/internal/agent/accounts"
+	"sauh.dev/sauh/internal/agent/acme"
+	"sauh.dev/sauh/internal/agent/clusteraddress"
+	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/realmsync"
+	"sauh.dev/sauh/internal/api/directory"
+	"sauh.dev/sauh/internal/core/floating"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// wireAccess creates the users' database and its sync with directories.
+func (m *Member) wireAccess(a *Agent) {
+	m.Accounts = accounts.New(accounts.Deps{Store: m.Quotas.MembersStore(), Mirror: m.Mirror})
+	m.RealmSync = realmsync.New(realmsync.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Accounts: m.Accounts,
+		Directory: directory.Client{}, Post: m.Notifications.Post,
+	})
+}
+
+// wireClusterAddress creates the address that moves between the nodes, and the ACME client.
+func (m *Member) wireClusterAddress(a *Agent, times lease.Params) {
+	m.ClusterAddress = clusteraddress.New(clusteraddress.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Timing: floating.TimingOf(times),
+		Host: clusteraddress.Kernel(), Clock: sys.BootTime, Renewed: m.Liveness.LastSent, Online: m.Liveness.Online,
+		Unheard: func() bool { return m.Heartbeats.OnlyClusterNetwork(times.SuspectAfter()) },
+		Serve:   func(addr netip.Addr) (func(), error) { return m.serveClusterAddress(addr, a.httpServer()) },
+	})
+	m.ACME = acme.New(acme.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Peers: m.Peers, Own: m.Own,
+		Config: m.nodeConfig(), Address: m.ClusterAddress.ClusterAddress, Post: m.Notifications.Post,
+		HTTPAddress: ":80", CABundle: "/etc/ssl/certs/ca-certificates.crt",
+	})
+}
+
+func (m *Member) nodeConfig() hostinfo.Config {
+	return hostinfo.Config{Node: m.Name, Store: m.Store, Mirror: m.Mirror}
+}

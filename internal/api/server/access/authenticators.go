@@ -1,0 +1,69 @@
+package access
+
+import (
+	"context"
+	"errors"
+
+	"sauh.dev/sauh/internal/core/access"
+)
+
+// Limits of concurrent password checks. A hash costs memory and CPU time. Directories have their own limit, so that an
+// unresponsive server cannot keep root from logging in.
+const hashesAtOnce, directoryLoginsAtOnce = 2, 8
+
+// authenticator checks the passwords of one type of realm.
+type authenticator struct {
+	// slots has an element for each check in progress.
+	slots chan struct{}
+	check func(ctx context.Context, book *access.Book, realm access.Realm, name, password string) error
+}
+
+// authenticators returns the authenticators by realm type. That of "" refuses everybody, but does the work of a hash,
+// so that the response time does not show which users exist.
+func (h *Login) authenticators() map[string]authenticator {
+	hashes := make(chan struct{}, hashesAtOnce)
+	directory := authenticator{make(chan struct{}, directoryLoginsAtOnce), h.checkDirectory}
+	return map[string]authenticator{
+		"": {hashes, checkStored}, "pve": {hashes, checkStored}, "pam": {hashes, h.checkHost},
+		access.LDAP: directory, access.AD: directory,
+	}
+}
+
+// password returns nil if the user's realm accepts the password.
+func (h *Login) password(ctx context.Context, from string, book *access.Book, user, password string) error {
+	name, realmName, _ := access.SplitUser(user)
+	realm, _ := book.Realms.Realm(realmName) // an unknown realm has the type ""
+	a, ok := h.byType[realm.Type]
+	if !ok || book.Users[user] == nil {
+		a, realm = h.byType[""], access.Realm{}
+	}
+	select {
+	case a.slots <- struct{}{}:
+		defer func() { <-a.slots }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	if err := h.logins.wait(from, user); err != nil { // other attempts from there may have failed meanwhile
+		return err
+	}
+	return a.check(ctx, book, realm, name, password)
+}
+
+func checkStored(_ context.Context, book *access.Book, realm access.Realm, name, password string) error {
+	if !access.VerifyPassword(book.Password(name+"@"+realm.Name), password) {
+		return errors.New("wrong password")
+	}
+	return nil
+}
+
+func (h *Login) checkHost(ctx context.Context, _ *access.Book, _ access.Realm, name, password string) error {
+	return h.accounts.HostPassword(ctx, name, password)
+}
+
+func (h *Login) checkDirectory(ctx context.Context, _ *access.Book, realm access.Realm, name, password string) error {
+	d, err := realm.Directory()
+	if err != nil {
+		return err
+	}
+	return h.directory.Authenticate(ctx, d, name, password)
+}

@@ -1,0 +1,13 @@
+package cluster
+
+import "sauh.dev/sauh/internal/core/access"
+
+// Checks returns the permissions for the cluster address and for updates.
+func Checks() map[string]access.Check {
+	needs := func(privileges ...string) access.Check { return access.Needs{Path: "/", Privileges: privileges} }
+	return map[string]access.Check{
+		"GET /sauh/cluster/address":    needs("Sys.Audit"),
+		"PUT /sauh/cluster/address":    needs("Sys.Modify"),
+		"DELETE /sauh/cluster/address": needs("Sys.Modify"),
+	}
+}

@@ -1,0 +1,54 @@
+package certs
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"net"
+	"net/netip"
+	"slices"
+	"time"
+)
+
+// ParseWithKey reads a PEM text that has a private key and its certificate chain.
+func ParseWithKey(text []byte) (*tls.Certificate, error) {
+	cert, err := tls.X509KeyPair(text, text)
+	if err != nil {
+		return nil, err
+	}
+	return &cert, nil
+}
+
+// PrintWithKey is the inverse of [ParseWithKey].
+func PrintWithKey(cert tls.Certificate) ([]byte, error) { return printOwn(cert) }
+
+// sharedTemplate describes the certificate of the cluster address. Its subject cannot be a node's name, and it is no
+// client certificate, so it admits nobody as a member.
+func (p Pair) sharedTemplate(addr netip.Addr, name string, now time.Time) *x509.Certificate {
+	t := p.template("cluster address", []net.IP{addr.AsSlice()}, now)
+	t.DNSNames = slices.DeleteFunc([]string{name, "localhost"}, func(s string) bool { return s == "" })
+	t.NotAfter = earlier(now.Add(browserValidity), p.Cert.NotAfter)
+	t.ExtKeyUsage = []x509.ExtKeyUsage{x509.ExtKeyUsageServerAuth}
+	return t
+}
+
+// IssueShared returns the certificate of the cluster address with its key, signed by the CA p. All nodes present the
+// same one, so that a pinned fingerprint and a browser's exception survive a move. name may be "".
+func (p Pair) IssueShared(addr netip.Addr, name string, now time.Time) ([]byte, error) {
+	key, err := newKey()
+	if err != nil {
+		return nil, err
+	}
+	cert, err := p.create(p.sharedTemplate(addr, name, now), key.Public())
+	if err != nil {
+		return nil, err
+	}
+	return PrintWithKey(Pair{Cert: cert, Key: key}.TLSCertificate(p.Cert))
+}
+
+// SharedIsCurrent reports whether a result of [Pair.IssueShared] still fits its arguments, and is not due for renewal.
+func (p Pair) SharedIsCurrent(cert *x509.Certificate, addr netip.Addr, name string, now time.Time) bool {
+	want := p.sharedTemplate(addr, name, now)
+	due := cert.NotAfter.Sub(now) < browserRenewal && cert.NotAfter.Before(want.NotAfter)
+	return !due && cert.VerifyHostname(addr.String()) == nil && slices.Equal(cert.DNSNames, want.DNSNames) &&
+		cert.CheckSignatureFrom(p.Cert) == nil
+}
