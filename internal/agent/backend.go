@@ -65,25 +65,32 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Containers: m.Containers, Storages: m.Storages, Tasks: m.Tasks, Ended: m.Ctx.Done(),
 		Editor: state.GuestEditor{Node: m.Name, Store: m.Store}, WithDisks: m.Starter.WithDisks,
 	})
+	system := nodesystem.New(nodesystem.Deps{
+		Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Post: m.Notifications.Post,
+	})
+	drain := maintenance.NewDrain(maintenance.DrainDeps{
+		Node: m.Name, Roster: m.Roster, Liveness: m.Liveness, Locks: m.Tasks.Locks, Queue: m.Queue,
+		Processes: m.Processes, Migrations: m.MigrationSource, Tasks: a.Tasks, Picture: seen.Picture,
+		Managed: m.Worker.Resources, Maintain: nodes.Maintenance, Interrupt: m.Tasks.Interrupt,
+	})
+	m.wireUpdates(a, system, drain, nodes, seen.Picture)
 	return server.Backend{
-		Cluster:      a,
-		Recovery:     a.Recovery,
-		Follow:       m.Tasks.AwaitCache,
-		Tasks:        a.Tasks,
-		Peers:        m.Peers,
-		ReadOnly:     m.Membership.Writable,
-		Events:       m.Events,
-		Access:       m.Accounts,
-		Directory:    directory.Client{},
-		RealmSync:    m.RealmSync,
-		Quotas:       m.Quotas,
-		OpenID:       openid.New(),
-		Login:        func(user string) (api.Terminal, error) { return sys.Login(user) },
-		Surroundings: hostinfo.Settings{Paths: a.Opts.Paths, Own: m.Own},
-		NodeConfig:   m.nodeConfig(),
-		System: nodesystem.New(nodesystem.Deps{
-			Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Post: m.Notifications.Post,
-		}),
+		Cluster:       a,
+		Recovery:      a.Recovery,
+		Follow:        m.Tasks.AwaitCache,
+		Tasks:         a.Tasks,
+		Peers:         m.Peers,
+		ReadOnly:      m.Membership.Writable,
+		Events:        m.Events,
+		Access:        m.Accounts,
+		Directory:     directory.Client{},
+		RealmSync:     m.RealmSync,
+		Quotas:        m.Quotas,
+		OpenID:        openid.New(),
+		Login:         func(user string) (api.Terminal, error) { return sys.Login(user) },
+		Surroundings:  hostinfo.Settings{Paths: a.Opts.Paths, Own: m.Own},
+		NodeConfig:    m.nodeConfig(),
+		System:        system,
 		NodeDisks:     nodedisks.New(nodedisks.Deps{Node: m.Name, Tasks: a.Tasks, Storages: m.Storages}),
 		Network:       m.Network,
 		SDN:           m.SDN,
@@ -161,12 +168,9 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Services: haadmin.NewServices(haadmin.ServicesDeps{
 			Resources: m.Resources, Store: m.Store, Roster: m.Roster, ManagerView: seen,
 		}),
-		Options: haadmin.NewOptions(haadmin.OptionsDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster}),
-		Emptying: maintenance.NewDrain(maintenance.DrainDeps{
-			Node: m.Name, Roster: m.Roster, Liveness: m.Liveness, Locks: m.Tasks.Locks, Queue: m.Queue,
-			Processes: m.Processes, Migrations: m.MigrationSource, Tasks: a.Tasks, Picture: seen.Picture,
-			Managed: m.Worker.Resources, Maintain: nodes.Maintenance, Interrupt: m.Tasks.Interrupt,
-		}),
+		Options:  haadmin.NewOptions(haadmin.OptionsDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster}),
+		Emptying: drain,
+		Updates:  m.Updates,
 	}
 }
 

@@ -60,6 +60,7 @@ import (
 	"sauh.dev/sauh/internal/agent/storages"
 	"sauh.dev/sauh/internal/agent/syncrep"
 	"sauh.dev/sauh/internal/agent/tasklog"
+	"sauh.dev/sauh/internal/agent/update"
 	"sauh.dev/sauh/internal/agent/voting"
 	"sauh.dev/sauh/internal/agent/vzdump"
 	"sauh.dev/sauh/internal/api/server"
@@ -170,6 +171,7 @@ type Member struct {
 	Notifications  *notify.Service
 	Accounts       *accounts.Service
 	ACME           *acme.Service
+	Updates        *update.Service
 	ClusterAddress *clusteraddress.Service
 	RealmSync      *realmsync.Service
 
@@ -360,6 +362,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.RealmSync.Run(m.Ctx) })
 	m.Routines.Go(func() { m.ClusterAddress.Run(m.Ctx) })
 	m.Routines.Go(func() { m.ACME.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Updates.Run(m.Ctx) })
 	m.Routines.Go(func() {
 		m.ContainerVolumes.RecoverMounts(m.Ctx, m.Log) // their locks would prevent the start
 		m.Power.StartOnBoot(m.Ctx)

@@ -7,9 +7,14 @@ import (
 	"sauh.dev/sauh/internal/agent/acme"
 	"sauh.dev/sauh/internal/agent/clusteraddress"
 	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/maintenance"
+	"sauh.dev/sauh/internal/agent/nodesystem"
 	"sauh.dev/sauh/internal/agent/realmsync"
+	"sauh.dev/sauh/internal/agent/update"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/directory"
 	"sauh.dev/sauh/internal/core/floating"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -40,4 +45,19 @@ func (m *Member) wireClusterAddress(a *Agent, times lease.Params) {
 
 func (m *Member) nodeConfig() hostinfo.Config {
 	return hostinfo.Config{Node: m.Name, Store: m.Store, Mirror: m.Mirror}
+}
+
+// wireUpdates creates the rolling update.
+func (m *Member) wireUpdates(
+	a *Agent, system *nodesystem.System, drain *maintenance.Drain, nodes api.HANodes, picture func() ha.Picture,
+) {
+	node := update.NewNode(update.NodeDeps{
+		Node: m.Name, Mirror: m.Mirror, Tasks: a.Tasks, Peers: m.Peers, Online: m.Liveness.Online, Processes: m.Processes,
+		System: system, Drain: drain, Nodes: nodes, Picture: picture, Managed: m.Worker.Resources, Checks: m.MigrationSource,
+		Migrate: m.MigrationSource.Migrate, Power: m.Power, Replications: m.Replication, Ceph: m.Ceph, CephDaemons: m.Ceph,
+	})
+	m.Updates = update.New(update.Deps{
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks,
+		Online: m.Liveness.Online, Post: m.Notifications.Post, Machine: node, Noout: node, Timing: update.DefaultTiming(),
+	})
 }

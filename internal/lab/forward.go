@@ -19,6 +19,9 @@ import (
 // APIPort is the port of a node's HTTPS API.
 const APIPort = 8006
 
+// FloatingAddress is the address in the management network that is reserved for the cluster address.
+const FloatingAddress = "10.10.1.250"
+
 const (
 	// forwardDialTimeout is longer than the 3 s after which ARP gives up on a node that is off.
 	forwardDialTimeout = 5 * time.Second
@@ -58,7 +61,7 @@ func (ls Listeners) Close() {
 }
 
 // Forward makes the lab relay connections from the i-th listener to the API port of the i-th node, across power
-// cycles and until the lab is removed. It replaces earlier listeners; nil only closes those.
+// cycles and until the lab is removed. One more listener leads to [FloatingAddress]. It replaces earlier listeners; nil only closes those.
 func (r *Room) Forward(ctx context.Context, listeners Listeners) error {
 	var files []*os.File
 	defer func() { sys.CloseAll(files) }()
@@ -81,7 +84,7 @@ type forwarder struct {
 }
 
 // replace closes the current listeners and serves the given ones until ctx is done. Open connections continue.
-func (f *forwarder) replace(ctx context.Context, wg *sync.WaitGroup, files []*os.File) error {
+func (f *forwarder) replace(ctx context.Context, wg *sync.WaitGroup, files []*os.File, nodes int) error {
 	f.mu.Lock()
 	defer f.mu.Unlock()
 	for _, l := range f.listeners {
@@ -94,7 +97,11 @@ func (f *forwarder) replace(ctx context.Context, wg *sync.WaitGroup, files []*os
 			return fmt.Errorf("forward to %s: %w", NodeName(i+1), err)
 		}
 		f.listeners = append(f.listeners, l)
-		target := net.JoinHostPort(MgmtAddress(i+1), strconv.Itoa(APIPort))
+		host := MgmtAddress(i + 1)
+		if i == nodes {
+			host = FloatingAddress
+		}
+		target := net.JoinHostPort(host, strconv.Itoa(APIPort))
 		dialer := net.Dialer{Timeout: forwardDialTimeout}
 		dial := func(ctx context.Context) (net.Conn, error) { return dialer.DialContext(ctx, "tcp4", target) }
 		wg.Go(func() { Relay(ctx, wg, l, dial) })

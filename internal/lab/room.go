@@ -213,10 +213,10 @@ func (s *supervisor) handle(ctx context.Context, req request) (response, []*os.F
 	case "partition":
 		return response{}, nil, s.partition(req.Partition)
 	case "forward":
-		if len(req.files) > len(s.nodes) {
+		if len(req.files) > len(s.nodes)+1 {
 			return response{}, nil, model.Invalidf("forward", "%d listeners for %d nodes", len(req.files), len(s.nodes))
 		}
-		return response{}, nil, s.forwards.replace(ctx, s.background, req.files)
+		return response{}, nil, s.forwards.replace(ctx, s.background, req.files, len(s.nodes))
 	case "exec":
 		files, err := s.openNode(ctx, req.Node)
 		return response{}, files, err
@@ -244,6 +244,7 @@ func (s *supervisor) handle(ctx context.Context, req request) (response, []*os.F
 
 func (s *supervisor) status() Status {
 	st := Status{Name: s.config.Name, Dir: s.config.Dir, Since: s.since, Drops: s.switches.dropped()}
+	st.Forward = s.forwards.address(len(s.nodes) + 1)
 	for _, n := range s.nodes {
 		node := n.report()
 		node.Forward = s.forwards.address(n.index)

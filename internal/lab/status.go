@@ -75,6 +75,8 @@ type Status struct {
 	Since  time.Time    `json:"since"`
 	Nodes  []NodeStatus `json:"nodes"`
 	Drops  []Drop       `json:"drops"`
+	// Forward is the address on the host that leads to the API port of the cluster address.
+	Forward string `json:"forward,omitempty"`
 	// Ports are the cluster's port forwards on the host's loopback.
 	Ports []HostPort `json:"ports,omitempty"`
 	// Internet is set while the lab has a way out.

@@ -18,7 +18,7 @@ type labArea struct {
 // labAreas puts each lab test into exactly one area; a test checks that. Quick areas come first.
 func labAreas() []labArea {
 	return []labArea{
-		{"cluster", "", lab("access", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore")},
+		{"cluster", "", lab("access", "address", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore")},
 		{"guests", "", lab("console", "disks", "firewall", "grow", "guestnet", "import", "life", "nodefirewall", "power")},
 		{"migration", "", lab("drain", "migrate*", "movedisk")},
 		{"integrity", "", lab("integrity*")},
@@ -31,7 +31,7 @@ func labAreas() []labArea {
 		{"containers", "", lab("ct*")},
 		{"backup", "", lab("backup*")},
 		{"recover", "", lab("recover", "replace")},
-		{"upgrade", "", lab("upgrade", "upgradedisks")},
+		{"upgrade", "", lab("update", "upgrade", "upgradedisks")},
 		{"size", "", lab("size", "witness")},
 		{"up", "", lab("up")},
 		{"study", "", lab("study")},

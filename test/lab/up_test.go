@@ -53,8 +53,8 @@ func newUpLab(t *testing.T, kind string) *upLab {
 		t.Fatal(err)
 	}
 	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", roomPrefix, os.Getpid(), kind), hangGuard: upHangGuard}
-	for u.port = 10000 + os.Getpid()%10000; ; u.port += 3 { // below the ports that the cluster and the kernel assign
-		ls, err := lab.ListenLoopback(u.port, 4) // one more, for a change of ports
+	for u.port = 10000 + os.Getpid()%10000; ; u.port += 5 { // below the ports that the cluster and the kernel assign
+		ls, err := lab.ListenLoopback(u.port, 5) // one more, for a change of ports
 		if ls.Close(); err == nil {
 			break
 		} else if !errors.Is(err, model.ErrConflict) {
@@ -192,7 +192,7 @@ func (u *upLab) down() {
 	if _, err := os.Stat(u.path("")); !errors.Is(err, fs.ErrNotExist) {
 		u.t.Errorf("the lab's directory after down: %v", err)
 	}
-	for i := range 3 {
+	for i := range 4 {
 		if c, err := net.Dial("tcp4", "127.0.0.1:"+strconv.Itoa(u.port+i)); err == nil {
 			c.Close()
 			u.t.Errorf("port %d is open after down", u.port+i)
@@ -217,6 +217,13 @@ func (u *upLab) tryPrintedCommands(storage string) {
 	}
 	u.shell(u.find(`sudo (.* power n\d off)`))
 	u.awaitGuest(id, slices.DeleteFunc([]string{"n1", "n2", "n3"}, func(n string) bool { return n == target })...)
+	u.await("the cluster address answers", "address", func(ctx context.Context, c *client.Client) error {
+		st, err := c.ClusterAddress(ctx)
+		if err == nil && (st.Holder == "" || st.Holder == target) {
+			err = fmt.Errorf("it is %+v", st)
+		}
+		return err
+	})
 	u.shell(u.find(`sudo (.* ha status)`))
 	u.shell(u.find(`sudo (.* power n\d on)`))
 	if _, err := exec.LookPath("curl"); err != nil {

@@ -41,6 +41,7 @@ func scenarios() []scenario {
 		{"replica", []string{"12"}, synchronousReplicasSurviveAPowerLoss},
 		{"containers", both, containerIsLimitedAndConfined},
 		{"upgrade", []string{"13"}, packageUpgradeRestartsNoGuest},
+		{"update", []string{"13"}, clusterUpdateRestartsNoGuest},
 		{"iso", []string{"13"}, blankMachinesBecomeAClusterFromTheISO},
 	}
 }

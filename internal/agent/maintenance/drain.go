@@ -136,7 +136,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 			since, left = time.Now(), now
 		}
 		if e.over(now, time.Since(since)) {
-			return errors.Join(staying(e.Node, now), stays.stopped())
+			return errors.Join(remainError{staying(e.Node, now)}, stays.stopped())
 		}
 	}
 	return ctx.Err()
@@ -185,6 +185,33 @@ func (e *Drain) left(managed func(model.VMID) bool, s *stayers) map[model.VMID]s
 		out[id] = why
 	}
 	return out
+}
+
+// Stays returns why a drain would leave a running guest on this node, or "" if placement has a node for it.
+func (e *Drain) Stays(id model.VMID) string {
+	managed, err := e.Managed()
+	picture := e.Picture()
+	switch {
+	case err != nil:
+		return err.Error()
+	case !managed(id):
+		_, why := picture.Leaves(id, nil)
+		return why
+	case picture.Disarmed(id):
+		return "HA is disarmed"
+	}
+	return picture.Stays(id)
+}
+
+// remainError says that guests still run on the node.
+type remainError struct{ error }
+
+func (e remainError) Unwrap() error { return e.error }
+
+// OnlyGuestsRemain reports whether a drain has failed only because running guests could not leave.
+func OnlyGuestsRemain(err error) bool {
+	_, remain := errors.AsType[remainError](err)
+	return remain && !errors.Is(err, errLeftStopped)
 }
 
 func staying(node string, left map[model.VMID]string) error {

@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/rollout"
 )
 
 const (
@@ -53,7 +54,7 @@ func transient(key string) bool {
 func perStore(key string) bool {
 	return hasPrefix(key, model.AppliedPrefix, model.TaskPrefix, model.JoinPrefix, model.ManagerKey,
 		model.HAHealthPrefix, model.HALoadPrefix, model.HAIdlePrefix, model.HABridgesPrefix, restore.IncompletePrefix,
-		floating.StatePrefix)
+		floating.StatePrefix, rollout.Key)
 }
 
 func hasPrefix(key string, prefixes ...string) bool {

@@ -86,6 +86,7 @@ type Backend struct {
 	TaskRunner     api.TaskRunner
 	ClusterAddress api.ClusterAddress
 	ACME           api.ACME
+	Updates        api.ClusterUpdates
 	// Containers runs commands and copies files in containers.
 	Containers api.Containers
 	// ContainerVolumes mounts, trims, checks and measures their file systems.

@@ -200,6 +200,10 @@ func further() map[string]func(*rest.Call) error {
 		"POST /sauh/nodes/{node}/drain":   mayMigrateAll,
 		"POST /sauh/ha/fence-test/{node}": mayTestFencing,
 
+		"GET /sauh/cluster/update/plan":    mayMigrateAll,
+		"POST /sauh/cluster/update":        mayMigrateAll,
+		"POST /sauh/cluster/update/resume": mayMigrateAll,
+
 		"POST /nodes/{node}/storage/{storage}/content": func(c *rest.Call) error {
 			return c.Who.MayAllocateVolume(c.Args["storage"], c.Args.VMID())
 		},

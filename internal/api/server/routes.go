@@ -111,6 +111,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 
 		cluster.NewRemoval(b.Removal).Routes(),
 		cluster.AddressRoutes(b.ClusterAddress),
+		cluster.UpdateRoutes(b.Updates),
 		node.RenewalRoutes(b.Certificates),
 		cluster.NewOptions(b.Options).Routes(),
 		cluster.NewEvents(b.Events, opts.ConsolePatience).Routes(),

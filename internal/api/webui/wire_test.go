@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/rollout"
 	"sauh.dev/sauh/internal/testutil/golden"
 )
 
@@ -55,6 +56,8 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.LogLine{},
 		api.Launched{},
 		model.Task{},
+		rollout.Update{},
+		rollout.UpdatePlan{},
 	} {
 		g.name(reflect.TypeOf(root))
 	}

@@ -34,7 +34,7 @@ func clusterCommand(env *command.Env) *cobra.Command {
 	return command.Group("cluster", "Manage the cluster and its members", "  sauh cluster create demo\n  sauh cluster key\n  sauh cluster status",
 		clusterCreate(env), clusterKey(env), clusterJoin(env), clusterStatus(env), clusterLeave(env), clusterRemove(env),
 		clusterDestroy(env), clusterRecover(env), clusterBackup(env), clusterSnapshots(env), clusterRestore(env),
-		clusterAddress(env), clusterCertificate(env))
+		clusterAddress(env), clusterCertificate(env), clusterUpdate(env))
 }
 
 func clusterCreate(env *command.Env) *cobra.Command {

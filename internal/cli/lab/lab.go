@@ -157,6 +157,9 @@ func printRoom(w io.Writer, st lab.Status) error {
 			fmt.Fprintf(w, "%s was reset at %s: %s\n", n.Node, r.At.Format(time.TimeOnly), r.Why)
 		}
 	}
+	if st.Forward != "" {
+		fmt.Fprintf(w, "the cluster address is at https://%s\n", st.Forward)
+	}
 	for _, p := range st.Ports {
 		fmt.Fprintln(w, p)
 	}

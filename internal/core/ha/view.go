@@ -153,7 +153,10 @@ type Member struct {
 // Level is the feature level that this version publishes in node/<name>. Every release has at least level 2. It must
 // still be published: a node of the first release does not fence by blocklist or report lost Ceph storage while a member
 // has a lower level. Level 3 adds the firewall of nodes, witnesses, and nodes without a vote.
-const Level = 7
+const Level = 8
+
+// LevelUpdates is the level from which a node takes part in a cluster update.
+const LevelUpdates = 8
 
 // LevelSyncReplication is the level from which a node knows synchronous replication jobs.
 const LevelSyncReplication = 7

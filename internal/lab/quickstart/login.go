@@ -9,9 +9,11 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/lab"
 )
 
 // adminUser is the name that `sauh cluster create` uses, too.
@@ -50,5 +52,26 @@ func (s *setup) addLogin(ctx context.Context) error {
 		}
 		s.passwordWorks = true
 		return c.Grant(ctx, "/", adminUser, "Administrator", true, false)
+	})
+}
+
+// addClusterAddress keeps an address that the user has set, to which no port of the host leads.
+func (s *setup) addClusterAddress(ctx context.Context) error {
+	if s.web = s.nodes[0].Forward; s.forward == "" {
+		return nil
+	}
+	return s.ensure(ctx, "set the cluster address", firstNode(), func(ctx context.Context, c *client.Client) error {
+		st, err := c.ClusterAddress(ctx)
+		if err == nil && st.Address == "" {
+			st, err = c.SetClusterAddress(ctx, lab.FloatingAddress, nil)
+		}
+		if err != nil || !strings.HasPrefix(st.Address, lab.FloatingAddress+"/") {
+			return err
+		}
+		s.web = s.forward
+		remote := client.New(client.Options{URL: "https://" + s.web})
+		defer remote.Close()
+		_, err = remote.Fingerprint(ctx)
+		return err
 	})
 }

@@ -64,6 +64,7 @@ type setup struct {
 	Options
 	lab      *lab.Room
 	nodes    []lab.NodeStatus
+	forward  string // where the host reaches the cluster address; "" in a lab of an earlier release
 	state    state
 	backend  provision.Backend
 	image    string // of the probe guest, in the cache
@@ -74,6 +75,7 @@ type setup struct {
 	container     model.Guest       // zero if this machine cannot run containers
 	target        string            // a node that the guest can migrate to
 	jobs          []api.Replication // of the guest
+	web           string            // where the host reaches the web UI
 	passwordWorks bool
 	rootLogin     bool // root@pam has the generated password
 }
@@ -94,8 +96,8 @@ func Run(ctx context.Context, o Options) error {
 		return err
 	}
 	for _, step := range []func(context.Context) error{
-		s.clearFaults, s.prepareNodes, s.setInternet, s.configureAgents, s.formCluster, s.addLogin, s.addFenceDevices,
-		s.addStorages, s.addNetwork, s.addImageSource, s.addGuest, s.addContainer,
+		s.clearFaults, s.prepareNodes, s.setInternet, s.configureAgents, s.formCluster, s.addLogin, s.addClusterAddress,
+		s.addFenceDevices, s.addStorages, s.addNetwork, s.addImageSource, s.addGuest, s.addContainer,
 	} {
 		if err := step(ctx); err != nil {
 			return fmt.Errorf("%w; the lab is still running (logs: %s): run the command again to continue",
@@ -188,23 +190,37 @@ func (s *setup) listen(ctx context.Context) (lab.Listeners, error) {
 }
 
 // listenInsteadOf listens on the ports from port on. If the lab itself holds some of them, it gives its ports up, but
-// only once the others are known to be free.
+// only once the others are known to be free. The cluster address gets the next port, or any free one.
 func (s *setup) listenInsteadOf(ctx context.Context, current, port int) (lab.Listeners, error) {
-	if shift := max(port-current, current-port); current != 0 && shift < nodeCount {
-		first := port
-		if port > current {
-			first = current + nodeCount
+	overlaps := false
+	for p := port; current != 0 && p <= port+nodeCount; p++ {
+		own := p >= current && p < current+nodeCount || s.forward == fmt.Sprint("127.0.0.1:", p)
+		if overlaps = overlaps || own; !own && p < port+nodeCount {
+			free, err := lab.ListenLoopback(p, 1)
+			if err != nil {
+				return nil, err
+			}
+			free.Close()
 		}
-		others, err := lab.ListenLoopback(first, shift)
-		if err != nil {
-			return nil, err
-		}
-		others.Close()
+	}
+	if overlaps {
 		if err := s.lab.Forward(ctx, nil); err != nil {
 			return nil, err
 		}
 	}
-	return lab.ListenLoopback(port, nodeCount)
+	listeners, err := lab.ListenLoopback(port, nodeCount)
+	if err != nil {
+		return nil, err
+	}
+	if next, err := lab.ListenLoopback(port+nodeCount, 1); err == nil {
+		return append(listeners, next...), nil
+	}
+	other, err := net.ListenTCP("tcp4", &net.TCPAddr{IP: net.IPv4(127, 0, 0, 1)})
+	if err != nil {
+		listeners.Close()
+		return nil, err
+	}
+	return append(listeners, other), nil
 }
 
 func (s *setup) readNodes(ctx context.Context) error {
@@ -216,7 +232,7 @@ func (s *setup) readNodes(ctx context.Context) error {
 		return model.Errorf(model.ErrConflict, "lab %s has %d nodes instead of %d: remove it with `%s`, or choose another "+
 			"--name", s.Name, len(st.Nodes), nodeCount, s.command("down"))
 	}
-	s.nodes = st.Nodes
+	s.nodes, s.forward = st.Nodes, st.Forward
 	return nil
 }
 

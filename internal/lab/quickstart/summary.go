@@ -12,6 +12,9 @@ import (
 func (s *setup) printSummary() {
 	id, home := s.guest.VMID, s.guest.Node
 	s.progress("\nThe cluster is ready.\n")
+	if s.web == s.forward {
+		s.progress("  cluster  https://%s (stays available when a node fails)", s.web)
+	}
 	for _, n := range s.nodes {
 		s.progress("  %-8s https://%s", n.Node, n.Forward)
 	}
@@ -82,8 +85,8 @@ Open the web UI. Your browser warns about the certificate, because the cluster h
 `,
 		s.command("exec %s -- sauh launch debian:13 web %s--ha", home, kind), id, migrate,
 		s.command("power %s off", s.target), s.command("exec %s -- sauh ha status", home), s.command("power %s on", s.target),
-		adminUser, password, s.caPath(), s.node(home).Forward, remove,
-		s.nodes[0].Forward, adminUser, password)
+		adminUser, password, s.caPath(), s.web, remove,
+		s.web, adminUser, password)
 }
 
 func (s *setup) printNetwork() {

@@ -1,0 +1,223 @@
+//go:build room
+
+package labtest
+
+import (
+	"context"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/rollout"
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// buildPackages creates two versions of a package. Like Sauh's own, the second restarts the agent and needs a reboot.
+// Its installation waits while the node has a file hold-NODE on the NAS.
+const buildPackages = `set -e
+mkdir -p /srv/nas/apt /tmp/package/DEBIAN
+cd /tmp/package
+for version in 1 2; do
+	printf 'Package: probe-tool\nVersion: %s\nArchitecture: all\nMaintainer: test\nDescription: test\n' $version >DEBIAN/control
+	dpkg-deb --build . /srv/nas/apt/$version.deb
+	cat >DEBIAN/postinst <<'END'
+#!/bin/sh
+touch /srv/nas/installing-$(hostname)
+while [ -e /srv/nas/hold-$(hostname) ]; do sleep 0.1; done
+pkill -xf '[^ ]*sauh agent'
+touch /run/reboot-required
+END
+	chmod 755 DEBIAN/postinst
+done
+cd /srv/nas/apt
+{ dpkg-deb --field 2.deb; echo Filename: ./2.deb; echo Size: $(wc -c <2.deb); echo SHA256: $(sha256sum <2.deb | cut -c-64); } >Packages
+`
+
+// offerUpdate gives each node an APT repository with one upgrade. A node's changes never reach the host.
+func (r *room) offerUpdate() {
+	r.t.Helper()
+	if _, err := exec.LookPath("apt-get"); err != nil {
+		r.t.Skip("this machine has no APT")
+	}
+	r.Shell("n1", buildPackages)
+	for _, n := range r.names {
+		r.Shell(n, `rm -f /etc/apt/sources.list.d/* && dpkg -i /srv/nas/apt/1.deb &&
+echo 'deb [trusted=yes] file:/srv/nas/apt ./' >/etc/apt/sources.list`)
+	}
+}
+
+func (r *room) installedVersions() (versions string) {
+	for _, n := range r.names {
+		versions += r.Shell(n, `dpkg-query --show -f '${Version}:${db:Status-Status};' probe-tool`)
+	}
+	return versions
+}
+
+// awaitUpdate waits until the update, as any node sees it, is as ok wants. It must not fail unless ok expects that.
+func (r *room) awaitUpdate(what string, ok func(rollout.Update) bool) (u rollout.Update) {
+	r.t.Helper()
+	r.Eventually("the update "+what, 4*patience, func() (err error) {
+		for _, n := range r.names {
+			if u, err = r.API(n).LastUpdate(r.ctx(time.Second)); err == nil && ok(u) {
+				return nil
+			}
+		}
+		if err == nil && u.State == rollout.Failed {
+			r.t.Fatalf("the update has failed: %s", u.Error)
+		}
+		return fmt.Errorf("%+v, %v", u, err)
+	})
+	return u
+}
+
+func inState(state string) func(rollout.Update) bool {
+	return func(u rollout.Update) bool { return u.State == state }
+}
+
+// oneNodeAtATime fails the test if a node sees two nodes offline, or loses quorum.
+func (r *room) oneNodeAtATime() (stop func()) {
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ; ctx.Err() == nil; time.Sleep(100 * time.Millisecond) {
+			silent := slices.DeleteFunc(slices.Clone(r.names), func(n string) bool {
+				_, err := r.API(n).LastUpdate(r.ctx(attempt))
+				return err == nil
+			})
+			if len(silent) > 1 {
+				r.t.Errorf("%s: %v are down at once", clock(), silent)
+				return
+			}
+		}
+	})
+	stop = func() { cancel(); wg.Wait() }
+	r.t.Cleanup(stop)
+	return stop
+}
+
+func (r *room) mustHaveRebooted(counts ...int) {
+	r.t.Helper()
+	for i, n := range r.names {
+		if resets := r.Node(n).Resets; len(resets) != counts[i] {
+			r.t.Errorf("%s has rebooted %d times, want %d: %+v", n, len(resets), counts[i], resets)
+		}
+	}
+}
+
+func TestAnUpdateRebootsEveryNodeAndRestartsNoVM(t *testing.T) {
+	r := open(t)
+	r.offerUpdate()
+	r.ownStorage()
+	r.Must("n1", "cluster address set "+lab.FloatingAddress)
+	address := r.useAddress()
+	homes := map[*guest]string{r.Guest(101).On("n1").Protected(): "n1", r.Guest(102).On("n2"): "n2"}
+	r.Must("n1", "vm disk move 102 virtio0 --delete --storage own --format raw")
+	r.Must("n1", "replication add 102 --to n3 --schedule "+notSoon())
+	r.SyncNow("n2", "102-0")
+	moving := r.ProbeContainer(103, "n3", nil)
+	staying := r.ProbeContainer(104, "n2", map[string]string{"mp0": "/tmp,mp=/mnt"})
+	boots, ledgers := map[*guest]string{}, map[*guest]*ledger{}
+	for g := range homes {
+		boots[g], ledgers[g] = g.MustAnswer(patience).BootID, g.Ledger()
+	}
+
+	refused := r.Sauh("n1", "cluster update --yes")
+	t.Log(refused)
+	for _, want := range []string{"probe-tool", "restarts twice", "guest 104 on n2 cannot migrate; stop it, or add --shutdown"} {
+		if !strings.Contains(refused.String(), want) {
+			t.Errorf("the plan lacks %q", want)
+		}
+	}
+	stop := r.oneNodeAtATime()
+	run := r.HowTo("update.md", "Run an update")
+	run.Step("n1", "--dry-run", "--dry-run --shutdown")
+	run.Step("n1", "update", "update --shutdown --yes --no-wait")
+	r.Refused("n2", "cluster update --yes", "an update is running")
+	r.awaitUpdate("is done", inState(rollout.Done))
+	stop()
+	t.Log(r.HowTo("update.md", "Follow an update").Run("n3"))
+
+	r.mustHaveRebooted(1, 1, 1)
+	if got := r.installedVersions(); got != strings.Repeat("2:installed;", 3) {
+		t.Errorf("installed are %s", got)
+	}
+	for g, home := range homes {
+		if row, err := g.Find(); err != nil || row.Node != home || g.MustAnswer(patience).BootID != boots[g] {
+			t.Errorf("guest %s has restarted or is not back on %s: %+v, %v", g.id, home, row, err)
+		}
+		ledgers[g].MustGoOn(patience)
+		ledgers[g].MustBeWhole()
+	}
+	moving.MustBe("running", "n3", attempt)
+	staying.MustBe("running", "n2", attempt)
+	address.movesFrom("", "the update")
+	if out := r.Must("n1", "cluster update").out + r.Must("n1", "ha status").out; !strings.Contains(out, "up to date") ||
+		strings.Contains(out, "maintenance") {
+		t.Errorf("after the update:\n%s", out)
+	}
+}
+
+func TestAnUpdateStopsAtAPowerCutAndWaitsForAnotherNode(t *testing.T) {
+	r := open(t)
+	r.offerUpdate()
+	g := r.Guest(101).On("n2")
+	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
+	hold := func(node string) (awaitInstallation, release func()) {
+		file := filepath.Join(r.NAS(), "hold-"+node)
+		testutil.Must(t, os.WriteFile(file, nil, 0o644))
+		return func() {
+			r.Eventually(node+" installs", patience, func() error {
+				_, err := os.Stat(filepath.Join(r.NAS(), "installing-"+node))
+				return err
+			})
+		}, func() { testutil.Must(t, os.Remove(file)) }
+	}
+	awaitN2, releaseN2 := hold("n2")
+	awaitN3, releaseN3 := hold("n3")
+	r.Refused("n1", "cluster update resume", "no update has failed")
+	r.Must("n1", "cluster update --yes --no-wait")
+
+	awaitN2()
+	r.PowerOff("n2")
+	releaseN2()
+	r.PowerOn("n2")
+	if u := r.awaitUpdate("fails", inState(rollout.Failed)); !strings.Contains(u.Error, "n2, step upgrade") {
+		t.Errorf("the error is %q", u.Error)
+	}
+	r.AllWell()
+	if got := r.installedVersions(); got != "1:installed;2:half-configured;1:installed;" {
+		t.Errorf("installed are %s", got)
+	}
+	r.Refused("n1", "cluster update --yes", "restarted unexpectedly", "update resume")
+	r.HowTo("update.md", "Continue after a failure").Step("n1", "resume", "resume --no-wait")
+
+	awaitN3()
+	r.PowerOff("n1") // on which the update was started
+	r.Eventually("n3 sees that", patience, func() error {
+		if slices.ContainsFunc(r.Cluster("n3").Nodes, func(n api.NodeStatus) bool { return !n.Online }) {
+			return nil
+		}
+		return fmt.Errorf("all are online")
+	})
+	releaseN3()
+	r.awaitUpdate("waits for n1", func(u rollout.Update) bool {
+		return u.Nodes[1].Step == rollout.Reboot && strings.Contains(u.Nodes[1].Waiting, "n1 is offline")
+	})
+	r.mustHaveRebooted(0, 1, 0)
+	r.PowerOn("n1")
+	r.awaitUpdate("is done", inState(rollout.Done))
+	r.mustHaveRebooted(1, 1, 1)
+	if got := r.installedVersions(); got != strings.Repeat("2:installed;", 3) || g.MustAnswer(patience).BootID != boot {
+		t.Errorf("the guest has restarted, or not all is installed: %s", got)
+	}
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+}

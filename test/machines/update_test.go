@@ -1,0 +1,59 @@
+//go:build room && machines
+
+package machines
+
+import (
+	"fmt"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/rollout"
+)
+
+// A new release of Sauh arrives from an APT repository. Its installation restarts the agent that runs the update, and
+// its guard needs a reboot.
+func clusterUpdateRestartsNoGuest(t *testing.T, release string) {
+	const version = "99.0.0"
+	online(t, "make", "-C", repository, "deb", "VERSION="+version)
+	s := startCluster(t, release)
+	deb := s.shared(filepath.Join(repository, "out", "sauh_"+version+"_amd64.deb"))
+	n1 := s.nodes[0]
+	s.addNFS()
+	g := n1.createGuest(100, "nas", "")
+	each(s.nodes, func(m *machine) {
+		m.run(`mkdir /srv/new; cd /srv/new; cp ` + deb + ` .; apt-ftparchive packages . >Packages
+echo 'deb [trusted=yes] file:/srv/new ./' >>/etc/apt/sources.list`)
+	})
+	g.awaitWrites()
+	g.protect(n1)
+	n1.run("sauh cluster address set " + mgmtNetwork + "250/24")
+
+	t.Log(n1.run("sauh cluster update --yes --no-wait"))
+	for i := range s.nodes {
+		for _, steps := range []string{"verify return done", "done"} { // each wait has its own timeout
+			until(t, fmt.Sprint("node ", i+1, " of the update"), func() error {
+				var u rollout.Update
+				observer := s.nodes[i] // the update begins with n2, so this is never the node whose turn it is
+				if err := observer.decode("sauh cluster update status --output json", &u); err != nil {
+					return err
+				}
+				if u.State == rollout.Failed {
+					t.Fatal(u.Error, "\n", observer.run("sauh task log "+u.Current().UPID))
+				}
+				return is(strings.Contains(steps, u.Nodes[i].Step), "%+v", u.Nodes[i])
+			})
+		}
+	}
+	t.Log(n1.run("sauh cluster update status --wait"))
+	s.awaitCluster()
+	for _, m := range s.nodes {
+		guard := m.run("/proc/$(systemctl show --value -p MainPID sauh-guard)/exe version")
+		if resets := len(m.eventTimes("RESET")); !strings.Contains(guard, version) || resets == 0 {
+			t.Errorf("%s has the guard %s after %d resets", m.name, guard, resets)
+		}
+	}
+	s.ping(mgmtBridge, mgmtNetwork+"250")
+	g.wantKVM(n1)
+	g.verify(1)
+}
