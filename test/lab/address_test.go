@@ -53,7 +53,7 @@ func (r *room) useAddress() floating {
 	})
 	r.t.Cleanup(func() { cancel(); wg.Wait() })
 	testutil.Must(r.t, r.API("n1").AddUser(r.ctx(patience), "joe@pve", "long password", nil))
-	r.Must("n1", "acl add / --user joe@pve --role PVEAuditor")
+	r.Must("n1", "acl add / joe@pve PVEAuditor")
 	roots, pinned := x509.NewCertPool(), testutil.Value(r.API("n1").ClusterAddress(r.ctx(patience)))(r.t).Fingerprint
 	roots.AppendCertsFromPEM(testutil.Value(os.ReadFile(filepath.Join(r.StateDir("n1"), "certs/ca.pem")))(r.t))
 	o := client.Options{URL: "https://" + net.JoinHostPort(lab.FloatingAddress, "8006"), Transport: &http.Transport{
