@@ -97,9 +97,10 @@ func (s *System) startJob(ctx context.Context, dir string, install bool) error {
 	if err := sys.WriteFile(script, []byte(jobScript)); err != nil {
 		return err
 	}
-	argv := []string{"sh", "-c", `setsid --fork "$@" >/dev/null 2>&1`, "sh"}
-	if s.hasSystemd() {
-		argv = []string{"systemd-run", "--quiet", "--collect", "--unit", "sauh-update-" + filepath.Base(dir)}
+	argv := []string{"systemd-run", "--quiet", "--collect", "--unit", "sauh-update-" + filepath.Base(dir)}
+	if !s.hasSystemd() { // the job still leaves the agent's cgroup, which may be killed with the agent
+		const detach = `mkdir -p "$0" && echo $$ >"$0/cgroup.procs" && setsid --fork "$@" >/dev/null 2>&1`
+		argv = []string{"sh", "-c", detach, filepath.Join(s.Paths.CgroupRoot, "sauh", "update")}
 	}
 	_, err := s.Run(context.WithoutCancel(ctx), append(argv, "/bin/sh", script, dir, command)...)
 	return err
