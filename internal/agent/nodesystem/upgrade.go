@@ -149,7 +149,9 @@ func (s *System) Outdated() (reboot string, guests bool) {
 			reboot = fmt.Sprintf("%s runs a replaced %s", name, m[1])
 		}
 	}
-	booted := time.Now().Add(-sys.BootTime())
+	const tick = 10 * time.Millisecond
+	ticks, _ := sys.ProcessStart(1) // a lab node boots later than its kernel
+	booted := time.Now().Add(time.Duration(ticks)*tick - sys.BootTime())
 	kernels, _ := filepath.Glob(s.path("boot/vmlinuz-*"))
 	for _, kernel := range kernels {
 		var st unix.Stat_t
