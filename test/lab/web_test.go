@@ -33,7 +33,8 @@ func (u *upLab) runSpecs(specs ...string) {
 			cmd := exec.CommandContext(t.Context(), "node_modules/.bin/playwright", "test", "e2e/"+spec,
 				"--output", filepath.Join(out, "failures", spec))
 			cmd.Dir = "../../web"
-			cmd.Env = append(os.Environ(), "SAUH_URL="+u.find(`address +(https://[^/]+)/`), "SAUH_PASSWORD="+u.find(`(\S+)\s*$`),
+			cmd.Env = append(os.Environ(), "SAUH_URL="+u.find(`n1 +(https://\S+)`),
+				"SAUH_CLUSTER_URL="+u.find(`address +(https://[^/]+)/`), "SAUH_PASSWORD="+u.find(`(\S+)\s*$`),
 				"SAUH_BINARY="+u.sauh, "SAUH_GUEST_BINARY="+guest, "SAUH_LAB="+u.name, "SAUH_WEB_OUT="+out, "SAUH_WEB_DIST=", "FORCE_COLOR=0")
 			output, err := cmd.CombinedOutput()
 			t.Logf("%s", output)
@@ -59,6 +60,10 @@ func TestTheWebUIOutlastsItsNodeAndTheQuorum(t *testing.T) {
 func TestTheWebUIRecoversALostMajority(t *testing.T) { webLab(t).runSpecs("scenarios/recover.spec.ts") }
 
 func TestTheWebUICreatesAndJoinsACluster(t *testing.T) { webLab(t).runSpecs("scenarios/setup.spec.ts") }
+
+func TestTheWebUIUpdatesTheClusterThroughItsAddress(t *testing.T) {
+	webLab(t).runSpecs("scenarios/update.spec.ts")
+}
 
 func TestTheWebUIAddsAWitness(t *testing.T) { webLab(t).runSpecs("scenarios/witness.spec.ts") }
 

@@ -1,7 +1,7 @@
 import { createHmac } from "node:crypto";
 
 import { expect, logIn, removeGuests, review, rootApi, test } from "./support";
-import { choose, dialog, finish, submit } from "./support/page";
+import { choose, dialog, finish, submit, toggleAdvanced } from "./support/page";
 
 const secret = "a long password";
 
@@ -123,6 +123,7 @@ test("a token's secret is shown once and works until it is regenerated", async (
 test("an OpenID realm is added and edited", async ({ page }) => {
   await page.goto("/access/realms");
   await page.getByRole("button", { name: "Add realm" }).click();
+  await page.getByRole("menuitem", { name: "OpenID Connect" }).click();
   await submit(page, "Add", { Name: "corp", "Issuer URL": "not a url", "Client ID": "sauh", Scopes: "email" });
   await expect(dialog(page).getByLabel("Issuer URL")).toHaveAttribute("aria-invalid", "true");
   await review(page, "realm-dialog");
@@ -132,6 +133,39 @@ test("an OpenID realm is added and edited", async ({ page }) => {
   const stored = await rootApi("get", "/access/domains/corp");
   expect([stored.comment, stored["client-id"], stored.scopes]).toEqual(["Company", "sauh", undefined]);
   await review(page, "realms");
+});
+
+test("a directory is tested before it is added, and gets a sync job", async ({ page }) => {
+  await page.goto("/access/realms");
+  await page.getByRole("button", { name: "Add realm" }).click();
+  await page.getByRole("menuitem", { name: "Active Directory" }).click();
+  await submit(page, "Add", {
+    Name: "corp",
+    Server: "127.0.0.1",
+    Domain: "example.test",
+    "Bind user": "sauh@example.test",
+    "Bind password": secret,
+  });
+  await expect(dialog(page).getByRole("alert")).toContainText("connection refused");
+  await review(page, "directory-dialog");
+  await toggleAdvanced(page);
+  await dialog(page).getByLabel("Test the connection before saving").uncheck();
+  await finish(page, "Add");
+  expect(await rootApi("get", "/access/domains/corp")).toMatchObject({ mode: "ldaps", verify: 1, "case-sensitive": 0 });
+
+  await choose(page, "corp", "Sync");
+  await submit(page, "Preview");
+  await expect(dialog(page).getByRole("alert")).toContainText("nothing was changed");
+  await review(page, "directory-sync");
+  await finish(page, "Cancel");
+  await choose(page, "corp", "Schedule sync");
+  await finish(page, "Save");
+  await choose(page, "corp-sync", "Edit");
+  await finish(page, "Save", { Schedule: "daily" });
+  await expect(page.getByRole("row", { name: /corp-sync/ })).toContainText("daily");
+  await review(page, "directory-jobs");
+  await choose(page, "corp-sync", "Delete");
+  await finish(page, "Delete");
 });
 
 test("an authenticator app and recovery keys guard the login", async ({ page, context }) => {

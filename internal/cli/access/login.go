@@ -42,7 +42,8 @@ is stored in ~/.config/sauh/login.json, which only you can read. On a node, root
 go to the local agent, even after a login.
 
 The node's certificate is verified by its fingerprint. To print it, run this on the node:
-  openssl x509 -in /var/lib/sauh/certs/node.pem -noout -fingerprint -sha256`,
+  openssl x509 -in /var/lib/sauh/certs/node.pem -noout -fingerprint -sha256
+For the cluster address, run 'sauh cluster address show' instead.`,
 		Example: "  sauh login https://n1:8006 --user joe@pve\n  sauh login https://n1:8006 --realm corp\n  sauh login https://n1:8006 --fingerprint AB:CD:… <password-file",
 	}
 	cmd.Flags().StringVar(&f.user, "user", "admin@pve", "user to log in as")

@@ -1,5 +1,6 @@
 // The lab that the specs use:
 //   SAUH_URL       the first node (default https://127.0.0.1:8006)
+//   SAUH_CLUSTER_URL  the cluster address (default https://127.0.0.1:8009)
 //   SAUH_PASSWORD  the password of admin@pve
 //   SAUH_BINARY    the sauh program (default ../bin/sauh)
 //   SAUH_GUEST_BINARY  sauh-guest, if it is not beside that program

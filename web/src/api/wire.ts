@@ -1,5 +1,31 @@
 // Generated from the Go types by: go test ./internal/api/webui -run WireTypes -update
 
+export interface ACMEAccount {
+  account: ACMEContact;
+  directory: string;
+  location: string;
+  tos?: string;
+}
+
+export interface ACMEAccountName {
+  name: string;
+}
+
+export interface ACMEContact {
+  contact: string[] | null;
+  status: string;
+}
+
+export interface ACMEPlugin {
+  plugin: string;
+  type: string;
+  api?: string;
+  nodes?: string;
+  disable?: number;
+  "validation-delay"?: number;
+  digest: string;
+}
+
 export interface Address {
   network: string;
   address: string;
@@ -33,6 +59,25 @@ export interface Clock {
   kept: boolean;
   by: string;
   says?: string;
+}
+
+export interface ClusterAddressStatus {
+  address: string;
+  name?: string;
+  url?: string;
+  holder?: string;
+  fingerprint?: string;
+  problems?: Record<string, string>;
+}
+
+export interface ClusterCertificate {
+  account?: string;
+  plugin?: string;
+  alias?: string;
+  names: string[] | null;
+  issuer?: string;
+  notafter?: number;
+  renewal?: number;
 }
 
 export interface ClusterStatus {
@@ -143,6 +188,13 @@ export interface GuestNetwork {
   nat: boolean;
   domain?: string;
   nodes: NetworkNode[] | null;
+}
+
+export interface GuestPlan {
+  vmid: number;
+  name?: string;
+  action: string;
+  reason?: string;
 }
 
 export interface HAAlarm {
@@ -545,6 +597,15 @@ export interface NodeInfo {
   standalone?: StandaloneInfo;
 }
 
+export interface NodePlan {
+  node: string;
+  packages: string[] | null;
+  reboot?: string;
+  stale_guests?: boolean;
+  guests: GuestPlan[] | null;
+  obstacle?: string;
+}
+
 export interface NodeReference {
   what: string;
   command: string;
@@ -587,6 +648,21 @@ export interface NodeStatus {
   online_since?: number;
   epoch: number;
   fenced?: boolean;
+}
+
+export interface NodeUpdate {
+  node: string;
+  step: string;
+  waiting?: string;
+  upid?: string;
+  job?: string;
+  boot_id?: string;
+  packages?: number;
+  rebooted?: boolean;
+  drained?: boolean;
+  maintenance?: boolean;
+  guests?: number[];
+  staying?: number[];
 }
 
 export interface NotificationStatus {
@@ -652,6 +728,27 @@ export interface QEMU {
   undecided?: boolean;
   stays?: string;
   vhost?: Vhost;
+}
+
+export interface Realm {
+  comment?: string;
+  default?: number;
+  realm: string;
+  type: string;
+}
+
+export interface RealmSyncJob {
+  id: string;
+  realm: string;
+  schedule: string;
+  enabled: number;
+  comment?: string;
+  scope?: string;
+  "remove-vanished"?: string;
+  "enable-new"?: number;
+  "last-run"?: number;
+  "next-run"?: number;
+  error?: string;
 }
 
 export interface RecoveryGuest {
@@ -793,6 +890,24 @@ export interface TaskList {
 export interface Unseen {
   what: string;
   why: string;
+}
+
+export interface Update {
+  reboot_only?: boolean;
+  shutdown?: boolean;
+  attempt?: string;
+  user?: string;
+  started?: number;
+  state: string;
+  error?: string;
+  nodes: NodeUpdate[] | null;
+  canceling?: boolean;
+  noout?: boolean;
+}
+
+export interface UpdatePlan {
+  nodes: NodePlan[] | null;
+  blockers: string[] | null;
 }
 
 export interface Vhost {

@@ -3,7 +3,8 @@ import { useForm } from "@mantine/form";
 import { useEffect, useState } from "react";
 
 import { api, ApiError, type Params, reloadSession, useGet } from "@/api";
-import { type Realm, realmTypeName } from "@/features/access/data";
+import type { Realm } from "@/api/wire";
+import { realmTypeName } from "@/features/access/data";
 import { t } from "@/i18n";
 import { FormError, Notice, Panel, required, useSubmit } from "@/ui";
 
@@ -92,7 +93,7 @@ function PasswordStep({ onChallenge }: { onChallenge: (result: LoginResult) => v
     },
   });
 
-  const realmName = (one: Realm) => (one.type === "openid" && one.comment) || realmTypeName(one.type);
+  const realmName = (one: Realm) => (!["pam", "pve"].includes(one.type) && one.comment) || realmTypeName(one.type);
   return (
     <form onSubmit={submit} noValidate>
       <Stack>

@@ -58,7 +58,7 @@ export function Routes() {
       <Route path="/access/:tab?">{({ tab }) => <AccessPage tab={tab} />}</Route>
       <Route path="/account">{() => <AccountPage />}</Route>
       <Route path="/notifications">{() => <NotificationsPage />}</Route>
-      <Route path="/settings">{() => <SettingsPage />}</Route>
+      <Route path="/settings/:tab?">{({ tab }) => <SettingsPage tab={tab} />}</Route>
       <Route path="/tasks">{() => <TasksPage />}</Route>
       <Route path="/tasks/:upid">{({ upid }) => <TaskPage upid={decode(upid)} />}</Route>
       <Route>

@@ -1,33 +1,21 @@
-import { Checkbox, Group, PasswordInput, SimpleGrid, Text, TextInput } from "@mantine/core";
+import { Button, Checkbox, Group, Menu, PasswordInput, SimpleGrid, Text, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
+import { IconPlus } from "@tabler/icons-react";
 
-import { api, path, setOrDelete, useCan, useGet } from "@/api";
+import { api, setOrDelete, useCan, useGet } from "@/api";
+import type { Realm } from "@/api/wire";
 import { t } from "@/i18n";
-import {
-  AddButton,
-  confirm,
-  DataTable,
-  Dialog,
-  Empty,
-  FormDialog,
-  Loaded,
-  openDialog,
-  Panel,
-  required,
-  Status,
-} from "@/ui";
+import { confirm, DataTable, Dialog, Empty, FormDialog, Loaded, openDialog, Panel, required, Status } from "@/ui";
 
-import { type Realm, realmTypeName, useRealms } from "./data";
-
-type Options = Record<string, string | number | undefined>;
-
-const realmPath = (realm: string) => path`/access/domains/${realm}`;
+import { isDirectory, type RealmOptions, realmPath, realmTypeName, useRealms } from "./data";
+import { DirectoryDialog } from "./DirectoryDialog";
+import { JobDialog, SyncDialog, SyncJobs } from "./Sync";
 
 /** The API gives the pve realm Proxmox VE's default comment, which only clients need. */
 const isBuiltInComment = (type: string, comment?: string) =>
   type === "pve" && comment === "Proxmox VE authentication server";
 
-function RealmDialog({ stored }: { stored?: Options }) {
+function RealmDialog({ stored }: { stored?: RealmOptions }) {
   const openId = !stored || stored.type === "openid";
   const texts = [
     "realm",
@@ -97,9 +85,14 @@ function RealmDialog({ stored }: { stored?: Options }) {
 }
 
 function EditDialog({ realm }: { realm: string }) {
-  const query = useGet<Options>(realmPath(realm), undefined, { poll: false });
+  const query = useGet<RealmOptions>(realmPath(realm), undefined, { poll: false });
   // The form must not start from what an earlier dialog has left in the cache.
-  if (query.data && (query.isFetchedAfterMount || !query.isFetching)) return <RealmDialog stored={query.data} />;
+  if (query.data && (query.isFetchedAfterMount || !query.isFetching))
+    return isDirectory(query.data.type) ? (
+      <DirectoryDialog type={String(query.data.type)} stored={query.data} />
+    ) : (
+      <RealmDialog stored={query.data} />
+    );
   return (
     query.error && (
       <Dialog title={t("Edit realm {{name}}", { name: realm })}>
@@ -109,9 +102,32 @@ function EditDialog({ realm }: { realm: string }) {
   );
 }
 
+function AddMenu() {
+  return (
+    <Menu>
+      <Menu.Target>
+        <Button leftSection={<IconPlus size={16} aria-hidden />}>{t("Add realm")}</Button>
+      </Menu.Target>
+      <Menu.Dropdown>
+        {["ad", "ldap", "openid"].map((type) => (
+          <Menu.Item
+            key={type}
+            onClick={() => openDialog(isDirectory(type) ? <DirectoryDialog type={type} /> : <RealmDialog />)}
+          >
+            {realmTypeName(type)}
+          </Menu.Item>
+        ))}
+      </Menu.Dropdown>
+    </Menu>
+  );
+}
+
 export function Realms() {
   const query = useRealms();
-  const mayEdit = useCan()("/access/realm", "Realm.Allocate");
+  const can = useCan();
+  const mayEdit = can("/access/realm", "Realm.Allocate");
+  const maySync = ({ realm, type }: Realm) =>
+    isDirectory(type) && can(`/access/realm/${realm}`, "Realm.AllocateUser") && can("/access/groups", "User.Modify");
   const remove = ({ realm }: Realm) =>
     confirm({
       title: t("Delete realm {{name}}?", { name: realm }),
@@ -121,46 +137,59 @@ export function Realms() {
       onConfirm: () => api.delete(realmPath(realm)),
     });
   return (
-    <Panel title={t("Realms")} actions={mayEdit && <AddButton label={t("Add realm")} dialog={<RealmDialog />} />} flush>
-      <Loaded query={query}>
-        {(realms) => (
-          <DataTable
-            label={t("Realms")}
-            rows={realms}
-            rowKey={({ realm }) => realm}
-            actions={(realm) => [
-              { label: t("Edit"), hidden: !mayEdit, onClick: () => openDialog(<EditDialog realm={realm.realm} />) },
-              {
-                label: t("Delete"),
-                hidden: !mayEdit || realm.type !== "openid",
-                danger: true,
-                onClick: () => remove(realm),
-              },
-            ]}
-            empty={<Empty title={t("No realms")} />}
-            columns={[
-              {
-                title: t("Name"),
-                render: (realm) => (
-                  <Group gap={8}>
-                    {realm.realm}
-                    {realm.default === 1 && <Status tone="info">{t("Default")}</Status>}
-                  </Group>
-                ),
-              },
-              {
-                title: t("Type"),
-                render: ({ type }) => realmTypeName(type),
-              },
-              {
-                title: t("Comment"),
-                render: ({ type, comment }) => !isBuiltInComment(type, comment) && comment,
-                wide: true,
-              },
-            ]}
-          />
-        )}
-      </Loaded>
-    </Panel>
+    <>
+      <Panel title={t("Realms")} actions={mayEdit && <AddMenu />} flush>
+        <Loaded query={query}>
+          {(realms) => (
+            <DataTable
+              label={t("Realms")}
+              rows={realms}
+              rowKey={({ realm }) => realm}
+              actions={(realm) => [
+                { label: t("Edit"), hidden: !mayEdit, onClick: () => openDialog(<EditDialog realm={realm.realm} />) },
+                {
+                  label: t("Sync"),
+                  hidden: !maySync(realm),
+                  onClick: () => openDialog(<SyncDialog realm={realm.realm} />),
+                },
+                {
+                  label: t("Schedule sync"),
+                  hidden: !maySync(realm),
+                  onClick: () => openDialog(<JobDialog realm={realm.realm} />),
+                },
+                {
+                  label: t("Delete"),
+                  hidden: !mayEdit || ["pam", "pve"].includes(realm.type),
+                  danger: true,
+                  onClick: () => remove(realm),
+                },
+              ]}
+              empty={<Empty title={t("No realms")} />}
+              columns={[
+                {
+                  title: t("Name"),
+                  render: (realm) => (
+                    <Group gap={8}>
+                      {realm.realm}
+                      {realm.default === 1 && <Status tone="info">{t("Default")}</Status>}
+                    </Group>
+                  ),
+                },
+                {
+                  title: t("Type"),
+                  render: ({ type }) => realmTypeName(type),
+                },
+                {
+                  title: t("Comment"),
+                  render: ({ type, comment }) => !isBuiltInComment(type, comment) && comment,
+                  wide: true,
+                },
+              ]}
+            />
+          )}
+        </Loaded>
+      </Panel>
+      <SyncJobs />
+    </>
   );
 }

@@ -1,4 +1,5 @@
 import { path, useGet } from "@/api";
+import type { Realm } from "@/api/wire";
 import { t } from "@/i18n";
 import { formatTime } from "@/ui";
 
@@ -37,12 +38,7 @@ export interface Role {
   special: number;
 }
 
-export interface Realm {
-  realm: string;
-  type: string;
-  comment?: string;
-  default?: number;
-}
+export type RealmOptions = Record<string, string | number | undefined>;
 
 export interface Factor {
   id: string;
@@ -61,6 +57,8 @@ export const useRoles = () => useGet<Role[]>("/access/roles", undefined, slow);
 export const useRealms = () => useGet<Realm[]>("/access/domains", undefined, slow);
 
 export const userPath = (userid: string) => path`/access/users/${userid}`;
+export const realmPath = (realm: string) => path`/access/domains/${realm}`;
+export const isDirectory = (type: unknown) => type === "ldap" || type === "ad";
 export const realmOf = (userid: string) => userid.slice(userid.lastIndexOf("@") + 1);
 
 export function formatExpiry(expire: number): string {
@@ -84,5 +82,8 @@ export function fromDateInput(day: string, before = 0): number {
 }
 
 export function realmTypeName(type: string): string {
-  return { pam: t("Linux accounts"), pve: t("Sauh accounts") }[type] ?? t("OpenID Connect");
+  return (
+    { pam: t("Linux accounts"), pve: t("Sauh accounts"), ldap: "LDAP", ad: "Active Directory" }[type] ??
+    t("OpenID Connect")
+  );
 }

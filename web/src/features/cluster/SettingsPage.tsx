@@ -3,9 +3,11 @@ import { useForm } from "@mantine/form";
 
 import { api, setOrDelete, useCan, useGet } from "@/api";
 import { t } from "@/i18n";
-import { FormDialog, Loaded, Notes, openDialog, Page, Panel, Properties, toMib } from "@/ui";
+import { FormDialog, Loaded, Notes, openDialog, Page, PageTabs, Panel, Properties, toMib } from "@/ui";
 import { BandwidthInput } from "@/ui/BandwidthInput";
 
+import { Address } from "./Address";
+import { Certificates } from "./Certificates";
 import { ConfigBackups } from "./ConfigBackups";
 import { changes, fieldName, type Options, type Setting, settingGroups, valueOf } from "./options";
 import { TagColors } from "./TagColors";
@@ -51,11 +53,11 @@ function shown(options: Options, setting: Setting): string | undefined {
   return setting.choices?.find(([choice]) => choice === value)?.[1] ?? (value || setting.unset);
 }
 
-export default function SettingsPage() {
+function ClusterOptions() {
   const query = useGet<Options>("/cluster/options");
   const mayEdit = useCan()("/", "Sys.Modify");
   return (
-    <Page title={t("Settings")} description={t("These options apply to all nodes of the cluster.")}>
+    <>
       <Loaded query={query}>
         {(options) => {
           const saveNotes = (description: string) =>
@@ -90,6 +92,22 @@ export default function SettingsPage() {
         }}
       </Loaded>
       <ConfigBackups />
+    </>
+  );
+}
+
+export default function SettingsPage({ tab }: { tab?: string }) {
+  return (
+    <Page title={t("Settings")} description={t("These options apply to all nodes of the cluster.")}>
+      <PageTabs
+        base="/settings"
+        current={tab}
+        tabs={[
+          { id: "", label: t("Options"), content: <ClusterOptions /> },
+          { id: "address", label: t("Address"), content: <Address /> },
+          { id: "certificates", label: t("Certificates"), content: <Certificates /> },
+        ]}
+      />
     </Page>
   );
 }

@@ -1,7 +1,8 @@
 import { Button, Group, Text, Textarea } from "@mantine/core";
 import { useForm } from "@mantine/form";
+import { lazy } from "react";
 
-import { api, path, useCan, useGet } from "@/api";
+import { api, parseProperties, path, useCan, useGet } from "@/api";
 import { t } from "@/i18n";
 import {
   confirm,
@@ -16,6 +17,8 @@ import {
   Status,
   useNow,
 } from "@/ui";
+
+const OrderDialog = lazy(() => import("@/features/cluster/OrderDialog"));
 
 interface Certificate {
   filename: string;
@@ -93,9 +96,21 @@ function Details({ certificate }: { certificate: Certificate }) {
   );
 }
 
+/** The first values of the order dialog, from the node's ACME options. */
+function savedOrder(config: Record<string, string>) {
+  const acme = parseProperties(config.acme ?? "");
+  const domains = Object.entries(config)
+    .filter(([key]) => key.startsWith("acmedomain"))
+    .map(([, value]) => parseProperties(value, "domain"));
+  const names = [...(acme.domains?.split(";") ?? []), ...domains.map(({ domain }) => domain)];
+  return { ...domains[0], account: acme.account, domains: names.join(", ") };
+}
+
 export function Certificates({ node }: { node: string }) {
   const query = useGet<Certificate[]>(path`/nodes/${node}/certificates/info`, undefined, { poll: false });
   const mayEdit = useCan()(`/nodes/${node}`, "Sys.Modify");
+  const mayOrder = useCan()("/", "Sys.Modify");
+  const config = useGet<Record<string, string>>(path`/nodes/${node}/config`, undefined, { enabled: mayOrder }).data;
   const custom = query.data?.find(isCustom);
   const remove = () =>
     confirm({
@@ -122,6 +137,11 @@ export function Certificates({ node }: { node: string }) {
       {custom && (
         <Button variant="default" onClick={remove}>
           {t("Remove")}
+        </Button>
+      )}
+      {config && (
+        <Button variant="default" onClick={() => openDialog(<OrderDialog node={node} initial={savedOrder(config)} />)}>
+          {t("Order certificate")}
         </Button>
       )}
       <Button onClick={() => openDialog(<InstallDialog node={node} replace={!!custom} />)}>

@@ -1,4 +1,4 @@
-import { Group } from "@mantine/core";
+import { Button, Group } from "@mantine/core";
 import { IconServer2 } from "@tabler/icons-react";
 
 import { useCan, useClusterStatus, useHaNodes, useResources } from "@/api";
@@ -13,6 +13,7 @@ import {
   NodeMode,
   NodeStatus,
   noValue,
+  openDialog,
   Page,
   Panel,
   Status,
@@ -20,6 +21,8 @@ import {
 } from "@/ui";
 
 import AddNodeDialog from "./AddNodeDialog";
+import UpdateDialog from "./UpdateDialog";
+import { isUnfinished, UpdateProgress, useMayUpdate, useUpdate } from "./UpdateProgress";
 
 export default function NodesPage() {
   const { nodes, guests, query } = useResources();
@@ -36,8 +39,22 @@ export default function NodesPage() {
     };
   });
   const add = useCan()("/", "Sys.Modify") && <AddButton label={t("Add node")} dialog={<AddNodeDialog />} />;
+  const unfinished = isUnfinished(useUpdate());
+  const update = useMayUpdate() && !unfinished && (
+    <Button variant="default" onClick={() => openDialog(<UpdateDialog />)}>
+      {t("Update cluster")}
+    </Button>
+  );
   return (
-    <Page title={t("Nodes")} actions={add}>
+    <Page
+      title={t("Nodes")}
+      actions={
+        <>
+          {update}
+          {add}
+        </>
+      }
+    >
       <Panel flush>
         <Loaded query={query}>
           {() => (
@@ -98,6 +115,7 @@ export default function NodesPage() {
           )}
         </Loaded>
       </Panel>
+      <UpdateProgress />
     </Page>
   );
 }

@@ -29,6 +29,9 @@ export const eventTypes = (): Record<string, string> => ({
   "double-run": t("A guest runs on two nodes"),
   doctor: t("A health check finds a new error"),
   "package-updates": t("Package updates are available"),
+  "cluster-update": t("A cluster update finishes or fails"),
+  certificate: t("A certificate cannot be renewed"),
+  "realm-sync": t("A scheduled realm sync fails"),
 });
 
 export const textOf = (entry: Entry | undefined, key: string) => String(entry?.[key] ?? "");

@@ -5,6 +5,15 @@ export function taskName(type: string, id?: string): string {
   if (type === "srvreload" && id === "networking") return t("Apply network changes");
   const names: Record<string, () => string> = {
     qmcreate: () => t("Create VM"),
+    clusterupdate: () => t("Update"),
+    "auth-realm-sync": () => t("Sync realm"),
+    "auth-realm-sync-test": () => t("Preview realm sync"),
+    acmeregister: () => t("Register ACME account"),
+    acmeupdate: () => t("Update ACME account"),
+    acmedeactivate: () => t("Deactivate ACME account"),
+    acmenewcert: () => t("Order certificate"),
+    acmerenew: () => t("Renew certificate"),
+    acmerevoke: () => t("Revoke certificate"),
     launch: () => t("Launch"),
     qmdestroy: () => t("Destroy"),
     qmstart: () => t("Start"),
