@@ -124,6 +124,8 @@ func TestWrongSettingsAreRefusedWithARemedy(t *testing.T) {
 ! sauh realm set corp --check-connection --bind-dn uid=ada,` + base + ` => check bind_dn and its password
 ! sauh realm set corp --check-connection --delete password => bind_dn has no password
 ! sauh realm set corp --check-connection --base-dn ou=nobody,` + base + ` => check base_dn
+! sauh realm sync pam => realm 'pam' is of type pam, which does not support user sync
+! sauh realm sync other => domain 'other' does not exist
 ! sauh realm sync corp --scope all => scope`)
 	if after := s.Get(model.ConfigPrefix + "domains.cfg"); after != before {
 		t.Errorf("domains.cfg has changed:\n%s", after)

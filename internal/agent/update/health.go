@@ -33,6 +33,8 @@ func (n *Node) nodesObstacle() string {
 		mode, _ := mirror.Get[ha.NodeMode](snap, model.HANodePrefix+node.Name) // a damaged record counts as none
 		live, _ := mirror.Get[model.Live](snap, model.LivePrefix+node.Name)
 		switch votes += node.Votes; {
+		case node.Name == n.d.Node && !n.d.Online(node.Name):
+			return "node " + node.Name + " has not renewed its lease yet"
 		case !n.d.Online(node.Name):
 			return offline(node.Name)
 		case node.Name != n.d.Node && mode.Revision != 0 && mode.Value.BootID == live.Value.BootID:

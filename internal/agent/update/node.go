@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/hostinfo"
 	"sauh.dev/sauh/internal/agent/maintenance"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/nodesystem"
@@ -27,11 +28,13 @@ import (
 
 // NodeDeps are the dependencies of [Node].
 type NodeDeps struct {
-	Node         string
-	Mirror       *mirror.Mirror
-	Tasks        *task.List
-	Peers        *peer.Client
-	Online       func(node string) bool
+	Node   string
+	Mirror *mirror.Mirror
+	Tasks  *task.List
+	Peers  *peer.Client
+	Online func(node string) bool
+	// QEMU returns hostinfo.ErrUndecided until the node knows whether it has KVM.
+	QEMU         func(context.Context) error
 	Processes    *guest.Table
 	System       *nodesystem.System
 	Drain        *maintenance.Drain
@@ -183,6 +186,9 @@ const (
 
 // Return implements [Machine].
 func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) error {
+	for errors.Is(n.d.QEMU(ctx), hostinfo.ErrUndecided) && ctx.Err() == nil { // until then, the node refuses guests
+		state.Sleep(ctx, returnPoll)
+	}
 	if !u.Maintenance {
 		if err := n.d.Nodes.Maintenance(ctx, n.d.Node, false); err != nil {
 			return err

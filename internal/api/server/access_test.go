@@ -596,12 +596,3 @@ func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
 		}
 	}
 }
-
-func TestARealmWithoutAListOfUsersSaysThatItCannotBeSynced(t *testing.T) {
-	srv := serve(t, apitest.New())
-	for realm, want := range map[string]string{"pam": "500 realm 'pam' is of type pam, which does not support user sync", "corp": "500 domain 'corp' does not exist"} {
-		if r := ask(t, srv, "POST /access/domains/"+realm+"/sync scope=users&dry-run=1"); !strings.HasPrefix(r.status, want) {
-			t.Errorf("got %s, want %s", r.status, want)
-		}
-	}
-}

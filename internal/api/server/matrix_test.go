@@ -15,6 +15,8 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
@@ -180,11 +182,23 @@ func TestNoRouteAnswersWithoutTheRightThatItNeeds(t *testing.T) {
 	})
 }
 
+// withNodeRoles adds the roles that the fake lacks from a real node. Its proxy keeps it from contacting a certificate
+// authority.
+func withNodeRoles(t *testing.T, b server.Backend) server.Backend {
+	proxy := httptest.NewServer(http.NotFoundHandler())
+	t.Cleanup(proxy.Close)
+	n := agenttest.NewNode(t)
+	n.Put(state.DatacenterKey, "http_proxy: "+proxy.URL+"\n")
+	own := n.Member.Backend
+	b.ACME, b.ClusterAddress, b.Updates, b.RealmSync, b.Directory = own.ACME, own.ClusterAddress, own.Updates, own.RealmSync, own.Directory
+	return b
+}
+
 // askEveryRoute sends each route's request as the people whom it concerns, or as all others.
 func askEveryRoute(t *testing.T, concerned bool) {
 	f := apitest.New()
 	people, book := crowd(t)
-	backend := f.Backend()
+	backend := withNodeRoles(t, f.Backend())
 	backend.Access = settled{backend.Access, book}
 	srv := server.New(backend, server.Options{})
 	requests, open := 0, 0

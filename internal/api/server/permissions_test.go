@@ -84,7 +84,12 @@ GET /sauh/sdn/networks
 DELETE /sauh/sdn/networks/{name}
 GET /sauh/sdn/forwards
 DELETE /sauh/sdn/forwards/{protocol}/{port}
+GET /cluster/acme
+GET /cluster/acme/account
+GET /cluster/acme/challenge-schema
 GET /cluster/acme/directories
+GET /cluster/acme/tos
+GET /nodes/{node}/certificates/acme
 GET /access/openid
 GET /nodes/{node}/capabilities
 GET /nodes/{node}/capabilities/qemu
