@@ -56,7 +56,8 @@ func (m *Member) wireUpdates(
 		Node: m.Name, Mirror: m.Mirror, Tasks: a.Tasks, Peers: m.Peers, Online: m.Liveness.Online, Processes: m.Processes,
 		System: system, Drain: drain, Nodes: nodes, Picture: picture, Managed: m.Worker.Resources, Checks: m.MigrationSource,
 		Migrate: m.MigrationSource.Migrate, Power: m.Power, Replications: m.Replication, Ceph: m.Ceph, CephDaemons: m.Ceph,
-		QEMU: func(ctx context.Context) error { _, _, err := a.Host.AwaitQEMU(ctx); return err },
+		Store: m.Store,
+		QEMU:  func(ctx context.Context) error { _, _, err := a.Host.AwaitQEMU(ctx); return err },
 	})
 	m.Updates = update.New(update.Deps{
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks,

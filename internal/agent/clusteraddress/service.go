@@ -143,7 +143,8 @@ func (s *Service) SetClusterAddress(ctx context.Context, address string, name *s
 		}
 	}
 	addr := next.Address.Addr()
-	if err == nil && addr != old.Address.Addr() {
+	_, held := s.d.Mirror.Snapshot().Get(floating.HolderKey) // a restored cluster has the address, but no holder
+	if err == nil && (addr != old.Address.Addr() || !held) {
 		err = s.checkNew(ctx, place.Interface, addr)
 	}
 	if err != nil {

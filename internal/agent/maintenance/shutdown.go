@@ -251,11 +251,14 @@ func (e *Shutdown) drain(ctx context.Context, end ha.NodeEnd, t *task.Task) erro
 	return nil
 }
 
+// DiskCopies lists the types of tasks that copy guests' disks. A node's shutdown cancels them.
+func DiskCopies() []string {
+	return []string{"qmclone", "qmmove", "vzclone", "move_volume", "vzdump", "qmrestore", "vzrestore"}
+}
+
 // giveUpCopies cancels what copies disks: that may take hours, in which its guests are locked, and takes itself back.
 func (e *Shutdown) giveUpCopies(ctx context.Context, t *task.Task) {
-	copies := []string{
-		"qmclone", "qmmove", "vzclone", "move_volume", "vzdump", "qmrestore", "vzrestore", "verify", "vzmount", "vzfstrim",
-	}
+	copies := append(DiskCopies(), "verify", "vzmount", "vzfstrim")
 	all, err := e.Tasks.ListTasks(ctx)
 	for _, c := range all {
 		if err != nil || c.End != 0 || !slices.Contains(copies, c.Type) {

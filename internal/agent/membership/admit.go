@@ -84,6 +84,9 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	if err := nicfilter.CheckJoin(m.Mirror.Snapshot(), r.Node); err != nil {
 		return JoinReply{}, err
 	}
+	if err := state.ClusterAddressIn(m.Mirror.Snapshot()).CheckFree(r.Node.Addresses()...); err != nil {
+		return JoinReply{}, err
+	}
 	if err := guestnet.CheckJoin(m.Mirror.Snapshot(), r.Node); err != nil {
 		return JoinReply{}, err
 	}

@@ -29,11 +29,11 @@ mv status.new status
 
 // The commands of a job. They remove no package, and keep configuration files that the administrator has changed.
 const (
-	aptGet          = "apt-get -q -y --no-remove -o DPkg::Lock::Timeout=600 -o Dpkg::Use-Pty=0 "
+	aptGet          = "apt-get -q -y -o DPkg::Lock::Timeout=600 -o Dpkg::Use-Pty=0 "
 	downloadCommand = "apt-get -q --error-on=any update && " + aptGet + "--download-only dist-upgrade"
 	// dpkg first completes an installation that was interrupted. If it cannot, APT says why.
 	installCommand = "dpkg --force-confdef --force-confold --configure -a; " + aptGet +
-		"-o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold --fix-broken dist-upgrade"
+		"-o Dpkg::Options::=--force-confdef -o Dpkg::Options::=--force-confold --no-remove --fix-broken dist-upgrade"
 )
 
 const (

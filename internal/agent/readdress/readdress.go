@@ -179,6 +179,9 @@ func (s *Service) usable(param, node, old, text string) (string, error) {
 	case addr.Zone() != "" || !addr.IsGlobalUnicast() && (!addr.IsLoopback() || !parse(old).IsLoopback()):
 		return "", model.Invalidf(param, "other nodes cannot connect to %q; use a unicast address of the network", text)
 	}
+	if err := state.ClusterAddressIn(s.Mirror.Snapshot()).CheckFree(addr.String()); err != nil {
+		return "", err
+	}
 	same := func(other string) bool { return parse(other) == addr }
 	for _, n := range s.roster().Nodes() {
 		switch {

@@ -3,25 +3,89 @@ package update
 import (
 	"cmp"
 	"context"
+	"encoding/json"
 	"fmt"
 	"slices"
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/maintenance"
 	"sauh.dev/sauh/internal/agent/mirror"
 	"sauh.dev/sauh/internal/agent/peer"
+	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // Obstacle implements [Machine]. The nodes are checked again at the end, because Ceph can take seconds to respond.
-func (n *Node) Obstacle(ctx context.Context, repair bool) string {
-	if why := n.nodesObstacle(); why != "" {
+func (n *Node) Obstacle(ctx context.Context, acting bool) string {
+	if why := cmp.Or(n.nodesObstacle(), n.guestObstacle()); why != "" {
 		return why
 	}
-	return cmp.Or(n.cephObstacle(ctx), n.replicaObstacle(ctx, repair), n.nodesObstacle())
+	why := cmp.Or(n.cephObstacle(ctx), n.replicaObstacle(ctx, acting))
+	if why == "" && acting {
+		why = cmp.Or(n.awaitRenewals(ctx), n.copyObstacle(ctx))
+	}
+	return cmp.Or(why, n.nodesObstacle())
+}
+
+// renewalPoll is the interval at which awaitRenewals reads the leases.
+const renewalPoll = 100 * time.Millisecond
+
+// awaitRenewals returns "" when every other node has renewed its lease since the call. Being online proves less: a dead
+// node counts as online for some seconds, also when this agent has just started.
+func (n *Node) awaitRenewals(ctx context.Context) string {
+	first := map[string]int64{}
+	for ; ; state.Sleep(ctx, renewalPoll) {
+		records, _, err := n.d.Store.List(ctx, model.LivePrefix, store.Linearizable)
+		if err != nil {
+			return "the nodes' leases cannot be read: " + err.Error()
+		}
+		renewed := map[string]bool{n.d.Node: true}
+		for _, kv := range records {
+			var live model.Live
+			name := strings.TrimPrefix(kv.Key, model.LivePrefix)
+			if first[name] == 0 {
+				first[name] = kv.ModRevision
+			}
+			if kv.ModRevision > first[name] && json.Unmarshal(kv.Value, &live) == nil && !live.Fenced && !live.Left {
+				renewed[name] = true
+			}
+		}
+		silent := slices.DeleteFunc(n.roster().Nodes(), func(node model.Node) bool { return renewed[node.Name] })
+		if len(silent) == 0 {
+			return ""
+		}
+		if name := silent[0].Name; !n.d.Online(name) || ctx.Err() != nil {
+			return offline(name)
+		}
+	}
+}
+
+func (n *Node) guestObstacle() string {
+	running, _ := n.Running()
+	if i := slices.IndexFunc(running, n.d.Picture().DelaysShutdown); i >= 0 {
+		return fmt.Sprintf("HA cannot move guest %s, and the shutdown policy 'migrate' would keep %s from rebooting; "+
+			"stop the guest, or see 'sauh ha explain %[1]s'", running[i], n.d.Node)
+	}
+	return ""
+}
+
+// copyObstacle names a task that a reboot would cancel.
+func (n *Node) copyObstacle(ctx context.Context) string {
+	tasks, err := n.d.Tasks.ListTasks(ctx)
+	if err != nil {
+		return "the tasks are unknown: " + err.Error()
+	}
+	for _, t := range tasks {
+		if t.End == 0 && slices.Contains(maintenance.DiskCopies(), t.Type) {
+			return fmt.Sprintf("a task of type %s is running on %s; see 'sauh task list'", t.Type, n.d.Node)
+		}
+	}
+	return ""
 }
 
 // leastVotes is the smallest number of voters of which a majority remains without one.

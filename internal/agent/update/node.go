@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/agent/state"
 	"sauh.dev/sauh/internal/agent/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/drain"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -29,6 +30,7 @@ import (
 // NodeDeps are the dependencies of [Node].
 type NodeDeps struct {
 	Node   string
+	Store  store.Store
 	Mirror *mirror.Mirror
 	Tasks  *task.List
 	Peers  *peer.Client
@@ -128,7 +130,9 @@ func (n *Node) planGuest(ctx context.Context, id model.VMID) rollout.GuestPlan {
 	if err != nil {
 		reasons = []string{err.Error()}
 	}
-	switch why := cmp.Or(strings.Join(reasons, "; "), n.d.Drain.Stays(id)); {
+	switch why, noLive := cmp.Or(strings.Join(reasons, "; "), n.d.Drain.Stays(id)), n.d.Picture().NoLive(id); {
+	case noLive != "":
+		p.Action, p.Reason = rollout.Stays, "HA restarts it on another node: "+noLive
 	case why != "":
 		p.Action, p.Reason = rollout.Stays, why
 	case g.Kind() == model.CT:
@@ -148,6 +152,13 @@ func (n *Node) Apt(ctx context.Context, job string, install bool, logf Logf) err
 func (n *Node) Running() ([]model.VMID, bool) {
 	request, _ := mirror.Get[ha.NodeRequest](n.d.Mirror.Snapshot(), model.HARequestPrefix+n.d.Node) // damaged counts as none
 	return slices.Sorted(maps.Keys(n.d.Processes.List())), request.Value.Maintenance || n.roster().IsWitness(n.d.Node)
+}
+
+// Relocated implements [Machine].
+func (n *Node) Relocated() []model.VMID {
+	running, _ := n.Running()
+	picture := n.d.Picture()
+	return slices.DeleteFunc(running, func(id model.VMID) bool { return picture.NoLive(id) == "" })
 }
 
 // Drain implements [Machine].
@@ -174,6 +185,15 @@ func (remaining) Is(target error) bool { return target == errGuestsRemain }
 
 // Reboot implements [Machine].
 func (n *Node) Reboot(ctx context.Context) error { return n.d.Nodes.EndNode(ctx, true) }
+
+// CancelReboot implements [Machine].
+func (n *Node) CancelReboot(ctx context.Context) error {
+	tasks, err := n.d.Tasks.ListTasks(ctx)
+	if i := slices.IndexFunc(tasks, func(t model.Task) bool { return t.End == 0 && t.Type == "nodereboot" }); i >= 0 {
+		return n.d.Tasks.CancelTask(ctx, tasks[i].UPID)
+	}
+	return err
+}
 
 const (
 	// returnPoll is the interval at which a guest's return is checked.

@@ -32,17 +32,21 @@ type Logf = func(format string, args ...any)
 type Machine interface {
 	// Inspect returns the plan of any node. With packages, it also asks APT.
 	Inspect(ctx context.Context, node string, packages bool) (rollout.NodePlan, error)
-	// Obstacle says why the cluster cannot spare this node now, or returns "". With repair, it also retries failed
-	// replication jobs.
-	Obstacle(ctx context.Context, repair bool) string
+	// Obstacle says why the cluster cannot spare this node now, or returns "". With acting, it also retries failed
+	// replication jobs, needs a fresh sign of life from each node, and reports tasks that copy disks.
+	Obstacle(ctx context.Context, acting bool) string
 	// Apt downloads or installs the upgrades. A job that has begun is followed to its end, not started again.
 	Apt(ctx context.Context, job string, install bool, logf Logf) error
 	// Running lists the running guests, and reports whether the node is in maintenance mode.
 	Running() (guests []model.VMID, maintenance bool)
+	// Relocated lists the running VMs that HA would restart on another node if this one were drained.
+	Relocated() []model.VMID
 	// Drain fails if a guest remains.
 	Drain(ctx context.Context) error
 	// Reboot returns when the node has begun to shut down.
 	Reboot(ctx context.Context) error
+	// CancelReboot stops a shutdown that is still waiting for guests.
+	CancelReboot(ctx context.Context) error
 	// Return undoes the drain, and starts the guests that the reboot has shut down.
 	Return(ctx context.Context, n rollout.NodeUpdate, logf Logf) error
 }

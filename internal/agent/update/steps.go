@@ -42,6 +42,10 @@ func (s *Service) Run(ctx context.Context) {
 				absent.attempt, absent.node, absent.since = u.Attempt, n.Node, time.Now()
 			}
 			switch limit := s.d.Timing.Offline(n.Step); {
+			case time.Since(absent.since) > limit && n.Node == s.d.Node: // or it could reboot at any later time
+				if err = s.d.Machine.CancelReboot(ctx); err == nil {
+					err = s.giveUp(ctx, u, fmt.Sprintf("the node has not shut down within %v; see its task nodereboot", limit))
+				}
 			case time.Since(absent.since) > limit:
 				err = s.giveUp(ctx, u, fmt.Sprintf("the node has not come back within %v; check its console", limit))
 			case n.Node == s.d.Node && !away && s.d.Online(s.d.Node):
@@ -226,6 +230,11 @@ func (w *worker) vacate(ctx context.Context) error {
 		if w.node.Drained && maintenance && !unexpected() {
 			return nil
 		}
+		for _, id := range w.d.Machine.Relocated() {
+			if !slices.Contains(w.node.Staying, id) {
+				return fmt.Errorf("VM %s cannot migrate, so HA would restart it; stop it, or resume with --shutdown", id)
+			}
+		}
 		err := w.record(ctx, func(u *rollout.Update, n *rollout.NodeUpdate) {
 			switch {
 			case !n.Drained && u.Canceling:
@@ -320,6 +329,12 @@ func (w *worker) reboot(ctx context.Context) (string, error) {
 }
 
 func (w *worker) verify(ctx context.Context) (string, error) {
+	if n := w.node; n.Rebooted && len(n.Staying) > 0 { // they need not stay down while Ceph catches up
+		n.Maintenance = true
+		if err := w.d.Machine.Return(ctx, n, w.logf); err != nil {
+			w.logf("%v; the step %s tries again", err, rollout.Return)
+		}
+	}
 	return rollout.Return, w.awaitHealth(ctx)
 }
 

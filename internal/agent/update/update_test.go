@@ -50,6 +50,7 @@ type machine struct {
 	needsReboot                 bool
 	guests                      []model.VMID
 	stuck                       bool
+	relocated                   []model.VMID
 	stop                        func()
 }
 
@@ -147,7 +148,7 @@ func (m *machine) Inspect(_ context.Context, node string, packages bool) (p roll
 		if m.needsReboot {
 			p.Reboot = "a kernel"
 		}
-		if m.stuck {
+		if m.stuck || len(m.relocated) > 0 && len(m.guests) > 0 {
 			p.Guests = []rollout.GuestPlan{{VMID: m.guests[0], Action: rollout.Stays}}
 		}
 	})
@@ -182,6 +183,13 @@ func (m *machine) Running() (guests []model.VMID, maintenance bool) {
 	m.locked(func() { guests, maintenance = m.guests, m.maintenance })
 	return guests, maintenance
 }
+
+func (m *machine) Relocated() (ids []model.VMID) {
+	m.locked(func() { ids = m.relocated })
+	return ids
+}
+
+func (m *machine) CancelReboot(ctx context.Context) error { return m.do(ctx, "cancel", func() {}) }
 
 func (m *machine) Drain(ctx context.Context) (err error) {
 	failure := m.do(ctx, "drain", func() {
@@ -402,4 +410,61 @@ func TestAGuestIsShutDownOnlyWithConsent(t *testing.T) {
 	testutil.Must(t, c.admin.ResumeUpdate(t.Context(), true))
 	c.ends(rollout.Done)
 	c.mustBeUpdated()
+}
+
+func TestHADoesNotRestartAVMWithoutConsent(t *testing.T) {
+	c := newCluster(t)
+	c.locked(func() {
+		c.before = func(_ context.Context, action string) error {
+			if action == "n2 download" {
+				c.locked(func() { c.machines["n2"].relocated, c.machines["n3"].stuck = []model.VMID{102}, true })
+			}
+			return nil
+		}
+	})
+	c.start(rollout.UpdateOptions{})
+	if u := c.ends(rollout.Failed); !strings.Contains(u.Error, "HA would restart it") || c.history() != "n2 download" {
+		t.Errorf("the error is %q, after %s", u.Error, c.history())
+	}
+	testutil.Must(t, c.admin.ResumeUpdate(t.Context(), true))
+	if u := c.ends(rollout.Failed); u.Error != "node n3, step drain: a guest remains" { // the consent was for n2
+		t.Errorf("the error is %q", u.Error)
+	}
+}
+
+func TestANodeThatDoesNotShutDownCancelsItsReboot(t *testing.T) {
+	c := newCluster(t)
+	c.start(rollout.UpdateOptions{RebootOnly: true})
+	testutil.Eventually(t, "n2 begins to reboot", func() bool { return strings.HasSuffix(c.history(), "n2 reboot") })
+	c.locked(func() { c.impatient, c.rebooting = true, nil })
+	if u := c.ends(rollout.Failed); !strings.Contains(u.Error, "has not shut down") || !strings.HasSuffix(c.history(), "n2 cancel") {
+		t.Errorf("the error is %q, after %s", u.Error, c.history())
+	}
+}
+
+func TestANodeThatSeemsOnlineMustRenewItsLease(t *testing.T) {
+	c := newCluster(t)
+	renew := func(node string, live model.Live) {
+		testutil.Must(t, state.EditRecord(t.Context(), c.store, "renew", model.LivePrefix+node, func([]byte) ([]byte, error) {
+			return state.MustJSON(live), nil
+		}))
+	}
+	for _, n3 := range []struct {
+		renews, fenced bool
+		want           string
+	}{{true, false, ""}, {false, false, offline("n3")}, {true, true, offline("n3")}} {
+		polls := uint64(0)
+		renew("n2", model.Live{})
+		renew("n3", model.Live{})
+		n := &Node{d: NodeDeps{Node: "n1", Store: c.store, Mirror: c.mirror, Online: func(string) bool {
+			polls++
+			if renew("n2", model.Live{Seq: polls}); n3.renews {
+				renew("n3", model.Live{Seq: polls, Fenced: n3.fenced})
+			}
+			return polls < 3
+		}}}
+		if got := n.awaitRenewals(t.Context()); got != n3.want {
+			t.Errorf("%+v: got %q", n3, got)
+		}
+	}
 }

@@ -1,7 +1,7 @@
 // Package directory is the LDAP client of realms of the types ldap and ad. It checks passwords, and lists users and
 // groups; core/access decides what follows from them.
 //
-// A listing is complete or an error, never a part, because a sync may remove the users that are not in it.
+// A listing is complete, marked as partial, or an error, because a sync may remove the users that are not in it.
 package directory
 
 import (
@@ -40,7 +40,7 @@ func (Client) Authenticate(ctx context.Context, d access.Directory, name, passwo
 			return err
 		}
 		err = conn.Bind(dn, password)
-		if isRefusal(err) {
+		if err != nil && !isUnwilling(err) { // the server may have counted even an attempt that timed out
 			return wrongLogin{err}
 		}
 		return explainBind(err)
@@ -54,8 +54,12 @@ type wrongLogin struct{ error }
 // isRefusal reports whether a bind has failed for a reason that may depend on the password.
 func isRefusal(err error) bool {
 	result, ok := errors.AsType[*ldap.Error](err)
-	return ok && result.ResultCode < ldap.ErrorNetwork && !needsEncryption(err) &&
-		!ldap.IsErrorAnyOf(err, ldap.LDAPResultBusy, ldap.LDAPResultUnavailable)
+	return ok && result.ResultCode < ldap.ErrorNetwork && !isUnwilling(err)
+}
+
+// isUnwilling reports whether a server has declined a bind without checking the password.
+func isUnwilling(err error) bool {
+	return needsEncryption(err) || ldap.IsErrorAnyOf(err, ldap.LDAPResultBusy, ldap.LDAPResultUnavailable)
 }
 
 func needsEncryption(err error) bool {
@@ -74,10 +78,14 @@ func bindName(conn *ldap.Conn, d access.Directory, name string) (string, error) 
 	if d.Domain != "" && strings.Contains(name, "@") {
 		return name, nil
 	}
-	if d.Domain != "" {
+	if d.Domain != "" && d.BindDN == "" { // with it, a search is exact: this may be another account's principal name
 		return name + "@" + d.Domain, nil
 	}
-	if err := bindService(conn, d); err != nil {
+	err := bindService(conn, d)
+	if err == nil {
+		d.BaseDN, err = baseDN(conn, d)
+	}
+	if err != nil {
 		return "", err
 	}
 	result, err := conn.Search(&ldap.SearchRequest{
@@ -91,6 +99,18 @@ func bindName(conn *ldap.Conn, d access.Directory, name string) (string, error) 
 		return "", wrongLogin{fmt.Errorf("the directory has %d entries with that %s", n, d.UserAttr)}
 	}
 	return result.Entries[0].DN, nil
+}
+
+// baseDN returns base_dn, or else the domain that an Active Directory server names.
+func baseDN(conn *ldap.Conn, d access.Directory) (string, error) {
+	if d.BaseDN != "" {
+		return d.BaseDN, nil
+	}
+	root, err := readEntry(conn, "", "defaultNamingContext")
+	if err != nil {
+		return "", fmt.Errorf("%w; set base_dn", err)
+	}
+	return root.GetEqualFoldAttributeValue("defaultNamingContext"), nil
 }
 
 // bindService logs in as bind_dn. Without one, the connection stays anonymous.

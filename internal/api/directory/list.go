@@ -40,27 +40,25 @@ func list(conn *ldap.Conn, d access.Directory, withGroups bool) (l access.Listin
 	if err := bindService(conn, d); err != nil {
 		return l, err
 	}
-	if d.BaseDN == "" {
-		root, err := readEntry(conn, "", "defaultNamingContext")
-		if err != nil {
-			return l, fmt.Errorf("%w; set base_dn", err)
-		}
-		d.BaseDN = root.GetEqualFoldAttributeValue("defaultNamingContext")
+	if d.BaseDN, err = baseDN(conn, d); err != nil {
+		return l, err
 	}
+	s := &searcher{conn: conn}
 	var names map[string]string
-	if l.Users, names, err = listUsers(conn, d); err == nil && withGroups {
-		l.Groups, err = listGroups(conn, d, names)
+	if l.Users, names, err = listUsers(s, d); err == nil && withGroups {
+		l.Groups, err = listGroups(s, d, names)
 	}
+	l.Partial = s.referred && d.Domain == "" // Active Directory always refers to its other partitions
 	return l, err
 }
 
 // listUsers also returns the users' names by their normalized DNs.
-func listUsers(conn *ldap.Conn, d access.Directory) (users []access.DirectoryUser, names map[string]string, err error) {
+func listUsers(s *searcher, d access.Directory) (users []access.DirectoryUser, names map[string]string, err error) {
 	filter := filterOf(d.UserClasses, d.UserFilter)
 	if d.Domain != "" { // computer is a subclass of user
 		filter = "(&" + filter + "(!(objectClass=computer)))"
 	}
-	entries, err := search(conn, d.BaseDN, filter, append(slices.Sorted(maps.Values(d.Attributes)), d.UserAttr))
+	entries, err := s.search(d.BaseDN, filter, append(slices.Sorted(maps.Values(d.Attributes)), d.UserAttr))
 	names = map[string]string{}
 	for _, e := range entries {
 		u := access.DirectoryUser{Name: e.GetEqualFoldAttributeValue(d.UserAttr), Properties: map[string]string{}}
@@ -76,14 +74,14 @@ func listUsers(conn *ldap.Conn, d access.Directory) (users []access.DirectoryUse
 	return users, names, err
 }
 
-func listGroups(conn *ldap.Conn, d access.Directory, names map[string]string) (groups []access.DirectoryGroup, err error) {
-	entries, err := search(conn, cmp.Or(d.GroupDN, d.BaseDN), filterOf(d.GroupClasses, d.GroupFilter),
+func listGroups(s *searcher, d access.Directory, names map[string]string) (groups []access.DirectoryGroup, err error) {
+	entries, err := s.search(cmp.Or(d.GroupDN, d.BaseDN), filterOf(d.GroupClasses, d.GroupFilter),
 		[]string{d.GroupAttr, "member", "uniqueMember", "memberUid"})
 	for _, e := range entries {
 		g := access.DirectoryGroup{
 			Name: e.GetEqualFoldAttributeValue(d.GroupAttr), Members: e.GetEqualFoldAttributeValues("memberUid"),
 		}
-		members, err := allMembers(e, func(attribute string) (*ldap.Entry, error) { return readEntry(conn, e.DN, attribute) })
+		members, err := allMembers(e, func(attribute string) (*ldap.Entry, error) { return readEntry(s.conn, e.DN, attribute) })
 		if err != nil {
 			return nil, err
 		}
@@ -130,8 +128,14 @@ func allMembers(e *ldap.Entry, read func(attribute string) (*ldap.Entry, error))
 	}
 }
 
-func search(conn *ldap.Conn, base, filter string, attributes []string) ([]*ldap.Entry, error) {
-	result, err := conn.SearchWithPaging(&ldap.SearchRequest{
+type searcher struct {
+	conn *ldap.Conn
+	// referred is set when the server has left a part of a search to another server.
+	referred bool
+}
+
+func (s *searcher) search(base, filter string, attributes []string) ([]*ldap.Entry, error) {
+	result, err := s.conn.SearchWithPaging(&ldap.SearchRequest{
 		BaseDN: base, Scope: ldap.ScopeWholeSubtree, Filter: filter, Attributes: attributes,
 	}, pageSize)
 	switch {
@@ -141,6 +145,7 @@ func search(conn *ldap.Conn, base, filter string, attributes []string) ([]*ldap.
 	case err != nil:
 		return nil, fmt.Errorf("search %s: %w", base, err)
 	}
+	s.referred = s.referred || len(result.Referrals) > 0
 	return result.Entries, nil
 }
 

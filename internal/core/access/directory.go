@@ -199,6 +199,12 @@ func (d Directory) Warnings() (out []string) {
 	if d.BindDN != "" && d.Password == "" {
 		out = append(out, "bind_dn has no password, so the directory cannot be searched; set the password")
 	}
+	if d.BindDN == "" && d.Password != "" {
+		out = append(out, "the password is not used without bind_dn; set bind_dn")
+	}
+	if d.Attributes["keys"] != "" {
+		out = append(out, "the property keys is copied, but is no second factor; users add theirs in Sauh")
+	}
 	return out
 }
 

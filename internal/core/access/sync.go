@@ -2,6 +2,7 @@ package access
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -11,10 +12,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Listing is the complete result of reading a directory.
+// Listing is the result of reading a directory.
 type Listing struct {
 	Users  []DirectoryUser
 	Groups []DirectoryGroup
+	// Partial means that the server has referred to another one for a part of the directory.
+	Partial bool
 }
 
 // DirectoryUser is one user's entry.
@@ -108,8 +111,15 @@ func (b *Book) Sync(d Directory, l Listing, o SyncOptions) ([]string, error) {
 	if len(l.Users) == 0 {
 		return nil, fmt.Errorf(empty, "users", "base_dn, user_attr, user_classes and filter")
 	}
-	if o.Groups && len(l.Groups) == 0 && len(s.realmGroups()) > 0 {
-		return nil, fmt.Errorf(empty, "groups", "group_dn, group_name_attr, group_classes and group_filter")
+	removes := o.RemoveEntries || o.RemoveACL
+	if removes && o.Groups && len(l.Groups) == 0 && len(s.realmGroups()) > 0 {
+		return nil, fmt.Errorf(empty+", or use the scope users", "groups", "group_dn, group_name_attr, group_classes and group_filter")
+	}
+	const partial = "the server refers to another one for a part of the directory, which is not read"
+	if l.Partial && removes {
+		return nil, errors.New(partial + ", so nothing was changed; narrow base_dn and group_dn, or remove nothing")
+	} else if l.Partial {
+		s.logf("WARN: %s", partial)
 	}
 	if o.Users {
 		if err := s.syncUsers(l.Users); err != nil {
@@ -245,9 +255,17 @@ func (s *syncRun) userVanished(id string) error {
 }
 
 func (s *syncRun) syncGroups(l Listing) error {
-	users, count := countNames(l.Users), map[string]int{}
+	users, count, members := countNames(l.Users), map[string]int{}, map[string]map[string]bool{}
 	for _, g := range l.Groups {
-		count[g.Name+"-"+s.dir.Realm]++
+		name := g.Name + "-" + s.dir.Realm
+		if count[name]++; members[name] == nil {
+			members[name] = map[string]bool{}
+		}
+		for _, member := range g.Members {
+			if id := s.existing[s.key(member)]; s.Users[id] != nil && users[strings.ToLower(member)] == 1 {
+				members[name][id] = true
+			}
+		}
 	}
 	for _, g := range l.Groups {
 		name := g.Name + "-" + s.dir.Realm
@@ -256,21 +274,18 @@ func (s *syncRun) syncGroups(l Listing) error {
 			s.logf("skipped group %q: a name has only letters, digits, '.', '-' and '_'", g.Name)
 			continue
 		case count[name] > 1: // or whoever can create a group anywhere in the directory could join this one
-			s.logf("WARN: skipped group '%s': several entries have that name", name)
-			continue
+			s.logf("WARN: group '%s' gets no new members: several entries have that name", name)
+			if s.Groups[name] == nil {
+				continue
+			}
+			maps.DeleteFunc(members[name], func(id string, _ bool) bool { return !s.Groups[name].Members[id] })
 		case s.Groups[name] == nil:
 			if err := s.AddGroup(name, ""); err != nil {
 				return err
 			}
 			s.logf("added group '%s'", name)
 		}
-		members := map[string]bool{}
-		for _, member := range g.Members {
-			if id := s.existing[s.key(member)]; s.Users[id] != nil && users[strings.ToLower(member)] == 1 {
-				members[id] = true
-			}
-		}
-		s.setMembers(name, members)
+		s.setMembers(name, members[name])
 	}
 	for _, name := range s.realmGroups() {
 		switch {

@@ -161,3 +161,13 @@ func ParseAddress(text string, subnet netip.Prefix, nodes []model.Node) (netip.P
 	}
 	return p, nil
 }
+
+// CheckFree refuses the cluster address as the address of a node.
+func (c Config) CheckFree(addresses ...string) error {
+	for _, text := range addresses {
+		if addr, err := netip.ParseAddr(text); err == nil && addr.Unmap() == c.Address.Addr() {
+			return model.Errorf(model.ErrExists, "%s is the cluster address; give the node another address", addr)
+		}
+	}
+	return nil
+}

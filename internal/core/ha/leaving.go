@@ -7,6 +7,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // Leaves is where a guest had better go when it is to leave its node while both run, with the disks that only this node has, if there are any; "" for
@@ -64,6 +65,21 @@ func (p Picture) Stays(id model.VMID) string {
 	}
 	_, why := p.leaves(g, p.d.moveNeeds(&g), nil)
 	return why
+}
+
+// NoLive returns why HA would restart a VM on another node instead of migrating it live, or "".
+func (p Picture) NoLive(id model.VMID) string {
+	if g := p.guest(id); g.Kind != KindContainer && p.d.isHA(id) && p.Stays(id) == "" {
+		return g.NoLive
+	}
+	return ""
+}
+
+// DelaysShutdown reports whether a node's shutdown would wait indefinitely for a guest that HA cannot move.
+func (p Picture) DelaysShutdown(id model.VMID) bool {
+	v := p.d.view
+	return v.Policy.Shutdown == ShutdownMigrate && p.guest(id).Local == "" && v.Resources[id] == pveconf.HAStarted &&
+		v.Statuses[id].State != StatusError && p.Stays(id) != ""
 }
 
 // Departing lists the guests that HA is moving away from a node. A relocated guest has no process meanwhile.

@@ -170,7 +170,8 @@ func (u *Update) CheckStart() error {
 	return nil
 }
 
-// Begin returns a running update for a plan. If u has failed, its nodes keep their progress.
+// Begin returns a running update for a plan. If u has failed, its nodes keep their progress, and
+// [UpdateOptions.Shutdown] applies only to the node at which it has stopped.
 func (u *Update) Begin(p UpdatePlan, o UpdateOptions, attempt, user string, now time.Time) Update {
 	next := Update{UpdateOptions: o, Attempt: attempt, User: user, Started: now.Unix(), State: Running, Noout: u.Noout}
 	planned := func(node string) int {
@@ -189,8 +190,14 @@ func (u *Update) Begin(p UpdatePlan, o UpdateOptions, attempt, user string, now 
 		if n.Waiting = ""; n.Step != Reboot { // there, it tells whether the reboot has happened
 			n.BootID = ""
 		}
-		if o.Shutdown {
-			n.Staying = Union(n.Staying, p.Nodes[planned(n.Node)].Staying())
+		plan, resumed := p.Nodes[planned(n.Node)], u.State == Failed
+		if o.Shutdown && (resumed && n == next.Current() || !resumed && plan.Needed(o)) {
+			n.Staying = Union(n.Staying, plan.Staying())
+			for _, g := range plan.Guests {
+				if n.Drained { // the drain has left it, whatever the plan expects
+					n.Staying = Union(n.Staying, []model.VMID{g.VMID})
+				}
+			}
 		}
 	}
 	if next.Current() == nil {

@@ -3,6 +3,7 @@ package access
 import (
 	"context"
 	"errors"
+	"hash/crc32"
 
 	"sauh.dev/sauh/internal/core/access"
 )
@@ -13,16 +14,19 @@ const hashesAtOnce, directoryLoginsAtOnce = 2, 8
 
 // authenticator checks the passwords of one type of realm.
 type authenticator struct {
-	// slots has an element for each check in progress.
-	slots chan struct{}
+	// slots have an element for each check in progress. A source always uses the same channel.
+	slots []chan struct{}
 	check func(ctx context.Context, book *access.Book, realm access.Realm, name, password string) error
 }
 
 // authenticators returns the authenticators by realm type. That of "" refuses everybody, but does the work of a hash,
 // so that the response time does not show which users exist.
 func (h *Login) authenticators() map[string]authenticator {
-	hashes := make(chan struct{}, hashesAtOnce)
-	directory := authenticator{make(chan struct{}, directoryLoginsAtOnce), h.checkDirectory}
+	hashes := []chan struct{}{make(chan struct{}, hashesAtOnce)}
+	directory := authenticator{check: h.checkDirectory}
+	for range directoryLoginsAtOnce { // one check per source, so that parallel guesses cannot lock an account
+		directory.slots = append(directory.slots, make(chan struct{}, 1))
+	}
 	return map[string]authenticator{
 		"": {hashes, checkStored}, "pve": {hashes, checkStored}, "pam": {hashes, h.checkHost},
 		access.LDAP: directory, access.AD: directory,
@@ -37,9 +41,10 @@ func (h *Login) password(ctx context.Context, from string, book *access.Book, us
 	if !ok || book.Users[user] == nil {
 		a, realm = h.byType[""], access.Realm{}
 	}
+	slots := a.slots[int(crc32.ChecksumIEEE([]byte(from))>>1)%len(a.slots)]
 	select {
-	case a.slots <- struct{}{}:
-		defer func() { <-a.slots }()
+	case slots <- struct{}{}:
+		defer func() { <-slots }()
 	case <-ctx.Done():
 		return ctx.Err()
 	}
@@ -65,5 +70,6 @@ func (h *Login) checkDirectory(ctx context.Context, _ *access.Book, realm access
 	if err != nil {
 		return err
 	}
-	return h.directory.Authenticate(ctx, d, name, password)
+	// A client that hangs up must not avoid the count of its failures. The directory has its own timeouts.
+	return h.directory.Authenticate(context.WithoutCancel(ctx), d, name, password)
 }

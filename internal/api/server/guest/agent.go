@@ -67,7 +67,7 @@ func (h *Agent) Routes() []rest.Route {
 	routes := []rest.Route{
 		rest.OnNode("GET "+base, h.agentIndex),
 		rest.WithTimeout(agentPatience, rest.OnNode("POST "+base, h.agentCommand,
-			rest.Required(rest.OneOf("command", slices.Sorted(maps.Keys(commands))...)))),
+			rest.Required(rest.Secret(rest.OneOf("command", slices.Sorted(maps.Keys(commands))...))))),
 		rest.OnNode("POST "+base+"/exec", h.agentExec, rest.Required(rest.Secret(rest.List("command"))),
 			rest.Secret(rest.MaxText("input-data", maxAgentInput))),
 		rest.WithLimiter(h.polls, rest.OnNode("GET "+base+"/exec-status", h.agentExecStatus,
