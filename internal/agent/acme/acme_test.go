@@ -121,6 +121,12 @@ pvesh get /nodes/n1/config => domain=n1.example.test
 	if s.nodeSerial("n1.example.test") != second || len(s.posted) != 2 || !strings.Contains(s.posted[0].Message, "stays in use") {
 		t.Errorf("after failed renewals, the notifications are %+v", s.posted)
 	}
+	served := testutil.Value(s.own.For(&tls.ClientHelloInfo{ServerName: "n1.example.test"}))(t)
+	uploaded := testutil.Value(certs.PrintWithKey(*served))(t)
+	testutil.Must(t, s.own.Set(uploaded, uploaded))
+	if s.service.RenewDue(t.Context(), late.Add(100*time.Hour)); len(s.posted) != 2 {
+		t.Error("the renewal of an uploaded certificate was attempted")
+	}
 }
 
 func TestANodeIsValidatedByDNSUpdates(t *testing.T) {
@@ -165,7 +171,7 @@ printf 'server 127.0.0.1 %s\nzone example.test\nupdate %s %s 60 TXT "%s"\nsend\n
 	s.run("! sauh cluster certificate order => has no DNS name")
 	s.address = api.ClusterAddressStatus{Name: "cloud.example.test", Holder: "n1"}
 	s.run(`sauh acme plugin add script --api hook --validation-delay 0 --data ` + data("hush-hush") + `
-! sauh cluster certificate order --plugin script => token \*\*\* is refused
+! sauh cluster certificate order --plugin script => status 1; run it by hand[^\n]*\n\z
 sauh cluster certificate show => has no trusted certificate
 sauh acme plugin set script --data ` + data(tsigSecret) + `
 sauh cluster certificate order --plugin script => installed on all nodes

@@ -72,7 +72,7 @@ func (s *Service) issueForNode(ctx context.Context, t *task.Task, o order) error
 	if err != nil {
 		return err
 	}
-	return s.d.Own.Set(text, text)
+	return s.d.Own.SetFromACME(text)
 }
 
 // RevokeNodeCertificate implements api.ACMECertificates.

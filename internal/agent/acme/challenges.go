@@ -8,7 +8,6 @@ import (
 	"net"
 	"net/http"
 	"os"
-	"strings"
 	"time"
 
 	"github.com/miekg/dns"
@@ -53,25 +52,28 @@ func changeTXT(ctx context.Context, p acmeconf.Plugin, add bool, name, value str
 	if add {
 		action = "present"
 	}
-	var env, hide []string
+	var env []string
 	for key, value := range p.Data {
 		if key != "HOOK" {
 			env = append(env, key+"="+value)
 		}
-		if key != "HOOK" && len(value) >= minSecret {
-			hide = append(hide, value, "***")
-		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, hookTimeout)
 	defer cancel()
-	if _, err := sys.OutputWithEnv(ctx, env, p.Data["HOOK"], action, name, value); err != nil {
-		return errors.New(strings.NewReplacer(hide...).Replace(err.Error())) // it has the program's messages
+	_, err := sys.OutputWithEnv(ctx, env, p.Data["HOOK"], action, name, value)
+	if exit, ran := errors.AsType[exitError](err); ran { // its messages may have the data in any encoding
+		return fmt.Errorf("the hook has failed with status %d; run it by hand to see why", exit.ExitCode())
+	}
+	if err != nil {
+		return errors.New("the hook cannot be started, or has timed out; check that HOOK names a program on every node")
 	}
 	return nil
 }
 
-// minSecret keeps settings such as DEBUG=1 from being hidden in every message.
-const minSecret = 4
+type exitError interface {
+	error
+	ExitCode() int
+}
 
 func tsigOf(p acmeconf.Plugin) (acmeconf.TSIG, error) {
 	file := p.Data["NSUPDATE_KEY"]

@@ -32,7 +32,8 @@ func (s *Service) Run(ctx context.Context) {
 // reports failures as notifications.
 func (s *Service) RenewDue(ctx context.Context, now time.Time) {
 	r, invalid := s.nodeRequest()
-	if cert := s.d.Own.Leaf(); cert != nil && now.After(renewalOf(cert)) && (invalid != nil || len(r.Domains) > 0) {
+	ordered := s.d.Own.IsFromACME() // an uploaded certificate is never replaced
+	if cert := s.d.Own.Leaf(); ordered && cert != nil && now.After(renewalOf(cert)) && (invalid != nil || len(r.Domains) > 0) {
 		s.renew(ctx, now, "", cert, func(ctx context.Context, t *task.Task) error {
 			if invalid != nil {
 				return invalid

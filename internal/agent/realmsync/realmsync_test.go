@@ -100,6 +100,10 @@ sauh user add ada)(uid=ada@corp
 sauh realm set corp --server1 127.0.0.2 --server2 127.0.0.1
 pveum user modify bob@corp --enable 0`)
 	s.wantLogins([3]string{"ADA@corp", "secret of ada", "ada@corp"}, [3]string{"bob@corp", "secret of bob", ""})
+
+	const realms = model.ConfigPrefix + "domains.cfg"
+	s.Put(realms, strings.Replace(s.Get(realms), "ldap: corp\n", "ldap: corp\n\ttfa type=oath\n", 1))
+	s.wantLogins([3]string{"ada@corp", "secret of ada", ""})
 }
 
 func TestWrongSettingsAreRefusedWithARemedy(t *testing.T) {
@@ -187,6 +191,9 @@ sauh realm sync corp => removed user 'bob@corp'`)
 		t.Error("bob or his token remains")
 	}
 	before = s.Get(state.UserCfgKey)
+	s.Add(t, "dn: ou=branch,"+base+"\nobjectClass: referral\nobjectClass: extensibleObject\nou: branch\nref: ldap://127.0.0.2/")
+	s.run(`! sauh realm sync corp => refers to another one.*nothing was changed
+sauh realm sync corp --remove-vanished none => WARN: the server refers`)
 	s.Stop()
 	s.run(`! sauh realm sync corp => connection refused.*nothing was changed`)
 	if s.Get(state.UserCfgKey) != before {

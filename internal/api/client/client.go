@@ -95,6 +95,9 @@ func transport(o Options) *http.Transport {
 		TLSNextProto:          map[string]func(string, *tls.Conn) http.RoundTripper{}, // HTTP/1.1 only
 		ExpectContinueTimeout: continueTimeout,
 	}
+	if o.Fingerprint != "" {
+		t.DialTLSContext = dialPinned(o.TLS)
+	}
 	if o.URL == "" {
 		path := socketPath(o)
 		t.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {

@@ -25,7 +25,7 @@ func MemberFingerprint(ctx context.Context, host string) (string, error) {
 	if err != nil {
 		return "", err
 	}
-	return New(Options{URL: "https://" + addr}).Fingerprint(ctx)
+	return New(Options{URL: "https://" + addr}).Fingerprint(ctx, nil)
 }
 
 // FetchJoinKey logs in to a member and creates a key. Each connection checks the fingerprint during its TLS handshake.

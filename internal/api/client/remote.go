@@ -1,13 +1,16 @@
 package client
 
 import (
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"net/http"
 	"net/url"
+	"slices"
 	"strings"
 )
 
@@ -22,28 +25,65 @@ func (e *CertificateError) Error() string {
 var errSeen = errors.New("certificate received")
 
 // Fingerprint asks a server for its certificate and returns the SHA-256 of it, "AB:CD:…". It sends nothing else.
-func (c *Client) Fingerprint(ctx context.Context) (string, error) {
-	shown := ""
-	t := transport(Options{URL: c.base, TLS: &tls.Config{
-		InsecureSkipVerify: true, //nolint:gosec // a person looks at it
-		VerifyConnection: func(s tls.ConnectionState) error {
-			shown = fingerprint(s)
-			return errSeen
-		},
-	}})
-	defer t.CloseIdleConnections()
-	req, err := http.NewRequestWithContext(ctx, http.MethodGet, c.base, http.NoBody)
+//
+// A node shows a custom or ACME certificate to a client that asks by name, and replaces that every few weeks. So the
+// result is that of the cluster's own certificate, unless the other one is expected, or the server is a proxy.
+// expected may be nil.
+func (c *Client) Fingerprint(ctx context.Context, expected func(fingerprint string) bool) (string, error) {
+	u, err := url.Parse(c.base)
 	if err != nil {
 		return "", err
 	}
-	resp, err := t.RoundTrip(req)
-	if err == nil {
-		_ = resp.Body.Close()
+	var seen []tls.ConnectionState
+	look := &tls.Config{
+		InsecureSkipVerify: true, //nolint:gosec // a person looks at it
+		VerifyConnection: func(s tls.ConnectionState) error {
+			seen = append(seen, s)
+			return errSeen
+		},
 	}
-	if shown == "" {
+	address := net.JoinHostPort(u.Hostname(), cmp.Or(u.Port(), "443"))
+	if _, err := dialTLS(ctx, address, u.Hostname(), look); len(seen) == 0 {
 		return "", c.broken(ctx, err)
 	}
-	return shown, nil
+	_, _ = dialTLS(ctx, address, "", look) // a proxy may refuse it
+	named, plain := seen[0], seen[len(seen)-1]
+	if expected != nil && expected(fingerprint(named)) || !slices.Contains(plain.PeerCertificates[0].Issuer.Organization, "Sauh") {
+		return fingerprint(named), nil
+	}
+	return fingerprint(plain), nil
+}
+
+// dialTLS connects to address, and asks for the certificate of name unless that is "".
+func dialTLS(ctx context.Context, address, name string, config *tls.Config) (net.Conn, error) {
+	socket, err := (&net.Dialer{Timeout: dialTimeout}).DialContext(ctx, "tcp", address)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, dialTimeout)
+	defer cancel()
+	config = config.Clone()
+	config.ServerName = name
+	conn := tls.Client(socket, config)
+	if err := conn.HandshakeContext(ctx); err != nil {
+		_ = socket.Close()
+		return nil, err
+	}
+	return conn, nil
+}
+
+// dialPinned returns a dialer that finds the trusted certificate also after the server has got another one for its name.
+func dialPinned(config *tls.Config) func(ctx context.Context, _, address string) (net.Conn, error) {
+	return func(ctx context.Context, _, address string) (net.Conn, error) {
+		host, _, _ := net.SplitHostPort(address) // net/http has joined them
+		conn, err := dialTLS(ctx, address, host, config)
+		if _, other := errors.AsType[*CertificateError](err); other {
+			if plain, err := dialTLS(ctx, address, "", config); err == nil {
+				return plain, nil
+			}
+		}
+		return conn, err
+	}
 }
 
 func fingerprint(s tls.ConnectionState) string {

@@ -102,7 +102,7 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	ctx := cmd.Context()
 	stranger := client.New(client.Options{URL: address})
 	defer stranger.Close()
-	shown, err := stranger.Fingerprint(ctx)
+	shown, err := stranger.Fingerprint(ctx, func(shown string) bool { return fingerprint(shown) == fingerprint(f.fingerprint) })
 	if err != nil {
 		return err
 	}

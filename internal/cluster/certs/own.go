@@ -50,7 +50,21 @@ func (o *Own) Leaf() *x509.Certificate {
 }
 
 // Set takes a chain, the node's certificate first, and its key, both as PEM, from now on. Without a key it is the present one's. ErrMismatch if they do not belong together.
-func (o *Own) Set(chain, key []byte) error {
+func (o *Own) Set(chain, key []byte) error { return o.set("", chain, key) }
+
+// acmeMark is the first line of a file from [Own.SetFromACME]. PEM parsers skip it.
+const acmeMark = "# issued by ACME\n"
+
+// SetFromACME is like [Own.Set], for a text with both chain and key.
+func (o *Own) SetFromACME(text []byte) error { return o.set(acmeMark, text, text) }
+
+// IsFromACME reports whether the certificate was ordered, rather than uploaded.
+func (o *Own) IsFromACME() bool {
+	text, err := os.ReadFile(o.file)
+	return err == nil && strings.HasPrefix(string(text), acmeMark)
+}
+
+func (o *Own) set(mark string, chain, key []byte) error {
 	if o.cluster == nil {
 		return errors.New("cannot read this node's cluster certificate: check the agent log")
 	}
@@ -72,7 +86,7 @@ func (o *Own) Set(chain, key []byte) error {
 	if err != nil {
 		return err
 	}
-	if err := sys.WriteFile(o.file, text); err != nil {
+	if err := sys.WriteFile(o.file, append([]byte(mark), text...)); err != nil {
 		return err
 	}
 	o.cert.Store(&cert)

@@ -226,3 +226,11 @@ func (b *Book) LoginName(id string) string {
 	}
 	return cmp.Or(found, id)
 }
+
+// RequiresFactor reports whether a user's directory realm has Proxmox VE's option tfa. A password alone must not admit
+// those who needed more there.
+func (b *Book) RequiresFactor(id string) bool {
+	_, realm, _ := SplitUser(id)
+	x, err := b.Realms.Realm(realm)
+	return err == nil && x.IsDirectory() && x.Options["tfa"] != ""
+}

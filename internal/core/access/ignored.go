@@ -27,7 +27,12 @@ func (r Realms) Ignored() (out []pveconf.Loss) {
 			continue
 		}
 		out = append(out, s.UnknownKeys(known)...)
-		if _, ok := s.Get("tfa"); ok {
+		if _, ok := s.Get("tfa"); ok && (s.Type == LDAP || s.Type == AD) {
+			out = append(out, pveconf.Loss{
+				What: s.Type + " " + s.ID + ": tfa",
+				Why:  "its users cannot log in without a second factor in Sauh; add theirs, or delete the option",
+			})
+		} else if ok {
 			out = append(out, pveconf.Loss{
 				What: s.Type + " " + s.ID + ": tfa", Why: "a realm cannot require a second factor; add one for each user",
 			})

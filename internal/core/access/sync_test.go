@@ -66,6 +66,17 @@ func TestWhatASyncChanges(t *testing.T) {
 	}
 }
 
+func TestAGroupWithATwinLosesMembersButGainsNone(t *testing.T) {
+	b := testutil.Value(access.ReadBook(map[string][]byte{access.UsersFile: []byte(synced)}))(t)
+	testutil.Value(b.Sync(access.Directory{Realm: "corp"}, access.Listing{
+		Users:  []access.DirectoryUser{{Name: "ada"}, {Name: "bob"}, {Name: "eve"}},
+		Groups: []access.DirectoryGroup{{Name: "ops", Members: []string{"ada"}}, {Name: "ops", Members: []string{"eve"}}},
+	}, access.SyncOptions{Users: true, Groups: true}))(t)
+	if got := string(b.Config.Print()); !strings.Contains(got, "group:ops-corp:Ada@corp,joe@pve::") {
+		t.Errorf("user.cfg is\n%s", got)
+	}
+}
+
 func TestARealmOfProxmoxVEOpensWithItsPassword(t *testing.T) {
 	const realm = "ldap: corp\n\tbase_dn dc=example\n\tserver1 ::1\n\tsecure\n\tuser_attr uid\n\tsync-defaults-options full=1\n"
 	b := testutil.Value(access.ReadBook(map[string][]byte{

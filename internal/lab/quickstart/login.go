@@ -71,7 +71,7 @@ func (s *setup) addClusterAddress(ctx context.Context) error {
 		s.web = s.forward
 		remote := client.New(client.Options{URL: "https://" + s.web})
 		defer remote.Close()
-		_, err = remote.Fingerprint(ctx)
+		_, err = remote.Fingerprint(ctx, nil)
 		return err
 	})
 }

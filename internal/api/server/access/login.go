@@ -139,6 +139,8 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 		challenge, missing = book.Factors.Challenge(user)
 		if otp := c.Args["otp"]; missing && otp != "" {
 			missing, err = false, h.secondFactor(ctx, user, otp)
+		} else if !missing && book.RequiresFactor(user) {
+			err = errors.New("the realm has the option tfa, but the user has no second factor in Sauh")
 		}
 	}
 	if err == nil {
