@@ -1,0 +1,1 @@
+export{t as default}from"./MaintenanceButton-CH7qKmt6.js";

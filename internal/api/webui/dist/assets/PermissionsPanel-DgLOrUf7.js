@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-CUm5-sx2.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-gLxy5N2s.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-DW_20DhN.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-DyBA03-R.js";

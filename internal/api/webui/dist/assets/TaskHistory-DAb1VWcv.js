@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-BrY0d7J5.js";

@@ -1,1 +1,0 @@
-import{O as e,Yn as t}from"./frame-DCfGE-Ed.js";import{t as n}from"./TaskHistory-DyBA03-R.js";import{jn as r}from"./vendor-Der_Yz7q.js";var i=r();function a(){return i.jsx(e,{title:t(`Tasks`),children:i.jsx(n,{})})}export{a as default};
