@@ -123,7 +123,7 @@ func TestWhoLogsInWithABrowserIsLoggedInOnTheCommandLine(t *testing.T) {
 		f.Book, _ = access.ReadBook(nil)
 		_ = f.Book.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: map[string]string{"issuer-url": "https://x", "client-id": "y", "autocreate": "1"}})
 	})
-	shown, err := client.New(client.Options{URL: srv.URL}).Fingerprint(t.Context())
+	shown, err := client.New(client.Options{URL: srv.URL}).Fingerprint(t.Context(), nil)
 	if err != nil {
 		t.Fatal(err)
 	}

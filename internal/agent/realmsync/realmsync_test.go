@@ -193,7 +193,7 @@ sauh realm sync corp => removed user 'bob@corp'`)
 	before = s.Get(state.UserCfgKey)
 	s.Add(t, "dn: ou=branch,"+base+"\nobjectClass: referral\nobjectClass: extensibleObject\nou: branch\nref: ldap://127.0.0.2/")
 	s.run(`! sauh realm sync corp => refers to another one.*nothing was changed
-sauh realm sync corp --remove-vanished none => WARN: the server refers`)
+sauh realm sync corp --remove-vanished none => warning: the server refers`)
 	s.Stop()
 	s.run(`! sauh realm sync corp => connection refused.*nothing was changed`)
 	if s.Get(state.UserCfgKey) != before {
