@@ -95,6 +95,12 @@ func (g *guest) Protected() *guest {
 	if err := g.r.API("n1").HAAdd(g.r.ctx(patience), api.HAResource{SID: g.id.SID(), State: "started"}); err != nil {
 		g.r.t.Fatalf("protect guest %d: %v", g.id, err)
 	}
+	return g.AwaitProtected()
+}
+
+// AwaitProtected returns when HA has started the guest, and the guard knows it.
+func (g *guest) AwaitProtected() *guest {
+	g.r.t.Helper()
 	g.r.Eventually(fmt.Sprintf("guest %d is protected", g.id), patience, func() error {
 		st, err := g.HA()
 		if err == nil && (st.Status != "started" || st.Reason != "" || !g.marked(st.Node)) {

@@ -31,7 +31,7 @@ func TestMeasureMovingTheClusterAddress(t *testing.T) {
 				if row, _ := g.Find(); row.Node != holder {
 					g.Migrate(row.Node, holder, true)
 				}
-				g.Protected()
+				g.AwaitProtected()
 				answered := make(chan time.Time)
 				cut := r.PowerOff(holder)
 				go func() { answered <- f.firstAnswer() }()
