@@ -162,6 +162,9 @@ soak: build fuzz ## run fuzz, then simulate with new seeds for SECONDS (default:
 ha-measure: build ## measure HA recovery times (root); HA_FLAGS='--only suspicion,power-off --runs 3 --quick'
 	$(GO) test -tags 'room measure' -timeout 4h -count=1 -v -run '^TestMeasureHighAvailability$$' ./test/lab -args $(HA_FLAGS)
 
+address-measure: build ## measure how soon the cluster address answers after its holder loses power (root)
+	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureMovingTheClusterAddress$$' ./test/lab
+
 api-measure: setup-go ## measure the latency of API list requests in a large cluster and with many clients
 	$(GO) test -run '^$$' -bench '^Benchmark(ResourcesOfALargeCluster|ManyClientsPoll)$$' -benchtime 10x ./internal/agent -args -absolute-targets
 
