@@ -73,7 +73,7 @@ func (r *room) awaitUpdate(what string, ok func(rollout.Update) bool) (u rollout
 		if err == nil && u.State == rollout.Failed {
 			r.t.Fatalf("the update has failed: %s", u.Error)
 		}
-		return fmt.Errorf("%+v, %v", u, err)
+		return fmt.Errorf("%+v, %w", u, err)
 	})
 	return u
 }

@@ -96,7 +96,7 @@ func TestANodeRenewsByHTTPAndKeepsItsCertificateAfterAFailure(t *testing.T) {
 ! sauh node certificate order n1 => has no ACME domain
 ! sauh node certificate order n1 --domain n1 => not a full DNS name
 ! sauh node certificate order n1 --domain n1.example.test --plugin cloudflare => plugin 'cloudflare' does not exist
-! sauh node certificate order n1 --domain n1.example.test --account other => acme account add
+! sauh node certificate order n1 --domain n1.example.test --account other => acme account add.*has saved the new domains
 ! pvesh set /nodes/n1/config --acmedomain1 n1.example.test => listed twice
 ! sauh node certificate order n1 --domain unknown.example.test => must lead to port 80 of node n1
 sauh node certificate order n1 --domain N1.example.test => validating n1.example.test by http-01.*installed on node n1

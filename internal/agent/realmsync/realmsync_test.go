@@ -154,7 +154,10 @@ func TestTheBindPasswordIsOnlyInItsFile(t *testing.T) {
 		t.Errorf("the file has %q, and visible is:\n%s", s.Get(file), public)
 	}
 	s.Put(file, clitest.Stdin) // as Proxmox VE's manual sets it
-	s.run("sauh realm sync corp\nsauh realm remove corp")
+	s.run(`sauh realm sync corp
+sauh realm job add nightly --realm corp --schedule daily
+sauh realm remove corp => users \(2\) keep their API tokens
+! sauh api get /cluster/jobs/realm-sync/nightly => does not exist`)
 	if left := s.Get(file); left != "" {
 		t.Errorf("the password %q outlives its realm", left)
 	}

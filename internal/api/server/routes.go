@@ -101,7 +101,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		ha.NewFailover(b.Failovers, b.Guests).Routes(),
 
 		login.Routes(),
-		access.NewRealms(b.Access, b.Directory).Routes(),
+		access.NewRealms(b.Access, b.Directory, b.RealmSync).Routes(),
 		access.NewSync(b.RealmSync).Routes(),
 		access.NewUsers(b.Access, login.Confirm).Routes(),
 		access.NewRoles(b.Access).Routes(),

@@ -58,7 +58,8 @@ For the cluster address, run 'sauh cluster address show' instead.`,
 			return err
 		}
 		if f.realm != "" && (cmd.Flags().Changed("user") || f.code != "") {
-			return command.UsageError(cmd, "--realm cannot be combined with --user or --code: the provider authenticates the user")
+			return command.UsageError(cmd, "--realm cannot be combined with --user or --code: the provider authenticates the user; "+
+				"for a realm with passwords, use only --user NAME@REALM")
 		}
 		if f.realm == "" && !strings.Contains(f.user, "@") {
 			return command.UsageError(cmd, "--user must include the realm: %s@pve, or %s@pam for a system user of the node", f.user, f.user)
@@ -207,6 +208,9 @@ func logoutCommand(env *command.Env) *cobra.Command {
 			c := l.Client()
 			defer c.Close()
 			if err := c.GiveUpToken(cmd.Context()); err != nil {
+				if other, ok := errors.AsType[*client.CertificateError](err); ok {
+					err = other // without the advice to log out
+				}
 				return fmt.Errorf("the saved login was removed, but its token was not revoked (run 'sauh token remove' for %s): %w", output.ShellQuote(l.Token), err)
 			}
 			env.Say("logged out of %s", l.URL)

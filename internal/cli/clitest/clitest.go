@@ -9,6 +9,7 @@ import (
 	"path/filepath"
 	"regexp"
 	"strings"
+	"sync"
 	"testing"
 	"time"
 
@@ -32,9 +33,9 @@ func Run(t *testing.T, backend server.Backend, table string) {
 	socket := filepath.Join(dir, "api.sock")
 	listener := testutil.Value((&net.ListenConfig{}).Listen(t.Context(), "unix", socket))(t)
 	srv := &http.Server{Handler: server.New(backend, server.Options{}), ConnContext: server.LocalConnContext}
-	served := make(chan error, 1)
-	go func() { served <- srv.Serve(listener) }()
-	t.Cleanup(func() { _ = srv.Close(); <-served })
+	var wg sync.WaitGroup
+	wg.Go(func() { _ = srv.Serve(listener) }) // until it is closed
+	t.Cleanup(func() { _ = srv.Close(); wg.Wait() })
 
 	for row := range strings.Lines(strings.TrimSpace(table)) {
 		line, want, _ := strings.Cut(strings.TrimSpace(row), " => ")

@@ -49,9 +49,13 @@ func certificateOrder(env *command.Env) *cobra.Command {
 				return err
 			}
 		}
-		return followTask(ctx, env, c, "order", "certificate installed on node "+args[0], func() (string, error) {
+		err := followTask(ctx, env, c, "order", "certificate installed on node "+args[0], func() (string, error) {
 			return c.OrderNodeCertificate(ctx, args[0], *force)
 		})
+		if err != nil && len(*domains) > 0 {
+			return fmt.Errorf("%w (the node has saved the new domains, and uses them for renewals)", err)
+		}
+		return err
 	})
 	return cmd
 }

@@ -20,7 +20,8 @@ func clusterAddress(env *command.Env) *cobra.Command {
 	set := &cobra.Command{
 		Use: "set CIDR", Short: "Give the web UI and the API an address that survives a node's failure",
 		Long: "The address must be unused and in the nodes' management subnet. One node with quorum holds it. It moves\n" +
-			"when that node fails, is isolated or is drained.",
+			"when that node fails, is isolated or is drained. A new address or name gets a new certificate, so clients\n" +
+			"that have pinned the old one, such as 'sauh login', must log in again.",
 		Example: "  sauh cluster address set 192.168.1.10/24\n  sauh cluster address set 192.168.1.10/24 --name cloud.example.com",
 		Args:    command.Args("CIDR"),
 	}

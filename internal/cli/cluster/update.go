@@ -94,7 +94,8 @@ func planUpdate(ctx context.Context, c *client.Client, o rollout.UpdateOptions, 
 			continue
 		}
 		if err := c.WaitTask(ctx, upid, func(string) {}, nil); err != nil {
-			return p, fmt.Errorf("refresh the package lists of %s: %w", st.Nodes[i].Name, err)
+			return p, fmt.Errorf("cannot refresh the package lists of %s; check its DNS server, proxy and APT sources, and see "+
+				"'sauh task log %s': %w", st.Nodes[i].Name, upid, err)
 		}
 	}
 	return c.PlanUpdate(ctx, o)
@@ -165,7 +166,7 @@ const (
 // followUpdate prints each node's steps until the update has ended.
 func followUpdate(ctx context.Context, env *command.Env, c *client.Client, u rollout.Update, noWait bool) error {
 	if noWait {
-		env.Say("the update has started; see 'sauh cluster update status'")
+		env.Say("the update is running; see 'sauh cluster update status'")
 		return nil
 	}
 	said := map[string]string{}

@@ -158,7 +158,7 @@ func printRoom(w io.Writer, st lab.Status) error {
 		}
 	}
 	if st.Forward != "" {
-		fmt.Fprintf(w, "the cluster address is at https://%s\n", st.Forward)
+		fmt.Fprintf(w, "the cluster address %s is forwarded to https://%s\n", lab.FloatingAddress, st.Forward)
 	}
 	for _, p := range st.Ports {
 		fmt.Fprintln(w, p)

@@ -68,6 +68,9 @@ func NodeKeys() []string {
 // NewDomain validates a domain. param names the parameter in the error.
 func NewDomain(param, name, plugin, alias string) (d Domain, err error) {
 	d.Plugin = cmp.Or(plugin, Standalone)
+	if strings.HasPrefix(name, "*") {
+		return d, model.Invalidf(param, "wildcards are not supported; list each name")
+	}
 	if d.Name, err = floating.ParseName(param, name); err != nil {
 		return d, err
 	}

@@ -18,7 +18,7 @@ import (
 func openIDRealm(b *access.Book, name string) (access.Realm, error) {
 	r, err := b.Realms.Realm(name)
 	if err == nil && r.Type != access.OpenID {
-		err = rest.InvalidParam("realm", "realm '%s' uses password login", name)
+		err = rest.InvalidParam("realm", "realm '%s' uses password login; log in as NAME@%[1]s", name)
 	}
 	return r, err
 }

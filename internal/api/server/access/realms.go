@@ -46,11 +46,12 @@ const checkConnection = "check-connection"
 type Realms struct {
 	accounts  api.Access
 	directory api.Directory
+	sync      api.RealmSync
 }
 
 // NewRealms returns a handler that uses the given dependencies.
-func NewRealms(accounts api.Access, directory api.Directory) *Realms {
-	return &Realms{accounts: accounts, directory: directory}
+func NewRealms(accounts api.Access, directory api.Directory, sync api.RealmSync) *Realms {
+	return &Realms{accounts: accounts, directory: directory, sync: sync}
 }
 
 // Routes returns the routes that h serves.
@@ -63,10 +64,39 @@ func (h *Realms) Routes() []rest.Route {
 			append(realmOptions(""), rest.Required(rest.Text("realm")), rest.Required(rest.Text("type")))...),
 		rest.Handle("GET "+one, h.realmGet),
 		rest.Handle("PUT "+one, h.realmSet, append(changeable, rest.Text("delete"), rest.Text("digest"))...),
-		rest.Handle("DELETE "+one, func(ctx context.Context, c *rest.Call) (any, error) {
-			return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error { return b.Realms.Remove(c.Args["realm"]) })
-		}),
+		rest.Handle("DELETE "+one, h.realmRemove),
 	}
+}
+
+// realmRemove also removes the realm's sync jobs. Its users stay, as in Proxmox VE.
+func (h *Realms) realmRemove(ctx context.Context, c *rest.Call) (any, error) {
+	name, users, directory := c.Args["realm"], 0, false
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		realm, _ := b.Realms.Realm(name) // Remove reports it
+		users, directory = 0, realm.IsDirectory()
+		for id := range b.Users {
+			if strings.HasSuffix(id, "@"+name) {
+				users++
+			}
+		}
+		return b.Realms.Remove(name)
+	})
+	if err == nil && users > 0 {
+		c.Warn("the realm's users (%d) keep their API tokens and permissions; see 'sauh user list'", users)
+	}
+	if err != nil || !directory {
+		return nil, err
+	}
+	jobs, err := h.sync.SyncJobs()
+	for _, j := range jobs {
+		if j.Realm == name && err == nil {
+			err = h.sync.RemoveSyncJob(ctx, j.ID)
+		}
+	}
+	if err != nil {
+		c.Warn("the realm's sync jobs remain: %v", err)
+	}
+	return nil, nil
 }
 
 // realmList says nothing that strangers should not hear: a login page shows it.
