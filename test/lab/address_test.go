@@ -108,6 +108,7 @@ func TestTheClusterAddressMovesAndHasOneHolder(t *testing.T) {
 	}
 	f := r.useAddress()
 	holder := f.movesFrom("", "it was set")
+	r.Refused("n2", "node address n2 --mgmt "+lab.FloatingAddress, "is the cluster address")
 	if now := r.Must("n1", "api get /nodes/"+holder+"/network").out; strings.Contains(now+network, lab.FloatingAddress) {
 		t.Errorf("the address is listed as %s's own:\n%s", holder, now)
 	}

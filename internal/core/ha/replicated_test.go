@@ -170,3 +170,26 @@ func TestARunningGuestThatIsAddedIsNotRebalanced(t *testing.T) {
 		t.Error("the manager did not decide before the worker reported, so the test proves nothing")
 	}
 }
+
+func TestThePictureForetellsARestartAndAShutdownThatWaits(t *testing.T) {
+	const why = "it has snapshots on a directory storage"
+	if got := replicatedStage(t, func(g *ha.Guest) { g.NoLive = why }).picture().NoLive(100); got != why {
+		t.Errorf("HA restarts the VM because %q", got)
+	}
+	s := newStage(t, "n1", "n2", "n3")
+	s.guest(100, "n1", pveconf.HAStarted)
+	s.policy.Shutdown = ha.ShutdownMigrate
+	s.run(second)
+	if p := s.picture(); p.NoLive(100) != "" || p.DelaysShutdown(100) {
+		t.Error("a VM that can migrate is expected to restart, or to delay a shutdown")
+	}
+	s.maintain("n2", true)
+	s.maintain("n3", true)
+	s.run(second)
+	if !s.picture().DelaysShutdown(100) {
+		t.Error("a VM without a target does not delay the shutdown")
+	}
+	if s.policy.Shutdown = ha.ShutdownFreeze; s.picture().DelaysShutdown(100) {
+		t.Error("it delays the shutdown under another policy")
+	}
+}
