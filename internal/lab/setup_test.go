@@ -39,8 +39,8 @@ func TestAForwardedPortLeadsToItsNodeUntilTheLabEnds(t *testing.T) {
 		}
 		listeners = append(listeners, l)
 	}
-	if err := r.Forward(t.Context(), append(listeners, listeners[0])); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("more listeners than nodes: %v", err)
+	if err := r.Forward(t.Context(), append(listeners, listeners...)); !errors.Is(err, model.ErrInvalid) {
+		t.Errorf("more listeners than nodes and cluster address: %v", err)
 	}
 	if err := r.Forward(t.Context(), listeners); err != nil {
 		t.Fatal(err)

@@ -93,7 +93,7 @@ func TestSettingsWithoutEffectAreSavedAndReported(t *testing.T) {
 		{"user.cfg", "group:ops:ghost@pve::\n", "line 1: user 'ghost@pve' does not exist"},
 		{"jobs.cfg", "\ufeffvzdump: nightly\r\n\tall 1\r\n\tschedule daily\r\n\ttmpdir /x\r\n", "job nightly: tmpdir has no effect"},
 		{"vzdump.conf", "tmpdir: /x\r\n", "tmpdir has no effect"},
-		{"jobs.cfg", "realm-sync: a\n\trealm corp\n", "runs only jobs of type vzdump"},
+		{"jobs.cfg", "prune: a\n\tschedule daily\n", "runs only jobs of type"},
 		{"vzdump.cron", "0 2 * * * root vzdump --all 1\n", "no backup will run"},
 		{"status.cfg", "influxdb: a\n", "metric servers"},
 		{"sdn/controllers.cfg", "evpn: a\n", "no SDN controllers"},

@@ -3,7 +3,6 @@ package access
 import (
 	"cmp"
 	"fmt"
-	"net"
 	"path"
 	"regexp"
 	"slices"
@@ -127,7 +126,7 @@ func (d *Directory) readServers(o map[string]string) error {
 	}
 	for _, key := range []string{"server1", "server2"} {
 		if o[key] != "" {
-			d.Servers = append(d.Servers, net.JoinHostPort(o[key], port))
+			d.Servers = append(d.Servers, model.HostPort(o[key], port))
 		}
 	}
 	return nil

@@ -3,7 +3,6 @@ package acmeconf
 import (
 	"cmp"
 	"encoding/base64"
-	"net"
 	"path"
 	"regexp"
 	"slices"
@@ -119,7 +118,7 @@ func checkNSUpdate(data map[string]string) error {
 
 // Server returns the address of an [NSUpdate] plugin's name server.
 func (p Plugin) Server() string {
-	return net.JoinHostPort(p.Data["NSUPDATE_SERVER"], cmp.Or(p.Data["NSUPDATE_SERVER_PORT"], "53"))
+	return model.HostPort(p.Data["NSUPDATE_SERVER"], cmp.Or(p.Data["NSUPDATE_SERVER_PORT"], "53"))
 }
 
 // TSIG is a key that signs DNS updates. Secret is in base64.

@@ -48,7 +48,7 @@ func limitSources() [][2]string {
 			"{core/access.freeTries}, then a delay that doubles up to {core/access.longestWait time}",
 		},
 		{"Time until failed logins are forgotten", "{core/access.forgive time}"},
-		{"Password checks at once on a node", "{api/server/access.loginsAtOnce}; others wait"},
+		{"Password checks at once on a node", "{api/server/access.hashesAtOnce}, and {api/server/access.directoryLoginsAtOnce} by directories; others wait"},
 		{"Wrong TOTP codes in a row", "{core/access.maxWrongCodes}, then TOTP is locked"},
 		{"Event streams of a user on a node", "{api/server/cluster.mostFollowers}"},
 		{"Consoles of a user on a node", "{api/server/console.maxConsoles}"},

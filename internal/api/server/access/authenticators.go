@@ -10,7 +10,10 @@ import (
 
 // Limits of concurrent password checks. A hash costs memory and CPU time. Directories have their own limit, so that an
 // unresponsive server cannot keep root from logging in.
-const hashesAtOnce, directoryLoginsAtOnce = 2, 8
+const (
+	hashesAtOnce          = 2
+	directoryLoginsAtOnce = 8
+)
 
 // authenticator checks the passwords of one type of realm.
 type authenticator struct {
