@@ -468,3 +468,16 @@ func TestANodeThatSeemsOnlineMustRenewItsLease(t *testing.T) {
 		}
 	}
 }
+
+func TestABackupDelaysTheNode(t *testing.T) {
+	tasks := testutil.Value(task.Open(t.Context(), t.TempDir(), func() string { return "n1" }, slog.New(slog.DiscardHandler)))(t)
+	defer tasks.Stop(context.Canceled)
+	n, end := &Node{d: NodeDeps{Node: "n1", Tasks: tasks}}, make(chan struct{})
+	upid := testutil.Value(tasks.Start(t.Context(), "vzdump", "", func(context.Context, *task.Task) error { <-end; return nil }))(t)
+	during := n.copyObstacle(t.Context())
+	close(end)
+	testutil.Must(t, tasks.Wait(t.Context(), upid))
+	if after := n.copyObstacle(t.Context()); !strings.Contains(during, "vzdump is running on n1") || after != "" {
+		t.Errorf("during the backup: %q; after it: %q", during, after)
+	}
+}
