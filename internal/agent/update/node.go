@@ -198,8 +198,8 @@ func (n *Node) CancelReboot(ctx context.Context) error {
 const (
 	// returnPoll is the interval at which a guest's return is checked.
 	returnPoll = 500 * time.Millisecond
-	// haPatience is how long HA may leave a guest unmoved before the guest counts as staying where it is.
-	haPatience = 15 * time.Second
+	// haTimeout is how long HA may leave a guest unmoved before the guest counts as staying where it is.
+	haTimeout = 15 * time.Second
 	// busyTimeout is how long the return waits for a lock on a guest, such as a backup's, or for its node.
 	busyTimeout = time.Hour
 )
@@ -300,7 +300,7 @@ func (n *Node) awaitHA(ctx context.Context, ids []model.VMID, logf Logf) error {
 			}
 			return err != nil || g.Node == n.d.Node && n.d.Processes.Get(id) != nil
 		})
-		if len(ids) == 0 || time.Since(moving) > haPatience {
+		if len(ids) == 0 || time.Since(moving) > haTimeout {
 			for _, id := range ids {
 				logf("NOTE: HA has not brought guest %s back; see 'sauh ha explain %[1]s'", id)
 			}
