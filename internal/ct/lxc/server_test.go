@@ -56,8 +56,9 @@ func TestAVolumeHasManyRequestsInFlight(t *testing.T) {
 				t.Error(err)
 			}
 		})
+		// QEMU starts no worker thread while one is idle, so in a burst a read can wait for an earlier one to end.
+		testutil.Eventually(t, "the read has reached the storage", func() bool { return int(waiting.Load()) > i })
 	}
-	testutil.Eventually(t, "all reads have reached the storage", func() bool { return waiting.Load() >= depth })
 }
 
 // Each writer owns a part of a file. The volume grows meanwhile, which replaces all connections to the daemon.
