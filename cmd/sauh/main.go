@@ -20,7 +20,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent"
-	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/cli"
 	"sauh.dev/sauh/internal/cli/command"

@@ -1,6 +1,6 @@
 // Package agent is the daemon that runs on every node. This package only creates the components, starts and stops
-// them, and serves the API; the components are its subpackages, and each receives its dependencies through its
-// constructor.
+// them, and serves the API; the components are the packages below it, in one folder for each layer, and each receives
+// its dependencies through its constructor.
 //
 // [Run] serves the local socket from the start. While the node belongs to a cluster, a [Member] runs as well; otherwise
 // package standalone has the API port. Start reading at wire.go, which shows what each component depends on;
@@ -28,13 +28,13 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/hostinfo"
-	"sauh.dev/sauh/internal/agent/move"
-	"sauh.dev/sauh/internal/agent/nodeconfig"
-	"sauh.dev/sauh/internal/agent/nodenetwork"
-	"sauh.dev/sauh/internal/agent/recovery"
-	"sauh.dev/sauh/internal/agent/standalone"
-	"sauh.dev/sauh/internal/agent/task"
+	"sauh.dev/sauh/internal/agent/admin/nodenetwork"
+	"sauh.dev/sauh/internal/agent/admin/recovery"
+	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/standalone"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/move"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/configfs"

@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/peer"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/core/model"
 )

@@ -14,7 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/hostinfo"
+	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"

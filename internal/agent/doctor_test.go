@@ -20,7 +20,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/ceph"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"

@@ -6,8 +6,8 @@ import (
 	"sync"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/apiport"
-	"sauh.dev/sauh/internal/agent/banner"
+	"sauh.dev/sauh/internal/agent/node/apiport"
+	"sauh.dev/sauh/internal/agent/node/banner"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"

@@ -12,9 +12,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/membership"
-	"sauh.dev/sauh/internal/agent/nodeconfig"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/ha"

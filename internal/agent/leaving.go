@@ -8,9 +8,9 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/membership"
-	"sauh.dev/sauh/internal/agent/recovery"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/admin/recovery"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"

@@ -15,8 +15,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/membership"
-	"sauh.dev/sauh/internal/agent/mirror"
+	"sauh.dev/sauh/internal/agent/guests/membership"
+	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"

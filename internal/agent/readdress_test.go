@@ -7,8 +7,8 @@ import (
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/membership"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/hybrid"

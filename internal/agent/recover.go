@@ -6,11 +6,11 @@ import (
 	"fmt"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/guest"
-	"sauh.dev/sauh/internal/agent/membership"
-	"sauh.dev/sauh/internal/agent/nodeconfig"
-	"sauh.dev/sauh/internal/agent/recovery"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/admin/recovery"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 )

@@ -8,10 +8,10 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/admin/recovery"
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/guest"
-	"sauh.dev/sauh/internal/agent/recovery"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/cluster/store"

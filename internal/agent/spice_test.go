@@ -18,7 +18,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/qemuvm"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"

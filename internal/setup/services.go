@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/ifupdown"
 	"sauh.dev/sauh/internal/host/lvmfilter"

@@ -11,7 +11,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/lvmfilter"
 	"sauh.dev/sauh/internal/host/network"

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// moveNote is what a node remembers of a migration across a restart of its agent; see internal/agent/move.
+// moveNote is what a node remembers of a migration across a restart of its agent; see internal/agent/protocol/move.
 type moveNote struct {
 	role    migrate.Role
 	task    string
@@ -17,7 +17,7 @@ type moveNote struct {
 	running bool
 }
 
-// Deadlines and paces of a migration; see internal/agent/move.
+// Deadlines and paces of a migration; see internal/agent/protocol/move.
 const (
 	lookEvery      = 100 * time.Millisecond
 	prepareTimeout = 30 * time.Second

@@ -85,10 +85,10 @@ func measuredArea(f testFile) string {
 // isCritical reports whether a data race in the file's package could give a disk two writers or lose its data: leases,
 // fencing, the store, the start path, migration, replication and backup capture. CI runs the race detector on these.
 func isCritical(f testFile) bool {
-	return f.in("ha", "cluster", "vm/qmp", "vm/block", "agent/mirror", "agent/liveness", "agent/task", "agent/voting",
-		"agent/guest", "agent/lifecycle", "agent/fencing", "agent/hacontrol", "agent/failover", "agent/move",
-		"agent/migration", "agent/arbiter", "agent/replicate", "agent/replication", "agent/dirty", "agent/capture",
-		"agent/disks", "agent/syncrep", "storage/nbd")
+	return f.in("ha", "cluster", "vm/qmp", "vm/block", "storage/nbd", "agent/protocol", "agent/node/mirror",
+		"agent/node/liveness", "agent/node/task", "agent/cluster/voting", "agent/guests/guest", "agent/guests/lifecycle",
+		"agent/ha/fencing", "agent/ha/hacontrol", "agent/ha/failover", "agent/transfer/migration",
+		"agent/transfer/replication", "agent/transfer/syncrep")
 }
 
 func (a labArea) has(f testFile) bool {

@@ -14,7 +14,7 @@ import (
 	"regexp"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 )
 
 // visitor is somebody without a certificate at port 8006 of a node.

@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/agent/notify/notifytest"
+	"sauh.dev/sauh/internal/agent/admin/notify/notifytest"
 	"sauh.dev/sauh/internal/core/notify"
 	"sauh.dev/sauh/internal/testutil"
 )

@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"testing"
 
-	"sauh.dev/sauh/internal/agent/notify/notifytest"
+	"sauh.dev/sauh/internal/agent/admin/notify/notifytest"
 )
 
 func TestContainerWaitsWhileItsStorageIsFullAndHARestartsItWhenReadOnly(t *testing.T) {

@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/lab/probe"
 )

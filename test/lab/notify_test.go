@@ -11,7 +11,7 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/agent/notify/notifytest"
+	"sauh.dev/sauh/internal/agent/admin/notify/notifytest"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/testutil"

@@ -9,7 +9,7 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
 	"sauh.dev/sauh/internal/api"
 )
 

@@ -5,7 +5,7 @@ package labtest
 import (
 	"testing"
 
-	"sauh.dev/sauh/internal/agent/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
 	"sauh.dev/sauh/internal/api"
 )
 

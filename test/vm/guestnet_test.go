@@ -17,7 +17,7 @@ func TestGuestNetworksWorkWithADebianKernel(t *testing.T) {
 	o := image.DirectOptions{
 		Kernel: image.StandardKernel, Modules: strings.Fields(hostModules + modules),
 		Init:     compile(t, "build", "sauh.dev/sauh/test/vm/init"),
-		Programs: map[string]string{"tests": compile(t, "test", "-c", "sauh.dev/sauh/internal/agent/guestnet")},
+		Programs: map[string]string{"tests": compile(t, "test", "-c", "sauh.dev/sauh/internal/agent/cluster/guestnet")},
 	}
 	names := []string{"TestAGuestKeepsItsName", "TestFirewallsOfGuestsAndNodes", "TestGuestsReachNeither"}
 	said := passes(t, 1, o, "-test.run="+strings.Join(names, "|"))

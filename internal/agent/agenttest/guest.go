@@ -12,8 +12,8 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/qemuvm"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"

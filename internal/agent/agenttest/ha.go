@@ -9,8 +9,8 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/mirror"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"

@@ -3,7 +3,7 @@ package agenttest
 import (
 	"context"
 
-	"sauh.dev/sauh/internal/agent/guest"
+	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )

@@ -8,9 +8,9 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/hacontrol"
-	"sauh.dev/sauh/internal/agent/replicate"
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/ha/hacontrol"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"

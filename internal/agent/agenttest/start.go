@@ -11,7 +11,7 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/lifecycle"
+	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/state"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 )
 
 // RBDStorages is a storage.cfg with storages on the cluster's own Ceph.

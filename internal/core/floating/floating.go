@@ -1,4 +1,4 @@
-// Package floating decides which node holds the cluster address. It has no I/O; agent/clusteraddress executes it.
+// Package floating decides which node holds the cluster address. It has no I/O; agent/cluster/clusteraddress executes it.
 //
 // Invariant: two nodes never have the address. The holder gives it a lifetime in the kernel that ends [Timing.Hold]
 // after it sent a lease renewal, and only after a linearizable read, made after that renewal, has shown that it is

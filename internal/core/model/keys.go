@@ -30,7 +30,7 @@ const (
 	ReplicationPrefix       = "replication/"        // + id: how a replication job went last, ReplicationState
 	FailoverPrefix          = "failover/"           // + vmid + "/" + the lost node: Failover
 	LeftPrefix              = "left/"               // + vmid + "/" + the lost node: the lines of its file that a guest without copies went on without
-	BackupJobPrefix         = "backup-job/"         // the plans of backup jobs and the nodes' progress; see agent/backupjobs
+	BackupJobPrefix         = "backup-job/"         // the plans of backup jobs and the nodes' progress; see agent/backup/backupjobs
 	StorageUsePrefix        = "storage-use/"        // + name: the storages on which a node's tasks are creating volumes
 	BackupChangePrefix      = "backup/change/"      // + storage: written after a shared repository has changed; the writer's name
 	BackupMaintenancePrefix = "backup/maintenance/" // + storage [+ "/" + name]: when it was last maintained, and the lock

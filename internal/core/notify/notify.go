@@ -1,6 +1,6 @@
 // Package notify decides which notifications the cluster sends, and to which targets. It has the formats of
 // notifications.cfg and priv/notifications.cfg, the matchers, the templates, and the queue. It sends nothing;
-// agent/notify does.
+// agent/admin/notify does.
 //
 // Events are not observed as they happen. Each source reports the conditions that hold now, and [State] remembers which
 // of them were already reported. A node that takes over as the sender therefore neither repeats nor misses one.

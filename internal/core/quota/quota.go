@@ -1,4 +1,4 @@
-// Package quota defines the limits of a pool and what a guest counts against them. Package agent/quotas enforces them.
+// Package quota defines the limits of a pool and what a guest counts against them. Package agent/cluster/quotas enforces them.
 //
 // A guest counts with what it is configured to have, whether it runs or not, so that a start, a migration or an HA
 // recovery never changes a pool's usage. Start reading with [Of] and [Limits.Check].

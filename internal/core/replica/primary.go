@@ -1,7 +1,7 @@
 // Package replica has the protocol of synchronous replication: the steps of the primary, which is the guest's node, and
 // the rules for the job's record in the store.
 //
-// It moves no data; agent/syncrep does. Invariant: while the record says in-sync, the replica has every write that the
+// It moves no data; agent/transfer/syncrep does. Invariant: while the record says in-sync, the replica has every write that the
 // guest has seen flushed. Start reading with DESIGN.md and [Next].
 package replica
 

@@ -1,5 +1,5 @@
 // Package rollout describes a rolling update of a cluster: its plan, its record in the store, and how that record
-// changes. It has no I/O; agent/update executes it.
+// changes. It has no I/O; agent/admin/update executes it.
 //
 // There is no coordinator. The first node in the record that is not done carries out its own steps and records each
 // one, so the update survives the reboot of any node, and two nodes never work at once. Start reading with [Update].

@@ -1,5 +1,5 @@
 // Package sdn describes guest networks: Proxmox VE's zones, VNets and subnets, the addresses that guests have in them,
-// and port forwards. It does no I/O; agent/guestnet makes a node's kernel follow it.
+// and port forwards. It does no I/O; agent/cluster/guestnet makes a node's kernel follow it.
 //
 // The files below sdn/ hold pending changes. Applying them resolves them into one [Applied] record, which is all that
 // nodes read. Invariant: an address has one key in the store, so it cannot be leased twice. Start with [Network].

@@ -16,7 +16,7 @@ import (
 	"sync"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/images"
+	"sauh.dev/sauh/internal/agent/cluster/images"
 	"sauh.dev/sauh/internal/core/catalog"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/vm/osimage"

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Replicas of other nodes' volumes. An image that is one has files beside it which say so, and of which moment it is; agent/replicate/DESIGN.md tells which they are and what
+// Replicas of other nodes' volumes. An image that is one has files beside it which say so, and of which moment it is; agent/protocol/replicate/DESIGN.md tells which they are and what
 // is there after a loss of power. Whoever calls sees to it that one thing at a time is done with a replica.
 
 var _ storage.Replicator = (*Driver)(nil)
@@ -158,7 +158,7 @@ func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, er
 	})
 }
 
-// SendSince implements storage.Replicator. A file system does not know what has changed in a file, so there is nothing to be had: agent/dirty asks QEMU.
+// SendSince implements storage.Replicator. A file system does not know what has changed in a file, so there is nothing to be had: agent/protocol/dirty asks QEMU.
 func (d *Driver) SendSince(_ context.Context, volid, _, to string, _ io.Writer) error {
 	return noSnapshot(volid, to)
 }

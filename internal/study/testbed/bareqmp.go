@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/migration"
-	"sauh.dev/sauh/internal/agent/move"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/study/journal"

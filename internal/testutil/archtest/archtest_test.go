@@ -124,9 +124,9 @@ func TestFoldersImportOnlyWhatTheTableAllows(t *testing.T) {
 
 func TestAgentComponentsImportOnlyEarlierOnes(t *testing.T) {
 	var order []string
-	for _, row := range table(t, "| Layer | Components |") {
-		for _, name := range code(row[1]) {
-			order = append(order, "agent/"+name)
+	for _, row := range table(t, "| Folder | Layer | Components |") {
+		for _, name := range code(row[2]) {
+			order = append(order, path.Join("agent", code(row[0])[0], name))
 		}
 	}
 	var components []string
@@ -135,6 +135,7 @@ func TestAgentComponentsImportOnlyEarlierOnes(t *testing.T) {
 			components = append(components, p.name())
 		}
 	}
+	slices.Sort(components)
 	if listed := slices.Sorted(slices.Values(order)); !slices.Equal(listed, components) {
 		t.Fatalf("docs/ARCHITECTURE.md lists the components\n%v\nbut there are\n%v", listed, components)
 	}
@@ -159,7 +160,7 @@ func TestRulesWithinFolders(t *testing.T) {
 	isHandler := func(name string) bool { return path.Dir(name) == "api/server" && name != "api/server/render" }
 	eachImport(t, func(from, to string) {
 		for rule, broken := range map[string]bool{
-			"components use only the wire types":     path.Dir(from) == "agent" && path.Dir(to) == "api",
+			"components use only the wire types":     strings.HasPrefix(from, "agent/") && path.Dir(to) == "api",
 			"wire types stand alone":                 from == "api" && matches(to, "api/..."),
 			"the client does not link the server":    from == "api/client" && matches(to, "api/rest", "api/server/..."),
 			"handler packages are independent":       isHandler(from) && (isHandler(to) || to == "api/server"),
@@ -175,7 +176,7 @@ func TestRulesWithinFolders(t *testing.T) {
 }
 
 func TestTheStartPathDependsOnNoHypervisor(t *testing.T) {
-	for _, name := range []string{"agent/guest", "agent/lifecycle"} {
+	for _, name := range []string{"agent/guests/guest", "agent/guests/lifecycle"} {
 		for _, dep := range list(t, internal+name)[0].Deps {
 			if matches(dep, internal+"vm/...", internal+"ct/lxc") {
 				t.Errorf("%s depends on %s, directly or through another package", name, dep)

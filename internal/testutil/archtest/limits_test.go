@@ -36,7 +36,7 @@ func limitSources() [][2]string {
 		{"Text of an error", "{core/limits.MaxErrorBytes bytes} each, for {api/rest.maxParamErrors} parameters"},
 		{
 			"Connections without a request, for each address of a node",
-			"{agent/apiport.MostWaiting}; the oldest is closed",
+			"{agent/node/apiport.MostWaiting}; the oldest is closed",
 		},
 		{"Idle time of a connection", "{agent.idleTime time}"},
 		{
@@ -63,7 +63,7 @@ func limitSources() [][2]string {
 		},
 		{
 			"Backups open for single files on a node",
-			"{agent/filerestore.maxSessions}; an idle one is closed after {agent/filerestore.idleTimeout time}, or to " +
+			"{agent/backup/filerestore.maxSessions}; an idle one is closed after {agent/backup/filerestore.idleTimeout time}, or to " +
 				"open another",
 		},
 		{"Entries in a listing of a backup's directory", "{backup.MaxEntries}"},
@@ -73,9 +73,9 @@ func limitSources() [][2]string {
 		},
 		{
 			"Replication syncs at once on a node",
-			"{agent/replication.replicationsAtOnce}; others wait, except those of migrations",
+			"{agent/transfer/replication.replicationsAtOnce}; others wait, except those of migrations",
 		},
-		{"Finished tasks that a node keeps", "{agent/task.kept}"},
+		{"Finished tasks that a node keeps", "{agent/node/task.kept}"},
 		{"File written to the configuration mount, and `cluster.fw`", "{core/limits.MaxFileBytes bytes}"},
 		{"Other files, when changed through the API", "{cluster/store/etcd.maxRequestBytes bytes} for one change"},
 		{"Notification configuration", "{core/notify.maxFile bytes}"},
@@ -90,7 +90,7 @@ func limitSources() [][2]string {
 		{"Description of the cluster", "{PUT /cluster/options description} characters"},
 		{"Comment of an HA resource or rule", "{core/pveconf.maxComment} characters"},
 		{"Guest ID", "{core/model.MinVMID} to {core/model.MaxVMID}"},
-		{"Configuration, including snapshots", "{agent/state.MaxGuestBytes bytes}"},
+		{"Configuration, including snapshots", "{agent/cluster/state.MaxGuestBytes bytes}"},
 		{"Description of a guest or snapshot", "{PUT /nodes/[node]/qemu/[vmid]/config description} characters"},
 		{"Snapshot name", "{POST /nodes/[node]/qemu/[vmid]/snapshot snapname} characters"},
 		{"Tags", "{core/limits.MaxTags}, of {core/limits.MaxTagLength} characters each"},
@@ -109,7 +109,7 @@ func limitSources() [][2]string {
 			"Secret that a command reads from standard input",
 			"{cli/command.maxSecret bytes}, or {cli/command.maxPassword bytes} for a fence device",
 		},
-		{"File of a guest or node", "{agent/state.MaxGuestBytes bytes}"},
+		{"File of a guest or node", "{agent/cluster/state.MaxGuestBytes bytes}"},
 		{"Aliases, IP sets and security groups in one file", "{core/limits.MaxFirewallNames}"},
 		{
 			"Addresses in the rules of one guest or group",

@@ -2,7 +2,7 @@
 // package sends those commands.
 //
 // It keeps no state: everything is in QEMU, so a restarted agent can continue or clean up. It does not decide which
-// operation may use a disk; agent/arbiter does.
+// operation may use a disk; agent/protocol/arbiter does.
 //
 // Invariant: a mirror that becomes ready has every write of the guest, on every QEMU version. Start reading with
 // [Monitor.StartMirrors].

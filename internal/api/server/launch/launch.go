@@ -1,5 +1,5 @@
 // Package launch serves POST /sauh/launch: it completes a request with an ID, a node, a storage, a pool and a
-// network, and hands it to agent/launch on that node.
+// network, and hands it to agent/admin/launch on that node.
 //
 // Invariant: the guest passes the ordinary create route's checks as the caller before a task starts. Only two things
 // are allowed beyond that route: fetching a catalog image, and an HA resource for the new guest. Start reading at

@@ -1,0 +1,96 @@
+package acme
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/core/notify"
+)
+
+const (
+	// firstCheck leaves a starting node time to find its quorum.
+	firstCheck = 2 * time.Minute
+	// checkInterval stays below Let's Encrypt's limit of five failed validations an hour.
+	checkInterval = time.Hour
+	// reportInterval limits the notifications about a renewal that keeps failing.
+	reportInterval = 24 * time.Hour
+)
+
+// Run renews certificates until ctx is done.
+func (s *Service) Run(ctx context.Context) {
+	for state.Sleep(ctx, firstCheck); ctx.Err() == nil; state.Sleep(ctx, checkInterval) {
+		s.RenewDue(ctx, time.Now())
+	}
+}
+
+// RenewDue renews this node's certificate if that is due at now, and the cluster's if this node holds its address. It
+// reports failures as notifications.
+func (s *Service) RenewDue(ctx context.Context, now time.Time) {
+	r, invalid := s.nodeRequest()
+	ordered := s.d.Own.IsFromACME() // an uploaded certificate is never replaced
+	if cert := s.d.Own.Leaf(); ordered && cert != nil && now.After(renewalOf(cert)) && (invalid != nil || len(r.Domains) > 0) {
+		s.renew(ctx, now, "", cert, func(ctx context.Context, t *task.Task) error {
+			if invalid != nil {
+				return invalid
+			}
+			o, err := s.prepare(r)
+			if err != nil {
+				return err
+			}
+			return s.issueForNode(ctx, t, o)
+		})
+	}
+	how, ordered := s.clusterOrder()
+	address := s.d.Address()
+	if !ordered || address.Name == "" || address.Holder != s.d.Node {
+		return
+	}
+	var cert *x509.Certificate
+	if present := s.ForName(address.Name); present != nil {
+		cert = present.Leaf
+	}
+	if cert == nil || now.After(renewalOf(cert)) {
+		s.renew(ctx, now, "cluster", cert, func(ctx context.Context, t *task.Task) error {
+			o, err := s.prepareCluster(how)
+			if err != nil {
+				return err
+			}
+			return s.issueForCluster(ctx, t, o)
+		})
+	}
+}
+
+// renew runs a renewal as a task. old is nil if there is no certificate.
+func (s *Service) renew(ctx context.Context, now time.Time, id string, old *x509.Certificate, f func(context.Context, *task.Task) error) {
+	upid, err := s.d.Tasks.Start(ctx, "acmerenew", id, f)
+	if err == nil {
+		err = s.d.Tasks.Wait(ctx, upid)
+	}
+	if err == nil {
+		delete(s.reported, id)
+		return
+	}
+	if ctx.Err() != nil || now.Sub(s.reported[id]) < reportInterval {
+		return
+	}
+	names, kept := s.d.Address().Name, "The name has no trusted certificate."
+	if old != nil {
+		names = strings.Join(old.DNSNames, ", ")
+		kept = "The present certificate stays in use, and expires on " + old.NotAfter.UTC().Format(time.DateOnly) + "."
+	}
+	err = s.d.Post(ctx, notify.Notification{
+		Severity: notify.Error, Title: "Renewal of the certificate for " + names + " failed",
+		Message: fmt.Sprintf("%v\n\n%s Node %s tries again every hour.", err, kept, s.d.Node),
+		Fields:  map[string]string{notify.FieldType: notify.Certificate, notify.FieldHostname: s.d.Node},
+	})
+	if err != nil {
+		s.d.Log.Warn("cannot report a failed certificate renewal", "err", err)
+		return
+	}
+	s.reported[id] = now
+}

@@ -1,0 +1,272 @@
+package cephadmin
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/ha/haadmin"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/ceph/daemons"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/rbd"
+)
+
+// CreateCephPool implements api.Ceph.
+func (c *Service) CreateCephPool(ctx context.Context, p api.CephPool) (string, error) {
+	if err := pveconf.ValidateStorageID(p.Name); err != nil {
+		return "", model.Invalidf("name", "%q is not a valid pool name; start with a letter, followed by letters, digits, '-', '_' and '.'", p.Name)
+	}
+	if p.MinSize > p.Size {
+		return "", model.Invalidf("min_size", "%d exceeds the number of replicas (size %d)", p.MinSize, p.Size)
+	}
+	return c.background(ctx, "cephcreatepool", p.Name, func(ctx context.Context, t *task.Task, files map[string][]byte) error {
+		if err := retrySlow(ctx, t.Logf, func() error { return createPool(ctx, daemons.Ask, p) }); err != nil {
+			return err
+		}
+		if !p.Storage {
+			return nil
+		}
+		if err := retrySlow(ctx, t.Logf, func() error { return c.addPoolStorage(ctx, p.Name) }); err != nil {
+			return fmt.Errorf("the pool was created, but could not be added as a storage: %w", err)
+		}
+		t.Logf("added storage %s for the pool", p.Name)
+		covered, err := c.coverPool(ctx, p.Name, files[daemons.Conf])
+		if err != nil {
+			return fmt.Errorf("the pool and its storage were created, but Ceph blocklist fencing is not configured; run `sauh ha "+
+				"fence set ceph %s storages=%s`: %w", haadmin.CephMethod, p.Name, err)
+		}
+		t.Logf("%s", covered)
+		return nil
+	})
+}
+
+// createPool creates the pool, or completes one that an earlier attempt began.
+func createPool(ctx context.Context, ask asker, p api.CephPool) error {
+	if err := otherPool(ctx, ask, p); err != nil {
+		return err
+	}
+	tree, err := cephTree(ctx, ask)
+	if err != nil {
+		return err
+	}
+	if hosts := tree.With("host"); hosts < p.Size {
+		return tooFewHosts(p.Size, hosts)
+	}
+	pgs := strconv.Itoa(p.PGs)
+	for _, command := range [][]string{
+		{"osd", "pool", "create", p.Name, pgs, pgs, "replicated", "--size", strconv.Itoa(p.Size)},
+		{"osd", "pool", "set", p.Name, "min_size", strconv.Itoa(p.MinSize)},
+		{"osd", "pool", "application", "enable", p.Name, "rbd"},
+	} {
+		if _, err := ask(ctx, command...); err != nil {
+			return err
+		}
+	}
+	if err := setAutoscale(ctx, ask, p); err != nil {
+		return err
+	}
+	return spreadPools(ctx, ask, tree)
+}
+
+// otherPool refuses a pool that is there with other numbers of copies. One with the same may be of a setup that broke off, and goes on.
+func otherPool(ctx context.Context, ask asker, p api.CephPool) error {
+	pools, err := cephPools(ctx, ask)
+	if err != nil {
+		return err
+	}
+	for _, there := range pools {
+		if there.Name == p.Name && (there.Size != p.Size || there.MinSize != p.MinSize) {
+			return model.Errorf(model.ErrExists, "pool %[1]s already exists with size %[2]d and min_size %[3]d; choose another name, or use --size "+
+				"%[2]d --min-size %[3]d to add a storage for it",
+				p.Name, there.Size, there.MinSize)
+		}
+	}
+	return nil
+}
+
+func tooFewHosts(copies, hosts int) error {
+	return fmt.Errorf("%d replicas require OSDs on as many nodes, but the number of nodes with OSDs is %d; add OSDs with "+
+		"`sauh ceph osd create`, or reduce --size", copies, hosts)
+}
+
+// SetCephPool implements api.Ceph.
+func (c *Service) SetCephPool(ctx context.Context, p api.CephPool) (string, error) {
+	if err := c.hasPool(ctx, p.Name); err != nil {
+		return "", err
+	}
+	return c.background(ctx, "cephsetpool", p.Name, func(ctx context.Context, _ *task.Task, _ map[string][]byte) error {
+		tree, err := cephTree(ctx, daemons.Ask)
+		if err != nil {
+			return err
+		}
+		if hosts := tree.With("host"); hosts < p.Size {
+			return tooFewHosts(p.Size, hosts)
+		}
+		return setPool(ctx, daemons.Ask, tree, p)
+	})
+}
+
+// setPool changes what p says of a pool, and where its copies lie: as many racks may be too few now, or enough.
+func setPool(ctx context.Context, ask asker, tree ceph.Tree, p api.CephPool) error {
+	set := func(name string, value int) error {
+		if value == 0 {
+			return nil
+		}
+		_, err := ask(ctx, "osd", "pool", "set", p.Name, name, strconv.Itoa(value))
+		return err
+	}
+	if err := set("size", p.Size); err != nil {
+		return err
+	}
+	if p.Size != 0 {
+		if err := spreadPools(ctx, ask, tree); err != nil {
+			return err
+		}
+	}
+	if err := set("min_size", p.MinSize); err != nil {
+		return err
+	}
+	if err := setAutoscale(ctx, ask, p); err != nil {
+		return err
+	}
+	return set("pg_num", p.PGs)
+}
+
+func setAutoscale(ctx context.Context, ask asker, p api.CephPool) error {
+	if p.Autoscale == "" {
+		return nil
+	}
+	_, err := ask(ctx, "osd", "pool", "set", p.Name, "pg_autoscale_mode", p.Autoscale)
+	return err
+}
+
+// hasPool returns model.ErrNotFound if Ceph has no pool of that name.
+func (c *Service) hasPool(ctx context.Context, name string) error {
+	var pools []string
+	if err := c.askInto(ctx, &pools, "osd", "pool", "ls"); err != nil {
+		return err
+	}
+	if !slices.Contains(pools, name) {
+		return model.Errorf(model.ErrNotFound, "pool %s does not exist (available pools: %s)", name, cmp.Or(strings.Join(pools, ", "), "none"))
+	}
+	return nil
+}
+
+// addPoolStorage makes a pool a storage of all nodes, which open it with a key of their own each.
+func (c *Service) addPoolStorage(ctx context.Context, pool string) error {
+	const timeout = time.Minute // the check runs four commands, and the pool's placement groups may still be peering
+	params := map[string]string{
+		"type": storages.TypeRBD, "pool": pool, "username": daemons.NodeUsers,
+		"content": storage.Images + "," + storage.RootDir,
+	}
+	err := c.Storages.AddStorageWithin(ctx, pool, params, timeout)
+	if errors.Is(err, model.ErrExists) && c.Storages.IsPool(pool) { // a setup that broke off after it, and goes on
+		return nil
+	}
+	return err
+}
+
+// cephPool is a pool as Ceph has it.
+type cephPool struct {
+	Name    string `json:"pool_name"`
+	Size    int
+	MinSize int `json:"min_size"`
+	Rule    int `json:"crush_rule"`
+}
+
+func cephPools(ctx context.Context, ask asker) ([]cephPool, error) {
+	answer, err := ask(ctx, "osd", "dump")
+	if err != nil {
+		return nil, err
+	}
+	var dump struct{ Pools []cephPool }
+	if err := json.Unmarshal(answer, &dump); err != nil {
+		return nil, fmt.Errorf("read Ceph pools: %w", err)
+	}
+	return dump.Pools, nil
+}
+
+// cephTree is where Ceph's OSDs are.
+func cephTree(ctx context.Context, ask asker) (ceph.Tree, error) {
+	answer, err := ask(ctx, "osd", "tree")
+	if err != nil {
+		return nil, err
+	}
+	return ceph.ParseTree(answer)
+}
+
+// DestroyCephPool implements api.Ceph.
+func (c *Service) DestroyCephPool(ctx context.Context, name string, all, force bool) (string, error) {
+	if err := c.hasPool(ctx, name); err != nil {
+		return "", err
+	}
+	set, err := c.Storages.Cached()
+	if err != nil {
+		return "", err
+	}
+	var on []string
+	for _, s := range set.All {
+		if s.Type == storages.TypeRBD && s.Monitors == "" && s.Pool == name {
+			on = append(on, s.ID)
+		}
+	}
+	if len(on) > 0 && !all {
+		return "", model.Errorf(model.ErrBusy, "storage %s uses pool %s; remove the storage first, or use --remove-storages", on[0], name)
+	}
+	return c.background(ctx, "cephdestroypool", name, func(ctx context.Context, _ *task.Task, _ map[string][]byte) error {
+		if !force {
+			if err := noImages(ctx, name); err != nil {
+				return err
+			}
+		}
+		for _, id := range on {
+			if err := c.Storages.RemoveStorage(ctx, id); err != nil {
+				return err
+			}
+		}
+		_, err := daemons.Ask(ctx, "osd", "pool", "delete", name, name, "--yes-i-really-really-mean-it")
+		return err
+	})
+}
+
+// noImages refuses a pool that has images, in whichever of its namespaces.
+func noImages(ctx context.Context, pool string) error {
+	spaces, err := rbdList[struct{ Name string }](ctx, "namespace", "ls", "--pool", pool)
+	if err != nil {
+		return fmt.Errorf("list namespaces of pool %s: %w", pool, err)
+	}
+	for _, space := range append(spaces, struct{ Name string }{}) { // the last is the pool's own
+		images, err := rbdList[string](ctx, "ls", "--pool", pool, "--namespace", space.Name)
+		where := strings.TrimSuffix(pool+"/"+space.Name, "/")
+		if err != nil {
+			return fmt.Errorf("list images in pool %s: %w", where, err)
+		}
+		images = slices.DeleteFunc(images, func(name string) bool { return name == rbd.ProbeImage })
+		if len(images) > 0 {
+			return fmt.Errorf("pool %s contains %d images; delete them first, or use --force to destroy them with the pool", where, len(images))
+		}
+	}
+	return nil
+}
+
+// rbdList runs a command of `rbd` that lists something.
+func rbdList[T any](ctx context.Context, command ...string) (all []T, err error) {
+	answer, err := sys.Output(ctx, append(append([]string{"rbd"}, command...), "--format", "json")...)
+	if err == nil {
+		err = json.Unmarshal(answer, &all)
+	}
+	return all, err
+}

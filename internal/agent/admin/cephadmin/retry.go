@@ -1,0 +1,34 @@
+package cephadmin
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/storage"
+)
+
+const (
+	// setupAttempts is how often a step of the setup is tried while Ceph does not answer. New daemons compete with the
+	// commands for the CPU.
+	setupAttempts = 6
+	setupPause    = time.Second
+)
+
+// retrySlow runs an idempotent step, and repeats it while Ceph gives no answer. Other errors are returned at once.
+func retrySlow(ctx context.Context, logf func(string, ...any), step func() error) error {
+	for attempt := 1; ; attempt++ {
+		err := step()
+		if !errors.Is(err, ceph.ErrSilent) && !errors.Is(err, storage.ErrAway) || ctx.Err() != nil {
+			return err
+		}
+		if attempt == setupAttempts {
+			return fmt.Errorf("%w (tried %d times)", err, attempt)
+		}
+		logf("%v; retrying", err)
+		state.Sleep(ctx, setupPause)
+	}
+}

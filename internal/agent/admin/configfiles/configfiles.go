@@ -1,0 +1,293 @@
+package configfiles
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"strings"
+	"time"
+	"unicode"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/haadmin"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/runtime/provision"
+	"sauh.dev/sauh/internal/agent/transfer/replication"
+	"sauh.dev/sauh/internal/cluster/configfs"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/limits"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/textfile"
+)
+
+// fileDeadline bounds a change that somebody makes by a file: whoever waits for close(2) cannot give up.
+const fileDeadline = 10 * time.Second
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	HA
+	Node        string
+	Log         *slog.Logger
+	Store       store.Store
+	Mirror      *mirror.Mirror
+	Roster      state.Roster
+	Peers       *peer.Client
+	Writable    func() error // why nothing is to be changed through this node
+	Online      func(node string) bool
+	Guests      *provision.FileWriter
+	Storages    *storages.Service
+	Replication *replication.Scheduler
+	// SDNWarnings says why a file of guest networks cannot be applied.
+	SDNWarnings func(file string) []string
+}
+
+// Service changes the configuration for those who write files; it implements configfs.Changer. What is refused stands in
+// internal/cluster/configfs/DESIGN.md, and is what the API refuses.
+type Service struct{ Deps }
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	return &Service{Deps: d}
+}
+
+// HA changes the files of HA.
+type HA struct {
+	Resources *haadmin.ResourceService
+	Rules     *haadmin.Rules
+	Fencing   *haadmin.FenceDevices
+}
+
+var _ configfs.Changer = (*Service)(nil)
+
+// guestFile reports whether a path is that of a guest's file, or would become one.
+func (c *Service) guestFile(path string) (node string, id model.VMID, ok bool) {
+	node, id, ok = model.ParseGuestConfigKey(model.ConfigPrefix + path)
+	return node, id, ok && !state.IsStray(c.Mirror.Snapshot(), model.ConfigPrefix+path)
+}
+
+func kindAt(path string) model.GuestKind { return model.KindOfKey(model.ConfigPrefix + path) }
+
+// Put implements configfs.Changer.
+func (c *Service) Put(ctx context.Context, path string, data []byte, over int64) (revision int64, err error) {
+	ctx, cancel := context.WithTimeout(ctx, fileDeadline)
+	defer cancel()
+	defer func() { c.note(err, "PUT", path) }()
+	if strings.ContainsFunc(path, unicode.IsControl) {
+		return 0, model.Invalidf("name", "a file name must not contain control characters")
+	}
+	if err := c.Writable(); err != nil {
+		return 0, err
+	}
+	if data, err = c.clean(path, data); err != nil {
+		return 0, err
+	}
+	if node, id, ok := c.guestFile(path); ok {
+		old, _ := c.Mirror.Snapshot().Get(model.ConfigPrefix + path)
+		if err := state.CheckGuestFile(node, id, old.Value, data); err != nil {
+			return 0, err
+		}
+		revision, err = c.changeGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(path), Data: data, Over: over})
+	} else {
+		revision, err = c.edit(ctx, path, over, func([]byte) ([]byte, error) { return notNil(data), nil }) // an empty file is one
+	}
+	return revision, textfile.Explain(data, err)
+}
+
+// Delete implements configfs.Changer.
+func (c *Service) Delete(ctx context.Context, path string, over int64) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, fileDeadline)
+	defer cancel()
+	defer func() { c.note(err, "DELETE", path) }()
+	if err := c.Writable(); err != nil {
+		return err
+	}
+	if node, id, ok := c.guestFile(path); ok {
+		_, err := c.changeGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(path), Delete: true, Over: over})
+		return err
+	}
+	_, err = c.edit(ctx, path, over, func(old []byte) ([]byte, error) {
+		if old == nil {
+			return nil, model.Errorf(model.ErrNotFound, "%s does not exist", path)
+		}
+		return nil, nil
+	})
+	return err
+}
+
+// Rename implements configfs.Changer.
+func (c *Service) Rename(ctx context.Context, from, to string) error {
+	node, id, isGuest := c.guestFile(from)
+	target, same, toGuest := c.guestFile(to)
+	switch {
+	case isGuest && toGuest && id == same && kindAt(from) == kindAt(to):
+		err := c.moveGuest(ctx, node, provision.FileChange{VMID: id, Kind: kindAt(from), To: target})
+		c.note(err, "PUT", to)
+		return err
+	case isGuest:
+		err := model.Errorf(configfs.ErrFixed, "cannot rename the configuration file of guest %s: the guest would temporarily cease to exist", id)
+		c.note(err, "DELETE", from)
+		return err
+	case c.rule(from) != nil:
+		return configfs.ErrCopy
+	}
+	kv, ok := c.Mirror.Snapshot().Get(model.ConfigPrefix + from)
+	if !ok {
+		return model.Errorf(model.ErrNotFound, "%s does not exist", from)
+	}
+	if _, err := c.Put(ctx, to, kv.Value, configfs.Any); err != nil {
+		return err
+	}
+	return c.Delete(ctx, from, configfs.Any)
+}
+
+func (c *Service) moveGuest(ctx context.Context, node string, change provision.FileChange) error {
+	ctx, cancel := context.WithTimeout(ctx, fileDeadline)
+	defer cancel()
+	if err := c.Writable(); err != nil {
+		return err
+	}
+	_, err := c.changeGuest(ctx, node, change)
+	return err
+}
+
+// note writes down a change that was made or refused, as the API does. Only root can write these files.
+func (c *Service) note(err error, method, path string) {
+	result := "OK"
+	switch {
+	case err != nil && method == "PUT":
+		result = "rejected, see .errors" // which may quote a secret
+	case err != nil:
+		result, _, _ = strings.Cut(err.Error(), "\n")
+	}
+	c.Log.Info("audit", "user", access.Root, "from", "file", "method", method, "path", path, "result", result)
+}
+
+// edit changes a file that is no guest's, in one transaction that compares it; f returns nil for none. With over it must be at that revision.
+func (c *Service) edit(ctx context.Context, path string, over int64, f func(old []byte) ([]byte, error)) (revision int64, err error) {
+	key, rule := model.ConfigPrefix+path, c.rule(path)
+	old, _ := c.Mirror.Snapshot().Get(key) // the transaction compares it, so nothing need be asked first
+	for range state.EditTries {
+		if over != configfs.Any && old.ModRevision != over {
+			break
+		}
+		if old.ModRevision != 0 && old.Value == nil {
+			old.Value = []byte{}
+		}
+		next, err := f(old.Value)
+		if err == nil {
+			err = limits.CheckFile(key, old.Value, next)
+		}
+		if err == nil {
+			err = checkSizes(path, old.Value, next)
+		}
+		conds := []store.Cond{{Key: key, Revision: old.ModRevision}}
+		if key == state.StorageCfgKey {
+			conds = append(conds, c.Storages.FileConditions(old.Value, next)...)
+		}
+		if err == nil && rule != nil {
+			err = rule(ctx, notNil(old.Value), notNil(next))
+		}
+		if err != nil {
+			return 0, err
+		}
+		op := store.Delete(key)
+		if next != nil {
+			op = store.Put(key, next)
+		}
+		revision, err = c.Store.Txn(ctx, store.Txn{If: conds, Then: []store.Op{op}})
+		if err == nil {
+			c.follow(ctx, revision)
+			c.settled(ctx, key, old.Value, next)
+			return revision, nil
+		}
+		if !errors.Is(err, store.ErrConflict) {
+			return 0, state.WriteError("write "+path, err)
+		}
+		if old, err = state.Read(ctx, c.Store, key); err != nil {
+			return 0, state.WriteError("write "+path, err)
+		}
+	}
+	return 0, state.WriteError("write "+path, store.ErrConflict)
+}
+
+func notNil(file []byte) []byte {
+	if file == nil {
+		return []byte{}
+	}
+	return file
+}
+
+// follow returns when this node shows a revision. If it does not in time, what was written is written all the same.
+func (c *Service) follow(ctx context.Context, revision int64) {
+	if err := c.Mirror.Await(ctx, revision); err != nil {
+		c.Log.Info("file was written but is not yet visible on this node", "err", err)
+	}
+}
+
+// settled does what the API does after such a change.
+func (c *Service) settled(ctx context.Context, key string, old, next []byte) {
+	if key != state.HAResourcesKey {
+		return
+	}
+	before, _ := pveconf.ParseHAResources(old) // what cannot be read has left no records
+	after, _ := pveconf.ParseHAResources(next) // it was judged
+	for _, r := range before {
+		if guest.FindResource(after, r.VMID) < 0 {
+			c.Resources.Forget(ctx, model.HAStatusPrefix+r.SID())
+			c.Resources.Forget(ctx, model.HACommandPrefix+r.SID())
+		}
+	}
+}
+
+// changeGuest has the node do it under whose path the file is: it knows whether the guest runs, and has its lock.
+func (c *Service) changeGuest(ctx context.Context, node string, r provision.FileChange) (revision int64, err error) {
+	if revision, err = c.askOwner(ctx, node, r); err != nil {
+		return 0, err
+	}
+	if revision == 0 { // several transactions
+		if _, revision, err = c.Store.List(ctx, model.ClusterKey, store.Linearizable); err != nil {
+			return 0, state.WriteError("reload guest "+r.VMID.String()+" configuration", err)
+		}
+	}
+	c.follow(ctx, revision)
+	kv, _ := c.Mirror.Snapshot().Get(r.Kind.ConfigKey(node, r.VMID))
+	return kv.ModRevision, nil
+}
+
+func (c *Service) askOwner(ctx context.Context, node string, r provision.FileChange) (revision int64, err error) {
+	if node == c.Node {
+		return c.Guests.Change(ctx, r)
+	}
+	// A node that is cut off says so at once, and does not wait for the other.
+	if _, err := state.Read(ctx, c.Store, model.ClusterKey); err != nil {
+		return 0, state.WriteError("write the configuration of guest "+r.VMID.String(), err)
+	}
+	if _, err := c.Roster.Node(node); err == nil && !c.Online(node) {
+		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline; power it on, or recover the guest on another node with `%s failover %s --to %s`; "+
+			"if the node is lost for good, run `sauh cluster remove %[1]s --force`", node, r.Kind.Command(), r.VMID, c.Node)
+	}
+	return peer.Call[int64](ctx, c.Peers, node, peerPath(r.Kind), r)
+}
+
+// Register serves the requests of nodes on which the configuration of one of this node's guests was written.
+func (c *Service) Register(p *peer.Client) {
+	for _, kind := range model.GuestKinds() {
+		peer.Handle(p, "peer/"+peerPath(kind), func(ctx context.Context, _ string, r provision.FileChange) (int64, error) {
+			r.Kind = kind
+			return c.Guests.Change(ctx, r)
+		})
+	}
+}
+
+// peerPath differs by kind, so that a version without containers does not take a container's file for a VM's.
+func peerPath(kind model.GuestKind) string {
+	if kind == model.CT {
+		return "config/container"
+	}
+	return "config/guest"
+}

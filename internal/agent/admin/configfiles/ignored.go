@@ -1,0 +1,210 @@
+package configfiles
+
+import (
+	"fmt"
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/admin/notify"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/acmeconf"
+	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/textfile"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+// Warnings implements configfs.Warner.
+func (c *Service) Warnings(file string) (out []string) {
+	s := c.Mirror.Snapshot()
+	kv, _ := s.Get(model.ConfigPrefix + file)
+	for _, complaint := range c.complaints(file, kv.Value) {
+		out = append(out, strings.TrimPrefix(complaint.Text, file+": "))
+	}
+	out = append(out, notify.MissingSecrets(s, file)...)
+	node, id, isGuest := state.GuestAt(s, kv.Key)
+	if isGuest {
+		g := state.GuestOf(s, kv.Key, kv.Value, node, id)
+		for _, complaint := range guestComplaints(g) {
+			out = append(out, complaint.Text)
+		}
+		for _, unmet := range pveconf.Unmet(g.Config) {
+			out = append(out, unmet.Warning())
+		}
+	}
+	if isGuest || c.rule(file) != nil && !strings.HasPrefix(file, "priv/") {
+		out = append(out, textfile.Lookalikes(kv.Value)...)
+	}
+	return out
+}
+
+// maxNamedGuests is how many guests with the same complaint are named.
+const maxNamedGuests = 10
+
+// Complaints reports the settings without effect and the invalid SSH keys in the cluster's files and in those of this
+// node's guests.
+func (c *Service) Complaints() (out []doctor.Complaint) {
+	s := c.Mirror.Snapshot()
+	for kv := range s.All(model.ConfigPrefix) {
+		out = append(out, c.complaints(strings.TrimPrefix(kv.Key, model.ConfigPrefix), kv.Value)...)
+	}
+	guests := map[doctor.Complaint][]string{}
+	for _, g := range state.GuestsBelow(s, c.Node+"/") {
+		for _, complaint := range guestComplaints(g) {
+			guests[complaint] = append(guests[complaint], g.ID.String())
+		}
+	}
+	byText := func(a, b doctor.Complaint) int { return strings.Compare(a.Text, b.Text) }
+	for _, complaint := range slices.SortedFunc(maps.Keys(guests), byText) {
+		complaint.Text = nameGuests(guests[complaint]) + ": " + complaint.Text
+		out = append(out, complaint)
+	}
+	return out
+}
+
+func nameGuests(ids []string) string {
+	switch {
+	case len(ids) == 1:
+		return "guest " + ids[0]
+	case len(ids) > maxNamedGuests:
+		return fmt.Sprintf("guests %s and %d more", strings.Join(ids[:maxNamedGuests], ", "), len(ids)-maxNamedGuests)
+	}
+	return "guests " + strings.Join(ids, ", ")
+}
+
+func guestComplaints(g state.Guest) (out []doctor.Complaint) {
+	for _, loss := range pveconf.Losses(g.Config) {
+		out = append(out, doctor.Complaint{Code: doctor.SettingIgnored, Text: loss.Warning()})
+	}
+	for _, err := range g.Config.SSHKeyProblems() {
+		out = append(out, doctor.Complaint{Code: doctor.SSHKeyInvalid, Text: err.Error()})
+	}
+	if strings.Contains(g.Config.Description(), "\rmemory:") { // an earlier release stored such a file as one comment
+		out = append(out, doctor.Complaint{
+			Code: doctor.SettingIgnored,
+			Text: "the file has CR line ends, so its options are read as the description; write the file again to convert it",
+		})
+	}
+	return out
+}
+
+// complaints reports what has no effect in a file that is not a guest's.
+func (c *Service) complaints(file string, data []byte) (out []doctor.Complaint) {
+	add := func(code doctor.Code, text string) {
+		out = append(out, doctor.Complaint{Code: code, Text: file + ": " + text})
+	}
+	if _, _, isGuest := c.guestFile(file); isGuest {
+		return nil
+	}
+	for _, text := range notify.Ignored(c.Mirror.Snapshot(), file, data) {
+		add(doctor.SettingIgnored, text)
+	}
+	for _, text := range c.SDNWarnings(file) {
+		add(doctor.SettingIgnored, text)
+	}
+	switch {
+	case file == "user.cfg":
+		_, warnings := access.Parse(data)
+		for _, text := range warnings {
+			add(doctor.SettingIgnored, strings.TrimPrefix(text, "user.cfg, "))
+		}
+	case file == vzdump.JobsFile:
+		jobs, _ := vzdump.ParseJobs(data) // backupjobs reports the errors
+		for _, text := range jobs.Ignored() {
+			add(doctor.SettingIgnored, text)
+		}
+	case file == vzdump.DefaultsFile:
+		_, warnings, err := vzdump.ParseDefaults(data)
+		if err != nil {
+			add(doctor.BackupsIgnored, "no backup runs until the file is corrected: "+err.Error())
+		}
+		for _, text := range warnings {
+			add(doctor.SettingIgnored, text)
+		}
+	case c.rule(file) != nil || isNodeConfig(file) || file == acmeconf.PluginsFile:
+		for _, loss := range append(ignoredIn(file, data), c.danglingIn(file, data)...) {
+			add(doctor.SettingIgnored, loss.Warning())
+		}
+	case file == "vzdump.cron":
+		text, _ := textfile.Sections(data) // what is not text has no jobs
+		if backupJob.Match(text) {
+			add(doctor.BackupsIgnored, "no backup will run from this file; create each job with 'sauh backup job create', "+
+				"then delete the file")
+		}
+	case state.IsStray(c.Mirror.Snapshot(), model.ConfigPrefix+file):
+		add(doctor.SettingIgnored, "the file has no effect: it was stored before Sauh ran containers; move it out of "+
+			"/etc/sauh/cluster, and import it with 'sauh import pve' if you need the container")
+	case whyUnread(file) != "" && setting.Match(data):
+		add(doctor.SettingIgnored, "the file has no effect: "+whyUnread(file))
+	}
+	return out
+}
+
+var (
+	backupJob = regexp.MustCompile(`(?m)^[^#\n]*\bvzdump[: \t]`)
+	// setting matches a line that is neither blank nor a comment.
+	setting = regexp.MustCompile(`(?m)^[ \t]*[^#\s]`)
+	// configName matches the names that users would expect Sauh to read.
+	configName = regexp.MustCompile(`(?i)\.(cfg|conf|fw)(\.txt)?$`)
+)
+
+func ignoredIn(file string, data []byte) (out []pveconf.Loss) {
+	switch file { // syntax errors are reported elsewhere
+	case "datacenter.cfg":
+		d, _ := pveconf.ParseDatacenter(data)
+		return d.Ignored()
+	case "storage.cfg":
+		return pveconf.IgnoredStorageSettings(data)
+	case acmeconf.PluginsFile:
+		return acmeconf.Ignored(data)
+	case "domains.cfg":
+		realms, _ := access.ParseRealms(data)
+		return realms.Ignored()
+	case "ha/resources.cfg", "ha/rules.cfg", "ha/groups.cfg", "replication.cfg":
+		return pveconf.IgnoredSectionSettings(data)
+	}
+	if !isNodeConfig(file) {
+		return nil
+	}
+	conf, err := pveconf.ParseGuest(data)
+	if err != nil {
+		return []pveconf.Loss{{What: "the file", Why: err.Error()}}
+	}
+	for _, key := range conf.Keys() {
+		if key != "description" && !slices.Contains(acmeconf.NodeKeys(), key) {
+			out = append(out, pveconf.Loss{What: key, Why: "Sauh reads only the description and the ACME options from a node's file"})
+		}
+	}
+	if _, err := acmeconf.ParseNode(conf.Values()); err != nil {
+		out = append(out, pveconf.Loss{What: "ACME", Why: err.Error()})
+	}
+	return out
+}
+
+// whyUnread says why a file that Sauh does not read has no effect, or returns "" if nobody would expect one.
+func whyUnread(file string) string {
+	switch dir := path.Dir(file); {
+	case file == "status.cfg":
+		return "Sauh does not push to metric servers; let Prometheus read its metrics instead"
+	case file == "virtual-guest/cpu-models.conf":
+		return "Sauh has no custom CPU models; set the model and its flags in each guest's cpu option"
+	case file == "corosync.conf":
+		return "Sauh does not use Corosync; manage the members with 'sauh cluster'"
+	case !configName.MatchString(file), strings.HasPrefix(file, "priv/"):
+		return ""
+	case strings.HasPrefix(file, "sdn/"):
+		return "Sauh reads only zones.cfg, vnets.cfg and subnets.cfg; it has no SDN controllers, fabrics or plugins"
+	case dir == "mapping":
+		return "Sauh does not pass host devices or directories through to guests"
+	case path.Base(dir) == "openvz":
+		return "Sauh does not run OpenVZ containers"
+	case path.Base(dir) == "qemu-server", path.Base(dir) == "lxc":
+		return "a guest's file must be named VMID.conf"
+	}
+	return "Sauh does not read a file of this name"
+}

@@ -1,0 +1,52 @@
+package configfiles
+
+import (
+	"path"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/admin/cephadmin"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/textfile"
+)
+
+// clean returns what is stored for a file that a user wrote. Files that Sauh does not read are stored as written.
+func (c *Service) clean(file string, data []byte) ([]byte, error) {
+	key := model.ConfigPrefix + file
+	cleaner := c.cleaner(file)
+	if cleaner == nil {
+		return data, nil
+	}
+	cleaned, err := cleaner(data)
+	if err != nil {
+		return nil, err
+	}
+	old, _ := c.Mirror.Snapshot().Get(key)
+	cleaned = textfile.KeepStored(old.Value, data, cleaned)
+	if _, _, isGuest := c.guestFile(file); isGuest && kindAt(file) == model.VM {
+		return pveconf.CleanSSHKeyLines(old.Value, cleaned)
+	}
+	return cleaned, nil
+}
+
+// cleaner returns the function for a file's syntax, or nil.
+func (c *Service) cleaner(file string) func([]byte) ([]byte, error) {
+	key := model.ConfigPrefix + file
+	_, _, isGuest := c.guestFile(file)
+	switch {
+	case isGuest, file == "datacenter.cfg", file == "vzdump.conf", isNodeConfig(file):
+		return textfile.Settings
+	case c.rule(file) == nil:
+		return nil
+	case key == cephadmin.ConfKey, path.Ext(file) == ".fw", file == "priv/shadow.cfg", file == "priv/token.cfg":
+		return textfile.Clean
+	case file == "priv/tfa.cfg", path.Ext(file) != ".cfg", strings.HasPrefix(file, "priv/fence/"):
+		return textfile.Decode
+	}
+	return textfile.Sections
+}
+
+func isNodeConfig(file string) bool {
+	is, _ := path.Match("nodes/*/config", file) // the pattern is valid
+	return is
+}

@@ -1,0 +1,64 @@
+package launch
+
+import (
+	"context"
+	"encoding/json"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/cluster/store"
+)
+
+const (
+	// claimTime is how long other launches wait for one that has stopped renewing its claim.
+	claimTime    = 5 * time.Minute
+	claimRenewal = time.Minute
+	claimPoll    = 100 * time.Millisecond
+)
+
+// settleFunc ends a claim with a change of its key. store.ErrConflict if another launch has taken the key.
+type settleFunc func(context.Context, store.Op) error
+
+// claim takes a template's key if it is unchanged, and renews the claim until it is settled.
+func (s *Service) claim(ctx context.Context, kv store.KV) (settleFunc, error) {
+	token := state.NewUUID()
+	renewal := func() store.Op {
+		return store.Put(kv.Key, state.MustJSON(baseRecord{Claim: token, Until: time.Now().Add(claimTime).Unix()}))
+	}
+	if _, err := s.swap(ctx, kv.ModRevision, renewal()); err != nil {
+		return nil, err
+	}
+	stop, stopped := make(chan struct{}), make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for {
+			select {
+			case <-stop:
+				return
+			case <-time.After(s.renewal):
+				_ = s.changeClaimed(ctx, token, renewal()) // there are several attempts before it expires
+			}
+		}
+	}()
+	return func(ctx context.Context, op store.Op) error {
+		close(stop)
+		<-stopped
+		return s.changeClaimed(ctx, token, op)
+	}, nil
+}
+
+// changeClaimed compares the token and not a revision, because a renewal that timed out may have been applied.
+func (s *Service) changeClaimed(ctx context.Context, token string, op store.Op) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), 2*state.QuorumTimeout)
+	defer cancel()
+	kv, err := state.Read(ctx, s.Store, op.Key)
+	if err != nil {
+		return err
+	}
+	var r baseRecord
+	if json.Unmarshal(kv.Value, &r) != nil || r.Claim != token {
+		return store.ErrConflict
+	}
+	_, err = s.swap(ctx, kv.ModRevision, op)
+	return err
+}

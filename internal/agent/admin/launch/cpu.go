@@ -1,0 +1,60 @@
+package launch
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/cpu"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// nodeRecord returns the zero value for a node that has none.
+func (s *Service) nodeRecord(name string) model.Node {
+	record, _ := mirror.Get[model.Node](s.Mirror.Snapshot(), model.NodePrefix+name)
+	return record.Value
+}
+
+// lacksCPU reports whether a node is known not to offer a CPU level.
+func (s *Service) lacksCPU(node, level string) bool {
+	offered := strings.Fields(s.nodeRecord(node).CPUFeatures)
+	return len(offered) > 0 && !reaches(offered, level)
+}
+
+func reaches(features []string, level string) bool {
+	return len(cpu.Lacking(cpu.Of(level), features)) == 0
+}
+
+// withCPU returns the guest's options with a CPU model that boots the image. A vendor's model is taken on trust.
+func (s *Service) withCPU(l api.Launch) (map[string]string, error) {
+	level, params := l.Image.CPU, l.Guest.Params
+	if level == "" {
+		return params, nil
+	}
+	if s.lacksCPU(s.Node, level) {
+		return nil, model.Invalidf("node", "%s needs an %s CPU, which node %s does not offer; choose another node or "+
+			"image", l.Image.Name, level, s.Node)
+	}
+	if params["cpu"] == "" && !reaches(cpu.Of(cpu.Floor), level) {
+		params = maps.Clone(params)
+		params["cpu"] = level
+	}
+	chosen, _ := pveconf.ParseCPU(params["cpu"]) // the creation reports what is wrong
+	name := cmp.Or(chosen.Type, cpu.Floor)
+	features := cpu.Of(name)
+	if name == qemu.BaselineCPU {
+		features = state.Roster{Mirror: s.Mirror}.CommonCPU(s.nodeRecord(s.Node).Accel)
+	}
+	known := features != nil || slices.Contains([]string{"kvm64", "qemu64", "kvm32", "qemu32"}, name)
+	if known && !reaches(features, level) {
+		return nil, model.Invalidf("config", "%s does not boot with the CPU model %s; omit cpu, or use cpu=%s",
+			l.Image.Name, name, level)
+	}
+	return params, nil
+}

@@ -1,0 +1,179 @@
+// Package launch creates a guest from an image, starts it and waits for its SSH server, as one task.
+//
+// It checks no permissions; api/server/launch does. Invariants: a launch that fails removes the guest and the template
+// that it has created, and nothing else; a guest that has started and has its HA resource is never removed. Start
+// reading at [Service.Launch].
+package launch
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/guestnet"
+	"sauh.dev/sauh/internal/agent/cluster/images"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/agent/runtime/provision"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/ct/rootfs"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node          string
+	Log           *slog.Logger
+	Store         store.Store
+	Mirror        *mirror.Mirror
+	Files         state.Guests
+	Tasks         guest.Tasks
+	Processes     *guest.Table
+	Storages      *storages.Service
+	Images        images.Catalog
+	Provisioner   *provision.Provisioner
+	Disks         *disks.Service
+	GuestNetworks *guestnet.Service
+	NextID        func(context.Context) (model.VMID, error)
+	// Picture is the cluster as the HA manager's placement sees it.
+	Picture func() ha.Picture
+	// Neighbors returns IP addresses by MAC address in upper case.
+	Neighbors func() (map[string][]string, error)
+	// SSHPort is the guests' port, 22.
+	SSHPort uint16
+}
+
+// Service implements api.Launcher.
+type Service struct {
+	Deps
+	// renewal is the interval at which a claim is renewed.
+	renewal time.Duration
+}
+
+var _ api.Launcher = (*Service)(nil)
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service { return &Service{Deps: d, renewal: claimRenewal} }
+
+// FindImage implements api.Launcher.
+func (s *Service) FindImage(ctx context.Context, name string, kind model.GuestKind) (api.Image, error) {
+	return s.Images.Find(ctx, name, kind)
+}
+
+// Networks implements api.Launcher.
+func (s *Service) Networks() []sdn.Network {
+	applied, _ := s.GuestNetworks.Applied() // the nodes cannot read it either
+	return applied.Networks
+}
+
+// Launch implements api.Launcher.
+func (s *Service) Launch(ctx context.Context, l api.Launch) (upid string, err error) {
+	if l.Guest.Params, err = s.withCPU(l); err != nil {
+		return "", err
+	}
+	if err := s.Provisioner.CheckBuild(ctx, l.Guest, l.Volume != ""); err != nil {
+		return "", err
+	}
+	return s.Tasks.List.Start(ctx, "launch", l.Guest.VMID.String(), func(ctx context.Context, t *task.Task) error {
+		j := &job{Service: s, Launch: l, task: t, id: l.Guest.VMID, kind: model.VM, hasSSH: !l.Image.NoSSH}
+		if l.Guest.Container != nil {
+			j.kind = model.CT
+		}
+		err := j.create(ctx)
+		l.Done()
+		if err == nil && l.Guest.Start {
+			storage.Phase(ctx, api.PhaseWaitSSH)
+			return j.finish(ctx)
+		}
+		return err
+	})
+}
+
+// job is one launch.
+type job struct {
+	*Service
+	api.Launch
+	task   *task.Task
+	id     model.VMID
+	kind   model.GuestKind
+	hasSSH bool
+}
+
+func (j *job) step(format string, args ...any) { j.task.Logf(api.LaunchStepPrefix+format, args...) }
+
+// create fetches the image, and creates and starts the guest.
+func (j *job) create(ctx context.Context) (err error) {
+	if j.Volume == "" {
+		j.step("getting the image %s", j.Image.Name)
+		wanted := images.Request{Name: j.Image.Name, Kind: j.kind, Storage: j.Storage}
+		if j.Volume, err = j.Images.Ensure(ctx, wanted, j.task.Logf); err != nil {
+			return err
+		}
+	}
+	base, err := j.findBase(ctx)
+	if err != nil {
+		return err
+	}
+	b := provision.Blueprint{CreateGuestRequest: j.withImage(), Disk: j.Disk, Template: base.template}
+	b.Prepare = func(root *os.File) error {
+		if j.hasSSH = rootfs.HasSSHServer(root); !j.PasswordLogin {
+			return nil
+		}
+		return rootfs.AllowPasswordLogin(root)
+	}
+	b.Created = func(ctx context.Context) error {
+		if b.Start {
+			j.step("starting")
+			storage.Phase(ctx, api.PhaseStart)
+		}
+		return nil
+	}
+	how := ""
+	if base.template != nil {
+		how = ", as a linked clone"
+	}
+	j.step("creating %s %s on node %s and storage %s%s", j.kind.Noun(), j.id, j.Node, j.Storage, how)
+	if _, err := j.Provisioner.Build(ctx, b, j.task); err != nil {
+		return errors.Join(j.withLeftover(ctx, err), base.abandon(ctx))
+	}
+	if err := base.publish(ctx); err != nil {
+		j.task.Logf("NOTE: later launches cannot use the template: %v", err)
+	}
+	return nil
+}
+
+// withLeftover marks the error of a creation unless its guest is known to be gone, so that clients show its password.
+func (j *job) withLeftover(ctx context.Context, cause error) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), state.QuorumTimeout)
+	defer cancel()
+	kv, err := state.Read(ctx, j.Store, model.VMIDPrefix+j.id.String())
+	if err == nil && kv.CreateRevision == 0 || errors.Is(cause, model.ErrExists) { // then it is another guest
+		return cause
+	}
+	return fmt.Errorf("%s: %w", api.LaunchLeftover, cause)
+}
+
+// withImage is the request for the guest, with the image that is now known.
+func (j *job) withImage() api.CreateGuestRequest {
+	r := j.Guest
+	if r.Container != nil {
+		source := *r.Container
+		source.Template, r.Container = j.Volume, &source
+	} else if j.Image.Name != "" {
+		r.Params = maps.Clone(r.Params)
+		r.Params[j.Disk] = fmt.Sprintf("%s,import-from=%s", r.Params[j.Disk], j.Volume)
+	}
+	return r
+}

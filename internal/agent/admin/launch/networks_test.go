@@ -1,0 +1,29 @@
+package launch_test
+
+import (
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
+	f := newFixture(t)
+	f.addNode("n2", 2)
+	snap := f.Member.Mirror.Snapshot()
+	live := testutil.Value(mirror.Get[model.Live](snap, model.LivePrefix+"n1"))(t).Value
+	node := testutil.Value(mirror.Get[model.Node](snap, model.NodePrefix+"n1"))(t).Value
+	f.Put(model.HABridgesPrefix+"n1", string(state.MustJSON(ha.NodeBridges{BootID: live.BootID, Version: node.Version})))
+	needs := api.NewGuestNeeds{Kind: model.VM, MemoryMiB: 512, Cores: 1, Storage: "nas", Network: "vmbr9"}
+	if got := testutil.Value(f.service.Place(needs))(t); got != "n2" {
+		t.Errorf("placed on %s, which has no bridge", got)
+	}
+
+	f.Delete(model.NodePrefix + "n2")
+	_, err := f.service.Place(needs)
+	testutil.WantErrorWith(t, err, model.ErrInvalid, `no node has a network or bridge "vmbr9"`)
+}

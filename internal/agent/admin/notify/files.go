@@ -1,0 +1,79 @@
+package notify
+
+import (
+	"path"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/model"
+	core "sauh.dev/sauh/internal/core/notify"
+)
+
+// ValidateFile checks new content for the file at key, which is [ConfigKey] or [SecretsKey].
+func ValidateFile(snap mirror.Snapshot, key string, next []byte) error {
+	public, _ := snap.Get(ConfigKey)
+	secrets, _ := snap.Get(SecretsKey)
+	files := map[string][]byte{ConfigKey: public.Value, SecretsKey: secrets.Value}
+	if err := core.CheckSize(files[key], next); err != nil {
+		return err
+	}
+	before, damaged := core.Parse(files[ConfigKey], files[SecretsKey])
+	if damaged != nil {
+		clear(files) // check only the syntax of this file, so that each can be repaired by itself
+	}
+	files[key] = next
+	after, err := core.Parse(files[ConfigKey], files[SecretsKey])
+	if err != nil || damaged != nil {
+		return err
+	}
+	return core.CheckEdit(before, after)
+}
+
+// stored returns an empty configuration if the files cannot be parsed, which the status reports.
+func stored(snap mirror.Snapshot) *core.Config {
+	public, _ := snap.Get(ConfigKey)
+	secrets, _ := snap.Get(SecretsKey)
+	if c, err := core.Parse(public.Value, secrets.Value); err == nil {
+		return c
+	}
+	return new(core.Config)
+}
+
+// MissingSecrets returns the warnings for a user who has written file, if it is one of the two notification files.
+func MissingSecrets(snap mirror.Snapshot, file string) []string {
+	if file != core.ConfigFile && file != core.SecretsFile {
+		return nil
+	}
+	return stored(snap).MissingSecrets()
+}
+
+// Ignored returns what has no effect in a stored file with targets or a template, and nothing for other files.
+func Ignored(snap mirror.Snapshot, file string, data []byte) (out []string) {
+	switch {
+	case file == core.ConfigFile:
+		for _, e := range stored(snap).Entries() {
+			for _, text := range e.Warnings() {
+				out = append(out, e.Name+": "+text)
+			}
+		}
+	case strings.HasPrefix(file, path.Dir(path.Dir(core.TemplateDir))+"/") && path.Ext(file) == ".hbs":
+		return core.TemplateWarnings(file, data)
+	}
+	return out
+}
+
+// UsesSendmail reports whether a matcher has a sendmail target.
+func (s *Service) UsesSendmail() bool {
+	c, err := s.NotificationConfig()
+	return err == nil && c.UsesSendmail()
+}
+
+// overridden applies the cluster's templates.
+func (s *Service) overridden(n core.Notification) core.Notification {
+	snap := s.Mirror.Snapshot()
+	return n.Override(s.Cluster, time.Local, func(file string) []byte {
+		kv, _ := snap.Get(model.ConfigPrefix + file)
+		return kv.Value
+	})
+}

@@ -1,0 +1,191 @@
+package readdress
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+const (
+	retryEvery = 500 * time.Millisecond
+	// aliasEvery is how soon the removal of a former address from its interface is noticed.
+	aliasEvery = 2 * time.Second
+	// restartAfter lets clients read the response, or the end of the task that changed the network.
+	restartAfter = time.Second
+)
+
+// Run adopts addresses that were changed by hand, and keeps the cluster's records of this node's addresses equal to
+// member.json, until ctx is done or it has restarted the agent.
+func (s *Service) Run(ctx context.Context) {
+	changed, stop := s.Mirror.Subscribe(model.NodePrefix + s.Node)
+	defer stop()
+	if err := s.adoptConfig(ctx); err != nil {
+		s.Log.Error("cannot change to the addresses in "+s.Paths.Config, "err", err)
+	}
+	for logged := ""; ctx.Err() == nil; {
+		var again <-chan time.Time
+		switch settled, err := s.reconcile(ctx); {
+		case errors.Is(err, errSwitched):
+			s.restartWhenIdle(ctx)
+			return
+		case err != nil:
+			if again = time.After(retryEvery); err.Error() != logged && ctx.Err() == nil && !errors.Is(err, store.ErrNoQuorum) {
+				logged = err.Error()
+				s.Log.Warn("cannot record this node's addresses yet", "err", err)
+			}
+		case !settled:
+			again = time.After(aliasEvery)
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-s.wake:
+		case <-again:
+		}
+	}
+}
+
+func (s *Service) restartWhenIdle(ctx context.Context) {
+	for idle := false; ctx.Err() == nil; state.Sleep(ctx, restartAfter) {
+		was := idle
+		if idle = len(s.runningTasks(ctx)) == 0; idle && was {
+			s.Restart()
+			return
+		}
+	}
+}
+
+// adoptConfig follows an edit of agent.json that came with a change of the interface. A mere difference is not enough:
+// a node can join with other addresses than those in that file, and a link can be down at boot.
+func (s *Service) adoptConfig(ctx context.Context) error {
+	ms, err := s.membership()
+	if err != nil || !modified(s.Paths.Config).After(modified(s.Paths.Membership())) {
+		return nil //nolint:nilerr // reconcile reports it
+	}
+	cfg, err := nodeconfig.LoadConfig(s.Paths.Config)
+	if err != nil {
+		return err
+	}
+	pick := func(recorded, configured string) string {
+		if s.lacks(recorded) && s.has(configured) {
+			return configured
+		}
+		return recorded
+	}
+	r := api.AddressChange{Mgmt: pick(ms.Node.Mgmt, cfg.Mgmt), Cluster: pick(ms.Node.Cluster, cfg.Cluster)}
+	if r.Mgmt == ms.Node.Mgmt && r.Cluster == ms.Node.Cluster {
+		return nil
+	}
+	_, err = s.ChangeAddresses(ctx, r)
+	return err
+}
+
+// modified returns the zero time for a file that is missing.
+func modified(path string) time.Time {
+	info, err := os.Stat(path)
+	if err != nil {
+		return time.Time{}
+	}
+	return info.ModTime()
+}
+
+var errSwitched = errors.New("the agent must restart")
+
+// own returns this node with the addresses in member.json, and makes its certificate valid for them.
+func (s *Service) own() (self model.Node, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.switched {
+		return self, errSwitched
+	}
+	ms, err := s.membership()
+	if err != nil {
+		return self, err
+	}
+	return ms.Node, s.Certify(ms.Node.Addresses())
+}
+
+// reconcile reports whether nothing is left to do or to watch.
+func (s *Service) reconcile(ctx context.Context) (settled bool, err error) {
+	self, err := s.own()
+	if err != nil {
+		return false, err
+	}
+	rec, err := s.roster().Node(s.Node)
+	if err != nil {
+		return true, nil //nolint:nilerr // the node was removed, or its record has not arrived yet
+	}
+	if sameAddresses(rec, self) && rec.Aliases == "" {
+		return true, nil
+	}
+	// If another node has recorded the move first, the former addresses are already aliases.
+	gone := slices.DeleteFunc(strings.Fields(rec.Aliases), s.has)
+	for _, a := range without(append(rec.Addresses(), gone...), self.Addresses()) {
+		if err := s.Machine.Forget(ctx, parse(a)); err != nil {
+			s.Log.Warn("cannot remove a former multipath endpoint", "address", a, "err", err)
+		}
+	}
+	// A Ceph client keeps the address with which it connected, so fencing must still block that one.
+	ceph := s.CephClients(modified(s.Paths.Membership()))
+	unused := func(a string) bool {
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		return !ceph && !slices.Contains(s.pending, a) && s.lacks(a)
+	}
+	if sameAddresses(rec, self) && !slices.ContainsFunc(strings.Fields(rec.Aliases), unused) {
+		return false, nil
+	}
+	return false, s.publish(ctx, self, unused)
+}
+
+// publish records the addresses of a node. Its other addresses become aliases unless they are unused. The peer URLs come
+// first: a member that is far behind can write nothing until the leader can send it a snapshot.
+func (s *Service) publish(ctx context.Context, to model.Node, unused func(alias string) bool) error {
+	members, err := s.Store.Members(ctx)
+	if err != nil {
+		return err
+	}
+	urls := slices.Sorted(slices.Values(peerURLs(to)))
+	for _, m := range members {
+		if m.Name == to.Name && !slices.Equal(slices.Sorted(slices.Values(m.PeerURLs)), urls) {
+			if err := s.Store.UpdateMember(ctx, m.ID, urls); err != nil {
+				return state.WriteError("record the addresses of node "+to.Name, err)
+			}
+		}
+	}
+	return s.editRecord(ctx, to.Name, func(n *model.Node) {
+		aliases := slices.DeleteFunc(n.AllAddresses(), unused)
+		n.Mgmt, n.Cluster = to.Mgmt, to.Cluster
+		n.SetAliases(aliases)
+	})
+}
+
+// editRecord returns when this node's cache has the change.
+func (s *Service) editRecord(ctx context.Context, node string, edit func(*model.Node)) error {
+	key := model.NodePrefix + node
+	err := state.EditRecord(ctx, s.Store, "record the addresses of node "+node, key, func(old []byte) ([]byte, error) {
+		if old == nil {
+			return nil, model.Errorf(model.ErrNotFound, "node %s is no longer in the cluster", node)
+		}
+		var n model.Node
+		if err := json.Unmarshal(old, &n); err != nil {
+			return nil, err
+		}
+		edit(&n)
+		return state.MustJSON(n), nil
+	})
+	if err != nil {
+		return err
+	}
+	return state.AwaitCached(ctx, s.Store, s.Mirror, key)
+}

@@ -1,0 +1,282 @@
+package readdress_test
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/admin/readdress"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/cluster/store/mem"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// world is what n1 of two nodes depends on and changes.
+type world struct {
+	Assigned, Certified, Forgotten, Redirected []string
+	URLs                                       map[string][]string
+	Restarts                                   int
+
+	unreachable, offline, noQuorum, cephClients bool
+	tasks                                       []model.Task
+}
+
+type node struct {
+	store.Store
+	*readdress.Service
+	t     *testing.T
+	paths nodeconfig.Paths
+	seen  *mirror.Mirror
+	stop  func()
+
+	mu sync.Mutex
+	w  world
+}
+
+func newNode(t *testing.T) *node {
+	dir := t.TempDir()
+	n := &node{Store: mem.New().Open("n1"), t: t, stop: func() {}}
+	n.paths = nodeconfig.Paths{State: dir, Config: filepath.Join(dir, "agent.json")}
+	self := model.Node{Name: "n1", Mgmt: "10.0.1.1", Cluster: "10.0.2.1"}
+	n.w = world{Assigned: self.Addresses(), URLs: map[string][]string{"n1": etcd.PeerURLs(self.Addresses(), 0), "n2": nil}}
+	n.put(model.NodePrefix+"n1", state.MustJSON(self))
+	n.put(model.NodePrefix+"n2", state.MustJSON(model.Node{Name: "n2", Mgmt: "10.0.1.2", Cluster: "10.0.2.2", Aliases: "10.0.1.20"}))
+	n.configure("10.0.1.1", -time.Hour)
+	testutil.Must(t, nodeconfig.SaveJSON(n.paths.Membership(), nodeconfig.Membership{Node: self}))
+	n.seen = mirror.New(n.Store, slog.New(slog.DiscardHandler), func([]store.Event) {})
+	go n.seen.Run(t.Context())
+	<-n.seen.Loaded()
+	t.Cleanup(func() { n.stop() })
+	n.start()
+	return n
+}
+
+// configure writes agent.json, dated relative to member.json.
+func (n *node) configure(mgmt string, age time.Duration) {
+	text := `{"node": "n1", "mgmt": "` + mgmt + `", "cluster": "10.0.2.1", "bridge": "vmbr7"}`
+	testutil.Must(n.t, os.WriteFile(n.paths.Config, []byte(text), 0o600))
+	info, err := os.Stat(n.paths.Config)
+	testutil.Must(n.t, err)
+	testutil.Must(n.t, os.Chtimes(n.paths.Config, time.Time{}, info.ModTime().Add(age)))
+}
+
+func (n *node) put(key string, value []byte) {
+	_, err := n.Txn(n.t.Context(), store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, value)}})
+	testutil.Must(n.t, err)
+	synctest.Wait()
+}
+
+// with changes the world, and returns it.
+func (n *node) with(change func(w *world)) world {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	change(&n.w)
+	return n.w
+}
+
+func (n *node) now() world { return n.with(func(*world) {}) }
+
+// start runs a new agent, until it has nothing left to do.
+func (n *node) start() {
+	n.stop()
+	n.Service = readdress.New(readdress.Deps{
+		Node: "n1", Paths: n.paths, Log: slog.New(slog.DiscardHandler), Store: n, Mirror: n.seen, Machine: n,
+		Online:      func(string) bool { return !n.now().offline },
+		Tasks:       func(context.Context) ([]model.Task, error) { return n.now().tasks, nil },
+		Certify:     func(a []string) error { n.with(func(w *world) { w.Certified = a }); return nil },
+		Redirect:    func(_ string, a []string) error { n.with(func(w *world) { w.Redirected = a }); return nil },
+		CephClients: func(time.Time) bool { return n.now().cephClients },
+		Restart:     func() { n.with(func(w *world) { w.Restarts++ }) },
+	})
+	ctx, cancel := context.WithCancel(n.t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { n.Run(ctx) })
+	n.stop = func() { cancel(); wg.Wait() }
+	time.Sleep(time.Minute)
+}
+
+func (n *node) Quorate() bool         { return !n.now().noQuorum }
+func (n *node) Has(a netip.Addr) bool { return slices.Contains(n.now().Assigned, a.String()) }
+
+func (n *node) Reaches(context.Context, netip.Addr, netip.Addr) bool { return !n.now().unreachable }
+
+func (n *node) Forget(_ context.Context, a netip.Addr) error {
+	n.with(func(w *world) { w.Forgotten = append(w.Forgotten, a.String()) })
+	return nil
+}
+
+func (n *node) Members(context.Context) (all []etcd.Member, _ error) {
+	n.with(func(w *world) {
+		for name, urls := range w.URLs {
+			all = append(all, etcd.Member{ID: name, Name: name, PeerURLs: urls})
+		}
+	})
+	return all, nil
+}
+
+func (n *node) UpdateMember(_ context.Context, id string, urls []string) error {
+	n.with(func(w *world) { w.URLs[id] = urls })
+	return nil
+}
+
+func (n *node) assign(addresses ...string) { n.with(func(w *world) { w.Assigned = addresses }) }
+
+// wantRecord compares a node's management address, cluster address and aliases, after a pause.
+func (n *node) wantRecord(name, want string) {
+	n.t.Helper()
+	time.Sleep(time.Minute)
+	r, err := state.Roster{Mirror: n.seen}.Node(name)
+	if got := strings.TrimSpace(r.Mgmt + " " + r.Cluster + " " + r.Aliases); got != want || err != nil {
+		n.t.Errorf("record of %s: got %q and %v, want %q", name, got, err, want)
+	}
+}
+
+func TestAChangeReachesEveryPlaceAfterARestart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, r := newNode(t), api.AddressChange{Mgmt: "10.0.1.11"}
+		n.assign("10.0.1.1", "10.0.2.1", "10.0.1.11")
+		_, err := n.ChangeAddresses(t.Context(), r)
+		testutil.Must(t, err)
+		n.wantRecord("n1", "10.0.1.1 10.0.2.1 10.0.1.11")
+		n.start()
+		_, err = n.ChangeAddresses(t.Context(), r) // a repetition does not restart the agent again
+		testutil.Must(t, err)
+		n.wantRecord("n1", "10.0.1.11 10.0.2.1 10.0.1.1")
+		w := n.now()
+		got := []any{w.Restarts, w.Certified, w.Forgotten, w.URLs["n1"]}
+		want := []any{1, []string{"10.0.2.1", "10.0.1.11"}, []string{"10.0.1.1"}, []string{"https://10.0.1.11:2380", "https://10.0.2.1:2380"}}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Error(diff)
+		}
+		if cfg, err := nodeconfig.LoadConfig(n.paths.Config); err != nil || cfg.Mgmt != r.Mgmt || cfg.Bridge != "vmbr7" {
+			t.Errorf("agent.json: got %+v and %v", cfg, err)
+		}
+
+		n.with(func(w *world) { w.Assigned, w.cephClients = []string{"10.0.1.11", "10.0.2.1"}, true })
+		n.wantRecord("n1", "10.0.1.11 10.0.2.1 10.0.1.1") // fencing still needs it
+		n.with(func(w *world) { w.cephClients = false })
+		n.wantRecord("n1", "10.0.1.11 10.0.2.1")
+	})
+}
+
+func TestAFormerAddressIsForgottenIfAnotherNodeRecordsTheMoveFirst(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		moved := state.MustJSON(model.Node{Name: "n1", Mgmt: "10.0.1.1", Cluster: "10.0.2.1", Aliases: "10.0.1.99"})
+		testutil.Must(t, state.EditRecord(t.Context(), n, "move", model.NodePrefix+"n1",
+			func([]byte) ([]byte, error) { return moved, nil }))
+		n.wantRecord("n1", "10.0.1.1 10.0.2.1")
+		if got := n.now().Forgotten; !slices.Contains(got, "10.0.1.99") {
+			t.Errorf("forgot %q", got)
+		}
+	})
+}
+
+func TestARefusedChangeLeavesTheNodeAsItWas(t *testing.T) {
+	monitors := func(addresses ...string) func(*node) {
+		return func(n *node) {
+			text := "mon_host ="
+			for _, a := range addresses {
+				text += " " + ceph.MonAddress(netip.MustParseAddr(a))
+			}
+			n.put(model.ConfigPrefix+"ceph.conf", []byte(text+"\n"))
+		}
+	}
+	for want, c := range map[string]struct {
+		mgmt    string
+		prepare func(*node)
+	}{
+		"specify a new":               {},
+		"without a prefix length":     {mgmt: "10.0.1.11/24"},
+		"use a unicast address":       {mgmt: "127.0.0.2"},
+		"is an address of node n2":    {mgmt: "::ffff:10.0.2.2"},
+		"still uses its former":       {mgmt: "10.0.1.20"},
+		"no interface of node n1":     {mgmt: "10.0.1.12"},
+		"sauh ceph mon destroy":       {"10.0.1.11", monitors("10.0.1.1", "10.0.1.2")},
+		"--keep-old":                  {"10.0.1.11", monitors("10.0.1.1")},
+		"is running tasks (qmigrate)": {"10.0.1.11", func(n *node) { n.with(func(w *world) { w.tasks = []model.Task{{Type: "qmigrate"}} }) }},
+		"n2 does not answer":          {"10.0.1.11", func(n *node) { n.with(func(w *world) { w.unreachable = true }) }},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNode(t)
+			n.assign("10.0.1.1", "10.0.2.1", "10.0.1.11")
+			if c.prepare != nil {
+				c.prepare(n)
+			}
+			_, err := n.ChangeAddresses(t.Context(), api.AddressChange{Mgmt: c.mgmt})
+			n.assign("10.0.1.1", "10.0.2.1")
+			n.wantRecord("n1", "10.0.1.1 10.0.2.1")
+			ms, _ := nodeconfig.LoadMembership(n.paths.Membership())
+			if err == nil || !strings.Contains(err.Error(), want) || n.now().Restarts != 0 || ms.Node.Mgmt != "10.0.1.1" {
+				t.Errorf("got %v and %+v, want %q", err, ms.Node, want)
+			}
+			if want == "--keep-old" {
+				n.assign("10.0.1.1", "10.0.2.1", "10.0.1.11")
+				_, err := n.ChangeAddresses(t.Context(), api.AddressChange{Mgmt: c.mgmt, KeepOld: true})
+				testutil.Must(t, err)
+			}
+		})
+	}
+}
+
+func TestAnEditedAddressIsAdoptedOnlyWhenItReplacesTheOldOne(t *testing.T) {
+	for _, c := range []struct {
+		assigned []string
+		age      time.Duration
+		want     string
+	}{
+		{[]string{"10.0.1.11"}, time.Hour, "10.0.1.11"},
+		{[]string{"10.0.1.11"}, -time.Hour, "10.0.1.1"}, // it joined with another address, whose link is down
+		{[]string{"10.0.1.1", "10.0.1.11"}, time.Hour, "10.0.1.1"},
+		{nil, time.Hour, "10.0.1.1"},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			n := newNode(t)
+			n.with(func(w *world) { w.Assigned, w.unreachable = append(c.assigned, "10.0.2.1"), true })
+			n.configure("10.0.1.11", c.age)
+			n.start()
+			n.start()
+			n.wantRecord("n1", c.want+" 10.0.2.1")
+		})
+	}
+}
+
+func TestTheMoveOfAnUnreachableNodeIsRecordedOnceThereIsQuorum(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, r := newNode(t), api.AddressChange{Mgmt: "10.8.1.2", Cluster: "10.8.2.2"}
+		if _, err := n.RecordMove(t.Context(), "n2", r); !errors.Is(err, model.ErrInvalid) {
+			t.Errorf("an online node: got %v", err)
+		}
+		n.with(func(w *world) { w.offline, w.noQuorum = true, true })
+		got, err := n.RecordMove(t.Context(), "n2", r)
+		if err != nil || !got.LocalOnly || len(n.now().Redirected) != 2 || len(n.Moved()) != 2 {
+			t.Errorf("without quorum: got %+v, %v, %v, %v", got, err, n.now().Redirected, n.Moved())
+		}
+		n.wantRecord("n2", "10.0.1.2 10.0.2.2 10.0.1.20")
+		n.with(func(w *world) { w.noQuorum = false })
+		_, err = n.RecordMove(t.Context(), "n2", r)
+		testutil.Must(t, err)
+		n.wantRecord("n2", "10.8.1.2 10.8.2.2 10.0.1.2 10.0.1.20 10.0.2.2")
+		if urls := n.now().URLs["n2"]; !slices.Contains(urls, "https://10.8.2.2:2380") {
+			t.Errorf("peer URLs of n2: %v", urls)
+		}
+	})
+}

@@ -1,0 +1,142 @@
+package recovery
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// kill needs no connection to the guest's process, which may be frozen. A killed process runs no more of its own code,
+// even if a storage delays its exit.
+func (w *Watcher) kill(id model.VMID) (killed bool, err error) {
+	group := sys.Cgroup(w.Paths.CgroupOf(id.String()))
+	if killed, err = group.Populated(); killed {
+		err = group.Kill()
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return false, fmt.Errorf("stop guest %s: %w", id, err)
+	}
+	return killed, nil
+}
+
+// stopSharedGuests kills the guests of a superseded node that can write to shared storage, unless the recovery named the
+// node as a survivor: the new generation then knows that they are here. The guard's guests are the caller's job.
+func (w *Watcher) stopSharedGuests() {
+	if slices.Contains(w.Successor().Survivors, w.Node) {
+		return
+	}
+	b, unreadable := w.board()
+	ids := slices.AppendSeq(w.Processes.UnknownIDs(), maps.Keys(w.Processes.List()))
+	for _, id := range (state.Guests{Node: w.Node, Mirror: w.Mirror}).Of(w.Node) {
+		if !slices.Contains(ids, id) { // a stopped container may be mounted
+			ids = append(ids, id)
+		}
+	}
+	for _, id := range ids {
+		if disks := w.disksOf(id); unreadable == nil && len(b.writtenBy(disks)) == 0 {
+			continue
+		}
+		if killed, err := w.kill(id); err != nil {
+			w.Log.Error("a guest still has access to shared storage", "vmid", id, "err", err)
+		} else if killed {
+			w.Log.Warn("stopped a guest on shared storage, which the recovered cluster may start", "vmid", id)
+		}
+	}
+}
+
+// Guarded is what the guard says before the node's first renewal in a new generation.
+type Guarded struct {
+	Epoch uint64
+	// Has reports whether a guest is under the guard, and so may be frozen.
+	Has func(model.VMID) bool
+}
+
+// TakeOver claims the storages for a generation that this node has just installed, and stops the node's guests that the
+// earlier generation may have run elsewhere. It must complete before the node renews its lease, which resumes frozen
+// guests. It can be repeated.
+func (w *Watcher) TakeOver(ctx context.Context, p *Pending, guarded Guarded, logf guest.Logf) error {
+	snap := w.Mirror.Snapshot()
+	own, err := generationIn(snap)
+	if err != nil {
+		return err
+	}
+	b, unreadable := w.board()
+	fences, failed := fromEach(b.names(), func(name string) (uint64, error) {
+		if _, err := w.step(ctx, b, name); err != nil {
+			return 0, err
+		}
+		if _, err := w.step(ctx, b, name); err != nil { // the claim first, then what others have written
+			return 0, err
+		}
+		return b.fencedAt(ctx, name, w.Node)
+	})
+	if w.Successor() != nil {
+		return nil // the caller ends the membership
+	}
+	for _, name := range slices.Sorted(maps.Keys(failed)) {
+		logf("WARN: guests start on storage %s only when it can be claimed: %v", name, failed[name])
+	}
+	for _, g := range (state.Guests{Node: w.Node, Mirror: w.Mirror}).Local() {
+		why := ""
+		if _, migrating := snap.Get(model.IntentPrefix + g.ID.String()); migrating {
+			why = "it was being migrated"
+		}
+		for _, name := range b.writtenBy(g.Config.Disks()) {
+			_, checked := fences[name]
+			if guarded.Has(g.ID) && (!checked || p.EarlierRelease && !b.hasFiles(name)) {
+				why = "storage " + name + " cannot show whether a lost node has taken it over"
+			}
+		}
+		if guarded.Has(g.ID) && (unreadable != nil || g.Err != nil) {
+			why = "its storages are unknown"
+		}
+		if why == "" {
+			continue
+		}
+		if killed, err := w.kill(g.ID); err != nil {
+			return err
+		} else if killed {
+			logf("WARN: stopped guest %s, because %s", g.ID, why)
+		}
+	}
+	return w.setEpoch(ctx, own, guarded, slices.Max(slices.AppendSeq([]uint64{0}, maps.Values(fences))), logf)
+}
+
+// firstWrite is how long a new store may take to elect itself.
+const firstWrite = 15 * time.Second
+
+// setEpoch keeps the node's epoch, so that the guard resumes its guests, or raises it, so that the guard kills them.
+func (w *Watcher) setEpoch(ctx context.Context, own generation.Generation, guarded Guarded, fenced uint64, logf guest.Logf) error {
+	key := model.LivePrefix + w.Node
+	return state.RetryNoQuorum(ctx, w.Profile.Stretch(firstWrite), func() error {
+		rec, err := mirror.Read[model.Live](ctx, w.Store, key)
+		if err != nil || rec.Revision == 0 { // after a restore, the node registers above all earlier epochs
+			return err
+		}
+		live := rec.Value
+		live.Epoch = max(live.Epoch, guarded.Epoch)
+		if !generation.MayResume(live.Epoch, fenced) {
+			live.Epoch = max(own.FirstEpoch(), fenced)
+			logf("WARN: the lost nodes had fenced this node, so its HA-managed guests are restarted")
+		}
+		_, err = w.Store.Txn(ctx, store.Txn{
+			If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live))},
+		})
+		if errors.Is(err, store.ErrConflict) { // with an attempt whose answer was lost
+			return store.ErrNoQuorum
+		}
+		return err
+	})
+}

@@ -1,0 +1,149 @@
+package recovery
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// The groups of markers. The storage probes write those in healthGroup.
+const (
+	fenceGroup  = "fence/"
+	healthGroup = "health/"
+)
+
+// board is the markers of one cluster on the shared storages, as one node reaches them.
+type board struct {
+	cluster string // UUID
+	set     storages.Set
+}
+
+// nameOf returns a node's name in markers, and for "" the cluster's.
+func (b board) nameOf(node string) string {
+	return guest.NewProtector(guest.ProtectorDeps{Cluster: b.cluster}).MarkerName(node)
+}
+
+func (b board) claimPrefix() string { return fenceGroup + "generation-" + b.nameOf("") + "-" }
+
+// names lists the shared storages for guest disks that this node may use.
+func (b board) names() (names []string) {
+	for _, s := range b.set.All {
+		disks := slices.Contains(s.Content, storage.Images) || slices.Contains(s.Content, storage.RootDir)
+		if s.Shared && s.Unsupported == "" && !s.Disable && s.OnNode(b.set.Node) && disks {
+			names = append(names, s.ID)
+		}
+	}
+	return names
+}
+
+// writtenBy lists the shared storages that hold one of the writable disks.
+func (b board) writtenBy(disks []pveconf.Disk) []string {
+	writable := slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool { return d.CDROM || d.ReadOnly })
+	return slices.DeleteFunc(b.set.NamesOf(writable), func(name string) bool {
+		return !slices.ContainsFunc(b.set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Shared })
+	})
+}
+
+// fromEach calls f for all storages at once, so that one that hangs delays no other. It returns the results of the calls
+// that succeeded, and the errors of the others, by storage.
+func fromEach[T any](names []string, f func(name string) (T, error)) (map[string]T, map[string]error) {
+	results, failed := map[string]T{}, map[string]error{}
+	var wg sync.WaitGroup
+	var mu sync.Mutex
+	for _, name := range names {
+		wg.Go(func() {
+			result, err := f(name)
+			mu.Lock()
+			defer mu.Unlock()
+			if err != nil {
+				failed[name] = err
+			} else {
+				results[name] = result
+			}
+		})
+	}
+	wg.Wait()
+	return results, failed
+}
+
+func (b board) open(name string) (storage.MarkerStore, error) {
+	d, err := b.set.Driver(name)
+	if err != nil {
+		return nil, err
+	}
+	markers, ok := d.(storage.MarkerStore)
+	if !ok {
+		return nil, fmt.Errorf("storage %s cannot be shared, because it keeps no fence markers", name)
+	}
+	return markers, nil
+}
+
+func (b board) read(ctx context.Context, name, prefix string) (map[string][]byte, error) {
+	s, err := b.open(name)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, b.set.Timeout())
+	defer cancel()
+	return s.Markers(ctx, prefix)
+}
+
+func (b board) write(ctx context.Context, name, marker string, value []byte) error {
+	s, err := b.open(name)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, b.set.Timeout())
+	defer cancel()
+	return s.SetMarker(ctx, marker, value)
+}
+
+// claims reads the generation markers of a storage.
+func (b board) claims(ctx context.Context, name string) ([]generation.Marker, error) {
+	values, err := b.read(ctx, name, b.claimPrefix())
+	if err != nil {
+		return nil, err
+	}
+	var markers []generation.Marker
+	for marker, value := range values {
+		var m generation.Marker
+		if err := json.Unmarshal(value, &m); err != nil {
+			return nil, fmt.Errorf("marker %s on storage %s is damaged; delete it if no other cluster of this name runs: %w",
+				marker, name, err)
+		}
+		markers = append(markers, m)
+	}
+	return markers, nil
+}
+
+func (b board) claim(ctx context.Context, name string, m generation.Marker) error {
+	return b.write(ctx, name, fmt.Sprintf("%s%d-%s", b.claimPrefix(), m.Number, m.Node), state.MustJSON(m))
+}
+
+// fencedAt returns the epoch in a node's fence marker, 0 if there is none.
+func (b board) fencedAt(ctx context.Context, name, node string) (uint64, error) {
+	marker := fenceGroup + b.nameOf(node)
+	values, err := b.read(ctx, name, marker)
+	epoch, _ := lease.ParsePill(values[marker]) // the guard, too, ignores what it cannot parse
+	return epoch, err
+}
+
+func (b board) fence(ctx context.Context, name, node string, epoch uint64) error {
+	return b.write(ctx, name, fenceGroup+b.nameOf(node), lease.FormatPill(epoch))
+}
+
+// hasFiles reports whether a storage has a path for fence markers, to which every release writes them.
+func (b board) hasFiles(name string) bool {
+	d, err := b.set.Driver(name)
+	return err == nil && d.Pill(b.nameOf("")) != ""
+}

@@ -1,0 +1,134 @@
+package recovery
+
+import (
+	"context"
+	"errors"
+	"net/netip"
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/agent/node/liveness"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/dump"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Member is what a change of generation needs from one membership of the node.
+type Member struct {
+	*Watcher
+	Release    string // of Sauh
+	Certs      *certs.Keeper
+	Addresses  []netip.Addr // cluster network first
+	Liveness   *liveness.Liveness
+	Heartbeats *fencing.Heartbeats
+	Locks      *guest.Locks
+	// Damaged means that the node's view of the store is a saved copy.
+	Damaged bool
+	// CatchUp returns when the node's view is current.
+	CatchUp func(context.Context) error
+}
+
+func (m *Member) dump() dump.Dump { return dumpOf(m.Mirror.Snapshot(), m.Node, m.Release, time.Now()) }
+
+// KeepSnapshots saves snapshots of the configuration until ctx is done. They follow the list of nodes promptly, because
+// a node whose store is damaged finds the others through its newest snapshot.
+func (m *Member) KeepSnapshots(ctx context.Context) {
+	members, stop := m.Mirror.Subscribe(model.NodePrefix)
+	defer stop()
+	SnapshotsIn(m.Paths).Run(ctx, m.dump, members, m.Log)
+}
+
+// Complete completes a committed recovery, if there is one. The member must not be renewing its lease yet.
+func (m *Member) Complete(ctx context.Context, logf guest.Logf) error {
+	p, err := Committed(m.Paths)
+	if p == nil {
+		return err
+	}
+	// Without the guard's response, any guest may be frozen.
+	guarded := Guarded{Has: func(model.VMID) bool { return true }}
+	if m.Liveness.Refresh(ctx) == nil {
+		status, _ := m.Liveness.Status()
+		groups := m.Liveness.Guarded()
+		guarded = Guarded{Epoch: status.Epoch, Has: func(id model.VMID) bool { return groups[id.String()] }}
+	}
+	err = m.TakeOver(ctx, p, guarded, logf)
+	if m.Successor() != nil { // another node was recovered at the same time
+		m.Liveness.KillAll(ctx)
+	}
+	if err != nil {
+		return err
+	}
+	return finish(m.Paths)
+}
+
+// A superseded node waits up to startsInProgress for starts that had passed their last check, and looks for their
+// processes every startsPoll.
+const (
+	startsInProgress = 45 * time.Second
+	startsPoll       = 100 * time.Millisecond
+)
+
+// Retire stops the guests of a superseded node that could run twice, and keeps its configuration as a snapshot. The node
+// must already refuse new starts. endLease stops the renewals.
+func (m *Member) Retire(ctx context.Context, endLease func()) {
+	m.stopSharedGuests()
+	m.Liveness.KillAll(ctx)
+	endLease()
+	for end := time.Now().Add(startsInProgress); m.mayLaunch() && time.Now().Before(end) && ctx.Err() == nil; {
+		state.Sleep(ctx, startsPoll)
+		m.stopSharedGuests()
+	}
+	m.stopSharedGuests()
+	if err := SnapshotsIn(m.Paths).SaveBeforeRecovery(m.dump()); err != nil {
+		m.Log.Error("cannot keep this node's last configuration", "err", err)
+	}
+}
+
+// mayLaunch reports whether an operation in progress may still start a guest's process. The excepted ones never do, and
+// can wait for ever for the quorum of the earlier generation.
+func (m *Member) mayLaunch() bool {
+	for _, holder := range m.Locks.Holders() {
+		if !slices.Contains([]string{guest.LockInterrupted, guest.LockCleanup, guest.LockReplication}, holder) {
+			return true
+		}
+	}
+	return false
+}
+
+// ErrInterrupted means that a restore has interrupted a [Startup].
+var ErrInterrupted = errors.New("a restore replaces the node's store")
+
+// Startup lets a restore interrupt the start of a member. A node without any copy of the configuration waits there for
+// quorum.
+type Startup struct {
+	interrupt atomic.Pointer[func() bool]
+}
+
+// Run calls open, and returns its error or ErrInterrupted.
+func (s *Startup) Run(ctx context.Context, open func(context.Context) error) (err error) {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	var interrupted bool
+	done := make(chan struct{})
+	defer close(done)
+	interrupt := func() bool { cancel(ErrInterrupted); <-done; return interrupted }
+	s.interrupt.Store(&interrupt)
+	err = open(ctx)
+	s.interrupt.Store(nil)
+	if interrupted = err != nil && errors.Is(context.Cause(ctx), ErrInterrupted); interrupted {
+		return ErrInterrupted
+	}
+	return err
+}
+
+// Interrupt cancels a Run, and reports whether there was one that had not succeeded yet.
+func (s *Startup) Interrupt() bool {
+	interrupt := s.interrupt.Load()
+	return interrupt != nil && (*interrupt)()
+}
+
+func (s *Startup) waiting() bool { return s.interrupt.Load() != nil }

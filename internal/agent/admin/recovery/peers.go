@@ -1,0 +1,183 @@
+package recovery
+
+import (
+	"bytes"
+	"context"
+	"crypto/sha256"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/hex"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"maps"
+	"net"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Question asks a node for its [Status]. It is sent without a certificate, because nodes of different generations do not
+// accept each other's. The UUID keeps strangers from getting an answer.
+type Question struct {
+	Cluster string `json:"cluster"` // UUID
+}
+
+// Status is the answer to a [Question].
+type Status struct {
+	Generation generation.Generation `json:"generation"`
+	Quorate    bool                  `json:"quorate"`
+	// Revision is that of the last change to the configuration that the node knows.
+	Revision int64 `json:"revision"`
+	// Digest is equal on nodes with the same configuration and members. Unlike Revision, it reflects deletions. If two
+	// digests differ, the node with the higher StoreRevision is ahead.
+	Digest        string `json:"digest,omitempty"`
+	StoreRevision int64  `json:"store_revision,omitempty"`
+	// Nodes are the members that the node knows, with only their names and addresses.
+	Nodes []model.Node `json:"nodes,omitempty"`
+	// Superseded means that the node knows of a later generation, starts no guests, and is ending its membership.
+	Superseded bool `json:"superseded,omitempty"`
+}
+
+// statusOf describes a view of the store.
+func statusOf(snap mirror.Snapshot) Status {
+	s := Status{Revision: configRevision(snap), StoreRevision: snap.Revision()}
+	sum := sha256.New()
+	for kv := range snap.All("") {
+		if !transient(kv.Key) {
+			fmt.Fprintln(sum, kv.Key, kv.ModRevision)
+		}
+	}
+	s.Digest = hex.EncodeToString(sum.Sum(nil))
+	nodes, _ := mirror.List[model.Node](snap, model.NodePrefix) // a record that cannot be read has no address
+	for _, name := range slices.Sorted(maps.Keys(nodes)) {
+		s.Nodes = append(s.Nodes, model.Node{Name: name, Mgmt: nodes[name].Value.Mgmt, Cluster: nodes[name].Value.Cluster})
+	}
+	return s
+}
+
+// newerThan reports whether the node has changes that other lacks.
+func (s Status) newerThan(other Status) bool {
+	if s.Digest == "" || other.Digest == "" {
+		return s.Revision > other.Revision
+	}
+	return s.Digest != other.Digest && s.StoreRevision > other.StoreRevision
+}
+
+func hasNode(nodes []model.Node, name string) bool {
+	return slices.ContainsFunc(nodes, func(n model.Node) bool { return n.Name == name })
+}
+
+// Contact is what came of a [Question].
+type Contact struct {
+	// Heard means that the address accepted a connection, and did not prove to be outside the cluster.
+	Heard bool
+	// Cert is the node's certificate, signed by the cluster's CA; nil if the handshake failed.
+	Cert *x509.Certificate
+	// Status is nil if the node gave no answer, as earlier releases do.
+	Status *Status
+}
+
+// askTimeout bounds a question to one address, before the lease profile stretches it.
+const askTimeout = 3 * time.Second
+
+var errOtherCluster = errors.New("the certificate is not signed by the cluster CA")
+
+// Asker sends questions to the nodes of one cluster.
+type Asker struct {
+	Cluster string // UUID
+	CA      *x509.Certificate
+	// Slowdown is lease.Params.Slowdown.
+	Slowdown int
+}
+
+// Ask tries all endpoints (host and port) of a node at once, and returns the most telling contact.
+func (a Asker) Ask(ctx context.Context, endpoints []string) (best Contact) {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout*time.Duration(max(a.Slowdown, 1)))
+	defer cancel()
+	contacts := make(chan Contact, len(endpoints))
+	for _, endpoint := range endpoints {
+		go func() { contacts <- a.askAt(ctx, endpoint) }()
+	}
+	for range endpoints {
+		switch c := <-contacts; {
+		case best.Status != nil:
+		case c.Status != nil:
+			best = c
+			cancel()
+		case c.Heard && best.Cert == nil:
+			best = c
+		}
+	}
+	return best
+}
+
+func (a Asker) askAt(ctx context.Context, endpoint string) (c Contact) {
+	raw, err := new(net.Dialer).DialContext(ctx, "tcp", endpoint)
+	if err != nil {
+		return c
+	}
+	defer raw.Close()
+	conn := tls.Client(raw, &tls.Config{
+		MinVersion: tls.VersionTLS13,
+		// The name does not matter here, and neither do the dates: the nodes' clocks may be wrong after a disaster.
+		InsecureSkipVerify: true, //nolint:gosec // VerifyConnection checks the signature
+		VerifyConnection: func(cs tls.ConnectionState) error {
+			if cs.PeerCertificates[0].CheckSignatureFrom(a.CA) != nil {
+				return errOtherCluster
+			}
+			return nil
+		},
+	})
+	err = conn.HandshakeContext(ctx)
+	if c.Heard = !errors.Is(err, errOtherCluster); err != nil {
+		return c
+	}
+	c.Cert = conn.ConnectionState().PeerCertificates[0]
+	c.Status = a.post(ctx, conn)
+	return c
+}
+
+func (a Asker) post(ctx context.Context, conn net.Conn) *Status {
+	body := bytes.NewReader(state.MustJSON(Question{Cluster: a.Cluster}))
+	req, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://node/api2/json/sauh/"+peer.GenerationPath, body)
+	if err != nil {
+		return nil
+	}
+	resp, err := (&http.Transport{
+		DialTLSContext:    func(context.Context, string, string) (net.Conn, error) { return conn, nil },
+		DisableKeepAlives: true,
+	}).RoundTrip(req)
+	if err != nil {
+		return nil
+	}
+	defer resp.Body.Close()
+	var out peer.Response[*Status]
+	if resp.StatusCode != http.StatusOK || json.NewDecoder(io.LimitReader(resp.Body, 1<<16)).Decode(&out) != nil {
+		return nil
+	}
+	return out.Data
+}
+
+// askAll returns a contact for each node, in the same order.
+func (a Asker) askAll(ctx context.Context, nodes []model.Node) []Contact {
+	contacts := make([]Contact, len(nodes))
+	var wg sync.WaitGroup
+	for i, n := range nodes {
+		var endpoints []string
+		for _, address := range n.Addresses() {
+			endpoints = append(endpoints, net.JoinHostPort(address, peer.APIPort))
+		}
+		wg.Go(func() { contacts[i] = a.Ask(ctx, endpoints) })
+	}
+	wg.Wait()
+	return contacts
+}

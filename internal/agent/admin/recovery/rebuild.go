@@ -1,0 +1,117 @@
+package recovery
+
+import (
+	"cmp"
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
+)
+
+// next returns the generation that the attempt starts at the time now.
+func (a *Attempt) next(now time.Time) generation.Generation {
+	newest, epoch := a.generation, uint64(max(a.Dump.Revision, 0))
+	if a.newest.After(newest) {
+		newest = a.newest
+	}
+	lives, _ := mirror.List[model.Live](a.snap, model.LivePrefix) // records drops those that cannot be read
+	for _, live := range lives {
+		epoch = max(epoch, live.Value.Epoch)
+	}
+	g := generation.Next(a.Self.Name, now.Unix(), newest, epoch)
+	g.Started = now.Unix()
+	g.Survivors = slices.DeleteFunc(slices.Clone(a.Survivors), func(name string) bool { return !a.knowsGuestsOf(name) })
+	return g
+}
+
+// records returns the contents of the new store, in the order in which the keys were created. The other nodes stay in
+// the cluster as lost nodes, with their guests, so that HA, failover, removal and a later join treat them as usual.
+func (a *Attempt) records(g generation.Generation) []store.KV {
+	var kvs []store.KV
+	for _, kv := range a.Dump.KVs {
+		if perStore(kv.Key) || a.Restore && transient(kv.Key) || hasPrefix(kv.Key, model.NodePrefix) || kv.Key == generation.Key {
+			continue
+		}
+		if node, ok := strings.CutPrefix(kv.Key, model.LivePrefix); ok {
+			var live model.Live
+			if json.Unmarshal(kv.Value, &live) != nil || node != a.Self.Name && a.waitsFor(node) {
+				continue
+			}
+			if node != a.Self.Name {
+				live = lease.Cut(live, a.Self.Name)
+				live.Epoch, live.Covers = g.FirstEpoch(), ""
+				kv.Value = state.MustJSON(live)
+			}
+		}
+		if node, id, ok := state.GuestAt(a.snap, kv.Key); ok {
+			kv.Value, _ = a.withoutReplay(state.GuestOf(a.snap, kv.Key, kv.Value, node, id))
+		}
+		// The lost nodes may have recorded since that a synchronous replica is stale.
+		var r replica.Record
+		if hasPrefix(kv.Key, model.ReplicationPrefix) && json.Unmarshal(kv.Value, &r) == nil && r.Synchronous.Status != "" {
+			r = replica.Stale(r, r.Source, r.Target, g.Started)
+			r.Synchronous.Former = false
+			kv.Value = state.MustJSON(r)
+		}
+		if a.Restore && kv.Key == state.TicketKeysKey { // nodes that were removed since the backup know them
+			kv.Value = state.NewTicketKeys(time.Now())
+		}
+		kvs = append(kvs, kv)
+	}
+	slices.SortStableFunc(kvs, func(x, y store.KV) int { return cmp.Compare(x.CreateRevision, y.CreateRevision) })
+	for _, n := range a.others() {
+		kvs = append(kvs, store.KV{Key: model.NodePrefix + n.Name, Value: state.MustJSON(n.AsLost())})
+	}
+	return append(kvs,
+		store.KV{Key: model.NodePrefix + a.Self.Name, Value: state.MustJSON(a.record())},
+		store.KV{Key: generation.Key, Value: state.MustJSON(g)})
+}
+
+// withoutReplay returns a guest's configuration for the new store. A node repeats a rollback, and deletes a clone, that it
+// finds unfinished. Unless Source is known to be current for the guest, these may have completed since, and the disks hold
+// newer data, so they are left to the administrator, with a warning.
+func (a *Attempt) withoutReplay(g state.Guest) (file []byte, warning string) {
+	lock, current := g.Config.Lock(), !a.Restore && !a.Damaged && g.Node == a.Self.Name
+	if !current && lock == pveconf.LockBackup { // no node has the record by which it would remove this lock
+		conf := g.Config.Clone()
+		conf.Delete("lock")
+		return conf.Bytes(), ""
+	}
+	if current || lock != disks.LockRollback && lock != disks.LockClone || !disks.Unsettled(g.Config, false) {
+		return g.Raw, ""
+	}
+	conf := g.Config.Clone()
+	if lock == disks.LockClone {
+		conf.Delete("snapstate")
+		return conf.Bytes(), fmt.Sprintf("guest %s was being cloned at the time of this configuration, and stays locked; "+
+			"if the clone was completed, run `%s unlock %[1]s`", g.ID, g.Kind().Command())
+	}
+	conf.Delete("lock")
+	return conf.Bytes(), fmt.Sprintf("guest %s was being rolled back to snapshot %s at the time of this configuration; "+
+		"its disks are left as they are, so repeat the rollback if it was not completed", g.ID, conf.Parent())
+}
+
+// record is Self as the only voter.
+func (a *Attempt) record() model.Node {
+	n := a.Self
+	n.Votes, n.MemberID, n.Lost, n.Leaving, n.Joining = 1, "", false, false, false
+	if old, ok := a.Node(n.Name); ok {
+		n.ID, n.Rack, n.Site, n.Witness = old.ID, old.Rack, old.Site, old.Witness
+		return n
+	}
+	for _, other := range a.Nodes {
+		n.ID = max(n.ID, other.ID+1)
+	}
+	return n
+}

@@ -1,0 +1,84 @@
+package recovery
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"path"
+	"regexp"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/dump"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// withoutSecretsWarning is what a restore says about a backup without secrets.
+const withoutSecretsWarning = "this backup is from an unencrypted storage and has no secrets, so the cluster gets a " +
+	"new certificate authority: reinstall the other nodes before you reconnect them, and then set the passwords, " +
+	"API tokens and second factors of users, and the credentials of storages, Ceph, realms, fence devices, " +
+	"notification targets and the HTTP proxy again"
+
+// ClusterDump returns the configuration for a backup job, in the format that [Service.Restore] reads. Only a dump for
+// an encrypted target has the secrets: with them, whoever can read the storage would be root on every node.
+func (s *Service) ClusterDump(ctx context.Context, encrypted bool) ([]byte, error) {
+	d, err := s.current(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if !encrypted {
+		d = withoutSecrets(d)
+	}
+	file, err := encode(d)
+	return file.Data, err
+}
+
+var (
+	proxyUser   = regexp.MustCompile(`(?im)^([ \t#]*http_proxy[ \t]*:[ \t]*(?:\w+://)?).*@`)
+	realmSecret = regexp.MustCompile(`(?im)^[ \t#]*(client-key|password)\b.*\n?`)
+)
+
+// withoutSecrets removes the cluster's credentials. What users have put into guests' settings and into the URLs and
+// headers of webhooks stays.
+func withoutSecrets(d dump.Dump) dump.Dump {
+	d.NoSecrets = true
+	d.KVs = slices.DeleteFunc(slices.Clone(d.KVs), func(kv store.KV) bool {
+		return kv.Key != state.CACertKey &&
+			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey)
+	})
+	for i, kv := range d.KVs {
+		switch path.Base(kv.Key) { // which includes the last valid copy that HA keeps
+		case "datacenter.cfg":
+			d.KVs[i].Value = proxyUser.ReplaceAll(kv.Value, []byte("$1"))
+		case "domains.cfg":
+			d.KVs[i].Value = realmSecret.ReplaceAll(kv.Value, nil)
+		}
+	}
+	return d
+}
+
+// withNewSecrets gives a dump without secrets those that a cluster cannot start without. It also returns the
+// certificate of the former CA, by which the former nodes can still be recognized.
+func withNewSecrets(d dump.Dump, now time.Time) (_ dump.Dump, former *x509.Certificate, err error) {
+	i := slices.IndexFunc(d.KVs, func(kv store.KV) bool { return kv.Key == state.CACertKey })
+	if i < 0 {
+		return d, nil, model.ErrNotFound
+	}
+	if former, err = certs.ParseCert(d.KVs[i].Value); err != nil {
+		return d, nil, err
+	}
+	ca, err := certs.NewCA(d.Cluster, now)
+	if err != nil {
+		return d, nil, err
+	}
+	key, err := certs.EncodeKey(ca.Key)
+	d.KVs = append(slices.Clone(d.KVs),
+		store.KV{Key: state.CAKeyKey, Value: key}, store.KV{Key: state.TicketKeysKey, Value: state.NewTicketKeys(now)})
+	d.KVs[i].Value = certs.EncodeCert(ca.Cert)
+	slices.SortFunc(d.KVs, func(a, b store.KV) int { return cmp.Compare(a.Key, b.Key) })
+	return d, former, err
+}

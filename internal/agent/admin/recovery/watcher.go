@@ -1,0 +1,372 @@
+package recovery
+
+import (
+	"context"
+	"crypto/x509"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// WatcherDeps are the dependencies of [Watcher].
+type WatcherDeps struct {
+	Node      string
+	Cluster   model.Cluster
+	Paths     nodeconfig.Paths
+	Log       *slog.Logger
+	Store     store.Store
+	Mirror    *mirror.Mirror
+	Storages  *storages.Service
+	Processes *guest.Table
+	Lease     guest.Lease
+	Profile   lease.Params
+	Quorate   func() bool
+	Online    func(node string) bool
+	// IsMember refuses a certificate that is not that of a current member.
+	IsMember func(*x509.Certificate) error
+}
+
+// Watcher claims the shared storages for the node's generation, and finds out when a later generation exists.
+type Watcher struct {
+	WatcherDeps
+
+	timing     generation.Timing
+	superseded chan struct{}
+	successor  atomic.Pointer[generation.Generation]
+	polling    sync.Map // the storages with a poll in progress
+	fenced     sync.Map // the fence markers that this agent has written
+
+	mu      sync.Mutex
+	seen    map[string]time.Time // by storage: since when the generation's unsettled marker was in every read
+	settled map[string]bool
+	rivals  []model.Node // their records at the last poll
+}
+
+// NewWatcher returns a new [Watcher]. It starts nothing.
+func NewWatcher(d WatcherDeps) *Watcher {
+	return &Watcher{
+		WatcherDeps: d, timing: generation.TimingOf(d.Profile), superseded: make(chan struct{}),
+		seen: map[string]time.Time{}, settled: map[string]bool{},
+	}
+}
+
+func generationIn(snap mirror.Snapshot) (generation.Generation, error) {
+	rec, err := mirror.Get[generation.Generation](snap, generation.Key)
+	return rec.Value, err
+}
+
+// Superseded is closed once the node knows of a later generation, which Successor then returns.
+func (w *Watcher) Superseded() <-chan struct{} { return w.superseded }
+
+// Successor returns the later generation, or nil.
+func (w *Watcher) Successor() *generation.Generation { return w.successor.Load() }
+
+func (w *Watcher) yield(to generation.Generation, source string) {
+	if w.successor.CompareAndSwap(nil, &to) {
+		w.Log.Warn("the cluster was recovered without this node", "on", to.Node, "source", source)
+		close(w.superseded)
+	}
+}
+
+// Answer answers another node's question. It needs no quorum.
+func (w *Watcher) Answer(_ context.Context, _ string, q Question) (*Status, error) {
+	if q.Cluster != w.Cluster.UUID {
+		return nil, model.Invalidf("cluster", "this node is in another cluster")
+	}
+	snap := w.Mirror.Snapshot()
+	own, err := generationIn(snap)
+	s := statusOf(snap)
+	s.Generation, s.Quorate, s.Superseded = own, w.Quorate(), w.Successor() != nil
+	return &s, err
+}
+
+// configRevision is the revision of the last write to a configuration file.
+func configRevision(snap mirror.Snapshot) (revision int64) {
+	for kv := range snap.All(model.ConfigPrefix) {
+		revision = max(revision, kv.ModRevision)
+	}
+	return revision
+}
+
+// Run polls the other nodes and the storages until ctx is done.
+func (w *Watcher) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for first := true; ctx.Err() == nil; first = false {
+		// A node that renews its lease in this store has not started another one. At first, all nodes count as online.
+		absent := slices.DeleteFunc(state.Roster{Mirror: w.Mirror}.Nodes(), func(n model.Node) bool {
+			return n.Name == w.Node || !first && w.Online(n.Name)
+		})
+		wg.Go(func() { w.pollNodes(ctx, absent) })
+		if b, err := w.board(); err == nil { // otherwise no guest starts, and the log says why
+			for _, name := range w.toPoll(b, first || len(absent) > 0) {
+				wg.Go(func() { w.pollStorage(ctx, b, name) })
+			}
+		}
+		state.Sleep(ctx, w.timing.Poll)
+	}
+}
+
+func (w *Watcher) board() (board, error) {
+	set, err := w.Storages.In(w.Mirror.Snapshot())
+	return board{w.Cluster.UUID, set}, err
+}
+
+// toPoll lists the storages that this node's guests write to or that are still to be claimed, or all.
+func (w *Watcher) toPoll(b board, all bool) []string {
+	own, _ := generationIn(w.Mirror.Snapshot()) // step reports it
+	w.mu.Lock()
+	names := slices.DeleteFunc(b.names(), func(name string) bool { return !all && (own.Number == 0 || w.settled[name]) })
+	w.mu.Unlock()
+	for id := range w.Processes.List() {
+		names = append(names, b.writtenBy(w.disksOf(id))...)
+	}
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// disksOf returns the disks that a guest on this node has open or configured.
+func (w *Watcher) disksOf(id model.VMID) (disks []pveconf.Disk) {
+	if g, ok := state.GuestOn(w.Mirror.Snapshot(), w.Node, id); ok {
+		disks = slices.Clone(g.Config.Disks())
+	}
+	if p := w.Processes.Get(id); p != nil {
+		info := p.Info()
+		for _, d := range info.Disks {
+			disks = append(disks, pveconf.Disk{Key: d.Key, Volume: d.Volume, ReadOnly: d.ReadOnly})
+		}
+		if info.MovingTo != nil {
+			disks = append(disks, *info.MovingTo)
+		}
+	}
+	return disks
+}
+
+func (w *Watcher) pollStorage(ctx context.Context, b board, name string) {
+	if _, busy := w.polling.LoadOrStore(name, true); busy {
+		return
+	}
+	defer w.polling.Delete(name)
+	if _, err := w.step(ctx, b, name); err != nil && ctx.Err() == nil {
+		w.Log.Debug("cannot check the generation markers", "storage", name, "err", err) // the storage's probe reports it
+	}
+}
+
+func (w *Watcher) asker() (Asker, error) {
+	ca, err := mirror.Decode(w.Mirror.Snapshot(), state.CACertKey, certs.ParseCert)
+	if err == nil && ca.Revision == 0 {
+		err = store.ErrNotFound
+	}
+	return Asker{Cluster: w.Cluster.UUID, CA: ca.Value, Slowdown: w.Profile.Slowdown}, err
+}
+
+func (w *Watcher) pollNodes(ctx context.Context, nodes []model.Node) {
+	asker, err := w.asker()
+	own, ownErr := generationIn(w.Mirror.Snapshot())
+	if err != nil || ownErr != nil {
+		return
+	}
+	var rivals []model.Node
+	for i, c := range asker.askAll(ctx, nodes) {
+		later := c.Status != nil && c.Status.Generation.After(own)
+		switch {
+		// A restored node has a new key. Removed nodes know the CA's key too, so that alone ends no working cluster.
+		case later && (w.IsMember(c.Cert) == nil || !w.Quorate()):
+			w.yield(c.Status.Generation, "node "+nodes[i].Name)
+		case c.Status != nil && (c.Status.Superseded || !later && !own.After(c.Status.Generation)):
+			// It is leaving the earlier generation, or has just joined this one.
+		case later, c.Cert != nil && nodes[i].Lost:
+			rivals = append(rivals, nodes[i])
+		}
+	}
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.rivals = rivals
+}
+
+// Rivals lists the nodes that ran as members of another generation at the last poll, and have not joined since.
+func (w *Watcher) Rivals() (names []string) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	for _, n := range w.rivals {
+		if now, err := (state.Roster{Mirror: w.Mirror}).Node(n.Name); err != nil || now.Lost || !n.Lost {
+			names = append(names, n.Name)
+		}
+	}
+	return names
+}
+
+// YieldTo reports whether one of the endpoints, which an administrator vouches for, belongs to a later generation of this
+// cluster. The node is superseded then.
+func (w *Watcher) YieldTo(ctx context.Context, endpoints []string) bool {
+	asker, err := w.asker()
+	own, ownErr := generationIn(w.Mirror.Snapshot())
+	if err != nil || ownErr != nil {
+		return false
+	}
+	_, _ = fromEach(endpoints, func(endpoint string) (struct{}, error) {
+		if c := asker.Ask(ctx, []string{endpoint}); c.Status != nil && c.Status.Generation.After(own) {
+			w.yield(c.Status.Generation, "join key")
+		}
+		return struct{}{}, nil
+	})
+	return w.Successor() != nil
+}
+
+// step reads a storage's markers, and does what they call for. It returns how long to wait before the next step, or 0 if
+// guests may start on the storage.
+func (w *Watcher) step(ctx context.Context, b board, name string) (wait time.Duration, err error) {
+	own, err := generationIn(w.Mirror.Snapshot())
+	if err != nil {
+		return 0, err
+	}
+	w.mu.Lock()
+	since, seen := w.seen[name]
+	w.mu.Unlock()
+	var seenFor time.Duration
+	if seen {
+		seenFor = time.Since(since)
+	}
+	markers, err := b.claims(ctx, name)
+	step, newest := w.timing.Judge(own, markers, seenFor)
+	if err == nil && (step == generation.Claim || step == generation.Settle) {
+		err = b.claim(ctx, name, generation.Marker{Generation: own, Settled: step == generation.Settle})
+	}
+	w.note(name, step, err)
+	switch {
+	case err != nil:
+		return 0, err
+	case step == generation.Yield:
+		w.yield(newest, "storage "+name)
+		return 0, w.refusal()
+	case step == generation.Claim:
+		return w.timing.Settle, nil
+	case step == generation.Wait:
+		return w.timing.Settle - seenFor, nil
+	case step == generation.Settle:
+		w.dropStaleFence(ctx, b, name)
+	}
+	return 0, nil
+}
+
+// note records the outcome of a step. After an error the wait begins again: a storage that was away for this node may
+// have been away for the earlier generation, too.
+func (w *Watcher) note(name string, step generation.Step, err error) {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	_, seen := w.seen[name]
+	switch {
+	case err != nil, step == generation.Use:
+		delete(w.seen, name)
+	case step == generation.Claim, step == generation.Wait && !seen:
+		w.seen[name] = time.Now()
+	}
+	w.settled[name] = err == nil && (step == generation.Use || step == generation.Settle)
+}
+
+// dropStaleFence resets a fence marker for this node that an earlier generation left on a storage which was unavailable
+// during the recovery. The guard would otherwise take it for a fencing at the next freeze.
+func (w *Watcher) dropStaleFence(ctx context.Context, b board, name string) {
+	fenced, err := b.fencedAt(ctx, name, w.Node)
+	if epoch, valid := w.Lease.Valid(); err == nil && valid && fenced > epoch {
+		err = b.fence(ctx, name, w.Node, epoch)
+	}
+	if err != nil {
+		w.Log.Warn("cannot check this node's fence marker", "storage", name, "err", err)
+	}
+}
+
+func (w *Watcher) refusal() error {
+	by := w.Successor()
+	if by == nil {
+		return nil
+	}
+	return guest.NotReady(model.Errorf(model.ErrUnavailable,
+		"cluster %s was recovered on node %s without node %s; run `sauh cluster key` there, and `sauh cluster join` on %[3]s",
+		w.Cluster.Name, by.Node, w.Node))
+}
+
+// fenceTimeout bounds the fence markers of one start, as on storages with files.
+const fenceTimeout = 2 * time.Second
+
+// Admit returns when a guest may write to its shared storages. fenced are the nodes that the guest may come from; the
+// caller has written their fence markers to the storages with files.
+func (w *Watcher) Admit(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.Pill, logf guest.Logf) error {
+	b := board{w.Cluster.UUID, set}
+	names := b.writtenBy(conf.Disks())
+	_, failed := fromEach(names, func(name string) (struct{}, error) {
+		w.writeFences(ctx, b, name, fenced)
+		return struct{}{}, w.await(ctx, b, name, logf)
+	})
+	for _, name := range names {
+		if err := failed[name]; err != nil {
+			return err
+		}
+	}
+	return w.refusal()
+}
+
+// writeFences writes fence markers to a storage without files. No guard reads them there, but a recovery does.
+func (w *Watcher) writeFences(ctx context.Context, b board, name string, fenced []ha.Pill) {
+	if b.hasFiles(name) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, w.Profile.Stretch(fenceTimeout))
+	defer cancel()
+	for _, p := range fenced {
+		key := fmt.Sprintf("%s/%s/%d", name, p.Node, p.Epoch)
+		if _, done := w.fenced.Load(key); done {
+			continue
+		}
+		if err := b.fence(ctx, name, p.Node, p.Epoch); err != nil {
+			w.Log.Warn("cannot write fence marker for a fenced node", "node", p.Node, "storage", name, "err", err)
+			return
+		}
+		w.fenced.Store(key, true)
+	}
+}
+
+// await returns when guests may start on a storage.
+func (w *Watcher) await(ctx context.Context, b board, name string, logf guest.Logf) error {
+	for told := false; ; told = true {
+		wait, err := w.step(ctx, b, name)
+		if err != nil || wait == 0 {
+			return err
+		}
+		if !told {
+			logf("waiting %s for nodes from before the recovery to release storage %s", wait.Round(time.Second), name)
+		}
+		if state.Sleep(ctx, wait); ctx.Err() != nil {
+			return guest.NotReady(model.Errorf(model.ErrUnavailable,
+				"storage %s is still reserved for nodes from before the recovery; retry in a minute", name))
+		}
+	}
+}
+
+// AwaitStorages returns when guests may start on all shared storages that respond.
+func (w *Watcher) AwaitStorages(ctx context.Context, logf guest.Logf) error {
+	b, err := w.board()
+	if err != nil {
+		return err
+	}
+	_, _ = fromEach(b.names(), func(name string) (struct{}, error) { // Run keeps trying the others
+		return struct{}{}, w.await(ctx, b, name, logf)
+	})
+	return w.refusal()
+}

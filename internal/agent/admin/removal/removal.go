@@ -1,0 +1,282 @@
+// Package removal removes a lost node that still owns guests, and restores or discards the orphaned guests.
+//
+// Invariant: a removal starts nothing, so it is safe even if the node is only cut off. It records for each guest whether
+// the guest is known to have stopped. A restore that could create a second writer needs that record or the operator's
+// confirmation. Neither step deletes a volume. Start reading with [Service.ForceRemove].
+package removal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/guests/membership"
+	"sauh.dev/sauh/internal/agent/ha/failover"
+	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node      string
+	Store     store.Store
+	Mirror    *mirror.Mirror
+	Storages  *storages.Service
+	Liveness  guest.Observer
+	Signs     func(node string) []fence.Sign
+	Failovers *failover.Service
+	Protector *guest.Protector
+	Resources *guest.Resources
+	Tasks     guest.Tasks
+	TakeAfter time.Duration // lease.Params.TakeAfter
+	// Drop removes an offline node that owns no guests.
+	Drop func(ctx context.Context, node string) error
+	// RemoveHA and RemoveJob are api.HA's HARemove and api.Replications' RemoveReplication.
+	RemoveHA  func(ctx context.Context, sid string, purge bool) error
+	RemoveJob func(ctx context.Context, id string, keep, force bool) error
+}
+
+// Service implements api.Removal.
+type Service struct{ Deps }
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service { return &Service{Deps: d} }
+
+// A transaction has at most 1,024 operations and 1.5 MiB.
+const (
+	batchKeys  = 800
+	batchBytes = 512 << 10
+)
+
+// poll is how often a removal checks whether the node's lease has expired.
+const poll = 100 * time.Millisecond
+
+// ForceRemove implements api.Removal.
+func (s *Service) ForceRemove(ctx context.Context, node string) (string, error) {
+	if err := s.checkOffline(node); err != nil {
+		return "", err
+	}
+	return s.Tasks.List.Start(ctx, "delnode", node, func(ctx context.Context, t *task.Task) error {
+		if err := s.orphanGuests(ctx, node, t.Logf); err != nil {
+			return err
+		}
+		if err := s.Drop(ctx, node); err != nil {
+			return err
+		}
+		t.Logf("node %s removed from the cluster", node)
+		return nil
+	})
+}
+
+func (s *Service) checkOffline(node string) error {
+	switch {
+	case node == s.Node:
+		return model.Invalidf("node", "%s is the local node; use `sauh cluster leave`", node)
+	case s.Liveness.Online(node):
+		return membership.OnlineError(node)
+	}
+	return model.ValidateNodeName(node)
+}
+
+// orphanGuests fences the node and takes all guests from it.
+func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf) error {
+	what := "remove node " + node
+	if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.NodePrefix+node); err != nil {
+		return state.WriteError(what, store.ErrNoQuorum)
+	}
+	guests := state.GuestsBelow(s.Mirror.Snapshot(), node+"/")
+	if len(guests) == 0 {
+		return nil
+	}
+	live, err := s.fence(ctx, node, logf)
+	if err != nil {
+		return err
+	}
+	off := live.Value.Left || s.Failovers.PoweredOff(ctx, guests[0], false, logf) == nil
+	for conflicts := 0; conflicts < state.EditTries; {
+		txn, ids := batch(s.Mirror.Snapshot(), node, live, off)
+		if len(ids) == 0 {
+			return nil
+		}
+		_, err := s.Store.Txn(ctx, txn)
+		switch {
+		case err == nil:
+			conflicts = 0
+			logf("orphaned guests %s", state.JoinIDs(ids))
+		case errors.Is(err, store.ErrConflict):
+			conflicts++
+		default:
+			return fmt.Errorf("%w; run the command again to continue", state.WriteError(what, err))
+		}
+		if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.LivePrefix+node); err != nil {
+			return err
+		}
+		if now, _ := s.Mirror.Snapshot().Get(model.LivePrefix + node); now.ModRevision != live.Revision {
+			return model.Errorf(model.ErrConflict, "node %s is responding again and was not removed; see `sauh vm orphan "+
+				"list`, and return its guests with `sauh vm orphan restore --from %[1]s --to %[1]s`", node)
+		}
+	}
+	return state.WriteError(what, store.ErrConflict)
+}
+
+// fence waits until the node's lease has expired and HA has had time to recover what it can, and returns the node's
+// liveness record, marked as fenced. If the node renews that record, it first kills its guarded guests.
+func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live mirror.Record[model.Live], err error) {
+	key := model.LivePrefix + node
+	if _, registered := s.Mirror.Snapshot().Get(key); !registered {
+		return live, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, 5*s.TakeAfter+time.Minute)
+	defer cancel()
+	began := sys.BootTime()
+	for waiting := false; ; state.Sleep(ctx, poll) {
+		if err := s.checkOffline(node); err != nil {
+			return live, err
+		}
+		v, silent := s.Liveness.Verdict(node)
+		if ctx.Err() != nil {
+			return live, model.Errorf(model.ErrBusy, "node %s may still be running guests: %s; retry later", node, v.Reason)
+		}
+		recovering := silent < 2*s.TakeAfter && ownsGuarded(s.Mirror.Snapshot(), node)
+		// The last heartbeat of a node that was powered off can be later than its last renewal.
+		sign := s.lastSign(node)
+		heard := sign != 0 && sys.BootTime()-sign < s.TakeAfter
+		if heard && sign > began && !v.Live.Left {
+			return live, model.Errorf(model.ErrBusy, "node %s is still running: it is sending heartbeats; power it off, or "+
+				"repair its connection to the cluster", node)
+		}
+		if !v.May || !v.Live.Left && (silent < s.TakeAfter || recovering || heard) {
+			if !waiting {
+				logf("waiting for the lease of node %s to expire, and for HA to recover its guests", node)
+			}
+			waiting = true
+			continue
+		}
+		live = mirror.Record[model.Live]{Value: v.Live, Revision: v.Revision}
+		if v.Live.Left || v.Live.Fenced {
+			return live, nil
+		}
+		live.Value = lease.Cut(v.Live, s.Node)
+		live.Revision, err = s.Store.Txn(ctx, store.Txn{
+			If: []store.Cond{{Key: key, Revision: v.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live.Value))},
+		})
+		if !errors.Is(err, store.ErrConflict) { // otherwise the node has renewed, or the manager has fenced it
+			return live, state.WriteError("mark node "+node+" as fenced", err)
+		}
+	}
+}
+
+// lastSign is when the node last sent a heartbeat or renewed its lease, 0 if never.
+func (s *Service) lastSign(node string) (at time.Duration) {
+	for _, sign := range s.Signs(node) {
+		at = max(at, sign.At)
+	}
+	return at
+}
+
+func guardedBy(snap mirror.Snapshot, id model.VMID, node string) bool {
+	protected, _ := mirror.Get[model.Protected](snap, model.ProtectedPrefix+id.String()) // unreadable proves nothing
+	return protected.Value.Node == node
+}
+
+func ownsGuarded(snap mirror.Snapshot, node string) bool {
+	return slices.ContainsFunc(state.GuestsBelow(snap, node+"/"), func(g state.Guest) bool { return guardedBy(snap, g.ID, node) })
+}
+
+// batch returns the transaction that orphans as many of the node's guests as fit, provided that the node stays fenced.
+// off says that none of its guests runs.
+func batch(snap mirror.Snapshot, node string, live mirror.Record[model.Live], off bool) (txn store.Txn, ids []model.VMID) {
+	txn.If = []store.Cond{{Key: model.LivePrefix + node, Revision: live.Revision}}
+	size, now := 0, time.Now().Unix()
+	for kv := range snap.All(model.ConfigPrefix + "nodes/" + node + "/") {
+		_, id, ok := state.GuestAt(snap, kv.Key)
+		if !ok {
+			continue
+		}
+		if size += len(kv.Value); len(ids) > 0 && (size > batchBytes || len(txn.If) > batchKeys) {
+			break
+		}
+		// The target of a migration may have begun to run the guest.
+		_, migrating := snap.Get(model.IntentPrefix + id.String())
+		orphan := model.Orphan{
+			VMID: id, Kind: model.KindOfKey(kv.Key), Node: node, At: now, Config: kv.Value, Epoch: live.Value.Epoch,
+			Stopped: !migrating && (off || live.Revision != 0 && guardedBy(snap, id, node)),
+		}
+		addChanges(&txn, snap, orphan.Changes())
+		ids = append(ids, id)
+	}
+	return txn, ids
+}
+
+// addChanges adds writes to a transaction, on the condition that their keys are still as in snap.
+func addChanges(txn *store.Txn, snap mirror.Snapshot, changes []model.KeyChange) {
+	for _, c := range changes {
+		old, exists := snap.Get(c.Key)
+		txn.If = append(txn.If, store.Cond{Key: c.Key, Revision: old.ModRevision})
+		switch {
+		case c.Value != nil:
+			txn.Then = append(txn.Then, store.Put(c.Key, c.Value))
+		case exists:
+			txn.Then = append(txn.Then, store.Delete(c.Key))
+		}
+	}
+}
+
+// commit applies the changes that plan derives from the current state of the store, again after a conflict.
+func (s *Service) commit(ctx context.Context, what string, plan func(mirror.Snapshot) ([]model.KeyChange, error)) error {
+	for range state.EditTries {
+		if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.ClusterKey); err != nil {
+			return err
+		}
+		snap := s.Mirror.Snapshot()
+		changes, err := plan(snap)
+		if err != nil {
+			return err
+		}
+		var txn store.Txn
+		if addChanges(&txn, snap, changes); len(txn.Then) == 0 {
+			return nil
+		}
+		revision, err := s.Store.Txn(ctx, txn)
+		if err == nil {
+			return s.Mirror.Await(ctx, revision)
+		}
+		if !errors.Is(err, store.ErrConflict) {
+			return state.WriteError(what, err)
+		}
+	}
+	return state.WriteError(what, store.ErrConflict)
+}
+
+// Tidy follows the removal of a node. It deletes the state that a later node of the same name must not inherit, and
+// replaces the key of the heartbeats, which the removed node knows.
+func (s *Service) Tidy(ctx context.Context, node string) error {
+	stale := []model.KeyChange{fencing.NewHeartbeatKey()}
+	for _, key := range model.NodeStateKeys(node) {
+		stale = append(stale, model.KeyChange{Key: key})
+	}
+	syncs, _ := mirror.List[model.ReplicationState](s.Mirror.Snapshot(), model.ReplicationPrefix) // unreadable: no replica
+	for job, sync := range syncs {
+		if sync.Value.Target == node {
+			stale = append(stale, model.KeyChange{Key: model.ReplicationPrefix + job})
+		}
+	}
+	for changes := range slices.Chunk(stale, batchKeys) {
+		err := s.commit(ctx, "delete the state of node "+node, func(mirror.Snapshot) ([]model.KeyChange, error) { return changes, nil })
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

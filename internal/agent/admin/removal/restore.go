@@ -1,0 +1,324 @@
+package removal
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/failover"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+func findOrphan(snap mirror.Snapshot, id model.VMID) (state.Orphan, error) {
+	rec, err := mirror.Decode(snap, model.OrphanKey(id), state.ParseOrphan)
+	if rec.Revision == 0 {
+		err = model.Errorf(model.ErrNotFound, "guest %s is not orphaned; see `sauh vm orphan list`", id)
+	}
+	rec.Value.Revision = rec.Revision
+	return rec.Value, err
+}
+
+// RestoreOrphan implements api.Removal.
+func (s *Service) RestoreOrphan(ctx context.Context, id model.VMID, r api.RestoreOrphanRequest) (string, error) {
+	if (state.Roster{Mirror: s.Mirror}).IsWitness(s.Node) {
+		return "", state.WitnessError(s.Node)
+	}
+	if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.OrphanKey(id)); err != nil {
+		return "", err
+	}
+	o, err := findOrphan(s.Mirror.Snapshot(), id)
+	if err != nil {
+		return "", err
+	}
+	return s.Tasks.Start(ctx, "orphanrestore", id, "restore", func(ctx context.Context, t *task.Task) error {
+		return s.restore(ctx, o, r, t.Logf)
+	})
+}
+
+func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrphanRequest, logf guest.Logf) error {
+	set, err := s.Storages.Read(ctx)
+	if err != nil {
+		return err
+	}
+	found := s.survey(ctx, o, set)
+	if err := s.checkRestore(o, found, r); err != nil {
+		return err
+	}
+	file := o.Raw
+	if o.Err == nil {
+		if file, err = found.configuration(o.Config.Clone()); err != nil {
+			return fmt.Errorf("restore guest %s: %w", o.ID, err)
+		}
+	}
+	err = s.commit(ctx, "restore guest "+o.ID.String(), func(snap mirror.Snapshot) ([]model.KeyChange, error) {
+		return s.restoreChanges(snap, o, file, found.replicas)
+	})
+	if err != nil {
+		return err
+	}
+	// A later node of the same name has higher epochs, and its marker must not be lowered.
+	if _, reused := s.Mirror.Snapshot().Get(model.NodePrefix + o.Node); !reused && o.Record.Epoch != 0 {
+		s.Protector.WriteMarkers(ctx, o.Config, set, []ha.Pill{{Node: o.Node, Epoch: o.Record.Epoch}})
+	}
+	for _, loss := range found.losses() {
+		logf("WARN: guest %s: %s", o.ID, loss)
+	}
+	for _, cd := range found.ejected {
+		logf("NOTE: guest %s: ejected %s, which node %s does not have", o.ID, cd.Volume, s.Node)
+	}
+	logf("guest %s is now on node %s", o.ID, s.Node)
+	return nil
+}
+
+// checkRestore demands the confirmations that the restore needs, all in one error.
+func (s *Service) checkRestore(o state.Orphan, found survey, r api.RestoreOrphanRequest) error {
+	if down := found.unreachable; down != nil {
+		return model.Errorf(model.ErrUnavailable, "cannot restore guest %s on %s: %v; repair the storage and retry, or if it "+
+			"is lost for good, run `sauh storage set %s --disable` first", o.ID, s.Node, down, down.storage)
+	}
+	var problems []string
+	if losses := found.losses(); len(losses) > 0 && !r.AcceptLoss {
+		remedy := "choose a node that has the disks, or use --accept-loss to continue without that data"
+		if found.unavailable {
+			remedy = "mount or repair the storage and retry, " + remedy
+		}
+		problems = append(problems, strings.Join(losses, "; ")+"; "+remedy)
+	}
+	conflicts := o.Err != nil || !o.Config.Template() && (found.writesShared || found.replicas != nil)
+	if conflicts && !o.Record.Stopped && !r.NodeIsOff {
+		problems = append(problems, fmt.Sprintf("it may still be running on the removed node %s, and two instances would "+
+			"corrupt its data; make sure that the machine is powered off or reinstalled, then use --node-is-off", o.Node))
+	}
+	if len(problems) == 0 {
+		return nil
+	}
+	return model.Errorf(model.ErrBusy, "cannot restore guest %s on %s: %s", o.ID, s.Node, strings.Join(problems, "; also, "))
+}
+
+func (s *Service) restoreChanges(snap mirror.Snapshot, o state.Orphan, file []byte, replicas *ha.Copy) ([]model.KeyChange, error) {
+	if now, err := findOrphan(snap, o.ID); err != nil || now.Revision != o.Revision {
+		return nil, model.Errorf(model.ErrConflict, "guest %s was restored or discarded meanwhile; see `%s list`",
+			o.ID, o.Record.Kind.Command())
+	}
+	if self, err := mirror.Get[model.Node](snap, model.NodePrefix+s.Node); err != nil || self.Revision == 0 || self.Value.Leaving {
+		return nil, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster; choose another node", s.Node)
+	}
+	changes := []model.KeyChange{
+		{Key: model.OrphanKey(o.ID)},
+		{Key: o.Record.Kind.ConfigKey(s.Node, o.ID), Value: append([]byte{}, file...)},
+		{Key: model.VMIDPrefix + o.ID.String(), Value: o.Record.Kind.VMIDRecord(s.Node)},
+	}
+	if replicas != nil { // the guest's first start promotes them
+		record := replicas.Failover
+		record.At = time.Now().Unix()
+		changes = append(changes, model.KeyChange{Key: model.FailoverKey(o.ID, o.Node), Value: state.MustJSON(record)})
+	}
+	return changes, nil
+}
+
+// survey is what this node has of an orphaned guest's disks.
+type survey struct {
+	missing      []missingDisk
+	ejected      []pveconf.Disk // missing CDs
+	replicas     *ha.Copy       // that replace local disks
+	writesShared bool           // the guest writes to a disk that the removed node may reach, too
+	unreachable  *listError     // a shared storage whose disks are probably not lost
+	unavailable  bool           // a local storage could not be listed
+}
+
+// listError means that a storage has not said which volumes it has.
+type listError struct {
+	error
+	storage string
+}
+
+type missingDisk struct {
+	pveconf.Disk
+	why string
+}
+
+func (f survey) losses() (out []string) {
+	for _, d := range f.missing {
+		out = append(out, fmt.Sprintf("%s (%s) is missing: %s", d.Key, d.Volume, d.why))
+	}
+	if r := f.replicas; r != nil && (!r.Failover.Synchronous || r.Failover.Lost > 0) {
+		out = append(out, fmt.Sprintf("%s are replicas from %s UTC, without later writes",
+			strings.Join(f.replicas.Failover.Volumes, ", "), time.Unix(f.replicas.Failover.Sync, 0).UTC().Format(time.DateTime)))
+	}
+	return out
+}
+
+func (s *Service) survey(ctx context.Context, o state.Orphan, set storages.Set) (found survey) {
+	all := dataDisks(o.Config)
+	if memory, ok := o.Config.Get("vmstate"); ok {
+		all = append(all, pveconf.Disk{Key: "vmstate", Volume: memory})
+	}
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(all)+1)*s.Storages.Timeout())
+	defer cancel()
+	found.replicas = s.replicasHere(ctx, o, set)
+	volumes := volumeFinder{set: set, listed: map[string][]storage.Volume{}}
+	for _, d := range all {
+		if found.replicas != nil && slices.Contains(found.replicas.Failover.Volumes, d.Volume) {
+			continue
+		}
+		err := volumes.find(ctx, d.Volume)
+		down, unlisted := errors.AsType[*listError](err)
+		if unlisted && isShared(d, set.All) {
+			found.unreachable = down
+			return found
+		} else if err != nil {
+			found.missing = append(found.missing, missingDisk{d, err.Error()})
+			found.unavailable = found.unavailable || unlisted
+		} else if isShared(d, set.All) && !d.ReadOnly {
+			found.writesShared = true
+		}
+	}
+	for _, d := range o.Config.Drives() {
+		if d.CDROM && !d.CloudInit() && d.Volume != "none" && d.Volume != "cdrom" && volumes.find(ctx, d.Volume) != nil {
+			found.ejected = append(found.ejected, d)
+		}
+	}
+	return found
+}
+
+// replicasHere returns this node's replicas of the guest's local disks, or nil if it has no usable ones.
+func (s *Service) replicasHere(ctx context.Context, o state.Orphan, set storages.Set) *ha.Copy {
+	local := replicated(failover.LocalDisks(o.Config, set.All))
+	if len(local) == 0 || o.Node == s.Node {
+		return nil
+	}
+	all, _ := failover.ReplicasOf(s.Mirror.Snapshot(), o.ID, o.Node, local, time.Now())
+	for _, r := range all {
+		if r.Job.Target != s.Node {
+			continue
+		}
+		if s.Failovers.CheckReplicas(ctx, r.Replicas().Failover) == nil {
+			return r.Replicas()
+		}
+	}
+	return nil
+}
+
+// volumeFinder lists each storage at most once.
+type volumeFinder struct {
+	set    storages.Set
+	listed map[string][]storage.Volume
+}
+
+// find says why a guest on this node cannot use a volume.
+func (f volumeFinder) find(ctx context.Context, volume string) error {
+	name, ok := state.VolumeStorage(volume)
+	if !ok {
+		_, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(volume) }, func(cause error) error { return cause })
+		return err
+	}
+	driver, err := f.set.Driver(name)
+	if err != nil {
+		return err
+	}
+	if _, done := f.listed[name]; !done {
+		all, err := driver.List(ctx)
+		if err != nil {
+			return &listError{err, name}
+		}
+		f.listed[name] = all
+	}
+	if !slices.ContainsFunc(f.listed[name], func(v storage.Volume) bool { return storage.BaseName(v.ID) == storage.BaseName(volume) }) {
+		return fmt.Errorf("storage %s does not have it on this node", name)
+	}
+	if r, ok := driver.(storage.Replicator); ok {
+		if lineage, err := r.Lineage(ctx, volume); err == nil && lineage.Replica {
+			return errors.New("this node has only a replica that no replication job vouches for")
+		}
+	}
+	return nil
+}
+
+// configuration returns the guest's configuration without what the node does not have.
+func (f survey) configuration(conf *pveconf.Guest) ([]byte, error) {
+	lock := conf.Lock()
+	stale := f.replicas != nil // saved memory fits only the disks that it was saved with
+	for _, d := range f.missing {
+		stale = stale || !strings.HasPrefix(d.Key, "unused")
+		conf.Delete(d.Key)
+		pending.LeaveBootOrder(conf, d.Key)
+	}
+	for _, d := range f.ejected {
+		if err := conf.Set(d.Key, qemuvm.EmptyDrive); err != nil {
+			return nil, err
+		}
+	}
+	if stale && lock == disks.LockSuspended {
+		disks.DropMemory(conf)
+	}
+	if stale && (lock == disks.LockSuspended || lock == disks.LockRollback) || ha.DeadLock(lock) {
+		conf.Delete("lock")
+	}
+	return conf.Bytes(), nil
+}
+
+// DiscardOrphan implements api.Removal. The record goes last, so that the call can be repeated after a failure.
+func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
+	unlock, err := s.Tasks.Locks.TryLock(id, "discard")
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.OrphanKey(id)); err != nil {
+		return err
+	}
+	snap := s.Mirror.Snapshot()
+	if _, err := findOrphan(snap, id); errors.Is(err, model.ErrNotFound) {
+		return err
+	}
+	if s.Resources.States()[id] != "" {
+		if err := s.RemoveHA(ctx, id.String(), true); err != nil {
+			return err
+		}
+	}
+	jobs, err := mirror.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
+	if err != nil {
+		return state.InFile(state.ReplicationCfgKey, err)
+	}
+	for _, job := range jobs.Value {
+		if job.Guest != id {
+			continue
+		}
+		if err := s.RemoveJob(ctx, job.ID, true, true); err != nil {
+			return err
+		}
+	}
+	return s.commit(ctx, "discard guest "+id.String(), func(snap mirror.Snapshot) ([]model.KeyChange, error) {
+		if _, err := findOrphan(snap, id); errors.Is(err, model.ErrNotFound) {
+			return nil, err
+		}
+		changes := []model.KeyChange{{Key: model.OrphanKey(id)}, {Key: model.VMIDPrefix + id.String()}, {Key: state.GuestFirewallKey(id)}}
+		for kv := range snap.All(model.FailoverPrefix + id.String() + "/") {
+			if rec, _ := mirror.Get[model.Failover](snap, kv.Key); rec.Value.Snapshot == "" { // replicas yet to be promoted
+				changes = append(changes, model.KeyChange{Key: kv.Key})
+			}
+		}
+		users, _ := snap.Get(state.UserCfgKey)
+		if c, _ := access.Parse(users.Value); c.ForgetGuest(id) {
+			changes = append(changes, model.KeyChange{Key: users.Key, Value: append([]byte{}, c.Print()...)})
+		}
+		return changes, nil
+	})
+}

@@ -1,0 +1,311 @@
+package update
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/admin/nodesystem"
+	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/maintenance"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/drain"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/rollout"
+)
+
+// NodeDeps are the dependencies of [Node].
+type NodeDeps struct {
+	Node   string
+	Store  store.Store
+	Mirror *mirror.Mirror
+	Tasks  *task.List
+	Peers  *peer.Client
+	Online func(node string) bool
+	// QEMU returns hostinfo.ErrUndecided until the node knows whether it has KVM.
+	QEMU         func(context.Context) error
+	Processes    *guest.Table
+	System       *nodesystem.System
+	Drain        *maintenance.Drain
+	Nodes        api.HANodes
+	Picture      func() ha.Picture
+	Managed      func() (func(model.VMID) bool, error)
+	Checks       api.MigrationChecks
+	Migrate      func(context.Context, model.VMID, api.MigrateRequest) (upid string, err error)
+	Power        api.Power
+	Replications api.Replications
+	Ceph         api.Ceph
+	CephDaemons  api.CephDaemons
+}
+
+// Node implements [Machine] and [Noout] with the agent's components.
+type Node struct {
+	d NodeDeps
+
+	mu sync.Mutex
+	// retried has the time at which each replication job of this node was last retried. Guarded by mu.
+	retried map[string]time.Time
+}
+
+// Paths of the requests between nodes.
+const inspectPath, migratePath, taskPath, replicaPath = "update/inspect", "update/migrate", "update/task", "update/replica"
+
+// NewNode returns a [Node], and serves the requests of the other nodes.
+func NewNode(d NodeDeps) *Node {
+	n := &Node{d: d, retried: map[string]time.Time{}}
+	peer.Handle(d.Peers, "peer/"+inspectPath, func(ctx context.Context, _ string, packages bool) (rollout.NodePlan, error) {
+		return n.Inspect(ctx, d.Node, packages)
+	})
+	peer.Handle(d.Peers, "peer/"+migratePath, n.sendBack)
+	peer.Handle(d.Peers, "peer/"+taskPath, func(ctx context.Context, _, upid string) (model.Task, error) {
+		return d.Tasks.Task(ctx, upid)
+	})
+	peer.Handle(d.Peers, "peer/"+replicaPath, n.checkReplica)
+	return n
+}
+
+func (n *Node) roster() state.Roster { return state.Roster{Mirror: n.d.Mirror} }
+
+func (n *Node) guests() state.Guests { return state.Guests{Node: n.d.Node, Mirror: n.d.Mirror} }
+
+// Inspect implements [Machine].
+func (n *Node) Inspect(ctx context.Context, node string, packages bool) (p rollout.NodePlan, err error) {
+	if node != n.d.Node {
+		if other, _ := n.roster().Node(node); other.Level < ha.LevelUpdates {
+			return p, errors.New("its release has no cluster update; upgrade Sauh on it by hand once")
+		}
+		return peer.Call[rollout.NodePlan](ctx, n.d.Peers, node, inspectPath, packages)
+	}
+	if packages {
+		list, err := n.d.System.Updates(ctx)
+		if err != nil {
+			return p, err
+		}
+		for _, pkg := range list {
+			p.Packages = append(p.Packages, pkg.Package)
+		}
+	}
+	p.Reboot, p.StaleGuests = n.d.System.Outdated()
+	running, _ := n.Running()
+	for _, id := range running {
+		p.Guests = append(p.Guests, n.planGuest(ctx, id))
+	}
+	if p.Obstacle = n.Obstacle(ctx, false); n.d.System.AptRuns() {
+		p.Obstacle = "APT is still running on " + node + " for an earlier update; wait for it"
+	}
+	return p, nil
+}
+
+func (n *Node) planGuest(ctx context.Context, id model.VMID) rollout.GuestPlan {
+	g, _ := n.guests().Owner(id) // the check reports a guest without a configuration
+	p := rollout.GuestPlan{VMID: id, Action: rollout.Live}
+	if g.Config != nil {
+		p.Name = g.Config.Name()
+	}
+	check, err := n.d.Checks.CheckMigration(ctx, id, "", "")
+	var reasons []string
+	for _, issue := range check.Blockers {
+		if issue.Code != api.IssueGuest { // a lock passes
+			reasons = append(reasons, issue.Message)
+		}
+	}
+	if len(reasons) == 0 && !slices.ContainsFunc(check.Targets, func(t api.MigrationTarget) bool { return len(t.Reasons) == 0 }) {
+		for _, t := range check.Targets {
+			reasons = append(reasons, t.Node+": "+t.Reasons[0].Message)
+		}
+	}
+	if err != nil {
+		reasons = []string{err.Error()}
+	}
+	switch why, noLive := cmp.Or(strings.Join(reasons, "; "), n.d.Drain.Stays(id)), n.d.Picture().NoLive(id); {
+	case noLive != "":
+		p.Action, p.Reason = rollout.Stays, "HA restarts it on another node: "+noLive
+	case why != "":
+		p.Action, p.Reason = rollout.Stays, why
+	case g.Kind() == model.CT:
+		p.Action = rollout.Restart
+	case len(check.LocalDisks) > 0:
+		p.Reason = "its local disks are copied, unless they are replicated"
+	}
+	return p
+}
+
+// Apt implements [Machine].
+func (n *Node) Apt(ctx context.Context, job string, install bool, logf Logf) error {
+	return n.d.System.Upgrade(ctx, job, install, logf)
+}
+
+// Running implements [Machine]. A witness counts as being in maintenance mode, because it never gets guests.
+func (n *Node) Running() ([]model.VMID, bool) {
+	request, _ := mirror.Get[ha.NodeRequest](n.d.Mirror.Snapshot(), model.HARequestPrefix+n.d.Node) // damaged counts as none
+	return slices.Sorted(maps.Keys(n.d.Processes.List())), request.Value.Maintenance || n.roster().IsWitness(n.d.Node)
+}
+
+// Relocated implements [Machine].
+func (n *Node) Relocated() []model.VMID {
+	running, _ := n.Running()
+	picture := n.d.Picture()
+	return slices.DeleteFunc(running, func(id model.VMID) bool { return picture.NoLive(id) == "" })
+}
+
+// Drain implements [Machine].
+func (n *Node) Drain(ctx context.Context) error {
+	if n.roster().IsWitness(n.d.Node) {
+		return nil
+	}
+	upid, err := n.d.Drain.Empty(ctx, api.EmptyOptions(drain.DefaultBudget()))
+	if err == nil {
+		err = n.d.Tasks.Wait(ctx, upid)
+	}
+	if maintenance.OnlyGuestsRemain(err) {
+		return remaining{err}
+	}
+	return err
+}
+
+// errGuestsRemain is what [Machine.Drain] wraps if nothing else has gone wrong.
+var errGuestsRemain = errors.New("guests remain")
+
+type remaining struct{ error }
+
+func (remaining) Is(target error) bool { return target == errGuestsRemain }
+
+// Reboot implements [Machine].
+func (n *Node) Reboot(ctx context.Context) error { return n.d.Nodes.EndNode(ctx, true) }
+
+// CancelReboot implements [Machine].
+func (n *Node) CancelReboot(ctx context.Context) error {
+	tasks, err := n.d.Tasks.ListTasks(ctx)
+	if i := slices.IndexFunc(tasks, func(t model.Task) bool { return t.End == 0 && t.Type == "nodereboot" }); i >= 0 {
+		return n.d.Tasks.CancelTask(ctx, tasks[i].UPID)
+	}
+	return err
+}
+
+const (
+	// returnPoll is the interval at which a guest's return is checked.
+	returnPoll = 500 * time.Millisecond
+	// haTimeout is how long HA may leave a guest unmoved before the guest counts as staying where it is.
+	haTimeout = 15 * time.Second
+	// busyTimeout is how long the return waits for a lock on a guest, such as a backup's, or for its node.
+	busyTimeout = time.Hour
+)
+
+// Return implements [Machine].
+func (n *Node) Return(ctx context.Context, u rollout.NodeUpdate, logf Logf) error {
+	for errors.Is(n.d.QEMU(ctx), hostinfo.ErrUndecided) && ctx.Err() == nil { // until then, the node refuses guests
+		state.Sleep(ctx, returnPoll)
+	}
+	if !u.Maintenance {
+		if err := n.d.Nodes.Maintenance(ctx, n.d.Node, false); err != nil {
+			return err
+		}
+	}
+	managed, err := n.d.Managed()
+	if err != nil {
+		return err
+	}
+	var byHA []model.VMID
+	for _, id := range u.Guests {
+		g, gone := n.guests().Owner(id)
+		switch {
+		case gone != nil:
+		case g.Node == n.d.Node && !managed(id) && u.Rebooted && slices.Contains(u.Staying, id):
+			err = n.start(ctx, id, logf)
+		case g.Node == n.d.Node || u.Maintenance:
+		case managed(id):
+			byHA = append(byHA, id)
+		default:
+			err = n.fetch(ctx, id, logf)
+		}
+		if err != nil {
+			return fmt.Errorf("guest %s: %w", id, err)
+		}
+	}
+	return n.awaitHA(ctx, byHA, logf)
+}
+
+// whileBusy repeats f while it fails for a reason that passes.
+func whileBusy(ctx context.Context, f func() error) error {
+	for began := time.Now(); ; state.Sleep(ctx, returnPoll) {
+		if err := f(); !errors.Is(err, model.ErrBusy) || time.Since(began) > busyTimeout || ctx.Err() != nil {
+			return err
+		}
+	}
+}
+
+func (n *Node) start(ctx context.Context, id model.VMID, logf Logf) error {
+	logf("starting guest %s, which the reboot has shut down", id)
+	return whileBusy(ctx, func() error {
+		if n.d.Processes.Get(id) != nil {
+			return nil
+		}
+		upid, err := n.d.Power.Start(ctx, id, api.PowerRequest{})
+		if err == nil {
+			err = n.d.Tasks.Wait(ctx, upid)
+		}
+		if n.d.Processes.Get(id) != nil { // perhaps by onboot
+			return nil
+		}
+		return err
+	})
+}
+
+// sendBack starts the migration of a guest to the node that asks.
+func (n *Node) sendBack(ctx context.Context, to string, id model.VMID) (upid string, err error) {
+	running, container := n.d.Processes.Get(id) != nil, n.guests().Kind(id) == model.CT
+	return n.d.Migrate(ctx, id, api.MigrateRequest{Target: to, Online: running && !container, Restart: running && container})
+}
+
+func (n *Node) fetch(ctx context.Context, id model.VMID, logf Logf) error {
+	logf("migrating guest %s back", id)
+	return whileBusy(ctx, func() error {
+		g, err := n.guests().Owner(id)
+		if err != nil || g.Node == n.d.Node {
+			return nil // it was deleted, or has arrived
+		}
+		upid, err := peer.Call[string](ctx, n.d.Peers, g.Node, migratePath, id)
+		var t model.Task
+		for ; err == nil && t.End == 0; state.Sleep(ctx, returnPoll) {
+			t, err = peer.Call[model.Task](ctx, n.d.Peers, g.Node, taskPath, upid)
+		}
+		if err == nil && model.TaskFailed(t.ExitStatus) {
+			return fmt.Errorf("its migration from %s has failed: %s", g.Node, t.ExitStatus)
+		}
+		return err
+	})
+}
+
+// awaitHA waits while HA brings its resources back.
+func (n *Node) awaitHA(ctx context.Context, ids []model.VMID, logf Logf) error {
+	for moving := time.Now(); ctx.Err() == nil; state.Sleep(ctx, returnPoll) {
+		picture := n.d.Picture()
+		ids = slices.DeleteFunc(ids, func(id model.VMID) bool {
+			g, err := n.guests().Owner(id)
+			if slices.Contains(picture.Departing(g.Node), id) {
+				moving = time.Now()
+			}
+			return err != nil || g.Node == n.d.Node && n.d.Processes.Get(id) != nil
+		})
+		if len(ids) == 0 || time.Since(moving) > haTimeout {
+			for _, id := range ids {
+				logf("NOTE: HA has not brought guest %s back; see 'sauh ha explain %[1]s'", id)
+			}
+			return nil
+		}
+	}
+	return ctx.Err()
+}

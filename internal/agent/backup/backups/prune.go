@@ -1,0 +1,135 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+// pruneTries is how often a prune starts again because another user deleted or protected one of its backups.
+const pruneTries = 3
+
+// Retention returns the rules in text, or the storage's if text is "". set is false if there are none.
+func (c *Catalog) Retention(storage, text string) (r vzdump.Retention, set bool, err error) {
+	if text != "" {
+		r, err = vzdump.ParseRetention(text)
+		return r, true, err
+	}
+	st, err := c.Storages.BackupStorage(storage)
+	if err != nil {
+		return r, false, err
+	}
+	text, set = st.Section.Get("prune-backups")
+	if r, err = vzdump.ParseRetention(text); err != nil {
+		err = fmt.Errorf("correct the setting with `sauh storage set %s --prune-backups`: %w", storage, err)
+	}
+	return r, set, err
+}
+
+// PruneAfter prunes the older backups of the guest that has just got the backup created. It never deletes that one,
+// nor those with a later time, which a wrong clock or time zone can cause.
+func (c *Catalog) PruneAfter(
+	ctx context.Context, at backup.Location, r vzdump.Retention, created backup.Info, logf func(string, ...any),
+) error {
+	if r.KeepsAll() {
+		return nil
+	}
+	later := map[string]bool{}
+	err := c.prune(ctx, at, r, created.Name, func(b backup.Info) bool {
+		same := b.Type == created.Type && b.VMID == created.VMID
+		if same && b.Name != created.Name && b.Time.After(created.Time) {
+			later[b.Name] = true
+		}
+		return same && !later[b.Name]
+	}, logf)
+	if len(later) > 0 {
+		logf("WARN: %d backup(s) are dated after the new one and were not pruned; check the clocks and time zones",
+			len(later))
+	}
+	return err
+}
+
+// prune deletes the selected backups that r does not keep, except the one named spared.
+func (c *Catalog) prune(
+	ctx context.Context, at backup.Location, r vzdump.Retention, spared string, selects func(backup.Info) bool,
+	logf func(string, ...any),
+) error {
+	logf("prune backups with retention: %s", r)
+	for try := 1; ; try++ {
+		all, err := c.listAt(ctx, at)
+		if err != nil {
+			return err
+		}
+		var names []string
+		for _, b := range api.MarkBackups(all, r, selects, time.Local) {
+			if b.Mark == vzdump.Remove && b.Name != spared {
+				names = append(names, b.Name)
+			}
+		}
+		if len(names) > 0 {
+			err = c.delete(ctx, at, names, logf)
+		}
+		if err == nil {
+			logf("pruned %d backup(s) not covered by the retention", len(names))
+		}
+		if try == pruneTries || !errors.Is(err, model.ErrNotFound) && !errors.Is(err, model.ErrBusy) {
+			return err
+		}
+	}
+}
+
+func (c *Catalog) delete(ctx context.Context, at backup.Location, names []string, logf func(string, ...any)) error {
+	for _, name := range names {
+		logf("removing backup '%s:%s'", at.Storage, name)
+	}
+	c.requestMaintenance(ctx, at.Storage)
+	defer c.Changed(at.Storage)
+	ctx = backup.WithLog(ctx, logf)
+	return unresponsive(ctx, at.Storage, c.Engine().Delete(ctx, at, names...))
+}
+
+// requested is the retention of an explicit prune, for which having none is an error.
+func (c *Catalog) requested(req api.PruneRequest) (vzdump.Retention, error) {
+	if _, err := c.Storages.BackupStorage(req.Storage); err != nil {
+		return vzdump.Retention{}, err
+	}
+	r, set, err := c.Retention(req.Storage, req.Retention)
+	if err == nil && !set {
+		err = model.Errorf(model.ErrInvalid, "no prune-backups options configured for storage '%s'; specify a retention, "+
+			"or run `sauh storage set %[1]s --prune-backups keep-last=3`", req.Storage)
+	}
+	return r, err
+}
+
+// PlanPrune implements api.BackupCatalog.
+func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.MarkedBackup, error) {
+	r, err := c.requested(req)
+	if err != nil {
+		return nil, err
+	}
+	all, err := c.List(ctx, req.Storage)
+	return api.MarkBackups(all, r, req.Selects, time.Local), err
+}
+
+// StartPrune implements api.BackupCatalog.
+func (c *Catalog) StartPrune(ctx context.Context, req api.PruneRequest) (string, error) {
+	r, err := c.requested(req)
+	if err != nil {
+		return "", err
+	}
+	id := taskID(req.Storage, req.VMID)
+	return c.Tasks.Start(ctx, "prunebackups", id, func(ctx context.Context, t *task.Task) error {
+		at, err := c.Locate(ctx, req.Storage)
+		if err != nil {
+			return err
+		}
+		return c.prune(ctx, at, r, "", req.Selects, t.Logf)
+	})
+}

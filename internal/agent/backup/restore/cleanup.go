@@ -1,0 +1,289 @@
+package restore
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+const (
+	// sweepInterval is how often records are looked for, and maxBackoff the longest pause for one whose cleanup fails.
+	sweepInterval = 2 * time.Second
+	maxBackoff    = 10 * time.Minute
+	// deleteTimeout bounds a deletion that reports no progress. A large volume with snapshots takes minutes.
+	deleteTimeout = 10 * time.Minute
+)
+
+// Run cleans up after interrupted restores until ctx is done. The process table must have adopted running guests.
+func (s *Service) Run(ctx context.Context) {
+	type retry struct {
+		at      time.Time
+		backoff time.Duration
+	}
+	retries := map[string]retry{}
+	try := func(name string, f func() error) {
+		r := retries[name]
+		if !s.Quorate() || time.Now().Before(r.at) {
+			return
+		}
+		delete(retries, name)
+		if err := f(); err != nil {
+			s.Log.Warn("cannot clean up after a restore yet", "record", name, "err", err)
+			backoff := min(max(2*r.backoff, sweepInterval), maxBackoff)
+			retries[name] = retry{time.Now().Add(backoff), backoff}
+		}
+	}
+	for ; ctx.Err() == nil; state.Sleep(ctx, sweepInterval) {
+		for token, r := range s.abandoned() {
+			try(IncompletePrefix+token, func() error { return s.adopt(ctx, token, r) })
+		}
+		paths, _ := filepath.Glob(filepath.Join(s.Dir, "[0-9]*.json"))
+		for _, path := range paths {
+			try(path, func() error { return s.recover(ctx, path) })
+		}
+	}
+}
+
+// recover cleans up after the restore with a record, unless an operation has its guest.
+func (s *Service) recover(ctx context.Context, path string) error {
+	rec, err := load(path)
+	if rec == nil || s.Tasks.Locks.IsHeld(rec.VMID) {
+		return err
+	}
+	unlock, err := s.Tasks.Locks.TryLock(rec.VMID, "cleanup of an interrupted restore")
+	if err != nil {
+		return nil //nolint:nilerr // the next round retries
+	}
+	defer unlock()
+	if rec, err = load(path); rec == nil { // its task may have changed it before it released the lock
+		return err
+	}
+	return s.cleanUp(ctx, rec, func(format string, args ...any) {
+		s.Log.Info(fmt.Sprintf(format, args...), "vmid", rec.VMID)
+	})
+}
+
+// load returns nil for a record that is gone or cannot be read.
+func load(path string) (rec *record, err error) {
+	data, err := os.ReadFile(path)
+	if err == nil {
+		err = json.Unmarshal(data, &rec)
+	}
+	switch {
+	case errors.Is(err, os.ErrNotExist):
+		return nil, nil //nolint:nilnil // its task has ended
+	case err == nil && (rec == nil || rec.Token == ""):
+		return nil, errors.New("the record has no token")
+	case err != nil:
+		return nil, err
+	}
+	return rec, nil
+}
+
+// finish cleans up at the end of a task, whether it has succeeded or not.
+func (s *Service) finish(ctx context.Context, rec *record, logf guest.Logf) {
+	if rec.release == nil { // nothing was begun
+		return
+	}
+	defer rec.release()
+	if err := s.cleanUp(context.WithoutCancel(ctx), rec, logf); err != nil {
+		logf("WARN: the cleanup is incomplete and will be retried: %v", err)
+	}
+}
+
+// cleanUp deletes the volumes that the outcome of a restore has made obsolete, its placeholder or temporary guest, and
+// then its record. The caller holds the guest's lock. It is idempotent.
+func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) error {
+	file, err := s.fence(ctx, rec)
+	if err != nil {
+		return err
+	}
+	temporary := rec.marks(file.Value)
+	if temporary {
+		if err := s.stop(ctx, rec.VMID); err != nil {
+			return err
+		}
+	}
+	// Other guests may have attached a volume by now, and the guest itself may be on another node.
+	if err := state.AwaitCached(ctx, s.Store, s.Files.Mirror, model.VMIDPrefix+rec.VMID.String()); err != nil {
+		return err
+	}
+	conf := &pveconf.Guest{}
+	if g, err := s.Files.Owner(rec.VMID); err == nil && !temporary {
+		if g.Err != nil {
+			return g.Err
+		}
+		conf = g.Config
+	}
+	if !rec.Decided {
+		rec.decide(file.Value, conf)
+		if err := s.save(rec); err != nil {
+			logf("cannot update the record of the restore: %v", err) // deleting volumes may free the space for it
+		}
+	}
+	err = errors.Join(s.deleteVolumes(ctx, rec, conf, logf), s.deleteSnapshots(ctx, rec, conf))
+	if temporary {
+		err = errors.Join(err, s.remove(ctx, rec.VMID, file, err != nil))
+	}
+	if err != nil {
+		return err
+	}
+	return s.drop(ctx, rec)
+}
+
+// fence returns the guest's file on this node. If a commit may still be on its way, it writes the file as it is, after
+// which that commit fails.
+func (s *Service) fence(ctx context.Context, rec *record) (store.KV, error) {
+	file, err := state.ReadGuestFile(ctx, s.Store, s.Node, rec.VMID)
+	if err == nil && file.ModRevision != 0 && rec.Digest != "" && !rec.Decided {
+		file.ModRevision, err = s.Store.Txn(ctx, store.Txn{
+			If:   []store.Cond{{Key: file.Key, Revision: file.ModRevision}},
+			Then: []store.Op{store.Put(file.Key, file.Value)},
+		})
+	}
+	return file, state.WriteError("look up guest "+rec.VMID.String(), err)
+}
+
+// decide keeps in the record what is to be deleted: the old volumes if the restore was committed, else the new ones.
+func (r *record) decide(file []byte, conf *pveconf.Guest) {
+	r.Decided = true
+	if r.Digest != "" && (r.Digest == pveconf.Digest(file) || slices.ContainsFunc(volumesOf(conf), r.created)) {
+		r.New = nil
+	} else {
+		r.Obsolete, r.Kept = nil, nil
+	}
+}
+
+// volumesOf lists the volumes of a guest, including unused and pending ones and those of its snapshots.
+func volumesOf(conf *pveconf.Guest) []string {
+	return slices.Compact(slices.Sorted(slices.Values(append(pending.Volumes(conf), conf.KeptVolumes()...))))
+}
+
+// deleteVolumes deletes the record's volumes, except those that conf or another guest names.
+func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.Guest, logf guest.Logf) error {
+	created, err := s.findNew(ctx, rec)
+	errs := []error{err}
+	for _, id := range slices.Concat(created, rec.Obsolete) {
+		if conf.Names(id) || s.Volumes.UserOf(id, rec.VMID) != "" {
+			continue
+		}
+		switch err := s.onStorage(ctx, id, func(ctx context.Context, d storage.Driver) error { return d.Delete(ctx, id) }); {
+		case err == nil:
+			logf("deleted volume %s", id)
+		case !errors.Is(err, storage.ErrNotFound):
+			errs = append(errs, fmt.Errorf("delete volume %s: %w", id, err))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// findNew returns the IDs of the record's new volumes that exist.
+func (s *Service) findNew(ctx context.Context, rec *record) (ids []string, failed error) {
+	var listed []string
+	for _, short := range rec.New {
+		name, _ := state.VolumeStorage(short)
+		if slices.Contains(listed, name) {
+			continue
+		}
+		listed = append(listed, name)
+		err := s.onStorage(ctx, short, func(ctx context.Context, d storage.Driver) error {
+			ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
+			defer cancel()
+			all, err := d.List(ctx)
+			for _, v := range all {
+				if v.VMID == rec.VMID && rec.created(v.ID) {
+					ids = append(ids, v.ID)
+				}
+			}
+			return err
+		})
+		if err != nil && !errors.Is(err, storage.ErrNotFound) {
+			failed = errors.Join(failed, fmt.Errorf("list storage %s: %w", name, err))
+		}
+	}
+	return ids, failed
+}
+
+// deleteSnapshots removes the old guest's snapshots from the volumes that are kept as unused.
+func (s *Service) deleteSnapshots(ctx context.Context, rec *record, conf *pveconf.Guest) (failed error) {
+	for _, id := range rec.Kept {
+		for _, name := range rec.Snapshots {
+			if _, again, _ := conf.Snapshot(name); again || pending.UsedBy(conf, id) != "" || !conf.Names(id) {
+				continue
+			}
+			err := s.onStorage(ctx, id, func(ctx context.Context, d storage.Driver) error {
+				if snapshots, ok := d.(storage.Snapshotter); ok {
+					return snapshots.DeleteSnapshot(ctx, id, name)
+				}
+				return nil
+			})
+			if err != nil && !errors.Is(err, storage.ErrNotFound) && !errors.Is(err, model.ErrInvalid) {
+				failed = errors.Join(failed, fmt.Errorf("delete snapshot %s of volume %s: %w", name, id, err))
+			}
+		}
+	}
+	return failed
+}
+
+// onStorage calls f with the storage of a volume, if that responds: the guest's lock is held meanwhile.
+func (s *Service) onStorage(ctx context.Context, id string, f func(context.Context, storage.Driver) error) error {
+	name, _ := state.VolumeStorage(id)
+	drv, err := s.Storages.Driver(name)
+	if err != nil {
+		return err
+	}
+	probe, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
+	defer cancel()
+	if _, err := drv.Capacity(probe); err != nil {
+		return model.Errorf(model.ErrUnavailable, "%v", err)
+	}
+	ctx, stop := storage.WhileAdvancing(ctx, deleteTimeout)
+	defer stop()
+	return f(ctx, drv)
+}
+
+// stop ends the temporary guest of a boot test.
+func (s *Service) stop(ctx context.Context, id model.VMID) error {
+	p := s.Processes.Get(id)
+	if p == nil {
+		return s.Processes.Unknown(id)
+	}
+	ctx, cancel := context.WithTimeout(ctx, guest.ShutdownTimeout)
+	defer cancel()
+	if err := p.Stop(ctx, guest.QuitTimeout); err != nil {
+		return err
+	}
+	return p.WaitCleaned(ctx)
+}
+
+// remove deletes a placeholder or a temporary guest. Permissions and firewall rules that were prepared for its ID stay.
+// leftovers says that some of its volumes remain, which users of pools must not get with the ID.
+func (s *Service) remove(ctx context.Context, id model.VMID, file store.KV, leftovers bool) error {
+	keys := []string{file.Key, model.VMIDPrefix + id.String(), model.DeletedKey(id)}
+	err := state.EditKeys(ctx, s.Store, "remove guest "+id.String(), keys, func(old [][]byte) ([][]byte, error) {
+		switch {
+		case !slices.Equal(old[0], file.Value):
+			return nil, errChanged(id)
+		case leftovers:
+			return [][]byte{nil, nil, []byte("1")}, nil
+		}
+		return [][]byte{nil, nil, old[2]}, nil
+	})
+	if err == nil {
+		s.Forget(id)
+	}
+	return err
+}

@@ -1,0 +1,269 @@
+package restore
+
+import (
+	"bytes"
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/nicfilter"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/runtime/addresses"
+	"sauh.dev/sauh/internal/agent/runtime/provision"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/limits"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// open finds a backup and reads its manifest.
+func (s *Service) open(ctx context.Context, archive string) (src source, m backup.Manifest, err error) {
+	if src.at, src.name, err = s.Catalog.Resolve(ctx, archive); err != nil {
+		return src, m, err
+	}
+	if m, err = s.Engine.Manifest(ctx, src.at, src.name); err != nil {
+		return src, m, fmt.Errorf("read %s: %w", archive, err)
+	}
+	return src, m, nil
+}
+
+// openStream makes the standard input of a command the job's source, and reads its manifest.
+func (s *Service) openStream(ctx context.Context, j *job, socket string) (err error) {
+	j.Archive = "standard input"
+	if j.at.Stream, err = backup.DialStream(ctx, socket); err != nil {
+		return err
+	}
+	if err := j.at.Stream.ReadHead(ctx); err != nil {
+		return err
+	}
+	j.manifest, err = s.Engine.Manifest(ctx, j.at, "")
+	return err
+}
+
+// guestIn returns the kind and the configuration file of the guest in a backup.
+func guestIn(archive string, m backup.Manifest) (model.GuestKind, []byte, error) {
+	kind, name := model.VM, backup.VMConfig
+	switch m.Type {
+	case backup.VM:
+	case backup.Container:
+		kind, name = model.CT, backup.ContainerConfig
+	case backup.Cluster:
+		return "", nil, model.Errorf(model.ErrInvalid, "%s is a backup of the cluster configuration, not of a guest", archive)
+	}
+	file, ok := m.Files[name]
+	if !ok {
+		return "", nil, model.Errorf(model.ErrInvalid, "%s has no guest configuration (%s)", archive, name)
+	}
+	return kind, file, nil
+}
+
+// plan completes a job that has its request and its manifest, and has it authorized. It changes nothing outside j.
+func (s *Service) plan(ctx context.Context, j *job) (kind, error) {
+	k := s.kindOf(j.Kind)
+	var err error
+	if j.storages, err = s.Storages.Cached(); err != nil {
+		return nil, err
+	}
+	if err := s.parse(j); err != nil {
+		return nil, err
+	}
+	if err := k.plan(ctx, j); err != nil {
+		return nil, err
+	}
+	if j.test {
+		err = k.isolate(j)
+	} else {
+		err = s.planFirewall(ctx, j)
+	}
+	if err != nil {
+		return nil, err
+	}
+	planned, err := j.planned()
+	if err != nil {
+		return nil, err
+	}
+	if j.Authorize != nil {
+		p := api.RestorePlan{Kind: j.Kind, Values: requested(planned), Firewall: j.firewall != nil}
+		if j.old != nil {
+			p.Replaced = requested(j.old)
+		}
+		if err := j.Authorize(ctx, p); err != nil {
+			return nil, err
+		}
+	}
+	if j.test {
+		return k, nil
+	}
+	return k, s.check(ctx, j, planned)
+}
+
+// parse reads the backup's configuration into the job.
+func (s *Service) parse(j *job) error {
+	kind, file, err := guestIn(j.Archive, j.manifest)
+	if err != nil {
+		return err
+	}
+	if kind != j.Kind {
+		command := "sauh backup restore"
+		if j.at.Stream != nil {
+			command = map[model.GuestKind]string{model.VM: "qmrestore - VMID", model.CT: "pct restore VMID -"}[kind]
+		}
+		return model.Invalidf("archive", "%s is the backup of a %s, not of a %s; use `%s`",
+			j.Archive, kind.Noun(), j.Kind.Noun(), command)
+	}
+	if err := state.CheckGuestSize(j.VMID, file); err != nil {
+		return err
+	}
+	j.saved, err = vzdump.ParseSavedConfig(kind, file)
+	if err != nil { // the request may override the invalid option
+		j.saved, err = vzdump.ParseSavedConfig(kind, file, slices.Collect(maps.Keys(j.Params))...)
+	}
+	if err != nil {
+		return model.Errorf(model.ErrInvalid, "the configuration in %s is invalid: %v; override the option in the request",
+			j.Archive, err)
+	}
+	for _, loss := range j.saved.Dropped {
+		j.warn("%s is not restored: %s", loss.What, loss.Why)
+	}
+	j.conf = j.saved.Config.Clone()
+	return nil
+}
+
+// planned returns the configuration with "STORAGE:1" for each volume that is yet to be created.
+func (j *job) planned() (*pveconf.Guest, error) {
+	conf := j.conf.Clone()
+	for _, v := range j.volumes {
+		if v.size <= 0 || v.size > storage.MaxSize {
+			return nil, fmt.Errorf("%s: %w", v.key, storage.BadSize(v.size))
+		}
+		if err := v.attach(conf, v.storage+":1"); err != nil {
+			return nil, err
+		}
+	}
+	return conf, state.CheckGuestSize(j.VMID, conf.Bytes())
+}
+
+// requested returns the settings of a configuration as the parameters of a request that creates such a guest.
+func requested(conf *pveconf.Guest) map[string]string {
+	values := conf.Values()
+	delete(values, "meta")
+	if conf.Kind() == model.CT {
+		api.AddRawKeys(values, conf.Container().Raw)
+		return values
+	}
+	for _, d := range conf.Drives() {
+		if name, _ := state.VolumeStorage(d.Volume); d.CloudInit() {
+			values[d.Key] = d.Props.Set("file", name+":cloudinit").Print(pveconf.DiskFormat())
+		}
+	}
+	return values
+}
+
+// planFirewall takes the backup's firewall file. As in Proxmox VE, a guest keeps its rules if the backup has none.
+func (s *Service) planFirewall(ctx context.Context, j *job) error {
+	name := backup.VMFirewall
+	if j.Kind == model.CT {
+		name = backup.ContainerFirewall
+	}
+	file, key := j.manifest.Files[name], state.GuestFirewallKey(j.VMID)
+	if len(file) == 0 {
+		return nil
+	}
+	if err := limits.CheckFile(key, nil, file); err != nil {
+		return fmt.Errorf("the firewall rules in %s: %w", j.Archive, err)
+	}
+	now, err := state.Read(ctx, s.Store, key)
+	if err != nil || bytes.Equal(now.Value, file) {
+		return state.WriteError("read the firewall rules of guest "+j.VMID.String(), err)
+	}
+	if err := nicfilter.ValidateGuest(s.Files.Mirror.Snapshot(), file); err != nil {
+		j.warn("the restored firewall rules are not valid in this cluster; correct firewall/%s.fw: %v", j.VMID, err)
+	}
+	j.firewall = file
+	return nil
+}
+
+// check refuses what is sure to fail after the data has been written, and warns of what the guest will lack.
+func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) error {
+	if err := s.addToPool(ctx, j, &store.Txn{}); err != nil {
+		return err
+	}
+	_, managed := s.Resources.States()[j.VMID]
+	if err := j.checkHA(planned, managed); err != nil {
+		return err
+	}
+	if j.old != nil {
+		if err := s.checkUnused(ctx, j); err != nil {
+			return err
+		}
+	} else if err := (state.NewGuest{Node: s.Node, ID: j.VMID, Kind: j.Kind}).CheckContainer(ctx, s.Store); err != nil {
+		return err
+	}
+	for _, problem := range provision.Problems(ctx, j.conf) {
+		j.warn("correct this setting after the restore: %s", problem)
+	}
+	for _, loss := range slices.Concat(pveconf.Losses(j.conf), pveconf.Unmet(j.conf)) {
+		j.note("%s", loss.Warning())
+	}
+	s.warnOfDuplicateMACs(j)
+	s.warnOfDuplicateIdentity(j)
+	return s.checkQuota(ctx, j)
+}
+
+func (j *job) checkHA(planned *pveconf.Guest, managed bool) error {
+	if planned.Template() && (j.Start || j.HAManaged || managed) {
+		return model.Invalidf("archive", "%s is the backup of a template, which cannot be started or HA-managed; "+
+			"restore it to a new ID without start and ha-managed", j.Archive)
+	}
+	why, remedy := planned.HostAccess(), "remove that setting"
+	if why == "" {
+		why = j.storages.LocalReason(state.RequiredDisks(planned.Disks(), j.storages.All))
+		remedy = "use a shared storage or replicate the guest"
+	}
+	switch {
+	case why == "":
+	case managed:
+		j.warn("the guest is HA-managed, but %s; no other node can recover it until you %s", why, remedy)
+	case j.HAManaged:
+		return model.Invalidf("ha-managed", "%s, so no other node could start the guest; restore it without HA, "+
+			"and enable HA after you %s", why, remedy)
+	}
+	return nil
+}
+
+func (s *Service) warnOfDuplicateMACs(j *job) {
+	for _, nic := range j.conf.Nets() {
+		same := func(other pveconf.Net) bool { return nic.MAC != "" && strings.EqualFold(other.MAC, nic.MAC) }
+		for _, g := range s.Files.List() {
+			if g.ID != j.VMID && g.Err == nil && g.Config.Lock() != pveconf.LockCreate && slices.ContainsFunc(g.Config.Nets(), same) {
+				j.warn("%s: guest %s has the same MAC address %s; do not run both, or restore with --unique",
+					nic.Key, g.ID, nic.MAC)
+			}
+		}
+	}
+}
+
+// warnOfDuplicateIdentity names the guests with the same static IP address or name, which --unique does not change.
+func (s *Service) warnOfDuplicateIdentity(j *job) {
+	claims := addresses.StaticClaims(j.conf)
+	for _, g := range s.Files.List() {
+		if g.ID == j.VMID || g.Err != nil || g.Config.Lock() == pveconf.LockCreate || g.Config.Template() {
+			continue
+		}
+		for _, c := range addresses.StaticClaims(g.Config) {
+			if slices.Contains(claims, c) {
+				j.warn("guest %s has the same IP address %s on %s; change it before you run both",
+					g.ID, c.Address, c.Bridge)
+			}
+		}
+		if name := j.conf.Name(); j.old == nil && name != "" && name == g.Config.Name() {
+			j.note("guest %s is also named %s; consider another name, such as %[2]s-restored", g.ID, name)
+		}
+	}
+}

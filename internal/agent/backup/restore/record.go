@@ -1,0 +1,142 @@
+package restore
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// record is what the cleanup needs to know of a restore. It is on disk before what it describes exists.
+type record struct {
+	VMID model.VMID `json:"vmid"`
+	// Token is unique. It is in the configuration of the placeholder and of a boot test's guest.
+	Token string `json:"token"`
+	// New are the new volumes, as "STORAGE:NAME" without directory and extension. They may not exist.
+	New []string `json:"new,omitempty"`
+	// Shared has the sizes of the new volumes that are also listed in the store, by ID; see [IncompletePrefix].
+	Shared map[string]int64 `json:"shared,omitempty"`
+	// Digest is that of the restored configuration. It is set before the commit is attempted.
+	Digest string `json:"digest,omitempty"`
+	// Decided means that the commit can no longer happen, and the lists have only what is left to delete.
+	Decided bool `json:"decided,omitempty"`
+	// Obsolete are the old guest's volumes to delete after the commit. Kept are the others, which lose Snapshots.
+	Obsolete  []string `json:"obsolete,omitempty"`
+	Kept      []string `json:"kept,omitempty"`
+	Snapshots []string `json:"snapshots,omitempty"`
+
+	test    bool
+	release func() // of the storages, or nil
+}
+
+func newRecord(j *job) *record { return &record{VMID: j.VMID, Token: rand.Text(), test: j.test} }
+
+func (s *Service) pathOf(rec *record) string {
+	return filepath.Join(s.Dir, rec.VMID.String()+"-"+rec.Token+".json")
+}
+
+func (s *Service) save(rec *record) error { return sys.WriteFile(s.pathOf(rec), state.MustJSON(rec)) }
+
+func (s *Service) drop(ctx context.Context, rec *record) error {
+	if rec.Shared != nil {
+		if err := s.setKey(ctx, rec, nil); err != nil {
+			return err
+		}
+	}
+	if err := os.Remove(s.pathOf(rec)); !errors.Is(err, os.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// mark makes conf that of a guest which the cleanup removes.
+func (r *record) mark(conf *pveconf.Guest) error {
+	what := "This guest is being restored from a backup."
+	if r.test {
+		what = "This temporary guest tests whether a backup boots."
+	}
+	return errors.Join(conf.Set("description", what+" ("+r.Token+")"), conf.Set("lock", pveconf.LockCreate))
+}
+
+func (r *record) marks(file []byte) bool { return bytes.Contains(file, []byte(r.Token)) }
+
+// created reports whether a volume is one of r.New.
+func (r *record) created(id string) bool { return slices.Contains(r.New, shortName(id)) }
+
+// shortName turns "nas:100/vm-100-disk-0.qcow2" into "nas:vm-100-disk-0".
+func shortName(id string) string {
+	name, _ := state.VolumeStorage(id)
+	base, _, _ := strings.Cut(storage.BaseName(id), ".")
+	return name + ":" + base
+}
+
+// allocate creates a volume under a name that it has recorded first.
+func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) error {
+	drv, err := s.Storages.Driver(v.storage)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	defer cancel()
+	taken, err := takenNames(ctx, j, drv)
+	if err != nil {
+		return err
+	}
+	for n := range storage.MaxDisks {
+		suffix := fmt.Sprintf("-%s-disk-%d", j.VMID, n)
+		if slices.Contains(taken, v.storage+":vm"+suffix) || slices.Contains(taken, v.storage+":base"+suffix) {
+			continue
+		}
+		rec.New = append(rec.New, v.storage+":vm"+suffix)
+		if err := s.save(rec); err != nil {
+			return err
+		}
+		a := storage.Allocation{VMID: j.VMID, Name: "vm" + suffix, Format: v.format, Size: v.size, Content: j.content()}
+		made, err := drv.Allocate(ctx, a)
+		if errors.Is(err, storage.ErrExists) {
+			rec.New = rec.New[:len(rec.New)-1]
+			continue
+		}
+		if err == nil && drv.Features().Shared {
+			err = s.publish(ctx, rec, made)
+		}
+		if err != nil {
+			return err
+		}
+		path, format, err := drv.File(ctx, made.ID)
+		v.id, v.file = made.ID, backup.Volume{Path: path, Format: string(format)}
+		return err
+	}
+	return model.Errorf(model.ErrExists, "storage %s has no free volume name for guest %s", v.storage, j.VMID)
+}
+
+// takenNames lists the short names of the volumes on a storage, and of those that the old guest names. One of these may
+// be lost, and a half-written volume must not take its place.
+func takenNames(ctx context.Context, j *job, drv storage.Driver) ([]string, error) {
+	existing, err := drv.List(ctx)
+	if err != nil {
+		return nil, err
+	}
+	var names []string
+	for _, v := range existing {
+		names = append(names, shortName(v.ID))
+	}
+	if j.old != nil {
+		for _, id := range volumesOf(j.old) {
+			names = append(names, shortName(id))
+		}
+	}
+	return names, nil
+}

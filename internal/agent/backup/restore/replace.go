@@ -1,0 +1,293 @@
+package restore
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// replaced returns the configuration of the guest that a request replaces, or nil if its ID is free.
+func (s *Service) replaced(ctx context.Context, r api.GuestRestoreRequest) (*pveconf.Guest, error) {
+	g, err := s.Files.Owner(r.VMID)
+	if err != nil {
+		return nil, nil //nolint:nilerr,nilnil // no such guest; reserving the ID decides
+	}
+	remedy := ""
+	switch {
+	case g.Kind() != r.Kind:
+		remedy = "restore to another ID, or destroy that guest first"
+	case !r.Force:
+		remedy = "restore to another ID, or replace it with --force"
+	case g.Node != s.Node:
+		remedy = "restore it on that node"
+	default:
+		return s.replaceable(ctx, r.VMID)
+	}
+	return nil, model.Errorf(model.ErrExists, "unable to restore %s %s - %s %[2]s already exists on node '%[4]s'; %[5]s",
+		r.Kind.Noun(), r.VMID, g.Kind().Noun(), g.Node, remedy)
+}
+
+// replaceable reads the configuration of a guest of this node, and refuses one that must not be replaced now.
+func (s *Service) replaceable(ctx context.Context, id model.VMID) (*pveconf.Guest, error) {
+	if err := s.Processes.Unknown(id); err != nil {
+		return nil, err
+	}
+	o, err := guest.ReadOwnership(ctx, s.Store, s.Storages, id, s.Node)
+	if err != nil {
+		return nil, err
+	}
+	conf, err := o.Parse()
+	if err != nil {
+		return nil, model.Errorf(model.ErrInvalid, "the configuration of guest %s is invalid: %v; correct it, or restore "+
+			"to another ID", id, err)
+	}
+	failover, err := s.failoverPending(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	kind, why := o.Kind(), ""
+	switch lock := conf.Lock(); {
+	case conf.Protection():
+		why = "protection mode enabled; disable it with `" + kind.Command() + " set " + id.String() + " --protection 0`"
+	case s.Processes.Get(id) != nil:
+		why = kind.Noun() + " is running; stop it first"
+	case lock != "" && lock != disks.LockSuspended:
+		why = kind.Noun() + " is locked (" + lock + ")"
+	case o.Intent.Revision != 0:
+		why = "it is being migrated"
+	case failover:
+		why = "its failover is not complete; start it once, or restore to another ID"
+	default:
+		return conf, nil
+	}
+	return nil, model.Errorf(model.ErrBusy, "unable to restore %s %s - %s", kind.Noun(), id, why)
+}
+
+// failoverPending reports whether the guest's next start would turn replicas into its disks.
+func (s *Service) failoverPending(ctx context.Context, id model.VMID) (bool, error) {
+	records, _, err := s.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
+	return slices.ContainsFunc(records, func(kv store.KV) bool {
+		var f model.Failover
+		return json.Unmarshal(kv.Value, &f) == nil && f.Snapshot == ""
+	}), state.WriteError("look up guest "+id.String(), err)
+}
+
+// oldVolumes splits the volumes of the replaced guest. As in Proxmox VE, a disk is deleted only if the backup has one
+// for its key, and the others are kept as unused. Saved memory and an obsolete cloud-init drive are deleted too.
+func (j *job) oldVolumes() (obsolete, kept []string) {
+	if j.old == nil {
+		return nil, nil
+	}
+	var superseded []string
+	for _, d := range j.old.OwnDisks() {
+		restored := func(v volume) bool { return v.key == d.Key && j.hasData(v.key) }
+		if slices.ContainsFunc(j.volumes, restored) {
+			superseded = append(superseded, d.Value)
+		}
+	}
+	memory, _ := j.old.Get("vmstate")
+	superseded = append(superseded, memory)
+	snapshots, _ := j.old.Snapshots() // one that cannot be read names nothing
+	for _, snapshot := range snapshots {
+		superseded = append(superseded, snapshot.VMState)
+	}
+	for _, id := range volumesOf(j.old) {
+		switch {
+		case !state.OwnsVolume(j.VMID, id) || pveconf.IsCloudInit(id) && j.conf.Names(id):
+		case slices.Contains(superseded, id) || pveconf.IsCloudInit(id):
+			obsolete = append(obsolete, id)
+		default:
+			kept = append(kept, id)
+		}
+	}
+	return obsolete, kept
+}
+
+// hasData reports whether the backup has the content of a new volume. A container's mount point without backup is
+// created empty.
+func (j *job) hasData(key string) bool {
+	return j.Kind == model.VM ||
+		slices.ContainsFunc(j.saved.Config.BackupDisks(), func(d pveconf.BackupDisk) bool { return d.Key == key })
+}
+
+// checkUnused refuses to replace a guest whose disks other guests need, as the linked clones of a template do.
+func (s *Service) checkUnused(ctx context.Context, j *job) error {
+	obsolete, _ := j.oldVolumes()
+	for _, id := range obsolete {
+		if user := s.Volumes.UserOf(id, j.VMID); user != "" {
+			return model.Errorf(model.ErrBusy, "volume %s of guest %s is also in use as %s; restore to another ID",
+				id, j.VMID, user)
+		}
+		name, _ := state.VolumeStorage(id)
+		drv, _ := j.storages.Driver(name) // a lost storage is a reason to restore
+		if checker, ok := drv.(storage.UseChecker); ok {
+			ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
+			err := checker.CheckUnused(ctx, id)
+			cancel()
+			if errors.Is(err, storage.ErrInUse) {
+				return model.Errorf(model.ErrBusy, "%v; restore to another ID", err)
+			}
+		}
+	}
+	return nil
+}
+
+// reserve makes sure that the job's ID stays its own: a new guest gets a placeholder. A guest that is replaced is not
+// written to; its lock in the agent keeps other operations away.
+func (s *Service) reserve(ctx context.Context, j *job, rec *record) error {
+	if j.old != nil {
+		return s.checkUnchanged(ctx, j)
+	}
+	if err := s.save(rec); err != nil {
+		return err
+	}
+	placeholder := pveconf.NewGuest(j.Kind)
+	if err := rec.mark(placeholder); err != nil {
+		return err
+	}
+	j.reserved = placeholder.Bytes()
+	_, err := state.NewGuest{Node: s.Node, ID: j.VMID, Kind: j.Kind, File: j.reserved}.Commit(ctx, s.Store)
+	return err
+}
+
+// checkUnchanged repeats the checks of the guest that is replaced.
+func (s *Service) checkUnchanged(ctx context.Context, j *job) error {
+	now, err := s.replaceable(ctx, j.VMID)
+	if err != nil {
+		return err
+	}
+	if j.reserved = j.old.Bytes(); !bytes.Equal(now.Bytes(), j.reserved) {
+		return errChanged(j.VMID)
+	}
+	return s.checkUnused(ctx, j)
+}
+
+func errChanged(id model.VMID) error {
+	return model.Errorf(model.ErrConflict, "the configuration of guest %s was changed during the restore; retry", id)
+}
+
+// commit replaces the old guest or the placeholder with the restored guest, in one transaction.
+func (s *Service) commit(ctx context.Context, j *job, rec *record, logf guest.Logf) error {
+	if err := context.Cause(ctx); err != nil {
+		return err
+	}
+	ctx = context.WithoutCancel(ctx) // from here on, the task reports what the store says
+	if j.old != nil {
+		if err := s.whenQuorate(ctx, func() error { return s.checkUnchanged(ctx, j) }); err != nil {
+			return err
+		}
+		snapshots, _ := j.old.Snapshots()
+		for _, snapshot := range snapshots {
+			rec.Snapshots = append(rec.Snapshots, snapshot.Name)
+		}
+	}
+	rec.Obsolete, rec.Kept = j.oldVolumes()
+	for _, id := range rec.Kept {
+		if err := j.conf.AddUnused(id); err != nil {
+			return err
+		}
+		logf("keeping volume %s as unused, because the backup does not replace it", id)
+	}
+	file := j.conf.Bytes()
+	rec.Digest = pveconf.Digest(file)
+	if err := s.save(rec); err != nil {
+		return err
+	}
+	return s.whenQuorate(ctx, func() (err error) {
+		for range state.EditTries {
+			if err = s.commitOnce(ctx, j, rec, file); !errors.Is(err, store.ErrConflict) {
+				break
+			}
+		}
+		return state.WriteError("restore guest "+j.VMID.String(), err)
+	})
+}
+
+func (s *Service) whenQuorate(ctx context.Context, f func() error) error {
+	return state.RetryNoQuorum(ctx, state.QuorumTimeout, f)
+}
+
+// commitOnce is idempotent, so that it can be repeated when its answer was lost.
+func (s *Service) commitOnce(ctx context.Context, j *job, rec *record, file []byte) error {
+	now, err := state.Read(ctx, s.Store, j.Kind.ConfigKey(s.Node, j.VMID))
+	switch {
+	case err != nil:
+		return err
+	case now.ModRevision != 0 && bytes.Equal(now.Value, j.reserved):
+	case now.ModRevision != 0 && bytes.Equal(now.Value, file):
+		return nil
+	default:
+		return errChanged(j.VMID)
+	}
+	txn := store.Txn{
+		If:   []store.Cond{{Key: now.Key, Revision: now.ModRevision}, {Key: model.IntentPrefix + j.VMID.String()}},
+		Then: []store.Op{store.Put(now.Key, file)},
+	}
+	if rec.Shared != nil && !j.test { // the volumes of a boot test remain temporary
+		volumes, err := state.Read(ctx, s.Store, rec.key())
+		if err != nil {
+			return err
+		}
+		txn.If = append(txn.If, store.Cond{Key: rec.key(), Revision: volumes.ModRevision})
+		txn.Then = append(txn.Then, store.Delete(rec.key()))
+	}
+	if j.firewall != nil {
+		rules, err := state.Read(ctx, s.Store, state.GuestFirewallKey(j.VMID))
+		if err != nil {
+			return err
+		}
+		txn.If = append(txn.If, store.Cond{Key: rules.Key, Revision: rules.ModRevision})
+		txn.Then = append(txn.Then, store.Put(rules.Key, j.firewall))
+	}
+	// The replicas are those of the old guest. HA must not fail over to them, even if volume names repeat.
+	syncs, _, err := s.Store.List(ctx, model.ReplicationPrefix+j.VMID.String()+"-", store.Linearizable)
+	if err != nil {
+		return err
+	}
+	for _, kv := range syncs {
+		txn.If = append(txn.If, store.Cond{Key: kv.Key, Revision: kv.ModRevision})
+		txn.Then = append(txn.Then, store.Delete(kv.Key))
+	}
+	if err := s.addToPool(ctx, j, &txn); err != nil {
+		return err
+	}
+	_, err = s.Store.Txn(ctx, txn)
+	return err
+}
+
+// addToPool adds the guest's membership in the requested pool to txn.
+func (s *Service) addToPool(ctx context.Context, j *job, txn *store.Txn) error {
+	if j.Pool == "" {
+		return nil
+	}
+	users, err := state.Read(ctx, s.Store, state.UserCfgKey)
+	if err != nil {
+		return state.WriteError("look up pool "+j.Pool, err)
+	}
+	c, _ := access.Parse(users.Value)
+	switch other := c.PoolOf(j.VMID); other {
+	case j.Pool:
+		return nil
+	case "":
+	default:
+		return model.Invalidf("pool", "guest %s is in pool '%s'; omit pool, or move the guest first", j.VMID, other)
+	}
+	if err := c.AddToPool(j.Pool, []model.VMID{j.VMID}, nil, false); err != nil {
+		return err
+	}
+	txn.If = append(txn.If, store.Cond{Key: users.Key, Revision: users.ModRevision})
+	txn.Then = append(txn.Then, store.Put(users.Key, c.Print()))
+	return nil
+}

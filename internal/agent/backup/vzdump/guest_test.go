@@ -1,0 +1,83 @@
+package vzdump_test
+
+import (
+	"context"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/protocol/capture"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestMain(m *testing.M) { agenttest.Main(m) }
+
+// engine calls before ahead of each backup, and fails that with its error.
+type engine struct {
+	backup.Engine
+	before func(backup.Request) error
+}
+
+func (e engine) Backup(ctx context.Context, at backup.Location, r backup.Request) (backup.Result, error) {
+	if err := e.before(r); err != nil {
+		return backup.Result{}, err
+	}
+	return e.Engine.Backup(ctx, at, r)
+}
+
+func newNode(t *testing.T) *agenttest.Node {
+	n := agenttest.NewNode(t)
+	testutil.Must(t, n.Create(100))
+	return n
+}
+
+// backUp backs up guest 100, and returns how many backups the storage has afterwards.
+func backUp(t *testing.T, n *agenttest.Node, before func(backup.Request) error) (listed int, err error) {
+	at := backup.Location{Dump: filepath.Join(n.StorageFor("dumps", "backup"), "dump")}
+	n.Member.BackupRuns.Engine = engine{n.Member.BackupEngine, before}
+	o := testutil.Value(vzdump.ParseOptions(map[string]string{"vmid": "100", "storage": "dumps", "compress": "0"}))(t)
+	err = n.Run(n.Member.BackupRuns.Run(t.Context(), o))
+	return len(testutil.Value(n.Member.BackupEngine.List(t.Context(), at))(t)), err
+}
+
+func TestTheBackupOfAStoppedGuestThatHasLeftTheNodeIsNotCommitted(t *testing.T) {
+	n := newNode(t)
+	listed, err := backUp(t, n, func(backup.Request) error {
+		n.Delete(model.GuestConfigKey("n1", 100))
+		return nil
+	})
+	if listed != 0 || err == nil || !strings.Contains(err.Error(), "started on another node") {
+		t.Errorf("%d backups, error %v", listed, err)
+	}
+}
+
+// discarding makes captures whose one disk may be discarded.
+type discarding struct{ capture.Capturer }
+
+func (discarding) Begin(context.Context, capture.Request) (*capture.Capture, error) {
+	return &capture.Capture{
+		Disks:   []backup.Disk{{Device: "drive-scsi0"}},
+		Exports: map[string]backup.Export{"drive-scsi0": {Data: make([]byte, 512), Discard: true}},
+		End:     func(context.Context, bool) error { return nil },
+	}, nil
+}
+
+func TestAGuestIsCapturedAgainIfTheTargetNeedsWhatWasDiscarded(t *testing.T) {
+	n := newNode(t)
+	n.Member.BackupRuns.Capturers[model.VM] = discarding{}
+	var discards []bool
+	listed, err := backUp(t, n, func(r backup.Request) error {
+		if discards = append(discards, r.Exports["drive-scsi0"].Discard); r.Exports["drive-scsi0"].Discard {
+			return backup.ErrDiscarded
+		}
+		return nil
+	})
+	if listed != 1 || err != nil || !slices.Equal(discards, []bool{true, false}) || n.GuestConfig(100)["lock"] != "" {
+		t.Errorf("%d backups, discards %v, error %v, configuration %v", listed, discards, err, n.GuestConfig(100))
+	}
+}

@@ -1,0 +1,231 @@
+package vzdump
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"path/filepath"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/backup/worker"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// run is one task.
+type run struct {
+	*Service
+	o        vzdump.Options
+	task     *task.Task
+	at       backup.Location
+	outcomes []vzdump.Outcome
+	journal  journal
+}
+
+// prepare connects to a stream, or checks the storage, before there is a task.
+func (r *run) prepare(ctx context.Context, ids []model.VMID) (err error) {
+	switch {
+	case r.o.Stream != "" && len(ids) != 1:
+		return model.Invalidf("stdout", "you can only backup a single VM with option --stdout")
+	case r.o.Stream != "":
+		r.at.Stream, err = backup.DialStream(ctx, r.o.Stream)
+	case r.o.Storage == "" || r.o.Empty():
+	case r.o.JobID != "": // its failure belongs in a task and a notification, whereas a user wants the error at once
+	case r.o.Script != "": // it may make the storage available
+	default:
+		if _, err = r.Catalog.Locate(ctx, r.o.Storage); errors.Is(err, model.ErrNotFound) {
+			return fmt.Errorf("%w; choose a storage from `sauh storage list` with --storage", err)
+		}
+	}
+	return err
+}
+
+func (r *run) closeStream() {
+	if r.at.Stream != nil {
+		r.at.Stream.Close()
+	}
+}
+
+func (r *run) all(ctx context.Context, ids []model.VMID) error {
+	r.logJobStart()
+	err := r.inTurn(ctx, ids)
+	failures := summarize(r.outcomes)
+	r.logJobEnd(err, failures)
+	if ctx.Err() != nil && err != nil {
+		return err // which is also why a backup has failed
+	}
+	return errors.Join(failures, err)
+}
+
+// inTurn returns what has ended the whole run.
+func (r *run) inTurn(ctx context.Context, ids []model.VMID) error {
+	done, err := r.takeTurn(ctx, r.o, r.task)
+	if err != nil {
+		return err
+	}
+	defer done()
+	if len(ids) == 0 && !r.o.Cluster {
+		r.logf("node %s has no guests to back up", r.Node)
+		return nil
+	}
+	if err = r.hook(ctx, "job-init"); err == nil {
+		err = r.each(ctx, ids)
+	}
+	if err == nil {
+		err = r.hook(ctx, "job-end")
+	}
+	if err != nil {
+		r.hookOrWarn(ctx, "job-abort")
+	}
+	return err
+}
+
+// each makes the backups. Their failures are in r.outcomes; it returns what ends the whole run.
+func (r *run) each(ctx context.Context, ids []model.VMID) (err error) {
+	if r.o.Storage != "" {
+		release, err := r.Storages.Hold(ctx, "a backup", r.o.Storage)
+		if err != nil {
+			return err
+		}
+		defer release()
+		if r.at, err = r.Catalog.Locate(ctx, r.o.Storage); err != nil {
+			return err
+		}
+	}
+	if ctx, err = r.limited(ctx); err != nil {
+		return err
+	}
+	if err := r.hook(ctx, "job-start"); err != nil {
+		return err
+	}
+	if r.o.Cluster {
+		r.record(ctx, 0, r.cluster)
+	}
+	for _, id := range ids {
+		if ctx.Err() != nil {
+			break
+		}
+		r.guest(ctx, id)
+	}
+	return causeOf(ctx)
+}
+
+// limited applies the run's bandwidth limit and I/O priority.
+func (r *run) limited(ctx context.Context) (context.Context, error) {
+	var asked pveconf.BandwidthRequest
+	if kib := r.o.BandwidthKiB; kib != nil {
+		asked.KiB = cmp.Or(*kib, -1)
+	}
+	limit, err := r.Storages.Bandwidth(pveconf.TransferBackup, asked, r.o.Storage)
+	if limit > 0 {
+		r.logf("bandwidth limit: %s/s", units.FormatBytes(limit))
+	}
+	return worker.WithIOPriority(storage.WithBandwidth(ctx, limit), r.o.IONice), err
+}
+
+// record makes one backup, prunes the older ones if it succeeds, and adds its outcome, which it returns.
+func (r *run) record(
+	ctx context.Context, id model.VMID, create func(context.Context) (backup.Result, error),
+) vzdump.Outcome {
+	out, began := vzdump.Outcome{VMID: id}, time.Now()
+	if g, err := r.Files.Owner(id); err == nil {
+		out.Name = g.Config.Name()
+	}
+	r.logf("starting the backup of %s", subjectOf(id))
+	res, err := create(ctx)
+	if r.o.Storage != "" {
+		r.Catalog.Changed(r.o.Storage)
+	}
+	if out.Duration = time.Since(began); err == nil {
+		out.Volume, out.Size = r.volume(res.Info.Name), res.Info.Size
+		r.logf("created %s in %s: read %s, stored %s", out.Volume, out.Duration.Round(100*time.Millisecond),
+			units.FormatBytes(res.Read), units.FormatBytes(res.Stored))
+		r.prune(ctx, res.Info)
+	} else {
+		out.Error = strings.ReplaceAll(err.Error(), "\n", "; ")
+		r.logf("ERROR: backup of %s failed: %s", subjectOf(id), out.Error)
+	}
+	r.outcomes = append(r.outcomes, out)
+	return out
+}
+
+// volume returns the volume ID of a backup, or its path if the target is no storage.
+func (r *run) volume(name string) string {
+	switch {
+	case r.at.Stream != nil:
+		return "the archive on standard output"
+	case r.o.Storage == "":
+		return filepath.Join(r.at.Dump, path.Base(name))
+	}
+	return r.o.Storage + ":" + name
+}
+
+func (r *run) prune(ctx context.Context, created backup.Info) {
+	if !r.o.Remove || r.at.Stream != nil {
+		return
+	}
+	if err := r.pruneLike(ctx, created); err != nil {
+		r.logf("WARN: the backup is complete, but older ones were not pruned: %v", err)
+	}
+}
+
+func (r *run) pruneLike(ctx context.Context, created backup.Info) error {
+	retention, err := vzdump.ParseRetention(r.o.Prune)
+	if r.o.Storage != "" {
+		retention, _, err = r.Catalog.Retention(r.o.Storage, r.o.Prune)
+	}
+	if err != nil {
+		return err
+	}
+	return r.Catalog.PruneAfter(ctx, r.at, retention, created, r.logf)
+}
+
+func (r *run) writeOptions(id model.VMID, name string) backup.WriteOptions {
+	values := vzdump.NotesValues{Cluster: r.Cluster, Node: r.Node, GuestName: name, VMID: id}
+	return backup.WriteOptions{
+		Compression: r.o.Compression, Threads: r.o.Threads, Protected: r.o.Protected,
+		Notes: vzdump.ExpandNotes(r.o.NotesTemplate, values),
+	}
+}
+
+// cluster backs up the cluster's configuration.
+func (r *run) cluster(ctx context.Context) (backup.Result, error) {
+	dump, err := r.ClusterDump(ctx, r.at.Repository != nil)
+	if err != nil {
+		return backup.Result{}, err
+	}
+	storage.Phase(ctx, model.PhaseBackup)
+	return r.Engine.Backup(ctx, r.at, backup.Request{
+		Manifest: backup.Manifest{
+			Type: backup.Cluster, Time: r.nextTime(ctx, 0), Files: map[string][]byte{backup.ClusterDump: dump},
+		},
+		WriteOptions: backup.WriteOptions{Notes: "Configuration of cluster " + r.Cluster},
+	})
+}
+
+// progressLogEvery keeps the log of a backup that takes hours short.
+const progressLogEvery = 10 * time.Second
+
+// loggingProgress also writes the progress to the task's log, which is all that Proxmox VE's clients show.
+func (r *run) loggingProgress(ctx context.Context) context.Context {
+	began := time.Now()
+	next, percent := began.Add(progressLogEvery), int64(0)
+	return storage.WithProgress(ctx, func(done, total int64) {
+		storage.Progress(ctx, done, total)
+		now := time.Now()
+		if total <= 0 || now.Before(next) || done*100/total == percent {
+			return
+		}
+		next, percent = now.Add(progressLogEvery), done*100/total
+		r.logf("%d%% (%s of %s) in %s", percent, units.FormatBytes(done), units.FormatBytes(total),
+			now.Sub(began).Round(time.Second))
+	})
+}

@@ -1,0 +1,165 @@
+package vzdump
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/guests/lifecycle"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+func nothing() {}
+
+// inMode stores the guest, after shutting it down if the mode asks for that. A VM is started again paused, captured
+// before its first instruction and resumed, so it is down only for a restart. A container is down until the backup is
+// complete.
+func (b *guestBackup) inMode(ctx context.Context) (backup.Result, error) {
+	p := b.Processes.Get(b.id)
+	if p == nil || b.o.Mode != vzdump.Stop {
+		return b.store(ctx, nothing)
+	}
+	if err := b.checkRestartable(ctx, p); err != nil {
+		return backup.Result{}, err
+	}
+	if err := b.setRestart(b.id, stopping); err != nil {
+		return backup.Result{}, err
+	}
+	defer func() {
+		if b.task.Stopping().Err() == nil { // otherwise the next agent completes the restart
+			b.clearRestart(b.id)
+		}
+	}()
+	restarted := b.hideFromHA(ctx)
+	defer restarted()
+	if err := b.shutDown(ctx, p); err != nil {
+		return backup.Result{}, err
+	}
+	if b.conf.Kind() == model.CT || ctx.Err() != nil {
+		defer b.restart(ctx, false)
+		return b.store(ctx, nothing)
+	}
+	b.restart(ctx, true)
+	restarted()
+	resume := sync.OnceFunc(func() { b.resume(ctx) })
+	defer resume()
+	return b.store(ctx, resume)
+}
+
+func (b *guestBackup) checkRestartable(ctx context.Context, p *guest.Process) error {
+	if p.Paused(ctx) {
+		return model.Errorf(model.ErrBusy, "a paused guest cannot shut down; resume it, or use the mode snapshot")
+	}
+	if err := b.Starter.Startable(ctx, b.id); err != nil {
+		return fmt.Errorf("the guest was left running because it would fail to start again: %w", err)
+	}
+	return b.hook(ctx, "pre-stop")
+}
+
+// hideFromHA keeps HA from taking the shutdown for a crash until done is called. HA cannot interrupt the backup
+// meanwhile, so the backup gives way by itself when the HA manager wants the guest to move or to stop.
+func (b *guestBackup) hideFromHA(ctx context.Context) (done func()) {
+	const checkEvery = time.Second
+	show := b.Tasks.Locks.Restarting(b.id)
+	ctx, cancel := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for state.Sleep(ctx, checkEvery); ctx.Err() == nil; state.Sleep(ctx, checkEvery) {
+			if b.HAStatus(b.id).Leaving {
+				b.Tasks.Locks.Cancel(b.id, "HA")
+			}
+		}
+	})
+	return sync.OnceFunc(func() {
+		cancel()
+		wg.Wait()
+		show()
+	})
+}
+
+// leftToHA reports whether the backup was interrupted, and HA decides whether and where the guest starts.
+func (b *guestBackup) leftToHA(ctx context.Context) bool {
+	var by *guest.InterruptedError
+	return errors.As(context.Cause(ctx), &by) && b.HAStatus(b.id).Managed
+}
+
+// cancelGrace is how long a cancelled backup still waits for the shutdown that it has requested. It is shorter than the
+// time for which an interruption waits.
+const cancelGrace = 20 * time.Second
+
+// shutDown waits a little longer if the backup is cancelled, so that a guest that is shutting down is started again.
+func (b *guestBackup) shutDown(ctx context.Context, p *guest.Process) error {
+	wait, cancel := context.WithCancel(b.task.Stopping())
+	defer cancel()
+	b.logf("shutting down the guest, which may take up to %s (stopwait)", b.o.StopWait)
+	b.Hooks.PreStop(ctx, b.id, b.logf)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	defer context.AfterFunc(ctx, func() {
+		if !b.leftToHA(ctx) {
+			b.logf("waiting up to %s for the shutdown, to start the guest again", cancelGrace)
+			state.Sleep(wait, cancelGrace)
+		}
+		cancel()
+	})()
+	if err := p.Shutdown(wait, b.o.StopWait); err != nil {
+		b.logf("WARN: if the guest still shuts down, start it with `%s start %s`", b.conf.Kind().Command(), b.id)
+		return fmt.Errorf("%w; use the mode snapshot, or raise stopwait", err)
+	}
+	if err := b.setRestart(b.id, starting); err != nil { // the next agent would restart the guest once more
+		b.Log.Warn("cannot update the record of a restart", "vmid", b.id, "err", err)
+	}
+	return p.WaitCleaned(b.task.Stopping())
+}
+
+// restart starts the guest, also after the backup has failed or was cancelled. It leaves that to HA if HA has
+// interrupted the backup.
+func (b *guestBackup) restart(ctx context.Context, paused bool) {
+	if b.leftToHA(ctx) || b.task.Stopping().Err() != nil {
+		return
+	}
+	ctx = context.WithoutCancel(ctx)
+	b.hookOrWarn(ctx, "pre-restart")
+	b.logf("starting the guest")
+	start := func() error { return b.Starter.Start(ctx, lifecycle.Request{ID: b.id, Paused: paused, Log: b.logf}) }
+	err := start()
+	for stopping := b.task.Stopping(); errors.Is(err, model.ErrNoQuorum) && stopping.Err() == nil; err = start() {
+		state.Sleep(stopping, retryEvery)
+	}
+	if err != nil {
+		b.down = fmt.Errorf("the guest shut down but failed to start: %w", err)
+	} else if !paused {
+		b.hookOrWarn(ctx, "post-restart")
+	}
+}
+
+func (b *guestBackup) resume(ctx context.Context) {
+	p := b.Processes.Get(b.id)
+	if p == nil {
+		return
+	}
+	if err := resume(ctx, p); err != nil {
+		b.down = fmt.Errorf("the guest is still paused: %w; run `sauh vm resume %s`", err, b.id)
+		return
+	}
+	b.clearRestart(b.id)
+	b.logf("the guest is running again")
+	b.hookOrWarn(ctx, "post-restart")
+}
+
+func resume(ctx context.Context, p *guest.Process) error {
+	control, err := p.Control()
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cleanupTimeout)
+	defer cancel()
+	return control.Resume(ctx)
+}

@@ -1,0 +1,145 @@
+package accounts
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Store  store.Store
+	Mirror *mirror.Mirror
+}
+
+// Service keeps who may do what among the configuration files. It implements api.Access.
+type Service struct {
+	Deps
+
+	mu        sync.Mutex
+	book      *access.Book // guarded by mu
+	revisions []int64      // guarded by mu; of the files that book was read from
+}
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	return &Service{Deps: d}
+}
+
+// Book implements api.Access. The files are read anew when one of them changed.
+func (a *Service) Book() (*access.Book, error) {
+	snap := a.Mirror.Snapshot()
+	files := map[string][]byte{}
+	var revisions []int64
+	for _, path := range access.Files() {
+		kv, _ := snap.Get(model.ConfigPrefix + path)
+		files[path], revisions = kv.Value, append(revisions, kv.ModRevision)
+	}
+	for kv := range snap.All(model.ConfigPrefix + access.RealmSecretsDir) {
+		files[strings.TrimPrefix(kv.Key, model.ConfigPrefix)], revisions = kv.Value, append(revisions, kv.ModRevision)
+	}
+	a.mu.Lock()
+	defer a.mu.Unlock()
+	if a.book != nil && slices.Equal(a.revisions, revisions) {
+		return a.book, nil
+	}
+	book, err := access.ReadBook(files)
+	if err != nil {
+		return nil, err
+	}
+	a.book, a.revisions = book, revisions
+	return book, nil
+}
+
+// ChangeBook implements api.Access. This node knows the change when it returns, so that whoever was just given a ticket can use it.
+func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) error {
+	paths := access.Files()
+	// The realms determine which files a book has. If it has more than were read, the change starts again with those.
+	errMoreFiles := errors.New("more files")
+	extend := func(printed map[string][]byte) (err error) {
+		for path := range printed {
+			if !slices.Contains(paths, path) {
+				paths, err = append(paths, path), errMoreFiles
+			}
+		}
+		return err
+	}
+	change := func(files map[string][]byte) error {
+		book, err := access.ReadBook(files)
+		if err != nil {
+			return err
+		}
+		before := book.Print()
+		if err := extend(before); err != nil {
+			return err
+		}
+		if err := f(book); err != nil {
+			return err
+		}
+		book.Realms.HideKeys()
+		after := book.Print()
+		for path, next := range after {
+			if !bytes.Equal(next, before[path]) { // an unchanged file keeps the lines that Sauh does not understand
+				files[path] = next
+			}
+		}
+		return extend(after)
+	}
+	err := errMoreFiles
+	for errors.Is(err, errMoreFiles) {
+		err = state.EditFiles(ctx, a.Store, "update access control configuration", paths, change)
+	}
+	if err != nil {
+		return err
+	}
+	return state.AwaitCached(ctx, a.Store, a.Mirror, state.UserCfgKey)
+}
+
+// HostPassword implements api.Access.
+func (a *Service) HostPassword(ctx context.Context, name, password string) error {
+	return sys.CheckPassword(ctx, name, password)
+}
+
+// ValidateFile refuses content of one of [access.Files] that cannot be read, or would lock everybody out.
+func ValidateFile(path string, old, next []byte) error {
+	switch path {
+	case access.RealmsFile, access.ClientKeysFile:
+		_, err := access.ParseRealms(next)
+		return err
+	case access.PoolsFile:
+		return new(access.Config).ReadPools(next)
+	case access.UsersFile:
+		return access.CheckEdit(old, next)
+	}
+	book, err := access.ReadBook(map[string][]byte{path: next})
+	if err != nil {
+		return model.Errorf(model.ErrInvalid, "%s", err)
+	}
+	if _, foreign := book.Factors["users"]; foreign { // its users would log in without a second factor
+		return model.Errorf(model.ErrInvalid, "Sauh cannot read Proxmox VE's priv/tfa.cfg; add the second factors again with `sauh user tfa add`")
+	}
+	return nil
+}
+
+// RemovePermissions adds to txn that nobody has rights on a guest any more, or the next one of that number would begin with them.
+func RemovePermissions(ctx context.Context, st store.Store, id model.VMID, txn *store.Txn) error {
+	kv, err := state.Read(ctx, st, state.UserCfgKey)
+	if err != nil {
+		return state.WriteError("update guest "+id.String()+" entries in user.cfg", err)
+	}
+	if c, _ := access.Parse(kv.Value); c.ForgetGuest(id) {
+		txn.If = append(txn.If, store.Cond{Key: kv.Key, Revision: kv.ModRevision})
+		txn.Then = append(txn.Then, store.Put(kv.Key, c.Print()))
+	}
+	return nil
+}

@@ -1,0 +1,296 @@
+package clusteraddress
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"net/netip"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/floating"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+const (
+	// interval is the resolution of the timers. Most steps read only memory.
+	interval = 50 * time.Millisecond
+	// rankInterval is how soon a lost carrier is noticed.
+	rankInterval = time.Second
+	// storeTimeout is shorter than the address's lifetime, so that a lost request can be repeated in time.
+	storeTimeout = time.Second
+	// announceInterval repairs the ARP tables of neighbors that missed the first announcements.
+	announceInterval = 10 * time.Second
+	// retryAfter is how long a node stays unable after it could not use the address.
+	retryAfter = 30 * time.Second
+	// certificateInterval is how soon a missing or expiring certificate is replaced.
+	certificateInterval = time.Minute
+)
+
+// runner is the state of [Service.Run]. Only its goroutine uses the fields. Times are those of Deps.Clock.
+type runner struct {
+	*Service
+	config floating.Config
+
+	iface     string
+	placeErr  error
+	placeDue  time.Duration
+	failure   error // why the node could not use the address
+	failedAt  time.Duration
+	watched   sighting
+	watchedAt time.Duration
+
+	// owned is the revision at which this agent wrote itself as the holder, or 0.
+	owned int64
+	// stop is not nil while the node serves the address.
+	stop                       func()
+	renewed                    time.Duration // the renewal on which the address's lifetime is based
+	since, announced, verified time.Duration
+}
+
+// sighting identifies one renewal of the holder.
+type sighting struct {
+	node, boot string
+	seq        uint64
+}
+
+// Run takes, holds and releases the address until ctx is done. It then releases it, so that it moves at once.
+func (s *Service) Run(ctx context.Context) {
+	r := &runner{Service: s}
+	changed, unsubscribe := s.d.Mirror.Subscribe(floating.Prefix)
+	defer unsubscribe()
+	for ctx.Err() == nil {
+		if err := r.step(ctx); err != nil {
+			s.d.Log.Debug("cluster address not updated; retrying", "err", err)
+		}
+		var tick <-chan time.Time
+		if r.config.Address.IsValid() || r.stop != nil {
+			tick = time.After(interval)
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-tick:
+		}
+	}
+	if r.owned != 0 {
+		if err := r.release(context.WithoutCancel(ctx), r.owned); err != nil {
+			s.d.Log.Info("the cluster address will move when it has expired", "err", err)
+		}
+	}
+}
+
+func (r *runner) addr() netip.Addr { return r.config.Address.Addr() }
+
+func (r *runner) step(ctx context.Context) error {
+	snap := r.d.Mirror.Snapshot()
+	if c := state.ClusterAddressIn(snap); c != r.config {
+		if c.Address != r.config.Address {
+			if err := r.drop(); err != nil {
+				return err
+			}
+		}
+		r.config, r.failure, r.verified = c, nil, 0
+	}
+	if !r.config.Address.IsValid() || (state.Roster{Mirror: r.d.Mirror}).IsWitness(r.d.Node) {
+		return nil
+	}
+	holder, _ := mirror.Get[floating.Holder](snap, floating.HolderKey) // a damaged record is replaced
+	live, _ := mirror.Get[model.Live](snap, model.LivePrefix+holder.Value.Node)
+	if now := (sighting{holder.Value.Node, live.Value.BootID, live.Value.Seq}); now != r.watched {
+		r.watched, r.watchedAt = now, r.d.Clock()
+	}
+	own := r.rank(snap)
+	v := floating.View{
+		Self: r.d.Node, Own: own.Rank, Holder: holder.Value.Node, Owned: r.owned != 0 && holder.Revision <= r.owned,
+		HolderLive: live.Value, Silent: r.d.Clock() - r.watchedAt,
+	}
+	if v.Owned { // the mirror may not have the record yet
+		v.Holder, holder.Revision = r.d.Node, r.owned
+	}
+	candidates, _ := mirror.List[floating.Candidate](snap, floating.CandidatePrefix) // a damaged one is replaced by its node
+	for node, c := range candidates {
+		if node != r.d.Node && r.d.Online(node) {
+			v.Others = append(v.Others, c.Value.Rank)
+		}
+	}
+	var err error
+	switch floating.Decide(v, r.d.Timing) {
+	case floating.Wait:
+		err = r.drop()
+	case floating.Take:
+		err = r.take(ctx, holder.Revision, store.Cond{Key: model.LivePrefix + v.Holder, Revision: live.Revision})
+	case floating.Hold:
+		err = r.hold(ctx)
+	case floating.Release:
+		err = r.release(ctx, holder.Revision)
+	}
+	if published, ok := candidates[r.d.Node]; !ok || published.Value != own {
+		key := floating.CandidatePrefix + r.d.Node
+		kv, _ := snap.Get(key)
+		_, writeErr := r.write(ctx, key, kv.ModRevision, state.MustJSON(own))
+		err = errors.Join(err, writeErr)
+	}
+	return err
+}
+
+func (r *runner) rank(snap mirror.Snapshot) floating.Candidate {
+	now := r.d.Clock()
+	if now >= r.placeDue {
+		place, err := r.place()
+		if err == nil && !place.Subnet.Contains(r.addr()) {
+			err = fmt.Errorf("its management subnet %s does not contain the address", place.Subnet)
+		}
+		r.iface, r.placeErr, r.placeDue = place.Interface, err, now+rankInterval
+	}
+	request, _ := mirror.Get[ha.NodeRequest](snap, model.HARequestPrefix+r.d.Node) // a damaged record counts as none
+	mode, _ := mirror.Get[ha.NodeMode](snap, model.HANodePrefix+r.d.Node)
+	live, _ := mirror.Get[model.Live](snap, model.LivePrefix+r.d.Node)
+	switch {
+	case r.placeErr != nil:
+		return floating.Candidate{Rank: floating.Unable, Reason: r.placeErr.Error()}
+	case r.failure != nil && now-r.failedAt < retryAfter:
+		return floating.Candidate{Rank: floating.Unable, Reason: r.failure.Error()}
+	case r.d.Unheard():
+		return floating.Candidate{Rank: floating.Unheard, Reason: "it hears no other node in the management network"}
+	case mode.Revision != 0 && mode.Value.BootID == live.Value.BootID:
+		return floating.Candidate{Rank: floating.Drained, Reason: "it is shutting down"}
+	case request.Value.Maintenance:
+		return floating.Candidate{Rank: floating.Drained, Reason: "it is in maintenance mode"}
+	}
+	return floating.Candidate{}
+}
+
+// fail makes the node unable for a while, so that another one gets the address.
+func (r *runner) fail(err error) error {
+	r.d.Log.Warn("this node cannot hold the cluster address", "err", err)
+	r.failure, r.failedAt = err, r.d.Clock()
+	return err
+}
+
+func (r *runner) write(ctx context.Context, key string, revision int64, value []byte, more ...store.Cond) (int64, error) {
+	ctx, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	return r.d.Store.Txn(ctx, store.Txn{
+		If: append(more, store.Cond{Key: key, Revision: revision}), Then: []store.Op{store.Put(key, value)},
+	})
+}
+
+// take writes this node as the holder, unless the previous one has renewed its lease since.
+func (r *runner) take(ctx context.Context, revision int64, silent store.Cond) (err error) {
+	if r.d.Clock() >= r.d.Renewed()+r.d.Timing.Hold {
+		return r.drop() // it could not hold the address
+	}
+	if revision == 0 { // the configuration was restored, perhaps beside the cluster that it came from
+		if err := r.checkUnused(ctx, r.iface, r.addr()); err != nil {
+			return r.fail(err)
+		}
+	}
+	conds := []store.Cond{silent}
+	if r.watched.node == "" || r.watched.node == r.d.Node {
+		conds = nil
+	}
+	if r.owned, err = r.write(ctx, floating.HolderKey, revision, state.MustJSON(floating.Holder{Node: r.d.Node}), conds...); err != nil {
+		r.owned = 0
+		return err
+	}
+	return r.hold(ctx)
+}
+
+// hold extends the address's lifetime after each renewal of the lease.
+func (r *runner) hold(ctx context.Context) error {
+	renewed := r.d.Renewed() // before the read; see the invariant
+	until := renewed + r.d.Timing.Hold
+	if r.stop != nil && renewed == r.renewed || until-r.d.Clock() < time.Second {
+		return nil
+	}
+	brief, cancel := context.WithTimeout(ctx, storeTimeout)
+	defer cancel()
+	holder, err := state.Read(brief, r.d.Store, floating.HolderKey)
+	if err != nil {
+		return err
+	}
+	if holder.ModRevision != r.owned {
+		r.owned = 0
+		return r.drop()
+	}
+	if r.stop == nil {
+		if r.stop, err = r.d.Serve(r.addr()); err != nil {
+			return r.fail(err)
+		}
+		r.since = r.d.Clock()
+		r.d.Log.Info("this node holds the cluster address", "address", r.addr())
+	}
+	lifetime := (until - r.d.Clock()).Truncate(time.Second)
+	if err := r.d.Host.Hold(r.iface, r.addr(), lifetime); err != nil {
+		return r.fail(err)
+	}
+	now := r.d.Clock()
+	if lifetime < time.Second || now+lifetime > until+maxDelay { // the process was stopped in between
+		return r.d.Host.Drop(r.addr())
+	}
+	r.renewed = renewed
+	if now-r.since < r.d.Timing.Hold || now-r.announced >= announceInterval {
+		r.announced, err = now, r.d.Host.Announce(r.addr())
+	}
+	return errors.Join(err, r.keepCertificate(ctx))
+}
+
+// maxDelay is the part of the timing's slack that adding the address may take.
+const maxDelay = 200 * time.Millisecond
+
+func (r *runner) keepCertificate(ctx context.Context) error {
+	if r.verified != 0 && r.d.Clock()-r.verified < certificateInterval && r.Certificate() != nil {
+		return nil
+	}
+	snap := r.d.Mirror.Snapshot()
+	old, _ := snap.Get(CertificateKey)
+	config, _ := snap.Get(floating.ConfigKey)
+	c := state.ClusterAddressIn(snap)
+	if !c.Address.IsValid() {
+		return nil
+	}
+	next, err := r.currentCertificate(old.Value, c)
+	if err == nil && !bytes.Equal(next, old.Value) {
+		_, err = r.write(ctx, CertificateKey, old.ModRevision, next, store.Cond{Key: floating.ConfigKey, Revision: config.ModRevision})
+	}
+	if err == nil {
+		r.verified = r.d.Clock()
+	}
+	return err
+}
+
+// drop closes the connections first, so that their clients are told and reconnect.
+func (r *runner) drop() error {
+	if r.stop == nil {
+		return nil
+	}
+	r.stop()
+	r.stop = func() {}
+	if err := r.d.Host.Drop(r.addr()); err != nil {
+		return err
+	}
+	r.stop = nil
+	r.d.Log.Info("this node no longer holds the cluster address", "address", r.addr())
+	return nil
+}
+
+// release gives the address up. If the write's result is lost, it may still be committed later, so the node has to take
+// the address again before it uses it.
+func (r *runner) release(ctx context.Context, revision int64) error {
+	r.owned = 0
+	if err := r.drop(); err != nil {
+		return err
+	}
+	if r.addr().IsValid() { // a previous agent of this node may have left it
+		if err := r.d.Host.Drop(r.addr()); err != nil {
+			return err
+		}
+	}
+	_, err := r.write(ctx, floating.HolderKey, revision, state.MustJSON(floating.Holder{}))
+	return err
+}

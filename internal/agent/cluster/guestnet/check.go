@@ -1,0 +1,48 @@
+package guestnet
+
+import (
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
+)
+
+// CheckEdit refuses a guest's next configuration if a new or changed NIC could not have its address. The guest would
+// otherwise take another one's address, or fail at its next start, which may be a recovery.
+func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
+	v := s.view()
+	merged, err := pending.Merged(next)
+	if err != nil || v.revision == 0 {
+		return nil //nolint:nilerr // the edit has its own check of pending values
+	}
+	old, c := v.guests[id], changes{seen: v.Snapshot}
+	g := guest{id: id, nics: nicsOf(v.applied, merged)}
+	for _, l := range v.leases {
+		if l.VMID == id && !g.uses(l) {
+			release(l, &c)
+		}
+	}
+	for _, nic := range g.nics {
+		if err := v.planLease(g, nic, &c); err != nil && !nic.Down && !slices.Contains(old.nics, nic) {
+			return model.Invalidf(nic.Key, "%v", err)
+		}
+	}
+	return nil
+}
+
+// CheckJoin refuses a node with an address that the members route to guests.
+func CheckJoin(s mirror.Snapshot, node model.Node) error {
+	applied, _ := mirror.Get[sdn.Applied](s, sdn.AppliedKey) // the mirror logs an unreadable record
+	for _, n := range applied.Value.Networks {
+		for _, subnet := range n.Routed() {
+			if slices.ContainsFunc(parseAll(node.Addresses()...), subnet.Prefix.Contains) {
+				return model.Errorf(model.ErrInvalid, "%s has an address in %s, a subnet of guest network %s; give it another",
+					node.Name, subnet.Prefix, n.Name)
+			}
+		}
+	}
+	return nil
+}

@@ -1,0 +1,239 @@
+package guestnet
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sdn"
+)
+
+// Leases returns all leases, by network and address.
+func (s *Service) Leases() []sdn.Lease { return s.view().leases }
+
+// AddressesOf returns the leases of a guest's NICs, in their order.
+func (s *Service) AddressesOf(id model.VMID) []sdn.Lease { return s.view().addressesOf(id) }
+
+func (v view) errTaken(key string) error {
+	at := slices.IndexFunc(v.leases, func(l sdn.Lease) bool { return l.Key() == key })
+	if at < 0 {
+		return model.Errorf(model.ErrExists, "address %s is taken; use another one", strings.TrimPrefix(key, sdn.LeasePrefix))
+	}
+	l, owner := v.leases[at], "reserved"
+	if l.VMID != 0 {
+		owner = "leased to guest " + l.VMID.String()
+	} else if l.Node != "" {
+		owner = "leased to node " + l.Node
+	}
+	return model.Errorf(model.ErrExists, "address %s of network %s is %s; use another one, or DHCP", l.Address, l.Network, owner)
+}
+
+func (g guest) uses(l sdn.Lease) bool {
+	return slices.ContainsFunc(g.nics, func(nic sdn.NIC) bool { return nic.Network == l.Network && nic.MAC == l.MAC })
+}
+
+// leaseFor brings the leases of a guest of this node in line with its NICs. A NIC that cannot get an address does not
+// keep the others from getting theirs.
+func (s *Service) leaseFor(ctx context.Context, id model.VMID) error {
+	var refused error
+	err := s.change(ctx, "lease an address", func(v view, c *changes) error {
+		if g := v.guests[id]; g.node == s.Node {
+			refused = s.planLeases(v, g, c)
+		}
+		return nil
+	})
+	return errors.Join(err, refused)
+}
+
+func (s *Service) planLeases(v view, g guest, c *changes) (refused error) {
+	for _, l := range v.leases {
+		if l.VMID == g.id && !g.unsettled && !g.uses(l) {
+			release(l, c)
+		}
+	}
+	for _, nic := range g.nics {
+		if l, ok := v.leaseOf(nic); ok && l.VMID == g.id && model.KindOfKey(g.key) == model.VM && s.Running(g.id) {
+			continue // cloud-init changes an address only at the next boot
+		}
+		if err := v.planLease(g, nic, c); err != nil && !nic.Down {
+			refused = errors.Join(refused, fmt.Errorf("guest %s: %s: %w", g.id, nic.Key, err))
+		}
+	}
+	if len(c.Then) > 0 {
+		c.compare(sdn.AppliedKey, g.key)
+	}
+	return refused
+}
+
+// release ends a guest's use of a lease.
+func release(l sdn.Lease, c *changes) {
+	if l.VMID = 0; l.Manual {
+		c.put(l.Key(), l)
+	} else {
+		c.delete(l.Key())
+	}
+}
+
+func (v view) planLease(g guest, nic sdn.NIC, c *changes) error {
+	n, _ := v.applied.Network(nic.Network)
+	old, has := v.leaseOf(nic)
+	switch {
+	case has && old.VMID != g.id && old.VMID != 0:
+		return model.Errorf(model.ErrExists, "guest %s has the same MAC address in network %s; give one of them another",
+			old.VMID, n.Name)
+	case has && old.VMID == 0 && nic.Fits(n, old):
+		old.VMID = g.id
+		c.put(old.Key(), old)
+		return nil
+	case has && nic.Fits(n, old):
+		return nil
+	}
+	next := sdn.Lease{Network: n.Name, Address: nic.Static, MAC: nic.MAC, VMID: g.id}
+	routed := slices.ContainsFunc(n.Routed(), func(s sdn.Subnet) bool { return s.Prefix.Contains(nic.Static) })
+	switch {
+	case routed:
+		if err := n.CheckAddress(next.Address); err != nil {
+			return err
+		}
+		if c.exists(next.Key()) {
+			return v.errTaken(next.Key())
+		}
+	case nic.Static.IsValid() || !n.DHCP:
+		next.Address = netip.Addr{} // it is the guest's own matter
+	default:
+		for _, subnet := range n.Routed() {
+			if !next.Address.IsValid() {
+				next.Address, _ = subnet.Pick(nic.MAC, c.leased(n.Name))
+			}
+		}
+		if !next.Address.IsValid() {
+			return model.Errorf(model.ErrUnavailable,
+				"network %s has no free address; remove guests from it, or use another network", n.Name)
+		}
+	}
+	if has {
+		c.delete(old.Key())
+	}
+	if next.Address.IsValid() {
+		c.put(next.Key(), next)
+	}
+	return nil
+}
+
+func (c *changes) leased(network string) func(netip.Addr) bool {
+	return func(a netip.Addr) bool { return c.exists(sdn.Lease{Network: network, Address: a}.Key()) }
+}
+
+// tend takes the leases of this node and its guests, and deletes what has lost its owner.
+func (s *Service) tend(ctx context.Context) error {
+	v := s.view()
+	if v.revision == 0 {
+		return nil
+	}
+	err := s.change(ctx, "release addresses", func(v view, c *changes) error {
+		v.sweep(c)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	var full error
+	err = s.change(ctx, "lease the node's addresses", func(v view, c *changes) error {
+		full = s.planOwn(v, c)
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	errs := []error{full}
+	for _, id := range slices.Sorted(maps.Keys(v.guests)) {
+		if g := v.guests[id]; g.node == s.Node && !g.unsettled {
+			c := changes{seen: v.Snapshot}
+			err := s.planLeases(v, g, &c)
+			if len(c.Then) > 0 {
+				err = s.leaseFor(ctx, id)
+			}
+			if errs = append(errs, err); errors.Is(err, model.ErrNoQuorum) {
+				break
+			}
+		}
+	}
+	return errors.Join(errs...)
+}
+
+// planOwn leases this node an address in each routed subnet of its tunnels.
+func (s *Service) planOwn(v view, c *changes) (full error) {
+	for _, n := range v.applied.Networks {
+		if n.Type != sdn.VXLAN || !v.has(n, s.Node) {
+			continue
+		}
+		for _, subnet := range n.Routed() {
+			own := func(l sdn.Lease) bool {
+				return l.Network == n.Name && l.Node == s.Node && subnet.Prefix.Contains(l.Address)
+			}
+			if slices.ContainsFunc(v.leases, own) {
+				continue
+			}
+			address, ok := subnet.PickLast(c.leased(n.Name))
+			if !ok {
+				full = fmt.Errorf("subnet %s has no free address for this node, which forwards ports only to its own guests", subnet.Prefix)
+				continue
+			}
+			l := sdn.Lease{Network: n.Name, Address: address, Node: s.Node}
+			c.compare(sdn.AppliedKey)
+			c.put(l.Key(), l)
+			if len(c.Then) >= batch {
+				return full
+			}
+		}
+	}
+	return full
+}
+
+// has reports whether a node is a member that has the network.
+func (v view) has(n sdn.Network, node string) bool {
+	return n.On(node) && slices.ContainsFunc(v.nodes, func(m model.Node) bool { return m.Name == node && !m.Witness })
+}
+
+// batch keeps a transaction within the store's limit on operations. Its changes cause the next round.
+const batch = 200
+
+// sweep deletes the leases, forwards and statuses of networks, guests and nodes that no longer exist.
+func (v view) sweep(c *changes) {
+	gone := func(id model.VMID) bool {
+		if _, exists := v.guests[id]; exists || c.exists(model.VMIDPrefix+id.String()) {
+			return false
+		}
+		c.compare(model.VMIDPrefix + id.String())
+		return true
+	}
+	c.compare(sdn.AppliedKey)
+	for _, l := range v.leases {
+		n, ok := v.applied.Network(l.Network)
+		switch {
+		case len(c.Then) >= batch:
+			return
+		case !ok, n.CheckAddress(l.Address) != nil,
+			l.Node != "" && (!v.has(n, l.Node) || n.Type != sdn.VXLAN || len(n.Routed()) == 0):
+			c.delete(l.Key())
+		case l.VMID != 0 && gone(l.VMID):
+			release(l, c)
+		}
+	}
+	for _, f := range mirror.Values[sdn.Forward](v.Snapshot, sdn.ForwardPrefix) {
+		if _, ok := v.applied.Network(f.Network); len(c.Then) < batch && (!ok || gone(f.VMID)) {
+			c.delete(f.Key())
+		}
+	}
+	for kv := range v.All(sdn.StatusPrefix) {
+		if len(c.Then) < batch && !c.exists(model.NodePrefix+strings.TrimPrefix(kv.Key, sdn.StatusPrefix)) {
+			c.delete(kv.Key)
+		}
+	}
+}

@@ -1,0 +1,240 @@
+// Package guestnet makes a node follow the applied guest networks, and keeps their leases and port forwards in the
+// store. It does not edit the networks' configuration.
+//
+// Invariant: a guest's address is in the store, and its node serves it, before the guest's NIC is connected. Start with
+// [Service.Ready] and [Service.Run].
+package guestnet
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"reflect"
+	"slices"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/floating"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/host/vnet"
+)
+
+const (
+	// repairInterval is how soon a crashed DHCP server or a deleted interface comes back.
+	repairInterval = 5 * time.Second
+	// setTimeout bounds the programs that a change runs. Guests that start meanwhile wait for them.
+	setTimeout = 20 * time.Second
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node   string
+	Log    *slog.Logger
+	Store  store.Store
+	Mirror *mirror.Mirror
+	// Running reports whether a guest has a process on this node.
+	Running func(model.VMID) bool
+	// Set is vnet.Host.Set. It is not called concurrently.
+	Set func(context.Context, vnet.Spec) map[string]error
+	// Resolve returns the addresses of a host name.
+	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
+}
+
+// Service is safe for concurrent use.
+type Service struct {
+	Deps
+
+	mu       sync.Mutex
+	guests   state.GuestIndex[guest] // guarded by mu
+	indexed  int64                   // the revision of the networks for which guests is valid; guarded by mu
+	resolved map[string][]netip.Addr // by host name; guarded by mu
+
+	setting sync.Mutex
+	spec    vnet.Spec  // what the node was last given; guarded by setting
+	setAt   time.Time  // guarded by setting
+	status  sdn.Status // the result; guarded by setting
+}
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service { return &Service{Deps: d, indexed: -1, resolved: map[string][]netip.Addr{}} }
+
+// Applied returns the networks in force. The caller must not change them.
+func (s *Service) Applied() (sdn.Applied, error) {
+	r, err := mirror.Get[sdn.Applied](s.Mirror.Snapshot(), sdn.AppliedKey)
+	return r.Value, err
+}
+
+// Run keeps the node's networks current until ctx is done. They keep working afterwards.
+func (s *Service) Run(ctx context.Context) {
+	changed, stop := s.Mirror.SubscribeFunc(isInput)
+	defer stop()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	resolved := make(chan struct{}, 1)
+	wg.Go(func() { s.resolveServers(ctx, resolved) })
+	logged := ""
+	for ctx.Err() == nil {
+		s.Apply(ctx) // first, because the store may be without quorum
+		err := s.tend(ctx)
+		err = errors.Join(err, s.publish(ctx, s.Apply(ctx)))
+		if err == nil {
+			logged = ""
+		} else if ctx.Err() == nil && err.Error() != logged {
+			logged = err.Error()
+			s.Log.Warn("cannot update the addresses or the status of guest networks", "err", err)
+		}
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-resolved:
+		case <-time.After(repairInterval):
+		}
+	}
+}
+
+func isInput(s mirror.Snapshot, key string) bool {
+	if _, used := s.Get(sdn.AppliedKey); !used {
+		return key == sdn.AppliedKey
+	}
+	_, _, isGuest := model.ParseGuestConfigKey(key)
+	return isGuest || key == sdn.AppliedKey || key == floating.ConfigKey ||
+		mirror.Prefixes(sdn.LeasePrefix, sdn.ForwardPrefix, model.NodePrefix, model.VMIDPrefix)(s, key) || namesServers(s, key)
+}
+
+// Ready returns when the guest's NICs have their addresses and this node serves them. It fails only if a NIC cannot
+// have an address, which [Service.CheckEdit] prevents for a guest that has run before.
+func (s *Service) Ready(ctx context.Context, id model.VMID) error {
+	v := s.view()
+	if len(v.guests[id].nics) == 0 {
+		return nil
+	}
+	if err := s.leaseFor(ctx, id); err != nil {
+		return err
+	}
+	s.Apply(ctx)
+	return nil
+}
+
+// Apply makes the node follow what it knows of the store, and returns the result. It needs no quorum.
+func (s *Service) Apply(ctx context.Context) sdn.Status {
+	s.setting.Lock()
+	defer s.setting.Unlock()
+	v := s.view()
+	if v.err != nil { // what is built stays
+		return s.status
+	}
+	spec := s.specOf(v)
+	s.status.Revision = v.revision
+	if reflect.DeepEqual(spec, s.spec) && time.Since(s.setAt) < repairInterval && len(s.status.Problems) == 0 {
+		return s.status
+	}
+	// The caller's cancellation must not count as a problem of the network.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), setTimeout)
+	defer cancel()
+	problems := map[string]string{}
+	for name, err := range s.Set(ctx, spec) {
+		if problems[name] = err.Error(); problems[name] != s.status.Problems[name] {
+			s.Log.Warn("guest network does not work on this node", "network", name, "err", err)
+		}
+	}
+	s.spec, s.setAt, s.status.Problems = spec, time.Now(), problems
+	return s.status
+}
+
+func (s *Service) publish(ctx context.Context, status sdn.Status) error {
+	key := sdn.StatusPrefix + s.Node
+	old, err := mirror.Get[sdn.Status](s.Mirror.Snapshot(), key)
+	if status.Revision == 0 || err == nil && old.Value.Revision == status.Revision && maps.Equal(old.Value.Problems, status.Problems) {
+		return nil
+	}
+	return state.EditRecord(ctx, s.Store, "write the status", key, func([]byte) ([]byte, error) {
+		return state.MustJSON(status), nil
+	})
+}
+
+// conflictTries bounds the attempts of a change for which nodes compete. Some node succeeds in each round.
+const conflictTries = 100
+
+// change commits what plan returns for the current view, again after a conflict, and waits until the view has it.
+func (s *Service) change(ctx context.Context, what string, plan func(view, *changes) error) error {
+	for range conflictTries {
+		v := s.view()
+		if v.err != nil {
+			return v.err
+		}
+		c := changes{seen: v.Snapshot}
+		if err := plan(v, &c); err != nil || len(c.Then) == 0 {
+			return err
+		}
+		revision, err := s.Store.Txn(ctx, c.Txn)
+		if err == nil {
+			return s.Mirror.Await(ctx, revision)
+		} else if !errors.Is(err, store.ErrConflict) {
+			return state.WriteError(what, err)
+		}
+		if err := s.catchUp(ctx); err != nil {
+			return err
+		}
+	}
+	return state.WriteError(what, store.ErrConflict)
+}
+
+// request is [Service.change] for a user, who may just have changed something through another node.
+func (s *Service) request(ctx context.Context, what string, plan func(view, *changes) error) error {
+	if err := s.catchUp(ctx); err != nil {
+		return err
+	}
+	return s.change(ctx, what, plan)
+}
+
+func (s *Service) catchUp(ctx context.Context) error {
+	return state.AwaitCached(ctx, s.Store, s.Mirror, sdn.AppliedKey)
+}
+
+// changes is a transaction that compares its keys with a snapshot.
+type changes struct {
+	store.Txn
+
+	seen mirror.Snapshot
+}
+
+func (c *changes) compare(keys ...string) {
+	for _, key := range keys {
+		kv, _ := c.seen.Get(key)
+		if cond := (store.Cond{Key: key, Revision: kv.ModRevision}); !slices.Contains(c.If, cond) {
+			c.If = append(c.If, cond)
+		}
+	}
+}
+
+func (c *changes) do(op store.Op) {
+	for i := range c.Then {
+		if c.Then[i].Key == op.Key {
+			c.Then[i] = op
+			return
+		}
+	}
+	c.compare(op.Key)
+	c.Then = append(c.Then, op)
+}
+
+func (c *changes) put(key string, value any) { c.do(store.Put(key, state.MustJSON(value))) }
+
+func (c *changes) delete(key string) { c.do(store.Delete(key)) }
+
+// exists reports whether a key is in the store after the changes.
+func (c *changes) exists(key string) bool {
+	for _, op := range c.Then {
+		if op.Key == key {
+			return !op.Delete
+		}
+	}
+	_, ok := c.seen.Get(key)
+	return ok
+}

@@ -1,0 +1,97 @@
+package guestnet
+
+import (
+	"maps"
+	"net/netip"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/host/vnet"
+)
+
+// specOf returns what this node is to have.
+func (s *Service) specOf(v view) vnet.Spec {
+	spec := vnet.Spec{Node: s.Node}
+	for _, n := range v.applied.Networks {
+		if v.has(n, s.Node) {
+			spec.Networks = append(spec.Networks, s.networkOf(v, n))
+		}
+		for _, subnet := range n.Subnets {
+			spec.Private = append(spec.Private, subnet.Prefix)
+		}
+		spec.Closed = append(spec.Closed, n.Peers...)
+	}
+	if len(spec.Networks) == 0 {
+		return vnet.Spec{Node: s.Node}
+	}
+	for _, node := range v.nodes {
+		spec.Closed = append(spec.Closed, parseAll(node.AllAddresses()...)...)
+		if node.Name == s.Node && node.Cluster != node.Mgmt {
+			spec.Internal, _ = netip.ParseAddr(node.Cluster) // zero if it has none
+		}
+	}
+	if spec.Floating = state.ClusterAddressIn(v.Snapshot).Address.Addr(); spec.Floating.IsValid() {
+		spec.Closed = append(spec.Closed, spec.Floating)
+	}
+	spec.Closed = append(spec.Closed, s.serverAddresses(v.Snapshot)...)
+	spec.Private = append(spec.Private, serviceNetworks(v.Snapshot)...)
+	for _, f := range mirror.Values[sdn.Forward](v.Snapshot, sdn.ForwardPrefix) {
+		n, ok := v.applied.Network(f.Network)
+		if !ok || !v.has(n, s.Node) || n.Type == sdn.Simple && v.guests[f.VMID].node != s.Node {
+			continue
+		}
+		leases := v.addressesOf(f.VMID)
+		if at := slices.IndexFunc(leases, func(l sdn.Lease) bool { return l.Network == f.Network }); at >= 0 {
+			spec.Forwards = append(spec.Forwards, vnet.Forward{Forward: f, To: leases[at].Address})
+		}
+	}
+	return spec
+}
+
+func (s *Service) networkOf(v view, n sdn.Network) vnet.Network {
+	out := vnet.Network{Network: n, Endpoints: n.Peers, Senders: n.Peers}
+	if n.Type == sdn.VXLAN && len(n.Peers) == 0 {
+		for _, node := range v.nodes {
+			if v.has(n, node.Name) {
+				out.Endpoints = append(out.Endpoints, parseAll(node.Mgmt)...)
+				out.Senders = append(out.Senders, parseAll(node.AllAddresses()...)...)
+			}
+		}
+	}
+	// Of guests with the same name, the one with the lowest ID has it.
+	named := map[string]model.VMID{}
+	for _, id := range slices.Backward(slices.Sorted(maps.Keys(v.guests))) {
+		if g := v.guests[id]; slices.ContainsFunc(g.nics, func(nic sdn.NIC) bool { return nic.Network == n.Name }) {
+			named[g.name] = id
+		}
+	}
+	for _, l := range v.leases {
+		switch {
+		case l.Network != n.Name || n.CheckAddress(l.Address) != nil:
+		case l.Node == s.Node && n.Type == sdn.VXLAN && len(n.Routed()) > 0:
+			out.Own = append(out.Own, l.Address)
+		case l.Node != "":
+			out.Others = append(out.Others, l.Address)
+		default:
+			g := vnet.Guest{Address: l.Address, MAC: l.MAC}
+			if name := v.guests[l.VMID].name; named[name] == l.VMID {
+				g.Name = name
+			}
+			out.Guests = append(out.Guests, g)
+		}
+	}
+	return out
+}
+
+// parseAll returns those of the texts that are IP addresses.
+func parseAll(texts ...string) (out []netip.Addr) {
+	for _, text := range texts {
+		if a, err := netip.ParseAddr(text); err == nil {
+			out = append(out, a.WithZone("").Unmap())
+		}
+	}
+	return out
+}

@@ -1,0 +1,114 @@
+package guestnet
+
+import (
+	"cmp"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
+)
+
+// view is the networks and their users at one revision.
+type view struct {
+	mirror.Snapshot
+
+	applied  sdn.Applied
+	revision int64 // of applied
+	err      error // why applied cannot be read
+	nodes    []model.Node
+	guests   map[model.VMID]guest
+	leases   []sdn.Lease // by network and address
+	byMAC    map[[2]string]sdn.Lease
+}
+
+// guest is what the networks need to know of one.
+type guest struct {
+	id        model.VMID
+	key, node string
+	name      string // its DNS name, or ""
+	nics      []sdn.NIC
+	// unsettled: its configuration is unreadable or being replaced, so its leases stay as they are.
+	unsettled bool
+}
+
+func (s *Service) view() view {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	v := view{Snapshot: s.Mirror.Snapshot(), guests: map[model.VMID]guest{}, byMAC: map[[2]string]sdn.Lease{}}
+	applied, err := mirror.Get[sdn.Applied](v.Snapshot, sdn.AppliedKey)
+	if v.applied, v.revision, v.err = applied.Value, applied.Revision, err; err != nil || v.revision == 0 {
+		return v
+	}
+	if s.indexed != v.revision {
+		s.indexed = v.revision
+		s.guests = state.GuestIndex[guest]{Derive: func(g state.Guest) (guest, bool) { return guestOf(applied.Value, g), true }}
+	}
+	guests, _ := s.guests.At(v.Snapshot)
+	for _, g := range guests {
+		v.guests[g.id] = g
+	}
+	v.nodes = mirror.Values[model.Node](v.Snapshot, model.NodePrefix)
+	v.leases = mirror.Values[sdn.Lease](v.Snapshot, sdn.LeasePrefix)
+	slices.SortFunc(v.leases, func(a, b sdn.Lease) int {
+		return cmp.Or(cmp.Compare(a.Network, b.Network), a.Address.Compare(b.Address))
+	})
+	for _, l := range v.leases {
+		v.byMAC[[2]string{l.Network, l.MAC}] = l
+	}
+	return v
+}
+
+// leaseOf returns the lease of a NIC's MAC address, which may be another guest's.
+func (v view) leaseOf(nic sdn.NIC) (sdn.Lease, bool) {
+	l, ok := v.byMAC[[2]string{nic.Network, nic.MAC}]
+	return l, ok
+}
+
+// addressesOf returns a guest's leases in the order of its NICs.
+func (v view) addressesOf(id model.VMID) (out []sdn.Lease) {
+	for _, nic := range v.guests[id].nics {
+		if l, ok := v.leaseOf(nic); ok && (l.VMID == id || l.VMID == 0) {
+			out = append(out, l)
+		}
+	}
+	return out
+}
+
+var dnsLabel = regexp.MustCompile(`^[a-z0-9]([a-z0-9-]{0,61}[a-z0-9])?$`)
+
+func guestOf(applied sdn.Applied, g state.Guest) guest {
+	out := guest{id: g.ID, key: g.Key(), node: g.Node, unsettled: g.Err != nil || g.Config.Lock() != ""}
+	if label, _, _ := strings.Cut(strings.ToLower(g.Config.Name()), "."); dnsLabel.MatchString(label) {
+		out.name = label
+	}
+	if g.Config.Template() {
+		return out
+	}
+	out.nics = nicsOf(applied, g.Config)
+	if next, err := pending.Merged(g.Config); err == nil { // those that are being plugged in
+		for _, nic := range nicsOf(applied, next) {
+			if !slices.ContainsFunc(out.nics, func(has sdn.NIC) bool { return has.Network == nic.Network && has.MAC == nic.MAC }) {
+				out.nics = append(out.nics, nic)
+			}
+		}
+	}
+	return out
+}
+
+func nicsOf(applied sdn.Applied, conf *pveconf.Guest) (out []sdn.NIC) {
+	for _, n := range conf.Nets() {
+		if network, ok := applied.Network(n.Bridge); !ok || len(network.Routed()) == 0 || n.MAC == "" {
+			continue
+		}
+		out = append(out, sdn.NIC{
+			Key: n.Key, Network: n.Bridge, MAC: n.MAC, Down: n.LinkDown, Static: conf.StaticAddress(n.Key),
+		})
+	}
+	return out
+}

@@ -1,0 +1,110 @@
+package hostinfo
+
+import (
+	"cmp"
+	"context"
+	"crypto/x509"
+	"errors"
+	"os"
+	"runtime"
+	"strconv"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/textfile"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// thisMachine is what can be found out of the hardware and the kernel; what cannot is left out.
+func thisMachine() api.Machine {
+	m := parseProcessors(firstOf("/proc/cpuinfo"))
+	if f := strings.Fields(firstOf("/proc/loadavg")); len(f) > 3 {
+		m.Load = f[:3]
+	}
+	m.Kernel, m.KernelOf = strings.TrimSpace(firstOf("/proc/sys/kernel/osrelease")), strings.TrimSpace(firstOf("/proc/sys/kernel/version"))
+	_, err := os.Stat("/sys/firmware/efi")
+	m.EFI = err == nil
+	if root, err := sys.StatFS("/"); err == nil {
+		m.Root = storage.Capacity{Total: root.Total, Used: root.Total - root.Free, Available: root.Available}
+	}
+	if mem, err := Meminfo(); err == nil {
+		m.Swap = storage.Capacity{Total: mem["SwapTotal"], Used: mem["SwapTotal"] - mem["SwapFree"], Available: mem["SwapFree"]}
+	}
+	return m
+}
+
+// firstOf is a file of the kernel's, "" for none.
+func firstOf(path string) string {
+	text, _ := os.ReadFile(path)
+	return string(text)
+}
+
+// parseProcessors reads /proc/cpuinfo. A virtual machine may not say how its processors are arranged: then they are cores of one socket.
+func parseProcessors(text string) api.Machine {
+	m, sockets := api.Machine{Load: []string{"0.00", "0.00", "0.00"}}, map[string]bool{}
+	for line := range strings.Lines(text) {
+		key, value, _ := strings.Cut(line, ":")
+		value = strings.TrimSpace(value)
+		switch strings.TrimSpace(key) {
+		case "model name":
+			m.Processor = value
+		case "cpu MHz":
+			m.MHz = value
+		case "physical id":
+			sockets[value] = true
+		case "cpu cores":
+			m.Cores, _ = strconv.Atoi(value)
+		}
+	}
+	if m.Sockets = len(sockets); m.Sockets == 0 || m.Cores == 0 {
+		m.Sockets, m.Cores = 1, runtime.NumCPU()
+	}
+	return m
+}
+
+// Settings implements api.Surroundings.
+type Settings struct {
+	Paths nodeconfig.Paths
+	Own   *certs.Own
+}
+
+// Interfaces implements api.Surroundings.
+func (Settings) Interfaces(ctx context.Context) ([]api.Interface, error) {
+	list, err := network.WithTunnels(ctx)
+	out := make([]api.Interface, len(list))
+	for i, x := range list {
+		out[i] = api.Interface(x)
+	}
+	return out, err
+}
+
+// Certificate implements api.Surroundings.
+func (s Settings) Certificate() (*x509.Certificate, error) {
+	return certs.LoadCert(s.Paths.NodeCert())
+}
+
+// OwnCertificate implements api.Surroundings.
+func (s Settings) OwnCertificate() *x509.Certificate { return s.Own.Leaf() }
+
+// SetOwnCertificate implements api.Surroundings.
+func (s Settings) SetOwnCertificate(chain, key string) error {
+	chainPEM, err1 := textfile.Clean([]byte(chain))
+	keyPEM, err2 := textfile.Clean([]byte(key))
+	if err := cmp.Or(err1, err2); err != nil {
+		return model.Invalidf("certificates", "%v", err)
+	}
+	err := s.Own.Set(chainPEM, keyPEM)
+	if errors.Is(err, certs.ErrMismatch) {
+		invalid := model.Invalidf("certificates", "%v", err)
+		return textfile.Explain(keyPEM, textfile.Explain(chainPEM, invalid))
+	}
+	return err
+}
+
+// RemoveOwnCertificate implements api.Surroundings.
+func (s Settings) RemoveOwnCertificate() error { return s.Own.Remove() }

@@ -1,0 +1,86 @@
+package images
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/catalog"
+)
+
+const (
+	// listedPrefix + a source's origin is the key of the images in its index. With these, a node that cannot read the
+	// index still finds the cached copies, and knows which names it must not take from another source.
+	listedPrefix = "images/listed/"
+	// maxListed bounds that value. It is enough for several thousand images.
+	maxListed = 256 << 10
+)
+
+// listedImage is what a launch needs to know of a cached image.
+type listedImage struct {
+	Name  string `json:"name"`
+	Kind  string `json:"kind"`
+	User  string `json:"user,omitempty"`
+	NoSSH bool   `json:"no-ssh,omitempty"`
+	CPU   string `json:"cpu,omitempty"`
+}
+
+// listed returns the value for catalog.Source.Listed.
+func (s *Service) listed(source catalog.Source) []catalog.Image {
+	origin := source.Origin()
+	kv, _ := s.Mirror.Snapshot().Get(listedPrefix + origin)
+	var rows []listedImage
+	if json.Unmarshal(kv.Value, &rows) != nil {
+		return nil
+	}
+	images := make([]catalog.Image, len(rows))
+	for n, r := range rows {
+		images[n] = catalog.Image{
+			Name: r.Name, Kind: r.Kind, Title: r.Name, User: r.User, NoSSH: r.NoSSH, CPU: r.CPU,
+			Source: source.Name, Origin: origin,
+		}
+	}
+	return images
+}
+
+// share tells the other nodes what an index lists. If that fails, the next read of the index retries.
+func (s *Service) share(ctx context.Context, source catalog.Source, images []catalog.Image) {
+	rows := make([]listedImage, len(images))
+	for n, i := range images {
+		rows[n] = listedImage{Name: i.Name, Kind: i.Kind, User: i.User, NoSSH: i.NoSSH, CPU: i.CPU}
+	}
+	key, value := listedPrefix+source.Origin(), state.MustJSON(rows)
+	op := store.Put(key, value)
+	if len(value) > maxListed {
+		op, value = store.Delete(key), nil
+	}
+	if old, _ := s.Mirror.Snapshot().Get(key); !bytes.Equal(old.Value, value) {
+		_ = s.swap(ctx, old.ModRevision, op)
+	}
+}
+
+// swap changes a key that is still at a revision, and waits until this node sees that.
+func (s *Service) swap(ctx context.Context, revision int64, op store.Op) error {
+	ctx, cancel := context.WithTimeout(ctx, state.QuorumTimeout)
+	defer cancel()
+	next, err := s.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: op.Key, Revision: revision}}, Then: []store.Op{op}})
+	if err != nil {
+		return err
+	}
+	return s.Mirror.Await(ctx, next)
+}
+
+// pruneListed removes the lists of former sources. If that fails, the next change of a source retries.
+func (s *Service) pruneListed(ctx context.Context) {
+	all, _, _ := s.Store.List(ctx, listedPrefix, store.Linearizable)
+	sources, err := s.sources()
+	for _, kv := range all {
+		owns := func(source catalog.Source) bool { return kv.Key == listedPrefix+source.Origin() }
+		if err == nil && !slices.ContainsFunc(sources, owns) {
+			err = s.swap(ctx, kv.ModRevision, store.Delete(kv.Key))
+		}
+	}
+}

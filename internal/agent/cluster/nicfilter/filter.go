@@ -1,0 +1,221 @@
+package nicfilter
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"net/netip"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/firewall"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/netconf"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// ParseKey is the guest whose firewall's file a key is.
+func ParseKey(key string) (id model.VMID, ok bool) {
+	name, below := strings.CutPrefix(key, state.FirewallPrefix)
+	name, isFile := strings.CutSuffix(name, ".fw")
+	id, err := model.ParseVMID(name)
+	return id, below && isFile && err == nil
+}
+
+// Deps are the dependencies of [Filter].
+type Deps struct {
+	Node   string
+	Log    *slog.Logger
+	Store  store.Store
+	Mirror *mirror.Mirror
+	// Set is network.Filter.Set.
+	Set func(ctx context.Context, cluster *firewall.File, guests []firewall.Guest) error
+}
+
+// Filter has this node's kernel filter the cards of its guests as the files say, and of those that come, so that the rules are there before a guest is.
+type Filter struct {
+	Deps
+
+	mu      sync.Mutex
+	arrived map[model.VMID]time.Time       // when guests that are here came from other nodes, for as long as it matters; guarded by mu
+	cards   map[model.VMID][]firewall.Card // that the file said when it could be read last; guarded by mu
+	local   state.GuestIndex[state.Guest]  // this node's guests that have filtered NICs; guarded by mu
+	said    string                         // what was logged last; guarded by mu
+}
+
+// New returns a new [Filter]. It starts nothing.
+func New(d Deps) *Filter {
+	f := &Filter{Deps: d, cards: map[model.VMID][]firewall.Card{}}
+	f.local = state.GuestIndex[state.Guest]{Path: d.Node + "/", Derive: f.noteCards}
+	return f
+}
+
+// noteCards records the filtered NICs of a guest, and reports whether it has any.
+func (f *Filter) noteCards(g state.Guest) (state.Guest, bool) {
+	if g.Err == nil {
+		f.cards[g.ID] = filteredCards(g.ID, g.Config)
+	}
+	return g, len(f.cards[g.ID]) > 0
+}
+
+// filterPace is how often it is seen to that the kernel still filters.
+const filterPace = 10 * time.Second
+
+// Run keeps the kernel's rules as they are wanted until ctx is done.
+func (f *Filter) Run(ctx context.Context) {
+	follow(ctx, f.Mirror, f.reads, func() { _, _ = f.apply(ctx) }) // an error is logged, and apply is tried again
+}
+
+// reads reports whether the rules can depend on a key.
+func (f *Filter) reads(s mirror.Snapshot, key string) bool {
+	if node, id, ok := model.ParseGuestConfigKey(key); ok {
+		_, migrating := s.Get(model.IntentPrefix + id.String())
+		return node == f.Node || migrating
+	}
+	return strings.HasPrefix(key, state.FirewallPrefix) || strings.HasPrefix(key, model.IntentPrefix)
+}
+
+// Ready returns when the cards of a guest are filtered as the store says at this moment, or says why they cannot be.
+func (f *Filter) Ready(ctx context.Context, id model.VMID) error {
+	if err := state.AwaitCached(ctx, f.Store, f.Mirror, state.ClusterFirewallKey); err != nil {
+		return err
+	}
+	filtered, err := f.apply(ctx)
+	if err == nil || !slices.ContainsFunc(filtered, func(g firewall.Guest) bool { return g.VMID == id }) {
+		return nil
+	}
+	return fmt.Errorf("guest %s has NICs with firewall=1: %w", id, err)
+}
+
+// apply returns the guests whose cards are to be filtered.
+func (f *Filter) apply(ctx context.Context) (filtered []firewall.Guest, err error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	s := f.Mirror.Snapshot()
+	cluster, err := clusterFirewall(s)
+	var unreadable error
+	if err != nil || cluster.Options["enable"] == "1" {
+		filtered, unreadable = f.guests(s, cluster)
+	}
+	if err == nil {
+		err = f.Set(ctx, cluster, filtered)
+	}
+	f.say(cmp.Or(err, unreadable))
+	return filtered, err
+}
+
+// say logs what is wrong, once.
+func (f *Filter) say(wrong error) {
+	said := ""
+	if wrong != nil {
+		said = wrong.Error()
+	}
+	if said != f.said && said != "" {
+		f.Log.Warn("cannot apply firewall rules to guest NICs", "err", said)
+	}
+	f.said = said
+}
+
+// guests are those that have cards with firewall=1. One whose rules cannot be read is closed, and unreadable says why.
+func (f *Filter) guests(s mirror.Snapshot, cluster *firewall.File) (out []firewall.Guest, unreadable error) {
+	for _, g := range f.here(s) {
+		next := firewall.Guest{VMID: g.ID, Cards: f.cards[g.ID], Arrived: !f.arrived[g.ID].IsZero()}
+		file, err := guestFirewall(s, g.ID)
+		if err == nil && file.Options["enable"] != "1" {
+			continue
+		}
+		if err == nil {
+			err = firewall.Check(cluster, file)
+		}
+		if err != nil {
+			unreadable, file = fmt.Errorf("new connections to guest %s are blocked: %w", g.ID, err), nil
+		}
+		next.File = file
+		out = append(out, next)
+	}
+	return out, unreadable
+}
+
+// here returns the guests with filtered NICs that are on this node or on their way to it.
+func (f *Filter) here(s mirror.Snapshot) []state.Guest {
+	local, _ := f.local.At(s)
+	all := slices.SortedFunc(maps.Values(local), func(a, b state.Guest) int { return cmp.Compare(a.ID, b.ID) })
+	arrived := map[model.VMID]time.Time{}
+	for id, at := range f.arrived {
+		if _, ok := state.GuestOn(s, f.Node, id); ok && time.Since(at) < firewall.ArrivalLasts {
+			arrived[id] = at
+		}
+	}
+	coming, _ := state.IntentsIn(s) // one that cannot be read brings nobody
+	for id, in := range coming {
+		if g, ok := state.GuestOn(s, in.Source, id); ok && in.Target == f.Node {
+			arrived[id] = time.Now()
+			if _, filtered := f.noteCards(g); filtered {
+				all = append(all, g)
+			}
+		}
+	}
+	f.arrived = arrived
+	return all
+}
+
+// filteredCards are the cards with firewall=1, those included that wait to be plugged in.
+func filteredCards(id model.VMID, conf *pveconf.Guest) []firewall.Card {
+	all := conf.Nets()
+	if next, err := pending.Merged(conf); err == nil {
+		for _, n := range next.Nets() {
+			if !slices.ContainsFunc(all, func(has pveconf.Net) bool { return has.Key == n.Key }) {
+				all = append(all, n)
+			}
+		}
+	}
+	var out []firewall.Card
+	for _, n := range all {
+		if _, i, ok := pveconf.SplitIndex(n.Key); ok && n.Firewall && n.Bridge != "" {
+			card := firewall.Card{Name: n.Key, Tap: qemu.TapName(id, i), Bridge: n.Bridge, MAC: n.MAC, Tagged: n.Tag > 0 || n.Trunks != nil}
+			if conf.Kind() == model.CT {
+				card.Tap, card.IP, card.IP6 = netconf.VethName(id, i), staticAddress(n, "ip"), staticAddress(n, "ip6")
+			}
+			out = append(out, card)
+		}
+	}
+	return out
+}
+
+// staticAddress is the address in an option of a container's NIC, or zero.
+func staticAddress(n pveconf.Net, option string) netip.Addr {
+	for _, p := range n.Props {
+		if prefix, err := netip.ParsePrefix(p.Value); err == nil && p.Key == option {
+			return prefix.Addr()
+		}
+	}
+	return netip.Addr{}
+}
+
+// clusterFirewall is what cluster.fw says; nobody changes it.
+func clusterFirewall(s mirror.Snapshot) (*firewall.File, error) {
+	return ParseFile(s, state.ClusterFirewallKey, firewall.OfCluster)
+}
+
+// guestFirewall is what a guest's file says; nobody changes it.
+func guestFirewall(s mirror.Snapshot, id model.VMID) (*firewall.File, error) {
+	return ParseFile(s, state.GuestFirewallKey(id), firewall.OfGuest)
+}
+
+// ParseFile parses a firewall file from the store cache.
+func ParseFile(s mirror.Snapshot, key string, kind firewall.Kind) (*firewall.File, error) {
+	r, err := mirror.Decode(s, key, func(data []byte) (*firewall.File, error) { return firewall.Parse(kind, data) })
+	if r.Value == nil {
+		r.Value = &firewall.File{}
+	}
+	return r.Value, err
+}

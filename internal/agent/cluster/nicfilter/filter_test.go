@@ -1,0 +1,91 @@
+package nicfilter_test
+
+import (
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/firewall"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestTheCardsWithAFirewallAreFilteredAsTheFilesSay(t *testing.T) {
+	n := agenttest.NewNode(t)
+	var fails error
+	wanted := n.Filters(&fails)
+	const on = "[OPTIONS]\nenable: 1\n"
+	n.Put(model.GuestConfigKey("n1", 100), "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\nnet1: virtio=BC:24:11:00:00:02,bridge=vmbr0\n"+
+		"\n[PENDING]\nnet2: virtio=BC:24:11:00:00:03,bridge=vmbr1,firewall=1\n")
+	n.Put(model.GuestConfigKey("n1", 101), "net0: virtio=BC:24:11:00:01:01,bridge=vmbr0,firewall=1\n")
+	n.Put(model.GuestConfigKey("n1", 102), "net0: virtio=BC:24:11:00:02:01,bridge=vmbr0,firewall=1\n")
+	n.Put(model.GuestConfigKey("n2", 103), "net0: virtio=BC:24:11:00:03:01,bridge=vmbr0,firewall=1\n")
+	n.Put(state.GuestFirewallKey(100), on)
+	n.Put(state.GuestFirewallKey(101), on+"[RULES]\nGROUP web\n")
+	n.Put(state.GuestFirewallKey(103), on)
+	for _, c := range []struct{ cluster, want string }{
+		{"", ""},
+		{on + "[group web]\n", "100 tap100i0 on vmbr0 tap100i2 on vmbr1\n101 tap101i0 on vmbr0\n"},
+		{on, "100 tap100i0 on vmbr0 tap100i2 on vmbr1\n101 tap101i0 on vmbr0 closed\n"},
+	} {
+		n.Put(state.ClusterFirewallKey, c.cluster)
+		testutil.Must(t, n.Member.Filter.Ready(t.Context(), 100))
+		if *wanted != c.want {
+			t.Errorf("with cluster.fw\n%sit is\n%swant\n%s", c.cluster, *wanted, c.want)
+		}
+	}
+	n.Put(model.GuestConfigKey("n1", 100), "cores: many\n")
+	testutil.Must(t, n.Member.Filter.Ready(t.Context(), 101))
+	if want := "100 tap100i0 on vmbr0 tap100i2 on vmbr1\n101 tap101i0 on vmbr0 closed\n"; *wanted != want {
+		t.Errorf("with a guest's file that cannot be read it is\n%swant\n%s", *wanted, want)
+	}
+}
+
+// From before its first packet here until its connections are known, a guest that moves has rules that let them go on.
+func TestTheRulesAreThereBeforeAGuestThatMoves(t *testing.T) {
+	n := agenttest.NewNode(t)
+	var fails error
+	wanted := n.Filters(&fails)
+	const on, card = "[OPTIONS]\nenable: 1\n", "net0: virtio=BC:24:11:00:00:01,bridge=vmbr0,firewall=1\n"
+	n.Put(state.ClusterFirewallKey, on)
+	n.Put(state.GuestFirewallKey(100), on)
+	look := func(what, want string) {
+		t.Helper()
+		testutil.Must(t, n.Member.Filter.Ready(t.Context(), 100))
+		if *wanted != want {
+			t.Errorf("%s: %q, want %q", what, *wanted, want)
+		}
+	}
+	n.Put(model.GuestConfigKey("n2", 100), card)
+	look("on another node", "")
+	intent := model.IntentPrefix + "100"
+	n.Put(intent, string(state.MustJSON(model.Intent{VMID: 100, Source: "n2", Target: "n1"})))
+	look("on its way", "100 tap100i0 on vmbr0 arrived\n")
+	n.Delete(intent)
+	look("when it stays there", "")
+	n.Put(intent, string(state.MustJSON(model.Intent{VMID: 100, Source: "n2", Target: "n1"})))
+	look("on its way again", "100 tap100i0 on vmbr0 arrived\n")
+	n.Delete(model.GuestConfigKey("n2", 100))
+	n.Put(model.GuestConfigKey("n1", 100), card)
+	n.Delete(intent)
+	look("when it is here", "100 tap100i0 on vmbr0 arrived\n")
+	(*n.Member.Filter.Arrived())[100] = time.Now().Add(-firewall.ArrivalLasts)
+	look("later", "100 tap100i0 on vmbr0\n")
+}
+
+func TestAGuestsRulesGoWithItAndComeWithItsClone(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	const rules = "[RULES]\nIN SSH(ACCEPT)\n"
+	n.Put(state.GuestFirewallKey(100), rules)
+	n.Put(state.GuestFirewallKey(200), "[OPTIONS]\nenable: 0\n") // left by another one
+	testutil.Must(t, n.Run(n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 200, Full: true})))
+	if got := n.Get(state.GuestFirewallKey(200)); got != rules {
+		t.Errorf("the clone has\n%s", got)
+	}
+	testutil.Must(t, n.DestroyGuest(100))
+	if got := n.Get(state.GuestFirewallKey(100)) + n.Get(state.GuestFirewallKey(200)); got != rules {
+		t.Errorf("left is\n%s", got)
+	}
+}

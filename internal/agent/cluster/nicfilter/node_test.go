@@ -1,0 +1,139 @@
+package nicfilter_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"net/netip"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/nicfilter"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/firewall"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func putMember(n *agenttest.Node, id, level int) {
+	name := fmt.Sprint("n", id)
+	n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{
+		Name: name, ID: id, Mgmt: fmt.Sprint("10.1.0.", id), Cluster: fmt.Sprint("10.2.0.", id), Level: level,
+	})))
+}
+
+func TestNodeFilterKnowsAllMembersAndReportsFailures(t *testing.T) {
+	n := agenttest.NewNode(t)
+	putMember(n, 1, 3)
+	putMember(n, 7, 3)
+	n.Put(state.ClusterFirewallKey, "[OPTIONS]\nenable: 1\n")
+	n.Put(state.NodeFirewallKey("n1"), "[RULES]\nIN SSH(ACCEPT)\n")
+	n.Put(state.DatacenterKey, "migration: secure,network=10.3.0.0/24\n")
+	n.Put(model.ConfigPrefix+"ceph.conf", "[global]\npublic_network = 10.4.0.0/24, 10.5.0.0/24\n")
+	var got firewall.Node
+	var failure error
+	f := nicfilter.NewNodeFilter(nicfilter.NodeDeps{
+		Node: "n1", Log: slog.New(slog.DiscardHandler), Mirror: n.Member.Mirror,
+		Networks: func(a ...string) ([]netip.Prefix, error) {
+			return []netip.Prefix{netip.MustParsePrefix(a[0] + "/24")}, nil
+		},
+		Set: func(_ context.Context, _ *firewall.File, node firewall.Node) error { got = node; return failure },
+	})
+	f.Apply(t.Context())
+	if !slices.Contains(got.Members, netip.MustParseAddr("10.2.0.7")) || fmt.Sprint(got.Networks) != "[10.1.0.1/24]" ||
+		len(got.File.Rules) != 1 || f.Problem() != "" {
+		t.Errorf("applied %+v, problem %q", got, f.Problem())
+	}
+	if networks := fmt.Sprint(got.Migration, got.Ceph); networks != "[10.3.0.0/24] [10.4.0.0/24 10.5.0.0/24]" {
+		t.Errorf("service networks: %s", networks)
+	}
+	failure = errors.New("no nft")
+	if f.Apply(t.Context()); f.Problem() != "no nft" {
+		t.Errorf("problem %q", f.Problem())
+	}
+	got, failure = firewall.Node{}, nil
+	n.Put(model.NodePrefix+"n7", "{")
+	if f.Apply(t.Context()); got.File != nil || f.Problem() == "" {
+		t.Errorf("with an unreadable member: applied %+v, problem %q", got, f.Problem())
+	}
+}
+
+func TestNodeRulesNeedUpgradedNodesAndKeepTheirNames(t *testing.T) {
+	n := agenttest.NewNode(t)
+	for id := 1; id <= 3; id++ {
+		putMember(n, id, 3)
+	}
+	putMember(n, 2, 2)
+	const rules = "[RULES]\nGROUP web\n"
+	n.Put(state.ClusterFirewallKey, "[group web]\n")
+	cluster := func(text string) error { return nicfilter.ValidateCluster(n.Member.Mirror.Snapshot(), []byte(text)) }
+	host := func(node string) error {
+		return nicfilter.ValidateNode(n.Member.Mirror.Snapshot(), state.NodeFirewallKey(node), []byte(rules))
+	}
+	for _, err := range []error{
+		cluster(rules + "[group web]\n"), cluster("[OPTIONS]\npolicy_in: DROP\n"),
+		cluster("[rules]\n# none\n"), host("n2"),
+	} {
+		if !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "node n2") {
+			t.Errorf("with an old node: %v", err)
+		}
+	}
+	testutil.Must(t, errors.Join(cluster("[OPTIONS]\nenable: 1\npolicy_in: ACCEPT\n"), host("n1")))
+	putMember(n, 2, 3)
+	testutil.Must(t, errors.Join(cluster(rules+"[group web]\n"), host("n2")))
+	n.Put(state.NodeFirewallKey("n2"), rules)
+	if err := cluster(""); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "nodes/n2/host.fw") {
+		t.Errorf("removing a group that a node uses: %v", err)
+	}
+	n.Delete(model.NodePrefix + "n2")
+	testutil.Must(t, cluster(""))
+}
+
+func TestAnOldNodeCannotJoinAClusterWithNodeRules(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Put(state.ClusterFirewallKey, "[RULES]\nIN SSH(ACCEPT)\n")
+	r := n.JoinRequest(2, time.Now())
+	r.Node.Level = 0
+	if _, err := n.Member.Membership.Admit(t.Context(), r, time.Unix(0, r.Time)); !errors.Is(err, model.ErrInvalid) {
+		t.Errorf("got %v", err)
+	}
+	r.Node.Level = ha.Level
+	testutil.Value(n.Member.Membership.Admit(t.Context(), r, time.Unix(0, r.Time)))(t)
+}
+
+func TestPacketLogKeepsTheNewestEntriesInOrder(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Put(state.ClusterFirewallKey, "[OPTIONS]\nenable: 1\n")
+	ctx, stop := context.WithCancel(t.Context())
+	l := nicfilter.NewPacketLog(nicfilter.LogDeps{
+		Log: slog.New(slog.DiscardHandler), Mirror: n.Member.Mirror,
+		Read: func(_ context.Context, logged func(firewall.LoggedPacket)) error {
+			for i := range 10004 {
+				logged(firewall.LoggedPacket{
+					Prefix: fmt.Sprint("6 in #", i), Bridged: true, Interface: fmt.Sprintf("tap%di0", 100+i%2),
+				})
+			}
+			stop()
+			return nil
+		},
+	})
+	l.Run(ctx)
+	got, err := l.Packets(101)
+	if err != nil || len(got) != 5000 {
+		t.Fatalf("%d entries: %v", len(got), err)
+	}
+	if !strings.Contains(got[0].Text, "#5:") || !strings.Contains(got[4999].Text, "#10003:") {
+		t.Errorf("from %q to %q", got[0].Text, got[4999].Text)
+	}
+
+	n.Put(model.VMIDPrefix+"101", "n1")
+	all, _ := l.Packets(0)
+	if got, _ := l.Packets(101); len(got) != 0 || len(all) != 10000 {
+		t.Errorf("a new guest with the same ID sees %d entries, and the node %d", len(got), len(all))
+	}
+}

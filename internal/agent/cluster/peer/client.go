@@ -1,0 +1,305 @@
+package peer
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"net"
+	"net/http"
+	"net/url"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/network"
+)
+
+// Deps are the dependencies of [Client].
+type Deps struct {
+	Node   string
+	Mirror *mirror.Mirror
+	Log    *slog.Logger
+	Roster state.Roster
+	TLS    *tls.Config
+}
+
+// Client reaches the other members' agents and answers them; it implements api.Peers.
+type Client struct {
+	Deps
+
+	dialer network.Dialer
+	mux    *http.ServeMux
+
+	mu         sync.Mutex
+	transports map[string]connections // guarded by mu
+}
+
+// New returns a new [Client]. It starts nothing.
+func New(d Deps) *Client {
+	return &Client{Deps: d, mux: http.NewServeMux(), transports: map[string]connections{}}
+}
+
+// connections are those to one life of a member at its addresses.
+type connections struct {
+	of string
+	tr *http.Transport
+}
+
+// LocalNode implements api.Peers.
+func (p *Client) LocalNode() string { return p.Node }
+
+// RoundTripper implements api.Peers.
+func (p *Client) RoundTripper(node string) (http.RoundTripper, error) {
+	return p.transport(node)
+}
+
+// Handler implements api.Peers.
+func (p *Client) Handler() http.Handler { return p.mux }
+
+// Response is the envelope of what agents tell each other.
+type Response[T any] struct {
+	Data  T      `json:"data"`
+	Kind  string `json:"kind,omitempty"`
+	Error string `json:"error,omitempty"`
+}
+
+// The longest requests, in bytes. That for a guest that arrives has what its cloud-init reads, 4 MiB at most, in base64.
+const (
+	strangerRequest = 1 << 20
+	memberRequest   = 8 << 20
+)
+
+// The requests that a node may send without being a member.
+const (
+	JoinPath       = "join"
+	StandingPath   = "standing"   // whether the node is still a member
+	GenerationPath = "generation" // whether the cluster was recovered without the node
+)
+
+// Handle serves a path below /api2/json/sauh/ by f; peer, the caller's node name, comes from its certificate. Only the
+// paths above are open to others than members.
+func Handle[Req, Resp any](p *Client, path string, f func(ctx context.Context, peer string, r Req) (Resp, error)) {
+	open := path == JoinPath || path == StandingPath || path == GenerationPath
+	p.mux.HandleFunc("POST /api2/json/sauh/"+path, func(w http.ResponseWriter, r *http.Request) {
+		var out Response[Resp]
+		err := func() (err error) {
+			peer := certs.PeerName(r.TLS)
+			if _, err := p.Roster.Node(peer); !open && err != nil {
+				return model.Errorf(model.ErrInvalid, "only cluster members may call this method")
+			}
+			var req Req
+			limit := int64(memberRequest)
+			if open {
+				limit = strangerRequest
+			}
+			if err := json.NewDecoder(io.LimitReader(r.Body, limit)).Decode(&req); err != nil {
+				return model.Invalidf("body", "%v", err)
+			}
+			out.Data, err = f(r.Context(), peer, req)
+			return err
+		}()
+		if err != nil {
+			if !open || path == JoinPath { // nodes without quorum ask each other all the time
+				p.Log.Info("peer request refused", "path", r.URL.Path, "from", r.RemoteAddr, "err", err)
+			}
+			out.Kind, out.Error = model.KindOf(err), err.Error()
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(out) // the caller notices a broken answer itself
+	})
+}
+
+// Call posts to another member's agent.
+func Call[Resp any](ctx context.Context, p *Client, node, path string, req any) (Resp, error) {
+	return request[Resp](ctx, p, http.MethodPost, node, "sauh/peer/"+path, bytes.NewReader(state.MustJSON(req)))
+}
+
+// Get reads a path below /nodes/NODE/ from another member's public API, as root. Use it for what an earlier release has
+// no peer request for.
+func Get[Resp any](ctx context.Context, p *Client, node, path string) (Resp, error) {
+	return request[Resp](ctx, p, http.MethodGet, node, "nodes/"+node+"/"+path, http.NoBody)
+}
+
+func request[Resp any](ctx context.Context, p *Client, method, node, path string, body io.Reader) (Resp, error) {
+	var out Response[Resp]
+	tr, err := p.transport(node)
+	if err != nil {
+		return out.Data, err
+	}
+	hr, err := http.NewRequestWithContext(ctx, method, "https://"+node+"/api2/json/"+path, body)
+	if err != nil {
+		return out.Data, err
+	}
+	resp, err := (&http.Client{Transport: tr}).Do(hr)
+	if errors.Is(err, context.Canceled) {
+		return out.Data, fmt.Errorf("request to node %s: %w", node, err) // whoever asked gave up: that says nothing of the node
+	}
+	if post := new(url.Error); errors.As(err, &post) {
+		err = post.Err // the address in it is none that a person knows
+	}
+	if err != nil {
+		return out.Data, model.Errorf(model.ErrUnavailable, "node %s is not responding: %s", node, strings.ReplaceAll(err.Error(), "\n", "; "))
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusNotFound {
+		return out.Data, model.Errorf(model.ErrUnavailable, "node %s runs an older version that does not support this operation; upgrade it", node)
+	}
+	if resp.StatusCode != http.StatusOK {
+		return out.Data, model.Errorf(model.ErrUnavailable, "node %s returned %s", node, resp.Status)
+	}
+	if err := json.NewDecoder(resp.Body).Decode(&out); err != nil {
+		return out.Data, fmt.Errorf("response from %s: %w", node, err)
+	}
+	if out.Error != "" {
+		return out.Data, model.FromKind(out.Kind, out.Error)
+	}
+	return out.Data, nil
+}
+
+// lastPatience is how long a node may write down what it has taken: its kernel can have a fifth of its memory that is not on the disks yet.
+const lastPatience = time.Hour
+
+// WipeTimeout is how long a node may take nothing while it clears a volume for what comes. A thick volume of 4 TB at 200 MB/s takes as long.
+const WipeTimeout = 6 * time.Hour
+
+// Stream posts what send writes to another member's agent, which answers when it has all. send gets io.ErrClosedPipe once the other end wants no more, or is silent for
+// longer than patience. How long send needs between two writes does not count. what is the name of it in errors.
+func Stream[Resp any](ctx context.Context, p *Client, node, path string, q url.Values, what string, patience time.Duration, send func(io.Writer) error) (Resp, error) {
+	var out Response[Resp]
+	tr, err := p.transport(node)
+	if err != nil {
+		return out.Data, err
+	}
+	silent := model.Errorf(model.ErrUnavailable, "node %s stopped responding while receiving %s; check the node and its storages", node, what)
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	stall := time.AfterFunc(patience, func() { cancel(silent) })
+	defer stall.Stop()
+	stall.Stop() // until something is written
+	body, w := io.Pipe()
+	hr, err := http.NewRequestWithContext(ctx, http.MethodPost, "https://"+node+"/api2/json/sauh/peer/"+path+"?"+q.Encode(), body)
+	if err != nil {
+		return out.Data, err
+	}
+	sent := make(chan error, 1)
+	go func() {
+		err := send(patientWriter{w, stall, patience})
+		stall.Reset(max(lastPatience, patience))
+		w.CloseWithError(err)
+		sent <- err
+	}()
+	resp, err := (&http.Client{Transport: tr}).Do(hr)
+	if err == nil {
+		err = json.NewDecoder(resp.Body).Decode(&out)
+		resp.Body.Close()
+	}
+	_ = body.Close() // ends send if the other end wants no more
+	own := <-sent
+	switch {
+	case (own != nil || err != nil) && errors.Is(context.Cause(ctx), silent):
+		return out.Data, silent
+	case own != nil && !errors.Is(own, io.ErrClosedPipe):
+		return out.Data, own
+	case err != nil:
+		return out.Data, model.Errorf(model.ErrUnavailable, "node %s did not receive %s: %v", node, what, err)
+	case out.Error != "":
+		return out.Data, model.FromKind(out.Kind, out.Error)
+	}
+	return out.Data, nil
+}
+
+// patientWriter lets a timer run while a write waits.
+type patientWriter struct {
+	to       io.Writer
+	stall    *time.Timer
+	patience time.Duration
+}
+
+func (w patientWriter) Write(b []byte) (int, error) {
+	w.stall.Reset(w.patience)
+	defer w.stall.Stop()
+	return w.to.Write(b)
+}
+
+// transport returns the connections to a member's API; they are kept and shared while the member lives. Those to a node that
+// was booted or cut off since are given up: nobody is at their other end, and who used one would wait for seconds until that is noticed.
+func (p *Client) transport(node string) (http.RoundTripper, error) {
+	n, err := p.Roster.Node(node)
+	if err != nil {
+		return nil, err
+	}
+	live, err := mirror.Get[model.Live](p.Mirror.Snapshot(), model.LivePrefix+node)
+	if err != nil {
+		live.Value = model.Live{} // what cannot be read is one life
+	}
+	of := fmt.Sprint(n.Mgmt, " ", n.Cluster, " ", live.Value.BootID, " ", live.Value.Epoch)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	old := p.transports[node]
+	if old.tr != nil && old.of == of {
+		return old.tr, nil
+	}
+	if old.tr != nil {
+		old.tr.CloseIdleConnections()
+	}
+	conf := p.TLS.Clone()
+	conf.ServerName = n.Name
+	tr := &http.Transport{
+		// A forwarded upload waits until the node accepts it. Otherwise a refusal could be lost in a connection reset.
+		ExpectContinueTimeout: 30 * time.Second,
+
+		TLSClientConfig: conf,
+		TLSNextProto:    map[string]func(string, *tls.Conn) http.RoundTripper{},
+		DialContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
+			ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+			defer cancel()
+			return p.dialer.DialAny(ctx, "tcp", []string{net.JoinHostPort(n.Cluster, APIPort), net.JoinHostPort(n.Mgmt, APIPort)})
+		},
+		MaxIdleConnsPerHost: 8, IdleConnTimeout: 90 * time.Second, TLSHandshakeTimeout: 3 * time.Second,
+		DisableCompression: true, // what a client asked for is passed on as it is
+	}
+	if len(n.Addresses()) > 1 {
+		tr.DialContext = network.Redialer{Dial: tr.DialContext, TLS: conf, Replace: func(net.Conn) { p.retire(node, tr) }}.DialContext
+	}
+	p.transports[node] = connections{of, tr}
+	return tr, nil
+}
+
+// retire makes further requests to a node use new connections. The old ones close when their requests end.
+func (p *Client) retire(node string, tr *http.Transport) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.transports[node].tr == tr {
+		delete(p.transports, node)
+	}
+	tr.CloseIdleConnections()
+}
+
+// HandleStream serves the requests that other nodes send to path with Stream.
+func (p *Client) HandleStream(path string, h http.HandlerFunc) {
+	p.mux.HandleFunc("POST /api2/json/sauh/peer/"+path, h)
+}
+
+// HandleMember serves a path with a format of its own to members; node is the caller's name.
+func (p *Client) HandleMember(path string, h func(w http.ResponseWriter, r *http.Request, node string)) {
+	p.HandleStream(path, func(w http.ResponseWriter, r *http.Request) {
+		node := certs.PeerName(r.TLS)
+		if _, err := p.Roster.Node(node); err != nil {
+			http.Error(w, "only cluster members may call this method", http.StatusForbidden)
+			return
+		}
+		h(w, r, node)
+	})
+}
+
+// APIPort is the port of the API, as in Proxmox VE.
+const APIPort = "8006"

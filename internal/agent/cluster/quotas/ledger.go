@@ -1,0 +1,124 @@
+package quotas
+
+import (
+	"path"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/quota"
+)
+
+// Keys of the store.
+const (
+	usersKey = model.ConfigPrefix + "user.cfg"
+	poolsKey = model.ConfigPrefix + access.PoolsFile
+	// serialPrefix + pool is written, and compared, by each transaction that grows the pool's usage.
+	serialPrefix = "quota/pool/"
+	// claimPrefix + node + "/" + token is a claim.
+	claimPrefix = "quota/claim/"
+	// sizesPrefix + vmid is a measurement.
+	sizesPrefix = "quota/sizes/"
+)
+
+// claim is the usage that an operation in progress may give a guest.
+type claim struct {
+	VMID model.VMID `json:"vmid"`
+	// Pool counts the claim while the guest is in none.
+	Pool  string      `json:"pool"`
+	Usage quota.Usage `json:"usage"`
+}
+
+// ledger is the usage of all pools at one revision.
+type ledger struct {
+	snap   mirror.Snapshot
+	config *access.Config
+	guests map[model.VMID]state.Guest
+	claims []claim
+}
+
+func newLedger(snap mirror.Snapshot, config *access.Config) *ledger {
+	l := &ledger{snap: snap, config: config, guests: map[model.VMID]state.Guest{}}
+	for _, g := range state.GuestsIn(snap) {
+		l.guests[g.ID] = g
+	}
+	claims, _ := mirror.List[claim](snap, claimPrefix) // the mirror logs a record that cannot be read
+	for key, c := range claims {
+		if isMember(snap, path.Dir(key)) {
+			l.claims = append(l.claims, c.Value)
+		}
+	}
+	return l
+}
+
+func isMember(snap mirror.Snapshot, node string) bool {
+	_, ok := snap.Get(model.NodePrefix + node)
+	return ok
+}
+
+// measured returns the recorded sizes of a guest's volumes. The caller does not change them.
+func (l *ledger) measured(id model.VMID) quota.Sizes {
+	if _, exists := l.guests[id]; !exists { // the record may be that of an earlier guest
+		return nil
+	}
+	return measurementIn(l.snap, id).Value.Sizes
+}
+
+// configured is the usage of a guest without its claims.
+func (l *ledger) configured(id model.VMID) quota.Usage {
+	g, exists := l.guests[id]
+	if !exists {
+		return quota.Usage{}
+	}
+	return quota.Of(id, g.Config, l.measured(id))
+}
+
+// claimed is the usage of a guest with its claims.
+func (l *ledger) claimed(id model.VMID) quota.Usage {
+	u := l.configured(id)
+	for _, c := range l.claims {
+		if c.VMID == id {
+			u = u.Max(c.Usage)
+		}
+	}
+	return u
+}
+
+// members returns the usage of each guest of a pool and of the pools inside it.
+func (l *ledger) members(pool string) map[model.VMID]quota.Usage {
+	within := func(name string) bool { return name == pool || strings.HasPrefix(name, pool+"/") }
+	out := map[model.VMID]quota.Usage{}
+	for name, p := range l.config.Pools {
+		if within(name) {
+			for id := range p.Guests {
+				out[id] = l.claimed(id)
+			}
+		}
+	}
+	for _, c := range l.claims {
+		if within(c.Pool) && l.config.PoolOf(c.VMID) == "" {
+			out[c.VMID] = l.claimed(c.VMID)
+		}
+	}
+	return out
+}
+
+func total(members map[model.VMID]quota.Usage) (sum quota.Usage) {
+	for _, u := range members {
+		sum = sum.Plus(u)
+	}
+	return sum
+}
+
+// serialize makes txn conflict with every other transaction that has grown one of the pools since the snapshot.
+func (l *ledger) serialize(txn *store.Txn, pools []string) {
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(pools))) {
+		kv, _ := l.snap.Get(serialPrefix + name)
+		txn.If = append(txn.If, store.Cond{Key: serialPrefix + name, Revision: kv.ModRevision})
+		txn.Then = append(txn.Then, store.Put(serialPrefix+name, []byte("1")))
+	}
+}

@@ -1,0 +1,35 @@
+package state
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+)
+
+// catchUpTimeout bounds one wait for the mirror, which stops before the lease does when the agent exits.
+const catchUpTimeout = 5 * time.Second
+
+// AfterCatchUp is a store whose first Get succeeds only when the mirror is up to date. An agent can start with a saved
+// copy of the configuration, and must not get its lease, which lets HA stop guests, while the mirror still shows that.
+type AfterCatchUp struct {
+	store.Store
+	Mirror *mirror.Mirror
+
+	caughtUp atomic.Bool
+}
+
+// Get implements store.Store.
+func (s *AfterCatchUp) Get(ctx context.Context, key string, r store.Read) (store.KV, error) {
+	if !s.caughtUp.Load() {
+		brief, cancel := context.WithTimeout(ctx, catchUpTimeout)
+		defer cancel()
+		if AwaitCached(brief, s.Store, s.Mirror, key) != nil {
+			return store.KV{}, store.ErrNoQuorum
+		}
+		s.caughtUp.Store(true)
+	}
+	return s.Store.Get(ctx, key, r)
+}

@@ -1,0 +1,31 @@
+package state
+
+import (
+	"crypto/rand"
+	"fmt"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/floating"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// DatacenterIn returns datacenter.cfg or, if it cannot be parsed, its last valid content.
+func DatacenterIn(s mirror.Snapshot) pveconf.Datacenter {
+	rec, _ := Effective(s, DatacenterKey, pveconf.ParseDatacenter) // without a valid content, the defaults apply
+	return rec.Value
+}
+
+// RandomMAC returns a random MAC address with the cluster's prefix.
+func RandomMAC(d pveconf.Datacenter) string {
+	var b [6]byte
+	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux
+	prefix := d.MACPrefix()
+	return prefix + strings.ReplaceAll(fmt.Sprintf("% X", b[:]), " ", ":")[len(prefix):]
+}
+
+// ClusterAddressIn returns the cluster address. It is the zero value if there is none, or if its record is damaged.
+func ClusterAddressIn(s mirror.Snapshot) floating.Config {
+	c, _ := mirror.Get[floating.Config](s, floating.ConfigKey) // the mirror logs an unreadable record
+	return c.Value
+}

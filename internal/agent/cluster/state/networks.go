@@ -1,0 +1,90 @@
+package state
+
+import (
+	"fmt"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
+)
+
+// NetworksOf returns the bridges that a node must have to start a guest. A hook script may create a plain bridge, so a
+// guest with one needs only its VNets.
+func NetworksOf(s mirror.Snapshot, conf *pveconf.Guest) (bridges []string) {
+	if keys, _ := pending.Keys(conf); len(keys) > 0 && conf.Suspended() == nil { // a start applies them
+		if next, err := pending.Merged(conf); err == nil {
+			conf = next
+		}
+	}
+	for _, nic := range conf.Nets() {
+		if nic.Bridge == "" || slices.Contains(bridges, nic.Bridge) {
+			continue
+		}
+		if conf.HookScript() == "" || isVNet(s, nic.Bridge) {
+			bridges = append(bridges, nic.Bridge)
+		}
+	}
+	return bridges
+}
+
+func isVNet(s mirror.Snapshot, name string) bool {
+	applied, _ := mirror.Get[sdn.Applied](s, sdn.AppliedKey) // an unreadable record has no networks
+	_, ok := applied.Value.Network(name)
+	return ok
+}
+
+// NetworkFaults returns those of the bridges and VNets that do not work on a node. Records that are absent, unreadable
+// or out of date report no fault, except for a VNet on a node that has never published any.
+func NetworkFaults(s mirror.Snapshot, node string, bridges []string) map[string]place.NetworkFault {
+	if len(bridges) == 0 {
+		return nil
+	}
+	existing, known := bridgesOn(s, node)
+	applied, problems := vnetsOn(s, node)
+	_, reports := s.Get(sdn.StatusPrefix + node)
+	faults := map[string]place.NetworkFault{}
+	for _, name := range bridges {
+		f := place.NetworkFault{Missing: known && !slices.Contains(existing, name)}
+		switch vnet, isVNet := applied.Network(name); {
+		case isVNet && !vnet.On(node):
+			f.Reason = fmt.Sprintf("%s is not in zone %s of network %s", node, vnet.Zone, name)
+		case isVNet && problems[name] != "":
+			f.Reason = fmt.Sprintf("network %s does not work on %s (%s)", name, node, problems[name])
+		case f.Missing:
+			f.Reason = fmt.Sprintf("%s has no bridge %s", node, name)
+		case isVNet && !known && !reports:
+			f.Reason = fmt.Sprintf("%s has never reported guest networks; it may run an older version", node)
+		default:
+			continue
+		}
+		faults[name] = f
+	}
+	return faults
+}
+
+// bridgesOn returns the bridges of a node, if its current agent has published them.
+func bridgesOn(s mirror.Snapshot, node string) (bridges []string, known bool) {
+	published, err := mirror.Get[ha.NodeBridges](s, model.HABridgesPrefix+node)
+	live, _ := mirror.Get[model.Live](s, model.LivePrefix+node) // an unreadable record matches no boot
+	member, _ := mirror.Get[model.Node](s, model.NodePrefix+node)
+	b := published.Value
+	return b.Bridges, err == nil && b.BootID != "" && b.BootID == live.Value.BootID && b.Version == member.Value.Version
+}
+
+// vnetsOn returns the applied VNets, and the problems that a node has with this revision of them.
+func vnetsOn(s mirror.Snapshot, node string) (sdn.Applied, map[string]string) {
+	applied, err := mirror.Get[sdn.Applied](s, sdn.AppliedKey)
+	if err != nil {
+		return sdn.Applied{}, nil
+	}
+	status, err := mirror.Get[sdn.Status](s, sdn.StatusPrefix+node)
+	if err != nil || status.Value.Revision != applied.Revision {
+		return applied.Value, nil
+	}
+	return applied.Value, status.Value.Problems
+}

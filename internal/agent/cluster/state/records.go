@@ -1,0 +1,206 @@
+package state
+
+import (
+	"bytes"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/limits"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// WriteError turns the store's errors into sentences.
+func WriteError(what string, err error) error {
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, store.ErrNoQuorum):
+		return model.Errorf(model.ErrNoQuorum, "%s: no quorum: changes require a majority of the cluster's nodes to be reachable (see `sauh cluster status`, or `sauh cluster recover --help` if most nodes are lost for good)", what)
+	case errors.Is(err, store.ErrConflict):
+		return model.Errorf(model.ErrConflict, "%s: modified concurrently; check the current state and retry", what)
+	}
+	return fmt.Errorf("%s: %w", what, err)
+}
+
+// EditTries is how often an edit is repeated when somebody else was faster.
+const EditTries = 5
+
+// Read is a linearizable Get for which a key that is not there is an empty one of revision 0.
+func Read(ctx context.Context, st store.Store, key string) (store.KV, error) {
+	kv, err := st.Get(ctx, key, store.Linearizable)
+	if errors.Is(err, store.ErrNotFound) {
+		return store.KV{Key: key}, nil
+	}
+	return kv, err
+}
+
+// EditKeys changes keys in one transaction by read, change, compare and write, again when somebody else was faster. f is given their values, nil for
+// one that is not there, and returns the new ones in the same order, nil for one that is not to be there.
+func EditKeys(ctx context.Context, st store.Store, what string, keys []string, f func(old [][]byte) ([][]byte, error)) error {
+	for range EditTries {
+		txn, old := store.Txn{}, make([][]byte, len(keys))
+		for i, key := range keys {
+			kv, err := Read(ctx, st, key)
+			if err != nil {
+				return WriteError(what, err)
+			}
+			old[i] = kv.Value
+			txn.If = append(txn.If, store.Cond{Key: key, Revision: kv.ModRevision})
+		}
+		next, err := f(old)
+		if err != nil {
+			return err
+		}
+		for i, key := range keys {
+			if err := limits.CheckFile(key, old[i], next[i]); err != nil {
+				return err
+			}
+			switch {
+			case len(keys) > 1 && txn.If[i].Revision != 0 && next[i] != nil && bytes.Equal(next[i], old[i]): // of several files those that change
+			case next[i] != nil:
+				txn.Then = append(txn.Then, store.Put(key, next[i]))
+			case txn.If[i].Revision != 0:
+				txn.Then = append(txn.Then, store.Delete(key))
+			}
+		}
+		if len(txn.Then) == 0 {
+			return nil // they are so already
+		}
+		if _, err = st.Txn(ctx, txn); !errors.Is(err, store.ErrConflict) {
+			return WriteError(what, err)
+		}
+	}
+	return WriteError(what, store.ErrConflict)
+}
+
+// EditFiles is [EditKeys] for configuration files by their paths. f changes the map in place; nil deletes a file.
+func EditFiles(ctx context.Context, st store.Store, what string, paths []string, f func(map[string][]byte) error) error {
+	keys := make([]string, len(paths))
+	for i, path := range paths {
+		keys[i] = model.ConfigPrefix + path
+	}
+	return EditKeys(ctx, st, what, keys, func(old [][]byte) ([][]byte, error) {
+		files := map[string][]byte{}
+		for i, path := range paths {
+			files[path] = old[i]
+		}
+		err := f(files)
+		next := make([][]byte, len(paths))
+		for i, path := range paths {
+			next[i] = files[path]
+		}
+		return next, err
+	})
+}
+
+// EditFile changes one configuration file, which may become empty and stays.
+func EditFile(ctx context.Context, st store.Store, what, key string, f func(old []byte) ([]byte, error)) error {
+	return EditRecord(ctx, st, what, key, func(old []byte) ([]byte, error) {
+		next, err := f(old)
+		if next == nil {
+			next = []byte{}
+		}
+		if _, id, isGuest := model.ParseGuestConfigKey(key); isGuest && err == nil && len(next) > len(old) {
+			err = CheckGuestSize(id, next)
+		}
+		return next, err
+	})
+}
+
+// MaxGuestBytes bounds a guest's file, which every node keeps in memory some two thousand times while it is changed again and again. A snapshot
+// takes about a kilobyte of it.
+const MaxGuestBytes = 128 << 10
+
+// CheckGuestSize rejects a guest configuration that is larger than MaxGuestBytes.
+func CheckGuestSize(id model.VMID, file []byte) error {
+	if len(file) <= MaxGuestBytes {
+		return nil
+	}
+	return model.Errorf(model.ErrInvalid, "the configuration of guest %s would be %d KiB including snapshots, over the limit of %d KiB; delete "+
+		"snapshots, or shorten descriptions and keys", id, len(file)>>10, MaxGuestBytes>>10)
+}
+
+// CheckGuestFile applies the limits to a whole file before it is parsed, which is slow for a file far beyond them.
+func CheckGuestFile(node string, id model.VMID, old, next []byte) error {
+	if len(next) > len(old) {
+		if err := CheckGuestSize(id, next); err != nil {
+			return err
+		}
+	}
+	if err := limits.CheckFile(model.GuestConfigKey(node, id), old, next); err != nil {
+		return err
+	}
+	return limits.CheckSizes(old, next, guestSizes)
+}
+
+// EditRecord changes one record; nil deletes it.
+func EditRecord(ctx context.Context, st store.Store, what, key string, f func(old []byte) ([]byte, error)) error {
+	return EditKeys(ctx, st, what, []string{key}, func(old [][]byte) ([][]byte, error) {
+		next, err := f(old[0])
+		return [][]byte{next}, err
+	})
+}
+
+// AwaitCached returns when this node knows what was just written to key, so that whoever asked for it finds it.
+func AwaitCached(ctx context.Context, st store.Store, seen *mirror.Mirror, key string) error {
+	_, revision, err := st.List(ctx, key, store.Linearizable)
+	if err != nil {
+		return WriteError("read back "+strings.TrimPrefix(key, model.ConfigPrefix), err)
+	}
+	return seen.Await(ctx, revision)
+}
+
+// RetryNoQuorum repeats f while it reports that there is no quorum, for at most limit.
+func RetryNoQuorum(ctx context.Context, limit time.Duration, f func() error) error {
+	deadline := time.Now().Add(limit)
+	for {
+		err := f()
+		if !errors.Is(err, store.ErrNoQuorum) || time.Now().After(deadline) || ctx.Err() != nil {
+			return err
+		}
+		Sleep(ctx, 100*time.Millisecond)
+	}
+}
+
+// MustJSON encodes a value that cannot fail to encode.
+func MustJSON(v any) []byte {
+	data, err := json.Marshal(v)
+	if err != nil {
+		panic("encode record: " + err.Error())
+	}
+	return data
+}
+
+// Sleep returns after d, or when ctx is done.
+func Sleep(ctx context.Context, d time.Duration) {
+	t := time.NewTimer(d)
+	defer t.Stop()
+	select {
+	case <-ctx.Done():
+	case <-t.C:
+	}
+}
+
+// Rest pauses a loop for twice as long as its last attempt took, within the given limits. On an overloaded node,
+// attempts that time out and are repeated at once would keep each other from ever succeeding.
+func Rest(ctx context.Context, began time.Time, least, most time.Duration) {
+	Sleep(ctx, max(least, min(2*time.Since(began), most)))
+}
+
+// NewUUID returns a random UUID.
+func NewUUID() string {
+	var b [16]byte
+	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux
+	b[6], b[8] = b[6]&0x0f|0x40, b[8]&0x3f|0x80
+	return fmt.Sprintf("%x-%x-%x-%x-%x", b[0:4], b[4:6], b[6:8], b[8:10], b[10:])
+}
+
+// QuorumTimeout is how long a write that completes a long operation waits for quorum to return.
+const QuorumTimeout = 40 * time.Second

@@ -1,0 +1,250 @@
+package storages
+
+import (
+	"context"
+	"errors"
+	"io"
+	"os"
+	"strings"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/catalog"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/fetch"
+	"sauh.dev/sauh/internal/storage/nfs"
+)
+
+// FilesDeps are the dependencies of [Files].
+type FilesDeps struct {
+	Storages *Service
+	Tasks    *task.List
+	Peers    *peer.Client
+	// CopyAttached has the QEMU of a running guest of this node copy one of its disks to a new volume on the same
+	// storage. It returns model.ErrNotFound if no such guest has the volume.
+	CopyAttached func(ctx context.Context, volid string, a storage.Allocation, t *task.Task) (storage.Volume, error)
+}
+
+// Files brings files to this node's storages; it implements api.StorageFiles.
+type Files struct{ FilesDeps }
+
+// NewFiles returns a new [Files]. It starts nothing.
+func NewFiles(d FilesDeps) *Files {
+	return &Files{FilesDeps: d}
+}
+
+func (s *Files) keeper(name, content string) (storage.Keeper, error) {
+	d, err := s.Storages.Driver(name)
+	if err != nil {
+		return nil, err
+	}
+	if !s.Storages.Quorate() {
+		return nil, state.WriteError("add a file to "+name, store.ErrNoQuorum)
+	}
+	k, ok := d.(storage.Keeper)
+	if !ok {
+		return nil, model.Errorf(model.ErrInvalid, "storage '%s' does not support files; use a storage of type dir or nfs", name)
+	}
+	if content == storage.Snippets {
+		snippets, err := snippetsOf(d, name)
+		return snippetKeeper{k, snippets}, err
+	}
+	return k, nil
+}
+
+// CheckFile implements api.StorageFiles.
+func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) error {
+	f.Replace = !f.Ambiguous
+	return s.Check(ctx, name, f)
+}
+
+// Check returns an error if a storage would refuse a file whose name a user has chosen.
+func (s *Files) Check(ctx context.Context, name string, f storage.File) error {
+	if catalog.IsReserved(f.Name) { // other users' guests would be created from it
+		return model.Invalidf("filename", "%s is reserved for the image catalog; choose another name", f.Name)
+	}
+	k, err := s.keeper(name, f.Content)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
+	defer cancel()
+	return k.CheckFile(ctx, f)
+}
+
+// Upload implements api.StorageFiles. As in Proxmox VE, an upload replaces a file of the same name, and a download
+// does not.
+func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader) (string, error) {
+	f.Replace = !f.Ambiguous
+	if err := s.Check(ctx, name, f); err != nil {
+		return "", err
+	}
+	checked, err := sum.Reader(r)
+	if err != nil {
+		return "", err
+	}
+	read := &drained{r: checked, done: make(chan struct{})}
+	upid, err := s.Tasks.Start(ctx, "imgcopy", name, func(ctx context.Context, t *task.Task) error {
+		defer read.end()
+		storage.Phase(ctx, model.PhaseCopy)
+		return s.Receive(ctx, name, f, sum, read, t.Logf)
+	})
+	if err != nil {
+		return "", err
+	}
+	select {
+	case <-read.done:
+	case <-ctx.Done(): // then reading fails, too
+	}
+	return upid, nil
+}
+
+// Receive saves what r returns as a file. sum is only for the log: r verifies it. Errors as [storage.Keeper].
+func (s *Files) Receive(
+	ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader, logf func(string, ...any),
+) error {
+	release, err := s.Storages.Hold(ctx, "transfer of "+f.Name, name)
+	if err != nil {
+		return err
+	}
+	defer release()
+	k, err := s.keeper(name, f.Content)
+	if err != nil {
+		return err
+	}
+	logf("file %s, content type %s", f.Name, f.Content)
+	v, err := k.ReceiveFile(ctx, f, storage.Counted(ctx, r, f.Size))
+	if err != nil {
+		return err
+	}
+	if sum.Algorithm != "" {
+		logf("%s checksum verified", sum.Algorithm)
+	}
+	logf("saved %s (%s)", v.ID, units.FormatBytes(v.Used))
+	return nil
+}
+
+// drained closes done when nobody reads r any more.
+type drained struct {
+	r    io.Reader
+	once sync.Once
+	done chan struct{}
+}
+
+func (d *drained) Read(p []byte) (int, error) {
+	n, err := d.r.Read(p)
+	if err != nil {
+		d.end()
+	}
+	return n, err
+}
+
+func (d *drained) end() { d.once.Do(func() { close(d.done) }) }
+
+// Download implements api.StorageFiles.
+func (s *Files) Download(ctx context.Context, name string, f storage.File, sum api.Checksum, from api.Source) (string, error) {
+	if err := from.Check(); err != nil {
+		return "", err
+	}
+	if _, err := sum.Reader(nil); err != nil {
+		return "", err
+	}
+	if err := s.Check(ctx, name, f); errors.Is(err, storage.ErrExists) {
+		return s.DownloadExisting(ctx, name, f, sum, err)
+	} else if err != nil {
+		return "", err
+	}
+	return s.Tasks.Start(ctx, "download", name, func(ctx context.Context, t *task.Task) error {
+		t.Logf("downloading %s", from)
+		storage.Phase(ctx, model.PhaseDownload)
+		body, size, err := fetch.Open(ctx, s.withProxy(from))
+		if err != nil {
+			return err
+		}
+		defer body.Close()
+		f.Size = size
+		checked, err := sum.Reader(body)
+		if err != nil {
+			return err
+		}
+		if from.Compression != "" {
+			checked, f.Size = storage.Counted(ctx, checked, size), 0
+			ctx = storage.WithProgress(ctx, func(int64, int64) {}) // only the compressed size is known
+		}
+		plain, err := fetch.Decompress(ctx, checked, from.Compression)
+		if err != nil {
+			return err
+		}
+		defer plain.Close()
+		defer body.Close() // first, because the decompressor may be waiting for it
+		return s.Receive(ctx, name, f, sum, plain, t.Logf)
+	})
+}
+
+// AskSource implements api.StorageFiles.
+func (s *Files) AskSource(ctx context.Context, from api.Source) (api.SourceInfo, error) {
+	return fetch.Ask(ctx, s.withProxy(from))
+}
+
+// withProxy applies http_proxy of datacenter.cfg. The doctor reports an invalid one.
+func (s *Files) withProxy(from api.Source) api.Source {
+	from.Proxy, _ = state.DatacenterIn(s.Storages.Mirror.Snapshot()).HTTPProxy()
+	return from
+}
+
+// ImageFile is the file of an image to be imported, which is given by its path, or as a storage's: "nas:import/x.ova/disk.vmdk".
+func (s *Service) ImageFile(ctx context.Context, image string) (string, error) {
+	if strings.HasSuffix(strings.ToLower(image), ".ovf") {
+		return "", model.Errorf(model.ErrInvalid, "%s describes an appliance and is not a disk image: import it with "+
+			"`sauh vm import`, or with Import in the storage's file list", image)
+	}
+	if storage.IsTemplate(image) {
+		return "", model.Errorf(model.ErrInvalid, "%s is a container template, not a disk image: use it with "+
+			"`sauh ct create`", image)
+	}
+	name, isVolume := state.VolumeStorage(image)
+	if !isVolume {
+		return decodedPath(ctx, image)
+	}
+	d, err := s.Driver(name)
+	if err != nil {
+		return "", err
+	}
+	if _, unmounted := d.(*nfs.Direct); unmounted && !storage.IsImport(image) { // which says so itself
+		return "", model.Invalidf("import-from", "%s is on a server that this node does not mount, so concurrent writes by a guest cannot be "+
+			"detected; clone its guest, or export the disk to a file first with `sauh vm disk export`", image)
+	}
+	volid, member := storage.SplitArchive(image)
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	if plain := storage.UnescapeImport(volid); plain != volid && storage.IsImport(volid) {
+		if file, err := pathOf(ctx, d, plain); err == nil {
+			return file + member, nil
+		}
+	}
+	file, err := pathOf(ctx, d, volid)
+	return file + member, err
+}
+
+// decodedPath returns the file that a path with %20 or %2C stands for, if it exists, and the path itself otherwise.
+func decodedPath(ctx context.Context, image string) (string, error) {
+	path, member := storage.SplitArchive(image)
+	plain := storage.UnescapeImport(path)
+	if plain == path {
+		return image, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, Timeout)
+	defer cancel()
+	return storage.Within(ctx, func() (string, error) {
+		if _, err := os.Stat(plain); err == nil {
+			return plain + member, nil
+		}
+		return image, nil
+	}, func(cause error) error { return storage.Away("image %s is not responding: %v", plain, cause) })
+}

@@ -1,0 +1,172 @@
+package storages
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"slices"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// No guest's configuration names a volume while it is being created. So each node lists such operations in a key of its
+// own, and a transaction that takes a storage away compares the keys of all nodes. Either it sees the hold and refuses,
+// or it commits first and the operation no longer finds the storage. A key is emptied and never deleted, so that a
+// hold that came and went changes its revision too.
+
+// hold is one operation that creates volumes on a storage.
+type hold struct {
+	Storage string `json:"storage"`
+	What    string `json:"what"`
+}
+
+// holds are those of this node. The zero value is ready.
+type holds struct {
+	writing sync.Mutex // held while the key is written; each write is bounded by Timeout
+
+	mu  sync.Mutex
+	all []*hold
+}
+
+func (h *holds) edit(f func([]*hold) []*hold) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.all = f(h.all)
+}
+
+func (h *holds) record() []byte {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.all) == 0 {
+		return []byte(noHolds)
+	}
+	return state.MustJSON(h.all)
+}
+
+const noHolds = "[]"
+
+// Hold keeps all nodes from removing, relocating or disabling storages until release is called. what names the
+// operation, such as "creation of guest 100". The caller opens its drivers afterwards, and releases when a guest's
+// configuration names the new volumes. Empty names are skipped. model.ErrNoQuorum.
+func (s *Service) Hold(ctx context.Context, what string, names ...string) (release func(), err error) {
+	var own []*hold
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if name != "" {
+			own = append(own, &hold{name, what})
+		}
+	}
+	if len(own) == 0 {
+		return func() {}, nil
+	}
+	s.holds.edit(func(all []*hold) []*hold { return append(all, own...) })
+	drop := func() {
+		s.holds.edit(func(all []*hold) []*hold {
+			return slices.DeleteFunc(all, func(h *hold) bool { return slices.Contains(own, h) })
+		})
+	}
+	if err := s.publishHolds(ctx, what); err != nil {
+		drop()
+		return nil, err
+	}
+	release = func() {
+		drop()
+		_ = s.publishHolds(context.WithoutCancel(ctx), what) // dropStaleHolds retries
+	}
+	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
+		release()
+		return nil, err
+	}
+	s.admitHeld(ctx, own)
+	return release, nil
+}
+
+// admitHeld gives this node access to storages that another node has added a moment ago. Otherwise that happens in the
+// background, some seconds later.
+func (s *Service) admitHeld(ctx context.Context, held []*hold) {
+	set, err := s.Cached()
+	if err != nil || s.Admit == nil {
+		return
+	}
+	for _, h := range held {
+		if st := find(set.All, h.Storage); st != nil && st.OnNode(s.Node) {
+			_ = s.Admit(ctx, *st) // the node may have access already; if not, the operation says so
+		}
+	}
+}
+
+// publishHolds brings this node's key up to date.
+func (s *Service) publishHolds(ctx context.Context, what string) error {
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	s.holds.writing.Lock()
+	defer s.holds.writing.Unlock()
+	keys := []string{model.StorageUsePrefix + s.Node}
+	return state.EditKeys(ctx, s.Store, what, keys, func([][]byte) ([][]byte, error) {
+		return [][]byte{s.holds.record()}, nil
+	})
+}
+
+// dropStaleHolds removes the holds of an earlier agent, and those that were released without a quorum.
+func (s *Service) dropStaleHolds(ctx context.Context) {
+	kv, ok := s.Mirror.Snapshot().Get(model.StorageUsePrefix + s.Node)
+	if ok && !bytes.Equal(kv.Value, s.holds.record()) && s.Quorate() {
+		_ = s.publishHolds(ctx, "release storages") // the next round retries
+	}
+}
+
+// holdKeys are the keys of all members, whether they exist or not.
+func (s *Service) holdKeys() []string {
+	keys := []string{model.StorageUsePrefix + s.Node}
+	for _, n := range (state.Roster{Mirror: s.Mirror}).Nodes() {
+		if n.Name != s.Node {
+			keys = append(keys, model.StorageUsePrefix+n.Name)
+		}
+	}
+	return keys
+}
+
+// notHeld refuses a storage on which a node is creating volumes.
+func (s *Service) notHeld(name string) error {
+	snap := s.Mirror.Snapshot()
+	for _, key := range s.holdKeys() {
+		var all []hold
+		if kv, ok := snap.Get(key); !ok || json.Unmarshal(kv.Value, &all) != nil {
+			continue
+		}
+		if i := slices.IndexFunc(all, func(h hold) bool { return h.Storage == name }); i >= 0 {
+			return model.Errorf(model.ErrBusy, "storage '%s' is in use by the %s on node %s; wait for that to finish, "+
+				"or if the node is down, start it or remove it from the cluster",
+				name, all[i].What, key[len(model.StorageUsePrefix):])
+		}
+	}
+	return nil
+}
+
+// FileConditions are what a transaction that changes storage.cfg from old to next must compare. Call it before
+// ValidateFile.
+func (s *Service) FileConditions(old, next []byte) []store.Cond {
+	before, _ := pveconf.ParseStorages(old)
+	after, _ := pveconf.ParseStorages(next)
+	if !slices.ContainsFunc(before, func(was pveconf.Storage) bool { return takesAway(was, find(after, was.ID)) }) {
+		return nil
+	}
+	var conds []store.Cond
+	snap := s.Mirror.Snapshot()
+	for _, key := range s.holdKeys() {
+		kv, _ := snap.Get(key)
+		conds = append(conds, store.Cond{Key: key, Revision: kv.ModRevision})
+	}
+	return conds
+}
+
+// find returns the storage of that name, or nil.
+func find(all []pveconf.Storage, name string) *pveconf.Storage {
+	if i := slices.IndexFunc(all, func(x pveconf.Storage) bool { return x.ID == name }); i >= 0 {
+		return &all[i]
+	}
+	return nil
+}

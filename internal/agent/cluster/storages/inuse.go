@@ -1,0 +1,121 @@
+package storages
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// takesAway reports whether a change can harm guests that use a storage. next is nil if the storage is removed.
+func takesAway(old pveconf.Storage, next *pveconf.Storage) bool {
+	return next == nil || !keepsVolumes(old, *next)
+}
+
+// mayChange refuses a change of a storage that would harm a guest. next is nil if the storage is removed. Callers ask
+// last, when nothing is left to wait for.
+func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pveconf.Storage) error {
+	if !takesAway(old, next) {
+		return nil
+	}
+	if next == nil {
+		return s.unused(ctx, old.ID, nil)
+	}
+	disables, shares := next.Disable && !old.Disable, next.Shared && !old.Shared && next.Unsupported == ""
+	same := old
+	same.Nodes, same.Disable = next.Nodes, next.Disable
+	if shares && next.LateWrites {
+		same.Shared, same.LateWrites = true, true
+	}
+	if !keepsVolumes(same, *next) {
+		if err := s.unused(ctx, old.ID, nil); err != nil {
+			return fmt.Errorf("while a storage has guest disks, its location and protection cannot change: %w", err)
+		}
+		return nil
+	}
+	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
+		return err
+	}
+	snap := s.Mirror.Snapshot()
+	jobs, err := mirror.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
+	if err != nil {
+		return state.InFile(state.ReplicationCfgKey, err)
+	}
+	resources, err := mirror.Decode(snap, state.HAResourcesKey, pveconf.ParseHAResources)
+	if err != nil {
+		return state.InFile(state.HAResourcesKey, err)
+	}
+	listed := func(st pveconf.Storage, node string) bool {
+		return len(st.Nodes) == 0 || slices.Contains(st.Nodes, node)
+	}
+	loses := func(node string) bool { return listed(old, node) && !listed(*next, node) }
+	return s.unused(ctx, old.ID, func(g state.Guest) (remedy string) {
+		if loses(g.Node) {
+			return "the guest is on " + g.Node + ": keep that node in the list, or migrate the guest first"
+		}
+		for _, job := range jobs.Value {
+			if job.Guest == g.ID && (shares || loses(job.Target)) {
+				return fmt.Sprintf("the guest is replicated to %s: run `sauh replication remove %s` first", job.Target, job.ID)
+			}
+		}
+		// The storage would no longer be probed or get fence markers, or a running guest would be guarded too weakly.
+		managed := slices.ContainsFunc(resources.Value, func(r pveconf.HAResource) bool { return r.VMID == g.ID })
+		if managed && (disables || shares) {
+			return fmt.Sprintf("HA relies on this setting: run `sauh ha remove %s` first", g.ID)
+		}
+		return ""
+	})
+}
+
+// unused refuses a storage on which a guest has a volume or a snippet, or on which one is being created. If objection
+// is not nil, only the guests count for which it returns a remedy.
+func (s *Service) unused(ctx context.Context, name string, objection func(state.Guest) (remedy string)) error {
+	if err := state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey); err != nil {
+		return err
+	}
+	if err := s.notHeld(name); err != nil { // first: an operation writes its guest before it releases
+		return err
+	}
+	for _, g := range s.Files.List() {
+		remedy := ""
+		if objection != nil && g.Err == nil {
+			if remedy = objection(g); remedy == "" {
+				continue
+			}
+		}
+		if err := usedBy(g, name, remedy); err != nil {
+			return err
+		}
+	}
+	if err := s.noOrphanOn(name); err != nil {
+		return err
+	}
+	return s.nothingLost(name)
+}
+
+func usedBy(g state.Guest, name, remedy string) error {
+	if g.Err != nil && bytes.Contains(g.Raw, []byte(name+":")) {
+		return model.Errorf(model.ErrBusy, "storage '%s' is referenced by the configuration of guest %s on %s, which "+
+			"cannot be parsed; fix that first", name, g.ID, g.Node)
+	}
+	for _, snippet := range pending.Snippets(g.Config) {
+		if st, _ := state.VolumeStorage(snippet); st == name {
+			return model.Errorf(model.ErrBusy, "storage '%s' holds %s, which guest %s or one of its snapshots uses as "+
+				"hookscript or in cicustom; %s", name, snippet, g.ID, cmp.Or(remedy, "remove that reference first"))
+		}
+	}
+	for _, volume := range append(pending.Volumes(g.Config), g.Config.KeptVolumes()...) {
+		if st, _ := state.VolumeStorage(volume); st == name {
+			return model.Errorf(model.ErrBusy, "storage '%s' holds volume %s of guest %s; %s",
+				name, volume, g.ID, cmp.Or(remedy, "move or delete the volume first"))
+		}
+	}
+	return nil
+}

@@ -1,0 +1,60 @@
+package storages
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/storage/nfs"
+)
+
+// mountPace is how often is looked for mounts that storage.cfg does not name any more.
+const mountPace = 10 * time.Second
+
+// UnmountRemoved unmounts what this node has mounted for storages that are gone, elsewhere by now, or not for this node any more.
+// It also drops the node's records of storages and operations that are gone.
+func (s *Service) UnmountRemoved(ctx context.Context, log *slog.Logger) {
+	said := ""
+	for ctx.Err() == nil {
+		s.dropStaleHolds(ctx)
+		s.forgetDirectories()
+		s.dropCaches()
+		now := ""
+		if err := s.unmountFormer(ctx); err != nil {
+			now = err.Error()
+		}
+		if now != said && now != "" {
+			log.Warn("a removed storage is still mounted", "err", now)
+		}
+		said = now
+		state.Sleep(ctx, mountPace)
+	}
+}
+
+func (s *Service) unmountFormer(ctx context.Context) error {
+	if s.Mirror.Snapshot().Revision() == 0 {
+		return nil // nothing is known yet
+	}
+	set, err := s.Cached()
+	if err != nil {
+		return nil //nolint:nilerr // what cannot be read names nobody knows what: all stays
+	}
+	var keep []*nfs.Driver
+	for _, x := range set.All {
+		x.Disable = false // it is still there
+		if x.Type != "nfs" || !x.OnNode(s.Node) {
+			continue
+		}
+		d, err := openStorage(x, s.Node, set.local)
+		if err != nil {
+			return nil //nolint:nilerr // the same
+		}
+		if d, ok := d.(*nfs.Driver); ok {
+			keep = append(keep, d)
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	return nfs.Leave(ctx, set.local.mounts, &set.local.waits, keep)
+}

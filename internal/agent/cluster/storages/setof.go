@@ -1,0 +1,13 @@
+package storages
+
+import (
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// In is the last readable storage.cfg in a snapshot, which need not come from this node's store.
+func (s *Service) In(snap mirror.Snapshot) (Set, error) {
+	r, err := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages)
+	return Set{s.Node, r.Value, &s.local}, err
+}

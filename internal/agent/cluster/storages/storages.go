@@ -1,0 +1,793 @@
+package storages
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/storage/lvm"
+	"sauh.dev/sauh/internal/storage/nfs"
+	"sauh.dev/sauh/internal/storage/rbd"
+	"sauh.dev/sauh/internal/storage/zfs"
+)
+
+const (
+	// Timeout bounds a request that needs no storage driver. For the others, see [Service.Timeout].
+	Timeout = 10 * time.Second
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node    string
+	Store   store.Store
+	Mirror  *mirror.Mirror
+	Files   state.Guests
+	Quorate func() bool
+	Tasks   *task.List
+	// Profile lengthens the timeout on slow machines.
+	Profile lease.Params
+	// Mounts is the directory that records which exports the agent has mounted.
+	Mounts string
+	// Seen is the directory that records which directory storages the node has used. Without it, none is created.
+	Seen string
+	// Caches is the directory for the caches of backup repositories, and Engine opens the repositories.
+	Caches string
+	Engine func() backup.Engine
+	// Admit makes ready what a storage needs before it is tried; nil for nothing.
+	Admit func(ctx context.Context, s pveconf.Storage) error
+	// Deleted is called when a user has deleted a volume; nil for nothing.
+	Deleted func(ctx context.Context, volid string) error
+}
+
+// Service are the cluster's storages as this node uses them; it implements api.Storages.
+type Service struct {
+	Deps
+	// Disown keeps the cleanup of an interrupted restore from deleting a volume under this ID.
+	Disown func(ctx context.Context, volid string) error
+
+	local      storageLocal
+	capacities capacities
+	holds      holds
+
+	repositories repositories
+}
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	witness := func() bool { return d.Mirror != nil && state.Roster{Mirror: d.Mirror}.IsWitness(d.Node) }
+	disown := func(context.Context, string) error { return nil }
+	return &Service{Deps: d, Disown: disown, local: storageLocal{
+		node:   d.Node,
+		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, mirror: d.Mirror,
+	}}
+}
+
+// Timeout bounds each request to a storage.
+func (s *Service) Timeout() time.Duration { return s.local.timeout }
+
+// Timeout bounds each request to a storage.
+func (s Set) Timeout() time.Duration {
+	if s.local == nil {
+		return Timeout
+	}
+	return s.local.timeout
+}
+
+// Set is storage.cfg at one revision, on one node.
+type Set struct {
+	Node  string
+	All   []pveconf.Storage
+	local *storageLocal
+}
+
+// storageLocal is what this node remembers of its storages beside their drivers, which are made for each use.
+type storageLocal struct {
+	node    string
+	waits   storage.Waits
+	turns   storage.Turns
+	mounts  string // directory with the notes of what was mounted
+	seen    string // see Deps.Seen
+	timeout time.Duration
+	witness func() bool    // whether this node is one; nil means no
+	mirror  *mirror.Mirror // may be nil
+	nfs     struct {
+		once  sync.Once
+		known bool
+	}
+}
+
+func (l *storageLocal) isWitness() bool { return l != nil && l.witness != nil && l.witness() }
+
+// Uses reports whether a storage is configured for the set's node. A witness uses none.
+func (s Set) Uses(x pveconf.Storage) bool { return x.OnNode(s.Node) && !s.local.isWitness() }
+
+func (s *Service) uses(x pveconf.Storage) bool { return Set{Node: s.Node, local: &s.local}.Uses(x) }
+
+// mountsNFS says whether this node's kernel has a client of NFS, which is asked once: it may load a module for it.
+func (l *storageLocal) mountsNFS() bool {
+	l.nfs.once.Do(func() { l.nfs.known = sys.KnowsFileSystem("nfs4") })
+	return l.nfs.known
+}
+
+// Place is where a probe finds a storage on this node: a directory, or what its driver calls it. "" if it cannot be opened as it is configured.
+func (s *Service) Place(x pveconf.Storage) string {
+	if d, err := openStorage(x, s.Node, &s.local); err == nil {
+		if p, ok := d.(storage.Probed); ok {
+			return p.Place()
+		}
+	}
+	return x.Path
+}
+
+// Activate mounts a storage that needs it, such as NFS, and does nothing for others.
+func (s *Service) Activate(ctx context.Context, name string) error {
+	d, _ := s.Driver(name) // the probe of a storage that cannot be opened fails by itself
+	if mounted, ok := d.(interface{ Activate(context.Context) error }); ok {
+		return mounted.Activate(ctx)
+	}
+	return nil
+}
+
+// Cached is storage.cfg as the mirror has it.
+func (s *Service) Cached() (Set, error) {
+	r, err := mirror.Decode(s.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+	return Set{s.Node, r.Value, &s.local}, err
+}
+
+// Read is storage.cfg, read linearizably: for whoever decides whether and how a guest is guarded.
+func (s *Service) Read(ctx context.Context) (Set, error) {
+	all, err := state.ReadEffective(ctx, s.Store, state.StorageCfgKey, pveconf.ParseStorages)
+	if err != nil {
+		return Set{}, state.WriteError("read storage.cfg", err)
+	}
+	return Set{s.Node, all, &s.local}, nil
+}
+
+// Driver opens a storage that this node may use.
+func (s Set) Driver(name string) (storage.Driver, error) {
+	for _, x := range s.All {
+		if x.ID == name {
+			return openStorage(x, s.Node, s.local)
+		}
+	}
+	return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
+}
+
+// NamesOf names the storages of disks, each once, in order.
+func (s Set) NamesOf(disks []pveconf.Disk) []string {
+	names, _ := state.VolumesOf(disks, s.All)
+	slices.Sort(names)
+	return slices.Compact(names)
+}
+
+// LocalReason says which of the disks ties a guest to its node, "" for none.
+func (s Set) LocalReason(disks []pveconf.Disk) string {
+	_, local := state.VolumesOf(disks, s.All)
+	return local
+}
+
+// Driver opens a storage that the mirror knows and this node may use.
+func (s *Service) Driver(name string) (storage.Driver, error) {
+	set, err := s.Cached()
+	if err != nil {
+		return nil, err
+	}
+	return set.Driver(name)
+}
+
+func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.Driver, error) {
+	return openAdding(s, node, local, false)
+}
+
+// usable refuses a storage that a node must not use.
+func usable(s pveconf.Storage, node string, local *storageLocal) error {
+	switch {
+	case s.Unsupported != "":
+		return model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: %s", s.ID, s.Unsupported)
+	case s.Disable:
+		return model.Errorf(model.ErrUnavailable, "storage '%s' is disabled", s.ID)
+	case local.isWitness() && node == local.node:
+		return state.WitnessError(node)
+	case !s.OnNode(node):
+		return model.Errorf(model.ErrUnavailable, "storage '%s' is not available on node %s (restricted to %s)",
+			s.ID, node, strings.Join(s.Nodes, ", "))
+	}
+	return nil
+}
+
+// openAdding is openStorage for a storage that may be new.
+func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool) (storage.Driver, error) {
+	if err := usable(s, node, local); err != nil {
+		return nil, err
+	}
+	switch s.Type {
+	case pveconf.TypeKopia:
+		return nil, onlyBackups(s)
+	case "nfs":
+		return nfs.Open(nfs.Config{
+			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client, LateWrites: s.LateWrites, Content: s.Content,
+			Waits: &local.waits, Notes: local.mounts, Files: fileOptions(s), ContentOf: local.contentOf,
+		}, local.mountsNFS)
+	case "zfspool":
+		return zfs.New(zfs.Config{
+			Name: s.ID, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content,
+			ContentOf: local.contentOf, Waits: &local.waits, Turns: &local.turns,
+		})
+	case "lvm", "lvmthin":
+		return lvm.New(lvm.Config{
+			Name: s.ID, Group: s.Group, Node: node, ThinPool: s.ThinPool, SafeRemove: s.SafeRemove, Content: s.Content,
+			ContentOf: local.contentOf, Waits: &local.waits,
+		})
+	case TypeRBD:
+		return rbd.New(rbd.Config{
+			Name: s.ID, Pool: s.Pool, Namespace: s.Namespace, User: CephUser(s, node), MonHost: s.Monitors, LateWrites: s.LateWrites, Content: s.Content,
+			ContentOf: local.contentOf, Turns: &local.turns,
+		})
+	}
+	return openDirectory(s, local, adding)
+}
+
+func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Driver, error) {
+	return dir.New(dir.Config{
+		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
+		Waits: &local.waits, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
+	})
+}
+
+// ListStorages implements api.Storages.
+func (s *Service) ListStorages(ctx context.Context) ([]api.StorageInfo, error) {
+	set, err := s.Cached()
+	if err != nil {
+		return nil, err
+	}
+	file, _ := s.Mirror.Snapshot().Get(state.StorageCfgKey)
+	digest := pveconf.Digest(file.Value)
+	out := make([]api.StorageInfo, len(set.All))
+	var wg sync.WaitGroup
+	for i, st := range set.All { // at once: one that hangs holds up no other
+		wg.Go(func() {
+			out[i] = s.Info(ctx, st)
+			out[i].Digest = digest
+		})
+	}
+	wg.Wait()
+	return out, nil
+}
+
+// Info asks a storage for its space, for two seconds.
+func (s *Service) Info(ctx context.Context, st pveconf.Storage) api.StorageInfo {
+	info := api.StorageInfo{Storage: st.ID, Type: st.Type, Path: st.Path, Content: strings.Join(st.Content, ","), Shared: st.Shared, LateWrites: st.LateWrites, Keys: keysOf(st), Skipped: !s.uses(st)}
+	info.Witness = s.local.isWitness()
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	var err error
+	info.Capacity, err = s.space(ctx, st)
+	if info.Active = err == nil; err != nil {
+		info.Reason = err.Error()
+	}
+	return info
+}
+
+func (s *Service) space(ctx context.Context, st pveconf.Storage) (storage.Capacity, error) {
+	if st.Type == pveconf.TypeKopia {
+		return s.repositoryStatus(ctx, st)
+	}
+	d, err := openStorage(st, s.Node, &s.local)
+	switch {
+	case err != nil:
+		return storage.Capacity{}, err
+	case st.Type == TypeRBD:
+		return s.capacities.get(ctx, string(state.SectionText(st.Section)), s.Timeout(), d.Capacity)
+	}
+	return d.Capacity(ctx)
+}
+
+// keysOf are the keys of a storage's section.
+func keysOf(st pveconf.Storage) map[string]string {
+	keys := map[string]string{}
+	for _, o := range st.Section.Options {
+		if st.Type != pveconf.TypeKopia || !slices.Contains(secretNames(), o.Key) { // written there by mistake
+			keys[o.Key] = o.Value
+		}
+	}
+	return keys
+}
+
+// AddStorage implements api.Storages.
+func (s *Service) AddStorage(ctx context.Context, name string, params map[string]string) error {
+	return s.AddStorageWithin(ctx, name, params, s.Timeout())
+}
+
+// AddStorageWithin is AddStorage for a task, which can wait longer for the storage than a request can.
+func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[string]string, timeout time.Duration) error {
+	if err := pveconf.ValidateStorageID(name); err != nil {
+		return err
+	}
+	if err := checkContent(params); err != nil {
+		return err
+	}
+	if params["type"] == pveconf.TypeKopia {
+		return s.addRepository(ctx, name, params)
+	}
+	sec := pveconf.Section{Type: params["type"], ID: name}
+	keys := make([]string, 0, len(params))
+	for k := range params {
+		if k != "type" && k != "storage" {
+			keys = append(keys, k)
+		}
+	}
+	slices.Sort(keys)
+	if err := pveconf.CheckStorageKeys(sec.Type, keys); err != nil {
+		return err
+	}
+	add, err := pveconf.StorageFromSection(withKeys(sec, keys, params))
+	if err = cmp.Or(err, pveconf.CheckStorageValues(add.Section, keys)); err != nil {
+		return err
+	}
+	set, err := s.Read(ctx)
+	if err != nil {
+		return err
+	}
+	if err := besideOthers(add, set.All); err != nil { // before anything is waited for
+		return err
+	}
+	if add, err = withNewDirectory(add); err != nil {
+		return err
+	}
+	if err := s.answers(ctx, nil, add, timeout); err != nil {
+		return err
+	}
+	if err := s.ownDirectory(ctx, add, set.All); err != nil {
+		return err
+	}
+	return s.edit(ctx, "add storage "+name, func(all []pveconf.Storage) ([]pveconf.Storage, error) {
+		return append(all, add), besideOthers(add, all)
+	})
+}
+
+// withKeys is a section with the values of keys. What is empty is not written: to Proxmox VE an empty value is none, and there are clients that always name all nodes, or "".
+func withKeys(sec pveconf.Section, keys []string, values map[string]string) pveconf.Section {
+	for _, k := range keys {
+		if values[k] == "" {
+			sec = sec.Without(k)
+		} else {
+			sec = sec.With(k, values[k])
+		}
+	}
+	return sec
+}
+
+// checkContent refuses what storage.cfg cannot say. Which words there are StorageFromSection knows: they are those of Proxmox VE, and what a storage holds of which Sauh
+// has none is kept for whoever asks.
+func checkContent(params map[string]string) error {
+	if content, given := params["content"]; given && len(pveconf.SplitList(content)) == 0 {
+		return model.Invalidf("content", "must not be empty; use none for a storage without content")
+	}
+	return nil
+}
+
+// VolumePath implements api.Storages.
+func (s *Service) VolumePath(ctx context.Context, volid string) (string, error) {
+	name, _ := state.VolumeStorage(volid)
+	d, err := s.Driver(name)
+	if err != nil {
+		return "", err
+	}
+	if snippets, ok := d.(snippetStore); ok && isSnippet(volid) {
+		return snippets.SnippetPath(volid)
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	return pathOf(ctx, d, volid)
+}
+
+// pathOf is where a volume is, or an import image or a template, which no QEMU may open.
+func pathOf(ctx context.Context, d storage.Driver, volid string) (string, error) {
+	if k, ok := d.(storage.Keeper); ok && (storage.IsImport(volid) || storage.IsTemplate(volid)) {
+		return k.FileToImport(ctx, volid)
+	}
+	path, _, err := d.File(ctx, volid)
+	return path, err
+}
+
+// answers refuses a storage that no node could use, or that this one should have and cannot reach, or cannot write to where that is to be tried.
+// old is nil for a new storage.
+func (s *Service) answers(ctx context.Context, old *pveconf.Storage, add pveconf.Storage, timeout time.Duration) error {
+	if add.Unsupported != "" {
+		return model.Invalidf("type", "storage type %q cannot be used: %s", add.Type, add.Unsupported)
+	}
+	if add.Type == pveconf.TypeKopia {
+		return nil // storage.cfg has no password to open it with
+	}
+	adding, writing := old == nil || old.Path != add.Path, old == nil || moves(*old, add)
+	if record := s.local.record(add); adding && record != "" {
+		_ = os.Remove(record) // that of an earlier storage, if there is one
+	}
+	d, err := openAdding(add, s.Node, &s.local, adding)
+	switch {
+	case err != nil && s.uses(add):
+		return err
+	case err != nil:
+		return nil // it is another node's
+	}
+	if s.Admit != nil && add.OnNode(s.Node) {
+		if err := s.Admit(ctx, add); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, timeout)
+	defer cancel()
+	_, err = d.Capacity(ctx)
+	if t, ok := d.(storage.Tried); ok && err == nil && writing {
+		err = t.TryWriting(ctx)
+	}
+	return err
+}
+
+// besideOthers refuses a storage with the name or the volumes of another.
+func besideOthers(add pveconf.Storage, all []pveconf.Storage) error {
+	for _, x := range all {
+		if x.ID == add.ID {
+			return model.Errorf(model.ErrExists, "create storage failed: storage ID '%s' already defined", add.ID)
+		}
+		if key, what := sameData(x, add); key != "" {
+			return model.Invalidf(key, "storage %s already uses %s; a volume cannot belong to two storages", x.ID, what)
+		}
+	}
+	return nil
+}
+
+// sameData says by which key two storages have the same volumes, and where these are; "" if by none. What lies on a server is the same from whichever node.
+func sameData(x, add pveconf.Storage) (key, what string) {
+	meet := sameNodes(x.Nodes, add.Nodes)
+	switch {
+	case meet && x.Path != "" && add.Path != "" && path.Clean(x.Path) == path.Clean(add.Path):
+		return "path", "directory " + x.Path
+	case x.Export != "" && add.Export != "" && path.Clean(x.Export) == path.Clean(add.Export) && strings.EqualFold(x.Server, add.Server):
+		return "export", "export " + x.Server + ":" + x.Export
+	case sameRepository(x.Repository, add.Repository):
+		return "backend", "this repository"
+	case meet && x.Group != "" && x.Group == add.Group && x.ThinPool == add.ThinPool:
+		return "vgname", "the volumes of " + strings.TrimSuffix(x.Group+"/"+x.ThinPool, "/")
+	case x.Pool != "" && x.Type == add.Type && x.Pool == add.Pool && x.Namespace == add.Namespace && (meet || x.Shared && x.Monitors == add.Monitors):
+		return "pool", "pool " + strings.TrimSuffix(x.Pool+"/"+x.Namespace, "/")
+	}
+	return "", ""
+}
+
+// ownDirectory refuses a storage whose directory another one has by another path, as this node sees it: through a link, or mounted twice. One that does not answer
+// is passed over.
+func (s *Service) ownDirectory(ctx context.Context, add pveconf.Storage, all []pveconf.Storage) error {
+	stat := func(x pveconf.Storage) os.FileInfo {
+		if x.Path == "" || !x.OnNode(s.Node) {
+			return nil
+		}
+		ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+		defer cancel()
+		info, err := storage.Within(ctx, func() (os.FileInfo, error) { return os.Stat(x.Path) }, func(cause error) error { return cause })
+		if err != nil {
+			return nil
+		}
+		return info
+	}
+	here := stat(add)
+	if here == nil {
+		return nil
+	}
+	for _, x := range all {
+		if x.ID == add.ID || x.Path == add.Path { // besideOthers sees the latter
+			continue
+		}
+		if there := stat(x); there != nil && os.SameFile(here, there) {
+			return model.Invalidf("path", "%s is the same directory as %s, which storage %s already uses; a volume cannot belong to two storages", add.Path, x.Path, x.ID)
+		}
+	}
+	return nil
+}
+
+// sameNodes reports whether two lists of nodes, of which an empty one means all, have one in common.
+func sameNodes(a, b []string) bool {
+	return len(a) == 0 || len(b) == 0 || slices.ContainsFunc(a, func(n string) bool { return slices.Contains(b, n) })
+}
+
+// RemoveStorage implements api.Storages: the entry goes with the rights on it, or the next storage of that name would begin with them; the data stays.
+func (s *Service) RemoveStorage(ctx context.Context, name string) error {
+	remove := func(all []pveconf.Storage) ([]pveconf.Storage, error) {
+		i := slices.IndexFunc(all, func(x pveconf.Storage) bool { return x.ID == name })
+		if i < 0 {
+			return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", name)
+		}
+		return slices.Delete(all, i, i+1), s.unused(ctx, name, nil)
+	}
+	keys := append([]string{state.StorageCfgKey, state.FenceCfgKey, state.UserCfgKey}, s.holdKeys()...)
+	kept := len(keys)
+	if set, err := s.Read(ctx); err == nil && find(set.All, name) != nil && find(set.All, name).Type == pveconf.TypeKopia {
+		keys = append(keys, secretKeys(name)...)
+	}
+	err := state.EditKeys(ctx, s.Store, "remove storage "+name, keys, func(old [][]byte) ([][]byte, error) {
+		next, err := editedStorages(old[0], remove)
+		rest := withoutStorage(old[1], name)
+		if err == nil && len(fenceNames(rest)) < len(fenceNames(old[1])) {
+			err = s.nobodyRefused(name)
+		}
+		users := old[2]
+		if c, _ := access.Parse(users); c.ForgetStorage(name) {
+			users = c.Print()
+		}
+		return slices.Concat([][]byte{next, rest, users}, old[3:kept], make([][]byte, len(keys)-kept)), err
+	})
+	if err != nil {
+		return err
+	}
+	defer s.dropCaches()
+	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
+}
+
+// nothingLost refuses a storage on which a lost node has disks that are yet to be set aside, of a guest that went on elsewhere.
+func (s *Service) nothingLost(name string) error {
+	all, err := mirror.List[model.Failover](s.Mirror.Snapshot(), model.FailoverPrefix)
+	for key, rec := range all {
+		for _, volume := range rec.Value.Volumes {
+			if st, _ := state.VolumeStorage(volume); st == name && !rec.Value.Settled {
+				id, node, _ := model.ParseFailoverKey(model.FailoverPrefix + key)
+				return model.Errorf(model.ErrBusy, "storage '%[1]s' holds %[2]s, which node %[3]s has not set aside since the failover of guest %[4]s; "+
+					"power that node on, or remove it with `sauh cluster remove %[3]s`", name, volume, node, id)
+			}
+		}
+	}
+	return err
+}
+
+func (s *Service) edit(ctx context.Context, what string, f func([]pveconf.Storage) ([]pveconf.Storage, error)) error {
+	err := state.EditFile(ctx, s.Store, what, state.StorageCfgKey, func(old []byte) ([]byte, error) {
+		return editedStorages(old, f)
+	})
+	if err != nil {
+		return err
+	}
+	return state.AwaitCached(ctx, s.Store, s.Mirror, state.StorageCfgKey)
+}
+
+// editedStorages is storage.cfg after a change; it may be empty, and stays.
+func editedStorages(old []byte, f func([]pveconf.Storage) ([]pveconf.Storage, error)) ([]byte, error) {
+	all, err := pveconf.ParseStorages(old)
+	if err != nil {
+		return nil, err
+	}
+	if all, err = f(all); err != nil {
+		return nil, err
+	}
+	next, err := pveconf.PrintStorages(all)
+	if next == nil {
+		next = []byte{}
+	}
+	return next, err
+}
+
+// Content implements api.Storages.
+func (s *Service) Content(ctx context.Context, name string) ([]storage.Volume, error) {
+	if st, err := s.BackupStorage(name); st.Type == pveconf.TypeKopia && !errors.Is(err, model.ErrUnavailable) {
+		return nil, nil
+	}
+	d, err := s.Driver(name)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	volumes, err := d.List(ctx)
+	s.markContainerVolumes(name, volumes)
+	if snippets, ok := d.(snippetStore); ok && err == nil {
+		more, err := snippets.ListSnippets(ctx)
+		return append(volumes, more...), err
+	}
+	return volumes, err
+}
+
+// AllocateVolume implements api.Storages.
+func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.Allocation) (storage.Volume, error) {
+	if !s.Quorate() {
+		return storage.Volume{}, state.WriteError("allocate a volume on "+name, store.ErrNoQuorum)
+	}
+	release, err := s.Hold(ctx, "allocation of a volume", name)
+	if err != nil {
+		return storage.Volume{}, err
+	}
+	defer release()
+	d, err := s.Driver(name)
+	if err != nil {
+		return storage.Volume{}, err
+	}
+	if set, err := s.Cached(); err == nil && a.Content == "" {
+		a.Content = s.volumeContent(set, name, a.VMID)
+	}
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	defer cancel()
+	v, err := d.Allocate(ctx, a)
+	if err != nil {
+		return v, err
+	}
+	return v, s.Disown(ctx, v.ID)
+}
+
+// UserOf says which guest's file needs a volume that this node sees, now, from its next start on or in a snapshot: "virtio0 of guest 101 on n2"; "" for
+// none but except's. On a storage that is not shared another node's guests have volumes of their own.
+func (s *Service) UserOf(volid string, except model.VMID) string {
+	set, _ := s.Cached() // if it cannot be read, each may be shared
+	here := set.LocalReason([]pveconf.Disk{{Volume: volid}}) != ""
+	for _, g := range s.Files.List() {
+		if g.ID == except || here && g.Node != s.Node || !bytes.Contains(g.Raw, []byte(storage.BaseName(volid))) {
+			continue
+		}
+		if g.Err != nil {
+			return fmt.Sprintf("a volume of guest %s on %s, whose configuration cannot be parsed", g.ID, g.Node)
+		}
+		if key := pending.UsedBy(g.Config, volid); key != "" {
+			return fmt.Sprintf("%s of guest %s on %s", key, g.ID, g.Node)
+		}
+	}
+	return s.orphanUsing(volid)
+}
+
+// ReplicationOf is a replication job whose copies HA may use, and that can copy a guest's disks from a storage; "" for none.
+func (s *Service) ReplicationOf(id model.VMID, name string) string {
+	set, err := s.Cached()
+	jobs, err2 := mirror.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	if err != nil || err2 != nil {
+		return ""
+	}
+	for _, job := range jobs.Value {
+		if job.Guest != id || job.Target == s.Node || job.Disable || job.Remove != "" || job.MaxLoss == 0 {
+			continue
+		}
+		drv, err := Set{job.Target, set.All, set.local}.Driver(name)
+		if _, can := drv.(replicate.Storage); err == nil && (can || job.Synchronous) {
+			return job.ID
+		}
+	}
+	return ""
+}
+
+// neededElsewhere refuses to delete a volume that a guest of another node needs here: a replica, a disk that is arriving, or one that is yet to be set aside.
+func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid string) error {
+	snap := s.Mirror.Snapshot()
+	jobs, err := mirror.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
+	if err != nil {
+		return state.InFile(state.ReplicationCfgKey, err)
+	}
+	for _, j := range jobs.Value {
+		if j.Target != s.Node || j.Remove != "" || !state.OwnsVolume(j.Guest, volid) {
+			continue
+		}
+		last, _ := mirror.Get[model.ReplicationState](snap, model.ReplicationPrefix+j.ID) // unreadable lists no replica
+		is := last.Value.Synchronous.Status != model.SyncStale && last.Value.Synchronous.Copies[volid] != ""
+		if r, ok := d.(storage.Replicator); ok && !is {
+			l, err := r.Lineage(ctx, volid)
+			is = err == nil && l.Replica
+		}
+		if is {
+			return model.Errorf(model.ErrBusy, "volume %s is a replica of replication job %s; delete it with `sauh replication remove %s`", volid, j.ID, j.ID)
+		}
+	}
+	for _, g := range s.Files.List() {
+		if !state.OwnsVolume(g.ID, volid) {
+			continue
+		}
+		if _, moves := snap.Get(model.IntentPrefix + g.ID.String()); moves {
+			return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", g.ID)
+		}
+		return state.FailoverPending(snap, g.ID, s.Node)
+	}
+	return nil
+}
+
+// DeleteVolume implements api.Storages. A volume that a guest needs is refused.
+func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error) {
+	name, ok := state.VolumeStorage(volid)
+	if !ok {
+		return "", model.Invalidf("volume", "%q is not a valid volume ID; use <storage>:<name> as shown by `sauh storage content`", volid)
+	}
+	if user := s.UserOf(volid, 0); user != "" {
+		return "", model.Errorf(model.ErrBusy, "volume %s is in use as %s; detach it first", volid, user)
+	}
+	if !s.Quorate() {
+		return "", state.WriteError("delete "+volid, store.ErrNoQuorum)
+	}
+	d, err := s.Driver(name)
+	if err != nil {
+		return "", err
+	}
+	remove, err := s.deleter(d, name, volid)
+	if err != nil {
+		return "", err
+	}
+	asking, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	if err := s.neededElsewhere(asking, d, volid); err != nil {
+		return "", err
+	}
+	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
+		t.Logf("deleting volume %s", volid)
+		storage.Phase(ctx, model.PhaseDelete)
+		if err := s.Disown(ctx, volid); err != nil {
+			return err
+		}
+		if err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) }); err != nil {
+			return err
+		}
+		if s.Deleted != nil {
+			if err := s.Deleted(ctx, volid); err != nil {
+				return err
+			}
+		}
+		return s.forgetUnused(ctx, volid)
+	})
+}
+
+// forgetUnused takes a volume that is gone out of the files of this node's guests.
+func (s *Service) forgetUnused(ctx context.Context, volid string) error {
+	names := func(p pveconf.Prop) bool { return p.Value == volid }
+	for _, g := range s.Files.List() {
+		if g.Node != s.Node || !slices.ContainsFunc(g.Config.Unused(), names) {
+			continue
+		}
+		err := state.GuestEditor{Node: s.Node, Store: s.Store}.Edit(ctx, g.ID, "remove the reference to "+volid, func(conf *pveconf.Guest) error {
+			conf.DropUnused(volid)
+			return nil
+		})
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// File returns the path that a guest opens for a volume, and its format.
+func (s Set) File(ctx context.Context, volid string) (string, storage.Format, error) {
+	name, ok := state.VolumeStorage(volid)
+	if !ok {
+		return "", "", model.Invalidf("volume", "%q is not a valid volume ID", volid)
+	}
+	d, err := s.Driver(name)
+	if err != nil {
+		return "", "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	return d.File(ctx, volid)
+}
+
+// Shared reports whether a storage exists and is shared between the nodes.
+func (s *Service) Shared(name string) bool {
+	set, err := s.Cached()
+	return err == nil && slices.ContainsFunc(set.All, func(x pveconf.Storage) bool { return x.ID == name && x.Shared })
+}
+
+// On returns the same storages as another node sees them.
+func (s Set) On(node string) Set { return Set{node, s.All, s.local} }
+
+// Waits tracks the operations of this node that hang on a storage.
+func (s *Service) Waits() *storage.Waits { return &s.local.waits }

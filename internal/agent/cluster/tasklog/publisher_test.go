@@ -1,0 +1,53 @@
+package tasklog_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/tasklog"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestTheClusterHearsWhichTasksBeganAndEnded(t *testing.T) {
+	n := agenttest.NewNode(t)
+	started := func(err error) string {
+		upid, failed := n.Agent.Tasks.Start(t.Context(), "test", "1", func(context.Context, *task.Task) error { return err })
+		testutil.Must(t, failed)
+		return upid
+	}
+	old := started(nil)
+	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), old))
+	news := tasklog.New(tasklog.Deps{Node: "n1", Log: n.Agent.Log, Store: n.Member.Store, Mirror: n.Member.Mirror, Tasks: n.Agent.Tasks})
+	news.Runner(t.Context())
+	tells := func(want ...model.TaskNews) {
+		t.Helper()
+		if !news.Tell(t.Context()) {
+			t.Fatal("not told")
+		}
+		n.Sync()
+		if diff := cmp.Diff(string(state.MustJSON(want)), n.Get(model.TaskPrefix+"n1")); diff != "" {
+			t.Error(diff)
+		}
+	}
+	end := make(chan struct{})
+	slow, err := n.Agent.Tasks.Start(t.Context(), "test", "2", func(context.Context, *task.Task) error { <-end; return errors.New("it burns") })
+	testutil.Must(t, err)
+	tells(model.TaskNews{UPID: slow})
+	close(end)
+	_ = n.Agent.Tasks.Wait(t.Context(), slow)
+	tells(model.TaskNews{UPID: slow, Ended: true, ExitStatus: "it burns"})
+	quick := started(nil)
+	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), quick))
+	tells(model.TaskNews{UPID: quick}, model.TaskNews{UPID: quick, Ended: true, ExitStatus: "OK"})
+	before := n.Cluster.Revision()
+	if !news.Tell(t.Context()) || n.Cluster.Revision() != before {
+		t.Error("what was told is told again")
+	}
+}

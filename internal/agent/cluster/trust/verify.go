@@ -1,0 +1,94 @@
+// Package trust decides which certificates belong to members of the cluster, and keeps this node's certificate and the
+// cluster's CA from expiring.
+//
+// Invariant: the CA's signature alone admits no one to the API, because removed nodes know the CA's key. A certificate
+// counts only for the key in its node's record, or if a member endorsed it after this node's view of the cluster.
+// Start reading with [Verifier.Member].
+package trust
+
+import (
+	"crypto/x509"
+	"slices"
+	"strconv"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Verifier checks certificates, which TLS has verified against the CA, against this node's view of the cluster.
+type Verifier struct {
+	Mirror *mirror.Mirror
+	// Own returns this node's certificate.
+	Own func() *x509.Certificate
+	// Current reports whether the view is known to be up to date.
+	Current func() bool
+}
+
+// issueSlack covers the backdating of a certificate and the time between its issue and the join's record.
+const issueSlack = 11 * time.Minute
+
+// Member refuses a certificate that is not that of a current member.
+func (v Verifier) Member(cert *x509.Certificate) error {
+	snap := v.Mirror.Snapshot()
+	if recorded(snap, cert) {
+		return nil
+	}
+	cluster, _ := mirror.Get[model.Cluster](snap, model.ClusterKey) // if unreadable, no endorsement matches
+	if certs.AdmittedSince(cert, MembershipOf(cluster.Value, cluster.Revision), func(key string) bool {
+		return slices.ContainsFunc(v.nodes(), func(n model.Node) bool { return n.PublicKey == key })
+	}) {
+		return nil
+	}
+	return model.Errorf(model.ErrForbidden, "the certificate for %s does not belong to a member of cluster %s",
+		strconv.Quote(cert.Subject.CommonName), cluster.Value.Name)
+}
+
+// Peer is Member for the nodes that this node needs in order to catch up: its store's peers and the servers that it
+// calls. It relies on the CA alone while the node has no way to know the members' keys: until it has caught up with its
+// own join, and while it is out of date in a cluster with nodes of a release that endorses no keys.
+func (v Verifier) Peer(cert *x509.Certificate) error {
+	err := v.Member(cert)
+	if err == nil || !recorded(v.Mirror.Snapshot(), v.Own()) || !AllKeysKnown(v.nodes()) && !v.Current() {
+		return nil
+	}
+	return err
+}
+
+// StorePeer is Peer for the store's port. listed says that the store has a member of the certificate's name: a node that
+// leaves deletes its record first, and is needed for the store's quorum until it is out of the store, too.
+func (v Verifier) StorePeer(cert *x509.Certificate, listed bool) error {
+	if _, exists := v.Mirror.Snapshot().Get(model.NodePrefix + cert.Subject.CommonName); listed && !exists {
+		return nil
+	}
+	return v.Peer(cert)
+}
+
+func (v Verifier) nodes() []model.Node { return state.Roster{Mirror: v.Mirror}.Nodes() }
+
+// recorded reports whether the certificate is the one that its node's record describes.
+func recorded(snap mirror.Snapshot, cert *x509.Certificate) bool {
+	rec, err := mirror.Get[model.Node](snap, model.NodePrefix+cert.Subject.CommonName)
+	switch n := rec.Value; {
+	case err != nil || rec.Revision == 0:
+		return false
+	case n.PublicKey != "":
+		return n.PublicKey == certs.KeyID(cert)
+	case n.Certificate != "": // a release that records no key, and never renews
+		return n.Certificate == certs.Fingerprint(cert)
+	default: // such a release has just admitted the node
+		return cert.NotBefore.After(time.Unix(n.Joined, 0).Add(-issueSlack))
+	}
+}
+
+// AllKeysKnown reports whether every node runs a release that records its key.
+func AllKeysKnown(nodes []model.Node) bool {
+	return !slices.ContainsFunc(nodes, func(n model.Node) bool { return n.PublicKey == "" })
+}
+
+// MembershipOf describes the member list by the cluster's record, which each join writes, and its revision.
+func MembershipOf(cluster model.Cluster, revision int64) certs.Membership {
+	return certs.Membership{Scope: cluster.UUID, Version: revision}
+}

@@ -1,0 +1,115 @@
+package voting
+
+import (
+	"bytes"
+	"context"
+	"crypto/tls"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"math/rand/v2"
+	"net/http"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/cluster/store/hybrid"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Question asks whether a node is still in the cluster. It is sent without a certificate, which a removed node could not
+// use; the cluster's UUID keeps strangers from probing for node names.
+type Question struct {
+	Cluster string `json:"cluster"` // UUID
+	Node    string `json:"node"`
+	Joined  int64  `json:"joined"` // tells the node from a later one of the same name
+}
+
+// Standing is the answer to a [Question].
+type Standing struct {
+	Removed bool     `json:"removed"`
+	Members []string `json:"members,omitempty"` // the IDs of the store's members
+}
+
+// members lists the members of the store.
+type members interface {
+	store.Store
+	Members(ctx context.Context) ([]etcd.Member, error)
+}
+
+// Answer answers a [Question] for the cluster with that UUID. It needs quorum.
+func Answer(ctx context.Context, st members, cluster string, q Question) (Standing, error) {
+	if q.Cluster != cluster {
+		return Standing{}, model.Invalidf("cluster", "this node is in another cluster")
+	}
+	rec, err := mirror.Read[model.Node](ctx, st, model.NodePrefix+q.Node)
+	if err != nil {
+		return Standing{}, err
+	}
+	if rec.Revision == 0 || rec.Value.Joined > q.Joined {
+		return Standing{Removed: true}, nil
+	}
+	all, err := st.Members(ctx)
+	var s Standing
+	for _, m := range all {
+		s.Members = append(s.Members, m.ID)
+	}
+	return s, err
+}
+
+const (
+	// askNodes is how many nodes one call of Verify asks, so that a large cluster without quorum stays quiet.
+	askNodes   = 2
+	askTimeout = 3 * time.Second
+)
+
+// Verify implements hybrid.Config.Verify.
+func (d *Directory) Verify(ctx context.Context) ([]string, error) {
+	voters, others := d.Nodes()
+	nodes := append(voters, others...)                                                   //nolint:gocritic // both slices are copies
+	rand.Shuffle(len(nodes), func(i, j int) { nodes[i], nodes[j] = nodes[j], nodes[i] }) //nolint:gosec // spreads the load
+	errs := []error{store.ErrNoQuorum}
+	for _, node := range nodes[:min(askNodes, len(nodes))] {
+		s, err := d.ask(ctx, node)
+		switch {
+		case err != nil:
+			errs = append(errs, err)
+		case s.Removed:
+			return nil, etcd.ErrRemoved
+		default:
+			return s.Members, nil
+		}
+	}
+	return nil, errors.Join(errs...)
+}
+
+func (d *Directory) ask(ctx context.Context, node string) (Standing, error) {
+	ctx, cancel := context.WithTimeout(ctx, askTimeout)
+	defer cancel()
+	tr := d.newTransport(node, &tls.Config{MinVersion: tls.VersionTLS13, RootCAs: d.tls.RootCAs, VerifyConnection: d.tls.VerifyConnection})
+	defer tr.CloseIdleConnections()
+	q := Question{Cluster: d.cluster, Node: d.self.Name, Joined: d.self.Joined}
+	resp, err := post(ctx, tr, peer.StandingPath, bytes.NewReader(state.MustJSON(q)))
+	if err != nil {
+		return Standing{}, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode == http.StatusUnauthorized {
+		return Standing{}, hybrid.ErrUnsupported
+	}
+	if resp.StatusCode != http.StatusOK {
+		return Standing{}, fmt.Errorf("node %s returned %s", node, resp.Status)
+	}
+	var out peer.Response[Standing]
+	if err := json.NewDecoder(io.LimitReader(resp.Body, 1<<16)).Decode(&out); err != nil {
+		return Standing{}, err
+	}
+	if out.Error != "" {
+		return Standing{}, errors.New(out.Error)
+	}
+	return out.Data, nil
+}

@@ -1,0 +1,147 @@
+//go:build vm
+
+package guest_test
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strconv"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	corememory "sauh.dev/sauh/internal/core/memory"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// These need cgroups with controllers, and a machine of their own with one processor: test/vm boots it. A guest is any process in a guest's cgroup here.
+
+const cgroups = "/sys/fs/cgroup"
+
+// heldNode is a node whose guests are weighed, with a cgroup for each of them.
+func heldNode(t *testing.T, guests ...model.VMID) *guest.Memory {
+	t.Helper()
+	n := guest.NewMemory(guest.MemoryDeps{Paths: nodeconfig.Paths{CgroupRoot: cgroups}, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
+	n.SetupCgroups()
+	for _, id := range guests {
+		held(t, sys.Cgroup(n.Paths.CgroupOf(id.String())))
+	}
+	return n
+}
+
+// held makes a cgroup that ends with the test, and with it what runs there.
+func held(t *testing.T, group sys.Cgroup) {
+	t.Helper()
+	testutil.Must(t, group.Create())
+	t.Cleanup(func() {
+		testutil.Must(t, group.Kill())
+		testutil.Must(t, group.WaitEmpty(context.Background()))
+		testutil.Must(t, group.Remove())
+	})
+}
+
+// runIn starts a shell's command in a cgroup.
+func runIn(t *testing.T, group sys.Cgroup, command string) *exec.Cmd {
+	t.Helper()
+	dir, err := os.Open(string(group))
+	testutil.Must(t, err)
+	defer dir.Close()
+	cmd := exec.CommandContext(t.Context(), "/bin/sh", "-c", command)
+	cmd.SysProcAttr = &syscall.SysProcAttr{UseCgroupFD: true, CgroupFD: int(dir.Fd())}
+	testutil.Must(t, cmd.Start())
+	return cmd
+}
+
+const always = "while :; do :; done"
+
+// happened is how often something has happened to the memory of a cgroup.
+func happened(t *testing.T, group sys.Cgroup, name string) int {
+	t.Helper()
+	text := string(testutil.Value(os.ReadFile(filepath.Join(string(group), "memory.events")))(t))
+	_, rest, _ := strings.Cut("\n"+text, "\n"+name+" ")
+	count, _, _ := strings.Cut(rest, "\n")
+	return testutil.Value(strconv.Atoi(count))(t)
+}
+
+// share is the part of the processor that each cgroup gets over some seconds.
+func share(t *testing.T, groups ...sys.Cgroup) []float64 {
+	t.Helper()
+	<-time.After(time.Second) // until the scheduler has settled
+	out := make([]float64, len(groups))
+	began := time.Now()
+	for i, g := range groups {
+		out[i] = -testutil.Value(g.CPUTime())(t).Seconds()
+	}
+	<-time.After(5 * time.Second)
+	took := time.Since(began).Seconds()
+	for i, g := range groups {
+		out[i] = (out[i] + testutil.Value(g.CPUTime())(t).Seconds()) / took
+	}
+	return out
+}
+
+func within(t *testing.T, what string, got, low, high float64) {
+	t.Helper()
+	t.Logf("%s: %.2f", what, got)
+	if got < low || got > high {
+		t.Errorf("%s: %.2f, want %.2f to %.2f", what, got, low, high)
+	}
+}
+
+func TestTheKernelGivesTheNodesOwnProgramsMoreOfTheProcessorsThanGuests(t *testing.T) {
+	n := heldNode(t, 100)
+	g, own := sys.Cgroup(n.Paths.CgroupOf("100")), sys.Cgroup(filepath.Join(cgroups, "system.slice"))
+	held(t, own)
+	runIn(t, g, always)
+	within(t, "a guest alone", share(t, g)[0], 0.8, 1.05)
+	runIn(t, own, always)
+	got := share(t, g, own)
+	within(t, fmt.Sprintf("a guest beside one of the node's programs, as %d to 100", guest.GuestsWeight), got[0]/got[1], 0.1, 0.3)
+}
+
+func TestTheKernelKeepsToTheCPUWeightAndTheLimitOfAGuest(t *testing.T) {
+	n := heldNode(t, 100, 101)
+	heavy, light := sys.Cgroup(n.Paths.CgroupOf("100")), sys.Cgroup(n.Paths.CgroupOf("101"))
+	testutil.Must(t, heavy.ShareCPU(0, 300))
+	testutil.Must(t, light.ShareCPU(0, 100))
+	runIn(t, heavy, always)
+	runIn(t, light, always)
+	got := share(t, heavy, light)
+	within(t, "cpuunits 300 beside 100", got[0]/got[1], 2.2, 4)
+	testutil.Must(t, heavy.ShareCPU(0.25, 300))
+	within(t, "cpulimit 0.25", share(t, heavy)[0], 0.15, 0.3)
+}
+
+func TestTheKernelSlowsAGuestDownThatTakesTooMuchMemoryAndEndsItIfThatDoesNotHelp(t *testing.T) {
+	n := heldNode(t, 100)
+	group := sys.Cgroup(n.Paths.CgroupOf("100"))
+	const eats = "exec tail /dev/zero" // looks for the end of a line that has none
+	testutil.Must(t, qemuvm.LimitMemory(group, qemu.Spec{VMID: 100}, 0))
+	want := corememory.BoundOf(0, false)
+	greedy := runIn(t, group, eats)
+	for happened(t, group, "high") == 0 {
+		<-time.After(100 * time.Millisecond)
+	}
+	text := testutil.Value(os.ReadFile(filepath.Join(string(group), "memory.current")))(t)
+	if has := testutil.Value(strconv.ParseInt(strings.TrimSpace(string(text)), 10, 64))(t) >> 20; has < want.Slowed-64 || has > want.Slowed+256 {
+		t.Errorf("it is slowed down with %d MiB, want %d", has, want.Slowed)
+	}
+	testutil.Must(t, greedy.Process.Kill())
+	_ = greedy.Wait()
+
+	testutil.Must(t, group.BoundMemory(64<<20, 64<<20))
+	if err := runIn(t, group, eats).Wait(); err == nil || happened(t, group, "oom_kill") != 1 {
+		t.Errorf("with more than its bound it ended by itself: %v", err)
+	}
+}

@@ -1,0 +1,43 @@
+package guest
+
+import (
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// CheckNotFrozen refuses what a person asks of a guest of node that is an HA resource while HA is disarmed with freeze: then everything stays as it is.
+func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
+	s := h.Mirror.Snapshot()
+	all, _ := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources) // what nobody knows holds nothing back
+	if _, managed := StatesOf(state.WithoutStaleResources(s, all.Value))[id]; !managed {
+		return nil
+	}
+	mode, _ := mirror.Get[ha.Mode](s, model.HAModeKey)
+	request, _ := mirror.Get[ha.NodeRequest](s, model.HARequestPrefix+node)
+	now := time.Now().Unix()
+	what, since, until, of := mode.Value.At(now), mode.Value.Since, mode.Value.Until, ""
+	if what == ha.Armed { // as the manager and the worker see it, the cluster's comes first
+		what, since, until, of = request.Value.DisarmAt(now), request.Value.Since, request.Value.Until, " --node "+node
+	}
+	if what != ha.DisarmFreeze {
+		return nil
+	}
+	when := onClock(" since ", since) + onClock(" until ", until)
+	return model.Errorf(model.ErrBusy,
+		"cannot change the state of %s: HA is disarmed (freeze)%s; run `sauh ha arm%s` to rearm it, or `sauh "+
+			"ha disarm --mode ignore%s` to start, stop and migrate guests manually",
+		h.SID(id), when, of, of)
+}
+
+// onClock is a time for people, after a word; "" for 0.
+func onClock(word string, unix int64) string {
+	if unix == 0 {
+		return ""
+	}
+	return word + time.Unix(unix, 0).UTC().Format("2006-01-02 15:04:05 UTC")
+}

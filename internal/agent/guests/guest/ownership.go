@@ -1,0 +1,59 @@
+package guest
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Ownership is what the store says of a guest, read linearizably.
+type Ownership struct {
+	Config    store.KV // this node's file
+	Protected mirror.Record[model.Protected]
+	Intent    mirror.Record[model.Intent]
+	State     pveconf.HAState // "" for a guest that is no HA resource
+	Storages  storages.Set
+}
+
+// Kind returns the guest's kind.
+func (o Ownership) Kind() model.GuestKind { return model.KindOfKey(o.Config.Key) }
+
+// Parse parses the guest's file.
+func (o Ownership) Parse() (*pveconf.Guest, error) {
+	return pveconf.ParseKind(o.Kind(), o.Config.Value)
+}
+
+// ReadOwnership reads everything that decides whether this node may start a
+// guest. owner is under whose path the file must be.
+func ReadOwnership(ctx context.Context, st store.Store, stores *storages.Service, id model.VMID, owner string) (Ownership, error) {
+	var o Ownership
+	what := "look up guest " + id.String()
+	kv, err := state.ReadGuestFile(ctx, st, owner, id)
+	if err == nil && kv.ModRevision == 0 {
+		return o, model.Errorf(model.ErrNotFound, "Configuration file '%s' does not exist: the guest is not on %s", model.GuestConfigPath(owner, id), owner)
+	}
+	if err != nil {
+		return o, state.WriteError(what, err)
+	}
+	o.Config = kv
+	if o.Protected, err = mirror.Read[model.Protected](ctx, st, model.ProtectedPrefix+id.String()); err != nil {
+		return o, state.WriteError(what, err)
+	}
+	if o.Intent, err = mirror.Read[model.Intent](ctx, st, model.IntentPrefix+id.String()); err != nil {
+		return o, state.WriteError(what, err)
+	}
+	all, err := state.ReadEffective(ctx, st, state.HAResourcesKey, pveconf.ParseHAResources)
+	if err != nil {
+		return o, state.WriteError(what, err)
+	}
+	if i := FindResource(all, id); i >= 0 && (all[i].Kind() == model.VM || o.Kind() == model.CT) {
+		o.State = StatesOf(all[i : i+1])[id] // see state.WithoutStaleResources
+	}
+	o.Storages, err = stores.Read(ctx)
+	return o, err
+}

@@ -1,0 +1,111 @@
+package guest
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// ResourcesDeps are the dependencies of [Resources].
+type ResourcesDeps struct {
+	Store    store.Store
+	Mirror   *mirror.Mirror
+	Liveness Observer
+	Quorate  func() bool
+}
+
+// Resources are the HA resources as they are configured.
+type Resources struct{ ResourcesDeps }
+
+// NewResources returns a new [Resources]. It starts nothing.
+func NewResources(d ResourcesDeps) *Resources {
+	return &Resources{ResourcesDeps: d}
+}
+
+// Observer knows what was heard of the other nodes.
+type Observer interface {
+	Online(node string) bool
+	Verdict(node string) (v lease.Verdict, silence time.Duration)
+}
+
+// List is ha/resources.cfg as the mirror has it.
+func (h *Resources) List() ([]pveconf.HAResource, error) {
+	r, err := mirror.Decode(h.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
+	return r.Value, err
+}
+
+// States maps each guest that is an HA resource to the state asked for; those ignored are none.
+func (h *Resources) States() map[model.VMID]pveconf.HAState {
+	all, _ := h.List() // what cannot be read is in the log, and HA decides nothing by it
+	return StatesOf(state.WithoutStaleResources(h.Mirror.Snapshot(), all))
+}
+
+// StatesOf maps each HA-managed guest to its requested state. Ignored resources are left out.
+func StatesOf(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
+	out := map[model.VMID]pveconf.HAState{}
+	for _, r := range all {
+		if r.Unsupported == "" && r.State != pveconf.HAIgnored {
+			out[r.VMID] = r.State
+		}
+	}
+	return out
+}
+
+// SID returns the name that a guest has as an HA resource.
+func (h *Resources) SID(id model.VMID) string { return state.KindIn(h.Mirror.Snapshot(), id).SID(id) }
+
+// FindResource returns the index of the guest's resource, or -1.
+func FindResource(all []pveconf.HAResource, id model.VMID) int {
+	return slices.IndexFunc(all, func(r pveconf.HAResource) bool { return r.Unsupported == "" && r.VMID == id })
+}
+
+func (h *Resources) edit(ctx context.Context, what string, f func([]pveconf.HAResource) ([]pveconf.HAResource, error)) error {
+	return state.EditFile(ctx, h.Store, what, state.HAResourcesKey, func(old []byte) ([]byte, error) {
+		all, err := pveconf.ParseHAResources(old)
+		if err != nil {
+			return nil, err
+		}
+		if all, err = f(all); err != nil {
+			return nil, err
+		}
+		return pveconf.PrintHAResources(all)
+	})
+}
+
+// Request changes the state that is asked of a resource, if it is from.
+func (h *Resources) Request(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
+	return h.edit(ctx, "request that "+h.SID(id)+" be "+string(to), func(all []pveconf.HAResource) ([]pveconf.HAResource, error) {
+		if i := FindResource(all, id); i >= 0 && all[i].State == from {
+			all[i].State = to
+		}
+		return all, nil
+	})
+}
+
+// RequestState changes what is asked of an HA resource, if it is from at present.
+func (h *Resources) RequestState(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
+	if h.States()[id] != from {
+		return nil
+	}
+	return h.Request(ctx, id, from, to)
+}
+
+// Resource returns the HA resource that sid names; see [pveconf.MatchSID].
+func (h *Resources) Resource(sid string) (pveconf.HAResource, error) {
+	all, err := h.List()
+	if err != nil {
+		return pveconf.HAResource{}, err
+	}
+	i, err := pveconf.MatchSID(sid, all, pveconf.HAResource.SID)
+	if err != nil {
+		return pveconf.HAResource{}, err
+	}
+	return all[i], nil
+}

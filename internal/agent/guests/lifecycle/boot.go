@@ -1,0 +1,144 @@
+package lifecycle
+
+import (
+	"cmp"
+	"context"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// StartOnBoot starts this node's guests with onboot 1 once after each boot of the machine, as soon as there is a
+// quorum, in the order of their lines startup. HA resources are the worker's.
+func (o *Power) StartOnBoot(ctx context.Context) {
+	mark := filepath.Join(o.Paths.Run, "booted") // a boot empties the directory
+	if _, err := os.Stat(mark); err == nil {
+		o.startWhenStoragesReturn(ctx, o.loadWaiting())
+		return
+	}
+	all, err := o.Resources.List()
+	for !o.Quorate() || err != nil { // without its file HA resources would look like any guest
+		if state.Sleep(ctx, time.Second); ctx.Err() != nil {
+			return
+		}
+		all, err = o.Resources.List()
+	}
+	waiting := bootWait{Guests: o.startAllAtBoot(ctx, bootOrder(o.Files.List(), o.Node, o.managed(all)))}
+	if ctx.Err() != nil {
+		return // the next agent goes on
+	}
+	waiting.Until = sys.BootTime() + bootPatience
+	o.saveWaiting(waiting)
+	if err := sys.WriteFile(mark, []byte(o.BootID+"\n")); err != nil {
+		o.Log.Warn("cannot record that guests were started at boot", "err", err)
+	}
+	o.startWhenStoragesReturn(ctx, waiting)
+}
+
+// bootOrder lists a node's guests that start at its boot: by order, those without one last, and then by number.
+func bootOrder(files []state.Guest, node string, managed map[model.VMID]pveconf.HAState) []state.Guest {
+	var out []state.Guest
+	for _, f := range files {
+		if _, ha := managed[f.ID]; f.Node == node && !ha && f.Config.OnBoot() && !f.Config.Template() {
+			out = append(out, f)
+		}
+	}
+	slices.SortFunc(out, func(a, b state.Guest) int {
+		return cmp.Or(cmp.Compare(startRank(a.Config), startRank(b.Config)), cmp.Compare(a.ID, b.ID))
+	})
+	return out
+}
+
+// startRank is a guest's place in the order in which guests start; they end the other way round.
+func startRank(conf *pveconf.Guest) int64 {
+	if s, ok := conf.Startup(); ok && s.Order >= 0 {
+		return s.Order
+	}
+	return math.MaxInt64
+}
+
+// startInOrder starts guests of one order at the same time, but for those that say how long the next one waits for them. start returns when
+// the guest runs, or does not start.
+func startInOrder(ctx context.Context, files []state.Guest, start func(context.Context, model.VMID)) {
+	var under sync.WaitGroup
+	defer under.Wait()
+	for i, f := range files {
+		if i > 0 && startRank(files[i-1].Config) != startRank(f.Config) {
+			under.Wait()
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		s, _ := f.Config.Startup()
+		if s.UpSeconds <= 0 {
+			under.Go(func() { start(ctx, f.ID) })
+			continue
+		}
+		start(ctx, f.ID)
+		if i < len(files)-1 {
+			state.Sleep(ctx, time.Duration(s.UpSeconds)*time.Second)
+		}
+	}
+}
+
+// startAtBoot returns when the guest runs, or does not start. It reports whether the start is worth repeating.
+func (o *Power) startAtBoot(ctx context.Context, id model.VMID) bool {
+	if o.hasRun(id) {
+		return false
+	}
+	var again atomic.Bool
+	upid, err := o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("start"), id, "start at boot", func(ctx context.Context, t *task.Task) error {
+		err := o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
+		if again.Store(isTransient(err)); again.Load() {
+			t.Logf("a start at boot is tried up to %d times within %.0f minutes", maxStarts, bootPatience.Minutes())
+		}
+		return err
+	})
+	if err == nil {
+		err = o.Tasks.List.Wait(ctx, upid)
+	} else {
+		again.Store(true) // another task has the guest's lock
+	}
+	if err != nil && ctx.Err() == nil {
+		o.Log.Warn("cannot start guest at boot", "vmid", id, "err", err)
+	}
+	return again.Load()
+}
+
+// endPatience is how long a guest has to shut down when its node ends, if its line startup does not say, as in Proxmox VE.
+const endPatience = 3 * time.Minute
+
+// StopForShutdown ends a guest because its node does: by a shutdown and, when that takes too long, hard.
+func (o *Power) StopForShutdown(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error {
+	o.Hooks.PreStop(ctx, id, logf)
+	if err := p.StopForHA(ctx, ha.Stop{VMID: id, Timeout: o.patienceFor(id, 0, endPatience)}, logf); err != nil {
+		return err
+	}
+	return p.WaitCleaned(ctx)
+}
+
+// StartRank is startRank of a guest of this node; one without a file goes first when guests end.
+func (o *Power) StartRank(id model.VMID) int64 {
+	f, err := o.Files.Own(id)
+	if err != nil {
+		return math.MaxInt64
+	}
+	return startRank(f.Config)
+}
+
+// managed returns the requested states of the guests that HA starts.
+func (o *Power) managed(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
+	return guest.StatesOf(state.WithoutStaleResources(o.Mirror.Snapshot(), all))
+}

@@ -1,0 +1,33 @@
+package lifecycle
+
+import (
+	"context"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+var BootOrder = bootOrder
+
+const (
+	EndPatience   = endPatience
+	StartDeadline = startDeadline
+	RecheckAfter  = recheckAfter
+)
+
+func (o *Power) PatienceFor(id model.VMID, asked time.Duration, usual time.Duration) time.Duration {
+	return o.patienceFor(id, asked, usual)
+}
+
+type Planned = planned
+
+var StartInOrder = startInOrder
+
+var RetryStart = retryStart
+
+func (s *Starter) Launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, say guest.Logf) error {
+	return s.launch(ctx, id, p, o, at, say)
+}

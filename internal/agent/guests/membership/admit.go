@@ -1,0 +1,335 @@
+package membership
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/guestnet"
+	"sauh.dev/sauh/internal/agent/cluster/nicfilter"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/trust"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/voters"
+)
+
+// AwaitVote waits until the cluster made this node a voter: this very one, for a store that catches up shows the records of an
+// earlier membership of the same name, too.
+func (m *Service) AwaitVote(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, joinLimit)
+	defer cancel()
+	for {
+		kv, err := m.Store.Get(ctx, model.NodePrefix+m.Node, store.Local)
+		var n model.Node
+		if err == nil && json.Unmarshal(kv.Value, &n) == nil && n.Votes > 0 && n.MemberID == m.Store.MemberID() {
+			return nil
+		}
+		select {
+		case <-ctx.Done():
+			return fmt.Errorf("node did not become a voting member within %s", joinLimit)
+		case <-m.Store.Done():
+			return errors.New("the cluster revoked the membership")
+		case <-time.After(50 * time.Millisecond):
+		}
+	}
+}
+
+// CatchUp returns when the mirror shows the store as it was when catchUp was called, or later.
+func (m *Service) CatchUp(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, joinLimit)
+	defer cancel()
+	var rev int64
+	err := state.RetryNoQuorum(ctx, joinLimit, func() (err error) {
+		_, rev, err = m.Store.List(ctx, model.NodePrefix, store.Linearizable)
+		return err
+	})
+	if err != nil {
+		return state.WriteError("synchronize with the cluster", err)
+	}
+	return m.Mirror.Await(ctx, rev)
+}
+
+// CheckAddresses refuses the reply of a member that has registered a node with one network under two addresses, as
+// releases without support for such nodes do. The member removes the node again when it does not start.
+func (r JoinReply) CheckAddresses() error {
+	if len(r.Initial[r.Node.Name]) > len(PeerURLs(r.Node)) {
+		return model.Errorf(model.ErrConflict, "cluster %s runs a release that requires two networks on each node; "+
+			"upgrade its nodes, and join again with a new key", r.Cluster.Name)
+	}
+	return nil
+}
+
+// Admit is the member's side of a join. Every refusal comes before anything was changed.
+func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (JoinReply, error) {
+	if err := m.Writable(); err != nil {
+		return JoinReply{}, err
+	}
+	if err := model.ValidateNodeName(r.Node.Name); err != nil {
+		return JoinReply{}, err
+	}
+	secret, err := m.checkSecret(ctx, r, now)
+	if err != nil {
+		return JoinReply{}, err
+	}
+	if d := now.Sub(time.Unix(0, r.Time)); d > maxClockDifference || d < -maxClockDifference {
+		return JoinReply{}, model.Errorf(model.ErrInvalid, "the clock of %s differs by %.1f s from that of %s (maximum %s); synchronize it (for example with chrony) and join again", r.Node.Name, -d.Seconds(), m.Node, maxClockDifference)
+	}
+	if err := nicfilter.CheckJoin(m.Mirror.Snapshot(), r.Node); err != nil {
+		return JoinReply{}, err
+	}
+	if err := state.ClusterAddressIn(m.Mirror.Snapshot()).CheckFree(r.Node.Addresses()...); err != nil {
+		return JoinReply{}, err
+	}
+	if err := guestnet.CheckJoin(m.Mirror.Snapshot(), r.Node); err != nil {
+		return JoinReply{}, err
+	}
+	m.admitting.Lock()
+	defer m.admitting.Unlock()
+	cluster, err := m.Store.Get(ctx, model.ClusterKey, store.Linearizable)
+	if err != nil {
+		return JoinReply{}, state.WriteError("admit "+r.Node.Name, err)
+	}
+	node, err := m.newNode(ctx, r.Node, now)
+	if err != nil {
+		return JoinReply{}, err
+	}
+	ca, err := m.loadCA(ctx)
+	if err != nil {
+		return JoinReply{}, err
+	}
+	before := trust.MembershipOf(m.Cluster, cluster.ModRevision)
+	cert, err := m.Certs.Admit(ca, []byte(r.CSR), node.Name, []string{node.Mgmt, node.Cluster}, before, now)
+	if err != nil {
+		return JoinReply{}, model.Invalidf("csr", "%v", err)
+	}
+	node.PublicKey, node.Certificate = certs.KeyID(cert), certs.Fingerprint(cert)
+	if err := m.reserve(ctx, r, secret, cluster, node); err != nil {
+		return JoinReply{}, err
+	}
+	reply := JoinReply{Cluster: m.Cluster, Node: node, CA: string(certs.EncodeCert(ca.Cert)), Cert: string(certs.EncodeCert(cert))}
+	if node.Joining {
+		reply.Initial = map[string][]string{}
+		for _, n := range m.Roster.Nodes() {
+			if n.Votes > 0 {
+				reply.Initial[n.Name] = PeerURLs(n)
+			}
+		}
+		m.wg.Go(func() { m.awaitConfirmation(node) })
+		return reply, nil
+	}
+	id, err := m.Store.AddLearner(ctx, node.Name, PeerURLs(node))
+	if err != nil {
+		m.takeBack(node, "", &secret, r.ID)
+		return JoinReply{}, fmt.Errorf("add %s to the configuration store (retry later if another node is joining): %w", node.Name, err)
+	}
+	members, err := m.Store.Members(ctx)
+	if err != nil {
+		m.takeBack(node, id, &secret, r.ID)
+		return JoinReply{}, state.WriteError("admit "+node.Name, err)
+	}
+	reply.Initial = etcd.InitialMembers(members, node.Name, PeerURLs(node))
+	m.wg.Go(func() { m.promote(node, id) })
+	return reply, nil
+}
+
+func (m *Service) checkSecret(ctx context.Context, r JoinRequest, now time.Time) (mirror.Record[joinSecret], error) {
+	refuse := func(why string) error {
+		return model.Errorf(model.ErrInvalid, "the join key %s; create a new one on a cluster member "+
+			"(`sauh cluster key`, or Nodes > Add node in the web UI)", why)
+	}
+	s, err := mirror.Read[joinSecret](ctx, m.Store, model.JoinPrefix+r.ID)
+	switch {
+	case err != nil:
+		return s, state.WriteError("check the join key", err)
+	case s.Revision == 0:
+		return s, refuse("is unknown or has already been used")
+	case !s.Value.matches(r.Secret):
+		return s, refuse("is invalid")
+	case now.Unix() >= s.Value.Expires:
+		return s, refuse("expired at " + time.Unix(s.Value.Expires, 0).UTC().Format("2006-01-02 15:04:05 UTC"))
+	}
+	return s, nil
+}
+
+// newNode gives the joining node its number, and refuses a name or an address that is taken.
+func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (model.Node, error) {
+	kvs, _, err := m.Store.List(ctx, model.NodePrefix, store.Linearizable)
+	if err != nil {
+		return n, state.WriteError("admit "+n.Name, err)
+	}
+	var members []model.Node
+	for _, kv := range kvs {
+		var x model.Node
+		if err := json.Unmarshal(kv.Value, &x); err != nil {
+			return n, fmt.Errorf("read %s: %w", kv.Key, err)
+		}
+		members = append(members, x)
+	}
+	var lost model.Node // whose place it takes
+	if i := slices.IndexFunc(members, func(x model.Node) bool { return x.Lost && x.Name == n.Name }); i >= 0 {
+		lost = members[i]
+		members = slices.Delete(members, i, i+1)
+	}
+	n.ID, n.Votes, n.MemberID, n.Joined, n.Leaving, n.Lost = 1, 0, "", now.Unix(), false, false
+	n.Joining = len(members) >= voters.Max // it takes a vote by itself if one is free
+	for _, x := range members {
+		switch {
+		case x.Name == n.Name:
+			return n, model.Errorf(model.ErrExists, "node name %s is already in use in cluster %s; choose another with --node-name, or remove the old "+
+				"node with `sauh cluster remove %s --force` on a cluster member", n.Name, m.Cluster.Name, n.Name)
+		case x.Mgmt == n.Mgmt || x.Cluster == n.Cluster || x.Mgmt == n.Cluster || x.Cluster == n.Mgmt:
+			return n, model.Errorf(model.ErrExists, "addresses %s and %s are already in use by node %s; correct /etc/sauh/agent.json on %s, or, if it replaces that "+
+				"node, run `sauh cluster remove %[3]s --force` on a cluster member", n.Mgmt, n.Cluster, x.Name, n.Name)
+		}
+		n.ID = max(n.ID, x.ID+1)
+	}
+	if lost.Lost {
+		if n.Witness && len(m.Files.Of(n.Name)) > 0 {
+			return n, model.Errorf(model.ErrExists, "the lost node %s still owns guests, so it cannot join as a witness; "+
+				"run `sauh cluster remove %[1]s --force` on a cluster member first", n.Name)
+		}
+		n.ID, n.Rack, n.Site = lost.ID, lost.Rack, lost.Site
+	}
+	return n, m.checkReleases(members, n)
+}
+
+// reserve uses the secret up and records the node, without a vote yet. The
+// cluster's record, read before the nodes were, is compared and written again,
+// so that of two joins at once one starts over and no number is given twice.
+func (m *Service) reserve(ctx context.Context, r JoinRequest, s mirror.Record[joinSecret], cluster store.KV, n model.Node) error {
+	vacate, err := m.vacate(ctx, n.Name)
+	if err != nil {
+		return state.WriteError("admit "+n.Name, err)
+	}
+	_, err = m.Store.Txn(ctx, store.Txn{
+		If: append([]store.Cond{
+			{Key: model.JoinPrefix + r.ID, Revision: s.Revision},
+			{Key: model.ClusterKey, Revision: cluster.ModRevision},
+		}, vacate.If...),
+		Then: append([]store.Op{
+			store.Delete(model.JoinPrefix + r.ID),
+			store.Put(model.NodePrefix+n.Name, state.MustJSON(n)),
+			store.Put(model.ClusterKey, cluster.Value),
+		}, vacate.Then...),
+	})
+	return state.WriteError("admit "+n.Name, err)
+}
+
+// promote makes the learner a voter as soon as it has caught up, and takes the
+// join back when that does not happen in time.
+func (m *Service) promote(node model.Node, id string) {
+	name := node.Name
+	ctx, cancel := context.WithTimeout(m.Ctx, joinLimit)
+	defer cancel()
+	for {
+		err := m.Store.Promote(ctx, id)
+		if err == nil {
+			break
+		}
+		if ctx.Err() != nil {
+			m.Log.Warn("joining node did not synchronize in time, rolling back the join", "node", name, "err", err)
+			m.takeBack(node, id, nil, "")
+			return
+		}
+		state.Sleep(ctx, 200*time.Millisecond)
+	}
+	if err := m.recordVote(ctx, name, id); err != nil {
+		m.Log.Warn("cannot record the new node as a voting member, rolling back the join", "node", name, "err", err)
+		m.takeBack(node, id, nil, "")
+		return
+	}
+	m.Log.Info("node joined", "node", name)
+}
+
+// recordVote writes that a node is a voter, however often its record changes meanwhile: the node itself writes it, too.
+func (m *Service) recordVote(ctx context.Context, name, id string) error {
+	for {
+		n, err := mirror.Read[model.Node](ctx, m.Store, model.NodePrefix+name)
+		if err == nil && n.Revision == 0 {
+			return nil // removed again
+		}
+		if err == nil {
+			n.Value.Votes, n.Value.MemberID = 1, id
+			_, err = m.Store.Txn(ctx, store.Txn{
+				If:   []store.Cond{{Key: model.NodePrefix + name, Revision: n.Revision}},
+				Then: []store.Op{store.Put(model.NodePrefix+name, state.MustJSON(n.Value))},
+			})
+		}
+		again := errors.Is(err, store.ErrConflict) || errors.Is(err, store.ErrNoQuorum)
+		if !again || ctx.Err() != nil {
+			return err
+		}
+		state.Sleep(ctx, 100*time.Millisecond)
+	}
+}
+
+// takeBackLimit bounds the undoing of a join: a store that elects a leader answers again within seconds.
+const takeBackLimit = 10 * time.Second
+
+// takeBack undoes reserve and AddLearner, each until it succeeded or the time is over. id is "" if the answer of AddLearner was
+// lost: the learner may be there all the same, and is known by its addresses alone then.
+func (m *Service) takeBack(node model.Node, id string, secret *mirror.Record[joinSecret], secretID string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), takeBackLimit)
+	defer cancel()
+	steps := []func() error{
+		func() error { return m.withdrawRecords(ctx, node, id) },
+		func() error { return m.removeLearner(ctx, node, id) },
+	}
+	if secret != nil {
+		key := model.JoinPrefix + secretID
+		steps = append(steps, func() error {
+			if kv, err := m.Store.Get(ctx, key, store.Linearizable); err == nil && kv.ModRevision != 0 {
+				return nil // an earlier attempt whose answer was lost
+			}
+			_, err := m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, state.MustJSON(secret.Value))}})
+			return err
+		})
+	}
+	for _, step := range steps {
+		err := step()
+		for err != nil && !errors.Is(err, errJoined) && ctx.Err() == nil {
+			state.Sleep(ctx, 200*time.Millisecond)
+			err = step()
+		}
+		if errors.Is(err, errJoined) {
+			m.Log.Info("node joined; nothing was rolled back", "node", node.Name)
+			return
+		}
+		if err != nil {
+			m.Log.Error("join rollback incomplete; run `sauh cluster remove`", "node", node.Name, "err", err)
+		}
+	}
+}
+
+// removeLearner takes a joining node out of the store's members; one that is not there is no error.
+func (m *Service) removeLearner(ctx context.Context, node model.Node, id string) error {
+	members, err := m.Store.Members(ctx)
+	if err != nil {
+		return err
+	}
+	for _, x := range members {
+		if x.ID == id || id == "" && x.Name == "" && x.Learner && owns(node, x) {
+			return m.Store.RemoveMember(ctx, x.ID)
+		}
+	}
+	return nil
+}
+
+func (m *Service) loadCA(ctx context.Context) (certs.Pair, error) {
+	cert, err := m.Store.Get(ctx, state.CACertKey, store.Linearizable)
+	if err != nil {
+		return certs.Pair{}, state.WriteError("read the cluster CA", err)
+	}
+	key, err := m.Store.Get(ctx, state.CAKeyKey, store.Linearizable)
+	if err != nil {
+		return certs.Pair{}, state.WriteError("read the cluster CA", err)
+	}
+	return certs.ParsePair(cert.Value, key.Value)
+}

@@ -1,0 +1,56 @@
+package membership
+
+import (
+	"context"
+	"errors"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// vacate returns the part of a join's transaction that makes room for the node's record: the name must be free, or that
+// of a lost node. A lost node's liveness record goes too, so that the node registers above the epoch of its guard.
+func (m *Service) vacate(ctx context.Context, name string) (store.Txn, error) {
+	record, live := model.NodePrefix+name, model.LivePrefix+name
+	old, err := mirror.Read[model.Node](ctx, m.Store, record)
+	if err != nil || !old.Value.Lost {
+		return store.Txn{If: []store.Cond{{Key: record}}}, err
+	}
+	fenced, err := state.Read(ctx, m.Store, live)
+	return store.Txn{
+		If:   []store.Cond{{Key: record, Revision: old.Revision}, {Key: live, Revision: fenced.ModRevision}},
+		Then: []store.Op{store.Delete(live)},
+	}, err
+}
+
+// withdraw undoes the record of a join that failed. A name that owns guests was a lost node's, and becomes that again.
+func (m *Service) withdraw(n model.Node) store.Op {
+	if len(state.Guests{Mirror: m.Mirror}.Of(n.Name)) > 0 {
+		return store.Put(model.NodePrefix+n.Name, state.MustJSON(n.AsLost()))
+	}
+	return store.Delete(model.NodePrefix + n.Name)
+}
+
+// errJoined means that a join which was about to be rolled back has completed.
+var errJoined = errors.New("the node has joined")
+
+// withdrawRecords is deleteRecords for a join that failed. The store's leader can record the vote of the member id, too.
+// The joining node then considers itself a member, and its records stay: the result is errJoined.
+func (m *Service) withdrawRecords(ctx context.Context, n model.Node, id string) error {
+	op := m.withdraw(n)
+	record, err := mirror.Read[model.Node](ctx, m.Store, op.Key)
+	if err != nil {
+		return err
+	}
+	if id != "" && record.Value.Votes > 0 && record.Value.MemberID == id {
+		return errJoined
+	}
+	unchanged := []store.Cond{{Key: op.Key, Revision: record.Revision}}
+	if op.Delete {
+		return m.deleteRecords(ctx, n.Name, store.Txn{If: unchanged})
+	}
+	_, err = m.Store.Txn(ctx, store.Txn{If: unchanged, Then: []store.Op{op}})
+	return err
+}

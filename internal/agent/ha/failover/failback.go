@@ -1,0 +1,284 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/agent/transfer/replication"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// What becomes of the disks of a node that was lost, when it is back.
+
+// The wait after a try that failed grows from settlePause to settlePauseAtMost: each may be a task, and tasks are kept by their number.
+const (
+	settlePause       = 30 * time.Second
+	settlePauseAtMost = 5 * time.Minute
+)
+
+// vanished says whether disks of a record that are not there now will not come any more.
+func (f *Service) vanished(key string, missing bool) bool {
+	since, known := f.missing[key]
+	switch {
+	case !missing:
+		delete(f.missing, key)
+		return false
+	case !known:
+		since = time.Now()
+		f.missing[key] = since
+	}
+	return time.Since(since) >= f.VanishAfter
+}
+
+// all are the records of guests that went on from copies, by key.
+func (f *Service) all() map[string]mirror.Record[model.Failover] {
+	out, _ := mirror.List[model.Failover](f.Mirror.Snapshot(), model.FailoverPrefix) // what cannot be read is in the log
+	return out
+}
+
+// Run sets aside what this node had of guests that went on elsewhere, and has their jobs turn round, until ctx ends.
+func (f *Service) Run(ctx context.Context) {
+	next, failures := map[string]time.Time{}, map[string]int{}
+	for ctx.Err() == nil {
+		if _, valid := f.Lease.Valid(); valid && f.Quorate() {
+			for key, rec := range f.all() {
+				id, lost, ok := model.ParseFailoverKey(model.FailoverPrefix + key)
+				if !ok || time.Now().Before(next[key]) {
+					continue
+				}
+				if err := f.follow(ctx, id, lost, rec); err != nil && ctx.Err() == nil {
+					f.Log.Warn("cannot reconcile the guest's old disks or replication job after failover", "vmid", id, "lost", lost, "err", err)
+					next[key] = time.Now().Add(min(settlePause<<min(failures[key], 10), settlePauseAtMost))
+					failures[key]++
+					continue
+				}
+				delete(failures, key)
+				if rec.Value.Settled || rec.Value.Snapshot == "" && rec.Value.To == f.Node && f.Liveness.Online(lost) {
+					next[key] = time.Now().Add(settlePause) // what is left to do has time
+				}
+			}
+		}
+		state.Sleep(ctx, replication.Interval)
+	}
+}
+
+// follow does what is this node's of one record.
+func (f *Service) follow(ctx context.Context, id model.VMID, lost string, rec mirror.Record[model.Failover]) error {
+	g, err := f.Files.Owner(id) // nobody's if it was destroyed since: its old disks are kept all the same
+	_, gone := state.Roster{Mirror: f.Mirror}.Node(lost)
+	switch v := rec.Value; {
+	case errors.Is(gone, model.ErrNotFound) && v.Snapshot != "" && (g.Node == f.Node || err != nil && v.To == f.Node):
+		return f.write(ctx, id, lost, rec.Revision, nil) // it was taken out of the cluster, with its disks
+	case err != nil && v.Snapshot == "" && lost == f.Node:
+		return f.write(ctx, id, f.Node, rec.Revision, nil)
+	case v.Snapshot == "" && v.To == f.Node && g.Node == f.Node && f.Liveness.Online(lost):
+		return f.giveBack(ctx, id, lost, rec)
+	case v.Snapshot == "":
+		return nil // the disks are the newest there are
+	case lost == f.Node && g.Node != f.Node && !v.Settled:
+		return f.setAside(ctx, id, rec)
+	case lost == f.Node && v.Settled && (g.Node != v.To || !f.turns(id, lost, v)):
+		return f.forget(ctx, id, rec)
+	case v.Settled && g.Node == f.Node && v.To == f.Node && f.turns(id, lost, v):
+		return f.turn(ctx, lost, v)
+	}
+	return nil
+}
+
+// giveBack returns a guest that cannot go on from its copies here to the node that it was lost with, and that is back: its disks there have everything. Otherwise it would
+// run nowhere, and nobody could move it.
+func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec mirror.Record[model.Failover]) error {
+	useless := f.CheckReplicas(ctx, rec.Value)
+	if useless == nil {
+		return nil // its next start goes on from them
+	}
+	upid, err := f.Tasks.Start(ctx, "failback", id, "failback to node "+lost, func(ctx context.Context, t *task.Task) error {
+		t.Logf("guest %s cannot start from its replicas on this node: %v", id, useless)
+		if err := f.Processes.CheckAbsent(id); err != nil {
+			return err
+		}
+		o, err := guest.ReadOwnership(ctx, f.Store, f.Storages, id, f.Node)
+		if err != nil {
+			return err
+		}
+		live, err := mirror.Read[model.Live](ctx, f.Store, model.LivePrefix+lost)
+		if err != nil {
+			return err
+		}
+		if live.Value.Fenced || live.Value.Left {
+			return model.Errorf(model.ErrUnavailable, "node %s has not returned yet", lost)
+		}
+		file, err := withLeft(o, rec.Value.Left)
+		if err != nil {
+			return err
+		}
+		to, record, protected := o.Kind().ConfigKey(lost, id), model.FailoverKey(id, lost), model.ProtectedPrefix+id.String()
+		txn := store.Txn{
+			If: []store.Cond{
+				{Key: o.Config.Key, Revision: o.Config.ModRevision},
+				{Key: to},
+				{Key: model.IntentPrefix + id.String()},
+				{Key: protected, Revision: o.Protected.Revision},
+				{Key: record, Revision: rec.Revision},
+				{Key: model.LivePrefix + lost, Revision: live.Revision},
+			},
+			Then: []store.Op{store.Delete(o.Config.Key), store.Put(to, file), store.Delete(record)},
+		}
+		if o.Protected.Revision != 0 {
+			txn.Then = append(txn.Then, store.Put(protected, state.MustJSON(model.Protected{Node: lost})))
+		}
+		revision, err := f.Store.Txn(ctx, txn)
+		if err != nil {
+			return state.WriteError("return guest "+id.String()+" to its previous node", err)
+		}
+		t.Logf("returned guest %s to node %s without data loss", id, lost)
+		return f.Mirror.Await(ctx, revision)
+	})
+	if err != nil {
+		return err
+	}
+	return f.Tasks.List.Wait(ctx, upid)
+}
+
+// withLeft is a guest's file with the lines that it had before the guest's node was lost, but for those that somebody has written since.
+func withLeft(o guest.Ownership, left map[string]string) ([]byte, error) {
+	conf, err := o.Parse()
+	if err != nil {
+		return nil, err
+	}
+	for _, key := range slices.Sorted(maps.Keys(left)) {
+		if now, ok := conf.Get(key); !ok || now == qemuvm.EmptyDrive {
+			err = errors.Join(err, conf.Set(key, left[key]))
+		}
+	}
+	return conf.Bytes(), err
+}
+
+// setAside keeps what this node's disks of a guest have that the guest went on without.
+func (f *Service) setAside(ctx context.Context, id model.VMID, rec mirror.Record[model.Failover]) error {
+	if f.Processes.CheckAbsent(id) != nil {
+		return nil // it is being ended
+	}
+	there, err := f.Keeper.Lineages(ctx, rec.Value.Volumes)
+	if err != nil {
+		return err // their pool is not there, say: that is no task yet
+	}
+	gone := f.vanished(id.String(), len(there) < len(rec.Value.Volumes)) // those that were renamed before count as missing, too, which does no harm
+	upid, err := f.Tasks.Start(ctx, "setaside", id, "preserving old disks after failover", func(ctx context.Context, t *task.Task) error {
+		free, err := f.Replicas.Claim(ctx, id)
+		if err != nil {
+			return err
+		}
+		defer free()
+		t.Logf("guest %s failed over to node %s using the replica from %s", id, rec.Value.To, replicate.Moment(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
+		next := rec.Value
+		working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+		defer cancel()
+		kept, err := f.Keeper.SetAside(working, next, gone, t.Logf)
+		if err != nil {
+			return err
+		}
+		if f.receives(id, next) {
+			f.Keeper.Seed(working, kept, t.Logf)
+		}
+		// Cancelling the task skips the copies, which would otherwise start again.
+		ctx, done := context.WithTimeout(context.WithoutCancel(ctx), f.Storages.Timeout())
+		defer done()
+		next.Settled, next.Kept = true, append(slices.Clone(next.Kept), kept...)
+		return f.write(ctx, id, f.Node, rec.Revision, state.MustJSON(next))
+	})
+	if err != nil {
+		return err
+	}
+	return f.Tasks.List.Wait(ctx, upid)
+}
+
+// forget ends the report of disks that a person has deleted, or whose storage is none any more.
+func (f *Service) forget(ctx context.Context, id model.VMID, rec mirror.Record[model.Failover]) error {
+	set, err := f.Storages.Read(ctx)
+	if err != nil {
+		return err
+	}
+	next := rec.Value
+	var volumes []string
+	for _, k := range next.Kept {
+		name, _ := state.VolumeStorage(k.Volume)
+		if slices.ContainsFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name }) {
+			volumes = append(volumes, k.Volume)
+		}
+	}
+	there, err := f.Keeper.Lineages(ctx, volumes)
+	if err != nil {
+		return err
+	}
+	next.Kept = slices.DeleteFunc(slices.Clone(next.Kept), func(k model.KeptDisk) bool { _, ok := there[k.Volume]; return !ok })
+	switch missing := len(next.Kept) < len(rec.Value.Kept); {
+	case !f.vanished(id.String(), missing) && len(rec.Value.Kept) > 0:
+		return nil
+	case len(next.Kept) == 0:
+		return f.write(ctx, id, f.Node, rec.Revision, nil)
+	}
+	return f.write(ctx, id, f.Node, rec.Revision, state.MustJSON(next))
+}
+
+// write replaces a record; nil deletes it.
+func (f *Service) write(ctx context.Context, id model.VMID, lost string, revision int64, value []byte) error {
+	key := model.FailoverKey(id, lost)
+	op := store.Put(key, value)
+	if value == nil {
+		op = store.Delete(key)
+	}
+	rev, err := f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{op}})
+	if err != nil {
+		return state.WriteError("record the failover of guest "+id.String(), err)
+	}
+	return f.Mirror.Await(ctx, rev)
+}
+
+// turns says whether the job whose copies the guest went on from is to turn round: its target has the guest now, and no other job copies it to the lost node.
+func (f *Service) turns(id model.VMID, lost string, v model.Failover) bool {
+	jobs, _ := mirror.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // one that cannot be read has none, and stays as it is
+	is := func(j pveconf.Replication) bool { return j.ID == v.Job && j.Target == v.To && j.Remove == "" }
+	taken := func(j pveconf.Replication) bool { return j.Guest == id && j.Target == lost }
+	return slices.ContainsFunc(jobs.Value, is) && !slices.ContainsFunc(jobs.Value, taken)
+}
+
+// receives reports whether a job will replicate a guest to this node, which it failed over from.
+func (f *Service) receives(id model.VMID, v model.Failover) bool {
+	jobs, _ := mirror.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // as in turns
+	return f.turns(id, f.Node, v) || slices.ContainsFunc(jobs.Value, func(j pveconf.Replication) bool {
+		return j.Guest == id && j.Target == f.Node && j.Remove == ""
+	})
+}
+
+// turn makes the lost node the target of that job.
+func (f *Service) turn(ctx context.Context, lost string, v model.Failover) error {
+	f.Log.Info("reversing replication direction", "job", v.Job, "target", lost)
+	return replication.ReverseJob(ctx, f.Store, v.Job, f.Node, lost)
+}
+
+// Failovers implements api.Failovers.
+func (f *Service) Failovers(context.Context) ([]api.Failover, error) {
+	var out []api.Failover
+	for key, rec := range f.all() {
+		if id, lost, ok := model.ParseFailoverKey(model.FailoverPrefix + key); ok {
+			out = append(out, api.Failover{Guest: id, From: lost, Failover: rec.Value})
+		}
+	}
+	slices.SortFunc(out, func(a, b api.Failover) int { return cmp.Or(cmp.Compare(a.Guest, b.Guest), cmp.Compare(a.From, b.From)) })
+	return out, nil
+}

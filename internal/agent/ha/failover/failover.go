@@ -1,0 +1,532 @@
+package failover
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/guests/lifecycle"
+	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/runtime/provision"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/agent/transfer/replication"
+	"sauh.dev/sauh/internal/agent/transfer/syncrep"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	corefence "sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node      string
+	Keeper    replicate.Keeper
+	Log       *slog.Logger
+	Store     store.Store
+	Mirror    *mirror.Mirror
+	Files     state.Guests
+	Storages  *storages.Service
+	Resources *guest.Resources
+	Quorate   func() bool
+	Liveness  guest.Observer
+	Fencing   *fencing.Fencer
+	TakeAfter time.Duration // lease.Params.TakeAfter
+	Tasks     guest.Tasks
+	Processes *guest.Table
+	Starter   *lifecycle.Starter
+	Lease     guest.Lease
+	Replicas  *replication.Replicas
+	// Synchronous has the replicas of synchronous jobs.
+	Synchronous *syncrep.Service
+	// AskOwner calls [Service.Release] on another node.
+	AskOwner func(ctx context.Context, node string, r ReleaseRequest) (revision int64, err error)
+	// VanishAfter is how long a disk must not have been there to be gone: a pool that is just being imported is there before its volumes are.
+	VanishAfter time.Duration
+}
+
+// Service bring guests of lost nodes to this one by a person's word, and have those that come by HA's go on from the copies of their disks. The protocol is in
+// agent/protocol/replicate/DESIGN.md.
+type Service struct {
+	Deps
+
+	asking  sync.Mutex           // held while the methods of a node are asked: each answers one at a time, and all guests of the node are brought at once
+	missing map[string]time.Time // by key of the record: since when a disk of it is; run's alone
+}
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	return &Service{Deps: d, missing: map[string]time.Time{}}
+}
+
+// Failover implements api.Failovers.
+func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverRequest) (string, error) {
+	g, err := f.Files.Owner(id)
+	if err == nil {
+		err = g.Err
+	}
+	switch {
+	case err != nil:
+		return "", err
+	case state.Roster{Mirror: f.Mirror}.IsWitness(f.Node):
+		return "", state.WitnessError(f.Node)
+	case g.Node == f.Node:
+		return "", model.Errorf(model.ErrBusy, "guest %s is already on node %s; start it with `%s start %[1]s`",
+			id, f.Node, g.Kind().Command())
+	case !f.Quorate():
+		return "", state.WriteError("fail over guest "+id.String(), store.ErrNoQuorum)
+	}
+	take := f.take
+	if f.Liveness.Online(g.Node) {
+		if err := f.checkMisplaced(ctx, g, r.AcceptLoss); err != nil {
+			return "", err
+		}
+		take = f.takeMisplaced
+	}
+	return f.Tasks.Start(ctx, "failover", id, "failover", func(ctx context.Context, t *task.Task) error {
+		if err := take(ctx, t, g, r); err != nil {
+			return err
+		}
+		state := f.Resources.States()[id]
+		if state == pveconf.HAStarted {
+			t.Logf("guest %s is an HA resource; HA will start it on this node", id)
+			return nil // which needs the lock that this task has
+		}
+		if r.Start && (state == "" || state == pveconf.HAIgnored) {
+			return f.Starter.Start(ctx, lifecycle.Request{ID: id, Log: t.Logf})
+		}
+		return f.Adopt(ctx, id, t.Logf)
+	})
+}
+
+// take brings the file of a lost node's guest here.
+func (f *Service) take(ctx context.Context, t *task.Task, g state.Guest, r api.FailoverRequest) error {
+	copied, uncopied, err := f.weigh(ctx, g, r.AcceptLoss, t.Logf)
+	if err != nil {
+		return err
+	}
+	move, err := f.gone(ctx, g, r.NodeIsOff, t.Logf)
+	if err != nil {
+		return err
+	}
+	move.Copy = copied
+	revision, err := MoveConfig(ctx, f.Store, move, uncopied, t.Logf)
+	if errors.Is(err, store.ErrConflict) {
+		return model.Errorf(model.ErrConflict, "cannot fail over guest %s: node %s has returned, or the guest was modified concurrently; check `%s list`",
+			g.ID, g.Node, g.Kind().Command())
+	}
+	if err != nil {
+		return state.WriteError("fail over guest "+g.ID.String(), err)
+	}
+	t.Logf("guest %s is now on node %s", g.ID, f.Node)
+	return f.Mirror.Await(ctx, revision)
+}
+
+// weigh finds the copies of what only the lost node has, nil if there is no such thing, and says how much is lost by them. The guest goes on without the disks whose keys are in uncopied.
+func (f *Service) weigh(ctx context.Context, g state.Guest, accept bool, logf func(string, ...any)) (copied *ha.Copy, uncopied []string, err error) {
+	set, err := f.Storages.Read(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	uncopied = f.uncopied(g, LocalDisks(g.Config, set.All))
+	if len(uncopied) > 0 && !accept {
+		return nil, nil, model.Errorf(model.ErrInvalid, "only node %s has %s of guest %s; bring the node back online, or use --accept-loss to continue without that data",
+			g.Node, strings.Join(uncopied, ", "), g.ID)
+	}
+	conf := g.Config.Clone()
+	if _, err := leaveBehind(conf, set.All, uncopied); err != nil {
+		return nil, nil, err
+	}
+	for _, name := range set.NamesOf(conf.Disks()) {
+		if _, err := set.Driver(name); err != nil {
+			return nil, nil, err
+		}
+	}
+	own := LocalDisks(conf, set.All)
+	if len(own) == 0 {
+		return nil, uncopied, nil
+	}
+	copied, err = f.copied(ctx, g, own, accept, logf)
+	return copied, uncopied, err
+}
+
+// copied are the copies here of disks that only the lost node has, if no more is lost by them than may be.
+func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk, accept bool, logf func(string, ...any)) (*ha.Copy, error) {
+	all, why := ReplicasOf(f.Mirror.Snapshot(), g.ID, g.Node, own, time.Now())
+	i := slices.IndexFunc(all, func(c VerifiedReplicas) bool { return c.Job.Target == f.Node })
+	if i < 0 {
+		return nil, model.Errorf(model.ErrNotFound, "node %s has no usable replicas of the disks of guest %s: %s; if node %s is lost for good, run `sauh cluster remove %[4]s --force`",
+			f.Node, g.ID, cmp.Or(why, "specify the target node of its replication job, see `sauh replication list`"), g.Node)
+	}
+	c := all[i]
+	// The task holds the guest's lock, so a storage that hangs must end it with an error.
+	ctx, cancel := context.WithTimeout(ctx, time.Duration(len(c.volumes))*f.Storages.Timeout())
+	defer cancel()
+	if err := f.CheckReplicas(ctx, c.Replicas().Failover); err != nil {
+		return nil, err
+	}
+	if c.Job.Synchronous {
+		return c.Replicas(), weighSynchronous(g, c, accept, logf)
+	}
+	logf("the replicas are from %s; later writes are lost (up to %v, or more if the guest kept running while node %s was unresponsive)",
+		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime), c.Lost.Round(time.Millisecond), g.Node)
+	if c.Lost > c.Bound && !accept {
+		return nil, model.Errorf(model.ErrInvalid, "up to %v of writes by guest %s would be lost, but replication job %s allows only %v; bring node %s "+
+			"back online, or use --accept-loss",
+			c.Lost.Round(time.Second), g.ID, c.Job.ID, c.Bound.Round(time.Second), g.Node)
+	}
+	return c.Replicas(), nil
+}
+
+// weighSynchronous refuses a stale replica unless the loss is accepted.
+func weighSynchronous(g state.Guest, c VerifiedReplicas, accept bool, logf func(string, ...any)) error {
+	if c.Lost == 0 {
+		logf("the replica is in sync, so no acknowledged write is lost")
+		return nil
+	}
+	loss := fmt.Sprintf("the replica of guest %s has been stale since %s UTC and lacks later writes", g.ID,
+		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime))
+	if c.State.Synchronous.Partial {
+		loss += ", and an interrupted resync may have left its file systems inconsistent"
+	}
+	if !accept {
+		return model.Errorf(model.ErrInvalid, "%s; bring node %s back online, or use --accept-loss", loss, g.Node)
+	}
+	logf("WARN: %s", loss)
+	return nil
+}
+
+// CheckReplicas says why a guest could not continue from the replicas on this node.
+func (f *Service) CheckReplicas(ctx context.Context, v model.Failover) error {
+	if v.Synchronous {
+		return f.Synchronous.CheckReplicas(ctx, v.Volumes)
+	}
+	_, err := f.Keeper.Common(ctx, v.Job, v.Volumes)
+	return err
+}
+
+// gone makes sure that the guest does not run on its node any more, cuts that off, and returns the move that this allows.
+func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(string, ...any)) (m ha.Move, err error) {
+	v, silent := f.Liveness.Verdict(g.Node)
+	if !v.May {
+		return m, model.Errorf(model.ErrBusy, "node %s may still be running guest %s: %s; retry later", g.Node, g.ID, v.Reason)
+	}
+	logf("node %s: %s", g.Node, v.Reason)
+	live, revision := v.Live, v.Revision
+	if !live.Fenced && !live.Left {
+		live = lease.Cut(live, f.Node)
+		key := model.LivePrefix + g.Node
+		revision, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: revision}}, Then: []store.Op{store.Put(key, state.MustJSON(live))}})
+		if errors.Is(err, store.ErrConflict) {
+			return m, model.Errorf(model.ErrConflict, "node %s is responding again; guest %s remains there", g.Node, g.ID)
+		}
+		if err != nil {
+			return m, state.WriteError("mark node "+g.Node+" as fenced", err)
+		}
+	}
+	prot, err := mirror.Read[model.Protected](ctx, f.Store, model.ProtectedPrefix+g.ID.String())
+	if err != nil {
+		return m, state.WriteError("look up guest "+g.ID.String(), err)
+	}
+	guarded := prot.Value.Node == g.Node && (live.CoversGuest(g.ID) || silent >= f.TakeAfter)
+	if !live.Left && !guarded {
+		if err := f.PoweredOff(ctx, g, word, logf); err != nil {
+			return m, err
+		}
+	}
+	to, err := mirror.Read[model.Node](ctx, f.Store, model.NodePrefix+f.Node)
+	return ha.Move{
+		VMID: g.ID, From: g.Node, To: f.Node, LiveRevision: revision, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision, ToRevision: to.Revision,
+		DropLock: ha.DeadLock(g.Config.Lock()), Kind: ha.KindOf(g.Kind()),
+	}, err
+}
+
+// PoweredOff says why a node that is silent may still run a guest that was under no guard: only without power it cannot.
+func (f *Service) PoweredOff(ctx context.Context, g state.Guest, word bool, logf func(string, ...any)) error {
+	signs := func() []corefence.Sign { return f.Fencing.Signs(g.Node) }
+	f.asking.Lock()
+	out := f.Fencing.Set(f.Mirror.Snapshot(), fencing.SetKey{Node: g.Node, Method: "", Purpose: "failover"}).Ask(ctx, signs)
+	f.asking.Unlock()
+	if out.Proof != nil && out.Proof.Kind == corefence.Power {
+		logf("%s confirms that node %s is powered off", out.Proof.Method, g.Node)
+		return nil
+	}
+	var said []string
+	for _, s := range out.Said {
+		if fencing.IsRefusal(s.Err) && !fencing.IsBlocklist(s.Method) {
+			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: %s reports: %v; power off the node", g.Node, g.ID, s.Method, s.Err)
+		}
+		said = append(said, fmt.Sprintf("%s: %s", s.Method, s.Reason))
+	}
+	for _, s := range signs() {
+		if ago := sys.BootTime() - s.At; ago < f.TakeAfter {
+			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: the node was last seen %v ago; power it off", g.Node, g.ID, ago.Round(time.Millisecond))
+		}
+	}
+	if !word {
+		return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard, and the node is not "+
+			"confirmed to be powered off%s; power it off, then use --node-is-off",
+			g.Node, g.ID, strings.Join(append([]string{""}, said...), "; "))
+	}
+	logf("the operator confirmed that node %s is powered off", g.Node)
+	return nil
+}
+
+// LocalDisks lists the disks that only a guest's node has, but for what the guest does without elsewhere: CDs, and what cloud-init reads, which is written anew.
+func LocalDisks(conf *pveconf.Guest, all []pveconf.Storage) []pveconf.Disk {
+	var out []pveconf.Disk
+	for _, d := range conf.Disks() {
+		if _, local := state.VolumesOf([]pveconf.Disk{d}, all); local != "" && !d.CloudInit() && !d.CDROM && !d.Shared {
+			out = append(out, d)
+		}
+	}
+	return out
+}
+
+// uncopied lists, by their keys, the disks among own of which this node can have no copy: they are left out of replication, or came after the last sync. There are none if the
+// guest could not boot without them, or would have no disk left.
+func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
+	s := f.Mirror.Snapshot()
+	jobs, _ := mirror.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications) // ReplicasOf says what is wrong with it
+	copied := map[string]bool{}
+	for _, job := range jobs.Value {
+		state, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
+		for _, d := range own {
+			if job.Guest == g.ID && job.Target == f.Node && replicate.Missing(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
+				copied[d.Key] = true
+			}
+		}
+	}
+	for _, d := range own {
+		never := d.NoReplicate || strings.HasPrefix(d.Volume, "/")
+		if !copied[d.Key] && (never || len(copied) > 0) {
+			keys = append(keys, d.Key)
+		}
+	}
+	disks := slices.DeleteFunc(g.Config.Drives(), func(d pveconf.Disk) bool { return d.CDROM })
+	boots := slices.DeleteFunc(g.Config.Boots(), func(key string) bool {
+		return !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return d.Key == key })
+	})
+	if g.Kind() == model.CT {
+		boots = []string{"rootfs"}
+	}
+	if len(boots) > 0 && slices.Contains(keys, boots[0]) || !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return !slices.Contains(keys, d.Key) }) {
+		return nil
+	}
+	return keys
+}
+
+// fileElsewhere is the file of a guest that moves from a lost node, and the lines of it that hold there alone. One that cannot be read moves as it is.
+func fileElsewhere(file []byte, a ha.Move, all []pveconf.Storage, uncopied []string, logf func(string, ...any)) (next []byte, left map[string]string, err error) {
+	conf, err := pveconf.ParseKind(ha.GuestKind(a.Kind), file)
+	if err != nil {
+		return file, nil, nil //nolint:nilerr // as said above
+	}
+	if left, err = leaveBehind(conf, all, uncopied); err != nil {
+		return nil, nil, err
+	}
+	for _, key := range slices.Sorted(maps.Keys(left)) {
+		kind := "NOTE"
+		if slices.Contains(uncopied, key) {
+			kind = "WARN"
+		}
+		logf("%s: guest %s continues without %s, which is available only on node %s: %s", kind, a.VMID, key, a.From, left[key])
+	}
+	lock := conf.Lock()
+	memory, _ := conf.Get("vmstate")
+	_, there := state.VolumesOf([]pveconf.Disk{{Volume: memory}}, all)
+	asleep := lock == disks.LockSuspended && (a.Copy != nil || there != "") // its memory is newer than a copy of its disks, or lost as well
+	if asleep {
+		logf("WARN: guest %s will boot instead of resuming: its memory state (%s) does not match its disks or is available only on node %s", a.VMID, memory, a.From)
+		maps.Copy(left, disks.DropMemory(conf))
+	}
+	back := a.Copy != nil && lock == disks.LockRollback // a copy has none of the guest's snapshots to go back to
+	if back || asleep {
+		left["lock"] = lock
+	}
+	if back || asleep || a.DropLock {
+		conf.Delete("lock")
+	}
+	return conf.Bytes(), left, nil
+}
+
+// leaveBehind takes out of a guest's file what only the lost node has: CDs, unused volumes, disks that waited for the next start, and those whose keys are in uncopied. It returns the
+// lines as they were.
+func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) (left map[string]string, err error) {
+	left = map[string]string{}
+	for _, d := range append(conf.Disks(), provision.UnusedDisks(conf)...) {
+		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
+		value, _ := conf.Get(d.Key)
+		switch {
+		case local == "" || d.CloudInit():
+			continue
+		case d.CDROM:
+			err = errors.Join(err, conf.Set(d.Key, qemuvm.EmptyDrive))
+		case strings.HasPrefix(d.Key, "unused") || slices.Contains(uncopied, d.Key):
+			conf.Delete(d.Key)
+		default:
+			continue
+		}
+		left[d.Key] = value
+	}
+	next, unread := conf.Pending()
+	if unread != nil {
+		return left, err // the guest's start will say so
+	}
+	taken := func(key string) bool { _, has := conf.Get(key); return has || left[key] != "" }
+	for _, d := range next.Set.Disks() {
+		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
+		if local == "" || d.CloudInit() || d.Shared || slices.ContainsFunc(conf.Disks(), func(has pveconf.Disk) bool { return has.Volume == d.Volume }) {
+			continue
+		}
+		key := d.Key
+		value, _ := next.Set.Get(key)
+		for n := 0; taken(key); n++ { // by what it was to replace
+			key, value = "unused"+strconv.Itoa(n), d.Volume
+		}
+		left[key] = value
+		next.Set.Delete(d.Key)
+	}
+	conf.SetPending(next)
+	return left, err
+}
+
+// VerifiedReplicas are copies that a guest can go on from, and the revision of the record that says so.
+type VerifiedReplicas struct {
+	replicate.Copy
+	revision int64
+	volumes  []string
+	before   mirror.Record[model.Failover] // of the same node, when it was lost before
+}
+
+// Replicas describes the replicas for the transaction that moves the guest.
+func (c VerifiedReplicas) Replicas() *ha.Copy {
+	return &ha.Copy{Node: c.Job.Target, Revision: c.revision, Replaces: c.before.Revision, Failover: model.Failover{
+		To: c.Job.Target, Job: c.Job.ID, Volumes: c.volumes, Sync: c.State.Sync, Lost: c.Lost.Seconds(), Kept: c.before.Value.Kept,
+		Synchronous: c.Job.Synchronous,
+	}}
+}
+
+// ReplicasOf lists the jobs whose copies can stand in for disks of a guest that node had, the least loss first; why says what is wrong with the others.
+func ReplicasOf(s mirror.Snapshot, id model.VMID, node string, own []pveconf.Disk, now time.Time) (out []VerifiedReplicas, why string) {
+	jobs, err := mirror.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
+	if err != nil {
+		return nil, state.InFile(state.ReplicationCfgKey, err).Error()
+	}
+	live, _ := mirror.Get[model.Live](s, model.LivePrefix+node)
+	before, _ := mirror.Get[model.Failover](s, model.FailoverKey(id, node))
+	var volumes []string
+	for _, d := range own {
+		volumes = append(volumes, d.Volume)
+	}
+	for _, job := range jobs.Value {
+		if job.Guest != id {
+			continue
+		}
+		state, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // one that cannot be read proves nothing
+		if missing := replicate.Missing(job, state.Value, node, own); missing != "" {
+			why = strings.TrimPrefix(why+"; ", "; ") + job.ID + ": " + missing
+			continue
+		}
+		out = append(out, VerifiedReplicas{replicate.CopyOf(job, state.Value, live.Value, now), state.Revision, volumes, before})
+	}
+	slices.SortStableFunc(out, func(a, b VerifiedReplicas) int { return cmp.Compare(a.Lost, b.Lost) })
+	return out, why
+}
+
+// Adopt has a guest that was taken over go on from its copies here. It changes nothing once that is done, and for all other guests. The caller holds the guest's lock.
+func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
+	kvs, _, err := f.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
+	if err != nil {
+		return state.WriteError("look up guest "+id.String(), err)
+	}
+	for _, kv := range kvs {
+		rec, err := mirror.Read[model.Failover](ctx, f.Store, kv.Key)
+		if err != nil {
+			return state.WriteError("look up guest "+id.String(), err)
+		}
+		if rec.Value.To != f.Node || rec.Value.Snapshot != "" {
+			continue
+		}
+		if err := f.adoptFrom(ctx, id, kv.Key, rec, logf); err != nil {
+			return fmt.Errorf("promote the replicas of guest %s: %w", id, err)
+		}
+	}
+	return nil
+}
+
+func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec mirror.Record[model.Failover], logf func(string, ...any)) error {
+	if rec.Value.Synchronous {
+		return f.Synchronous.Promote(ctx, id)
+	}
+	free, err := f.Replicas.Seize(ctx, id)
+	if err != nil {
+		return err
+	}
+	defer free()
+	next := rec.Value
+	err = storage.UntilStalled(ctx, func(ctx context.Context) (err error) {
+		next.Snapshot, err = f.Keeper.Adopt(ctx, next.Job, next.Volumes)
+		return err
+	})
+	if err != nil {
+		return err
+	}
+	_, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(next))}})
+	if err != nil {
+		return state.WriteError("record the failover", err)
+	}
+	logf("WARN: guest %s starts from its replicas of %s; up to %.1f s of writes are lost, or more if it kept "+
+		"running while its node was unresponsive",
+		id, replicate.Moment(next.Snapshot).UTC().Format("2006-01-02 15:04:05.000"), next.Lost)
+	return nil
+}
+
+// MoveConfig takes a guest from a node that was cut off, without what only that node has: see leaveBehind. What speaks against it is store.ErrConflict.
+func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []string, logf func(string, ...any)) (int64, error) {
+	kind := ha.GuestKind(a.Kind)
+	from := kind.ConfigKey(a.From, a.VMID)
+	file, err := state.ReadForMove(ctx, st, from)
+	if err != nil {
+		return 0, err
+	}
+	all, err := state.ReadEffective(ctx, st, state.StorageCfgKey, pveconf.ParseStorages)
+	if err != nil {
+		return 0, err
+	}
+	file, left, err := fileElsewhere(file, a, all, uncopied, logf)
+	if err != nil {
+		return 0, fmt.Errorf("recover guest %s: %w", a.VMID, err)
+	}
+	ops := []store.Op{
+		store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file),
+		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})),
+	}
+	if a.Copy != nil {
+		next := a.Copy.Failover
+		next.At, next.Left = time.Now().Unix(), left
+		ops = append(ops, store.Put(model.FailoverKey(a.VMID, a.From), state.MustJSON(next)))
+	} else if len(left) > 0 {
+		ops = append(ops, store.Put(model.LeftKey(a.VMID, a.From), state.MustJSON(left)))
+	}
+	return state.Transact(ctx, st, a.Compares(), ops...)
+}

@@ -1,0 +1,388 @@
+package failover_test
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/lifecycle"
+	"sauh.dev/sauh/internal/agent/ha/failover"
+	"sauh.dev/sauh/internal/agent/ha/hacontrol"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func failoverRecord(n *agenttest.Node, lost string) (f model.Failover) {
+	n.T.Helper()
+	if text := n.Get(model.FailoverKey(300, lost)); text != "" {
+		testutil.Must(n.T, json.Unmarshal([]byte(text), &f))
+	}
+	return f
+}
+
+func TestAGuestOfALostNodeGoesOnFromItsCopies(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	testutil.Must(t, n.Failover(api.FailoverRequest{}))
+	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "ide2: none,media=cdrom\nmemory: 256\nvirtio0: "+agenttest.DiskOf300+",size=1G\n" || n.Get(model.GuestConfigKey("n2", 300)) != "" {
+		t.Errorf("its file is %q", got)
+	}
+	if got := n.Get(model.LivePrefix + "n2"); !strings.Contains(got, `"epoch":4`) || !strings.Contains(got, "fenced") {
+		t.Errorf("the lost node was not cut off: %s", got)
+	}
+	f := failoverRecord(n, "n2")
+	if f.To != "n1" || f.Job != "300-0" || f.Snapshot != "rep_300-0_1000" || f.Lost != 31.5 || f.At == 0 || k.Volumes[agenttest.DiskOf300].Replica {
+		t.Errorf("%+v, and the disk is %+v", f, k.Volumes[agenttest.DiskOf300])
+	}
+}
+
+func TestAGuestStaysWhileItMayRunWhereItWas(t *testing.T) {
+	for name, tt := range map[string]struct {
+		set  func(n *agenttest.Node, h *agenttest.LastSeen, k *agenttest.ReplicaStorage)
+		r    api.FailoverRequest
+		want string
+	}{
+		"its node's lease is not over": {func(_ *agenttest.Node, h *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			h.Result.May, h.Result.Reason = false, "silent for 4s of 10.52s"
+		}, api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}, "silent for 4s of 10.52s"},
+		"it was under no guard": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			n.Delete(model.ProtectedPrefix + "300")
+		}, api.FailoverRequest{}, "--node-is-off"},
+		"it was under no guard, and its node was heard of": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			n.Delete(model.ProtectedPrefix + "300")
+			n.Member.Failovers.TakeAfter = time.Hour
+		}, api.FailoverRequest{NodeIsOff: true}, "ago; power it off"},
+		"its node renews just now": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":131000000}`)
+		}, api.FailoverRequest{}, "is responding again"},
+		"its node comes back before the move": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			n.Store.OnTxn(func(txn store.Txn) error {
+				if len(txn.Then) > 2 {
+					n.Store.OnTxn(nil)
+					agenttest.PutKey(n.T, n.Other, model.LivePrefix+"n2", `{"boot_id":"c","epoch":4}`)
+				}
+				return nil
+			})
+		}, api.FailoverRequest{}, "has returned"},
+		"a migration is undecided": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			n.Put(model.IntentPrefix+"300", `{"vmid":300,"source":"n2","target":"n3"}`)
+		}, api.FailoverRequest{}, "modified concurrently"},
+		"more is lost than allowed": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 20\n")
+		}, api.FailoverRequest{}, "s of writes by guest 300 would be lost, but replication job 300-0 allows only 20s"},
+		"its disks have changed names since": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			n.Put(model.GuestConfigKey("n2", 300), "virtio0: tank:vm-300-disk-1\nvirtio1: "+agenttest.DiskOf300+"\n")
+			n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(model.ReplicationState{
+				Source: "n2", Target: "n1", Sync: time.Now().Unix(), BootID: "b", Volumes: []string{agenttest.DiskOf300, "tank:vm-300-disk-1"}, Keys: []string{"virtio0", "virtio1"},
+			})))
+		}, api.FailoverRequest{AcceptLoss: true}, "was created when it was attached as virtio"},
+		"a disk has no copy": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			n.Put(model.GuestConfigKey("n2", 300), "virtio0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n")
+		}, api.FailoverRequest{}, "only node n2 has virtio1 of guest 300"},
+		"it would have no disk": {func(n *agenttest.Node, _ *agenttest.LastSeen, _ *agenttest.ReplicaStorage) {
+			n.Put(model.GuestConfigKey("n2", 300), "efidisk0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n")
+		}, api.FailoverRequest{AcceptLoss: true}, "there is no replica of tank:vm-300-disk-1"},
+		"the copy is not there": {func(_ *agenttest.Node, _ *agenttest.LastSeen, k *agenttest.ReplicaStorage) { clear(k.Volumes) }, api.FailoverRequest{AcceptLoss: true}, "no tank:vm-300-disk-0"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n, h, k := agenttest.NewFailoverNode(t)
+			n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+			tt.set(n, h, k)
+			if err := n.Failover(tt.r); err == nil || !strings.Contains(err.Error(), tt.want) {
+				t.Errorf("%v, want %q", err, tt.want)
+			}
+			if n.Get(model.GuestConfigKey("n2", 300)) == "" || failoverRecord(n, "n2").To != "" {
+				t.Error("it was moved")
+			}
+		})
+	}
+}
+
+// hanging is a storage that never responds.
+type hanging struct{ replicate.Storage }
+
+func (hanging) Lineage(ctx context.Context, _ string) (storage.Lineage, error) {
+	<-ctx.Done()
+	return storage.Lineage{}, ctx.Err()
+}
+
+func TestAFailoverFailsIfTheStorageOfTheReplicasHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n, _, _ := agenttest.NewFailoverNode(t)
+		n.Member.Failovers.Keeper.Storages = func() (map[string]replicate.Storage, error) {
+			return map[string]replicate.Storage{"tank": hanging{}}, nil
+		}
+		if err := n.Failover(api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v, want a timeout", err)
+		}
+		if n.Get(model.GuestConfigKey("n2", 300)) == "" {
+			t.Error("the guest was moved")
+		}
+	})
+}
+
+func TestAPersonsWordStandsForTheProofAndForTheLoss(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 0\n")
+	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}))
+	if n.Get(model.GuestConfigKey("n1", 300)) == "" {
+		t.Error("it was not moved")
+	}
+}
+
+func TestAPersonsWordLeavesBehindWhatHasNoCopy(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	n.Put(model.GuestConfigKey("n2", 300), "lock: rollback\nparent: one\nscsi1: own:300/vm-300-disk-1.raw,replicate=0\nvirtio0: "+agenttest.DiskOf300+"\nvirtio1: tank:vm-300-disk-1\n\n"+
+		"[PENDING]\nsata1: tank:vm-300-disk-2\nvirtio0: "+agenttest.DiskOf300+",iothread=1\n")
+	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true}))
+	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "parent: one\nvirtio0: "+agenttest.DiskOf300+"\n\n[PENDING]\nvirtio0: "+agenttest.DiskOf300+",iothread=1\n" {
+		t.Errorf("its file is %q", got)
+	}
+}
+
+// Its file systems would be those of the copy, and what it knows of them newer.
+func TestAGuestThatSleptDoesNotGoOnFromItsMemoryWithCopiesOfItsDisks(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	n.Put(model.GuestConfigKey("n2", 300), "lock: suspended\nrunningmachine: pc\nvirtio0: "+agenttest.DiskOf300+"\nvmstate: nas:300/vm-300-state.raw\n")
+	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true}))
+	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "virtio0: "+agenttest.DiskOf300+"\n" {
+		t.Errorf("its file is %q", got)
+	}
+	if left := failoverRecord(n, "n2").Left; left["lock"] != disks.LockSuspended || left["vmstate"] == "" {
+		t.Errorf("what it slept with is forgotten: %v", left)
+	}
+}
+
+// An agent that died between the move and the first start leaves a guest whose copies are no disks yet.
+func TestNoGuestStartsFromCopiesThatAreNotAdopted(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	k.Broken = errors.New("the pool hangs")
+	if err := n.Failover(api.FailoverRequest{}); err == nil || n.Get(model.GuestConfigKey("n1", 300)) == "" || failoverRecord(n, "n2").Snapshot != "" {
+		t.Fatalf("%v, %+v", err, failoverRecord(n, "n2"))
+	}
+	start := func() error { return n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 300, Log: t.Logf}) }
+	if err := start(); !errors.Is(err, k.Broken) {
+		t.Errorf("it was started: %v", err)
+	}
+	k.Broken = nil
+	_ = start() // there is no ZFS here
+	if failoverRecord(n, "n2").Snapshot == "" || k.Volumes[agenttest.DiskOf300].Replica {
+		t.Error("the next start did not go on from the copies")
+	}
+}
+
+// Otherwise the guest would run nowhere: its copies are gone, and what its node has is the newest.
+func TestAGuestWithoutCopiesGoesBackToItsNode(t *testing.T) {
+	n, h, k := agenttest.NewFailoverNode(t)
+	n.SetEpoch(5)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	n.Put(model.GuestConfigKey("n2", 300), strings.Replace(n.Get(model.GuestConfigKey("n2", 300)), "migrate", "rollback", 1))
+	before := n.Get(model.GuestConfigKey("n2", 300))
+	k.Broken = errors.New("the agent was killed")
+	if err := n.Failover(api.FailoverRequest{}); err == nil {
+		t.Fatal("it goes on from nothing")
+	}
+	follow := func() {
+		t.Helper()
+		testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
+		n.Sync()
+	}
+	h.Back = true
+	follow()
+	if n.Get(model.GuestConfigKey("n1", 300)) == "" {
+		t.Fatal("it goes back although it could go on from its copies")
+	}
+	clear(k.Volumes)
+	h.Back = false
+	follow()
+	if n.Get(model.GuestConfigKey("n1", 300)) == "" {
+		t.Fatal("it goes back to a node that is not there")
+	}
+	h.Back = true
+	n.Put(model.LivePrefix+"n2", `{"boot_id":"c","epoch":4}`)
+	follow()
+	if n.Get(model.GuestConfigKey("n1", 300)) != "" || n.Get(model.FailoverKey(300, "n2")) != "" {
+		t.Errorf("it is still here, and reported: %s", n.Get(model.FailoverKey(300, "n2")))
+	}
+	lines := func(text string) []string { return slices.Sorted(strings.Lines(text)) }
+	if diff := cmp.Diff(lines(before), lines(n.Get(model.GuestConfigKey("n2", 300)))); diff != "" {
+		t.Error("it is not what it was: " + diff)
+	}
+	if got := n.Get(model.ProtectedPrefix + "300"); !strings.Contains(got, "n2") {
+		t.Errorf("it is under the guard of %s", got)
+	}
+}
+
+func TestANewGuestIsNotTakenForTheOneThatWasLost(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	k.Broken = errors.New("the agent was killed")
+	if err := n.Failover(api.FailoverRequest{}); err == nil || failoverRecord(n, "n2").To == "" {
+		t.Fatalf("it went on: %v", err)
+	}
+	n.Delete(state.ReplicationCfgKey)
+	n.Sync()
+	_, err := n.Member.Creator.Forget(t.Context(), 300)
+	testutil.Must(t, err)
+	if got := n.Get(model.FailoverKey(300, "n2")); got != "" {
+		t.Errorf("the next guest 300 would be given to n2: %s", got)
+	}
+}
+
+func TestCopiesThatAreAboutToBeWrittenAreNoneToGoOnFrom(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	jobs, err := n.Member.Replication.Jobs()
+	testutil.Must(t, err)
+	testutil.Must(t, n.Member.Replication.Invalidate(t.Context(), jobs[0]))
+	n.Sync()
+	if all, why := failover.ReplicasOf(n.Member.Mirror.Snapshot(), 300, "n2", []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}, time.Now()); len(all) != 0 || !strings.Contains(why, "no sync has completed yet") {
+		t.Errorf("%+v: %s", all, why)
+	}
+	if s := n.Member.Replication.State("300-0"); s.Source != "n2" || len(s.Volumes) != 1 || !replicate.Next(jobs[0], s, "n2", time.Now()).Before(time.Now().Add(time.Second)) {
+		t.Errorf("%+v: the next cycle does not make them anew", s)
+	}
+}
+
+func TestHAKnowsTheCopiesThatAreNewEnough(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Put(state.HAResourcesKey, "vm: 300\n\tstate started\n")
+	guest := func() ha.Guest { return hacontrol.Guests(n.Member.Mirror.Snapshot(), n.ClusterRecords(), "n2")[0] }
+	if g := guest(); g.Replicas == nil || len(g.Replicas.Copies) != 1 || g.Replicas.Copies[0].Failover.Lost != 31.5 || len(g.Replicas.Shared) != 0 {
+		t.Errorf("%+v", g.Replicas)
+	}
+	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 20\n")
+	if g := guest(); g.Replicas == nil || len(g.Replicas.Copies) != 0 || g.Replicas.Why != "the replicas on n1 are 32s behind, and the allowed data loss is 20s" {
+		t.Errorf("%+v", g.Replicas)
+	}
+	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n1\n\tmax-loss 0\n")
+	if g := guest(); g.Replicas != nil {
+		t.Errorf("%+v, although nothing may be lost without a word", g.Replicas)
+	}
+}
+
+// Here n1 is the node that was lost, and is back.
+func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	n.SetEpoch(5)
+	k.Volumes[agenttest.DiskOf300] = storage.Lineage{Marks: []storage.Mark{{Snapshot: "rep_300-0_1000", ID: "a"}}}
+	n.Put(model.FailoverKey(300, "n1"), string(state.MustJSON(model.Failover{To: "n2", At: 1e9, Job: "300-0", Volumes: []string{agenttest.DiskOf300}})))
+	follow := func() {
+		t.Helper()
+		rec := n.Member.Failovers.All()["300/n1"]
+		testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n1", rec))
+	}
+	follow()
+	if len(k.Volumes) != 1 || k.Volumes[agenttest.DiskOf300].Replica {
+		t.Fatalf("the newest disks there are were set aside: %v", k.Volumes)
+	}
+	if err := n.Member.Replication.Replicas.MayChange("n2", 300); !errors.Is(err, model.ErrBusy) {
+		t.Errorf("copies are taken before the disks are set aside: %v", err)
+	}
+	f := failoverRecord(n, "n1")
+	f.Snapshot = "rep_300-0_1000"
+	n.Put(model.FailoverKey(300, "n1"), string(state.MustJSON(f)))
+	there := n.Member.Failovers.Keeper.Storages
+	tasks := func() int { all, _ := n.Agent.Tasks.ListTasks(t.Context()); return len(all) }
+	before := tasks()
+	n.Member.Failovers.Keeper.Storages = func() (map[string]replicate.Storage, error) { return nil, errors.New("no pool") }
+	if err := n.Member.Failovers.Follow(t.Context(), 300, "n1", n.Member.Failovers.All()["300/n1"]); err == nil || tasks() != before {
+		t.Errorf("%v; a task was started that can only fail", err)
+	}
+	n.Member.Failovers.Keeper.Storages = there
+	n.Put(model.GuestConfigKey("n2", 300), "memory: 256\n") // whose disk has moved
+	testutil.WantError(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank"), model.ErrBusy, "storage 'tank' holds tank:vm-300-disk-0, which node n1 has not set aside since the failover of guest 300; power that node on, or remove it with `sauh cluster remove n1`")
+	follow()
+	f = failoverRecord(n, "n1")
+	if !f.Settled || len(f.Kept) != 1 || f.Kept[0].Volume != "tank:vm-300-lost-1000000000-disk-0" || !k.Volumes[agenttest.DiskOf300].Replica {
+		t.Fatalf("%+v, %v", f, k.Volumes)
+	}
+	testutil.Must(t, n.Member.Replication.Replicas.MayChange("n2", 300))
+	follow()
+	if !failoverRecord(n, "n1").Settled {
+		t.Error("the report went before the disks did")
+	}
+	for i, vanish := range []func(){
+		func() { delete(k.Volumes, f.Kept[0].Volume) }, // by a person
+		func() { testutil.Must(t, n.Member.Backend.Storages.RemoveStorage(t.Context(), "tank")) },
+	} {
+		n.Put(model.FailoverKey(300, "n1"), string(state.MustJSON(f)))
+		vanish()
+		follow()
+		if got := n.Get(model.FailoverKey(300, "n1")); got != "" {
+			t.Errorf("%d: they are gone, and still reported: %s", i, got)
+		}
+	}
+}
+
+func TestAJobTurnsRoundWhenTheLostNodeIsBack(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	file := n.Get(model.GuestConfigKey("n2", 300))
+	n.Delete(model.GuestConfigKey("n2", 300))
+	n.Put(model.GuestConfigKey("n1", 300), file)
+	f := model.Failover{To: "n1", Job: "300-0", Snapshot: "rep_300-0_1000"}
+	for _, settled := range []bool{false, true, true} {
+		f.Settled = settled
+		n.Put(model.FailoverKey(300, "n2"), string(state.MustJSON(f)))
+		testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
+		n.Sync()
+		jobs, err := pveconf.ParseReplications([]byte(n.Get(state.ReplicationCfgKey)))
+		testutil.Must(t, err)
+		if want := map[bool]string{false: "n1", true: "n2"}[settled]; jobs[0].Target != want {
+			t.Errorf("settled %v: the target is %s, want %s", settled, jobs[0].Target, want)
+		}
+	}
+	if got := n.Get(model.ReplicationPrefix + "300-0"); got != "" {
+		t.Errorf("what n1 had copied is taken for what n2 has: %s", got)
+	}
+	n.Delete(model.NodePrefix + "n2")
+	testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
+	if got := n.Get(model.FailoverKey(300, "n2")); got != "" {
+		t.Errorf("disks of a node that is no member any more are reported: %s", got)
+	}
+}
+
+// HA does not start it, so nothing else would make its copies its own before something is done with them.
+func TestAStoppedHAGuestThatIsTakenOverByHandHasItsDisksAtOnce(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	n.Put(state.HAResourcesKey, "vm: 300\n\tstate stopped\n")
+	testutil.Must(t, n.Failover(api.FailoverRequest{Start: true}))
+	if f := failoverRecord(n, "n2"); f.Snapshot == "" || k.Volumes[agenttest.DiskOf300].Replica {
+		t.Errorf("%+v, and the disk is %+v", f, k.Volumes[agenttest.DiskOf300])
+	}
+}
+
+func TestAContainerOfALostNodeFailsOverToItsReplicas(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	conf := "hostname: web\nrootfs: " + agenttest.DiskOf300 + ",size=1G\nlxc.init.cwd: /srv\n"
+	n.Delete(model.VM.ConfigKey("n2", 300))
+	n.Put(model.VMIDPrefix+"300", string(model.CT.VMIDRecord("n2")))
+	n.Put(model.CT.ConfigKey("n2", 300), conf)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	testutil.Must(t, n.Failover(api.FailoverRequest{}))
+	if got := n.Get(model.CT.ConfigKey("n1", 300)); got != conf || n.Get(model.CT.ConfigKey("n2", 300)) != "" {
+		t.Errorf("its configuration is %q", got)
+	}
+	if k.Volumes[agenttest.DiskOf300].Replica {
+		t.Error("its replica was not promoted")
+	}
+}

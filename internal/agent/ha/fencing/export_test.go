@@ -1,0 +1,78 @@
+package fencing
+
+import (
+	"context"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	corefence "sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/ha/fence"
+)
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+func (b *Heartbeats) AlarmLog() []api.HAAlarm { return b.alarms() }
+
+func (b *Heartbeats) Begin(ctx context.Context, cfg beacon.Config) bool { return b.begin(ctx, cfg) }
+
+func (b *Heartbeats) Rest(id model.VMID) { b.rest(id) }
+
+type Entitled = entitled
+
+func (f *Fencer) Active() *atomic.Bool { return &f.active }
+
+func (f *Fencer) Due(snap mirror.Snapshot, node string, now time.Time) []string {
+	return f.due(snap, node, now)
+}
+
+func (f *Fencer) Freed() *map[string]uint64 { return &f.freed }
+
+func (f *Fencer) IsBack(ctx context.Context, node string, epoch uint64) error {
+	return f.isBack(ctx, node, epoch)
+}
+
+func (f *Fencer) Mu() *sync.Mutex { return &f.mu }
+
+func (f *Fencer) Occupy(node string) (func(), bool) { return f.occupy(node) }
+
+func (f *Fencer) RehearseDue(ctx context.Context) { f.rehearseDue(ctx) }
+
+func (f *Fencer) RehearseMethods(ctx context.Context, node string, ready func(context.Context) error, names []string) ([]corefence.Rehearsal, error) {
+	return f.rehearseMethods(ctx, node, ready, names)
+}
+
+func (f *Fencer) Release(ctx context.Context) { f.release(ctx) }
+
+func (f *Fencer) Said() *map[string]saying { return &f.said }
+
+func (f *Fencer) Serve(ctx context.Context, snap mirror.Snapshot, node string, epoch uint64) {
+	f.serve(ctx, snap, node, epoch)
+}
+
+func (f *Fencer) Shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) { return f.shoot(ctx, a) }
+
+func (f *Fencer) Take(node string, method string, out fence.Outcome) (corefence.Proof, error) {
+	return f.take(node, method, out)
+}
+
+func (f *Fencer) Vacant(ctx context.Context, node string) error { return f.vacant(ctx, node) }
+
+var GuestsToFence = guestsToFence
+
+var MergeRehearsals = mergeRehearsals
+
+var RehearsalOrder = rehearsalOrder
+
+const RehearseAgain = rehearseAgain
+
+const ReleaseLook = releaseLook
+
+const SayAgain = sayAgain
+
+type Saying = saying

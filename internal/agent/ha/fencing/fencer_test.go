@@ -1,0 +1,506 @@
+package fencing_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/agent/ha/hacontrol"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	corefence "sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/ha/fence"
+	"sauh.dev/sauh/internal/ha/fence/fencetest"
+	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+const n2BMC = "redfish: n2-bmc"
+
+func member(n *agenttest.Node, name string) ha.Member {
+	n.T.Helper()
+	for _, m := range n.Member.Manager.View().Members {
+		if m.Name == name {
+			return m
+		}
+	}
+	n.T.Fatalf("no member %s", name)
+	return ha.Member{}
+}
+
+func TestAnAnswerSaysForHowLongOffWasRead(t *testing.T) {
+	n, m, _ := agenttest.NewFencingNode(t)
+	before := member(n, "n2")
+	if diff := cmp.Diff([]ha.FenceMethod{{Name: n2BMC, Rehearsed: true}}, before.Fencing); diff != "" || before.Heard <= 0 || before.Beacons {
+		t.Errorf("heard of %v ago, by beacons %v\n%s", before.Heard, before.Beacons, diff)
+	}
+	if len(member(n, "n1").Fencing) != 0 {
+		t.Error("another node has its method")
+	}
+	a := ha.AskFence{Node: "n2", Method: n2BMC}
+	if got := answer(n, a).(ha.FenceResult); got.Off {
+		t.Errorf("a node that is on: %+v", got)
+	}
+	m.Off.Store(true)
+	got := answer(n, a).(ha.FenceResult)
+	if !got.Off || got.Action != a || got.Lasted < 100*time.Millisecond {
+		t.Fatalf("a node that is off: %+v", got)
+	}
+}
+
+// answer has the manager's shell carry out an action about a method.
+func answer(n *agenttest.Node, a ha.Action) ha.Event {
+	n.T.Helper()
+	ev, err := n.Member.Fencing.Answer(n.T.Context(), a)
+	testutil.Must(n.T, err)
+	return ev
+}
+
+// shot is the order to shoot n2 by a method, as of now, by the manager n1.
+func shot(n *agenttest.Node, method string) ha.Shoot {
+	n.T.Helper()
+	n.Put(model.ManagerKey, `{"node":"n1","term":1}`)
+	kv, err := n.Member.Store.Get(n.T.Context(), model.LivePrefix+"n2", store.Linearizable)
+	testutil.Must(n.T, err)
+	return ha.Shoot{Node: "n2", Method: method, Blocklist: fencing.IsBlocklist(method), LiveRevision: kv.ModRevision}
+}
+
+// armedNode is a agenttest.NewFencingNode whose manager is n1, with a lease.
+func armedNode(t *testing.T) (*agenttest.Node, *agenttest.Machine, *bmc.Redfish) {
+	n, m, b := agenttest.NewFencingNode(t)
+	n.Member.Fencing.Liveness = leased{n.Member.Liveness, true}
+	return n, m, b
+}
+
+// leased is a node's view of the others with a lease of the test's.
+type leased struct {
+	fencing.Liveness
+	valid bool
+}
+
+func (l leased) Valid() (uint64, bool) { return 1, l.valid }
+
+func TestANodeIsShotByItsOwnBMCAlone(t *testing.T) {
+	n, m, b := armedNode(t)
+	other := &agenttest.Machine{SystemUUID: "99999999-2222-4333-8444-555555555555"}
+	b.Other = other
+	b.SetFault(bmc.Wrong)
+	shot := shot(n, n2BMC)
+	if _, err := n.Member.Fencing.Answer(t.Context(), shot); !errors.Is(err, corefence.ErrStranger) || hacontrol.FailKind(err) != ha.FailOther {
+		t.Error(err)
+	}
+	if other.Shot.Load()+m.Shot.Load() != 0 {
+		t.Error("somebody was switched off")
+	}
+	b.SetFault(bmc.Healthy)
+	if ev := answer(n, shot); ev != (ha.ActionDone{Action: shot}) || m.Shot.Load() == 0 {
+		t.Errorf("shot %d times: %+v", m.Shot.Load(), ev)
+	}
+}
+
+// A manager that stood still finds its decision to shoot where it left it.
+func TestAShotIsNotFiredOnceItsDecisionDoesNotHold(t *testing.T) {
+	for _, c := range []struct {
+		name   string
+		change func(*agenttest.Node)
+	}{
+		{"the node renewed", func(n *agenttest.Node) { n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":2}`) }},
+		{"the node was removed", func(n *agenttest.Node) { n.Delete(model.LivePrefix + "n2") }},
+		{"another manager", func(n *agenttest.Node) { n.Put(model.ManagerKey, `{"node":"n3","term":2}`) }},
+		{"no lease", func(n *agenttest.Node) { n.Member.Fencing.Liveness = leased{n.Member.Liveness, false} }},
+		{"a beacon", func(n *agenttest.Node) {
+			n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) {
+				return corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime()}, true
+			}
+		}},
+	} {
+		t.Run(c.name, func(t *testing.T) {
+			n, m, _ := armedNode(t)
+			shot := shot(n, n2BMC)
+			c.change(n)
+			if _, err := n.Member.Fencing.Answer(t.Context(), shot); hacontrol.FailKind(err) != ha.FailConflict || m.Shot.Load() != 0 {
+				t.Errorf("%v, shot %d times", err, m.Shot.Load())
+			}
+		})
+	}
+}
+
+func TestAMethodsOrderReachesTheManager(t *testing.T) {
+	n, m, _ := agenttest.NewFencingNode(t)
+	_, second := n.StartBMC("n2-pdu", m, "\torder 1\n")
+	n.Put(state.FenceCfgKey, n.Get(state.FenceCfgKey)+"\n"+second)
+	want := []ha.FenceMethod{{Name: n2BMC, Rehearsed: true}, {Name: "redfish: n2-pdu", Rehearsed: true, Order: 1}}
+	if diff := cmp.Diff(want, member(n, "n2").Fencing); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestARehearsalIsRecordedAndAFailedOneEndsTheMethodsUse(t *testing.T) {
+	n, m, b := agenttest.NewFencingNode(t)
+	n.Member.Fencing.RehearseDue(t.Context())
+	n.Sync()
+	said, err := n.Member.Fencing.Methods("n2")
+	testutil.Must(t, err)
+	if len(said) != 1 || said[0].Grade != corefence.Rehearsed {
+		t.Fatalf("%+v", said)
+	}
+	recorded := n.Get(model.HARehearsals + "n2")
+	n.Member.Fencing.RehearseDue(t.Context())
+	if got := n.Get(model.HARehearsals + "n2"); got != recorded {
+		t.Error("what was rehearsed a moment ago is rehearsed again")
+	}
+	b.User = "nobody"
+	if _, err := n.Member.Fencing.Test(t.Context(), "n2", false); err != nil {
+		t.Error(err)
+	}
+	n.Sync()
+	if got := member(n, "n2").Fencing; len(got) != 1 || got[0].Rehearsed {
+		t.Errorf("after a failed rehearsal: %+v", got)
+	}
+	m.Off.Store(true)
+	b.User = "sauh"
+	if _, err := n.Member.Fencing.Answer(t.Context(), ha.AskFence{Node: "n2", Method: n2BMC}); !errors.Is(err, corefence.ErrRehearsalFailed) {
+		t.Errorf("it is asked all the same: %v", err)
+	}
+	m.Off.Store(false)
+	if due := n.Member.Fencing.Due(n.Member.Mirror.Snapshot(), "n2", time.Now().Add(2*fencing.RehearseAgain)); len(due) != 1 {
+		t.Errorf("due after a failure: %v", due)
+	}
+}
+
+// unheard hears no renewal.
+type unheard struct{ fencing.Entitled }
+
+func (unheard) Renewed(string) (time.Duration, bool) { return 0, false }
+
+// A node that dies while its methods are rehearsed is the one for which they are needed.
+func TestARehearsalThatANodesDeathBrokeOffDoesNotCount(t *testing.T) {
+	n, _, b := agenttest.NewFencingNode(t)
+	recorded := n.Get(model.HARehearsals + "n2")
+	f := n.Member.Fencing
+	f.Liveness, f.Heartbeat = unheard{f.Liveness}, func(string) (corefence.Sign, bool) { return corefence.Sign{}, false }
+	b.User = "nobody"
+	if got, err := f.RehearseMethods(t.Context(), "n2", nil, []string{n2BMC}); !errors.Is(err, model.ErrUnavailable) {
+		t.Errorf("%+v, %v", got, err)
+	}
+	if got := n.Get(model.HARehearsals + "n2"); got != recorded {
+		t.Errorf("recorded is %s, and was %s", got, recorded)
+	}
+}
+
+func TestARehearsalThatSwitchesIsRefusedWhereItWouldHarm(t *testing.T) {
+	n, m, _ := agenttest.NewFencingNode(t)
+	refused := func(what, node string, kind error) {
+		t.Helper()
+		if _, err := n.Member.Fencing.Test(t.Context(), node, true); !errors.Is(err, kind) || m.Shot.Load() != 0 {
+			t.Errorf("%s: %v, shot %d times", what, err, m.Shot.Load())
+		}
+	}
+	refused("this node", "n1", model.ErrInvalid)
+	refused("a node that is not there", "n3", model.ErrUnavailable)
+	n.Put(model.HARequestPrefix+"n2", `{"maintenance":true}`)
+	refused("a guest", "n2", model.ErrBusy)
+	n.Delete(model.GuestConfigKey("n2", 200))
+	n.Put(model.IntentPrefix+"100", `{"source":"n1","target":"n2"}`)
+	refused("a migration to it", "n2", model.ErrBusy)
+	n.Delete(model.IntentPrefix + "100")
+	n.Put(model.HARequestPrefix+"n2", `{}`)
+	refused("neither maintenance nor disarmed", "n2", model.ErrBusy)
+	if err := n.Member.Fencing.Vacant(t.Context(), "n2"); !errors.Is(err, model.ErrBusy) {
+		t.Errorf("not looked at again before the order: %v", err)
+	}
+	n.Put(model.HARequestPrefix+"n2", `{"disarm":"freeze"}`)
+	testutil.Must(t, n.Member.Fencing.Vacant(t.Context(), "n2"))
+	n.Put(model.HARequestPrefix+"n2", `{"maintenance":true}`)
+	testutil.Must(t, n.Member.Fencing.Vacant(t.Context(), "n2"))
+	n.Delete(state.FenceCfgKey)
+	refused("without a method", "n2", model.ErrNotFound)
+}
+
+func TestARehearsalThatSwitchesLooksForGuestsRightBeforeTheOrder(t *testing.T) {
+	n, m, _ := agenttest.NewFencingNode(t)
+	n.Delete(model.GuestConfigKey("n2", 200))
+	n.Put(model.HARequestPrefix+"n2", `{"maintenance":true}`)
+	f := n.Member.Fencing
+	arrived := func(ctx context.Context) error {
+		n.Put(model.GuestConfigKey("n2", 201), "memory: 64\n")
+		return f.Vacant(ctx, "n2")
+	}
+	got, err := f.RehearseMethods(t.Context(), "n2", arrived, []string{n2BMC})
+	if err != nil || len(got) != 1 || got[0].Failed == "" || m.Shot.Load() != 0 {
+		t.Errorf("%+v, %v, shot %d times", got, err, m.Shot.Load())
+	}
+}
+
+func TestMethodsThatNobodySawSwitchingComeFirst(t *testing.T) {
+	n, m, _ := agenttest.NewFencingNode(t)
+	_, second := n.StartBMC("n2-pdu", m, "")
+	_, third := n.StartBMC("n2-old", m, "")
+	n.Put(state.FenceCfgKey, n.Get(state.FenceCfgKey)+"\n"+second+"\n"+third+"\nceph: rbd\n\tstorages fast\n")
+	n.Put(model.HARehearsals+"n2", string(state.MustJSON([]corefence.Rehearsal{
+		{Method: n2BMC, At: 1, Switched: true}, {Method: "redfish: n2-pdu", At: 1, Refuted: true, Failed: "it lied"},
+	})))
+	want := []string{"ceph: rbd", "redfish: n2-old", "redfish: n2-pdu", n2BMC}
+	if diff := cmp.Diff(want, fencing.RehearsalOrder(n.Member.Mirror.Snapshot(), "n2")); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestWhatARehearsalBySwitchingFoundStaysKnown(t *testing.T) {
+	switched := corefence.Rehearsal{Method: "a", Digest: "1", At: 1, Switched: true, Early: time.Second, Took: time.Minute}
+	asked := corefence.Rehearsal{Method: "a", Digest: "1", At: 2}
+	got := fencing.MergeRehearsals([]corefence.Rehearsal{switched, {Method: "b", At: 1}}, []corefence.Rehearsal{asked, {Method: "c", At: 2}})
+	want := []corefence.Rehearsal{
+		{Method: "a", Digest: "1", At: 2, Switched: true, Early: time.Second, Took: time.Minute}, {Method: "b", At: 1}, {Method: "c", At: 2},
+	}
+	if diff := cmp.Diff(want, got); diff != "" {
+		t.Error(diff)
+	}
+	asked.Digest = "2" // another configuration
+	if got := fencing.MergeRehearsals([]corefence.Rehearsal{switched}, []corefence.Rehearsal{asked}); got[0].Switched {
+		t.Errorf("%+v", got)
+	}
+	asked.Digest, asked.Failed = "1", "it did not answer"
+	got = fencing.MergeRehearsals([]corefence.Rehearsal{switched}, []corefence.Rehearsal{asked})
+	asked.Failed = ""
+	if got = fencing.MergeRehearsals(got, []corefence.Rehearsal{asked}); got[0].Failed != "" || !got[0].Switched {
+		t.Errorf("a fault that only asking has shown stays: %+v", got)
+	}
+}
+
+func TestABMCThatWasCaughtLyingIsBelievedAgainOnlyWhenItWasSeenToSwitch(t *testing.T) {
+	lied := corefence.Rehearsal{Method: "a", Digest: "1", At: 2, Refuted: true, Failed: "a beacon came"}
+	for _, c := range []struct {
+		name string
+		then corefence.Rehearsal
+		want corefence.Rehearsal
+	}{
+		{"it answers", corefence.Rehearsal{Method: "a", Digest: "1", At: 3}, corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a beacon came"}},
+		{"it does not", corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Failed: "timeout"}, corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Refuted: true, Failed: "a beacon came"}},
+		{"it switched", corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Switched: true}, corefence.Rehearsal{Method: "a", Digest: "1", At: 3, Switched: true}},
+		{"it is another one", corefence.Rehearsal{Method: "a", Digest: "2", At: 3}, corefence.Rehearsal{Method: "a", Digest: "2", At: 3}},
+	} {
+		before := fencing.MergeRehearsals([]corefence.Rehearsal{{Method: "a", Digest: "1", At: 1, Switched: true}}, []corefence.Rehearsal{lied})
+		if diff := cmp.Diff([]corefence.Rehearsal{c.want}, fencing.MergeRehearsals(before, []corefence.Rehearsal{c.then})); diff != "" {
+			t.Errorf("%s:\n%s", c.name, diff)
+		}
+	}
+}
+
+func TestAFenceFileThatCannotBeReadLeavesTheLease(t *testing.T) {
+	n, _, _ := agenttest.NewFencingNode(t)
+	n.Put(state.FenceCfgKey, "not a section\n")
+	if m := member(n, "n2"); len(m.Fencing) != 0 || !n.Member.Manager.View().Quorate {
+		t.Errorf("%+v", m.Fencing)
+	}
+	if _, err := n.Member.Fencing.Methods("n2"); err == nil {
+		t.Error("the file's error is not told")
+	}
+	if _, err := n.Member.Fencing.Answer(t.Context(), ha.AskFence{Node: "n2", Method: n2BMC}); !errors.Is(err, model.ErrNotFound) {
+		t.Error(err)
+	}
+}
+
+func TestAStorageIsNotToldToRefuseANodeAndToServeItAtTheSameTime(t *testing.T) {
+	n, _, _ := armedNode(t)
+	f := n.Member.Fencing
+	done, ok := f.Occupy("n2")
+	if _, again := f.Occupy("n2"); !ok || again {
+		t.Errorf("occupied %v, twice %v", ok, again)
+	}
+	shoot := shot(n, "ceph: rbd")
+	if _, err := f.Shoot(t.Context(), shoot); hacontrol.FailKind(err) != ha.FailConflict {
+		t.Errorf("while it is served again: %v", err)
+	}
+	f.Serve(t.Context(), n.Member.Mirror.Snapshot(), "n2", 3)
+	if (*f.Freed())["n2"] != 0 {
+		t.Error("it is served while it is shot")
+	}
+	done()
+	f.Serve(t.Context(), n.Member.Mirror.Snapshot(), "n2", 3)
+	if (*f.Freed())["n2"] != 4 {
+		t.Errorf("served up to epoch %d", (*f.Freed())["n2"])
+	}
+	if _, err := f.Shoot(t.Context(), shoot); !errors.Is(err, model.ErrNotFound) {
+		t.Error(err)
+	}
+}
+
+func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
+	n := agenttest.NewHANode(t)
+	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\nrbd: fast\n\tpool tank\n\tcontent images\n\nrbd: slow\n\tnamespace a\n\tcontent images\n")
+	n.Put(model.GuestConfigKey("n2", 200), "scsi0: fast:vm-200-disk-0\nscsi1: slow:vm-200-disk-1\nide2: nas:iso/a.iso,media=cdrom\n")
+	n.Put(model.GuestConfigKey("n2", 201), "scsi0: fast:vm-201-disk-0\nscsi1: nas:201/a.raw\n")
+	snap := n.Member.Mirror.Snapshot()
+	storages, err := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
+	testutil.Must(t, err)
+	guests := fencing.GuestsToFence(snap, "n2", storages.Value)
+	c := fencetest.NewCeph(t)
+	c.Image("tank/vm-200-disk-0", "10.0.1.2:0/1")
+	c.Image("rbd/a/vm-200-disk-1", "10.0.1.2:0/2")
+	cfg, err := pveconf.ParseFence([]byte("ceph: blocklist\n\tstorages fast,slow\n"))
+	testutil.Must(t, err)
+	set := fence.Build(cfg, fence.Node{Name: "n2", Addresses: []string{"10.0.1.2"}, Guests: guests, RBD: []string{"fast", "slow"}}, fence.Env{
+		Run: c.Run, Now: sys.BootTime, Wall: time.Now,
+	})
+	defer set.Close()
+	got := set.Shoot(t.Context(), sys.BootTime(), func() []corefence.Sign { return nil }, nil)
+	if len(got.Partial) != 1 || !cmp.Equal(got.Partial[0].Guests, []model.VMID{200}) {
+		t.Errorf("%+v", got)
+	}
+	if usable := fencing.UsableRBD(storages.Value); !slices.Equal(usable, []string{"fast", "slow"}) {
+		t.Errorf("guests can use %v", usable)
+	}
+	n.Put(state.FenceCfgKey, "ceph: blocklist\n\tstorages fast,slow\n")
+	said, err := n.Member.Fencing.Methods("n2")
+	testutil.Must(t, err)
+	if len(said) != 1 || said[0].Grade != corefence.Untried {
+		t.Errorf("%+v", said)
+	}
+}
+
+// Guests that another node's end brings to such a node wait until its storage serves it.
+func TestAStorageServesANodeAgainSoonAfterItIsBack(t *testing.T) {
+	n, _, _ := armedNode(t)
+	f := n.Member.Fencing
+	programs := t.TempDir()
+	testutil.Must(t, os.WriteFile(filepath.Join(programs, "ceph"), []byte("#!/bin/sh\necho '[]'\n"), 0o755)) // refuses nobody
+	t.Setenv("PATH", programs+":"+os.Getenv("PATH"))
+	n.Put(state.FenceCfgKey, "ceph: blocklist\n\tstorages fast\n")
+	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1,"fenced":true}`)
+	served := func() bool {
+		f.Mu().Lock()
+		defer f.Mu().Unlock()
+		return (*f.Freed())["n2"] == 5
+	}
+	if f.Release(t.Context()); served() {
+		t.Error("a node that is fenced is served")
+	}
+	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":4,"seq":2}`)
+	f.Active().Store(true)
+	ctx, cancel := context.WithCancel(t.Context())
+	ended := make(chan struct{})
+	go func() { f.Readmit(ctx); close(ended) }()
+	defer func() { cancel(); <-ended }()
+	testutil.Eventually(t, "the node is served", served)
+	if fencing.ReleaseLook > 5*time.Second {
+		t.Errorf("a node that is back waits up to %v for its storage, want at most 5s", fencing.ReleaseLook)
+	}
+}
+
+func TestTheStorageServesANodeAgainOnlyWhileTheNodeIsThereAndThisOneManages(t *testing.T) {
+	n, _, _ := armedNode(t)
+	shot(n, n2BMC) // n1 manages
+	f := n.Member.Fencing
+	testutil.Must(t, f.IsBack(t.Context(), "n2", 3))
+	if err := f.IsBack(t.Context(), "n2", 2); hacontrol.FailKind(err) != ha.FailConflict {
+		t.Errorf("of an earlier life: %v", err)
+	}
+	n.Put(model.ManagerKey, `{"node":"n3","term":2}`)
+	if err := f.IsBack(t.Context(), "n2", 3); hacontrol.FailKind(err) != ha.FailConflict {
+		t.Errorf("deposed: %v", err)
+	}
+	shot(n, n2BMC)
+	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1,"fenced":true}`)
+	if err := f.IsBack(t.Context(), "n2", 3); hacontrol.FailKind(err) != ha.FailConflict {
+		t.Errorf("fenced again: %v", err)
+	}
+}
+
+func TestANodeOfWhichNoBeaconsAreHeardIsAmongTheProblems(t *testing.T) {
+	n, _, _ := agenttest.NewFencingNode(t)
+	online := func(string) bool { return true }
+	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.Contains(got[0].Text, "n1 receives no heartbeats from n2") {
+		t.Errorf("%q", got)
+	}
+	if got := n.Member.Heartbeats.Problems(func(string) bool { return false }); len(got) != 0 {
+		t.Errorf("of nodes that are not there: %q", got)
+	}
+	if n.Member.Heartbeats.Begin(t.Context(), beacon.Config{}) {
+		t.Fatal("it runs without an address")
+	}
+	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.HasPrefix(got[0].Text, "heartbeats are not running on n1: start heartbeats: ") {
+		t.Errorf("%q", got)
+	}
+	if member(n, "n2").Beacons {
+		t.Error("it may be shot")
+	}
+	n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) {
+		return corefence.Sign{Kind: corefence.Beacon, At: sys.BootTime()}, true
+	}
+	if !member(n, "n2").Beacons {
+		t.Error("it may not be shot though it is heard")
+	}
+}
+
+func TestARefusalIsLoggedOnceAMinuteAndWhenItChanges(t *testing.T) {
+	var log strings.Builder
+	f := fencing.NewFencer(fencing.FencerDeps{Log: slog.New(slog.NewTextHandler(&log, nil))})
+	lines := func(why string, err error, want int) {
+		t.Helper()
+		log.Reset()
+		for range 3 {
+			_, _ = f.Take("n2", "bmc", fence.Outcome{Said: []fence.Said{{Method: "bmc", Err: err}}})
+		}
+		if got := strings.Count(log.String(), "level="); got != want {
+			t.Errorf("%s: %d lines:\n%s", why, got, log.String())
+		}
+	}
+	stranger := fmt.Errorf("n2: %w", corefence.ErrStranger)
+	lines("the first time", stranger, 1)
+	if !strings.Contains(log.String(), "level=WARN") {
+		t.Errorf("a refusal is no warning: %s", log.String())
+	}
+	lines("the same", stranger, 0)
+	(*f.Said())["n2 bmc"] = fencing.Saying{Kind: (*f.Said())["n2 bmc"].Kind, Logged: (*f.Said())["n2 bmc"].Logged - fencing.SayAgain}
+	lines("after a minute", stranger, 1)
+	lines("another", corefence.ErrNotOff, 1)
+	if !strings.Contains(log.String(), "level=INFO") {
+		t.Errorf("an answer is a warning: %s", log.String())
+	}
+	log.Reset()
+	for port := range 3 {
+		_, _ = f.Take("n3", "bmc", fence.Outcome{Said: []fence.Said{{Method: "bmc", Err: fmt.Errorf("read udp 127.0.0.1:%d: i/o timeout", 4710+port)}}})
+	}
+	if got := strings.Count(log.String(), "level="); got != 1 {
+		t.Errorf("%d lines for one refusal over three ports:\n%s", got, log.String())
+	}
+	log.Reset()
+	hacontrol.LogAction(f.Log)(ha.AskFence{Node: "n2", Method: "bmc"}, stranger)
+	if log.Len() > 0 {
+		t.Errorf("said twice: %s", log.String())
+	}
+}
+
+func TestTwoGuestsOfALostNodeAreBroughtByTheProofOfOneBMC(t *testing.T) {
+	n, m, _ := agenttest.NewFencingNode(t)
+	m.Off.Store(true)
+	answers := make(chan error, 2)
+	for _, id := range []model.VMID{200, 201} {
+		go func() {
+			answers <- n.Member.Failovers.PoweredOff(t.Context(), state.Guest{ID: id, Node: "n2"}, false, t.Logf)
+		}()
+	}
+	for range 2 {
+		if err := <-answers; err != nil {
+			t.Error(err)
+		}
+	}
+}

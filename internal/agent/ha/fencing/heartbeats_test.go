@@ -1,0 +1,64 @@
+package fencing_test
+
+import (
+	"net/netip"
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ha/beacon"
+)
+
+func TestBeaconsGoToEveryMemberUnderTheClustersSecret(t *testing.T) {
+	n := agenttest.NewHANode(t)
+	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "nowhere"})))
+	want := []beacon.Member{
+		{Name: "n1", Addrs: [2]netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.1.1")}},
+		{Name: "n2", Addrs: [2]netip.Addr{netip.MustParseAddr("10.0.0.2"), {}}},
+	}
+	if diff := cmp.Diff(want, n.Member.Heartbeats.Members(), cmp.Comparer(func(a, b netip.Addr) bool { return a == b })); diff != "" {
+		t.Error(diff)
+	}
+	keys := n.Member.Heartbeats.Keys()
+	if len(keys) != 1 || len(keys[0].Secret) != 32 {
+		t.Fatalf("keys %v", keys)
+	}
+	n.Put(state.CAKeyKey, "another cluster's")
+	if other := n.Member.Heartbeats.Keys(); string(other[0].Secret) == string(keys[0].Secret) {
+		t.Error("two clusters have one secret")
+	}
+	n.SetEpoch(7)
+	n.Member.Heartbeats.Lease = n.Lease
+	if got := n.Member.Heartbeats.Epoch(); got != 7 {
+		t.Errorf("epoch %d", got)
+	}
+}
+
+// What is not certain is left out: a QEMU that waits for a migration, or that nobody can ask.
+func TestABeaconNamesOnlyGuestsOfWhichItIsSure(t *testing.T) {
+	n := agenttest.NewHANode(t)
+	n.AddRunning(100)
+	n.Member.Processes.Get(100).Incoming.Store(true)
+	if got := n.Member.Heartbeats.Running(t.Context()); len(got) != 0 {
+		t.Errorf("%+v", got)
+	}
+	n.Member.Heartbeats.Rest(100)
+	n.Member.Processes.Get(100).Incoming.Store(false)
+	if got := n.Member.Heartbeats.Running(t.Context()); len(got) != 0 {
+		t.Errorf("%+v", got)
+	}
+}
+
+func TestANodeWithoutBeaconsIsHeardOfByItsRenewals(t *testing.T) {
+	n := agenttest.NewHANode(t)
+	if _, ok := n.Member.Heartbeats.LastSeen("n2"); ok || len(n.Member.Heartbeats.AlarmLog()) != 0 {
+		t.Error("beacons are heard before there are any")
+	}
+	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1}`)
+	if signs := n.Member.Fencing.Signs("n2"); len(signs) != 1 {
+		t.Errorf("%+v", signs)
+	}
+}

@@ -1,0 +1,239 @@
+package haadmin
+
+import (
+	"context"
+	"encoding/json"
+	"fmt"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// ManagerView is the cluster as this node's manager sees it.
+type ManagerView struct {
+	Node   string
+	Params ha.Params
+	View   func() ha.View
+}
+
+// Picture is the cluster as the manager would judge it now.
+func (s ManagerView) Picture() ha.Picture { return s.of(s.View()) }
+
+func (s ManagerView) of(v ha.View) ha.Picture { return ha.Look(s.Node, s.Params, v) }
+
+// ServicesDeps are the dependencies of [Services].
+type ServicesDeps struct {
+	*guest.Resources
+	Store  store.Store
+	Roster state.Roster
+	ManagerView
+}
+
+// Services is what a person wants done with guests that are HA resources. It implements api.HAServices.
+type Services struct{ ServicesDeps }
+
+// NewServices returns a new [Services]. It starts nothing.
+func NewServices(d ServicesDeps) *Services {
+	return &Services{ServicesDeps: d}
+}
+
+// NodesDeps are the dependencies of [Nodes].
+type NodesDeps struct {
+	Store  store.Store
+	Roster state.Roster
+	// End begins the orderly end of this node.
+	End func(ctx context.Context, reboot bool) error
+	// Drain is the same without the machine's own end; it returns when that may come.
+	Drain func(ctx context.Context, reboot bool) error
+	// RackChanged tells Ceph in which rack a node is.
+	RackChanged func(ctx context.Context, node, rack string) error
+}
+
+// Nodes is what a person wants of nodes and of the cluster. It implements api.HANodes.
+type Nodes struct{ NodesDeps }
+
+// NewNodes returns a new [Nodes]. It starts nothing.
+func NewNodes(d NodesDeps) *Nodes {
+	return &Nodes{NodesDeps: d}
+}
+
+// Move implements api.HAServices. The manager judges the wish anew when it acts on it.
+func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove, error) {
+	r, err := h.Resource(sid)
+	if err != nil {
+		return api.HAMove{}, err
+	}
+	id, sid := r.VMID, r.SID()
+	if _, err := h.Roster.Host(node); err != nil {
+		return api.HAMove{}, err
+	}
+	out := api.HAMove{SID: sid, Node: node}
+	p, c := h.Picture(), ha.Command{Kind: ha.CommandKind(kind), Target: node}
+	refusal, with := p.Refusal(id, c)
+	if refusal != "" {
+		for _, b := range p.Blocks(id, node) {
+			cause := "resource-affinity"
+			if b.ByNodes {
+				cause = "node-affinity"
+			}
+			out.Blocking = append(out.Blocking, api.HABlocking{SID: b.SID, Cause: cause})
+		}
+		if len(out.Blocking) > 0 {
+			return out, nil
+		}
+		return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s: %s", sid, kind, node, refusal)
+	}
+	out.With, out.Waits = with, p.Frozen(id)
+	what := fmt.Sprintf("request that %s %s to %s", sid, kind, node)
+	return out, state.EditRecord(ctx, h.Store, what, model.HACommandPrefix+sid, func([]byte) ([]byte, error) { return state.MustJSON(c), nil })
+}
+
+// StopService implements api.HAServices: the requested state and the time that the stop may take are one transaction.
+func (h *Services) StopService(ctx context.Context, sid string, timeout time.Duration) error {
+	r, err := h.Resource(sid)
+	if err != nil {
+		return err
+	}
+	id, sid := r.VMID, r.SID()
+	if h.Picture().Disarmed(id) {
+		return model.Errorf(model.ErrBusy, "HA cannot stop %s while it is disarmed; the guest would stop only when HA is rearmed", sid)
+	}
+	if err := h.CheckNotFailed(ctx, id); err != nil {
+		return err
+	}
+	edit := resourcesEdit("stop "+sid, "", func(f *pveconf.SectionFile) error {
+		i, err := findSection(*f, sid)
+		if err != nil {
+			return err
+		}
+		return state.ApplyEdit(&f.Sections[i], api.Edit{Set: map[string]string{"state": "stopped"}}, pveconf.HAResourceFromSection)
+	})
+	command := state.MustJSON(ha.Command{Kind: ha.CommandStop, TimeoutSeconds: int(timeout / time.Second)})
+	return state.EditSectionsAnd(ctx, h.Store, edit, model.HACommandPrefix+sid, command)
+}
+
+// request changes what persons want of a node; a record that asks for nothing is deleted.
+func (h *Nodes) request(ctx context.Context, what, node string, change func(*ha.NodeRequest)) error {
+	if _, err := h.Roster.Node(node); err != nil {
+		return err
+	}
+	return state.EditRecord(ctx, h.Store, what, model.HARequestPrefix+node, func(old []byte) ([]byte, error) {
+		var r ha.NodeRequest
+		if len(old) > 0 {
+			if err := json.Unmarshal(old, &r); err != nil {
+				return nil, fmt.Errorf("%s: read the record: %w", what, err)
+			}
+		}
+		change(&r)
+		if r == (ha.NodeRequest{}) {
+			return nil, nil
+		}
+		return state.MustJSON(r), nil
+	})
+}
+
+// Maintenance implements api.HANodes.
+func (h *Nodes) Maintenance(ctx context.Context, node string, on bool) error {
+	what := "disable maintenance mode on " + node
+	if on {
+		what = "put " + node + " into maintenance mode"
+	}
+	return h.request(ctx, what, node, func(r *ha.NodeRequest) { r.Maintenance = on })
+}
+
+// Disarm implements api.HANodes.
+func (h *Nodes) Disarm(ctx context.Context, d api.HADisarm) error {
+	mode, until := ha.Disarm(d.Mode), int64(0)
+	if mode != ha.DisarmFreeze && mode != ha.DisarmIgnore {
+		return model.Invalidf("mode", "%q is not a valid mode; use freeze or ignore", d.Mode)
+	}
+	now := time.Now()
+	if d.For > 0 {
+		until = now.Add(d.For).Unix()
+	}
+	if d.Node != "" {
+		return h.request(ctx, "disarm "+d.Node, d.Node, func(r *ha.NodeRequest) { r.Disarm, r.Until, r.Since = mode, until, now.Unix() })
+	}
+	return state.EditRecord(ctx, h.Store, "disarm the cluster", model.HAModeKey, func([]byte) ([]byte, error) {
+		return state.MustJSON(ha.Mode{Disarm: mode, Until: until, Since: now.Unix()}), nil
+	})
+}
+
+// Arm implements api.HANodes.
+func (h *Nodes) Arm(ctx context.Context, node string) error {
+	if node != "" {
+		return h.request(ctx, "arm "+node, node, func(r *ha.NodeRequest) { r.Disarm, r.Until, r.Since = ha.Armed, 0, 0 })
+	}
+	return state.EditRecord(ctx, h.Store, "arm the cluster", model.HAModeKey, func([]byte) ([]byte, error) { return nil, nil })
+}
+
+// maxLabel bounds the name of a rack or a site.
+const maxLabel = 63
+
+// IsLabel reports whether s can name a rack or a site.
+func IsLabel(s string) bool {
+	odd := func(r rune) bool {
+		return (r < 'a' || r > 'z') && (r < 'A' || r > 'Z') && (r < '0' || r > '9') && !strings.ContainsRune("-_.", r)
+	}
+	return len(s) <= maxLabel && !strings.ContainsFunc(s, odd)
+}
+
+// Label implements api.HANodes. Rules that contradict one another by it are dropped and shown by HAStatus.
+func (h *Nodes) Label(ctx context.Context, node string, rack, site *string) error {
+	for param, label := range map[string]*string{"rack": rack, "site": site} {
+		if label != nil && !IsLabel(*label) {
+			return model.Invalidf(param, "%q is not a valid %s name; use letters, digits, '-', '_' and '.' (at most %d characters)", *label, param, maxLabel)
+		}
+	}
+	if _, err := h.Roster.Node(node); err != nil {
+		return err
+	}
+	if rack != nil {
+		if err := h.RackChanged(ctx, node, *rack); err != nil {
+			return fmt.Errorf("the label was not changed because the rack could not be set in Ceph: %w", err)
+		}
+	}
+	return state.EditRecord(ctx, h.Store, "label "+node, model.NodePrefix+node, func(old []byte) ([]byte, error) {
+		var n model.Node
+		if err := json.Unmarshal(old, &n); err != nil {
+			return nil, fmt.Errorf("label %s: read the node record: %w", node, err)
+		}
+		if rack != nil {
+			n.Rack = *rack
+		}
+		if site != nil {
+			n.Site = *site
+		}
+		return state.MustJSON(n), nil
+	})
+}
+
+// EndNode implements api.HANodes.
+func (h *Nodes) EndNode(ctx context.Context, reboot bool) error {
+	return h.End(ctx, reboot)
+}
+
+// DrainNode implements api.HANodes.
+func (h *Nodes) DrainNode(ctx context.Context, reboot bool) error {
+	return h.Drain(ctx, reboot)
+}
+
+// commandOf is a command that waits, as a sentence; "" for none.
+func commandOf(s mirror.Snapshot, sid string) string {
+	c, err := mirror.Get[ha.Command](s, model.HACommandPrefix+sid)
+	switch {
+	case err != nil || c.Revision == 0:
+		return ""
+	case c.Value.Kind == ha.CommandStop:
+		return fmt.Sprintf("stop within %d s", c.Value.TimeoutSeconds)
+	}
+	return string(c.Value.Kind) + " to " + c.Value.Target
+}

@@ -1,0 +1,29 @@
+package haadmin
+
+import (
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/ha"
+)
+
+// failoversIn returns the failover history, newest first. A damaged history is empty until the next failover.
+func failoversIn(s mirror.Snapshot) []api.HAFailover {
+	stored, _ := mirror.Get[ha.Failovers](s, ha.FailoversKey)
+	var out []api.HAFailover
+	for _, f := range slices.Backward(stored.Value) {
+		guests := make([]api.HARecovery, 0, len(f.Guests))
+		for _, r := range f.Guests {
+			guests = append(guests, api.HARecovery{
+				VMID: r.VMID, To: r.To, RecoveredMS: r.RecoveredMS, Outcome: string(r.Outcome), OutcomeMS: r.OutcomeMS,
+				Replica: r.Replica, LostSeconds: r.LostSeconds, Container: r.Kind == ha.KindContainer,
+			})
+		}
+		out = append(out, api.HAFailover{
+			Node: f.Node, Epoch: f.Epoch, LastSeenMS: f.LastSeenMS, FencedMS: f.FencedMS, Method: f.Method,
+			Shutdown: f.Shutdown, Guests: guests, Truncated: f.Truncated,
+		})
+	}
+	return out
+}

@@ -1,0 +1,141 @@
+package haadmin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/voters"
+)
+
+// OptionsDeps are the dependencies of [Options].
+type OptionsDeps struct {
+	Store  store.Store
+	Mirror *mirror.Mirror
+	Roster state.Roster
+}
+
+// Options are the lines of datacenter.cfg that work. It implements api.DatacenterOptions.
+type Options struct{ OptionsDeps }
+
+// NewOptions returns a new [Options]. It starts nothing.
+func NewOptions(d OptionsDeps) *Options {
+	return &Options{OptionsDeps: d}
+}
+
+// Options implements api.DatacenterOptions.
+func (h *Options) Options(context.Context) (map[string]string, string, error) {
+	d, digest, err := state.DecodeConfig(h.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
+	if err != nil {
+		return nil, "", err
+	}
+	out := map[string]string{}
+	for _, key := range d.Keys() {
+		out[key], _, _ = d.Get(key)
+	}
+	if text := d.Description(); text != "" {
+		out[descriptionKey] = text
+	}
+	return out, digest, nil
+}
+
+// GuestTags implements api.DatacenterOptions.
+func (h *Options) GuestTags() map[model.VMID][]string {
+	tags := map[model.VMID][]string{}
+	for _, g := range state.GuestsIn(h.Mirror.Snapshot()) {
+		tags[g.ID] = g.Config.Tags()
+	}
+	return tags
+}
+
+// SetOptions implements api.DatacenterOptions. Settings without effect are refused. Those that are already in the file
+// stay, and can be deleted.
+func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
+	return state.EditFile(ctx, h.Store, "update datacenter.cfg", state.DatacenterKey, func(old []byte) ([]byte, error) {
+		if err := pveconf.CheckDigest(old, e.Digest); err != nil {
+			return nil, err
+		}
+		d, err := pveconf.ParseDatacenter(old)
+		if err != nil {
+			return nil, state.InFile(state.DatacenterKey, err)
+		}
+		for _, key := range e.Delete {
+			if !slices.Contains(slices.Concat(api.OptionKeys(), pveconf.ForeignDatacenterKeys(), d.Keys()), key) {
+				return nil, model.Invalidf("delete", "unknown setting '%s'", key)
+			}
+			if d = d.With(key, ""); key == descriptionKey {
+				d = d.WithDescription("")
+			}
+		}
+		for _, key := range state.SortedKeys(e.Set) {
+			if key == descriptionKey {
+				d = d.WithDescription(e.Set[key])
+				continue
+			}
+			if strings.ContainsAny(e.Set[key], "\r\n") || strings.TrimSpace(e.Set[key]) == "" {
+				return nil, model.Invalidf(key, "must be a single non-empty line; delete the option to use the default")
+			}
+			if err := judgeOption(d, key, e.Set[key]); err != nil {
+				return nil, err
+			}
+			d = d.With(key, e.Set[key])
+		}
+		hd, err := d.HA()
+		if err != nil {
+			return nil, state.InFile(state.DatacenterKey, err)
+		}
+		if _, asked := e.Set[tolerateKey]; asked {
+			err = mayFail(h.Roster.Nodes(), hd.Tolerate)
+		}
+		return d.Print(), err
+	})
+}
+
+// judgeOption refuses an invalid value, and a reason for having no effect that the file does not have yet.
+func judgeOption(d pveconf.Datacenter, key, value string) error {
+	if err := pveconf.CheckDatacenterOption(key, value); err != nil {
+		return err
+	}
+	old, _, there := d.Get(key)
+	why := pveconf.WhyIgnored(key, value)
+	if why == "" || there && (old == value || key == "tag-style" && pveconf.WhyIgnored(key, old) != "") {
+		return nil
+	}
+	return model.Invalidf(key, "has no effect in this version: %s", why)
+}
+
+const (
+	tolerateKey    = "failures-to-tolerate"
+	descriptionKey = "description" // stored as the file's comments
+)
+
+// mayFail refuses more failures than leave a majority, whichever nodes fail: no room for guests could make up for that.
+func mayFail(nodes []model.Node, wanted int) error {
+	votes, left := make([]int, 0, len(nodes)), 0
+	for _, n := range nodes {
+		votes, left = append(votes, n.Votes), left+n.Votes
+	}
+	slices.Sort(votes)
+	quorum, most := left/2+1, 0
+	for _, v := range slices.Backward(votes) {
+		if left -= v; left < quorum {
+			break
+		}
+		most++
+	}
+	if wanted <= most {
+		return nil
+	}
+	remedy := fmt.Sprintf("use at most %d", most)
+	if len(nodes) < voters.Max {
+		remedy += ", or add nodes first"
+	}
+	return model.Invalidf(tolerateKey, "a %d-node cluster loses quorum if the number of failed nodes exceeds %d; %s", len(nodes), most, remedy)
+}

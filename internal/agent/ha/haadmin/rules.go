@@ -1,0 +1,304 @@
+package haadmin
+
+import (
+	"bytes"
+	"context"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/rules"
+)
+
+// RulesDeps are the dependencies of [Rules].
+type RulesDeps struct {
+	Store  store.Store
+	Mirror *mirror.Mirror
+	Roster state.Roster
+	// Known are the HA resources.
+	Known func() ([]pveconf.HAResource, error)
+	// View says which rules have no effect.
+	View func() ha.View
+}
+
+// Rules are ha/rules.cfg, and ha/groups.cfg to read. It implements api.HARules.
+type Rules struct{ RulesDeps }
+
+// NewRules returns a new [Rules]. It starts nothing.
+func NewRules(d RulesDeps) *Rules {
+	return &Rules{RulesDeps: d}
+}
+
+// Rules implements api.HARules.
+func (h *Rules) Rules(context.Context) (api.Sections, error) {
+	all, digest, err := state.DecodeConfig(h.Mirror.Snapshot(), state.HARulesKey, pveconf.ParseHARules)
+	if err != nil {
+		return api.Sections{}, err
+	}
+	sections := make([]pveconf.Section, len(all))
+	for i, r := range all {
+		sections[i] = r.Section
+		if text := r.Comment; text != "" {
+			sections[i] = sections[i].With("comment", text) // as it was written, not as it is stored
+		}
+	}
+	out := state.APISections(sections, digest)
+	for _, d := range h.View().Rules.Dropped() {
+		if out.Dropped == nil {
+			out.Dropped = map[string]string{}
+		}
+		out.Dropped[d.Rule] = d.Reason
+	}
+	return out, nil
+}
+
+// Groups implements api.HARules.
+func (h *Rules) Groups(context.Context) (api.Sections, error) {
+	all, digest, err := state.DecodeConfig(h.Mirror.Snapshot(), state.HAGroupsKey, pveconf.ParseHAGroups)
+	if err != nil {
+		return api.Sections{}, err
+	}
+	sections := make([]pveconf.Section, len(all))
+	for i, g := range all {
+		sections[i] = g.Section
+	}
+	return state.APISections(sections, digest), nil
+}
+
+func noRule(id string) error { return model.Errorf(model.ErrNotFound, "no such ha rule '%s'", id) }
+
+// AddRule implements api.HARules.
+func (h *Rules) AddRule(ctx context.Context, rule api.Section) error {
+	return h.editRules(ctx, "add rule "+rule.ID, "", func(f *pveconf.SectionFile) error {
+		if state.FindSection(*f, "", rule.ID) >= 0 {
+			return model.Errorf(model.ErrExists, "HA rule '%s' already defined; use `sauh ha rules set` to change it", rule.ID)
+		}
+		s, err := h.ruleSection(pveconf.Section{Type: rule.Type, ID: rule.ID}, api.Edit{Set: rule.Values})
+		f.Sections = append(f.Sections, s)
+		return err
+	})
+}
+
+// SetRule implements api.HARules.
+func (h *Rules) SetRule(ctx context.Context, id string, e api.Edit) error {
+	return h.editRules(ctx, "update rule "+id, e.Digest, func(f *pveconf.SectionFile) (err error) {
+		i := state.FindSection(*f, "", id)
+		if i < 0 {
+			return noRule(id)
+		}
+		f.Sections[i], err = h.ruleSection(f.Sections[i], e)
+		return err
+	})
+}
+
+// RemoveRule implements api.HARules.
+func (h *Rules) RemoveRule(ctx context.Context, id string) error {
+	return h.editRules(ctx, "remove rule "+id, "", func(f *pveconf.SectionFile) error {
+		i := state.FindSection(*f, "", id)
+		if i < 0 {
+			return noRule(id)
+		}
+		f.Sections = slices.Delete(f.Sections, i, i+1)
+		return nil
+	})
+}
+
+// ruleSection is s with the edit made. What the edit names must be there: a word that is misspelt would silently be a rule about nothing.
+func (h *Rules) ruleSection(s pveconf.Section, e api.Edit) (pveconf.Section, error) {
+	comment, commented := e.Set["comment"]
+	if commented {
+		e.Set = state.Without(e.Set, "comment")
+	}
+	if e.Set["disable"] == "0" {
+		e.Set = state.Without(e.Set, "disable")
+		s = s.Without("disable")
+	}
+	if list, named := e.Set["resources"]; named {
+		e.Set = state.Without(e.Set, "resources")
+		e.Set["resources"] = h.withTypes(list)
+	}
+	if err := state.ApplyEdit(&s, e, pveconf.HARuleFromSection); err != nil {
+		return s, err
+	}
+	r, err := pveconf.HARuleFromSection(s)
+	if err != nil {
+		return s, err
+	}
+	if commented {
+		if s, err = s.WithComment(comment); err != nil {
+			return s, err
+		}
+	}
+	if _, named := e.Set["resources"]; named {
+		if err := h.knownResources(r.Resources); err != nil {
+			return s, err
+		}
+	}
+	if _, named := e.Set["nodes"]; named {
+		return s, h.knownNodes(r.Nodes)
+	}
+	return s, nil
+}
+
+// withTypes gives each bare guest ID in a list of resources the type of its guest.
+func (h *Rules) withTypes(list string) string {
+	words, changed := pveconf.SplitList(list), false
+	for i, word := range words {
+		if id, err := model.ParseVMID(word); err == nil {
+			words[i], changed = state.KindIn(h.Mirror.Snapshot(), id).SID(id), true
+		}
+	}
+	if !changed {
+		return list
+	}
+	return strings.Join(words, ",")
+}
+
+func (h *Rules) knownResources(named []string) error {
+	all, err := h.Known()
+	if err != nil {
+		return err
+	}
+	var missing []string
+	for _, sid := range named {
+		if !slices.ContainsFunc(all, func(r pveconf.HAResource) bool { return r.SID() == sid }) {
+			missing = append(missing, sid)
+		}
+	}
+	for _, sid := range missing {
+		id, _ := pveconf.ParseSID(sid) // 0 is no guest
+		g, err := state.Guests{Mirror: h.Mirror}.Owner(id)
+		if err == nil && g.SID() != sid {
+			return model.Invalidf("resources", "cannot use %s: %s", sid, pveconf.WrongKind(id, g.Kind()))
+		}
+	}
+	if len(missing) > 0 {
+		return model.Invalidf("resources", "cannot use unmanaged resource(s) %s: add them with `sauh ha add` first", strings.Join(missing, ", "))
+	}
+	return nil
+}
+
+func (h *Rules) knownNodes(named []pveconf.RuleNode) error {
+	for _, n := range named {
+		if _, err := h.Roster.Host(n.Name); err != nil {
+			return model.Invalidf("nodes", "%s", err)
+		}
+	}
+	return nil
+}
+
+func (h *Rules) editRules(ctx context.Context, what, digest string, change func(*pveconf.SectionFile) error) error {
+	return state.EditSections(ctx, h.Store, state.SectionEdit{What: what, Key: state.HARulesKey, Digest: digest, Change: change, Check: h.checkRules})
+}
+
+// checkRules refuses a contradiction that was not there before: one that came with a file from elsewhere must not keep anybody
+// from mending it rule by rule.
+func (h *Rules) checkRules(old, next []byte) error {
+	after, err := h.conflicts(next)
+	if err != nil || old == nil {
+		return err
+	}
+	before, err := h.conflicts(old)
+	if err != nil {
+		return err
+	}
+	for _, c := range after {
+		known := slices.ContainsFunc(before, func(o rules.Conflict) bool { return slices.Equal(o.Rules, c.Rules) && o.Reason == c.Reason })
+		if known {
+			continue
+		}
+		if len(c.Rules) == 1 {
+			return model.Invalidf("rule", "rule %s is invalid: %s", c.Rules[0], strings.Replace(c.Reason, "rule "+c.Rules[0]+" ", "it ", 1))
+		}
+		return model.Invalidf("rule", "rules %s conflict: %s; change or remove one of them", strings.Join(c.Rules, " and "), c.Reason)
+	}
+	return nil
+}
+
+// conflicts are the contradictions in the rules of a file, with those that the groups stand for.
+func (h *Rules) conflicts(text []byte) ([]rules.Conflict, error) {
+	all, err := pveconf.ParseHARules(text)
+	if err != nil {
+		return nil, err
+	}
+	s := h.Mirror.Snapshot()
+	groups, err := mirror.Decode(s, state.HAGroupsKey, pveconf.ParseHAGroups)
+	if err != nil {
+		return nil, err
+	}
+	if len(groups.Value) > 0 {
+		resources, err := h.Known()
+		if err != nil {
+			return nil, err
+		}
+		all, _ = pveconf.GroupsToRules(groups.Value, all, resources)
+	}
+	return rules.Check(all, h.places()), nil
+}
+
+// places are the members and where they stand.
+func (h *Rules) places() []rules.Node {
+	var out []rules.Node
+	for _, n := range h.Roster.Hosts() {
+		out = append(out, rules.Node{Name: n.Name, Rack: n.Rack, Site: n.Site})
+	}
+	return out
+}
+
+// PurgeRules takes a resource that is none any more out of the rules. A rule that is left without any goes, and so does one between
+// resources that is left with one.
+func (h *Rules) PurgeRules(ctx context.Context, sid string) error {
+	if _, there := h.Mirror.Snapshot().Get(state.HARulesKey); !there {
+		return nil
+	}
+	return h.editRules(ctx, "remove "+sid+" from the rules", "", func(f *pveconf.SectionFile) error {
+		var left []pveconf.Section
+		for _, s := range f.Sections {
+			r, err := pveconf.HARuleFromSection(s)
+			if err != nil {
+				return err
+			}
+			rest := slices.DeleteFunc(slices.Clone(r.Resources), func(o string) bool { return o == sid })
+			switch {
+			case len(rest) == len(r.Resources):
+				left = append(left, s)
+			case len(rest) > 1 || len(rest) == 1 && r.Type == pveconf.NodeAffinity:
+				left = append(left, s.With("resources", strings.Join(rest, ",")))
+			}
+		}
+		f.Sections = left
+		return nil
+	})
+}
+
+// ValidateFile refuses a new contradiction, and a rule about what is not there.
+func (h *Rules) ValidateFile(old, next []byte) error {
+	all, err := pveconf.ParseHARules(next)
+	if err != nil {
+		return err
+	}
+	before, err := pveconf.ParseHARules(old)
+	if err != nil {
+		old = []byte{}
+	}
+	for _, r := range all {
+		if slices.ContainsFunc(before, func(b pveconf.HARule) bool {
+			return b.Section.ID == r.Section.ID && bytes.Equal(state.SectionText(b.Section), state.SectionText(r.Section))
+		}) {
+			continue
+		}
+		if err := h.knownResources(r.Resources); err != nil {
+			return err
+		}
+		if err := h.knownNodes(r.Nodes); err != nil {
+			return err
+		}
+	}
+	return h.checkRules(old, next)
+}

@@ -1,0 +1,433 @@
+package haadmin
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// StatusDeps are the dependencies of [Status].
+type StatusDeps struct {
+	ManagerView
+	Mirror     *mirror.Mirror
+	Roster     state.Roster
+	Liveness   witness
+	Quorate    func() bool
+	Heartbeats *fencing.Heartbeats
+	Configured *ResourceService
+	// Methods are those by which a node can be fenced.
+	Methods func(node string) ([]api.HAFenceMethod, error)
+}
+
+// Status is how guests and nodes are. With ResourceService it implements api.HA.
+type Status struct{ StatusDeps }
+
+// NewStatus returns a new [Status]. It starts nothing.
+func NewStatus(d StatusDeps) *Status {
+	return &Status{StatusDeps: d}
+}
+
+// HAStatus implements api.HA. It answers without quorum, and with files that cannot be read.
+func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
+	snap, view := h.Mirror.Snapshot(), h.View()
+	manager, _ := mirror.Get[model.Manager](snap, model.ManagerKey) // what cannot be read is not shown
+	out := api.HAStatus{Alarms: []api.HAAlarm{}, Services: []api.HAResource{}, Local: h.Node, Manager: manager.Value.Node, Quorate: h.Quorate(), Problems: problems(snap)}
+	if out.Disarm = string(view.Mode.At(view.Unix)); out.Disarm != "" {
+		out.Until = view.Mode.Until
+	}
+	for _, d := range view.Rules.Dropped() {
+		out.Problems = append(out.Problems, doctor.Complaint{Code: doctor.RuleIdle, Text: fmt.Sprintf("rule %s has no effect: %s", d.Rule, d.Reason)})
+	}
+	out.Problems = append(out.Problems, h.Heartbeats.Problems(h.Liveness.Online)...)
+	out.Failovers = failoversIn(snap)
+	if !out.Quorate {
+		out.Voters = h.voters()
+	}
+	p := h.of(view)
+	for _, n := range h.Roster.Hosts() {
+		out.Nodes = append(out.Nodes, h.nodeStatus(p, view, n))
+	}
+	services, err := h.Configured.HAResources(ctx)
+	if err != nil {
+		return out, nil //nolint:nilerr // it is among the problems, and without the resources nobody can say what may fail
+	}
+	owners := ownersIn(snap)
+	for _, s := range services {
+		out.Services = append(out.Services, withStay(p, h.serviceStatus(snap, owners, s)))
+	}
+	out.Tolerance = h.tolerance(p, view)
+	return out, nil
+}
+
+// HANodeStates implements api.HA.
+func (h *Status) HANodeStates(context.Context) ([]api.HANodeStatus, error) {
+	var out []api.HANodeStatus
+	snap := h.Mirror.Snapshot()
+	for _, n := range h.Roster.Hosts() {
+		s := nodeState(h.Liveness, n.Name)
+		if r, err := mirror.Get[ha.NodeRequest](snap, model.HARequestPrefix+n.Name); err == nil && r.Value.Maintenance {
+			s.Mode = "maintenance"
+		}
+		out = append(out, s)
+	}
+	return out, nil
+}
+
+// voters tells for each node with a vote whether it is online.
+func (h *Status) voters() map[string]bool {
+	out := map[string]bool{}
+	for _, n := range h.Roster.Nodes() {
+		if n.Votes > 0 {
+			out[n.Name] = n.Name == h.Node || h.Liveness.Online(n.Name)
+		}
+	}
+	return out
+}
+
+// problems are the files by which nothing is decided, because they cannot be read.
+func problems(s mirror.Snapshot) []doctor.Complaint {
+	var out []doctor.Complaint
+	note := func(err error) {
+		if err != nil {
+			text := strings.TrimPrefix(err.Error(), model.ConfigPrefix) + ": the previous version remains in effect; fix the file"
+			out = append(out, doctor.Complaint{Code: doctor.ConfigUnreadable, Text: text})
+		}
+	}
+	_, err := mirror.Decode(s, state.HAResourcesKey, pveconf.ParseHAResources)
+	note(err)
+	_, err = mirror.Decode(s, state.HARulesKey, pveconf.ParseHARules)
+	note(err)
+	_, err = mirror.Decode(s, state.HAGroupsKey, pveconf.ParseHAGroups)
+	note(err)
+	_, err = state.PolicyIn(s)
+	note(err)
+	_, err = mirror.Decode(s, state.StorageCfgKey, pveconf.ParseStorages)
+	note(err)
+	_, err = mirror.Decode(s, state.FenceCfgKey, pveconf.ParseFence)
+	note(err)
+	return out
+}
+
+// ownersIn maps each guest's resource ID to its node.
+func ownersIn(s mirror.Snapshot) map[string]string {
+	out := map[string]string{}
+	for kv := range s.All(model.ConfigPrefix + "nodes/") {
+		if node, id, ok := state.GuestAt(s, kv.Key); ok {
+			out[model.KindOfKey(kv.Key).SID(id)] = node
+		}
+	}
+	return out
+}
+
+func (h *Status) nodeStatus(p ha.Picture, view ha.View, n model.Node) api.HANodeStatus {
+	s := nodeState(h.Liveness, n.Name)
+	s.Rack, s.Site, s.MustJoin = n.Rack, n.Site, n.Lost
+	np := p.Node(n.Name)
+	i := slices.IndexFunc(view.Members, func(m ha.Member) bool { return m.Name == n.Name })
+	if i >= 0 {
+		m := view.Members[i]
+		s.Mode, s.Lost = string(np.Ends), lost(m.Health)
+		if m.Request.Maintenance {
+			s.Mode = "maintenance"
+		}
+		if s.Disarm = string(m.Request.DisarmAt(view.Unix)); s.Disarm != "" {
+			s.Until = m.Request.Until
+		}
+		if view.Policy.Placing == place.Dynamic && s.State == "online" {
+			s.Load = &api.HALoad{
+				Measured: m.Load != ha.Load{}, CPU: m.Load.CPU, CPUs: m.CPUs, MemoryMiB: m.Load.MemoryMiB, MaxMemoryMiB: m.MemoryMiB,
+			}
+		}
+	}
+	if np.Quarantined {
+		s.Quarantine = "the node was repeatedly unresponsive recently; guests are placed on it only if no other node is eligible"
+	}
+	s.Fencing, _ = h.Methods(n.Name) // what cannot be read is among the problems
+	return s
+}
+
+func lost(h ha.NodeHealth) string {
+	var parts []string
+	for _, name := range h.Lost {
+		parts = append(parts, "storage "+name)
+	}
+	if h.NetworkDown != "" {
+		parts = append(parts, "guest network "+h.NetworkDown)
+	}
+	return strings.Join(parts, ", ")
+}
+
+// serviceStatus adds to a resource what is.
+func (h *Status) serviceStatus(s mirror.Snapshot, owners map[string]string, r api.HAResource) api.HAResource {
+	if rec, err := mirror.Get[ha.Status](s, model.HAStatusPrefix+r.SID); err == nil && rec.Revision != 0 {
+		r.Status, r.Reason, r.Target = string(rec.Value.State), rec.Value.Reason, rec.Value.Target
+		if r.Reason == "" {
+			r.Reason = rec.Value.Hold
+		}
+	}
+	r.Node = owners[r.SID]
+	if r.Status == "" && r.Node == "" {
+		r.Reason = "the guest does not exist"
+	}
+	if owner, _ := mirror.Get[model.Node](s, model.NodePrefix+r.Node); owner.Value.Lost && r.Reason == "" {
+		r.Reason = fmt.Sprintf("node %s must join the cluster again; if it will not return, run 'sauh cluster remove %[1]s --force'", r.Node)
+	}
+	return r
+}
+
+// withStay explains why a running guest does not leave a node that its guests are to leave.
+func withStay(p ha.Picture, r api.HAResource) api.HAResource {
+	id, err := pveconf.ParseSID(r.SID)
+	leaving := p.Node(r.Node).Leaving
+	if err != nil || leaving == "" || r.Status != string(ha.StatusStarted) {
+		return r
+	}
+	if why := p.Stays(id); why != "" {
+		r.Reason = leaving + ", but the guest cannot leave: " + why
+	}
+	return r
+}
+
+// witness also knows when a node was heard of last, whatever others wrote about it since.
+type witness interface {
+	guest.Observer
+	fencing.Liveness
+	LastSeen(node string) (at time.Duration, ok bool)
+}
+
+func nodeState(l witness, node string) api.HANodeStatus {
+	v, silence := l.Verdict(node)
+	if at, ok := l.Renewed(node); ok {
+		silence = sys.BootTime() - at
+	}
+	s := api.HANodeStatus{Node: node, State: "online", Epoch: v.Live.Epoch, SilenceMS: silence.Milliseconds()}
+	switch {
+	case v.Live.Fenced:
+		s.State = "fenced"
+	case v.Live.Left:
+		s.State = "left"
+	case !l.Online(node):
+		s.State = "suspect"
+	}
+	_, seen := l.LastSeen(node)
+	s.Unseen = !seen && s.State != "online"
+	return s
+}
+
+// statusBudget bounds the plans behind a status: a fifth of a second at 256 nodes.
+const statusBudget = place.DefaultBudget / 5
+
+// tolerance is how many node failures the cluster can take: its guests must find places, and those who are left must be a majority.
+func (h *Status) tolerance(p ha.Picture, view ha.View) *api.HATolerance {
+	t := place.FailuresToTolerate(p.Cluster(), statusBudget)
+	out := &api.HATolerance{Nodes: t.Nodes, Exact: t.Exact, Failed: t.Failed, Wanted: view.Policy.Tolerate, Warn: view.Policy.WarnOnly}
+	for _, pl := range t.Unplaced {
+		out.Lost = append(out.Lost, placement(pl))
+	}
+	online, quorum := h.votes(nil)
+	spare := max(online-quorum, 0)
+	if spare < out.Nodes || !out.Exact && spare == out.Nodes {
+		out.Nodes, out.Exact, out.Failed, out.Lost = spare, true, nil, nil
+	}
+	out.Quorum = spare == out.Nodes && len(h.Roster.Nodes()) > 1
+	return out
+}
+
+// votes are those of the nodes that are heard of, without some, and how many are a majority.
+func (h *Status) votes(without []string) (online, quorum int) {
+	all := 0
+	for _, n := range h.Roster.Nodes() {
+		all += n.Votes
+		if (n.Name == h.Node || h.Liveness.Online(n.Name)) && !slices.Contains(without, n.Name) {
+			online += n.ActiveVotes()
+		}
+	}
+	return online, all/2 + 1
+}
+
+func placement(pl place.Placement) api.HAPlacement {
+	return api.HAPlacement{SID: pl.Request.Name(), From: pl.Request.Node, To: pl.Node, Reason: place.Explain(pl.Verdicts)}
+}
+
+// planned checks the nodes of a plan, and returns each of them once.
+func (h *Status) planned(nodes []string) ([]string, error) {
+	if len(nodes) == 0 {
+		return nil, model.Invalidf("nodes", "specify the nodes that are assumed to fail, such as n2,n3")
+	}
+	for _, n := range nodes {
+		if _, err := h.Roster.Node(n); err != nil {
+			return nil, err
+		}
+	}
+	return slices.Compact(slices.Sorted(slices.Values(nodes))), nil
+}
+
+// HAMaintenancePlan implements api.HA.
+func (h *Status) HAMaintenancePlan(_ context.Context, nodes []string) (api.HAPlan, error) {
+	nodes, err := h.planned(nodes)
+	if err != nil {
+		return api.HAPlan{}, err
+	}
+	online, quorum := h.votes(nodes)
+	out := api.HAPlan{Lost: nodes, Moves: []api.HAPlacement{}, Down: []api.HAPlacement{}, Quorate: online >= quorum}
+	for _, d := range ha.PlanMaintenance(h.Node, h.Params, h.View(), nodes) {
+		pl := api.HAPlacement{SID: d.SID, From: d.From, To: d.To, Reason: d.Reason, Restart: d.Restart}
+		if d.Managed {
+			out.Moves = append(out.Moves, pl)
+		} else {
+			out.Unmanaged = append(out.Unmanaged, pl)
+		}
+	}
+	return out, nil
+}
+
+// HAWhatIf implements api.HA.
+func (h *Status) HAWhatIf(_ context.Context, nodes []string) (api.HAPlan, error) {
+	nodes, err := h.planned(nodes)
+	if err != nil {
+		return api.HAPlan{}, err
+	}
+	view := h.View()
+	cluster := h.of(view).Cluster()
+	out := api.HAPlan{Lost: nodes, Moves: []api.HAPlacement{}, Down: []api.HAPlacement{}}
+	planned := map[string]bool{}
+	for _, pl := range place.WhatIf(cluster, nodes...) {
+		planned[pl.Request.Name()] = true
+		out.Moves = append(out.Moves, placement(pl))
+	}
+	for _, g := range view.Guests {
+		if slices.Contains(nodes, g.Node) && !planned[g.SID()] {
+			out.Down = append(out.Down, api.HAPlacement{SID: g.SID(), From: g.Node, Reason: whyDown(view, g)})
+		}
+	}
+	online, quorum := h.votes(nodes)
+	if out.Quorate = online >= quorum; !out.Quorate {
+		out.Frozen = frozenWithout(view, nodes)
+	}
+	return out, nil
+}
+
+// frozenWithout lists the running guests that the guards of the other nodes freeze when their leases expire.
+func frozenWithout(v ha.View, lost []string) (out []api.HAPlacement) {
+	for _, g := range v.Guests {
+		st := v.Statuses[g.VMID].State
+		runs := st == ha.StatusStarted || st == ha.StatusMigrate
+		if runs && v.Protected[g.VMID].Node == g.Node && !slices.Contains(lost, g.Node) {
+			why := g.Node + " would lose quorum, so its guard would freeze the guest or reset the node"
+			out = append(out, api.HAPlacement{SID: g.SID(), From: g.Node, Reason: why})
+		}
+	}
+	return out
+}
+
+// whyDown says why nobody would bring a guest back.
+func whyDown(v ha.View, g ha.Guest) string {
+	state, isHA := v.Resources[g.VMID]
+	st := v.Statuses[g.VMID]
+	switch {
+	case !isHA || state == pveconf.HAIgnored:
+		return "it is not an HA resource and stays on " + g.Node
+	case g.Local != "":
+		if g.Replicas != nil && g.Replicas.Why != "" {
+			return "it can run only on " + g.Node + " because " + g.Local + "; " + g.Replicas.Why
+		}
+		if g.Replicas == nil && g.NoReplica != "" {
+			return "it can run only on " + g.Node + " because " + g.Local + ", and " + g.NoReplica
+		}
+		return "it can run only on " + g.Node + " because " + g.Local
+	case st.State == ha.StatusError:
+		return "it is in error state: " + st.Reason
+	case state != pveconf.HAStarted:
+		return "its requested state is not started (" + string(state) + ")"
+	}
+	return "HA is disarmed for this resource"
+}
+
+// HAExplain implements api.HA.
+func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, error) {
+	all, err := h.Configured.HAResources(ctx)
+	if err != nil {
+		return api.HAExplanation{}, err
+	}
+	i, err := pveconf.MatchSID(sid, all, func(r api.HAResource) string { return r.SID })
+	if err != nil {
+		return api.HAExplanation{}, err
+	}
+	sid = all[i].SID
+	id, _ := pveconf.ParseSID(sid) // it has matched
+	snap, view := h.Mirror.Snapshot(), h.View()
+	p, st := h.of(view), view.Statuses[id].Status
+	out := api.HAExplanation{
+		HAResource: withStay(p, h.serviceStatus(snap, ownersIn(snap), all[i])),
+		Since:      st.Since, Hold: st.Hold, Failures: st.Failures, Tried: st.Tried,
+		MoveFailures: st.MoveFailures, Away: st.Away, Command: commandOf(snap, sid), Rules: rulesAbout(snap, sid),
+		Nodes: []api.HAVerdict{}, Log: []api.HADecision{},
+	}
+	out.Protected = out.Node != "" && view.Protected[id].Node == out.Node
+	_, verdicts := p.Elsewhere(id)
+	for _, v := range verdicts {
+		out.Nodes = append(out.Nodes, api.HAVerdict{Node: v.Node, OK: v.OK, Chosen: v.Chosen, Reason: v.Reason})
+	}
+	for _, d := range st.Log {
+		out.Log = append(out.Log, api.HADecision{
+			Unix: d.Unix, By: d.By, State: string(d.State), Node: d.Node, Target: d.Target, Reason: d.Reason,
+		})
+	}
+	return out, nil
+}
+
+// rulesAbout are the rules that name a resource, as sentences.
+func rulesAbout(s mirror.Snapshot, sid string) []string {
+	all, err := mirror.Decode(s, state.HARulesKey, pveconf.ParseHARules)
+	if err != nil {
+		return nil
+	}
+	var out []string
+	for _, r := range all.Value {
+		if slices.Contains(r.Resources, sid) && !r.Disabled {
+			out = append(out, ruleSentence(r))
+		}
+	}
+	return out
+}
+
+func ruleSentence(r pveconf.HARule) string {
+	must := "should"
+	if r.Strict {
+		must = "must"
+	}
+	if r.Type == pveconf.NodeAffinity {
+		var names []string
+		for _, n := range r.Nodes {
+			name := n.Name
+			if n.Priority > 0 {
+				name += fmt.Sprintf(" (priority %d)", n.Priority)
+			}
+			names = append(names, name)
+		}
+		return fmt.Sprintf("%s: %s %s run on %s", r.ID, strings.Join(r.Resources, ", "), must, strings.Join(names, ", "))
+	}
+	how := "share a " + string(r.Domain)
+	if r.Affinity == pveconf.Negative {
+		how = "not " + how
+	}
+	weight := ""
+	if !r.Strict {
+		weight = fmt.Sprintf(" (weight %d)", r.Weight)
+	}
+	return fmt.Sprintf("%s: %s %s %s%s", r.ID, strings.Join(r.Resources, ", "), must, how, weight)
+}

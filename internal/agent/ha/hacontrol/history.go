@@ -1,0 +1,197 @@
+package hacontrol
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"slices"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+const (
+	// historyInterval batches the writes, so that they do not compete with the transactions of a recovery.
+	historyInterval = 500 * time.Millisecond
+	historyTimeout  = 5 * time.Second
+	// maxUnwritten bounds the events that wait for the store: a recovery and its outcome for a full history.
+	maxUnwritten = 2*ha.MaxRecoveries + ha.MaxFailovers
+)
+
+// History records failovers under [ha.FailoversKey]. It writes in transactions of its own, after the fact, so a
+// recovery never waits for it or fails because of it. Events that are unwritten when the agent stops are lost.
+type History struct {
+	node   string
+	log    *slog.Logger
+	store  store.Store
+	mirror *mirror.Mirror
+	noted  chan struct{}
+
+	mu        sync.Mutex
+	unwritten []func(*ha.Failovers)
+}
+
+// NewHistory returns the history recorder of a node. It starts nothing.
+func NewHistory(node string, log *slog.Logger, st store.Store, m *mirror.Mirror) *History {
+	return &History{node: node, log: log, store: st, mirror: m, noted: make(chan struct{}, 1)}
+}
+
+// Recording wraps the function that carries out the manager's actions, and notes each fencing and recovery that
+// succeeds.
+func (h *History) Recording(
+	do func(context.Context, ha.Action) (int64, error),
+) func(context.Context, ha.Action) (int64, error) {
+	return func(ctx context.Context, a ha.Action) (int64, error) {
+		before, began := h.mirror.Snapshot(), time.Now()
+		revision, err := do(ctx, a)
+		if err != nil {
+			return revision, err
+		}
+		now := time.Now().UnixMilli()
+		switch a := a.(type) {
+		case ha.Cut:
+			f := ha.Failover{
+				Node: a.Node, Epoch: a.NewLive.Epoch, LastSeenMS: began.Add(-a.Silence).UnixMilli(), FencedMS: now,
+				Method: a.Method, Shutdown: a.Left,
+			}
+			h.note(func(all *ha.Failovers) { all.Fenced(f) })
+		case ha.Move:
+			live, _ := mirror.Get[model.Live](before, model.LivePrefix+a.From) // the manager has just read it
+			r := ha.Recovery{VMID: a.VMID, Kind: a.Kind, To: a.To, Revision: revision, RecoveredMS: now}
+			if a.Copy != nil {
+				r.Replica, r.LostSeconds = true, a.Copy.Failover.Lost
+			}
+			h.note(func(all *ha.Failovers) { all.Recovered(a.From, live.Value.Epoch, r) })
+		}
+		return revision, nil
+	}
+}
+
+func (h *History) note(event func(*ha.Failovers)) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if len(h.unwritten) >= maxUnwritten {
+		return
+	}
+	h.unwritten = append(h.unwritten, event)
+	select {
+	case h.noted <- struct{}{}:
+	default:
+	}
+}
+
+func (h *History) pending() []func(*ha.Failovers) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	return slices.Clone(h.unwritten)
+}
+
+// Run writes what was noted and, while this node is the manager, adds the outcomes, until ctx is done.
+func (h *History) Run(ctx context.Context) {
+	changed, stop := h.mirror.SubscribeFunc(concernsHA)
+	defer stop()
+	var due <-chan time.Time
+	for {
+		h.observe()
+		if due == nil && len(h.pending()) > 0 {
+			due = time.After(historyInterval)
+		}
+		select {
+		case <-ctx.Done():
+			return
+		case <-changed:
+		case <-h.noted:
+		case <-due:
+			due = nil
+			if err := h.write(ctx); err != nil {
+				h.log.Debug("ha: failover history not written; retrying", "err", err)
+			}
+		}
+	}
+}
+
+func (h *History) write(ctx context.Context) error {
+	ctx, cancel := context.WithTimeout(ctx, historyTimeout)
+	defer cancel()
+	events := h.pending()
+	err := state.EditRecord(ctx, h.store, "record a failover", ha.FailoversKey, func(old []byte) ([]byte, error) {
+		var all ha.Failovers
+		if json.Unmarshal(old, &all) != nil {
+			all = nil // a missing or damaged history starts over
+		}
+		for _, apply := range events {
+			apply(&all)
+		}
+		return state.MustJSON(all), nil
+	})
+	if err == nil {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		h.unwritten = slices.Delete(h.unwritten, 0, len(events))
+	}
+	return err
+}
+
+// observe notes the outcomes of open recoveries, including those that an earlier manager recorded.
+func (h *History) observe() {
+	snap := h.mirror.Snapshot()
+	if manager, _ := mirror.Get[model.Manager](snap, model.ManagerKey); manager.Value.Node != h.node {
+		return
+	}
+	stored, _ := mirror.Get[ha.Failovers](snap, ha.FailoversKey) // a damaged history has nothing open
+	all := stored.Value.Clone()
+	for _, apply := range h.pending() {
+		apply(&all)
+	}
+	var open []ha.Recovery
+	for _, f := range all {
+		for _, r := range f.Guests {
+			if r.Outcome == "" && r.Revision <= snap.Revision() {
+				open = append(open, r)
+			}
+		}
+	}
+	if len(open) == 0 {
+		return
+	}
+	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
+	if err != nil {
+		return
+	}
+	requested := guest.StatesOf(resources.Value)
+	for _, r := range open {
+		status, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+r.SID()) // a damaged one ends nothing
+		if outcome, node, at := outcomeOf(r, requested[r.VMID], status, time.Now()); outcome != "" {
+			h.note(func(all *ha.Failovers) { all.Ended(r.Revision, outcome, node, at.UnixMilli()) })
+		}
+	}
+}
+
+// outcomeOf says how, where and when a recovery ended. The outcome is "" if it has not.
+func outcomeOf(
+	r ha.Recovery, requested pveconf.HAState, status mirror.Record[ha.Status], now time.Time,
+) (ha.Outcome, string, time.Time) {
+	st, at := status.Value, now
+	// Since has whole seconds only. It is the better time if the change was not seen as it happened.
+	if since := time.Unix(st.Since, 0); st.Since != 0 && now.Sub(since) > 2*time.Second {
+		at = since
+	}
+	switch current := status.Revision > r.Revision; {
+	case current && st.State == ha.StatusStarted:
+		return ha.OutcomeStarted, st.Node, at
+	case current && st.State == ha.StatusError:
+		return ha.OutcomeError, st.Node, at
+	case requested == "" || requested == pveconf.HAIgnored:
+		return ha.OutcomeRemoved, r.To, now
+	case requested != pveconf.HAStarted:
+		return ha.OutcomeStopped, r.To, now
+	}
+	return "", "", now
+}

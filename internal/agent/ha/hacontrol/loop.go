@@ -1,0 +1,178 @@
+package hacontrol
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// Params are the times of HA that fit those of the lease: with the default ones they are ha.DefaultParams.
+func Params(l lease.Params) ha.Params {
+	p := ha.DefaultParams()
+	p.TakeAfter, p.Suspect, p.InFlight = l.TakeAfter(), l.SuspectAfter(), l.InFlight
+	p.Permit, p.AwayPatience, p.RebootPatience = l.Stretch(p.Permit), l.Stretch(p.AwayPatience), l.Stretch(p.RebootPatience)
+	p.Ask, p.FenceDelay, p.LockPatience = l.Lease/5, l.FenceDelay(), max(3*l.Lease, p.LockPatience)
+	return p
+}
+
+// machine is a state machine of core/ha in its loop: views and answers go in, actions come out.
+type machine struct {
+	Step func(time.Duration, ha.Event) []ha.Action
+	View func() ha.Event
+	// Do carries one action out; it returns the transaction's revision, if it was one.
+	Do func(context.Context, ha.Action) (int64, error)
+	// fence answers AskFence and Shoot; nil where there are none.
+	fence func(context.Context, ha.Action) (ha.Event, error)
+	Log   func(ha.Action, error)
+}
+
+// run feeds the machine until ctx is done, and waits for what it has begun.
+func (mc machine) run(ctx context.Context, changes ...<-chan struct{}) {
+	merged := make(chan struct{}, 1)
+	results := make(chan ha.Event, 16)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, c := range changes {
+		wg.Go(func() { forward(ctx, c, merged) })
+	}
+	var wake <-chan time.Time
+	feed := func(ev ha.Event) {
+		wake = nil
+		for _, a := range mc.Step(sys.BootTime(), ev) {
+			if w, ok := a.(ha.Wake); ok {
+				wake = time.After(max(w.At-sys.BootTime(), time.Millisecond))
+				continue
+			}
+			wg.Go(func() { mc.carryOut(ctx, a, results) })
+		}
+	}
+	for {
+		feed(mc.View())
+		select {
+		case <-ctx.Done():
+			return
+		case <-merged:
+		case <-wake:
+		case ev := <-results:
+			feed(ev)
+		}
+		feedWaiting(results, feed)
+	}
+}
+
+// together bounds how many answers are fed without a view, so that actions which fail at once cannot keep one from being made.
+const together = 1000
+
+// feedWaiting feeds the answers that have come in: one view is made after all of them, which may take longer than they do.
+func feedWaiting(results <-chan ha.Event, feed func(ha.Event)) {
+	for range together {
+		select {
+		case ev := <-results:
+			feed(ev)
+		default:
+			return
+		}
+	}
+}
+
+func forward(ctx context.Context, from <-chan struct{}, to chan<- struct{}) {
+	for {
+		select {
+		case <-ctx.Done():
+			return
+		case <-from:
+			select {
+			case to <- struct{}{}:
+			default:
+			}
+		}
+	}
+}
+
+// carryOut does an action and feeds its outcome back.
+func (mc machine) carryOut(ctx context.Context, a ha.Action, results chan<- ha.Event) {
+	var ev ha.Event
+	var err error
+	switch a.(type) {
+	case ha.AskFence, ha.Shoot:
+		ev, err = mc.fence(ctx, a)
+	default:
+		var rev int64
+		rev, err = mc.Do(ctx, a)
+		ev = ha.ActionDone{Action: a, Revision: rev}
+	}
+	mc.Log(a, err)
+	if err != nil {
+		ev = ha.ActionFailed{Action: a, Kind: FailKind(err), Reason: err.Error()}
+	}
+	select {
+	case results <- ev:
+	case <-ctx.Done():
+	}
+}
+
+// awayError marks a start that failed because a storage of the guest is away. A migration's target may say the same of itself.
+type awayError struct{ error }
+
+func (e *awayError) Unwrap() error { return e.error }
+
+// FailKind classifies the error of an action for the state machines.
+func FailKind(err error) ha.FailKind {
+	var away *awayError
+	var locked *guest.LockedError
+	var config *guest.ConfigLockedError
+	var own *guest.NotReadyError
+	switch {
+	case errors.As(err, &locked):
+		return ha.FailLocked
+	case errors.As(err, &config):
+		return ha.FailConfigLocked
+	case errors.As(err, &away):
+		return ha.FailAway
+	case errors.As(err, &own):
+		return ha.FailUnready
+	case errors.Is(err, store.ErrConflict), errors.Is(err, model.ErrBusy):
+		return ha.FailConflict
+	case errors.Is(err, model.ErrNoQuorum):
+		return ha.FailUnready
+	}
+	return ha.FailOther
+}
+
+// LogAction says what became of an action.
+func LogAction(log *slog.Logger) func(ha.Action, error) {
+	return func(a ha.Action, err error) {
+		quiet := false
+		switch a.(type) {
+		case ha.SetStatus, ha.AskFence:
+			quiet = true
+		}
+		switch {
+		case err == nil && quiet:
+			log.Debug("ha: action completed", "why", a.Why())
+		case err == nil:
+			log.Info("ha: action completed", "why", a.Why())
+		case FailKind(err) == ha.FailConflict:
+			log.Debug("ha: action superseded", "why", a.Why(), "err", err)
+		case isQuestion(a):
+			log.Debug("ha: no response", "why", a.Why(), "err", err) // fencing.take says it, and not each time
+		default:
+			log.Warn("ha: action failed", "why", a.Why(), "err", err)
+		}
+	}
+}
+
+// isQuestion: it asks a method of fencing.
+func isQuestion(a ha.Action) bool {
+	_, ok := a.(ha.AskFence)
+	return ok
+}

@@ -1,0 +1,232 @@
+package hacontrol
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/failover"
+	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/load"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/place"
+)
+
+// ManagerDeps are the dependencies of [Manager].
+type ManagerDeps struct {
+	Node     string
+	Log      *slog.Logger
+	Store    store.Store
+	Quorate  func() bool
+	Mirror   *mirror.Mirror
+	Liveness watcher
+	Rules    *state.RuleCache
+	Fencing  *fencing.Fencer
+	Params   ha.Params
+	Woken    <-chan struct{} // has an element after the quorum came or went
+}
+
+// Manager is the shell of ha.State: it shows it the cluster and carries its decisions out, each by one transaction.
+type Manager struct{ ManagerDeps }
+
+// NewManager returns a new [Manager]. It starts nothing.
+func NewManager(d ManagerDeps) *Manager {
+	return &Manager{ManagerDeps: d}
+}
+
+// watcher knows how other nodes are, and whether this one has a lease.
+type watcher interface {
+	guest.Observer
+	Valid() (epoch uint64, ok bool)
+}
+
+// Run minds the whole cluster's guests whenever this node is the manager.
+func (m *Manager) Run(ctx context.Context) {
+	if (state.Roster{Mirror: m.Mirror}).IsWitness(m.Node) {
+		return // it is not among the members that the other managers see
+	}
+	changed, stop := m.Mirror.SubscribeFunc(concernsHA)
+	defer stop()
+	capacity, stopCapacity := m.Mirror.Subscribe(state.NodesPrefix, model.HAIdlePrefix)
+	defer stopCapacity()
+	history := NewHistory(m.Node, m.Log, m.Store, m.Mirror)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { history.Run(ctx) })
+	paced := make(chan struct{}, 1)
+	wg.Go(func() { forwardAtMostEvery(ctx, capacityInterval, capacity, paced) })
+	s := ha.New(m.Node, m.Params)
+	machine{
+		Step: func(now time.Duration, ev ha.Event) (actions []ha.Action) {
+			s, actions = s.Step(now, ev)
+			m.Fencing.SetActive(s.Active())
+			return actions
+		},
+		View:  func() ha.Event { return m.view(false) },
+		Do:    history.Recording(m.Do),
+		fence: m.Fencing.Answer,
+		Log:   LogAction(m.Log),
+	}.run(ctx, changed, paced, m.Woken)
+}
+
+// View is what the manager decides from. A record that cannot be read must not look as if it were not there,
+// so then nothing is decided: the view has no quorum.
+func (m *Manager) View() ha.View { return m.view(true) }
+
+// view leaves the guests out on a standby node, which only watches the active manager, unless complete is set.
+func (m *Manager) view(complete bool) ha.View {
+	snap := m.Mirror.Snapshot()
+	c, err := ReadCluster(snap, m.Rules)
+	manager, merr := mirror.Get[model.Manager](snap, model.ManagerKey)
+	readable := errors.Join(err, merr) == nil
+	_, valid := m.Liveness.Valid()
+	v := ha.View{
+		Revision: snap.Revision(), Quorate: readable && m.Quorate(), LeaseValid: valid, Manager: manager.Value, ManagerRevision: manager.Revision,
+		Resources: c.states, Config: c.config, Protected: c.protected, Intents: c.intents, Statuses: c.statuses,
+		Commands: c.commands, Policy: c.policy, Mode: c.mode, Rules: c.rules, Unix: c.unix,
+	}
+	if complete || manager.Value.Node == m.Node {
+		v.Guests = Guests(snap, c, "")
+		rest(v.Guests, m.idle(snap, c))
+	}
+	loads := m.measured(snap, c, v.Guests)
+	measure(v.Guests, loads)
+	networks := networksOf(v.Guests)
+	for name, n := range c.nodes {
+		if n.Value.Witness {
+			continue
+		}
+		member := m.member(snap, c, name, n)
+		member.Load = ha.Load(loads.Nodes[name])
+		member.NetworkFaults = state.NetworkFaults(snap, name, networks)
+		v.Members = append(v.Members, member)
+	}
+	return v
+}
+
+// networksOf returns the bridges that any of the guests needs.
+func networksOf(guests []ha.Guest) []string {
+	all := map[string]bool{}
+	for i := range guests {
+		for _, name := range guests[i].Networks {
+			all[name] = true
+		}
+	}
+	return slices.Collect(maps.Keys(all))
+}
+
+// member is a member as this node sees it. A history that cannot be read is an empty one: it is written over.
+func (m *Manager) member(snap mirror.Snapshot, c ClusterRecords, name string, n mirror.Record[model.Node]) ha.Member {
+	verdict, _ := m.Liveness.Verdict(name)
+	if n.Value.Leaving {
+		verdict.Revision = 0 // it has no guests, and is no place for any
+	}
+	history, _ := mirror.Get[ha.History](snap, model.HAHistoryPrefix+name)
+	out := ha.Member{
+		Name: name, Revision: n.Revision, MemoryMiB: n.Value.MemoryMiB, CPUs: n.Value.CPUs, Storages: sharedOn(c.storages, name),
+		Live: verdict.Live, LiveRevision: verdict.Revision, Silence: verdict.Silent, MayTake: verdict.May, Why: verdict.Reason, Wait: verdict.Wait,
+		Request: c.requests[name].Value, Mode: c.modes[name].Value, Health: c.health[name].Value,
+		History: history.Value, HistoryRevision: history.Revision, Rack: n.Value.Rack, Site: n.Value.Site,
+		NoContainers: n.Value.Level < ha.LevelContainers,
+	}
+	if name != m.Node {
+		m.Fencing.Describe(snap, &out)
+		if out.Heard > 0 {
+			out.Heard = max(min(out.Heard, verdict.Present), 1)
+		}
+	}
+	return out
+}
+
+// Do carries out the manager's decisions: each is one transaction.
+func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
+	switch a := a.(type) {
+	case ha.TakeManager:
+		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.ManagerKey, state.MustJSON(a.Manager)))
+	case ha.Cut:
+		m.Log.Warn("ha: "+a.Why(), "revision", a.LiveRevision)
+		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.LivePrefix+a.Node, state.MustJSON(a.NewLive)))
+	case ha.Move:
+		return failover.MoveConfig(ctx, m.Store, a, nil, func(format string, args ...any) { m.Log.Info("ha: " + fmt.Sprintf(format, args...)) })
+	case ha.ClearIntent:
+		return state.Transact(ctx, m.Store, a.Compares(), store.Delete(model.IntentPrefix+a.VMID.String()))
+	case ha.SetStatus:
+		return setStatus(ctx, m.Store, a)
+	case ha.DropCommand:
+		return state.Transact(ctx, m.Store, a.Compares(), store.Delete(a.Compares()[0].Key))
+	case ha.NoteHistory:
+		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.HAHistoryPrefix+a.Node, state.MustJSON(a.History)))
+	}
+	return 0, fmt.Errorf("unsupported HA manager action %T", a)
+}
+
+// setStatus writes a status, and deletes the command that it acts on.
+func setStatus(ctx context.Context, st store.Store, a ha.SetStatus) (int64, error) {
+	compares := a.Compares()
+	ops := []store.Op{store.Put(compares[0].Key, state.MustJSON(a.Status))}
+	if a.Command != 0 {
+		ops = append(ops, store.Delete(compares[1].Key))
+	}
+	return state.Transact(ctx, st, compares, ops...)
+}
+
+// idle lists, by node, the guests that do not run as their node says. What a node says counts while it is there, in the boot in which it said it.
+func (m *Manager) idle(snap mirror.Snapshot, c ClusterRecords) map[string][]model.VMID {
+	told, _ := mirror.List[ha.NodeIdle](snap, model.HAIdlePrefix) // of what cannot be read all guests may run
+	out := map[string][]model.VMID{}
+	for node, r := range told {
+		live := c.live[node].Value
+		if r.Value.BootID != "" && r.Value.BootID == live.BootID && !live.Fenced && !live.Left && (node == m.Node || m.Liveness.Online(node)) {
+			out[node] = slices.Sorted(slices.Values(r.Value.Guests))
+		}
+	}
+	return out
+}
+
+// measured is what is known of the nodes' loads, if the guests are placed by it. A node that is silent is not known.
+func (m *Manager) measured(snap mirror.Snapshot, c ClusterRecords, guests []ha.Guest) load.Known {
+	if c.policy.Placing != place.Dynamic {
+		return load.Known{}
+	}
+	told, _ := mirror.List[load.Record](snap, model.HALoadPrefix) // what cannot be read was not measured
+	records := map[string]load.Record{}
+	for node, r := range told {
+		if (node == m.Node || m.Liveness.Online(node)) && r.Value.Counts(c.live[node].Value) {
+			records[node] = r.Value
+		}
+	}
+	owner := make(map[model.VMID]string, len(guests))
+	for _, g := range guests {
+		owner[g.VMID] = g.Node
+	}
+	return load.Assign(records, owner)
+}
+
+// rest fills in which guests do not run.
+func rest(guests []ha.Guest, idle map[string][]model.VMID) {
+	for i := range guests {
+		g := &guests[i]
+		_, listed := slices.BinarySearch(idle[g.Node], g.VMID)
+		g.Idle = g.Idle || listed
+	}
+}
+
+// measure fills in what is known of the guests' loads.
+func measure(guests []ha.Guest, k load.Known) {
+	for i := range guests {
+		g := &guests[i]
+		u, known := k.Guests[g.VMID]
+		_, told := k.Nodes[g.Node]
+		g.Load, g.Unmeasured = ha.Load(u), told && !known
+	}
+}

@@ -1,0 +1,51 @@
+package hacontrol
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// KeepReadable keeps the records of what can be read, while this node is the manager.
+func (m *Manager) KeepReadable(ctx context.Context) {
+	changed, stop := m.Mirror.SubscribeFunc(concernsHA)
+	defer stop()
+	retry := time.NewTicker(time.Second)
+	defer retry.Stop()
+	for ctx.Err() == nil {
+		m.noteReadable(ctx)
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-retry.C:
+		}
+	}
+}
+
+func (m *Manager) noteReadable(ctx context.Context) {
+	s := m.Mirror.Snapshot()
+	manager, err := mirror.Get[model.Manager](s, model.ManagerKey)
+	if err != nil || manager.Value.Node != m.Node || !m.Quorate() {
+		return
+	}
+	for key, unreadable := range state.HAInputFiles() {
+		file, _ := s.Get(key)
+		last, _ := s.Get(state.ReadableKey(key))
+		if last.ModRevision != 0 && bytes.Equal(file.Value, last.Value) || unreadable(s) != nil {
+			continue
+		}
+		_, err := m.Store.Txn(ctx, store.Txn{
+			If:   []store.Cond{{Key: key, Revision: file.ModRevision}, {Key: state.ReadableKey(key), Revision: last.ModRevision}},
+			Then: []store.Op{store.Put(state.ReadableKey(key), file.Value)}, // empty where there is no file
+		})
+		if err != nil && !errors.Is(err, store.ErrConflict) {
+			m.Log.Info("cannot save the last valid version of a configuration file yet", "file", key, "err", err)
+		}
+	}
+}

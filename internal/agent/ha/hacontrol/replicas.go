@@ -1,0 +1,126 @@
+package hacontrol
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/ha/failover"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// jobsByGuest indexes the replication jobs. A file that cannot be read has none, and none of them runs.
+func jobsByGuest(s mirror.Snapshot) map[model.VMID][]pveconf.Replication {
+	all, _ := mirror.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs := map[model.VMID][]pveconf.Replication{}
+	for _, job := range all.Value {
+		jobs[job.Guest] = append(jobs[job.Guest], job)
+	}
+	return jobs
+}
+
+// replicaNodes returns the nodes that a guest with local disks can migrate to by its replicas, or why there are none.
+func replicaNodes(
+	s mirror.Snapshot, c ClusterRecords, f state.Guest, jobs []pveconf.Replication,
+) (nodes []string, why string) {
+	own := failover.LocalDisks(f.Config, c.storages)
+	if len(own) == 0 {
+		return nil, ""
+	}
+	if len(jobs) == 0 {
+		return nil, "no other node has a replica; use `sauh replication add`, or move the disks to shared storage"
+	}
+	var problems []string
+	for _, job := range jobs {
+		last, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+		problem := replicate.Missing(job, last.Value, f.Node, own)
+		switch {
+		case job.Disable:
+			problem = "the job is disabled"
+		case problem == "" && job.Synchronous && last.Value.Synchronous.Status != model.SyncInSync:
+			problem = "the replica is not in sync"
+		case problem == "" && last.Value.Failures > 0:
+			problem = "the last sync failed; retry it with `sauh replication run " + job.ID + "`"
+		case problem == "":
+			nodes = append(nodes, job.Target)
+			continue
+		}
+		problems = append(problems, "job "+job.ID+": "+problem)
+	}
+	if len(nodes) == 0 {
+		return nil, "no other node has a current replica (" + strings.Join(problems, "; ") + ")"
+	}
+	if why := cmp.Or(localCD(f, c), outdated(f, c)); why != "" {
+		return nil, why
+	}
+	return nodes, ""
+}
+
+// isSynchronous reports whether a job keeps a synchronous replica.
+func isSynchronous(job pveconf.Replication) bool {
+	return job.Synchronous && !job.Disable && job.Remove == ""
+}
+
+// migrating reports whether a migration is using the replicas of a job that allows automatic failover. The guest stays
+// protected meanwhile, as it does when its replicas are behind.
+func migrating(s mirror.Snapshot, jobs []pveconf.Replication, now time.Time) bool {
+	return slices.ContainsFunc(jobs, func(job pveconf.Replication) bool {
+		last, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+		return last.Value.Migrating && last.Value.Failures == 0 && !job.Disable && job.MayLose(now) != 0
+	})
+}
+
+// localCD names a CD image that keeps the guest from migrating.
+func localCD(f state.Guest, c ClusterRecords) string {
+	for _, d := range state.RequiredDisks(f.Config.Disks(), c.storages) {
+		if _, local := state.VolumesOf([]pveconf.Disk{d}, c.storages); local != "" && d.CDROM {
+			return fmt.Sprintf("CD images are not replicated; eject it with `sauh vm set %s --set %s=none,media=cdrom`",
+				f.ID, d.Key)
+		}
+	}
+	return ""
+}
+
+// outdated names a node that keeps HA from migrating a replicated resource. Any node may be the manager, and an older
+// worker would hand a stopped guest over without its disks.
+func outdated(f state.Guest, c ClusterRecords) string {
+	if _, managed := c.states[f.ID]; !managed || f.Kind() == model.CT { // only current managers know containers
+		return ""
+	}
+	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
+		if c.nodes[name].Value.Level < ha.LevelReplicaMoves {
+			return fmt.Sprintf("HA migrates replicated guests only after node %s is upgraded; until then, use "+
+				"`sauh vm migrate %s --to NODE --online`", name, f.ID)
+		}
+	}
+	return ""
+}
+
+// moveWithDisks runs a planned move of a replicated guest, and returns the revision in which it is on the target.
+// Unless the manager has withdrawn the move, any error counts as a failure. The worker would otherwise retry it
+// indefinitely, while a relocated guest stays stopped.
+func (w *Worker) moveWithDisks(ctx context.Context, a ha.Migrate, online bool) (int64, error) {
+	err := w.migrate(ctx, a, online)
+	if err == nil {
+		kv, err := w.Store.Get(ctx, ha.GuestKind(a.Kind).ConfigKey(a.Target, a.VMID), store.Linearizable)
+		if err != nil {
+			return 0, nil //nolint:nilerr // the move succeeded; a later view shows it
+		}
+		return kv.ModRevision, nil
+	}
+	if errors.Is(err, store.ErrConflict) || errors.Is(err, model.ErrNoQuorum) {
+		return 0, err
+	}
+	return 0, errors.New(err.Error())
+}

@@ -1,0 +1,187 @@
+package hacontrol
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/failover"
+	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/transfer/migration"
+	corefence "sauh.dev/sauh/internal/core/fence"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/rules"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// ClusterRecords is what both HA views read of the store.
+type ClusterRecords struct {
+	storages  []pveconf.Storage
+	states    map[model.VMID]pveconf.HAState
+	config    map[model.VMID]ha.Resource
+	protected map[model.VMID]ha.Protected
+	intents   map[model.VMID]ha.Intent
+	statuses  map[model.VMID]ha.StatusRecord
+	commands  map[model.VMID]ha.CommandRecord
+	policy    ha.Policy
+	rules     *rules.Set
+	mode      ha.Mode
+	live      map[string]mirror.Record[model.Live]
+	nodes     map[string]mirror.Record[model.Node]
+	requests  map[string]mirror.Record[ha.NodeRequest]
+	modes     map[string]mirror.Record[ha.NodeMode]
+	health    map[string]mirror.Record[ha.NodeHealth]
+	unix      int64
+}
+
+// ReadCluster reads them; with an error nothing may be decided: without one of these records guests would look unprotected,
+// tied to their node, not under way, or armed where a person has disarmed them.
+func ReadCluster(s mirror.Snapshot, book *state.RuleCache) (ClusterRecords, error) {
+	storages, err1 := state.Effective(s, state.StorageCfgKey, pveconf.ParseStorages)
+	resources, err2 := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources)
+	current := state.WithoutStaleResources(s, resources.Value)
+	c := ClusterRecords{
+		storages: storages.Value, states: guest.StatesOf(current), config: configOf(current), unix: time.Now().Unix(),
+	}
+	c.statuses, c.commands = state.StatusesIn(s, c.config), state.CommandsIn(s, c.config)
+	var err3, err4, err5, err6, err7, err8, err9 error
+	c.protected, err3 = state.ProtectedIn(s)
+	c.intents, err4 = state.IntentsIn(s)
+	c.live, err5 = mirror.List[model.Live](s, model.LivePrefix)
+	c.nodes, err6 = mirror.List[model.Node](s, model.NodePrefix)
+	c.requests, err7 = mirror.List[ha.NodeRequest](s, model.HARequestPrefix)
+	c.modes, err8 = mirror.List[ha.NodeMode](s, model.HANodePrefix)
+	mode, err9 := mirror.Get[ha.Mode](s, model.HAModeKey)
+	c.mode = mode.Value
+	c.health, _ = mirror.List[ha.NodeHealth](s, model.HAHealthPrefix) // what cannot be read has lost nothing
+	var err10 error
+	c.policy, c.rules, err10 = book.Read(s, resources.Value, c.nodes)
+	return c, errors.Join(err1, err2, err3, err4, err5, err6, err7, err8, err9, err10)
+}
+
+// configOf is what ha/resources.cfg says of each resource beyond its requested state.
+func configOf(all []pveconf.HAResource) map[model.VMID]ha.Resource {
+	out := map[model.VMID]ha.Resource{}
+	for _, r := range all {
+		if r.Unsupported != "" || r.State == pveconf.HAIgnored {
+			continue
+		}
+		c := ha.Resource{
+			MaxRestart: r.MaxRestart, MaxRelocate: r.MaxRelocate, NoFailback: !r.Failback, NoRebalance: !r.AutoRebalance, Order: r.Order,
+			Kind: ha.KindOf(r.Kind()),
+		}
+		for _, a := range r.After {
+			c.After = append(c.After, ha.Dependency{VMID: a.VMID, Answers: a.Answers, Delay: a.Delay})
+		}
+		for _, w := range r.ResetOn {
+			c.ResetOn = append(c.ResetOn, ha.Sickness(w))
+		}
+		out[r.VMID] = c
+	}
+	return out
+}
+
+// sharedOn lists the storages on which node finds other nodes' volumes.
+func sharedOn(all []pveconf.Storage, node string) []string {
+	var out []string
+	for _, s := range all {
+		if s.Shared && !s.Disable && s.Unsupported == "" && s.OnNode(node) {
+			out = append(out, s.ID)
+		}
+	}
+	return out
+}
+
+// Guests lists the guests' files as core/ha sees them; node "" means all.
+func Guests(s mirror.Snapshot, c ClusterRecords, node string) []ha.Guest {
+	if node != "" {
+		node += "/"
+	}
+	return describe(s, c, state.GuestsBelow(s, node))
+}
+
+func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Guest {
+	noLive := map[string]string{}
+	for name, n := range c.nodes {
+		if n.Value.Accel == "" || n.Value.QEMU == "" {
+			continue
+		}
+		if err := qemu.SupportsMigration(n.Value.Accel, n.Value.QEMU); err != nil {
+			noLive[name] = err.Error()
+		}
+	}
+	jobs := jobsByGuest(s)
+	var out []ha.Guest
+	for _, f := range files {
+		names, _ := state.VolumesOf(state.RequiredDisks(f.Config.Disks(), c.storages), c.storages)
+		_, local := state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages), c.storages)
+		live := noLive[f.Node]
+		if local != "" && !slices.ContainsFunc(jobs[f.ID], isSynchronous) {
+			live = cmp.Or(live, migration.NoLiveSnapshots(f.Config, c.storages))
+		}
+		if migration.TPMInSnapshots(f.Config) {
+			live = migration.NoLiveTPM
+		}
+		onRBD := corefence.AllOn(storages.OnRBD(c.storages), fencing.DisksToFence(f.Config, c.storages))
+		g := ha.Guest{
+			VMID: f.ID, Node: f.Node, Revision: f.Revision, MemoryMiB: f.Config.MemoryMiB(), CPUs: f.Config.Cores() * f.Config.Sockets(),
+			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: live,
+			Idle: f.Config.Template(), Kind: ha.KindOf(f.Kind()), Networks: state.NetworksOf(s, f.Config),
+		}
+		if f.Kind() == model.CT {
+			g.CPUs = f.Config.Container().Cores // 0 is all of the node's, also to the placement
+		}
+		if why := f.Config.HostAccess(); why != "" {
+			g.Local, local = why, "" // replicas do not help
+		}
+		_, managed := c.states[f.ID]
+		if managed && local != "" {
+			addCopies(s, c, f.Config, jobs[f.ID], &g)
+		}
+		if local != "" && (managed || len(jobs[f.ID]) > 0) {
+			g.ReplicaNodes, g.NoReplica = replicaNodes(s, c, f, jobs[f.ID])
+		}
+		out = append(out, g)
+	}
+	return out
+}
+
+// addCopies says what other nodes have of a guest's disks that only its own has.
+func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest) {
+	own := failover.LocalDisks(conf, c.storages)
+	if len(own) == 0 {
+		return
+	}
+	var r ha.Replicas
+	all, _ := failover.ReplicasOf(s, g.VMID, g.Node, own, time.Unix(c.unix, 0))
+	for _, w := range all {
+		switch {
+		case w.Job.Synchronous && w.Lost == 0 && !w.Job.Disable:
+			r.Copies = append(r.Copies, *w.Replicas())
+		case w.Bound == 0 || w.Job.Disable:
+			continue // nothing may be lost without a person's word, or it is not kept up to date any more
+		case w.Lost <= w.Bound:
+			r.Copies = append(r.Copies, *w.Replicas())
+		default:
+			r.Why = fmt.Sprintf("the replicas on %s are %v behind, and the allowed data loss is %v", w.Job.Target, w.Lost.Round(time.Second), w.Bound.Round(time.Second))
+		}
+		g.Replicas = &r
+	}
+	if i := slices.IndexFunc(jobs, isSynchronous); g.Replicas == nil && i >= 0 { // it stays protected meanwhile
+		r.Why, g.Replicas = "its replica on "+jobs[i].Target+" is not in sync", &r
+	}
+	if g.Replicas == nil && migrating(s, jobs, time.Unix(c.unix, 0)) {
+		r.Why, g.Replicas = "its replicas are being exchanged by a migration", &r
+	}
+	r.Shared = slices.DeleteFunc(slices.Clone(g.Storages), func(name string) bool {
+		return slices.ContainsFunc(c.storages, func(s pveconf.Storage) bool { return s.ID == name && !s.Shared })
+	})
+}

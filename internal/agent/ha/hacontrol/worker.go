@@ -1,0 +1,467 @@
+package hacontrol
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/guests/lifecycle"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/transfer/migration"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// WorkerDeps are the dependencies of [Worker].
+type WorkerDeps struct {
+	Node       string
+	BootID     string // boot id
+	Log        *slog.Logger
+	Store      store.Store
+	Quorate    func() bool
+	Mirror     *mirror.Mirror
+	Files      state.Guests
+	Lease      guest.Lease
+	Guard      guest.Guard
+	Processes  *guest.Table
+	Locks      *guest.Locks
+	Tasks      *task.List
+	Starter    *lifecycle.Starter
+	Protector  *guest.Protector
+	Storages   *storages.Service
+	Hooks      *guest.Hooks
+	Queue      *migration.Queue
+	Migrations *migration.Source
+	Rules      *state.RuleCache
+	Params     ha.Params
+	Woken      <-chan struct{} // has an element after something of this node changed
+	// ReportStray raises the alarm about a QEMU, started then, that runs a guest of owner's here.
+	ReportStray func(id model.VMID, owner string, started time.Time)
+}
+
+// Worker is the shell of ha.Worker: it shows it this node's guests and does with them what it says.
+type Worker struct {
+	WorkerDeps
+
+	starts  *startSeries
+	tracked trackedGuests
+
+	// alone: this node ends, and nothing runs on it any more but HA resources.
+	alone atomic.Bool
+
+	mu    sync.Mutex
+	leave LeaveState // guarded by mu
+}
+
+// NewWorker returns a new [Worker]. It starts nothing.
+func NewWorker(d WorkerDeps) *Worker {
+	return &Worker{WorkerDeps: d, starts: newStartSeries(d.Tasks)}
+}
+
+// LeaveState says whether a node that ends in order has nothing left to wait for, as of a view.
+type LeaveState struct {
+	Revision int64 // of the view
+	May      bool
+	Why      string // it may not
+	Lonely   bool   // there was no quorum, or no lease, in it
+}
+
+// Run keeps this node's HA resources in the state asked for.
+func (w *Worker) Run(ctx context.Context) {
+	changed, stop := w.Mirror.SubscribeFunc(w.reads)
+	defer stop()
+	state := ha.NewWorker(w.Node, w.Params)
+	machine{
+		Step: func(now time.Duration, ev ha.Event) (actions []ha.Action) {
+			state = w.feedEnds(state, now, &actions)
+			var more []ha.Action
+			state, more = state.Step(now, ev)
+			w.noteLeave(state, now, ev)
+			w.cancelUnguarded(ev)
+			w.starts.endUnless(state.ToStart)
+			return append(actions, more...)
+		},
+		View: func() ha.Event { return w.View() },
+		Do:   w.Do,
+		Log:  LogAction(w.Log),
+	}.run(ctx, changed, w.Woken)
+	w.starts.endUnless(func(model.VMID) bool { return false }) // nobody is left who would try again
+}
+
+// noteLeave keeps what the worker says after a step, for whoever waits for the node's orderly end.
+func (w *Worker) noteLeave(state ha.Worker, now time.Duration, ev ha.Event) {
+	may, why := state.MayLeave(now)
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.leave.May, w.leave.Why = may, why
+	if v, ok := ev.(ha.LocalView); ok {
+		w.leave.Revision, w.leave.Lonely = v.Revision, may && !(v.Quorate && v.LeaseValid)
+	}
+}
+
+// cancelUnguarded ends the backups of stopped HA resources when the lease is lost. The guard does not stop their
+// readers, and another node may start the guests.
+func (w *Worker) cancelUnguarded(ev ha.Event) {
+	v, ok := ev.(ha.LocalView)
+	if !ok || v.LeaseValid {
+		return
+	}
+	for id := range v.Resources {
+		if _, runs := v.Processes[id]; !runs {
+			w.Locks.Cancel(id, "HA: this node has lost its lease")
+		}
+	}
+}
+
+// MayLeave says what the worker said last, and of which view.
+func (w *Worker) MayLeave() LeaveState {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	return w.leave
+}
+
+// feedEnds tells the worker of the processes that ended since it was asked last.
+func (w *Worker) feedEnds(state ha.Worker, now time.Duration, actions *[]ha.Action) ha.Worker {
+	for {
+		select {
+		case gone := <-w.Processes.Exits():
+			var more []ha.Action
+			state, more = state.Step(now, gone)
+			for _, a := range more {
+				if _, wake := a.(ha.Wake); !wake { // the next step says when to wake
+					*actions = append(*actions, a)
+				}
+			}
+		default:
+			return state
+		}
+	}
+}
+
+// View is what the worker decides from; as with the manager's, what cannot be read ends every decision.
+func (w *Worker) View() ha.LocalView {
+	snap := w.Mirror.Snapshot()
+	_, valid := w.Lease.Valid()
+	c, err := ReadCluster(snap, w.Rules)
+	v := ha.LocalView{
+		Revision: snap.Revision(), Quorate: err == nil && w.Quorate(), LeaseValid: valid,
+		Resources: c.states, Config: c.config,
+		Protected: c.protected, Intents: c.intents, Statuses: c.statuses, Commands: c.commands,
+		Fenced: map[string]uint64{}, Members: map[string]int64{}, Processes: map[model.VMID]ha.Process{}, Busy: w.Locks.Blockers(),
+		Policy: c.policy, Mode: c.mode, Unix: c.unix, AwaitManager: ha.AwaitsManager(c.policy, c.rules),
+		Request: c.requests[w.Node].Value, Health: c.health[w.Node].Value,
+	}
+	if mode := c.modes[w.Node].Value; mode.BootID == w.BootID {
+		v.NodeMode, v.OthersRun = mode, mode.Ends != "" && !w.alone.Load()
+	}
+	for name, l := range c.live {
+		if l.Value.Fenced {
+			v.Fenced[name] = l.Value.Epoch
+		}
+	}
+	for name, n := range c.nodes {
+		v.Members[name] = n.Revision
+	}
+	groups := w.Guard.Guarded()
+	for id, p := range w.Processes.List() {
+		is := p.Health()
+		hp := ha.Process{Guarded: groups[id.String()], Answers: is.Answers, Sick: is.Sick}
+		if p.Incoming.Load() {
+			hp.State = ha.ProcessIncoming
+		}
+		v.Processes[id] = hp
+	}
+	v.Guests = describe(snap, c, w.tracked.files(snap, w.Node, v))
+	return v
+}
+
+// Resources says which guests are HA's; the error means that nobody knows.
+func (w *Worker) Resources() (func(model.VMID) bool, error) {
+	c, err := ReadCluster(w.Mirror.Snapshot(), w.Rules)
+	return func(id model.VMID) bool { _, managed := c.states[id]; return managed }, err
+}
+
+// AwaitsManager says whether a guest starts by HA's word alone: it is an armed HA resource, and something may speak against its start that only the
+// manager knows.
+func (w *Worker) AwaitsManager(id model.VMID) bool {
+	v := w.View()
+	_, managed := v.Resources[id]
+	return managed && v.AwaitManager && w.Armed()
+}
+
+// Armed reports whether HA acts on this node.
+func (w *Worker) Armed() bool {
+	v := w.View()
+	return v.Mode.At(v.Unix) == ha.Armed && v.Request.DisarmAt(v.Unix) == ha.Armed
+}
+
+// Do carries out the worker's decisions under the guest's lock.
+func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
+	switch a := a.(type) {
+	case ha.SetStatus:
+		return setStatus(ctx, w.Store, a)
+	case ha.Acknowledge:
+		return w.besideBackup(a.VMID, "HA: enable protection", func() (int64, error) { return w.doAcknowledge(ctx, a) })
+	case ha.Unacknowledge:
+		return w.besideBackup(a.VMID, guest.LockUnprotect, func() (int64, error) { return w.doUnacknowledge(ctx, a) })
+	case ha.Start:
+		return w.underLock(ctx, a.VMID, "HA: start", func() (int64, error) { return 0, w.doStart(ctx, a) })
+	case ha.Stop:
+		return w.underLock(ctx, a.VMID, "HA: stop", func() (int64, error) { return 0, w.doStop(ctx, a) })
+	case ha.Discard:
+		return w.underLock(ctx, a.VMID, "HA: kill stale process", func() (int64, error) { return 0, w.doDiscard(ctx, a) })
+	case ha.Reset:
+		return w.underLock(ctx, a.VMID, "HA: reset", func() (int64, error) { return 0, w.doReset(ctx, a) })
+	case ha.Handover:
+		if a.WithDisks {
+			return w.moveWithDisks(ctx, ha.Migrate{
+				VMID: a.VMID, Kind: a.Kind, Target: a.To, StatusRevision: a.StatusRevision, Reason: a.Reason,
+			}, false)
+		}
+		return w.underLock(ctx, a.VMID, "HA: handover to "+a.To, func() (int64, error) { return w.doHandover(ctx, a) })
+	case ha.Migrate:
+		if a.WithDisks {
+			return w.moveWithDisks(ctx, a, true)
+		}
+		return 0, w.migrate(ctx, a, true) // the migration takes the lock itself
+	}
+	return 0, fmt.Errorf("unsupported HA worker action %T", a)
+}
+
+func (w *Worker) underLock(ctx context.Context, id model.VMID, what string, f func() (int64, error)) (int64, error) {
+	if err := w.Locks.Interrupt(ctx, id, what); err != nil {
+		return 0, err
+	}
+	unlock, err := w.Locks.TryLock(id, what)
+	if err != nil {
+		return 0, err
+	}
+	defer unlock()
+	return f()
+}
+
+// besideBackup is underLock for what lets a backup continue.
+func (w *Worker) besideBackup(id model.VMID, what string, f func() (int64, error)) (int64, error) {
+	unlock, err := w.Locks.TryLockOrBorrow(id, what)
+	if err != nil {
+		return 0, err
+	}
+	defer unlock()
+	return f()
+}
+
+func (w *Worker) doAcknowledge(ctx context.Context, a ha.Acknowledge) (int64, error) {
+	at := w.Protector.Term()
+	f, err := w.Files.Readable(a.VMID)
+	if err != nil {
+		return 0, err
+	}
+	if w.Processes.Get(a.VMID) != nil {
+		set, err := w.Storages.Read(ctx)
+		if err != nil {
+			return 0, err
+		}
+		if err := w.Protector.Protect(ctx, a.VMID, f.Config, set, at); err != nil {
+			return 0, err
+		}
+	}
+	if a.Written {
+		return 0, nil
+	}
+	return state.Transact(ctx, w.Store, a.Compares(), store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: w.Node})))
+}
+
+func (w *Worker) doUnacknowledge(ctx context.Context, a ha.Unacknowledge) (int64, error) {
+	rev, err := state.Transact(ctx, w.Store, a.Compares(), store.Delete(model.ProtectedPrefix+a.VMID.String()))
+	if err != nil {
+		return 0, err
+	}
+	if err := w.Guard.Unprotect(ctx, a.VMID.String()); err != nil {
+		return rev, fmt.Errorf("remove guest %s from the guard: %w", a.VMID, err)
+	}
+	return rev, nil
+}
+
+func (w *Worker) doStart(ctx context.Context, a ha.Start) error {
+	if w.Processes.Get(a.VMID) != nil {
+		return nil
+	}
+	return w.starts.try(ctx, a.VMID, func(ctx context.Context, say guest.Logf) error {
+		say("%s", a.Reason)
+		err := w.Starter.Start(ctx, lifecycle.Request{ID: a.VMID, HAOnly: true, Markers: a.Pills, Log: say})
+		if errors.Is(err, storage.ErrAway) {
+			return &awayError{err}
+		}
+		return err
+	})
+}
+
+func (w *Worker) doStop(ctx context.Context, a ha.Stop) error {
+	p := w.Processes.Get(a.VMID)
+	if p == nil {
+		return nil
+	}
+	upid, err := w.Tasks.Start(ctx, "hastop", a.VMID.String(), func(ctx context.Context, t *task.Task) error {
+		t.Logf("%s", a.Why())
+		ctx, release := w.whileStopWanted(ctx, a.VMID)
+		defer release()
+		w.Hooks.PreStop(ctx, a.VMID, t.Logf)
+		if err := p.StopForHA(ctx, a, t.Logf); err != nil {
+			return err
+		}
+		return p.WaitCleaned(ctx)
+	})
+	if err != nil {
+		return err
+	}
+	return w.Tasks.Wait(ctx, upid)
+}
+
+// resetDeadline bounds the question to QEMU.
+const resetDeadline = 5 * time.Second
+
+func (w *Worker) doReset(ctx context.Context, a ha.Reset) error {
+	p := w.Processes.Get(a.VMID)
+	if p == nil {
+		return store.ErrConflict
+	}
+	ctx, cancel := context.WithTimeout(ctx, resetDeadline)
+	defer cancel()
+	c, err := p.Control()
+	if err == nil {
+		err = c.PressReset(ctx)
+	}
+	if err != nil {
+		return fmt.Errorf("reset guest %s: %w", a.VMID, err)
+	}
+	return nil
+}
+
+// doHandover gives a guest of which nothing is left here to another node, in one transaction.
+func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
+	if err := w.Processes.CheckAbsent(a.VMID); err != nil {
+		return 0, err
+	}
+	kind := ha.GuestKind(a.Kind)
+	from := kind.ConfigKey(a.From, a.VMID)
+	file, err := state.ReadForMove(ctx, w.Store, from)
+	if err != nil {
+		return 0, err
+	}
+	ops := []store.Op{store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file)}
+	if a.Protected {
+		ops = append(ops, store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})))
+	}
+	return state.Transact(ctx, w.Store, a.Compares(), ops...)
+}
+
+// migrate moves a guest by the one migration path, as a task.
+func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
+	still := func(ctx context.Context) error {
+		rec, err := mirror.Read[ha.Status](ctx, w.Store, model.HAStatusPrefix+ha.Guest{VMID: a.VMID, Kind: a.Kind}.SID())
+		if err == nil && rec.Revision != a.StatusRevision {
+			err = store.ErrConflict
+		}
+		return err
+	}
+	if err := still(ctx); err != nil {
+		return err
+	}
+	f, err := w.Files.Owner(a.VMID)
+	if err == nil && f.Node == a.Target {
+		return nil
+	}
+	leave, err := w.Queue.Enter(ctx, a.VMID, still)
+	if err != nil {
+		return err
+	}
+	defer leave()
+	tasks := guest.Tasks{Locks: w.Locks, Store: w.Store, Mirror: w.Mirror}
+	if err := tasks.Interrupt(ctx, a.VMID, "HA: migration to "+a.Target); err != nil {
+		return err
+	}
+	r := api.MigrateRequest{Target: a.Target, Online: online}
+	if a.Kind == ha.KindContainer {
+		r.Online, r.Restart = false, online
+	}
+	upid, err := w.Migrations.Begin(ctx, a.VMID, r, func(ctx context.Context, t *task.Task) error {
+		t.Logf("%s", a.Why())
+		return still(ctx)
+	})
+	if err != nil {
+		return err
+	}
+	return w.Tasks.Wait(ctx, upid)
+}
+
+func (w *Worker) doDiscard(ctx context.Context, a ha.Discard) error {
+	p := w.Processes.Get(a.VMID)
+	if p == nil {
+		return nil
+	}
+	intent, err := mirror.Read[model.Intent](ctx, w.Store, model.IntentPrefix+a.VMID.String())
+	if err != nil {
+		return err
+	}
+	file, err := state.ReadGuestFile(ctx, w.Store, w.Node, a.VMID)
+	if err != nil {
+		return err
+	}
+	mine := file.ModRevision != 0
+	if intent.Revision != 0 || mine && !(a.Incoming && p.Incoming.Load()) {
+		return store.ErrConflict
+	}
+	if !mine {
+		w.judgeStray(ctx, a.VMID, p)
+	}
+	if err := p.Kill(ctx); err != nil {
+		return err
+	}
+	return p.WaitCleaned(ctx)
+}
+
+// strayLimit bounds the question to a QEMU that is to be killed.
+const strayLimit = 500 * time.Millisecond
+
+// judgeStray raises the alarm about a QEMU that is to be killed if it runs a guest that its owner may have run at the same time. What is
+// frozen, waits for a migration or has migrated away has not; and an owner waits while the guest's record names this node.
+func (w *Worker) judgeStray(ctx context.Context, id model.VMID, p *guest.Process) {
+	f, err := w.Files.Owner(id)
+	if err != nil || f.Node == w.Node || p.Incoming.Load() || w.Processes.Frozen(id) {
+		return
+	}
+	if w.holds(ctx, id) {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, strayLimit)
+	defer cancel()
+	s, err := p.Status(ctx)
+	switch {
+	case err != nil:
+		w.Log.Warn("killing a guest that is not frozen and does not report whether it has run", "vmid", id, "owner", f.Node, "err", err)
+	case s == guest.StatusRunning:
+		w.ReportStray(id, f.Node, p.Info().Started)
+	}
+}
+
+// holds: the guest's protection names this node, so nobody else runs it. What cannot be read in time does not say so.
+func (w *Worker) holds(ctx context.Context, id model.VMID) bool {
+	ctx, cancel := context.WithTimeout(ctx, strayLimit)
+	defer cancel()
+	held, err := mirror.Read[model.Protected](ctx, w.Store, model.ProtectedPrefix+id.String())
+	return err == nil && held.Value.Node == w.Node
+}
+
+// SetAlone reports to the worker whether only HA resources still run on this node while it shuts down.
+func (w *Worker) SetAlone(alone bool) { w.alone.Store(alone) }

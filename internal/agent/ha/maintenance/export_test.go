@@ -1,0 +1,58 @@
+package maintenance
+
+import (
+	"context"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+func (e *Drain) Over(left map[model.VMID]string, unchanged time.Duration) bool {
+	return e.over(left, unchanged)
+}
+
+func (e *Drain) Send(ctx context.Context, id model.VMID, t *task.Task) error {
+	return e.send(ctx, id, t)
+}
+
+type EndNote = endNote
+
+const EndPace = endPace
+
+func (e *Shutdown) AwaitWorker(ctx context.Context, rev int64, lonely bool, t *task.Task) error {
+	return e.awaitWorker(ctx, rev, lonely, t)
+}
+
+func (e *Shutdown) Begin(ctx context.Context, n endNote) (string, error) { return e.begin(ctx, n) }
+
+func (e *Shutdown) Forget() { e.forget() }
+
+func (e *Shutdown) IsEnd(upid string) bool { return e.isEnd(upid) }
+
+func (e *Shutdown) Last(concerned func(model.VMID) bool) map[model.VMID]*guest.Process {
+	return e.last(concerned)
+}
+
+func (e *Shutdown) Ordinary() func(model.VMID) bool { return e.ordinary() }
+
+func (e *Shutdown) ServeAgain(upid string) { e.serveAgain(upid) }
+
+func (e *Shutdown) UPID() *string { return &e.upid }
+
+var EveryGuest = everyGuest
+
+var GoingDown = goingDown
+
+type Leaver = leaver
+
+var ReadEndNote = readEndNote
+
+const Settled = settled
+
+var Staying = staying
+
+const Unmoved = unmoved

@@ -1,0 +1,484 @@
+package maintenance_test
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/maintenance"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// endingNode is a node with a living record, a worker at work, a guest of HA's that is not to run and an ordinary one that runs.
+type endingNode struct {
+	*agenttest.Node
+	ended func() // the ordinary guest's process is gone
+	mu    sync.Mutex
+	did   []string
+	power error // what bringing the machine down says
+}
+
+func (n *endingNode) note(what string) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.did = append(n.did, what)
+}
+
+func (n *endingNode) diary() []string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return append([]string(nil), n.did...)
+}
+
+func newEndingNode(t *testing.T) *endingNode { return endingNodeOf(t, agenttest.NewHANode(t)) }
+
+// shortTakeover replaces the hour for which a node with testLease would wait without a quorum.
+const shortTakeover = 1500 * time.Millisecond
+
+// newIsolatedEndingNode is an endingNode that has just lost its quorum.
+func newIsolatedEndingNode(t *testing.T) *endingNode {
+	base := agenttest.NewHANode(t)
+	base.Member.Worker.Params.TakeAfter = shortTakeover
+	n := endingNodeOf(t, base)
+	testutil.Eventually(t, "the worker has seen the lease", func() bool { return !n.Member.Worker.MayLeave().Lonely })
+	n.Store.SetQuorate(false)
+	return n
+}
+
+func endingNodeOf(t *testing.T, base *agenttest.Node) *endingNode {
+	n := &endingNode{Node: base}
+	n.StartGuard()
+	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
+	n.Put(model.GuestConfigKey("n1", 300), "memory: 16\n")
+	n.ended = n.AddRunning(300)
+	e := n.Member.Shutdown
+	e.Stop = func(context.Context, model.VMID, *guest.Process, func(string, ...any)) error {
+		if n.Get(model.HANodePrefix+"n1") == "" {
+			n.note("a guest is stopped before the cluster knows why")
+		}
+		if n.Live().Left {
+			n.note("the node left with a guest")
+		}
+		n.note("stopped")
+		n.ended()
+		return nil
+	}
+	e.Power = func(_ context.Context, reboot bool) error {
+		if !n.Live().Left {
+			n.note("the machine goes down before the node left")
+		}
+		n.note(map[bool]string{true: "reboot", false: "poweroff"}[reboot])
+		return n.power
+	}
+	n.RenewLease()
+	ctx, cancel := context.WithCancel(n.Member.Ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() { n.Member.Worker.Run(ctx) })
+	t.Cleanup(func() { cancel(); wg.Wait() })
+	testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.Member.Liveness.Valid(); return ok })
+	return n
+}
+
+func TestANodeThatEndsSaysSoFirstAndLeavesLast(t *testing.T) {
+	n := newEndingNode(t)
+	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), true))
+	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.diary()) == 2 })
+	if diff := cmp.Diff([]string{"stopped", "reboot"}, n.diary()); diff != "" {
+		t.Error(diff)
+	}
+	want := string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: n.Agent.BootID}))
+	if got := n.Get(model.HANodePrefix + "n1"); got != want {
+		t.Errorf("the node says %s, want %s", got, want)
+	}
+	if _, ok := n.Member.Liveness.Valid(); ok || !n.Member.MigrationTarget.Leaving.Load() {
+		t.Errorf("a node that left: lease %v", ok)
+	}
+	if err := n.Start(100); !errors.Is(err, model.ErrUnavailable) {
+		t.Errorf("a start after the end: %v", err)
+	}
+}
+
+// An ordinary guest may take minutes to shut down, and HA's would be off meanwhile for nothing.
+func TestHAKeepsItsGuestsRunningUntilTheOrdinaryOnesAreGone(t *testing.T) {
+	n := newEndingNode(t)
+	stop := n.Member.Shutdown.Stop
+	n.Member.Shutdown.Stop = func(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error {
+		testutil.Eventually(t, "the worker knows that the node ends", func() bool { return n.Member.Worker.View().NodeMode.Ends != "" })
+		if !n.Member.Worker.View().OthersRun {
+			t.Error("HA's guests would be stopped while an ordinary one shuts down")
+		}
+		return stop(ctx, id, p, logf)
+	}
+	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), true))
+	if n.Member.Worker.View().OthersRun {
+		t.Error("HA's guests would run for ever")
+	}
+}
+
+func TestTheMachineMayGoDownOnlyWhenHAIsDoneWithItsGuests(t *testing.T) {
+	n := newEndingNode(t)
+	unlock := n.occupy(100)
+	done := make(chan error, 2)
+	go func() { done <- n.Member.Shutdown.DrainNode(t.Context(), false) }()
+	testutil.Eventually(t, "the ordinary guest is stopped meanwhile", func() bool { return len(n.diary()) == 1 })
+	go func() { done <- n.Member.Shutdown.DrainNode(t.Context(), false) }() // who asks again waits for the same
+	select {
+	case err := <-done:
+		t.Fatalf("it is through: %v", err)
+	case <-time.After(5 * maintenance.EndPace):
+	}
+	unlock()
+	for range 2 {
+		testutil.Must(t, <-done)
+	}
+	if diff := cmp.Diff([]string{"stopped"}, n.diary()); diff != "" || !n.Live().Left {
+		t.Errorf("left: %v\n%s", n.Live().Left, diff)
+	}
+}
+
+func TestANodeWhoseMachineDoesNotGoDownServesAgain(t *testing.T) {
+	n := newEndingNode(t)
+	n.power = errors.New("systemd is in trouble")
+	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false))
+	testutil.Eventually(t, "the machine was to go down", func() bool { return len(n.diary()) == 2 })
+	testutil.Eventually(t, "the node serves again", n.serves)
+	n.power = nil
+	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false)) // and can end
+	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.diary()) == 3 })
+}
+
+// nextAgent stops the agent while its node ends, and is what an agent that starts in the boot named has of that.
+func (n *endingNode) nextAgent(boot string) *maintenance.Shutdown {
+	n.T.Helper()
+	old := n.Member.Shutdown
+	n.Agent.Tasks.Stop(move.ErrAbandoned)
+	old.Wait()
+	if n.Get(model.HANodePrefix+"n1") == "" || n.Live().Left || len(n.diary()) > 1 {
+		n.T.Errorf("it did %v, the word is %q, left %v", n.diary(), n.Get(model.HANodePrefix+"n1"), n.Live().Left)
+	}
+	tasks, err := task.Open(n.T.Context(), n.Paths.Tasks(), func() string { return "n1" }, n.Agent.Log)
+	testutil.Must(n.T, err)
+	n.Member.MigrationTarget.Leaving.Store(false)
+	ctx, cancel := context.WithCancel(n.Member.Ctx)
+	next := maintenance.NewShutdown(maintenance.ShutdownDeps{
+		Ctx: ctx, Node: "n1", BootID: boot, Log: old.Log, Store: old.Store, Mirror: old.Mirror, Worker: old.Worker, Processes: old.Processes, Locks: old.Locks, Tasks: tasks,
+		Starter: old.Starter, Liveness: old.Liveness, RefuseMigrations: old.RefuseMigrations, Wake: old.Wake, Power: old.Power, Rank: old.Rank, Stop: old.Stop,
+		ShuttingDown: old.ShuttingDown, Timeout: old.Timeout, StateFile: old.StateFile,
+	})
+	n.T.Cleanup(func() { cancel(); tasks.Stop(move.ErrAbandoned); next.Wait() })
+	return next
+}
+
+// interrupted begins an end with f and stops the agent when the cluster knows of it.
+func interrupted(t *testing.T, f func(*maintenance.Shutdown) error, boot string) (n *endingNode, next *maintenance.Shutdown, unlock func()) {
+	n = newEndingNode(t)
+	unlock = n.occupy(100)
+	testutil.Must(t, f(n.Member.Shutdown))
+	testutil.Eventually(t, "the cluster knows", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
+	if boot == "" {
+		boot = n.Agent.BootID
+	}
+	return n, n.nextAgent(boot), unlock
+}
+
+func TestAnEndGoesOnWhenItsAgentStartsAgain(t *testing.T) {
+	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error { return e.EndNode(t.Context(), true) }, "")
+	next.Resume()
+	if next.IsEnd("") || n.Agent.Tasks == next.Tasks {
+		t.Fatal("the end is forgotten")
+	}
+	unlock()
+	testutil.Eventually(t, "the machine goes down", func() bool { d := n.diary(); return len(d) > 0 && d[len(d)-1] == "reboot" })
+	if !n.Live().Left {
+		t.Error("the node has not left")
+	}
+	all, err := next.Tasks.ListTasks(t.Context())
+	testutil.Must(t, err)
+	if len(all) == 0 || all[0].Type != "nodereboot" || all[0].ExitStatus != "OK" {
+		t.Errorf("the tasks: %+v", all)
+	}
+	testutil.Eventually(t, "nothing is left to be done", func() bool {
+		left, err := maintenance.ReadEndNote(next.StateFile)
+		return err == nil && left == maintenance.EndNote{}
+	})
+}
+
+// Whoever drains a node brings the machine down himself, and may have given up when the agent ended.
+func TestADrainGoesOnWhenItsAgentStartsAgainAndTheMachineStaysUp(t *testing.T) {
+	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error {
+		_, err := e.Begin(t.Context(), maintenance.EndNote{Ends: ha.EndsShutdown})
+		return err
+	}, "")
+	next.Timeout, next.ShuttingDown = 100*time.Millisecond, func(context.Context) bool { return false }
+	left := make(chan struct{})
+	next.Liveness = noticing{n.Member.Liveness, left}
+	next.Resume()
+	unlock()
+	<-left
+	testutil.Eventually(t, "the node serves again", n.serves)
+	for _, what := range n.diary() {
+		if what != "stopped" {
+			t.Errorf("it did %v", n.diary())
+		}
+	}
+}
+
+// noticing tells that the node has left.
+type noticing struct {
+	maintenance.Leaver
+	left chan struct{}
+}
+
+func (l noticing) Leave(ctx context.Context) error {
+	defer close(l.left)
+	return l.Leaver.Leave(ctx)
+}
+
+func TestAnEndOfAnotherBootIsForgotten(t *testing.T) {
+	n, next, unlock := interrupted(t, func(e *maintenance.Shutdown) error { return e.EndNode(t.Context(), false) }, "another boot")
+	unlock()
+	n.Put(model.LivePrefix+"n7", string(state.MustJSON(model.Live{BootID: "another boot", Epoch: 3})))
+	n.Put(model.HANodePrefix+"n7", n.Get(model.HANodePrefix+"n1"))
+	next.Node = "n7"
+	next.Resume()
+	testutil.Eventually(t, "the word is forgotten", func() bool { return n.Get(model.HANodePrefix+"n7") == "" })
+	if left, err := maintenance.ReadEndNote(next.StateFile); err != nil || left != (maintenance.EndNote{}) || !next.IsEnd("") {
+		t.Errorf("the note says %+v, %v", left, err)
+	}
+}
+
+// What was through with its end when the agent ended serves again, as does a node whose end was taken back.
+func TestAnEndThatIsOverDoesNotGoOn(t *testing.T) {
+	n := newEndingNode(t)
+	e := n.Member.Shutdown
+	testutil.Must(t, e.DrainNode(t.Context(), false))
+	if left, err := maintenance.ReadEndNote(e.StateFile); err != nil || left != (maintenance.EndNote{}) {
+		t.Errorf("after the drain it says %+v, %v", left, err)
+	}
+	n.power = errors.New("systemd is in trouble")
+	testutil.Must(t, e.EndNode(t.Context(), true)) // whose drain is done already
+	testutil.Eventually(t, "the node serves again", n.serves)
+	if left, err := maintenance.ReadEndNote(e.StateFile); err != nil || left != (maintenance.EndNote{}) {
+		t.Errorf("after it was taken back it says %+v, %v", left, err)
+	}
+}
+
+// occupy locks a guest as a migration does, when HA is through with it.
+func (n *endingNode) occupy(id model.VMID) (unlock func()) {
+	n.T.Helper()
+	testutil.Eventually(n.T, "the guest is free", func() bool {
+		var err error
+		unlock, err = n.Member.Worker.Locks.TryLock(id, "migration to n2")
+		return err == nil
+	})
+	return unlock
+}
+
+// A node that has left, and of which nothing says that it reboots, is one whose guests are taken.
+func TestTheWordOfAnEndStaysUntilTheNodeIsRegisteredAgain(t *testing.T) {
+	n := newEndingNode(t)
+	key, live := model.HANodePrefix+"n7", model.LivePrefix+"n7"
+	n.Put(key, string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: "b1"})))
+	for _, left := range []model.Live{{BootID: "b1", Epoch: 1, Left: true}, {BootID: "b2", Epoch: 2, Fenced: true, By: "n1"}} {
+		n.Put(live, string(state.MustJSON(left)))
+		ctx, cancel := context.WithTimeout(t.Context(), 3*maintenance.EndPace)
+		maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: ctx, Node: "n7", BootID: "b2", Store: n.Store}).Forget()
+		cancel()
+		if n.Get(key) == "" {
+			t.Errorf("nothing says any more how the node ends while its record is %+v", left)
+		}
+	}
+	n.Put(live, string(state.MustJSON(model.Live{BootID: "b2", Epoch: 3})))
+	maintenance.NewShutdown(maintenance.ShutdownDeps{Ctx: t.Context(), Node: "n7", BootID: "b2", Store: n.Store}).Forget()
+	if got := n.Get(key); got != "" {
+		t.Errorf("it still says %s", got)
+	}
+}
+
+// serves: the node is as if nobody had ended it.
+func (n *endingNode) serves() bool {
+	_, valid := n.Member.Liveness.Valid()
+	return valid && !n.Live().Left && n.Get(model.HANodePrefix+"n1") == "" && n.Member.Starter.CheckOpen() == nil && !n.Member.MigrationTarget.Leaving.Load()
+}
+
+// An agent that starts without a quorum tries to delete the word of its life before until it can, and by then the node may be ending.
+func TestTheWordOfAnEndThatHasBegunIsNotTakenForAnOldOne(t *testing.T) {
+	n := newEndingNode(t)
+	key := model.HANodePrefix + "n1"
+	n.Put(key, string(state.MustJSON(ha.NodeMode{Ends: ha.EndsShutdown, BootID: "the boot before"})))
+	unlock := n.occupy(100)
+	n.Store.SetQuorate(false)
+	var wg sync.WaitGroup
+	wg.Go(n.Member.Shutdown.Forget)
+	upid, err := n.Member.Shutdown.Begin(t.Context(), maintenance.EndNote{Ends: ha.EndsReboot})
+	testutil.Must(t, err)
+	n.Store.SetQuorate(true)
+	wg.Wait()
+	want := string(state.MustJSON(ha.NodeMode{Ends: ha.EndsReboot, BootID: n.Agent.BootID}))
+	testutil.Eventually(t, "the node has said how it ends", func() bool { return n.Get(key) == want })
+	n.Member.Shutdown.Forget() // however late it comes
+	if got := n.Get(key); got != want {
+		t.Errorf("the node says %q, want %s", got, want)
+	}
+	unlock()
+	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), upid))
+}
+
+func TestANodeWhoseMachineStaysUpServesAgain(t *testing.T) {
+	n := newEndingNode(t)
+	var down atomic.Bool
+	down.Store(true)
+	e := n.Member.Shutdown
+	e.Timeout, e.ShuttingDown = 100*time.Millisecond, func(context.Context) bool { return down.Load() }
+	testutil.Must(t, e.DrainNode(t.Context(), false))
+	for range 30 {
+		if !n.Live().Left {
+			t.Fatal("it serves while the machine goes down")
+		}
+		state.Sleep(t.Context(), 10*time.Millisecond)
+	}
+	down.Store(false)
+	testutil.Eventually(t, "the node serves again", n.serves)
+	down.Store(true)                                // else the short timeout can expire before the machine is told
+	testutil.Must(t, e.EndNode(t.Context(), false)) // and can end, by another task
+	testutil.Eventually(t, "the machine goes down", func() bool { return len(n.diary()) == 2 })
+}
+
+func TestSystemdsJobsTellThatTheMachineGoesDown(t *testing.T) {
+	for jobs, want := range map[string]bool{
+		"": false, "12 sauh-agent.service stop waiting\n": false, "7 poweroff.target start waiting\n": true,
+		"7 reboot.target start waiting\n8 shutdown.target start waiting\n": true,
+	} {
+		if got := maintenance.GoingDown(jobs); got != want {
+			t.Errorf("%q: got %v", jobs, got)
+		}
+	}
+}
+
+func TestAnEndThatWasCancelledIsTakenBackOnce(t *testing.T) {
+	n := newEndingNode(t)
+	unlock := n.occupy(100)
+	e := n.Member.Shutdown
+	testutil.Must(t, e.EndNode(t.Context(), true))
+	first := *e.UPID()
+	testutil.Must(t, n.Agent.Tasks.CancelTask(t.Context(), first))
+	testutil.Eventually(t, "the node serves again", func() bool { return e.IsEnd("") && n.serves() })
+	second, err := e.Begin(t.Context(), maintenance.EndNote{Ends: ha.EndsShutdown})
+	testutil.Must(t, err)
+	testutil.Eventually(t, "it has begun", n.Member.MigrationTarget.Leaving.Load)
+	e.ServeAgain(first) // a late word about the first
+	if !e.IsEnd(second) || !n.Member.MigrationTarget.Leaving.Load() {
+		t.Error("the end of the first took the second back")
+	}
+	unlock()
+	testutil.Must(t, n.Agent.Tasks.Wait(t.Context(), second))
+	if got := n.diary(); !n.Live().Left || len(got) > 1 {
+		t.Errorf("left %v after %v: the machine was to stay up", n.Live().Left, got)
+	}
+}
+
+// A node may be taken out of the cluster while it is draining: then nobody's worker says any more when it may go.
+func TestAMembershipThatEndsWaitsForNoDrain(t *testing.T) {
+	n := newEndingNode(t)
+	defer n.occupy(100)()
+	testutil.Must(t, n.Member.Shutdown.EndNode(t.Context(), false))
+	testutil.Eventually(t, "the cluster knows", func() bool { return n.Get(model.HANodePrefix+"n1") != "" })
+	n.Member.Cancel()
+	over := make(chan struct{})
+	go func() { n.Member.Shutdown.Wait(); close(over) }()
+	select {
+	case <-over:
+	case <-time.After(time.Minute):
+		t.Fatal("the drain goes on")
+	}
+}
+
+func TestNoGuestIsTakenForAnOrdinaryOneWhileNobodyKnows(t *testing.T) {
+	n := newEndingNode(t)
+	ordinary := func(id model.VMID) bool { return n.Member.Shutdown.Ordinary()(id) }
+	if ordinary(100) || !ordinary(300) {
+		t.Errorf("got %v for a resource, %v for an ordinary guest", ordinary(100), ordinary(300))
+	}
+	n.Put(model.ProtectedPrefix+"100", "{")
+	if ordinary(100) || ordinary(300) {
+		t.Errorf("with a record that cannot be read: got %v for a resource, %v for an ordinary guest", ordinary(100), ordinary(300))
+	}
+}
+
+// Without a quorum the word cannot be written, and the lease cannot be given back: it ends by itself.
+func TestANodeWithoutAQuorumEndsWhenItsLeaseIsOver(t *testing.T) {
+	start := time.Now()
+	n := newIsolatedEndingNode(t)
+	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
+	if took := time.Since(start); took < shortTakeover || n.Live().Left {
+		t.Errorf("after %v, left %v", took, n.Live().Left)
+	}
+}
+
+// The word is committed, and then the node is cut off: no view ever shows it the revision of its own word.
+func TestANodeThatLosesTheQuorumAfterItsWordEndsAllTheSame(t *testing.T) {
+	n := newIsolatedEndingNode(t)
+	upid, err := n.Agent.Tasks.Start(t.Context(), "nodeshutdown", "n1", func(ctx context.Context, task *task.Task) error {
+		return n.Member.Shutdown.AwaitWorker(ctx, 1<<40, false, task)
+	})
+	testutil.Must(t, err)
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	testutil.Must(t, n.Agent.Tasks.Wait(ctx, upid))
+}
+
+func TestANodeThatEndsDoesNotWaitForCopiesOfDisks(t *testing.T) {
+	n := newEndingNode(t)
+	upid, err := n.Member.Power.Tasks.Start(t.Context(), "qmclone", 101, "clone", func(ctx context.Context, _ *task.Task) error {
+		<-ctx.Done()
+		return ctx.Err()
+	})
+	testutil.Must(t, err)
+	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
+	if err := n.Agent.Tasks.Wait(t.Context(), upid); !errors.Is(err, context.Canceled) {
+		t.Errorf("the clone ended with %v", err)
+	}
+}
+
+func TestANodeThatEndsInterruptsBackups(t *testing.T) {
+	n := newEndingNode(t)
+	backup := n.HoldForBackup(300)
+	testutil.Must(t, n.Member.Shutdown.DrainNode(t.Context(), false))
+	if diff := cmp.Diff([]string{"stopped"}, n.diary()); diff != "" || backup.Err() == nil {
+		t.Errorf("the backup ends with %v; %s", backup.Err(), diff)
+	}
+}
+
+func TestGuestsEndInTheOppositeOrder(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	n.Put(model.GuestConfigKey("n1", 100), "startup: order=1\n")
+	n.Put(model.GuestConfigKey("n1", 101), "startup: order=2,down=7\n")
+	n.Put(model.GuestConfigKey("n1", 102), "startup: order=2\n")
+	n.Put(model.GuestConfigKey("n1", 103), "memory: 32\n")
+	for _, id := range []model.VMID{100, 101, 102, 103} {
+		n.AddRunning(id)
+	}
+	for _, want := range [][]model.VMID{{103}, {101, 102}, {100}} {
+		last := n.Member.Shutdown.Last(maintenance.EveryGuest())
+		for _, id := range want {
+			if last[id] == nil || len(last) != len(want) {
+				t.Fatalf("now end %v, want %v", last, want)
+			}
+		}
+		for id := range last {
+			n.Member.Processes.Set(id, nil)
+		}
+	}
+}

@@ -1,0 +1,65 @@
+package nodestatus
+
+import (
+	"bytes"
+	"context"
+	"log/slog"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// Bridges publishes this node's bridges in ha/bridges/<node>, so that no guest is placed where it cannot start.
+type Bridges struct {
+	Node, BootID string
+	Log          *slog.Logger
+	Store        store.Store
+	Mirror       *mirror.Mirror
+	// List returns the names of the bridges, sorted.
+	List func() ([]string, error)
+}
+
+// bridgesInterval is how long a new bridge can delay the recovery of a guest that waits for it.
+const bridgesInterval = time.Second
+
+// Run keeps the record current until ctx is done.
+func (b Bridges) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		if err := b.Publish(ctx); err != nil {
+			b.Log.Debug("cannot publish the node's bridges yet", "err", err)
+		}
+		state.Sleep(ctx, bridgesInterval)
+	}
+}
+
+// Publish writes the record if it has changed. It deletes the record if the bridges cannot be listed, so that the node
+// counts as having all of them.
+func (b Bridges) Publish(ctx context.Context) error {
+	snap, key := b.Mirror.Snapshot(), model.HABridgesPrefix+b.Node
+	self, _ := mirror.Get[model.Node](snap, model.NodePrefix+b.Node) // readers compare with the same record
+	if self.Revision == 0 || self.Value.Witness {
+		return nil
+	}
+	var record []byte
+	op := store.Delete(key)
+	if names, err := b.List(); err == nil {
+		record = state.MustJSON(ha.NodeBridges{BootID: b.BootID, Version: self.Value.Version, Bridges: names})
+		op = store.Put(key, record)
+	}
+	old, _ := snap.Get(key)
+	if bytes.Equal(old.Value, record) {
+		return nil
+	}
+	_, err := b.Store.Txn(ctx, store.Txn{
+		If: []store.Cond{
+			{Key: key, Revision: old.ModRevision},
+			{Key: model.NodePrefix + b.Node, Revision: self.Revision}, // a removed node leaves no record
+		},
+		Then: []store.Op{op},
+	})
+	return err
+}

@@ -1,0 +1,47 @@
+package nodestatus
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/load"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ha/health"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+const HealthAfter = healthAfter
+
+func (h *Health) Back() *func() []string { return &h.back }
+
+func (h *Health) Doubts() *func() []string { return &h.doubts }
+
+func (h *Health) Excuse(id model.VMID) string { return h.excuse(id) }
+
+func (h *Health) Publish(ctx context.Context, sure bool) { h.publish(ctx, sure) }
+
+func (h *Health) State() *func() health.State { return &h.state }
+
+func (h *Health) Step(ctx context.Context) { h.step(ctx) }
+
+func (h *Health) Sure() bool { return h.sure() }
+
+func (h *Health) Wanted() ([]health.Target, []string, error) { return h.wanted() }
+
+func (h *Health) Watch() **health.Node { return &h.watch }
+
+func (i *Idle) Look(ctx context.Context) { i.look(ctx) }
+
+func (l *Load) Failed() *bool { return &l.failed }
+
+func (l *Load) Look(ctx context.Context) { l.look(ctx) }
+
+func (l *Load) Read(snap mirror.Snapshot) (load.Reading, error) { return l.read(snap) }
+
+func (d PanicRecords) Has(id model.VMID, f qemu.Facts) bool { return d.has(id, f) }
+
+func (d PanicRecords) Set(id model.VMID, f qemu.Facts, panicked bool) error {
+	return d.set(id, f, panicked)
+}

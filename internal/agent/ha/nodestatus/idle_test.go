@@ -1,0 +1,92 @@
+package nodestatus_test
+
+import (
+	"testing"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestANodeTellsWhichGuestsOutsideHADoNotRun(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	tells := func(why string, want ...model.VMID) {
+		t.Helper()
+		n.Member.Idle.Look(t.Context())
+		n.Sync()
+		got := n.Get(model.HAIdlePrefix + "n1")
+		if len(want) == 0 && got == "" {
+			return
+		}
+		if diff := cmp.Diff(string(state.MustJSON(ha.NodeIdle{BootID: n.Agent.BootID, Guests: want})), got); diff != "" {
+			t.Errorf("%s: %s", why, diff)
+		}
+	}
+	n.Delete(model.GuestConfigKey("n1", 100))
+	tells("a node without guests")
+	n.Put(model.GuestConfigKey("n1", 101), "memory: 256\n")
+	n.Put(model.GuestConfigKey("n1", 100), "memory: 256\n")
+	n.Put(model.GuestConfigKey("n2", 102), "memory: 256\n")
+	tells("two that do not run, and another node's", 100, 101)
+
+	before := n.Cluster.Revision()
+	tells("nothing new", 100, 101)
+	if after := n.Cluster.Revision(); after != before {
+		t.Error("what the record says already is written again")
+	}
+
+	unlock, err := n.Member.Power.Tasks.Locks.TryLock(101, "start")
+	testutil.Must(t, err)
+	tells("one that is being started", 100)
+	unlock()
+	n.Member.Processes.SetUnknown(101, model.ErrUnavailable)
+	tells("one of which it is not known whether it runs", 100)
+	n.Member.Processes.SetUnknown(101, nil)
+	n.Put(state.HAResourcesKey, "vm: 101\n\tstate stopped\n")
+	tells("an HA resource", 100)
+	n.Put(state.HAResourcesKey, "vm: 101\n\tstate ignored\n")
+	tells("an HA resource that is ignored", 100, 101)
+	n.AddRunningVM(agenttest.RunningSpec())
+	tells("one that runs", 101)
+	n.Delete(model.GuestConfigKey("n1", 101))
+	tells("all run")
+}
+
+func TestTheManagerBelievesWhoDoesNotRun(t *testing.T) {
+	n := agenttest.NewHANode(t)
+	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
+	n.Put(model.LivePrefix+"n2", `{"boot_id":"b2","epoch":1}`)
+	n.Put(model.GuestConfigKey("n2", 201), "memory: 256\n")
+	n.Put(model.GuestConfigKey("n1", 101), "memory: 256\n")
+	n.Put(model.GuestConfigKey("n1", 102), "memory: 256\ntemplate: 1\n")
+	sees := func(why string, want ...model.VMID) {
+		t.Helper()
+		var got []model.VMID
+		for _, g := range n.Member.Manager.View().Guests {
+			if g.Idle {
+				got = append(got, g.VMID)
+			}
+		}
+		if diff := cmp.Diff(want, got); diff != "" {
+			t.Errorf("%s: %s", why, diff)
+		}
+	}
+	sees("nobody has told anything, and a template never runs", 102)
+	n.Put(model.HAIdlePrefix+"n2", `{"boot_id":"b2","guests":[101,201]}`)
+	sees("the owner says it, and of another node's guest it knows nothing", 102, 201)
+	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror, Silent: "n2"}
+	sees("a silent node", 102)
+	n.Member.Manager.Liveness = agenttest.AllOnline{Mirror: n.Member.Mirror}
+	for why, live := range map[string]string{
+		"a node that was booted anew": `{"boot_id":"b3","epoch":1}`,
+		"one that was cut off":        `{"boot_id":"b2","epoch":1,"fenced":true}`,
+		"one that left":               `{"boot_id":"b2","epoch":1,"left":true}`,
+	} {
+		n.Put(model.LivePrefix+"n2", live)
+		sees(why, 102)
+	}
+}

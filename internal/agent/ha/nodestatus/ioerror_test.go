@@ -1,0 +1,98 @@
+package nodestatus_test
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// What failed for want of room is made again until there is some, and not while it is open where the guest goes on.
+func TestAGuestThatStandsStillForAnIOErrorGoesOnByItself(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	n.Member.Processes.Watch = nil
+	n.Member.Health.Retry = time.Millisecond
+	q := n.MachineOf(true)
+	var full atomic.Bool
+	full.Store(true)
+	var tries atomic.Int32
+	state := func() string {
+		if full.Load() || tries.Load() == 0 {
+			return "io-error"
+		}
+		return "running"
+	}
+	fails := func() {
+		q.Event("BLOCK_IO_ERROR", map[string]any{"qom-path": "/machine/peripheral/virtio0/virtio-backend", "operation": "write", "action": "stop", "nospace": true, "reason": "No space left on device"})
+	}
+	q.Handle("query-status", func(json.RawMessage) (any, error) {
+		return map[string]any{"status": state(), "running": state() == "running"}, nil
+	})
+	q.Handle("query-block", func(json.RawMessage) (any, error) {
+		return []map[string]any{{"qdev": "/machine/peripheral/virtio0/virtio-backend", "io-status": "nospace"}}, nil
+	})
+	q.Handle("cont", func(json.RawMessage) (any, error) {
+		if tries.Add(1); full.Load() {
+			fails()
+		}
+		return nil, nil
+	})
+	n.Put(model.IntentPrefix+"100", `{"vmid":100,"source":"n1","target":"n2"}`)
+	p, stop := watched(n, 100)
+	defer stop()
+	testutil.Eventually(t, "it is seen that the guest stands still", p.Halted.Load)
+	testutil.WantError(t, n.Run(n.Member.Backend.Power.Suspend(t.Context(), 100, api.PowerRequest{})), model.ErrBusy, "guest 100 is paused by a disk I/O error and resumes automatically when its storage accepts writes again")
+	if slices.Contains(q.Commands(), "cont") {
+		t.Error("a guest that migrates was continued")
+	}
+	testutil.Eventually(t, "its fault is known", func() bool { return p.Entry.DiskStatus() == guest.StatusIOError })
+	n.Delete(model.IntentPrefix + "100")
+	testutil.Eventually(t, "its request is made again and again", func() bool { return tries.Load() > 2 })
+	full.Store(false)
+	testutil.Eventually(t, "it goes on", func() bool { return !p.Halted.Load() && p.Entry.DiskStatus() == "" })
+	done := tries.Load()
+	<-time.After(20 * n.Member.Health.Retry)
+	if now := tries.Load(); now != done {
+		t.Errorf("a guest that runs was continued %d times more", now-done)
+	}
+}
+
+func TestAGuestIsRestartedOnlyIfItsFailedDiskHasLostItsNFSLocks(t *testing.T) {
+	for _, c := range []struct {
+		disk, status string
+		restart      bool
+	}{{"virtio0", "failed", true}, {"virtio0", "nospace", false}, {"virtio1", "failed", false}} {
+		t.Run(c.disk+" "+c.status, func(t *testing.T) {
+			n, _, _ := agenttest.NewStartNode(t)
+			n.Member.Processes.Watch = nil
+			n.Member.Health.Retry = time.Millisecond
+			n.Member.Health.LostLocks = func(_ int, path string) bool { return path == "/nfs/a" }
+			var restarted atomic.Bool
+			n.Member.Health.Restart = func(context.Context, model.VMID, *guest.Process, string) error {
+				restarted.Store(true)
+				return nil
+			}
+			q := n.MachineOf(true, qemu.Disk{ID: "virtio0", Path: "/nfs/a"}, qemu.Disk{ID: "virtio1", Path: "/local/b"})
+			q.Handle("query-status", func(json.RawMessage) (any, error) { return map[string]any{"status": "io-error"}, nil })
+			q.Handle("query-block", func(json.RawMessage) (any, error) {
+				return []map[string]any{{"qdev": "/machine/peripheral/" + c.disk + "/virtio-backend", "io-status": c.status}}, nil
+			})
+			_, stop := watched(n, 100)
+			defer stop()
+			resumed := func() bool { return slices.Contains(q.Commands(), "cont") }
+			testutil.Eventually(t, "the guest is restarted or resumed", func() bool { return restarted.Load() || resumed() })
+			if restarted.Load() != c.restart || resumed() == c.restart {
+				t.Errorf("restarted: %v, resumed: %v", restarted.Load(), resumed())
+			}
+		})
+	}
+}

@@ -1,0 +1,154 @@
+package nodestatus
+
+import (
+	"context"
+	"log/slog"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/load"
+	corememory "sauh.dev/sauh/internal/core/memory"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// LoadDeps are the dependencies of [Load].
+type LoadDeps struct {
+	Node, BootID string
+	Log          *slog.Logger
+	Store        store.Store
+	Mirror       *mirror.Mirror
+	Paths        nodeconfig.Paths
+	Processes    *guest.Table
+	// Machine is the cgroup of all that runs here.
+	Machine sys.Cgroup
+	Memory  func() (total, available int64, err error)
+	Clock   func() time.Duration
+	// Merge is told of the memory that is left; nil for nobody.
+	Merge func(corememory.Reading)
+}
+
+// Load measures what this node and its guests use, and tells it in ha/load/<node> where the guests are placed by it.
+type Load struct {
+	LoadDeps
+
+	meter  load.Meter
+	before map[model.VMID]load.Use // what guests that are on their way to this node use where they are
+	failed bool                    // the last reading
+}
+
+// NewLoad returns a new [Load]. It starts nothing.
+func NewLoad(d LoadDeps) *Load {
+	return &Load{LoadDeps: d}
+}
+
+// Run measures until ctx is done.
+func (l *Load) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		l.look(ctx)
+		state.Sleep(ctx, load.Pace)
+	}
+}
+
+// look reads the counters once, and tells what is worth telling.
+func (l *Load) look(ctx context.Context) {
+	for id, p := range l.Processes.List() {
+		vm := qemuvm.Of(p)
+		if vm == nil {
+			continue
+		}
+		if err := vm.TrimLogs(); err != nil {
+			l.Log.Warn("cannot limit guest output, it may exhaust the node's memory", "vmid", id, "err", err)
+		}
+	}
+	snap := l.Mirror.Snapshot()
+	r, err := l.read(snap)
+	if err != nil && !l.failed {
+		l.Log.Warn("cannot measure node load, placing guests by their configured resources", "err", err)
+	}
+	if l.failed = err != nil; l.failed {
+		return
+	}
+	l.meter.Read(l.Clock(), r)
+	l.tellMerging(r)
+	is, known := l.meter.Record(l.BootID)
+	policy, err := state.PolicyIn(snap)
+	if !known || err != nil || policy.Placing != place.Dynamic {
+		return
+	}
+	key := model.HALoadPrefix + l.Node
+	said, _ := mirror.Get[load.Record](snap, key) // one that cannot be read is written over
+	if said.Value.Worth(is) {
+		// What fails is told at the next look.
+		_, err := l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: said.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(is))}})
+		l.Log.Debug("published node load", "load", is, "err", err)
+	}
+}
+
+// tellMerging hands on what was read anyway.
+func (l *Load) tellMerging(r load.Reading) {
+	total, available, err := l.Memory()
+	if l.Merge == nil || err != nil {
+		return
+	}
+	m := corememory.Reading{TotalMiB: total >> 20, AvailableMiB: available >> 20}
+	for _, g := range r.Guests {
+		m.GuestsMiB += g.MemoryMiB
+	}
+	l.Merge(m)
+}
+
+// read reads all counters. A guest whose cgroup goes at the moment is left out. The memory of a guest is what its process
+// has in RAM: that of the cgroup would count the pages of the images that the kernel keeps and can drop.
+func (l *Load) read(snap mirror.Snapshot) (load.Reading, error) {
+	cpu, err := l.Machine.CPUTime()
+	if err != nil {
+		return load.Reading{}, err
+	}
+	total, available, err := l.Memory()
+	if err != nil {
+		return load.Reading{}, err
+	}
+	r := load.Reading{Node: load.Counter{CPU: cpu, MemoryMiB: (total - available) >> 20}, Guests: map[model.VMID]load.Counter{}, Before: l.before}
+	l.before = map[model.VMID]load.Use{}
+	for id, p := range l.Processes.List() {
+		if p.Incoming.Load() {
+			if u, ok := used(snap, id); ok {
+				l.before[id] = u
+			}
+			continue
+		}
+		group := sys.Cgroup(l.Paths.CgroupOf(id.String()))
+		cpu, err := group.CPUTime()
+		pids, perr := group.Procs()
+		if err != nil || perr != nil {
+			continue
+		}
+		p.CPU.Record(l.Clock(), cpu)
+		c := load.Counter{CPU: cpu}
+		for _, pid := range pids {
+			if bytes, err := sys.ProcessMemory(pid); err == nil {
+				c.MemoryMiB += bytes >> 20
+			}
+		}
+		r.Guests[id] = c
+	}
+	return r, nil
+}
+
+// used is what a guest that comes here uses where it is, as told.
+func used(snap mirror.Snapshot, id model.VMID) (load.Use, bool) {
+	intent, err := mirror.Get[model.Intent](snap, model.IntentPrefix+id.String())
+	if err != nil {
+		return load.Use{}, false
+	}
+	there, _ := mirror.Get[load.Record](snap, model.HALoadPrefix+intent.Value.Source) // a guess at most
+	u, ok := there.Value.Guests[id]
+	return u, ok
+}

@@ -1,0 +1,372 @@
+// Package dirty reads disks of running guests as they were at a moment, and what has changed since an earlier one, for replication,
+// backups and clones. QEMU notes that in dirty bitmaps.
+//
+// It does not know where the content goes, and keeps nothing itself: all that there is to know is in the guest's QEMU, so a later agent goes on. Invariants: no write of a guest
+// waits for another node or fails for a copy's sake; what is written after a moment is in the next changes, whatever breaks off. agent/protocol/replicate/DESIGN.md says how.
+//
+// Start reading with [Keep] for replication, and [Open] for backups and clones. [Tracker] is for the volumes of a container that migrates.
+package dirty
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/block"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// QEMU is a guest's; see qemu.Process. That of a VM is also a block.SocketTaker.
+type QEMU interface {
+	Execute(ctx context.Context, command string, args, out any) error
+	Plug(ctx context.Context, command string, args any) error
+}
+
+// Disk is one that a running guest writes.
+type Disk struct {
+	QEMU QEMU
+	// Device is the id of the disk's device, Object where QEMU has that, and Node the id of the block node which it is given.
+	Device, Object, Node string
+	// Shared means that something else may write the disk too, so a [View] does not track its changes.
+	Shared bool
+	// Scratch makes an empty file of a size, in bytes, for what the guest overwrites while the disk is read. release is called when QEMU has it open, or never will.
+	Scratch func(ctx context.Context, size int64) (path string, release func(), err error)
+	// Socket is a private path for the NBD server, which a [View] and replication share.
+	Socket string
+
+	// Under and Give are for a storage daemon, which has no devices. Under is the child of Node. A view goes between the
+	// two, and Give makes another node that child. Give is idempotent.
+	Under string
+	Give  func(ctx context.Context, node string) error
+
+	// captured selects the nodes of a [View] instead of replication's, which go on top of them.
+	captured bool
+	// discards lets the reader of a [View] discard ranges of it.
+	discards bool
+}
+
+const (
+	// CopyTimeout is how long a write of the guest waits until the old data has been read from the disk and written to
+	// the scratch image. Then the view breaks. It outlasts a storage's failover. Older versions of QEMU keep only 32 bits
+	// of its nanoseconds, which for this value leaves 4 s, nearly the most that they can wait.
+	CopyTimeout = 47 * time.Second
+	// quick bounds a question to QEMU.
+	quick = 10 * time.Second
+	// capturedPrefix begins the names of a View's nodes.
+	capturedPrefix = "cap-"
+)
+
+// The nodes that make a view on a moment: the disk before it is written, what was overwritten, and both together.
+func (d Disk) before() string  { return d.nodeName("before") }
+func (d Disk) scratch() string { return d.nodeName("scratch") }
+func (d Disk) view() string    { return d.nodeName("view") }
+
+func (d Disk) nodeName(role string) string {
+	if d.captured {
+		return capturedPrefix + role + "-" + d.Device
+	}
+	return "rep-" + role + "-" + d.Device
+}
+
+// asked is the bitmap that is exported.
+func (d Disk) asked() string {
+	if d.captured {
+		return "sauh-changes"
+	}
+	return "sauh-asked"
+}
+
+// capture returns the disk as a [View] uses it.
+func (d Disk) capture() Disk {
+	d.captured = true
+	return d
+}
+
+func (d Disk) do(ctx context.Context, command string, args, out any) error {
+	ctx, cancel := context.WithTimeout(ctx, quick)
+	defer cancel()
+	return d.QEMU.Execute(ctx, command, args, out)
+}
+
+func (d Disk) block() block.Monitor { return block.Of(d.QEMU) }
+
+func (d Disk) bitmap(name string) block.Bitmap { return block.Bitmap{Node: d.Node, Name: name} }
+
+// graph is what QEMU has of a disk.
+type graph struct {
+	block.Node
+	// viewed reports whether there is a view, and below is the node whose content a view has.
+	viewed bool
+	below  string
+}
+
+func (d Disk) look(ctx context.Context) (graph, error) {
+	all, err := d.block().Nodes(ctx)
+	if err != nil {
+		return graph{}, err
+	}
+	var g graph
+	for _, n := range all {
+		switch n.Name {
+		case d.Node:
+			g.Node = n
+		case d.before(), d.scratch():
+			g.viewed = true
+		case d.capture().before():
+			g.below = n.Name
+		case block.Front(d.Device):
+			g.below = cmp.Or(g.below, n.Name)
+		}
+	}
+	g.below = cmp.Or(g.below, d.Under, d.Node)
+	if g.Name == "" {
+		return graph{}, model.Errorf(model.ErrBusy, "the guest no longer has disk %s", d.Device)
+	}
+	return g, nil
+}
+
+// Marks are the moments since which changes are known. A bitmap is named after the moment and its id.
+func (d Disk) Marks(ctx context.Context) (all []storage.Mark, err error) {
+	n, err := d.look(ctx)
+	for _, b := range n.Bitmaps {
+		if snapshot, id, ok := strings.Cut(b.Name, "."); ok && b.Current() {
+			all = append(all, storage.Mark{Snapshot: snapshot, ID: id})
+		}
+	}
+	return all, err
+}
+
+func bitmapOf(m storage.Mark) string { return m.Snapshot + "." + m.ID }
+
+// mark finds one by name; storage.ErrNotFound.
+func (d Disk) mark(ctx context.Context, snapshot string) (storage.Mark, error) {
+	all, err := d.Marks(ctx)
+	if err != nil {
+		return storage.Mark{}, err
+	}
+	i := slices.IndexFunc(all, func(m storage.Mark) bool { return m.Snapshot == snapshot })
+	if i < 0 {
+		return storage.Mark{}, model.Errorf(storage.ErrNotFound, "changes to disk %s since %s were not tracked", d.Device, snapshot)
+	}
+	return all[i], nil
+}
+
+// Forget has QEMU no longer note what changes since a moment. It is idempotent.
+func (d Disk) Forget(ctx context.Context, snapshot string) error {
+	m, err := d.mark(ctx, snapshot)
+	if errors.Is(err, storage.ErrNotFound) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return d.block().Apply(ctx, d.bitmap(bitmapOf(m)).Remove())
+}
+
+// Keep begins a moment: from now on Send can read the disks of a guest as they are now, until Release is called, and changes since then are known, until Forget. States are read.
+// After an error there may be something to release. still runs begin, and sees to it that the guest writes nothing meanwhile: without that each disk is of a moment of its own.
+func Keep(ctx context.Context, disks []Volume, states []*State, snapshot string, still func(begin func(context.Context) error) error) error {
+	var all []Disk
+	var bitmaps []block.Action
+	for _, d := range disks {
+		all = append(all, d.Disk)
+		bitmaps = append(bitmaps, d.bitmap(bitmapOf(storage.Mark{Snapshot: snapshot, ID: rand.Text()})).Add())
+	}
+	return insert(ctx, all, still, func(ctx context.Context) error {
+		for _, x := range states {
+			if err := x.keep(ctx, snapshot); err != nil {
+				return err
+			}
+		}
+		if len(all) == 0 {
+			return nil
+		}
+		return all[0].block().Transaction(ctx, bitmaps...)
+	})
+}
+
+// insert gives each disk a view. first runs at the same instant, and adds the bitmaps: if the guest keeps writing, a
+// write between the two steps is known to have changed, and is in the view as well.
+func insert(
+	ctx context.Context, disks []Disk, still func(begin func(context.Context) error) error, first func(context.Context) error,
+) error {
+	for _, d := range disks {
+		if err := d.prepare(ctx); err != nil {
+			return err
+		}
+	}
+	err := still(func(ctx context.Context) error {
+		if err := first(ctx); err != nil {
+			return err
+		}
+		for _, d := range disks {
+			if err := d.give(ctx, d.before()); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	if err != nil {
+		return err
+	}
+	for _, d := range disks {
+		access := map[string]any{
+			"driver": "snapshot-access", "node-name": d.view(), "file": d.before(), "discard": d.viewDiscard(),
+		}
+		if err := d.block().AddNode(ctx, access); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// prepare makes the node that keeps what is overwritten, which nobody uses yet.
+func (d Disk) prepare(ctx context.Context) error {
+	if err := d.Release(ctx); err != nil { // of an agent that died
+		return err
+	}
+	own, err := d.look(ctx)
+	if err != nil {
+		return err
+	}
+	if err := d.addScratch(ctx, own.Image.Size); err != nil {
+		return err
+	}
+	// A VM's discards are dropped, or one fstrim would copy all its free space. A storage daemon relies on them.
+	discard := "ignore"
+	if d.Under != "" {
+		discard = "unmap"
+	}
+	return d.block().AddNode(ctx, map[string]any{
+		"discard": discard,
+		"driver":  "copy-before-write", "node-name": d.before(), "file": own.below, "target": d.scratch(),
+		"on-cbw-error": "break-snapshot", "cbw-timeout": int(CopyTimeout.Seconds()),
+	})
+}
+
+func (d Disk) addScratch(ctx context.Context, size int64) error {
+	path, release, err := d.Scratch(ctx, storage.RoundUp(size, block.Granularity)) // aligned for direct I/O
+	if err != nil {
+		return err
+	}
+	defer release()
+	// The guest's flushes would otherwise wait for the scratch image, and fail with it.
+	// Without flushes, only direct I/O reports a failed write, after which a backup would read wrong data.
+	cache := map[string]bool{"no-flush": true, "direct": d.captured && qemu.ProbeDirect(path)}
+	file := append(qemu.ImageFile(path), qemu.Option{Name: "cache", Value: cache},
+		qemu.Option{Name: "discard", Value: d.viewDiscard()})
+	return d.QEMU.Plug(ctx, "blockdev-add", map[string]any{
+		"driver": "raw", "node-name": d.scratch(), "size": size, "file": file, "cache": cache, "discard": d.viewDiscard(),
+	})
+}
+
+// viewDiscard is the discard option of the nodes between a view's reader and its scratch file.
+func (d Disk) viewDiscard() string {
+	if d.discards {
+		return "unmap"
+	}
+	return "ignore"
+}
+
+// give has the device write to a node.
+func (d Disk) give(ctx context.Context, node string) error {
+	if d.Give != nil {
+		return d.Give(ctx, node)
+	}
+	return d.block().SetDrive(ctx, d.Object, node)
+}
+
+// Release ends the view on a moment. It is idempotent.
+func (d Disk) Release(ctx context.Context) error {
+	g, err := d.look(ctx)
+	if err != nil || !g.viewed {
+		return err
+	}
+	if err := errors.Join(d.unexport(ctx), d.block().RemoveNode(ctx, d.view()), d.give(ctx, g.below)); err != nil {
+		return err
+	}
+	for _, n := range []string{d.before(), d.scratch()} {
+		if err := d.block().RemoveNode(ctx, n); err != nil {
+			return err
+		}
+	}
+	if g, err = d.look(ctx); err == nil && g.viewed {
+		err = model.Errorf(model.ErrBusy, "QEMU has not released the temporary snapshot of disk %s", d.Device)
+	}
+	return err
+}
+
+// Send writes to w what has changed between two moments, as storage.Changes; from "" is all of the disk. to is the moment that Keep has begun last.
+func (d Disk) Send(ctx context.Context, from, to string, w io.Writer) (err error) {
+	var c storage.Changes
+	if c.To, err = d.mark(ctx, to); err != nil {
+		return err
+	}
+	question, since := nbd.Allocation, ""
+	if from != "" {
+		if c.From, err = d.mark(ctx, from); err != nil {
+			return err
+		}
+		question, since = nbd.Dirty(d.asked()), bitmapOf(c.From)
+	}
+	image, err := d.open(ctx, since, question)
+	if err != nil {
+		return errors.Join(err, d.unexport(context.WithoutCancel(ctx)))
+	}
+	defer func() { err = errors.Join(err, d.unexport(context.WithoutCancel(ctx))) }()
+	defer image.Close() //nolint:errcheck // it was only read
+	if _, err := sendParts(ctx, image, c, question, w); err != nil {
+		return fmt.Errorf("read disk %s: %w", d.Device, err)
+	}
+	return nil
+}
+
+// sendParts writes the parts of an image that question selects as a stream of changes, and returns their length.
+func sendParts(ctx context.Context, image *nbd.Conn, c storage.Changes, question string, w io.Writer) (int64, error) {
+	defer context.AfterFunc(ctx, image.Break)()
+	c.Size = image.Size()
+	var sent int64
+	out, err := storage.WriteChanges(w, c)
+	for at := int64(0); err == nil && at < c.Size; {
+		var parts []nbd.Extent
+		parts, err = image.Status(question, at, c.Size-at)
+		for _, p := range parts {
+			at += p.Length
+			wanted := question == nbd.Allocation && p.Flags&nbd.Zero == 0 || question != nbd.Allocation && p.Flags != 0
+			if wanted && err == nil {
+				err = sendPart(image, out, p)
+				sent += p.Length
+			}
+		}
+	}
+	if err != nil {
+		return sent, errors.Join(ctx.Err(), err)
+	}
+	return sent, out.End()
+}
+
+func sendPart(image *nbd.Conn, out storage.ChangesWriter, p nbd.Extent) error {
+	buffer := make([]byte, min(p.Length, nbd.MaxRequest))
+	for end := p.Offset + p.Length; p.Offset < end; p.Offset += int64(len(buffer)) {
+		buffer = buffer[:min(end-p.Offset, int64(len(buffer)))]
+		zero, err := image.Read(buffer, p.Offset)
+		if err == nil && zero {
+			err = out.Zeroes(p.Offset, int64(len(buffer)))
+		} else if err == nil {
+			err = out.Part(p.Offset, buffer)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,607 @@
+package dirty_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/protocol/dirty"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// machine is a qemu-system-x86_64 with one disk; its guest does nothing by itself.
+type machine struct {
+	*qmp.Conn
+	cmd *exec.Cmd
+}
+
+func (m *machine) Plug(ctx context.Context, command string, args any) error {
+	return m.Execute(ctx, command, args, nil)
+}
+
+func (m *machine) GiveSocket(ctx context.Context, f *os.File, name string) error {
+	return m.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil)
+}
+
+// kill is a crash.
+func (m *machine) kill() {
+	_ = m.cmd.Process.Kill() // it may be gone
+	_ = m.cmd.Wait()
+	m.Close()
+}
+
+const volume = "local:100/vm-100-disk-0."
+
+// room has a guest on one node, and the storage of another.
+type room struct {
+	t         *testing.T
+	near, far *dir.Driver
+	volume    string
+	more      []string // the guest's other volumes; the last is the flash memory of its firmware
+	guest     *machine
+	job       string
+	rate      int64
+	breaks    int  // bytes after which the connection is cut, 0 for never
+	older     bool // the target's release does not accept segments
+	sent      int
+	log       []string
+	now       time.Time
+
+	number, stood int // what a busy guest has written last, and when it stood still
+}
+
+func (r *room) volumes() []string { return append([]string{r.volume}, r.more...) }
+
+func newRoom(t *testing.T, format storage.Format, size int64) *room {
+	for _, program := range []string{"qemu-system-x86_64", "qemu-img", "qemu-nbd", "qemu-io"} {
+		if _, err := exec.LookPath(program); err != nil {
+			t.Skipf("needs %s", program)
+		}
+	}
+	r := &room{t: t, near: newStorage(t), far: newStorage(t), volume: volume + string(format), job: "100-0", now: time.UnixMilli(1e12)}
+	if _, err := r.near.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: format, Size: size}); err != nil {
+		t.Fatal(err)
+	}
+	r.boot()
+	return r
+}
+
+func newStorage(t *testing.T) *dir.Driver {
+	d, err := dir.New(dir.Config{Name: "local", Path: t.TempDir()})
+	if err != nil {
+		t.Fatal(err)
+	}
+	return d
+}
+
+func (r *room) boot() {
+	r.t.Helper()
+	path, format, err := r.near.File(r.t.Context(), r.volume)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	socket := filepath.Join(r.t.TempDir(), "qmp")
+	board, others := r.others()
+	cmd := exec.Command("qemu-system-x86_64", append(others,
+		"-machine", board, "-accel", "tcg", "-m", "64", "-nodefaults", "-display", "none", "-qmp", "unix:"+socket+",server=on,wait=off",
+		"-object", "iothread,id=io",
+		"-blockdev", "driver=null-co,read-zeroes=on,size=1048576,node-name=drive-scsi0", "-device", "virtio-scsi-pci,id=scsi,iothread=io", "-device", "scsi-hd,bus=scsi.0,drive=drive-scsi0,id=scsi0",
+		"-blockdev", "driver=null-co,read-zeroes=on,size=1048576,node-name=drive-sata0", "-device", "ahci,id=sata", "-device", "ide-hd,bus=sata.0,drive=drive-sata0,id=sata0",
+		"-blockdev", fmt.Sprintf("driver=%s,node-name=drive-virtio0,discard=unmap,file.driver=file,file.filename=%s", format, path),
+		"-device", "virtio-blk-pci,drive=drive-virtio0,id=virtio0,iothread=io")...)
+	cmd.Stderr = os.Stderr
+	cmd.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
+	if err := cmd.Start(); err != nil {
+		r.t.Fatal(err)
+	}
+	r.guest = &machine{cmd: cmd}
+	if err := testutil.Poll(10*time.Millisecond, testutil.Timeout, func() (err error) {
+		r.guest.Conn, err = qmp.Dial(r.t.Context(), socket)
+		return err
+	}); err != nil {
+		r.t.Fatal(err)
+	}
+	r.t.Cleanup(r.guest.kill)
+}
+
+// others are the arguments for the guest's other volumes.
+func (r *room) others() (board string, args []string) {
+	if len(r.more) == 0 {
+		return "pc", nil
+	}
+	for _, v := range r.more {
+		path, format, err := r.near.File(r.t.Context(), v)
+		if err != nil {
+			r.t.Fatal(err)
+		}
+		d := r.diskOf(v)
+		args = append(args, "-blockdev", fmt.Sprintf("driver=%s,node-name=%s,file.driver=file,file.filename=%s", format, d.Node, path))
+		if d.Device != flash {
+			args = append(args, "-device", "virtio-blk-pci,drive="+d.Node+",id="+d.Device)
+		}
+	}
+	return "pc,pflash0=code,pflash1=drive-" + flash, append(args, "-blockdev", "driver=raw,node-name=code,read-only=on,file.driver=file,file.filename="+firmware)
+}
+
+// flash is what QEMU keeps the firmware's variables in, firmware one that has none.
+const (
+	flash    = "efidisk0"
+	firmware = "/usr/share/seabios/bios-256k.bin"
+)
+
+// io has the guest do something with its disk.
+func (r *room) io(command string) {
+	r.t.Helper()
+	r.ioOn("/machine/peripheral/virtio0/virtio-backend", command)
+}
+
+func (r *room) ioOn(device, command string) {
+	r.t.Helper()
+	var said string
+	line := fmt.Sprintf("qemu-io -d %s %q", device, command)
+	if err := r.guest.Execute(r.t.Context(), "human-monitor-command", map[string]string{"command-line": line}, &said); err != nil || said != "" {
+		r.t.Errorf("%s: %s %v", command, said, err)
+	}
+}
+
+func (r *room) disk() dirty.Volume { return r.diskOf(r.volume) }
+
+func (r *room) diskOf(volume string) dirty.Volume {
+	i := slices.Index(r.more, volume) + 1
+	id := fmt.Sprintf("virtio%d", i)
+	object := "/machine/peripheral/" + id
+	if i > 0 && i == len(r.more) {
+		id, object = flash, "/machine/system.flash1"
+	}
+	var guest dirty.QEMU = r.guest
+	if len(r.more) > 0 {
+		guest = busy{r.guest, r}
+	}
+	return dirty.Volume{Storage: r.near, Disk: dirty.Disk{
+		QEMU: guest, Device: id, Object: object, Node: "drive-" + id,
+		Scratch: func(ctx context.Context, size int64) (string, func(), error) {
+			return r.near.Scratch(ctx, volume, size)
+		},
+	}}
+}
+
+func (r *room) Storage(volume string) (replicate.Storage, error) { return r.diskOf(volume), nil }
+
+func (r *room) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name string) error {
+	var all []dirty.Volume
+	for _, v := range volumes {
+		all = append(all, r.diskOf(v))
+	}
+	return dirty.Keep(ctx, all, nil, name, func(begin func(context.Context) error) error {
+		if len(all) == 1 {
+			return begin(ctx)
+		}
+		err := r.guest.Execute(ctx, "stop", nil, nil)
+		r.stood = r.number
+		return errors.Join(err, begin(ctx), r.guest.Execute(ctx, "cont", nil, nil))
+	})
+}
+
+func (r *room) keeper() replicate.Keeper {
+	return replicate.Keeper{Storages: func() (map[string]replicate.Storage, error) { return map[string]replicate.Storage{"local": r.far}, nil }}
+}
+
+func (r *room) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
+	if r.older {
+		return r.keeper().Lineages(ctx, volumes)
+	}
+	return r.keeper().Begun(ctx, volumes)
+}
+
+var errCut = errors.New("the cable was cut")
+
+// cable counts, and breaks.
+type cable struct {
+	*room
+	to io.Writer
+}
+
+func (c cable) Write(p []byte) (int, error) {
+	c.sent += len(p)
+	if c.breaks > 0 && c.sent > c.breaks {
+		return 0, errCut
+	}
+	return c.to.Write(p)
+}
+
+func (r *room) Take(ctx context.Context, _ model.VMID, v string, x replicate.Transfer, send func(io.Writer) error) error {
+	in, out := io.Pipe()
+	sent := make(chan error, 1)
+	go func() {
+		err := send(cable{r, out})
+		out.CloseWithError(err)
+		sent <- err
+	}()
+	err := r.keeper().Take(ctx, v, x, in)
+	in.CloseWithError(errors.Join(err, io.ErrClosedPipe))
+	return errors.Join(err, <-sent)
+}
+
+func (r *room) Tidy(ctx context.Context, id model.VMID, keep replicate.Keep) error {
+	return r.keeper().Tidy(ctx, id, keep)
+}
+
+func (r *room) work() replicate.Cycle {
+	r.log, r.sent, r.now = nil, 0, r.now.Add(time.Minute)
+	return replicate.Cycle{
+		Digests: r.keeper().Digests,
+		Job:     r.job, Guest: 100, Volumes: r.volumes(), Near: r, Far: r, Rate: r.rate,
+		Now:  func() time.Time { return r.now },
+		Logf: func(f string, a ...any) { r.log = append(r.log, fmt.Sprintf(f, a...)) },
+	}
+}
+
+func (r *room) cycle() error {
+	_, err := r.work().Run(r.t.Context())
+	for _, v := range r.volumes() {
+		err = errors.Join(err, r.diskOf(v).Release(r.t.Context()))
+	}
+	return err
+}
+
+// synced runs a cycle that must succeed, and says whether all was sent.
+func (r *room) synced() (full bool) {
+	r.t.Helper()
+	if err := r.cycle(); err != nil {
+		r.t.Fatalf("%v\n%s", err, strings.Join(r.log, "\n"))
+	}
+	said := strings.Join(r.log, "\n")
+	if strings.Contains(said, "WARN") {
+		r.t.Error(said)
+	}
+	return strings.Contains(said, ": full sync")
+}
+
+// adopted is the image that a guest would go on with at the target.
+func (r *room) adopted() string {
+	r.t.Helper()
+	if _, err := r.keeper().Adopt(r.t.Context(), r.job, []string{r.volume}); err != nil {
+		r.t.Fatal(err)
+	}
+	path, _, err := r.far.File(r.t.Context(), r.volume)
+	if err != nil {
+		r.t.Fatal(err)
+	}
+	return path
+}
+
+func (r *room) has(image string, value, place int) {
+	r.t.Helper()
+	format := strings.TrimPrefix(filepath.Ext(image), ".")
+	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", format, "-c", fmt.Sprintf("read -P %d %dM 64k", value, place), image).CombinedOutput()
+	if err != nil || bytes.Contains(out, []byte("failed")) {
+		r.t.Errorf("%d at %d MiB: %s %v", value, place, out, err)
+	}
+}
+
+func TestOnlyWhatChangedIsSentAndTheCopyIsTheDisk(t *testing.T) {
+	for _, format := range []storage.Format{storage.QCOW2, storage.Raw} {
+		t.Run(string(format), func(t *testing.T) {
+			r := newRoom(t, format, 1<<30)
+			r.io("write -P 1 0 16M")
+			if !r.synced() {
+				t.Error("the first cycle did not send all")
+			}
+			for i := range 3 {
+				r.io(fmt.Sprintf("write -P %d %dM 1M", i+2, 100*i))
+				r.io("write -z -u 32M 1M")
+				began := time.Now()
+				if r.synced() {
+					t.Errorf("cycle %d sent all", i)
+				}
+				t.Logf("cycle of 1 MiB: %v, %d bytes", time.Since(began).Round(time.Millisecond), r.sent)
+				if r.sent > 1<<20+1<<12 {
+					t.Errorf("%d bytes were sent for 1 MiB", r.sent)
+				}
+			}
+			if err := r.guest.Execute(t.Context(), "quit", nil, nil); err != nil {
+				t.Fatal(err)
+			}
+			_ = r.guest.cmd.Wait()
+			here, _, err := r.near.File(t.Context(), r.volume)
+			if err != nil {
+				t.Fatal(err)
+			}
+			if out, err := exec.CommandContext(t.Context(), "qemu-img", "compare", here, r.adopted()).CombinedOutput(); err != nil {
+				t.Errorf("%s %v", out, err)
+			}
+		})
+	}
+}
+
+func TestACycleTakesTheTimeOfItsRate(t *testing.T) {
+	r := newRoom(t, storage.QCOW2, 64<<20)
+	r.rate = 8e6
+	for i, size := range []int{8, 4} { // MiB: all, and what has changed
+		r.io(fmt.Sprintf("write -P %d 0 %dM", i+1, size))
+		began := time.Now()
+		if full := r.synced(); full != (i == 0) {
+			t.Errorf("cycle %d sent all: %v", i, full)
+		}
+		took, must := time.Since(began), time.Duration(float64(r.sent)/8e6*float64(time.Second))
+		if r.sent < size<<20 || took < must-100*time.Millisecond {
+			t.Errorf("%d bytes took %v, and at 8 MB a second %v", r.sent, took, must)
+		}
+	}
+}
+
+// An operation on the guest waits for the end of the cycle, and a slow one has a lot to send.
+func TestASlowCycleEndsWhenItIsTold(t *testing.T) {
+	r := newRoom(t, storage.QCOW2, 64<<20)
+	r.io("write -P 1 0 32M")
+	r.rate = 1 // byte per second: a cycle that ignores the cancellation hangs
+	ctx, end := context.WithCancel(t.Context())
+	time.AfterFunc(500*time.Millisecond, end)
+	if _, err := r.work().Run(ctx); !errors.Is(err, context.Canceled) {
+		t.Errorf("it ended with %v", err)
+	}
+	r.rate = 0
+	if err := r.disk().Release(t.Context()); err != nil || !r.synced() {
+		t.Errorf("the next cycle did not send all, or the last view stayed: %v", err)
+	}
+}
+
+func TestEachTargetHasABitmapOfItsOwn(t *testing.T) {
+	r := newRoom(t, storage.QCOW2, 64<<20)
+	targets := map[string]*dir.Driver{"100-0": r.far, "100-1": newStorage(t)}
+	copied := func(job string, full bool) {
+		t.Helper()
+		r.job, r.far = job, targets[job]
+		if r.synced() != full {
+			t.Errorf("job %s sent all: %v", job, !full)
+		}
+	}
+	r.io("write -P 1 0 8M")
+	copied("100-0", true)
+	r.io("write -P 2 0 1M")
+	copied("100-1", true)
+	r.io("write -P 3 1M 1M")
+	copied("100-0", false)
+	r.io("write -P 4 2M 1M")
+	copied("100-1", false)
+
+	// The first job ends, and the other does not notice.
+	r.job, r.far = "100-0", targets["100-0"]
+	if err := errors.Join(r.work().Forget(t.Context()), r.Tidy(t.Context(), 100, replicate.Keep{Job: r.job})); err != nil {
+		t.Fatal(err)
+	}
+	if marks, err := r.disk().Marks(t.Context()); err != nil || len(marks) != 1 || !strings.HasPrefix(marks[0].Snapshot, replicate.Prefix("100-1")) {
+		t.Errorf("QEMU notes what was written since %v: %v", marks, err)
+	}
+	r.io("write -P 5 3M 1M")
+	copied("100-1", false)
+	image := r.adopted()
+	for place, value := range []int{2, 3, 4, 5, 1} {
+		r.has(image, value, place)
+	}
+}
+
+func TestATargetThatIsFullKeepsTheCopyThatItHas(t *testing.T) {
+	r, at := newRoom(t, storage.QCOW2, 64<<20), t.TempDir()
+	if err := syscall.Mount("tmpfs", at, "tmpfs", 0, "size=16m"); err != nil {
+		t.Skipf("needs a tmpfs: %v", err)
+	}
+	t.Cleanup(func() { _ = syscall.Unmount(at, syscall.MNT_DETACH) })
+	var err error
+	if r.far, err = dir.New(dir.Config{Name: "local", Path: at}); err != nil {
+		t.Fatal(err)
+	}
+	r.io("write -P 1 0 10M")
+	r.synced()
+	r.io("write -P 2 0 30M")
+	free := func() int64 {
+		c, err := r.far.Capacity(t.Context())
+		if err != nil {
+			t.Fatal(err)
+		}
+		return c.Available
+	}
+	before := free()
+	for range 2 {
+		if err := r.cycle(); !errors.Is(err, storage.ErrNoSpace) {
+			t.Fatalf("30 MiB beside 10, for 16: %v", err)
+		}
+		if free() != before {
+			t.Errorf("of %d bytes %d are left after a failure", before, free())
+		}
+		r.has(filepath.Join(at, "images/100/vm-100-disk-0.qcow2"), 1, 0)
+	}
+	if err := syscall.Mount("", at, "", syscall.MS_REMOUNT, "size=128m"); err != nil {
+		t.Fatal(err)
+	}
+	if r.synced() {
+		t.Error("all was sent")
+	}
+	r.has(r.adopted(), 2, 29)
+}
+
+func TestACopyThatBreaksOffLeavesTheLastWholeOne(t *testing.T) {
+	r := newRoom(t, storage.QCOW2, 256<<20)
+	r.io("write -P 1 0 8M")
+	r.synced()
+	r.io("write -P 2 0 4M")
+	for range 2 {
+		r.breaks = 2 << 20
+		if err := r.cycle(); !errors.Is(err, errCut) {
+			t.Fatalf("a cable that was cut: %v", err)
+		}
+	}
+	r.breaks = 0
+	r.io("write -P 3 4M 1M")
+	if r.synced() {
+		t.Error("after a cable was cut all was sent")
+	}
+	r.io("write -P 4 0 8M")
+	r.breaks = 2 << 20
+	if err := r.cycle(); !errors.Is(err, errCut) {
+		t.Fatalf("a cable that was cut: %v", err)
+	}
+	image := r.adopted()
+	r.has(image, 2, 0)
+	r.has(image, 3, 4)
+	r.has(image, 1, 6)
+}
+
+func TestWhatAGuestWritesWhileItIsReadIsInTheNextCopy(t *testing.T) {
+	r := newRoom(t, storage.QCOW2, 256<<20)
+	r.io("write -P 1 0 8M")
+	r.synced()
+	r.io("write -P 2 0 4M")
+	d := r.disk()
+	before, err := d.Marks(t.Context())
+	if err != nil || len(before) != 1 {
+		t.Fatalf("%v %v", before, err)
+	}
+	if err := d.Snapshot(t.Context(), r.volume, "rep_100-0_1"); err != nil {
+		t.Fatal(err)
+	}
+	r.io("write -P 3 0 64k")
+	r.io("write -P 3 7M 64k")
+	take := func(from, to string) {
+		t.Helper()
+		err := r.Take(t.Context(), 100, r.volume, replicate.Transfer{}, func(w io.Writer) error { return d.Send(t.Context(), from, to, w) })
+		if err != nil {
+			t.Fatal(err)
+		}
+	}
+	take(before[0].Snapshot, "rep_100-0_1")
+	if err := d.Snapshot(t.Context(), r.volume, "rep_100-0_2"); err != nil {
+		t.Fatal(err)
+	}
+	take("rep_100-0_1", "rep_100-0_2")
+	if err := d.Release(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	// The target has three moments by now, and can go back to each.
+	if err := r.far.Demote(t.Context(), r.volume, "rep_100-0_1"); err != nil {
+		t.Fatal(err)
+	}
+	image := r.adopted()
+	r.has(image, 2, 0)
+	r.has(image, 1, 7)
+}
+
+func TestADiskThatGrewOrHasASnapshotIsCopiedOn(t *testing.T) {
+	r := newRoom(t, storage.QCOW2, 64<<20)
+	r.io("write -P 1 0 8M")
+	r.synced()
+	for command, args := range map[string]any{
+		"block_resize":                    map[string]any{"node-name": "drive-virtio0", "size": 96 << 20},
+		"blockdev-snapshot-internal-sync": map[string]any{"device": "drive-virtio0", "name": "mine"},
+	} {
+		if err := r.guest.Execute(t.Context(), command, args, nil); err != nil {
+			t.Fatal(err)
+		}
+	}
+	r.io("write -P 2 80M 1M")
+	if r.synced() {
+		t.Error("all was sent")
+	}
+	image := r.adopted()
+	r.has(image, 2, 80)
+	r.has(image, 0, 90)
+	r.has(image, 1, 4)
+}
+
+func TestADiskOnAnyControllerCanBeReadAsItWas(t *testing.T) {
+	r := newRoom(t, storage.QCOW2, 16<<20)
+	for _, device := range []string{"scsi0", "sata0"} {
+		d := r.disk()
+		d.Device, d.Object, d.Node = device, "/machine/peripheral/"+device, "drive-"+device
+		var sent bytes.Buffer
+		err := d.Snapshot(t.Context(), r.volume, "rep_100-0_1")
+		if err == nil {
+			err = d.Send(t.Context(), "", "rep_100-0_1", &sent)
+		}
+		if err := errors.Join(err, d.Release(t.Context())); err != nil || sent.Len() == 0 {
+			t.Errorf("%s: %v", device, err)
+		}
+	}
+}
+
+func TestTheImageOfALostNodeIsSetAsideAsItIs(t *testing.T) {
+	for _, format := range []storage.Format{storage.QCOW2, storage.Raw} {
+		r := newRoom(t, format, 16<<20)
+		r.io("write -f -P 1 0 1M")
+		r.guest.kill()
+		k := replicate.Keeper{Storages: func() (map[string]replicate.Storage, error) {
+			return map[string]replicate.Storage{"local": r.near}, nil
+		}}
+		for range 2 { // the node's agent may end before it has noted that
+			kept, err := k.SetAside(t.Context(), model.Failover{At: 7, Snapshot: "rep_100-0_1", Volumes: []string{r.volume}}, false, t.Logf)
+			if err != nil || len(kept) != 1 || kept[0].Bytes != -1 {
+				t.Fatalf("%+v, %v", kept, err)
+			}
+			path, _, err := r.near.File(t.Context(), kept[0].Volume)
+			if err != nil {
+				t.Fatal(err)
+			}
+			r.has(path, 1, 0)
+		}
+		if _, _, err := r.near.File(t.Context(), r.volume); !errors.Is(err, storage.ErrNotFound) {
+			t.Errorf("its old name: %v", err)
+		}
+	}
+}
+
+func TestAfterACrashAllIsSent(t *testing.T) {
+	r := newRoom(t, storage.QCOW2, 64<<20)
+	r.io("write -P 1 0 8M")
+	r.synced()
+	r.guest.kill()
+	r.boot()
+	r.io("write -P 2 0 1M")
+	if !r.synced() {
+		t.Error("what a new QEMU does not know was not sent")
+	}
+	image := r.adopted()
+	r.has(image, 2, 0)
+	r.has(image, 1, 4)
+}
+
+// full has no space for what the guest overwrites.
+type full struct{ *machine }
+
+func (m full) Plug(ctx context.Context, command string, args any) error {
+	node := args.(map[string]any)
+	node["file"] = map[string]any{"driver": "blkdebug", "image": node["file"], "inject-error": []any{map[string]any{"event": "write_aio", "errno": int(syscall.ENOSPC)}}}
+	return m.machine.Plug(ctx, command, node)
+}
+
+func TestAGuestWritesOnWhenThereIsNoSpaceForWhatItOverwrites(t *testing.T) {
+	r := newRoom(t, storage.QCOW2, 64<<20)
+	r.io("write -P 1 0 8M")
+	d := r.disk()
+	d.QEMU = full{r.guest}
+	if err := d.Snapshot(t.Context(), r.volume, "rep_100-0_1"); err != nil {
+		t.Fatal(err)
+	}
+	r.io("write -P 2 0 1M")
+	if err := d.Send(t.Context(), "", "rep_100-0_1", io.Discard); err == nil {
+		t.Error("what was overwritten and not kept was sent")
+	}
+	if !r.synced() {
+		t.Error("not all was sent")
+	}
+	r.has(r.adopted(), 2, 0)
+}

@@ -1,0 +1,53 @@
+package dirty_test
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/protocol/dirty"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+func TestWhatATPMKeepsIsCopiedAsItWasWhileTheGuestStoodStill(t *testing.T) {
+	if _, err := exec.LookPath("qemu-nbd"); err != nil {
+		t.Skip("needs qemu-nbd")
+	}
+	const size = 1 << 20
+	near, far := newStorage(t), newStorage(t)
+	v, err := near.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.Raw, Size: size})
+	if err != nil {
+		t.Fatal(err)
+	}
+	path, _, err := near.File(t.Context(), v.ID)
+	if err != nil {
+		t.Fatal(err)
+	}
+	moments := []string{"rep_100-0_1", "rep_100-0_2"}
+	for i, now := range moments {
+		want := make([]byte, size)
+		copy(want[i*size/2:], bytes.Repeat([]byte{byte(i + 1)}, 70<<10))
+		state := &dirty.State{Storage: near, Read: func(ctx context.Context) ([]byte, error) { return near.ReadRaw(ctx, v.ID, size) }}
+		err := dirty.Keep(t.Context(), nil, []*dirty.State{state}, now, func(begin func(context.Context) error) error {
+			return errors.Join(os.WriteFile(path, want, 0o600), begin(t.Context()), os.WriteFile(path, bytes.Repeat([]byte{9}, size), 0o600))
+		})
+		var sent bytes.Buffer
+		err = errors.Join(err, state.SendSince(t.Context(), v.ID, "", now, &sent), far.ReceiveInto(t.Context(), v.ID, &sent))
+		if i > 0 {
+			err = errors.Join(err, far.DeleteSnapshot(t.Context(), v.ID, moments[i-1]))
+		}
+		if err != nil {
+			t.Fatal(err)
+		}
+		if got, err := far.ReadRaw(t.Context(), v.ID, size); err != nil || !bytes.Equal(got, want) {
+			t.Errorf("copy %d is not what the TPM had at that moment: %v", i, err)
+		}
+	}
+	if _, err := near.ReadRaw(t.Context(), v.ID, size-1); !errors.Is(err, model.ErrInvalid) {
+		t.Errorf("a volume that is too large to be a TPM's: %v", err)
+	}
+}

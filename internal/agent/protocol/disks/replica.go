@@ -1,0 +1,145 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Keep makes snapshots of some of a guest's volumes, all at one moment, of which the guest's file does not know: whoever asks for them deletes them. with belongs to the same
+// moment, nil for nothing. A guest that runs with several of them stands still meanwhile, under the lock of a snapshot, so that it goes on also if the agent ends. Its own file systems
+// are not written out first: what is kept is what a power cut would leave. Those of a container are, and stay frozen
+// meanwhile. The caller holds the guest's lock, or has borrowed it from a backup.
+func (s *Service) Keep(ctx context.Context, id model.VMID, volumes []string, name string, with func(context.Context) error) error {
+	quiet := func(string, ...any) {}
+	conf, err := s.Files.Read(ctx, id)
+	if err != nil {
+		return err
+	}
+	if err := unlocked(conf, pveconf.LockBackup); err != nil {
+		return err
+	}
+	all := slices.DeleteFunc(disksOf(conf), func(d disk) bool { return !slices.Contains(volumes, d.volume) })
+	if len(all) != len(volumes) {
+		return model.Errorf(model.ErrBusy, "the disks of guest %s changed during the operation", id)
+	}
+	h, err := s.holder(id)
+	if err != nil {
+		return err
+	}
+	if with == nil && (h == nil || len(all) == 1 && vmOf(h) != nil) { // a snapshot of one volume is of one moment
+		return s.takeAll(ctx, all, name, quiet)
+	}
+	if h == nil {
+		return model.Errorf(model.ErrBusy, "guest %s has stopped", id)
+	}
+	take := func() error {
+		if err := s.takeAll(ctx, all, name, quiet); err != nil || with == nil {
+			return err
+		}
+		return with(ctx)
+	}
+	if conf.Lock() == pveconf.LockBackup {
+		return keepDuringBackup(ctx, h, take)
+	}
+	held, err := held(ctx, vmOf(h))
+	if err != nil {
+		return err
+	}
+	err = s.Files.Edit(ctx, id, "start the snapshot", func(conf *pveconf.Guest) error {
+		if err := unlocked(conf); err != nil {
+			return err
+		}
+		return conf.Set("lock", LockSnapshot)
+	})
+	if err != nil {
+		return err
+	}
+	resume, err := h.pause(ctx)
+	if err == nil {
+		err = errors.Join(take(), resume())
+	}
+	if err != nil {
+		return errors.Join(err, s.undoSnapshot(ctx, id, h, held, quiet))
+	}
+	return s.unlock(ctx, id, "finish the snapshot", func(*pveconf.Guest) error { return nil })
+}
+
+// keepDuringBackup pauses a guest for take without the lock of a snapshot. A VM's pause is recorded like the backup's
+// own, and a container thaws by itself when the agent exits.
+func keepDuringBackup(ctx context.Context, h holder, take func() error) error {
+	if m, ok := h.(machine); ok {
+		return m.quiesce(ctx, false, true, func(string, ...any) {}, take)
+	}
+	resume, err := h.pause(ctx)
+	if err != nil {
+		return err
+	}
+	return errors.Join(take(), resume())
+}
+
+// makeWay deletes what replication has made of a volume since a snapshot: some storages go back to their newest alone.
+func makeWay(ctx context.Context, snaps storage.Snapshotter, volume, name string) error {
+	all, err := snaps.Snapshots(ctx, volume)
+	if err != nil {
+		return err
+	}
+	at := slices.Index(all, name)
+	if at < 0 {
+		return noSnapshot(volume, name)
+	}
+	for _, later := range all[at+1:] {
+		if replicate.Made(later) {
+			if err := snaps.DeleteSnapshot(ctx, volume, later); err != nil {
+				return err
+			}
+			storage.Advanced(ctx)
+		}
+	}
+	return nil
+}
+
+func noSnapshot(volume, name string) error {
+	return model.Errorf(model.ErrNotFound, "volume %s no longer has snapshot %s", volume, name)
+}
+
+// noSnapshots refuses a volume with snapshots of which the guest's file knows nothing: a job needs them that copies it to other nodes, or another program made them. The base
+// of clones has one of its own.
+func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string) error {
+	drv, err := s.Storage(storageOf(volume))
+	if err != nil {
+		return err
+	}
+	snaps, ok := drv.(storage.Snapshotter)
+	if !ok || storage.IsBase(volume) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, quick)
+	defer cancel()
+	have, err := snaps.Snapshots(ctx, volume)
+	switch {
+	case errors.Is(err, storage.ErrNotFound):
+		return nil // it became a base before this was cut short
+	case err != nil || len(have) == 0:
+		return err
+	case slices.ContainsFunc(have, replicate.Made):
+		return model.Errorf(model.ErrBusy, "guest %s is replicated; run `sauh replication remove` first", id)
+	}
+	return model.Errorf(model.ErrInvalid, "unable to create template, because volume %s has snapshots that do not belong to the guest; delete %s on the storage first", volume, strings.Join(have, ", "))
+}
+
+// isReplica reports whether a volume is another node's copy.
+func isReplica(ctx context.Context, drv storage.Driver, volume string) bool {
+	copies, ok := drv.(storage.Replicator)
+	if !ok {
+		return false
+	}
+	l, err := copies.Lineage(ctx, volume)
+	return err == nil && l.Replica
+}

@@ -1,0 +1,226 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// CheckRollback says at once what speaks against going back to a snapshot: above all that a disk has it no more.
+func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string) error {
+	conf, err := s.Files.Read(ctx, id)
+	if err != nil {
+		return err
+	}
+	snap, ok, err := conf.Snapshot(name)
+	if err != nil || !ok {
+		return errors.Join(err, missing(ok, name))
+	}
+	if conf.Template() {
+		return model.Errorf(model.ErrInvalid, "guest %s is a template and cannot be modified", id)
+	}
+	if snap.State != "" {
+		return model.Errorf(model.ErrBusy, "snapshot '%s' is incomplete (%s); delete it", name, snap.State)
+	}
+	if err := unlocked(conf, LockRollback); err != nil { // one that was cut short is repeated
+		return err
+	}
+	if err := s.checkQuota(ctx, rolledBack(id, conf, name)); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, quick)
+	defer cancel()
+	for _, d := range disksOf(snap.Config) {
+		if err := s.onlyOf(id, d); err != nil {
+			return err
+		}
+		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+			have, err := snaps.Snapshots(ctx, d.volume)
+			if err == nil && !slices.Contains(have, name) {
+				err = noSnapshot(d.volume, name)
+			}
+			if err != nil {
+				return err
+			}
+			return nothingLater(snaps, d.volume, have[slices.Index(have, name)+1:])
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w", d.key, err)
+		}
+	}
+	return nil
+}
+
+// Rollback gives a guest the disks and the configuration that it had at a snapshot, and goes on from its memory if that was kept. A
+// guest that runs is ended first. start also starts one whose memory was not kept.
+func (s *Service) Rollback(ctx context.Context, id model.VMID, name string, start bool, logf Logf) error {
+	if err := s.CheckRollback(ctx, id, name); err != nil {
+		return err
+	}
+	conf, err := s.Files.Read(ctx, id)
+	if err != nil {
+		return err
+	}
+	unreserve, err := s.reserve(ctx, rolledBack(id, conf, name))
+	if err != nil {
+		return err
+	}
+	defer unreserve()
+	release, err := s.Arbiters.Of(id).Exclusive(ctx)
+	if err != nil {
+		return err
+	}
+	defer release()
+	if err := s.prepareRollback(ctx, id, name); err != nil {
+		return err
+	}
+	if ctx.Err() != nil {
+		return fmt.Errorf("%w; the guest was not changed", context.Cause(ctx))
+	}
+	// The guest ends before the file says anything: whoever finds the lock of a rollback may finish it.
+	if err := s.end(ctx, id, logf); err != nil {
+		return err
+	}
+	err = s.commitTo(ctx, id, "start the rollback", func(conf *pveconf.Guest) error {
+		if err := conf.Set("parent", name); err != nil {
+			return err
+		}
+		return conf.Set("lock", LockRollback)
+	})
+	if err != nil {
+		return fmt.Errorf("%w; the guest is stopped", err)
+	}
+	snap, err := s.finishRollback(ctx, id, logf)
+	if err != nil {
+		return err
+	}
+	memory := snap.Config.SavedMemory()
+	if memory != nil && qemu.OfProxmoxVE(memory.Machine) {
+		logf("WARN: the memory state was saved by Proxmox VE and is incompatible with this node; the disks were " +
+			"rolled back and the guest will boot from them")
+		memory = nil
+	}
+	if memory == nil && !start {
+		return nil
+	}
+	if ctx.Err() != nil {
+		return fmt.Errorf("the disks were rolled back, but the guest was not started: %w", context.Cause(ctx))
+	}
+	return s.Guests.Start(ctx, id, memory, logf)
+}
+
+// prepareRollback deletes the replication snapshots that are in the way on ZFS while the guest still runs. ZFS refuses
+// to delete one that is being sent or held, and that must not leave the guest stopped and locked.
+func (s *Service) prepareRollback(ctx context.Context, id model.VMID, name string) error {
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	defer cancel()
+	conf, err := s.Files.Read(ctx, id)
+	if err != nil {
+		return err
+	}
+	snap, ok, err := conf.Snapshot(name)
+	if err != nil || !ok {
+		return errors.Join(err, missing(ok, name))
+	}
+	for _, d := range disksOf(snap.Config) {
+		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+			if _, only := snaps.(storage.NewestOnly); !only {
+				return nil
+			}
+			return makeWay(ctx, snaps, d.volume, name)
+		})
+		if err != nil {
+			return fmt.Errorf("%s: %w; the guest was not changed; retry when no program sends or holds the "+
+				"volume's snapshots", d.key, err)
+		}
+	}
+	return nil
+}
+
+func (s *Service) end(ctx context.Context, id model.VMID, logf Logf) error {
+	h, err := s.holder(id)
+	if err != nil || h == nil {
+		return err
+	}
+	logf("stopping the guest for the rollback")
+	return h.End(ctx)
+}
+
+// finishRollback goes back to the snapshot that the file names as parent. The guest does not run. It may be called again.
+// It ignores a cancellation, which would leave disks that are partly old and partly new until Settle, a moment
+// later, resumes the rollback without a task.
+func (s *Service) finishRollback(ctx context.Context, id model.VMID, logf Logf) (snap pveconf.Snapshot, err error) {
+	err = uninterrupted(ctx, "a rollback", logf, func(ctx context.Context) (err error) {
+		snap, err = s.rollBackDisks(ctx, id, logf)
+		return err
+	})
+	return snap, err
+}
+
+func (s *Service) rollBackDisks(ctx context.Context, id model.VMID, logf Logf) (pveconf.Snapshot, error) {
+	conf, err := s.Files.Read(ctx, id)
+	if err != nil {
+		return pveconf.Snapshot{}, err
+	}
+	snap, ok, err := conf.Snapshot(conf.Parent())
+	if err != nil || !ok {
+		return snap, errors.Join(err, missing(ok, conf.Parent()))
+	}
+	for _, d := range disksOf(snap.Config) {
+		logf("rolling back %s (%s) to %s", d.key, d.volume, snap.Name)
+		storage.Phase(ctx, model.PhaseRollback)
+		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
+			if err := makeWay(ctx, snaps, d.volume, snap.Name); err != nil {
+				return err
+			}
+			return snaps.Rollback(ctx, d.volume, snap.Name)
+		})
+		if err != nil {
+			return snap, fmt.Errorf("%s: %w; the guest remains locked because only some of its disks may have been rolled back; retry the rollback", d.key, err)
+		}
+	}
+	s.dropCloudInit(ctx, conf, snap.Config, logf)
+	return snap, s.unlock(ctx, id, "finish the rollback", func(conf *pveconf.Guest) error {
+		if err := conf.GoBack(snap.Name); err != nil {
+			return err
+		}
+		if conf.VMGenID() == "" {
+			return nil
+		}
+		return conf.Set("vmgenid", s.NewUUID()) // the guest learns that it is in another life
+	})
+}
+
+// dropCloudInit deletes what cloud-init read in drives that the guest does not have at a snapshot: it is not kept as unused, and would be in the way of the next such drive.
+func (s *Service) dropCloudInit(ctx context.Context, conf, snap *pveconf.Guest, logf Logf) {
+	drives := conf.Drives()
+	if p, err := conf.Pending(); err == nil {
+		drives = append(drives, p.Set.Drives()...)
+	}
+	for _, d := range drives {
+		if !d.CDROM || !d.CloudInit() || snap.Names(d.Volume) {
+			continue
+		}
+		if err := s.delete(ctx, d.Volume); err != nil {
+			logf("WARN: cannot delete volume %s: %v", d.Volume, err)
+		}
+	}
+}
+
+// nothingLater refuses, before the guest is ended for it, to go back to a snapshot that is not the newest where the storage cannot do that. What
+// replication has made does not count: see makeWay.
+func nothingLater(snaps storage.Snapshotter, volume string, later []string) error {
+	later = slices.DeleteFunc(slices.Clone(later), replicate.Made)
+	if _, only := snaps.(storage.NewestOnly); !only || len(later) == 0 {
+		return nil
+	}
+	return model.Errorf(model.ErrInvalid, "volume %s can be rolled back only to its most recent snapshot; delete %s first", volume, strings.Join(later, ", "))
+}

@@ -1,0 +1,58 @@
+package addresses
+
+import (
+	"context"
+	"maps"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// peerPath is where other nodes ask for [Observer.Observed].
+const peerPath = "guest-addresses"
+
+// RunningGuests returns [ObserverDeps.Running] for a node. It leaves the agent of a busy guest to the guest's task.
+func RunningGuests(files state.Guests, processes *guest.Table, busy func(model.VMID) bool) func() []Running {
+	return func() []Running {
+		var out []Running
+		snap, running := files.Mirror.Snapshot(), processes.List()
+		for _, id := range slices.Sorted(maps.Keys(running)) {
+			p := running[id]
+			f, ok := state.GuestOn(snap, files.Node, id)
+			if !ok {
+				continue
+			}
+			g := Running{Guest: f, PID: p.Info().PID}
+			if a, ok := guest.As[guest.Addresser](p); ok {
+				g.Query = a.AddressQuery(busy(id))
+			}
+			out = append(out, g)
+		}
+		return out
+	}
+}
+
+// Register makes o answer other nodes.
+func (o *Observer) Register(peers *peer.Client) {
+	peer.Handle(peers, "peer/"+peerPath, func(context.Context, string, struct{}) (map[model.VMID]Observed, error) {
+		return o.Observed(), nil
+	})
+}
+
+// AskNode returns [BookDeps.Ask] for the node of o.
+func (o *Observer) AskNode(
+	peers *peer.Client, online func(node string) bool,
+) func(context.Context, string) (map[model.VMID]Observed, error) {
+	return func(ctx context.Context, node string) (map[model.VMID]Observed, error) {
+		switch {
+		case node == peers.LocalNode():
+			return o.Observed(), nil
+		case !online(node):
+			return nil, model.Errorf(model.ErrUnavailable, "node %s is offline", node)
+		}
+		return peer.Call[map[model.VMID]Observed](ctx, peers, node, peerPath, struct{}{})
+	}
+}

@@ -1,0 +1,161 @@
+package inventory
+
+import (
+	"cmp"
+	"context"
+	"slices"
+	"sync/atomic"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// A list of all guests can have many thousands, so it is kept by node: what changed of one node is made anew, and the rest stays.
+
+// nodeFiles are the files of one node's guests, and what they say. It never changes.
+type nodeFiles struct {
+	node string
+	// While the number of files and their newest revision are the same, so is each of them.
+	count     int
+	written   int64
+	rows      []model.Guest // by id
+	revisions []int64       // of each one's file
+}
+
+// nodeGuests is what a node said of its guests when it was asked, nil if it did not answer; and what was last made of that and its files.
+type nodeGuests struct {
+	said []model.Guest
+	last atomic.Pointer[nodeRows]
+}
+
+type nodeRows struct {
+	files *nodeFiles
+	rows  *api.GuestRows
+}
+
+// Changed implements api.Guests.
+func (v *Inventory) Changed() int64 { return v.Mirror.Snapshot().Changed() }
+
+// Hear implements api.Guests.
+func (v *Inventory) Hear(ctx context.Context) func(context.Context) []*api.GuestRows {
+	revision := v.Mirror.Snapshot().Revision()
+	heard := map[string]*nodeGuests{}
+	for _, f := range v.knownFiles() {
+		heard[f.node] = &nodeGuests{}
+	}
+	for node, said := range v.askStatuses(ctx, func(string) bool { return true }) {
+		heard[node] = &nodeGuests{said: said}
+	}
+	return func(ctx context.Context) []*api.GuestRows { return v.rows(ctx, heard, revision) }
+}
+
+// rows lists all guests as their files say now. Nodes with files newer than revision, at which heard is from, are asked anew.
+func (v *Inventory) rows(ctx context.Context, heard map[string]*nodeGuests, revision int64) []*api.GuestRows {
+	all, newer := v.knownFiles(), map[string]bool{}
+	for _, f := range all {
+		if f.written > revision {
+			newer[f.node] = true
+		}
+	}
+	var again map[string][]model.Guest
+	if len(newer) > 0 {
+		again = v.askStatuses(ctx, func(node string) bool { return newer[node] })
+	}
+	states := v.haStates()
+	out := make([]*api.GuestRows, 0, len(all))
+	for _, f := range all {
+		n := heard[f.node]
+		if said, ok := again[f.node]; ok || n == nil {
+			n = &nodeGuests{said: said}
+		}
+		out = append(out, n.rows(f, states))
+	}
+	return out
+}
+
+// haState is what was requested for an HA resource, and its state according to the manager.
+type haState struct{ requested, status string }
+
+func (v *Inventory) haStates() map[model.VMID]haState {
+	snap, requested := v.Mirror.Snapshot(), v.Resources.States()
+	states := make(map[model.VMID]haState, len(requested))
+	for id, want := range requested {
+		record, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+state.KindIn(snap, id).SID(id)) // what cannot be read is not shown
+		states[id] = haState{string(want), string(record.Value.State)}
+	}
+	return states
+}
+
+// rows completes what files say with what the node said.
+func (n *nodeGuests) rows(f *nodeFiles, states map[model.VMID]haState) *api.GuestRows {
+	last := n.last.Load()
+	outdated := func(g model.Guest) bool { return haState{g.HA, g.HAStatus} != states[g.VMID] }
+	if last != nil && last.files == f && !slices.ContainsFunc(last.rows.Guests, outdated) {
+		return last.rows
+	}
+	rows := slices.Clone(f.rows)
+	for _, g := range n.said {
+		if i, ok := slices.BinarySearchFunc(rows, g.VMID, byID); ok {
+			rows[i] = g
+		}
+	}
+	for i := range rows {
+		s := states[rows[i].VMID]
+		rows[i].HA, rows[i].HAStatus = s.requested, s.status
+	}
+	last = &nodeRows{f, &api.GuestRows{Guests: rows}}
+	n.last.Store(last)
+	return last.rows
+}
+
+func byID(g model.Guest, id model.VMID) int { return int(g.VMID) - int(id) }
+
+// knownFiles has each node that has guests. It reads those files alone that changed since it was last asked for.
+func (v *Inventory) knownFiles() []*nodeFiles {
+	snap := v.Mirror.Snapshot()
+	var now []*nodeFiles
+	for kv := range snap.All(model.ConfigPrefix + "nodes/") { // a node's keys stand together
+		node, _, ok := state.GuestAt(snap, kv.Key)
+		if !ok {
+			continue
+		}
+		if len(now) == 0 || now[len(now)-1].node != node {
+			now = append(now, &nodeFiles{node: node})
+		}
+		f := now[len(now)-1]
+		f.count, f.written = f.count+1, max(f.written, kv.ModRevision)
+	}
+	last := map[string]*nodeFiles{}
+	if known := v.known.Load(); known != nil {
+		for _, f := range *known {
+			last[f.node] = f
+		}
+	}
+	for i, f := range now {
+		was := cmp.Or(last[f.node], &nodeFiles{})
+		if was.count == f.count && was.written == f.written {
+			now[i] = was
+		} else {
+			f.read(state.GuestsBelow(snap, f.node+"/"), was)
+		}
+	}
+	v.known.Store(&now)
+	return now
+}
+
+// read fills f. Of files that are as they were the rows are taken from was.
+func (f *nodeFiles) read(files []state.Guest, was *nodeFiles) {
+	for _, file := range files {
+		i, same := slices.BinarySearchFunc(was.rows, file.ID, byID)
+		var row model.Guest
+		if same && was.revisions[i] == file.Revision {
+			row = was.rows[i]
+		} else {
+			row = rowOf(file)
+		}
+		f.rows, f.revisions = append(f.rows, row), append(f.revisions, file.Revision)
+	}
+}

@@ -1,0 +1,284 @@
+package lxcct
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/protocol/arbiter"
+	"sauh.dev/sauh/internal/agent/protocol/capture"
+	"sauh.dev/sauh/internal/agent/protocol/dirty"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ct/lxc"
+)
+
+const (
+	// frozenTimeout bounds the time for which a container's file systems stay frozen.
+	frozenTimeout = time.Minute
+	// releaseTimeout bounds the end of a capture. HA waits 30 seconds for an interrupted backup.
+	releaseTimeout = 20 * time.Second
+)
+
+// Capturer captures containers for backups.
+type Capturer struct {
+	Disks   Disks
+	Scratch capture.Scratch
+	// Idle has the rules for reading volumes that nothing writes, which are those of a VM.
+	Idle disks.VMCapturer
+}
+
+var _ capture.Capturer = Capturer{}
+
+// session is a capture in progress.
+type session struct {
+	Capturer
+	capture.Request
+	result capture.Capture
+	// container is nil if it is stopped.
+	container *Container
+	// live is nil if nothing writes the volumes.
+	live *capture.Live
+	// unmount is nil without a tree.
+	unmount func()
+}
+
+// Begin implements capture.Capturer.
+func (c Capturer) Begin(ctx context.Context, r capture.Request) (*capture.Capture, error) {
+	if err := c.Disks.Processes.Unknown(r.ID); err != nil {
+		return nil, err
+	}
+	s := &session{Capturer: c, Request: r, container: Of(c.Disks.Processes.Get(r.ID))}
+	s.result = capture.Capture{Exports: map[string]backup.Export{}, Check: s.check, End: s.end}
+	if err := s.begin(ctx); err != nil {
+		return nil, errors.Join(err, s.end(ctx, false))
+	}
+	return &s.result, nil
+}
+
+func (s *session) begin(ctx context.Context) error {
+	volumes, err := s.volumes(ctx)
+	if err != nil {
+		return err
+	}
+	written, err := s.openView(ctx)
+	if err != nil {
+		return err
+	}
+	if s.live == nil {
+		s.result.Confirm = s.Idle.ConfirmIdle(s.ID)
+	}
+	for i, v := range volumes {
+		disk := backup.Disk{Device: v.Key}
+		export := backup.Export{Path: v.Image.Path, Format: string(v.Image.Format), NoLock: s.Idle.Managed(s.ID)}
+		if at := slices.Index(written, v.Key); at >= 0 {
+			if disk, export, err = s.live.Export(at, v.Key); err != nil {
+				return err
+			}
+		}
+		if volumes[i].Socket, volumes[i].Export = export.Socket, export.Name; !s.Tree {
+			s.result.Disks, s.result.Exports[v.Key] = append(s.result.Disks, disk), export
+		}
+	}
+	if !s.Tree {
+		return nil
+	}
+	ids, err := idMapOf(s.Config.Container())
+	if err != nil {
+		return err
+	}
+	root, unmount, err := mountView(ctx, s.Disks.Paths.QEMURun(), volumes, ids)
+	if err != nil {
+		return s.check(ctx, err)
+	}
+	s.result.Tree, s.unmount = &backup.Tree{Root: root}, unmount
+	return nil
+}
+
+// volumes lists what the backup contains, starting with the root file system.
+func (s *session) volumes(ctx context.Context) (all []lxc.TreeVolume, err error) {
+	for _, m := range s.Config.Container().Mounts {
+		if !s.includes(m.Volume) {
+			continue
+		}
+		v := lxc.TreeVolume{Key: m.Key, Path: m.Path}
+		if v.Image, err = s.Disks.image(ctx, m.Volume); err != nil {
+			return nil, fmt.Errorf("%s: %w", m.Key, err)
+		}
+		all = append(all, v)
+	}
+	if len(all) == 0 || all[0].Key != "rootfs" {
+		return nil, model.Invalidf("rootfs", "CT %s has no root volume to back up", s.ID)
+	}
+	return all, nil
+}
+
+func (s *session) includes(volume string) bool {
+	for _, d := range s.Config.BackupDisks() {
+		if d.Volume == volume {
+			return true
+		}
+	}
+	return false
+}
+
+// openView starts the view of the included volumes that the running container writes, and returns their keys.
+func (s *session) openView(ctx context.Context) (keys []string, err error) {
+	if s.container == nil {
+		return nil, nil
+	}
+	if err := s.container.CheckListed(s.Config.Container().Mounts); err != nil {
+		return nil, err
+	}
+	space, err := s.Scratch.Reserve(ctx, s.ID, s.Fleecing, s.Logf)
+	if err != nil {
+		return nil, err
+	}
+	var all []dirty.Disk
+	for _, m := range s.container.writableMounts() {
+		if !s.includes(m.Volume) {
+			continue
+		}
+		d, err := s.container.disk(m)
+		if err != nil {
+			return nil, err
+		}
+		d.Scratch = space.For(m.Volume)
+		all, keys = append(all, d), append(keys, m.Key)
+	}
+	if len(all) == 0 {
+		return nil, nil
+	}
+	if s.Pause {
+		s.Logf("the container is not suspended: freezing its file systems for an instant gives the same result")
+	}
+	syncs := new(arbiter.Disks) // scheduled syncs do not use the storage daemon, so the view never waits for them
+	if all := s.Idle.Disks; all.Synchronous != nil && all.Synchronous.Replicates(s.ID) {
+		syncs = all.Arbiters.Of(s.ID)
+	}
+	view, err := dirty.Open(ctx, syncs, all, s.Track, func(begin func(context.Context) error) error {
+		return s.whileFrozen(ctx, begin)
+	})
+	if err != nil {
+		return nil, err
+	}
+	s.live = capture.Watch(ctx, view, space)
+	return keys, nil
+}
+
+func (s *session) whileFrozen(ctx context.Context, f func(context.Context) error) error {
+	writing, cancel := capture.WhileWritingOut(ctx, func(context.Context) int64 { return s.container.BytesWritten() })
+	defer cancel()
+	s.container.SyncFilesystems(writing) // it leaves little to write while the container waits
+	start := time.Now()
+	if err := s.container.FreezeFilesystems(writing); err != nil {
+		return err
+	}
+	short, cancel := context.WithTimeout(ctx, frozenTimeout)
+	defer cancel()
+	if err := errors.Join(f(short), s.container.ThawFilesystems(context.WithoutCancel(ctx))); err != nil {
+		return err
+	}
+	s.Logf("the file systems were frozen for %s", time.Since(start).Round(time.Millisecond))
+	return nil
+}
+
+// check implements capture.Capture.Check.
+func (s *session) check(ctx context.Context, err error) error {
+	switch {
+	case err == nil || s.live == nil || ctx.Err() != nil:
+		return err
+	case !s.container.Running():
+		return model.Errorf(model.ErrUnavailable, "CT %s stopped during the backup; repeat the backup", s.ID)
+	}
+	return s.live.Explain(ctx, err)
+}
+
+// end implements capture.Capture.End.
+func (s *session) end(ctx context.Context, stored bool) error {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), releaseTimeout)
+	defer cancel()
+	if s.unmount != nil {
+		s.unmount()
+	}
+	if s.live != nil {
+		if err := s.live.End(ctx, stored); err != nil && s.container.Running() {
+			return err
+		}
+	}
+	return s.Release(ctx, s.ID)
+}
+
+// Release implements capture.Capturer. The mounts of a tree end with the agent, and adopting a container thaws it.
+func (c Capturer) Release(ctx context.Context, id model.VMID) error {
+	if err := c.Disks.Processes.Unknown(id); err != nil {
+		return err
+	}
+	if ct := Of(c.Disks.Processes.Get(id)); ct != nil {
+		var all []dirty.Disk
+		for _, m := range ct.writableMounts() {
+			if d, err := ct.disk(m); err == nil { // otherwise it cannot have a view
+				all = append(all, d)
+			}
+		}
+		if err := errors.Join(ct.ThawFilesystems(ctx), dirty.Release(ctx, all)); err != nil && ct.Running() {
+			return err
+		}
+	}
+	return c.Scratch.Free(ctx, id)
+}
+
+// mountView keeps the tree of volumes mounted until unmount is called.
+func mountView(
+	ctx context.Context, dir string, volumes []lxc.TreeVolume, ids lxc.IDMap,
+) (root *os.File, unmount func(), err error) {
+	life, kill := context.WithCancel(context.WithoutCancel(ctx))
+	defer context.AfterFunc(ctx, kill)()
+	mounted, release, ended := make(chan *os.File), make(chan struct{}), make(chan error, 1)
+	go func() {
+		defer kill()
+		ended <- lxc.ViewTree(life, dir, volumes, ids, func(root *os.File) error {
+			mounted <- root
+			<-release
+			return nil
+		})
+	}()
+	select {
+	case err := <-ended:
+		return nil, nil, err
+	case root = <-mounted:
+	}
+	return root, sync.OnceFunc(func() {
+		// A reader that hangs on its target keeps the tree open. Its mounts then vanish when it exits.
+		const orderly = 2 * time.Second
+		close(release)
+		defer time.AfterFunc(orderly, kill).Stop()
+		<-ended //nolint:errcheck // nothing was written, so no error matters
+	}), nil
+}
+
+func (c *Container) writableMounts() []lxc.Mount {
+	return slices.DeleteFunc(slices.Clone(c.Spec().Mounts), func(m lxc.Mount) bool { return m.Bind() || m.ReadOnly })
+}
+
+// disk describes a writable volume to package dirty.
+func (c *Container) disk(m lxc.Mount) (dirty.Disk, error) {
+	image, err := c.ImageNode(m.Key)
+	return dirty.Disk{
+		QEMU: storageDaemon{diskContainer{c}}, Device: m.Key, Node: m.Node(), Under: image,
+		Give:   func(ctx context.Context, node string) error { return c.Redirect(ctx, m.Key, node) },
+		Socket: c.NBDSocket(),
+	}, err
+}
+
+// storageDaemon implements dirty.QEMU. The daemon runs as root, so it opens files and sockets by itself.
+type storageDaemon struct{ diskContainer }
+
+func (d storageDaemon) Plug(ctx context.Context, command string, args any) error {
+	return d.Execute(ctx, command, args, nil)
+}

@@ -1,0 +1,118 @@
+package lxcct
+
+import (
+	"cmp"
+	"context"
+	"os"
+
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/ct/rootfs"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Disks implements disks.Containers, and what migrations need of containers.
+type Disks struct {
+	*Runtime
+	Storages  *storages.Service
+	Processes *guest.Table
+}
+
+var _ disks.Containers = Disks{}
+
+// Running implements disks.Containers.
+func (d Disks) Running(id model.VMID) disks.Container {
+	if c := Of(d.Processes.Get(id)); c != nil {
+		return diskContainer{c}
+	}
+	return nil
+}
+
+// CheckStorage implements disks.Containers.
+func (d Disks) CheckStorage(name string) error {
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return err
+	}
+	return set.Accepts(name, storage.RootDir)
+}
+
+func (d Disks) image(ctx context.Context, volume string) (img lxc.Image, err error) {
+	set, err := d.Storages.Cached()
+	if err == nil {
+		img.Path, img.Format, err = set.File(ctx, volume)
+	}
+	return img, err
+}
+
+// GrowFilesystem implements disks.Containers.
+func (d Disks) GrowFilesystem(ctx context.Context, volume string) error {
+	img, err := d.image(ctx, volume)
+	if err != nil {
+		return err
+	}
+	return lxc.Grow(ctx, d.Paths.QEMURun(), img)
+}
+
+// ResetIdentity implements disks.Containers. It leaves an unmanaged system as it is.
+func (d Disks) ResetIdentity(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
+	c := conf.Container()
+	if c.OSType == rootfs.Unmanaged {
+		return nil
+	}
+	if len(c.Mounts) == 0 || c.Mounts[0].Key != "rootfs" {
+		return model.Invalidf("rootfs", "CT %s has no rootfs", id)
+	}
+	var volumes []lxc.TreeVolume
+	for _, m := range c.Mounts {
+		if m.Key != "rootfs" && (m.Bind() || m.ReadOnly || !lxc.HoldsSystem(m.Path)) {
+			continue
+		}
+		img, err := d.image(ctx, m.Volume)
+		if err != nil {
+			return err
+		}
+		volumes = append(volumes, lxc.TreeVolume{Key: m.Key, Path: m.Path, Image: img})
+	}
+	return lxc.EditTree(ctx, d.Paths.QEMURun(), volumes, func(root *os.File) error {
+		system, err := rootfs.Detect(root)
+		if err != nil || cmp.Or(c.OSType, system.OSType) == rootfs.Unmanaged {
+			return err
+		}
+		return rootfs.ResetIdentity(root)
+	})
+}
+
+// diskContainer implements disks.Container.
+type diskContainer struct{ *Container }
+
+// Execute takes as long as ctx allows: a snapshot of a large image is slow.
+func (c diskContainer) Execute(ctx context.Context, command string, args, out any) error {
+	conn, err := c.QMP(ctx)
+	if err != nil {
+		return err
+	}
+	return conn.Execute(ctx, command, args, out)
+}
+
+func (c diskContainer) Volumes() (all []disks.ServedVolume) {
+	for _, m := range c.Spec().Mounts {
+		if !m.Bind() {
+			all = append(all, disks.ServedVolume{Key: m.Key, Volume: m.Volume, Node: m.Node(), ReadOnly: m.ReadOnly})
+		}
+	}
+	return all
+}
+
+func (c diskContainer) Thaw(ctx context.Context) error { return c.ThawFilesystems(ctx) }
+
+func (c diskContainer) End(ctx context.Context) error {
+	if err := c.Entry.StopNow(ctx); err != nil {
+		return err
+	}
+	return c.Entry.WaitCleaned(ctx)
+}

@@ -1,0 +1,332 @@
+package metrics
+
+import (
+	"context"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/history"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/rrd"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+const (
+	// measurePace is how often the node and its guests are measured.
+	measurePace = 10 * time.Second
+	// storagePace is how often storages are asked for their space: some answer by a program that takes a third of a second of processor time.
+	storagePace = 5 * time.Minute
+)
+
+// measured is what was read of one thing at one time. Fields have the names that Proxmox VE gives them.
+type measured struct {
+	name   string          // of its history: "node", "qemu/100", "storage/nas"
+	labels []string        // by which Prometheus knows it, see metrics.go
+	kind   model.GuestKind // of a guest
+	up     bool            // it runs, or answers
+	gauges map[string]float64
+	// counters have no end: bytes, and seconds of processor time.
+	counters map[string]float64
+}
+
+// Deps are the dependencies of [Collector].
+type Deps struct {
+	Log        *slog.Logger
+	Version    string
+	Paths      nodeconfig.Paths
+	Files      state.Guests
+	Processes  *guest.Table
+	Storages   *storages.Service
+	Quorate    func() bool
+	History    *history.Book
+	BackupJobs func() ([]api.BackupJob, error)
+}
+
+// Collector reads what this node, its guests and its storages use, and keeps it. It implements api.Measurements.
+type Collector struct {
+	Deps
+
+	rates map[string]*rrd.Rates // by the names of histories; run's own
+
+	mu    sync.Mutex
+	last  []measured        // guarded by mu
+	space []api.StorageInfo // as the storages said last; guarded by mu
+}
+
+// New returns a new [Collector]. It starts nothing.
+func New(d Deps) *Collector {
+	return &Collector{Deps: d}
+}
+
+// Run measures until ctx is done.
+func (m *Collector) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for ctx.Err() == nil {
+			m.askStorages(ctx)
+			m.History.Tidy(time.Now(), m.wanted)
+			state.Sleep(ctx, storagePace)
+		}
+	})
+	defer wg.Wait()
+	for ctx.Err() == nil {
+		m.look(ctx, time.Now(), sys.BootTime())
+		m.History.Save(time.Now())
+		// In the middle of a step of ten seconds, so that each has one.
+		state.Sleep(ctx, measurePace*3/2-time.Duration(time.Now().UnixNano())%measurePace)
+	}
+	m.History.Close(time.Now())
+}
+
+// askStorages keeps in mind how much space there is.
+func (m *Collector) askStorages(ctx context.Context) {
+	set, err := m.Storages.Cached()
+	if err != nil {
+		return // storage.cfg cannot be read, and what it said before is in force
+	}
+	var space []api.StorageInfo
+	for _, s := range set.All {
+		if s.Unsupported == "" && !s.Disable && set.Uses(s) {
+			space = append(space, m.Storages.Info(ctx, s))
+		}
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.space = space
+}
+
+// wanted says whether a history is of something that is here.
+func (m *Collector) wanted(name string) bool {
+	kind, id, _ := strings.Cut(name, "/")
+	if kind == "qemu" {
+		vmid, err := model.ParseVMID(id)
+		_, own := m.Files.Own(vmid)
+		return err == nil && own == nil
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	for _, s := range m.space {
+		if name == storageHistory(s.Storage) {
+			return true
+		}
+	}
+	return name == nodeHistory
+}
+
+const nodeHistory = "node"
+
+// GuestHistory is the name of a guest's history.
+func GuestHistory(id model.VMID) string { return "qemu/" + id.String() }
+
+func storageHistory(storage string) string { return "storage/" + storage }
+
+// look measures all once. since is the boot clock, which nobody sets.
+func (m *Collector) look(ctx context.Context, now time.Time, since time.Duration) {
+	cards, err := network.AllTraffic()
+	if err != nil {
+		m.Log.Debug("cannot read network traffic counters", "err", err)
+	}
+	all := append([]measured{measureNode(cards)}, m.guests(ctx, cards)...)
+	all = append(all, m.spaces()...)
+	rates := map[string]*rrd.Rates{}
+	for _, x := range all {
+		if !x.up {
+			continue
+		}
+		r := m.rates[x.name]
+		if r == nil {
+			r = &rrd.Rates{}
+		}
+		rates[x.name] = r
+		m.History.Add(now, x.name, x.values(r, since))
+	}
+	m.rates = rates
+	m.mu.Lock()
+	m.last = all
+	m.mu.Unlock()
+}
+
+// values are what goes into the history: counters by the second, and processor time as a part of what there is.
+func (x measured) values(r *rrd.Rates, since time.Duration) map[string]float64 {
+	values := r.Next(since, x.counters)
+	for _, key := range []string{"cpu", "iowait"} {
+		if used, ok := values[key]; ok {
+			values[key] = used / x.gauges["maxcpu"]
+		}
+	}
+	maps.Copy(values, x.gauges)
+	return values
+}
+
+// measureNode reads what the machine uses. What cannot be read is missing.
+func measureNode(cards map[string]network.Bytes) measured {
+	x := measured{name: nodeHistory, up: true, gauges: map[string]float64{"maxcpu": float64(runtime.NumCPU())}, counters: map[string]float64{}}
+	if t, err := hostinfo.ReadTicks(); err == nil {
+		x.counters["cpu"], x.counters["iowait"] = float64(t.Busy)/100, float64(t.Waiting)/100
+	}
+	if mem, err := hostinfo.Meminfo(); err == nil {
+		x.gauges["memtotal"], x.gauges["memavailable"] = float64(mem["MemTotal"]), float64(mem["MemAvailable"])
+		x.gauges["memused"] = float64(mem["MemTotal"] - mem["MemAvailable"])
+		x.gauges["swaptotal"], x.gauges["swapused"] = float64(mem["SwapTotal"]), float64(mem["SwapTotal"]-mem["SwapFree"])
+	}
+	if root, err := sys.StatFS("/"); err == nil {
+		x.gauges["roottotal"], x.gauges["rootused"] = float64(root.Total), float64(root.Total-root.Free)
+	}
+	if text, err := os.ReadFile("/proc/loadavg"); err == nil {
+		x.gauge("loadavg", string(text), "")
+	}
+	for _, what := range []string{"cpu", "io", "memory"} {
+		text, err := os.ReadFile(filepath.Join("/proc/pressure", what))
+		if err != nil {
+			continue // a kernel without it
+		}
+		some, full, _ := strings.Cut(string(text), "\n")
+		x.gauge("pressure"+what+"some", some, "some avg10=")
+		if what != "cpu" { // which is never pressed as a whole
+			x.gauge("pressure"+what+"full", full, "full avg10=")
+		}
+	}
+	for name, b := range cards {
+		if isCard(name) {
+			x.counters["netin"] += float64(b.Received)
+			x.counters["netout"] += float64(b.Sent)
+		}
+	}
+	return x
+}
+
+// gauge takes the number that follows prefix in a text of the kernel's.
+func (x measured) gauge(name, text, prefix string) {
+	var v float64
+	if rest, ok := strings.CutPrefix(text, prefix); ok {
+		if _, err := fmt.Sscan(rest, &v); err == nil {
+			x.gauges[name] = v
+		}
+	}
+}
+
+// isCard tells network cards from bridges, taps and the like by the names that the kernel and systemd give them, as Proxmox VE does.
+func isCard(name string) bool {
+	return !strings.ContainsAny(name, ".:@") && (strings.HasPrefix(name, "eth") || strings.HasPrefix(name, "en") || strings.HasPrefix(name, "ib"))
+}
+
+// guests measures the guests of this node, each for itself: a QEMU that hangs holds nobody else up.
+func (m *Collector) guests(ctx context.Context, cards map[string]network.Bytes) []measured {
+	files := m.Files.Local()
+	out := make([]measured, len(files))
+	var wg sync.WaitGroup
+	for i, f := range files {
+		out[i] = measured{name: GuestHistory(f.ID), labels: []string{f.ID.String(), f.Config.Name()}, kind: f.Kind()}
+		if p := m.Processes.Get(f.ID); p != nil {
+			wg.Go(func() { m.measureGuest(ctx, &out[i], f, p, cards) })
+		}
+	}
+	wg.Wait()
+	return out
+}
+
+func (m *Collector) measureGuest(
+	ctx context.Context, x *measured, f state.Guest, p *guest.Process, cards map[string]network.Bytes,
+) {
+	meter, ok := guest.As[guest.Meter](p)
+	if !ok {
+		return
+	}
+	x.counters = map[string]float64{}
+	if used, err := sys.Cgroup(m.Paths.CgroupOf(f.ID.String())).CPUTime(); err == nil {
+		x.counters["cpu"] = used.Seconds()
+	}
+	info, r := p.Info(), meter.Measure(ctx)
+	x.up, x.gauges = true, map[string]float64{
+		"maxcpu": float64(r.CPUs), "maxmem": float64(info.MemoryMiB << 20),
+		"maxdisk": float64(guest.BootDiskSize(f.Config)),
+	}
+	for name, size := range map[string]int64{"memhost": r.HostMemory, "mem": r.Memory, "disk": r.Disk} {
+		if size > 0 {
+			x.gauges[name] = float64(size)
+		}
+	}
+	if r.HasTraffic {
+		x.counters["diskread"], x.counters["diskwrite"] = float64(r.DiskRead), float64(r.DiskWrite)
+	}
+	for _, name := range info.HostNICs {
+		if b, ok := cards[name]; ok { // of the host's end: what it sends the guest receives
+			x.counters["netin"] += float64(b.Sent)
+			x.counters["netout"] += float64(b.Received)
+		}
+	}
+}
+
+// spaces are the storages as they answered last.
+func (m *Collector) spaces() []measured {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	var out []measured
+	for _, s := range m.space {
+		out = append(out, measured{
+			name: storageHistory(s.Storage), labels: []string{s.Storage}, up: s.Active,
+			gauges: map[string]float64{"total": float64(s.Total), "used": float64(s.Used)},
+		})
+	}
+	return out
+}
+
+// NodeHistory implements api.Measurements.
+func (m *Collector) NodeHistory(f rrd.Frame, greatest bool) []rrd.Row {
+	return m.History.Rows(time.Now(), nodeHistory, f, greatest)
+}
+
+// GuestHistory implements api.Measurements.
+func (m *Collector) GuestHistory(id model.VMID, f rrd.Frame, greatest bool) []rrd.Row {
+	return m.History.Rows(time.Now(), GuestHistory(id), f, greatest)
+}
+
+// StorageHistory implements api.Measurements.
+func (m *Collector) StorageHistory(storage string, f rrd.Frame, greatest bool) ([]rrd.Row, error) {
+	set, err := m.Storages.Cached()
+	if err != nil {
+		return nil, err
+	}
+	if !slices.ContainsFunc(set.All, func(s pveconf.Storage) bool { return s.ID == storage }) {
+		return nil, model.Errorf(model.ErrNotFound, "storage '%s' does not exist", storage)
+	}
+	return m.History.Rows(time.Now(), storageHistory(storage), f, greatest), nil
+}
+
+// Forget deletes a guest's history.
+func (m *Collector) Forget(id model.VMID) { m.History.Forget(GuestHistory(id)) }
+
+// HistoryRequest has what was measured of a guest that has moved, as [history.Book.Copy] gives it.
+type HistoryRequest struct {
+	VMID    model.VMID `json:"vmid"`
+	History []byte     `json:"history"`
+}
+
+// maxHistory is three times what a guest's history has when all its steps are full.
+const maxHistory = 2 << 20
+
+// ReceiveHistory goes on with what another node has measured of a guest. Whether the guest is here is not asked, because this node may not have heard of it yet: a
+// history that nobody wants goes after a day.
+func (m *Collector) ReceiveHistory(_ context.Context, _ string, r HistoryRequest) (struct{}, error) {
+	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID || len(r.History) > maxHistory {
+		return struct{}{}, model.Invalidf("history", "invalid metrics history (%s) for guest %s", units.FormatBytes(int64(len(r.History))), r.VMID)
+	}
+	return struct{}{}, m.History.Take(time.Now(), GuestHistory(r.VMID), r.History)
+}

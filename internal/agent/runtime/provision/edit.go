@@ -1,0 +1,338 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// EditorDeps are the dependencies of [Editor].
+type EditorDeps struct {
+	Node      string
+	Log       *slog.Logger
+	Store     store.Store
+	Files     state.Guests
+	Processes *guest.Table
+	Tasks     guest.Tasks
+	Creator   *Creator
+	Storages  *storages.Service
+	Volumes   *guest.Volumes
+	Hotplug   *qemuvm.Hotplug
+	// ApplyToContainer gives a running container the pending values of keys, and returns the keys that it took.
+	ApplyToContainer func(ctx context.Context, id model.VMID, conf *pveconf.Guest, keys []string) ([]string, error)
+	// Resources say which guests are HA's.
+	Resources *guest.Resources
+	// CheckAddresses refuses a configuration whose NICs cannot have their addresses in a guest network.
+	CheckAddresses func(model.VMID, *pveconf.Guest) error
+}
+
+// Editor changes the configurations of this node's guests; it implements api.GuestEdits. The order of its steps, and what each
+// crash in between leaves, stands in internal/core/pending/DESIGN.md.
+type Editor struct{ EditorDeps }
+
+// NewEditor returns a new [Editor]. It starts nothing.
+func NewEditor(d EditorDeps) *Editor {
+	return &Editor{EditorDeps: d}
+}
+
+// EditGuest implements api.GuestEdits.
+func (x *Editor) EditGuest(ctx context.Context, id model.VMID, e api.GuestEdit) error {
+	if _, err := x.Files.Own(id); err != nil {
+		return err
+	}
+	unlock, err := x.Tasks.Locks.TryLock(id, guest.LockConfig)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	return x.EditLocked(ctx, id, e, func(format string, args ...any) {
+		x.Log.Info("guest updated: "+fmt.Sprintf(format, args...), "vmid", id)
+	})
+}
+
+// BeginEdit implements api.GuestEdits. What is wrong with the edit itself is said at once.
+func (x *Editor) BeginEdit(ctx context.Context, id model.VMID, e api.GuestEdit) (string, error) {
+	if _, err := x.Files.Own(id); err != nil {
+		return "", err
+	}
+	if err := x.check(ctx, id, e); err != nil {
+		return "", err
+	}
+	return x.Tasks.Start(ctx, "qmconfig", id, guest.LockConfig, func(ctx context.Context, t *task.Task) error {
+		return x.EditLocked(ctx, id, e, t.Logf)
+	})
+}
+
+// EditLocked does it all; the caller holds the guest's lock.
+func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit, logf func(string, ...any)) error {
+	next, volumes, err := x.plan(ctx, id, e)
+	if err != nil {
+		return err
+	}
+	unreserve, err := x.Creator.Quotas.Reserve(ctx, x.Creator.growth(id, next, volumes))
+	if err != nil {
+		return err
+	}
+	defer unreserve()
+	file, err := state.ReadGuestFile(ctx, x.Store, x.Node, id)
+	if err != nil {
+		return state.WriteError("update guest "+id.String(), err)
+	}
+	release, err := x.Creator.hold(ctx, "creation of a disk for guest "+id.String(), volumes)
+	if err != nil {
+		return err
+	}
+	defer release()
+	made, err := x.makeVolumes(ctx, volumes, &e, logf)
+	if err != nil {
+		return err
+	}
+	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has the volumes
+	running := x.Processes.Get(id) != nil || x.Processes.Unknown(id) != nil
+	var free []string
+	err = state.EditFile(ctx, x.Store, "update guest "+id.String(), file.Key, func(old []byte) ([]byte, error) {
+		conf, asked, err := noteEdit(ctx, id, store.KV{Key: file.Key, Value: old}, e)
+		if err != nil {
+			return nil, err
+		}
+		if free = asked; !running {
+			asked, err = state.ApplyPending(id, conf)
+			free = append(free, asked...)
+		}
+		return conf.Bytes(), err
+	})
+	switch {
+	case errors.Is(err, model.ErrNoQuorum) && len(made) > 0: // it may have been written
+		return fmt.Errorf("%w; volume %s was created and has been kept", err, made[0].ID)
+	case err != nil:
+		x.Creator.deleteVolumes(ctx, made)
+		return err
+	}
+	if running {
+		var more []string
+		more, err = plannerOf(model.KindOfKey(file.Key)).applyLive(ctx, x, id, e, made, logf)
+		free = append(free, more...)
+	}
+	return api.Applied(errors.Join(err, x.Volumes.Free(ctx, id, free, logf)))
+}
+
+// editedKeys are those of which an edit says something about the machine.
+func editedKeys(e api.GuestEdit) []string {
+	keys := make([]string, 0, len(e.Set)+len(e.Delete))
+	for key := range e.Set {
+		keys = append(keys, pveconf.Canonical(key))
+	}
+	for _, key := range e.Delete {
+		keys = append(keys, pveconf.Canonical(key))
+	}
+	return keys
+}
+
+// orphans are the volumes that were made for a change which was not to be.
+func (x *Editor) orphans(ctx context.Context, id model.VMID, made []storage.Volume) (ids []string) {
+	conf, err := state.ReadGuest(ctx, x.Store, x.Node, id)
+	for _, v := range made {
+		if err == nil && pending.UsedBy(conf, v.ID) == "" {
+			ids = append(ids, v.ID)
+		}
+	}
+	return ids
+}
+
+// noteEdit checks an edit against a guest's file and writes it there as what waits. free are volumes to be deleted.
+func noteEdit(ctx context.Context, id model.VMID, file store.KV, e api.GuestEdit) (conf *pveconf.Guest, free []string, err error) {
+	if err := pveconf.CheckDigest(file.Value, e.Digest); err != nil {
+		return nil, nil, err
+	}
+	if len(file.Value) == 0 {
+		return nil, nil, state.NoGuest(id)
+	}
+	if conf, err = pveconf.ParseAt(file.Key, file.Value); err != nil {
+		return nil, nil, err
+	}
+	if lock := conf.Lock(); lock != "" && !e.SkipLock {
+		return nil, nil, model.Errorf(model.ErrBusy, "%s is locked (%s)", conf.Kind().Noun(), lock)
+	}
+	had := conf.Unused()
+	if free, err = pending.Note(conf, e.Edit); err != nil {
+		return nil, nil, err
+	}
+	pending.KeepOwn(conf, id, had)
+	next, err := pending.Merged(conf)
+	if err != nil {
+		return nil, nil, err
+	}
+	return conf, free, refuseValues(ctx, next, e.Set)
+}
+
+// plan finds out which volumes an edit asks for, and refuses what can be refused before one is made. A card of the edit without an
+// address gets one, and keys get the name that files have. It also returns the configuration after the edit, with stand-ins
+// for those volumes.
+func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pveconf.Guest, []newVolume, error) {
+	kv, err := state.ReadGuestFile(ctx, x.Store, x.Node, id)
+	if err != nil {
+		return nil, nil, state.WriteError("update guest "+id.String(), err)
+	}
+	old, err := pveconf.ParseAt(kv.Key, kv.Value)
+	if err != nil {
+		return nil, nil, err
+	}
+	rules := plannerOf(old.Kind())
+	volumes, err := rules.planEdit(ctx, x, id, old, e)
+	if err != nil {
+		return nil, nil, err
+	}
+	dry := e
+	dry.Set = maps.Clone(e.Set)
+	for _, v := range volumes {
+		dry.Set[v.key] = rules.standIn(v)
+	}
+	next, _, err := noteEdit(ctx, id, kv, dry)
+	if err == nil {
+		err = x.staysInReach(id, old, next, volumes)
+	}
+	if err == nil {
+		err = rules.checkEdit(ctx, x, id, old, next, e)
+	}
+	if err == nil {
+		err = x.CheckAddresses(id, next)
+	}
+	return next, volumes, err
+}
+
+// staysInReach refuses a change from old to next, with the volumes that are to be made, that ties an HA resource to this node: nobody could take it over. One that is tied
+// already has copies elsewhere, or no protection to lose.
+func (x *Editor) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes []newVolume) error {
+	if x.Resources.States()[id] == "" {
+		return nil
+	}
+	set, err := x.Storages.Cached()
+	if err != nil {
+		return err
+	}
+	old, err1 := pending.Merged(old)
+	next, err2 := pending.Merged(next)
+	if err := errors.Join(err1, err2); err != nil {
+		return err
+	}
+	if why := next.HostAccess(); why != "" && old.HostAccess() == "" {
+		return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and HA could no longer recover it: %s; "+
+			"run `sauh ha remove %s` first", id, why, old.Kind().SID(id))
+	}
+	disks := next.Disks()
+	for _, v := range volumes {
+		if v.alloc.Name == "" { // else cloud-init reads it, and it is made anew elsewhere
+			replicate, given := v.props.Get("replicate")
+			disks = append(disks, pveconf.Disk{Key: v.key, Volume: v.storage + ":", NoReplicate: given && replicate == "0"})
+		}
+	}
+	tied := func(disks []pveconf.Disk) string {
+		return set.LocalReason(state.RequiredDisks(slices.DeleteFunc(disks, func(d pveconf.Disk) bool { // a CD is in for a while, and `sauh ha status` says what it costs
+			name, _ := state.VolumeStorage(d.Volume)
+			return d.CDROM || !d.NoReplicate && x.Storages.ReplicationOf(id, name) != ""
+		}), set.All))
+	}
+	why := tied(disks)
+	if why == "" || tied(old.Disks()) != "" {
+		return nil
+	}
+	return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and no other node could start it: %s; choose a shared storage, "+
+		"or run `sauh ha set %[3]s --state ignored`, repeat this change, replicate the guest with "+
+		"`sauh replication add %[1]s --to NODE`, and set the state back", id, why, old.Kind().SID(id))
+}
+
+// asKept gives keys and values the one spelling that files have, generates a requested vmgenid, and
+// refuses invalid SSH keys.
+func asKept(d pveconf.Datacenter, set map[string]string) error {
+	if err := oneNameEach(set); err != nil {
+		return err
+	}
+	for key, value := range set {
+		if set[key] = pveconf.Spelt(key, value); key == "vmgenid" && value == "1" {
+			set[key] = state.NewUUID()
+		}
+	}
+	if tags, ok := set["tags"]; ok {
+		set["tags"] = d.UniqueTags(tags)
+	}
+	var err error
+	if keys, ok := set["sshkeys"]; ok {
+		set["sshkeys"], err = pveconf.CleanSSHKeys(keys)
+	}
+	return err
+}
+
+// oneNameEach gives keys that have two names, as cdrom is ide2, the one that files have: what is asked of a key must be asked of each name. An image for cdrom need not say that it is one.
+func oneNameEach(set map[string]string) error {
+	for _, key := range slices.Collect(maps.Keys(set)) {
+		name := pveconf.Canonical(key)
+		if name == key {
+			continue
+		}
+		if _, both := set[name]; both {
+			return model.Invalidf(key, "this option is an alias of %s, which is also set; specify only one of them", name)
+		}
+		if set[name] = set[key]; key == "cdrom" && !strings.Contains(set[key], ",media=") {
+			set[name] += ",media=cdrom"
+		}
+		delete(set, key)
+	}
+	return nil
+}
+
+// names reports whether the value of a disk is a volume that the guest's file names already: its storage need not answer then.
+func names(conf *pveconf.Guest, value string) bool {
+	d, err := pveconf.ParseDisk("scsi0", value)
+	return err == nil && slices.Contains(pending.Volumes(conf), d.Volume)
+}
+
+// keepSize is the value of a disk with the size that the guest's file has for its volume, else its storage, if the value names none: clients that change an option leave it out, and read it back.
+func (x *Editor) keepSize(ctx context.Context, conf *pveconf.Guest, key, value string) string {
+	d, err := pveconf.ParseDisk(key, value)
+	if err != nil || d.Size != 0 {
+		return value
+	}
+	for _, have := range conf.Disks() {
+		if have.Volume == d.Volume && have.Size != 0 {
+			return d.Props.Set("size", units.FormatSize(have.Size)).Print(pveconf.DiskFormat())
+		}
+	}
+	return x.Creator.withSize(ctx, d)
+}
+
+// makeVolumes makes new volumes and writes them into the edit; all of them, or none.
+func (x *Editor) makeVolumes(ctx context.Context, volumes []newVolume, e *api.GuestEdit, logf func(string, ...any)) (made []storage.Volume, err error) {
+	e.Set = maps.Clone(e.Set)
+	for _, v := range volumes {
+		vol, err := x.Creator.makeVolume(ctx, v, logf)
+		if err == nil {
+			if made = append(made, vol); pveconf.IsMountKey(v.key) {
+				err = x.Creator.format(ctx, v, vol)
+			}
+		}
+		if err != nil {
+			x.Creator.deleteVolumes(ctx, made)
+			return nil, fmt.Errorf("%s: %w", v.key, err)
+		}
+		logf("%s: created volume %s (%d bytes)", v.key, vol.ID, vol.Size)
+		e.Set[v.key] = v.value(vol)
+	}
+	return made, nil
+}

@@ -1,0 +1,25 @@
+package provision
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+func (c *Creator) Destroy(ctx context.Context, id model.VMID, lost bool, t *task.Task) error {
+	return c.destroy(ctx, id, api.DestroyRequest{Lost: lost}, t)
+}
+
+func (c *Creator) PlanGuest(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {
+	return c.planGuest(ctx, r)
+}
+
+var WithMAC = addMAC
+
+func (g *Importer) AddFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) error {
+	return g.addFile(ctx, kind, id, file)
+}

@@ -1,0 +1,214 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// keepHardware writes down what Proxmox VE chooses for a guest and Sauh would choose differently.
+func (p *importPlan) keepHardware(ctx context.Context) {
+	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" {
+		p.refuse("arch: %s guests are not supported; Sauh runs only x86_64 guests", arch)
+		p.Losses = nil // they would suggest that it runs
+	}
+	p.must(p.pinDefaults(ctx, p.conf, true))
+	for _, n := range p.conf.Nets() {
+		if value, _ := p.conf.Get(n.Key); n.MAC == "" {
+			value, err := addMAC(state.DatacenterIn(p.Files.Mirror.Snapshot()), n.Key, value)
+			p.must(errors.Join(err, p.conf.Set(n.Key, value)))
+			p.note("%s has no MAC address and gets a new one", n.Key)
+		}
+	}
+	all, _ := p.conf.Snapshots() // parse has read them and the pending changes
+	for _, s := range all {
+		p.must(p.conf.EditSnapshot(s.Name, func(conf *pveconf.Guest) error { return p.pinDefaults(ctx, conf, false) }))
+	}
+	// Pending changes can replace the pinned values by defaults again.
+	waiting, _ := p.conf.Pending()
+	next, err := pending.Merged(p.conf)
+	if err != nil {
+		return // checkStart reports it
+	}
+	pinned := next.Clone()
+	p.must(p.pinDefaults(ctx, pinned, false))
+	for _, key := range []string{"cpu", "machine"} {
+		old, _ := next.Get(key)
+		if value, _ := pinned.Get(key); value != old {
+			p.must(waiting.Set.Set(key, value))
+			waiting.Delete = slices.DeleteFunc(waiting.Delete, func(d pveconf.PendingDelete) bool { return d.Key == key })
+			p.conf.SetPending(waiting)
+		}
+	}
+}
+
+// checkSettings names what has no effect beside the guest's other settings, on this node or in this cluster.
+func (p *importPlan) checkSettings() {
+	for _, unmet := range pveconf.Unmet(p.conf) {
+		if unmet.What == "efidisk0: pre-enrolled-keys" { // Proxmox VE has Secure Boot on i440fx too
+			p.lose("Secure Boot", "it requires machine=q35")
+		} else {
+			p.note("%s", unmet.Warning())
+		}
+	}
+	absent := func(r pveconf.Range) bool { // runtime.NumCPU would miss isolated CPUs
+		_, err := os.Stat(fmt.Sprintf("/sys/devices/system/cpu/cpu%d", r.Last))
+		return err != nil
+	}
+	if slices.ContainsFunc(p.conf.Affinity(), absent) {
+		value, _ := p.conf.Get("affinity")
+		p.lose("affinity: "+value, "node %s does not have all of these CPUs", p.Node)
+	}
+	for _, n := range p.conf.Nets() {
+		same := func(o pveconf.Net) bool { return strings.EqualFold(o.MAC, n.MAC) && o.Bridge == n.Bridge }
+		for _, g := range p.Files.List() {
+			if g.Err == nil && slices.ContainsFunc(g.Config.Nets(), same) {
+				p.note("%s: guest %s has the same MAC address %s on this bridge; do not run both", n.Key, g.ID, n.MAC)
+			}
+		}
+	}
+}
+
+// pinDefaults sets the CPU model and the machine version that Proxmox VE uses for a guest without them.
+func (p *importPlan) pinDefaults(ctx context.Context, conf *pveconf.Guest, report bool) error {
+	if err := pinProxmoxCPU(conf); err != nil || !conf.NeedsMachineVersion() {
+		return err
+	}
+	former, err := p.pinImported(ctx, conf)
+	switch {
+	case !report || err != nil:
+	case conf.Machine() == former:
+		p.note("machine: pinned to %s, which Proxmox VE uses for this Windows guest", conf.Machine())
+	default:
+		p.lose("machine type "+former, "not every node's QEMU has it; with %s, Windows may detect new NICs",
+			conf.Machine())
+	}
+	return err
+}
+
+// pinImported gives a Windows guest the machine type that it had in Proxmox VE, and returns that type. If a node lacks
+// it, the guest gets the newest that all nodes have.
+func (g *Importer) pinImported(ctx context.Context, conf *pveconf.Guest) (former string, err error) {
+	v, common := conf.ProxmoxMachineVersion(), g.Runtime.MachineVersion()
+	old := conf.Clone()
+	if err := old.PinMachine(v); err != nil {
+		return "", err
+	}
+	if _, err := qemu.ResolveMachine(ctx, old.Machine()); err != nil || common.Before(v) {
+		v = common
+	}
+	return old.Machine(), conf.PinMachine(v)
+}
+
+// checkStart reports what a start on this node would refuse or leave out. A template does not start, so that is only
+// a note about its clones.
+func (p *importPlan) checkStart(ctx context.Context) {
+	switch err := p.rehearse(ctx); {
+	case err == nil:
+	case p.conf.Template():
+		p.note("clones cannot start on this node: %v", err)
+	default:
+		p.must(err)
+	}
+}
+
+func (p *importPlan) rehearse(ctx context.Context) error {
+	next := p.conf.Clone()
+	if _, err := state.ApplyPending(p.id, next); err != nil {
+		return err
+	}
+	return p.rules().rehearse(ctx, p, next)
+}
+
+func (vmPlanner) rehearse(ctx context.Context, p *importPlan, next *pveconf.Guest) error {
+	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" { // already reported
+		return nil
+	}
+	if cpu := next.CPU().Type; strings.HasPrefix(cpu, "custom-") {
+		return fmt.Errorf("cpu: the custom model %s is not defined; copy virtual-guest/cpu-models.conf too, or choose "+
+			"a standard model", cpu)
+	}
+	if !slices.Contains(p.broken, "cicustom") {
+		if err := qemuvm.CheckCloudInit(ctx, p.id, next, p.set); err != nil {
+			return err
+		}
+	}
+	if err := p.withoutUnusable(next); err != nil {
+		return err
+	}
+	if err := p.Starter.Check(ctx, p.Runtime, p.id, next, p.set); err != nil {
+		return err
+	}
+	spec, err := p.Runtime.Spec(ctx, p.id, next, p.set)
+	if err != nil {
+		return err
+	}
+	for _, note := range spec.Notes {
+		if key, why, _ := strings.Cut(note, ": "); key == "vga" || key == "audio0" {
+			value, _ := next.Get(key)
+			p.lose(key+": "+value, "%s", strings.TrimPrefix(why, next.VGA().Type+": "))
+		} else {
+			p.note("%s", note)
+		}
+	}
+	if err := p.checkHugePages(spec); err != nil {
+		return err
+	}
+	return p.tryMachine(ctx, spec)
+}
+
+// withoutUnusable removes what was reported already, so that it hides no other problem, and what a check must not
+// touch: a start would create the cloud-init volume, and refuse a template.
+func (p *importPlan) withoutUnusable(conf *pveconf.Guest) error {
+	for _, key := range p.broken {
+		conf.Delete(key)
+	}
+	if d, ok := qemuvm.CloudInitDrive(conf); ok {
+		if err := conf.Set(d.Key, qemuvm.EmptyDrive); err != nil {
+			return err
+		}
+	}
+	if conf.Delete("template") && p.conf.Template() {
+		for _, d := range conf.OwnDisks() {
+			if storage.IsBase(d.Value) {
+				conf.Delete(d.Key)
+			}
+		}
+	}
+	return nil
+}
+
+func (p *importPlan) checkHugePages(spec qemu.Spec) error {
+	if spec.HugePagesMiB == 0 {
+		return nil
+	}
+	if err := p.Starter.Memory.CheckFree(spec.MemoryMiB, spec.HugePagesMiB, 0); err != nil {
+		return fmt.Errorf("hugepages: %w", err)
+	}
+	return nil
+}
+
+func (p *importPlan) tryMachine(ctx context.Context, spec qemu.Spec) error {
+	if !spec.CanTryArgs() {
+		p.note("args were not checked, because they can open files, devices or ports of the node; the guest may not start")
+	}
+	ctx, cancel := context.WithTimeout(ctx, spec.StartTimeout())
+	defer cancel()
+	err := qemu.Try(ctx, spec)
+	if err != nil && !errors.Is(err, model.ErrInvalid) {
+		p.note("QEMU could not check the guest's hardware: %v", err)
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,67 @@
+package provision
+
+import (
+	"context"
+	"maps"
+	"regexp"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/core/limits"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// What follows is asked of values that somebody sets now. A file that has others stays readable: it may come from elsewhere.
+
+var tag = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.+-]*$`)
+
+// refuseValues refuses values that could have no good effect, by the first key. conf is the configuration with them in it.
+func refuseValues(ctx context.Context, conf *pveconf.Guest, set map[string]string) error {
+	for _, key := range slices.Sorted(maps.Keys(set)) {
+		if err := refuseValue(ctx, conf, key, set[key]); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) error {
+	switch {
+	case strings.HasPrefix(key, "unused"):
+		if storage.IsForAll(value) {
+			return model.Invalidf(key, "%s is a shared image, not a disk of this guest", value)
+		}
+	case key == "lock":
+		if value == disks.LockRollback { // an order to whoever finds it
+			return model.Invalidf(key,
+				"changing the parent snapshot requires rolling back the disks; use `%s rollback`",
+				conf.Kind().Command())
+		}
+	case key == "tags":
+		return refuseTags(key, value)
+	default:
+		return plannerOf(conf.Kind()).refuseValue(ctx, conf, key, value)
+	}
+	return nil
+}
+
+func refuseTags(key, value string) error {
+	if n := len(pveconf.SplitList(value)); n > limits.MaxTags {
+		return model.Invalidf(key, "%d tags are over the limit of %d for one guest; remove some", n, limits.MaxTags)
+	}
+	for _, t := range pveconf.SplitList(value) {
+		if len(t) > limits.MaxTagLength {
+			return model.Invalidf(key, "the tag starting with %.20q has %d characters; use at most %d",
+				t, len(t),
+				limits.MaxTagLength)
+		}
+		if !tag.MatchString(t) {
+			return model.Invalidf(key,
+				"%q is not a valid tag; use letters, digits, '_', '-', '+' and '.', and separate tags with ';'", t)
+		}
+	}
+	return nil
+}

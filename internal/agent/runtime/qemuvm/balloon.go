@@ -1,0 +1,122 @@
+package qemuvm
+
+import (
+	"context"
+	"log/slog"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	corememory "sauh.dev/sauh/internal/core/memory"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// balloonPace is the time between two looks at the guests' balloons: a guest needs some of it to give back what it was asked for.
+const balloonPace = 10 * time.Second
+
+// BalloonsDeps are the dependencies of [Balloons].
+type BalloonsDeps struct {
+	Log       *slog.Logger
+	Files     state.Guests
+	Processes *guest.Table
+	Memory    func() (total, available int64, err error)
+}
+
+// Balloons takes memory back from guests while this node is short of it.
+type Balloons struct{ BalloonsDeps }
+
+// NewBalloons returns a new [Balloons]. It starts nothing.
+func NewBalloons(d BalloonsDeps) *Balloons {
+	return &Balloons{BalloonsDeps: d}
+}
+
+// Run looks until ctx is done.
+func (b *Balloons) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		b.look(ctx)
+		state.Sleep(ctx, balloonPace)
+	}
+}
+
+// look asks each guest to have what it shall have by now. What fails is tried again at the next look.
+func (b *Balloons) look(ctx context.Context) {
+	guests := b.lenders(ctx)
+	total, available, err := b.Memory()
+	if err != nil || len(guests) == 0 {
+		return
+	}
+	r := corememory.Reading{TotalMiB: total >> 20, AvailableMiB: available >> 20}
+	for id, mib := range corememory.Balloons(r, guests) {
+		if p := Of(b.Processes.Get(id)); p != nil {
+			err := p.SetBalloon(ctx, mib)
+			b.Log.Debug("guest balloon target set", "vmid", id, "mib", mib, "available_mib", r.AvailableMiB, "err", err)
+		}
+	}
+}
+
+// lenders are the guests that run here and have a balloon with a minimum. One whose QEMU does not answer is left out.
+func (b *Balloons) lenders(ctx context.Context) []corememory.Lender {
+	ctx, cancel := context.WithTimeout(ctx, time.Second)
+	defer cancel()
+	var mu sync.Mutex
+	var wg sync.WaitGroup
+	var all []corememory.Lender
+	for id, running := range b.Processes.List() {
+		p := Of(running)
+		f, err := b.Files.Own(id)
+		if p == nil || err != nil || f.Err != nil || running.Incoming.Load() || b.Processes.Frozen(id) {
+			continue
+		}
+		wg.Go(func() {
+			if l, lends, err := lender(ctx, id, p, f.Config); lends && err == nil {
+				mu.Lock()
+				defer mu.Unlock()
+				all = append(all, l)
+			}
+		})
+	}
+	wg.Wait()
+	return all
+}
+
+// lender is what a guest lends by its configuration; lends is false if that is nothing. Errors as [qemu.Process.Execute].
+func lender(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest) (l corememory.Lender, lends bool, err error) {
+	least, _ := conf.BalloonMiB()
+	most := p.Spec().MemoryMiB
+	if least == 0 || least >= most || !p.Spec().HasBalloon() {
+		return l, false, nil
+	}
+	now, err := p.Balloon(ctx)
+	return corememory.Lender{VMID: id, Min: least, Max: most, Now: now, Shares: conf.Shares()}, true, err
+}
+
+// hasBalloon reports whether conf asks for the device.
+func hasBalloon(conf *pveconf.Guest) bool {
+	mib, set := conf.BalloonMiB()
+	return !set || mib > 0
+}
+
+// changeBalloon has a guest that runs have what conf says of its balloon, and reports whether it can: the device is there from the start or not at all.
+func (x *Hotplug) changeBalloon(ctx context.Context, p *VM, conf *pveconf.Guest) (bool, error) {
+	s := p.Spec()
+	if hasBalloon(conf) != s.HasBalloon() {
+		return false, nil
+	}
+	if !s.HasBalloon() {
+		return true, nil
+	}
+	l, lends, err := lender(ctx, s.VMID, p, conf)
+	if err != nil {
+		return false, err
+	}
+	if !lends {
+		return true, p.SetBalloon(ctx, s.MemoryMiB)
+	}
+	// As if the node were neither short of memory nor had room: what that asks for is for the next look.
+	if mib, changes := corememory.Balloons(corememory.Reading{}, []corememory.Lender{l})[s.VMID]; changes {
+		return true, p.SetBalloon(ctx, mib)
+	}
+	return true, nil
+}

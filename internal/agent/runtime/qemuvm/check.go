@@ -1,0 +1,29 @@
+package qemuvm
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// CheckCloudInit says why a start could not generate the guest's cloud-init drive. It writes nothing.
+func CheckCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
+	d, ok := CloudInitDrive(conf)
+	if !ok {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+	defer cancel()
+	_, err := cloudInitImage(ctx, id, conf, d, set)
+	return err
+}
+
+// CheckSnippet says why cloud-init could not be given a snippet.
+func CheckSnippet(ctx context.Context, volume string, set storages.Set) error {
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+	defer cancel()
+	_, err := readSnippet(ctx, volume, set)
+	return err
+}

@@ -1,0 +1,228 @@
+package qemuvm
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io/fs"
+	"net/netip"
+	"os"
+	"path"
+	"path/filepath"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/core/cloudinit"
+	"sauh.dev/sauh/internal/core/crypt"
+	"sauh.dev/sauh/internal/core/iso9660"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// CloudInitVolume asks for the volume that guest id's cloud-init reads.
+func CloudInitVolume(id model.VMID, format storage.Format) storage.Allocation {
+	return storage.Allocation{VMID: id, Name: "vm-" + id.String() + "-cloudinit", Format: format, Size: cloudinit.DriveSize}
+}
+
+// CloudInitDrive is the drive of a guest that its cloud-init reads.
+func CloudInitDrive(conf *pveconf.Guest) (pveconf.Disk, bool) {
+	for _, d := range conf.Drives() {
+		if d.CloudInit() {
+			return d, true
+		}
+	}
+	return pveconf.Disk{}, false
+}
+
+// EnsureCloudInit makes the volume of a guest's cloud-init anew if it is not there: nothing lies in it that the configuration does not say.
+func EnsureCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
+	d, ok := CloudInitDrive(conf)
+	if !ok {
+		return nil
+	}
+	name, _ := state.VolumeStorage(d.Volume)
+	drv, err := set.Driver(name)
+	if err != nil {
+		return fmt.Errorf("%s: %w", d.Key, err)
+	}
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+	defer cancel()
+	if _, _, err = drv.File(ctx, d.Volume); !errors.Is(err, storage.ErrNotFound) {
+		return err
+	}
+	format := storage.Format(strings.TrimPrefix(path.Ext(d.Volume), "."))
+	v, err := drv.Allocate(ctx, CloudInitVolume(id, format))
+	if err == nil && v.ID != d.Volume {
+		return errors.Join(model.Errorf(model.ErrNotFound, "%s: volume %s does not exist", d.Key, d.Volume), drv.Delete(ctx, v.ID))
+	}
+	return err
+}
+
+// writeCloudInit writes what the guest's cloud-init reads into its drive, and returns what it was told. Nobody else may write there: the
+// caller is about to start the guest, or has taken the medium out. storage.ErrInUse while a QEMU elsewhere has it.
+func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, runDir string) (told map[string]string, err error) {
+	d, ok := CloudInitDrive(conf)
+	if !ok {
+		return nil, nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+	defer cancel()
+	image, err := cloudInitImage(ctx, id, conf, d, set)
+	if err != nil {
+		return nil, err
+	}
+	file, format, err := set.File(ctx, d.Volume)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", d.Key, err)
+	}
+	if err := qemu.WriteImage(ctx, file, format, image, filepath.Join(runDir, id.String()+".cloudinit")); err != nil {
+		return nil, fmt.Errorf("%s: %w", d.Key, err)
+	}
+	return cloudinit.Told(conf), nil
+}
+
+// cloudInitImage generates the content of the cloud-init drive d.
+func cloudInitImage(ctx context.Context, id model.VMID, conf *pveconf.Guest, d pveconf.Disk, set storages.Set) ([]byte, error) {
+	custom, err := customCloudInit(ctx, conf.CloudInit().Custom, set)
+	if err != nil {
+		return nil, fmt.Errorf("cicustom: %w", err)
+	}
+	label, files, err := cloudinit.New(id, conf, guestResolvers(os.DirFS("/"))).Files(custom)
+	if err != nil {
+		return nil, err
+	}
+	image, err := iso9660.Image(label, files)
+	if err != nil {
+		return nil, fmt.Errorf("%s: %w", d.Key, err)
+	}
+	return image, nil
+}
+
+// ReadMedia reads what a guest that runs finds on the disks that it only reads, by their volumes. What its configuration says by now may be something else.
+func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []move.Disk, set storages.Set) (map[string][]byte, error) {
+	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
+	defer cancel()
+	out := map[string][]byte{}
+	for _, d := range disks {
+		if !d.Medium {
+			continue
+		}
+		file, format, err := set.File(ctx, d.Volume)
+		if err != nil {
+			return nil, err
+		}
+		if out[d.Volume], err = qemu.ReadImage(ctx, file, format, s.CloudInitFile(id)); err != nil {
+			return nil, err
+		}
+		if n := len(out[d.Volume]); n > cloudinit.DriveSize {
+			return nil, model.Errorf(model.ErrInvalid, "%s is too large for a cloud-init drive (%d bytes); stop the guest and migrate it offline", d.Volume, n)
+		}
+	}
+	return out, nil
+}
+
+// CloudInitFile is a file for what a guest's cloud-init reads, on its way to or from the drive. Whoever uses it holds the guest's lock.
+func (s *Runtime) CloudInitFile(id model.VMID) string {
+	return filepath.Join(s.Paths.QEMURun(), id.String()+".cloudinit")
+}
+
+// DropCloudInit deletes what a guest that is elsewhere left here for its cloud-init, in the place of which another one comes. storage.ErrInUse if a process has it open, which
+// says that the storage is shared after all.
+func DropCloudInit(ctx context.Context, id model.VMID, drv storage.Driver) error {
+	all, err := drv.List(ctx)
+	if err != nil {
+		return err
+	}
+	for _, v := range all {
+		if v.VMID != id || !pveconf.IsCloudInit(v.ID) {
+			continue
+		}
+		if err := drv.Delete(ctx, v.ID); err != nil && !errors.Is(err, storage.ErrNotFound) {
+			return err
+		}
+	}
+	return nil
+}
+
+// customCloudInit reads the files that cicustom names.
+func customCloudInit(ctx context.Context, c pveconf.CICustom, set storages.Set) (cloudinit.Custom, error) {
+	var out cloudinit.Custom
+	for _, f := range []struct {
+		volume string
+		text   *[]byte
+	}{{c.User, &out.User}, {c.Network, &out.Network}, {c.Meta, &out.Meta}, {c.Vendor, &out.Vendor}} {
+		if f.volume == "" {
+			continue
+		}
+		text, err := readSnippet(ctx, f.volume, set)
+		if err != nil {
+			return out, err
+		}
+		*f.text = text
+	}
+	return out, nil
+}
+
+func readSnippet(ctx context.Context, volume string, set storages.Set) ([]byte, error) {
+	name, _ := state.VolumeStorage(volume)
+	drv, err := set.Driver(name)
+	if err != nil {
+		return nil, err
+	}
+	snippets, ok := drv.(storage.Snippeter)
+	if !ok {
+		return nil, model.Errorf(model.ErrInvalid, "storage %s does not support snippets; put %s on a directory storage", name, volume)
+	}
+	return snippets.Snippet(ctx, volume)
+}
+
+// guestResolvers returns the node's DNS settings for guests without their own. If the node uses only a local
+// resolver, which a guest cannot reach, they are that resolver's upstream servers.
+func guestResolvers(root fs.FS) cloudinit.Node {
+	n := readResolvers(root, "etc/resolv.conf")
+	for _, upstream := range []string{
+		"run/systemd/resolve/resolv.conf", "run/NetworkManager/no-stub-resolv.conf", "run/dnsmasq/resolv.conf",
+	} {
+		if len(n.NameServers) == 0 {
+			n.NameServers = readResolvers(root, upstream).NameServers
+		}
+	}
+	return n
+}
+
+// readResolvers reads a resolv.conf(5) without the addresses that are valid only on this node.
+func readResolvers(root fs.FS, file string) cloudinit.Node {
+	text, _ := fs.ReadFile(root, file) // a missing file has no settings
+	var n cloudinit.Node
+	for line := range strings.Lines(string(text)) {
+		f := strings.Fields(line)
+		switch {
+		case len(f) < 2:
+		case f[0] == "nameserver" && len(n.NameServers) < 3: // as many as the C library asks
+			if a, err := netip.ParseAddr(f[1]); err == nil && !a.IsLoopback() && !a.IsUnspecified() && a.Zone() == "" {
+				n.NameServers = append(n.NameServers, f[1])
+			}
+		case (f[0] == "search" || f[0] == "domain") && f[1] != ".": // systemd-resolved writes "." for none
+			n.SearchDomain = f[1]
+		}
+	}
+	return n
+}
+
+// HashPassword is the value of cipassword as it is kept. Windows must be told the password itself.
+func HashPassword(password, ostype string) string {
+	if crypt.IsHash(password) || strings.HasPrefix(ostype, "w") {
+		return password
+	}
+	var salt [crypt.MaxSalt]byte
+	_, _ = rand.Read(salt[:]) // crypto/rand never fails on Linux
+	return crypt.SHA512(password, crypt.Salt(salt[:]))
+}
+
+// EmptyDrive is a drive without a medium, in a guest's file.
+const EmptyDrive = "none,media=cdrom"

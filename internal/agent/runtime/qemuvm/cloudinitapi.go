@@ -1,0 +1,62 @@
+package qemuvm
+
+import (
+	"context"
+	"os"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/core/cloudinit"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// CloudInitsDeps are the dependencies of [CloudInits].
+type CloudInitsDeps struct {
+	Files     state.Guests
+	Processes *guest.Table
+}
+
+// CloudInits shows what this node's guests are told by their cloud-init drives; it implements api.CloudInit.
+type CloudInits struct{ CloudInitsDeps }
+
+// NewCloudInits returns a new [CloudInits]. It starts nothing.
+func NewCloudInits(d CloudInitsDeps) *CloudInits {
+	return &CloudInits{CloudInitsDeps: d}
+}
+
+// CloudInitRows implements api.CloudInit.
+func (c *CloudInits) CloudInitRows(_ context.Context, id model.VMID) ([]cloudinit.Row, error) {
+	f, err := c.Files.Readable(id)
+	if err != nil {
+		return nil, err
+	}
+	var told map[string]string
+	if p := Of(c.Processes.Get(id)); p != nil {
+		told = p.Spec().CloudInit
+	}
+	return cloudinit.Rows(f.Config, told), nil
+}
+
+// CloudInitText implements api.CloudInit.
+func (c *CloudInits) CloudInitText(_ context.Context, id model.VMID, kind string) (string, error) {
+	f, err := c.Files.Readable(id)
+	if err != nil {
+		return "", err
+	}
+	return cloudinit.New(id, f.Config, guestResolvers(os.DirFS("/"))).Dump(kind), nil
+}
+
+// RemakeCloudInit implements api.CloudInit.
+func (c *CloudInits) RemakeCloudInit(_ context.Context, id model.VMID) error {
+	f, err := c.Files.Readable(id)
+	if err != nil {
+		return err
+	}
+	if _, ok := CloudInitDrive(f.Config); !ok {
+		return model.Errorf(model.ErrInvalid, "guest %s has no cloud-init drive; add one with `sauh vm set %s --set scsi9=STORAGE:cloudinit`", id, id)
+	}
+	if c.Processes.Get(id) != nil || c.Processes.Unknown(id) != nil {
+		return model.Errorf(model.ErrBusy, "guest %s is running; stop and start it to regenerate its cloud-init drive", id)
+	}
+	return nil // its start does it
+}

@@ -1,0 +1,178 @@
+package qemuvm
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/qga"
+)
+
+// GuestAgentsDeps are the dependencies of [GuestAgents].
+type GuestAgentsDeps struct {
+	Files     state.Guests
+	Processes *guest.Table
+	// LeaveStopped is lifecycle.Power.LeaveStopped.
+	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
+	// BeginTrim lets a guest's discards reach its disks until end is called; see syncrep.Service.
+	BeginTrim func(id model.VMID) (end func(), err error)
+	Log       *slog.Logger
+}
+
+// GuestAgents speaks with the agents inside this node's guests; it implements api.GuestAgent. Each guest has one client, which everybody
+// shares: calls to one guest wait for one another, and nobody waits for another guest.
+type GuestAgents struct{ GuestAgentsDeps }
+
+// NewGuestAgents returns a new [GuestAgents]. It starts nothing.
+func NewGuestAgents(d GuestAgentsDeps) *GuestAgents {
+	return &GuestAgents{GuestAgentsDeps: d}
+}
+
+const (
+	// agentFileLimit bounds the reading or writing of a file as a whole: a guest may answer each piece of it in time and never end.
+	agentFileLimit = 2 * time.Minute
+	// trimLimit is for what has to visit all of a guest's disks.
+	trimLimit = 10 * time.Minute
+	// syncLimit is for what writes out the guest's memory first.
+	syncLimit = time.Minute
+)
+
+// agentOf is the client of a guest's agent, which has just answered. The errors are in Proxmox VE's words.
+func (g *GuestAgents) agentOf(ctx context.Context, id model.VMID) (*qga.Client, error) {
+	f, err := g.Files.Readable(id)
+	if err != nil {
+		return nil, err
+	}
+	if !f.Config.Agent() {
+		return nil, model.Errorf(model.ErrInvalid, "No QEMU guest agent configured; run `sauh vm set %s --set agent=1`, then stop and start the guest", id)
+	}
+	if err := g.Processes.Unknown(id); err != nil {
+		return nil, err
+	}
+	p := Of(g.Processes.Get(id))
+	switch {
+	case p == nil:
+		return nil, model.Errorf(model.ErrBusy, "VM %s is not running", id)
+	case p.Agent == nil:
+		return nil, model.Errorf(model.ErrUnavailable, "QEMU guest agent is not running: the guest was started without an agent port; run `sauh vm reboot %s` to add it", id)
+	}
+	if err := p.Agent.Ping(ctx); err != nil {
+		return nil, agentError(err)
+	}
+	return p.Agent, nil
+}
+
+// agentError puts what went wrong into Proxmox VE's words.
+func agentError(err error) error {
+	var refusal *qga.Error
+	switch {
+	case err == nil:
+		return nil
+	case errors.As(err, &refusal):
+		return model.Errorf(model.ErrInvalid, "Agent error: %s", refusal.Desc)
+	case errors.Is(err, qga.ErrSilent), errors.Is(err, model.ErrNotFound):
+		return model.Errorf(model.ErrUnavailable, "QEMU guest agent is not running")
+	}
+	return err
+}
+
+// AgentCommand implements api.GuestAgent.
+func (g *GuestAgents) AgentCommand(ctx context.Context, id model.VMID, command string) (json.RawMessage, error) {
+	c, err := g.agentOf(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	answer, err := g.command(ctx, c, id, command)
+	var refusal *qga.Error
+	if errors.As(err, &refusal) {
+		return state.MustJSON(map[string]*qga.Error{"error": refusal}), nil
+	}
+	return answer, agentError(err)
+}
+
+// command is AgentCommand for an agent that is there.
+func (g *GuestAgents) command(ctx context.Context, c *qga.Client, id model.VMID, command string) (json.RawMessage, error) {
+	limit := qga.DefaultTimeout
+	switch command {
+	case "ping":
+		return json.RawMessage("{}"), nil // it has just answered one
+	case "shutdown", "suspend-disk":
+		logf := func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
+		return json.RawMessage("{}"), g.LeaveStopped(ctx, id, logf, func() error { return c.Order(ctx, "guest-"+command, nil) })
+	case "suspend-ram", "suspend-hybrid":
+		return json.RawMessage("{}"), c.Order(ctx, "guest-"+command, nil)
+	case "fsfreeze-freeze", "fsfreeze-thaw":
+		limit = syncLimit
+	case "fstrim":
+		end, err := g.BeginTrim(id)
+		if err != nil {
+			return nil, err
+		}
+		defer end()
+		limit = trimLimit
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	return qga.Ask[json.RawMessage](ctx, c, "guest-"+command, nil)
+}
+
+// AgentExec implements api.GuestAgent.
+func (g *GuestAgents) AgentExec(ctx context.Context, id model.VMID, argv []string, input []byte) (int, error) {
+	c, err := g.agentOf(ctx, id)
+	if err != nil {
+		return 0, err
+	}
+	pid, err := c.Exec(ctx, qga.Program{Path: argv[0], Args: argv[1:], Input: input, Capture: true})
+	return pid, agentError(err)
+}
+
+// AgentExecStatus implements api.GuestAgent.
+func (g *GuestAgents) AgentExecStatus(ctx context.Context, id model.VMID, pid int) (api.ExecStatus, error) {
+	c, err := g.agentOf(ctx, id)
+	if err != nil {
+		return api.ExecStatus{}, err
+	}
+	s, err := c.ExecStatus(ctx, pid)
+	return api.ExecStatus{
+		Exited: s.Exited, Code: s.ExitCode, Signal: s.Signal, Out: s.Out, Err: s.Err, OutCut: s.Cut, ErrCut: s.ErrCut,
+	}, agentError(err)
+}
+
+// AgentReadFile implements api.GuestAgent.
+func (g *GuestAgents) AgentReadFile(ctx context.Context, id model.VMID, path string, offset int64, count int) ([]byte, bool, error) {
+	c, err := g.agentOf(ctx, id)
+	if err != nil {
+		return nil, false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, agentFileLimit)
+	defer cancel()
+	data, more, err := c.ReadFile(ctx, path, offset, count)
+	return data, more, agentError(err)
+}
+
+// AgentWriteFile implements api.GuestAgent.
+func (g *GuestAgents) AgentWriteFile(ctx context.Context, id model.VMID, path string, data []byte, add bool) error {
+	c, err := g.agentOf(ctx, id)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, agentFileLimit)
+	defer cancel()
+	return agentError(c.WriteFile(ctx, path, data, add))
+}
+
+// AgentSetPassword implements api.GuestAgent.
+func (g *GuestAgents) AgentSetPassword(ctx context.Context, id model.VMID, user, password string, crypted bool) error {
+	c, err := g.agentOf(ctx, id)
+	if err != nil {
+		return err
+	}
+	return agentError(c.SetPassword(ctx, user, password, crypted))
+}

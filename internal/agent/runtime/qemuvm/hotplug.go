@@ -1,0 +1,413 @@
+package qemuvm
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// HotplugDeps are the dependencies of [Hotplug].
+type HotplugDeps struct {
+	Node      string
+	Log       *slog.Logger
+	Store     store.Store
+	Files     state.Guests
+	Locks     *guest.Locks
+	Storages  *storages.Service
+	Runtime   *Runtime
+	Protector *guest.Protector
+	Memory    *guest.Memory
+	Volumes   *guest.Volumes
+	// Admit returns an error while another generation of the cluster can write to the guest's shared storages.
+	Admit func(context.Context, *pveconf.Guest, storages.Set) error
+	// BeforeDiskChange suspends synchronous replication until the guest is unlocked.
+	BeforeDiskChange func(context.Context, model.VMID, *pveconf.Guest) error
+}
+
+// Hotplug applies configuration changes to running virtual machines.
+type Hotplug struct{ HotplugDeps }
+
+// NewHotplug returns a new [Hotplug]. It starts nothing.
+func NewHotplug(d HotplugDeps) *Hotplug {
+	return &Hotplug{HotplugDeps: d}
+}
+
+// carryDeadline bounds the time in which a machine that runs takes a change: a guest may release several devices one after the other.
+const carryDeadline = time.Minute
+
+// carried are keys whose change was carried to a machine that runs.
+type carried struct {
+	taken   []string // the machine is so now
+	refused []string // it cannot be: what waited is forgotten
+	resized bool     // the machine has other processors or memory than the file says, and perhaps than anybody wanted
+}
+
+// Apply has the machine that runs take what waits for the given keys, as far as it can now, and writes that into the guest's file. The
+// rest goes on waiting. free are volumes to be deleted. The caller holds the guest's lock.
+func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string, logf func(string, ...any)) (free []string, err error) {
+	// Whoever asked may leave; what is begun is brought to an end.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), carryDeadline)
+	defer cancel()
+	conf, err := state.ReadGuest(ctx, x.Store, x.Node, id)
+	if err != nil {
+		return nil, err
+	}
+	waiting, err := pending.Keys(conf)
+	if err != nil {
+		return nil, err
+	}
+	waiting = slices.DeleteFunc(waiting, func(key string) bool { return !slices.Contains(keys, key) || pending.PartOf(key) == pending.Fixed })
+	if len(waiting) == 0 {
+		return nil, nil
+	}
+	if i := slices.Index(waiting, "hotplug"); i > 0 { // it says what may be plugged
+		waiting = slices.Insert(slices.Delete(waiting, i, i+1), 0, "hotplug")
+	}
+	if slices.ContainsFunc(waiting, func(key string) bool { return isDevice(key) || isPlugged(key) && p.Spec().Grows() }) {
+		if err := p.Look(ctx); err != nil {
+			return nil, fmt.Errorf("the change is pending: %w", err)
+		}
+	}
+	var c carried
+	var errs []error
+	for _, key := range waiting {
+		taken, err := x.change(ctx, id, p, conf, key)
+		is := "is unchanged"
+		if size, other := sizesOf(conf, p.Spec())[key]; other {
+			is = "is " + size + " now"
+		}
+		var held *qemu.HeldError
+		switch {
+		case errors.As(err, &held) || errors.Is(err, model.ErrUnavailable):
+			errs = append(errs, fmt.Errorf("the change to %s is pending, it %s: %w", key, is, err))
+		case err != nil:
+			c.refused = append(c.refused, key)
+			errs = append(errs, fmt.Errorf("%s %s: %w", key, is, err))
+		case taken:
+			c.taken = append(c.taken, key)
+			if _, err := pending.Apply(conf, key); err != nil {
+				return nil, err
+			}
+			logf("applied %s to the running guest", key)
+			for _, line := range p.Spec().Overrides() {
+				if strings.HasPrefix(line, key+":") {
+					logf("NOTE: %s", line)
+				}
+			}
+		default:
+			if why := PendingReason(p.Spec(), conf, key); why != "" {
+				logf("%s is pending until the next start: %s", key, why)
+			}
+		}
+	}
+	c.resized = len(sizesOf(conf, p.Spec())) > 0
+	free, err = x.note(ctx, id, p, c)
+	return free, errors.Join(append(errs, err)...)
+}
+
+// isDevice reports whether a key is a disk or a card.
+func isDevice(key string) bool {
+	part := pending.PartOf(key)
+	return part == pending.Card || part == pending.Disk
+}
+
+// isPlugged reports whether a key says of which devices a machine is made that can be plugged in and out.
+func isPlugged(key string) bool {
+	part := pending.PartOf(key)
+	return isDevice(key) || part == pending.CPUs || part == pending.Memory
+}
+
+// note writes into a guest's file what became of its changes.
+func (x *Hotplug) note(ctx context.Context, id model.VMID, p *VM, c carried) (free []string, err error) {
+	if len(c.taken)+len(c.refused) == 0 && !c.resized {
+		return nil, nil
+	}
+	err = state.EditFile(ctx, x.Store, "record applied changes in the guest "+id.String()+" configuration", model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
+		conf, err := pveconf.ParseGuest(old)
+		if err != nil {
+			return nil, err
+		}
+		had := conf.Unused()
+		if free, err = pending.Apply(conf, c.taken...); err != nil {
+			return nil, err
+		}
+		for key, value := range sizesOf(conf, p.Spec()) {
+			if err := conf.Set(key, value); err != nil {
+				return nil, err
+			}
+		}
+		_, err = pending.Note(conf, pending.Edit{Revert: c.refused})
+		pending.KeepOwn(conf, id, had)
+		return conf.Bytes(), err
+	})
+	return free, err
+}
+
+// change has a machine that runs take what waits for one key, and reports whether it has it. Errors as [qemu.Process.Change].
+func (x *Hotplug) change(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string) (taken bool, err error) {
+	next := conf.Clone()
+	if _, err := pending.Apply(next, key); err != nil {
+		return false, err
+	}
+	switch part := pending.PartOf(key); part {
+	case pending.Switch:
+		value, _ := next.Get(key)
+		return pending.SwitchNow(conf, value), nil
+	case pending.Card, pending.Disk:
+		return x.changeDevice(ctx, id, p, next, key, pending.Pluggable(conf, part))
+	case pending.CPUs, pending.Memory:
+		return x.resize(ctx, p, next, part)
+	case pending.Balloon:
+		return x.changeBalloon(ctx, p, next)
+	case pending.Share:
+		err := p.ShareCPU(next.CPULimit(), next.CPUUnits())
+		if errors.Is(err, fs.ErrNotExist) {
+			return false, nil // this node's cgroups have no controller cpu; the next start may be elsewhere
+		}
+		return err == nil, err
+	default:
+		return false, nil
+	}
+}
+
+func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string, pluggable bool) (taken bool, err error) {
+	set, err := x.Storages.Read(ctx)
+	if err != nil {
+		return false, err
+	}
+	now := p.Spec()
+	next, err := machineWith(ctx, now, conf, key, x.Runtime.Resolver(set))
+	if err != nil {
+		return false, err
+	}
+	if next.DiskCacheMiB() > now.DiskCacheMiB() {
+		if err := LimitMemory(sys.Cgroup(x.Runtime.Paths.CgroupOf(id.String())), next, next.MemoryMiB); err != nil {
+			return false, err
+		}
+	}
+	way := now.WayTo(next, key)
+	if (way == qemu.InPlace || way == qemu.Exchange && pluggable) && (isHardDisk(now, key) || isHardDisk(next, key)) {
+		if err := x.BeforeDiskChange(ctx, id, conf); err != nil {
+			return false, err
+		}
+	}
+	switch way {
+	case qemu.Same:
+		return true, nil
+	case qemu.Restart:
+		return false, nil
+	case qemu.Exchange:
+		if !pluggable {
+			return false, nil
+		}
+		if err := x.takeOut(ctx, p, key); err != nil {
+			return false, err
+		}
+	case qemu.InPlace:
+	}
+	if err := x.prepare(ctx, id, conf, next, key, set); err != nil {
+		return false, errors.Join(err, x.putBack(ctx, p, now, key))
+	}
+	if err := p.Change(ctx, next, key); err != nil {
+		return false, errors.Join(err, x.putBack(ctx, p, now, key))
+	}
+	return true, nil
+}
+
+func isHardDisk(s qemu.Spec, key string) bool {
+	d, ok := s.Disk(key)
+	return ok && !d.CDROM
+}
+
+// machineWith is the machine now with the disk or card key as conf has it, or without it.
+func machineWith(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string, r qemu.Resolver) (qemu.Spec, error) {
+	for _, c := range conf.Drives() {
+		if c.Key != key {
+			continue
+		}
+		d, err := qemu.DiskFromConfig(ctx, c, r)
+		return now.WithDisk(d), err
+	}
+	for _, c := range conf.Nets() {
+		if c.Key != key {
+			continue
+		}
+		n, err := qemu.NICFromConfig(now.VMID, c, r)
+		return now.WithNIC(n), err
+	}
+	return now.Without(key), nil
+}
+
+// takeOut takes a device out of the machine, and its tap out of the node.
+func (x *Hotplug) takeOut(ctx context.Context, p *VM, key string) error {
+	now := p.Spec()
+	if err := p.Change(ctx, now.Without(key), key); err != nil {
+		return err
+	}
+	x.forgetTap(ctx, now, key)
+	return nil
+}
+
+func (x *Hotplug) forgetTap(ctx context.Context, s qemu.Spec, key string) {
+	if n, ok := s.NIC(key); ok {
+		removeTaps(ctx, x.Log, qemu.Spec{NICs: []qemu.NIC{n}})
+	}
+}
+
+// prepare makes what the node must have for a disk or card of the machine next: the guard knows the storages that the guest writes to, and the
+// card's tap is where it belongs.
+func (x *Hotplug) prepare(ctx context.Context, id model.VMID, conf *pveconf.Guest, next qemu.Spec, key string, set storages.Set) error {
+	n, isCard := next.NIC(key)
+	if !isCard {
+		if _, isDisk := next.Disk(key); isDisk {
+			if err := x.Admit(ctx, conf, set); err != nil {
+				return err
+			}
+		}
+		if !x.Protector.Guards(id) {
+			return nil
+		}
+		return x.Protector.Protect(ctx, id, conf, set, x.Protector.Term())
+	}
+	if err := x.Runtime.bridgeThere(ctx, key, n.Bridge); err != nil || n.Tap == "" {
+		return err
+	}
+	return x.Runtime.makeTap(ctx, next, n)
+}
+
+// putBack gives the machine the device key again that it had as old, if that was taken out for another one.
+func (x *Hotplug) putBack(ctx context.Context, p *VM, old qemu.Spec, key string) error {
+	now := p.Spec()
+	_, hasDisk := now.Disk(key)
+	_, hasCard := now.NIC(key)
+	if hasDisk || hasCard {
+		return nil
+	}
+	x.forgetTap(ctx, old, key)
+	if n, ok := old.NIC(key); ok && n.Tap != "" {
+		if err := x.Runtime.makeTap(ctx, old, n); err != nil {
+			return err
+		}
+	}
+	return p.Change(ctx, old, key)
+}
+
+// settle brings the machine that runs, what is known of it and the guest's file into agreement about what has happened. It plugs nothing.
+func (x *Hotplug) settle(ctx context.Context, id model.VMID, p *VM) error {
+	before := p.Spec()
+	if err := p.Look(ctx); err != nil {
+		return err
+	}
+	now := p.Spec()
+	for _, n := range before.NICs {
+		if _, there := now.NIC(n.ID); !there {
+			x.forgetTap(ctx, before, n.ID)
+		}
+	}
+	conf, err := state.ReadGuest(ctx, x.Store, x.Node, id)
+	if err != nil {
+		return err
+	}
+	waiting, err := pending.Keys(conf)
+	if err != nil {
+		return err
+	}
+	c := carried{resized: len(sizesOf(conf, now)) > 0}
+	for _, key := range waiting {
+		if has, err := x.has(ctx, now, conf, key); err != nil {
+			return err
+		} else if has {
+			c.taken = append(c.taken, key)
+		}
+	}
+	free, err := x.note(ctx, id, p, c)
+	if err != nil {
+		return err
+	}
+	return x.Volumes.Free(ctx, id, free, func(format string, args ...any) {
+		x.Log.Info("guest updated: "+fmt.Sprintf(format, args...), "vmid", id)
+	})
+}
+
+// has reports whether the machine now has what waits for a key already.
+func (x *Hotplug) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string) (bool, error) {
+	next := conf.Clone()
+	_, err := pending.Apply(next, key)
+	switch {
+	case err != nil:
+		return false, err
+	case key == "cpulimit":
+		return next.CPULimit() == now.CPULimit, nil
+	case key == "cpuunits":
+		return next.CPUUnits() == now.CPUUnits, nil
+	case !isPlugged(key):
+		return false, nil
+	}
+	if !isDevice(key) {
+		_, left, err := towards(now, next, pending.PartOf(key))
+		return err == nil && left == "", nil
+	}
+	set, err := x.Storages.Read(ctx)
+	if err != nil {
+		return false, err
+	}
+	s, err := machineWith(ctx, now, next, key, x.Runtime.Resolver(set))
+	return err == nil && now.WayTo(s, key) == qemu.Same, nil
+}
+
+// Follow settles what an earlier agent left, and what the guest does later than it was asked to, until ctx is done.
+func (x *Hotplug) Follow(ctx context.Context, id model.VMID, p *VM) {
+	f, err := x.Files.Own(id)
+	left := err == nil && len(f.Config.Sections()) > 0 // perhaps changes that the machine has already
+	for ctx.Err() == nil {
+		if conn, err := p.QMP(ctx); err == nil {
+			events := conn.Subscribe(ctx)
+			left = x.trySettle(ctx, id, p, left)
+			for ev := range events {
+				if ev.Name == "DEVICE_DELETED" || ev.Name == "ACPI_DEVICE_OST" { // the latter alone where a processor goes without KVM
+					left = x.trySettle(ctx, id, p, left)
+				}
+			}
+		}
+		state.Sleep(ctx, followPause)
+	}
+}
+
+// followPause is the time between two tries to reach a monitor, or to get a guest's lock.
+const followPause = time.Second
+
+// trySettle settles if there is a reason to: then alone it takes the guest's lock, which people would find taken.
+func (x *Hotplug) trySettle(ctx context.Context, id model.VMID, p *VM, must bool) (left bool) {
+	for ctx.Err() == nil {
+		if agrees, err := p.Agrees(ctx); err != nil || agrees && !must {
+			return must
+		}
+		unlock, err := x.Locks.TryLock(id, guest.LockDeviceSync)
+		if err == nil {
+			err = x.settle(ctx, id, p)
+			unlock()
+			if err == nil {
+				return false
+			}
+			x.Log.Warn("guest configuration may not match the running guest", "vmid", id, "err", err)
+			return true
+		}
+		state.Sleep(ctx, followPause)
+	}
+	return must
+}

@@ -1,0 +1,171 @@
+package qemuvm
+
+import (
+	"context"
+	"encoding/json"
+	"log/slog"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/network"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// RuntimeDeps are the dependencies of [Runtime].
+type RuntimeDeps struct {
+	Node   string
+	Paths  nodeconfig.Paths
+	Log    *slog.Logger
+	Host   *hostinfo.Host
+	Roster state.Roster
+	// PrepareNICs returns when a guest's firewall rules and addresses are in place.
+	PrepareNICs func(context.Context, model.VMID) error
+	// ReplicatesDisk reports whether a guest's synchronous replication job includes the disk with a key. It may be nil.
+	ReplicatesDisk func(id model.VMID, key string) bool
+}
+
+// Runtime runs QEMU virtual machines.
+type Runtime struct{ RuntimeDeps }
+
+// NewRuntime returns a new [Runtime]. It starts nothing.
+func NewRuntime(d RuntimeDeps) *Runtime {
+	return &Runtime{RuntimeDeps: d}
+}
+
+var _ guest.Runtime = (*Runtime)(nil)
+
+// Kind implements guest.Runtime.
+func (s *Runtime) Kind() model.GuestKind { return model.VM }
+
+// Ready implements guest.Runtime: it waits for the accelerator probe.
+func (s *Runtime) Ready(ctx context.Context) error { return s.Host.AwaitAccel(ctx) }
+
+// List implements guest.Runtime.
+func (s *Runtime) List() ([]model.VMID, error) { return qemu.List(s.Paths.QEMURun()) }
+
+// Adopt implements guest.Runtime.
+func (s *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, error) {
+	p, err := qemu.Adopt(ctx, s.Paths.QEMURun(), id)
+	if err != nil {
+		return nil, err
+	}
+	incoming := p.Spec().Incoming && s.NeverRan(ctx, id, p)
+	if err := p.SetPrecedence(qemu.Usual); err != nil && !incoming { // an agent that ended while the guest caught up has left it first
+		s.Log.Warn("cannot apply the guest's CPU limit and weight", "err", err)
+	}
+	return NewVM(p, incoming, s.Log).Entry, nil
+}
+
+// Plan implements guest.Runtime. It creates the cloud-init volume if that is missing. If a Windows guest boots
+// without a machine version, it adds one to conf, which the caller stores.
+func (s *Runtime) Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, from *pveconf.SavedMemory) (guest.Plan, error) {
+	if err := EnsureCloudInit(ctx, id, conf, set); err != nil {
+		return nil, err
+	}
+	pin := from == nil && conf.NeedsMachineVersion()
+	if pin {
+		if err := conf.PinMachine(s.MachineVersion()); err != nil {
+			return nil, err
+		}
+	}
+	spec, err := s.Spec(ctx, id, conf, set)
+	if pin {
+		spec.Notes = append(spec.Notes, "machine: pinned to "+conf.Machine()+", because Windows needs stable hardware")
+	}
+	if err == nil && from != nil {
+		spec, err = spec.ForMemory(ctx, from.Machine, from.CPU, s.Resolver(set))
+	}
+	if err != nil {
+		return nil, err
+	}
+	return vmPlan{s, conf, spec, set}, nil
+}
+
+// Resolver resolves the references of a configuration on this node.
+func (s *Runtime) Resolver(set storages.Set) Resolver { return Resolver{set, s.Host, s.Roster} }
+
+// vmPlan is a virtual machine that is ready to start.
+type vmPlan struct {
+	rt   *Runtime
+	conf *pveconf.Guest
+	spec qemu.Spec
+	set  storages.Set
+}
+
+func (p vmPlan) MemoryMiB() int64 { return p.spec.MemoryMiB }
+
+func (p vmPlan) Notes() []string { return p.spec.Notes }
+
+func (p vmPlan) Check() error { return qemu.CheckFiles(p.spec) }
+
+// Start writes the cloud-init drive and starts QEMU.
+func (p vmPlan) Start(ctx context.Context, group sys.Cgroup, log guest.Logf) (*guest.Process, error) {
+	var err error
+	if p.spec.CloudInit, err = writeCloudInit(ctx, p.spec.VMID, p.conf, p.set, p.spec.RunDir); err != nil {
+		return nil, err
+	}
+	return p.rt.StartSpec(ctx, p.spec, group, log)
+}
+
+// Spec resolves a configuration for this node.
+func (s *Runtime) Spec(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) (qemu.Spec, error) {
+	accel, _, err := s.Host.QEMU()
+	if err != nil {
+		return qemu.Spec{}, err
+	}
+	for _, n := range conf.Nets() {
+		if err := s.bridgeThere(ctx, n.Key, n.Bridge); err != nil {
+			return qemu.Spec{}, err
+		}
+	}
+	return s.withDefaultKeyboard(qemu.FromConfig(ctx, id, conf, s.Paths.QEMURun(), accel.Name, s.Resolver(set)))
+}
+
+// IncomingSpec is the Spec with which a guest that runs elsewhere arrives here; machine is what the source says of it.
+func (s *Runtime) IncomingSpec(ctx context.Context, id model.VMID, machine []byte, set storages.Set) (qemu.Spec, error) {
+	var runs qemu.Spec
+	if err := json.Unmarshal(machine, &runs); err != nil || runs.VMID != id {
+		return runs, model.Errorf(model.ErrInvalid, "the source did not send the running configuration of guest %s; check that both nodes run the same version", id)
+	}
+	accel, _, err := s.Host.QEMU()
+	if err != nil {
+		return runs, err
+	}
+	for _, n := range runs.NICs {
+		if err := s.bridgeThere(ctx, n.ID, n.Bridge); err != nil {
+			return runs, err
+		}
+	}
+	return qemu.Relocate(ctx, runs, s.Paths.QEMURun(), accel.Name, s.Resolver(set))
+}
+
+// bridgeThere refuses a card's bridge that this node does not have; "" is none.
+func (s *Runtime) bridgeThere(ctx context.Context, key, bridge string) error {
+	if bridge == "" {
+		return nil
+	}
+	if ok, err := network.BridgeExists(ctx, bridge); err != nil || !ok {
+		return model.Errorf(model.ErrNotFound, "%s: bridge '%s' does not exist on node %s", key, bridge, s.Node)
+	}
+	return nil
+}
+
+// NeverRan reports whether an incoming QEMU still waits for its guest, or has it
+// and no agent has settled yet whose it is: then the migration's note is there.
+func (s *Runtime) NeverRan(ctx context.Context, id model.VMID, p *qemu.Process) bool {
+	if _, err := (move.DirNotes{Dir: s.Paths.QEMURun()}).Load(id); err == nil {
+		return true
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
+	defer cancel()
+	state, err := p.Status(ctx)
+	return err == nil && state.Status == "inmigrate"
+}

@@ -1,0 +1,112 @@
+package migration_test
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/agent/transfer/migration"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestAMigrationGoesByWhatIsSaidNearest(t *testing.T) {
+	dc := pveconf.DatacenterMigration{Insecure: true, Network: "10.1.0.0/16", LimitKiB: 2048}
+	for name, c := range map[string]struct {
+		r     api.MigrateRequest
+		guest string
+		dc    pveconf.DatacenterMigration
+		want  func(*migrate.Config)
+	}{
+		"nothing is said": {want: func(*migrate.Config) {}},
+		"by datacenter": {dc: dc, want: func(c *migrate.Config) {
+			c.Stream, c.Bandwidth = migrate.Stream{Network: dc.Network}, 2<<20
+		}},
+		"by the guest":    {guest: "migrate_speed: 1\nmigrate_downtime: 2\n", dc: pveconf.DatacenterMigration{LimitKiB: 2048}, want: twoSeconds},
+		"by the person":   {r: api.MigrateRequest{Type: "secure", Network: "10.2.0.0/16", BandwidthKiB: api.NoLimit}, dc: dc, want: func(c *migrate.Config) { c.Stream.Network = "10.2.0.0/16" }},
+		"not compressed":  {r: api.MigrateRequest{Compression: "none"}, want: func(c *migrate.Config) { c.Stream.Compression = "" }},
+		"a shorter pause": {r: api.MigrateRequest{Downtime: 50 * time.Millisecond}, guest: "migrate_downtime: 2\n", want: func(c *migrate.Config) { c.Downtime = 50 * time.Millisecond }},
+		"zstd, one way":   {r: api.MigrateRequest{Compression: "zstd", Channels: 1}, want: func(c *migrate.Config) { c.Stream.Compression, c.Stream.Channels = "zstd", 1 }},
+		"post-copy": {r: api.MigrateRequest{Convergence: "postcopy"}, want: func(c *migrate.Config) {
+			c.Converge, c.Stream = migrate.Postcopy, migrate.Stream{Secure: true, Postcopy: true}
+		}},
+		"post-copy for all": {dc: pveconf.DatacenterMigration{Convergence: "postcopy"}, want: func(c *migrate.Config) {
+			c.Converge, c.Stream = migrate.Postcopy, migrate.Stream{Secure: true, Postcopy: true}
+		}},
+		"post-copy for others": {r: api.MigrateRequest{Convergence: "none"}, dc: pveconf.DatacenterMigration{Convergence: "postcopy"}, want: func(c *migrate.Config) { c.Converge = migrate.Patience }},
+		"multipath, plain":     {r: api.MigrateRequest{Multipath: "1", Type: "insecure"}, want: func(c *migrate.Config) { c.Stream = migrate.Stream{MPTCP: true} }},
+		"multipath for all":    {dc: pveconf.DatacenterMigration{Multipath: true}, want: func(c *migrate.Config) { c.Stream.MPTCP = true }},
+		"multipath for others": {r: api.MigrateRequest{Multipath: "0"}, dc: pveconf.DatacenterMigration{Multipath: true}, want: func(*migrate.Config) {}},
+		"compressed, plain":    {r: api.MigrateRequest{Compression: "zstd", Type: "insecure"}, want: func(c *migrate.Config) { c.Stream = migrate.Stream{Channels: 2, Compression: "zstd"} }},
+	} {
+		t.Run(name, func(t *testing.T) {
+			guest, err := pveconf.ParseGuest([]byte(c.guest))
+			testutil.Must(t, err)
+			got, instead, err := migration.MoveConfig(c.r, guest, c.dc, false, nil)
+			testutil.Must(t, err)
+			if instead != "" {
+				t.Errorf("it is told %q", instead)
+			}
+			want := migrate.Defaults()
+			c.want(&want)
+			if diff := cmp.Diff(want, got); diff != "" {
+				t.Error(diff)
+			}
+		})
+	}
+	empty, err := pveconf.ParseGuest(nil)
+	testutil.Must(t, err)
+	_, _, err = migration.MoveConfig(api.MigrateRequest{Convergence: "postcopy", Compression: "zstd"}, empty, pveconf.DatacenterMigration{}, false, nil)
+	if err == nil || !strings.Contains(err.Error(), "post-copy uses one connection") {
+		t.Errorf("post-copy with zstd: %v", err)
+	}
+}
+
+func twoSeconds(c *migrate.Config) {
+	c.Bandwidth, c.Downtime, c.MaxDowntime, c.SwitchoverLimit = 1<<20, 2*time.Second, 2*time.Second, 10*time.Second
+}
+
+func TestPostcopyForAllKeepsNoGuestFromMovingThatCannotDoIt(t *testing.T) {
+	n := agenttest.NewAPINode(t, 100)
+	n.Put(state.DatacenterKey, "convergence: postcopy\n")
+	n.AddRunning(100)
+	n.Sync()
+	moves, p := n.Member.MigrationSource, qemuvm.Of(n.Member.Processes.Get(100))
+	f, err := moves.Files.Own(100)
+	testutil.Must(t, err)
+	disks, to := []move.Disk{{Volume: "own:100/vm-100-disk-0.raw"}}, model.Node{QEMU: "10.0.2"}
+	usual := migrate.Defaults()
+	usual.Disks = true
+	got, instead, err := moves.Settings(api.MigrateRequest{}, f, p, to, disks)
+	testutil.Must(t, err)
+	if diff := cmp.Diff(usual, got); diff != "" || !strings.Contains(instead, "using throttling instead of post-copy (set in datacenter.cfg)") {
+		t.Errorf("it is told %q\n%s", instead, diff)
+	}
+	asked := api.MigrateRequest{Convergence: "postcopy"}
+	_, _, err = moves.Settings(asked, f, p, to, disks)
+	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy is not supported when migrating local disks; choose throttle or none")
+	if _, _, err := moves.Settings(asked, f, nil, to, disks); err != nil {
+		t.Errorf("while it is off: %v", err)
+	}
+	if got, _, err := moves.Settings(api.MigrateRequest{}, f, p, to, nil); err != nil || got.Converge != migrate.Postcopy {
+		t.Errorf("without such disks it moves by %s: %v", got.Converge, err)
+	}
+
+	to.QEMU = "8.2.1"
+	got, instead, err = moves.Settings(api.MigrateRequest{}, f, p, to, nil)
+	testutil.Must(t, err)
+	if diff := cmp.Diff(migrate.Defaults(), got); diff != "" || !strings.Contains(instead, "WARN: convergence: using throttling instead of post-copy (set in datacenter.cfg): post-copy requires QEMU 10 or later on both nodes, but one has 8.2.1") {
+		t.Errorf("to an old QEMU; it is told %q\n%s", instead, diff)
+	}
+	_, _, err = moves.Settings(asked, f, p, to, nil)
+	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy requires QEMU 10 or later on both nodes, but one has 8.2.1; choose throttle or none")
+}

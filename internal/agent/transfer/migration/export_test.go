@@ -1,0 +1,102 @@
+package migration
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// These give the package's external tests, which use the agenttest fixture, access to its internals.
+
+func (a *Target) Allocate(ctx context.Context, id model.VMID, disks []move.Disk, content map[string][]byte) (map[string]string, error) {
+	return a.allocate(ctx, id, disks, content)
+}
+
+func (a *Target) CatchUp(p *qemuvm.VM) { a.catchUp(p) }
+
+func (a *Target) Check(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {
+	return a.check(ctx, peer, r)
+}
+
+func (a *Target) Panicked(ctx context.Context, peer string, r panickedRequest) (struct{}, error) {
+	return a.panicked(ctx, peer, r)
+}
+
+func (a *Target) ProtectIncoming(ctx context.Context, id model.VMID) error {
+	return a.protectIncoming(ctx, id)
+}
+
+func (a *Target) StartIncoming(ctx context.Context, r move.StartRequest) (move.QEMU, error) {
+	return a.startIncoming(ctx, r)
+}
+
+var AsLong = asLong
+
+func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to model.Node, along []move.Disk) (migrate.Config, string, error) {
+	return d.config(r, f, p, to, along)
+}
+
+func (d *Source) DisksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]move.Disk, error) {
+	return d.disksAlong(ctx, f, p, set, to)
+}
+
+func (d *Source) HandOver(ctx context.Context, id model.VMID, p *qemuvm.VM, target string, say func(format string, args ...any)) {
+	d.handOver(ctx, id, p, target, say)
+}
+
+func (d *Source) Leave(id model.VMID, disks []move.Disk, left bool) error {
+	return d.leave(id, disks, left)
+}
+
+func (d *Source) StillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []move.Disk) (state.Guest, error) {
+	return d.stillAlong(ctx, f, p, api.MigrateRequest{TargetStorage: to}, along)
+}
+
+func (l *Queue) ShareMiB() int64 { return l.shareMiB() }
+
+func (l *Leftovers) Add(id model.VMID, volume string) error { return l.add(id, volume) }
+
+func (l *Leftovers) Clear(ctx context.Context, id model.VMID, logf func(string, ...any)) error {
+	return l.clear(ctx, id, logf)
+}
+
+func (l *Leftovers) Volumes(id model.VMID) ([]string, error) { return l.volumes(id) }
+
+var LengthOf = lengthOf
+
+var MoveConfig = moveConfig
+
+func (m *Shared) Find(ctx context.Context, id model.VMID) (move.QEMU, error) { return m.find(ctx, id) }
+
+type PanickedRequest = panickedRequest
+
+const VolumePath = volumePath
+
+func (d *Source) CheckSnapshots(f state.Guest, target string, disks []move.Disk) error {
+	return d.checkSnapshots(f, target, disks)
+}
+
+func (d *Source) CheckNFS(ctx context.Context, s qemu.Spec, to model.Node) error {
+	return d.checkNFS(ctx, s, to)
+}
+
+func (l *Leftovers) Create(
+	ctx context.Context, id model.VMID, drv storage.Driver, on string,
+	build func(context.Context) (storage.Volume, error),
+) (storage.Volume, error) {
+	return l.create(ctx, id, drv, move.Disk{Storage: on}, build)
+}
+
+func (l *Leftovers) LeftAt(noted string, at storage.Mark) { l.leftAt(noted, at) }
+
+func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []move.Disk) error {
+	return l.reattached(ctx, id, disks)
+}

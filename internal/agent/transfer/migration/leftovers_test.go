@@ -1,0 +1,143 @@
+package migration_test
+
+import (
+	"context"
+	"errors"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestAVolumeIsKeptAsLongAsItsGuestIsHereAndNamesIt(t *testing.T) {
+	const volume = "own:100/vm-100-disk-0.raw"
+	here, there, intent := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100), model.IntentPrefix+"100"
+	for name, c := range map[string]struct {
+		store       map[string]string
+		stays, open bool // the volume; its note
+	}{
+		"the guest moved here, or stayed": {map[string]string{here: "virtio0: " + volume + "\n"}, true, false},
+		"a snapshot has it":               {map[string]string{here: "memory: 32\n\n[one]\nvirtio0: " + volume + "\n"}, true, false},
+		"the guest is elsewhere":          {map[string]string{there: "virtio0: " + volume + "\n"}, false, false},
+		"the guest came back without it":  {map[string]string{here: "virtio0: own:100/vm-100-disk-1.raw\n"}, false, false},
+		"the guest is gone":               {nil, false, false},
+		"another guest has it":            {map[string]string{model.GuestConfigKey("n1", 101): "virtio0: " + volume + "\n"}, true, false},
+		"the guest went on from a copy":   {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"]}`}, true, false},
+		"it did so long ago":              {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","volumes":["` + volume + `"],"settled":true}`}, false, false},
+		"the guest went on without it":    {map[string]string{there: "memory: 32\n", model.FailoverKey(100, "n1"): `{"to":"n2","settled":true,"left":{"virtio1":"` + volume + `,size=1G"}}`}, true, false},
+		"it left it and has no copies":    {map[string]string{there: "memory: 32\n", model.LeftKey(100, "n1"): `{"virtio1":"` + volume + `,size=1G"}`}, true, false},
+		"it is on its way":                {map[string]string{there: "memory: 32\n", intent: `{"vmid":100,"source":"n2","target":"n1"}`}, true, true},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := agenttest.NewNode(t)
+			file := filepath.Join(n.Storage("own", ""), "images", "100", "vm-100-disk-0.raw")
+			testutil.Must(t, os.MkdirAll(filepath.Dir(file), 0o755))
+			testutil.Must(t, os.WriteFile(file, make([]byte, 512), 0o600))
+			for key, value := range c.store {
+				n.Put(key, value)
+			}
+			l := n.Member.Leftovers
+			testutil.Must(t, l.Add(100, volume))
+			testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+			if _, err := os.Stat(file); (err == nil) != c.stays {
+				t.Errorf("the volume: %v", err)
+			}
+			if all, err := l.Volumes(100); err != nil || (len(all) > 0) != c.open {
+				t.Errorf("noted are %q, %v", all, err)
+			}
+		})
+	}
+}
+
+func TestDisksThatChangeBeforeAMoveEndIt(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Storage("own", "")
+	d := n.Member.MigrationSource
+	file := model.GuestConfigKey("n1", 100)
+	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\n")
+	f, err := d.Files.Readable(100)
+	testutil.Must(t, err)
+	set, err := d.Storages.Cached()
+	testutil.Must(t, err)
+	along, err := d.DisksAlong(t.Context(), f, nil, set, "")
+	testutil.Must(t, err)
+	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\n\n[one]\nvirtio0: own:100/vm-100-disk-0.raw\nsnaptime: 1\n")
+	now, err := d.StillAlong(t.Context(), f, nil, "", along)
+	testutil.Must(t, err)
+	if all, err := now.Config.Snapshots(); err != nil || len(all) != 1 { // else the guest would go on from a copy, which has none
+		t.Errorf("a snapshot that was made meanwhile is not seen: %v, %v", all, err)
+	}
+	along[0].Used += 1 << 20
+	if _, err := d.StillAlong(t.Context(), f, nil, "", along); err != nil {
+		t.Errorf("a change of the disk's allocated size ends the migration: %v", err)
+	}
+	n.Put(file, "virtio0: own:100/vm-100-disk-0.raw\nvirtio1: own:100/vm-100-disk-1.raw\n")
+	_, err = d.StillAlong(t.Context(), f, nil, "", along)
+	testutil.WantError(t, err, model.ErrBusy, "the disks of guest 100 were modified concurrently; retry")
+	n.Put(model.GuestConfigKey("n1", 101), "virtio0: own:100/vm-100-disk-0.raw\n")
+	_, err = d.DisksAlong(t.Context(), f, nil, set, "")
+	testutil.WantError(t, err, model.ErrBusy, "cannot migrate guest 100 with own:100/vm-100-disk-0.raw, which is also in use as virtio0 of guest 101 on n1; detach it from one of the guests first")
+}
+
+// withVolume returns a node with a volume of guest 100, which is on another node.
+func withVolume(t *testing.T) (n *agenttest.Node, drv storage.Driver, volume string) {
+	n = agenttest.NewNode(t)
+	n.Storage("own", "")
+	n.Put(model.GuestConfigKey("n2", 100), "memory: 32\n")
+	return n, testutil.Value(n.Member.Storages.Driver("own"))(t), n.Allocate("own", 100)
+}
+
+func TestAVolumeIsDeletedIfItsAgentExitsBeforeItKnowsTheID(t *testing.T) {
+	n, drv, other := withVolume(t)
+	l := n.Member.Leftovers
+	want := storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20}
+	_, err := l.Create(t.Context(), 100, drv, "own", func(ctx context.Context) (storage.Volume, error) {
+		testutil.Value(drv.Allocate(ctx, want))(t)
+		if err := l.Clear(t.Context(), 100, t.Logf); !errors.Is(err, storage.ErrInUse) {
+			t.Errorf("the cleanup of an earlier attempt runs during this one: %v", err)
+		}
+		return storage.Volume{}, errors.New("killed")
+	})
+	if err == nil {
+		t.Fatal("the error was lost")
+	}
+	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+	if all := testutil.Value(drv.List(t.Context()))(t); len(all) != 1 || all[0].ID != other {
+		t.Errorf("got %v, want only %s", all, other)
+	}
+}
+
+func TestAReattachedDiskLeavesWithItsGuest(t *testing.T) {
+	n, drv, volume := withVolume(t)
+	l, line := n.Member.Leftovers, `{"virtio1":"`+volume+`,size=1G"}`
+	n.Put(model.LeftKey(100, "n1"), line)
+	n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","settled":true,"left":`+line+`}`)
+	testutil.Must(t, l.Reattached(t.Context(), 100, []move.Disk{{Volume: volume}}))
+	testutil.Must(t, l.Add(100, volume))
+	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+	if all := testutil.Value(drv.List(t.Context()))(t); len(all) != 0 {
+		t.Errorf("%v remain", all)
+	}
+}
+
+func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
+	for _, failedOver := range []bool{false, true} {
+		n, drv, volume := withVolume(t)
+		if failedOver {
+			n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","volumes":["`+volume+`"]}`)
+		}
+		l, noted, at := n.Member.Leftovers, volume+"@rep_100-0_1", storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
+		testutil.Must(t, l.Add(100, noted))
+		l.LeftAt(noted, at)
+		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+		got := testutil.Value(drv.(storage.Replicator).Lineage(t.Context(), volume))(t)
+		if got.Replica == failedOver || got.Replica && (len(got.Marks) != 1 || got.Marks[0] != at) {
+			t.Errorf("failed over %v: %+v", failedOver, got)
+		}
+	}
+}

@@ -1,0 +1,91 @@
+package migration_test
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/http"
+	"net/http/httptest"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/agent/transfer/migration"
+	corehealth "sauh.dev/sauh/internal/core/health"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
+)
+
+// leadsTo has calls to node go to a server, which is closed at the test's end.
+func leadsTo(n *agenttest.Node, p *peer.Client, name string, h http.HandlerFunc) {
+	n.T.Helper()
+	n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{Name: name, ID: 9})))
+	srv := httptest.NewTLSServer(h)
+	n.T.Cleanup(srv.Close)
+	p.TLS = srv.Client().Transport.(*http.Transport).TLSClientConfig
+	tr := testutil.Value(p.RoundTripper(name))(n.T).(*http.Transport)
+	tr.DialContext = func(ctx context.Context, _, _ string) (net.Conn, error) {
+		return (&net.Dialer{}).DialContext(ctx, "tcp", srv.Listener.Addr().String())
+	}
+	tr.TLSClientConfig.ServerName = "example.com" // whom the server's certificate names
+}
+
+// The panic comes while the memory is copied, after the target was asked: its QEMU never hears of it.
+func TestTheTargetLearnsWhenTheGuestHasPanickedOnItsWay(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	var asked []string
+	peers := n.Peers(nil)
+	leadsTo(n, peers, "n9", func(w http.ResponseWriter, r *http.Request) {
+		var body [64]byte
+		k, _ := r.Body.Read(body[:])
+		asked = append(asked, r.URL.Path+" "+string(body[:k]))
+		_, _ = w.Write([]byte("{}"))
+	})
+	d := migration.NewSource(migration.SourceDeps{Peers: peers})
+	p := qemuvm.NewVM(&qemu.Process{}, false, n.Agent.Log)
+	var log []string
+	say := func(format string, args ...any) { log = append(log, fmt.Sprintf(format, args...)) }
+	d.HandOver(t.Context(), 100, p, "n9", say)
+	if len(asked)+len(log) != 0 {
+		t.Errorf("a guest that is well is spoken of: %q, %q", asked, log)
+	}
+	p.Entry.Condition.Store(&corehealth.Condition{Sick: corehealth.SickPanicked})
+	d.HandOver(t.Context(), 100, p, "n9", say)
+	d.HandOver(t.Context(), 100, p, "n8", say)
+	if want := "/api2/json/sauh/peer/migrate/panicked {\"vmid\":100}"; len(asked) != 1 || asked[0] != want {
+		t.Errorf("the target was told %q, want %s", asked, want)
+	}
+	if len(log) != 2 || log[0] != "notified n9 of the guest's kernel panic" || !strings.HasPrefix(log[1], "cannot notify n8 of the guest's kernel panic") {
+		t.Errorf("the task says %q", log)
+	}
+}
+
+func TestAGuestThatPanickedWhereItCameFromIsSickHere(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	room := qmptest.NewRoom()
+	t.Cleanup(room.Close)
+	n.Member.Processes.Watch = nil
+	spec := agenttest.RunningSpec()
+	n.AddRunningVM(spec)
+	told := func() error {
+		_, err := n.Member.MigrationTarget.Panicked(t.Context(), "n2", migration.PanickedRequest{VMID: 100})
+		return err
+	}
+	testutil.WantError(t, told(), model.ErrNotFound, "guest 100 has no migrated process on n1")
+
+	spec.Incoming = true
+	n.AddRunningVM(spec)
+	p := qemuvm.Of(n.Member.Processes.Get(100))
+	testutil.Must(t, room.Start("n1").Listen(t.Context(), p.Spec().QMPSocket()))
+	done := make(chan struct{})
+	n.Member.Routines.Go(func() { defer close(done); n.Member.Health.WatchGuest(n.Member.Ctx, 100, p) })
+	testutil.Must(t, told())
+	testutil.Eventually(t, "it is sick", func() bool { return p.Entry.Health().Sick == corehealth.SickPanicked })
+	n.Member.Cancel()
+	<-done
+}

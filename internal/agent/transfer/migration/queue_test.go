@@ -1,0 +1,103 @@
+package migration_test
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/transfer/migration"
+	"sauh.dev/sauh/internal/core/drain"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestGuestsThatLeaveWaitForTheirTurn(t *testing.T) {
+	n := agenttest.NewNode(t)
+	for _, id := range []model.VMID{100, 101, 102} {
+		s := agenttest.RunningSpec()
+		s.VMID = id
+		n.AddRunningVM(s)
+	}
+	l := migration.NewQueue(migration.QueueDeps{Processes: n.Member.Processes})
+	l.SetBudget(drain.Budget{Parallel: 1, BandwidthMiB: 100})
+	wanted := func(context.Context) error { return nil }
+	first, err := l.Enter(t.Context(), 100, wanted)
+	testutil.Must(t, err)
+	if l.ShareMiB() != 100 || !l.Has(100) || l.Has(101) {
+		t.Errorf("share %d, 100 on its way %v, 101 on its way %v", l.ShareMiB(), l.Has(100), l.Has(101))
+	}
+	gone := errors.New("it is not to go any more")
+	if _, err := l.Enter(t.Context(), 102, func(context.Context) error { return gone }); !errors.Is(err, gone) || l.Has(102) {
+		t.Errorf("a guest that is not to go any more: %v", err)
+	}
+	second := make(chan error, 1)
+	go func() {
+		leave, err := l.Enter(t.Context(), 101, wanted)
+		if err == nil {
+			leave()
+		}
+		second <- err
+	}()
+	testutil.Eventually(t, "the second waits", func() bool { return l.Has(101) })
+	select {
+	case err := <-second:
+		t.Fatalf("the second did not wait: %v", err)
+	case <-time.After(100 * time.Millisecond):
+	}
+	first()
+	testutil.Must(t, <-second)
+	if l.Has(100) || l.Has(101) {
+		t.Error("somebody is still on the way")
+	}
+}
+
+func TestAGuestThatTwoSendHasItsTurnWhenOneGivesUp(t *testing.T) {
+	n := agenttest.NewNode(t)
+	for _, id := range []model.VMID{100, 101} {
+		s := agenttest.RunningSpec()
+		s.VMID = id
+		n.AddRunningVM(s)
+	}
+	l := migration.NewQueue(migration.QueueDeps{Processes: n.Member.Processes})
+	l.SetBudget(drain.Budget{Parallel: 1})
+	wanted := func(context.Context) error { return nil }
+	first, err := l.Enter(t.Context(), 100, wanted)
+	testutil.Must(t, err)
+	type sender struct {
+		asked chan struct{} // it waits, and has asked whether the guest is still to go
+		done  chan error
+	}
+	send := func(ctx context.Context) sender {
+		s := sender{make(chan struct{}, 100), make(chan error, 1)}
+		go func() {
+			leave, err := l.Enter(ctx, 101, func(context.Context) error { s.asked <- struct{}{}; return nil })
+			if err == nil {
+				leave()
+			}
+			s.done <- err
+		}()
+		return s
+	}
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	one := send(ctx)
+	<-one.asked
+	other := send(t.Context())
+	<-other.asked
+	cancel()
+	if err := <-one.done; !errors.Is(err, context.Canceled) {
+		t.Errorf("the one that gave up: %v", err)
+	}
+	first()
+	select {
+	case err := <-other.done:
+		testutil.Must(t, err)
+	case <-time.After(time.Minute):
+		t.Fatal("the other waits for ever")
+	}
+	if l.Has(100) || l.Has(101) {
+		t.Error("somebody is still on the way")
+	}
+}

@@ -1,0 +1,247 @@
+package migration
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/dirty"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/transfer/replication"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// defaultShutdownTimeout is Proxmox VE's for a restart migration.
+const defaultShutdownTimeout = 180 * time.Second
+
+// restart is the migration of a running container. core/migrate/DESIGN.md describes it.
+type restart struct {
+	*transfer
+	container disks.Container
+	note      restartNote
+	// disks move with the container. Those with Since continue from the replicas of job.
+	disks []move.Disk
+	job   pveconf.Replication
+	// inSync are the volumes of which the target has a synchronous replica.
+	inSync []string
+	down   time.Time // when the shutdown began
+}
+
+// migrateRestart copies a container's local volumes while it runs, shuts it down, and starts it on the target. After a
+// failure before the change of ownership, the container runs here.
+func (d *Source) migrateRestart(
+	ctx context.Context, f state.Guest, c disks.Container, r api.MigrateRequest, how migrate.Config, check CheckRequest,
+	t *task.Task,
+) error {
+	bandwidth := pveconf.LowerLimit(how.DiskBandwidth, d.Queue.shareMiB()<<20)
+	m := &restart{
+		transfer: d.newTransfer(f.ID, r.Target, bandwidth, t), container: c,
+		note: restartNote{Target: r.Target, PID: c.PID(), Timeout: cmp.Or(r.ShutdownTimeout, defaultShutdownTimeout)},
+	}
+	var err error
+	if m.inSync, err = d.Synchronous.Replicated(ctx, f.ID, r.Target); err != nil {
+		return err
+	}
+	if err := d.saveRestart(f.ID, m.note); err != nil {
+		return err
+	}
+	if bandwidth > 0 {
+		t.Logf("bandwidth limit: %s/s", units.FormatBytes(bandwidth))
+	}
+	began := time.Now()
+	m.job, _ = d.replicasOn(f, r.Target, check.Disks)
+	along, free, err := d.bringCopies(storage.WithBandwidth(ctx, bandwidth), f, nil, r.Target, check.Disks, t)
+	defer free()
+	if m.disks = along; err == nil {
+		err = m.copyAhead(ctx, began)
+	}
+	if err == nil { // the copy may have taken hours
+		err = cmp.Or(m.askAgain(ctx, check, how.StallLimit), d.needQuorum(f.ID))
+	}
+	if err == nil {
+		err = m.switchOver(ctx)
+	}
+	if err != nil {
+		m.withdraw(ctx)
+	}
+	return m.finish(ctx, err)
+}
+
+// askAgain repeats the target's check. It waits up to limit for a target that is online but does not respond.
+func (m *restart) askAgain(ctx context.Context, check CheckRequest, limit time.Duration) error {
+	for end := time.Now().Add(limit); ; state.Sleep(ctx, time.Second) {
+		err := m.AskTarget(ctx, m.target, check)
+		silent := errors.Is(err, context.DeadlineExceeded) ||
+			errors.Is(err, model.ErrUnavailable) && !strings.HasPrefix(err.Error(), refusalPrefix(m.target, m.id))
+		if !silent || ctx.Err() != nil || m.online(m.target) != nil || time.Now().After(end) {
+			return err
+		}
+	}
+}
+
+// finish starts the container on the node that owns it, and then deletes the other node's volumes.
+func (m *restart) finish(ctx context.Context, failure error) error {
+	node, err := m.resume(m.task.Stopping(), m.id, m.note, m.task.Logf)
+	if err == nil && m.note.Down {
+		m.task.Logf("downtime: %.1f s, from the shutdown request until the start on %s", time.Since(m.down).Seconds(), node)
+	}
+	m.cleanUp(ctx, failure)
+	return errors.Join(failure, err)
+}
+
+func (m *restart) tracked() []move.Disk {
+	return slices.DeleteFunc(slices.Clone(m.disks), func(x move.Disk) bool { return x.Node == "" || x.Since != "" })
+}
+
+// copyAhead copies all that can be copied while the container runs, and repeats until a pass is short. The first sync
+// of the replicas began at began.
+func (m *restart) copyAhead(ctx context.Context, began time.Time) error {
+	var closed []move.Disk
+	for _, x := range m.disks {
+		switch {
+		case x.Since != "" || x.Node != "":
+		case serves(m.container, x.Volume):
+			m.task.Logf("NOTE: %s has snapshots and is not replicated, so all of it is copied during the downtime", x.Volume)
+		default:
+			closed = append(closed, x)
+		}
+	}
+	if err := m.handAll(ctx, closed); err != nil {
+		return err
+	}
+	if err := m.sendTracked(ctx, m.bandwidth, "while the container runs"); err != nil {
+		return err
+	}
+	for pass := 1; pass < replication.MaxSyncs && time.Since(began) >= replication.ShortSync; pass++ {
+		began = time.Now()
+		if err := m.syncReplicas(storage.WithBandwidth(ctx, m.bandwidth)); err != nil {
+			return err
+		}
+		if err := m.sendTracked(ctx, m.bandwidth, "while the container runs"); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// switchOver shuts the container down, sends the last changes without a bandwidth limit, and changes its owner.
+func (m *restart) switchOver(ctx context.Context) error {
+	if c := m.transfer.container(m.id); c == nil || c.PID() != m.note.PID {
+		return model.Errorf(model.ErrConflict,
+			"CT %s stopped while its volumes were being copied, and stays on %s; migrate it again", m.id, m.Node)
+	}
+	m.Hooks.PreStop(ctx, m.id, m.task.Logf)
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	next := m.note
+	next.Down = true
+	if err := m.saveRestart(m.id, next); err != nil {
+		return err
+	}
+	m.note, m.down = next, time.Now()
+	storage.Phase(ctx, string(migrate.PhaseSwitchover))
+	m.task.Logf("shutting down CT %s; it is stopped after %s", m.id, m.note.Timeout)
+	if err := m.container.Halt(m.task.Stopping(), m.note.Timeout); err != nil { // a shutdown cannot be cancelled
+		return err
+	}
+	m.task.Logf("CT %s is down after %.1f s", m.id, time.Since(m.down).Seconds())
+	if ctx.Err() != nil {
+		return context.Cause(ctx)
+	}
+	if err := m.sendTracked(ctx, 0, "after the shutdown"); err != nil {
+		return err
+	}
+	if err := m.container.End(m.task.Stopping()); err != nil {
+		return err
+	}
+	if now, err := m.Synchronous.Settle(ctx, m.id, m.target); err != nil {
+		return err
+	} else if !slices.Equal(now, m.inSync) {
+		return model.Errorf(model.ErrConflict, "the replication job of CT %s was changed; migrate it again", m.id)
+	}
+	m.job.Rate = 0
+	if err := m.syncReplicas(ctx); err != nil {
+		return err
+	}
+	if slices.ContainsFunc(m.disks, func(x move.Disk) bool { return x.Since != "" }) {
+		if err := m.Replication.BeginMigration(ctx, m.job); err != nil {
+			return err
+		}
+	}
+	return m.commit(ctx, m.disks)
+}
+
+// syncReplicas brings the target's replicas up to date, if the container continues from any.
+func (m *restart) syncReplicas(ctx context.Context) error {
+	isReplicated := func(x move.Disk) bool { return x.Since != "" }
+	i := slices.IndexFunc(m.disks, isReplicated)
+	if i < 0 {
+		return nil
+	}
+	synced, err := m.bring(ctx, m.job, nil, m.disks[i:i+1], m.task.Logf) // a sync covers all volumes of the job
+	if err != nil {
+		return fmt.Errorf("update the replicas on node %s: %w", m.target, err)
+	}
+	for i, x := range m.disks {
+		if isReplicated(x) {
+			m.disks[i].Since = synced[0].Since
+		}
+	}
+	return nil
+}
+
+// sendTracked makes one pass over the tracked volumes. when is for the log.
+func (m *restart) sendTracked(ctx context.Context, bandwidth int64, when string) error {
+	for _, x := range m.tracked() {
+		if err := m.announce(ctx); err != nil {
+			return err
+		}
+		tracker := trackerOf(m.container, x.Node)
+		send, into := tracker.SendChanges, m.volumes[x.Volume]
+		if into == "" {
+			send = tracker.SendAll
+			m.task.Logf("copying %s to storage %s on %s", x.Volume, x.Storage, m.target)
+		}
+		q := url.Values{
+			"vmid": {m.id.String()}, "storage": {x.Storage}, "format": {x.Format}, "volume": {into},
+			"used": {strconv.FormatInt(x.Used, 10)},
+		}
+		timeout, err := m.patienceFor(x.Storage)
+		if err != nil {
+			return err
+		}
+		storage.Phase(ctx, model.PhaseCopy)
+		var sent int64
+		into, err = peer.Stream[string](ctx, m.Peers, m.target, changesPath, q, x.Volume, timeout, func(w io.Writer) (err error) {
+			sent, err = send(ctx, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))
+			return err
+		})
+		if err != nil {
+			return fmt.Errorf("copy %s: %w", x.Volume, cmp.Or(context.Cause(ctx), err))
+		}
+		m.volumes[x.Volume] = into
+		m.task.Logf("%s: copied %s %s", x.Volume, units.FormatBytes(sent), when)
+	}
+	return nil
+}
+
+func trackerOf(c disks.Container, node string) dirty.Tracker {
+	return dirty.Tracker{Daemon: c, Node: node, Dir: c.SocketDir(), Socket: c.NBDSocket()}
+}

@@ -1,0 +1,173 @@
+package migration
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"log/slog"
+	"os"
+	"path/filepath"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// restartNote lets a later agent finish a restart migration. It does not outlast a boot.
+type restartNote struct {
+	Target string `json:"target"`
+	// PID identifies the run of the container that was being migrated.
+	PID int `json:"pid"`
+	// Down is set before the shutdown: from then on the container must be started again.
+	Down    bool          `json:"down"`
+	Timeout time.Duration `json:"timeout"`
+}
+
+const restartSuffix = ".restart"
+
+func (m *Shared) restartFile(id model.VMID) string {
+	return filepath.Join(m.Dir, id.String()+restartSuffix)
+}
+
+func (m *Shared) saveRestart(id model.VMID, n restartNote) error {
+	if err := sys.WriteFile(m.restartFile(id), state.MustJSON(n)); err != nil {
+		return fmt.Errorf("save migration state of guest %s: %w", id, err)
+	}
+	return nil
+}
+
+// errUndecided means that it is not known yet which node may start the container.
+var errUndecided = errors.New("the container is started when the cluster has decided which node owns it")
+
+// resume ends a restart migration, successful or not: if the container was shut down, it starts it on the node that
+// owns it, and returns that node. The note stays only with errUndecided. The caller holds the guest's lock.
+func (d *Source) resume(ctx context.Context, id model.VMID, n restartNote, logf guest.Logf) (node string, err error) {
+	defer func() {
+		if !errors.Is(err, errUndecided) && ctx.Err() == nil {
+			err = errors.Join(err, os.Remove(d.restartFile(id)))
+		}
+	}()
+	if err := d.Processes.Unknown(id); err != nil {
+		return "", fmt.Errorf("%w: %w", errUndecided, err)
+	}
+	if c := d.container(id); c != nil && c.PID() == n.PID {
+		if err := release(ctx, c, n); err != nil {
+			return "", err
+		}
+	}
+	if !n.Down {
+		return d.Node, nil
+	}
+	o, err := guest.ReadOwnership(ctx, d.Store, d.Storages, id, d.Node)
+	switch {
+	case errors.Is(err, model.ErrNotFound):
+		return n.Target, d.startOnTarget(ctx, id, n.Target, logf)
+	case err != nil:
+		return "", fmt.Errorf("%w: %w", errUndecided, err)
+	case o.Intent.Revision != 0:
+		return "", errUndecided
+	}
+	logf("the migration did not complete; starting CT %s on %s again", id, d.Node)
+	if err := d.startHere(ctx, id, logf); err != nil {
+		return d.Node, fmt.Errorf("CT %s stays on %s but did not start: %w", id, d.Node, err)
+	}
+	return d.Node, nil
+}
+
+// release ends the tracking in a container that runs on, or completes its shutdown.
+func release(ctx context.Context, c disks.Container, n restartNote) error {
+	if n.Down {
+		halted := c.Halt(ctx, n.Timeout)
+		if err := c.End(ctx); err != nil {
+			return errors.Join(halted, err)
+		}
+		return nil
+	}
+	var errs []error
+	for _, v := range c.Volumes() {
+		errs = append(errs, trackerOf(c, v.Node).End(ctx))
+	}
+	return errors.Join(errs...)
+}
+
+// startHere is Start for a guest that HA or a user may have started already.
+func (m *Shared) startHere(ctx context.Context, id model.VMID, logf guest.Logf) error {
+	if m.Processes.Get(id) != nil {
+		return nil
+	}
+	return m.Start(ctx, id, logf)
+}
+
+// startLimit bounds a start on the target, which includes its hookscript.
+const startLimit = 10 * time.Minute
+
+func (d *Source) startOnTarget(ctx context.Context, id model.VMID, target string, logf guest.Logf) error {
+	logf("starting CT %s on %s", id, target)
+	ctx, cancel := context.WithTimeout(ctx, startLimit)
+	defer cancel()
+	lines, err := peer.Call[[]string](ctx, d.Peers, target, startPath, id)
+	for _, line := range lines {
+		logf("%s", line)
+	}
+	if err != nil {
+		return fmt.Errorf("CT %s was migrated to %s but did not start there: %w; start it with `sauh ct start %[1]s`",
+			id, target, err)
+	}
+	return nil
+}
+
+// ResumeRestarts finishes the restart migrations that an earlier agent left, or that a missing quorum kept from
+// ending, until ctx ends.
+func (d *Source) ResumeRestarts(ctx context.Context, log *slog.Logger) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for ; ctx.Err() == nil; state.Sleep(ctx, recoverAgain) {
+		files, _ := filepath.Glob(filepath.Join(d.Dir, "*"+restartSuffix)) // the pattern is valid
+		for _, file := range files {
+			id, err := model.ParseVMID(strings.TrimSuffix(filepath.Base(file), restartSuffix))
+			if err != nil || d.Tasks.Locks.IsHeld(id) || d.hasIntent(id) {
+				continue
+			}
+			unlock, err := d.Tasks.Locks.TryLock(id, guest.LockInterrupted)
+			if err != nil {
+				continue
+			}
+			wg.Go(func() {
+				defer unlock()
+				logf := func(format string, args ...any) { log.Info(fmt.Sprintf(format, args...), "vmid", id) }
+				if err := d.resumeNoted(ctx, id, logf); err != nil {
+					log.Warn("cannot finish an interrupted restart migration", "vmid", id, "err", err)
+				}
+			})
+		}
+	}
+}
+
+// hasIntent reports an intent, which [Target.ResolveInterrupted] needs the guest's lock to delete.
+func (d *Source) hasIntent(id model.VMID) bool {
+	_, ok := d.Mirror.Snapshot().Get(model.IntentPrefix + id.String())
+	return ok
+}
+
+func (d *Source) resumeNoted(ctx context.Context, id model.VMID, logf guest.Logf) error {
+	text, err := os.ReadFile(d.restartFile(id))
+	if errors.Is(err, os.ErrNotExist) {
+		return nil // its task has just ended
+	}
+	var n restartNote
+	if err == nil {
+		err = json.Unmarshal(text, &n)
+	}
+	if err != nil {
+		return errors.Join(err, os.Remove(d.restartFile(id)))
+	}
+	_, err = d.resume(ctx, id, n, logf)
+	return err
+}

@@ -1,0 +1,611 @@
+package migration
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"reflect"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/history"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/agent/transfer/replication"
+	"sauh.dev/sauh/internal/agent/transfer/syncrep"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/block"
+	"sauh.dev/sauh/internal/vm/qemu"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// Shared is what both sides of a migration on this node share.
+type Shared struct {
+	Node      string
+	Dir       string // notes and QEMU's sockets
+	Store     store.Store
+	Processes *guest.Table
+	Storages  *storages.Service
+	Host      *hostinfo.Host
+	Runtime   *qemuvm.Runtime
+	Claims    *move.Claims
+	// Leftovers are the volumes of guests that move with their disks.
+	Leftovers *Leftovers
+	// Synchronous has the replicas that need no copy.
+	Synchronous *syncrep.Service
+	// Containers may be nil if there are none.
+	Containers Containers
+	// Start enters the start path for a container after a restart migration. The caller holds the guest's lock.
+	Start func(ctx context.Context, id model.VMID, logf guest.Logf) error
+}
+
+// moveQEMU lends a process to the migration.
+type moveQEMU struct {
+	*qemuvm.VM
+	conn        *qmp.Conn
+	synchronous *syncrep.Service
+}
+
+// QMP implements move.QEMU.
+func (q moveQEMU) QMP() *qmp.Conn { return q.conn }
+
+// CopyChanges implements move.QEMU.
+func (q moveQEMU) CopyChanges(ctx context.Context, c block.Changes) error {
+	c.Socket = q.Spec().NBDSocket()
+	return block.Of(q.VM).CopyChanges(ctx, c)
+}
+
+// Destroy implements move.QEMU. What ends here must not take the processors from what goes on: the memory of a guest takes a while to be given back.
+func (q moveQEMU) Destroy(ctx context.Context) error {
+	_ = q.SetPrecedence(qemu.Last) // it ends all the same
+	if err := q.Kill(ctx); err != nil {
+		return err
+	}
+	if err := q.Entry.WaitCleaned(ctx); err != nil {
+		return err
+	}
+	return q.DropKeys(ctx)
+}
+
+// deps is what both sides of a migration on this node need.
+func (m *Shared) deps(log func(model.VMID, string)) move.Deps {
+	return move.Deps{
+		Node: m.Node, Store: m.Store, Notes: move.DirNotes{Dir: m.Dir}, Claims: m.Claims, Config: migrate.Defaults(),
+		Log: log, Find: m.find,
+	}
+}
+
+func (m *Shared) find(ctx context.Context, id model.VMID) (move.QEMU, error) {
+	if err := m.Processes.Unknown(id); err != nil {
+		return nil, err
+	}
+	p := qemuvm.Of(m.Processes.Get(id))
+	if p == nil {
+		return nil, model.Errorf(model.ErrNotFound, "guest %s is not running on %s", id, m.Node)
+	}
+	conn, err := p.Process.QMP(ctx)
+	if err != nil {
+		return nil, err
+	}
+	return moveQEMU{p, conn, m.Synchronous}, nil
+}
+
+// SourceDeps are the dependencies of [Source].
+type SourceDeps struct {
+	*Shared
+	Files    state.Guests
+	Roster   state.Roster
+	Quorate  func() bool
+	Mirror   *mirror.Mirror
+	Liveness guest.Observer
+	Tasks    guest.Tasks
+	Peers    *peer.Client
+	// Queue order those that HA or a drain sends.
+	Queue *Queue
+	// Replication knows which nodes have copies of guests' disks.
+	Replication *replication.Scheduler
+	History     *history.Book
+	Hooks       *guest.Hooks
+	// Allowed says why a person may not move a guest.
+	Allowed func(node string, id model.VMID) error
+}
+
+// Source are the migrations of this node's guests to others.
+type Source struct{ SourceDeps }
+
+// NewSource returns a new [Source]. It starts nothing.
+func NewSource(d SourceDeps) *Source {
+	return &Source{SourceDeps: d}
+}
+
+// movePeer is a target's agent, seen from here.
+type movePeer struct {
+	peers *peer.Client
+	node  string
+}
+
+// Prepare implements move.Peer.
+func (p movePeer) Prepare(ctx context.Context, r move.PrepareRequest) (move.PrepareAnswer, error) {
+	return peer.Call[move.PrepareAnswer](ctx, p.peers, p.node, "migrate/prepare", r)
+}
+
+// Abort implements move.Peer.
+func (p movePeer) Abort(ctx context.Context, r move.AbortRequest) error {
+	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/abort", r)
+	return err
+}
+
+// Confirm implements move.Peer.
+func (p movePeer) Confirm(ctx context.Context, r move.ConfirmRequest) error {
+	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/confirm", r)
+	return err
+}
+
+// Busy implements move.Peer.
+func (p movePeer) Busy(ctx context.Context, r move.BusyRequest) (bool, error) {
+	return peer.Call[bool](ctx, p.peers, p.node, "migrate/busy", r)
+}
+
+// Migrate implements api.Guests.
+func (d *Source) Migrate(ctx context.Context, id model.VMID, r api.MigrateRequest) (string, error) {
+	if err := d.Allowed(d.Node, id); err != nil {
+		return "", err
+	}
+	if err := d.CheckTarget(r.Target); err != nil {
+		return "", err
+	}
+	return d.Begin(ctx, id, r, func(context.Context, *task.Task) error { return nil })
+}
+
+// CheckTarget refuses a node to which nobody is to bring guests.
+func (d *Source) CheckTarget(target string) error {
+	if d.Roster.IsWitness(target) {
+		return state.WitnessError(target)
+	}
+	asked, err := mirror.Get[ha.NodeRequest](d.Mirror.Snapshot(), model.HARequestPrefix+target)
+	if err == nil && asked.Value.Maintenance {
+		return model.Errorf(model.ErrBusy, "node %s is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off %s`", target, target)
+	}
+	return nil
+}
+
+// Begin begins a migration; its task runs first with the guest's lock, and ends the migration with an error.
+func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest, first func(context.Context, *task.Task) error) (string, error) {
+	target := r.Target
+	f, err := d.Files.Readable(id)
+	if err != nil {
+		return "", err
+	}
+	if err := d.needQuorum(id); err != nil {
+		return "", err
+	}
+	if target == d.Node {
+		return "", model.Invalidf("target", "guest %s is already on %s", id, target)
+	}
+	to, err := d.Roster.Host(target)
+	if err != nil {
+		return "", model.Invalidf("target", "%v", err)
+	}
+	p, err := d.departing(f, r.Online)
+	if err != nil {
+		return "", err
+	}
+	if err := d.checkRestart(ctx, f, r.Restart); err != nil {
+		return "", err
+	}
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return "", err
+	}
+	along, err := d.disksAlong(ctx, f, p, set, r.TargetStorage)
+	if err == nil {
+		along, err = d.withoutReplicated(ctx, id, target, along)
+	}
+	if err != nil {
+		return "", err
+	}
+	how, instead, check, err := d.negotiate(ctx, r, f, p, to, along)
+	if err != nil {
+		return "", err
+	}
+	accepted := acceptance{request: check, at: time.Now()}
+	return d.Tasks.Start(ctx, taskType(f.Kind()), id, guest.LockMigration+target, func(ctx context.Context, t *task.Task) error {
+		if err := first(ctx, t); err != nil {
+			return err
+		}
+		var targets []string
+		for _, x := range along {
+			targets = append(targets, x.Storage)
+		}
+		release, err := d.Storages.Hold(ctx, "migration of guest "+id.String(), targets...)
+		if err != nil {
+			return err
+		}
+		defer release()
+		f, err := d.stillAlong(ctx, f, p, r, along)
+		if err == nil { // it may have been started before the lock was taken
+			err = d.checkRestart(ctx, f, r.Restart)
+		}
+		if err == nil && len(along) > 0 {
+			err = d.Leftovers.reattached(ctx, id, along)
+		}
+		switch c := d.container(id); {
+		case err != nil:
+		case c != nil:
+			err = d.migrateRestart(ctx, f, c, r, how, check, t)
+		case p == nil && len(along) > 0:
+			err = d.migrateStopped(ctx, f, target, how, along, t)
+		case p == nil:
+			err = d.MigrateOffline(ctx, id, target, t)
+		default:
+			if instead != "" {
+				t.Logf("%s", instead)
+			}
+			err = d.migrateOnline(ctx, f, p, target, how, accepted, t)
+		}
+		if err == nil {
+			d.handHistory(ctx, id, target, t.Logf)
+		}
+		if len(along) > 0 && !errors.Is(err, move.ErrAbandoned) {
+			d.Replication.EndMigration(ctx, id, target)
+		}
+		return err
+	})
+}
+
+func taskType(kind model.GuestKind) string {
+	if kind == model.CT {
+		return "vzmigrate"
+	}
+	return "qmigrate"
+}
+
+func (d *Source) needQuorum(id model.VMID) error {
+	if !d.Quorate() {
+		return state.WriteError("guest "+id.String(), store.ErrNoQuorum)
+	}
+	return nil
+}
+
+// departing returns the process of a running VM, nil for any other guest, or why the guest's state does not allow a
+// migration. For a container, see also checkRestart.
+func (d *Source) departing(f state.Guest, online bool) (*qemuvm.VM, error) {
+	if err := d.Processes.Unknown(f.ID); err != nil {
+		return nil, err
+	}
+	if lock := f.Config.Lock(); lock != "" && lock != disks.LockSuspended {
+		return nil, model.Errorf(model.ErrBusy, "%s is locked (%s)", f.Kind().Noun(), lock)
+	}
+	p := qemuvm.Of(d.Processes.Get(f.ID))
+	if p == nil {
+		return nil, nil
+	}
+	if !online {
+		return nil, model.Invalidf("online", "can't migrate running VM without --online")
+	}
+	if moving := p.Moving(); moving != nil {
+		return nil, model.Errorf(model.ErrBusy, "a disk move to %s is in progress for guest %s; wait for it to finish",
+			moving.To.ID, f.ID)
+	}
+	return p, nil
+}
+
+// negotiate determines the settings of a migration, as config does, and asks the target whether it accepts them.
+func (d *Source) negotiate(
+	ctx context.Context, r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to model.Node, along []move.Disk,
+) (how migrate.Config, instead string, check CheckRequest, err error) {
+	if err := d.online(r.Target); err != nil {
+		return how, "", check, err
+	}
+	if err := d.checkNetworks(f, r.Target); err != nil {
+		return how, "", check, err
+	}
+	if p != nil {
+		if err := d.checkSnapshots(f, r.Target, along); err != nil {
+			return how, "", check, err
+		}
+		if err := d.checkNFS(ctx, p.Spec(), to); err != nil {
+			return how, "", check, err
+		}
+	}
+	if how, instead, err = d.config(r, f, p, to, along); err != nil {
+		return how, "", check, err
+	}
+	if how.DiskBandwidth, err = d.diskBandwidth(r, f.Config, along); err != nil {
+		return how, "", check, err
+	}
+	if check, err = d.checkRequest(ctx, f, p); err != nil {
+		return how, "", check, err
+	}
+	check.Stream, check.Disks = how.Stream, along
+	return how, instead, check, d.AskTarget(ctx, r.Target, check)
+}
+
+// disksAlong are the disks that only this node has and that move with the guest; see travelling. Unused volumes keep no guest waiting whose other disks stay where they are.
+func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, targets string) ([]move.Disk, error) {
+	to, err := pveconf.ParseStorageMap(targets)
+	if err != nil {
+		return nil, err
+	}
+	all, tpm := append(state.DisksWithPending(f.Config), storages.SnapshotDisks(f.Config)...), false
+	if p != nil {
+		all = append(all, qemuvm.DisksOf(p.Spec())...)
+		tpm = slices.ContainsFunc(p.Spec().Disks, func(d qemu.Disk) bool { return d.TPM != "" })
+	}
+	if err := cmp.Or(checkTies(f), cdStays(f.ID, all, set)); err != nil {
+		return nil, err
+	}
+	if set.LocalReason(all) == "" && !tpm {
+		return nil, nil
+	}
+	var along []move.Disk
+	switch {
+	case f.Kind() == model.CT:
+		along, err = d.containerDisks(ctx, f, set, to)
+	case p == nil:
+		along, err = resting(f.ID, f.Config, set, to)
+	default:
+		along, err = travelling(ctx, f.Config, p.Spec(), set, to)
+	}
+	for _, x := range along { // whoever clears up after the move deletes it here
+		if user := d.Storages.UserOf(x.Volume, f.ID); user != "" {
+			return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s with %s, which is also in use as %s; detach it from one of the guests first", f.ID, x.Volume, user)
+		}
+	}
+	return along, err
+}
+
+// stillAlong returns a guest's file as it is now that its lock is held: somebody may have made a snapshot since f was read. It refuses to go on with along if the guest's disks are
+// others by now.
+func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, along []move.Disk) (state.Guest, error) {
+	conf, err := state.GuestEditor{Node: d.Node, Store: d.Store}.Read(ctx, f.ID)
+	if err != nil {
+		return f, err
+	}
+	f.Config = conf
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return f, err
+	}
+	now, err := d.disksAlong(ctx, f, p, set, r.TargetStorage)
+	if err == nil {
+		now, err = d.withoutReplicated(ctx, f.ID, r.Target, now)
+	}
+	if err == nil && !slices.EqualFunc(now, along, sameDisk) {
+		err = model.Errorf(model.ErrBusy, "the disks of guest %s were modified concurrently; retry", f.ID)
+	}
+	return f, err
+}
+
+// sameDisk ignores the amount of data, which changes while the guest writes.
+func sameDisk(a, b move.Disk) bool {
+	a.Used = b.Used
+	return a == b
+}
+
+// config is how the guest is moved to a node, with the disks along, by the process p or, if that is nil, while it is off; instead is moveConfig's.
+// What cannot be read in datacenter.cfg is said rather than passed over: it may ask for more than is usual.
+func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to model.Node, along []move.Disk) (how migrate.Config, instead string, err error) {
+	dc, _, err := state.DecodeConfig(d.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
+	if err != nil {
+		return migrate.Config{}, "", err
+	}
+	wanted, err := dc.Migration()
+	if err != nil {
+		return migrate.Config{}, "", state.InFile(state.DatacenterKey, err)
+	}
+	if p == nil { // its memory does not move
+		return moveConfig(r, f.Config, wanted, false, nil)
+	}
+	old := qemu.SupportsPostcopy(d.Host.QEMUVersion())
+	if old == nil && to.QEMU != "" { // a node without one says so itself when it is asked
+		old = qemu.SupportsPostcopy(to.QEMU)
+	}
+	return moveConfig(r, f.Config, wanted, len(move.Written(along)) > 0, old)
+}
+
+func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, accepted acceptance, t *task.Task) error {
+	id, check := f.ID, accepted.request
+	// It arrives with the devices that it has at this moment.
+	if err := p.Look(ctx); err != nil {
+		return err
+	}
+	check.Machine = state.MustJSON(p.MigratingSpec())
+	deps := d.deps(func(_ model.VMID, line string) { t.Logf("%s", line) })
+	deps.Config = how
+	share := d.Queue.shareMiB() << 20
+	deps.Config.Bandwidth = pveconf.LowerLimit(how.Bandwidth, share)
+	deps.Config.DiskBandwidth = pveconf.LowerLimit(how.DiskBandwidth, share)
+	along, free, err := d.bringCopies(storage.WithBandwidth(ctx, deps.Config.DiskBandwidth), f, p, target, check.Disks, t)
+	defer free()
+	if err != nil {
+		return err
+	}
+	check.Disks = along
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return err
+	}
+	content, err := d.Runtime.ReadMedia(ctx, id, check.Disks, set)
+	if err != nil {
+		return err
+	}
+	if err := d.leave(id, check.Disks, false); err != nil {
+		return err
+	}
+	err = move.Source(ctx, move.SourceDeps{
+		Deps:     deps,
+		Peer:     movePeer{d.Peers, target},
+		Stopping: t.Stopping(),
+		Check: func(ctx context.Context, _ move.Request) error {
+			if accepted.covers(check, time.Now()) {
+				return nil
+			}
+			return d.AskTarget(ctx, target, check)
+		},
+		Send: func(ctx context.Context, x move.Disk) (string, error) {
+			return d.hand(ctx, id, target, x, deps.Config.DiskBandwidth, t)
+		},
+		PID:      p.PID(),
+		Progress: t.Progress,
+	}, move.Request{
+		VMID: id, Target: target, Task: t.UPID(), Machine: check.Machine, Disks: check.Disks, Content: content,
+		StartTimeout: p.Spec().StartTimeout(),
+	})
+	if err != nil && slices.ContainsFunc(check.Disks, func(x move.Disk) bool { return x.Since != "" }) {
+		forgetWrites(ctx, p, check.Disks, t.Logf)
+	}
+	if err == nil {
+		d.retire(check.Disks)
+		if left := d.leave(id, check.Disks, true); left != nil {
+			t.Logf("WARN: unused volumes also remain on this node: %v", left)
+		}
+	}
+	if !errors.Is(err, move.ErrAbandoned) {
+		if left := d.Leftovers.clear(ctx, id, t.Logf); left != nil {
+			t.Logf("NOTE: %v; will retry", left)
+		}
+	}
+	if err == nil {
+		d.handOver(ctx, id, p, target, t.Logf)
+	}
+	return err
+}
+
+// MigrateOffline moves the file of a guest that does not run.
+func (d *Source) MigrateOffline(ctx context.Context, id model.VMID, target string, t *task.Task) error {
+	if err := d.moveFile(ctx, id, target, 0, nil); err != nil {
+		return err
+	}
+	t.Logf("guest %s is stopped; moved its configuration to %s", id, target)
+	return nil
+}
+
+// moveFile gives a guest that does not run to another node. intent is the revision of the one that announces it, 0 for none, and volumes are the
+// new names of those that came along.
+func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, intent int64, volumes map[string]string) error {
+	if d.Processes.Get(id) != nil {
+		return model.Errorf(model.ErrBusy, "guest %s has been started in the meantime; retry the migration", id)
+	}
+	o, err := guest.ReadOwnership(ctx, d.Store, d.Storages, id, d.Node)
+	if err != nil {
+		return err
+	}
+	node, err := d.Store.Get(ctx, model.NodePrefix+target, store.Linearizable)
+	if err != nil {
+		return state.WriteError("migrate guest "+id.String(), err)
+	}
+	to, protected := o.Kind().ConfigKey(target, id), model.ProtectedPrefix+id.String()
+	txn := store.Txn{
+		If: []store.Cond{
+			{Key: o.Config.Key, Revision: o.Config.ModRevision},
+			{Key: to},
+			{Key: model.IntentPrefix + id.String(), Revision: intent},
+			{Key: protected, Revision: o.Protected.Revision},
+			{Key: model.NodePrefix + target, Revision: node.ModRevision},
+		},
+		Then: []store.Op{store.Delete(o.Config.Key), store.Put(to, pveconf.RenameVolumes(o.Config.Value, volumes))},
+	}
+	if intent != 0 {
+		txn.Then = append(txn.Then, store.Delete(model.IntentPrefix+id.String()))
+	}
+	if o.Protected.Revision != 0 {
+		txn.Then = append(txn.Then, store.Put(protected, state.MustJSON(model.Protected{Node: target})))
+	}
+	if _, err := d.Store.Txn(ctx, txn); err != nil {
+		return state.WriteError("migrate guest "+id.String(), err)
+	}
+	return nil
+}
+
+// CheckRequest asks a target whether it can take a guest.
+type CheckRequest struct {
+	VMID    model.VMID      `json:"vmid"`
+	Kind    model.GuestKind `json:"kind,omitempty"` // "" is a VM
+	Config  []byte          `json:"config"`
+	Running bool            `json:"running"`
+	Machine []byte          `json:"machine,omitempty"` // the running QEMU's own qemu.Spec, in JSON
+	Accel   string          `json:"accel,omitempty"`   // of the running QEMU
+	QEMU    string          `json:"qemu,omitempty"`    // the source's version
+	CPU     []string        `json:"cpu,omitempty"`     // what the guest's processors have of cpu.Features
+	Stream  migrate.Stream  `json:"stream"`
+	Disks   []move.Disk     `json:"disks,omitempty"` // that come along
+	// InUse is what the guest's process has of the source's memory and swap space, in bytes; 0 if that is not known. Huge pages do not count.
+	InUse int64 `json:"in_use,omitempty"`
+	// Clone means that the guest is yet to be created, and will have other volumes than those in Config.
+	Clone bool `json:"clone,omitempty"`
+}
+
+// acceptance is a request that the target has accepted.
+type acceptance struct {
+	request CheckRequest
+	at      time.Time
+}
+
+// acceptanceLifetime covers the start of a task, but no wait in the queue. The target admits the guest again when it starts QEMU.
+const acceptanceLifetime = 100 * time.Millisecond
+
+// covers reports whether the target need not be asked about r again. A request with disks is always repeated, because
+// their description can change in place.
+func (a acceptance) covers(r CheckRequest, now time.Time) bool {
+	return now.Sub(a.at) < acceptanceLifetime && len(r.Disks) == 0 && reflect.DeepEqual(a.request, r)
+}
+
+func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) (r CheckRequest, err error) {
+	r = CheckRequest{VMID: f.ID, Config: f.Raw}
+	if f.Kind() == model.CT {
+		r.Kind, r.Running = model.CT, d.Processes.Get(f.ID) != nil
+	}
+	if p != nil {
+		s := p.MigratingSpec()
+		r.Running, r.Machine, r.Accel, r.QEMU = true, state.MustJSON(s), s.Accel, d.Host.QEMUVersion()
+		resident, merr := sys.ProcessMemory(p.PID())
+		swapped, serr := sys.ProcessSwap(p.PID())
+		if merr == nil && serr == nil { // else the target counts all that the guest may use
+			r.InUse = resident + swapped
+		}
+		r.CPU, err = p.CPUFeatures(ctx)
+	}
+	return r, err
+}
+
+func (d *Source) online(target string) error {
+	if !d.Liveness.Online(target) {
+		return model.Errorf(model.ErrUnavailable, "node %s is not online; run `sauh cluster status` to see which nodes are online", target)
+	}
+	return nil
+}
+
+// AskTarget has the target check, and refuses one that is not there.
+func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) error {
+	if err := d.online(target); err != nil {
+		return err
+	}
+	path := "migrate/check"
+	if r.Kind == model.CT {
+		path = checkContainerPath
+	} else if r.Running {
+		if err := qemu.SupportsMigration(r.Accel, r.QEMU); err != nil {
+			return err
+		}
+	}
+	ctx, cancel := context.WithTimeout(ctx, d.Storages.Timeout())
+	defer cancel()
+	_, err := peer.Call[struct{}](ctx, d.Peers, target, path, r)
+	return err
+}

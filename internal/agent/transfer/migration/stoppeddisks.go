@@ -1,0 +1,225 @@
+package migration
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"path"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/runtime/provision"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/agent/transfer/replication"
+	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// resting lists the volumes of a guest that does not run which only this node has, each with the storage that it goes to.
+func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap) ([]move.Disk, error) {
+	var out []move.Disk
+	for _, d := range append(state.DisksWithPending(conf), storages.SnapshotDisks(conf)...) {
+		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+			continue
+		}
+		one, err := parcel(conf.Kind(), id, d, set, to)
+		if err != nil {
+			return nil, err
+		}
+		out = append(out, one)
+	}
+	return withUnused(id, conf, set, to, out)
+}
+
+// withUnused adds the guest's own unused volumes that only this node has to the disks that move with it.
+func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, along []move.Disk) ([]move.Disk, error) {
+	conf = conf.Clone()
+	pending.KeepOwn(conf, id, nil)
+	for _, d := range provision.UnusedDisks(conf) {
+		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(along, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+			continue
+		}
+		one, err := parcel(conf.Kind(), id, d, set, to)
+		if err != nil {
+			return nil, err
+		}
+		one.Idle = true
+		along = append(along, one)
+	}
+	return along, nil
+}
+
+// parcel is a volume that no process has open on its way to its target storage.
+func parcel(kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap) (move.Disk, error) {
+	name, ok := state.VolumeStorage(d.Volume)
+	if !ok || storage.IsBase(d.Volume) || !strings.HasPrefix(storage.BaseName(d.Volume), "vm-") {
+		return move.Disk{}, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
+	}
+	to := targets.Target(name)
+	if err := cmp.Or(ownStorage(set, to, kind, d.Key), sameStream(set, name, to, kind, id, d)); err != nil {
+		return move.Disk{}, err
+	}
+	return move.Disk{Volume: d.Volume, Storage: to, Format: strings.TrimPrefix(path.Ext(d.Volume), ".")}, nil
+}
+
+// sameStream refuses a volume the way to a storage that does not understand what its own one sends.
+func sameStream(set storages.Set, from, to string, kind model.GuestKind, id model.VMID, d pveconf.Disk) error {
+	if set.StreamOf(from) == set.StreamOf(to) {
+		return nil
+	}
+	command := kind.Command()
+	first := fmt.Sprintf("move it to a storage of that type first with `%s disk move %s %s`", command, id, d.Key)
+	switch {
+	case d.CloudInit():
+		first = fmt.Sprintf("recreate it there with `sauh vm set %s --%s %s:cloudinit`", id, d.Key, to)
+	case strings.Contains(d.Key, ":"):
+		first = "delete the snapshots that use it first"
+	case strings.HasPrefix(d.Key, "unused"):
+		first = fmt.Sprintf("delete it first with `%s set %s --delete %s`, or attach it and move it", command, id, d.Key)
+	}
+	return model.Invalidf("targetstorage", "%s (%s) cannot be migrated to storage '%s', which is of a different type; %s", d.Key, d.Volume, to, first)
+}
+
+// confWithout is a configuration without the disks given, which the target does not have yet.
+func confWithout(conf *pveconf.Guest, disks []move.Disk) *pveconf.Guest {
+	conf = conf.Clone()
+	for _, d := range conf.Disks() {
+		if slices.ContainsFunc(disks, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+			conf.Delete(d.Key)
+		}
+	}
+	return conf
+}
+
+// migrateStopped moves a guest that does not run with volumes that only this node has.
+func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target string, how migrate.Config, disks []move.Disk, t *task.Task) error {
+	id := f.ID
+	set, err := d.Storages.Cached()
+	if err == nil {
+		err = qemuvm.EnsureCloudInit(ctx, id, f.Config, set) // a clone that has never started names a volume that its start would make
+	}
+	if err != nil {
+		return err
+	}
+	disks, free, err := d.bringCopies(storage.WithBandwidth(ctx, how.DiskBandwidth), f, nil, target, disks, t)
+	defer free()
+	if err != nil {
+		return err
+	}
+	x := d.newTransfer(id, target, how.DiskBandwidth, t)
+	if err = x.commit(ctx, disks); err != nil {
+		x.withdraw(ctx)
+	}
+	x.cleanUp(ctx, err)
+	if err == nil {
+		t.Logf("guest %s is stopped; moved its configuration and disks to %s", id, target)
+	}
+	return err
+}
+
+// volumePath is where an agent takes a volume.
+const volumePath = "migrate/volume"
+
+// send copies a volume to another node and returns its id there.
+func (d *Source) send(ctx context.Context, id model.VMID, target string, x move.Disk, bandwidth int64) (string, error) {
+	name, _ := state.VolumeStorage(x.Volume)
+	drv, err := d.Storages.Driver(name)
+	if err != nil {
+		return "", err
+	}
+	from, ok := drv.(storage.Sender)
+	if !ok {
+		return "", model.Errorf(model.ErrInvalid, "volumes on storage %s cannot be sent to other nodes; move %s to another storage first", name, x.Volume)
+	}
+	q := url.Values{"vmid": {id.String()}, "storage": {x.Storage}, "format": {x.Format}, "name": {keptName(x.Volume)}}
+	patience, err := d.patienceFor(x.Storage)
+	if err != nil {
+		return "", err
+	}
+	storage.Phase(ctx, model.PhaseCopy)
+	return peer.Stream[string](ctx, d.Peers, target, volumePath, q, x.Volume, patience, func(w io.Writer) error {
+		return from.Send(ctx, x.Volume, storage.CountedWriter(ctx, storage.Paced(ctx, w, bandwidth)))
+	})
+}
+
+// patienceFor is how long a target may take nothing of a volume for a storage.
+func (d *Source) patienceFor(name string) (time.Duration, error) {
+	set, err := d.Storages.Cached()
+	if err == nil && set.Wipes(name) {
+		return peer.WipeTimeout, nil
+	}
+	return replication.ReplicaTimeout, err
+}
+
+// keptName is what of a volume's name says what it is for, "" for a disk, which is numbered anew.
+func keptName(volume string) string {
+	name := storage.BaseName(volume)
+	if strings.Contains(name, "-disk-") {
+		return ""
+	}
+	return name
+}
+
+// take serves a request that streams a volume. receive returns the volume's ID here.
+func (a *Target) take(receive func(*http.Request) (string, error)) http.HandlerFunc {
+	return func(w http.ResponseWriter, r *http.Request) {
+		var out peer.Response[string]
+		volume, err := receive(r)
+		if out.Data = volume; err != nil {
+			a.Log.Info("cannot receive volume", "from", r.RemoteAddr, "err", err)
+			out.Kind, out.Error = model.KindOf(err), err.Error()
+		}
+		w.Header().Set("Content-Type", "application/json")
+		_ = json.NewEncoder(w).Encode(out) // the caller notices a broken answer itself
+	}
+}
+
+func (a *Target) receive(r *http.Request) (string, error) {
+	peer, q := certs.PeerName(r.TLS), r.URL.Query()
+	id, err := model.ParseVMID(q.Get("vmid"))
+	if err != nil {
+		return "", err
+	}
+	if err := a.expects(r.Context(), peer, id); err != nil {
+		return "", err
+	}
+	set, err := a.Storages.Read(r.Context())
+	if err != nil {
+		return "", err
+	}
+	drv, err := set.Driver(q.Get("storage"))
+	if err != nil {
+		return "", err
+	}
+	into, ok := drv.(storage.Sender)
+	if !ok {
+		return "", model.Errorf(model.ErrInvalid, "storage '%s' cannot receive volumes from other nodes", q.Get("storage"))
+	}
+	if pveconf.IsCloudInit(q.Get("storage") + ":" + q.Get("name")) {
+		if err := qemuvm.DropCloudInit(r.Context(), id, drv); err != nil {
+			return "", err
+		}
+	}
+	format := storage.FormatOn(drv, storage.Format(q.Get("format")))
+	want := storage.Allocation{VMID: id, Name: q.Get("name"), Format: format}
+	v, err := a.Leftovers.create(r.Context(), id, drv, move.Disk{Storage: q.Get("storage")},
+		func(ctx context.Context) (storage.Volume, error) { return into.Receive(ctx, want, r.Body) })
+	if err != nil {
+		return "", fmt.Errorf("receive a volume of guest %s: %w", id, err)
+	}
+	return v.ID, nil
+}

@@ -1,0 +1,41 @@
+package migration
+
+import (
+	"context"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// withoutReplicated leaves out the disks of which target has a synchronous replica. To a migration, they are like disks
+// on a shared storage.
+func (d *Source) withoutReplicated(
+	ctx context.Context, id model.VMID, target string, along []move.Disk,
+) ([]move.Disk, error) {
+	replicated, err := d.Synchronous.Replicated(ctx, id, target)
+	if err != nil || len(replicated) == 0 {
+		return along, err
+	}
+	var rest []move.Disk
+	for _, x := range along {
+		switch name, _ := state.VolumeStorage(x.Volume); {
+		case !slices.Contains(replicated, x.Volume) || x.State: // a running TPM gets a new volume
+			rest = append(rest, x)
+		case x.Storage != name:
+			return nil, model.Invalidf("targetstorage", "node %s has the replica of %s on storage %s; omit this option",
+				target, x.Volume, name)
+		}
+	}
+	return rest, nil
+}
+
+// RefreshImages implements move.QEMU. It comes directly before the guest takes its disks, so it also closes them if
+// they are replicas.
+func (q moveQEMU) RefreshImages(ctx context.Context) error {
+	if err := q.synchronous.Fence(ctx, q.Spec().VMID); err != nil {
+		return err
+	}
+	return q.VM.RefreshImages(ctx)
+}

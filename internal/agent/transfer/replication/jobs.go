@@ -1,0 +1,286 @@
+package replication
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+func noJob(id string) error {
+	return model.Errorf(model.ErrNotFound, "no such job '%s'; run `sauh replication list` to list jobs", id)
+}
+
+// Replications implements api.Replications.
+func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, error) {
+	jobs, digest, err := state.DecodeConfig(r.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	if err != nil {
+		return nil, "", err
+	}
+	now := time.Now()
+	out := make([]api.Replication, 0, len(jobs))
+	for _, job := range jobs {
+		job = r.reversing(job)
+		row := api.Replication{
+			ID: job.ID, Guest: job.Guest, Number: job.Number, Target: job.Target, Values: state.Without(state.APISection(job.Section).Values, "target"),
+			Rests: r.rests(job), Needless: r.Needless(job), State: r.State(job.ID),
+		}
+		if job.Comment != "" {
+			row.Values["comment"] = job.Comment // as it was written, not as it is stored
+		}
+		if f, err := r.Files.Owner(job.Guest); err == nil {
+			row.Source = f.Node
+		}
+		if next := replicate.Next(job, row.State, row.Source, now); row.Rests == "" && !next.IsZero() {
+			row.Next = next.Unix()
+		}
+		r.mu.Lock()
+		row.Running = r.running[job.Guest] == job.ID
+		r.mu.Unlock()
+		if job.Synchronous {
+			r.describeSynchronous(&row, job, now)
+		}
+		out = append(out, row)
+	}
+	return out, digest, nil
+}
+
+// edit changes replication.cfg, and by went what is known of how the job went before; nil leaves that.
+func (r *Scheduler) edit(ctx context.Context, what, digest, id string, went func(old []byte) []byte, change func(f *pveconf.SectionFile) error) error {
+	e := state.SectionEdit{
+		What: what, Key: state.ReplicationCfgKey, Digest: digest, Change: change,
+		Check: func(_, next []byte) error { _, err := pveconf.ParseReplications(next); return err },
+	}
+	if went == nil {
+		return state.EditSections(ctx, r.Store, e)
+	}
+	return state.EditKeys(ctx, r.Store, e.What, []string{e.Key, model.ReplicationPrefix + id}, func(old [][]byte) ([][]byte, error) {
+		next, err := e.Apply(old[0])
+		return [][]byte{next, went(old[1])}, err
+	})
+}
+
+// forgotten is what is known of a job that is new, or gone.
+func forgotten([]byte) []byte { return nil }
+
+// unpaused is how a job went, without its failures: what comes next does not wait for their pause to end.
+func unpaused(old []byte) []byte {
+	var s model.ReplicationState
+	if json.Unmarshal(old, &s) != nil {
+		return nil
+	}
+	s.Failures, s.Error = 0, ""
+	return state.MustJSON(s)
+}
+
+// AddReplication implements api.Replications.
+func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[string]string) error {
+	guest, _, err := pveconf.ParseReplicationID(id)
+	if err != nil {
+		return err
+	}
+	f, err := r.Files.Owner(guest)
+	if err != nil {
+		return err
+	}
+	if source, given := values["source"]; given && source != f.Node {
+		return model.Invalidf("source", "guest %s is on node %s; omit this option, the job follows the guest", guest, f.Node)
+	}
+	return r.edit(ctx, "add replication job "+id, "", id, forgotten, func(all *pveconf.SectionFile) error {
+		if state.FindSection(*all, "", id) >= 0 {
+			return model.Errorf(model.ErrExists, "replication job '%s' already exists", id)
+		}
+		s, err := r.section(pveconf.Section{Type: "local", ID: id}, api.Edit{Set: state.Without(values, "source")})
+		if errors.As(err, new(needlessError)) {
+			return fmt.Errorf("%w; to move its disks to a local storage first, add --move-to STORAGE", err)
+		} else if err != nil {
+			return err
+		}
+		if target, _ := s.Get("target"); target == f.Node {
+			return model.Invalidf("target", "guest %s is already on node %s; specify another node", guest, target)
+		}
+		all.Sections = append(all.Sections, s)
+		return nil
+	})
+}
+
+// section is s with the edit made, if the job can do what it says.
+func (r *Scheduler) section(s pveconf.Section, e api.Edit) (pveconf.Section, error) {
+	comment, commented := e.Set["comment"]
+	if commented {
+		e.Set = state.Without(e.Set, "comment")
+	}
+	if err := state.ApplyEdit(&s, e, pveconf.ReplicationFromSection); err != nil {
+		return s, err
+	}
+	if commented {
+		var err error
+		if s, err = s.WithComment(comment); err != nil {
+			return s, err
+		}
+	}
+	job, err := pveconf.ReplicationFromSection(s)
+	if err != nil {
+		return s, err
+	}
+	if job.Event.Next(time.Now()).IsZero() {
+		return s, model.Invalidf("schedule", "%q has no future run time", job.Schedule)
+	}
+	if _, err := r.Roster.Host(job.Target); err != nil {
+		return s, model.Invalidf("target", "%v", err)
+	}
+	if job.Synchronous {
+		if err := r.checkLevels(); err != nil {
+			return s, err
+		}
+	}
+	_, _, err = r.Volumes(job)
+	return s, err
+}
+
+// SetReplication implements api.Replications.
+func (r *Scheduler) SetReplication(ctx context.Context, id string, e api.Edit) error {
+	return r.edit(ctx, "update replication job "+id, e.Digest, id, nil, func(all *pveconf.SectionFile) (err error) {
+		i := state.FindSection(*all, "", id)
+		if i < 0 {
+			return noJob(id)
+		}
+		old := all.Sections[i]
+		if all.Sections[i], err = r.section(old, e); err != nil {
+			return err
+		}
+		return checkChange(old, all.Sections[i])
+	})
+}
+
+// RemoveReplication implements api.Replications.
+func (r *Scheduler) RemoveReplication(ctx context.Context, id string, keep, force bool) error {
+	if force {
+		return r.drop(ctx, id)
+	}
+	how := pveconf.RemoveFull
+	if keep {
+		how = pveconf.RemoveLocal
+	}
+	return r.edit(ctx, "remove replication job "+id, "", id, unpaused, func(all *pveconf.SectionFile) error {
+		i := state.FindSection(*all, "", id)
+		if i < 0 {
+			return noJob(id)
+		}
+		all.Sections[i] = all.Sections[i].With("remove_job", string(how))
+		return nil
+	})
+}
+
+// drop takes a job out of the file, with what is known of it.
+func (r *Scheduler) drop(ctx context.Context, id string) error {
+	return r.edit(ctx, "remove replication job "+id, "", id, forgotten, func(all *pveconf.SectionFile) error {
+		i := state.FindSection(*all, "", id)
+		if i < 0 {
+			return noJob(id)
+		}
+		all.Sections = slices.Delete(all.Sections, i, i+1)
+		return nil
+	})
+}
+
+// job is one that this node runs.
+func (r *Scheduler) job(id string) (job pveconf.Replication, err error) {
+	jobs, err := r.Jobs()
+	if err != nil {
+		return job, state.InFile(state.ReplicationCfgKey, err)
+	}
+	i := slices.IndexFunc(jobs, func(j pveconf.Replication) bool { return j.ID == id })
+	if i < 0 {
+		return job, noJob(id)
+	}
+	if _, err := r.Files.Own(jobs[i].Guest); err != nil {
+		return job, err
+	}
+	return jobs[i], nil
+}
+
+// runnable is a job that this node can sync now.
+func (r *Scheduler) runnable(id string) (pveconf.Replication, error) {
+	job, err := r.job(id)
+	if err != nil {
+		return job, err
+	}
+	if why := r.rests(job); why != "" {
+		return job, model.Errorf(model.ErrBusy, "cannot run replication job %s: %s", id, why)
+	}
+	return job, nil
+}
+
+// RunReplication implements api.Replications. The task waits for running syncs, and then starts another: theirs does
+// not have the latest writes.
+func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, error) {
+	job, err := r.runnable(id)
+	if err != nil {
+		return "", err
+	}
+	return r.Tasks.List.Start(ctx, "replicate", id, func(ctx context.Context, t *task.Task) error {
+		if job.Synchronous {
+			return r.Synchronous.Await(ctx, job.Guest)
+		}
+		free, err := r.claim(job)
+		if err != nil {
+			t.Logf("waiting for a running sync to finish")
+			if free, err = r.follow(ctx, job, replicationsAtOnce); err != nil {
+				return ctx.Err()
+			}
+		}
+		defer free()
+		if job, err = r.runnable(id); err != nil || job.Synchronous { // it may have been changed meanwhile
+			return err
+		}
+		logf := r.logf(id)
+		_, err = r.Sync(ctx, job, false, func(format string, args ...any) {
+			t.Logf(format, args...)
+			logf(format, args...)
+		})
+		return err
+	})
+}
+
+// ReplicationLog implements api.Replications.
+func (r *Scheduler) ReplicationLog(_ context.Context, id string) ([]string, error) {
+	if job, err := r.job(id); err != nil {
+		return nil, err
+	} else if job.Synchronous {
+		return r.Synchronous.JobLog(job.Guest), nil
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return slices.Clone(r.logs[id]), nil
+}
+
+// ValidateFile passes jobs that could be added one by one.
+func (r *Scheduler) ValidateFile(old, next []byte) error {
+	all, err := pveconf.ParseReplications(next)
+	if err != nil {
+		return err
+	}
+	before, _ := pveconf.ParseReplications(old) // one that cannot be read copies nothing
+	for _, job := range all {
+		if slices.ContainsFunc(before, func(b pveconf.Replication) bool {
+			return b.ID == job.ID && bytes.Equal(state.SectionText(b.Section), state.SectionText(job.Section))
+		}) {
+			continue
+		}
+		if _, err := r.section(job.Section, api.Edit{}); err != nil {
+			return err
+		}
+	}
+	return nil
+}

@@ -1,0 +1,331 @@
+package replication
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"maps"
+	"math"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// JobFor returns the guest's scheduled job to target, if it has one, and the disks whose replicas a migration can use.
+func (r *Scheduler) JobFor(f state.Guest, target string, disks []move.Disk) (pveconf.Replication, []move.Disk) {
+	jobs, _ := r.Jobs() // jobs that cannot be read do not run
+	i := slices.IndexFunc(jobs, func(j pveconf.Replication) bool {
+		return j.Guest == f.ID && j.Target == target && !j.Synchronous
+	})
+	if i < 0 {
+		return pveconf.Replication{}, nil
+	}
+	return jobs[i], slices.DeleteFunc(slices.Clone(disks), func(x move.Disk) bool {
+		return r.WhyNoReplica(jobs[i], x) != ""
+	})
+}
+
+// WhyNoReplica says why a migration cannot use a job's replica for a disk, or returns "".
+func (r *Scheduler) WhyNoReplica(job pveconf.Replication, x move.Disk) string {
+	if why := r.rests(job); why != "" {
+		return why
+	}
+	volumes, _, err := r.Volumes(job)
+	switch name, _ := state.VolumeStorage(x.Volume); {
+	case err != nil:
+		return err.Error()
+	case x.State:
+		return "it is the state of a running TPM"
+	case !slices.Contains(volumes, x.Volume):
+		return "the job does not include it"
+	case x.Storage != name:
+		return "it moves to another storage"
+	}
+	return ""
+}
+
+// WhyNoSnapshots says why a replica of a volume on target would lack the guest's snapshots, or returns "".
+func (r *Scheduler) WhyNoSnapshots(volume, target string) string {
+	name, _ := state.VolumeStorage(volume)
+	drv, err := r.Storages.Driver(name)
+	if err != nil {
+		return err.Error()
+	}
+	_, replicates := drv.(replicate.Storage)
+	if _, byQEMU := drv.(scratcher); byQEMU || !replicates {
+		return "storage " + name + " cannot replicate them"
+	}
+	if !r.takesSnapshots(target) {
+		return "node " + target + " must be upgraded before it can receive them"
+	}
+	return ""
+}
+
+func (r *Scheduler) takesSnapshots(node string) bool {
+	n, err := r.Roster.Node(node)
+	return err == nil && n.Level >= ha.LevelReplicaMoves
+}
+
+// snapshots returns the names of a guest's snapshots.
+func (r *Scheduler) snapshots(id model.VMID) (names []string) {
+	f, err := r.Files.Readable(id)
+	if err != nil {
+		return nil
+	}
+	all, _ := f.Config.Snapshots() // sections that cannot be read cannot be rolled back to either
+	for _, s := range all {
+		names = append(names, s.Name)
+	}
+	return names
+}
+
+// AwaitClaim claims a job's guest as soon as no cycle works on it. Waiting costs less than the full copy that is the
+// alternative. It does not wait for the syncs of other guests, which can take hours.
+func (r *Scheduler) AwaitClaim(ctx context.Context, job pveconf.Replication) (free func(), err error) {
+	return r.follow(ctx, job, math.MaxInt)
+}
+
+// BeginMigration records that a migration is about to take over a job's replicas, which it has just synced. Images in
+// directories do not return to that sync once they are written, so it no longer counts for a failover.
+func (r *Scheduler) BeginMigration(ctx context.Context, job pveconf.Replication) error {
+	live := r.Live(job.Guest)
+	return r.editState(ctx, job, func(s *model.ReplicationState) {
+		if live {
+			*s = model.ReplicationState{Source: s.Source, Target: s.Target, Volumes: s.Volumes}
+		}
+		s.Migrating = true
+	})
+}
+
+// EndMigration follows each migration of a guest with local disks. If the guest has left, it gives its job to target a
+// moment to reverse, because a migration back would otherwise find no job and copy everything.
+func (r *Scheduler) EndMigration(ctx context.Context, id model.VMID, target string) {
+	job, _ := r.JobFor(state.Guest{ID: id}, target, nil)
+	if job.ID == "" || !r.State(job.ID).Migrating {
+		return
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), reversalTimeout)
+	defer cancel()
+	if _, err := (state.GuestEditor{Node: r.Node, Store: r.Store}).Read(ctx, id); err == nil {
+		r.endMigrating(ctx, job)
+		return
+	}
+	for ctx.Err() == nil && r.State(job.ID).Migrating {
+		state.Sleep(ctx, reversalPoll)
+	}
+}
+
+func (r *Scheduler) endMigrating(ctx context.Context, job pveconf.Replication) {
+	if !r.State(job.ID).Migrating {
+		return
+	}
+	if err := r.editState(ctx, job, func(s *model.ReplicationState) { s.Migrating = false }); err != nil {
+		r.Log.Warn("cannot record the end of a migration", "job", job.ID, "err", err)
+	}
+}
+
+// editState changes a job's record, and returns when the store cache has the result.
+func (r *Scheduler) editState(ctx context.Context, job pveconf.Replication, edit func(*model.ReplicationState)) error {
+	key := model.ReplicationPrefix + job.ID
+	err := state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, key,
+		func(old []byte) ([]byte, error) {
+			var s model.ReplicationState
+			_ = json.Unmarshal(old, &s) // a missing or unreadable record has no sync
+			edit(&s)
+			return state.MustJSON(s), nil
+		})
+	if err != nil {
+		return err
+	}
+	return state.AwaitCached(ctx, r.Store, r.Mirror, key)
+}
+
+// reversing returns a job as it will be in a moment, if its guest has just migrated to its target.
+func (r *Scheduler) reversing(job pveconf.Replication) pveconf.Replication {
+	f, err := r.Files.Owner(job.Guest)
+	if s := r.State(job.ID); err == nil && f.Node == job.Target && s.Migrating && s.Source != f.Node {
+		job.Target = s.Source
+	}
+	return job
+}
+
+// startReversal reverses a job whose guest has migrated to the job's target.
+func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) {
+	s := r.State(job.ID)
+	if s.Source == "" || s.Source == r.Node {
+		return
+	}
+	f, err := mirror.Get[model.Failover](r.Mirror.Snapshot(), model.FailoverKey(job.Guest, s.Source))
+	if err != nil || f.Revision != 0 && (!f.Value.Settled || f.Value.To == r.Node && f.Value.Job == job.ID) {
+		r.endMigrating(ctx, job)
+		return // the failover reverses it when the old disks are set aside
+	}
+	back := job
+	back.Target = s.Source
+	volumes, keys, unable := r.Volumes(back)
+	_, gone := r.Roster.Node(back.Target)
+	jobs, unread := r.Jobs()
+	taken := slices.ContainsFunc(jobs, func(j pveconf.Replication) bool {
+		return j.Guest == job.Guest && j.Target == back.Target
+	})
+	if errors.Join(unable, gone, unread) != nil || taken {
+		r.endMigrating(ctx, job)
+		r.forgetReplicas(ctx, job, s)
+		return
+	}
+	free, err := r.claim(job)
+	if err != nil {
+		return
+	}
+	r.wg.Go(func() {
+		defer free()
+		if err := r.dropUnused(ctx, job, s.Volumes, volumes); err != nil {
+			r.Log.Warn("cannot delete replicas that the migrated guest does not use", "job", job.ID, "err", err)
+		}
+		var next []byte
+		if at, ok := r.commonSync(ctx, job, volumes, r.awaitReplicas(ctx, back, volumes)); ok && s.Migrating {
+			next = state.MustJSON(r.syncedAt(back, at, volumes, keys))
+		}
+		err := reverseJob(ctx, r.Store, job.ID, r.Node, back.Target, next)
+		if err != nil && !errors.Is(err, model.ErrConflict) && ctx.Err() == nil {
+			r.Log.Warn("cannot reverse replication direction", "job", job.ID, "err", err)
+		}
+	})
+}
+
+// awaitReplicas waits until the node that a guest has left has deleted its volumes or made replicas of them, and
+// returns those. A sync would fail before that. It returns nil if the node is unavailable or takes too long.
+func (r *Scheduler) awaitReplicas(
+	ctx context.Context, back pveconf.Replication, volumes []string,
+) map[string]storage.Lineage {
+	ctx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
+	defer cancel()
+	old := &replicaTarget{Peers: r.Peers, Node: back.Target}
+	for ; ctx.Err() == nil; state.Sleep(ctx, reversalPoll) {
+		there, err := old.Lineages(ctx, back.Guest, volumes)
+		switch {
+		case errors.Is(err, model.ErrConflict) && r.mine(back): // its store cache is behind
+		case err != nil:
+			return nil
+		case !slices.ContainsFunc(slices.Collect(maps.Values(there)), func(l storage.Lineage) bool { return !l.Replica }):
+			return there
+		}
+	}
+	return nil
+}
+
+// commonSync returns the time of the newest snapshot of the replicas there, if it is the same for all volumes and
+// the guest's volumes descend from it.
+func (r *Scheduler) commonSync(
+	ctx context.Context, job pveconf.Replication, volumes []string, there map[string]storage.Lineage,
+) (at time.Time, ok bool) {
+	near := &replicaSource{Scheduler: r, guest: job.Guest}
+	for i, v := range volumes {
+		marks := there[v].Marks
+		if len(marks) == 0 {
+			return at, false
+		}
+		newest := marks[len(marks)-1]
+		moment := replicate.Moment(newest.Snapshot)
+		on, err := near.Storage(v)
+		if err != nil || moment.IsZero() || newest.ID == "" || i > 0 && !moment.Equal(at) {
+			return at, false
+		}
+		if here, err := on.Lineage(ctx, v); err != nil || !slices.Contains(here.Marks, newest) {
+			return at, false
+		}
+		at = moment
+	}
+	return at, len(volumes) > 0
+}
+
+// syncedAt is the state of a reversed job whose replicas date from at. Its first sync is due at once.
+func (r *Scheduler) syncedAt(job pveconf.Replication, at time.Time, volumes, keys []string) model.ReplicationState {
+	s := model.ReplicationState{Source: r.Node, Target: job.Target, Sync: at.Unix(), Volumes: volumes, Keys: keys}
+	if clock := sys.BootTime() - max(time.Since(at), 0); clock > 0 {
+		s.BootID, s.Clock = r.BootID, uint64(clock.Microseconds()) //nolint:gosec // it is positive
+	}
+	return s
+}
+
+// forgetReplicas invalidates a job that cannot reverse while its guest is here with other volumes than the replicas.
+// Back on its old node, the guest may have other disks with the names of these.
+func (r *Scheduler) forgetReplicas(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
+	volumes, _, err := r.Volumes(job)
+	if err != nil || s.Sync == 0 {
+		return
+	}
+	if !slices.ContainsFunc(volumes, func(v string) bool { return !slices.Contains(s.Volumes, v) }) {
+		return
+	}
+	if err := r.Invalidate(ctx, job); err != nil {
+		r.Log.Warn("replication state still lists replicas of volumes that the guest no longer has", "job", job.ID, "err", err)
+	}
+}
+
+// dropUnused deletes the replicas here of the disks that a migration has copied to new volumes. replicated are the
+// volumes of the last sync, and own those that the guest has now.
+func (r *Scheduler) dropUnused(ctx context.Context, job pveconf.Replication, replicated, own []string) error {
+	if len(replicated) > 0 && !slices.ContainsFunc(replicated, func(v string) bool { return !slices.Contains(own, v) }) {
+		return nil
+	}
+	free, err := r.Replicas.Claim(ctx, job.Guest)
+	if err != nil {
+		return err
+	}
+	defer free()
+	here, err := r.Replicas.Keeper.Lineages(ctx, own)
+	if err != nil {
+		return err
+	}
+	for _, v := range own {
+		if l, ok := here[v]; !ok || l.Replica {
+			return nil // the guest did not bring its disks, so the replicas may be all that it has
+		}
+	}
+	return r.Replicas.Keeper.Tidy(ctx, job.Guest, replicate.Keep{Job: job.ID})
+}
+
+// ReverseJob makes a job that copied to one node copy to another.
+func ReverseJob(ctx context.Context, st store.Store, id, from, to string) error {
+	return reverseJob(ctx, st, id, from, to, nil)
+}
+
+// reverseJob also replaces the job's state; nil is none.
+func reverseJob(ctx context.Context, st store.Store, id, from, to string, next []byte) error {
+	return state.EditSectionsAnd(ctx, st, state.SectionEdit{
+		What: "reverse replication job " + id + " direction", Key: state.ReplicationCfgKey,
+		Check: func(_, file []byte) error { _, err := pveconf.ParseReplications(file); return err },
+		Change: func(all *pveconf.SectionFile) error {
+			i := state.FindSection(*all, "", id)
+			if i < 0 {
+				return noJob(id)
+			}
+			if target, _ := all.Sections[i].Get("target"); target != from {
+				return model.Errorf(model.ErrConflict, "job %s was modified concurrently", id)
+			}
+			all.Sections[i] = all.Sections[i].With("target", to)
+			return nil
+		},
+	}, model.ReplicationPrefix+id, next)
+}
+
+const (
+	// reversalTimeout is how long a migration waits for its job to reverse, which usually takes one Interval.
+	reversalTimeout = 10 * time.Second
+	reversalPoll    = 100 * time.Millisecond
+	// ShortSync is one in which a guest writes so little that no further one is worth its time.
+	ShortSync = 2 * time.Second
+	// MaxSyncs bounds those before a move.
+	MaxSyncs = 3
+)

@@ -1,0 +1,126 @@
+package replication_test
+
+import (
+	"context"
+	"errors"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/transfer/replication"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// slowImage is a copy in a directory into which much has to be written.
+type slowImage struct {
+	*agenttest.ReplicaStorage
+	begun, written chan struct{}
+}
+
+func (s slowImage) Snapshots(context.Context, string) ([]string, error) {
+	return []string{"rep_300-0_1000", "rep_300-0_2000"}, nil
+}
+
+func (s slowImage) DeleteSnapshot(ctx context.Context, _, _ string) error {
+	close(s.begun)
+	select {
+	case <-s.written:
+		return nil
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+}
+
+func TestWhatHasComeIsPutIntoACopyAlsoWhenNobodyWaitsForIt(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	r, s := n.Member.Replication.Replicas, slowImage{k, make(chan struct{}), make(chan struct{})}
+	r.Keeper.Storages = func() (map[string]replicate.Storage, error) { return map[string]replicate.Storage{"tank": s}, nil }
+	asked, giveUp := context.WithCancel(t.Context())
+	done := make(chan error, 1)
+	go func() {
+		_, err := r.Tidy(asked, "n2", replication.ReplicaRequest{VMID: 300, Keep: replicate.Keep{Job: "300-0", Snapshot: "rep_300-0_2000", Volumes: []string{agenttest.DiskOf300}}})
+		done <- err
+	}()
+	<-s.begun
+	giveUp()
+	if _, err := r.Lineages(asked, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); !errors.Is(err, model.ErrBusy) {
+		t.Errorf("the next cycle hears %v", err)
+	}
+	close(s.written)
+	if err := <-done; err != nil {
+		t.Errorf("it broke off: %v", err)
+	}
+}
+
+// A node that lost its power never ends what it was sending.
+func TestACycleEndsWhatItsNodeStillSendsOfAnEarlierOne(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	r := n.Member.Replication.Replicas
+	ended := make(chan struct{}, 9)
+	free, err := r.Hold(t.Context(), 300, false, func() { ended <- struct{}{} })
+	testutil.Must(t, err)
+	go func() {
+		select {
+		case <-ended:
+		case <-t.Context().Done():
+		}
+		free()
+	}()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	if there, err := r.Lineages(ctx, "n2", replication.ReplicaRequest{VMID: 300, Volumes: []string{agenttest.DiskOf300}}); err != nil || !there[agenttest.DiskOf300].Replica {
+		t.Errorf("the node's next cycle hears %v: %v", there, err)
+	}
+}
+
+func TestACycleTellsHowMuchItHasSent(t *testing.T) {
+	p, told := agenttest.NewNode(t).Receiver(func(w http.ResponseWriter, r *http.Request) {
+		_, _ = io.Copy(io.Discard, r.Body)
+		_, _ = io.WriteString(w, "{}")
+	}), new(atomic.Int64)
+	to := &replication.ReplicaTarget{Peers: p, Node: "n2"}
+	ctx := storage.WithAdvances(t.Context(), func() { told.Add(1) })
+	for range 2 {
+		testutil.Must(t, to.Take(ctx, 100, "tank:vm-100-disk-0", replicate.Transfer{Whole: true}, func(w io.Writer) error {
+			_, err := io.WriteString(w, "12345")
+			return err
+		}))
+	}
+	if told.Load() < 2 || to.Bytes != 10 {
+		t.Errorf("two streams reported progress %d times, and %d of 10 bytes were counted", told.Load(), to.Bytes)
+	}
+}
+
+// What a node without power was sending has no end: nobody tells the target that it is gone.
+func TestAGuestDoesNotWaitForWhatItsLostNodeWasSending(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	r := n.Member.Failovers.Replicas
+	ended := make(chan error, 1)
+	srv := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, req *http.Request) { ended <- r.Receive(w, req, "n2") }))
+	defer srv.Close()
+	body, send := io.Pipe()
+	defer send.Close()
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+"?vmid=300&volume="+agenttest.DiskOf300, body)
+	testutil.Must(t, err)
+	go func() {
+		if resp, err := http.DefaultClient.Do(req); err == nil {
+			resp.Body.Close()
+		}
+	}()
+	_, err = io.WriteString(send, "half of it")
+	testutil.Must(t, err)
+	testutil.Eventually(t, "it is being received", func() bool { r.Mu().Lock(); defer r.Mu().Unlock(); return len(*r.Held()) == 1 })
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	testutil.Must(t, n.Failover(api.FailoverRequest{}))
+	if err := <-ended; err == nil {
+		t.Error("half of the changes were taken for all")
+	}
+}

@@ -1,0 +1,545 @@
+package replication
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/protocol/arbiter"
+	"sauh.dev/sauh/internal/agent/protocol/dirty"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/transfer/syncrep"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+const (
+	// Interval is how often is looked for jobs that are due.
+	Interval = time.Second
+	// replicationsAtOnce bounds the cycles of a node: more would only share its disks and its network.
+	replicationsAtOnce = 3
+)
+
+// SchedulerDeps are the dependencies of [Scheduler].
+type SchedulerDeps struct {
+	Node      string
+	BootID    string // boot id
+	Log       *slog.Logger
+	Store     store.Store
+	Mirror    *mirror.Mirror
+	Roster    state.Roster
+	Files     state.Guests
+	Storages  *storages.Service
+	Quorate   func() bool
+	Tasks     guest.Tasks
+	Disks     *disks.Service
+	Processes *guest.Table
+	Peers     *peer.Client
+	Replicas  *Replicas
+	Arbiters  *arbiter.Guests
+	// Synchronous runs the jobs that are.
+	Synchronous *syncrep.Service
+}
+
+// Scheduler runs the jobs of replication.cfg whose guests this node has.
+type Scheduler struct {
+	SchedulerDeps
+
+	wg      sync.WaitGroup
+	mu      sync.Mutex
+	running map[model.VMID]string // the job that works on a guest; guarded by mu
+	logs    map[string][]string   // what each job's last cycle said; guarded by mu
+	// steps has the progress of the running syncs that are not tasks; guarded by mu.
+	steps map[model.VMID]step
+}
+
+// NewScheduler returns a new [Scheduler]. It starts nothing.
+func NewScheduler(d SchedulerDeps) *Scheduler {
+	return &Scheduler{
+		SchedulerDeps: d, running: map[model.VMID]string{}, logs: map[string][]string{}, steps: map[model.VMID]step{},
+	}
+}
+
+// Jobs returns the jobs of replication.cfg from the store cache.
+func (r *Scheduler) Jobs() ([]pveconf.Replication, error) {
+	rec, err := mirror.Decode(r.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	return rec.Value, err
+}
+
+// State returns what is recorded about a job's last sync.
+func (r *Scheduler) State(id string) model.ReplicationState {
+	rec, _ := mirror.Get[model.ReplicationState](r.Mirror.Snapshot(), model.ReplicationPrefix+id) // one that cannot be read is written anew
+	return rec.Value
+}
+
+// Run starts what is due until ctx ends, and waits for it.
+func (r *Scheduler) Run(ctx context.Context) {
+	for ctx.Err() == nil {
+		if jobs, err := r.Jobs(); err == nil && r.Quorate() {
+			for _, job := range jobs {
+				r.startIfDue(ctx, job)
+			}
+		}
+		state.Sleep(ctx, Interval)
+	}
+	r.wg.Wait()
+}
+
+func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
+	if !r.mine(job) || job.Synchronous && job.Remove == "" {
+		return
+	}
+	if !job.Synchronous && r.Live(job.Guest) && !r.Arbiters.Of(job.Guest).Clean() {
+		r.endLeft(ctx, job)
+		return
+	}
+	if job.Target == r.Node && job.Remove == "" {
+		r.startReversal(ctx, job)
+		return
+	}
+	if job.Remove == "" && r.rests(job) != "" {
+		return
+	}
+	now, state := time.Now(), r.State(job.ID)
+	if job.Remove != "" && state.Failures == 0 {
+		state.Try = 0 // it does not wait for its schedule
+	}
+	if next := replicate.Next(job, state, r.Node, now); next.IsZero() || next.After(now) {
+		return
+	}
+	free, err := r.claim(job)
+	if err != nil {
+		return
+	}
+	r.wg.Go(func() {
+		defer free()
+		_, _ = r.Sync(r.observed(ctx, job.Guest), job, false, r.logf(job.ID)) // it is noted
+	})
+}
+
+// mine reports whether a job is this node's: it has the guest. Of a guest that is no more, the target removes the replicas.
+func (r *Scheduler) mine(job pveconf.Replication) bool {
+	f, err := r.Files.Owner(job.Guest)
+	if errors.Is(err, model.ErrNotFound) {
+		return job.Remove != "" && job.Target == r.Node
+	}
+	return err == nil && f.Node == r.Node
+}
+
+// rests says why a job does not run, "" if it does.
+func (r *Scheduler) rests(job pveconf.Replication) string {
+	f, err := r.Files.Owner(job.Guest)
+	switch {
+	case job.Remove != "":
+		return "it is being removed"
+	case errors.As(err, new(model.OrphanedError)):
+		return err.Error()
+	case err != nil:
+		return fmt.Sprintf("guest %s does not exist; remove the job", job.Guest)
+	case job.Disable:
+		return "it is disabled"
+	case f.Node == job.Target:
+		return fmt.Sprintf("guest %s is on the target node %s; the job resumes when the guest moves to another node", job.Guest, job.Target)
+	case r.Needless(job):
+		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToCopy(job), job.ID)
+	case job.Synchronous:
+		if f.Node == r.Node && r.Processes.Get(job.Guest) == nil && !r.Synchronous.InSync(job.Guest) {
+			return fmt.Sprintf("guest %s is stopped, and a synchronous replica is updated only while it runs; start it",
+				job.Guest)
+		}
+	case f.Node == r.Node && r.Live(job.Guest) && r.Processes.Get(job.Guest) == nil:
+		return isOff(job.Guest).Error()
+	}
+	return ""
+}
+
+// Needless reports whether a job has nothing to copy any more: its guest's disks have gone to storages that all nodes see, or are left out.
+func (r *Scheduler) Needless(job pveconf.Replication) bool {
+	_, _, err := r.Volumes(job)
+	var nothing needlessError
+	return errors.As(err, &nothing)
+}
+
+// claim lets one job at a time work on a guest.
+func (r *Scheduler) claim(job pveconf.Replication) (free func(), err error) {
+	return r.claimWithin(job, replicationsAtOnce)
+}
+
+// claimWithin is claim for a node that may work on limit guests at once.
+func (r *Scheduler) claimWithin(job pveconf.Replication, limit int) (free func(), err error) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if by, ok := r.running[job.Guest]; ok {
+		return nil, model.Errorf(model.ErrBusy, "guest %s is being replicated (%s); wait for the sync to finish", job.Guest, by)
+	}
+	if len(r.running) >= limit {
+		return nil, model.Errorf(model.ErrBusy, "node %s is already replicating %d guests; retry later", r.Node, len(r.running))
+	}
+	r.running[job.Guest], r.logs[job.ID] = job.ID, nil
+	return func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		delete(r.running, job.Guest)
+		delete(r.steps, job.Guest)
+	}, nil
+}
+
+// logf keeps what a cycle says for those who ask.
+func (r *Scheduler) logf(id string) func(string, ...any) {
+	return func(format string, args ...any) {
+		line := fmt.Sprintf(format, args...)
+		r.Log.Debug(line, "job", id)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		r.logs[id] = append(r.logs[id], time.Now().UTC().Format("2006-01-02 15:04:05 ")+line)
+	}
+}
+
+// Sync does what is due of a job, notes how it went, and returns the moment that the target has. The caller has claimed the guest; locked says that it holds the guest's lock as well,
+// for a migration: the target then gets all of the guest's snapshots.
+func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any)) (at time.Time, err error) {
+	working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	defer cancel()
+	if job.Synchronous { // nothing else is due for it
+		return at, r.removeSynchronous(working, job)
+	}
+	if job.Remove != "" {
+		err := r.remove(working, job, logf)
+		if err != nil {
+			r.note(ctx, job, failed(r.State(job.ID), r.Node, time.Now(), err))
+		}
+		return at, err
+	}
+	began, to := time.Now(), &replicaTarget{Peers: r.Peers, Node: job.Target, Await: locked}
+	volumes, keys, err := r.Volumes(job)
+	if err == nil {
+		var busy bool
+		if at, busy, err = r.copyOnce(working, job, locked, volumes, to, logf); busy {
+			return at, err
+		}
+	}
+	if err != nil {
+		logf("sync failed: %v", err)
+		r.Log.Warn("replication failed", "job", job.ID, "err", err)
+		r.note(ctx, job, failed(r.State(job.ID), r.Node, began, err))
+		return at, err
+	}
+	took := time.Since(began)
+	logf("replicas on node %s are current as of %s: sent %d bytes in %.1f s", job.Target, at.UTC().Format("15:04:05"), to.Bytes, took.Seconds())
+	r.note(ctx, job, model.ReplicationState{
+		Source: r.Node, Target: job.Target, Try: began.Unix(), Sync: at.Unix(), Seconds: took.Seconds(), Bytes: to.Bytes, Volumes: volumes, Keys: keys,
+		BootID: r.BootID, Clock: uint64((sys.BootTime() - time.Since(at)).Microseconds()), //nolint:gosec // after the boot
+	})
+	return at, nil
+}
+
+// copyOnce brings a target up to date. busy says that nothing has failed but that the guest was not free, or went off: it is done as soon as that is over.
+func (r *Scheduler) copyOnce(
+	ctx context.Context, job pveconf.Replication, locked bool, volumes []string, to *replicaTarget,
+	logf func(string, ...any),
+) (at time.Time, busy bool, err error) {
+	reading, end := context.WithCancelCause(ctx)
+	defer end(nil)
+	done, err := r.Arbiters.Of(job.Guest).BeginSync(end)
+	if err != nil {
+		return at, true, err
+	}
+	defer done()
+	source := &replicaSource{Scheduler: r, guest: job.Guest, locked: locked, end: end, release: func() {}, states: map[string]*dirty.State{}}
+	cycle := replicate.Cycle{
+		Job: job.ID, Guest: job.Guest, Volumes: volumes, Near: source, Far: to, Rate: int64(job.Rate * 1e6),
+		Now: time.Now, Logf: logf, Complete: locked,
+		Digests: to.digests(job.Guest), Synced: time.Unix(r.State(job.ID).Sync, 0),
+		Invalidate: func(ctx context.Context) error { return r.Invalidate(ctx, job) },
+	}
+	if r.takesSnapshots(job.Target) {
+		cycle.Snapshots = func() []string { return r.snapshots(job.Guest) }
+	}
+	at, err = cycle.Run(reading)
+	source.release()
+	why := context.Cause(reading)
+	if err != nil && why != nil && !errors.Is(why, context.Canceled) {
+		err = why
+	}
+	return at, err != nil && (source.busy || errors.Is(err, arbiter.ErrWanted)), err
+}
+
+// failed is how a job went whose cycle on a node broke off. The copies are of what the guest had on the node of its last cycle, whose names may be other disks' on this one.
+func failed(s model.ReplicationState, node string, began time.Time, err error) model.ReplicationState {
+	if s.Source != node {
+		s = model.ReplicationState{Target: s.Target}
+	}
+	s.Source, s.Try, s.Failures, s.Error = node, began.Unix(), s.Failures+1, err.Error()
+	return s
+}
+
+// Invalidate notes that a job has no copies to go on from, although there are volumes: they are about to be written. The next cycle makes them anew, at once.
+func (r *Scheduler) Invalidate(ctx context.Context, job pveconf.Replication) error {
+	s := r.State(job.ID)
+	next := model.ReplicationState{Source: s.Source, Target: s.Target, Volumes: s.Volumes}
+	key := model.ReplicationPrefix + job.ID
+	err := state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, key,
+		func([]byte) ([]byte, error) { return state.MustJSON(next), nil })
+	if err != nil {
+		return err
+	}
+	kv, err := r.Store.Get(ctx, key, store.Linearizable)
+	if err != nil {
+		return err
+	}
+	return r.Mirror.Await(ctx, kv.ModRevision) // a failure is recorded on top of the cached state
+}
+
+// note records how a job went, unless the guest has left: then its new node does.
+func (r *Scheduler) note(ctx context.Context, job pveconf.Replication, s model.ReplicationState) {
+	if ctx.Err() != nil && errors.Is(ctx.Err(), context.Canceled) || !r.mine(job) {
+		return // the agent ends: nothing has failed
+	}
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
+	defer cancel()
+	err := state.RetryNoQuorum(ctx, storages.Timeout, func() error {
+		return state.EditRecord(ctx, r.Store, "record the state of replication job "+job.ID, model.ReplicationPrefix+job.ID, func([]byte) ([]byte, error) { return state.MustJSON(s), nil })
+	})
+	if err != nil {
+		r.Log.Warn("cannot record replication result", "job", job.ID, "err", err)
+	}
+}
+
+// remove ends a job: its snapshots, its replicas unless they are to stay, and then its entry.
+func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf func(string, ...any)) error {
+	if job.Target == r.Node {
+		free, err := r.Replicas.Seize(ctx, job.Guest)
+		if err != nil {
+			return err
+		}
+		defer free()
+		if err := r.adopted(ctx, job.Guest); err != nil {
+			return err
+		}
+	}
+	if f, err := r.Files.Owner(job.Guest); err == nil && f.Node == r.Node {
+		c := replicate.Cycle{Job: job.ID, Guest: job.Guest, Near: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf}
+		for _, d := range f.Config.OwnDisks() {
+			if _, err := c.Near.Storage(d.Value); err == nil {
+				c.Volumes = append(c.Volumes, d.Value)
+			}
+		}
+		if err := c.Forget(ctx); err != nil {
+			logf("WARN: cannot delete a replication snapshot on %s: %v", r.Node, err)
+		}
+	}
+	if job.Remove == pveconf.RemoveFull {
+		if err := r.discard(ctx, job); err != nil {
+			return fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
+		}
+	}
+	return r.drop(ctx, job.ID)
+}
+
+// adopted refuses to touch the copies here from which a guest is to go on, and has not yet: they are all that it has.
+func (r *Scheduler) adopted(ctx context.Context, id model.VMID) error {
+	if _, err := r.Files.Owner(id); errors.Is(err, model.ErrNotFound) {
+		return nil
+	}
+	kvs, _, err := r.Store.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
+	if err != nil {
+		return state.WriteError("look up guest "+id.String(), err)
+	}
+	for _, kv := range kvs {
+		f, err := mirror.Read[model.Failover](ctx, r.Store, kv.Key)
+		if err != nil {
+			return state.WriteError("look up guest "+id.String(), err)
+		}
+		if f.Value.To == r.Node && f.Value.Snapshot == "" {
+			return model.Errorf(model.ErrBusy, "the replicas are the only disks of guest %s on node %s and are promoted at its next start; start the guest first", id, r.Node)
+		}
+	}
+	return nil
+}
+
+// discard deletes all replicas of a job's guest on its target. A target that is no node any more has none.
+func (r *Scheduler) discard(ctx context.Context, job pveconf.Replication) error {
+	if job.Target == r.Node {
+		return r.Replicas.Keeper.Tidy(ctx, job.Guest, replicate.Keep{Job: job.ID})
+	}
+	if _, err := r.Roster.Node(job.Target); errors.Is(err, model.ErrNotFound) {
+		return nil
+	}
+	return (&replicaTarget{Peers: r.Peers, Node: job.Target}).Tidy(ctx, job.Guest, replicate.Keep{Job: job.ID})
+}
+
+// Volumes are those of a job's guest that only its node has, and their keys in its file.
+func (r *Scheduler) Volumes(job pveconf.Replication) (volumes, keys []string, err error) {
+	f, err := r.Files.Owner(job.Guest)
+	if err == nil {
+		err = f.Err
+	}
+	if err != nil {
+		return nil, nil, err
+	}
+	set, err := r.Storages.Cached()
+	if err != nil {
+		return nil, nil, err
+	}
+	return replicated(job, f.Config, set)
+}
+
+// replicated lists them, or says why one cannot be replicated.
+func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) (volumes, keys []string, err error) {
+	if conf.Template() {
+		return nil, nil, model.Errorf(model.ErrInvalid, "guest %s is a template and does not need replication; copy it with `%s clone`",
+			job.Guest, conf.Kind().Command())
+	}
+	left := leftOut(conf)
+	for _, d := range conf.Drives() {
+		if strings.HasPrefix(d.Volume, "/") && !d.CDROM && !left[d.Key] {
+			if conf.Kind() == model.CT {
+				return nil, nil, model.Errorf(model.ErrInvalid, "cannot replicate guest %s: %s is a bind mount; exclude it "+
+					"with replicate=0", job.Guest, d.Key)
+			}
+			return nil, nil, cannotReplicate(job, conf, d.Key, "it is the local file "+d.Volume)
+		}
+	}
+	for _, d := range conf.OwnDisks() {
+		name, _ := state.VolumeStorage(d.Value)
+		if left[d.Key] || set.LocalReason([]pveconf.Disk{{Key: d.Key, Volume: d.Value}}) == "" {
+			continue
+		}
+		drv, err := set.On(job.Target).Driver(name)
+		if err != nil {
+			return nil, nil, err
+		}
+		if job.Synchronous {
+			if err := checkSynchronous(job, conf, d); err != nil {
+				return nil, nil, err
+			}
+			volumes, keys = append(volumes, d.Value), append(keys, d.Key)
+			continue
+		}
+		if _, ok := drv.(replicate.Storage); !ok {
+			return nil, nil, cannotReplicate(job, conf, d.Key, "storage "+name+" does not support incremental replication")
+		}
+		_, live := drv.(scratcher)
+		if live && conf.Kind() == model.CT {
+			return nil, nil, cannotReplicate(job, conf, d.Key, "containers cannot be replicated on directory storages")
+		}
+		if live && d.Key == "efidisk0" && conf.BIOS() != "ovmf" {
+			return nil, nil, model.Errorf(model.ErrInvalid, "cannot replicate guest %s: efidisk0 is on a directory storage, where its changes are tracked only "+
+				"with `bios: ovmf`; set that option, or delete efidisk0", job.Guest)
+		}
+		volumes, keys = append(volumes, d.Value), append(keys, d.Key)
+	}
+	if len(volumes) == 0 {
+		return nil, nil, nothingToCopy(job)
+	}
+	return volumes, keys, nil
+}
+
+// leftOut has the keys of a guest's disks that nobody copies.
+func leftOut(conf *pveconf.Guest) map[string]bool {
+	out := map[string]bool{}
+	for _, d := range conf.Drives() {
+		out[d.Key] = d.NoReplicate || d.Shared
+	}
+	return out
+}
+
+// needlessError: a job has nothing to copy.
+type needlessError struct{ error }
+
+func (e needlessError) Unwrap() error { return e.error }
+
+func nothingToCopy(job pveconf.Replication) error {
+	return needlessError{model.Errorf(model.ErrInvalid, "guest %s has no local disks to replicate", job.Guest)}
+}
+
+func cannotReplicate(job pveconf.Replication, conf *pveconf.Guest, key, why string) error {
+	return model.Errorf(model.ErrInvalid, "cannot replicate guest %s: %s: %s; move %s to a ZFS pool with `%s disk move`, "+
+		"or exclude it with replicate=0", job.Guest, key, why, key, conf.Kind().Command())
+}
+
+// BeforeDestroy refuses the end of a guest that is replicated, or has its jobs removed first.
+func (r *Scheduler) BeforeDestroy(ctx context.Context, id model.VMID, purge bool) error {
+	jobs, err := r.Jobs()
+	if err != nil {
+		return state.InFile(state.ReplicationCfgKey, err)
+	}
+	for _, job := range jobs {
+		switch {
+		case job.Guest != id || job.Remove != "":
+		case !purge:
+			return model.Errorf(model.ErrBusy, "guest %s is replicated to node %s; run `sauh replication remove %s` first", id, job.Target, job.ID)
+		default:
+			if err := r.RemoveReplication(ctx, job.ID, false, false); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// replicaSource implements replicate.Near by this node.
+type replicaSource struct {
+	*Scheduler
+	guest   model.VMID
+	locked  bool                    // the caller has the guest's lock
+	busy    bool                    // the guest was
+	end     context.CancelCauseFunc // of the cycle
+	release func()                  // of what is kept for the cycle
+	states  map[string]*dirty.State // what was read of TPMs, by volume
+}
+
+// Storage implements replicate.Near.
+func (s *replicaSource) Storage(volume string) (replicate.Storage, error) {
+	name, _ := state.VolumeStorage(volume)
+	drv, err := s.Storages.Driver(name)
+	if err != nil {
+		return nil, err
+	}
+	can, ok := drv.(replicate.Storage)
+	if !ok {
+		return nil, model.Errorf(model.ErrInvalid, "storage %s does not support incremental replication", name)
+	}
+	if beside, ok := drv.(scratcher); ok {
+		return s.live(volume, can, beside)
+	}
+	return can, nil
+}
+
+// Snapshot implements replicate.Near.
+func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []string, name string) error {
+	if len(volumes) > 1 || s.Live(id) { // otherwise QEMU takes no part
+		if err := s.Disks.CheckResponsive(ctx, id); err != nil {
+			return err
+		}
+	}
+	if !s.locked && !s.Arbiters.Of(id).Shared() {
+		unlock, err := s.Tasks.Locks.TryLock(id, guest.LockReplication)
+		if err != nil {
+			s.busy = true
+			return err
+		}
+		defer unlock()
+	}
+	all, err := s.sort(volumes)
+	if err != nil {
+		return err
+	}
+	if len(all.disks)+len(all.states) > 0 {
+		return s.keepLive(ctx, all, name)
+	}
+	return s.Disks.Keep(ctx, id, volumes, name, nil)
+}

@@ -1,0 +1,129 @@
+package replication
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/task"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
+)
+
+// This file has the administration of synchronous jobs. agent/transfer/syncrep runs them.
+
+// checkSynchronous says why a disk of a guest cannot be replicated synchronously.
+func checkSynchronous(job pveconf.Replication, conf *pveconf.Guest, d pveconf.Prop) error {
+	var drive pveconf.Disk
+	if i := slices.IndexFunc(conf.Drives(), func(x pveconf.Disk) bool { return x.Key == d.Key }); i >= 0 {
+		drive = conf.Drives()[i]
+	}
+	value, _ := conf.Get(d.Key)
+	var why string
+	switch name, _ := state.VolumeStorage(d.Value); {
+	case d.Key == "efidisk0" && conf.BIOS() != "ovmf":
+		why = "efidisk0 is used only with `bios: ovmf`; set that option, or delete efidisk0"
+	case drive.ReadOnly || strings.Contains(value, ",scsiblock=1"):
+		why = d.Key + " is read-only or passed through; exclude it with replicate=0"
+	case drive.Cache == "unsafe":
+		why = d.Key + " has cache=unsafe, which ignores flushes; choose another cache mode"
+	case strings.Contains(strings.TrimPrefix(d.Value, name), "base-"):
+		why = fmt.Sprintf("%s is a linked clone; make it a full copy by moving it off storage %s and back with "+
+			"`%s disk move`", d.Key, name, conf.Kind().Command())
+	default:
+		return nil
+	}
+	return model.Errorf(model.ErrInvalid, "cannot replicate guest %s synchronously: %s", job.Guest, why)
+}
+
+// checkLevels refuses a synchronous job while a node would take it for a scheduled one.
+func (r *Scheduler) checkLevels() error {
+	nodes, err := mirror.List[model.Node](r.Mirror.Snapshot(), model.NodePrefix)
+	for _, name := range slices.Sorted(maps.Keys(nodes)) {
+		if n := nodes[name].Value; n.Level < ha.LevelSyncReplication && !n.Lost {
+			return model.Invalidf("mode", "node %s does not support synchronous replication; upgrade it first", name)
+		}
+	}
+	return err
+}
+
+// checkChange refuses a change of a job that would leave its replicas behind.
+func checkChange(old, next pveconf.Section) error {
+	from, _ := pveconf.ReplicationFromSection(old) // the file has been parsed
+	to, _ := pveconf.ReplicationFromSection(next)
+	if from.Synchronous == to.Synchronous && (!to.Synchronous || from.Target == to.Target) {
+		return nil
+	}
+	return model.Errorf(model.ErrInvalid, "the mode of a job, and the target of a synchronous one, cannot be changed; "+
+		"run `sauh replication remove %s`, and add the job again", old.ID)
+}
+
+// describeSynchronous adapts the row of a synchronous job.
+func (r *Scheduler) describeSynchronous(row *api.Replication, job pveconf.Replication, now time.Time) {
+	s := &row.State
+	if s.Source != row.Source || s.Target != job.Target || replica.Current(*s, row.Source) && !r.covers(job, *s) {
+		s.Synchronous.Status = model.SyncStale
+	}
+	s.Synchronous.Status = cmp.Or(s.Synchronous.Status, model.SyncStale)
+	if s.Sync = s.Synchronous.Since; s.Synchronous.Status == model.SyncInSync {
+		s.Sync = now.Unix()
+	}
+	row.Next, row.Running = 0, s.Synchronous.Status == model.SyncSyncing
+}
+
+// covers reports whether a record lists every disk that its job has now. Unlike Volumes, it opens no storage, so it also
+// works on a witness.
+func (r *Scheduler) covers(job pveconf.Replication, s model.ReplicationState) bool {
+	f, err := r.Files.Owner(job.Guest)
+	set, unread := r.Storages.Cached()
+	if err != nil || f.Err != nil || unread != nil {
+		return false
+	}
+	left := leftOut(f.Config)
+	return !slices.ContainsFunc(f.Config.OwnDisks(), func(d pveconf.Prop) bool {
+		local := set.LocalReason([]pveconf.Disk{{Key: d.Key, Volume: d.Value}}) != ""
+		return local && !left[d.Key] && !slices.Contains(s.Volumes, d.Value)
+	})
+}
+
+// VerifyReplication implements api.Replications.
+func (r *Scheduler) VerifyReplication(ctx context.Context, id string) (string, error) {
+	job, err := r.job(id)
+	if err != nil {
+		return "", err
+	}
+	if !job.Synchronous {
+		return "", model.Errorf(model.ErrInvalid, "job %s is scheduled, so its replicas are always behind; only a "+
+			"synchronous job can be verified", id)
+	}
+	return r.Tasks.List.Start(ctx, "replicaverify", id, func(ctx context.Context, t *task.Task) error {
+		return r.Synchronous.Verify(ctx, job.Guest, t.Logf)
+	})
+}
+
+// removeSynchronous is remove for a synchronous job. It records a failure, and nothing else, in the job's record.
+func (r *Scheduler) removeSynchronous(ctx context.Context, job pveconf.Replication) error {
+	err := r.Synchronous.Remove(ctx, job.Guest)
+	_, gone := r.Roster.Node(job.Target)
+	if err == nil && job.Remove == pveconf.RemoveFull && !errors.Is(gone, model.ErrNotFound) {
+		if err = r.Synchronous.Discard(ctx, job); err != nil {
+			err = fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
+		}
+	}
+	if err == nil {
+		return r.drop(ctx, job.ID)
+	}
+	return errors.Join(err, r.editState(ctx, job, func(s *model.ReplicationState) {
+		s.Try, s.Failures, s.Error = time.Now().Unix(), s.Failures+1, err.Error()
+	}))
+}

@@ -1,0 +1,291 @@
+package syncrep
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
+)
+
+// effect is what an operation on a guest means to its replication.
+type effect int
+
+const (
+	// suspends is that of any operation that is not known to be harmless: it may write a disk without QEMU, or need the
+	// guest's plain disks.
+	suspends effect = iota
+	// interrupts needs a resync to wait, because it may make QEMU close its images.
+	interrupts
+	// edits may change which disks the guest has.
+	edits
+	// harmless operations also work without quorum.
+	harmless
+)
+
+// effectOf goes by the name of the operation that locks the guest. target is the node of the replica.
+func effectOf(what, target string) effect {
+	switch what {
+	case guest.LockMigration + target, "hibernation", "snapshot", "snapshot deletion":
+		return interrupts
+	case guest.LockConfig, "configuration file update", "rescan":
+		return edits
+	case guest.LockReplication, guest.LockDeviceSync, guest.LockCleanup, guest.LockInterrupted, guest.LockBackup,
+		guest.LockClone, "live clone", "start", "start at boot", "stop", "reboot", "reset", "suspend", "resume", "unlock",
+		"node shutdown", "failover", "monitor command", "snapshot description update",
+		"cleanup of an interrupted backup", "restart after an interrupted backup", guest.LockLiveMount,
+		guest.LockDiskUsage:
+		return harmless
+	}
+	for _, prefix := range []string{"HA: ", "copy of ", "export of ", "failback to ", "failover to "} {
+		if strings.HasPrefix(what, prefix) {
+			return harmless
+		}
+	}
+	return suspends
+}
+
+// involved reports whether a guest has or had a synchronous job.
+func (s *Service) involved(id model.VMID) bool {
+	_, has := s.job(id)
+	return has || s.cached(id).Synchronous.Status != "" || s.mayRelyOnRelay(id)
+}
+
+// BeforeOperation prepares a guest of this node for an operation that has just locked it. After an error, the operation
+// must not run.
+func (s *Service) BeforeOperation(id model.VMID, what string) error {
+	job, _ := s.job(id)
+	if what == "resume" {
+		if r := s.cached(id); r.Synchronous.Paused && s.mustWait(job, r) && !replica.Current(r, s.Node) {
+			return model.Errorf(model.ErrBusy, "guest %s stays paused until its replica is in sync, because its job is "+
+				"strict; to resume it with one copy, run `sauh replication set %s --strict=false`", id, job.ID)
+		}
+	}
+	does := effectOf(what, job.Target)
+	if does == harmless || !s.involved(id) {
+		return nil
+	}
+	f, err := s.Files.Own(id)
+	if err != nil {
+		return nil //nolint:nilerr // the disks of this node are not the guest's
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), qemuTimeout)
+	defer cancel()
+	switch does {
+	case suspends:
+		return s.Suspend(ctx, id)
+	case interrupts:
+		release, err := s.Arbiters.Of(id).Exclusive(ctx)
+		if err != nil {
+			return err
+		}
+		release()
+	default:
+	}
+	return s.with(ctx, id, func(e *entry) error {
+		if err := s.takeOverIfDue(ctx, e); err != nil || s.Processes.Get(id) != nil {
+			return err
+		}
+		if s.finish(e); !replica.Current(s.cached(id), s.Node) {
+			return nil
+		}
+		if f.Config, f.Err = state.ReadGuest(ctx, s.Store, s.Node, id); f.Err != nil { // the cache may lack the last edit
+			return f.Err
+		}
+		return s.checkStopped(ctx, f)
+	})
+}
+
+// checkStopped marks the replica of a stopped guest as stale if the guest has lost one of its disks, whose name another
+// disk could get, or if the job no longer runs.
+func (s *Service) checkStopped(ctx context.Context, f state.Guest) error {
+	r := s.cached(f.ID)
+	if !replica.Current(r, s.Node) || f.Err != nil {
+		return nil
+	}
+	job, exists := s.job(f.ID)
+	lost := func(volume string) bool {
+		return !slices.ContainsFunc(f.Config.OwnDisks(), func(d pveconf.Prop) bool { return d.Value == volume })
+	}
+	if exists && job.Target == r.Target && !slices.ContainsFunc(r.Volumes, lost) {
+		return nil
+	}
+	return s.markStale(ctx, f.ID, nil)
+}
+
+// Suspend marks a guest's replica as stale, and gives a running guest its plain disks. Replication continues when the
+// caller releases the guest's lock. For a guest without a synchronous job, it does nothing.
+func (s *Service) Suspend(ctx context.Context, id model.VMID) error {
+	if !s.involved(id) {
+		return nil
+	}
+	if err := s.Processes.Unknown(id); err != nil {
+		return err
+	}
+	return s.with(ctx, id, func(e *entry) error {
+		if err := s.takeOverIfDue(ctx, e); err != nil {
+			return err
+		}
+		p, running := s.process(id)
+		if !running || !p.Running() {
+			s.finish(e)
+			return s.markStale(ctx, id, nil)
+		}
+		if err := s.release(ctx, e, p); err != nil {
+			return err
+		}
+		return s.detach(ctx, e)
+	})
+}
+
+// BeforeDiskChange comes before a running guest gets the disks of conf.
+func (s *Service) BeforeDiskChange(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
+	if err := s.refuseOthers(id, conf); err != nil {
+		return err
+	}
+	return s.Suspend(ctx, id)
+}
+
+// Replicates reports whether a guest has a synchronous job.
+func (s *Service) Replicates(id model.VMID) bool {
+	_, has := s.job(id)
+	return has
+}
+
+// ReplicatesDisk reports whether a guest's synchronous job includes the disk with a key.
+func (s *Service) ReplicatesDisk(id model.VMID, key string) bool {
+	job, has := s.job(id)
+	if !has {
+		return false
+	}
+	_, keys, _ := s.Volumes(job) // a job that cannot run includes none
+	return slices.Contains(keys, key)
+}
+
+// BeginTrim suspends a VM's replication until end is called, because quorum drops discards. The resync frees the same
+// blocks of the replica.
+func (s *Service) BeginTrim(id model.VMID) (end func(), err error) {
+	if job, _ := s.job(id); !s.runs(job) {
+		return func() {}, nil
+	}
+	return s.Locks.TryLock(id, "trim")
+}
+
+// InSync reports whether a guest of this node has a replica with every write to every disk of its job.
+func (s *Service) InSync(id model.VMID) bool {
+	job, exists := s.job(id)
+	return exists && s.covers(job, s.cached(id))
+}
+
+func (s *Service) covers(job pveconf.Replication, r replica.Record) bool {
+	volumes, _, err := s.Volumes(job)
+	return err == nil && replica.Current(r, s.Node) && r.Target == job.Target &&
+		!slices.ContainsFunc(volumes, func(v string) bool { return !slices.Contains(r.Volumes, v) })
+}
+
+// BeforeStart comes directly before a guest's process is created. paused says that the guest will not run by itself,
+// and resume that replication is to resume it. The caller holds the guest's lock, and calls after with the outcome.
+func (s *Service) BeforeStart(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, paused, resume bool,
+) (after func(started bool, logf guest.Logf) error, err error) {
+	after = func(bool, guest.Logf) error { return nil }
+	if err := s.refuseOthers(id, conf); err != nil {
+		return nil, err
+	}
+	old, err := s.read(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	if old.revision == 0 && !resume && !s.involved(id) {
+		return after, s.refuseReplicas(id, conf)
+	}
+	var before replica.Record
+	err = s.with(ctx, id, func(e *entry) error {
+		s.finish(e)
+		if err := s.takeOver(ctx, e); err != nil {
+			return err
+		}
+		if err := s.refuseReplicas(id, conf); err != nil {
+			return err
+		}
+		return s.markStale(ctx, id, func(old replica.Record, next *replica.Record) {
+			before, next.Synchronous.Paused = old, resume
+			next.Failures, next.Error = 0, "" // they were those of the last process
+		})
+	})
+	return func(started bool, logf guest.Logf) error {
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
+		defer cancel()
+		job, _ := s.job(id)
+		current := replica.Current(before, s.Node) && before.Target == job.Target
+		if !started && current && paused && conf.Kind() == model.VM { // a container's init may have run
+			return s.commit(ctx, id, job, func(replica.Record) (replica.Record, error) { return before, nil })
+		}
+		p, running := s.process(id)
+		if !started || !running {
+			return nil
+		}
+		if current && paused && before.Synchronous.Clean {
+			s.beginBitmaps(ctx, p, before.Synchronous.Copies)
+		}
+		if resume && s.mustWait(job, s.cached(id)) {
+			logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict",
+				job.Target, job.ID)
+		} else if resume {
+			return s.unpause(ctx, p)
+		}
+		return nil
+	}, err
+}
+
+// Snapshot gives the replica a snapshot that the guest is getting, if it is in sync. The guest is stopped or paused.
+func (s *Service) Snapshot(ctx context.Context, id model.VMID, name string, logf func(string, ...any)) {
+	job, exists := s.job(id)
+	if !exists {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
+	defer cancel()
+	err := errors.New("it is not in sync")
+	if r := s.cached(id); s.covers(job, r) && (r.Synchronous.Clean || s.flush(ctx, id)) {
+		_, err = call[struct{}](ctx, s, job.Target, snapshotPath, snapshotRequest{VMID: id, Name: name})
+	}
+	if err != nil {
+		logf("WARN: the replica on node %s does not get this snapshot: %v", job.Target, err)
+	}
+}
+
+// flush reports whether a running guest's replica has all writes durably.
+func (s *Service) flush(ctx context.Context, id model.VMID) bool {
+	running := s.sessionOf(ctx, id)
+	if running == nil {
+		return false
+	}
+	c := running.open.Load()
+	return c != nil && c.Flush() == nil && s.InSync(id)
+}
+
+// Remove ends the replication of a guest of this node whose job is being removed.
+func (s *Service) Remove(ctx context.Context, id model.VMID) error {
+	if _, err := s.Files.Own(id); err != nil {
+		return nil //nolint:nilerr // the guest was destroyed
+	}
+	return s.with(ctx, id, func(e *entry) error {
+		if s.cached(id).Target == s.Node {
+			return model.Errorf(model.ErrBusy, "the replica of guest %s has not been promoted yet", id)
+		}
+		if p, running := s.process(id); running {
+			if err := s.retire(ctx, e, p); !errors.Is(err, errLocked) { // Run detaches the disks later
+				return err
+			}
+			return nil
+		}
+		s.finish(e)
+		return s.markStale(ctx, id, nil)
+	})
+}

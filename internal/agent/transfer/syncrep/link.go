@@ -1,0 +1,257 @@
+package syncrep
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"path/filepath"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
+	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// qemuTimeout bounds a command. After a restart of the agent, QEMU may wait 16 s before it reconnects to the relay.
+const qemuTimeout = time.Minute
+
+// link is the relay of one process. Its socket stays while a disk may be attached to it, also between agents.
+type link struct {
+	guest    process
+	relay    *nbd.Relay
+	listener net.Listener
+	wg       sync.WaitGroup
+
+	// session is nil while none runs. alone is set if the record is stale then, and the relay is released.
+	session *session
+	alone   bool
+	// attached are the disks that this agent has attached. A running session owns it.
+	attached []disk
+
+	// diverged is set when a write has failed locally, which the replica may have. The base bitmaps mark its blocks.
+	diverged atomic.Bool
+	watchers sync.WaitGroup
+	unwatch  context.CancelFunc
+}
+
+func (s *Service) socket(id model.VMID) string {
+	return filepath.Join(s.Paths.SyncRun(), id.String()+".sock")
+}
+
+// listen gives a guest a link, unless it has one. A new relay holds writes.
+func (s *Service) listen(ctx context.Context, e *entry, p process) error {
+	if e.link != nil && e.link.guest == p {
+		return nil
+	}
+	s.finish(e)
+	// The socket is replaced in one step, because its existence tells the next agent that QEMU may be waiting.
+	path, user := s.socket(e.id), p.user()
+	if err := errors.Join(os.MkdirAll(s.Paths.SyncRun(), 0o700), os.Chmod(s.Paths.SyncRun(), 0o711)); err != nil {
+		return err
+	}
+	socket, _, err := nbd.Listen(ctx, path, 0)
+	if err != nil {
+		return fmt.Errorf("create the relay's socket: %w", err)
+	}
+	defer socket.Close()
+	if err := os.Chown(path, user, -1); err != nil {
+		return err
+	}
+	l := &link{guest: p, relay: nbd.NewRelay()}
+	if l.listener, err = net.FileListener(socket); err != nil {
+		return err
+	}
+	l.wg.Go(l.accept)
+	ctx, l.unwatch = context.WithCancel(context.WithoutCancel(ctx))
+	for _, w := range writersOf(p.disks()) {
+		l.watchers.Go(func() { l.watch(ctx, w) })
+	}
+	e.link = l
+	return nil
+}
+
+func (l *link) accept() {
+	const maxClients = 128 // twice the most disks; QEMU is not trusted
+	slots := make(chan struct{}, maxClients)
+	for {
+		conn, err := l.listener.Accept()
+		if errors.Is(err, net.ErrClosed) {
+			return
+		} else if err != nil { // out of descriptors
+			time.Sleep(interval)
+			continue
+		}
+		select {
+		case slots <- struct{}{}:
+			l.wg.Go(func() {
+				l.relay.Serve(conn)
+				<-slots
+			})
+		default:
+			conn.Close()
+		}
+	}
+}
+
+// stopSession ends the session. The relay may hold writes afterwards.
+func (l *link) stopSession() {
+	if l.session != nil {
+		l.session.cancel()
+		<-l.session.ended
+		l.session = nil
+	}
+}
+
+func (l *link) close() {
+	l.unwatch()
+	l.stopSession()
+	l.watchers.Wait()
+	l.listener.Close()
+	l.relay.Close()
+	l.wg.Wait()
+}
+
+// finish closes a guest's link. If its process has exited, the session first records how.
+func (s *Service) finish(e *entry) {
+	l := e.link
+	if l == nil {
+		return
+	}
+	exited := !l.guest.Running()
+	if exited && l.session != nil {
+		select {
+		case <-l.session.ended:
+		case <-time.After(commitTimeout): // the next start compares the copies
+		}
+	}
+	l.close()
+	if e.link = nil; exited {
+		_ = os.Remove(s.socket(e.id)) // a leftover only costs the next process a commit
+	}
+}
+
+// release ends a running guest's session, and lets it write without its replica.
+func (s *Service) release(ctx context.Context, e *entry, p process) error {
+	if err := s.listen(ctx, e, p); err != nil || e.link.alone {
+		return err
+	}
+	if !s.Quorate() { // a session that works is better than writes that wait
+		return state.WriteError("suspend the replication of guest "+e.id.String(), store.ErrNoQuorum)
+	}
+	e.link.stopSession()
+	if err := s.markStale(ctx, e.id, nil); err != nil {
+		return err
+	}
+	e.link.relay.Release()
+	e.link.alone = true
+	return nil
+}
+
+// detach follows release. It gives the guest its plain disks again, and closes the link. The caller holds the guest's
+// lock.
+func (s *Service) detach(ctx context.Context, e *entry) error {
+	if err := e.link.detachAll(ctx); err != nil {
+		return fmt.Errorf("suspend the replication of guest %s: %w", e.id, err)
+	}
+	s.finish(e)
+	return os.Remove(s.socket(e.id))
+}
+
+func (l *link) detachAll(ctx context.Context) error {
+	ctx, l.attached = qmp.WithCommandTimeout(ctx, qemuTimeout), nil
+	for _, d := range l.guest.disks() {
+		if d.unsuitable != nil {
+			continue
+		}
+		if err := d.endScan(ctx); err != nil { // of an agent that exited during a resync
+			return err
+		}
+		if err := d.qemu.DetachRelay(ctx, d.Quorum); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// watch sets l.diverged when a request of w fails, or may have.
+func (l *link) watch(ctx context.Context, w *writer) {
+	for first := true; ctx.Err() == nil && l.guest.Running(); state.Sleep(ctx, poll) {
+		conn, err := w.QMP(ctx)
+		if err != nil {
+			continue
+		}
+		events := conn.Subscribe(ctx)
+		if !first {
+			l.diverged.Store(true)
+		}
+		first = false
+		for ev := range events {
+			if ev.Name == "QUORUM_FAILURE" {
+				l.diverged.Store(true)
+			}
+		}
+	}
+}
+
+// resume resumes a guest that replication has paused, if there is no reason for that any more.
+func (s *Service) resume(ctx context.Context, p process) error {
+	id := p.id
+	job, _ := s.job(id)
+	r := s.cached(id)
+	e := s.entry(id)
+	if r.Synchronous.Status != "" { // a forced removal of the job deletes the record
+		e.paused.Store(r.Synchronous.Paused)
+	}
+	if !e.paused.Load() || s.mustWait(job, r) && !replica.Current(r, s.Node) {
+		return nil
+	}
+	if s.Locks.Blocks(id) {
+		return errLocked
+	}
+	unlock, err := s.Locks.TryLockOrBorrow(id, guest.LockReplication) // a backup may take hours
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	done, err := s.Arbiters.Of(id).BeginSync(func(error) {}) // not while the backup captures the disks
+	if err != nil {
+		return err
+	}
+	defer done()
+	return s.unpause(ctx, p)
+}
+
+// runs reports whether a job, which may be the zero value, is meant to keep a replica.
+func (s *Service) runs(job pveconf.Replication) bool {
+	return job.Synchronous && !job.Disable && job.Remove == "" && job.Target != s.Node && !s.Needless(job)
+}
+
+// mustWait reports whether a guest may run only while it is in sync. That begins when it first is.
+func (s *Service) mustWait(job pveconf.Replication, r replica.Record) bool {
+	return job.Strict && len(r.Volumes) > 0 && s.runs(job)
+}
+
+// unpause is resume for a caller that holds the guest's lock.
+func (s *Service) unpause(ctx context.Context, p process) error {
+	if err := p.unpause(ctx); err != nil {
+		return err
+	}
+	id := p.id
+	job, _ := s.job(id)
+	if s.entry(id).paused.Store(false); s.cached(id).Synchronous.Status == "" {
+		return nil
+	}
+	return s.commit(ctx, id, job, func(r replica.Record) (replica.Record, error) {
+		r.Synchronous.Paused = false
+		return r, nil
+	})
+}

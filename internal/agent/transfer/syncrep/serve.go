@@ -1,0 +1,187 @@
+package syncrep
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"path/filepath"
+	"slices"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// What the guest's node asks of the replica's.
+const (
+	openPath     = "syncrep/open"
+	streamPath   = "syncrep/stream"
+	mapPath      = "syncrep/map"
+	digestsPath  = "syncrep/digests"
+	snapshotPath = "syncrep/snapshot"
+	lackingPath  = "syncrep/lacking"
+	discardPath  = "syncrep/discard"
+)
+
+// Register serves the requests of primaries.
+func (s *Service) Register(p *peer.Client) {
+	peer.Handle(p, "peer/"+openPath, s.open)
+	peer.Handle(p, "peer/"+mapPath, s.mapSpan)
+	peer.Handle(p, "peer/"+digestsPath, s.digests)
+	peer.Handle(p, "peer/"+snapshotPath, s.snapshot)
+	peer.Handle(p, "peer/"+lackingPath, s.lacking)
+	peer.Handle(p, "peer/"+discardPath, s.discard)
+	p.HandleMember(streamPath, s.stream)
+}
+
+// served is the replicas of a guest while they are open.
+type served struct {
+	*qemu.ImageServer
+	token, socket string
+	disks         []wantedDisk
+}
+
+func (s *Service) serve(ctx context.Context, e *entry, token string, disks []wantedDisk, images []qemu.Disk) error {
+	socket := filepath.Join(s.Paths.Run, "replica-"+e.id.String()+".sock")
+	_ = os.Remove(socket) // of a server that was killed
+	server, err := qemu.ServeImages(ctx, images, socket)
+	if err == nil {
+		e.served = &served{server, token, socket, disks}
+	}
+	return err
+}
+
+// fence returns nil when nothing can write to a guest's replicas any more.
+func (s *Service) fence(ctx context.Context, e *entry) error {
+	if e.served == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
+	defer cancel()
+	if err := e.served.Stop(ctx); err != nil {
+		return err
+	}
+	e.served = nil
+	return nil
+}
+
+// readRequest is about the blocks of a replica at some offsets, or about the span at one.
+type readRequest struct {
+	VMID    model.VMID `json:"vmid"`
+	Token   string     `json:"token"`
+	Key     string     `json:"key"`
+	Offsets []int64    `json:"offsets"`
+}
+
+// dial connects to an open replica, before the handshake.
+func (s *Service) dial(ctx context.Context, q readRequest) (conn net.Conn, export string, size int64, err error) {
+	err = s.with(ctx, q.VMID, func(e *entry) error {
+		var disks []wantedDisk
+		if e.served != nil && e.served.token == q.Token {
+			disks = e.served.disks
+		}
+		i := slices.IndexFunc(disks, func(d wantedDisk) bool { return d.Key == q.Key })
+		if i < 0 {
+			return model.Errorf(model.ErrConflict, "node %s has closed the replica of guest %s", s.Node, q.VMID)
+		}
+		export, size = qemu.Disk{ID: q.Key}.Node(), disks[i].Size
+		conn, err = new(net.Dialer).DialContext(ctx, "unix", e.served.socket)
+		return err
+	})
+	return conn, export, size, err
+}
+
+// reading calls f with a replica and the size of its disk.
+func (s *Service) reading(ctx context.Context, q readRequest, f func(image *nbd.Conn, size int64) error) error {
+	ctx, cancel := context.WithTimeout(ctx, storage.StallTimeout)
+	defer cancel()
+	conn, export, size, err := s.dial(ctx, q)
+	if err != nil {
+		return err
+	}
+	image, err := nbd.Open(ctx, conn, export, nbd.Allocation)
+	if err != nil {
+		return err
+	}
+	defer image.Close() //nolint:errcheck // it was only read
+	defer context.AfterFunc(ctx, image.Break)()
+	if len(q.Offsets) == 0 || slices.Min(q.Offsets) < 0 || slices.Max(q.Offsets) >= size {
+		return model.Invalidf("offsets", "must be within the disk")
+	}
+	return f(image, size)
+}
+
+func (s *Service) mapSpan(ctx context.Context, _ string, q readRequest) (m blockMap, err error) {
+	err = s.reading(ctx, q, func(image *nbd.Conn, size int64) (err error) {
+		m, err = mapBlocks(image, nbd.Allocation, q.Offsets[0], size, isData)
+		return err
+	})
+	return m, err
+}
+
+func (s *Service) digests(ctx context.Context, _ string, q readRequest) (all []byte, err error) {
+	err = s.reading(ctx, q, func(image *nbd.Conn, size int64) error {
+		return readRuns(image, q.Offsets, size, func(data []byte, _ int64) error {
+			for part := range slices.Chunk(data, blockSize) {
+				sum := digestOf(part)
+				all = append(all, sum[:]...)
+			}
+			return nil
+		})
+	})
+	return all, err
+}
+
+// stream carries the NBD requests for one replica. When it ends, all replicas of the guest are closed.
+func (s *Service) stream(w http.ResponseWriter, r *http.Request, _ string) {
+	ctx, query := r.Context(), r.URL.Query()
+	id, bad := model.ParseVMID(query.Get("vmid"))
+	q := readRequest{VMID: id, Token: query.Get("token"), Key: query.Get("disk")}
+	if bad != nil {
+		http.Error(w, bad.Error(), http.StatusBadRequest)
+		return
+	}
+	image, export, _, err := s.dial(ctx, q)
+	if err == nil {
+		defer image.Close()
+		err = nbd.Handshake(ctx, image, export)
+	}
+	if err != nil {
+		http.Error(w, err.Error(), http.StatusConflict)
+		return
+	}
+	primary, err := peer.Accept(w)
+	if err == nil {
+		splice(primary, image)
+	}
+	ctx = context.WithoutCancel(ctx)
+	err = cmp.Or(err, s.with(ctx, id, func(e *entry) error {
+		if e.served == nil || e.served.token != q.Token {
+			return nil
+		}
+		return s.fence(ctx, e)
+	}))
+	if err != nil && !errors.Is(err, model.ErrUnavailable) {
+		s.Log.Warn("cannot close the replica", "vmid", id, "err", err)
+	}
+}
+
+// splice copies in both directions until one ends, and closes both connections.
+func splice(a, b io.ReadWriteCloser) {
+	var wg sync.WaitGroup
+	for _, way := range [][2]io.ReadWriteCloser{{a, b}, {b, a}} {
+		wg.Go(func() {
+			_, _ = io.Copy(way[0], way[1]) // the primary notices any failure
+			b.Close()
+			a.Close()
+		})
+	}
+	wg.Wait()
+}

@@ -1,0 +1,301 @@
+// Package syncrep replicates the local disks of guests synchronously. On the guest's node it runs the steps of
+// core/replica, whose DESIGN.md has the safety argument. On the other node it serves the replicas, and promotes them.
+//
+// It does not manage jobs; agent/transfer/replication does. Invariant: nothing writes a guest's disk without its replica unless
+// the job's record says so. Start reading with [Service.Run] and session.go.
+package syncrep
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/protocol/arbiter"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
+)
+
+const (
+	// interval is how often the guests are reconciled without an event.
+	interval = time.Second
+	// closeTimeout is how long an agent that stops tries to let its guests continue without it.
+	closeTimeout = 3 * time.Second
+	// logLines is how many lines of a job's log are kept.
+	logLines = 100
+)
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node      string
+	Paths     nodeconfig.Paths
+	Log       *slog.Logger
+	Store     store.Store
+	Mirror    *mirror.Mirror
+	Files     state.Guests
+	Storages  *storages.Service
+	Processes *guest.Table
+	Locks     *guest.Locks
+	Arbiters  *arbiter.Guests
+	Peers     *peer.Client
+	Quorate   func() bool
+	Online    func(node string) bool
+	// Guards reports whether a guest is frozen when this node's lease expires.
+	Guards func(model.VMID) bool
+	// Timeout is how long a write may wait for the replica before that counts as failed.
+	Timeout time.Duration
+	// Volumes returns the volumes that a job replicates and their keys, or why it cannot.
+	Volumes func(pveconf.Replication) (volumes, keys []string, err error)
+	// Needless reports whether a job has no disks.
+	Needless func(pveconf.Replication) bool
+}
+
+// Service is both sides of synchronous replication on one node.
+type Service struct {
+	Deps
+
+	wake chan struct{}
+	wg   sync.WaitGroup
+	// closed ends when the agent stops, and with it the store cache.
+	closed    context.Context //nolint:containedctx // the life of the service
+	setClosed context.CancelFunc
+
+	mu     sync.Mutex
+	guests map[model.VMID]*entry
+}
+
+// entry is what this node has of one guest.
+type entry struct {
+	id model.VMID
+	// lock has an element while someone uses link or served.
+	lock   chan struct{}
+	link   *link   // as the primary
+	served *served // as the replica
+	pruned time.Time
+
+	// paused is the record's Paused, as last seen.
+	paused atomic.Bool
+
+	log []string // guarded by Service.mu
+}
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service {
+	s := &Service{Deps: d, wake: make(chan struct{}, 1), guests: map[model.VMID]*entry{}}
+	s.closed, s.setClosed = context.WithCancel(context.Background())
+	return s
+}
+
+func (s *Service) entry(id model.VMID) *entry {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.guests[id] == nil {
+		s.guests[id] = &entry{id: id, lock: make(chan struct{}, 1)}
+	}
+	return s.guests[id]
+}
+
+// with calls f while it holds a guest's entry.
+func (s *Service) with(ctx context.Context, id model.VMID, f func(*entry) error) error {
+	e := s.entry(id)
+	select {
+	case e.lock <- struct{}{}:
+		defer func() { <-e.lock }()
+	case <-ctx.Done():
+		return model.Errorf(model.ErrBusy, "the replication of guest %s is busy; retry", id)
+	}
+	if s.closed.Err() != nil {
+		return model.Errorf(model.ErrUnavailable, "the agent of node %s is stopping", s.Node)
+	}
+	return f(e)
+}
+
+func (s *Service) logf(id model.VMID, format string, args ...any) {
+	line, e := fmt.Sprintf(format, args...), s.entry(id)
+	s.Log.Info("synchronous replication: "+line, "vmid", id)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	e.log = append(e.log[max(0, len(e.log)+1-logLines):], time.Now().UTC().Format(time.DateTime)+" "+line)
+}
+
+// JobLog returns what has happened to a guest's replication since this agent started.
+func (s *Service) JobLog(id model.VMID) []string {
+	e := s.entry(id)
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Clone(e.log)
+}
+
+// Wake makes Run look at the guests again.
+func (s *Service) Wake() {
+	select {
+	case s.wake <- struct{}{}:
+	default:
+	}
+}
+
+// Run keeps a session for each running guest with a synchronous job, and looks after the replicas, until ctx ends.
+func (s *Service) Run(ctx context.Context) {
+	changed, unsubscribe := s.Mirror.Subscribe(state.ReplicationCfgKey, model.ReplicationPrefix)
+	defer unsubscribe()
+	for _, dir := range []string{s.Paths.SyncRun(), s.Paths.SyncReplicas()} {
+		files, _ := os.ReadDir(dir) // there is none before the first job
+		for _, f := range files {
+			if id, err := model.ParseVMID(strings.TrimSuffix(f.Name(), filepath.Ext(f.Name()))); err == nil {
+				s.entry(id)
+			}
+		}
+	}
+	tick := time.NewTicker(interval)
+	defer tick.Stop()
+	for ctx.Err() == nil {
+		for _, e := range s.entries() {
+			select {
+			case e.lock <- struct{}{}:
+				s.wg.Go(func() {
+					defer func() { <-e.lock }()
+					if err := s.reconcile(ctx, e); err != nil && ctx.Err() == nil {
+						s.Log.Debug("synchronous replication will retry", "vmid", e.id, "err", err)
+					}
+				})
+			default:
+			}
+		}
+		select {
+		case <-ctx.Done():
+		case <-tick.C:
+		case <-changed:
+		case <-s.wake:
+		}
+	}
+	s.close(context.WithoutCancel(ctx))
+}
+
+// entries returns the guests that have or had a synchronous job.
+func (s *Service) entries() []*entry {
+	for _, job := range s.jobs() {
+		if job.Synchronous {
+			s.entry(job.Guest)
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Collect(maps.Values(s.guests))
+}
+
+func (s *Service) reconcile(ctx context.Context, e *entry) error {
+	p, running := s.process(e.id)
+	if e.link != nil && e.link.guest != p {
+		s.finish(e)
+	}
+	f, err := s.Files.Own(e.id)
+	if err != nil {
+		return s.tendReplicas(ctx, e)
+	}
+	if err := s.takeOverIfDue(ctx, e); err != nil {
+		return err
+	}
+	job, _ := s.job(e.id)
+	switch {
+	case s.Processes.Unknown(e.id) != nil || running && p.Incoming.Load():
+		return nil
+	case !running:
+		e.paused.Store(false)
+		return s.checkStopped(ctx, f)
+	case !s.runs(job):
+		return s.retire(ctx, e, p)
+	case e.link == nil && !s.mayRelyOnRelay(e.id) && s.Locks.IsHeld(e.id):
+		return nil // the operation may need the disks as they are
+	}
+	volumes, keys, unfit := s.Volumes(job)
+	if e.link != nil && e.link.session.serves(job, volumes, keys) {
+		return nil
+	}
+	if err := s.listen(ctx, e, p); err != nil {
+		return err
+	}
+	e.link.stopSession()
+	s.startSession(ctx, e.link, job, volumes, keys, unfit)
+	return nil
+}
+
+// mayRelyOnRelay reports whether a running guest may wait for a relay, or its record may claim that it does.
+func (s *Service) mayRelyOnRelay(id model.VMID) bool {
+	_, err := os.Stat(s.socket(id))
+	return !errors.Is(err, os.ErrNotExist) || replica.Current(s.cached(id), s.Node)
+}
+
+// retire ends the replication of a running guest whose job is disabled or gone.
+func (s *Service) retire(ctx context.Context, e *entry, p process) error {
+	if e.link != nil || s.mayRelyOnRelay(e.id) {
+		if err := s.release(ctx, e, p); err != nil {
+			return err
+		}
+		if err := s.locked(e.id, func() error { return s.detach(ctx, e) }); err != nil {
+			return err
+		}
+	}
+	uses := func(volume string) bool { // as after a migration during which the job was removed by force
+		return slices.ContainsFunc(p.disks(), func(d disk) bool { return d.volume == volume })
+	}
+	return errors.Join(s.unlist(e.id, uses), s.resume(ctx, p))
+}
+
+// locked calls f under a guest's lock, unless an operation has that.
+func (s *Service) locked(id model.VMID, f func() error) error {
+	if s.Locks.IsHeld(id) {
+		return errLocked
+	}
+	unlock, err := s.Locks.TryLock(id, guest.LockReplication)
+	if err != nil {
+		return errLocked
+	}
+	defer unlock()
+	return f()
+}
+
+var errLocked = model.Errorf(model.ErrBusy, "another operation is using the guest")
+
+// close ends all work. A guest that the guard would freeze anyway, or whose job is strict, stays in sync, and its writes
+// wait for the next agent. Any other continues on one copy.
+func (s *Service) close(ctx context.Context) {
+	s.setClosed()
+	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
+	defer cancel()
+	var wg sync.WaitGroup
+	for _, e := range s.entries() {
+		wg.Go(func() {
+			e.lock <- struct{}{}
+			defer func() { <-e.lock }()
+			if job, _ := s.job(e.id); e.link != nil && e.link.guest.Running() && !job.Strict && !s.Guards(e.id) {
+				err := s.release(ctx, e, e.link.guest)
+				if err == nil {
+					err = s.locked(e.id, func() error { return s.detach(ctx, e) })
+				}
+				if err != nil {
+					s.Log.Warn("the guest's writes wait until the agent runs again", "vmid", e.id, "err", err)
+				}
+			}
+			s.finish(e)
+			_ = s.fence(ctx, e) // the server is killed with this process
+		})
+	}
+	wg.Wait()
+	s.wg.Wait()
+}

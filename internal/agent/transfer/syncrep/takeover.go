@@ -1,0 +1,148 @@
+package syncrep
+
+import (
+	"context"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
+)
+
+// promoted is the model.Failover.Snapshot of a guest that has continued from its synchronous replica.
+const promoted = "sync"
+
+// CheckReplicas says why a guest could not continue from replicas on this node.
+func (s *Service) CheckReplicas(ctx context.Context, volumes []string) error {
+	for _, v := range volumes {
+		if err := s.exists(ctx, v); err != nil {
+			return fmt.Errorf("the replica of %s: %w", v, err)
+		}
+	}
+	return nil
+}
+
+// Promote makes the replicas of a guest that has become this node's its disks. It is idempotent.
+func (s *Service) Promote(ctx context.Context, id model.VMID) error {
+	return s.with(ctx, id, func(e *entry) error { return s.takeOver(ctx, e) })
+}
+
+// takeOverIfDue is takeOver unless the store cache shows no reason for it.
+func (s *Service) takeOverIfDue(ctx context.Context, e *entry) error {
+	if s.cached(e.id).Target != s.Node {
+		return nil
+	}
+	return s.takeOver(ctx, e)
+}
+
+// takeOver swaps the roles, if the guest has come to the node of its replica by a migration or a failover.
+func (s *Service) takeOver(ctx context.Context, e *entry) error {
+	r, err := s.read(ctx, e.id)
+	if err != nil || r.Target != s.Node {
+		return err
+	}
+	own, err := state.ReadGuestFile(ctx, s.Store, s.Node, e.id)
+	if err != nil {
+		return err
+	} else if own.ModRevision == 0 {
+		return errDeposed
+	}
+	conf, err := pveconf.ParseAt(own.Key, own.Value)
+	if err != nil {
+		return err
+	}
+	failover, err := mirror.Read[model.Failover](ctx, s.Store, model.FailoverKey(e.id, r.Source))
+	if err != nil {
+		return err
+	}
+	failedOver := failover.Value.Synchronous && failover.Value.To == s.Node && failover.Value.Snapshot == ""
+	if r.Synchronous.Status != model.SyncInSync && !failedOver {
+		if err := s.refuseReplicas(e.id, conf); err != nil {
+			return err
+		}
+	}
+	next := replica.Swap(r.Record, time.Now().Unix())
+	if next.Synchronous.Snapshots, err = snapshotTimes(conf); err != nil {
+		return err
+	}
+	txn := store.Txn{
+		If:   []store.Cond{{Key: own.Key, Revision: own.ModRevision}, {Key: r.key, Revision: r.revision}},
+		Then: []store.Op{store.Put(r.key, state.MustJSON(next))},
+	}
+	if failedOver {
+		key := model.FailoverKey(e.id, r.Source)
+		failover.Value.Snapshot, failover.Value.Settled = promoted, true
+		txn.If = append(txn.If, store.Cond{Key: key, Revision: failover.Revision})
+		txn.Then = append(txn.Then, store.Put(key, state.MustJSON(failover.Value)))
+	}
+	if err := s.reverseJob(ctx, &txn, r); err != nil {
+		return err
+	}
+	if err := s.unmark(ctx, e, r, conf); err != nil {
+		return err
+	}
+	revision, err := s.Store.Txn(ctx, txn)
+	if err != nil {
+		return state.WriteError("promote the replica of guest "+e.id.String(), err)
+	}
+	s.logf(e.id, "the guest has moved to this node; its replica is on node %s now", next.Target)
+	return s.Mirror.Await(ctx, revision)
+}
+
+// unmark closes the replicas that the guest uses, and makes ordinary volumes of them.
+func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.Guest) error {
+	if err := s.fence(ctx, e); err != nil {
+		return err
+	}
+	m, err := s.marker(e.id)
+	if err != nil {
+		return err
+	}
+	if s.Processes.Get(e.id) == nil { // a migration has checked both
+		used := slices.DeleteFunc(slices.Clone(r.Volumes), func(v string) bool { return !conf.Names(v) })
+		if err := s.CheckReplicas(ctx, used); err != nil {
+			return err
+		}
+		if err := s.prune(ctx, e, m, conf); err != nil {
+			return err
+		}
+	}
+	if len(m.Volumes) == 0 {
+		return nil
+	}
+	maps.DeleteFunc(m.Volumes, func(v, _ string) bool { return conf.Names(v) })
+	_, hasTPM := conf.TPMState()
+	keep := func(v string) bool { // a live migration has brought the TPM's state in a new volume
+		i := slices.Index(r.Volumes, v)
+		return i >= 0 && (!hasTPM || r.Keys[i] != "tpmstate0")
+	}
+	if err := s.deleteReplicas(ctx, e.id, m, keep); err != nil {
+		s.Log.Warn("cannot delete the replica of a disk that the guest has left behind", "vmid", e.id, "err", err)
+	}
+	clear(m.Volumes)
+	return s.save(e.id, m)
+}
+
+// reverseJob adds to txn that the job's target becomes the node that the guest came from.
+func (s *Service) reverseJob(ctx context.Context, txn *store.Txn, r record) error {
+	file, err := state.Read(ctx, s.Store, state.ReplicationCfgKey)
+	if err != nil {
+		return err
+	}
+	edit := state.SectionEdit{Key: file.Key, Change: func(all *pveconf.SectionFile) error {
+		if i := state.FindSection(*all, "", r.key[len(model.ReplicationPrefix):]); i >= 0 {
+			all.Sections[i] = all.Sections[i].With("target", r.Source)
+		}
+		return nil
+	}, Check: func(_, next []byte) error { _, err := pveconf.ParseReplications(next); return err }}
+	next, err := edit.Apply(file.Value)
+	txn.If = append(txn.If, store.Cond{Key: file.Key, Revision: file.ModRevision})
+	txn.Then = append(txn.Then, store.Put(file.Key, next))
+	return err
+}
