@@ -249,7 +249,7 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 			}
 			g := core.Guard{Answers: err == nil, Grade: s.Grade, Weak: s.Weaknesses()}
 			if g.Answers && !s.BlocksNetwork {
-				g.CannotBlock = cmp.Or(s.CannotBlock, "the running guard is from an earlier release")
+				g.CannotBlock = cmp.Or(s.CannotBlock, "the running guard is from Sauh 0.1.0a")
 			}
 			return func(n *core.Node) { n.Guard = &g }, nil
 		}},

@@ -66,7 +66,8 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 		return err
 	}
 	if reply.Node.Witness != self.Witness { // the member removes the node again when it does not start
-		return model.Errorf(model.ErrConflict, "cluster %s runs a release without witnesses; upgrade its nodes, and join again with a new key", reply.Cluster.Name)
+		return model.Errorf(model.ErrConflict, "cluster %s runs Sauh 0.1.0a, which has no witnesses; "+
+			"upgrade its nodes, and join again with a new key", reply.Cluster.Name)
 	}
 	undo := a.wipeMembership
 	defer func() {

@@ -177,7 +177,7 @@ func TestASixthNodeJoinsWithoutAVoteOnceAllNodesAreUpgraded(t *testing.T) {
 		}
 	}
 	_, err := admit(6, 3)
-	testutil.WantError(t, err, model.ErrBusy, "cluster test can have a witness or more than 5 nodes only when all its nodes run this release; upgrade n1 first")
+	testutil.WantError(t, err, model.ErrBusy, "cluster test can have a witness or more than 5 nodes only when no node runs Sauh 0.1.0a; upgrade n1 first")
 	_, err = admit(5, 3)
 	if !errors.Is(err, model.ErrExists) {
 		t.Errorf("a reinstalled n5 is not told that its name is in use: %v", err)
@@ -185,7 +185,7 @@ func TestASixthNodeJoinsWithoutAVoteOnceAllNodesAreUpgraded(t *testing.T) {
 
 	n.Put(model.NodePrefix+"n1", `{"name":"n1","nodeid":1,"votes":1,"mgmt":"10.0.0.1","cluster":"10.0.1.1","level":3}`)
 	_, err = admit(6, 2)
-	testutil.WantError(t, err, model.ErrBusy, "n6 runs an earlier release, which cannot join a cluster with a witness or 5 nodes; upgrade Sauh on n6 and join again")
+	testutil.WantError(t, err, model.ErrBusy, "n6 runs Sauh 0.1.0a, which cannot join a cluster with a witness or 5 nodes; upgrade Sauh on n6 and join again")
 	reply, err := admit(6, 3)
 	testutil.Must(t, err)
 	members, err := n.Store.Members(t.Context())

@@ -258,7 +258,7 @@ func TestALostNodeOfThePreviousReleaseIsReportedUntilItIsUpgraded(t *testing.T) 
 	r.Eventually("n1 is recovered", patience, func() error {
 		if a := r.Sauh("n1", "cluster recover --yes"); a.code != 0 {
 			return errors.New(a.String())
-		} else if !strings.Contains(a.err, "n2, n3 ran an earlier release") {
+		} else if !strings.Contains(a.err, "n2, n3 ran Sauh 0.1.0a") {
 			t.Errorf("no warning: %s", a)
 		}
 		return nil

@@ -167,7 +167,7 @@ func Problems() []Problem {
 		{
 			OtherGeneration, Error,
 			"A node runs as a member of the cluster from before or after a recovery, and may start the same guests.",
-			"Keep the side that was recovered last. Upgrade Sauh on the other side's nodes if they run an earlier release, " +
+			"Keep the side that was recovered last. Upgrade Sauh on the other side's nodes if they run 0.1.0a, " +
 				"then run 'sauh cluster join KEY' on each. Power off those that cannot be upgraded.",
 		},
 		{
@@ -468,7 +468,7 @@ func Problems() []Problem {
 		},
 		{
 			QEMURestart, Warning,
-			"Guests that an earlier release started run without the workaround for a QEMU defect.",
+			"Guests that Sauh 0.1.0 started run without the workaround for a QEMU defect.",
 			"Run 'sauh vm reboot VMID' or 'sauh ct reboot VMID'; a reboot inside a VM is not enough. A VM " +
 				"whose disks are all on shared storage can be live-migrated to an upgraded node instead, but that " +
 				"can hang a busy disk that has an I/O thread.",

@@ -83,7 +83,7 @@ func (s Status) Weaknesses() []string {
 	if s.FreezesContainers || !slices.ContainsFunc(s.Groups, container) {
 		return s.Weak
 	}
-	return append(slices.Clone(s.Weak), "the running guard is from an earlier release and may reset the node instead "+
+	return append(slices.Clone(s.Weak), "the running guard is from Sauh 0.1.0a and may reset the node instead "+
 		"of freezing a container; run `sauh node reboot` to start the installed guard")
 }
 

@@ -39,7 +39,7 @@ func (s *setup) addNetwork(ctx context.Context) error {
 func (s *setup) createNetwork(ctx context.Context, c *client.Client) error {
 	list, err := c.Networks(ctx)
 	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusNotImplemented {
-		return permanentError{fmt.Errorf("the lab runs an earlier version of Sauh: stop it with `%s`",
+		return permanentError{fmt.Errorf("the lab runs Sauh 0.1.0: stop it with `%s`",
 			s.command("down --keep-data"))}
 	} else if err != nil {
 		return err

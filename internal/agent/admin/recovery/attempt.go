@@ -166,7 +166,7 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 			"use --node-name to take the place of another node")
 	}
 	if old := a.earlierRelease(); len(old) > 0 {
-		p.Warnings = append(p.Warnings, strings.Join(old, ", ")+" ran an earlier release, which does not notice a "+
+		p.Warnings = append(p.Warnings, strings.Join(old, ", ")+" ran Sauh 0.1.0a, which does not notice a "+
 			"recovery and can start guests a second time; upgrade Sauh on such a node before you reconnect it")
 	}
 	var refusal error
@@ -306,7 +306,7 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 			refuse("cluster %s is working on node %s; repair the connection to that node, or if this node is not a member, "+
 				"run `sauh cluster key` there and `sauh cluster join` here", a.Cluster.Name, name)
 		case c.Status == nil || name == a.Self.Name:
-			refuse("node %s is running; repair the connection to it, upgrade it if it runs an earlier release, "+
+			refuse("node %s is running; repair the connection to it, upgrade it if it runs Sauh 0.1.0a, "+
 				"or power it off and retry", name)
 		case !a.Restore && c.Status.newerThan(newest):
 			newest, newestOn = *c.Status, name

@@ -307,7 +307,7 @@ func tasksOf(p vzdump.Plan, v vzdump.View) (tasks []api.BackupJobTask, complete 
 			t.Error = seen.Error
 		default:
 			t.Error = cmp.Or(part.Lost,
-				"the node has not started the backup yet; upgrade it if it runs an earlier release")
+				"the node has not started the backup yet; upgrade it if it runs Sauh 0.1.0a")
 			complete = complete && part.Lost != ""
 		}
 		tasks = append(tasks, t)

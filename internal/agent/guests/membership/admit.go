@@ -60,7 +60,7 @@ func (m *Service) CatchUp(ctx context.Context) error {
 // releases without support for such nodes do. The member removes the node again when it does not start.
 func (r JoinReply) CheckAddresses() error {
 	if len(r.Initial[r.Node.Name]) > len(PeerURLs(r.Node)) {
-		return model.Errorf(model.ErrConflict, "cluster %s runs a release that requires two networks on each node; "+
+		return model.Errorf(model.ErrConflict, "cluster %s runs Sauh 0.1.0a, which requires two networks on each node; "+
 			"upgrade its nodes, and join again with a new key", r.Cluster.Name)
 	}
 	return nil

@@ -25,10 +25,10 @@ func (m *Service) checkReleases(members []model.Node, joining model.Node) error 
 	}
 	switch {
 	case needed && len(old) > 0:
-		return model.Errorf(model.ErrBusy, "cluster %s can have a witness or more than %d nodes only when all its nodes run this release; "+
-			"upgrade %s first", m.Cluster.Name, voters.Max, strings.Join(old, ", "))
+		return model.Errorf(model.ErrBusy, "cluster %s can have a witness or more than %d nodes only when no node "+
+			"runs Sauh 0.1.0a; upgrade %s first", m.Cluster.Name, voters.Max, strings.Join(old, ", "))
 	case needed && !joining.SupportsClients():
-		return model.Errorf(model.ErrBusy, "%s runs an earlier release, which cannot join a cluster with a witness or %d nodes; "+
+		return model.Errorf(model.ErrBusy, "%s runs Sauh 0.1.0a, which cannot join a cluster with a witness or %d nodes; "+
 			"upgrade Sauh on %s and join again", joining.Name, voters.Max, joining.Name)
 	}
 	return nil

@@ -74,7 +74,7 @@ type step func(context.Context) error
 
 func nothingToDo(context.Context) error { return nil }
 
-const startedEarlier = "an earlier version of Sauh has started the container"
+const startedEarlier = "Sauh 0.1.0b has started the container"
 
 // plan returns the step that gives a container the value of key in conf, or else the reason why there is none.
 func (s *Service) plan(c *Container, conf *pveconf.Guest, key string) (_ step, why string) {

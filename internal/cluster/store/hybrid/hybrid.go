@@ -35,7 +35,7 @@ type Config struct {
 }
 
 // ErrUnsupported means that only nodes of a release without store clients responded.
-var ErrUnsupported = errors.New("the other nodes run a release without store clients")
+var ErrUnsupported = errors.New("the other nodes run Sauh 0.1.0a, which has no store clients")
 
 // Store implements store.Store. It is safe for concurrent use.
 type Store struct {
