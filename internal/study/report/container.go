@@ -171,12 +171,14 @@ func (d *document) compareAvailability(sec *section, p pair) {
 			d.join(events), d.fencing(p.container.Fencing)), c)
 	}
 	sec.paragraph(d.t(
-		"Published results for Proxmox VE with Ceph are an availability of 97\u00a0%% for VMs and 94\u00a0%% for containers. They were "+
-			"obtained under a different fault schedule, so they are not comparable with these. This study did not verify them, "+
-			"and has no reference for them: find their source before you cite them.",
-		"Hasil yang telah dipublikasikan untuk Proxmox VE dengan Ceph adalah ketersediaan 97\u00a0%% untuk VM dan 94\u00a0%% untuk "+
-			"kontainer. Hasil itu diperoleh pada jadwal gangguan yang berbeda, sehingga tidak dapat dibandingkan dengan hasil di sini. "+
-			"Studi ini tidak memverifikasinya dan tidak memiliki rujukannya: temukan sumbernya sebelum mengutipnya."))
+		"An availability of 97\u00a0%% for VMs and 94\u00a0%% for containers on Proxmox VE with Ceph is attributed to "+
+			"Febriansyah and Prapanca (2024), %s. These figures were not checked against the paper. Availability "+
+			"depends on the fault schedule, so they are not comparable with the results here.",
+		"Ketersediaan 97\u00a0%% untuk VM dan 94\u00a0%% untuk kontainer pada Proxmox VE dengan Ceph disebut berasal "+
+			"dari Febriansyah dan Prapanca (2024), %s. Angka tersebut belum dicocokkan dengan makalah aslinya. "+
+			"Ketersediaan bergantung pada jadwal gangguan, sehingga angka itu tidak dapat dibandingkan dengan hasil "+
+			"di sini.",
+		"“Simulasi implementasi high availability server menggunakan Ceph pada Proxmox”, JINACS 6(1), 27–34"))
 }
 
 // containerCost presents the experiments of `sauh bench containers`.
