@@ -94,36 +94,63 @@ func (r *runner) baselineError(ctx context.Context, err error) error {
 	return nil
 }
 
-// migrateAll migrates the guest and, for a baseline, its twin with and without priority. The order rotates, so that
-// none of them always follows the same one.
+// method is one of the ways in which a trial migrates.
+type method int
+
+const (
+	bySauh  method = iota
+	byTuned        // the twin, with Sauh's CPU priority
+	byPlain        // the twin, without it
+)
+
+// trialOrder returns the migrations of a trial with a baseline. together means that both guests are on one node.
+//
+// Sauh's migration and the tuned one are the pair. They follow each other in the same direction: the plain migration
+// comes first only if it must bring the twin to the guest. The direction alternates with each trial, so the order
+// within the pair changes with every second one. Four consecutive trials then have each order in each direction.
+func trialOrder(number int, together bool) []method {
+	pair := []method{bySauh, byTuned}
+	if number/2%2 == 1 {
+		slices.Reverse(pair)
+	}
+	if together {
+		return append(pair, byPlain)
+	}
+	return append([]method{byPlain}, pair...)
+}
+
+// migrateAll migrates the guest and, for a baseline, its twin with and without priority.
 func (r *runner) migrateAll(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) error {
 	var pair journal.Migration
 	defer r.recorder.Edit(func(run *journal.Run) { run.Migrations = append(run.Migrations, pair) })
-	bare := func(m *journal.Move, prioritized bool, downtime, total string) func() error {
-		return func() (err error) {
-			if r.noBaseline {
-				return nil
-			}
-			if *m, err = r.bed.MigrateTwin(ctx, r.experiment.Insecure, prioritized); err == nil {
-				t.SetMS(downtime, m.Gap)
-				t.SetMS(total, m.Total())
-			}
-			return r.baselineError(ctx, err)
+	bare := func(m *journal.Move, prioritized bool, downtime, total string) (err error) {
+		if r.noBaseline {
+			return nil
 		}
+		if *m, err = r.bed.MigrateTwin(ctx, r.experiment.Insecure, prioritized); err == nil {
+			t.SetMS(downtime, m.Gap)
+			t.SetMS(total, m.Total())
+		}
+		return r.baselineError(ctx, err)
 	}
-	steps := []func() error{func() (err error) { pair.Sauh, err = r.migrateOnce(ctx, g, load, t); return err }}
-	if r.experiment.Baseline {
-		steps = append(steps,
-			bare(&pair.Hand, false, result.QMPDowntimeMS, result.QMPTotalMS),
-			bare(&pair.Tuned, true, result.TunedDowntimeMS, result.TunedTotalMS))
+	order := []method{bySauh}
+	if r.experiment.Baseline && !r.noBaseline {
+		node, err := r.bed.Where(ctx, g)
+		if err != nil {
+			return err
+		}
+		order = trialOrder(r.number(), node == r.bed.TwinNode())
 	}
-	// Three rotations in one direction, then three in the other, are all six orders.
-	if r.number()/3%2 == 1 {
-		slices.Reverse(steps)
-	}
-	var errs []error
-	for i := range steps {
-		errs = append(errs, steps[(i+r.number())%len(steps)]())
+	errs := make([]error, len(order))
+	for i, m := range order {
+		switch m {
+		case bySauh:
+			pair.Sauh, errs[i] = r.migrateOnce(ctx, g, load, t)
+		case byTuned:
+			errs[i] = bare(&pair.Tuned, true, result.TunedDowntimeMS, result.TunedTotalMS)
+		case byPlain:
+			errs[i] = bare(&pair.Hand, false, result.QMPDowntimeMS, result.QMPTotalMS)
+		}
 	}
 	return errors.Join(errs...)
 }

@@ -275,6 +275,32 @@ func TestTheEstimateCountsEachBootOfAnEmulatedImage(t *testing.T) {
 	}
 }
 
+func TestAnyFourTrialsHaveEachOrderOfThePairInEachDirection(t *testing.T) {
+	// An experiment can be resumed at any trial, and can inherit its guests on different nodes.
+	for first := 1; first <= 4; first++ {
+		for _, twinAway := range []bool{false, true} {
+			away, seen := false, map[string]bool{}
+			for number := first; number < first+4; number++ {
+				order, from := trialOrder(number, away == twinAway), map[method]bool{}
+				for _, m := range order {
+					if m == bySauh {
+						from[m], away = away, !away
+					} else {
+						from[m], twinAway = twinAway, !twinAway
+					}
+				}
+				if len(order) != 3 || len(from) != 3 || order[1] == byPlain || from[bySauh] != from[byTuned] {
+					t.Errorf("trial %d: order %v, from the other node %v", number, order, from)
+				}
+				seen[fmt.Sprint(from[bySauh], slices.Index(order, bySauh) < slices.Index(order, byTuned))] = true
+			}
+			if len(seen) != 4 {
+				t.Errorf("from trial %d: got only %v", first, seen)
+			}
+		}
+	}
+}
+
 func TestThePhasesOfAMigrationAddUpToItsTotal(t *testing.T) {
 	const ms = time.Millisecond
 	var trial result.Trial

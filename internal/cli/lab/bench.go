@@ -4,6 +4,8 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/spf13/cobra"
@@ -13,6 +15,8 @@ import (
 	"sauh.dev/sauh/internal/study"
 	"sauh.dev/sauh/internal/study/journal"
 	"sauh.dev/sauh/internal/study/preset"
+	"sauh.dev/sauh/internal/study/report"
+	"sauh.dev/sauh/internal/study/result"
 )
 
 // errBench means that a number is worse than its target.
@@ -30,10 +34,13 @@ func benchMigration(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use:   "migration",
 		Short: "Benchmark live migration against bare QMP",
-		Long: "Start a three-node lab on this host and migrate guests alternately with Sauh and with plain QMP\n" +
-			"commands on the same QEMU. Requires root and changes nothing outside the lab. A full run takes " +
-			"about\n20 minutes; use --only to select benchmarks. The exit status is 1 if a target is missed.",
-		Example: "  sudo sauh bench migration\n  sudo sauh bench migration --only idle,dirty-50 --runs 7 --output json",
+		Long: `Start a three-node lab on this host and migrate guests in alternating pairs, with Sauh and with
+plain QMP commands on the same QEMU. Requires root and changes nothing outside the lab. A full run
+takes about 30 minutes; use --only to select benchmarks.
+
+The exit status is 1 if a target is missed. A ratio misses its target only if its 95 % confidence
+interval lies above 1.1. If the interval includes 1.1, the verdict is inconclusive: increase --runs.`,
+		Example: "  sudo sauh bench migration\n  sudo sauh bench migration --only idle,dirty-50 --runs 80 --output json",
 		Args:    command.Args(),
 	}
 	out := env.OutputFlag(cmd)
@@ -49,8 +56,11 @@ func benchMigration(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		if err := out.Print(r, func(w io.Writer) { printBench(w, r) }); err != nil {
+		if err := out.Print(r, func(w io.Writer) { printBench(w, r, insecure) }); err != nil {
 			return err
+		}
+		if out.Structured() {
+			printRatioVerdict(env.Stderr, r.Rows, insecure)
 		}
 		if !r.Passed() {
 			return errBench
@@ -58,7 +68,8 @@ func benchMigration(env *command.Env) *cobra.Command {
 		return nil
 	}
 	f := cmd.Flags()
-	f.IntVar(&o.Runs, "runs", 7, "number of migrations per workload, each with Sauh and with bare QMP")
+	f.IntVar(&o.Runs, "runs", result.UsefulPairs,
+		fmt.Sprintf("number of pairs of migrations per workload; an interval requires %d", result.MinPairs))
 	f.BoolVar(&insecure, "insecure", false, "transfer guest memory unencrypted, with both Sauh and bare QMP")
 	f.StringSliceVar(&o.Only, "only", nil, "run only these benchmarks: "+strings.Join(preset.BenchNames(), ", "))
 	f.StringVar(&o.Out, "out", "out/bench", "output directory for report.html, probe records and node logs")
@@ -67,18 +78,24 @@ func benchMigration(env *command.Env) *cobra.Command {
 	return cmd
 }
 
-func printBench(w io.Writer, r preset.BenchResult) {
-	rows := [][]string{{"WORKLOAD", "METRIC", "SAUH", "BARE QMP", "RATIO", "EQUAL PRIORITY", "RATIO", "TARGET", "VERDICT"}}
+func printBench(w io.Writer, r preset.BenchResult, insecure bool) {
+	rows := [][]string{{
+		"WORKLOAD", "METRIC", "SAUH", "BARE QMP", "RATIO", "EQUAL PRIORITY", "RATIO", "95 % INTERVAL", "PAIRS",
+		"TARGET", "VERDICT",
+	}}
 	for _, b := range r.Rows {
-		verdict := "FAIL"
-		if b.Pass {
-			verdict = "pass"
+		verdict := "pass"
+		if !b.Pass {
+			verdict = "FAIL"
+		} else if b.Paired != nil && b.Paired.Outcome != result.Met {
+			verdict = string(b.Paired.Outcome)
 		}
-		baselines := make([]string, 4)
+		baselines := make([]string, 6)
 		if b.Ratio != nil {
 			baselines = []string{
 				journal.Value(b.Hand, b.Unit), fmt.Sprintf("%.2f ×", *b.Ratio),
-				journal.Value(b.Tuned, b.Unit), fmt.Sprintf("%.2f ×", *b.TunedRatio),
+				journal.Value(b.Tuned, b.Unit), fmt.Sprintf("%.2f ×", b.Paired.Median),
+				b.Paired.Interval(), strconv.Itoa(b.Paired.Pairs),
 			}
 		}
 		row := append([]string{b.Workload, b.What, journal.Value(b.Sauh, b.Unit)}, baselines...)
@@ -86,7 +103,35 @@ func printBench(w io.Writer, r preset.BenchResult) {
 	}
 	fmt.Fprintln(w)
 	output.Table(w, rows...)
+	printRatioVerdict(w, r.Rows, insecure)
 	printFailures(w, r.Failures)
+}
+
+// printRatioVerdict counts the outcomes of the ratios, and says how to settle the inconclusive ones.
+func printRatioVerdict(w io.Writer, rows []preset.BenchRow, insecure bool) {
+	outcomes, pairs := map[result.Outcome]int{}, 0
+	var unsettled, counts []string
+	for _, b := range rows {
+		if b.Paired == nil {
+			continue
+		}
+		if outcomes[b.Paired.Outcome]++; b.Paired.Outcome == result.Inconclusive {
+			unsettled, pairs = append(unsettled, b.Workload), max(pairs, b.Paired.Pairs)
+		}
+	}
+	for _, o := range []result.Outcome{result.Met, result.Missed, result.Inconclusive} {
+		if outcomes[o] > 0 {
+			counts = append(counts, fmt.Sprintf("%d %s", outcomes[o], o))
+		}
+	}
+	if counts != nil {
+		fmt.Fprintf(w, "\nThe target of %g applies to the second ratio, that of the pairs with equal priority: %s.\n",
+			result.BaselineRatio, strings.Join(counts, ", "))
+	}
+	if unsettled != nil {
+		fmt.Fprintf(w, "This run cannot tell whether the inconclusive ratios are within it. For more pairs, run:\n  %s\n",
+			report.BenchCommand(slices.Compact(unsettled), result.MorePairs(pairs), insecure))
+	}
 }
 
 func printFailures(w io.Writer, all []journal.Failure) {

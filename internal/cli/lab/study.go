@@ -219,7 +219,7 @@ func renderStudy(ctx context.Context, env *command.Env, out *command.Printer, di
 		fmt.Fprintln(w)
 		output.Table(w, rows...)
 		fmt.Fprintln(w)
-		for _, remark := range report.LossRemarks(s) {
+		for _, remark := range append(report.LossRemarks(s), report.BaselineRemarks(s)...) {
 			fmt.Fprintln(w, output.Escape(remark))
 		}
 		if restarts := s.Restarts(); restarts.N > 0 {

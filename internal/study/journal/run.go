@@ -90,6 +90,9 @@ type Check struct {
 	Note     string   `json:"note,omitempty"`
 	// Values are what Measured is the median of, in the order in which they were measured.
 	Values []float64 `json:"values,omitempty"`
+	// Low and High are the 95 % confidence interval of Measured, if it has one.
+	Low  *float64 `json:"low,omitempty"`
+	High *float64 `json:"high,omitempty"`
 	// Informational checks have no target. Their Pass is always true, even if nothing was measured.
 	Informational bool `json:"informational,omitempty"`
 	// Reference is a tighter figure that a fast, idle machine reaches. It never affects Pass.

@@ -64,7 +64,10 @@ func good() *Run {
 		},
 		Migrations: []Migration{
 			{Sauh: move("n2", "n1", sec(30), sec(0.143), sec(1.1)), Hand: move("n2", "n1", sec(32), sec(0.131), sec(0.9))},
-			{Sauh: move("n1", "n2", sec(36), sec(0.16), sec(1.2)), Hand: move("n1", "n2", sec(34), sec(0.149), sec(1))},
+			{
+				Sauh: move("n1", "n2", sec(36), sec(0.16), sec(1.2)), Hand: move("n1", "n2", sec(34), sec(0.149), sec(1)),
+				Tuned: move("n1", "n2", sec(38), sec(0.122), sec(1)),
+			},
 		},
 		SetupMigrations: []Move{move("n1", "n3", sec(75), sec(0.15), sec(1))},
 		Warnings:        []Failure{{At: sec(40), Step: "comparison with bare QMP", Reason: "a download broke"}},

@@ -32,6 +32,7 @@ type migration struct {
 	GapMS   *float64 `json:"gap_ms"`
 	TotalMS *float64 `json:"total_ms"`
 	BareMS  *float64 `json:"bare_gap_ms"`
+	TunedMS *float64 `json:"tuned_gap_ms"`
 }
 
 type failover struct {
@@ -86,7 +87,7 @@ func summarizeMigration(m Migration) migration {
 	return migration{
 		From: m.Sauh.From, To: m.Sauh.To,
 		GapMS: milliseconds(m.Sauh.Gap, m.Sauh.Made()), TotalMS: milliseconds(m.Sauh.Total(), m.Sauh.Made()),
-		BareMS: milliseconds(m.Hand.Gap, m.Hand.Made()),
+		BareMS: milliseconds(m.Hand.Gap, m.Hand.Made()), TunedMS: milliseconds(m.Tuned.Gap, m.Tuned.Made()),
 	}
 }
 

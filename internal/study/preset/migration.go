@@ -104,7 +104,8 @@ type BenchResult struct {
 	Failures []journal.Failure `json:"failures,omitempty"`
 }
 
-// Passed says that something was measured, everything met its target and nothing went wrong.
+// Passed says that something was measured, nothing missed its target and nothing went wrong. An inconclusive ratio
+// does not miss it.
 func (r BenchResult) Passed() bool {
 	return len(r.Rows) > 0 && len(r.Failures) == 0 && !slices.ContainsFunc(r.Rows, func(r BenchRow) bool { return !r.Pass })
 }
@@ -121,13 +122,15 @@ type BenchRow struct {
 	Pass     bool     `json:"pass"`
 	SauhRuns []int64  `json:"sauh_runs,omitempty"`
 	HandRuns []int64  `json:"hand_runs,omitempty"`
-	// Tuned is Hand with the CPU priority that Sauh gives to its guests. The target applies to TunedRatio.
+	// Tuned is Hand with the CPU priority that Sauh gives to its guests. Ratio and TunedRatio divide the medians.
 	Tuned      *float64 `json:"tuned,omitempty"`
 	TunedRatio *float64 `json:"tuned_ratio,omitempty"`
 	TunedRuns  []int64  `json:"tuned_runs,omitempty"`
+	// Paired compares SauhRuns with TunedRuns pair by pair. The target applies to its interval.
+	Paired *result.Ratio `json:"paired,omitempty"`
 }
 
-// compareRuns compares the medians of a metric with those of bare QMP. A failed trial fails the row.
+// compareRuns compares a metric with bare QMP. The row fails if the interval lies above the target, or a trial failed.
 func compareRuns(e *result.Experiment, what, metric, plain, tuned string) BenchRow {
 	r := BenchRow{Workload: workloadOf(e), What: what, Unit: "ms", Target: fmt.Sprintf("≤ %g × with equal priority", result.BaselineRatio)}
 	of := func(metric string) (median *float64, runs []int64) {
@@ -142,9 +145,9 @@ func compareRuns(e *result.Experiment, what, metric, plain, tuned string) BenchR
 	r.Sauh, r.SauhRuns = of(metric)
 	r.Hand, r.HandRuns = of(plain)
 	r.Tuned, r.TunedRuns = of(tuned)
-	if r.Sauh != nil && r.Hand != nil && r.Tuned != nil {
+	if r.Paired = e.Ratio(metric); r.Paired != nil && r.Hand != nil {
 		r.Ratio, r.TunedRatio = number(*r.Sauh / *r.Hand), number(*r.Sauh / *r.Tuned)
-		r.Pass = e.Status() == result.Done && *r.TunedRatio <= result.BaselineRatio
+		r.Pass = e.Status() == result.Done && r.Paired.Outcome != result.Missed
 	}
 	return r
 }

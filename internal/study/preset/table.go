@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/study/journal"
+	"sauh.dev/sauh/internal/study/report"
+	"sauh.dev/sauh/internal/study/result"
 )
 
 // printTable prints each parameter's checks, the parts of each recovery, any problems, and the verdict.
@@ -23,8 +25,12 @@ func printTable(w io.Writer, r *journal.Run) {
 			if c.Informational {
 				verdict = "info"
 			}
+			measured := journal.Value(c.Measured, c.Unit)
+			if c.Low != nil {
+				measured += fmt.Sprintf(" (%.2f–%.2f)", *c.Low, *c.High)
+			}
 			fmt.Fprintf(t, "%s\t%s\t%s\t%s\t%s\t%s\n",
-				name, c.Name, c.Target, journal.Value(c.Measured, c.Unit), verdict, cmp.Or(c.ReferenceText(), "-"))
+				name, c.Name, c.Target, measured, verdict, cmp.Or(c.ReferenceText(), "-"))
 			name = ""
 		}
 	}
@@ -37,6 +43,10 @@ func printTable(w io.Writer, r *journal.Run) {
 	}
 	_ = t.Flush() // standard output that is gone has nobody to tell
 	fmt.Fprintln(w, "\nOnly the targets decide the verdict. Reference values are what a fast, idle machine achieves.")
+	if ratio := gapRatio(r); ratio != nil {
+		fmt.Fprintf(w, "The ratio is %s.\nFor a more precise one, run `%s`.\n", checkRatio(ratio).Note,
+			report.BenchCommand([]string{result.Transfers}, result.MorePairs(ratio.Pairs), false))
+	}
 	printProblems(w, "warning", r.Warnings)
 	printProblems(w, "failed", r.Failures)
 	fmt.Fprintf(w, "\nverdict: %s, after %s\n", passFail(r.Passed()), r.Length.Round(time.Second))

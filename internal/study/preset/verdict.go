@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/study/journal"
+	"sauh.dev/sauh/internal/study/result"
 )
 
 // The targets: the users' criteria, which hold on any machine. Only they decide the verdict.
@@ -85,14 +86,11 @@ func judgeStability(polls []journal.Poll) journal.Parameter {
 
 func judgeMigration(r *journal.Run) journal.Parameter {
 	var paired []journal.Move
-	var sauh, hand []time.Duration
+	var sauh []time.Duration
 	for _, p := range r.Migrations {
 		paired = append(paired, p.Sauh)
 		if p.Sauh.Made() {
 			sauh = append(sauh, p.Sauh.Gap)
-		}
-		if p.Hand.Made() {
-			hand = append(hand, p.Hand.Gap)
 		}
 	}
 	median, longest := checkMedian(sauh), checkLongest(slices.Concat(paired, r.SetupMigrations))
@@ -100,7 +98,7 @@ func judgeMigration(r *journal.Run) journal.Parameter {
 	local := checkLongest(r.LocalMigrations)
 	local.Name = "downtime with a local disk"
 	p := parameter("live migration", "every downtime < 1000 ms, no stream or download broken", "median gap", "ms",
-		median.Measured, median, longest, checkRatio(sauh, hand), checkTransfers(r.Transfers), local)
+		median.Measured, median, longest, checkRatio(gapRatio(r)), checkTransfers(r.Transfers), local)
 	all := checkLongest(slices.Concat(paired, r.SetupMigrations, r.LocalMigrations))
 	p.Decisive = &journal.Figure{What: "longest downtime", Measured: all.Measured, Unit: "ms"}
 	return p
@@ -135,14 +133,23 @@ func checkLongest(all []journal.Move) journal.Check {
 	return c
 }
 
-func checkRatio(sauh, hand []time.Duration) journal.Check {
-	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", handRatio))
-	if len(sauh) == 0 || len(hand) == 0 || middle(hand) == 0 {
-		return c
+// gapRatio compares Sauh's downtimes with those of bare QMP with equal priority. It is nil without a pair.
+func gapRatio(r *journal.Run) *result.Ratio {
+	var pairs [][2]float64
+	for _, p := range r.Migrations {
+		if p.Sauh.Made() && p.Tuned.Made() {
+			pairs = append(pairs, [2]float64{p.Sauh.Gap.Seconds(), p.Tuned.Gap.Seconds()})
+		}
 	}
-	ratio := float64(middle(sauh)) / float64(middle(hand))
-	c.Measured, c.WithinReference = number(ratio), new(ratio <= handRatio)
-	c.Note = fmt.Sprintf("by bare QMP: median %d ms of %d migrations", middle(hand).Milliseconds(), len(hand))
+	return result.Compare(pairs)
+}
+
+func checkRatio(r *result.Ratio) journal.Check {
+	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", handRatio))
+	if r != nil {
+		c.Measured, c.Low, c.High, c.WithinReference = &r.Median, r.Low, r.High, new(r.Median <= handRatio)
+		c.Note = fmt.Sprintf("against bare QMP with equal priority; pairs: %d; 95 %% interval: %s", r.Pairs, r.Interval())
+	}
 	return c
 }
 

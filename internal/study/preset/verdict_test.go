@@ -21,7 +21,8 @@ func pairs(sauh, hand []int) []journal.Migration {
 			p.Sauh = journal.Move{End: time.Second, Gap: milli(sauh[i])}
 		}
 		if i < len(hand) {
-			p.Hand = journal.Move{End: time.Second, Gap: milli(hand[i])}
+			p.Tuned = journal.Move{End: time.Second, Gap: milli(hand[i])}
+			p.Hand = journal.Move{End: time.Second, Gap: 3 * p.Tuned.Gap} // flatters Sauh
 		}
 		out = append(out, p)
 	}
@@ -210,6 +211,9 @@ func TestTheTableShowsInformationAndThePartsOfEachRecovery(t *testing.T) {
 	got := strings.Join(strings.Fields(out.String()), " ")
 	for _, want := range []string{
 		"median gap of the 10 ms echo none 338 ms info ≤ 250 ms (exceeded)",
+		"compared with the same move by hand none 2 × (2.00–4.15) info ≤ 1.5 × (exceeded)",
+		"against bare QMP with equal priority; pairs: 6; 95 % interval: 2.00–4.15",
+		"sudo sauh bench migration --only transfers --runs 24",
 		"worker: power cut → guest answers < 120 s 25 s pass ≤ 20 s (exceeded)",
 		"n3, worker BMC 5.0 s 20.0 s 25.0 s",
 		"n1, manager and leader lease 17.0 s 23.0 s 40.0 s",
@@ -219,6 +223,17 @@ func TestTheTableShowsInformationAndThePartsOfEachRecovery(t *testing.T) {
 		if !strings.Contains(got, want) {
 			t.Errorf("the table lacks %q:\n%s", want, &out)
 		}
+	}
+}
+
+func TestTheTableSaysWhenTheRatioHasTooFewPairs(t *testing.T) {
+	r := goodRun()
+	r.Migrations[0].Tuned.Err = "x"
+	r.Parameters = judge(r)
+	var out strings.Builder
+	printTable(&out, r)
+	if want := "pairs: 5; 95 % interval: too few pairs"; !strings.Contains(out.String(), want) {
+		t.Errorf("the table lacks %q:\n%s", want, &out)
 	}
 }
 

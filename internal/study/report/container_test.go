@@ -80,3 +80,11 @@ func TestAnyContainerExperimentHasAReport(t *testing.T) {
 		}
 	}
 }
+
+func TestThePublishedAvailabilityIsCitedAsUnchecked(t *testing.T) {
+	const paper = " Prapanca (2024), “Simulasi implementasi high availability server menggunakan Ceph pada Proxmox”, " +
+		"JINACS 6(1), 27–34. "
+	mustShowEverywhere(t, withContainers(t),
+		"attributed to Febriansyah and"+paper+"These figures were not checked against the paper.",
+		"disebut berasal dari Febriansyah dan"+paper+"Angka tersebut belum dicocokkan dengan makalah aslinya.")
+}

@@ -18,7 +18,6 @@ func (d *document) migration(all []*result.Experiment) section {
 	if len(done) == 0 {
 		return sec
 	}
-	baselines := measured(done, result.TunedDowntimeMS)
 	loads := slices.DeleteFunc(slices.Clone(done), func(e *result.Experiment) bool { return e.Kind == result.Drain })
 	if own := slices.DeleteFunc(slices.Clone(loads), func(e *result.Experiment) bool { return strings.Contains(e.Name, "-baseline-") }); len(own) > 0 {
 		loads = own
@@ -41,7 +40,7 @@ func (d *document) migration(all []*result.Experiment) section {
 			d.stress(&sec, e)
 		}
 	}
-	d.baseline(&sec, baselines)
+	d.baseline(&sec, withRatios(done))
 	return sec
 }
 
@@ -233,58 +232,4 @@ func (d *document) stress(sec *section, e *result.Experiment) {
 	sec.figure("stress", d.t("Migrating back and forth", "Migrasi bolak-balik"),
 		d.t("The downtime of consecutive migrations. ", "Waktu henti pada migrasi berturut-turut. ")+finding, c)
 	sec.say(finding)
-}
-
-func (d *document) baseline(sec *section, all []*result.Experiment) {
-	if len(all) == 0 {
-		return
-	}
-	c := &canvas{language: d.language}
-	plain, tuned := d.t("Bare QEMU", "QEMU murni"), d.t("Bare QEMU, equal priority", "QEMU murni, prioritas sama")
-	top := c.legend(key{blue, "Sauh"}, key{orange, tuned}, key{grey, plain})
-	rows := [][]string{{d.t("Migration", "Migrasi"), d.t("Metric (ms)", "Metrik (ms)"), "n", "Sauh", plain, tuned, d.t("Ratio", "Rasio")}}
-	var ratios [2][]float64
-	for i, m := range [][4]string{
-		{d.t("Downtime", "Waktu henti"), result.DowntimeMS, result.TunedDowntimeMS, result.QMPDowntimeMS},
-		{d.t("Total time", "Waktu total"), result.TotalMS, result.TunedTotalMS, result.QMPTotalMS},
-	} {
-		var bars []bar
-		for _, e := range all {
-			ratio := e.Stats(m[1]).Median / e.Stats(m[2]).Median
-			ratios[i] = append(ratios[i], ratio)
-			name := d.loadName(e)
-			if strings.Contains(e.Name, "-baseline-") {
-				name = map[bool]string{false: d.t("Encrypted", "Terenkripsi"), true: d.t("Unencrypted", "Tanpa enkripsi")}[e.Insecure]
-			}
-			if bars != nil {
-				bars = append(bars, bar{})
-			}
-			bars = append(bars, d.statsBar("", blue, e.Values(m[1])), d.statsBar(name, orange, e.Values(m[2])), d.statsBar("", grey, e.Values(m[3])))
-			rows = append(rows, []string{
-				name, m[0], strconv.Itoa(e.Stats(m[1]).N), d.spread(e.Stats(m[1])), d.spread(e.Stats(m[3])), d.spread(e.Stats(m[2])),
-				d.mark(map[bool]result.Outcome{true: result.Met, false: result.Missed}[ratio <= result.BaselineRatio]) + d.fixed(ratio, 2),
-			})
-		}
-		a := c.grid(i, 2, top, 24+axisHeight+max(200, 20*float64(len(bars))))
-		c.title(a.x+8, a.y+10, fromX, m[0])
-		c.bars(area{a.x, a.y + 24, a.w - 36, a.h - 24}, bars, "ms", 0)
-	}
-	sec.figure("baseline", d.t("Sauh compared with bare QEMU", "Sauh dibandingkan dengan QEMU murni"), d.t(
-		"Sauh compared with an identical probe guest that is migrated with only QEMU's own commands (QMP), without a cluster, in rotating order. "+
-			"Sauh raises the guest's CPU priority during the switchover, so the baseline is shown with and without that.",
-		"Sauh dibandingkan dengan guest probe identik yang dimigrasikan dengan perintah QEMU (QMP) saja, tanpa klaster, secara bergiliran. "+
-			"Sauh menaikkan prioritas CPU guest saat peralihan, sehingga pembandingnya ditampilkan dengan dan tanpa prioritas itu."), c)
-	sec.table("", d.t("Sauh and bare QEMU. The ratio compares Sauh's median with that of equal priority; the target is at most %s.",
-		"Sauh dan QEMU murni. Rasio membandingkan median Sauh dengan median pada prioritas sama; targetnya paling tinggi %s.",
-		d.fixed(result.BaselineRatio, 1)), rows)
-	span := func(values []float64) string {
-		return strings.Join(slices.Compact([]string{d.fixed(slices.Min(values), 2), d.fixed(slices.Max(values), 2)}), "–")
-	}
-	outcome := result.Met
-	if slices.Max(slices.Concat(ratios[:]...)) > result.BaselineRatio {
-		outcome = result.Missed
-	}
-	sec.say(d.t("Against bare QEMU with equal priority, the downtime was %s times as long, and the total time %s times. Sauh's own target of %s was %s.",
-		"Dibandingkan dengan QEMU murni berprioritas sama, waktu hentinya %s kali lipat dan waktu totalnya %s kali lipat. Target Sauh sendiri, %s kali, %s.",
-		span(ratios[0]), span(ratios[1]), d.fixed(result.BaselineRatio, 1), d.outcome(outcome)))
 }

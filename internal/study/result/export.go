@@ -29,6 +29,8 @@ type ExperimentSummary struct {
 	Skipped string           `json:"skipped,omitempty"`
 	Errors  []string         `json:"errors,omitempty"`
 	Metrics map[string]Stats `json:"metrics"`
+	// Ratios compare DowntimeMS and TotalMS with the baseline, if there is one.
+	Ratios map[string]*Ratio `json:"ratios,omitempty"`
 }
 
 // Summary condenses the study.
@@ -46,7 +48,8 @@ func (s *Study) Summary() Summary {
 				}
 			}
 		}
-		sum.Experiments = append(sum.Experiments, ExperimentSummary{e.Spec, e.Status(), e.Skipped, e.Errors(), metrics})
+		sum.Experiments = append(sum.Experiments,
+			ExperimentSummary{e.Spec, e.Status(), e.Skipped, e.Errors(), metrics, e.Ratios()})
 	}
 	return sum
 }

@@ -10,9 +10,6 @@ const (
 	RecoveryLimitS  = 120
 )
 
-// BaselineRatio is the target for downtime and total time, relative to bare QMP with the same CPU priority.
-const BaselineRatio = 1.1
-
 // The targets for a container: how much later than under bare LXC it responds after a start, the node's memory for it,
 // and the time from a power cut to its first reply with a BMC.
 const (
@@ -24,7 +21,8 @@ const (
 // Outcome is the judgment of a criterion.
 type Outcome string
 
-// The outcomes. Inconclusive means that a trial failed before it had measured the criterion.
+// The outcomes. Inconclusive means that a trial failed before it had measured the criterion, or that a [Ratio] is too
+// uncertain.
 const (
 	Met          Outcome = "met"
 	NotMeasured  Outcome = "not measured"

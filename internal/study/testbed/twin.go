@@ -73,6 +73,9 @@ func (b *Bed) Twin(ctx context.Context, g *Guest) (*Guest, error) {
 	return t.Guest, b.AwaitResponse(ctx, t.Guest)
 }
 
+// TwinNode returns the node that runs the twin, which must exist.
+func (b *Bed) TwinNode() string { return b.twin.node }
+
 // RemoveTwin kills the twin's processes, if there is one.
 func (b *Bed) RemoveTwin(ctx context.Context) error {
 	t := b.twin
