@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rollout"
 	"sauh.dev/sauh/internal/testutil/golden"
 )
@@ -65,7 +66,22 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 	for _, name := range slices.Sorted(maps.Keys(g.bodies)) {
 		out += fmt.Sprintf("\nexport interface %s {\n%s}\n", name, g.bodies[name])
 	}
-	golden.Check(t, "../../../web/src/api/wire.ts", out)
+	golden.Check(t, "../../../web/src/api/wire.ts", out+storageTypes())
+}
+
+// storageTypes declares what the UI takes from pveconf's table of storage types.
+func storageTypes() string {
+	quote := func(names []string, separator string) string {
+		return `"` + strings.Join(names, `"`+separator+`"`) + `"`
+	}
+	list := func(name string, names []string) string {
+		return fmt.Sprintf("export const %s = [%s];\n", name, quote(names, ", "))
+	}
+	files := slices.DeleteFunc(pveconf.StorageTypeNames(), func(n string) bool { return !pveconf.StorageTypeOf(n).Files })
+	return "\nexport type StorageType = " + quote(pveconf.StorageTypeNames(), " | ") + ";\n" +
+		list("fileStorageTypes", files) +
+		list("scheduledReplicationTypes", pveconf.ReplicatingTypes(pveconf.ReplicatesVMs)) +
+		list("synchronousReplicationTypes", pveconf.ReplicatingTypes(pveconf.ReplicatesSynchronously))
 }
 
 type generator struct {

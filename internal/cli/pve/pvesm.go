@@ -8,6 +8,7 @@ import (
 	"github.com/spf13/cobra"
 
 	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 func pvesmCommand(env *command.Env) *cobra.Command {
@@ -55,7 +56,8 @@ func pvesmCommand(env *command.Env) *cobra.Command {
 
 // unsupportedStorage says what to use in place of a storage type.
 func unsupportedStorage(kind string) string {
-	instead := "use dir, nfs, zfspool, lvm, lvmthin, rbd or kopia"
+	names := pveconf.StorageTypeNames()
+	instead := "use " + strings.Join(names[:len(names)-1], ", ") + " or " + names[len(names)-1]
 	switch kind {
 	case "cifs", "cephfs", "glusterfs":
 		instead = "mount it at the same path on every node, and add that with " +
@@ -75,7 +77,7 @@ func unsupportedStorage(kind string) string {
 
 func addStorage(r *pveRun) error {
 	kind := r.params.Get("type")
-	if !slices.Contains(strings.Fields("dir nfs zfspool lvm lvmthin rbd kopia"), kind) {
+	if !slices.Contains(pveconf.StorageTypeNames(), kind) {
 		return command.UsageError(r.cmd, "%s", unsupportedStorage(kind))
 	}
 	if r.params.Has("keyring") {

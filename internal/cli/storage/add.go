@@ -15,10 +15,10 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// storageType is a type of storage.cfg and the flags by which one is described.
+// storageType is the help and the flags of the command that adds a storage of one type.
 type storageType struct {
-	name, short, long, example string
-	flags                      []storageFlag
+	short, long, example string
+	flags                []storageFlag
 }
 
 // storageFlag is one key of a storage's section.
@@ -43,10 +43,10 @@ func (f storageFlag) line(flags *pflag.FlagSet) {
 	flags.String(f.name, "", help)
 }
 
-func storageTypes() []storageType {
-	return []storageType{
-		{
-			"dir", "Add a directory storage",
+func storageTypes() map[string]storageType {
+	return map[string]storageType{
+		"dir": {
+			"Add a directory storage",
 			"A shared directory must be available at the same path on every node. With --late-writes yes (the\n" +
 				"default for shared directories), an isolated node is reset, because writes queued in its kernel\n" +
 				"could still reach the storage.",
@@ -57,8 +57,8 @@ func storageTypes() []storageType {
 				{name: "mountpoint", key: "is_mountpoint", help: "yes or a mount point: use the directory only while a file system is mounted there"},
 			}, fileOptionFlags()...),
 		},
-		{
-			"nfs", "Add an NFS storage, mounted automatically on every node",
+		"nfs": {
+			"Add an NFS storage, mounted automatically on every node",
 			"Guests stall while the server is unreachable and continue when it returns. An isolated node is\n" +
 				"reset, because writes queued in its kernel could still reach the server. If a node's kernel cannot\n" +
 				"mount the export, QEMU accesses the images directly, which requires NFSv3.",
@@ -71,8 +71,8 @@ func storageTypes() []storageType {
 				{name: "client", help: "NFS client: kernel, or qemu for nodes that cannot mount the export (default: detected per node)"},
 			}, fileOptionFlags()...),
 		},
-		{
-			"zfspool", "Add a local ZFS pool or dataset",
+		"zfspool": {
+			"Add a local ZFS pool or dataset",
 			"Each node stores its own volumes in its local pool of that name.",
 			"sauh storage add zfspool tank --pool tank/vms --sparse",
 			[]storageFlag{
@@ -81,8 +81,8 @@ func storageTypes() []storageType {
 				{name: "sparse", help: "create thin-provisioned volumes", set: true},
 			},
 		},
-		{
-			"lvm", "Add a local LVM volume group",
+		"lvm": {
+			"Add a local LVM volume group",
 			"Each node stores its own volumes in its local volume group of that name. Volumes are fully " +
 				"allocated\nand do not support snapshots. New volumes are zeroed, which takes as long as writing them. A " +
 				"volume\ngroup that is visible to several nodes is rejected, because access without locking would corrupt it.",
@@ -92,8 +92,8 @@ func storageTypes() []storageType {
 				{name: "saferemove", help: "overwrite deleted volumes with zeroes", set: true},
 			},
 		},
-		{
-			"lvmthin", "Add a local LVM thin pool",
+		"lvmthin": {
+			"Add a local LVM thin pool",
 			"Each node stores its own volumes. They are thin-provisioned and support snapshots and clones.",
 			"sauh storage add lvmthin local-lvm --vgname pve --thinpool data",
 			[]storageFlag{
@@ -101,8 +101,8 @@ func storageTypes() []storageType {
 				{name: "thinpool", help: "thin pool name, as shown by lvs", need: true},
 			},
 		},
-		{
-			"rbd", "Add a Ceph RBD storage",
+		"rbd": {
+			"Add a Ceph RBD storage",
 			"The nodes need the Ceph tools (package ceph-common), a Ceph configuration and a key.",
 			"sauh storage add rbd fast --pool vms",
 			[]storageFlag{
@@ -112,7 +112,7 @@ func storageTypes() []storageType {
 				{name: "username", help: "Ceph user (default: admin), or sauh.nodes for per-node keys on a Ceph cluster managed by Sauh"},
 			},
 		},
-		repositoryType(),
+		pveconf.TypeKopia: repositoryType(),
 	}
 }
 
@@ -135,8 +135,9 @@ func commonFlags() []storageFlag {
 
 func storageAdd(env *command.Env) *cobra.Command {
 	var types []*cobra.Command
-	for _, t := range storageTypes() {
-		types = append(types, storageAddType(env, t))
+	names, described := pveconf.StorageTypeNames(), storageTypes()
+	for _, name := range names {
+		types = append(types, storageAddType(env, name, described[name]))
 	}
 	add := command.Group("add", "Add a storage to the cluster", "  sauh storage add dir nas --path /mnt/nas --shared", types...)
 	// The flags of a type that is not there must not hide that it is not.
@@ -146,20 +147,16 @@ func storageAdd(env *command.Env) *cobra.Command {
 		if len(args) == 0 {
 			return cmd.Help()
 		}
-		var names []string
-		for _, t := range storageTypes() {
-			names = append(names, t.name)
-		}
 		return command.UsageError(cmd, "unknown storage type '%s' (supported: %s); to add any other file system that all nodes mount at the "+
 			"same path, use 'sauh storage add dir NAME --path PATH --shared'", args[0], strings.Join(names, ", "))
 	}
 	return add
 }
 
-func storageAddType(env *command.Env, t storageType) *cobra.Command {
-	cmd := &cobra.Command{Use: t.name + " NAME", Short: t.short, Long: t.long, Example: "  " + t.example, Args: command.Args("NAME")}
+func storageAddType(env *command.Env, name string, t storageType) *cobra.Command {
+	cmd := &cobra.Command{Use: name + " NAME", Short: t.short, Long: t.long, Example: "  " + t.example, Args: command.Args("NAME")}
 	flags := slices.Concat(t.flags, commonFlags())
-	content, isRepository := new(pveconf.ContentBackup), t.name == pveconf.TypeKopia
+	content, isRepository := new(pveconf.ContentBackup), name == pveconf.TypeKopia
 	if isRepository {
 		flags = slices.DeleteFunc(flags, func(f storageFlag) bool { return f.name == "late-writes" })
 		for _, f := range repositoryFiles() {
@@ -172,7 +169,7 @@ func storageAddType(env *command.Env, t storageType) *cobra.Command {
 		f.line(cmd.Flags())
 	}
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		params := map[string]string{"type": t.name, "content": *content}
+		params := map[string]string{"type": name, "content": *content}
 		for _, f := range flags {
 			given := cmd.Flags().Lookup(f.name)
 			switch {
@@ -273,17 +270,12 @@ func storageSet(env *command.Env) *cobra.Command {
 // AddCommandLine returns the `sauh storage add` command that creates the storage described by a section of storage.cfg.
 func AddCommandLine(s pveconf.Section) string {
 	words := []string{"sauh storage add", s.Type, s.ID}
-	for _, t := range storageTypes() {
-		if t.name != s.Type {
-			continue
-		}
-		for _, f := range t.flags {
-			switch value, ok := s.Get(cmp.Or(f.key, f.name)); {
-			case ok && f.set:
-				words = append(words, "--"+f.name)
-			case ok:
-				words = append(words, "--"+f.name, output.ShellQuote(value))
-			}
+	for _, f := range storageTypes()[s.Type].flags {
+		switch value, ok := s.Get(cmp.Or(f.key, f.name)); {
+		case ok && f.set:
+			words = append(words, "--"+f.name)
+		case ok:
+			words = append(words, "--"+f.name, output.ShellQuote(value))
 		}
 	}
 	return strings.Join(words, " ")

@@ -243,7 +243,7 @@ func (l *leaving) need(ctx context.Context, node string, to api.StorageInfo, dis
 	if err != nil {
 		return 0, err
 	}
-	thick := to.Type == "lvm" || to.Type == "zfspool" && to.Keys["sparse"] != "1"
+	thick := pveconf.StorageTypeOf(to.Type).Reserves(to.Keys)
 	sum := int64(0)
 	for _, v := range volumes {
 		if !slices.ContainsFunc(disks, func(d leftDisk) bool { return d.node == node && d.volume == v.ID }) {

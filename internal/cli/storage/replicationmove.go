@@ -93,14 +93,14 @@ func unreplicated(err error, moved bool, g model.Guest, to string) error {
 func disksToMove(
 	ctx context.Context, c *client.Client, g model.Guest, job pveconf.Replication, to string,
 ) ([]string, error) {
-	types := []string{"zfspool", "dir"}
+	types := pveconf.ReplicatingTypes(pveconf.ReplicatesVMs)
 	switch {
 	case job.Target == g.Node:
 		return nil, fmt.Errorf("guest %s is already on node %s; specify another node", g.VMID, g.Node)
 	case job.Synchronous:
-		types = append(types, "lvm", "lvmthin")
+		types = pveconf.ReplicatingTypes(pveconf.ReplicatesSynchronously)
 	case g.Kind() == model.CT:
-		types = []string{"zfspool"}
+		types = pveconf.ReplicatingTypes(pveconf.ReplicatesAll)
 	}
 	var storages []api.StorageInfo
 	for _, node := range []string{job.Target, g.Node} {

@@ -11,7 +11,7 @@ import (
 
 func repositoryType() storageType {
 	return storageType{
-		"kopia", "Add a repository for incremental, encrypted backups",
+		"Add a repository for incremental, encrypted backups",
 		"The repository is created, or opened if it exists. Backups cannot be restored without its password, so\n" +
 			"keep a copy outside the cluster. Secrets without a file are prompted for, or read line by line from\n" +
 			"standard input: first the password, then the secret key or the SSH password.\n\n" +

@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -144,7 +145,7 @@ func (t *applianceTarget) fitFormat(ctx context.Context, env *command.Env, c *cl
 	}
 	list, _ := c.Storages(ctx, node) // the creation reports what is wrong with the node
 	i := slices.IndexFunc(list, func(s api.StorageInfo) bool { return s.Storage == t.storage })
-	if i >= 0 && (t.format == "vmdk" || !hasFiles(list[i].Type)) {
+	if i >= 0 && (t.format == "vmdk" || pveconf.StorageTypeOf(list[i].Type).Block()) {
 		fmt.Fprintf(env.Stderr, "warning: storage %s does not support format %s; using its default format\n",
 			t.storage, t.format)
 		t.format = ""

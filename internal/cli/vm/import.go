@@ -159,7 +159,7 @@ func (im *pveImport) listTargets(ctx context.Context) error {
 	}
 	im.mapping.Targets = map[string]pveimport.Target{}
 	for _, s := range list {
-		target := pveimport.Target{Block: !hasFiles(s.Type)}
+		target := pveimport.Target{Block: pveconf.StorageTypeOf(s.Type).Block()}
 		if used[s.Storage] && s.Active {
 			volumes, err := im.c.Content(ctx, im.node, s.Storage)
 			if err != nil {
@@ -172,11 +172,6 @@ func (im *pveImport) listTargets(ctx context.Context) error {
 		im.mapping.Targets[s.Storage] = target
 	}
 	return nil
-}
-
-// hasFiles reports whether the volumes of a storage type are files.
-func hasFiles(storageType string) bool {
-	return !slices.Contains([]string{"lvm", "lvmthin", "zfspool", "rbd"}, storageType)
 }
 
 // report prints what becomes of each guest, and counts those that cannot be imported.
@@ -307,11 +302,12 @@ func storageRemedy(name string, storages []pveconf.Section) string {
 	switch s.Type {
 	case "dir":
 		return fmt.Sprintf("; once its files are in place, run `sauh storage add dir %s --path %s`", s.ID, output.ShellQuote(dir))
-	case "nfs", "zfspool", "lvm", "lvmthin", "rbd":
-		return fmt.Sprintf(": `%s`", storage.AddCommandLine(s))
 	case "cifs", "cephfs", "glusterfs":
 		dir = output.ShellQuote(cmp.Or(dir, "/mnt/pve/"+s.ID))
 		return fmt.Sprintf("; mount it at %s on each node, then run `sauh storage add dir %s --path %s --shared`", dir, s.ID, dir)
+	}
+	if pveconf.StorageTypeOf(s.Type).Formats != nil {
+		return fmt.Sprintf(": `%s`", storage.AddCommandLine(s))
 	}
 	return fmt.Sprintf(" (its type was %s); copy its disks to a directory storage and use --storage %s=NEW", s.Type, s.ID)
 }

@@ -13,7 +13,7 @@ import (
 // Storage is one section of storage.cfg.
 type Storage struct {
 	ID   string
-	Type string // "dir", "nfs", "zfspool", "lvm", "lvmthin", "rbd", "kopia"
+	Type string // see StorageTypeOf
 	// Path is the directory, or where the storage is mounted.
 	Path string
 	// Server and Export are where an NFS storage comes from, Options how it is mounted.
@@ -103,40 +103,17 @@ func StorageFromSection(s Section) (Storage, error) {
 	if err := ValidateStorageID(s.ID); err != nil {
 		return Storage{}, invalidLine(s.Line, "storage", "%s", strings.TrimPrefix(err.Error(), "storage: "))
 	}
-	kind, ok := storageKinds()[s.Type]
-	if !ok {
-		st.Unsupported = fmt.Sprintf(
-			"storage type %q is not supported by this version; use one of dir, nfs, zfspool, lvm, lvmthin, rbd, kopia",
-			s.Type)
+	kind := StorageTypeOf(s.Type)
+	if kind.Name == "" {
+		st.Unsupported = fmt.Sprintf("storage type %q is not supported by this version; use one of %s",
+			s.Type, strings.Join(StorageTypeNames(), ", "))
 		return st, nil
 	}
+	st.Shared = kind.Shared
 	if err := kind.read(&st); err != nil {
 		return st, err
 	}
 	return st, st.readCommon(kind.content)
-}
-
-// storageKind is a type of storages.
-type storageKind struct {
-	read    func(*Storage) error
-	content []string // what it holds if its section does not say
-	keys    []string // those of its section that not every type has
-}
-
-func storageKinds() map[string]storageKind {
-	files := strings.Fields("path format preallocation content-dirs mkdir create-base-path create-subdirs " +
-		"prune-backups max-protected-backups snapshot-as-volume-chain")
-	disks, both := []string{"images"}, []string{"images", "rootdir"}
-	return map[string]storageKind{
-		"dir":     {(*Storage).readDir, both, slices.Concat(files, []string{"shared", "is_mountpoint"})},
-		"nfs":     {(*Storage).readNFS, disks, slices.Concat([]string{"server", "export", "options", "client"}, files)},
-		"zfspool": {(*Storage).readZFS, both, []string{"pool", "blocksize", "sparse", "mountpoint"}},
-		"lvm": {(*Storage).readLVM, both, strings.Fields("vgname saferemove shared saferemove_throughput " +
-			"saferemove-stepsize tagged_only base snapshot-as-volume-chain")},
-		"lvmthin": {(*Storage).readLVMThin, both, []string{"vgname", "thinpool"}},
-		"rbd":     {(*Storage).readRBD, disks, strings.Fields("pool namespace monhost username krbd data-pool")},
-		TypeKopia: {(*Storage).readRepository, []string{ContentBackup}, repositoryKeys()},
-	}
 }
 
 // readDir fills in what a directory has alone.
@@ -161,7 +138,7 @@ func (st *Storage) readDir() error {
 // readNFS: every node mounts the export for itself, below Proxmox VE's directory unless the section says where.
 func (st *Storage) readNFS() error {
 	s := st.Section
-	st.Shared, st.Files = true, readFileOptions(s)
+	st.Files = readFileOptions(s)
 	st.Server, _ = s.Get("server")
 	st.Export, _ = s.Get("export")
 	st.Options, _ = s.Get("options")
@@ -240,7 +217,6 @@ func (st *Storage) readRBD() error {
 	st.Namespace, _ = st.Section.Get("namespace")
 	st.Monitors, _ = st.Section.Get("monhost")
 	st.User, _ = st.Section.Get("username")
-	st.Shared = true
 	return nil
 }
 
@@ -269,9 +245,7 @@ func (st *Storage) readCommon(holds []string) error {
 func (st Storage) sharesDisks() bool { return st.Shared && st.Type != TypeKopia }
 
 // CanHoldBackups reports whether the storage's type supports the content type backup.
-func (st Storage) CanHoldBackups() bool {
-	return st.Type == "dir" || st.Type == "nfs" || st.Type == TypeKopia
-}
+func (st Storage) CanHoldBackups() bool { return StorageTypeOf(st.Type).Backups }
 
 // lateWrites is Sauh's own key. Local directories cannot have any: nobody else opens their files.
 func lateWrites(s Section, shared bool) (bool, error) {
@@ -344,8 +318,8 @@ func PrintStorages(storages []Storage) ([]byte, error) {
 func (st Storage) section() (Section, error) {
 	s := st.Section
 	s.Type, s.ID = st.Type, st.ID
-	kind, ok := storageKinds()[st.Type]
-	if !ok {
+	kind := StorageTypeOf(st.Type)
+	if kind.Name == "" {
 		return s, nil
 	}
 	var old Storage

@@ -104,7 +104,7 @@ func storageKeys(kind string) []string {
 	if kind == TypeKopia {
 		common = slices.DeleteFunc(common, func(key string) bool { return key == "late-writes" })
 	}
-	return append(common, storageKinds()[kind].keys...)
+	return append(common, StorageTypeOf(kind).keys...)
 }
 
 // CheckStorageKeys refuses keys that a storage of the type does not have. In storage.cfg they are kept without effect.
@@ -195,7 +195,7 @@ func IgnoredStorageOption(s Section, key string) string {
 	on, _ := s.boolean(key, false)
 	known := storageKeys(s.Type)
 	switch {
-	case !ok, key == "shared" && !slices.Contains(known, key) && on == (s.Type == "nfs" || s.Type == "rbd"):
+	case !ok, key == "shared" && !slices.Contains(known, key) && on == StorageTypeOf(s.Type).Shared:
 		return ""
 	case !slices.Contains(known, key):
 		return unknownStorageKey(s.Type, key)
@@ -218,7 +218,7 @@ func IgnoredStorageOption(s Section, key string) string {
 		"mkdir":            {s.Type == "nfs" && !on, "the mount point is created if it is missing"},
 		"create-base-path": {s.Type == "nfs" && !on, "the mount point is created if it is missing"},
 		"content": {
-			wantsBackups && (client == "qemu" || !Storage{Type: s.Type}.CanHoldBackups()),
+			wantsBackups && (client == "qemu" || !StorageTypeOf(s.Type).Backups),
 			"backups require a storage of type dir or kopia, or one of type nfs that the nodes mount",
 		},
 		"snapshot-as-volume-chain": {on, "snapshots are stored inside qcow2 files, and lvm has none"},
@@ -243,7 +243,7 @@ func unknownStorageKey(kind, key string) string {
 			return "unknown option; write it as " + known
 		}
 	}
-	if kind == TypeKopia && slices.Contains([]string{"password", "secret-key", "ssh-key", "ssh-password"}, key) {
+	if slices.Contains(StorageTypeOf(kind).Secrets, key) {
 		return "secrets are not read from storage.cfg; remove the line and use `sauh storage set`"
 	}
 	if key == "keyring" && kind == "rbd" {

@@ -920,3 +920,8 @@ export interface Volume {
   size: number;
   used: number;
 }
+
+export type StorageType = "dir" | "nfs" | "zfspool" | "lvm" | "lvmthin" | "rbd" | "kopia";
+export const fileStorageTypes = ["dir", "nfs"];
+export const scheduledReplicationTypes = ["zfspool", "dir"];
+export const synchronousReplicationTypes = ["zfspool", "dir", "lvm", "lvmthin"];

@@ -96,7 +96,7 @@ func (s *Files) planCopy(ctx context.Context, r api.VolumeCopy) (*volumeCopy, er
 	if !c.remote {
 		return c, set.vacant(ctx, r.Target)
 	}
-	if set.StreamOf(c.from) != set.StreamOf(c.to) {
+	if set.TypeOf(c.from).Stream != set.TypeOf(c.to).Stream {
 		return nil, model.Invalidf("target", "storages %s and %s have different types, so a volume cannot be sent from "+
 			"one to the other; copy it to %[2]s on its own node first, or to a shared storage", c.from, c.to)
 	}

@@ -23,9 +23,7 @@ const (
 	secretSSHPassword = "ssh-password"
 )
 
-func secretNames() []string {
-	return []string{secretPassword, secretS3Key, secretSSHKey, secretSSHPassword}
-}
+func secretNames() []string { return pveconf.StorageTypeOf(pveconf.TypeKopia).Secrets }
 
 // secrets are those of one storage, by parameter.
 type secrets map[string]string

@@ -226,6 +226,8 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 	switch s.Type {
 	case pveconf.TypeKopia:
 		return nil, onlyBackups(s)
+	case "dir":
+		return openDirectory(s, local, adding)
 	case "nfs":
 		return nfs.Open(nfs.Config{
 			Name: s.ID, Server: s.Server, Export: s.Export, Path: s.Path, Options: s.Options, Client: s.Client, LateWrites: s.LateWrites, Content: s.Content,
@@ -247,7 +249,7 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 			ContentOf: local.contentOf, Turns: &local.turns,
 		})
 	}
-	return openDirectory(s, local, adding)
+	return nil, model.Errorf(model.ErrUnavailable, "storage '%s' cannot be used: type %q has no driver", s.ID, s.Type)
 }
 
 func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Driver, error) {
@@ -307,9 +309,9 @@ func (s *Service) space(ctx context.Context, st pveconf.Storage) (storage.Capaci
 
 // keysOf are the keys of a storage's section.
 func keysOf(st pveconf.Storage) map[string]string {
-	keys := map[string]string{}
+	keys, secret := map[string]string{}, pveconf.StorageTypeOf(st.Type).Secrets
 	for _, o := range st.Section.Options {
-		if st.Type != pveconf.TypeKopia || !slices.Contains(secretNames(), o.Key) { // written there by mistake
+		if !slices.Contains(secret, o.Key) { // written there by mistake
 			keys[o.Key] = o.Value
 		}
 	}

@@ -1,8 +1,6 @@
 package storages
 
 import (
-	"slices"
-
 	"sauh.dev/sauh/internal/agent/protocol/replicate"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -26,24 +24,12 @@ func (s *Service) ReplicaStorages() (map[string]replicate.Storage, error) {
 	return out, nil
 }
 
-// Wipes reports that a storage overwrites a volume before it takes what comes.
-func (s Set) Wipes(name string) bool {
-	return slices.ContainsFunc(s.All, func(x pveconf.Storage) bool { return x.ID == name && x.Type == "lvm" })
-}
-
-// StreamOf names what the driver of a storage sends to other nodes, and takes from them. All that are directories have the same.
-func (s Set) StreamOf(name string) string {
-	i := slices.IndexFunc(s.All, func(x pveconf.Storage) bool { return x.ID == name })
-	if i < 0 {
-		return "" // whoever opens it says so
+// TypeOf describes the type of a storage. It returns the zero value for an unknown storage.
+func (s Set) TypeOf(name string) pveconf.StorageType {
+	if st := find(s.All, name); st != nil {
+		return pveconf.StorageTypeOf(st.Type)
 	}
-	switch typ := s.All[i].Type; typ {
-	case "lvm", "lvmthin":
-		return "lvm"
-	case "zfspool", TypeRBD:
-		return typ
-	}
-	return "dir"
+	return pveconf.StorageType{}
 }
 
 // SnapshotDisks are the memories and former disks that snapshots and a suspended guest need, as far as they say where these are.

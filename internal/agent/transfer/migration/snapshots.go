@@ -46,7 +46,9 @@ func NoLiveSnapshots(conf *pveconf.Guest, storages []pveconf.Storage) string {
 	}
 	for _, d := range conf.OwnDisks() {
 		name, _, _ := strings.Cut(d.Value, ":")
-		unable := func(s pveconf.Storage) bool { return s.ID == name && !s.Shared && s.Type != "zfspool" }
+		unable := func(s pveconf.Storage) bool {
+			return s.ID == name && !s.Shared && pveconf.StorageTypeOf(s.Type).Replicates != pveconf.ReplicatesAll
+		}
 		if slices.Contains(kept, d.Value) && slices.ContainsFunc(storages, unable) {
 			return fmt.Sprintf("the snapshots of %s on storage %s cannot be migrated online", d.Key, name)
 		}

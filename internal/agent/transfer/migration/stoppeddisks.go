@@ -78,7 +78,7 @@ func parcel(kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Se
 
 // sameStream refuses a volume the way to a storage that does not understand what its own one sends.
 func sameStream(set storages.Set, from, to string, kind model.GuestKind, id model.VMID, d pveconf.Disk) error {
-	if set.StreamOf(from) == set.StreamOf(to) {
+	if set.TypeOf(from).Stream == set.TypeOf(to).Stream {
 		return nil
 	}
 	command := kind.Command()
@@ -159,7 +159,7 @@ func (d *Source) send(ctx context.Context, id model.VMID, target string, x move.
 // patienceFor is how long a target may take nothing of a volume for a storage.
 func (d *Source) patienceFor(name string) (time.Duration, error) {
 	set, err := d.Storages.Cached()
-	if err == nil && set.Wipes(name) {
+	if err == nil && set.TypeOf(name).Wipes {
 		return peer.WipeTimeout, nil
 	}
 	return replication.ReplicaTimeout, err

@@ -11,7 +11,6 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/protocol/arbiter"
-	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
@@ -118,9 +117,7 @@ func (s *scan) clear(ctx context.Context, w *nbd.Window, zeroes []byte, offset i
 func (s *Service) needsDiscards(volume string) bool {
 	name, _ := state.VolumeStorage(volume)
 	set, _ := s.Storages.Cached() // zeroes are right in any case
-	return slices.ContainsFunc(set.All, func(x pveconf.Storage) bool {
-		return x.ID == name && (x.Type == "lvmthin" || x.Type == "zfspool")
-	})
+	return set.TypeOf(name).StoresZeroes
 }
 
 func (l *link) size() (sum int64) {

@@ -47,9 +47,9 @@ func (h *Storages) Routes() []rest.Route {
 		rest.Text("saferemove_throughput"), rest.Integer("saferemove-stepsize", 1, 32), rest.Text("data-pool"),
 	}
 	changeable = append(changeable, repositoryParams()...)
-	types := rest.NoSchema(rest.OneOf("type", "dir", "nfs", "zfspool", "lvm", "lvmthin", "rbd", "kopia"))
-	anyType := rest.NoSchema(rest.OneOf("type", strings.Fields("btrfs cephfs cifs dir esxi iscsi iscsidirect kopia lvm "+
-		"lvmthin nfs pbs rbd zfs zfspool")...))
+	types := rest.NoSchema(rest.OneOf("type", pveconf.StorageTypeNames()...))
+	known := append(strings.Fields("btrfs cephfs cifs esxi iscsi iscsidirect pbs zfs"), pveconf.StorageTypeNames()...)
+	anyType := rest.NoSchema(rest.OneOf("type", slices.Compact(slices.Sorted(slices.Values(known)))...))
 	fixed := []rest.Param{
 		rest.Required(rest.Text("storage")), rest.Required(types), rest.Text("path"), rest.Text("export"),
 		rest.Text("vgname"), rest.Text("thinpool"), rest.Text("base"),
@@ -232,25 +232,14 @@ func (h *Storages) storageList(ctx context.Context, c *rest.Call) (any, error) {
 		if si.Total > 0 {
 			o["used_fraction"] = float64(si.Used) / float64(si.Total)
 		}
-		if formats := diskFormats(si.Type); c.Args.Bool("format") && formats != nil &&
+		if formats := pveconf.StorageTypeOf(si.Type).Formats; c.Args.Bool("format") && formats != nil &&
 			render.StorageEnabledOn(si, c.Node) {
-			chosen := max(0, slices.Index(formats, storage.Format(si.Keys["format"])))
+			chosen := max(0, slices.Index(formats, si.Keys["format"]))
 			o["formats"] = rest.Object{"supported": formats, "default": formats[chosen]}
 		}
 		out = append(out, o)
 	}
 	return out, nil
-}
-
-// diskFormats are those that new disks on a storage of the type can have, the one that they have by themselves first; nil for a type that Sauh does not use.
-func diskFormats(kind string) []storage.Format {
-	switch kind {
-	case "dir", "nfs":
-		return []storage.Format{storage.Raw, storage.QCOW2}
-	case "zfspool", "lvm", "lvmthin", "rbd":
-		return []storage.Format{storage.Raw}
-	}
-	return nil
 }
 
 func storageState(si api.StorageInfo, node string) rest.Object {

@@ -9,6 +9,7 @@ import {
   useGuestConfig,
   useResources,
 } from "@/api";
+import { scheduledReplicationTypes, synchronousReplicationTypes } from "@/api/wire";
 import { driveKind, isOn, properties, storageOf, toConfig, volumeKeys } from "@/features/hardware/config";
 import { t } from "@/i18n";
 
@@ -41,7 +42,7 @@ export const localDisks = (config: GuestConfig, storages: NodeStorage[]) => incl
 export const sharedDisks = (config: GuestConfig, storages: NodeStorage[]) => includedDisks(config, storages, true);
 
 export function isReplicable(type: string, synchronous: boolean): boolean {
-  return ["zfspool", "dir", ...(synchronous ? ["lvm", "lvmthin"] : [])].includes(type);
+  return (synchronous ? synchronousReplicationTypes : scheduledReplicationTypes).includes(type);
 }
 
 /** Why a guest cannot be replicated to any node. */

@@ -7,7 +7,7 @@ import { t } from "@/i18n";
 import { FormDialog, notify, required } from "@/ui";
 
 import { createParams, formValues, holdsBackups, requiredFields, updateParams, type Values } from "./storageForm";
-import { contentName, contentTypes, holdsFiles, type StorageConfig, storageTypes, typeName } from "./storages";
+import { contentName, contentTypes, holdsFiles, type StorageConfig, typeName, typeNames } from "./storages";
 import { TypeFields } from "./TypeFields";
 
 function typeHint(type: string): string | undefined {
@@ -68,7 +68,7 @@ export function StorageDialog({ config }: { config?: StorageConfig }) {
           <NativeSelect
             label={t("Type")}
             description={typeHint(type)}
-            data={storageTypes.map((value) => {
+            data={Object.keys(typeNames()).map((value) => {
               const disabled = (holdsFiles(value) || value === "kopia") && !isRoot;
               const name = typeName(value);
               return { value, disabled, label: disabled ? t("{{name}} (root@pam only)", { name }) : name };

@@ -1,4 +1,5 @@
 import { path, splitList, useGet } from "@/api";
+import { fileStorageTypes, type StorageType } from "@/api/wire";
 import { t } from "@/i18n";
 
 /** A section of storage.cfg. Lists are separated by commas. */
@@ -58,13 +59,12 @@ export interface Place {
   node: string;
 }
 
-export const storageTypes = ["zfspool", "lvmthin", "lvm", "rbd", "dir", "nfs", "kopia"];
 const diskContents = ["images", "rootdir"];
 const fileContents = ["iso", "import", "vztmpl", "snippets", "backup"];
 
 export const storageAcl = (storage: string) => `/storage/${storage}`;
 export const placePath = ({ node, storage }: Place) => path`/nodes/${node}/storage/${storage}`;
-export const holdsFiles = (type: string) => type === "dir" || type === "nfs";
+export const holdsFiles = (type: string) => fileStorageTypes.includes(type);
 export const isDiskContent = (content: string) => diskContents.includes(content);
 
 /** The content types that a type of storage supports. */
@@ -86,18 +86,19 @@ export function useVolumes(place: Place) {
   return useGet<Volume[]>(`${placePath(place)}/content`);
 }
 
-export function typeName(type: string): string {
-  const names: Record<string, string> = {
+/** The names of all storage types, in the order in which they are offered. */
+export const typeNames = (): Record<string, string> =>
+  ({
+    zfspool: "ZFS",
+    lvmthin: "LVM-thin",
+    lvm: "LVM",
+    rbd: "Ceph RBD",
     dir: t("Directory"),
     nfs: "NFS",
-    zfspool: "ZFS",
-    lvm: "LVM",
-    lvmthin: "LVM-thin",
-    rbd: "Ceph RBD",
     kopia: t("Kopia repository"),
-  };
-  return names[type] ?? type;
-}
+  }) satisfies Record<StorageType, string>;
+
+export const typeName = (type: string) => typeNames()[type] ?? type;
 
 export function contentName(content: string): string {
   const names: Record<string, string> = {
