@@ -43,7 +43,7 @@ copy_files() {
 	"$1/sauh" man "$man" >/dev/null
 	rm -rf "$doc"
 	mkdir -p "$doc"
-	cp -R "$src/README.md" "$src/CONTRIBUTING.md" "$src/LICENSE" "$src/docs" "$doc"
+	cp -R "$src/README.md" "$src/CHANGELOG.md" "$src/CONTRIBUTING.md" "$src/LICENSE" "$src/docs" "$doc"
 	chmod -R u=rwX,go=rX "$doc"
 }
 
