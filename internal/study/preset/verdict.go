@@ -148,7 +148,11 @@ func checkRatio(r *result.Ratio) journal.Check {
 	c := informational("median gap, compared with the same move by hand", "×", fmt.Sprintf("≤ %g ×", handRatio))
 	if r != nil {
 		c.Measured, c.Low, c.High, c.WithinReference = &r.Median, r.Low, r.High, new(r.Median <= handRatio)
-		c.Note = fmt.Sprintf("against bare QMP with equal priority; pairs: %d; 95 %% interval: %s", r.Pairs, r.Interval())
+		spread := "95 % interval " + r.Interval()
+		if r.Low == nil {
+			spread = fmt.Sprintf("too few pairs for an interval, range %.2f–%.2f", r.Min, r.Max)
+		}
+		c.Note = fmt.Sprintf("against bare QMP with equal priority (n = %d, %s)", r.Pairs, spread)
 	}
 	return c
 }

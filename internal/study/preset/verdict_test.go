@@ -212,7 +212,7 @@ func TestTheTableShowsInformationAndThePartsOfEachRecovery(t *testing.T) {
 	for _, want := range []string{
 		"median gap of the 10 ms echo none 338 ms info ≤ 250 ms (exceeded)",
 		"compared with the same move by hand none 2 × (2.00–4.15) info ≤ 1.5 × (exceeded)",
-		"against bare QMP with equal priority; pairs: 6; 95 % interval: 2.00–4.15",
+		"against bare QMP with equal priority (n = 6, 95 % interval 2.00–4.15)",
 		"sudo sauh bench migration --only transfers --runs 24",
 		"worker: power cut → guest answers < 120 s 25 s pass ≤ 20 s (exceeded)",
 		"n3, worker BMC 5.0 s 20.0 s 25.0 s",
@@ -228,11 +228,12 @@ func TestTheTableShowsInformationAndThePartsOfEachRecovery(t *testing.T) {
 
 func TestTheTableSaysWhenTheRatioHasTooFewPairs(t *testing.T) {
 	r := goodRun()
-	r.Migrations[0].Tuned.Err = "x"
+	r.Migrations[0].Tuned.Err, r.Migrations[1].Sauh.Gap = "x", milli(280)
 	r.Parameters = judge(r)
 	var out strings.Builder
 	printTable(&out, r)
-	if want := "pairs: 5; 95 % interval: too few pairs"; !strings.Contains(out.String(), want) {
+	const want = "(n = 5, too few pairs for an interval, range 1.07–2.00)"
+	if !strings.Contains(out.String(), want) {
 		t.Errorf("the table lacks %q:\n%s", want, &out)
 	}
 }

@@ -98,7 +98,7 @@ func (l language) span(low, high float64) string { return l.fixed(low, 2) + "–
 func (l language) uncertainty(r *result.Ratio) string {
 	switch {
 	case r.Low != nil:
-		return l.t(" (95\u00a0%% interval %s)", " (selang 95\u00a0%% %s)", l.span(*r.Low, *r.High))
+		return l.t(" (95\u00a0%% interval %s)", " (selang 95\u00a0%%: %s)", l.span(*r.Low, *r.High))
 	case r.Pairs > 1:
 		return l.t(" (range %s)", " (rentang %s)", l.span(r.Min, r.Max))
 	}
