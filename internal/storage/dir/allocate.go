@@ -1,14 +1,12 @@
 package dir
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
@@ -21,10 +19,10 @@ import (
 )
 
 const (
-	// partPrefix starts the name of an image that is being made.
-	partPrefix = ".sauh-part-"
-	// partAge is when such a file is the rest of a node that died: making one writes all the time.
-	partAge = time.Hour
+	// PartPrefix starts the name of an image that is being made.
+	PartPrefix = ".sauh-part-"
+	// PartAge is when such a file is the rest of a node that died: making one writes all the time.
+	PartAge = time.Hour
 	// abandonedAge is when a listing deletes such a file. A copy writes nothing while it reads zeroes, perhaps for hours.
 	abandonedAge = 24 * time.Hour
 	// sizeUnit is what sizes are rounded up to: QEMU refuses a raw image that is no multiple of what O_DIRECT wants, which is a page at most.
@@ -34,14 +32,10 @@ const (
 // Allocate makes an empty volume. Unless it is preallocated, it may be larger than the free space.
 // Errors: see storage.Driver.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	a, err := d.wanted(a)
+	a, err := d.layout.ToAllocate(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if a.Size <= 0 || a.Size > storage.MaxSize {
-		return storage.Volume{}, storage.BadSize(a.Size)
-	}
-	a.Size = storage.RoundUp(a.Size, sizeUnit)
 	return within(ctx, d, "Allocate", func() (storage.Volume, error) {
 		if err := d.fits(d.need(a.Size, a.ThinNeed())); err != nil {
 			return storage.Volume{}, err
@@ -53,7 +47,7 @@ func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 // Import copies an image file of this node into a new volume. Size 0 takes the
 // image's own; a larger one grows the volume. An image that refers to another file is refused.
 func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) (storage.Volume, error) {
-	a, err := d.wanted(a)
+	a, err := d.layout.Wanted(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}
@@ -62,58 +56,23 @@ func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) 
 		if err != nil {
 			return storage.Volume{}, err
 		}
-		if a.Size != 0 && a.Size < src.Size {
-			return storage.Volume{}, model.Invalidf("size", "image %s is %s, larger than the requested size of %s", file, units.FormatBytes(src.Size), units.FormatBytes(a.Size))
-		}
-		if a.Size > storage.MaxSize {
-			return storage.Volume{}, storage.BadSize(a.Size)
-		}
-		a.Size = storage.RoundUp(cmp.Or(a.Size, src.Size), sizeUnit)
-		if err := d.fits(d.need(a.Size, src.Used)); err != nil {
+		if a.Size, err = CopySize("image "+file, src.Size, a.Size); err != nil {
 			return storage.Volume{}, err
 		}
-		return d.make(ctx, a, func(part string) error { return d.copyImage(ctx, part, a, src) })
+		return d.makeCopy(ctx, a, src)
 	})
 }
 
-// wanted checks an allocation and fills in the format.
-func (d *Driver) wanted(a storage.Allocation) (storage.Allocation, error) {
-	if err := storage.MayHold(d.cfg.Name, d.cfg.Content, d.cfg.ContentOf.For(a)); err != nil {
-		return a, err
+func (d *Driver) makeCopy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
+	if err := d.fits(d.need(a.Size, src.Used)); err != nil {
+		return storage.Volume{}, err
 	}
-	if _, err := model.ParseVMID(a.VMID.String()); err != nil {
-		return a, err
-	}
-	for _, f := range []storage.Format{storage.Raw, storage.QCOW2} {
-		base, has := strings.CutSuffix(a.Name, "."+string(f))
-		if !has {
-			continue
-		}
-		if a.Format != "" && a.Format != f {
-			return a, model.Invalidf("filename", "%q does not end in .%s, the requested format", a.Name, a.Format)
-		}
-		a.Name, a.Format = base, f
-		break
-	}
-	a.Format = cmp.Or(a.Format, d.cfg.Format, storage.Raw)
-	if a.Format != storage.Raw && a.Format != storage.QCOW2 {
-		return a, model.Invalidf("format", "%q is not supported by storage %s: use raw or qcow2", a.Format, d.cfg.Name)
-	}
-	if a.Name != "" {
-		prefix := "vm-" + a.VMID.String() + "-"
-		if !strings.HasPrefix(a.Name, prefix) || !fileName.MatchString(a.Name+".raw") {
-			return a, model.Invalidf("filename", "%q is not allowed: use %s followed by letters, digits, '.', '-' and '_', for example %sdisk-0", a.Name, prefix, prefix)
-		}
-	}
-	if a.Size < 0 {
-		return a, storage.BadSize(a.Size)
-	}
-	return a, nil
+	return d.make(ctx, a, func(part string) error { return d.copyImage(ctx, part, a, src) })
 }
 
 // make lets fill make the image under a passing name and then gives it its own.
 func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part string) error) (v storage.Volume, err error) {
-	dir := filepath.Join(d.images(), a.VMID.String())
+	dir := filepath.Join(d.layout.images(), a.VMID.String())
 	part, err := makePart(dir)
 	defer func() {
 		if err != nil {
@@ -134,7 +93,7 @@ func (d *Driver) make(ctx context.Context, a storage.Allocation, fill func(part 
 	if err != nil {
 		return v, err
 	}
-	v = storage.Volume{ID: d.cfg.Name + ":" + a.VMID.String() + "/" + filepath.Base(path), VMID: a.VMID, Format: a.Format, Content: storage.Images}
+	v = d.layout.Volume(a, path)
 	if err := errors.Join(syncFile(dir), d.measure(path, &v)); err != nil {
 		return storage.Volume{}, errors.Join(d.translate("create volume", err), os.Remove(path))
 	}
@@ -150,7 +109,7 @@ func makePart(dir string) (path string, err error) {
 		}
 		removeOldParts(dir)
 		var f *os.File
-		if f, err = os.CreateTemp(dir, partPrefix); err == nil {
+		if f, err = os.CreateTemp(dir, PartPrefix); err == nil {
 			return f.Name(), f.Close()
 		}
 		if !errors.Is(err, fs.ErrNotExist) {
@@ -170,7 +129,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 		path := filepath.Join(dir, a.Name+"."+string(a.Format))
 		err := linkNew(part, path)
 		if errors.Is(err, fs.ErrExist) {
-			return "", model.Errorf(storage.ErrExists, "volume %s:%s/%s already exists", d.cfg.Name, a.VMID, filepath.Base(path))
+			return "", storage.Taken(d.layout.Volume(a, path).ID)
 		}
 		return path, d.translate("create volume", err)
 	}
@@ -180,7 +139,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 			continue
 		}
 		path := filepath.Join(dir, fmt.Sprintf("vm-%s-%s.%s", a.VMID, disk, a.Format))
-		if err := storage.Naming(ctx, d.cfg.Name+":"+a.VMID.String()+"/"+filepath.Base(path)); err != nil {
+		if err := storage.Naming(ctx, d.layout.Volume(a, path).ID); err != nil {
 			return "", err
 		}
 		err := linkNew(part, path)
@@ -214,13 +173,13 @@ func removeOldParts(dir string) {
 		return // the next step meets the same error and reports it
 	}
 	for _, e := range entries {
-		removeOldPart(dir, e, partAge)
+		removeOldPart(dir, e, PartAge)
 	}
 }
 
 // removeOldPart deletes a directory entry if it is an incomplete file that has not been written for that long.
 func removeOldPart(dir string, e fs.DirEntry, age time.Duration) {
-	if !strings.HasPrefix(e.Name(), partPrefix) {
+	if !strings.HasPrefix(e.Name(), PartPrefix) {
 		return
 	}
 	if info, err := e.Info(); err == nil && time.Since(info.ModTime()) > age {
@@ -231,13 +190,13 @@ func removeOldPart(dir string, e fs.DirEntry, age time.Duration) {
 // RemoveParts implements storage.PartRemover.
 func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
 	return d.change(ctx, "RemoveParts", func() error {
-		dir := filepath.Join(d.images(), id.String())
+		dir := filepath.Join(d.layout.images(), id.String())
 		entries, err := os.ReadDir(dir)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
 		for _, e := range entries {
-			if strings.HasPrefix(e.Name(), partPrefix) {
+			if strings.HasPrefix(e.Name(), PartPrefix) {
 				err = errors.Join(err, os.Remove(filepath.Join(dir, e.Name())))
 			}
 		}
@@ -252,7 +211,7 @@ func (d *Driver) translate(what string, err error) error {
 	case err == nil:
 		return nil
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		return d.noSpace(err.Error())
+		return d.layout.NoSpace(err.Error())
 	case errors.Is(err, syscall.EFBIG), errors.Is(err, syscall.EINVAL):
 		return model.Invalidf("size", "the file system of storage %s does not support a file of this size: %v", d.cfg.Name, err)
 	}
@@ -275,8 +234,7 @@ func (d *Driver) createImage(ctx context.Context, part string, a storage.Allocat
 	if mode != "off" {
 		defer reportGrowth(ctx, part, a.Size)()
 	}
-	return d.qemuImg(ctx, "create", "-q", "-f", string(a.Format), "-o", "preallocation="+mode, part,
-		strconv.FormatInt(a.Size, 10))
+	return d.qemuImg(ctx, ImgArgs("create", a.Format, part, a.Size, "-o", "preallocation="+mode)...)
 }
 
 func (d *Driver) copyImage(ctx context.Context, part string, a storage.Allocation, src storage.Source) error {
@@ -298,20 +256,13 @@ func (d *Driver) qemuImg(ctx context.Context, args ...string) error {
 
 // imgError says what an error of a command of qemu-img means for the storage; nil stays nil.
 func (d *Driver) imgError(ctx context.Context, command string, err error) error {
-	var failed *storage.ToolError
 	switch {
 	case err == nil:
 		return nil
 	case ctx.Err() != nil:
 		return model.Errorf(storage.ErrUnavailable, "storage %s: qemu-img %s was interrupted: %v", d.cfg.Name, command, ctx.Err())
-	case errors.As(err, &failed) && failed.Says("No space left on device"):
-		return d.noSpace("qemu-img " + command + " ran out of space")
-	case errors.As(err, &failed) && failed.Locked():
-		return model.Errorf(storage.ErrInUse, "an image that storage %s needs to read is in use by another process: stop that process first", d.cfg.Name)
-	case errors.As(err, &failed) && failed.Says("too large"):
-		return model.Invalidf("size", "%s", failed.Stderr)
 	}
-	return model.Errorf(storage.ErrUnavailable, "storage %s: %v", d.cfg.Name, err)
+	return d.layout.ImgError(command, err)
 }
 
 // syncFile makes a file's or directory's content survive a loss of power.

@@ -7,37 +7,27 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
-	"slices"
-	"strconv"
 	"strings"
 	"syscall"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
 // Resize implements storage.Resizer. QEMU enlarges the file of an image that it has open by itself.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool) error {
-	path, v, err := d.disk(volid)
+	path, v, size, err := d.layout.ToResize(volid, size)
 	if err != nil {
 		return err
 	}
-	if storage.IsBase(volid) {
-		return model.Invalidf("size", "%s is a read-only template volume: clone it and resize the clone's disk", volid)
-	}
-	if size > storage.MaxSize {
-		return storage.BadSize(size)
-	}
-	size = storage.RoundUp(size, sizeUnit)
 	return d.change(ctx, "Resize", func() error {
 		if err := d.measure(path, &v); err != nil {
 			return d.volumeError(volid, err)
 		}
-		if size < v.Size {
-			return model.Invalidf("size", "%s is already %s, and shrinking a disk is not supported: it would truncate the file system", volid, units.FormatBytes(v.Size))
+		if err := CheckGrowth(volid, v.Size, size); err != nil {
+			return err
 		}
 		if err := d.fits(d.need(size-v.Size, min(size-v.Size, storage.ThinNeed(size)))); err != nil || open || size == v.Size {
 			return err
@@ -51,21 +41,16 @@ func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool
 
 // MakeBase implements storage.Cloner.
 func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
-	path, v, err := d.disk(volid)
+	path, to, v, err := d.layout.ToMakeBase(volid)
 	if err != nil {
 		return v, err
 	}
-	to := filepath.Join(filepath.Dir(path), "base-"+strings.TrimPrefix(strings.TrimPrefix(filepath.Base(path), "base-"), "vm-"))
-	v.ID = strings.TrimSuffix(volid, filepath.Base(path)) + filepath.Base(to)
 	return within(ctx, d, "MakeBase", func() (storage.Volume, error) {
 		if _, err := os.Lstat(path); errors.Is(err, fs.ErrNotExist) && exists(to) {
 			return v, d.volumeError(v.ID, d.measure(to, &v)) // done before
 		}
 		snaps, err := d.snapshotsOf(ctx, volid, path, v.Format)
-		if err == nil && len(snaps) > 0 {
-			err = model.Invalidf("template", "%s has snapshots (%s): delete them first", volid, strings.Join(snaps, ", "))
-		}
-		if err != nil {
+		if err := cmp.Or(err, CheckNoSnapshots(volid, snaps)); err != nil {
 			return v, err
 		}
 		f, err := d.lock(volid, path)
@@ -97,18 +82,8 @@ func sameFile(a, b string) bool {
 
 // Clone implements storage.Cloner: a qcow2 image whose header names the base.
 func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) (storage.Volume, error) {
-	base, v, err := d.disk(volid)
+	base, v, a, err := d.layout.ToClone(volid, a)
 	if err != nil {
-		return v, err
-	}
-	if !storage.IsBase(volid) {
-		return v, model.Invalidf("full", "%s is not a template volume, so a linked clone is not possible: create a full clone, or convert the guest to a template first", volid)
-	}
-	a.Format = cmp.Or(a.Format, storage.QCOW2)
-	if a.Format != storage.QCOW2 {
-		return v, model.Invalidf("format", "a linked clone on storage %s must be qcow2: omit the format, or create a full clone", d.cfg.Name)
-	}
-	if a, err = d.wanted(a); err != nil {
 		return v, err
 	}
 	return within(ctx, d, "Clone", func() (storage.Volume, error) {
@@ -123,12 +98,13 @@ func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) 
 		if err := d.sound(volid, base, v.Format); err != nil {
 			return v, err
 		}
-		if a.Size != 0 && a.Size < v.Size {
-			return v, model.Invalidf("size", "%s is %s, larger than the requested size of %s", volid, units.FormatBytes(v.Size), units.FormatBytes(a.Size))
+		if err := CheckRoom(volid, v.Size, a.Size); err != nil {
+			return v, err
 		}
 		return d.make(ctx, a, func(part string) error {
 			above := filepath.Join("..", filepath.Base(filepath.Dir(base)), filepath.Base(base))
-			return d.qemuImg(ctx, "create", "-q", "-f", "qcow2", "-F", string(v.Format), "-b", above, part, strconv.FormatInt(max(a.Size, v.Size), 10))
+			size := max(a.Size, v.Size)
+			return d.qemuImg(ctx, ImgArgs("create", a.Format, part, size, "-F", string(v.Format), "-b", above)...)
 		})
 	})
 }
@@ -158,14 +134,14 @@ func (d *Driver) unused(ctx context.Context, volid, path string) error {
 	if !storage.IsBase(volid) {
 		return nil
 	}
-	guests, err := entries(d.images())
+	guests, err := entries(d.layout.images())
 	if err != nil {
 		return d.unavailable(err)
 	}
 	// What is before it is "..", or "nfs://server/export/images" in a clone by a node that does not mount the storage.
 	above := "/" + filepath.Base(filepath.Dir(path)) + "/" + filepath.Base(path)
 	for _, g := range guests {
-		files, err := entries(filepath.Join(d.images(), g.Name()))
+		files, err := entries(filepath.Join(d.layout.images(), g.Name()))
 		if err != nil {
 			return d.unavailable(err)
 		}
@@ -173,7 +149,7 @@ func (d *Driver) unused(ctx context.Context, volid, path string) error {
 			if ctx.Err() != nil {
 				return d.unavailable(ctx.Err())
 			}
-			if h, _ := headerOf(filepath.Join(d.images(), g.Name(), f.Name())); strings.HasSuffix(h.Backing, above) { // one that cannot be read needs no base
+			if h, _ := headerOf(filepath.Join(d.layout.images(), g.Name(), f.Name())); strings.HasSuffix(h.Backing, above) { // one that cannot be read needs no base
 				return model.Errorf(storage.ErrInUse, "volume %s is the base of %s/%s: delete its linked clones first", volid, g.Name(), f.Name())
 			}
 		}
@@ -183,23 +159,19 @@ func (d *Driver) unused(ctx context.Context, volid, path string) error {
 
 // Source implements storage.Copier.
 func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storage.Source, release func(), err error) {
-	path, v, err := d.opened(volid)
+	path, v, err := d.layout.Opened(volid)
 	if err != nil {
 		return src, nil, err
 	}
 	if snapshot != "" {
-		have, err := d.Snapshots(ctx, volid)
-		if err != nil {
+		if err := FindSnapshot(ctx, d, volid, snapshot); err != nil {
 			return src, nil, err
-		}
-		if !slices.Contains(have, snapshot) {
-			return src, nil, noSnapshot(volid, snapshot)
 		}
 	}
 	src, err = within(ctx, d, "Source", func() (storage.Source, error) {
 		src := storage.Source{File: path, Format: v.Format, Snapshot: snapshot}
 		if snapshot != "" && v.Format == storage.Raw {
-			src.File, src.Snapshot = snapFile(path, snapshot), ""
+			src.File, src.Snapshot = SnapshotPath(path, snapshot), ""
 		}
 		if err := d.measure(src.File, &v); err != nil {
 			return src, d.volumeError(volid, err)
@@ -214,18 +186,12 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 
 // Copy implements storage.Copier.
 func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	a, err := d.wanted(a)
+	a, err := d.layout.Wanted(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the source is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+	if a.Size, err = CopySize("the source", src.Size, a.Size); err != nil {
+		return storage.Volume{}, err
 	}
-	a.Size = storage.RoundUp(cmp.Or(a.Size, src.Size), sizeUnit)
-	return within(ctx, d, "Copy", func() (storage.Volume, error) {
-		if err := d.fits(d.need(a.Size, src.Used)); err != nil {
-			return storage.Volume{}, err
-		}
-		return d.make(ctx, a, func(part string) error { return d.copyImage(ctx, part, a, src) })
-	})
+	return within(ctx, d, "Copy", func() (storage.Volume, error) { return d.makeCopy(ctx, a, src) })
 }

@@ -13,7 +13,6 @@ package dir
 import (
 	"context"
 	"errors"
-	"fmt"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -21,7 +20,6 @@ import (
 	"syscall"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -52,7 +50,8 @@ type Config struct {
 // Driver implements storage.Driver. It has no state but its Config, and is safe
 // for concurrent use, also with drivers of other nodes on the same directory.
 type Driver struct {
-	cfg Config
+	cfg    Config
+	layout Layout
 }
 
 var (
@@ -84,7 +83,7 @@ func New(cfg Config) (*Driver, error) {
 	if cfg.Mountpoint != "" && !filepath.IsAbs(cfg.Mountpoint) {
 		return nil, model.Invalidf("is_mountpoint", "%q is not valid: use yes, no or an absolute path", cfg.Mountpoint)
 	}
-	return &Driver{cfg}, nil
+	return &Driver{cfg, Layout{cfg}}, nil
 }
 
 // Features tells what the configuration declares.
@@ -171,21 +170,9 @@ func isMountpoint(path string) (bool, error) {
 	return m != sys.MountPoint{}, err
 }
 
-// opened is split for what QEMU or qemu-img is to open as it is. Images to be imported are not: whoever brought one may have written anything into its header.
-func (d *Driver) opened(volid string) (string, storage.Volume, error) {
-	path, v, err := d.split(volid)
-	if err == nil && v.Content == storage.Import {
-		err = model.Errorf(model.ErrInvalid, "%s is an import image, not a disk: import it with %s:0,import-from=%s", volid, d.cfg.Name, volid)
-	}
-	if err == nil && v.Content == storage.Template {
-		err = model.Errorf(model.ErrInvalid, "%s is a container template, not a disk: use it with `sauh ct create`", volid)
-	}
-	return path, v, err
-}
-
 // File returns the image's path and format, after a look at which other files it names.
 func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format, error) {
-	path, v, err := d.opened(volid)
+	path, v, err := d.layout.Opened(volid)
 	if err != nil {
 		return "", "", err
 	}
@@ -217,28 +204,26 @@ func (d *Driver) volumeError(volid string, err error) error {
 // Delete removes a volume. The image's lock is held while it goes, so a QEMU
 // cannot open it in between.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
-	path, v, err := d.split(volid)
+	path, v, err := d.layout.Place(volid)
 	if err != nil {
 		return err
 	}
-	_, err = within(ctx, d, "Delete", func() (struct{}, error) { return struct{}{}, d.remove(ctx, volid, path, v.Content) })
-	return err
+	return d.change(ctx, "Delete", func() error { return d.remove(ctx, volid, path, v.Content) })
 }
 
 // CheckUnused takes the image's lock for a moment, and looks for clones of a base.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
-	path, _, err := d.split(volid)
+	path, _, err := d.layout.Place(volid)
 	if err != nil {
 		return err
 	}
-	_, err = within(ctx, d, "CheckUnused", func() (struct{}, error) {
+	return d.change(ctx, "CheckUnused", func() error {
 		f, err := d.lockUnused(ctx, volid, path)
-		if err == nil {
-			err = f.Close()
+		if err != nil {
+			return err
 		}
-		return struct{}{}, err
+		return f.Close()
 	})
-	return err
 }
 
 // lock opens an image so that no QEMU can, until the file is closed.
@@ -308,12 +293,5 @@ func (d *Driver) fits(size int64) error {
 	if err != nil {
 		return d.unavailable(err)
 	}
-	if size > s.Available {
-		return d.noSpace(fmt.Sprintf("%s required, %s available", units.FormatBytes(size), units.FormatBytes(s.Available)))
-	}
-	return nil
-}
-
-func (d *Driver) noSpace(detail string) error {
-	return model.Errorf(storage.ErrNoSpace, "not enough free space on storage %s: %s; delete volumes or use another storage", d.cfg.Name, detail)
+	return d.layout.Fits(size, s.Available)
 }

@@ -21,16 +21,15 @@ const longestName = 250
 
 // CheckFile implements storage.Keeper.
 func (d *Driver) CheckFile(ctx context.Context, f storage.File) error {
-	path, v, err := d.newFile(f)
+	path, v, err := d.layout.NewFile(f)
 	if err != nil {
 		return err
 	}
-	_, err = within(ctx, d, "CheckFile", func() (struct{}, error) { return struct{}{}, d.takes(f, path, v.ID) })
-	return err
+	return d.change(ctx, "CheckFile", func() error { return d.takes(f, path, v.ID) })
 }
 
-// newFile says where a file will be.
-func (d *Driver) newFile(f storage.File) (path string, v storage.Volume, err error) {
+// NewFile says where a file will be.
+func (l Layout) NewFile(f storage.File) (path string, v storage.Volume, err error) {
 	endings := ".iso or .img"
 	switch f.Content {
 	case storage.ISO:
@@ -39,12 +38,12 @@ func (d *Driver) newFile(f storage.File) (path string, v storage.Volume, err err
 	case storage.Template:
 		endings = ".tar, .tar.gz, .tgz, .tar.xz or .tar.zst"
 	default:
-		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso, import or vztmpl", f.Content, d.cfg.Name)
+		return "", v, model.Invalidf("content", "content type %q cannot be uploaded or downloaded to storage %s: use iso, import or vztmpl", f.Content, l.cfg.Name)
 	}
-	if err := storage.MayHold(d.cfg.Name, d.cfg.Content, f.Content); err != nil {
+	if err := storage.MayHold(l.cfg.Name, l.cfg.Content, f.Content); err != nil {
 		return "", v, err
 	}
-	path, v, err = d.split(d.cfg.Name + ":" + f.Content + "/" + f.Name)
+	path, v, err = l.Place(l.cfg.Name + ":" + f.Content + "/" + f.Name)
 	if err != nil || v.Content != f.Content || !newFileName.MatchString(f.Name) || len(f.Name) > longestName {
 		return "", v, model.Invalidf("filename", "%q is not a valid file name for content type %s: use at most 250 letters, digits, '.', '_', '+' and '-', ending in %s", f.Name, f.Content, endings)
 	}
@@ -54,18 +53,19 @@ func (d *Driver) newFile(f storage.File) (path string, v storage.Volume, err err
 // takes refuses a file whose name is taken or that does not fit.
 func (d *Driver) takes(f storage.File, path, volid string) error {
 	if info, err := os.Lstat(path); err == nil && (!f.Replace || info.IsDir()) {
-		return fileExists(volid)
+		return FileExists(volid)
 	}
 	return d.fits(f.Size)
 }
 
-func fileExists(volid string) error {
+// FileExists is the error for an upload or download whose name is taken.
+func FileExists(volid string) error {
 	return model.Errorf(storage.ErrExists, "%s already exists: delete it first, or choose another file name", volid)
 }
 
 // FileToImport implements storage.Keeper.
 func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error) {
-	path, v, err := d.split(volid)
+	path, v, err := d.layout.Place(volid)
 	if err != nil {
 		return "", err
 	}
@@ -83,7 +83,7 @@ func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error)
 
 // ReceiveFile implements storage.Keeper.
 func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
-	path, v, err := d.newFile(f)
+	path, v, err := d.layout.NewFile(f)
 	if err != nil {
 		return v, err
 	}
@@ -115,7 +115,7 @@ func (d *Driver) nameFile(f storage.File, part, path, volid string) error {
 	}
 	err := name(part, path)
 	if errors.Is(err, fs.ErrExist) {
-		return fileExists(volid)
+		return FileExists(volid)
 	}
 	return d.translate("create "+volid, err)
 }

@@ -17,9 +17,9 @@ func FuzzNames(f *testing.F) {
 	} {
 		f.Add(name)
 	}
-	d := &Driver{cfg: Config{Name: "nas", Path: "/srv/nas"}}
+	l := Layout{Config{Name: "nas", Path: "/srv/nas"}}
 	f.Fuzz(func(t *testing.T, name string) {
-		if path, v, err := d.split("nas:" + name); err == nil {
+		if path, v, err := l.Place("nas:" + name); err == nil {
 			below := map[string]string{storage.Images: "/srv/nas/images/" + v.VMID.String() + "/", storage.ISO: "/srv/nas/template/iso/", storage.Import: "/srv/nas/import/"}[v.Content]
 			file, ok := strings.CutPrefix(path, below)
 			if below == "" || !ok || file == "" || strings.ContainsAny(file, "/\x00\n") || filepath.Clean(path) != path || file == ".." {
@@ -27,7 +27,7 @@ func FuzzNames(f *testing.F) {
 			}
 		}
 		for _, content := range []string{storage.ISO, storage.Import, "snippets", ""} {
-			if path, _, err := d.newFile(storage.File{Content: content, Name: name}); err == nil && filepath.Base(path) != name {
+			if path, _, err := l.NewFile(storage.File{Content: content, Name: name}); err == nil && filepath.Base(path) != name {
 				t.Errorf("a file called %q would be %s", name, path)
 			}
 		}

@@ -8,52 +8,49 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Layout is where the files of such a storage lie and what they are called, for a driver that reaches them in another way than as this node's files. It touches none.
-type Layout struct{ d *Driver }
+// Layout has the rules of file volumes: where the files are, what they are called, and which requests are refused. It
+// touches no file, so that a driver that reaches the files in another way can share it. Locking and publication are
+// the driver's.
+type Layout struct{ cfg Config }
 
 // NewLayout checks the configuration as New does; Config.Path is what all paths begin with.
 func NewLayout(cfg Config) (Layout, error) {
 	d, err := New(cfg)
-	return Layout{d}, err
-}
-
-// Place takes a volume id apart: the file's path, and what the id itself says of the volume. model.ErrInvalid.
-func (l Layout) Place(volid string) (path string, v storage.Volume, err error) {
-	return l.d.split(volid)
+	if err != nil {
+		return Layout{}, err
+	}
+	return d.layout, nil
 }
 
 // Disk is Place for what only a guest's own disk can do.
-func (l Layout) Disk(volid string) (path string, v storage.Volume, err error) { return l.d.disk(volid) }
-
-// Opened is Place for what QEMU is to open as it is.
-func (l Layout) Opened(volid string) (path string, v storage.Volume, err error) {
-	return l.d.opened(volid)
+func (l Layout) Disk(volid string) (string, storage.Volume, error) {
+	path, v, err := l.Place(volid)
+	if err == nil && v.Content != storage.Images {
+		err = model.Invalidf("volid", "%s is a read-only file, not a guest disk", volid)
+	}
+	return path, v, err
 }
 
-// Wanted checks an allocation and fills in the format. Its size may be 0.
-func (l Layout) Wanted(a storage.Allocation) (storage.Allocation, error) { return l.d.wanted(a) }
-
-// Base is the base that a clone's header names; ok is false for any other file.
-func (l Layout) Base(h storage.Header) (path string, v storage.Volume, ok bool) {
-	return l.d.baseNamed(h)
+// Opened is Place for what QEMU or qemu-img is to open as it is. Images to be imported are not: whoever brought one may have written anything into its header.
+func (l Layout) Opened(volid string) (string, storage.Volume, error) {
+	path, v, err := l.Place(volid)
+	if err == nil && v.Content == storage.Import {
+		err = model.Errorf(model.ErrInvalid, "%s is an import image, not a disk: import it with %s:0,import-from=%s", volid, l.cfg.Name, volid)
+	}
+	if err == nil && v.Content == storage.Template {
+		err = model.Errorf(model.ErrInvalid, "%s is a container template, not a disk: use it with `sauh ct create`", volid)
+	}
+	return path, v, err
 }
 
-// NewFile says where a file will be that somebody brings.
-func (l Layout) NewFile(f storage.File) (path string, v storage.Volume, err error) {
-	return l.d.newFile(f)
-}
-
-// Snippet is where one is.
-func (l Layout) Snippet(volid string) (path string, err error) { return l.d.snippet(volid) }
-
-// snippet checks the name of one, and that the storage may hold any.
-func (d *Driver) snippet(volid string) (path string, err error) {
-	name, ok := strings.CutPrefix(volid, d.cfg.Name+":")
+// Snippet returns the path of a snippet, if its name is valid and the storage may hold any.
+func (l Layout) Snippet(volid string) (path string, err error) {
+	name, ok := strings.CutPrefix(volid, l.cfg.Name+":")
 	if !ok || !snippetName.MatchString(name) {
-		return "", model.Invalidf("volid", "%q is not a snippet: use %s:snippets/NAME", volid, d.cfg.Name)
+		return "", model.Invalidf("volid", "%q is not a snippet: use %s:snippets/NAME", volid, l.cfg.Name)
 	}
-	if d.cfg.Content != nil && !slices.Contains(d.cfg.Content, storage.Snippets) {
-		return "", model.Invalidf("content", "storage %s does not allow snippets: its content types are %s", d.cfg.Name, strings.Join(d.cfg.Content, ","))
+	if l.cfg.Content != nil && !slices.Contains(l.cfg.Content, storage.Snippets) {
+		return "", model.Invalidf("content", "storage %s does not allow snippets: its content types are %s", l.cfg.Name, strings.Join(l.cfg.Content, ","))
 	}
-	return d.contentDir(storage.Snippets) + strings.TrimPrefix(name, storage.Snippets), nil
+	return l.ContentDir(storage.Snippets) + strings.TrimPrefix(name, storage.Snippets), nil
 }

@@ -38,37 +38,33 @@ const (
 )
 
 // images is the directory with one directory a guest.
-func (d *Driver) images() string { return filepath.Join(d.cfg.Path, "images") }
+func (l Layout) images() string { return filepath.Join(l.cfg.Path, "images") }
 
-func (d *Driver) isos() string { return d.contentDir(storage.ISO) }
-
-func (d *Driver) imports() string { return d.contentDir(storage.Import) }
-
-// split takes a volume id apart: the file's path, and what the id itself says of the volume.
-func (d *Driver) split(volid string) (path string, v storage.Volume, err error) {
-	name, ok := strings.CutPrefix(volid, d.cfg.Name+":")
+// Place takes a volume id apart: the file's path, and what the id itself says of the volume. model.ErrInvalid.
+func (l Layout) Place(volid string) (path string, v storage.Volume, err error) {
+	name, ok := strings.CutPrefix(volid, l.cfg.Name+":")
 	if !ok {
-		return "", v, model.Invalidf("volid", "%q is not a volume of storage %s", volid, d.cfg.Name)
+		return "", v, model.Invalidf("volid", "%q is not a volume of storage %s", volid, l.cfg.Name)
 	}
 	if file, iso := strings.CutPrefix(name, isoPrefix); iso && isoName.MatchString(file) {
-		return filepath.Join(d.isos(), file), storage.Volume{ID: volid, Format: storage.Raw, Content: storage.ISO}, nil
+		return filepath.Join(l.ContentDir(storage.ISO), file), storage.Volume{ID: volid, Format: storage.Raw, Content: storage.ISO}, nil
 	}
 	if file, is := strings.CutPrefix(name, importPrefix); is {
 		if m := importName.FindStringSubmatch(file); m != nil {
-			return filepath.Join(d.imports(), file), storage.Volume{ID: volid, Format: storage.Format(strings.ToLower(m[1])), Content: storage.Import}, nil
+			return filepath.Join(l.ContentDir(storage.Import), file), storage.Volume{ID: volid, Format: storage.Format(strings.ToLower(m[1])), Content: storage.Import}, nil
 		}
 	}
 	if file, is := strings.CutPrefix(name, storage.Template+"/"); is {
 		if format := storage.TemplateFormat(file); format != "" && templateName.MatchString(file) {
 			v = storage.Volume{ID: volid, Format: format, Content: storage.Template}
-			return filepath.Join(d.contentDir(storage.Template), file), v, nil
+			return filepath.Join(l.ContentDir(storage.Template), file), v, nil
 		}
 	}
 	parts := strings.Split(name, "/")
 	v = storage.Volume{ID: volid, Content: storage.Images}
 	if len(parts) == 4 {
-		parent := d.cfg.Name + ":" + parts[0] + "/" + parts[1]
-		if _, base, err := d.split(parent); err == nil && base.Content == storage.Images && storage.IsBase(parent) {
+		parent := l.cfg.Name + ":" + parts[0] + "/" + parts[1]
+		if _, base, err := l.Place(parent); err == nil && base.Content == storage.Images && storage.IsBase(parent) {
 			v.Parent, parts = parent, parts[2:]
 		}
 	}
@@ -76,17 +72,17 @@ func (d *Driver) split(volid string) (path string, v storage.Volume, err error) 
 		if m := fileName.FindStringSubmatch(parts[1]); m != nil && m[1] == parts[0] {
 			v.Format = storage.Format(m[2])
 			v.VMID, err = model.ParseVMID(parts[0])
-			return filepath.Join(d.images(), parts[0], parts[1]), v, err
+			return filepath.Join(l.images(), parts[0], parts[1]), v, err
 		}
 	}
-	return "", v, model.Invalidf("volid", "%q is not a valid volume ID: use the form %s:100/vm-100-disk-0.raw", volid, d.cfg.Name)
+	return "", v, model.Invalidf("volid", "%q is not a valid volume ID: use the form %s:100/vm-100-disk-0.raw", volid, l.cfg.Name)
 }
 
 // List returns the volumes in the order of guest and name, then ISO images, import images and templates. Files that are
 // no volumes are passed over. A qcow2 file whose header is broken is listed with size 0.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 	return within(ctx, d, "List", func() ([]storage.Volume, error) {
-		guests, err := entries(d.images())
+		guests, err := entries(d.layout.images())
 		if err != nil {
 			return nil, d.unavailable(err)
 		}
@@ -95,14 +91,14 @@ func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
 			if _, err := model.ParseVMID(g.Name()); err != nil || !g.IsDir() {
 				continue
 			}
-			more, err := d.listIn(ctx, filepath.Join(d.images(), g.Name()), g.Name()+"/")
+			more, err := d.listIn(ctx, filepath.Join(d.layout.images(), g.Name()), g.Name()+"/")
 			if err != nil {
 				return nil, err
 			}
 			volumes = append(volumes, more...)
 		}
 		for _, content := range []string{storage.ISO, storage.Import, storage.Template} {
-			more, err := d.listIn(ctx, d.contentDir(content), content+"/")
+			more, err := d.listIn(ctx, d.layout.ContentDir(content), content+"/")
 			if err != nil {
 				return nil, err
 			}
@@ -133,7 +129,7 @@ func (d *Driver) listIn(ctx context.Context, dir, prefix string) ([]storage.Volu
 			return nil, d.unavailable(ctx.Err())
 		}
 		removeOldPart(dir, f, abandonedAge) // its guest may never get another volume
-		path, v, err := d.split(d.cfg.Name + ":" + prefix + f.Name())
+		path, v, err := d.layout.Place(d.cfg.Name + ":" + prefix + f.Name())
 		if err != nil || !f.Type().IsRegular() {
 			continue
 		}
@@ -163,7 +159,7 @@ func (d *Driver) measure(path string, v *storage.Volume) error {
 	if v.Format == storage.QCOW2 && v.Content == storage.Images {
 		h, _ := storage.ReadHeader(f) // a broken one has size 0
 		v.Size = h.Size
-		if _, base, ok := d.baseNamed(h); ok && v.Parent == "" {
+		if _, base, ok := d.layout.Base(h); ok && v.Parent == "" {
 			v.Parent = base.ID
 			v.ID = v.Parent + "/" + strings.TrimPrefix(v.ID, d.cfg.Name+":")
 		}

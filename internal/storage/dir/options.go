@@ -30,28 +30,25 @@ type Creation struct {
 	Base, Subdirs bool
 }
 
-// contentDir is the directory for a content type.
-func (d *Driver) contentDir(content string) string {
+// ContentDir is the directory for a content type.
+func (l Layout) ContentDir(content string) string {
 	dir := content
 	switch content {
 	case storage.ISO:
-		dir = cmp.Or(d.cfg.ISODir, "template/iso")
+		dir = cmp.Or(l.cfg.ISODir, "template/iso")
 	case storage.Template:
-		dir = cmp.Or(d.cfg.TemplateDir, "template/cache")
+		dir = cmp.Or(l.cfg.TemplateDir, "template/cache")
 	case storage.Backup:
-		dir = cmp.Or(d.cfg.BackupDir, "dump")
+		dir = cmp.Or(l.cfg.BackupDir, "dump")
 	case storage.RootDir:
 		dir = storage.Images
 	case storage.Import:
-		dir = cmp.Or(d.cfg.ImportDir, dir)
+		dir = cmp.Or(l.cfg.ImportDir, dir)
 	case storage.Snippets:
-		dir = cmp.Or(d.cfg.SnippetDir, dir)
+		dir = cmp.Or(l.cfg.SnippetDir, dir)
 	}
-	return filepath.Join(d.cfg.Path, dir)
+	return filepath.Join(l.cfg.Path, dir)
 }
-
-// ContentDir is the directory for a content type.
-func (l Layout) ContentDir(content string) string { return l.d.contentDir(content) }
 
 // firstUse carries out Config.Create. It leaves a missing directory for the caller to report.
 func (d *Driver) firstUse() error {
@@ -73,7 +70,7 @@ func (d *Driver) firstUse() error {
 		storage.Images, storage.RootDir, storage.ISO, storage.Import, storage.Snippets, storage.Template, storage.Backup,
 	} {
 		if c.Subdirs && slices.Contains(d.cfg.Content, content) {
-			_ = os.MkdirAll(d.contentDir(content), 0o755)
+			_ = os.MkdirAll(d.layout.ContentDir(content), 0o755)
 		}
 	}
 	if os.MkdirAll(filepath.Dir(c.Record), 0o700) == nil {

@@ -105,7 +105,7 @@ func logSize(p partial) int64 {
 
 // Staging implements storage.Stager.
 func (d *Driver) Staging(ctx context.Context, volid string) (storage.Staging, error) {
-	path, v, err := d.disk(volid)
+	path, v, err := d.layout.Disk(volid)
 	if err != nil {
 		return storage.Staging{}, err
 	}
@@ -121,7 +121,7 @@ func (d *Driver) Staging(ctx context.Context, volid string) (storage.Staging, er
 // DropPartials implements storage.Stager.
 func (d *Driver) DropPartials(ctx context.Context, id model.VMID, keep func(volid string) bool) error {
 	return d.change(ctx, "DropPartials", func() error {
-		dir := filepath.Join(d.images(), id.String())
+		dir := filepath.Join(d.layout.images(), id.String())
 		files, err := entries(dir)
 		for _, f := range files {
 			if p, image, ok := parsePartial(dir, f.Name()); ok && !keep(d.cfg.Name+":"+id.String()+"/"+image) {

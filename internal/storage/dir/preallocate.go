@@ -3,7 +3,6 @@ package dir
 import (
 	"context"
 	"os"
-	"strconv"
 	"syscall"
 	"time"
 
@@ -33,7 +32,7 @@ func (d *Driver) resizeImage(ctx context.Context, path string, f storage.Format,
 			mode = "off"
 		}
 	}
-	return d.qemuImg(ctx, "resize", "-q", "-f", string(f), "--preallocation="+mode, path, strconv.FormatInt(size, 10))
+	return d.qemuImg(ctx, ImgArgs("resize", f, path, size, "--preallocation="+mode)...)
 }
 
 // reportGrowth reports a file's allocated bytes as progress until stop is called, because qemu-img preallocates

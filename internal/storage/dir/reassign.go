@@ -14,8 +14,8 @@ import (
 
 // Reassign implements storage.Reassigner.
 func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
-	path, _, err1 := d.disk(volid)
-	next, _, err2 := d.disk(to)
+	path, _, err1 := d.layout.Disk(volid)
+	next, _, err2 := d.layout.Disk(to)
 	if err := cmp.Or(err1, err2, storage.CheckReassign(volid, to)); err != nil {
 		return err
 	}

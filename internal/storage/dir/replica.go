@@ -145,7 +145,7 @@ func (r replica) newest() string {
 
 // Lineage implements storage.Replicator.
 func (d *Driver) Lineage(ctx context.Context, volid string) (storage.Lineage, error) {
-	path, _, err := d.disk(volid)
+	path, _, err := d.layout.Disk(volid)
 	if err != nil {
 		return storage.Lineage{}, err
 	}
@@ -165,7 +165,7 @@ func (d *Driver) SendSince(_ context.Context, volid, _, to string, _ io.Writer) 
 
 // ReceiveInto implements storage.Replicator. The image is changed when the moment before the new one is deleted, and until then there are both.
 func (d *Driver) ReceiveInto(ctx context.Context, volid string, from io.Reader) error {
-	path, v, err := d.disk(volid)
+	path, v, err := d.layout.Disk(volid)
 	if err != nil {
 		return err
 	}
@@ -419,7 +419,7 @@ func (d *Driver) Demote(ctx context.Context, volid, snapshot string) error {
 }
 
 func (d *Driver) withReplica(ctx context.Context, volid string, do func(replica, storage.Format) error) error {
-	path, v, err := d.disk(volid)
+	path, v, err := d.layout.Disk(volid)
 	if err != nil {
 		return err
 	}
@@ -437,11 +437,11 @@ func (d *Driver) withReplica(ctx context.Context, volid string, do func(replica,
 
 // Rename implements storage.Replicator.
 func (d *Driver) Rename(ctx context.Context, volid, to string) error {
-	path, v, err := d.disk(volid)
+	path, v, err := d.layout.Disk(volid)
 	if err != nil {
 		return err
 	}
-	next, w, err := d.disk(to)
+	next, w, err := d.layout.Disk(to)
 	if err != nil {
 		return err
 	}
@@ -459,7 +459,7 @@ func (d *Driver) Rename(ctx context.Context, volid, to string) error {
 		}
 		snaps, err := siblings(path)
 		for _, name := range snaps {
-			err = errors.Join(err, os.Rename(snapFile(path, name), snapFile(next, name)))
+			err = errors.Join(err, os.Rename(SnapshotPath(path, name), SnapshotPath(next, name)))
 		}
 		if err == nil {
 			err = os.Rename(path, next)
@@ -489,7 +489,7 @@ func removeMarks(path string) error {
 // Scratch makes an empty file as large as a volume, beside it, for what a guest overwrites while its disk is read. release takes its name away, as soon as QEMU has it
 // open: so nothing of it is left, whoever dies. It removes the file that was made and no other that has got the name since.
 func (d *Driver) Scratch(ctx context.Context, volid string, size int64) (path string, release func(), err error) {
-	image, _, err := d.disk(volid)
+	image, _, err := d.layout.Disk(volid)
 	if err != nil {
 		return "", nil, err
 	}
@@ -502,7 +502,7 @@ func (d *Driver) Scratch(ctx context.Context, volid string, size int64) (path st
 
 // ReadRaw returns all that is in a raw volume, which may be in use: of what is written meanwhile some may be in it. One of more than most bytes is refused.
 func (d *Driver) ReadRaw(ctx context.Context, volid string, most int64) ([]byte, error) {
-	path, v, err := d.disk(volid)
+	path, v, err := d.layout.Disk(volid)
 	if err != nil {
 		return nil, err
 	}

@@ -10,7 +10,7 @@ import (
 // Retire turns the disk of a guest that has migrated into a replica, and names its present content with a mark. A
 // replica stays as it is. Errors: storage.ErrInUse, storage.ErrNotFound, and model.ErrInvalid for a linked clone.
 func (d *Driver) Retire(ctx context.Context, volid string, at storage.Mark) error {
-	path, v, err := d.disk(volid)
+	path, v, err := d.layout.Disk(volid)
 	if err != nil {
 		return err
 	}

@@ -28,12 +28,9 @@ const (
 
 // Send implements storage.Sender.
 func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
-	path, v, err := d.disk(volid)
+	path, v, err := d.layout.ToSend(volid)
 	if err != nil {
 		return err
-	}
-	if storage.IsBase(volid) {
-		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
 	}
 	return d.change(ctx, stream, func() error {
 		f, err := d.lock(volid, path)
@@ -117,7 +114,7 @@ func sendPiece(to io.Writer, at int64, data io.Reader, n int64) error {
 
 // Receive implements storage.Sender.
 func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	a, err := d.wanted(a)
+	a, err := d.layout.Wanted(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}

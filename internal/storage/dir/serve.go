@@ -70,7 +70,7 @@ func eachData(image *nbd.Conn, at, end int64, f func(offset, length int64) error
 func (d *Driver) written(err error) error {
 	var refused *nbd.Error
 	if errors.As(err, &refused) && syscall.Errno(refused.Errno) == syscall.ENOSPC {
-		return d.noSpace("ran out of space while writing a replica")
+		return d.layout.NoSpace("ran out of space while writing a replica")
 	}
 	if err != nil {
 		return model.Errorf(storage.ErrUnavailable, "storage %s: write replica: %v", d.cfg.Name, err)

@@ -1,7 +1,6 @@
 package dir
 
 import (
-	"bytes"
 	"cmp"
 	"context"
 	"encoding/json"
@@ -23,30 +22,19 @@ import (
 // without a merge, and QEMU makes one of all disks at one moment. A raw image has a sibling for each of its snapshots that
 // shares its blocks (a reflink), where the file system can do that, or is a copy if the image is small: the state of a TPM is raw on every storage.
 
-// copied is up to which size a raw image is copied where blocks cannot be shared: that of a TPM's state.
-const copied = 4 * units.MiB
+// MaxCopied is up to which size a raw image is copied where blocks cannot be shared: that of a TPM's state.
+const MaxCopied = 4 * units.MiB
 
-func snapFile(path, name string) string {
+// SnapshotPath is the file of a raw image's snapshot.
+func SnapshotPath(path, name string) string {
 	return filepath.Join(filepath.Dir(path), storage.SnapshotFile(filepath.Base(path), name))
-}
-
-// disk is split for what only a guest's own disk can do.
-func (d *Driver) disk(volid string) (string, storage.Volume, error) {
-	path, v, err := d.split(volid)
-	if err == nil && v.Content != storage.Images {
-		err = model.Invalidf("volid", "%s is a read-only file, not a guest disk", volid)
-	}
-	return path, v, err
 }
 
 // SnapshotMaker implements storage.Snapshotter.
 func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker, error) {
-	path, v, err := d.disk(volid)
+	path, v, err := d.layout.ToSnapshot(volid)
 	if err != nil {
 		return 0, err
-	}
-	if storage.IsBase(volid) {
-		return 0, model.Invalidf("snapname", "%s is a read-only template volume and does not support snapshots", volid)
 	}
 	if v.Format == storage.QCOW2 {
 		return storage.ByQEMU, nil
@@ -56,7 +44,7 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 		if err != nil {
 			return 0, d.volumeError(volid, err)
 		}
-		if info.Size() <= copied {
+		if info.Size() <= MaxCopied {
 			return storage.ByDriver, nil
 		}
 		if supported, err := reflinks(filepath.Dir(path)); err != nil {
@@ -70,12 +58,12 @@ func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker
 
 // reflinks tries whether files in dir can share blocks. An error means that the trial itself failed.
 func reflinks(dir string) (bool, error) {
-	from, err := os.CreateTemp(dir, partPrefix)
+	from, err := os.CreateTemp(dir, PartPrefix)
 	if err != nil {
 		return false, err
 	}
 	defer func() { from.Close(); _ = os.Remove(from.Name()) }()
-	to, err := os.CreateTemp(dir, partPrefix)
+	to, err := os.CreateTemp(dir, PartPrefix)
 	if err != nil {
 		return false, err
 	}
@@ -103,7 +91,7 @@ func noSnapshot(volid, name string) error {
 
 // Snapshots implements storage.Snapshotter.
 func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	path, v, err := d.disk(volid)
+	path, v, err := d.layout.Disk(volid)
 	if err != nil {
 		return nil, err
 	}
@@ -129,28 +117,12 @@ func (d *Driver) snapshotsOf(ctx context.Context, volid, path string, f storage.
 	if err := d.sound(volid, path, f); err != nil {
 		return nil, err
 	}
-	return d.innerSnapshots(ctx, path)
-}
-
-// innerSnapshots asks qemu-img, also while a QEMU has the image open: what it has written of its snapshots is whole.
-func (d *Driver) innerSnapshots(ctx context.Context, path string) ([]string, error) {
-	var out bytes.Buffer
-	if err := storage.QemuImg(ctx, &out, "info", "-U", "-f", "qcow2", "--output=json", path); err != nil {
-		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: %v", d.cfg.Name, err)
-	}
-	var info struct {
-		Snapshots []struct {
-			Name string `json:"name"`
-		} `json:"snapshots"`
-	}
-	if err := json.Unmarshal(out.Bytes(), &info); err != nil {
-		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: parse qemu-img output for %s: %v", d.cfg.Name, path, err)
-	}
-	var names []string
-	for _, s := range info.Snapshots {
-		names = append(names, s.Name)
-	}
-	return names, nil
+	return d.layout.InnerSnapshots(path, path, func(out io.Writer, args ...string) error {
+		if err := storage.QemuImg(ctx, out, args...); err != nil {
+			return model.Errorf(storage.ErrUnavailable, "storage %s: %v", d.cfg.Name, err)
+		}
+		return nil
+	})
 }
 
 // siblings lists the snapshots of a raw image in the order in which they were made.
@@ -165,7 +137,7 @@ func siblings(path string) ([]string, error) {
 	}
 	names = storage.SnapshotsAmong(names, filepath.Base(path))
 	made := func(name string) int64 {
-		info, err := os.Stat(snapFile(path, name))
+		info, err := os.Stat(SnapshotPath(path, name))
 		if err != nil {
 			return 0
 		}
@@ -177,22 +149,15 @@ func siblings(path string) ([]string, error) {
 
 // Snapshot implements storage.Snapshotter.
 func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
-	have, err := d.Snapshots(ctx, volid)
-	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil {
+	if err := CheckNewSnapshot(ctx, d, volid, name); err != nil {
 		return err
 	}
-	if slices.Contains(have, name) {
-		return model.Errorf(storage.ErrExists, "volume %s: snapshot %s already exists", volid, name)
-	}
-	if _, err := d.SnapshotMaker(ctx, volid); err != nil {
-		return err
-	}
-	path, v, _ := d.split(volid)
+	path, v, _ := d.layout.Place(volid)
 	return d.change(ctx, "Snapshot", func() error {
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-c", name, path)
 		}
-		return d.translate("create snapshot", share(path, snapFile(path, name)))
+		return d.translate("create snapshot", share(path, SnapshotPath(path, name)))
 	})
 }
 
@@ -202,7 +167,7 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil || !slices.Contains(have, name) {
 		return err
 	}
-	path, v, _ := d.split(volid)
+	path, v, _ := d.layout.Place(volid)
 	return d.change(ctx, "DeleteSnapshot", func() error {
 		r, err := look(path)
 		if err != nil {
@@ -214,7 +179,7 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-d", name, path)
 		}
-		if err := os.Remove(snapFile(path, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := os.Remove(SnapshotPath(path, name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return d.volumeError(volid, err)
 		}
 		return nil
@@ -223,14 +188,10 @@ func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
 
 // Rollback implements storage.Snapshotter.
 func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
-	have, err := d.Snapshots(ctx, volid)
-	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil {
+	if err := cmp.Or(storage.CheckSnapshot(name), FindSnapshot(ctx, d, volid, name)); err != nil {
 		return err
 	}
-	if !slices.Contains(have, name) {
-		return noSnapshot(volid, name)
-	}
-	path, v, _ := d.split(volid)
+	path, v, _ := d.layout.Place(volid)
 	return d.change(ctx, "Rollback", func() error {
 		if v.Format == storage.QCOW2 {
 			return d.changeSnapshot(ctx, "-a", name, path)
@@ -240,7 +201,7 @@ func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
 			return err
 		}
 		defer f.Close()
-		return d.translate("roll back", share(snapFile(path, name), path))
+		return d.translate("roll back", share(SnapshotPath(path, name), path))
 	})
 }
 
@@ -269,7 +230,7 @@ func share(from, to string) error {
 		return err
 	}
 	defer src.Close()
-	dst, err := os.CreateTemp(filepath.Dir(to), partPrefix)
+	dst, err := os.CreateTemp(filepath.Dir(to), PartPrefix)
 	if err != nil {
 		return err
 	}
@@ -279,7 +240,7 @@ func share(from, to string) error {
 		return err
 	}
 	err = sys.Reflink(dst, src)
-	if err != nil && info.Size() <= copied {
+	if err != nil && info.Size() <= MaxCopied {
 		_, err = io.Copy(dst, src)
 	}
 	if err := errors.Join(err, dst.Chmod(info.Mode().Perm()), sys.SameOwner(dst, info), dst.Sync()); err != nil {
@@ -295,7 +256,7 @@ func share(from, to string) error {
 func removeSnapshots(path string) error {
 	names, err := siblings(path)
 	for _, name := range names {
-		err = errors.Join(err, os.Remove(snapFile(path, name)))
+		err = errors.Join(err, os.Remove(SnapshotPath(path, name)))
 	}
 	return err
 }

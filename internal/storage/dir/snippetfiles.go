@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Snippets have their own methods, and split does not accept them, so that no guest can open one as a disk.
+// Snippets have their own methods, and Place does not accept them, so that no guest can open one as a disk.
 
 func (d *Driver) snippetID(name string) string {
 	return d.cfg.Name + ":" + storage.Snippets + "/" + name
@@ -26,7 +26,7 @@ func snippetVolume(volid string, info fs.FileInfo) storage.Volume {
 }
 
 // SnippetPath returns the path of a snippet, which need not exist.
-func (d *Driver) SnippetPath(volid string) (string, error) { return d.snippet(volid) }
+func (d *Driver) SnippetPath(volid string) (string, error) { return d.layout.Snippet(volid) }
 
 // ListSnippets returns the snippets by name. It returns none if the storage does not allow snippets.
 func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
@@ -34,14 +34,14 @@ func (d *Driver) ListSnippets(ctx context.Context) ([]storage.Volume, error) {
 		return nil, nil
 	}
 	return within(ctx, d, "ListSnippets", func() ([]storage.Volume, error) {
-		files, err := entries(d.contentDir(storage.Snippets))
+		files, err := entries(d.layout.ContentDir(storage.Snippets))
 		if err != nil {
 			return nil, d.unavailable(err)
 		}
 		var volumes []storage.Volume
 		for _, file := range files {
 			volid := d.snippetID(file.Name())
-			path, err := d.snippet(volid)
+			path, err := d.layout.Snippet(volid)
 			if err != nil {
 				continue
 			}
@@ -58,7 +58,7 @@ func (d *Driver) newSnippet(name string) (path string, err error) {
 		return "", model.Invalidf("filename",
 			"%q is not a valid snippet name: use at most 250 letters, digits, '.', '_', '+' and '-'", name)
 	}
-	return d.snippet(d.snippetID(name))
+	return d.layout.Snippet(d.snippetID(name))
 }
 
 // CheckSnippet reports why ReceiveSnippet would refuse a name. Errors are as for CheckFile.
@@ -67,10 +67,7 @@ func (d *Driver) CheckSnippet(ctx context.Context, f storage.File) error {
 	if err != nil {
 		return err
 	}
-	_, err = within(ctx, d, "CheckSnippet", func() (struct{}, error) {
-		return struct{}{}, d.takesSnippet(f, path)
-	})
-	return err
+	return d.change(ctx, "CheckSnippet", func() error { return d.takesSnippet(f, path) })
 }
 
 // takesSnippet also refuses to replace an executable file: the guests that use it as their hook script could no longer
@@ -132,12 +129,9 @@ func (d *Driver) writeSnippet(f storage.File, path string, text []byte) (v stora
 
 // DeleteSnippet removes a snippet. ErrNotFound, model.ErrInvalid.
 func (d *Driver) DeleteSnippet(ctx context.Context, volid string) error {
-	path, err := d.snippet(volid)
+	path, err := d.layout.Snippet(volid)
 	if err != nil {
 		return err
 	}
-	_, err = within(ctx, d, "DeleteSnippet", func() (struct{}, error) {
-		return struct{}{}, d.volumeError(volid, os.Remove(path))
-	})
-	return err
+	return d.change(ctx, "DeleteSnippet", func() error { return d.volumeError(volid, os.Remove(path)) })
 }

@@ -16,7 +16,7 @@ var snippetName = regexp.MustCompile(`^snippets/[^./][^/\x00-\x1f]*$`)
 
 // Snippet implements storage.Snippeter: the file lies below <path>/snippets.
 func (d *Driver) Snippet(ctx context.Context, volid string) ([]byte, error) {
-	path, err := d.snippet(volid)
+	path, err := d.layout.Snippet(volid)
 	if err != nil {
 		return nil, err
 	}

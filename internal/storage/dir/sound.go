@@ -15,8 +15,8 @@ import (
 // A guest's own QEMU writes the header of a qcow2 image. Whatever files that names are opened by whoever opens the image: qemu-img, which is root, or
 // the next QEMU. So everything that hands out an image, or works on one, passes here first.
 
-// maxBases is how many bases may lie above one another.
-const maxBases = 100
+// MaxBases is how many bases may lie above one another.
+const MaxBases = 100
 
 // sound refuses a volume that is no regular file, and one whose header, or that of a base above it, names other files than bases of this storage as what
 // they are. It reads one header for each.
@@ -33,7 +33,7 @@ func (d *Driver) lineage(volid, path string, f storage.Format) (files []string, 
 	} else if err != nil {
 		return nil, d.volumeError(volid, err)
 	}
-	for range maxBases {
+	for range MaxBases {
 		files = append(files, path)
 		if f != storage.QCOW2 {
 			return files, nil
@@ -41,24 +41,24 @@ func (d *Driver) lineage(volid, path string, f storage.Format) (files []string, 
 		h, err := headerOf(path)
 		switch {
 		case errors.Is(err, storage.ErrHeader):
-			return nil, unsound(volid, path, err.Error())
+			return nil, Unsound(volid, path, err.Error())
 		case err != nil:
 			return nil, d.volumeError(volid, err)
 		case h.DataElsewhere:
-			return nil, unsound(volid, path, "it refers to an external data file")
+			return nil, Unsound(volid, path, "it refers to an external data file")
 		case h.Backing == "":
 			return files, nil
 		}
-		above, base, ok := d.baseNamed(h)
+		above, base, ok := d.layout.Base(h)
 		if !ok {
-			return nil, unsound(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
+			return nil, Unsound(volid, path, fmt.Sprintf("its backing file %q is not a base volume on this storage", h.Backing))
 		}
 		if err := d.passesFor(volid, path, above, base.Format, h); err != nil {
 			return nil, err
 		}
 		path, f = above, base.Format
 	}
-	return nil, unsound(volid, path, "its backing chain is circular or too long")
+	return nil, Unsound(volid, path, "its backing chain is circular or too long")
 }
 
 // passesFor refuses a base that QEMU would not open as the format that its name says: a guest may have written a raw one from its first byte on.
@@ -70,11 +70,11 @@ func (d *Driver) passesFor(volid, path, base string, is storage.Format, h storag
 	case err != nil:
 		return d.volumeError(volid, err)
 	case !info.Mode().IsRegular():
-		return unsound(volid, path, "its backing file "+base+" is not a regular file")
+		return Unsound(volid, path, "its backing file "+base+" is not a regular file")
 	case h.BackingFormat == string(is):
 		return nil
 	case h.BackingFormat != "":
-		return unsound(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
+		return Unsound(volid, path, fmt.Sprintf("it declares its backing file %s with the wrong format %q", h.Backing, h.BackingFormat))
 	}
 	// Proxmox VE said nothing for long, and QEMU looks at the content then. A qcow2 image is taken for nothing else.
 	if is == storage.QCOW2 {
@@ -87,7 +87,8 @@ func (d *Driver) passesFor(volid, path, base string, is storage.Format, h storag
 		volid, is, h.Backing, path)
 }
 
-func unsound(volid, path, why string) error {
+// Unsound is the error for an image whose header must not be followed.
+func Unsound(volid, path, why string) error {
 	return model.Errorf(storage.ErrUnavailable, "cannot open volume %s: unsafe header in %s: %s; a compromised guest may have modified it, so inspect it with `qemu-img info`", volid, path, why)
 }
 
@@ -101,12 +102,12 @@ func headerOf(path string) (storage.Header, error) {
 	return storage.ReadHeader(f)
 }
 
-// baseNamed is the base that a clone's header names: its file, and its id and format.
-func (d *Driver) baseNamed(h storage.Header) (path string, v storage.Volume, ok bool) {
+// Base is the base that a clone's header names: its file, and its id and format.
+func (l Layout) Base(h storage.Header) (path string, v storage.Volume, ok bool) {
 	name, ok := strings.CutPrefix(h.Backing, "../")
 	if !ok {
 		return "", v, false
 	}
-	path, v, err := d.split(d.cfg.Name + ":" + name)
+	path, v, err := l.Place(l.cfg.Name + ":" + name)
 	return path, v, err == nil && v.Content == storage.Images && v.Parent == "" && storage.IsBase(v.ID)
 }

@@ -1,6 +1,7 @@
 package nfs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"io"
@@ -10,7 +11,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/nfs3"
@@ -153,7 +153,7 @@ func (d *Direct) explain(volid string, err error) error {
 	case errors.Is(err, fs.ErrNotExist) && volid != "":
 		return model.Errorf(storage.ErrNotFound, "volume %s does not exist", volid)
 	case errors.Is(err, syscall.ENOSPC), errors.Is(err, syscall.EDQUOT):
-		return d.noSpace(path.Err.Error())
+		return d.layout.NoSpace(path.Err.Error())
 	case errors.Is(err, syscall.EFBIG), errors.Is(err, syscall.EINVAL):
 		return model.Invalidf("size", "the file system of storage %s does not support a file of this size: %v", d.cfg.Name, err)
 	case errors.Is(err, fs.ErrPermission), errors.Is(err, syscall.EROFS):
@@ -164,10 +164,6 @@ func (d *Direct) explain(volid string, err error) error {
 
 func (d *Direct) readOnly(err error) error {
 	return model.Errorf(storage.ErrUnavailable, "storage %s: the server denies write access to root: export the path read-write with no_root_squash (%v)", d.cfg.Name, err)
-}
-
-func (d *Direct) noSpace(detail string) error {
-	return model.Errorf(storage.ErrNoSpace, "not enough free space on storage %s: %s; delete volumes or use another storage", d.cfg.Name, detail)
 }
 
 // Capacity returns the space of the file system behind the export.
@@ -183,10 +179,7 @@ func (d *Direct) Capacity(ctx context.Context) (c storage.Capacity, err error) {
 // fits refuses what could never be filled; images are sparse, so it reserves nothing.
 func (d *Direct) fits(ctx context.Context, size int64) error {
 	c, err := d.Capacity(ctx)
-	if err == nil && size > c.Available {
-		err = d.noSpace(units.FormatBytes(size) + " required, " + units.FormatBytes(c.Available) + " available")
-	}
-	return err
+	return cmp.Or(err, d.layout.Fits(size, c.Available))
 }
 
 // TryWriting implements storage.Tried: this node's QEMU has the client, and the server lets root write.

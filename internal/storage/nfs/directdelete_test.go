@@ -133,8 +133,8 @@ func TestABaseGetsItsNameBackAfterTheCallersTime(t *testing.T) {
 func TestARollbackTakesAllOrNothing(t *testing.T) {
 	export := nfs3test.Export(t)
 	d := direct(t, export)
-	const size = copied + 4096
-	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 2 * copied})
+	const size = dir.MaxCopied + 4096
+	v, err := d.Allocate(t.Context(), storage.Allocation{VMID: 100, Size: 2 * dir.MaxCopied})
 	if err == nil {
 		err = os.WriteFile(filepath.Join(export, "images/100/snap_one_vm-100-disk-0.raw"), make([]byte, size), 0o600)
 	}
@@ -144,7 +144,7 @@ func TestARollbackTakesAllOrNothing(t *testing.T) {
 	if err := d.Rollback(t.Context(), v.ID, "one"); !errors.Is(err, storage.ErrUnavailable) {
 		t.Errorf("Rollback: %v", err)
 	}
-	if info, err := os.Stat(filepath.Join(export, "images/100/vm-100-disk-0.raw")); err != nil || info.Size() != 2*copied {
+	if info, err := os.Stat(filepath.Join(export, "images/100/vm-100-disk-0.raw")); err != nil || info.Size() != 2*dir.MaxCopied {
 		t.Errorf("the disk is %+v, %v", info, err)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
@@ -37,15 +38,11 @@ func (d *Direct) noImports() error {
 // takes refuses a file whose name is taken or that does not fit.
 func (d *Direct) takes(ctx context.Context, f *nfs3.FS, file storage.File, at, volid string) error {
 	if _, err := f.Stat(ctx, on(at)); err == nil && !file.Replace {
-		return fileExists(volid)
+		return dir.FileExists(volid)
 	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return d.explain(volid, err)
 	}
 	return d.fits(ctx, file.Size)
-}
-
-func fileExists(volid string) error {
-	return model.Errorf(storage.ErrExists, "%s already exists: delete it first, or choose another file name", volid)
 }
 
 // FileToImport implements storage.Keeper.
@@ -75,7 +72,7 @@ func (d *Direct) ReceiveFile(ctx context.Context, file storage.File, r io.Reader
 		}
 		err := name(ctx, on(part), on(at))
 		if errors.Is(err, fs.ErrExist) {
-			return fileExists(v.ID)
+			return dir.FileExists(v.ID)
 		} else if err != nil {
 			return d.explain("", err)
 		}

@@ -1,6 +1,7 @@
 package nfs
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -12,6 +13,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
@@ -41,13 +43,10 @@ func (d *Direct) base(h storage.Header) (path string, v storage.Volume, ok bool)
 	return d.layout.Base(storage.Header{Backing: "../" + name})
 }
 
-// maxBases is how many bases may lie above one another.
-const maxBases = 100
-
 // sound refuses a volume that is no regular file, and one whose header, or that of a base above it, names other files than bases of this storage as what they are. A
 // guest's own QEMU writes that header, and qemu-img, which is root, opens what it names.
 func (d *Direct) sound(ctx context.Context, f *nfs3.FS, volid, path string, format storage.Format) error {
-	for n := range maxBases {
+	for n := range dir.MaxBases {
 		file, err := f.Open(ctx, on(path))
 		if n > 0 && errors.Is(err, fs.ErrNotExist) && f.Rename(ctx, on(withdrawnFrom(path)), on(path)) == nil { // a node died over it
 			file, err = f.Open(ctx, on(path))
@@ -95,9 +94,7 @@ func (d *Direct) elsewhere(volid, path string, h storage.Header) error {
 		volid, base.Format, d.bases(), strings.TrimPrefix(on(above), "/images/"), d.url(path))
 }
 
-func unsound(volid, path, why string) error {
-	return model.Errorf(storage.ErrUnavailable, "cannot open volume %s: unsafe header in %s: %s; a compromised guest may have modified it, so inspect it with `qemu-img info`", volid, on(path), why)
-}
+func unsound(volid, path, why string) error { return dir.Unsound(volid, on(path), why) }
 
 // named is the base that a header names in either way: a clone is listed as one wherever it was made, and also after the server got another address.
 func (d *Direct) named(h storage.Header) (path string, v storage.Volume, ok bool) {
@@ -139,6 +136,13 @@ func (d *Direct) look(ctx context.Context, f *nfs3.FS, path string, v *storage.V
 	return d.explain(v.ID, err)
 }
 
+// examine is look and sound, on a connection of its own.
+func (d *Direct) examine(ctx context.Context, volid, path string, v *storage.Volume) error {
+	return d.with(ctx, func(f *nfs3.FS) error {
+		return cmp.Or(d.look(ctx, f, path, v), d.sound(ctx, f, volid, path, v.Format))
+	})
+}
+
 // File returns what QEMU opens, after a look at which other files the image names.
 func (d *Direct) File(ctx context.Context, volid string) (file string, format storage.Format, err error) {
 	path, v, err := d.layout.Opened(volid)
@@ -172,15 +176,11 @@ func (d *Direct) imgError(ctx context.Context, command string, err error) error 
 	case failed.Says("Unknown protocol 'nfs'", "Unknown driver 'nfs'"):
 		return storage.Away("storage %s is not available: it is not mounted by this node's kernel, and QEMU has no NFS client: install qemu-block-extra", d.cfg.Name)
 	case failed.Says("No space left on device", "NFS3ERR_NOSPC", "NFS3ERR_DQUOT"):
-		return d.noSpace("qemu-img " + command + " ran out of space")
+		return d.layout.NoSpace("qemu-img " + command + " ran out of space")
 	case failed.Says("NFS3ERR_ROFS", "NFS3ERR_ACCES", "NFS3ERR_PERM"):
 		return d.readOnly(err)
-	case failed.Locked():
-		return model.Errorf(storage.ErrInUse, "an image that storage %s needs to read is in use by another process: stop that process first", d.cfg.Name)
-	case failed.Says("too large"):
-		return model.Invalidf("size", "%s", failed.Stderr)
 	case failed.Says("Failed to mount nfs share"):
 		return storage.Away("storage %s: %v", d.cfg.Name, err)
 	}
-	return model.Errorf(storage.ErrUnavailable, "storage %s: %v", d.cfg.Name, err)
+	return d.layout.ImgError(command, err)
 }

@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
@@ -103,7 +104,7 @@ func (d *Direct) Delete(ctx context.Context, volid string) error {
 			names, err = siblings(ctx, f, at)
 		}
 		for _, name := range names {
-			err = errors.Join(err, f.Remove(ctx, on(snapFile(at, name))))
+			err = errors.Join(err, f.Remove(ctx, on(dir.SnapshotPath(at, name))))
 		}
 		if err == nil {
 			err = f.Remove(ctx, on(at))

@@ -1,7 +1,6 @@
 package nfs
 
 import (
-	"cmp"
 	"context"
 	"crypto/rand"
 	"errors"
@@ -9,38 +8,26 @@ import (
 	"io/fs"
 	"path"
 	"slices"
-	"strconv"
 	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/nfs3"
-)
-
-// These are as in package dir, whose nodes clear up the same files.
-const (
-	partPrefix = ".sauh-part-"
-	partAge    = time.Hour
-	sizeUnit   = 4 * units.KiB
 )
 
 // clearing is how long an operation that failed may take to remove what it has made.
 const clearing = 3 * time.Second
 
-func partName() string { return partPrefix + rand.Text() }
+func partName() string { return dir.PartPrefix + rand.Text() }
 
 // Allocate makes an empty volume. It is sparse, and may be larger than the free space.
 func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	a, err := d.layout.Wanted(a)
+	a, err := d.layout.ToAllocate(a)
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if a.Size <= 0 || a.Size > storage.MaxSize {
-		return storage.Volume{}, storage.BadSize(a.Size)
-	}
-	a.Size = storage.RoundUp(a.Size, sizeUnit)
 	if err := d.fits(ctx, a.ThinNeed()); err != nil {
 		return storage.Volume{}, err
 	}
@@ -51,7 +38,7 @@ func (d *Direct) Allocate(ctx context.Context, a storage.Allocation) (storage.Vo
 	}
 	return d.make(ctx, a, func(part string) error {
 		if a.Format == storage.QCOW2 {
-			return d.qemuImg(ctx, nil, "create", "-q", "-f", "qcow2", d.url(part), strconv.FormatInt(a.Size, 10))
+			return d.qemuImg(ctx, nil, dir.ImgArgs("create", a.Format, d.url(part), a.Size)...)
 		}
 		return d.with(ctx, func(f *nfs3.FS) error { return d.explain("", f.Truncate(ctx, on(part), a.Size)) })
 	})
@@ -75,13 +62,9 @@ func (d *Direct) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 	if err != nil {
 		return storage.Volume{}, err
 	}
-	if a.Size != 0 && a.Size < src.Size {
-		return storage.Volume{}, model.Invalidf("size", "the image is %s, larger than the requested size of %s", units.FormatBytes(src.Size), units.FormatBytes(a.Size))
+	if a.Size, err = dir.CopySize("the image", src.Size, a.Size); err != nil {
+		return storage.Volume{}, err
 	}
-	if a.Size > storage.MaxSize {
-		return storage.Volume{}, storage.BadSize(a.Size)
-	}
-	a.Size = storage.RoundUp(cmp.Or(a.Size, src.Size), sizeUnit)
 	if err := d.fits(ctx, src.Used); err != nil {
 		return storage.Volume{}, err
 	}
@@ -91,7 +74,7 @@ func (d *Direct) Copy(ctx context.Context, a storage.Allocation, src storage.Sou
 		if err := d.imgError(ctx, "convert", err); err != nil || a.Size == src.Size {
 			return err
 		}
-		return d.qemuImg(ctx, nil, "resize", "-q", "-f", string(a.Format), d.url(part), strconv.FormatInt(a.Size, 10))
+		return d.qemuImg(ctx, nil, dir.ImgArgs("resize", a.Format, d.url(part), a.Size)...)
 	})
 }
 
@@ -118,7 +101,7 @@ func (d *Direct) make(ctx context.Context, a storage.Allocation, fill func(part 
 		if err != nil {
 			return err
 		}
-		made := storage.Volume{ID: d.cfg.Name + ":" + a.VMID.String() + "/" + path.Base(name), VMID: a.VMID, Format: a.Format, Content: storage.Images}
+		made := d.layout.Volume(a, name)
 		if err := errors.Join(d.explain("", f.Remove(ctx, on(part))), d.look(ctx, f, name, &made)); err != nil {
 			d.discard(ctx, dir, name)
 			return err
@@ -151,7 +134,7 @@ func begin(ctx context.Context, f *nfs3.FS, part string) error {
 	mine := slices.IndexFunc(files, func(i nfs3.Info) bool { return i.Name == path.Base(part) })
 	for _, i := range files {
 		// Both times are the server's.
-		if mine >= 0 && strings.HasPrefix(i.Name, partPrefix) && files[mine].Modified.Sub(i.Modified) > partAge {
+		if mine >= 0 && strings.HasPrefix(i.Name, dir.PartPrefix) && files[mine].Modified.Sub(i.Modified) > dir.PartAge {
 			_ = f.Remove(ctx, path.Join(path.Dir(on(part)), i.Name)) // another node may be faster
 		}
 	}
@@ -160,18 +143,18 @@ func begin(ctx context.Context, f *nfs3.FS, part string) error {
 
 // RemoveParts implements storage.PartRemover.
 func (d *Direct) RemoveParts(ctx context.Context, id model.VMID) error {
-	dir := on(guestDir(id))
+	at := on(guestDir(id))
 	return d.with(ctx, func(f *nfs3.FS) error {
-		files, err := f.ReadDir(ctx, dir)
+		files, err := f.ReadDir(ctx, at)
 		if errors.Is(err, fs.ErrNotExist) {
 			return nil
 		}
 		for _, i := range files {
-			if strings.HasPrefix(i.Name, partPrefix) {
-				err = errors.Join(err, f.Remove(ctx, path.Join(dir, i.Name)))
+			if strings.HasPrefix(i.Name, dir.PartPrefix) {
+				err = errors.Join(err, f.Remove(ctx, path.Join(at, i.Name)))
 			}
 		}
-		_ = f.Rmdir(ctx, dir) // succeeds if it is empty
+		_ = f.Rmdir(ctx, at) // succeeds if it is empty
 		return d.explain("", err)
 	})
 }
@@ -225,7 +208,7 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 		to := path.Join(dir, a.Name+"."+string(a.Format))
 		err := f.Link(ctx, on(part), on(to))
 		if errors.Is(err, fs.ErrExist) {
-			return "", model.Errorf(storage.ErrExists, "volume %s:%s/%s already exists", d.cfg.Name, a.VMID, path.Base(to))
+			return "", storage.Taken(d.layout.Volume(a, to).ID)
 		}
 		return to, d.explain("", err)
 	}
@@ -244,7 +227,7 @@ func (d *Direct) publish(ctx context.Context, f *nfs3.FS, a storage.Allocation, 
 			continue
 		}
 		to := path.Join(dir, "vm"+disk+"."+string(a.Format))
-		if err := storage.Naming(ctx, d.cfg.Name+":"+a.VMID.String()+"/"+path.Base(to)); err != nil {
+		if err := storage.Naming(ctx, d.layout.Volume(a, to).ID); err != nil {
 			return "", err
 		}
 		if err := f.Link(ctx, on(part), on(to)); !errors.Is(err, fs.ErrExist) {

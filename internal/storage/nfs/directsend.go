@@ -12,12 +12,9 @@ import (
 
 // Send implements storage.Sender, for volumes of guests that the caller knows to be off. What it writes package dir takes as well.
 func (d *Direct) Send(ctx context.Context, volid string, to io.Writer) error {
-	at, v, err := d.layout.Disk(volid)
+	at, v, err := d.layout.ToSend(volid)
 	if err != nil {
 		return err
-	}
-	if storage.IsBase(volid) {
-		return model.Invalidf("volid", "%s is a template volume and cannot be moved: its linked clones depend on it", volid)
 	}
 	return d.with(ctx, func(f *nfs3.FS) error {
 		file, err := f.Open(ctx, on(at))

@@ -1,10 +1,8 @@
 package nfs
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"encoding/json"
 	"errors"
 	"io"
 	"path"
@@ -13,21 +11,11 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/nfs3"
 )
 
 // Snapshots are those of package dir: inside a qcow2 image, and copies beside a small raw one, such as a guest's UEFI settings.
-
-// copied is up to which size a raw image is copied, in bytes.
-const copied = 4 * units.MiB
-
-func snapFile(at, name string) string {
-	return path.Join(path.Dir(at), storage.SnapshotFile(path.Base(at), name))
-}
-
-func noSnapshot(volid, name string) error {
-	return model.Errorf(storage.ErrNotFound, "volume %s has no snapshot %s", volid, name)
-}
 
 // siblings are the snapshots of a raw image in the order in which they were made.
 func siblings(ctx context.Context, f *nfs3.FS, at string) ([]string, error) {
@@ -42,17 +30,15 @@ func siblings(ctx context.Context, f *nfs3.FS, at string) ([]string, error) {
 
 // SnapshotMaker implements storage.Snapshotter.
 func (d *Direct) SnapshotMaker(ctx context.Context, volid string) (storage.Maker, error) {
-	at, v, err := d.layout.Disk(volid)
+	at, v, err := d.layout.ToSnapshot(volid)
 	switch {
 	case err != nil:
 		return 0, err
-	case storage.IsBase(volid):
-		return 0, model.Invalidf("snapname", "%s is a read-only template volume and does not support snapshots", volid)
 	case v.Format == storage.QCOW2:
 		return storage.ByQEMU, nil
 	}
 	err = d.with(ctx, func(f *nfs3.FS) error {
-		if err := d.look(ctx, f, at, &v); err != nil || v.Size <= copied {
+		if err := d.look(ctx, f, at, &v); err != nil || v.Size <= dir.MaxCopied {
 			return err
 		}
 		return model.Invalidf("snapname", "%s is a raw image and storage %s does not support reflinks, so snapshots are not possible: convert "+
@@ -78,42 +64,17 @@ func (d *Direct) Snapshots(ctx context.Context, volid string) (names []string, e
 	if err != nil || v.Format != storage.QCOW2 {
 		return names, err
 	}
-	return d.inner(ctx, at)
-}
-
-// inner asks qemu-img, also while a QEMU has the image open: what it has written of its snapshots is whole.
-func (d *Direct) inner(ctx context.Context, at string) (names []string, err error) {
-	var out bytes.Buffer
-	if err := d.qemuImg(ctx, &out, "info", "-U", "-f", "qcow2", "--output=json", d.url(at)); err != nil {
-		return nil, err
-	}
-	var info struct {
-		Snapshots []struct {
-			Name string `json:"name"`
-		} `json:"snapshots"`
-	}
-	if err := json.Unmarshal(out.Bytes(), &info); err != nil {
-		return nil, model.Errorf(storage.ErrUnavailable, "storage %s: parse qemu-img output for %s: %v", d.cfg.Name, on(at), err)
-	}
-	for _, s := range info.Snapshots {
-		names = append(names, s.Name)
-	}
-	return names, nil
+	return d.layout.InnerSnapshots(d.url(at), on(at), func(out io.Writer, args ...string) error {
+		return d.qemuImg(ctx, out, args...)
+	})
 }
 
 // Snapshot implements storage.Snapshotter.
 func (d *Direct) Snapshot(ctx context.Context, volid, name string) error {
-	have, err := d.Snapshots(ctx, volid)
-	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil {
+	if err := dir.CheckNewSnapshot(ctx, d, volid, name); err != nil {
 		return err
 	}
-	if slices.Contains(have, name) {
-		return model.Errorf(storage.ErrExists, "volume %s: snapshot %s already exists", volid, name)
-	}
-	if _, err := d.SnapshotMaker(ctx, volid); err != nil {
-		return err
-	}
-	return d.change(ctx, volid, "-c", name, func(f *nfs3.FS, at string) error { return duplicate(ctx, f, at, snapFile(at, name)) })
+	return d.change(ctx, volid, "-c", name, func(f *nfs3.FS, at string) error { return duplicate(ctx, f, at, dir.SnapshotPath(at, name)) })
 }
 
 // DeleteSnapshot implements storage.Snapshotter.
@@ -122,19 +83,15 @@ func (d *Direct) DeleteSnapshot(ctx context.Context, volid, name string) error {
 	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil || !slices.Contains(have, name) {
 		return err
 	}
-	return d.change(ctx, volid, "-d", name, func(f *nfs3.FS, at string) error { return f.Remove(ctx, on(snapFile(at, name))) })
+	return d.change(ctx, volid, "-d", name, func(f *nfs3.FS, at string) error { return f.Remove(ctx, on(dir.SnapshotPath(at, name))) })
 }
 
 // Rollback implements storage.Snapshotter.
 func (d *Direct) Rollback(ctx context.Context, volid, name string) error {
-	have, err := d.Snapshots(ctx, volid)
-	if err = cmp.Or(storage.CheckSnapshot(name), err); err != nil {
+	if err := cmp.Or(storage.CheckSnapshot(name), dir.FindSnapshot(ctx, d, volid, name)); err != nil {
 		return err
 	}
-	if !slices.Contains(have, name) {
-		return noSnapshot(volid, name)
-	}
-	return d.change(ctx, volid, "-a", name, func(f *nfs3.FS, at string) error { return duplicate(ctx, f, snapFile(at, name), at) })
+	return d.change(ctx, volid, "-a", name, func(f *nfs3.FS, at string) error { return duplicate(ctx, f, dir.SnapshotPath(at, name), at) })
 }
 
 // change has qemu-img do something with the snapshots inside an image, or raw with those beside it.
@@ -161,13 +118,13 @@ func duplicate(ctx context.Context, f *nfs3.FS, from, to string) error {
 	if err != nil {
 		return err
 	}
-	content, err := io.ReadAll(io.NewSectionReader(src, 0, copied+1))
+	content, err := io.ReadAll(io.NewSectionReader(src, 0, dir.MaxCopied+1))
 	if err != nil {
 		return err
 	}
-	if int64(len(content)) > copied { // a snapshot that shares blocks: its beginning must not take the place of a disk
+	if int64(len(content)) > dir.MaxCopied { // a snapshot that shares blocks: its beginning must not take the place of a disk
 		return model.Errorf(storage.ErrUnavailable, "%s is larger than %s, the most that a node can copy without mounting the storage: use a node that "+
-			"mounts it, or clone the snapshot", on(from), units.FormatBytes(copied))
+			"mounts it, or clone the snapshot", on(from), units.FormatBytes(dir.MaxCopied))
 	}
 	part := path.Join(path.Dir(to), partName())
 	if err := f.Create(ctx, on(part), 0o600); err != nil {
