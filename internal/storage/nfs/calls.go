@@ -8,54 +8,50 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Each call sees to it that the export is mounted and the server there, and leaves the rest to package dir.
+// activated runs a call of package dir once the export is mounted and the server has answered.
+func activated[T any](ctx context.Context, d *Driver, call func() (T, error)) (none T, err error) {
+	if err := d.Activate(ctx); err != nil {
+		return none, err
+	}
+	return call()
+}
+
+// change is activated for a call without a result.
+func (d *Driver) change(ctx context.Context, call func() error) error {
+	if err := d.Activate(ctx); err != nil {
+		return err
+	}
+	return call()
+}
 
 // Allocate implements storage.Driver.
 func (d *Driver) Allocate(ctx context.Context, a storage.Allocation) (storage.Volume, error) {
-	if err := d.Activate(ctx); err != nil {
-		return storage.Volume{}, err
-	}
-	return d.files.Allocate(ctx, a)
+	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Allocate(ctx, a) })
 }
 
 // Import implements storage.Driver.
 func (d *Driver) Import(ctx context.Context, a storage.Allocation, file string) (storage.Volume, error) {
-	if err := d.Activate(ctx); err != nil {
-		return storage.Volume{}, err
-	}
-	return d.files.Import(ctx, a, file)
+	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Import(ctx, a, file) })
 }
 
 // List implements storage.Driver.
 func (d *Driver) List(ctx context.Context) ([]storage.Volume, error) {
-	if err := d.Activate(ctx); err != nil {
-		return nil, err
-	}
-	return d.files.List(ctx)
+	return activated(ctx, d, func() ([]storage.Volume, error) { return d.files.List(ctx) })
 }
 
 // Delete implements storage.Driver.
 func (d *Driver) Delete(ctx context.Context, volid string) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.Delete(ctx, volid)
+	return d.change(ctx, func() error { return d.files.Delete(ctx, volid) })
 }
 
 // RemoveParts implements storage.PartRemover.
 func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.RemoveParts(ctx, id)
+	return d.change(ctx, func() error { return d.files.RemoveParts(ctx, id) })
 }
 
 // Capacity implements storage.Driver.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
-	if err := d.Activate(ctx); err != nil {
-		return storage.Capacity{}, err
-	}
-	return d.files.Capacity(ctx)
+	return activated(ctx, d, func() (storage.Capacity, error) { return d.files.Capacity(ctx) })
 }
 
 // File implements storage.Driver.
@@ -68,74 +64,47 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 
 // CheckUnused implements storage.UseChecker.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.CheckUnused(ctx, volid)
+	return d.change(ctx, func() error { return d.files.CheckUnused(ctx, volid) })
 }
 
 // SnapshotMaker implements storage.Snapshotter.
 func (d *Driver) SnapshotMaker(ctx context.Context, volid string) (storage.Maker, error) {
-	if err := d.Activate(ctx); err != nil {
-		return 0, err
-	}
-	return d.files.SnapshotMaker(ctx, volid)
+	return activated(ctx, d, func() (storage.Maker, error) { return d.files.SnapshotMaker(ctx, volid) })
 }
 
 // Snapshots implements storage.Snapshotter.
 func (d *Driver) Snapshots(ctx context.Context, volid string) ([]string, error) {
-	if err := d.Activate(ctx); err != nil {
-		return nil, err
-	}
-	return d.files.Snapshots(ctx, volid)
+	return activated(ctx, d, func() ([]string, error) { return d.files.Snapshots(ctx, volid) })
 }
 
 // Snapshot implements storage.Snapshotter.
 func (d *Driver) Snapshot(ctx context.Context, volid, name string) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.Snapshot(ctx, volid, name)
+	return d.change(ctx, func() error { return d.files.Snapshot(ctx, volid, name) })
 }
 
 // DeleteSnapshot implements storage.Snapshotter.
 func (d *Driver) DeleteSnapshot(ctx context.Context, volid, name string) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.DeleteSnapshot(ctx, volid, name)
+	return d.change(ctx, func() error { return d.files.DeleteSnapshot(ctx, volid, name) })
 }
 
 // Rollback implements storage.Snapshotter.
 func (d *Driver) Rollback(ctx context.Context, volid, name string) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.Rollback(ctx, volid, name)
+	return d.change(ctx, func() error { return d.files.Rollback(ctx, volid, name) })
 }
 
 // Resize implements storage.Resizer.
 func (d *Driver) Resize(ctx context.Context, volid string, size int64, open bool) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.Resize(ctx, volid, size, open)
+	return d.change(ctx, func() error { return d.files.Resize(ctx, volid, size, open) })
 }
 
 // MakeBase implements storage.Cloner.
 func (d *Driver) MakeBase(ctx context.Context, volid string) (storage.Volume, error) {
-	if err := d.Activate(ctx); err != nil {
-		return storage.Volume{}, err
-	}
-	return d.files.MakeBase(ctx, volid)
+	return activated(ctx, d, func() (storage.Volume, error) { return d.files.MakeBase(ctx, volid) })
 }
 
 // Clone implements storage.Cloner.
 func (d *Driver) Clone(ctx context.Context, volid string, a storage.Allocation) (storage.Volume, error) {
-	if err := d.Activate(ctx); err != nil {
-		return storage.Volume{}, err
-	}
-	return d.files.Clone(ctx, volid, a)
+	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Clone(ctx, volid, a) })
 }
 
 // Source implements storage.Copier.
@@ -148,64 +117,40 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 
 // Copy implements storage.Copier.
 func (d *Driver) Copy(ctx context.Context, a storage.Allocation, src storage.Source) (storage.Volume, error) {
-	if err := d.Activate(ctx); err != nil {
-		return storage.Volume{}, err
-	}
-	return d.files.Copy(ctx, a, src)
+	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Copy(ctx, a, src) })
 }
 
 // Send implements storage.Sender.
 func (d *Driver) Send(ctx context.Context, volid string, to io.Writer) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.Send(ctx, volid, to)
+	return d.change(ctx, func() error { return d.files.Send(ctx, volid, to) })
 }
 
 // Receive implements storage.Sender.
 func (d *Driver) Receive(ctx context.Context, a storage.Allocation, from io.Reader) (storage.Volume, error) {
-	if err := d.Activate(ctx); err != nil {
-		return storage.Volume{}, err
-	}
-	return d.files.Receive(ctx, a, from)
+	return activated(ctx, d, func() (storage.Volume, error) { return d.files.Receive(ctx, a, from) })
 }
 
 // CheckFile implements storage.Keeper.
 func (d *Driver) CheckFile(ctx context.Context, f storage.File) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.CheckFile(ctx, f)
+	return d.change(ctx, func() error { return d.files.CheckFile(ctx, f) })
 }
 
 // FileToImport implements storage.Keeper.
 func (d *Driver) FileToImport(ctx context.Context, volid string) (string, error) {
-	if err := d.Activate(ctx); err != nil {
-		return "", err
-	}
-	return d.files.FileToImport(ctx, volid)
+	return activated(ctx, d, func() (string, error) { return d.files.FileToImport(ctx, volid) })
 }
 
 // ReceiveFile implements storage.Keeper.
 func (d *Driver) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
-	if err := d.Activate(ctx); err != nil {
-		return storage.Volume{}, err
-	}
-	return d.files.ReceiveFile(ctx, f, r)
+	return activated(ctx, d, func() (storage.Volume, error) { return d.files.ReceiveFile(ctx, f, r) })
 }
 
 // Snippet implements storage.Snippeter.
 func (d *Driver) Snippet(ctx context.Context, volid string) ([]byte, error) {
-	if err := d.Activate(ctx); err != nil {
-		return nil, err
-	}
-	return d.files.Snippet(ctx, volid)
+	return activated(ctx, d, func() ([]byte, error) { return d.files.Snippet(ctx, volid) })
 }
 
 // BackupDir implements storage.BackupHolder.
 func (d *Driver) BackupDir(ctx context.Context) (string, error) {
-	if err := d.Activate(ctx); err != nil {
-		return "", err
-	}
-	return d.files.BackupDir(ctx)
+	return activated(ctx, d, func() (string, error) { return d.files.BackupDir(ctx) })
 }

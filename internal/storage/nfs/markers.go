@@ -16,18 +16,12 @@ const markerDir = "/.sauh"
 
 // Markers is dir.Driver.Markers on the mounted export.
 func (d *Driver) Markers(ctx context.Context, prefix string) (map[string][]byte, error) {
-	if err := d.Activate(ctx); err != nil {
-		return nil, err
-	}
-	return d.files.Markers(ctx, prefix)
+	return activated(ctx, d, func() (map[string][]byte, error) { return d.files.Markers(ctx, prefix) })
 }
 
 // SetMarker is dir.Driver.SetMarker on the mounted export.
 func (d *Driver) SetMarker(ctx context.Context, name string, value []byte) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.SetMarker(ctx, name, value)
+	return d.change(ctx, func() error { return d.files.SetMarker(ctx, name, value) })
 }
 
 // Markers implements storage.MarkerStore, with the same files as a node that mounts the export.

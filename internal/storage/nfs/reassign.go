@@ -13,10 +13,7 @@ import (
 
 // Reassign implements storage.Reassigner.
 func (d *Driver) Reassign(ctx context.Context, volid, to string) error {
-	if err := d.Activate(ctx); err != nil {
-		return err
-	}
-	return d.files.Reassign(ctx, volid, to)
+	return d.change(ctx, func() error { return d.files.Reassign(ctx, volid, to) })
 }
 
 // Reassign implements storage.Reassigner.
