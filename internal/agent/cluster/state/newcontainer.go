@@ -3,6 +3,7 @@ package state
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 
 	"sauh.dev/sauh/internal/cluster/store"
@@ -27,11 +28,10 @@ func (n NewGuest) CheckContainer(ctx context.Context, st store.Store) error {
 
 // checkNoResource keeps HA from starting the container on behalf of a resource that had no guest.
 func (n NewGuest) checkNoResource(ctx context.Context, st store.Store) error {
-	kv, err := Read(ctx, st, HAResourcesKey)
-	if err != nil {
+	all, err := ReadEffective(ctx, st, HAResourcesKey, pveconf.ParseHAResources)
+	if err != nil && !errors.Is(err, model.ErrInvalid) { // without a valid version, HA starts nothing
 		return n.said(err)
 	}
-	all, _ := pveconf.ParseHAResources(kv.Value) // HA starts nothing for a file that it cannot read
 	sid := model.CT.SID(n.ID)
 	if !slices.ContainsFunc(all, func(r pveconf.HAResource) bool { return r.SID() == sid }) {
 		return nil

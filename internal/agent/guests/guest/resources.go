@@ -35,15 +35,15 @@ type Observer interface {
 	Verdict(node string) (v lease.Verdict, silence time.Duration)
 }
 
-// List is ha/resources.cfg as the mirror has it.
+// List returns the cached ha/resources.cfg or, while that is invalid, its last valid version, which HA follows.
 func (h *Resources) List() ([]pveconf.HAResource, error) {
-	r, err := mirror.Decode(h.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
+	r, err := state.Effective(h.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
 	return r.Value, err
 }
 
 // States maps each guest that is an HA resource to the state asked for; those ignored are none.
 func (h *Resources) States() map[model.VMID]pveconf.HAState {
-	all, _ := h.List() // what cannot be read is in the log, and HA decides nothing by it
+	all, _ := h.List() // without a valid version, HA decides nothing either
 	return StatesOf(state.WithoutStaleResources(h.Mirror.Snapshot(), all))
 }
 
@@ -70,7 +70,7 @@ func (h *Resources) edit(ctx context.Context, what string, f func([]pveconf.HARe
 	return state.EditFile(ctx, h.Store, what, state.HAResourcesKey, func(old []byte) ([]byte, error) {
 		all, err := pveconf.ParseHAResources(old)
 		if err != nil {
-			return nil, err
+			return nil, state.InFile(state.HAResourcesKey, err)
 		}
 		if all, err = f(all); err != nil {
 			return nil, err

@@ -47,12 +47,15 @@ type View struct {
 	*Status
 }
 
-// HAResources implements api.HA.
+// HAResources implements api.HA. While the file is invalid, it lists the last valid version.
 func (h *ResourceService) HAResources(context.Context) ([]api.HAResource, error) {
-	all, digest, err := state.DecodeConfig(h.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
+	snap := h.Mirror.Snapshot()
+	inForce, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
-		return nil, err
+		return nil, state.InFile(state.HAResourcesKey, err)
 	}
+	file, _ := snap.Get(state.HAResourcesKey)
+	all, digest := inForce.Value, pveconf.Digest(file.Value)
 	out := make([]api.HAResource, 0, len(all))
 	for _, r := range all {
 		row := api.HAResource{

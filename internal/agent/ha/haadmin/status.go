@@ -392,7 +392,7 @@ func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, 
 
 // rulesAbout are the rules that name a resource, as sentences.
 func rulesAbout(s mirror.Snapshot, sid string) []string {
-	all, err := mirror.Decode(s, state.HARulesKey, pveconf.ParseHARules)
+	all, err := state.Effective(s, state.HARulesKey, pveconf.ParseHARules)
 	if err != nil {
 		return nil
 	}
