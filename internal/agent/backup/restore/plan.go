@@ -194,8 +194,7 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 	if err := s.addToPool(ctx, j, &store.Txn{}); err != nil {
 		return err
 	}
-	_, managed := s.Resources.States()[j.VMID]
-	if err := j.checkHA(planned, managed); err != nil {
+	if err := j.checkHA(planned, s.Resources.IsManaged(j.VMID)); err != nil {
 		return err
 	}
 	if j.old != nil {

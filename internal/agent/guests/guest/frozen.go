@@ -3,20 +3,14 @@ package guest
 import (
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // CheckNotFrozen refuses what a person asks of a guest of node that is an HA resource while HA is disarmed with freeze: then everything stays as it is.
 func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	s := h.Mirror.Snapshot()
-	all, _ := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources) // what nobody knows holds nothing back
-	if _, managed := StatesOf(state.WithoutStaleResources(s, all.Value))[id]; !managed {
-		return nil
-	}
 	mode, _ := mirror.Get[ha.Mode](s, model.HAModeKey)
 	request, _ := mirror.Get[ha.NodeRequest](s, model.HARequestPrefix+node)
 	now := time.Now().Unix()
@@ -24,7 +18,7 @@ func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	if what == ha.Armed { // as the manager and the worker see it, the cluster's comes first
 		what, since, until, of = request.Value.DisarmAt(now), request.Value.Since, request.Value.Until, " --node "+node
 	}
-	if what != ha.DisarmFreeze {
+	if what != ha.DisarmFreeze || !h.IsManaged(id) {
 		return nil
 	}
 	when := onClock(" since ", since) + onClock(" until ", until)

@@ -47,6 +47,17 @@ func (h *Resources) States() map[model.VMID]pveconf.HAState {
 	return StatesOf(state.WithoutStaleResources(h.Mirror.Snapshot(), all))
 }
 
+// IsManaged reports whether a guest is HA-managed. Use it to refuse a request: if the cache lists the guest, it waits
+// for the cache to catch up, because another node may just have confirmed the guest's removal from HA.
+func (h *Resources) IsManaged(id model.VMID) bool {
+	if h.States()[id] != "" && h.Quorate() {
+		ctx, cancel := context.WithTimeout(context.Background(), followPatience)
+		defer cancel()
+		_ = state.AwaitCached(ctx, h.Store, h.Mirror, state.HAResourcesKey) // otherwise the cache decides as it is
+	}
+	return h.States()[id] != ""
+}
+
 // StatesOf maps each HA-managed guest to its requested state. Ignored resources are left out.
 func StatesOf(all []pveconf.HAResource) map[model.VMID]pveconf.HAState {
 	out := map[model.VMID]pveconf.HAState{}

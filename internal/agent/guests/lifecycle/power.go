@@ -66,7 +66,7 @@ func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (s
 	if err := o.Resources.CheckNotFrozen(o.Node, id); err != nil {
 		return "", err
 	}
-	if _, managed := o.Resources.States()[id]; managed && o.HAArmed() {
+	if o.Resources.IsManaged(id) && o.HAArmed() {
 		if err := o.Resources.CheckNotFailed(ctx, id); err != nil {
 			return "", err
 		}

@@ -220,7 +220,7 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pve
 // staysInReach refuses a change from old to next, with the volumes that are to be made, that ties an HA resource to this node: nobody could take it over. One that is tied
 // already has copies elsewhere, or no protection to lose.
 func (x *Editor) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes []newVolume) error {
-	if x.Resources.States()[id] == "" {
+	if !x.Resources.IsManaged(id) {
 		return nil
 	}
 	set, err := x.Storages.Cached()

@@ -319,7 +319,7 @@ func (g *Service) ExportDisk(ctx context.Context, id model.VMID, r api.ExportDis
 
 // staysInReach refuses to bring a disk of an HA resource to a storage that only this node has, and from which nobody copies it: nobody could take the guest over.
 func (g *Service) staysInReach(id model.VMID, to string) error {
-	if to == "" || g.Disks.Shared(to) || g.Resources.States()[id] == "" || g.Storages.ReplicationOf(id, to) != "" {
+	if to == "" || g.Disks.Shared(to) || !g.Resources.IsManaged(id) || g.Storages.ReplicationOf(id, to) != "" {
 		return nil
 	}
 	return model.Invalidf("storage", "guest %s is an HA resource, and no other node could start it from storage %s, which is not shared; "+
@@ -462,7 +462,7 @@ func (g *Service) MakeTemplate(ctx context.Context, id model.VMID, disk string) 
 
 // noResource refuses what HA would fight against.
 func (g *Service) noResource(id model.VMID) error {
-	if g.Resources.States()[id] != "" {
+	if g.Resources.IsManaged(id) {
 		return model.Errorf(model.ErrBusy, "guest %s is an HA resource; run `sauh ha remove %s` first",
 			id, g.Files.Kind(id).SID(id))
 	}
