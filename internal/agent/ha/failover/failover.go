@@ -28,7 +28,6 @@ import (
 	"sauh.dev/sauh/internal/agent/transfer/syncrep"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
-	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
@@ -69,13 +68,16 @@ type Deps struct {
 type Service struct {
 	Deps
 
-	asking  sync.Mutex           // held while the methods of a node are asked: each answers one at a time, and all guests of the node are brought at once
 	missing map[string]time.Time // by key of the record: since when a disk of it is; run's alone
+
+	asking   sync.Mutex             // held during a query, because a fence device serves one at a time
+	answers  map[string]powerAnswer // the latest of each node; guarded by asking
+	reuseFor time.Duration          // maxAnswerAge, except in tests
 }
 
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
-	return &Service{Deps: d, missing: map[string]time.Time{}}
+	return &Service{Deps: d, missing: map[string]time.Time{}, answers: map[string]powerAnswer{}, reuseFor: maxAnswerAge}
 }
 
 // Failover implements api.Failovers.
@@ -262,22 +264,22 @@ func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(
 
 // PoweredOff says why a node that is silent may still run a guest that was under no guard: only without power it cannot.
 func (f *Service) PoweredOff(ctx context.Context, g state.Guest, word bool, logf func(string, ...any)) error {
-	signs := func() []corefence.Sign { return f.Fencing.Signs(g.Node) }
-	f.asking.Lock()
-	out := f.Fencing.Set(f.Mirror.Snapshot(), fencing.SetKey{Node: g.Node, Method: "", Purpose: "failover"}).Ask(ctx, signs)
-	f.asking.Unlock()
-	if out.Proof != nil && out.Proof.Kind == corefence.Power {
+	out, err := f.queryPower(ctx, g.Node, word)
+	if err != nil {
+		return err
+	}
+	if provesOff(out) {
 		logf("%s confirms that node %s is powered off", out.Proof.Method, g.Node)
 		return nil
 	}
 	var said []string
 	for _, s := range out.Said {
-		if fencing.IsRefusal(s.Err) && !fencing.IsBlocklist(s.Method) {
+		if deniesOff(s) {
 			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: %s reports: %v; power off the node", g.Node, g.ID, s.Method, s.Err)
 		}
 		said = append(said, fmt.Sprintf("%s: %s", s.Method, s.Reason))
 	}
-	for _, s := range signs() {
+	for _, s := range f.Fencing.Signs(g.Node) {
 		if ago := sys.BootTime() - s.At; ago < f.TakeAfter {
 			return model.Errorf(model.ErrBusy, "node %s may still be running guest %s, which was not protected by the guard: the node was last seen %v ago; power it off", g.Node, g.ID, ago.Round(time.Millisecond))
 		}
