@@ -243,6 +243,8 @@ const (
 type NodeIdle struct {
 	BootID string       `json:"boot_id"`
 	Guests []model.VMID `json:"guests,omitempty"`
+	// Managed are its stopped HA resources. The placement does not use them, and earlier releases list none.
+	Managed []model.VMID `json:"managed,omitempty"`
 }
 
 // NodeBridges is the JSON under ha/bridges/<node>: the bridges that exist there, sorted. It says nothing after a reboot

@@ -207,8 +207,8 @@ type replicaRequest struct {
 	Retry bool   `json:"retry"`
 }
 
-// checkReplica reports whether a job of this node cannot run, such as that of a stopped guest, which only this node
-// knows. It also retries the job, which would otherwise wait for its schedule.
+// checkReplica reports whether a job of this node cannot run, such as that of a stopped guest, which other nodes
+// may not know yet. It also retries the job, which would otherwise wait for its schedule.
 func (n *Node) checkReplica(ctx context.Context, _ string, r replicaRequest) (resting bool, err error) {
 	jobs, _, err := n.d.Replications.Replications(ctx)
 	i := slices.IndexFunc(jobs, func(j api.Replication) bool { return j.ID == r.Job })

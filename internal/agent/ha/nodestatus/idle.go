@@ -26,7 +26,7 @@ type IdleDeps struct {
 }
 
 // Idle tells the manager in ha/idle/<node> which of this node's guests do not run, so that their memory keeps no HA guest away. HA resources
-// are not among them: ha/service says more of those.
+// are listed separately, for the status of their replication jobs.
 type Idle struct{ IdleDeps }
 
 // NewIdle returns a new [Idle]. It starts nothing.
@@ -54,12 +54,14 @@ func (i *Idle) look(ctx context.Context) {
 	}
 	key := model.HAIdlePrefix + i.Node
 	said, err := mirror.Get[ha.NodeIdle](snap, key)
-	is := ha.NodeIdle{BootID: i.BootID, Guests: i.idle(snap, guest.StatesOf(resources.Value))}
-	if err == nil && said.Value.BootID == is.BootID && slices.Equal(said.Value.Guests, is.Guests) || len(is.Guests) == 0 && said.Revision == 0 {
+	is := i.idle(snap, guest.StatesOf(resources.Value))
+	empty := len(is.Guests)+len(is.Managed) == 0
+	same := slices.Equal(said.Value.Guests, is.Guests) && slices.Equal(said.Value.Managed, is.Managed)
+	if err == nil && said.Value.BootID == is.BootID && same || empty && said.Revision == 0 {
 		return
 	}
 	op := store.Put(key, state.MustJSON(is))
-	if len(is.Guests) == 0 {
+	if empty {
 		op = store.Delete(key)
 	}
 	// What fails is told at the next look.
@@ -67,19 +69,22 @@ func (i *Idle) look(ctx context.Context) {
 	i.Log.Debug("published the list of stopped guests", "idle", is, "err", err)
 }
 
-// idle lists the guests outside HA that surely do not run: no process of theirs is here or may be, and nothing is being done with them.
-func (i *Idle) idle(snap mirror.Snapshot, resources map[model.VMID]pveconf.HAState) []model.VMID {
+// idle lists the guests that are certainly stopped, and that no operation has locked.
+func (i *Idle) idle(snap mirror.Snapshot, resources map[model.VMID]pveconf.HAState) ha.NodeIdle {
 	busy := i.Locks.Holders()
-	var out []model.VMID
+	out := ha.NodeIdle{BootID: i.BootID}
 	for kv := range snap.All(model.ConfigPrefix + "nodes/" + i.Node + "/") {
 		_, id, ok := state.GuestAt(snap, kv.Key)
 		if !ok || busy[id] != "" || i.Processes.Get(id) != nil || i.Processes.Unknown(id) != nil {
 			continue
 		}
-		if _, isHA := resources[id]; !isHA {
-			out = append(out, id)
+		if _, isHA := resources[id]; isHA {
+			out.Managed = append(out.Managed, id)
+		} else {
+			out.Guests = append(out.Guests, id)
 		}
 	}
-	slices.Sort(out)
+	slices.Sort(out.Guests)
+	slices.Sort(out.Managed)
 	return out
 }

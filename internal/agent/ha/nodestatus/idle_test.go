@@ -14,15 +14,17 @@ import (
 
 func TestANodeTellsWhichGuestsOutsideHADoNotRun(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
+	var managed []model.VMID
 	tells := func(why string, want ...model.VMID) {
 		t.Helper()
 		n.Member.Idle.Look(t.Context())
 		n.Sync()
 		got := n.Get(model.HAIdlePrefix + "n1")
-		if len(want) == 0 && got == "" {
+		if len(want)+len(managed) == 0 && got == "" {
 			return
 		}
-		if diff := cmp.Diff(string(state.MustJSON(ha.NodeIdle{BootID: n.Agent.BootID, Guests: want})), got); diff != "" {
+		record := ha.NodeIdle{BootID: n.Agent.BootID, Guests: want, Managed: managed}
+		if diff := cmp.Diff(string(state.MustJSON(record)), got); diff != "" {
 			t.Errorf("%s: %s", why, diff)
 		}
 	}
@@ -47,7 +49,12 @@ func TestANodeTellsWhichGuestsOutsideHADoNotRun(t *testing.T) {
 	tells("one of which it is not known whether it runs", 100)
 	n.Member.Processes.SetUnknown(101, nil)
 	n.Put(state.HAResourcesKey, "vm: 101\n\tstate stopped\n")
+	managed = []model.VMID{101}
 	tells("an HA resource", 100)
+	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n\nvm: 101\n\tstate stopped\n")
+	managed = []model.VMID{100, 101}
+	tells("only HA resources")
+	managed = nil
 	n.Put(state.HAResourcesKey, "vm: 101\n\tstate ignored\n")
 	tells("an HA resource that is ignored", 100, 101)
 	n.AddRunningVM(agenttest.RunningSpec())

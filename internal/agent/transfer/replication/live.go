@@ -136,7 +136,7 @@ func (r *Scheduler) Live(id model.VMID) bool {
 	left := leftOut(f.Config)
 	return slices.ContainsFunc(f.Config.OwnDisks(), func(d pveconf.Prop) bool {
 		name, _ := state.VolumeStorage(d.Value)
-		drv, err := set.Driver(name)
+		drv, err := set.On(f.Node).Driver(name)
 		_, live := drv.(scratcher)
 		return err == nil && live && !left[d.Key] && !drv.Features().Shared
 	})

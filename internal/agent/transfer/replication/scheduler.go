@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -20,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/agent/protocol/replicate"
 	"sauh.dev/sauh/internal/agent/transfer/syncrep"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
@@ -156,14 +158,27 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 	case r.Needless(job):
 		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToCopy(job), job.ID)
 	case job.Synchronous:
-		if f.Node == r.Node && r.Processes.Get(job.Guest) == nil && !r.Synchronous.InSync(job.Guest) {
+		if r.stopped(f) && !r.inSync(job, f.Node) {
 			return fmt.Sprintf("guest %s is stopped, and a synchronous replica is updated only while it runs; start it",
 				job.Guest)
 		}
-	case f.Node == r.Node && r.Live(job.Guest) && r.Processes.Get(job.Guest) == nil:
+	case r.stopped(f) && r.Live(job.Guest):
 		return isOff(job.Guest).Error()
 	}
 	return ""
+}
+
+// stopped reports whether a guest is known not to run. For another node's guest, that is what the node has published
+// during its latest boot.
+func (r *Scheduler) stopped(g state.Guest) bool {
+	if g.Node == r.Node {
+		return r.Processes.Get(g.ID) == nil
+	}
+	snap := r.Mirror.Snapshot()
+	idle, _ := mirror.Get[ha.NodeIdle](snap, model.HAIdlePrefix+g.Node) // a damaged record lists no guests
+	live, _ := mirror.Get[model.Live](snap, model.LivePrefix+g.Node)
+	return idle.Value.BootID == live.Value.BootID &&
+		(slices.Contains(idle.Value.Guests, g.ID) || slices.Contains(idle.Value.Managed, g.ID))
 }
 
 // Needless reports whether a job has nothing to copy any more: its guest's disks have gone to storages that all nodes see, or are left out.
