@@ -55,6 +55,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/ha/beacon"
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
@@ -253,6 +254,7 @@ func (m *Member) wireGuests(a *Agent) {
 		Log: m.Log, Version: a.Opts.Version.Version, Paths: paths, Files: m.Guests, Processes: m.Processes,
 		Storages: m.Storages, Quorate: m.Store.Quorate, History: m.History,
 		BackupJobs: func() ([]api.BackupJob, error) { return m.BackupJobs.BackupJobs() },
+		Heartbeats: func() *beacon.Beacon { return m.Heartbeats.Beacon() },
 	})
 	m.Balloons = qemuvm.NewBalloons(qemuvm.BalloonsDeps{
 		Log: m.Log, Files: m.Guests, Processes: m.Processes, Memory: hostinfo.Memory,

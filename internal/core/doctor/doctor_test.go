@@ -95,6 +95,7 @@ func clusterSigns() []sign {
 		complained(NotificationsFail),
 		complained(ConfigUnreadable), complained(RuleIdle), complained(BeaconsOff), complained(BeaconsUnheard),
 		complained(GuestsOrphaned),
+		ownSign(HeartbeatLinkDown), ownSign(HeartbeatRejected),
 		configured(SettingIgnored), configured(BackupsIgnored), configured(BackupFails), configured(SSHKeyInvalid),
 		{
 			NotLookedAt, cluster(func(c *Cluster) { c.Unseen = []Unseen{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",
@@ -208,6 +209,11 @@ func clusterSigns() []sign {
 // complained is a sign that others have found.
 func complained(c Code) sign {
 	return sign{c, func(f *Facts) { f.Cluster.Problems = []Complaint{{c, "line 3"}} }, "", "line 3", func(f *Facts) { f.Cluster.Problems = []Complaint{} }}
+}
+
+func ownSign(code Code) sign {
+	report := func(c Code) func(*Facts) { return first(func(n *Node) { n.Complaints = []Complaint{{c, "details"}} }) }
+	return sign{code, report(code), "n1", "details", report("of-a-later-release")}
 }
 
 func storeSign(c Code) sign {

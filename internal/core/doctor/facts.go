@@ -133,6 +133,8 @@ type Node struct {
 	SetAside []Volume `json:"set_aside,omitempty"`
 	// Settings are complaints about agent.json, the cluster's files and those of the node's guests.
 	Settings []Complaint `json:"settings,omitempty"`
+	// Complaints are further problems that the node has found in itself.
+	Complaints []Complaint `json:"complaints,omitempty"`
 }
 
 // Volume is one on a node's storage.

@@ -94,6 +94,11 @@ func (f *findings) node(n Node) {
 			f.add("", c.Code, "%s", c.Text)
 		}
 	}
+	for _, c := range n.Complaints {
+		if c.Code.known() {
+			f.add(n.Name, c.Code, "%s", c.Text)
+		}
+	}
 	for _, u := range n.Unseen {
 		f.add(n.Name, NotLookedAt, "%s: %s", u.What, u.Why)
 	}

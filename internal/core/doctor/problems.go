@@ -48,6 +48,8 @@ const (
 	RuleIdle          Code = "rule-idle"
 	BeaconsOff        Code = "beacons-off"
 	BeaconsUnheard    Code = "beacons-unheard"
+	HeartbeatLinkDown Code = "heartbeat-link-down"
+	HeartbeatRejected Code = "heartbeat-rejected"
 	VersionsDiffer    Code = "versions-differ"
 	ClockFree         Code = "clock-free"
 	ClocksApart       Code = "clocks-apart"
@@ -402,6 +404,17 @@ func Problems() []Problem {
 			"A node receives no heartbeats from another node: " +
 				"if that node fails, there is no proof of the failure, and recovery waits for its lease to expire.",
 			"Allow the port in the firewalls and switches of both networks.",
+		},
+		{
+			HeartbeatLinkDown, Warning,
+			"A node cannot listen for heartbeats or send them on one network.",
+			"Fix the reported cause, such as a missing address or route; the agent retries automatically.",
+		},
+		{
+			HeartbeatRejected, Warning,
+			"A node keeps receiving invalid heartbeats, which it ignores.",
+			"If the sender is a former member, stop its agent. If it is a member, check that it has quorum. " +
+				"Otherwise, block UDP port 8007 for it.",
 		},
 		{
 			ClocksApart, Warning,

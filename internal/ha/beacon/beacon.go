@@ -111,6 +111,8 @@ type Beacon struct {
 	unsaved  bool                 // the file could not be written
 	seq      uint64
 	counters Counters
+
+	rejections Rejections // guarded by mu
 }
 
 // Start begins to beacon and to listen, until ctx is done. An address that no interface has yet is waited
@@ -239,22 +241,30 @@ func (b *Beacon) beat() {
 }
 
 // take reads a datagram that arrived.
-func (b *Beacon) take(n core.Network, data []byte) {
+func (b *Beacon) take(n core.Network, from netip.Addr, data []byte) {
 	b.mu.Lock()
 	keys := b.keys
 	b.mu.Unlock()
 	m, err := core.Open(data, keys)
 	b.mu.Lock()
 	var raised []core.Alarm
+	now := sys.BootTime()
 	switch {
 	case errors.Is(err, core.ErrUnknownKey):
 		b.counters.UnknownKey++
+		b.rejections.add(now, from, "signed with an unknown key")
 	case errors.Is(err, core.ErrForged):
 		b.counters.Forged++
+		b.rejections.add(now, from, "not signed with the cluster's key")
 	case err != nil:
 		b.counters.Malformed++
+		b.rejections.add(now, from, "malformed")
 	default:
-		raised = b.detector.Step(sys.BootTime(), core.Datagram{Network: n, Message: m})
+		before := b.detector.Counters().Foreign
+		raised = b.detector.Step(now, core.Datagram{Network: n, Message: m})
+		if b.detector.Counters().Foreign > before {
+			b.rejections.add(now, from, "not from a member, or meant for another node or network")
+		}
 	}
 	b.mu.Unlock()
 	b.raise(raised)

@@ -293,6 +293,9 @@ func TestGarbageIsCountedAndHarmsNothing(t *testing.T) {
 		c := nodes[0].Counters()
 		return c.Malformed == 3 && c.Forged == 1
 	})
+	if r, _ := nodes[0].Rejections(); !r.From.IsLoopback() || !strings.Contains(r.Reason, "cluster's key") {
+		t.Errorf("the latest rejection is %+v", r)
+	}
 	testutil.Eventually(t, "n1 hears n2", hears(nodes[0], "n2"))
 }
 

@@ -36,6 +36,8 @@ type link struct {
 	index int          // of the interface
 	ended chan struct{}
 	err   error
+	// unsent is replaced, never changed; see NetworkStatus.
+	unsent map[string]string
 }
 
 // ensure has a socket on the interface that has the address now. It returns, and keeps for the status, why there is none.
@@ -94,7 +96,7 @@ func (l *link) open(ctx context.Context, index int) error {
 func (l *link) read(conn *net.UDPConn) {
 	buf := make([]byte, core.MaxDatagram+1)
 	for {
-		n, _, err := conn.ReadFromUDPAddrPort(buf)
+		n, from, err := conn.ReadFromUDPAddrPort(buf)
 		if errors.Is(err, net.ErrClosed) {
 			return
 		}
@@ -102,7 +104,7 @@ func (l *link) read(conn *net.UDPConn) {
 			l.setErr(fmt.Errorf("receive heartbeats on %s: %w", l.addr, err))
 			return // ensure makes a new one
 		}
-		l.b.take(l.network, buf[:n])
+		l.b.take(l.network, from.Addr(), buf[:n])
 	}
 }
 
@@ -128,7 +130,8 @@ func (l *link) sendAll(m core.Message, members []Member, key Key) {
 	}
 	m.Network = l.network
 	err := conn.SetWriteDeadline(time.Now().Add(sendWithin))
-	var sent, failed uint64
+	var sent uint64
+	unsent := map[string]string{}
 	for _, to := range members {
 		addr := to.Addrs[l.network]
 		if to.Name == m.From || !addr.IsValid() || l.network > 0 && addr == to.Addrs[0] {
@@ -136,19 +139,19 @@ func (l *link) sendAll(m core.Message, members []Member, key Key) {
 		}
 		m.To = to.Name
 		if serr := l.send(conn, m, addr, key); serr != nil {
-			failed, err = failed+1, serr
+			unsent[to.Name], err = serr.Error(), serr
 			continue
 		}
 		sent++
 	}
 	l.b.mu.Lock()
 	l.b.counters.Sent += sent
-	l.b.counters.SendErrors += failed
+	l.b.counters.SendErrors += uint64(len(unsent))
 	l.b.mu.Unlock()
 	if sent > 0 {
 		err = nil // some member may have an address that cannot be reached
 	}
-	l.setErr(err)
+	l.setState(err, unsent)
 }
 
 // send completes and signs m at the last moment.
@@ -163,11 +166,14 @@ func (l *link) send(conn *net.UDPConn, m core.Message, addr netip.Addr, key Key)
 	return nil
 }
 
-// setErr keeps what is wrong with the network and logs it when it begins and ends.
-func (l *link) setErr(err error) {
+// setErr records the state of a link that has not tried to send.
+func (l *link) setErr(err error) { l.setState(err, nil) }
+
+// setState keeps what is wrong with the network and logs it when it begins and ends.
+func (l *link) setState(err error, unsent map[string]string) {
 	l.mu.Lock()
 	was := l.err
-	l.err = err
+	l.err, l.unsent = err, unsent
 	l.mu.Unlock()
 	switch {
 	case err != nil && was == nil:

@@ -569,6 +569,7 @@ export interface Node {
   qemu_defects?: Defect[];
   set_aside?: Volume[];
   settings?: Complaint[];
+  complaints?: Complaint[];
 }
 
 export interface NodeInfo {

@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rrd"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/ha/beacon"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -57,6 +58,7 @@ type Deps struct {
 	Quorate    func() bool
 	History    *history.Book
 	BackupJobs func() ([]api.BackupJob, error)
+	Heartbeats func() *beacon.Beacon // returns nil while they are not running
 }
 
 // Collector reads what this node, its guests and its storages use, and keeps it. It implements api.Measurements.
