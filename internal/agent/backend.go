@@ -168,7 +168,9 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Services: haadmin.NewServices(haadmin.ServicesDeps{
 			Resources: m.Resources, Store: m.Store, Roster: m.Roster, ManagerView: seen,
 		}),
-		Options:  haadmin.NewOptions(haadmin.OptionsDeps{Store: m.Store, Mirror: m.Mirror, Roster: m.Roster}),
+		Options: haadmin.NewOptions(haadmin.OptionsDeps{
+			Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, CheckMigrationNetwork: m.migrationNetwork().Check,
+		}),
 		Emptying: drain,
 		Updates:  m.Updates,
 	}
@@ -225,6 +227,7 @@ func (m *Member) registerPeers() {
 	})
 	peer.Handle(m.Peers, "peer/"+failover.ReleasePath, m.Failovers.Release)
 	m.MigrationTarget.Register(m.Peers)
+	m.migrationNetwork().Register(m.Peers)
 	m.Addresses.Register(m.Peers)
 	m.Replicas.Register(m.Peers)
 	m.Synchronous.Register(m.Peers)

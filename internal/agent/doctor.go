@@ -136,7 +136,8 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	n.Settings = append(m.ConfigFiles.Complaints(), unknownKeys(a.Opts.Paths, m.Name)...)
 	n.Settings = append(n.Settings, m.BackupJobs.Complaints()...)
 	n.Settings = append(n.Settings, m.Backups.Complaints()...)
-	n.Networks, n.Complaints = m.SDN.Failures(), m.Heartbeats.Faults(m.Liveness.Online)
+	n.Networks = m.SDN.Failures()
+	n.Complaints = append(m.Heartbeats.Faults(m.Liveness.Online), m.migrationNetwork().Complaints()...)
 	n.Rivals, n.DiskFaults = m.Generation.Rivals(), m.DiskFaults.Findings()
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason

@@ -311,6 +311,10 @@ func (m *Member) wireMigration(a *Agent) {
 	})
 }
 
+func (m *Member) migrationNetwork() migration.Network {
+	return migration.Network{Node: m.Name, Roster: m.Roster, Peers: m.Peers, Online: m.Liveness.Online}
+}
+
 // wireConfiguration creates the components that change guests and the cluster's configuration on request.
 func (m *Member) wireConfiguration(a *Agent) {
 	m.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
@@ -336,7 +340,7 @@ func (m *Member) wireConfiguration(a *Agent) {
 		HA: m.HAFiles, Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,
 		Store:    m.Quotas.MembersStore(),
 		Writable: m.Membership.Writable, Online: m.Liveness.Online, Storages: m.Storages, Replication: m.Replication,
-		SDNWarnings: m.SDN.Warnings,
+		SDNWarnings: m.SDN.Warnings, CheckMigrationNetwork: m.migrationNetwork().Check,
 		Guests: provision.NewFileWriter(provision.FileWriterDeps{
 			Editor: m.Editor, Importer: m.Importer, Migrate: m.MigrationSource.Migrate, Tasks: a.Tasks,
 			MayDelete: m.Replication.BeforeDestroy, Storages: m.Storages,

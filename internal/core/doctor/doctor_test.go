@@ -95,7 +95,7 @@ func clusterSigns() []sign {
 		complained(NotificationsFail),
 		complained(ConfigUnreadable), complained(RuleIdle), complained(BeaconsOff), complained(BeaconsUnheard),
 		complained(GuestsOrphaned),
-		ownSign(HeartbeatLinkDown), ownSign(HeartbeatRejected),
+		ownSign(HeartbeatLinkDown), ownSign(HeartbeatRejected), ownSign(MigrationNetwork),
 		configured(SettingIgnored), configured(BackupsIgnored), configured(BackupFails), configured(SSHKeyInvalid),
 		{
 			NotLookedAt, cluster(func(c *Cluster) { c.Unseen = []Unseen{{What: "replication", Why: "no answer"}} }), "", "replication: no answer",

@@ -50,6 +50,7 @@ const (
 	BeaconsUnheard    Code = "beacons-unheard"
 	HeartbeatLinkDown Code = "heartbeat-link-down"
 	HeartbeatRejected Code = "heartbeat-rejected"
+	MigrationNetwork  Code = "migration-network"
 	VersionsDiffer    Code = "versions-differ"
 	ClockFree         Code = "clock-free"
 	ClocksApart       Code = "clocks-apart"
@@ -415,6 +416,12 @@ func Problems() []Problem {
 			"A node keeps receiving invalid heartbeats, which it ignores.",
 			"If the sender is a former member, stop its agent. If it is a member, check that it has quorum. " +
 				"Otherwise, block UDP port 8007 for it.",
+		},
+		{
+			MigrationNetwork, Warning,
+			"A node has no address in the migration network, so live migrations to it fail.",
+			"Give the node an address in that network, " +
+				"or choose another one with 'sauh config set migration=network=CIDR'.",
 		},
 		{
 			ClocksApart, Warning,

@@ -44,6 +44,8 @@ type Deps struct {
 	Replication *replication.Scheduler
 	// SDNWarnings says why a file of guest networks cannot be applied.
 	SDNWarnings func(file string) []string
+	// CheckMigrationNetwork names the nodes without an address in the migration network.
+	CheckMigrationNetwork func(context.Context, pveconf.Datacenter) error
 }
 
 // Service changes the configuration for those who write files; it implements configfs.Changer. What is refused stands in

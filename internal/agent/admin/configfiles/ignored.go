@@ -1,6 +1,7 @@
 package configfiles
 
 import (
+	"context"
 	"fmt"
 	"maps"
 	"path"
@@ -27,6 +28,11 @@ func (c *Service) Warnings(file string) (out []string) {
 		out = append(out, strings.TrimPrefix(complaint.Text, file+": "))
 	}
 	out = append(out, notify.MissingSecrets(s, file)...)
+	if kv.Key == state.DatacenterKey {
+		if err := c.CheckMigrationNetwork(context.Background(), state.DatacenterIn(s)); err != nil {
+			out = append(out, err.Error())
+		}
+	}
 	node, id, isGuest := state.GuestAt(s, kv.Key)
 	if isGuest {
 		g := state.GuestOf(s, kv.Key, kv.Value, node, id)

@@ -20,6 +20,8 @@ type OptionsDeps struct {
 	Store  store.Store
 	Mirror *mirror.Mirror
 	Roster state.Roster
+	// CheckMigrationNetwork refuses a migration network in which a node has no address.
+	CheckMigrationNetwork func(context.Context, pveconf.Datacenter) error
 }
 
 // Options are the lines of datacenter.cfg that work. It implements api.DatacenterOptions.
@@ -66,6 +68,7 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 		if err != nil {
 			return nil, state.InFile(state.DatacenterKey, err)
 		}
+		before, _ := d.Migration() // an invalid setting names no network
 		for _, key := range e.Delete {
 			if !slices.Contains(slices.Concat(api.OptionKeys(), pveconf.ForeignDatacenterKeys(), d.Keys()), key) {
 				return nil, model.Invalidf("delete", "unknown setting '%s'", key)
@@ -90,6 +93,11 @@ func (h *Options) SetOptions(ctx context.Context, e api.Edit) error {
 		hd, err := d.HA()
 		if err != nil {
 			return nil, state.InFile(state.DatacenterKey, err)
+		}
+		if after, _ := d.Migration(); e.Set["migration"] != "" && after.Network != before.Network {
+			if err := h.CheckMigrationNetwork(ctx, d); err != nil {
+				return nil, err
+			}
 		}
 		if _, asked := e.Set[tolerateKey]; asked {
 			err = mayFail(h.Roster.Nodes(), hd.Tolerate)
