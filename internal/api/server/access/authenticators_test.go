@@ -1,0 +1,57 @@
+package access
+
+import (
+	"context"
+	"log/slog"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// heldDirectory accepts one login for each element of release.
+type heldDirectory struct {
+	api.Directory
+	begun   atomic.Int32
+	release chan struct{}
+}
+
+func (d *heldDirectory) Authenticate(context.Context, access.Directory, string, string) error {
+	d.begun.Add(1)
+	<-d.release
+	return nil
+}
+
+func TestOnlyOneDirectoryLoginOfASourceRunsAtOnce(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		book := &access.Book{}
+		book.Config, _ = access.Parse([]byte("user:a@corp:1:0::::::\nuser:b@corp:1:0::::::\n"))
+		realm := "ad: corp\n\tdomain example.com\n\tserver1 127.0.0.1\n"
+		book.Realms = testutil.Value(access.ParseRealms([]byte(realm)))(t)
+		d := &heldDirectory{release: make(chan struct{})}
+		defer close(d.release)
+		h := NewLogin(nil, nil, nil, d, time.Now, slog.New(slog.DiscardHandler))
+		login := func(from, user string) {
+			if err := h.password(t.Context(), from, book, user, "secret"); err != nil {
+				t.Error(err)
+			}
+		}
+		want := func(after string, begun int32) {
+			t.Helper()
+			if synctest.Wait(); d.begun.Load() != begun {
+				t.Errorf("after %s, %d logins have reached the directory, want %d", after, d.begun.Load(), begun)
+			}
+		}
+		go login("192.0.2.1", "a@corp")
+		go login("192.0.2.1", "b@corp")
+		want("two from one source", 1)
+		d.release <- struct{}{}
+		want("the end of the first", 2)
+		go login("192.0.2.2", "a@corp")
+		want("one from another source", 3)
+	})
+}
