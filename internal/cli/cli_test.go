@@ -36,6 +36,7 @@ import (
 func now() time.Time { return time.Unix(apitest.Start+7200, 0).UTC() }
 
 func TestMain(m *testing.M) {
+	time.Local = time.UTC // the names of backups have local times
 	run := func() { os.Exit(sauh()) }
 	names := map[string]func(){"sauh": run}
 	for _, name := range []string{"qm", "pct", "pvesm", "pvecm", "ha-manager", "pvesr", "pveum", "pveceph", "pvesh"} { // as which links call it
@@ -80,15 +81,18 @@ func sauh() int {
 func TestCommands(t *testing.T) {
 	testscript.Run(t, testscript.Params{
 		Dir: "testdata", UpdateScripts: golden.Updating(), RequireExplicitExec: true,
-		Setup: setup,
-		Cmds:  map[string]func(*testscript.TestScript, bool, []string){"fake": fakeCommand},
+		Setup: func(env *testscript.Env) error {
+			f := apitest.New()
+			return setup(env, f, f.Backend())
+		},
+		Cmds: map[string]func(*testscript.TestScript, bool, []string){"fake": fakeCommand},
 	})
 }
 
 type fakeKey struct{}
 
 // setup gives each script an agent of its own on a unix socket.
-func setup(env *testscript.Env) error {
+func setup(env *testscript.Env, f *apitest.Fake, backend server.Backend) error {
 	dir, err := os.MkdirTemp("", "sauh-cli") // the script's own directory may be too long for a socket's path
 	if err != nil {
 		return err
@@ -98,14 +102,13 @@ func setup(env *testscript.Env) error {
 	if err != nil {
 		return err
 	}
-	f := apitest.New()
-	srv := &http.Server{Handler: server.New(f.Backend(), server.Options{}), ConnContext: server.LocalConnContext}
+	srv := &http.Server{Handler: server.New(backend, server.Options{}), ConnContext: server.LocalConnContext}
 	served := make(chan struct{})
 	go func() {
 		defer close(served)
 		_ = srv.Serve(ln)
 	}()
-	remote := httptest.NewUnstartedServer(server.New(f.Backend(), server.Options{}))
+	remote := httptest.NewUnstartedServer(server.New(backend, server.Options{}))
 	remote.Config.ErrorLog = log.New(io.Discard, "", 0) // of certificates that were not trusted
 	remote.StartTLS()
 	env.Defer(remote.Close)
@@ -124,14 +127,12 @@ func setup(env *testscript.Env) error {
 
 // fakeCommand changes the agent: fail METHOD KIND TEXT (fail METHOD: no more), taskfail TYPE TEXT, says TYPE LINE, exits CODE TEXT, held, released, needless, killed SIGNAL, unfinished, endless, stopped VMID, holds VMID, noquorum, alone, alarm SID TEXT,
 // disarmed, cutoff, one, second FREE, unused, roomy, empty, well TYPE, measured, unmeasured, minority, along SID, blocked SID, disarm-node NODE, noplan,
-// sound, group ID NODES, dropped RULE WHY, container, backups, await CALL; calls prints what was asked of it.
+// sound, group ID NODES, dropped RULE WHY, container, await CALL; calls prints what was asked of it.
 func fakeCommand(ts *testscript.TestScript, neg bool, args []string) {
 	f := ts.Value(fakeKey{}).(*apitest.Fake)
 	switch args[0] {
 	case "container":
 		f.AddContainer()
-	case "backups":
-		f.AddBackups()
 	case "await":
 		await(ts, f, args[1])
 	case "calls":
@@ -161,6 +162,8 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 		f.OS.Exec = api.ExecStatus{Exited: true, Signal: signal}
 	case "unfinished":
 		f.OS.Exec = api.ExecStatus{}
+	case "healthy": // Ceph
+		f.CephWhole = true
 	case "held":
 		f.Held = true
 	case "released":

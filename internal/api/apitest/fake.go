@@ -1,8 +1,10 @@
 // Package apitest is an agent that exists only in memory, for tests of whatever speaks to the API: the server
 // itself, the client, the CLI. [Run] is the suite that the fake and the real agent have to pass.
 //
-// It is no simulation: it keeps lists, notes each call, and fails where it is told to. Invariant: nothing changes by
-// itself, so that tests can compare whole answers. Start reading with [New].
+// It is no simulation: it keeps lists, notes each call, and fails where it is told to. A role either returns fixed
+// answers or has cases in [Run]. Features that need only the store and files, such as backups, guest networks and
+// notifications, have no fake: see package agenttest/demotest. Invariant: nothing changes by itself, so that tests
+// can compare whole answers. Start reading with [New].
 package apitest
 
 import (
@@ -22,7 +24,6 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/server"
-	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/firewall"
@@ -35,9 +36,6 @@ const Start = 1767323045
 
 // Fake is a node of a cluster. Set the exported fields before it is used, or inside Change; the methods of its roles change them.
 type Fake struct {
-	// SinceBackup are the settings that a guest has got since its backup was created.
-	SinceBackup map[string]string
-
 	changes atomic.Int64
 
 	Cluster   api.ClusterStatus
@@ -49,7 +47,6 @@ type Fake struct {
 	Logs      map[string][]string
 	Storages  []api.StorageInfo
 	Volumes   []storage.Volume
-	Backups   []backup.Info // see AddBackups
 	Resources []api.HAResource
 	HA        api.HAStatus
 	Alarms    []api.HAAlarm // of this node
@@ -93,12 +90,6 @@ type Fake struct {
 	Display func(port net.Conn)
 	// SnapshotValues replaces the configuration of the snapshot "one", if it is not nil.
 	SnapshotValues map[string]string
-	// Firewalls are the texts of the firewalls' files.
-	Firewalls map[firewall.Owner][]byte
-	// BackupJobs is the text of jobs.cfg.
-	BackupJobs []byte
-	// Notifications is empty at first.
-	Notifications Notifications
 	// Packets is the firewall log.
 	Packets []firewall.LogEntry
 	// Book is who may do what.
@@ -174,7 +165,6 @@ func New() *Fake {
 		},
 		Seen: doctor.Node{Name: "n1", Agent: true, Member: true, QEMU: &doctor.QEMU{Version: "10.0.2", Accel: "kvm"}},
 		Fail: map[string]error{}, TaskFails: map[string]string{}, TaskSays: map[string]string{}, Transports: map[string]http.RoundTripper{},
-		Firewalls: map[firewall.Owner][]byte{},
 		Progress: []model.MigrationProgress{
 			{Phase: "prepare"},
 			{Phase: "copy", Round: 1, TransferredBytes: 64 << 20, RemainingBytes: 448 << 20, TotalBytes: 512 << 20, DirtyBytesPerSec: 10 << 20, ExpectedDowntimeMS: 300},
@@ -188,9 +178,9 @@ func New() *Fake {
 	}
 }
 
-// Backend are the fake's roles.
+// Backend returns the fake's roles. Those that it lacks are nil or [unconfigured].
 func (f *Fake) Backend() server.Backend {
-	networks := &sdnRole{f: f}
+	var none unconfigured
 	return server.Backend{
 		Cluster: clusterRole{f}, Tasks: tasksRole{f}, Storages: storagesRole{f}, Files: filesRole{f}, Peers: peersRole{f},
 		Guests:     guestsRole{f},
@@ -198,44 +188,33 @@ func (f *Fake) Backend() server.Backend {
 
 		ContainerVolumes: containerVolumesRole{f},
 
-		Recovery:      recoveryRole{f},
-		Agent:         agentRole{f},
-		CloudInit:     cloudInitRole{f},
-		Monitor:       monitorRole{f},
-		SPICE:         spiceRole{f},
-		Power:         powerRole{f},
-		Doctor:        doctorRole{f},
-		Import:        importRole{f},
-		BackupRuns:    backupRunsRole{f},
-		Restores:      restoresRole{f},
-		Appliances:    appliancesRole{f},
-		Images:        imagesRole{f},
-		Launcher:      launchRole{f},
-		ImageSources:  imagesRole{f},
-		BackupCatalog: backupCatalogRole{f},
-		BackupFiles:   backupFilesRole{f},
-		Replications:  replicationsRole{f},
-		Ceph:          cephRole{f},
-		CephNode:      cephRole{f},
-		Failovers:     replicationsRole{f},
-		Removal:       removalRole{f},
-		Certificates:  surroundingsRole{f},
-		Access:        accessRole{f}, OpenID: openIDRole{}, Quotas: accessRole{f},
+		Recovery:     recoveryRole{f},
+		Agent:        agentRole{f},
+		Monitor:      monitorRole{f},
+		SPICE:        spiceRole{f},
+		Power:        powerRole{f},
+		Doctor:       doctorRole{f},
+		Import:       importRole{f},
+		Appliances:   appliancesRole{f},
+		Images:       imagesRole{f},
+		Launcher:     launchRole{f},
+		ImageSources: imagesRole{f},
+		BackupFiles:  backupFilesRole{f},
+		Replications: replicationsRole{f},
+		Ceph:         cephRole{f},
+		CephNode:     cephRole{f},
+		Failovers:    replicationsRole{f},
+		Removal:      removalRole{f},
+		Certificates: surroundingsRole{f},
+		Access:       accessRole{f}, OpenID: openIDRole{}, Quotas: accessRole{f},
 		Measurements:  measurementsRole{f},
 		Events:        eventsRole{f},
 		Surroundings:  surroundingsRole{f},
 		NodeConfig:    surroundingsRole{f},
 		Firewalls:     firewallsRole{f},
-		Notifications: notificationsRole{f},
-		BackupJobs:    backupJobsRole{f},
 		FirewallLog:   firewallsRole{f},
 		System:        newSystemRole(f),
 		NodeDisks:     newNodeDisksRole(f),
-		Network:       newNetworkRole(f),
-		SDN:           networks,
-		Networks:      networks,
-		Leases:        networks,
-		Forwards:      networks,
 		NodeAddresses: addressRole{f},
 		Preflight:     newPreflightRole(f),
 		Hardware:      hardwareRole{},
@@ -247,6 +226,8 @@ func (f *Fake) Backend() server.Backend {
 		Snapshots:     disksRole{f},
 		Disks:         disksRole{f},
 		HA:            haRole{f}, Alarms: alarmsRole{f}, Rules: rulesRole{f}, Services: controlRole{f}, Nodes: controlRole{f}, Emptying: controlRole{f}, Fencing: fencingRole{f}, Options: optionsRole{f},
+
+		SDN: none, Networks: none, Network: none, Notifications: none, BackupCatalog: none,
 	}
 }
 
@@ -280,6 +261,9 @@ func read[T any](f *Fake, method string, part func() T) (T, error) {
 
 // Wait returns when every console was closed.
 func (f *Fake) Wait() { f.wg.Wait() }
+
+// Record adds a call of a real role to Calls.
+func (f *Fake) Record(method, format string, args ...any) { _ = f.call(method, format, args...) }
 
 // call notes a change and returns the error that was ordered for it.
 func (f *Fake) call(method, format string, args ...any) error {

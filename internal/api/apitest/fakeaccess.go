@@ -6,6 +6,7 @@ import (
 	"net/url"
 
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/quota"
 )
 
 // HostPassword is the password of every user of the fake node's operating system.
@@ -47,6 +48,15 @@ func (a accessRole) HostPassword(_ context.Context, _, password string) error {
 		return errors.New("wrong password")
 	}
 	return nil
+}
+
+// PoolUsage implements api.Quotas. Every pool uses two guests and nothing else.
+func (accessRole) PoolUsage(pools []string) map[string]quota.Usage {
+	out := map[string]quota.Usage{}
+	for _, name := range pools {
+		out[name] = quota.Usage{Guests: 2}
+	}
+	return out
 }
 
 // openIDRole is a provider that knows everybody as joe, and sends him back at once.

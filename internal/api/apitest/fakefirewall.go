@@ -8,6 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
+// firewallsRole has empty firewalls, and only records their changes.
 type firewallsRole struct{ f *Fake }
 
 // Packets implements api.FirewallLog.
@@ -16,39 +17,12 @@ func (r firewallsRole) Packets(id model.VMID) ([]firewall.LogEntry, error) {
 }
 
 // Firewall implements api.Firewalls.
-func (r firewallsRole) Firewall(owner firewall.Owner) (*firewall.File, string, error) {
-	text, err := read(r.f, "Firewalls.Firewall", func() []byte { return r.f.Firewalls[owner] })
-	if err != nil {
-		return nil, "", err
-	}
-	file, err := firewall.Parse(owner.Kind(), text)
-	return file, pveconf.Digest(text), err
+func (firewallsRole) Firewall(owner firewall.Owner) (*firewall.File, string, error) {
+	file, err := firewall.Parse(owner.Kind(), nil)
+	return file, pveconf.Digest(nil), err
 }
 
 // EditFirewall implements api.Firewalls.
-func (r firewallsRole) EditFirewall(_ context.Context, owner firewall.Owner, digest string, change func(*firewall.File) error) error {
-	cluster, _, err := r.Firewall(firewall.Owner{})
-	if err != nil {
-		return err
-	}
-	r.f.mu.Lock()
-	defer r.f.mu.Unlock()
-	text := r.f.Firewalls[owner]
-	if err := pveconf.CheckDigest(text, digest); err != nil {
-		return err
-	}
-	file, err := firewall.Parse(owner.Kind(), text)
-	if err == nil {
-		err = change(file)
-	}
-	if err == nil && owner.Kind() == firewall.OfCluster {
-		err = firewall.Check(file, nil)
-	} else if err == nil {
-		err = firewall.Check(cluster, file)
-	}
-	if err != nil {
-		return err
-	}
-	r.f.Firewalls[owner] = file.Bytes()
-	return r.f.Fail["Firewalls.EditFirewall"]
+func (r firewallsRole) EditFirewall(_ context.Context, o firewall.Owner, _ string, _ func(*firewall.File) error) error {
+	return r.f.call("Firewalls.EditFirewall", "%d", o.VMID)
 }

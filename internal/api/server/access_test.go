@@ -30,20 +30,27 @@ const tokenSecret = "00000000-0000-4000-8000-000000000000"
 func office(t *testing.T, lines string) (*httptest.Server, *apitest.Fake, *strings.Builder) {
 	t.Helper()
 	f, log := apitest.New(), &strings.Builder{}
-	c, warnings := access.Parse([]byte(lines))
-	if len(warnings) > 0 {
-		t.Fatal(warnings)
-	}
-	f.Book = &access.Book{Config: c, Passwords: access.Secrets{"joe": joesHash()}, Secrets: access.Secrets{}}
-	for id, u := range c.Users {
-		for name := range u.Tokens {
-			f.Book.Secrets[id+"!"+name] = access.HashToken(tokenSecret)
-		}
-	}
+	f.Book = bookOf(t, lines)
 	opts := server.StopLoginClock(server.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
 	srv := httptest.NewTLSServer(server.New(f.Backend(), opts))
 	t.Cleanup(srv.Close)
 	return srv, f, log
+}
+
+// bookOf has these lines in its user.cfg, joe's password, and the same secret for each token.
+func bookOf(t *testing.T, lines string) *access.Book {
+	t.Helper()
+	c, warnings := access.Parse([]byte(lines))
+	if len(warnings) > 0 {
+		t.Fatal(warnings)
+	}
+	book := &access.Book{Config: c, Passwords: access.Secrets{"joe": joesHash()}, Secrets: access.Secrets{}}
+	for id, u := range c.Users {
+		for name := range u.Tokens {
+			book.Secrets[id+"!"+name] = access.HashToken(tokenSecret)
+		}
+	}
+	return book
 }
 
 var joesHash = sync.OnceValue(func() string { return access.HashPassword("joes password", make([]byte, access.SaltSize)) })

@@ -1,23 +1,33 @@
 package server_test
 
 import (
+	"context"
 	"errors"
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/access"
 )
 
 const (
 	nasContent  = "/nodes/n1/storage/nas/content"
 	nasPrune    = "/nodes/n1/storage/nas/prunebackups"
-	backupOf100 = nasContent + "/nas:backup/vzdump-qemu-100-b.vma.zst"
+	backupOf100 = nasContent + "/nas:backup/" + demotest.MiddleOf100
 )
 
+// newBackupBench is a bench on a node with backups, and with a disk of guest 100.
+func newBackupBench(t *testing.T) (*bench, *demotest.Node) {
+	n := demotest.New(t)
+	n.AddBackups()
+	n.AddFile("nas/images/100/vm-100-disk-0.raw", 1<<20)
+	return newBench(n.Backend, n.Fingerprint), n
+}
+
 func TestBackupsRequireTheStorageOrTheirGuest(t *testing.T) {
-	b := newContainerBench()
-	b.f.AddBackups()
+	b, n := newBackupBench(t)
 	const space, guest = "/storage/nas:Datastore.AllocateSpace", "/vms/100:VM.Backup"
 	const allocate, audit = "/storage/nas:Datastore.Allocate", "/storage/nas:Datastore.Audit"
 	for _, line := range []string{
@@ -30,10 +40,14 @@ func TestBackupsRequireTheStorageOrTheirGuest(t *testing.T) {
 		} {
 			b.grant(t, strings.Fields(grants))
 			b.want(t, "joe@pve", line, refusal, grants)
+			if refusal == "" {
+				n.Settle()
+				n.AddBackups()
+			}
 		}
 	}
 	b.grant(t, []string{space, guest})
-	for _, line := range []string{"DELETE " + nasPrune, "DELETE " + nasContent + "/nas:100/vm-100-disk-0.qcow2"} {
+	for _, line := range []string{"DELETE " + nasPrune, "DELETE " + nasContent + "/nas:100/vm-100-disk-0.raw"} {
 		b.want(t, "joe@pve", line, "Datastore.Allocate", "only the guest")
 	}
 	for _, path := range []string{nasContent + "?content=backup", nasPrune} {
@@ -44,33 +58,51 @@ func TestBackupsRequireTheStorageOrTheirGuest(t *testing.T) {
 	}
 }
 
-func TestConfigurationBackupsAndRepositoryLocationsAreOnlyForRoot(t *testing.T) {
-	b := newContainerBench()
-	b.f.AddBackups()
+func TestConfigurationBackupsAreOnlyForRoot(t *testing.T) {
+	b, n := newBackupBench(t)
 	b.grant(t, []string{""})
-	const config = nasContent + "/nas:backup/config"
+	const config = nasContent + "/nas:backup/" + demotest.ClusterBackup
 	for _, line := range []string{
 		"GET " + config, "PUT " + config + " notes=x", "DELETE " + config, "DELETE " + nasPrune + "?type=config",
-		"POST /storage storage=vault&type=kopia&backend=s3",
-		"PUT /storage/nas endpoint=s3.invalid", "PUT /storage/nas password=x", "PUT /storage/nas new-password=x",
 	} {
 		b.want(t, "joe@pve", line, "root", "an administrator")
 		b.want(t, access.Root, line, "", "root")
+		n.Settle()
 	}
+	n.AddBackups()
 	for _, path := range []string{nasContent, nasPrune} {
 		for user, want := range map[string]bool{"joe@pve": false, access.Root: true} {
-			if got := sendAs(b.srv, user, "GET", path, "").Body.String(); strings.Contains(got, "backup/config") != want {
+			got := sendAs(b.srv, user, "GET", path, "").Body.String()
+			if strings.Contains(got, demotest.ClusterBackup) != want {
 				t.Errorf("%s sees %s", user, got)
 			}
 		}
 	}
 }
 
-func TestFailingBackupsDoNotHideOtherContent(t *testing.T) {
+// This test uses the fake, because a node would connect to the repository.
+func TestRepositoryLocationsAreOnlyForRoot(t *testing.T) {
 	b := newContainerBench()
-	b.f.AddBackups()
+	b.grant(t, []string{""})
+	for _, line := range []string{
+		"POST /storage storage=vault&type=kopia&backend=s3",
+		"PUT /storage/nas endpoint=s3.invalid", "PUT /storage/nas password=x", "PUT /storage/nas new-password=x",
+	} {
+		b.want(t, "joe@pve", line, "root", "an administrator")
+		b.want(t, access.Root, line, "", "root")
+	}
+}
+
+type unresponsiveEngine struct{ backup.Engine }
+
+func (unresponsiveEngine) List(context.Context, backup.Location) ([]backup.Info, error) {
+	return nil, errors.New("not responding")
+}
+
+func TestFailingBackupsDoNotHideOtherContent(t *testing.T) {
+	b, n := newBackupBench(t)
 	b.grant(t, nil)
-	b.f.Fail["BackupCatalog.List"] = errors.New("not responding")
+	n.Member.BackupEngine = unresponsiveEngine{}
 	got := sendAs(b.srv, access.Root, "GET", nasContent, "")
 	warning := got.Header().Get(api.WarningHeader)
 	if !strings.Contains(got.Body.String(), "vm-100-disk-0") || !strings.Contains(warning, "not responding") {

@@ -4,15 +4,28 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/agent/backup/backupjobs"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/vzdump"
 )
 
 func TestBackupJobEndpoints(t *testing.T) {
-	f := apitest.New()
-	f.BackupJobs = []byte("vzdump: failing\n\tschedule daily\n\tvmid 101\n\tstorage gone\n")
-	transcript(t, "backupjobs", f, `
-POST /cluster/backup id=nightly&schedule=21:00&storage=nas&vmid=100,999&prune-backups=keep-last=3,keep-daily=7&fleecing=1,storage=tank&exclude-path=/a&exclude-path=/b&bwlimit=100&compress=0&comment=100%25
-POST /cluster/backup id=nightly&schedule=21:00&all=1
+	n := demotest.New(t)
+	n.AddBackups()
+	n.Put(state.UserCfgKey, "pool:web::100::\n")
+	n.Put(model.GuestConfigKey("n1", 100), "name: web\nscsi0: tank:vm-100-disk-0\nscsi1: tank:scratch,backup=0\n")
+	n.Put(backupjobs.JobsKey, "vzdump: failing\n\tschedule 2060-01-01\n\tvmid 101\n\tstorage gone\n")
+	n.Put(model.BackupJobPrefix+"plan/failing", string(state.MustJSON(vzdump.Plan{
+		Start: apitest.Start, LastSuccess: apitest.Start - 86400,
+		Problems: []string{"node n2: guest 101: no space left on device"},
+	})))
+	n.RunBackupJobs()
+	nodeTranscript(t, "backupjobs", n, `
+POST /cluster/backup id=nightly&schedule=2060-01-01 21:00&storage=nas&vmid=100,999&prune-backups=keep-last=3,keep-daily=7&fleecing=1,storage=tank&exclude-path=/a&exclude-path=/b&bwlimit=100&compress=0&comment=100%25
+POST /cluster/backup id=nightly&schedule=2060-01-01 21:00&all=1
 POST /cluster/backup id=old&starttime=2:30&dow=mon,fri&pool=web&enabled=0
 POST /cluster/backup id=bad&starttime=2:30&schedule=daily&all=1
 POST /cluster/backup id=bad&all=1
@@ -38,11 +51,11 @@ GET /cluster/backup/nightly
 DELETE /cluster/backup/nightly
 GET /nodes/n1/vzdump/defaults?storage=nas
 GET /nodes/n1/vzdump/defaults?storage=gone
-POST /sauh/nodes/n1/backup/extract volume=nas:backup/config/0/2026-01-02T03:04:05Z`)
+POST /sauh/nodes/n1/backup/extract volume=nas:backup/`+demotest.ClusterBackup)
 }
 
 func TestBackupOptionsNeedTheirPermissions(t *testing.T) {
-	srv, f, _ := office(t, `role:Jobs:Sys.Modify,Sys.Audit:
+	srv, n := nodeWithUsers(t, `role:Jobs:Sys.Modify,Sys.Audit:
 user:joe@pve:1:
 token:joe@pve!all:0:0:
 acl:1:/:joe@pve:Jobs:
@@ -51,10 +64,13 @@ user:ann@pve:1:
 token:ann@pve!all:0:0:
 acl:1:/vms/100:ann@pve:PVEVMUser:
 acl:1:/storage/nas:ann@pve:PVEDatastoreUser:
+pool:web::100::
 `)
-	const stored = "vzdump: own\n\tschedule daily\n\tall 1\n\tstorage nas\n\tscript /hook\n\n" +
-		"vzdump: other\n\tschedule daily\n\tall 1\n\nvzdump: dir\n\tschedule daily\n\tall 1\n\tdumpdir /d\n"
-	const create, run = "POST /cluster/backup id=new&schedule=daily&all=1&", "POST /nodes/n1/vzdump vmid=100&"
+	n.RunBackupJobs()
+	const job = "\n\tschedule 2060-01-01\n\tall 1\n"
+	const stored = "vzdump: own" + job + "\tstorage nas\n\tscript /hook\n\nvzdump: other" + job +
+		"\nvzdump: dir" + job + "\tdumpdir /d\n"
+	const create, run = "POST /cluster/backup id=new&schedule=2060-01-01&all=1&", "POST /nodes/n1/vzdump vmid=100&"
 	for _, c := range [][3]string{
 		{"joe", create + "storage=nas&bwlimit=1", "200"},
 		{"joe", create + "mode=stop", "(/storage/local, Datastore.Allocate)"},
@@ -80,9 +96,9 @@ acl:1:/storage/nas:ann@pve:PVEDatastoreUser:
 		{"ann", run + "storage=nas&stop=1", "(/nodes/n1, Sys.Modify)"},
 		{"ann", run + "storage=nas&job-id=own", "only root@pam"},
 	} {
-		f.BackupJobs = []byte(stored)
+		n.Put(backupjobs.JobsKey, stored)
 		r := ask(t, srv, c[1], as(c[0]))
-		if !strings.Contains(r.status, c[2]) || c[2] != "200" && string(f.BackupJobs) != stored {
+		if !strings.Contains(r.status, c[2]) || c[2] != "200" && n.Get(backupjobs.JobsKey) != stored {
 			t.Errorf("%s as %s: got %s, want %s", c[1], c[0], r.status, c[2])
 		}
 	}

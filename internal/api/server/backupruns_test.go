@@ -6,7 +6,7 @@ import (
 )
 
 func TestABackupRunIncludesOnlyTheGuestsThatTheCallerMayBackUp(t *testing.T) {
-	srv, f, _ := office(t, `user:ann@pve:1:
+	srv, n := nodeWithUsers(t, `user:ann@pve:1:
 token:ann@pve!all:0:0:
 acl:1:/vms/100:ann@pve:PVEVMUser:
 acl:1:/storage/nas:ann@pve:PVEDatastoreUser:
@@ -18,7 +18,7 @@ acl:1:/storage/nas:ann@pve:PVEDatastoreUser:
 			t.Errorf("%s: got %s, want %s", selection, r.status, want)
 		}
 	}
-	if calls := f.Calls(); len(calls) != 1 || !strings.HasPrefix(calls[0], "BackupRuns.Run [100] ") {
+	if calls := n.Fake.Calls(); len(calls) != 1 || !strings.HasPrefix(calls[0], "BackupRuns.Run [100] ") {
 		t.Errorf("want one run of guest 100, got %q", calls)
 	}
 }

@@ -30,22 +30,33 @@ const (
 
 // containerBench is one server with container 200, a plain container 201 and a privileged one, 202.
 type containerBench struct {
+	*bench
 	f    *apitest.Fake
-	srv  http.Handler
-	book *access.Book
 	base map[string]string
 }
 
+// bench is a server whose user joe@pve has the privileges that a test grants.
+type bench struct {
+	srv  http.Handler
+	book *access.Book
+	// changes returns a value that differs after each change.
+	changes func() string
+}
+
+func newBench(backend server.Backend, changes func() string) *bench {
+	book := &access.Book{}
+	backend.Access = settled{backend.Access, book}
+	return &bench{srv: server.New(backend, server.Options{}), book: book, changes: changes}
+}
+
 func newContainerBench() *containerBench {
-	b := &containerBench{f: apitest.New().AddContainer(), book: &access.Book{}}
+	b := &containerBench{f: apitest.New().AddContainer()}
 	b.base, b.f.OS.Files["/a"] = b.f.Configs[200].Values, "text"
 	for id, unprivileged := range map[model.VMID]string{201: "1", 202: "0"} {
 		b.f.Guests = append(b.f.Guests, model.Guest{VMID: id, Type: "lxc", Node: "n1", Status: "stopped"})
 		b.f.Configs[id] = api.GuestConfig{Kind: model.CT, Values: map[string]string{"unprivileged": unprivileged}}
 	}
-	backend := b.f.Backend()
-	backend.Access = settled{backend.Access, b.book}
-	b.srv = server.New(backend, server.Options{})
+	b.bench = newBench(b.f.Backend(), func() string { return fmt.Sprint(b.f.CallCount()) })
 	return b
 }
 
@@ -71,7 +82,7 @@ func (b *containerBench) configure(settings string) {
 }
 
 // grant gives joe@pve exactly these privileges, each written as PATH:PRIVILEGE, or all for "".
-func (b *containerBench) grant(t *testing.T, grants []string) {
+func (b *bench) grant(t *testing.T, grants []string) {
 	t.Helper()
 	lines := "user:joe@pve:1:\n"
 	for i, grant := range grants {
@@ -89,14 +100,14 @@ func (b *containerBench) grant(t *testing.T, grants []string) {
 }
 
 // want sends "METHOD PATH FORM". A request must succeed, or be forbidden with the refusal and change nothing.
-func (b *containerBench) want(t *testing.T, user, line, refusal, context string) {
+func (b *bench) want(t *testing.T, user, line, refusal, context string) {
 	t.Helper()
 	method, rest, _ := strings.Cut(line, " ")
 	path, form, _ := strings.Cut(rest, " ")
-	calls := b.f.CallCount()
+	before := b.changes()
 	got := sendAs(b.srv, user, method, path, form)
 	refused := got.Code == http.StatusForbidden && strings.Contains(got.Body.String(), refusal) &&
-		b.f.CallCount() == calls
+		b.changes() == before
 	if refusal == "" && got.Code != http.StatusOK || refusal != "" && !refused {
 		t.Errorf("%s as %s (%s): got %d %s, want the refusal %q", line, user, context, got.Code, got.Body, refusal)
 	}

@@ -34,7 +34,6 @@ POST /nodes/n1/lxc vmid=200&ostemplate=nas:vztmpl/d.tar.zst
 POST /nodes/n1/lxc vmid=100&ostemplate=nas:vztmpl/d.tar.zst
 POST /nodes/n1/qemu vmid=200
 POST /nodes/n1/lxc vmid=201
-POST /nodes/n1/lxc vmid=201&ostemplate=nas:backup/d.tar.zst&restore=1
 POST /nodes/n1/lxc vmid=201&ostemplate=nas:vztmpl/d.tar.zst&scsi0=nas:1&lxc.cap.drop=&net32=name%3Deth0
 PUT /nodes/n1/lxc/200/config swap=0&delete=cores
 PUT /nodes/n1/lxc/200/config delete=balloon

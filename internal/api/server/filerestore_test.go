@@ -10,13 +10,14 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/testutil"
 )
 
-const archiveOf100 = "nas:backup/vzdump-qemu-100-b.vma.zst"
+const archiveOf100 = "nas:backup/" + demotest.MiddleOf100
 
 func fileRestore(node, action, volume, path string) string {
 	query := url.Values{"volume": {volume}, "filepath": {base64.StdEncoding.EncodeToString([]byte(path))}}
@@ -24,25 +25,25 @@ func fileRestore(node, action, volume, path string) string {
 }
 
 func TestFileRestoreEndpoints(t *testing.T) {
-	f := apitest.New()
-	f.AddBackups()
+	n := demotest.New(t)
+	n.AddBackups()
+	const ct = demotest.ContainerBackup
 	const list = "GET /nodes/n1/storage/nas/file-restore/list?volume="
-	transcript(t, "filerestore", f, "\n"+strings.Join([]string{
-		list + "ct/200/a&filepath=/",
-		list + "ct/200/a&filepath=/etc!",
-		"GET " + fileRestore("n1", "list", "backup/ct/200/a", "rootfs/../../rootfs/"),
-		"GET " + fileRestore("n1", "list", "nas:backup/ct/200/a", "/rootfs/etc/hosts"),
-		"GET " + fileRestore("n1", "list", "nas:backup/ct/200/a", "/rootfs/missing"),
-		"GET " + fileRestore("n1", "list", "nas:backup/ct/200/a", "/a\x00"),
-		"GET " + fileRestore("n1", "list", "ssd:backup/ct/200/a", "/"),
+	nodeTranscript(t, "filerestore", n, "\n"+strings.Join([]string{
+		list + ct + "&filepath=/",
+		list + ct + "&filepath=/etc!",
+		"GET " + fileRestore("n1", "list", "backup/"+ct, "rootfs/../../rootfs/"),
+		"GET " + fileRestore("n1", "list", "nas:backup/"+ct, "/rootfs/etc/hosts"),
+		"GET " + fileRestore("n1", "list", "nas:backup/"+ct, "/rootfs/missing"),
+		"GET " + fileRestore("n1", "list", "nas:backup/"+ct, "/a\x00"),
+		"GET " + fileRestore("n1", "list", "ssd:backup/"+ct, "/"),
 		"GET " + fileRestore("n1", "download", "nas:backup/pruned", "/rootfs"),
-		"GET " + fileRestore("n1", "download", "nas:backup/config", "/"),
+		"GET " + fileRestore("n1", "download", "nas:backup/"+demotest.ClusterBackup, "/"),
 	}, "\n")+"\n")
 }
 
 func TestFileRestoreRequiresTheStorageOrTheGuest(t *testing.T) {
-	b := newContainerBench()
-	b.f.AddBackups()
+	b, _ := newBackupBench(t)
 	const space, guest = "/storage/nas:Datastore.AllocateSpace", "/vms/100:VM.Backup"
 	for _, action := range []string{"list", "download"} {
 		for grants, refusal := range map[string]string{
@@ -56,10 +57,9 @@ func TestFileRestoreRequiresTheStorageOrTheGuest(t *testing.T) {
 }
 
 func TestAListingThatTakesLongAsksForARetry(t *testing.T) {
-	b := newContainerBench()
-	b.f.AddBackups()
+	b, n := newBackupBench(t)
 	b.grant(t, nil)
-	b.f.Fail["BackupFiles.List"] = context.DeadlineExceeded
+	n.Fake.Fail["BackupFiles.List"] = context.DeadlineExceeded
 	got := sendAs(b.srv, access.Root, "GET", fileRestore("n1", "list", archiveOf100, "/"), "")
 	if got.Code != http.StatusServiceUnavailable || got.Header().Get(api.KindHeader) != "busy" {
 		t.Errorf("got %d %v", got.Code, got.Header())
@@ -67,8 +67,14 @@ func TestAListingThatTakesLongAsksForARetry(t *testing.T) {
 }
 
 func TestAForwardedDownloadIsAnAttachmentAndFailsVisibly(t *testing.T) {
-	_, holder, front := pair(t)
-	holder.AddBackups()
+	n, first := demotest.New(t), apitest.New()
+	n.AddBackups()
+	holder := n.Fake
+	holder.Cluster.Local = "n2"
+	second := holder.Backend()
+	second.BackupCatalog = n.Backend.BackupCatalog
+	first.Transports["n2"] = hostTransport{serveBackend(t, second).URL}
+	front := serve(t, first)
 	get := func(path, options string) (http.Header, string, error) {
 		resp, err := front.Client().Get(front.URL + api.Prefix + fileRestore("n2", "download", archiveOf100, path) + options)
 		if err != nil {

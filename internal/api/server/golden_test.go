@@ -9,11 +9,13 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil/golden"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // serve is a server whose clients all count as local.
@@ -111,7 +113,7 @@ POST /sauh/cluster/leave force=1
 }
 
 func TestNetworkChangesAreStaged(t *testing.T) {
-	transcript(t, "network", apitest.New(), `
+	nodeTranscript(t, "network", demotest.New(t), `
 POST /nodes/n1/network iface=bond0&type=bond&slaves=eno2&bond_mode=active-backup&bond-primary=eno2
 POST /nodes/n1/network iface=vmbr1&type=bridge&bridge_ports=bond0&bridge_vlan_aware=1&bridge_vids=10+20-29&autostart=1
 POST /nodes/n1/network iface=vmbr1.20&type=vlan&address=10.0.20.1&netmask=255.255.255.0&comments=%3Cb%3Estorage
@@ -218,23 +220,30 @@ POST /nodes/n1/qemu/100/agent/set-user-password username=root
 }
 
 func TestCloudInitEndpoints(t *testing.T) {
-	f := apitest.New()
-	f.Configs[100].Values["cipassword"] = "$5$salt$hash"
-	f.Configs[100].Values["ciuser"] = "ann"
-	transcript(t, "cloudinit", f, `
+	n := demotest.New(t)
+	// Without its own DNS settings, a guest gets those of the host.
+	const conf = "cipassword: $5$salt$hash\nciuser: ann\nide2: nas:100/vm-100-cloudinit.raw,media=cdrom\nname: web\n" +
+		"nameserver: 192.0.2.1\nsearchdomain: example.org\n"
+	n.Put(model.GuestConfigKey("n1", 100), conf)
+	n.Put(model.GuestConfigKey("n1", 101), "ide2: nas:101/vm-101-cloudinit.raw,media=cdrom\n")
+	n.AddRunningVM(qemu.Spec{VMID: 100, CloudInit: map[string]string{"name": "web", "ipconfig0": "ip=dhcp"}})
+	nodeTranscript(t, "cloudinit", n, `
 GET /nodes/n1/qemu/100/cloudinit
 GET /nodes/n1/qemu/100/cloudinit/dump?type=user
 GET /nodes/n1/qemu/100/cloudinit/dump?type=network
 GET /nodes/n1/qemu/100/cloudinit/dump
 GET /nodes/n1/qemu/100/cloudinit/dump?type=vendor
 PUT /nodes/n1/qemu/100/cloudinit
+PUT /nodes/n1/qemu/101/cloudinit
 GET /nodes/n1/qemu/999/cloudinit
 GET /nodes/n1/qemu/100/config
 `)
 }
 
 func TestImportEndpoints(t *testing.T) {
-	transcript(t, "import", apitest.New(), `
+	n := demotest.New(t)
+	n.NeedQEMU()
+	nodeTranscript(t, "import", n, `
 POST /sauh/nodes/n1/import/200/check config=name:%20web%0Ahostpci0:%200000:01:00.0
 POST /sauh/nodes/n1/import/100/check config=name:%20web
 POST /sauh/nodes/n1/import/200/check config=nonsense
@@ -243,6 +252,7 @@ PUT /sauh/nodes/n1/import/100/firewall config=[RULES]%0D%0AIN%20SSH(ACCEPT)
 GET /nodes/n1/qemu/100/firewall/rules
 PUT /sauh/nodes/n1/import/100/firewall config=[RULES]%0AIN%20MAYBE
 POST /sauh/nodes/n1/import/200 config=name:%20web%0A
+GET /nodes/n1/qemu/200/config
 `)
 }
 
@@ -398,7 +408,7 @@ POST /nodes/n1/storage/nas/upload content=iso&filename=x.iso
 }
 
 func TestFirewallEndpoints(t *testing.T) {
-	transcript(t, "firewall", apitest.New(), `
+	nodeTranscript(t, "firewall", demotest.New(t), `
 GET /cluster/firewall
 GET /cluster/firewall/options
 PUT /cluster/firewall/options enable=1&log_ratelimit=enable=1,rate=5/second

@@ -15,10 +15,9 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/testutil"
@@ -182,46 +181,60 @@ func TestNoRouteAnswersWithoutTheRightThatItNeeds(t *testing.T) {
 	})
 }
 
-// withNodeRoles adds the roles that the fake lacks from a real node. Its proxy keeps it from contacting a certificate
-// authority.
-func withNodeRoles(t *testing.T, b server.Backend) server.Backend {
+// withNodeRoles returns the roles of the node's fake, and the node's own for those that the fake lacks. Its proxy keeps
+// the node from contacting a certificate authority.
+func withNodeRoles(t *testing.T, n *demotest.Node) server.Backend {
 	proxy := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(proxy.Close)
-	n := agenttest.NewNode(t)
 	n.Put(state.DatacenterKey, "http_proxy: "+proxy.URL+"\n")
-	own := n.Member.Backend
+	// A request without parameters would delete a missing file, which no cache learns of from a store in memory.
+	for _, key := range []string{state.ClusterFirewallKey, state.NodeFirewallKey("n1"), state.GuestFirewallKey(100)} {
+		n.Put(key, "[OPTIONS]\nenable: 0\n")
+	}
+	b, own := n.Fake.Backend(), n.Backend
 	b.ACME, b.ClusterAddress, b.Updates, b.RealmSync, b.Directory = own.ACME, own.ClusterAddress, own.Updates, own.RealmSync, own.Directory
+	b.SDN, b.Networks, b.Leases, b.Forwards, b.Network = own.SDN, own.Networks, own.Leases, own.Forwards, own.Network
+	b.BackupCatalog, b.BackupJobs, b.BackupRuns = own.BackupCatalog, own.BackupJobs, own.BackupRuns
+	b.Restores, b.Import, b.CloudInit = own.Restores, own.Import, own.CloudInit
+	b.Firewalls, b.Notifications, b.Quotas = own.Firewalls, own.Notifications, own.Quotas
 	return b
 }
 
-// askEveryRoute sends each route's request as the people whom it concerns, or as all others.
+// askEveryRoute sends each route's request as the people whom it concerns, or as all others. The permitted requests
+// come last, so that none of their tasks runs while the others must change nothing.
 func askEveryRoute(t *testing.T, concerned bool) {
-	f := apitest.New()
+	n := demotest.New(t)
 	people, book := crowd(t)
-	backend := withNodeRoles(t, f.Backend())
+	backend := withNodeRoles(t, n)
 	backend.Access = settled{backend.Access, book}
-	srv := server.New(backend, server.Options{})
-	requests, open := 0, 0
+	srv, before := server.New(backend, server.Options{}), n.Fingerprint()
+	var permitted []func()
 	for pattern, asked := range server.AskedByRoute() {
 		if got := knock(srv, "", pattern).Code; got != http.StatusUnauthorized && asked.Schema != `{"user":"world"}` {
 			t.Errorf("%s answers a stranger with %d", pattern, got)
 		}
 		_, _, form := request(pattern)
 		for _, p := range people {
-			if p.concerns(asked) != concerned {
-				continue
-			}
-			before, got := f.CallCount(), knock(srv, p.name, pattern)
-			requests++
-			refused, may := got.Code == http.StatusForbidden, mayAsk(t, asked, form, p)
 			switch {
-			case !may && (!refused || f.CallCount() > before):
-				open++
-				t.Errorf("%s answers %s with %d, who has %q", pattern, p.name, got.Code, p.has)
-			case may && refused && !asked.Further:
-				t.Errorf("%s refuses %s, who has %q: %s", pattern, p.name, p.has, got.Body)
+			case p.concerns(asked) != concerned:
+			case mayAsk(t, asked, form, p):
+				permitted = append(permitted, func() {
+					if got := knock(srv, p.name, pattern); got.Code == http.StatusForbidden && !asked.Further {
+						t.Errorf("%s refuses %s, who has %q: %s", pattern, p.name, p.has, got.Body)
+					}
+				})
+			default:
+				if got := knock(srv, p.name, pattern); got.Code != http.StatusForbidden {
+					t.Errorf("%s answers %s with %d, who has %q", pattern, p.name, got.Code, p.has)
+				}
 			}
 		}
+		if after := n.Fingerprint(); after != before {
+			t.Errorf("%s changes something although it refuses the request", pattern)
+			before = after
+		}
 	}
-	t.Logf("%d requests, %d answered without the right", requests, open)
+	for _, send := range permitted {
+		send()
+	}
 }

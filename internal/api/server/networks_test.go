@@ -4,13 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 func TestSDNEndpoints(t *testing.T) {
-	transcript(t, "sdn", apitest.New(), `
+	nodeTranscript(t, "sdn", demotest.New(t), `
 POST /cluster/sdn/zones zone=z1&type=evpn
 POST /cluster/sdn/zones zone=z1&type=simple&dns=powerdns
 POST /cluster/sdn/zones zone=z1&type=simple&dhcp=dnsmasq&ipam=pve&nodes=n1,n2
@@ -26,7 +25,7 @@ GET /cluster/sdn/zones?running=1
 POST /cluster/sdn/lock
 POST /cluster/sdn/lock allow-pending=1
 PUT /cluster/sdn
-PUT /cluster/sdn lock-token=the-token
+PUT /cluster/sdn lock-token=$UUID
 PUT /cluster/sdn/zones/z1 mtu=1400&digest=0123456789012345678901234567890123456789
 PUT /cluster/sdn/zones/z1 mtu=1400&delete=nodes
 GET /cluster/sdn/zones/z1?pending=1
@@ -45,6 +44,7 @@ GET /cluster/sdn/ipams/pve/status
 GET /cluster/sdn/ipams/netbox/status
 DELETE /cluster/sdn/vnets/v1/ips?zone=z1&ip=10.9.0.5&mac=bc:24:11:00:00:02
 DELETE /cluster/sdn/vnets/v1/ips?zone=z1&ip=10.9.0.5
+GET /cluster/sdn/ipams/pve/status
 GET /nodes/n1/sdn/zones
 GET /nodes/n1/sdn/zones/z1/content
 GET /nodes/n1/network?type=vnet
@@ -56,17 +56,14 @@ GET /sauh/sdn/networks
 }
 
 func TestNetworksAndForwardsNeedTheirPermissions(t *testing.T) {
-	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\n"+
+	srv, n := nodeWithUsers(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\n"+
 		"acl:1:/vms/101:joe@pve:PVEVMAdmin:\nacl:1:/sdn/zones/localnetwork:joe@pve:PVESDNUser:\n"+
 		"acl:1:/sdn/zones/mine/mine:joe@pve:PVESDNUser:\nacl:1:/sdn/zones/admin:joe@pve:PVESDNAdmin:\n"+
 		"user:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/:ann@pve:Administrator:\n")
 	const ann = "Authorization: PVEAPIToken=ann@pve!tk=" + tokenSecret
-	f.Change(func() {
-		for id, network := range map[model.VMID]string{100: "mine", 101: "theirs", 102: "theirs"} {
-			values := map[string]string{"net0": "virtio,bridge=" + network}
-			f.Configs[id] = api.GuestConfig{Node: "n1", Keys: []string{"net0"}, Values: values}
-		}
-	})
+	n.Put(model.GuestConfigKey("n1", 100), "net0: virtio=BC:24:11:00:00:01,bridge=mine\n")
+	n.Put(model.GuestConfigKey("n1", 101), "net0: virtio=BC:24:11:00:00:02,bridge=theirs\n")
+	n.Put(model.GuestConfigKey("n2", 102), "net0: virtio=BC:24:11:00:00:03,bridge=theirs\n")
 	for _, line := range []string{
 		"POST /sauh/sdn/networks name=mine", "POST /sauh/sdn/networks name=theirs",
 		"POST /sauh/sdn/networks name=admin",

@@ -4,19 +4,19 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/core/firewall"
 )
 
 func TestNodeFirewallAndLogEndpoints(t *testing.T) {
-	f := apitest.New()
-	f.Packets = []firewall.LogEntry{
+	n := demotest.New(t)
+	n.Fake.Packets = []firewall.LogEntry{
 		{Time: time.Unix(10, 0), VMID: 100, Text: "first of 100"},
 		{Time: time.Unix(20, 0), Text: "of the node"},
 		{Time: time.Unix(30, 0), VMID: 101, Text: "of 101"},
 		{Time: time.Unix(40, 0), VMID: 100, Text: "second of 100"},
 	}
-	transcript(t, "nodefirewall", f, `
+	nodeTranscript(t, "nodefirewall", n, `
 GET /cluster/firewall/rules
 PUT /cluster/firewall/options policy_in=DROP
 POST /cluster/firewall/groups group=web

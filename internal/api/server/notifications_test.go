@@ -1,21 +1,29 @@
 package server_test
 
 import (
+	"net/http/httptest"
 	"strings"
 	"testing"
 
+	agentnotify "sauh.dev/sauh/internal/agent/admin/notify"
+	"sauh.dev/sauh/internal/agent/admin/notify/notifytest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/core/notify"
 )
 
 func TestNotificationEndpoints(t *testing.T) {
-	f := apitest.New()
-	f.Notifications.Config = []byte("sendmail: mail-to-root\n\tmailto-user root@pam\n")
-	f.Notifications.State = notify.State{
+	n, hook := demotest.New(t), &notifytest.Webhook{}
+	receiver := httptest.NewServer(hook)
+	t.Cleanup(receiver.Close)
+	n.Put(agentnotify.ConfigKey, "sendmail: mail-to-root\n\tmailto-user root@pam\n")
+	n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n\tcomment at night\n")
+	n.Put(agentnotify.StateKey, string(state.MustJSON(notify.State{
 		Sender: "n2", Queue: []notify.Queued{{To: []string{"hook"}}},
 		Targets: map[string]notify.TargetStatus{"hook": {Failures: 3, FailingSince: apitest.Start, Error: "refused"}},
-	}
-	transcript(t, "notifications", f, strings.ReplaceAll(`
+	})))
+	nodeTranscript(t, "notifications", n, strings.ReplaceAll(`
 GET ~
 GET ~/endpoints
 POST ~/endpoints/webhook {"name":"hook","method":"post","url":"https://example.com/{{secrets.a}}","header":["name=X-A,value=YQ=="],"secret":["name=a,value=c2VjcmV0"]}
@@ -42,13 +50,14 @@ GET ~/matchers/all
 GET ~/matchers/none
 GET ~/targets
 GET ~/matcher-fields
-POST ~/targets/hook/test
 POST ~/targets/all/test
 DELETE ~/endpoints/webhook/hook
 DELETE ~/endpoints/sendmail/mail-to-root
 GET /sauh/notifications
 `, "~", "/cluster/notifications"))
-	srv := serve(t, f)
+	b := n.Fake.Backend() // the real doctor would examine the host
+	b.Notifications, b.Replications, b.BackupJobs = n.Backend.Notifications, n.Backend.Replications, n.Backend.BackupJobs
+	srv := serveBackend(t, b)
 	for line, want := range map[string]string{
 		"GET /cluster/notifications/matcher-field-values": `{"comment":"at night","field":"job-id","value":"100-0"}`,
 		"GET /sauh/doctor": `"reason":"target hook: refused"`,
@@ -56,5 +65,18 @@ GET /sauh/notifications
 		if got := exchange(t, srv, line); !strings.Contains(got, want) {
 			t.Errorf("no %s in %s", want, got)
 		}
+	}
+
+	// The configuration's digests depend on the URL, so the transcript cannot have the receiver's.
+	for _, line := range []string{
+		"PUT /cluster/notifications/endpoints/webhook/hook url=" + receiver.URL,
+		"POST /cluster/notifications/targets/hook/test",
+	} {
+		if got := exchange(t, srv, line); !strings.HasSuffix(got, "< 200 OK\n< {\"data\":null}\n") {
+			t.Fatal(got)
+		}
+	}
+	if got := hook.Requests(); len(got) != 1 {
+		t.Errorf("the webhook received %+v", got)
 	}
 }

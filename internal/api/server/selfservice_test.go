@@ -7,6 +7,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const school = `user:boss@pve:1:
@@ -22,19 +23,21 @@ acl:1:/sdn/zones/localnetwork/vmbr1:ada@pve:PVESDNUser:
 `
 
 func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
-	srv, f, _ := office(t, school)
+	srv, n := nodeWithUsers(t, school)
+	n.NeedQEMU()
 	want := func(who, line, answer string) {
 		t.Helper()
 		r := ask(t, srv, line, "Authorization: PVEAPIToken="+who+"@pve!tk="+tokenSecret)
+		n.Settle()
 		if !strings.Contains(r.status+" "+r.body, answer) {
 			t.Errorf("%s, %s: got %s %s, want %s", who, line, r.status, r.body, answer)
 		}
 	}
 	everything := func() (all []string) {
-		for _, n := range f.Backend().Networks.Networks() {
-			all = append(all, n.Name)
+		for _, network := range n.Backend.Networks.Networks() {
+			all = append(all, network.Name)
 		}
-		files := f.Book.Print()
+		files := testutil.Value(n.Backend.Access.Book())(t).Print()
 		return append(all, string(files[access.UsersFile]), string(files[access.PoolsFile]))
 	}
 	same := func(what string, before []string) {
@@ -68,17 +71,19 @@ func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 
 	// Not even the administrator of the pool gets around its limits.
 	want("boss", "PUT /access/acl path=/pool/class/ada&users=ada@pve&roles=Administrator", "200 OK")
-	want("boss", "PUT /pools poolid=class/ada&vms=100", "200 OK")
+	want("boss", "PUT /pools poolid=class/ada&vms=100", "cores: 1 of 2 in use, 2 more requested")
+	want("boss", "PUT /pools poolid=class/ada&vms=101", "200 OK")
 	for _, line := range []string{
-		"PUT /sauh/pools/quota poolid=class/ada&cores=9", "PUT /pools poolid=class/ada&vms=100&delete=1",
+		"PUT /sauh/pools/quota poolid=class/ada&cores=9", "PUT /pools poolid=class/ada&vms=101&delete=1",
 		"POST /sauh/pools/setup poolid=class/ada&users=ada@pve&cores=9", "DELETE /pools?poolid=class/ada",
 		"DELETE /sauh/pools/setup?poolid=class/ada",
 	} {
 		want("ada", line, "403 Permission check failed (/pool/class, Pool.Allocate)")
 	}
 
-	want("boss", "DELETE /sauh/pools/setup?poolid=class", "is not empty (contains VM 100")
-	want("boss", "PUT /pools poolid=class/ada&vms=100&delete=1", "200 OK")
+	want("boss", "DELETE /sauh/pools/setup?poolid=class", "is not empty (contains VM 101")
+	want("boss", "PUT /pools poolid=class/ada&vms=101&delete=1", "200 OK")
+	want("ada", "DELETE /nodes/n1/qemu/300", "200 OK")
 	want("boss", "POST /sauh/pools/setup poolid=class/x&users=ada@pve&bridge=vmbr1", "200 OK") // she has it already
 	want("boss", "DELETE /sauh/pools/setup?poolid=class", "200 OK")
 	same("the teardown", empty)
