@@ -16,11 +16,13 @@ import (
 // World is a backend and what is known to be in it.
 type World struct {
 	Backend server.Backend
-	Own     model.VMID // a guest of this node that has a configuration and can be started, whether or not it runs then
-	Other   model.VMID // a guest of a node that does not answer
-	Free    model.VMID // no guest
-	Storage string     // a storage that this node may use
-	Member  string     // another member
+	// Own is a VM of this node that can be started, whether or not it runs. Its replication job 0 goes to Member.
+	Own       model.VMID
+	Container model.VMID // a stopped container of this node
+	Other     model.VMID // a guest of a node that does not answer
+	Free      model.VMID // no guest
+	Storage   string     // a storage that this node may use
+	Member    string     // another member
 	// Settle returns when what was written can be read; nil if it can at once.
 	Settle func()
 }
@@ -45,6 +47,11 @@ func Run(t *testing.T, make func(t *testing.T) World) {
 		"a file of fencing methods is replaced under its digest":             testFencing,
 		"options are changed under their digest":                             testOptions,
 		"a status has every member and every resource":                       testStatus,
+		"a stopped container has no commands, files or interfaces":           testStoppedContainer,
+		"a change of users that fails changes nothing":                       testAccess,
+		"a replication job exists once, until it is removed":                 testReplication,
+		"a migration check covers the requested target":                      testMigrationCheck,
+		"unknown snapshots and storages are not found":                       testUnknownNames,
 	} {
 		t.Run(name, func(t *testing.T) { test(t, make(t)) })
 	}

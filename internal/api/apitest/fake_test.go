@@ -8,6 +8,10 @@ import (
 
 func TestTheFakeKeepsTheContract(t *testing.T) {
 	apitest.Run(t, func(*testing.T) apitest.World {
-		return apitest.World{Backend: apitest.New().Backend(), Own: 100, Other: 102, Free: 999, Storage: "nas", Member: "n2"}
+		f := apitest.New().AddContainer()
+		f.Guests[len(f.Guests)-1].Status = "stopped"
+		return apitest.World{
+			Backend: f.Backend(), Own: 100, Container: 200, Other: 102, Free: 999, Storage: "nas", Member: "n2",
+		}
 	})
 }

@@ -11,7 +11,7 @@ import (
 
 type cephRole struct{ f *Fake }
 
-// AskCeph implements api.Ceph: one of three OSDs is down, until a pool is made.
+// AskCeph implements api.Ceph: one of three OSDs is down, unless CephWhole is set.
 func (r cephRole) AskCeph(_ context.Context, question ...string) (json.RawMessage, error) {
 	return read(r.f, "Ceph.AskCeph", func() json.RawMessage {
 		what := strings.Join(question, " ")
@@ -119,7 +119,6 @@ func (r cephRole) DestroyCephOSD(ctx context.Context, id int, wipe, force bool) 
 }
 
 func (r cephRole) CreateCephPool(ctx context.Context, p api.CephPool) (string, error) {
-	r.f.Change(func() { r.f.CephWhole = true })
 	return r.f.task(ctx, "cephcreatepool", 0, false), r.f.call("Ceph.CreateCephPool", "%+v", p)
 }
 

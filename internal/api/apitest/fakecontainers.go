@@ -45,7 +45,7 @@ type containersRole struct{ f *Fake }
 func (r containersRole) running(ctx context.Context, id model.VMID) error {
 	g, err := guestsRole(r).Get(ctx, id)
 	if err == nil && g.Status != "running" {
-		err = model.Errorf(model.ErrUnavailable, "CT %d not running", id)
+		err = model.Errorf(model.ErrInvalid, "container %s is not running; start it with `sauh ct start %[1]s`", id)
 	}
 	return err
 }

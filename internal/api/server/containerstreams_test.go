@@ -104,7 +104,8 @@ func TestExecSaysWhyItCannotRun(t *testing.T) {
 	testutil.WantError(t, exec(200, iotest.ErrReader(io.ErrNoProgress)), io.ErrNoProgress,
 		"read the command's input: "+io.ErrNoProgress.Error())
 	c.n2.Change(func() { c.n2.Guests[3].Status = "stopped" })
-	testutil.WantError(t, exec(200, nil), model.ErrUnavailable, "CT 200 not running")
+	testutil.WantError(t, exec(200, nil), model.ErrInvalid,
+		"container 200 is not running; start it with `sauh ct start 200`")
 	c.n2.Change(func() { c.n2.Configs[200].Values["unprivileged"] = "0" })
 	testutil.WantError(t, exec(200, nil), model.ErrForbidden,
 		"Permission check failed (only root@pam can run commands in or copy files of privileged container 200)")
