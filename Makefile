@@ -20,7 +20,7 @@ BIN     := bin
 PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build deb iso install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure address-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-file-restore setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
+.PHONY: help build deb iso install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench figures check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure address-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-file-restore setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
 
 # scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
 RUNTESTS = $(GO) tool runtests
@@ -103,11 +103,14 @@ test-full: setup-go ## run all tests that have not passed on this commit (root; 
 	+@$(call prepare,setup-full)
 	@$(RUNTESTS) -minutes '$(MINUTES)' full '$(AREA)'
 
-bench: setup-go ## check all speed and memory targets, or selected areas: AREA=unit,migration (root; needs an idle machine)
-	@$(RUNTESTS) -list bench '$(AREA)' >/dev/null
+bench: setup-go ## check the speed and memory targets (root; hours on an idle machine); MINUTES=45, AREA=unit,migration
+	@$(RUNTESTS) -list -minutes '$(MINUTES)' bench '$(AREA)' >/dev/null
 	@$(MAKE) --no-print-directory setup-storages setup-images setup-file-restore setup-browser build
 	@scripts/setup.sh bench
-	@$(RUNTESTS) bench '$(AREA)'
+	@$(RUNTESTS) -minutes '$(MINUTES)' bench '$(AREA)'
+
+figures: setup-go ## write the results of make study and make bench into the performance page; COMMIT= if not HEAD's
+	@$(GO) run ./scripts/figures '$(COMMIT)'
 
 clean: ## remove bin/ and out/
 	rm -rf bin out
@@ -166,7 +169,7 @@ address-measure: build ## measure how soon the cluster address answers after its
 	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureMovingTheClusterAddress$$' ./test/lab
 
 api-measure: setup-go ## measure the latency of API list requests in a large cluster and with many clients
-	$(GO) test -run '^$$' -bench '^Benchmark(ResourcesOfALargeCluster|ManyClientsPoll)$$' -benchtime 10x ./internal/agent -args -absolute-targets
+	$(GO) test -run '^$$' -bench '^Benchmark(ResourcesOfALargeCluster|ManyClientsPoll)$$' -benchtime 10x ./internal/agent
 
 node-measure: build ## measure an idle agent with 20 guests, and KSM savings with ten identical guests (root)
 	$(GO) test -tags 'room measure' -timeout 15m -count=1 -v -run '^TestMeasureAnAgentAtRest$$' ./test/lab

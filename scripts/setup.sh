@@ -191,7 +191,7 @@ iso) install_missing mmdebstrap debian-archive-keyring squashfs-tools xorriso mt
 clients) lab '' $OPTIONS $TESTS fence-agents python3 $(! bookworm || echo packer); install_opentofu ;;
 study) storages $STUDY ;;
 files) file_restore ;;
-bench) install_missing fio ;;
+bench) install_missing fio postgresql ;;
 web) install_web ;;
 browser) install_missing $BROWSER; install_web ;;
 lint) install_go; install_linter ;;

@@ -2,7 +2,6 @@ package agent_test
 
 import (
 	"compress/gzip"
-	"flag"
 	"fmt"
 	"io"
 	"net/http"
@@ -19,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // get requests all resources from a server, and returns the duration and the length of the response.
@@ -65,16 +65,6 @@ func resetPeak(b *testing.B) {
 	testutil.Must(b, os.WriteFile("/proc/self/clear_refs", []byte("5"), 0o200))
 }
 
-// The targets in milliseconds depend on the machine, so only `make api-measure` checks them.
-var absoluteTargets = flag.Bool("absolute-targets", false, "also check the API's latency targets in milliseconds")
-
-func checkAbsolute(b *testing.B, what string, got, target time.Duration) {
-	b.Helper()
-	if *absoluteTargets && got > target {
-		b.Errorf("%s is %v, want at most %v", what, got, target)
-	}
-}
-
 // leastSamples is how many seconds a benchmark polls for, however short -benchtime is.
 const leastSamples = 5
 
@@ -93,7 +83,7 @@ func (c *crowded) compressionTime() time.Duration {
 }
 
 // One client polls once a second, so it shares no response with another; then right after a guest was changed. Either
-// response must be faster than compressing the list. See docs/reference/performance.md.
+// response must take at most 60 ms, and less than compressing the list. See docs/reference/performance.md.
 func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 	const mostMiB = 400
 	resetPeak(b)
@@ -135,11 +125,9 @@ func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 		b.Errorf("median %v, after a change %v; want at most the %v that compressing the list takes",
 			at(times, 0.5), at(changed, 0.5), baseline)
 	}
-	checkAbsolute(b, "the median", at(times, 0.5), 60*time.Millisecond)
-	checkAbsolute(b, "the median after a change", at(changed, 0.5), 60*time.Millisecond)
-	if peak > mostMiB {
-		b.Errorf("peak memory is %.0f MiB, want at most %d", peak, mostMiB)
-	}
+	figure.Time("api/median", at(times, 0.5)).Within(60 * time.Millisecond).Report(b)
+	figure.Time("api/median after a change", at(changed, 0.5)).Within(60 * time.Millisecond).Report(b)
+	figure.Of("api/peak memory", peak, "MiB").AtMost(mostMiB).Report(b)
 }
 
 // pollers are 200 clients of a server, each with its own connection.
@@ -181,8 +169,8 @@ func (p *pollers) poll() {
 	wg.Wait()
 }
 
-// 200 clients poll once a second. No request may fail, and the 99th percentile may be at most 200 ms above that of a
-// server that does no work.
+// 200 clients poll once a second. No request may fail, and the 99th percentile may be at most 200 ms. That of a
+// server that does no work shows how much of it is due to the machine.
 func BenchmarkManyClientsPoll(b *testing.B) {
 	resetPeak(b)
 	c := newCrowd(b, 3, 100)
@@ -206,8 +194,5 @@ func BenchmarkManyClientsPoll(b *testing.B) {
 	b.ReportMetric(p99.Seconds()*1000, "p99-ms")
 	b.ReportMetric(baseline.Seconds()*1000, "baseline-p99-ms")
 	b.ReportMetric(peak, "peak-MiB")
-	checkAbsolute(b, "the 99th percentile", p99, 200*time.Millisecond)
-	if p99 > baseline+200*time.Millisecond {
-		b.Errorf("the 99th percentile is %v, and %v without any work; want at most 200ms more", p99, baseline)
-	}
+	figure.Time("api/99th percentile", p99).Within(200 * time.Millisecond).Report(b)
 }

@@ -3,10 +3,13 @@ package testutil
 import (
 	"testing"
 	"time"
+
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // Ratio benchmarks work and fails if it takes more than limit times as long as baseline. The two run alternately and
-// the fastest run of each counts, so the result depends little on the machine's speed and load.
+// the fastest run of each counts, so the result depends little on the machine's speed and load. The figure has
+// the benchmark's name.
 func Ratio(b *testing.B, limit float64, baseline, work func()) {
 	b.Helper()
 	timed := func(f func()) time.Duration {
@@ -21,9 +24,6 @@ func Ratio(b *testing.B, limit float64, baseline, work func()) {
 		b.StartTimer()
 		took = min(took, timed(work))
 	}
-	ratio := float64(took) / float64(base)
-	b.ReportMetric(ratio, "x-baseline")
-	if ratio > limit {
-		b.Errorf("took %v, %.1f times the baseline of %v; the target is at most %g times", took, ratio, base, limit)
-	}
+	b.ReportMetric(float64(took)/float64(base), "x-baseline")
+	figure.Time(b.Name(), took).Against(figure.MS(base)).AtMost(limit).Report(b)
 }

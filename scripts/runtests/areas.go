@@ -76,6 +76,8 @@ func measuredArea(f testFile) string {
 	switch {
 	case f.dir == "./test/stock":
 		return "stock"
+	case f.name == "measure":
+		return "ha"
 	case strings.HasPrefix(f.name, "web"):
 		return "web"
 	}

@@ -5,7 +5,7 @@
 //	runtests test            unit tests but the slow ones, a short simulation and the core lab tests
 //	runtests race [AREA...]  those unit tests with the race detector
 //	runtests full [AREA...]  everything that has not passed on this revision, or the given areas
-//	runtests bench [AREA...] speed and memory targets
+//	runtests bench [AREA...] the benchmarks that have not finished on this revision, or the given areas
 //
 // With -list it prints the steps instead of running them. Start reading in tiers.go.
 package main
@@ -27,7 +27,7 @@ import (
 
 func main() {
 	list := flag.Bool("list", false, "print the steps instead of running them")
-	minutes := flag.String("minutes", "", "time budget of the full tier")
+	minutes := flag.String("minutes", "", "time budget of the tiers full and bench")
 	flag.Parse()
 	if flag.NArg() == 0 {
 		exit(2, fmt.Errorf("name a tier: %s", tierNames))
@@ -62,8 +62,8 @@ func main() {
 	}
 	r := newReport(os.Stdout, log)
 	var notes []string
-	if tier == "full" {
-		if notes, err = runFull(ctx, src, p, len(areas) > 0, budget, r); err != nil {
+	if tier == "full" || tier == "bench" {
+		if notes, err = runAreas(ctx, src, tier, p, len(areas) > 0, budget, r); err != nil {
 			exit(1, err)
 		}
 	} else {
@@ -80,23 +80,32 @@ func main() {
 	}
 }
 
-// runFull runs the areas of the plan, and returns the notes for the summary. A budget of zero is no limit.
-func runFull(ctx context.Context, src source, p plan, named bool, budget time.Duration, r *report) ([]string, error) {
-	h := history{filepath.Join("out", "test", "results"), revision(ctx)}
+// runAreas runs the areas of the plan, and returns the notes for the summary. A budget of zero is no limit.
+func runAreas(
+	ctx context.Context, src source, tier string, p plan, named bool, budget time.Duration, r *report,
+) ([]string, error) {
+	h, all := history{dir: filepath.Join("out", "test", "results"), revision: revision(ctx)}, fullAreas(src)
+	if tier == "bench" {
+		h.dir, h.measures, h.keepFailed, all = filepath.Join("out", "test", "bench"), true, !named, benchAreas(src)
+	}
 	if os.MkdirAll(h.dir, 0o755) != nil || unix.Access(h.dir, unix.W_OK) != nil { // as in createLog
 		var err error
 		if h.dir, err = os.MkdirTemp("", "sauh-results-"); err != nil {
 			return nil, err
 		}
 	}
-	resume := budget > 0 || !named && len(h.due(p.areas)) > 0
+	due := len(h.due(p.areas)) > 0
+	resume := budget > 0 || !named && (due || h.measures) // hours of figures are replaced only on request
 	if budget > 0 {
 		var cancel context.CancelFunc
 		ctx, cancel = context.WithTimeoutCause(ctx, budget, errOutOfTime)
 		defer cancel()
 	}
 	err := h.run(ctx, p.areas, resume, r)
-	notes := h.status(fullAreas(src))
+	notes := h.status(all)
+	if h.keepFailed && !due {
+		notes = append(notes, "All areas have finished on this revision. To repeat one, name it, as in AREA=unit.")
+	}
 	if ctx.Err() != nil && resume {
 		notes = append(notes, fmt.Sprintf("Stopped: %v. Run the same command again to continue.", context.Cause(ctx)))
 	}
@@ -123,8 +132,8 @@ func parseBudget(minutes, tier string) (time.Duration, error) {
 	switch {
 	case minutes == "":
 		return 0, nil
-	case tier != "full":
-		return 0, fmt.Errorf("only make test-full takes a time budget: omit MINUTES")
+	case tier != "full" && tier != "bench":
+		return 0, fmt.Errorf("only make test-full and make bench take a time budget: omit MINUTES")
 	case err != nil || n == 0:
 		return 0, fmt.Errorf("MINUTES=%s is not a time budget: use a whole number, as in MINUTES=45", minutes)
 	}

@@ -26,6 +26,8 @@ const (
 // record is the result of one area on one revision.
 type record struct {
 	Outcome string `json:"outcome"`
+	// Finished: the area's last run reached its end, whatever the outcome.
+	Finished bool `json:"finished,omitempty"`
 	// Turn orders the areas: it is when the area last finished, or last had a whole run without getting further.
 	Turn time.Time `json:"turn,omitzero"`
 	// Completed are the lab tests that passed. A resumed area does not repeat them.
@@ -35,7 +37,13 @@ type record struct {
 }
 
 // history is a directory with the files REVISION/AREA.json and REVISION/AREA.log.
-type history struct{ dir, revision string }
+type history struct {
+	dir, revision string
+	// measures: the areas are benchmarks, and also write REVISION/AREA.figures.
+	measures bool
+	// keepFailed does not repeat a finished area that failed. A missed target is a result too.
+	keepFailed bool
+}
 
 // revision names the state of the work tree: the commit, and a hash of uncommitted changes if there are any.
 func revision(ctx context.Context) string {
@@ -89,7 +97,10 @@ func (h history) lastTurn(area string) time.Time {
 
 // due returns the areas that have not passed on this revision, the stalest first.
 func (h history) due(areas []area) []area {
-	areas = slices.DeleteFunc(slices.Clone(areas), func(a area) bool { return h.read(a.name).Outcome == passed })
+	areas = slices.DeleteFunc(slices.Clone(areas), func(a area) bool {
+		rec := h.read(a.name)
+		return rec.Outcome == passed || h.keepFailed && rec.Finished
+	})
 	slices.SortStableFunc(areas, func(a, b area) int { return h.lastTurn(a.name).Compare(h.lastTurn(b.name)) })
 	return areas
 }
@@ -107,15 +118,18 @@ func (h history) run(ctx context.Context, areas []area, resume bool, r *report) 
 			}
 		}
 	}
+	todo := areas
 	if resume {
-		areas = h.due(areas)
+		todo = h.due(areas)
 	}
-	for i, a := range areas {
+	for i, a := range todo {
 		if ctx.Err() == nil {
 			if err := h.runArea(ctx, a, i == 0, r); err != nil {
 				return err
 			}
 		}
+	}
+	for _, a := range areas {
 		if r.ok() && h.read(a.name).Outcome == failed {
 			r.failed = append(r.failed, result{id{pkg: "area " + a.name}, "failed in an earlier run: " + h.path(a.name, ".log")})
 		}
@@ -137,14 +151,19 @@ func (h history) runArea(ctx context.Context, a area, first bool, r *report) err
 	if a.without != nil && before > 0 {
 		steps = a.without(rec.Completed)
 	}
+	run := runSteps
+	if h.measures {
+		run = h.measure(a)
+	}
 	rec.Skipped = 0
-	for _, p := range runSteps(ctx, steps, r) {
+	for _, p := range run(ctx, steps, r) {
 		rec.Skipped += len(p.own.skipped)
 		// If the package itself failed, any of its tests may be the cause.
 		if !slices.ContainsFunc(p.own.failed, func(f result) bool { return f.test == "" }) {
 			rec.Completed = append(rec.Completed, p.completed...)
 		}
 	}
+	rec.Finished = ctx.Err() == nil
 	switch outOfTime := errors.Is(context.Cause(ctx), errOutOfTime); {
 	case ctx.Err() == nil && len(r.failed) == failures:
 		rec.Outcome, rec.Turn = passed, time.Now()

@@ -30,7 +30,7 @@ func fakeArea(name string, hang *string, tests ...string) area {
 		}
 		return []step{{name: name, argv: []string{"sh", "-c", script}, events: true, perTest: true, total: total}}
 	}
-	return area{name, without(nil), without}
+	return area{name: name, steps: without(nil), without: without}
 }
 
 // watcher collects the tests that ended, and uses up the time budget when a test hangs.
@@ -69,7 +69,7 @@ func TestAFullRunContinuesWhereItStoppedAndTakesTheStalestAreaFirst(t *testing.T
 		}
 		ctx, cancel := context.WithCancelCause(t.Context())
 		w := &watcher{cancel: cancel}
-		h, r := history{dir, tt.revision}, newReport(w, io.Discard)
+		h, r := history{dir: dir, revision: tt.revision}, newReport(w, io.Discard)
 		testutil.Must(t, h.run(ctx, areas, tt.resume, r))
 		var status []string
 		for _, line := range h.status(areas)[1:] {
@@ -87,7 +87,7 @@ func TestAFullRunContinuesWhereItStoppedAndTakesTheStalestAreaFirst(t *testing.T
 func TestAnAreaWhosePackageFailedRunsAllItsTestsAgain(t *testing.T) {
 	a := fakeArea("a", new(""), "TestA")
 	a.steps[0].argv[2] += `echo '{"Action":"fail","Package":"m"}'`
-	h := history{t.TempDir(), "one"}
+	h := history{dir: t.TempDir(), revision: "one"}
 	for range 2 {
 		r := newReport(io.Discard, io.Discard)
 		if err := h.run(t.Context(), []area{a}, true, r); err != nil || r.passed != 1 || h.read("a").Outcome != failed {

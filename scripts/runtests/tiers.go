@@ -3,6 +3,7 @@ package main
 import (
 	"cmp"
 	"fmt"
+	"io"
 	"os"
 	"runtime"
 	"slices"
@@ -54,6 +55,8 @@ type area struct {
 	steps []step
 	// without returns the steps without these tests. It is nil if the area can only run as a whole.
 	without func(tests []string) []step
+	// collect, unless nil, adds the results of steps that report no figures themselves to the area's file of figures.
+	collect func(figures string, out io.Writer) error
 }
 
 func planTier(src source, m machine, tier string, areas []string) (plan, error) {
@@ -174,33 +177,9 @@ func fullAreas(src source) []area {
 			}
 			return []step{s}
 		}
-		all = append(all, area{a.name, without(nil), without})
+		all = append(all, area{name: a.name, steps: without(nil), without: without})
 	}
 	return all
-}
-
-func benchAreas(src source) []area {
-	backupDirs := []string{"./test/backup", "./internal/backup/repo"}
-	dirs := src.where(func(f testFile) bool {
-		return isUnitTest(f) && len(f.benchmarks) > 0 && !slices.Contains(backupDirs, f.dir)
-	}).dirs()
-	unit := goTest("benchmarks", dirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", ".")
-	unit.verbose = true
-	all := []area{{name: "unit", steps: []step{unit}}}
-	for _, name := range []string{"lab", "web", "stock"} {
-		files := src.where(func(f testFile) bool { return f.tagged("measure") && measuredArea(f) == name })
-		s := labStep("measurements: "+name, files, files.tests())
-		s.verbose = true
-		all = append(all, area{name: name, steps: []step{s}})
-	}
-	for _, name := range []string{"migration", "storage", "containers"} {
-		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
-		all = append(all, area{name: name, steps: []step{{name: "sauh bench " + name, argv: argv, verbose: true}}})
-	}
-	backup := goTest("backup benchmarks", backupDirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", ".",
-		"-benchtime", "1x")
-	backup.verbose = true
-	return append(all, area{name: "backup", steps: []step{backup}})
 }
 
 // unitTests runs more packages at once than there are cores, because they often wait for processes and timers.

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // The targets.
@@ -44,12 +45,14 @@ func BenchmarkLargeDisk(b *testing.B) {
 		p := newPlace(b, d, false)
 		p.full()
 		p.verify()
+		p.reportMemory("archive")
 	})
 	b.Run("incremental", func(b *testing.B) {
 		p := newPlace(b, d, true)
 		p.full()
 		p.incremental()
 		p.verify()
+		p.reportMemory("repository")
 	})
 }
 
@@ -102,6 +105,15 @@ func (p *place) measure(what string, operation func() error) float64 {
 	return seconds
 }
 
+func (p *place) reportMemory(kind string) {
+	target := fmt.Sprintf("< %d MiB", maxMemoryMiB)
+	figure.Of("backup/memory/"+kind, p.peakMiB, "MiB").Want(target, !p.b.Failed()).Report(p.b)
+}
+
+func inSeconds(name string, seconds float64) figure.Figure {
+	return figure.Of(name, 1000*seconds, "ms")
+}
+
 func mark(n int) string { return fmt.Sprint("backup-", n) }
 
 func (p *place) backup(what string, e backup.Export) float64 {
@@ -145,15 +157,16 @@ func (p *place) verify() {
 }
 
 // restore checks that the latest backup equals the disk.
-func (p *place) restore() {
+func (p *place) restore(kind string) {
 	path := filepath.Join(p.b.TempDir(), "restored.raw")
 	run(p.b, "qemu-img", "create", "-f", "raw", path, fmt.Sprint(p.disk.sizeMiB, "M"))
-	p.measure("restore", func() error {
+	seconds := p.measure("restore", func() error {
 		return p.engine.Restore(p.b.Context(), p.at, p.latest.Info.Name, backup.RestoreRequest{
 			Volumes: map[string]backup.Volume{device: {Path: path, Format: "raw"}},
 		})
 	})
 	run(p.b, "cmp", path, p.disk.raw)
+	inSeconds("backup/restore/"+kind, seconds).Report(p.b)
 }
 
 func (p *place) compareWithZstd() {
@@ -165,15 +178,12 @@ func (p *place) compareWithZstd() {
 		testutil.Must(b, os.Remove(compressed)) // zstd does not flush it, and that must not delay the backup
 		ours = min(ours, p.full())
 	}
-	p.restore()
+	p.restore("archive")
 	b.ReportMetric(float64(p.latest.Stored)/mib, "sauh-MiB")
 	b.ReportMetric(ours, "sauh-s")
 	b.ReportMetric(theirs, "zstd-s")
 	b.ReportMetric(ours/theirs, "x-zstd")
-	if ours > maxTimesZstd*theirs {
-		b.Errorf("took %.2f s, %.2f times the %.2f s of zstd -1; the target is at most %g times",
-			ours, ours/theirs, theirs, maxTimesZstd)
-	}
+	inSeconds("backup/archive", ours).Against(1000 * theirs).AtMost(maxTimesZstd).Report(b)
 }
 
 func (p *place) compareWithRestic() {
@@ -183,21 +193,18 @@ func (p *place) compareWithRestic() {
 	b.Setenv("RESTIC_PASSWORD", password)
 	run(b, "restic", "init")
 	restic := func() { run(b, "restic", "backup", p.disk.raw) }
-	b.ReportMetric(timed(restic), "restic-full-s")
-	b.ReportMetric(p.full(), "sauh-full-s")
+	theirFirst := timed(restic)
+	inSeconds("backup/first", p.full()).Against(1000 * theirFirst).Report(b)
 	ours, theirs := math.Inf(1), math.Inf(1)
 	for range rounds {
 		ours = min(ours, p.incremental())
 		theirs = min(theirs, timed(restic))
 	}
-	p.restore()
+	p.restore("repository")
 	b.ReportMetric(float64(p.latest.Read)/mib, "read-MiB")
 	b.ReportMetric(float64(p.latest.Stored)/mib, "stored-MiB")
 	b.ReportMetric(ours, "sauh-s")
 	b.ReportMetric(theirs, "restic-s")
 	b.ReportMetric(theirs/ours, "x-faster")
-	if theirs < minFasterThanRestic*ours {
-		b.Errorf("took %.2f s, which is %.1f times faster than the %.2f s of restic; the target is at least %d times",
-			ours, theirs/ours, theirs, minFasterThanRestic)
-	}
+	inSeconds("backup/incremental", ours).Against(1000 * theirs).AtMost(1.0 / minFasterThanRestic).Report(b)
 }

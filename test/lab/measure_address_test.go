@@ -12,6 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // After a power cut, the cluster address must answer again no later than an HA guest of the same node.
@@ -26,6 +27,7 @@ func TestMeasureMovingTheClusterAddress(t *testing.T) {
 			r.Must("n1", "cluster address set "+lab.FloatingAddress)
 			f := r.useAddress()
 			g := r.Guest(100).On("n1").Protected()
+			var addressTimes, guestTimes Timing
 			for range runs {
 				holder := f.movesFrom("", "the last run")
 				if row, _ := g.Find(); row.Node != holder {
@@ -40,6 +42,8 @@ func TestMeasureMovingTheClusterAddress(t *testing.T) {
 				guest, address := time.Since(cut), (<-answered).Sub(cut)
 				fmt.Printf("%s: the address answers after %v; QEMU starts after %v, and its guest answers after %v\n", fencing,
 					address.Round(10*time.Millisecond), started.Round(10*time.Millisecond), guest.Round(10*time.Millisecond))
+				addressTimes.Values = append(addressTimes.Values, address)
+				guestTimes.Values = append(guestTimes.Values, guest)
 				if address > guest {
 					t.Errorf("the address answers %v after the guest", address-guest)
 				}
@@ -54,6 +58,10 @@ func TestMeasureMovingTheClusterAddress(t *testing.T) {
 					return err
 				})
 			}
+			address, _ := addressTimes.Median()
+			guest, _ := guestTimes.Median()
+			figure.Time("address/"+fencing, address).Against(figure.MS(guest)).
+				Want("≤ 1 × in each run", !t.Failed()).Report(t)
 		})
 	}
 }

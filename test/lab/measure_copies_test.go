@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil/figure"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -92,9 +93,7 @@ func TestMeasureCopiesOfImages(t *testing.T) {
 	slices.Sort(took)
 	slices.Sort(commands)
 	t.Logf("1 MiB of 1 GiB: a cycle takes %v (%v to %v), the command %v; target %v", took[cycles/2], took[0], took[cycles-1], commands[cycles/2].Round(time.Millisecond), most)
-	if took[cycles/2] > most {
-		t.Error("a cycle takes too long")
-	}
+	figure.Time("replica/sync", took[cycles/2]).Within(most).Report(t)
 
 	r.Must("n1", "replication remove 149-0 --keep")
 	r.Eventually("the job is removed", patience, func() error {
@@ -111,9 +110,7 @@ func TestMeasureCopiesOfImages(t *testing.T) {
 	slices.Sort(ages)
 	t.Logf("%d MiB/s: the copy is %v old at the median, %v at most; %d cycles in %v; target %v",
 		rate, ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond), synced, span, oldest)
-	if ages[len(ages)-1] > oldest {
-		t.Error("the copy gets too old")
-	}
+	figure.Time("replica/age", ages[len(ages)-1]).Within(oldest).Report(t)
 	r.Must("n1", "replication remove 149-0 --force")
 	r.Must("n1", "vm stop 149")
 	r.Must("n1", "vm destroy 149")

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // creation is what became of one request to create a guest.
@@ -71,9 +72,7 @@ func TestMeasureCreatingManyGuests(t *testing.T) {
 		all := slices.Sorted(slices.Values(ratios[name]))
 		median := all[len(all)/2]
 		fmt.Printf("%s: the last 300 guests cost %.2f times as much as the first; all runs: %.2f\n", name, median, all)
-		if median > most {
-			t.Errorf("%s grew %.2f times, want at most %.1f", name, median, most)
-		}
+		figure.Of("creation/"+name, median, "×").AtMost(most).Report(t)
 	}
 }
 

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // watcher is one of the programs that ask a node for all resources, over a connection of its own.
@@ -133,7 +134,9 @@ func TestMeasureManyClients(t *testing.T) {
 	for _, n := range r.names {
 		fmt.Printf("most memory of %s's agent with its store: %.0f MiB\n", n, r.peakMiB(n))
 	}
-	if at(0.99) > limit || len(failed) > 0 {
-		t.Errorf("want p99 <= %v and no error; errors: %v", limit, failed[:min(3, len(failed))])
+	if len(failed) > 0 {
+		t.Errorf("requests failed: %v", failed[:min(3, len(failed))])
 	}
+	target := "≤ " + figure.Format(figure.MS(limit), "ms") + ", no error"
+	figure.Time("clients/99th percentile", at(0.99)).Want(target, at(0.99) <= limit && len(failed) == 0).Report(t)
 }

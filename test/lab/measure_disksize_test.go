@@ -11,6 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // sizedGuest is a VM with a large, sparse disk on local storage.
@@ -107,12 +108,8 @@ func measureDiskSizes(t *testing.T, format string) {
 		for range runs {
 			small, large = append(small, op.run(guests[0])), append(large, op.run(guests[1]))
 		}
-		ratio := float64(slices.Min(large)) / float64(slices.Min(small))
-		t.Logf("%s: 100 GiB %v, 1 TiB %v, ratio %.2f", op.name,
-			slices.Min(small).Round(time.Millisecond), slices.Min(large).Round(time.Millisecond), ratio)
-		if ratio > ratioLimit {
-			t.Errorf("%s: the ratio exceeds %d", op.name, ratioLimit)
-		}
+		figure.Time("disk size/"+format+"/"+op.name, slices.Min(large)).Against(figure.MS(slices.Min(small))).
+			AtMost(ratioLimit).Report(t)
 	}
 	for _, node := range r.names {
 		mib := int(r.agentCounters(node, "status", "VmHWM:")[0] / 1024)

@@ -4,13 +4,14 @@ package labtest
 
 import (
 	"encoding/json"
-	"fmt"
 	"net"
 	"os"
 	"path/filepath"
 	"slices"
 	"testing"
 	"time"
+
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // TestMeasureFiles holds the configuration's files to their targets, beside what the disk and the network take in the same run.
@@ -37,15 +38,14 @@ func TestMeasureFiles(t *testing.T) {
 		return took
 	}
 	row := func(what string, took, limit time.Duration) {
-		verdict := "pass"
-		switch {
-		case limit == 0:
-			verdict = ""
-		case took > limit || took == 0:
-			verdict = "FAIL"
-			t.Fail()
+		f := figure.Time("files/"+what, took)
+		if limit > 0 {
+			f = f.Within(limit)
 		}
-		fmt.Printf("%-50s %10v  target %8v  %s\n", what, took.Round(time.Microsecond), limit, verdict)
+		if took == 0 {
+			f.Unmeasured, f.Missed = true, limit > 0
+		}
+		f.Report(t)
 	}
 	at := func(of []time.Duration, q float64) time.Duration {
 		return slices.Sorted(slices.Values(of))[int(q*float64(len(of)-1))]

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/figure"
 	"sauh.dev/sauh/internal/vm/osimage"
 )
 
@@ -44,9 +45,9 @@ func TestMeasureLaunchingAContainer(t *testing.T) {
 	median := func(all []time.Duration) time.Duration { return slices.Sorted(slices.Values(all))[len(all)/2] }
 	launch, restart := median(launches), median(restarts)
 	fmt.Printf("until SSH answers: launch %v, restart %v; all runs: %v and %v\n", launch, restart, launches, restarts)
-	if launch > restart+allowance {
-		t.Errorf("a launch takes %v longer than a restart, want at most %v", launch-restart, allowance)
-	}
+	target := "≤ " + figure.Format(figure.MS(allowance), "ms") + " more"
+	figure.Time("launch/container", launch).Against(figure.MS(restart)).
+		Want(target, launch <= restart+allowance).Report(t)
 }
 
 // answers reports whether the guest's port forward leads to an SSH server now.

@@ -10,6 +10,8 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // idleCost is what an idle agent uses.
@@ -22,8 +24,9 @@ type idleCost struct {
 // What an idle agent costs in clusters of 3, 8 and 32 nodes: the medians of the voters and of the other nodes.
 func TestMeasureIdleNodesByClusterSize(t *testing.T) {
 	nonVoter := map[int]idleCost{}
-	for _, size := range []int{3, 8, 32} {
-		t.Run(strconv.Itoa(size), func(t *testing.T) {
+	for _, name := range []string{"3", "8", "32"} {
+		t.Run(name, func(t *testing.T) {
+			size, _ := strconv.Atoi(name)
 			r := sized(t, size)
 			r.waitOut(20 * time.Second)
 			costs, voting := r.idleCosts(30*time.Second), r.voters("n1")
@@ -31,18 +34,27 @@ func TestMeasureIdleNodesByClusterSize(t *testing.T) {
 			for n, c := range costs {
 				byRole[slices.Contains(voting, n)] = append(byRole[slices.Contains(voting, n)], c)
 			}
-			t.Logf("%d nodes, voter: %v; leader: %v", size, medianCost(byRole[true]), costs[r.Cluster("n1").Leader])
+			t.Logf("%d nodes, leader: %v", size, costs[r.Cluster("n1").Leader])
+			medianCost(byRole[true]).report(t, "size/"+name+"/voter")
 			if others := byRole[false]; len(others) > 0 {
 				nonVoter[size] = medianCost(others)
-				t.Logf("%d nodes, non-voter: %v", size, nonVoter[size])
+				nonVoter[size].report(t, "size/"+name+"/non-voter")
 			}
 		})
 	}
 	small, large := nonVoter[8], nonVoter[32]
-	t.Logf("a non-voter uses %.2f times as much CPU with 32 nodes as with 8", large.cpu/small.cpu)
-	if large.memory > 150 || !(large.cpu <= 3*small.cpu) {
-		t.Errorf("with 32 nodes a non-voter uses %v; want at most 150 MiB and three times the CPU of %v", large, small)
+	if small.cpu == 0 || large.cpu == 0 {
+		t.Fatal("the targets need the non-voters of 8 and of 32 nodes")
 	}
+	figure.Of("size/growth of CPU", large.cpu/small.cpu, "×").AtMost(3).Report(t)
+	figure.Of("size/32/non-voter/memory", large.memory, "MiB").AtMost(150).Report(t)
+}
+
+func (c idleCost) report(t *testing.T, name string) {
+	t.Helper()
+	figure.Of(name+"/CPU", c.cpu, "%").Report(t)
+	figure.Of(name+"/memory", c.memory, "MiB").Report(t)
+	figure.Of(name+"/traffic", c.traffic, "KiB/s").Report(t)
 }
 
 func (c idleCost) String() string {

@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	labguest "sauh.dev/sauh/internal/lab/guest"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // agentMiB is the resident memory of the agents on n1 and n2, with their child processes.
@@ -66,15 +67,10 @@ func TestMeasureSynchronousReplication(t *testing.T) {
 		t.Fatalf("the job is %+v", job)
 	}
 	t.Logf("local %+v\nreplicated %+v\nreplicated beside Ceph %+v\nCeph %+v", s[0], s[1], c[0], c[1])
-	check := func(what string, value float64, ok bool) {
-		if t.Logf("%s: %.2f", what, value); !ok {
-			t.Errorf("%s misses its target", what)
-		}
-	}
-	flushed, read := s[1].SyncWriteMS/s[0].SyncWriteMS, s[1].ReadMiBPS/s[0].ReadMiBPS
-	written := c[0].WriteMiBPS / c[1].WriteMiBPS
-	check("time of a flushed 4 KiB write, against local", flushed, flushed <= 2.5)
-	check("sequential reads, against local", read, read >= 0.9)
-	check("sequential writes, against Ceph", written, written > 1)
-	check("additional MiB on both nodes", extra, extra <= 50)
+	figure.Of("sync/flushed write", s[1].SyncWriteMS, "ms").Against(s[0].SyncWriteMS).AtMost(2.5).Report(t)
+	figure.Of("sync/read", s[1].ReadMiBPS, "MiB/s").Against(s[0].ReadMiBPS).AtLeast(0.9).Report(t)
+	figure.Of("sync/write", s[1].WriteMiBPS, "MiB/s").Against(s[0].WriteMiBPS).Report(t)
+	figure.Of("sync/write against Ceph", c[0].WriteMiBPS, "MiB/s").Against(c[1].WriteMiBPS).
+		Want("> 1 ×", c[0].WriteMiBPS > c[1].WriteMiBPS).Report(t)
+	figure.Of("sync/memory", extra, "MiB").AtMost(50).Report(t)
 }

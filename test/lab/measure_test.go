@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/study/journal"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 var (
@@ -74,9 +75,22 @@ func TestMeasureHighAvailability(t *testing.T) {
 		m.make(t, rw)
 	}
 	m.leave()
+	for _, rw := range m.rows {
+		timingFigure(m.timings[rw.name]).Report(t)
+	}
 	if err := m.report(); err != nil {
 		t.Fatal(err)
 	}
+}
+
+// timingFigure is the row for the performance page, which states the conditions of all rows once.
+func timingFigure(t *Timing) figure.Figure {
+	median, measured := t.Median()
+	limitOnly := *t
+	limitOnly.Conditions = ""
+	f := figure.Time("ha/"+t.Name, median).Want(limitOnly.Target(), t.Pass())
+	f.What, f.Runs, f.Unmeasured = t.What, len(t.Values), !measured
+	return f
 }
 
 // choose picks rows by name, with those that they are compared with, in the order of the table.

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // What an agent and its guard cost while nothing happens, on a node with 20 guests that halt in their firmware.
@@ -50,8 +51,8 @@ func TestMeasureAnAgentAtRest(t *testing.T) {
 		return cost
 	}
 	for _, n := range r.names {
-		if both := percent(n, agentUnit) + percent(n, guardUnit); n == "n2" && both > most {
-			t.Errorf("together %.2f %% on n2, want at most %.1f: was the machine quiet?", both, most)
+		if both := percent(n, agentUnit) + percent(n, guardUnit); n == "n2" {
+			figure.Of("idle/CPU", both, "%").AtMost(most).Report(t)
 		}
 	}
 }

@@ -2,7 +2,11 @@
 
 package stock
 
-import "testing"
+import (
+	"testing"
+
+	"sauh.dev/sauh/internal/testutil/figure"
+)
 
 // The baseline is a plain `go build` with an empty build cache, and with the modules already downloaded.
 func TestMeasureTheFirstRun(t *testing.T) {
@@ -14,9 +18,6 @@ func TestMeasureTheFirstRun(t *testing.T) {
 		command        string
 		seconds, limit float64
 	}{{"make up", up.Seconds(), 2}, {"make test", test.Seconds(), 4}} {
-		t.Logf("%s: %.0f s, %.2f times the %.0f s of a cold build", c.command, c.seconds, c.seconds/build, build)
-		if c.seconds > c.limit*build {
-			t.Errorf("%s must take at most %g times a cold build", c.command, c.limit)
-		}
+		figure.Of("first run/"+c.command, 1000*c.seconds, "ms").Against(1000 * build).AtMost(c.limit).Report(t)
 	}
 }

@@ -1,5 +1,7 @@
 // Measures how fast the guest list and the resource tree respond with 5,000 guests, and with 50 for comparison. Only
 // the two lists of guests are mocked. They are polled as usual, and the usage of every guest changes each time.
+import { appendFileSync } from "node:fs";
+
 import type { Locator, Page } from "@playwright/test";
 
 import { expect, test } from "./support";
@@ -136,7 +138,14 @@ test(`the list and the tree respond within ${targetMs} ms with ${many} guests`, 
       [`over ${targetMs} ms`]: times.filter((ms) => ms >= targetMs).length,
     };
     // The browser shares its CPUs with the lab, so single samples can be late for reasons outside the page.
-    expect.soft(times[samples * 0.9 - 1], `${name}, 90th percentile in ms`).toBeLessThan(targetMs);
+    const p90 = times[samples * 0.9 - 1];
+    expect.soft(p90, `${name}, 90th percentile in ms`).toBeLessThan(targetMs);
+    // The format is that of internal/testutil/figure.
+    const figure = {
+      ...{ name: "web/" + name, value: median(times), unit: "ms", baseline: median(small.get(name)) },
+      ...{ target: `90th percentile < ${targetMs} ms`, missed: p90 >= targetMs },
+    };
+    if (process.env.SAUH_FIGURES) appendFileSync(process.env.SAUH_FIGURES, JSON.stringify(figure) + "\n");
   }
   console.log(`Milliseconds to the next painted frame, ${samples} samples each:`);
   console.table(table);

@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/backup/repo/repotest"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 func TestAReadAfterCloseFailsAndIsNotDamage(t *testing.T) {
@@ -73,7 +74,9 @@ func TestRestoringOneFileReadsLittleOfABackup(t *testing.T) {
 
 // BenchmarkRestoreOneFile needs free space for twice the size.
 func BenchmarkRestoreOneFile(b *testing.B) {
-	b.ReportMetric(restoreOneFile(b, *singleFileMiB), "%-read")
+	percent := restoreOneFile(b, *singleFileMiB)
+	figure.Of("backup/one file", percent, "%").Want("< 5 %", !b.Failed()).Report(b)
+	b.ReportMetric(percent, "%-read")
 	b.ReportMetric(0, "ns/op") // it would include the preparation
 }
 

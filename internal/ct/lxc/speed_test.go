@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // benchVolume returns a raw volume whose file system needs no further initialization.
@@ -95,11 +96,7 @@ func compare(b *testing.B, what string, target float64, own, baseline func() flo
 	}
 	slices.Sort(owns)
 	slices.Sort(baselines)
-	text := fmt.Sprintf("%s: %.0f against %.0f, ratio %.2f, target %g", what, owns[1], baselines[1], owns[1]/baselines[1],
-		target)
-	if fmt.Println(text); owns[1] < target*baselines[1] {
-		b.Error("missed: " + text)
-	}
+	figure.Of("volume/"+what, owns[1], "").Against(baselines[1]).AtLeast(target).Report(b)
 }
 
 // The baseline is ext4 on a loop device with direct I/O, on the same storage. The workloads run outside the container,
@@ -137,7 +134,7 @@ func BenchmarkVolume(b *testing.B) {
 			return 0
 		})
 		for _, pattern := range []string{"randread", "randwrite"} {
-			compare(b, pattern+" with 2 ms of latency, depth 32 against 1", 16,
+			compare(b, "2 ms of latency, depth 32 against 1/"+pattern, 16,
 				func() float64 { return fio(b, dir, pattern, "4k", 32) }, func() float64 { return fio(b, dir, pattern, "4k", 1) })
 		}
 	})
@@ -152,7 +149,5 @@ func BenchmarkVolume(b *testing.B) {
 		fmt.Printf("memory (PSS) of the %s after these workloads: %.1f MiB\n", name, mib)
 		total += mib
 	}
-	if total > limitMiB {
-		b.Errorf("missed: %.1f MiB of memory, target %d", total, limitMiB)
-	}
+	figure.Of("volume/memory", total, "MiB").AtMost(limitMiB).Report(b)
 }

@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/testutil/figure"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -24,9 +25,7 @@ func BenchmarkChangeOfOwner(b *testing.B) {
 	b.ReportMetric(0, "ns/op") // mostly the start of QEMU
 	b.ReportMetric(got, "downtime-ms")
 	b.ReportMetric(baseline, "baseline-ms")
-	if got > baseline+100 {
-		b.Errorf("downtime is %.1f ms, and %.1f ms without the change of owner; want at most 100 ms more", got, baseline)
-	}
+	figure.Of("migration/pause", got, "ms").Against(baseline).Want("≤ 100 ms more", got <= baseline+100).Report(b)
 }
 
 // first returns QEMU's time of the first event of that name, as soon as there is one.

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"testing"
 	"time"
+
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
 // These benchmarks measure what faults cost the writers. Their limits follow from the store's timeouts and etcd's
@@ -68,7 +70,8 @@ func baseline(b *testing.B) (r *room, slowest time.Duration, rate float64) {
 }
 
 // reportStall replaces the time per iteration, which is mostly waiting, by the stall that the writers saw.
-func reportStall(b *testing.B, stall, baseline time.Duration) {
+func reportStall(b *testing.B, name, target string, stall, baseline time.Duration) {
+	figure.Time("store/"+name, stall).Want(target, !b.Failed()).Report(b)
 	b.ReportMetric(0, "ns/op")
 	b.ReportMetric(stall.Seconds()*1000, "stall-ms")
 	b.ReportMetric(baseline.Seconds()*1000, "baseline-ms")
@@ -77,12 +80,12 @@ func reportStall(b *testing.B, stall, baseline time.Duration) {
 // A broken switch stalls writes for at most a second and causes no election. If its links stay up, only timeouts reveal
 // the fault, and a few writes may take longer or fail.
 func BenchmarkSwitchFailure(b *testing.B) {
-	b.Run("links down", func(b *testing.B) { breakSwitches(b, (*room).cut, 0) })
-	b.Run("links up", func(b *testing.B) { breakSwitches(b, (*room).silence, 6) })
+	b.Run("links down", func(b *testing.B) { breakSwitches(b, "links down", (*room).cut, 0) })
+	b.Run("links up", func(b *testing.B) { breakSwitches(b, "links up", (*room).silence, 6) })
 }
 
 // breakSwitches breaks one switch after the other while all members write.
-func breakSwitches(b *testing.B, fault switchFault, mayFail int) {
+func breakSwitches(b *testing.B, name string, fault switchFault, mayFail int) {
 	r, base, rate := baseline(b)
 	const d = faultTime + 4*time.Second
 	var stall time.Duration
@@ -115,7 +118,11 @@ func breakSwitches(b *testing.B, fault switchFault, mayFail int) {
 			}
 		}
 	}
-	reportStall(b, stall, base)
+	target := "≤ 1 s"
+	if mayFail > 0 {
+		target += fmt.Sprintf(" for all but %d writes", mayFail)
+	}
+	reportStall(b, name, target, stall, base)
 }
 
 // Writes resume within 4 s of the leader's death: one election takes 1 to 2 s, and a split vote needs another.
@@ -144,7 +151,7 @@ func BenchmarkLeaderFailure(b *testing.B) {
 		leader.must(b, nodeCommand{Start: &leader.cfg})
 		r.allWrite(b)
 	}
-	reportStall(b, stall, base)
+	reportStall(b, "leader killed", "≤ 4 s", stall, base)
 }
 
 // A transfer of the leadership fails no write.
@@ -160,5 +167,5 @@ func BenchmarkLeadershipTransfer(b *testing.B) {
 			b.Errorf("longest put %v, %d failed; want at most %v and none", longest, failed, time.Second+base)
 		}
 	}
-	reportStall(b, stall, base)
+	reportStall(b, "leader changed", "≤ 1 s", stall, base)
 }

@@ -1,0 +1,154 @@
+// Package figure lets a benchmark report a result with its target. `make bench` collects these results, and
+// scripts/figures puts them on the performance page.
+//
+// Invariant: a figure that misses its target fails its benchmark. Start reading with [Figure.Report].
+package figure
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math"
+	"os"
+	"strconv"
+	"strings"
+	"testing"
+	"time"
+)
+
+// FileVariable is the environment variable that names the file to which figures are appended, as lines of JSON.
+const FileVariable = "SAUH_FIGURES"
+
+// Figure is one result.
+type Figure struct {
+	// Name consists of parts that are separated by slashes. Write each as a literal, so that scripts/figures can check
+	// that the figure exists without running its benchmark.
+	Name  string  `json:"name"`
+	Value float64 `json:"value"`
+	Unit  string  `json:"unit,omitempty"`
+	// Baseline has the same unit, and is 0 if there is none.
+	Baseline float64 `json:"baseline,omitempty"`
+	Target   string  `json:"target,omitempty"`
+	Missed   bool    `json:"missed,omitempty"`
+	// What and Runs describe a row of a table that shows whichever rows its benchmark has.
+	What string `json:"what,omitempty"`
+	Runs int    `json:"runs,omitempty"`
+	// Unmeasured marks such a row that has no value.
+	Unmeasured bool `json:"unmeasured,omitempty"`
+}
+
+// Of returns a figure without a target.
+func Of(name string, value float64, unit string) Figure {
+	return Figure{Name: name, Value: value, Unit: unit}
+}
+
+// MS converts a duration to the unit of [Time].
+func MS(d time.Duration) float64 { return float64(d) / float64(time.Millisecond) }
+
+// Time returns a figure in milliseconds.
+func Time(name string, d time.Duration) Figure { return Of(name, MS(d), "ms") }
+
+// Against sets the baseline. The limit of a later AtMost or AtLeast is a multiple of it.
+func (f Figure) Against(baseline float64) Figure {
+	f.Baseline = baseline
+	if baseline <= 0 { // Report refuses it
+		f.Baseline = math.NaN()
+	}
+	return f
+}
+
+// Want sets a target that the caller has checked.
+func (f Figure) Want(target string, met bool) Figure {
+	f.Target, f.Missed = target, !met
+	return f
+}
+
+// AtMost sets an upper limit.
+func (f Figure) AtMost(limit float64) Figure {
+	value, unit := f.judged()
+	return f.Want("≤ "+Format(limit, unit), value <= limit)
+}
+
+// AtLeast sets a lower limit.
+func (f Figure) AtLeast(limit float64) Figure {
+	value, unit := f.judged()
+	return f.Want("≥ "+Format(limit, unit), value >= limit)
+}
+
+// Within sets an upper limit for a Time without a baseline.
+func (f Figure) Within(limit time.Duration) Figure { return f.AtMost(MS(limit)) }
+
+func (f Figure) judged() (value float64, unit string) {
+	if f.Baseline != 0 {
+		return f.Value / f.Baseline, "×"
+	}
+	return f.Value, f.Unit
+}
+
+// Report logs and records the figure, and fails the test if it misses its target or is not a finite number.
+func (f Figure) Report(t testing.TB) {
+	t.Helper()
+	if t.Log(f); f.Missed {
+		t.Fail()
+	}
+	if err := Append(os.Getenv(FileVariable), f); err != nil {
+		t.Errorf("record %s: %v", f.Name, err)
+	}
+}
+
+// Append adds v to a file as a line of JSON. Without a path, it only checks that v can be encoded.
+func Append(path string, v any) error {
+	line, err := json.Marshal(v)
+	if err != nil || path == "" {
+		return err
+	}
+	file, err := os.OpenFile(path, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o644)
+	if err != nil {
+		return err
+	}
+	_, err = file.Write(append(line, '\n'))
+	return errors.Join(err, file.Close())
+}
+
+// Result is the value with its baseline, as in "5.6 s = 1.14 × 4.9 s".
+func (f Figure) Result() string {
+	switch {
+	case f.Unmeasured:
+		return "not measured"
+	case f.Baseline == 0:
+		return Format(f.Value, f.Unit)
+	}
+	return fmt.Sprintf("%s = %s %s", Format(f.Value, f.Unit), Format(f.judged()), Format(f.Baseline, f.Unit))
+}
+
+func (f Figure) String() string {
+	text := f.Name + ": " + f.Result()
+	if f.Target != "" {
+		text += "; target " + f.Target
+	}
+	if f.Missed {
+		text += "; MISSED"
+	}
+	return text
+}
+
+// Format prints a value with its unit. It changes 1000 ms or more to seconds.
+func Format(value float64, unit string) string {
+	if unit == "ms" && value >= 1000 {
+		value, unit = value/1000, "s"
+	}
+	return strings.TrimSpace(Number(value) + " " + unit)
+}
+
+// Number rounds to three significant digits, but keeps all digits before the decimal point.
+func Number(v float64) string {
+	if math.Abs(v) < 100 {
+		rounded, _ := strconv.ParseFloat(fmt.Sprintf("%.3g", v), 64) // it parses whatever %g prints
+		return strconv.FormatFloat(rounded, 'f', -1, 64)
+	}
+	text := fmt.Sprintf("%.0f", v)
+	for i := len(text) - 3; i > 0 && text[i-1] != '-'; i -= 3 {
+		text = text[:i] + "," + text[i:]
+	}
+	return text
+}
