@@ -137,6 +137,9 @@ func Format(value float64, unit string) string {
 	if unit == "ms" && value >= 1000 {
 		value, unit = value/1000, "s"
 	}
+	if unit == "1/s" {
+		return Number(value) + "/s"
+	}
 	return strings.TrimSpace(Number(value) + " " + unit)
 }
 

@@ -26,7 +26,7 @@ func TestAFigureIsRecordedAndFailsItsTestIfItMissesItsTarget(t *testing.T) {
 	t.Setenv(FileVariable, path)
 	all := map[string]Figure{
 		"a: 0.0441 ms":                               Time("a", 44123*time.Nanosecond),
-		"a: 1,234,568 writes":                        Of("a", 1234567.8, "writes"),
+		"a: 1,234,568/s":                             Of("a", 1234567.8, "1/s"),
 		"a: 1 s; target ≤ 1 s":                       Time("a", time.Second).Within(time.Second),
 		"a: 1.2 s; target ≤ 60 ms; MISSED":           Time("a", 1200*time.Millisecond).Within(60 * time.Millisecond),
 		"a: 5.6 s = 1.14 × 4.9 s; target ≤ 1.3 ×":    Of("a", 5600, "ms").Against(4900).AtMost(1.3),
