@@ -48,7 +48,7 @@ func (g *Guest) Handler() http.Handler {
 	mux.HandleFunc("GET /stats", g.stats)
 	mux.HandleFunc("GET /disk", g.diskSpeed)
 	mux.HandleFunc("GET /cd", readCD)
-	mux.Handle("POST "+integrity.Path, &integrity.Server{Boot: g.boot.String()})
+	mux.Handle("POST "+integrity.Path, g.blocks)
 	mux.HandleFunc("GET /agent", g.setAgent)
 	mux.HandleFunc("GET /panic", g.fault(g.faults.Panic))
 	mux.HandleFunc("GET /hang", g.fault(g.faults.Hang))

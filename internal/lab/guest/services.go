@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/lab/guest/ledger"
+	"sauh.dev/sauh/internal/lab/integrity"
 )
 
 // Guest is the services of one boot, without anything that only an init can do.
@@ -19,6 +20,7 @@ type Guest struct {
 	boot     ledger.BootID
 	booted   time.Time
 	ledger   *LedgerService
+	blocks   *integrity.Server
 	dirty    *Dirtier
 	maxDirty int // MiB
 	faults   Faults
@@ -32,7 +34,10 @@ type Guest struct {
 
 // New puts the services of a boot together. maxDirtyMiB bounds what /dirty may use of the guest's memory; a fault that is nil cannot be asked for.
 func New(c Config, boot ledger.BootID, booted time.Time, l *LedgerService, maxDirtyMiB int, f Faults) *Guest {
-	return &Guest{config: c, boot: boot, booted: booted, ledger: l, dirty: NewDirtier(), maxDirty: maxDirtyMiB, faults: f}
+	return &Guest{
+		config: c, boot: boot, booted: booted, ledger: l, dirty: NewDirtier(), maxDirty: maxDirtyMiB, faults: f,
+		blocks: &integrity.Server{Boot: boot.String()},
+	}
 }
 
 // Listeners are where the services listen.
@@ -76,6 +81,7 @@ func (g *Guest) Serve(ctx context.Context, l Listeners) error {
 	wg.Go(func() { g.dirty.Run(ctx) })
 	<-ctx.Done()
 	wg.Wait()
+	g.blocks.Disconnect() // while Linux powers off, it fails all requests to VirtIO disks
 	if cause := context.Cause(ctx); !errors.Is(cause, context.Canceled) {
 		return cause
 	}

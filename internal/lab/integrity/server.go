@@ -68,6 +68,9 @@ func (s *Server) serve(conn net.Conn, stream *bufio.ReadWriter, dev *device) {
 	}
 }
 
+// Disconnect waits for the running requests and closes all connections.
+func (s *Server) Disconnect() { s.fence(nil) }
+
 // fence waits for the running requests and closes all other connections. After a rollback with memory these have no
 // client any more, and would keep the disk open.
 func (s *Server) fence(keep net.Conn) {
