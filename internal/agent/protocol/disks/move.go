@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"sync/atomic"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -110,7 +111,9 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 	}
 	a.Size = leastSize(d.key)
 	logf("copying %s (%s) to storage %s", d.key, d.volume, cmp.Or(r.Storage, storageOf(d.volume)))
-	v, err := s.copyVolume(ctx, d.volume, "", r.Storage, a)
+	v, err := s.createAsUnused(ctx, id, func(ctx context.Context) (storage.Volume, error) {
+		return s.copyVolume(ctx, d.volume, "", r.Storage, a)
+	})
 	if err != nil {
 		return err
 	}
@@ -119,10 +122,10 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 		err = s.switchTo(ctx, id, d, v)
 	}
 	if errors.Is(err, model.ErrNoQuorum) { // the answer may have been lost, and not the question
-		return fmt.Errorf("%w; keeping %s because the guest may already use it; if it does not, a disk rescan lists it as unused", err, v.ID)
+		return fmt.Errorf("%w; keeping %s because the guest may already use it; if it does not, it is listed as unused", err, v.ID)
 	}
 	if err != nil {
-		return errors.Join(err, s.delete(ctx, v.ID))
+		return errors.Join(err, s.letGo(ctx, id, disk{d.key, v.ID}, true, logf))
 	}
 	if storage.IsBase(d.volume) && !isUnused(d.key) {
 		if err := s.makeBase(ctx, id, disk{d.key, v.ID}, logf); err != nil {
@@ -130,6 +133,30 @@ func (s *Service) Move(ctx context.Context, id model.VMID, r MoveRequest, logf L
 		}
 	}
 	return s.letGo(ctx, id, d, r.Delete, logf)
+}
+
+// createAsUnused records the volume that create makes as an unused disk before it exists, so that no crash leaves a
+// volume that the configuration does not name.
+func (s *Service) createAsUnused(
+	ctx context.Context, id model.VMID, create func(context.Context) (storage.Volume, error),
+) (storage.Volume, error) {
+	var reserved atomic.Pointer[string] // a driver that hangs may outlive the call
+	v, err := create(storage.WithNaming(ctx, func(volume string) error {
+		if err := s.awaitQuorum(ctx, id); err != nil {
+			return err
+		}
+		taken := reserved.Swap(&volume)
+		return s.Files.Edit(ctx, id, "reserve the name of a moved disk", func(conf *pveconf.Guest) error {
+			if taken != nil {
+				conf.DropUnused(*taken)
+			}
+			return conf.AddUnused(volume)
+		})
+	}))
+	if volume := reserved.Load(); err != nil && volume != nil {
+		err = errors.Join(err, s.dropUnused(context.WithoutCancel(ctx), id, *volume))
+	}
+	return v, err
 }
 
 // formatOn returns the requested format of a disk's copy on a storage, "" for the disk's own. As in Proxmox VE, a format
@@ -151,6 +178,7 @@ func (s *Service) formatOn(d disk, to string, want storage.Format, logf Logf) st
 func (s *Service) switchTo(ctx context.Context, id model.VMID, d disk, v storage.Volume) error {
 	return s.Files.Edit(context.WithoutCancel(ctx), id, "record the new "+d.key+" volume", func(conf *pveconf.Guest) error {
 		if isUnused(d.key) {
+			conf.DropUnused(v.ID)
 			return errors.Join(conf.Set(d.key, v.ID), conf.AddUnused(d.volume))
 		}
 		if err := withVolume(conf, d.key, v); err != nil {

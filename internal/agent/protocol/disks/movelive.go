@@ -27,13 +27,15 @@ func (s *Service) moveLive(ctx context.Context, id model.VMID, p Process, d disk
 	ctx, cancel := copying(ctx)
 	defer cancel()
 	a.Mirrored = true
-	v, err := s.emptyLike(ctx, d.volume, r.Storage, a)
+	v, err := s.createAsUnused(ctx, id, func(ctx context.Context) (storage.Volume, error) {
+		return s.emptyLike(ctx, d.volume, r.Storage, a)
+	})
 	if err != nil {
 		return err
 	}
 	err = s.Files.Edit(ctx, id, "record the new volume of "+d.key, func(conf *pveconf.Guest) error { return conf.AddUnused(v.ID) })
 	if err != nil {
-		return errors.Join(err, s.delete(ctx, v.ID))
+		return errors.Join(err, s.letGo(ctx, id, disk{d.key, v.ID}, true, logf))
 	}
 	logf("mirroring %s to %s while the guest is running", d.volume, v.ID)
 	storage.Phase(ctx, model.PhaseCopy)

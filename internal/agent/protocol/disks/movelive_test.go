@@ -110,10 +110,50 @@ func TestAMoveThatFailsLeavesTheDiskWhereItIs(t *testing.T) {
 	b.onlyVolumes(100, 1)
 }
 
+func TestTheConfigurationNamesTheCopyOfAnInterruptedMove(t *testing.T) {
+	for _, running := range []bool{false, true} {
+		b := newBench(t)
+		if b.guest(100, storage.QCOW2); running {
+			b.start(100)
+		}
+		b.dies = "before record the new" // the first write after the volume was created
+		func() {
+			defer func() { _ = recover() }()
+			_ = b.Move(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf)
+		}()
+		b.onlyVolumes(100, 2)
+		if unused := b.conf(100).Unused(); len(unused) != 1 || !strings.HasPrefix(unused[0].Value, "fast:") {
+			t.Errorf("running %t: the unused disks are %v", running, unused)
+		}
+	}
+}
+
+func TestAFailedMoveOfAStoppedGuestLeavesNoUnusedDisk(t *testing.T) {
+	b := newBench(t)
+	b.guest(100, storage.QCOW2)
+	b.fail = func(what string) error {
+		if strings.HasPrefix(what, "record the new virtio0 volume") {
+			return errors.New("refused")
+		}
+		return nil
+	}
+	if b.Move(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast"}, t.Logf) == nil {
+		t.Error("the move succeeded")
+	}
+	if b.onlyVolumes(100, 1); len(b.conf(100).Unused()) > 0 {
+		t.Errorf("the configuration is\n%s", b.conf(100).Bytes())
+	}
+}
+
 func TestACopyStaysAsLongAsTheGuestMayHaveIt(t *testing.T) {
 	b := newBench(t)
 	b.guest(100, storage.QCOW2)
-	b.fail = func(string) error { return model.Errorf(model.ErrNoQuorum, "no answer") }
+	b.fail = func(what string) error {
+		if strings.HasPrefix(what, "record the new virtio0 volume") {
+			return model.Errorf(model.ErrNoQuorum, "no answer")
+		}
+		return nil
+	}
 	err := b.Move(t.Context(), 100, disks.MoveRequest{Disk: "virtio0", Storage: "fast", Delete: true}, t.Logf)
 	if !errors.Is(err, model.ErrNoQuorum) {
 		t.Errorf("error %v", err)
