@@ -20,7 +20,7 @@ BIN     := bin
 PREFIX  ?= /usr/local
 LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
 
-.PHONY: help build deb iso install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench figures check fmt lint unit race sim soak fuzz room os-test ha-measure node-measure size-measure api-measure address-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-file-restore setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
+.PHONY: help build deb iso install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench figures check fmt lint unit race sim soak lab-soak fuzz room os-test ha-measure node-measure size-measure api-measure address-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-file-restore setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
 
 # scripts/runtests defines the tiers and their areas; docs/testing.md describes them.
 RUNTESTS = $(GO) tool runtests
@@ -131,7 +131,7 @@ sim: build ## simulate 10,000 ten-minute cluster runs and check that no disk eve
 	bin/sauh sim --seeds 10000
 
 room: build ## run the lab areas of test-full that take minutes each (root)
-	@$(RUNTESTS) full cluster guests migration integrity ha fencing replication synchronous storage ceph containers backup recover upgrade size up kernel
+	@$(RUNTESTS) full cluster guests migration integrity ha fencing replication synchronous storage ceph containers backup recover soak upgrade size up kernel
 
 test-machines: setup-storages setup-images build deb ## test the package on three emulated machines with KVM (root; over an hour); SCENARIO=kvm,bond DEBIAN=13
 	$(GO) test -tags 'room machines' -timeout 12h -count=1 -v ./test/machines -args -scenarios '$(SCENARIO)' -debian '$(DEBIAN)'
@@ -159,6 +159,10 @@ fuzz: setup-go ## fuzz every parser for FUZZ_SECONDS each (default: one minute)
 
 soak: build fuzz ## run fuzz, then simulate with new seeds for SECONDS (default: one hour)
 	bin/sauh sim --seconds $(or $(SECONDS),3600) --first $(or $(FIRST),$(shell date +%s))
+
+lab-soak: setup-storages build ## run random tasks and faults in a lab for MINUTES (root; default: one hour); SEED=N
+	$(GO) test -tags room -timeout 0 -count=1 -v -run '^TestSoak$$' ./test/lab -args \
+		-soak-minutes $(or $(MINUTES),60) -soak-seed $(or $(SEED),$(shell date +%s)) $(SOAK_FLAGS)
 
 ##@ Measurements
 

@@ -31,6 +31,7 @@ func labAreas() []labArea {
 		{"containers", "", lab("ct*")},
 		{"backup", "", lab("backup*")},
 		{"recover", "", lab("recover", "replace")},
+		{"soak", "", lab("soak*")},
 		{"upgrade", "", lab("update", "upgrade", "upgradedisks")},
 		{"size", "", lab("size", "witness")},
 		{"up", "", lab("up")},

@@ -1,0 +1,46 @@
+//go:build room
+
+package labtest
+
+import (
+	"context"
+	"errors"
+	"syscall"
+
+	"sauh.dev/sauh/internal/lab"
+)
+
+func (r *room) apart(p lab.Partition) {
+	r.t.Helper()
+	if err := r.Partition(r.t.Context(), p); err != nil {
+		r.t.Fatal(err)
+	}
+}
+
+// pause stops a unit until Repair, if it runs: the node may be between two boots.
+func (r *room) pause(node, unit string) {
+	pids, err := r.unitPIDs(node, unit)
+	if err != nil || len(pids) == 0 || syscall.Kill(pids[0], syscall.SIGSTOP) != nil {
+		r.t.Logf("%s of %s does not run", unit, node)
+		return
+	}
+	r.stopped = append(r.stopped, pids[0])
+}
+
+// Repair undoes every fault.
+func (r *room) Repair() {
+	for _, pid := range r.stopped {
+		_ = syscall.Kill(pid, syscall.SIGCONT)
+	}
+	r.stopped = nil
+	ctx := context.Background()
+	err := r.Heal(ctx)
+	for _, n := range r.names {
+		err = errors.Join(err, r.Link(ctx, n, lab.AllNetworks, true))
+		_, perr := r.Power(ctx, n, lab.PowerOn)
+		err = errors.Join(err, perr)
+	}
+	if err != nil {
+		r.t.Error(err)
+	}
+}

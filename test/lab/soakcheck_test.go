@@ -1,0 +1,461 @@
+//go:build room
+
+package labtest
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/client"
+	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/lab/integrity"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// check first lets the cluster recover by itself, and only then removes what the tasks have created.
+func (r *soakRound) check() {
+	r.await("the cluster has recovered", r.recovered)
+	for _, p := range r.parts {
+		for _, task := range p.tasks[:p.done] {
+			r.counts["tasks completed: "+task.name]++
+		}
+		if p.failed != "" {
+			r.counts["tasks failed: "+p.failed]++
+		}
+		p.startIfOwed()
+	}
+	r.await("every guest runs", r.recovered, r.guestsRun)
+	for _, p := range r.parts {
+		p.checkDisk()
+	}
+	r.await("the replicas have caught up", r.replicasReady)
+	for _, p := range r.parts {
+		if p.replication == "sync" {
+			r.Must("n1", "replication verify "+p.jobID())
+		}
+		p.removeKeptVolumes()
+	}
+	r.mustHaveNoLeftovers()
+	r.restoreNewBackups()
+	tidied := false
+	for _, p := range r.parts {
+		tidied = p.removeCloneAndSnapshot() || tidied
+	}
+	if tidied {
+		r.mustHaveNoLeftovers()
+	}
+	r.await("the cluster is ready for the next round", r.recovered, r.guestsRun, r.replicasReady)
+	if found := r.sampler.violationsSince(r.began); len(found) > 0 {
+		r.t.Errorf("a guest ran twice: %s", found[0])
+	}
+}
+
+// poll waits for a condition. It logs why it is still waiting, so that a long run can be followed.
+func (s *soak) poll(what string, check func() error) error {
+	began, logged := time.Now(), time.Now()
+	err := testutil.Poll(time.Second, *soakPatience, func() error {
+		err := check()
+		if err != nil && time.Since(logged) > attempt {
+			logged = time.Now()
+			s.t.Logf("%s: waiting until %s: %v", clock(), what, err)
+		}
+		return err
+	})
+	s.t.Logf("%s: waited %v until %s", clock(), time.Since(began).Round(time.Second), what)
+	return err
+}
+
+func (s *soak) await(what string, checks ...func() error) {
+	s.t.Helper()
+	testutil.Must(s.t, s.poll(what, func() (err error) {
+		for i := 0; i < len(checks) && err == nil; i++ {
+			err = checks[i]()
+		}
+		return err
+	}))
+}
+
+// needsOperator records a case in which the manual leaves something to the operator. Only a fault may cause one.
+func (r *soakRound) needsOperator(what, detail string) {
+	r.counts["NEEDED AN OPERATOR: "+what]++
+	if r.t.Logf("needs an operator: %s: %s", what, detail); !r.faulted.Load() {
+		r.t.Errorf("%s, without a fault", what)
+	}
+}
+
+// recovered requires healthy nodes and storages, no running task and no lock.
+func (s *soak) recovered() error {
+	for _, n := range s.names {
+		if err := s.wellAt(n); err != nil {
+			return err
+		}
+		tasks, err := s.API(n).Tasks(s.ctx(attempt), n)
+		if i := slices.IndexFunc(tasks, func(t model.Task) bool { return t.End == 0 }); i >= 0 {
+			return fmt.Errorf("task %s is running", tasks[i].UPID)
+		} else if err != nil {
+			return err
+		}
+	}
+	guests, err := s.API("n1").Guests(s.ctx(attempt))
+	for _, g := range guests {
+		if g.Lock != "" || g.MovingTo != "" {
+			return fmt.Errorf("guest %d is locked: %s%s", g.VMID, g.Lock, g.MovingTo)
+		}
+	}
+	if err != nil || !slices.Contains(s.storages, "ceph") {
+		return err
+	}
+	answer, err := s.API("n1").CephStatus(s.ctx(attempt))
+	if err != nil {
+		return err
+	}
+	st, err := ceph.ParseStatus(answer)
+	if err == nil && (len(st.Quorum) < len(s.names) || st.Up < st.OSDs || st.Clean < st.PGs) {
+		err = fmt.Errorf("Ceph is %v", st)
+	}
+	return err
+}
+
+// guestsRun requires that each guest has processes on its own node only, and that HA would recover it.
+func (s *soak) guestsRun() error {
+	for _, g := range s.guests {
+		row, err := g.Find()
+		if err != nil {
+			return err
+		}
+		on := slices.DeleteFunc(slices.Clone(s.names), func(n string) bool {
+			populated, _ := g.cgroup(n).Populated() // false without the cgroup
+			return !populated
+		})
+		if row.Status != "running" || cmp.Or(row.QMPStatus, "running") != "running" || row.Frozen ||
+			!slices.Equal(on, []string{row.Node}) || g.hasHA() && (row.HAStatus != "started" || !g.marked(row.Node)) {
+			return fmt.Errorf("%v is %s (%s) on %s, HA state %q, with processes on %v", g, row.Status, row.QMPStatus,
+				row.Node, row.HAStatus, on)
+		}
+	}
+	return nil
+}
+
+func (s *soak) replicasReady() (err error) {
+	for _, g := range s.guests {
+		err = errors.Join(err, g.replicaReady())
+	}
+	return err
+}
+
+func (g *soakGuest) replicaReady() error {
+	if g.replication == "" {
+		return nil
+	}
+	job, err := g.r.job(g.jobID())
+	ready := job.State.Synchronous.Status == model.SyncInSync
+	if g.replication == "scheduled" {
+		ready = !job.Running && job.State.Error == "" && job.State.Sync > 0
+	}
+	if err == nil && (!ready || job.State.Source != job.Source || job.Target == job.Source) {
+		err = fmt.Errorf("the job of %v is %+v", g, job)
+	}
+	return err
+}
+
+// startIfOwed gives the last command of a task that stopped the guest on purpose. It also starts a guest without HA
+// whose reboot or rollback was interrupted, because Sauh does not.
+func (p *soakPart) startIfOwed() {
+	row := testutil.Value(p.Find())(p.r.t)
+	if row.Status == "running" && row.HA != "stopped" {
+		return
+	}
+	if !p.owesStart {
+		if p.hasHA() || p.failed != "reboot" && p.failed != "rollback" {
+			return
+		}
+		p.round.needsOperator("an interrupted "+p.failed+" left a guest without HA off", p.soakGuest.String())
+	}
+	p.r.Must("n1", p.command("start %d", p.id))
+}
+
+// failedOver reports whether HA has recovered the guest from a replica in this round.
+func (p *soakPart) failedOver() bool {
+	if p.replication == "" {
+		return false
+	}
+	return slices.ContainsFunc(testutil.Value(p.r.API("n1").HAFailovers(p.r.ctx(patience)))(p.r.t), func(f api.HAFailover) bool {
+		return slices.ContainsFunc(f.Guests, func(g api.HARecovery) bool {
+			return g.VMID == p.id && g.RecoveredMS > p.round.began.UnixMilli()
+		})
+	})
+}
+
+func (p *soakPart) instant(span soakSpan) integrity.Expectation {
+	return p.writers.Stop().Instant(span.from, cmp.Or(span.to, time.Now()))
+}
+
+func (p *soakPart) checkDisk() {
+	history := p.writers.Stop()
+	allowed := []integrity.Expectation{history.Latest()}
+	if !p.past.from.IsZero() {
+		if allowed = append(allowed, p.instant(p.past)); p.failed == "" {
+			allowed = allowed[1:]
+		}
+	}
+	if p.replication == "scheduled" && p.failedOver() {
+		p.round.counts["failovers to a scheduled replica"]++
+		allowed = append(allowed, history.CrashedAt(p.synced, time.Now()))
+	}
+	var report integrity.Report
+	for _, want := range allowed { // what Verify remembers does not depend on the expectation
+		(&subject{guest: p.guest}).await(func() (err error) {
+			report, err = p.data.Verify(p.r.ctx(patience), want)
+			return err
+		})
+		if report.OK() {
+			break
+		}
+	}
+	p.round.counts["writes acknowledged"] += report.Acknowledged
+	restarts := slices.ContainsFunc(p.tasks, func(t soakTask) bool {
+		return t.last || t.name == "reboot" || p.kind == model.CT && slices.Contains([]string{"migrate", "move", "resize"}, t.name)
+	})
+	if !report.OK() || report.Restarts > 0 && !restarts && !p.round.faulted.Load() {
+		p.r.t.Errorf("the disk of %v, after %d restarts: %v", p.soakGuest, report.Restarts, report)
+	}
+}
+
+// removeKeptVolumes deletes the volumes that Sauh keeps for the operator, as the manual describes.
+func (p *soakPart) removeKeptVolumes() {
+	for key, volume := range testutil.Value(p.round.config(p.id))(p.r.t) {
+		if strings.HasPrefix(key, "unused") && p.failed == "move" {
+			p.round.needsOperator("an interrupted move left an unused disk", volume)
+			p.round.await(volume+" is deleted", func() error { return p.r.asError("n1", p.command("set %d --delete %s", p.id, key)) })
+		}
+	}
+	if p.failed == "move" && p.kind == model.CT {
+		for _, n := range p.r.names {
+			p.removeKeptFiles(n, "an interrupted move left a hidden file for a day",
+				fmt.Sprintf("/var/lib/sauh/own /srv/nas -path '*/images/%d/.sauh-part-*'", p.id))
+		}
+	}
+	if slices.Contains(p.round.storages, "ceph") && slices.Contains([]string{"move", "clone", "restore"}, p.failed) {
+		for _, image := range strings.Fields(p.r.Shell("n1", "rbd ls ceph | grep ^sauh-part- || true")) {
+			p.round.needsOperator("an interrupted copy left a hidden Ceph image for a day", image)
+			p.round.await(image+" is deleted", func() error { return p.r.Exec(p.r.ctx(patience), "n1", "rbd", "rm", "ceph/"+image).Run() })
+		}
+	}
+	if span, tried := p.backups["files"]; tried && span.to.IsZero() {
+		p.removeKeptFiles("n1", "an interrupted backup left a hidden file until the next one",
+			fmt.Sprintf("/srv/nas/files -name '.vzdump-*-%d-*.partial'", p.id))
+	}
+	if p.replication != "scheduled" || !p.failedOver() {
+		return
+	}
+	setAside := regexp.MustCompile(fmt.Sprintf(`tank:vm-%d-lost-\S+`, p.id))
+	for _, n := range p.r.names {
+		for _, volume := range setAside.FindAllString(p.r.Must(n, "storage content tank --node "+n).out, -1) {
+			p.round.needsOperator("a failover set a disk aside", volume)
+			p.r.Must(n, "storage free "+volume+" --node "+n)
+		}
+	}
+}
+
+func (p *soakPart) removeKeptFiles(node, what, expression string) {
+	if files := p.r.Shell(node, "find "+expression+" -print -delete"); files != "" {
+		p.round.needsOperator(what, files)
+	}
+}
+
+// mustHaveNoLeftovers reports each leftover once, and lets the soak continue.
+func (s *soak) mustHaveNoLeftovers() {
+	for _, g := range s.guests {
+		if g.replication == "scheduled" { // in place of the schedule
+			s.SyncNow("n1", g.jobID())
+		}
+	}
+	var left []string
+	err := s.poll("nothing is left over", func() (err error) {
+		left, err = s.leftovers()
+		if left = slices.DeleteFunc(left, func(what string) bool { return s.reported[what] }); len(left) > 0 {
+			err = errors.New(strings.Join(left, "; "))
+		}
+		return err
+	})
+	if err != nil {
+		s.t.Errorf("left over: %v", err)
+	}
+	for _, what := range left {
+		s.reported[what] = true
+	}
+}
+
+// soakListing prints "STORAGE NAME" for each volume, snapshot and temporary file. It does not ask Sauh, which hides some.
+const soakListing = `
+files() {
+	[ ! -d $2 ] || find $2 -type f | while read -r f; do
+		echo $1 ${f##*/}
+		case $f in *.qcow2) qemu-img snapshot -l -U $f | awk -v v="$1 ${f##*/}" 'NR > 2 { print v "@" $2 }';; esac
+	done
+}
+own() { files own /var/lib/sauh/own/images; files scratch /var/lib/sauh/scratch; }
+nas() { files nas /srv/nas/images; find /srv/nas/files -name '*.partial' -printf 'files %f\n'; }
+nfs() { files nfs /srv/nas/nfs/images; }
+tank() { all=$(zfs list -H -t all -o name) && echo "$all" | sed -n 's|^tank/|tank |p'; }
+ceph() { all=$(rbd -p ceph ls -l && rbd -p ceph trash ls) && echo "$all" | awk 'NR > 1 { print "ceph", $1 }'; }
+`
+
+// leftovers compares what the storages hold with what the configurations name.
+func (s *soak) leftovers() (left []string, err error) {
+	wanted, left, err := s.wantedVolumes()
+	if err != nil {
+		return nil, err
+	}
+	for i, node := range s.names {
+		lists := slices.DeleteFunc(slices.Clone(s.storages), func(name string) bool { return i > 0 && !isLocalStorage(name) })
+		out, err := s.Exec(s.ctx(patience), node, "sh", "-c", soakListing+strings.Join(lists, " && ")).Output()
+		if err != nil {
+			return nil, fmt.Errorf("list the volumes on %s: %w", node, err)
+		}
+		for line := range strings.Lines(string(out)) {
+			storage, name, _ := strings.Cut(strings.TrimSpace(line), " ")
+			if found := volumeKey(node, storage, name); wanted[found] {
+				delete(wanted, found)
+			} else if name != "sauh-health" {
+				left = append(left, found)
+			}
+		}
+	}
+	for _, key := range slices.Sorted(maps.Keys(wanted)) {
+		if !strings.Contains(key, "@") { // a replica need not have the snapshots
+			left = append(left, "missing: "+key)
+		}
+	}
+	return left, nil
+}
+
+var (
+	volumeNoise = regexp.MustCompile(`\.(qcow2|raw)\b|(@rep_).*`)
+	guestVolume = regexp.MustCompile(`^(\w+):((\d+/)?vm-[^,]+)`)
+)
+
+// volumeKey is the same for a volume's name in a configuration and on its storage, and for all replication snapshots.
+func volumeKey(node, storage, name string) string {
+	if !isLocalStorage(storage) && storage != "scratch" {
+		node = "shared"
+	}
+	return node + " " + storage + " " + volumeNoise.ReplaceAllString(path.Base(name), "$2")
+}
+
+// wantedVolumes returns the volumes and snapshots of all guests and replicas, and what is wrong in the configurations.
+func (s *soak) wantedVolumes() (wanted map[string]bool, wrong []string, err error) {
+	guests, err := s.API("n1").Guests(s.ctx(attempt))
+	wanted = map[string]bool{}
+	for _, g := range guests {
+		if !slices.ContainsFunc(s.guests, func(own *soakGuest) bool { return g.VMID == own.id || g.VMID == own.cloneID() }) {
+			wrong = append(wrong, "guest "+g.VMID.String())
+		}
+		conf, confErr := s.config(g.VMID)
+		snapshots, snapshotsErr := s.API(g.Node).For(g.Kind()).Snapshots(s.ctx(attempt), g.Node, g.VMID)
+		job, jobErr := s.job(g.VMID.String() + "-0")
+		nodes, suffixes := []string{g.Node}, []string{""}
+		if jobErr == nil {
+			nodes, suffixes = append(nodes, job.Target), append(suffixes, "@rep_")
+		} else if !errors.Is(jobErr, model.ErrNotFound) {
+			err = jobErr
+		}
+		if err = errors.Join(err, confErr, snapshotsErr); err != nil {
+			return nil, nil, err
+		}
+		for _, snapshot := range snapshots {
+			if suffixes = append(suffixes, "@"+snapshot.Name); snapshot.State != "" {
+				wrong = append(wrong, fmt.Sprintf("snapshot of %d in state %s", g.VMID, snapshot.State))
+			}
+			if snapshot.Memory == 1 {
+				s.wantMemory(wanted, g)
+			}
+		}
+		for key, value := range conf {
+			volume := guestVolume.FindStringSubmatch(value)
+			if volume == nil {
+				continue
+			}
+			if strings.HasPrefix(key, "unused") {
+				wrong = append(wrong, "unused disk "+value)
+			}
+			for _, node := range nodes {
+				for _, suffix := range suffixes {
+					wanted[volumeKey(node, volume[1], volume[2]+suffix)] = true
+				}
+			}
+		}
+	}
+	return wanted, wrong, err
+}
+
+// wantMemory adds the volume with the memory of the guest's snapshot.
+func (s *soak) wantMemory(wanted map[string]bool, g model.Guest) {
+	conf := s.Sauh(g.Node, fmt.Sprintf("qm config %d --snapshot soak", g.VMID)).out
+	_, value, _ := strings.Cut(conf, "\nvmstate: ")
+	value, _, _ = strings.Cut(value, "\n")
+	if volume := guestVolume.FindStringSubmatch(value); volume != nil {
+		wanted[volumeKey(g.Node, volume[1], volume[2])] = true
+	}
+}
+
+// restoreNewBackups restores each listed backup once, also if its command has failed.
+func (r *soakRound) restoreNewBackups() {
+	const id = 199
+	backups, skipped, err := r.API("n1").Backups(r.ctx(patience), client.BackupFilter{})
+	testutil.Must(r.t, errors.Join(append(skipped, err)...))
+	for _, p := range r.parts {
+		for storage, span := range p.backups {
+			isNew := func(b client.Backup) bool { return b.VMID == p.id && b.Storage == storage && !r.restored[b.ID] }
+			if !span.to.IsZero() && !slices.ContainsFunc(backups, isNew) {
+				r.t.Errorf("the backup of %v is not listed on %s", p.soakGuest, storage)
+			}
+		}
+	}
+	for _, b := range backups {
+		if r.restored[b.ID] {
+			continue
+		}
+		r.restored[b.ID] = true
+		i := slices.IndexFunc(r.parts, func(p *soakPart) bool { return p.id == b.VMID && !p.backups[b.Storage].from.IsZero() })
+		if i < 0 {
+			r.t.Errorf("no task of this round created the backup %s", b.ID)
+			continue
+		}
+		r.Must("n1", fmt.Sprintf("backup restore %s %d --storage nas --unique", b.ID, id))
+		r.parts[i].checkCopy("backup", id, r.parts[i].backups[b.Storage])
+	}
+}
+
+// checkCopy also destroys the copy.
+func (p *soakPart) checkCopy(what string, id model.VMID, taken soakSpan) {
+	if report := p.round.readCopy(p.soakGuest, id, p.instant(taken)); !report.OK() {
+		p.r.t.Errorf("the %s of %v: %v", what, p.soakGuest, report)
+	}
+	p.round.counts["copies checked: "+what]++
+	p.r.Must("n1", p.command("destroy %d", id))
+}
+
+// removeCloneAndSnapshot checks what the tasks have not deleted, and reports whether there was any.
+func (p *soakPart) removeCloneAndSnapshot() (found bool) {
+	if clone, err := p.r.Guest(p.cloneID()).Find(); !errors.Is(err, model.ErrNotFound) {
+		if found = true; clone.Status == "running" {
+			p.r.Must("n1", p.command("stop %d", p.cloneID()))
+		}
+		p.checkCopy("clone", p.cloneID(), p.clone)
+	}
+	if p.tasks != nil && strings.Contains(p.r.Must("n1", p.command("snapshots %d", p.id)).out, "soak") {
+		found = true
+		p.r.Must("n1", p.command("snapshots delete %d soak", p.id))
+	}
+	return found
+}

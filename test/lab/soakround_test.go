@@ -1,0 +1,400 @@
+//go:build room
+
+package labtest
+
+import (
+	"cmp"
+	"fmt"
+	"math/rand/v2"
+	"regexp"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"syscall"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/integrity"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// Two cores carry the tasks and the busy load of soakBusyGuests guests. The others write slowly.
+const soakBusyGuests = 3
+
+var (
+	soakBusy = integrity.Load{Writers: 4, Rate: 100, NewClusters: 8}
+	soakIdle = integrity.Load{Writers: 1, Rate: 4}
+)
+
+// beforeFailover is safely less than the lease. The writers of a scheduled replica must stop before its failover.
+const beforeFailover = 5 * time.Second
+
+// soakRound is the plan of one round, and what came of it.
+type soakRound struct {
+	*soak
+	parts  []*soakPart // one for each guest, the busy ones first
+	faults []soakFault
+	lasts  time.Duration // from the last fault until all end
+
+	began   time.Time
+	faulted atomic.Bool
+	running atomic.Int32 // tasks
+}
+
+// soakFault hits the node that is some steps after the node of a busy guest.
+type soakFault struct {
+	kind  string
+	at    time.Duration
+	part  *soakPart
+	steps int
+}
+
+var soakFaultKinds = []string{
+	"power cut", "power cut", "agent killed", "agent killed", "agent paused", "partition", "cluster network down",
+	"management network down", "guest killed",
+}
+
+// plan depends only on the seed, the round's number and the list of guests, so it names nodes relative to the guests.
+func (s *soak) plan(seed uint64, number int) *soakRound {
+	random, r := rand.New(rand.NewPCG(seed, uint64(number))), &soakRound{soak: s}
+	millis := func(limit int) time.Duration { return time.Duration(random.IntN(limit)) * time.Millisecond }
+	for i, index := range random.Perm(len(s.guests)) {
+		p := &soakPart{soakGuest: s.guests[index], round: r, backups: map[string]soakSpan{}}
+		r.parts = append(r.parts, p)
+		if i >= soakBusyGuests {
+			continue
+		}
+		p.at, p.via, p.choice = millis(1000), s.names[random.IntN(len(s.names))], random.IntN(1000)
+		tasks := p.possibleTasks()
+		random.Shuffle(len(tasks), func(i, j int) { tasks[i], tasks[j] = tasks[j], tasks[i] })
+		if p.tasks = tasks[:2]; tasks[0].last || tasks[0].name == tasks[1].name {
+			p.tasks = tasks[:1]
+		}
+	}
+	for range []int{0, 1, 1, 1, 1, 2}[random.IntN(6)] {
+		f := soakFault{kind: soakFaultKinds[random.IntN(len(soakFaultKinds))], steps: []int{0, 0, 0, 1, 2}[random.IntN(5)]}
+		f.part = r.parts[random.IntN(min(soakBusyGuests, len(r.parts)))]
+		f.at = f.part.at + millis(1000<<random.IntN(4))
+		if f.kind == "guest killed" && !f.part.hasHA() { // nothing promises to restart it
+			f.kind = "agent killed"
+		}
+		r.faults = append(r.faults, f)
+	}
+	slices.SortFunc(r.faults, func(a, b soakFault) int { return cmp.Compare(a.at, b.at) })
+	r.lasts = time.Duration([]int{1, 4, 9, 14, 20}[random.IntN(5)]) * time.Second // around the lease of 10 s
+	return r
+}
+
+// run returns when the faults have ended and all commands have returned.
+func (r *soakRound) run() {
+	for _, p := range r.parts {
+		p.node = testutil.Value(p.Find())(r.t).Node
+		load := soakIdle
+		if p.tasks != nil {
+			load = soakBusy
+			r.t.Logf("plan: at %v, through %s, %v on %s: %v", p.at, p.via, p.soakGuest, p.node, p.tasks)
+		}
+		p.synced, p.writers = time.Now(), p.data.Start(r.t.Context(), load)
+	}
+	for _, f := range r.faults {
+		r.t.Logf("plan: at %v, %s on %s (node of %d, plus %d), until %v", f.at, f.kind, r.nodeAfter(f.part.node, f.steps),
+			f.part.id, f.steps, r.faults[len(r.faults)-1].at+r.lasts)
+	}
+	for _, p := range r.parts {
+		testutil.Must(r.t, p.writers.Wait(r.ctx(patience), 3))
+	}
+	r.began = time.Now()
+	var admins sync.WaitGroup
+	defer admins.Wait()
+	for _, p := range r.parts {
+		admins.Go(p.work)
+	}
+	if len(r.faults) == 0 {
+		return
+	}
+	defer func() {
+		r.Repair()
+		r.t.Logf("%s: the faults have ended", clock())
+	}()
+	for _, f := range r.faults {
+		time.Sleep(time.Until(r.began.Add(f.at)))
+		if !r.faulted.Swap(true) {
+			for _, p := range r.parts {
+				if p.replication == "scheduled" {
+					time.AfterFunc(beforeFailover, func() { p.writers.Stop() })
+				}
+			}
+		}
+		r.inject(f)
+	}
+	time.Sleep(r.lasts)
+}
+
+func (r *soakRound) inject(f soakFault) {
+	node, tasks := r.nodeAfter(f.part.node, f.steps), r.running.Load()
+	r.t.Logf("%s: %s on %s, during %d tasks", clock(), f.kind, node, tasks)
+	r.counts["faults: "+f.kind]++
+	if tasks > 0 {
+		r.counts["faults during a task"]++
+	}
+	switch f.kind {
+	case "power cut":
+		r.PowerOff(node)
+	case "agent killed":
+		if pids, _ := r.unitPIDs(node, agentUnit); len(pids) > 0 { // an earlier fault may have ended it
+			_ = syscall.Kill(pids[0], syscall.SIGKILL)
+		}
+	case "agent paused":
+		r.pause(node, agentUnit)
+	case "partition":
+		r.apart(lab.Partition{Groups: [][]string{{node}, {r.nodeAfter(node, 1), r.nodeAfter(node, 2)}}})
+	case "cluster network down":
+		r.CutNetwork(node, lab.Cluster)
+	case "management network down":
+		r.CutNetwork(node, lab.Mgmt)
+	case "guest killed": // on another node, it hits only the target of a migration
+		_ = f.part.cgroup(node).Kill()
+	}
+}
+
+// soakSpan is the time in which a copy was taken. It has no end if its command failed, since the task may continue.
+type soakSpan struct{ from, to time.Time }
+
+// soakPart is what one guest does in a round.
+type soakPart struct {
+	*soakGuest
+	round   *soakRound
+	node    string // at the start of the round
+	writers *integrity.Writers
+
+	tasks  []soakTask
+	at     time.Duration
+	via    string // the node that runs the commands
+	choice int    // selects target nodes and storages
+
+	done   int    // tasks
+	failed string // the task that a fault interrupted
+	// synced is a time that the scheduled replica has reached.
+	synced  time.Time
+	clone   soakSpan
+	backups map[string]soakSpan // by storage
+	// past is the copy to which the guest has returned. If the task failed, it may have.
+	past soakSpan
+	// owesStart is set between a task's own commands that stop and start the guest.
+	owesStart bool
+}
+
+// soakTask is what an administrator does with a few commands. It ends at the first one that fails.
+type soakTask struct {
+	name    string
+	applies bool
+	last    bool // it stops the writers
+	run     func() error
+}
+
+func (t soakTask) String() string { return t.name }
+
+func (p *soakPart) possibleTasks() []soakTask {
+	return slices.DeleteFunc([]soakTask{
+		{"migrate", true, false, p.migrate},
+		{"migrate", true, false, p.migrate},
+		{"move", p.replication == "" && len(p.moveTargets()) > 1, false, p.move},
+		{"resize", true, false, func() error { return p.offlineIfContainer("disk resize %d %s +4M", p.id, p.disk) }},
+		{"snapshot", true, false, func() error { return p.withSnapshot("", func(soakSpan) error { return nil }) }},
+		{"vmstate", p.kind == model.VM && p.storage() != "ceph", false, func() error {
+			return p.withSnapshot("--vmstate", func(soakSpan) error { return nil })
+		}},
+		{"rollback", true, true, func() error { return p.withSnapshot("", p.rollBack) }},
+		{"clone", true, false, p.cloneAndDestroy},
+		{"archive", true, false, func() error { return p.backUp("files") }},
+		{"repository", true, false, func() error { return p.backUp("repo") }},
+		{"restore", true, true, p.restore},
+		{"replicate", p.replication != "", false, p.replicate},
+		{"reboot", true, false, func() error { return p.do("reboot %d", p.id) }},
+	}, func(t soakTask) bool { return !t.applies })
+}
+
+func (p *soakPart) storage() string { return p.soakRow.storage }
+
+// work runs the tasks. It must not end the test, because it has its own goroutine.
+func (p *soakPart) work() {
+	r := p.round
+	time.Sleep(p.at)
+	for _, task := range p.tasks {
+		err := p.awaitReady()
+		if err != nil && r.faulted.Load() {
+			return
+		}
+		if err == nil {
+			r.running.Add(1)
+			err = task.run()
+			r.running.Add(-1)
+		}
+		if err != nil {
+			if p.failed = task.name; !r.faulted.Load() {
+				r.t.Errorf("%s of %v failed without a fault: %v", task, p.soakGuest, err)
+			}
+			return
+		}
+		p.done++
+	}
+}
+
+// awaitReady waits until the guest writes and its replica has caught up with the previous task, or for a fault.
+func (p *soakPart) awaitReady() (err error) {
+	_ = testutil.Poll(4*pollPace, patience, func() error {
+		if err = cmp.Or(p.writers.Wait(p.r.ctx(time.Second), 4), p.replicaReady()); p.round.faulted.Load() {
+			return nil
+		}
+		return err
+	})
+	return err
+}
+
+func (p *soakPart) sauh(line string) (string, error) {
+	began := time.Now()
+	out, err := p.r.Exec(p.r.ctx(2*patience), p.via, "sh", "-c", "exec sauh "+line).CombinedOutput()
+	if err != nil {
+		err = fmt.Errorf("%w: %s", err, out[max(0, len(out)-600):])
+	}
+	p.r.t.Logf("%s: sauh %s: %v after %v", clock(), line, cmp.Or[any](err, "ok"), time.Since(began).Round(time.Millisecond))
+	return string(out), err
+}
+
+func (p *soakPart) do(format string, args ...any) error {
+	_, err := p.sauh(p.command(format, args...))
+	return err
+}
+
+// timed runs a command that takes a copy.
+func (p *soakPart) timed(line string) (span soakSpan, out string, err error) {
+	span.from = time.Now()
+	if out, err = p.sauh(line); err == nil {
+		span.to = time.Now()
+	}
+	return span, out, err
+}
+
+func (p *soakPart) offlineIfContainer(format string, args ...any) error {
+	if p.kind == model.VM {
+		return p.do(format, args...)
+	}
+	return p.whileOff(func() error { return p.do(format, args...) })
+}
+
+func (p *soakPart) whileOff(action func() error) error {
+	p.owesStart = true
+	err := p.do("shutdown %d", p.id)
+	if err == nil {
+		err = action()
+	}
+	if err == nil {
+		err = p.do("start %d", p.id)
+	}
+	p.owesStart = err != nil
+	return err
+}
+
+func (p *soakPart) migrate() error {
+	to, how := p.round.nodeAfter(p.node, 1+p.choice%2), "--online"
+	if p.replication != "" {
+		job, err := p.r.job(p.jobID())
+		if err != nil {
+			return err
+		}
+		to = job.Target
+	}
+	if p.kind == model.CT {
+		how = "--restart"
+	}
+	return p.do("migrate %d --to %s %s", p.id, to, how)
+}
+
+func (p *soakPart) moveTargets() []string {
+	return slices.DeleteFunc(slices.Clone(p.round.storages), func(name string) bool {
+		return isLocalStorage(name) && name != p.storage()
+	})
+}
+
+// move leaves the disk on the other storage.
+func (p *soakPart) move() error {
+	conf, err := p.round.config(p.id)
+	if err != nil {
+		return err
+	}
+	targets := slices.DeleteFunc(p.moveTargets(), func(name string) bool { return strings.HasPrefix(conf[p.disk], name+":") })
+	to, format := targets[p.choice%len(targets)], ""
+	if to != "ceph" {
+		format = "--format qcow2"
+	}
+	return p.offlineIfContainer("disk move %d %s --delete --storage %s %s", p.id, p.disk, to, format)
+}
+
+func (p *soakPart) withSnapshot(options string, action func(taken soakSpan) error) error {
+	taken, _, err := p.timed(p.command("snapshot %d soak %s", p.id, options))
+	if err == nil {
+		err = action(taken)
+	}
+	if err == nil {
+		err = p.do("snapshots delete %d soak", p.id)
+	}
+	return err
+}
+
+func (p *soakPart) rollBack(taken soakSpan) error {
+	_ = p.writers.Wait(p.r.ctx(time.Second), 20) // something to undo
+	p.writers.Stop()
+	p.past = taken
+	return p.do("rollback %d soak --start", p.id)
+}
+
+// cloneAndDestroy leaves every second clone to the check, which reads it.
+func (p *soakPart) cloneAndDestroy() (err error) {
+	if p.kind == model.VM {
+		p.clone, _, err = p.timed(p.command("clone %d %d", p.id, p.cloneID()))
+	} else {
+		err = p.withSnapshot("", func(taken soakSpan) error {
+			p.clone = taken
+			return p.do("clone %d %d --snapname soak", p.id, p.cloneID())
+		})
+	}
+	if err != nil || p.choice%2 == 0 {
+		return err
+	}
+	return p.do("destroy %d", p.cloneID())
+}
+
+func (p *soakPart) backUp(storage string) error {
+	_, _, err := p.newBackup(storage)
+	return err
+}
+
+func (p *soakPart) newBackup(storage string) (span soakSpan, volume string, err error) {
+	span, out, err := p.timed(fmt.Sprintf("backup create %d --storage %s", p.id, storage))
+	p.backups[storage] = soakSpan{cmp.Or(p.backups[storage].from, span.from), span.to}
+	return span, regexp.MustCompile(storage + `:\S+`).FindString(out), err
+}
+
+// restore replaces the guest with a new backup.
+func (p *soakPart) restore() error {
+	taken, volume, err := p.newBackup([]string{"files", "repo"}[p.choice%2])
+	if err != nil {
+		return err
+	}
+	p.writers.Stop()
+	return p.whileOff(func() error {
+		p.past = taken
+		_, err := p.sauh("backup restore --force " + volume)
+		return err
+	})
+}
+
+func (p *soakPart) replicate() error {
+	span, _, err := p.timed("replication run " + p.jobID())
+	if err == nil {
+		p.synced = span.from
+	}
+	return err
+}
