@@ -39,18 +39,19 @@ var (
 
 // soakRow is a kind of storage, which gets one VM and one container.
 type soakRow struct {
-	name, storage string
-	backend       string // of package provision, if the storage needs a server
-	replication   string // the mode of the guests' jobs
+	name        string
+	home        string // the storage
+	backend     string // of package provision, if the storage needs a server
+	replication string // the mode of the guests' jobs
 }
 
 var soakRows = []soakRow{
-	{name: "local", storage: "own"},
-	{name: "shared", storage: "nas"},
-	{name: "nfs", storage: "nfs", backend: "nfs"},
-	{name: "ceph", storage: "ceph", backend: "ceph"},
-	{name: "zfs", storage: "tank", backend: "zfs", replication: "scheduled"},
-	{name: "sync", storage: "own", replication: "sync"},
+	{name: "local", home: "own"},
+	{name: "shared", home: "nas"},
+	{name: "nfs", home: "nfs", backend: "nfs"},
+	{name: "ceph", home: "ceph", backend: "ceph"},
+	{name: "zfs", home: "tank", backend: "zfs", replication: "scheduled"},
+	{name: "sync", home: "own", replication: "sync"},
 }
 
 // hasHA is false for the guests that start with their node instead.
@@ -169,8 +170,8 @@ func (s *soak) provide(row soakRow) {
 		if b.Format == "qcow2" {
 			options += " --format qcow2"
 		}
-		s.Must("n1", "storage set "+row.storage+options)
-		s.storages = append(s.storages, row.storage)
+		s.Must("n1", "storage set "+row.home+options)
+		s.storages = append(s.storages, row.home)
 	}
 }
 
@@ -182,12 +183,12 @@ func (s *soak) create(row soakRow, kind model.GuestKind, id model.VMID) {
 	}
 	if kind == model.VM {
 		params["scsihw"], params["boot"] = "virtio-scsi-single", "order=virtio0"
-		params[g.disk] = row.storage + ":0.0625" + webOptions
-		g.guest.storage, g.params = row.storage, params
+		params[g.disk] = row.home + ":0.0625" + webOptions
+		g.storage, g.params = row.home, params
 		g.create(node)
 	} else {
 		g.disk = "mp0"
-		params["rootfs"], params[g.disk] = row.storage+":0.125", row.storage+":0.125,mp=/data,backup=1"
+		params["rootfs"], params[g.disk] = row.home+":0.125", row.home+":0.125,mp=/data,backup=1"
 		s.ProbeContainer(id, node, params)
 	}
 	s.guests = append(s.guests, g)
@@ -227,8 +228,8 @@ func (s *soak) prepare(g *soakGuest, seed uint64, host string) {
 	}
 	// The guest's clone starts with its node too, and has the same IP address.
 	mac := regexp.MustCompile(`(\w\w:){5}\w\w`).FindString(testutil.Value(s.config(g.id))(s.t)["net0"])
-	s.Shell(lab.RoomName, fmt.Sprintf("ip neigh replace %s lladdr %s nud permanent $(ip route get %[1]s | grep -o 'dev [^ ]*')",
-		g.ip, mac))
+	const pin = "ip neigh replace %s lladdr %s nud permanent $(ip route get %[1]s | grep -o 'dev [^ ]*')"
+	s.Shell(lab.RoomName, fmt.Sprintf(pin, g.ip, mac))
 }
 
 func (s *soak) nodeAfter(node string, steps int) string {
@@ -254,7 +255,9 @@ func TestTheSoakNoticesWhatIsLeftOver(t *testing.T) {
 	s.Shell("n2", "mkdir -p /var/lib/sauh/own/images/102 && touch /var/lib/sauh/own/images/102/vm-102-disk-0.qcow2")
 	s.Shell("n2", "qemu-img snapshot -c forgotten /srv/nas/images/103/vm-103-disk-0.qcow2")
 	found := fmt.Sprint(errors.Join(s.recovered(), s.guestsRun()), testutil.Value(s.leftovers())(t))
-	for _, want := range []string{"102 is locked", "ct:103 (shared) is stopped", "n2 own vm-102-disk-0", "vm-103-disk-0@forgotten"} {
+	for _, want := range []string{
+		"102 is locked", "ct:103 (shared) is stopped", "n2 own vm-102-disk-0", "vm-103-disk-0@forgotten",
+	} {
 		if !strings.Contains(found, want) {
 			t.Errorf("the checks found %s, want %q", found, want)
 		}

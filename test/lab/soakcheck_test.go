@@ -31,9 +31,8 @@ func (r *soakRound) check() {
 		if p.failed != "" {
 			r.counts["tasks failed: "+p.failed]++
 		}
-		p.startIfOwed()
 	}
-	r.await("every guest runs", r.recovered, r.guestsRun)
+	r.await("every guest runs", r.recovered, r.startOwed, r.guestsRun)
 	for _, p := range r.parts {
 		p.checkDisk()
 	}
@@ -167,20 +166,28 @@ func (g *soakGuest) replicaReady() error {
 	return err
 }
 
-// startIfOwed gives the last command of a task that stopped the guest on purpose. It also starts a guest without HA
-// whose reboot or rollback was interrupted, because Sauh does not.
-func (p *soakPart) startIfOwed() {
-	row := testutil.Value(p.Find())(p.r.t)
-	if row.Status == "running" && row.HA != "stopped" {
-		return
-	}
-	if !p.owesStart {
-		if p.hasHA() || p.failed != "reboot" && p.failed != "rollback" {
-			return
+// startOwed gives the last command of each task that stopped its guest on purpose. It also starts a guest without HA
+// whose reboot or rollback was interrupted, because Sauh does not. It leaves a node that has booted to start its own.
+func (r *soakRound) startOwed() error {
+	for _, p := range r.parts {
+		if !p.owesStart && (p.hasHA() || p.failed != "reboot" && p.failed != "rollback") {
+			continue
 		}
-		p.round.needsOperator("an interrupted "+p.failed+" left a guest without HA off", p.soakGuest.String())
+		row, err := p.Find()
+		if err != nil {
+			return err
+		}
+		if row.Status == "running" && row.HA != "stopped" || !p.hasHA() && r.initOf(row.Node) != r.boots[row.Node] {
+			continue
+		}
+		if err := r.asError("n1", p.command("start %d", p.id)); err != nil {
+			return err
+		}
+		if !p.owesStart {
+			r.needsOperator("an interrupted "+p.failed+" left a guest without HA off", p.soakGuest.String())
+		}
 	}
-	p.r.Must("n1", p.command("start %d", p.id))
+	return nil
 }
 
 // failedOver reports whether HA has recovered the guest from a replica in this round.
@@ -188,7 +195,8 @@ func (p *soakPart) failedOver() bool {
 	if p.replication == "" {
 		return false
 	}
-	return slices.ContainsFunc(testutil.Value(p.r.API("n1").HAFailovers(p.r.ctx(patience)))(p.r.t), func(f api.HAFailover) bool {
+	failovers := testutil.Value(p.r.API("n1").HAFailovers(p.r.ctx(patience)))(p.r.t)
+	return slices.ContainsFunc(failovers, func(f api.HAFailover) bool {
 		return slices.ContainsFunc(f.Guests, func(g api.HARecovery) bool {
 			return g.VMID == p.id && g.RecoveredMS > p.round.began.UnixMilli()
 		})
@@ -223,7 +231,8 @@ func (p *soakPart) checkDisk() {
 	}
 	p.round.counts["writes acknowledged"] += report.Acknowledged
 	restarts := slices.ContainsFunc(p.tasks, func(t soakTask) bool {
-		return t.last || t.name == "reboot" || p.kind == model.CT && slices.Contains([]string{"migrate", "move", "resize"}, t.name)
+		return t.last || t.name == "reboot" ||
+			p.kind == model.CT && slices.Contains([]string{"migrate", "move", "resize"}, t.name)
 	})
 	if !report.OK() || report.Restarts > 0 && !restarts && !p.round.faulted.Load() {
 		p.r.t.Errorf("the disk of %v, after %d restarts: %v", p.soakGuest, report.Restarts, report)
@@ -235,7 +244,9 @@ func (p *soakPart) removeKeptVolumes() {
 	for key, volume := range testutil.Value(p.round.config(p.id))(p.r.t) {
 		if strings.HasPrefix(key, "unused") && p.failed == "move" {
 			p.round.needsOperator("an interrupted move left an unused disk", volume)
-			p.round.await(volume+" is deleted", func() error { return p.r.asError("n1", p.command("set %d --delete %s", p.id, key)) })
+			p.round.await(volume+" is deleted", func() error {
+				return p.r.asError("n1", p.command("set %d --delete %s", p.id, key))
+			})
 		}
 	}
 	if p.failed == "move" && p.kind == model.CT {
@@ -247,7 +258,9 @@ func (p *soakPart) removeKeptVolumes() {
 	if slices.Contains(p.round.storages, "ceph") && slices.Contains([]string{"move", "clone", "restore"}, p.failed) {
 		for _, image := range strings.Fields(p.r.Shell("n1", "rbd ls ceph | grep ^sauh-part- || true")) {
 			p.round.needsOperator("an interrupted copy left a hidden Ceph image for a day", image)
-			p.round.await(image+" is deleted", func() error { return p.r.Exec(p.r.ctx(patience), "n1", "rbd", "rm", "ceph/"+image).Run() })
+			p.round.await(image+" is deleted", func() error {
+				return p.r.Exec(p.r.ctx(patience), "n1", "rbd", "rm", "ceph/"+image).Run()
+			})
 		}
 	}
 	if span, tried := p.backups["files"]; tried && span.to.IsZero() {
@@ -295,7 +308,7 @@ func (s *soak) mustHaveNoLeftovers() {
 	}
 }
 
-// soakListing prints "STORAGE NAME" for each volume, snapshot and temporary file. It does not ask Sauh, which hides some.
+// soakListing prints "STORAGE NAME" for each volume, snapshot and temporary file. Sauh would hide some.
 const soakListing = `
 files() {
 	[ ! -d $2 ] || find $2 -type f | while read -r f; do
@@ -317,7 +330,9 @@ func (s *soak) leftovers() (left []string, err error) {
 		return nil, err
 	}
 	for i, node := range s.names {
-		lists := slices.DeleteFunc(slices.Clone(s.storages), func(name string) bool { return i > 0 && !isLocalStorage(name) })
+		lists := slices.DeleteFunc(slices.Clone(s.storages), func(name string) bool {
+			return i > 0 && !isLocalStorage(name)
+		})
 		out, err := s.Exec(s.ctx(patience), node, "sh", "-c", soakListing+strings.Join(lists, " && ")).Output()
 		if err != nil {
 			return nil, fmt.Errorf("list the volumes on %s: %w", node, err)
@@ -357,7 +372,8 @@ func (s *soak) wantedVolumes() (wanted map[string]bool, wrong []string, err erro
 	guests, err := s.API("n1").Guests(s.ctx(attempt))
 	wanted = map[string]bool{}
 	for _, g := range guests {
-		if !slices.ContainsFunc(s.guests, func(own *soakGuest) bool { return g.VMID == own.id || g.VMID == own.cloneID() }) {
+		explains := func(own *soakGuest) bool { return g.VMID == own.id || g.VMID == own.cloneID() }
+		if !slices.ContainsFunc(s.guests, explains) {
 			wrong = append(wrong, "guest "+g.VMID.String())
 		}
 		conf, confErr := s.config(g.VMID)
@@ -426,7 +442,9 @@ func (r *soakRound) restoreNewBackups() {
 			continue
 		}
 		r.restored[b.ID] = true
-		i := slices.IndexFunc(r.parts, func(p *soakPart) bool { return p.id == b.VMID && !p.backups[b.Storage].from.IsZero() })
+		i := slices.IndexFunc(r.parts, func(p *soakPart) bool {
+			return p.id == b.VMID && !p.backups[b.Storage].from.IsZero()
+		})
 		if i < 0 {
 			r.t.Errorf("no task of this round created the backup %s", b.ID)
 			continue
@@ -455,7 +473,12 @@ func (p *soakPart) removeCloneAndSnapshot() (found bool) {
 	}
 	if p.tasks != nil && strings.Contains(p.r.Must("n1", p.command("snapshots %d", p.id)).out, "soak") {
 		found = true
-		p.r.Must("n1", p.command("snapshots delete %d soak", p.id))
+		err := p.r.asError("n1", p.command("snapshots delete %d soak", p.id))
+		if err != nil && p.failedOver() {
+			p.round.needsOperator("a failover left a snapshot that only --force deletes", err.Error())
+			err = p.r.asError("n1", p.command("snapshots delete %d soak --force", p.id))
+		}
+		testutil.Must(p.r.t, err)
 	}
 	return found
 }

@@ -39,6 +39,7 @@ type soakRound struct {
 	lasts  time.Duration // from the last fault until all end
 
 	began   time.Time
+	boots   map[string]int // each node's init process at that time
 	faulted atomic.Bool
 	running atomic.Int32 // tasks
 }
@@ -74,7 +75,8 @@ func (s *soak) plan(seed uint64, number int) *soakRound {
 		}
 	}
 	for range []int{0, 1, 1, 1, 1, 2}[random.IntN(6)] {
-		f := soakFault{kind: soakFaultKinds[random.IntN(len(soakFaultKinds))], steps: []int{0, 0, 0, 1, 2}[random.IntN(5)]}
+		f := soakFault{kind: soakFaultKinds[random.IntN(len(soakFaultKinds))]}
+		f.steps = []int{0, 0, 0, 1, 2}[random.IntN(5)]
 		f.part = r.parts[random.IntN(min(soakBusyGuests, len(r.parts)))]
 		f.at = f.part.at + millis(1000<<random.IntN(4))
 		if f.kind == "guest killed" && !f.part.hasHA() { // nothing promises to restart it
@@ -99,13 +101,16 @@ func (r *soakRound) run() {
 		p.synced, p.writers = time.Now(), p.data.Start(r.t.Context(), load)
 	}
 	for _, f := range r.faults {
-		r.t.Logf("plan: at %v, %s on %s (node of %d, plus %d), until %v", f.at, f.kind, r.nodeAfter(f.part.node, f.steps),
-			f.part.id, f.steps, r.faults[len(r.faults)-1].at+r.lasts)
+		r.t.Logf("plan: at %v, %s on %s (node of %d, plus %d), until %v", f.at, f.kind,
+			r.nodeAfter(f.part.node, f.steps), f.part.id, f.steps, r.faults[len(r.faults)-1].at+r.lasts)
 	}
 	for _, p := range r.parts {
 		testutil.Must(r.t, p.writers.Wait(r.ctx(patience), 3))
 	}
-	r.began = time.Now()
+	r.began, r.boots = time.Now(), map[string]int{}
+	for _, n := range r.names {
+		r.boots[n] = r.initOf(n)
+	}
 	var admins sync.WaitGroup
 	defer admins.Wait()
 	for _, p := range r.parts {
@@ -203,7 +208,7 @@ func (p *soakPart) possibleTasks() []soakTask {
 		{"move", p.replication == "" && len(p.moveTargets()) > 1, false, p.move},
 		{"resize", true, false, func() error { return p.offlineIfContainer("disk resize %d %s +4M", p.id, p.disk) }},
 		{"snapshot", true, false, func() error { return p.withSnapshot("", func(soakSpan) error { return nil }) }},
-		{"vmstate", p.kind == model.VM && p.storage() != "ceph", false, func() error {
+		{"vmstate", p.kind == model.VM && p.home != "ceph", false, func() error {
 			return p.withSnapshot("--vmstate", func(soakSpan) error { return nil })
 		}},
 		{"rollback", true, true, func() error { return p.withSnapshot("", p.rollBack) }},
@@ -215,8 +220,6 @@ func (p *soakPart) possibleTasks() []soakTask {
 		{"reboot", true, false, func() error { return p.do("reboot %d", p.id) }},
 	}, func(t soakTask) bool { return !t.applies })
 }
-
-func (p *soakPart) storage() string { return p.soakRow.storage }
 
 // work runs the tasks. It must not end the test, because it has its own goroutine.
 func (p *soakPart) work() {
@@ -259,7 +262,7 @@ func (p *soakPart) sauh(line string) (string, error) {
 	if err != nil {
 		err = fmt.Errorf("%w: %s", err, out[max(0, len(out)-600):])
 	}
-	p.r.t.Logf("%s: sauh %s: %v after %v", clock(), line, cmp.Or[any](err, "ok"), time.Since(began).Round(time.Millisecond))
+	p.r.t.Logf("%s: sauh %s: %v after %.1f s", clock(), line, cmp.Or[any](err, "ok"), time.Since(began).Seconds())
 	return string(out), err
 }
 
@@ -314,7 +317,7 @@ func (p *soakPart) migrate() error {
 
 func (p *soakPart) moveTargets() []string {
 	return slices.DeleteFunc(slices.Clone(p.round.storages), func(name string) bool {
-		return isLocalStorage(name) && name != p.storage()
+		return isLocalStorage(name) && name != p.home
 	})
 }
 
@@ -324,7 +327,9 @@ func (p *soakPart) move() error {
 	if err != nil {
 		return err
 	}
-	targets := slices.DeleteFunc(p.moveTargets(), func(name string) bool { return strings.HasPrefix(conf[p.disk], name+":") })
+	targets := slices.DeleteFunc(p.moveTargets(), func(name string) bool {
+		return strings.HasPrefix(conf[p.disk], name+":")
+	})
 	to, format := targets[p.choice%len(targets)], ""
 	if to != "ceph" {
 		format = "--format qcow2"
