@@ -184,6 +184,9 @@ func (s *soak) create(row soakRow, kind model.GuestKind, id model.VMID) {
 	if kind == model.VM {
 		params["scsihw"], params["boot"] = "virtio-scsi-single", "order=virtio0"
 		params[g.disk] = row.home + ":0.0625" + webOptions
+		if row.name == "nfs" || row.name == "ceph" { // saved memory needs a file
+			params["vmstatestorage"] = "nas"
+		}
 		g.storage, g.params = row.home, params
 		g.create(node)
 	} else {

@@ -208,7 +208,7 @@ func (p *soakPart) possibleTasks() []soakTask {
 		{"move", p.replication == "" && len(p.moveTargets()) > 1, false, p.move},
 		{"resize", true, false, func() error { return p.offlineIfContainer("disk resize %d %s +4M", p.id, p.disk) }},
 		{"snapshot", true, false, func() error { return p.withSnapshot("", func(soakSpan) error { return nil }) }},
-		{"vmstate", p.kind == model.VM && p.home != "ceph", false, func() error {
+		{"vmstate", p.kind == model.VM, false, func() error {
 			return p.withSnapshot("--vmstate", func(soakSpan) error { return nil })
 		}},
 		{"rollback", true, true, func() error { return p.withSnapshot("", p.rollBack) }},
