@@ -523,6 +523,18 @@ type fileless struct {
 
 func (fileless) HasNoFiles() {}
 
+func TestSavedMemoryPrefersAStorageWithFiles(t *testing.T) {
+	b := newBench(t)
+	b.guest(100, storage.QCOW2, storage.QCOW2)
+	b.must(b.Move(t.Context(), 100, disks.MoveRequest{Disk: "virtio1", Storage: "fast", Delete: true}, t.Logf))
+	b.start(100)
+	b.storages["nas"] = fileless{b.storages["nas"], b.storages["nas"].(storage.Copier)}
+	b.must(b.Suspend(t.Context(), 100, "", t.Logf))
+	if volume := b.conf(100).SavedMemory().Volume; !strings.HasPrefix(volume, "fast:") {
+		t.Errorf("the memory is in %s", volume)
+	}
+}
+
 func TestTheStateOfATPMGoesToNoStorageWithoutFiles(t *testing.T) {
 	b := newBench(t)
 	b.storages["ceph"] = fileless{b.storages["fast"], b.storages["fast"].(storage.Copier)}

@@ -80,15 +80,20 @@ func (s *Service) memoryStorage(conf *pveconf.Guest) string {
 	if name, ok := conf.Get("vmstatestorage"); ok {
 		return name
 	}
-	first := ""
+	first, unusable := "", ""
 	for _, d := range disksOf(conf) {
 		name := storageOf(d.volume)
+		drv, _ := s.Storage(name) // the caller reports an error
+		if _, fileless := drv.(storage.Fileless); fileless {
+			unusable = cmp.Or(unusable, name)
+			continue
+		}
 		if s.Shared(name) {
 			return name
 		}
 		first = cmp.Or(first, name)
 	}
-	return first
+	return cmp.Or(first, unusable) // newMemory says why that cannot hold it
 }
 
 // deleteMemory deletes the volume of a memory. Where the file does not name one yet, it is looked for by its name.
