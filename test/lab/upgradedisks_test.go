@@ -21,25 +21,35 @@ func TestDisksAreProtectedAndCheckedAfterAnUpgrade(t *testing.T) {
 	}
 	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)
-	moved, threaded := r.Guest(100), r.Guest(101)
-	moved.diskOptions, threaded.diskOptions = "discard=on,", "format=qcow2,discard=on,iothread=1,"
+	moved, leaving, arriving := r.Guest(100), r.Guest(101), r.Guest(102)
+	const threaded = "format=qcow2,discard=on,iothread=1,"
+	moved.diskOptions, leaving.diskOptions, arriving.diskOptions = "discard=on,", threaded, threaded
 	moved.On("n1")
-	writes := threaded.On("n1").Ledger()
+	leaving.On("n1")
+	arriving.On("n2")
 	r.Must("n1", "vm disk move 100 virtio0 --format qcow2")
 	r.upgradeAgent("n1", previous, current)
 	r.awaitDoctor("n1", "guest 100: Sauh ignores discards", "[qemu-restart] n1: guest 101: image corruption")
 
-	// The earlier release on n2 gets the configured settings, and this one overrides them.
-	for _, way := range [][2]string{{"n1", "n2"}, {"n2", "n1"}, {"n1", "n2"}, {"n2", "n1"}} {
-		threaded.Migrate(way[0], way[1], true)
-		writes.MustGoOn(patience)
-		args := string(testutil.Value(os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", threaded.QEMU().pid)))(t))
-		if old := way[1] == "n2"; strings.Contains(args, "iothread") != old || strings.Contains(args, "unmap") != old {
-			t.Errorf("QEMU on %s runs with %q", way[1], args)
+	// A migration applies the overrides, whichever side is upgraded. The disk must be idle while the guest leaves its I/O
+	// thread, because the source can lose an interrupt: see qemubug.PauseLosesInterrupt.
+	migrate := func(g *guest, from, to string) {
+		t.Helper()
+		g.Migrate(from, to, true)
+		args := string(testutil.Value(os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", g.QEMU().pid)))(t))
+		if strings.Contains(args, "iothread") || strings.Contains(args, "unmap") {
+			t.Errorf("QEMU of guest %d on %s runs with %q", g.id, to, args)
 		}
 	}
+	migrate(leaving, "n1", "n2")
+	migrate(arriving, "n2", "n1")
+	r.awaitDoctor("n1", "guests 100 and 102: Sauh ignores discards", "guest 102: Sauh ignores iothread=1")
+	writes := arriving.Ledger()
+	for _, way := range [][2]string{{"n1", "n2"}, {"n2", "n1"}} {
+		migrate(arriving, way[0], way[1])
+		writes.MustGoOn(patience)
+	}
 	writes.MustBeWhole()
-	r.awaitDoctor("n1", "guests 100 and 101: Sauh ignores discards", "guest 101: Sauh ignores iothread=1")
 
 	find := r.HowTo("upgrade.md", "Find the operations")
 	find.Step("n1", "UPID", regexp.MustCompile(`UPID:\S+:qmmove:\S+`).FindString(find.Step("n1")))

@@ -21,6 +21,15 @@ func (s Spec) ForQEMU(v qemubug.Version) Spec {
 	return s
 }
 
+// Overridden returns s with the workarounds in place of the configured settings, for a release that has no workarounds.
+func (s Spec) Overridden() Spec {
+	s.Disks = slices.Clone(s.Disks)
+	for i, d := range s.Disks {
+		s.Disks[i] = d.safe()
+	}
+	return s
+}
+
 // safe returns d as QEMU gets it. If the version is unknown, the disk is open without workarounds, and gets only those
 // that a reopen can apply.
 func (d Disk) safe() Disk {

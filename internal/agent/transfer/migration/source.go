@@ -425,7 +425,11 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	if err := p.Look(ctx); err != nil {
 		return err
 	}
-	check.Machine = state.MustJSON(p.MigratingSpec())
+	to, err := d.Roster.Host(target)
+	if err != nil {
+		return err
+	}
+	check.Machine = state.MustJSON(specFor(to, p.MigratingSpec(), d.Host.QEMUVersion(), t.Logf))
 	deps := d.deps(func(_ model.VMID, line string) { t.Logf("%s", line) })
 	deps.Config = how
 	share := d.Queue.shareMiB() << 20
