@@ -32,7 +32,7 @@ func labAreas() []labArea {
 		{"backup", "", lab("backup*")},
 		{"recover", "", lab("recover", "replace")},
 		{"soak", "", lab("soak*")},
-		{"upgrade", "", lab("update", "upgrade", "upgradedisks")},
+		{"upgrade", "", lab("update", "upgrade*")},
 		{"size", "", lab("size", "witness")},
 		{"up", "", lab("up")},
 		{"study", "", lab("study")},

@@ -16,29 +16,36 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The release that a cluster must be able to upgrade from.
+// The releases that a cluster must be able to upgrade from: 0.1.0a and 0.1.0b. Both call themselves previousVersion.
 const (
-	previousCommit  = "7a71ea26b8c3ffdb5a023283918c9310f14352c9"
+	firstCommit     = "7a71ea26b8c3ffdb5a023283918c9310f14352c9"
+	secondCommit    = "c59fe8fbf32ececbc6fe46bca7b3b4e05f2f9ef0"
 	previousVersion = "0.1.0"
 )
 
-// previousRelease returns the path of that release's binary. It builds it from the repository's history once.
+// previousRelease returns the path of the first release's binary.
 func previousRelease(t *testing.T) string {
 	t.Helper()
+	return releaseOf(t, firstCommit)
+}
+
+// releaseOf returns the path of a commit's binary. It builds it from the repository's history once.
+func releaseOf(t *testing.T, commit string) string {
+	t.Helper()
 	cache := cmp.Or(os.Getenv("SAUH_CACHE"), filepath.Join(testutil.Value(os.UserCacheDir())(t), "sauh"))
-	path := filepath.Join(cache, "releases", previousCommit, "sauh")
+	path := filepath.Join(cache, "releases", commit, "sauh")
 	if _, err := os.Stat(path); err == nil {
 		return path
 	}
-	if out, err := exec.CommandContext(t.Context(), "git", "cat-file", "-e", previousCommit).CombinedOutput(); err != nil {
-		t.Skipf("commit %.7s is not in the history; use a full clone: %v %s", previousCommit, err, out)
+	if out, err := exec.CommandContext(t.Context(), "git", "cat-file", "-e", commit).CombinedOutput(); err != nil {
+		t.Skipf("commit %.7s is not in the history; use a full clone: %v %s", commit, err, out)
 	}
 	const script = `git -C ../.. archive --output "$1/source.tar" "$2"; cd "$1"; tar -xf source.tar
 CGO_ENABLED=0 "${GO:-go}" build -trimpath -ldflags "-s -w -X main.version=$3 -X main.commit=$2" -o "$4.$$" ./cmd/sauh
 mv "$4.$$" "$4"`
-	build := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh", t.TempDir(), previousCommit, previousVersion, path)
+	build := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh", t.TempDir(), commit, previousVersion, path)
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build commit %.7s: %v\n%s", previousCommit, err, out)
+		t.Fatalf("build commit %.7s: %v\n%s", commit, err, out)
 	}
 	return path
 }
@@ -126,7 +133,15 @@ func (g *guest) mustBeGuarded() {
 }
 
 func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
-	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
+	t.Run(firstCommit[:7], func(t *testing.T) { upgradeAndReboot(t, previousRelease(t), previousVersion) })
+	t.Run(secondCommit[:7], func(t *testing.T) {
+		upgradeAndReboot(t, releaseOf(t, secondCommit), previousVersion+"+"+secondCommit[:7])
+	})
+}
+
+// upgradeAndReboot replaces all agents and then all guards. Status shows oldVersion for a node that runs previous.
+func upgradeAndReboot(t *testing.T, previous, oldVersion string) {
+	current := testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)
 	resident, traveler := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n2").Protected()
 	guests := []*guest{resident, traveler}
@@ -136,7 +151,7 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	}
 	versions, epochs := map[string]string{}, map[string]uint64{}
 	for _, n := range r.Cluster("n1").Nodes {
-		versions[n.Name], epochs[n.Name] = previousVersion, n.Epoch
+		versions[n.Name], epochs[n.Name] = oldVersion, n.Epoch
 	}
 	undisturbed := func() {
 		t.Helper()

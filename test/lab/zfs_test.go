@@ -13,7 +13,7 @@ import (
 // startZFS gives a node a pool "tank" in a file, served by its own zfs-fuse. After a power loss it imports that pool.
 func (r *room) startZFS(node string) {
 	r.t.Helper()
-	r.Shell(node, provision.ZFSScript)
+	r.Shell(node, "PATH=/usr/local/bin:$PATH\n"+provision.ZFSScript) // not an older installedBinary
 }
 
 func TestAGuestLivesInPoolsOfZFS(t *testing.T) {

@@ -1,0 +1,115 @@
+//go:build room
+
+package labtest
+
+import (
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/lab/integrity"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// Release 0.1.0b creates everything: VM 100 on ZFS, replicated from n1 to n2; VM 102 on Ceph; container 103 with a
+// mount point that is replicated from n2 to n1; and backups of 100 and 103, which are restored as 101.
+func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
+	previous, current := releaseOf(t, secondCommit), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
+	r := openPrevious(t, previous)
+	vm := newSubject(r, integrityRow{"zfs", "tank", "raw", 256 * units.MiB, "virtio1", ""})
+	r.Must("n1", "storage set tank --content images,rootdir")
+	ct := r.ProbeContainer(103, "n2", map[string]string{"mp0": "tank:0.0625,mp=/data,backup=1"})
+	files := &dataContainer{r: r, id: ct.id}
+
+	r.Shell("n1", "mkdir /srv/nas/files && sauh storage add dir files --content backup --path /srv/nas/files && "+
+		"echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --shared")
+	type backup struct {
+		ofVM, ofCT string
+		disk       integrity.Expectation
+		sums       string
+	}
+	load := integrity.Load{Writers: 2, Rate: 24, NewClusters: 32}
+	backUp := func(storage string) (b backup) {
+		b.disk = vm.under(load, 0, func() { b.ofVM = r.newBackup("n1", "100 --storage "+storage) }).instant
+		files.write("file", 1<<20)
+		b.ofCT, b.sums = r.newBackup("n2", "103 --storage "+storage), files.sums
+		return b
+	}
+	backups := []backup{backUp("files"), backUp("repo")}
+
+	mustSync := func(full bool) {
+		t.Helper()
+		for job, node := range map[string]string{"100-0": "n1", "103-0": "n2"} {
+			if full {
+				r.SyncedAfter(job, 0)
+			} else {
+				r.SyncNow(node, job)
+			}
+			log := r.Must(node, "api get /nodes/"+node+"/replication/"+job+"/log").out
+			if strings.Contains(log, "full sync") != full {
+				t.Errorf("want a full sync: %v, but job %s logged\n%s", full, job, log)
+			}
+		}
+	}
+	r.Must("n1", "replication add 100 --to n2 --schedule "+notSoon())
+	r.Must("n2", "replication add 103 --to n1 --schedule "+notSoon())
+	mustSync(true)
+
+	r.ownCeph("fast", "")
+	onCeph := r.onCeph(102, "n2").Protected()
+	cephBoot, cephWrites := onCeph.MustAnswer(patience).BootID, onCeph.Ledger()
+	ctBoot, ctWrites := ct.MustAnswer(patience).BootID, ct.Ledger()
+	undisturbed := func() {
+		t.Helper()
+		r.AllWell()
+		onCeph.mustBeGuarded()
+		cephWrites.MustGoOn(patience)
+		ctWrites.MustGoOn(patience)
+		files.mustHaveData("n2")
+		if onCeph.MustAnswer(patience).BootID != cephBoot || ct.MustAnswer(patience).BootID != ctBoot {
+			t.Fatal("the VM on Ceph or the container was restarted")
+		}
+	}
+	migrate := func(from, to string) {
+		t.Helper()
+		onCeph.Migrate(from, to, true)
+		onCeph.MustMove(to, patience)
+		undisturbed()
+	}
+
+	for _, n := range r.names {
+		vm.under(load, 0, func() { r.upgradeAgent(n, previous, current) })
+		undisturbed()
+		mustSync(false)
+		if n == "n1" { // the Ceph guest migrates between the releases, in both directions
+			migrate("n2", "n1")
+			migrate("n1", "n3")
+		}
+	}
+	backups = append(backups, backUp("repo")) // of the adopted processes
+	migrate("n3", "n1")
+
+	ctWrites.MustBeWhole() // stops the client, which must not reach a restored copy
+	ct.Power("shutdown")
+	ct.MustLeaveNothing()
+	for _, b := range backups {
+		r.Must("n3", "backup restore "+b.ofCT+" 101 --storage nas --start") // with the address of the original
+		(&dataContainer{r: r, id: 101, sums: b.sums}).mustHaveData("n3")
+		r.Must("n3", "ct stop 101")
+		r.Must("n3", "ct destroy 101")
+		r.Must("n1", "backup restore "+b.ofVM+" 101 --storage nas")
+		vm.copyMustHold(b.disk)
+	}
+	ct.Power("start")
+	files.mustHaveData("n2")
+	files.migrate("n2", "n1")
+	files.mustHaveData("n1")
+	ctWrites.verify()
+
+	since := time.Now()
+	vm.failOver() // cuts the power of n1
+	onCeph.MustStartElsewhere("n1", since)
+	cephWrites.MustGoOn(patience)
+	cephWrites.MustBeWhole()
+}
