@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"fmt"
 	"net/netip"
+	"regexp"
 	"strconv"
 	"strings"
 )
@@ -80,6 +81,17 @@ func SetMons(conf []byte, addresses []string) []byte {
 		b.WriteString(line)
 	}
 	return []byte(b.String())
+}
+
+// Upgrade returns conf with the ping interval that version 0.1.0 did not set, unless an administrator has set one or
+// has changed the ping timeout.
+func Upgrade(conf []byte) []byte {
+	const timeout = "\nmon_client_ping_timeout = 3\n"
+	if regexp.MustCompile(`mon[ _-]client[ _-]ping[ _-]interval`).Match(conf) {
+		return conf
+	}
+	o := pingInterval()
+	return bytes.Replace(conf, []byte(timeout), fmt.Appendf(nil, "%s# %s\n%s = %s\n", timeout, o.why, o.name, o.value), 1)
 }
 
 // FirstKeys are the keyrings with which a cluster begins: the monitors', which has the admin's key as well, and the admin's.

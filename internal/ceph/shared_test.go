@@ -75,3 +75,19 @@ func TestWhatCephRefusesIsASentence(t *testing.T) {
 		t.Error("what is no answer is read wrongly")
 	}
 }
+
+func TestAnUpgradeAddsThePingIntervalUnlessAnAdministratorHasChosenOne(t *testing.T) {
+	const released = "[global]\nmon_client_ping_timeout = 3\nobjecter_timeout = 3\n"
+	upgraded := Upgrade([]byte(released))
+	if value(upgraded, "mon_client_ping_interval") != "0.5" || value(upgraded, "objecter_timeout") != "3" {
+		t.Errorf("got\n%s", upgraded)
+	}
+	for _, conf := range []string{
+		string(upgraded), string(shared(false)), released + "mon client ping interval = 2\n",
+		"[global]\nmon_client_ping_timeout = 30\n",
+	} {
+		if diff := cmp.Diff(conf, string(Upgrade([]byte(conf)))); diff != "" {
+			t.Errorf("(-want +got):\n%s", diff)
+		}
+	}
+}
