@@ -81,7 +81,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 	m.Network = m.nodeNetwork(a, times)
 	m.wireHA(a, times)
 	m.wireSDN(a)
-	m.wireConfiguration(a)
+	m.wireConfiguration(a, times)
 	m.wireNotifications()
 	m.wireAccess(a)
 	m.wireClusterAddress(a, times)
@@ -316,7 +316,7 @@ func (m *Member) migrationNetwork() migration.Network {
 }
 
 // wireConfiguration creates the components that change guests and the cluster's configuration on request.
-func (m *Member) wireConfiguration(a *Agent) {
+func (m *Member) wireConfiguration(a *Agent, times lease.Params) {
 	m.Provisioner = provision.NewProvisioner(provision.ProvisionerDeps{
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Creator: m.Creator, Starter: m.Starter,
 		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy,
@@ -332,9 +332,9 @@ func (m *Member) wireConfiguration(a *Agent) {
 	cephLog := m.Log.With("part", "ceph")
 	m.Ceph = cephadmin.New(cephadmin.Deps{
 		Node: m.Name, Roster: m.Roster, Log: cephLog, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks,
-		Storages: m.Storages,
-		Keeper:   daemons.New(m.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog),
-		Fencing:  m.HAFiles.Fencing,
+		Storages: m.Storages, Profile: times, Silence: m.Fencing.Silence,
+		Keeper:  daemons.New(m.Name, filepath.Join(a.Opts.Paths.CgroupRoot, "sauh", "ceph"), cephLog),
+		Fencing: m.HAFiles.Fencing,
 	})
 	m.ConfigFiles = configfiles.New(configfiles.Deps{
 		HA: m.HAFiles, Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,

@@ -6,7 +6,6 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"strings"
 	"syscall"
 	"time"
 
@@ -18,6 +17,8 @@ import (
 func (m *measurement) allRows() []row {
 	plain, fast := setup{nodes: 3}, setup{nodes: 3, profile: "fast"}
 	bmc, bmcFast := setup{nodes: 3, bmc: true}, setup{nodes: 3, profile: "fast", bmc: true}
+	ceph, cephBMC := setup{nodes: 3, ceph: true}, setup{nodes: 3, ceph: true, bmc: true}
+	blocklist := setup{nodes: 3, ceph: true, blocklist: true}
 	const s, whole = time.Second, "ledger whole"
 	hold, faults := 10*time.Minute, 20
 	if *measureQuick {
@@ -50,7 +51,11 @@ func (m *measurement) allRows() []row {
 		{"power-off-leader", "power cut of manager and leader, BMC says off", whole, bmc, 10, 2 * s, "power-off", failoverAfter(powerCut, true)},
 		{"cut-off-leader", "all cables of manager and leader cut, BMC switches off", whole, bmc, 10, 2 * s, "cut-off", failoverAfter(cutOff, true)},
 
-		{"ceph", "power cut, Ceph refuses the node → QEMU elsewhere", whole, setup{nodes: 3, ceph: true}, 10, 8 * s, "", powerCutOnCeph},
+		{"container", "power cut, BMC → container on a shared directory responds", whole, bmc, 5, 0, "", containerPowerCut("nas")},
+		{"container-ceph", "power cut, BMC → container on Ceph responds", whole, cephBMC, 5, 0, "container", containerPowerCut("fast")},
+		{"ceph-lease", "power cut on Ceph, lease only → QEMU elsewhere", whole, ceph, 5, 13 * s, "", powerCutOnCeph},
+		{"ceph", "power cut on Ceph, blocklist → QEMU elsewhere", whole, blocklist, 10, 0, "ceph-lease", powerCutOnCeph},
+		{"ceph-unreachable", "one node loses access to Ceph → guest writes again", whole, blocklist, 3, time.Minute, "", cephUnreachable},
 
 		{"suspicion-fast", "power cut → manager's record, R = 250 ms", "", fast, 10, s, "", suspicion},
 		{"lease-fast", "power cut, lease of 5 s alone → QEMU elsewhere", whole, fast, 10, 9 * s, "", failoverAfter(powerCut, false)},
@@ -123,16 +128,6 @@ func failoverAfter(strike fault, leader bool) func(r *room) time.Duration {
 		l.MustBeWhole()
 		return took
 	}
-}
-
-// powerCutOnCeph is failoverAfter a power cut, of a guest whose disk is on Ceph, of which a third is lost with the node.
-func powerCutOnCeph(r *room) time.Duration {
-	r.Eventually("Ceph is whole", patience, func() error { return r.cephWhole("n1") })
-	if g := r.Guest(100).On("n1"); !strings.Contains(r.Must("n1", "vm config 100").out, "fast:") {
-		r.Must("n1", "vm disk move 100 virtio0 --delete --storage fast")
-		g.MustAnswer(patience)
-	}
-	return failoverAfter(powerCut, false)(r)
 }
 
 // qemuKilled takes the nodes in turn: a guest that dies twice within a minute on one node waits longer the second time.

@@ -29,10 +29,11 @@ var (
 
 // setup says what room a row needs.
 type setup struct {
-	nodes   int
-	profile string
-	bmc     bool
-	ceph    bool
+	nodes     int
+	profile   string
+	bmc       bool
+	ceph      bool
+	blocklist bool
 }
 
 // row is one line of the table.
@@ -123,6 +124,9 @@ func (m *measurement) make(t *testing.T, rw row) {
 	tm := &Timing{
 		Name: rw.name, What: rw.what, Limit: rw.limit, Extra: rw.base != "", Base: m.timings[rw.base], Conditions: rw.conditions, Runs: runs,
 	}
+	if factor, ok := factors()[rw.name]; ok {
+		tm.Factor, tm.Extra = factor, false
+	}
 	m.timings[rw.name] = tm
 	failed := 0
 	for i := range runs {
@@ -186,13 +190,16 @@ func (m *measurement) enter(t *testing.T, s setup) *room {
 	r := enter(t, m.world)
 	if fresh {
 		r.BuildCluster()
-		if s.bmc {
-			r.FencedBy(pveconf.FenceRedfish)
-		}
 		if s.ceph {
 			r.Must("n1", setUpCeph+"fast")
-			r.Must("n1", "ha fence set ceph blocklist storages=fast")
-			r.Rehearsed()
+			if s.blocklist {
+				r.Rehearsed()
+			} else {
+				r.Must("n1", "ha fence remove blocklist")
+			}
+		}
+		if s.bmc {
+			r.FencedBy(pveconf.FenceRedfish)
 		}
 	}
 	t.Cleanup(r.Repair)

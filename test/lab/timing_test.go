@@ -21,6 +21,8 @@ type Timing struct {
 	// Extra means that Limit is for what the median is above that of Base.
 	Extra bool
 	Base  *Timing
+	// Factor, if set, replaces Limit: the median may be so many times that of Base.
+	Factor float64
 	// Conditions are what each run demanded besides the time.
 	Conditions string
 	// Values are those of the runs that came to one, in order; Runs is how many were asked for.
@@ -56,13 +58,29 @@ func (t *Timing) Judged() (time.Duration, bool) {
 // Pass says that every run was made and met its conditions, and that the time is within the limit.
 func (t *Timing) Pass() bool {
 	judged, ok := t.Judged()
+	if t.Factor > 0 {
+		ratio, known := t.Ratio()
+		ok = known && ratio <= t.Factor
+	}
 	return ok && len(t.Failures) == 0 && len(t.Values) >= t.Runs && (t.Limit == 0 || judged <= t.Limit)
+}
+
+// Ratio is the median divided by that of Base.
+func (t *Timing) Ratio() (float64, bool) {
+	median, ok := t.Median()
+	if !ok || t.Base == nil {
+		return 0, false
+	}
+	base, ok := t.Base.Median()
+	return median.Seconds() / base.Seconds(), ok
 }
 
 // Target is the row's for a person.
 func (t *Timing) Target() string {
 	var parts []string
 	switch {
+	case t.Factor > 0 && t.Base != nil:
+		parts = append(parts, fmt.Sprintf("≤ %g times %s", t.Factor, t.Base.Name))
 	case t.Extra && t.Base != nil:
 		parts = append(parts, fmt.Sprintf("≤ %g s more than %s", t.Limit.Seconds(), t.Base.Name))
 	case t.Limit > 0:
@@ -108,6 +126,9 @@ func PrintTimings(w io.Writer, rows []*Timing) error {
 		}
 		if more, ok := r.Judged(); ok && r.Extra {
 			p50 += fmt.Sprintf(" (%+.2f s)", more.Seconds())
+		}
+		if ratio, ok := r.Ratio(); ok && r.Factor > 0 {
+			p50 += fmt.Sprintf(" (%.2f times)", ratio)
 		}
 		verdict := "pass"
 		if !r.Pass() {

@@ -33,6 +33,9 @@ func TestATimingPassesOnlyIfEveryRunWasMadeAndTheMedianIsWithinTheLimit(t *testi
 		"two seconds above the base":   {Timing{Limit: 2 * time.Second, Extra: true, Base: base, Runs: 1, Values: secs(5)}, true},
 		"more above the base":          {Timing{Limit: 2 * time.Second, Extra: true, Base: base, Runs: 1, Values: secs(5.01)}, false},
 		"a base that was not measured": {Timing{Limit: 2 * time.Second, Extra: true, Base: &Timing{}, Runs: 1, Values: secs(1)}, false},
+		"twice the base":               {Timing{Factor: 2, Base: base, Runs: 1, Values: secs(6)}, true},
+		"more than twice the base":     {Timing{Factor: 2, Base: base, Runs: 1, Values: secs(6.01)}, false},
+		"a factor without a base":      {Timing{Factor: 2, Base: &Timing{}, Runs: 1, Values: secs(1)}, false},
 		"no base":                      {Timing{Limit: 2 * time.Second, Extra: true, Runs: 1, Values: secs(1)}, false},
 	} {
 		if got := c.timing.Pass(); got != c.want {

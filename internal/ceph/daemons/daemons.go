@@ -57,6 +57,7 @@ type Keeper struct {
 	lib     string                                                       // has the daemons' data
 	records string                                                       // has a file for each daemon that is to run
 	dev     string                                                       // /dev, but in tests
+	sockets string                                                       // /run/ceph, but in tests
 	logFile string                                                       // ceph.LogFile, but in tests
 	ask     func(ctx context.Context, command ...string) ([]byte, error) // Ask, but in tests
 
@@ -70,7 +71,7 @@ type Keeper struct {
 // New keeps the daemons of a node, by systemd where that runs, and otherwise in cgroups below the one at cgroup.
 func New(node, cgroup string, log *slog.Logger) *Keeper {
 	k := &Keeper{node: node, log: log, service: groups{cgroup}, lib: lib, records: filepath.Join(lib, "sauh"), ask: Ask, tried: map[Daemon]time.Time{}}
-	k.logFile, k.dev, k.held = ceph.LogFile, "/dev", map[Daemon]Hold{}
+	k.logFile, k.dev, k.sockets, k.held = ceph.LogFile, "/dev", "/run/ceph", map[Daemon]Hold{}
 	if _, err := os.Stat("/run/systemd/system"); err == nil {
 		k.service = systemd{"/run/systemd/system"}
 	}

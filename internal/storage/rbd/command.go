@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/rados"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -101,7 +102,11 @@ func (c cluster) ceph(ctx context.Context, args ...string) ([]byte, error) {
 	defer cancel()
 	var out bytes.Buffer
 	argv := append([]string{"ceph", "--format", "json", "--connect-timeout", greeting}, c.options()...)
-	err := run(ctx, nil, &out, append(argv, args...)...)
+	argv = append(argv, args...)
+	if answer, ok := rados.Try(ctx, argv...); ok {
+		return answer, nil
+	}
+	err := run(ctx, nil, &out, argv...)
 	return out.Bytes(), err
 }
 

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
 )
@@ -50,6 +51,9 @@ type Deps struct {
 	Storages *storages.Service
 	Keeper   *daemons.Keeper
 	Fencing  *haadmin.FenceDevices
+	Profile  lease.Params
+	// Silence is the time since a node's last sign of life. It is 0 if that is unknown, or if this node has no quorum.
+	Silence func(node string) time.Duration
 }
 
 // Service is this node's part of the cluster's Ceph; it implements api.Ceph and api.CephNode.
@@ -84,6 +88,7 @@ func (c *Service) Run(ctx context.Context) {
 	var publisher sync.WaitGroup
 	defer publisher.Wait()
 	publisher.Go(func() { c.publishHostEventually(ctx) })
+	publisher.Go(func() { c.maintain(ctx) })
 	for ctx.Err() == nil {
 		files := map[string][]byte{}
 		snapshot := c.Mirror.Snapshot()

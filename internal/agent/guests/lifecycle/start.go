@@ -201,6 +201,7 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	for _, note := range p.Plan.Notes() {
 		r.Log("NOTE: %s", note)
 	}
+	defer s.breakStaleLocks(ctx, r, p.Config, o.Storages)()
 	if err := s.claimStorages(ctx, r, p.Config, o.Storages); err != nil {
 		return err
 	}

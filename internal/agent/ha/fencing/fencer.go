@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ha/fence"
+	"sauh.dev/sauh/internal/host/rados"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -165,7 +166,7 @@ func (f *Fencer) Set(snap mirror.Snapshot, key SetKey) *fence.Set {
 		},
 		Rehearsal: func(method string) corefence.Rehearsal { return rehearsals[method] },
 		Members:   func() []string { return memberAddresses(f.Mirror.Snapshot()) },
-		Run:       sys.Output, Now: sys.BootTime, Wall: time.Now, Profile: f.Profile,
+		Run:       rados.Output, Now: sys.BootTime, Wall: time.Now, Profile: f.Profile,
 	})
 	f.sets[key] = builtSet{s, from}
 	return s
@@ -215,6 +216,17 @@ func (f *Fencer) Signs(node string) []corefence.Sign {
 		out = append(out, sign)
 	}
 	return out
+}
+
+// Silence is the time since another node's last sign of life. It is 0 unless this node has received heartbeats from it
+// and has quorum itself.
+func (f *Fencer) Silence(node string) time.Duration {
+	last, ok := f.Heartbeat(node)
+	if !ok || node == f.Node || !f.Quorate() {
+		return 0
+	}
+	renewed, _ := f.Liveness.Renewed(node)
+	return sys.BootTime() - max(last.At, renewed)
 }
 
 // Describe fills in what the manager has to know about the ways to prove a member dead.

@@ -1,0 +1,126 @@
+package cephadmin
+
+import (
+	"context"
+	"log/slog"
+	"net"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/ceph"
+	"sauh.dev/sauh/internal/ceph/daemons"
+	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/rados"
+)
+
+// The times count from a node's last heartbeat or lease renewal.
+const (
+	// electAfter is three lost heartbeats. With dialTimeout it is a lost renewal too.
+	electAfter  = 750 * time.Millisecond
+	dialTimeout = 300 * time.Millisecond
+	// markDownAfter is about the end of the election. A shorter outage causes no peering.
+	markDownAfter = 2500 * time.Millisecond
+	// reportUntil is when Ceph has noticed the failure by itself.
+	reportUntil = 8 * time.Second
+	// failurePoll is no shorter because the monitors log each query.
+	failurePoll = 150 * time.Millisecond
+)
+
+// failureReporter tells Ceph of a failed node before Ceph's own timeouts do. Those must allow for daemons that get no
+// CPU time. A node counts as failed here only if its kernel, which is not delayed by load, accepts no connection either.
+//
+// No data depends on it: a needless election ends at once, and a running OSD that is marked down rejoins.
+type failureReporter struct {
+	log     *slog.Logger
+	profile lease.Params
+	silence func(node string) time.Duration
+	quorum  func(context.Context) (daemons.Quorum, error)
+	elect   func(context.Context) error
+	ask     asker
+	accepts func(ctx context.Context, address string) bool
+}
+
+// ReportFailures watches the other nodes while this node has a monitor.
+func (c *Service) ReportFailures(ctx context.Context) {
+	r := failureReporter{
+		log: c.Log, profile: c.Profile, silence: c.Silence, quorum: c.Keeper.Quorum, elect: c.Keeper.Elect,
+		ask: func(ctx context.Context, command ...string) ([]byte, error) {
+			return rados.Output(ctx, append([]string{"ceph", "--conf", ceph.DefaultConf, "--format", "json"}, command...)...)
+		},
+		accepts: func(ctx context.Context, address string) bool {
+			conn, err := (&net.Dialer{Timeout: c.Profile.Stretch(dialTimeout)}).DialContext(ctx, "tcp", address)
+			if err == nil {
+				conn.Close()
+			}
+			return err == nil
+		},
+	}
+	for ctx.Err() == nil {
+		pause := cephPace
+		if c.hasMonitors() != nil && c.Keeper.HasMonitor() {
+			pause = r.reportAll(ctx, c.Roster.Nodes())
+		}
+		state.Sleep(ctx, pause)
+	}
+}
+
+// reportAll handles the nodes that have just become unresponsive, and returns when the next one can be due.
+func (r failureReporter) reportAll(ctx context.Context, nodes []model.Node) (pause time.Duration) {
+	pause = r.profile.Stretch(electAfter)
+	for _, n := range nodes {
+		if wait := r.profile.Stretch(electAfter) - r.silence(n.Name); wait > 0 {
+			pause = min(pause, wait)
+		} else if left := r.profile.Stretch(reportUntil) - r.silence(n.Name); left > 0 {
+			attempt, cancel := context.WithTimeout(ctx, left)
+			if err := r.report(attempt, n); err != nil {
+				r.log.Info("cannot report an unresponsive node to Ceph", "node", n.Name, "err", err)
+			}
+			cancel()
+		}
+	}
+	return pause
+}
+
+// report has the monitors form a quorum without the node. Their leader then marks the node's OSDs down.
+func (r failureReporter) report(ctx context.Context, n model.Node) error {
+	silentFor := func(d time.Duration) bool { return r.silence(n.Name) >= r.profile.Stretch(d) }
+	for elected := false; silentFor(electAfter); state.Sleep(ctx, failurePoll) {
+		q, err := r.quorum(ctx)
+		if err != nil {
+			return err
+		}
+		switch address, member := q.Members[n.Name]; {
+		case member && !elected:
+			if r.accepts(ctx, address) || !silentFor(electAfter+dialTimeout) {
+				return nil
+			}
+			r.log.Info("calling a Ceph monitor election, because a node is unreachable", "node", n.Name)
+			if err := r.elect(ctx); err != nil {
+				return err
+			}
+			elected = true
+		case member || len(q.Members) == 0:
+		case !q.Leader:
+			return nil
+		case silentFor(markDownAfter):
+			return r.markDown(ctx, n, func() bool { return silentFor(markDownAfter) }, elected)
+		}
+	}
+	return nil
+}
+
+// markDown marks the OSDs of a node down. unreachable means that a connection to the node has failed already.
+func (r failureReporter) markDown(ctx context.Context, n model.Node, silent func() bool, unreachable bool) error {
+	dump, err := r.ask(ctx, "osd", "dump")
+	if err != nil {
+		return err
+	}
+	ids, address, err := daemons.OSDsAt(dump, n.AllAddresses())
+	if len(ids) == 0 || !unreachable && r.accepts(ctx, address) || !silent() {
+		return err
+	}
+	r.log.Warn("marking the Ceph OSDs of an unreachable node down", "node", n.Name, "osds", ids)
+	_, err = r.ask(ctx, append([]string{"osd", "down"}, ids...)...)
+	return err
+}

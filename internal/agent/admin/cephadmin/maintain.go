@@ -1,0 +1,34 @@
+package cephadmin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/ceph"
+)
+
+// maintain upgrades a ceph.conf of version 0.1.0, and posts crash reports, once a minute.
+func (c *Service) maintain(ctx context.Context) {
+	for logged := false; ctx.Err() == nil; state.Sleep(ctx, time.Minute) {
+		conf := c.hasMonitors()
+		if conf == nil {
+			continue
+		}
+		attempt, cancel := context.WithTimeout(ctx, time.Minute)
+		var err error
+		if !bytes.Equal(ceph.Upgrade(conf), conf) {
+			err = state.EditKeys(attempt, c.Store, "upgrade ceph.conf", []string{ConfKey}, func(old [][]byte) ([][]byte, error) {
+				return [][]byte{ceph.Upgrade(old[0])}, nil
+			})
+		}
+		err = errors.Join(err, c.Keeper.PostCrashes(attempt))
+		cancel()
+		if err != nil && !logged && ctx.Err() == nil {
+			c.Log.Warn("Ceph maintenance failed, retrying", "err", err)
+		}
+		logged = err != nil
+	}
+}

@@ -1,0 +1,33 @@
+package rbd
+
+import (
+	"context"
+	"net/netip"
+	"slices"
+	"strings"
+)
+
+// BreakLock blocklists the holder of a volume's exclusive lock and removes the lock, if the holder is at one of the IP
+// addresses. The next writer would do the same, but only when the holder's watch has timed out.
+func (d *Driver) BreakLock(ctx context.Context, volid string, addresses []string) error {
+	disk, err := d.split(volid)
+	if err != nil {
+		return err
+	}
+	spec := d.image(disk, "").spec()
+	var locks []struct{ ID, Locker, Address string }
+	if err := d.ask(ctx, volid, &locks, "lock", "ls", spec); err != nil {
+		return err
+	}
+	for _, l := range locks {
+		client, _, _ := strings.Cut(l.Address, "/")
+		at, err := netip.ParseAddrPort(client)
+		if err != nil || !strings.HasPrefix(l.ID, "auto ") || !slices.Contains(addresses, at.Addr().String()) {
+			continue
+		}
+		if _, err := d.rbd(ctx, "lock", "rm", spec, l.ID, l.Locker); err != nil && !hasCode(err, enoent) {
+			return d.volumeError(volid, err)
+		}
+	}
+	return nil
+}

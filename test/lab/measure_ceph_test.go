@@ -1,0 +1,80 @@
+//go:build room && measure
+
+package labtest
+
+import (
+	"errors"
+	"math/rand/v2"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// factors are the targets of the rows that may take a multiple of their base's time.
+func factors() map[string]float64 { return map[string]float64{"container-ceph": 2, "ceph": 0.7} }
+
+func (r *room) awaitCeph() {
+	r.t.Helper()
+	r.Eventually("Ceph is healthy", patience, func() error { return r.cephWhole("n1") })
+}
+
+// guestOnCeph returns guest 100 with its disk on a healthy Ceph.
+func (r *room) guestOnCeph() *guest {
+	r.awaitCeph()
+	g := r.Guest(100).On("n1")
+	if !strings.Contains(r.Must("n1", "vm config 100").out, "fast:") {
+		r.Must("n1", "vm disk move 100 virtio0 --delete --storage fast")
+		g.MustAnswer(patience)
+	}
+	return g
+}
+
+// powerCutOnCeph is failoverAfter a power cut, which also takes a monitor and a third of the OSDs.
+func powerCutOnCeph(r *room) time.Duration {
+	r.guestOnCeph()
+	return failoverAfter(powerCut, false)(r)
+}
+
+// cephUnreachable is the longest time without writes of a guest whose node alone loses its connections to Ceph.
+func cephUnreachable(r *room) time.Duration {
+	g := r.guestOnCeph().On(r.names[rand.N(len(r.names))]).Protected()
+	l := g.Ledger()
+	g.losesPath(cephPorts)
+	return stallOf(l.MustBeWhole())
+}
+
+// containerPowerCut is the time from a power cut until a container on the storage accepts connections again.
+func containerPowerCut(storage string) func(r *room) time.Duration {
+	return func(r *room) time.Duration {
+		if storage != "nas" {
+			r.awaitCeph()
+		}
+		c := &haContainer{guest: r.Guest(150)}
+		if _, err := c.Find(); errors.Is(err, model.ErrNotFound) {
+			c = newHAContainer(r, storage, nil)
+		}
+		st := r.Cluster("n1")
+		lost := r.otherThan(st.Manager, st.Leader)
+		if c.await("runs", "n1", func(s api.HAResource) bool { return s.Status == "started" }); c.owner != lost {
+			r.Must("n1", "ha migrate 150 --to "+lost)
+		}
+		c.mustRunOn(lost)
+		l := c.Ledger()
+		l.MustGoOn(patience)
+		r.waitOut(rand.N(anyPhase))
+		since := r.PowerOff(lost)
+		r.Eventually("the container accepts connections", patience, func() error {
+			conn, err := c.connect(80, pollPace)
+			if err != nil {
+				return err
+			}
+			return conn.Close()
+		})
+		took := time.Since(since)
+		l.MustGoOn(patience)
+		l.MustBeWhole()
+		return took
+	}
+}
