@@ -80,11 +80,13 @@ func (k *Keeper) tellMonitor(ctx context.Context, command string) ([]byte, error
 }
 
 // OSDsAt reads `ceph osd dump`. It returns the IDs of the OSDs that are up at one of the IP addresses, and the TCP
-// address of one of them.
+// address of one of them. It leaves out those with the flag nodown, which `ceph osd down` would ignore.
 func OSDsAt(dump []byte, addresses []string) (ids []string, address string, err error) {
 	var osdMap struct {
-		OSDs []struct {
+		Flags string
+		OSDs  []struct {
 			OSD, Up int
+			State   []string
 			Address string `json:"public_addr"`
 		}
 	}
@@ -92,6 +94,9 @@ func OSDsAt(dump []byte, addresses []string) (ids []string, address string, err 
 		return nil, "", fmt.Errorf("read Ceph OSD list: %w", err)
 	}
 	for _, o := range osdMap.OSDs {
+		if strings.Contains(osdMap.Flags, "nodown") || slices.Contains(o.State, "nodown") {
+			continue
+		}
 		at, _, _ := strings.Cut(o.Address, "/")
 		if host, _, err := net.SplitHostPort(at); err == nil && o.Up == 1 && slices.Contains(addresses, host) {
 			ids, address = append(ids, strconv.Itoa(o.OSD)), at

@@ -421,7 +421,7 @@ func Problems() []Problem {
 			MigrationNetwork, Warning,
 			"A node has no address in the migration network, so live migrations to it fail.",
 			"Give the node an address in that network, " +
-				"or choose another one with 'sauh config set migration=network=CIDR'.",
+				"or choose another one with 'sauh config set migration=network=CIDR', repeating the option's other values.",
 		},
 		{
 			ClocksApart, Warning,

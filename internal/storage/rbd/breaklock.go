@@ -8,8 +8,9 @@ import (
 )
 
 // BreakLock blocklists the holder of a volume's exclusive lock and removes the lock, if the holder is at one of the IP
-// addresses. The next writer would do the same, but only when the holder's watch has timed out.
-func (d *Driver) BreakLock(ctx context.Context, volid string, addresses []string) error {
+// addresses that fenced returns. It calls fenced after it has read the lock, so a node that rejoins keeps its new locks.
+// The next writer would break the lock too, but only when the holder's watch has timed out.
+func (d *Driver) BreakLock(ctx context.Context, volid string, fenced func() []string) error {
 	disk, err := d.split(volid)
 	if err != nil {
 		return err
@@ -22,7 +23,7 @@ func (d *Driver) BreakLock(ctx context.Context, volid string, addresses []string
 	for _, l := range locks {
 		client, _, _ := strings.Cut(l.Address, "/")
 		at, err := netip.ParseAddrPort(client)
-		if err != nil || !strings.HasPrefix(l.ID, "auto ") || !slices.Contains(addresses, at.Addr().String()) {
+		if err != nil || !strings.HasPrefix(l.ID, "auto ") || !slices.Contains(fenced(), at.Addr().String()) {
 			continue
 		}
 		if _, err := d.rbd(ctx, "lock", "rm", spec, l.ID, l.Locker); err != nil && !hasCode(err, enoent) {

@@ -24,14 +24,14 @@ func TestOnlyTheLockOfAFencedNodeIsBroken(t *testing.T) {
 		testutil.Must(t, json.Unmarshal([]byte(text), &all))
 		return all
 	}
-	testutil.Must(t, d.BreakLock(t.Context(), volume.ID, []string{"192.0.2.1"}))
+	testutil.Must(t, d.BreakLock(t.Context(), volume.ID, func() []string { return []string{"192.0.2.1"} }))
 	held := locks()
 	if len(held) != 1 {
 		t.Fatalf("the locks are %v", held)
 	}
 	host, _, _ := strings.Cut(held[0].Address, ":")
 	for range 2 {
-		testutil.Must(t, d.BreakLock(t.Context(), volume.ID, []string{host}))
+		testutil.Must(t, d.BreakLock(t.Context(), volume.ID, func() []string { return []string{host} }))
 	}
 	blocklist := output(t, "ceph", "-c", cfg.Conf, "osd", "blocklist", "ls")
 	if len(locks()) != 0 || !strings.Contains(blocklist, held[0].Address) {

@@ -2,11 +2,14 @@ package cephadmin
 
 import (
 	"context"
+	"errors"
 	"log/slog"
 	"net"
+	"syscall"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/lease"
@@ -23,37 +26,52 @@ const (
 	markDownAfter = 2500 * time.Millisecond
 	// reportUntil is when Ceph has noticed the failure by itself.
 	reportUntil = 8 * time.Second
+	// markDownEvery keeps a flapping link from reaching osd_max_markdown_count, at which an OSD exits.
+	markDownEvery = 10 * time.Minute
 	// failurePoll is no shorter because the monitors log each query.
 	failurePoll = 150 * time.Millisecond
 )
 
 // failureReporter tells Ceph of a failed node before Ceph's own timeouts do. Those must allow for daemons that get no
-// CPU time. A node counts as failed here only if its kernel, which is not delayed by load, accepts no connection either.
+// CPU time. A node counts as failed here only if its kernel, which is not delayed by load, answers no connection attempt either.
 //
 // No data depends on it: a needless election ends at once, and a running OSD that is marked down rejoins.
 type failureReporter struct {
-	log     *slog.Logger
-	profile lease.Params
-	silence func(node string) time.Duration
-	quorum  func(context.Context) (daemons.Quorum, error)
-	elect   func(context.Context) error
-	ask     asker
-	accepts func(ctx context.Context, address string) bool
+	log      *slog.Logger
+	profile  lease.Params
+	silence  func(node string) time.Duration
+	quorum   func(context.Context) (daemons.Quorum, error)
+	elect    func(context.Context) error
+	ask      asker
+	responds func(ctx context.Context, address string) bool
+	// registered is when a node last joined the cluster, after a start of its agent or after it was fenced.
+	registered func(node string) int64
+	marked     map[string]markDown // the last one of each node
+}
+
+type markDown struct {
+	at         time.Time
+	registered int64
 }
 
 // ReportFailures watches the other nodes while this node has a monitor.
 func (c *Service) ReportFailures(ctx context.Context) {
 	r := failureReporter{
 		log: c.Log, profile: c.Profile, silence: c.Silence, quorum: c.Keeper.Quorum, elect: c.Keeper.Elect,
+		marked: map[string]markDown{},
+		registered: func(node string) int64 {
+			live, _ := mirror.Get[model.Live](c.Mirror.Snapshot(), model.LivePrefix+node) // 0 only limits reports more
+			return live.Value.Online
+		},
 		ask: func(ctx context.Context, command ...string) ([]byte, error) {
 			return rados.Output(ctx, append([]string{"ceph", "--conf", ceph.DefaultConf, "--format", "json"}, command...)...)
 		},
-		accepts: func(ctx context.Context, address string) bool {
+		responds: func(ctx context.Context, address string) bool {
 			conn, err := (&net.Dialer{Timeout: c.Profile.Stretch(dialTimeout)}).DialContext(ctx, "tcp", address)
 			if err == nil {
 				conn.Close()
 			}
-			return err == nil
+			return err == nil || errors.Is(err, syscall.ECONNREFUSED)
 		},
 	}
 	for ctx.Err() == nil {
@@ -92,7 +110,7 @@ func (r failureReporter) report(ctx context.Context, n model.Node) error {
 		}
 		switch address, member := q.Members[n.Name]; {
 		case member && !elected:
-			if r.accepts(ctx, address) || !silentFor(electAfter+dialTimeout) {
+			if r.responds(ctx, address) || !silentFor(electAfter+dialTimeout) {
 				return nil
 			}
 			r.log.Info("calling a Ceph monitor election, because a node is unreachable", "node", n.Name)
@@ -112,14 +130,27 @@ func (r failureReporter) report(ctx context.Context, n model.Node) error {
 
 // markDown marks the OSDs of a node down. unreachable means that a connection to the node has failed already.
 func (r failureReporter) markDown(ctx context.Context, n model.Node, silent func() bool, unreachable bool) error {
+	now := markDown{time.Now(), r.registered(n.Name)}
+	if last := r.marked[n.Name]; last.registered == now.registered && now.at.Sub(last.at) < markDownEvery {
+		return nil
+	}
 	dump, err := r.ask(ctx, "osd", "dump")
 	if err != nil {
 		return err
 	}
 	ids, address, err := daemons.OSDsAt(dump, n.AllAddresses())
-	if len(ids) == 0 || !unreachable && r.accepts(ctx, address) || !silent() {
+	if len(ids) == 0 {
 		return err
 	}
+	for attempt := 0; !unreachable && attempt < 2; attempt++ { // TCP would repeat a lost packet too late
+		if r.responds(ctx, address) {
+			return nil
+		}
+	}
+	if !silent() {
+		return nil
+	}
+	r.marked[n.Name] = now
 	r.log.Warn("marking the Ceph OSDs of an unreachable node down", "node", n.Name, "osds", ids)
 	_, err = r.ask(ctx, append([]string{"osd", "down"}, ids...)...)
 	return err

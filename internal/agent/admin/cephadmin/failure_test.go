@@ -18,8 +18,9 @@ import (
 
 // failingNode is node n3 and Ceph as n1 sees them. n3's last heartbeat arrives at the start.
 type failingNode struct {
-	kernelRuns, noMonitor, follower bool
-	returnsAfter                    time.Duration
+	kernelRuns, noMonitor, follower, osdsRejoin bool
+	flags                                       string
+	returnsAfter                                time.Duration
 
 	start, elected time.Time
 	down           bool
@@ -28,7 +29,8 @@ type failingNode struct {
 
 func (f *failingNode) reporter() failureReporter {
 	return failureReporter{
-		log: slog.New(slog.DiscardHandler),
+		log: slog.New(slog.DiscardHandler), marked: map[string]markDown{},
+		registered: func(string) int64 { return 1 },
 		silence: func(string) time.Duration {
 			if f.returnsAfter > 0 && time.Since(f.start) >= f.returnsAfter {
 				return 0
@@ -52,13 +54,14 @@ func (f *failingNode) reporter() failureReporter {
 		ask: func(_ context.Context, command ...string) ([]byte, error) {
 			if command[1] != "dump" {
 				f.record(strings.Join(command, " "))
-				f.down = true
+				f.down = !f.osdsRejoin
 			}
-			return fmt.Appendf(nil, `{"osds": [{"osd": 0, "up": 1, "public_addr": "10.0.2.33:6801/7"},
+			return fmt.Appendf(nil, `{"flags": %q, "osds": [{"osd": 0, "up": 1, "public_addr": "10.0.2.33:6801/7"},
 				{"osd": 1, "up": 0, "public_addr": "10.0.2.3:6801/7"},
-				{"osd": 2, "up": %d, "public_addr": "10.0.2.3:6805/9"}]}`, map[bool]int{false: 1}[f.down]), nil
+				{"osd": 3, "up": 1, "state": ["nodown"], "public_addr": "10.0.2.3:6809/8"},
+				{"osd": 2, "up": %d, "public_addr": "10.0.2.3:6805/9"}]}`, f.flags, map[bool]int{false: 1}[f.down]), nil
 		},
-		accepts: func(context.Context, string) bool {
+		responds: func(context.Context, string) bool {
 			if !f.kernelRuns {
 				time.Sleep(dialTimeout)
 			}
@@ -78,7 +81,9 @@ func TestCephIsToldOnlyOfANodeThatStaysUnreachable(t *testing.T) {
 	}{
 		"power loss":            {failingNode{}, []string{"election in second 2", "osd down 2 in second 4"}},
 		"another one leads":     {failingNode{follower: true}, []string{"election in second 2"}},
-		"no monitor":            {failingNode{noMonitor: true}, []string{"osd down 2 in second 3"}},
+		"the OSDs rejoin":       {failingNode{osdsRejoin: true}, []string{"election in second 2", "osd down 2 in second 4"}},
+		"nodown":                {failingNode{flags: "noout,nodown"}, []string{"election in second 2"}},
+		"no monitor":            {failingNode{noMonitor: true}, []string{"osd down 2 in second 4"}},
 		"only the agent hangs":  {failingNode{kernelRuns: true}, nil},
 		"the same, no monitor":  {failingNode{kernelRuns: true, noMonitor: true}, nil},
 		"outage of 1 s":         {failingNode{returnsAfter: time.Second}, nil},

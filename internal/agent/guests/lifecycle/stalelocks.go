@@ -3,41 +3,52 @@ package lifecycle
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"sync"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage/rbd"
 )
 
-// breakStaleLocks takes the RBD locks of a recovered guest from the nodes that were fenced, while the start continues.
-// Otherwise the guest's first write waits for up to 30 s. A failure costs only that time.
-func (s *Starter) breakStaleLocks(ctx context.Context, r Request, conf *pveconf.Guest, set storages.Set) (wait func()) {
+// breakStaleLocks takes the RBD locks of a recovered guest from fenced nodes, while the guest starts. Otherwise its first
+// write waits for up to 30 s, which is all that a failure costs. Call it only when the guard has accepted the guest.
+func (s *Starter) breakStaleLocks(
+	ctx context.Context, fenced []ha.Pill, conf *pveconf.Guest, set storages.Set,
+) (wait func() error) {
 	var wg sync.WaitGroup
-	for _, d := range conf.Disks() {
-		name, _ := state.VolumeStorage(d.Volume)
-		if len(r.Markers) == 0 || d.ReadOnly || d.CDROM {
+	errs := make([]error, len(conf.Disks()))
+	for i, d := range conf.Disks() {
+		if len(fenced) == 0 || d.ReadOnly || d.CDROM {
 			continue
 		}
+		name, _ := state.VolumeStorage(d.Volume)
 		driver, _ := set.Driver(name) // the start reports its error
 		if images, ok := driver.(*rbd.Driver); ok {
 			wg.Go(func() {
-				if err := images.BreakLock(ctx, d.Volume, s.fencedAddresses(ctx, r)); err != nil {
-					r.Log("NOTE: the first write to %s may be delayed: cannot break its lock: %v", d.Volume, err)
-				}
+				errs[i] = images.BreakLock(ctx, d.Volume, func() []string { return s.stillFenced(ctx, fenced) })
 			})
 		}
 	}
-	return wg.Wait
+	return func() error {
+		wg.Wait()
+		return errors.Join(errs...)
+	}
 }
 
-func (s *Starter) fencedAddresses(ctx context.Context, r Request) (addresses []string) {
-	for _, marker := range r.Markers {
+// stillFenced returns the addresses of the nodes that have not rejoined, according to a linearizable read.
+func (s *Starter) stillFenced(ctx context.Context, fenced []ha.Pill) (addresses []string) {
+	read := func(key string, into any) bool {
+		kv, err := state.Read(ctx, s.Store, key)
+		return err == nil && json.Unmarshal(kv.Value, into) == nil
+	}
+	for _, marker := range fenced {
+		var live model.Live
 		var node model.Node
-		kv, err := state.Read(ctx, s.Store, model.NodePrefix+marker.Node)
-		if err == nil && marker.Node != s.Node && json.Unmarshal(kv.Value, &node) == nil {
+		if read(model.LivePrefix+marker.Node, &live) && live.Fenced && read(model.NodePrefix+marker.Node, &node) {
 			addresses = append(addresses, node.AllAddresses()...)
 		}
 	}

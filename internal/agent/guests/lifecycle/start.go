@@ -201,7 +201,6 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	for _, note := range p.Plan.Notes() {
 		r.Log("NOTE: %s", note)
 	}
-	defer s.breakStaleLocks(ctx, r, p.Config, o.Storages)()
 	if err := s.claimStorages(ctx, r, p.Config, o.Storages); err != nil {
 		return err
 	}
@@ -214,7 +213,7 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	if err != nil {
 		return err
 	}
-	err = s.launch(ctx, r.ID, p, o, at, r.Log)
+	err = s.launch(ctx, r, p, o, at)
 	if late := after(err == nil, r.Log); late != nil {
 		r.Log("WARN: %v", late)
 	}
@@ -395,12 +394,19 @@ func (s *Starter) createCgroup(
 }
 
 // launch has the runtime start the guest in its cgroup.
-func (s *Starter) launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, say guest.Logf) error {
+func (s *Starter) launch(ctx context.Context, r Request, p planned, o guest.Ownership, at guest.Term) error {
+	id := r.ID
 	protect, err := s.createCgroup(ctx, id, p.Config, o, at)
 	if err != nil {
 		return err
 	}
-	started, err := p.Plan.Start(ctx, sys.Cgroup(s.Paths.CgroupOf(id.String())), say)
+	locksBroken := s.breakStaleLocks(ctx, r.Markers, p.Config, o.Storages)
+	defer func() {
+		if err := locksBroken(); err != nil {
+			r.Log("NOTE: the guest's first write may be delayed: cannot break the lock of a fenced node: %v", err)
+		}
+	}()
+	started, err := p.Plan.Start(ctx, sys.Cgroup(s.Paths.CgroupOf(id.String())), r.Log)
 	if err != nil {
 		s.Protector.RemoveCgroup(context.WithoutCancel(ctx), id, protect)
 		if errors.Is(err, storage.ErrInUse) {
