@@ -19,7 +19,7 @@ func (m *measurement) allRows() []row {
 	bmc, bmcFast := setup{nodes: 3, bmc: true}, setup{nodes: 3, profile: "fast", bmc: true}
 	ceph, cephBMC := setup{nodes: 3, ceph: true}, setup{nodes: 3, ceph: true, bmc: true}
 	blocklist := setup{nodes: 3, ceph: true, blocklist: true}
-	const s, whole = time.Second, "ledger whole"
+	const s, whole = time.Second, "no record lost"
 	hold, faults := 10*time.Minute, 20
 	if *measureQuick {
 		hold, faults = time.Minute, 10
@@ -27,43 +27,43 @@ func (m *measurement) allRows() []row {
 	nemesis := func(r *room) time.Duration { return r.randomFaults(faults, m.rand.Uint64()) }
 	return []row{
 		// First of their room: a node that was silent three times of late is no place to come home to.
-		{"reboot", "own reboot, policy migrate → guest home", "no guest restarted", plain, 3, 0, "", rebootByMigration},
-		{"link-down", "guests' network down → moved live", "not restarted", plain, 3, 0, "", guestLinkDown},
-		{"storage-hangs", "storage hangs → QEMU elsewhere", whole, plain, 3, 30 * s, "", storageHangs},
-		{"storage-fails", "storage gives errors → QEMU elsewhere", whole, plain, 3, 30 * s, "", storageFails},
-		{"agent-silent", "guest agent silent → reset", "by policy", plain, 3, 0, "", agentSilent},
-		{"panicked", "guest panicked → reset", "by policy", plain, 3, 0, "", panicked},
-		{"qemu-killed", "QEMU killed → started again", whole, plain, 10, 2 * s, "", qemuKilled},
+		{"reboot", "Reboot with migrate, until the guest is back", "no guest restarted", plain, 3, 0, "", rebootByMigration},
+		{"link-down", "Guest network down; live migration", "not restarted", plain, 3, 0, "", guestLinkDown},
+		{"storage-hangs", "Storage hangs on one node", whole, plain, 3, 30 * s, "", storageHangs},
+		{"storage-fails", "Storage fails on one node", whole, plain, 3, 30 * s, "", storageFails},
+		{"agent-silent", "Guest agent unresponsive, until the reset", "by policy", plain, 3, 0, "", agentSilent},
+		{"panicked", "Guest panic, until the reset", "by policy", plain, 3, 0, "", panicked},
+		{"qemu-killed", "QEMU killed", whole, plain, 10, 2 * s, "", qemuKilled},
 		{
-			"networks-gone", "all networks gone for " + hold.String() + ", back → guests thawed", "no reset, no restart, " + whole, plain, 1, 5 * s, "",
+			"networks-gone", "All links back after " + hold.String() + ", until guests resume", "no reset, no restart, " + whole, plain, 1, 5 * s, "",
 			func(r *room) time.Duration { return networksGone(r, hold) },
 		},
-		{"suspicion", "power cut → manager's record", "", plain, 10, 2500 * time.Millisecond, "", suspicion},
-		{"lease", "power cut, lease alone → QEMU elsewhere", whole, plain, 10, 13 * s, "", failoverAfter(powerCut, false)},
-		{"lease-cut-off", "all cables cut, lease alone → QEMU elsewhere", whole, plain, 10, 13 * s, "", failoverAfter(cutOff, false)},
-		{"lease-hung", "agent and guard stopped, watchdog and lease → QEMU again", whole, plain, 10, 13 * s, "", failoverAfter(hung, false)},
-		{"lease-leader", "power cut of manager and leader, lease alone", whole, plain, 10, 2 * s, "lease", failoverAfter(powerCut, true)},
+		{"suspicion", "Power cut, until detected", "", plain, 10, 2500 * time.Millisecond, "", suspicion},
+		{"lease", "Power cut, no BMC", whole, plain, 10, 13 * s, "", failoverAfter(powerCut, false)},
+		{"lease-cut-off", "Links down, no BMC", whole, plain, 10, 13 * s, "", failoverAfter(cutOff, false)},
+		{"lease-hung", "Agent and guard stopped, no BMC", whole, plain, 10, 13 * s, "", failoverAfter(hung, false)},
+		{"lease-leader", "Power cut of the manager and leader, no BMC", whole, plain, 10, 2 * s, "lease", failoverAfter(powerCut, true)},
 
-		{"power-off", "power cut, BMC says off → QEMU elsewhere", whole, bmc, 10, 4 * s, "", failoverAfter(powerCut, false)},
-		{"cut-off", "all cables cut, BMC switches off → QEMU elsewhere", whole, bmc, 10, 8 * s, "", failoverAfter(cutOff, false)},
-		{"hung", "agent and guard stopped → QEMU again", whole, bmc, 10, 8 * s, "", failoverAfter(hung, false)},
-		{"hung-agent", "agent stopped, BMC switches off → QEMU elsewhere", whole, bmc, 10, 8 * s, "", failoverAfter(hungAgent, false)},
-		{"power-off-leader", "power cut of manager and leader, BMC says off", whole, bmc, 10, 2 * s, "power-off", failoverAfter(powerCut, true)},
-		{"cut-off-leader", "all cables of manager and leader cut, BMC switches off", whole, bmc, 10, 2 * s, "cut-off", failoverAfter(cutOff, true)},
+		{"power-off", "Power cut, BMC", whole, bmc, 10, 4 * s, "", failoverAfter(powerCut, false)},
+		{"cut-off", "Links down, BMC", whole, bmc, 10, 8 * s, "", failoverAfter(cutOff, false)},
+		{"hung", "Agent and guard stopped, BMC", whole, bmc, 10, 8 * s, "", failoverAfter(hung, false)},
+		{"hung-agent", "Agent stopped, BMC", whole, bmc, 10, 8 * s, "", failoverAfter(hungAgent, false)},
+		{"power-off-leader", "Power cut of the manager and leader, BMC", whole, bmc, 10, 2 * s, "power-off", failoverAfter(powerCut, true)},
+		{"cut-off-leader", "Links of the manager and leader down, BMC", whole, bmc, 10, 2 * s, "cut-off", failoverAfter(cutOff, true)},
 
-		{"container", "power cut, BMC → container on a shared directory responds", whole, bmc, 5, 0, "", containerPowerCut("nas")},
-		{"container-ceph", "power cut, BMC → container on Ceph responds", whole, cephBMC, 5, 0, "container", containerPowerCut("fast")},
-		{"ceph-lease", "power cut on Ceph, lease only → QEMU elsewhere", whole, ceph, 5, 13 * s, "", powerCutOnCeph},
-		{"ceph", "power cut on Ceph, blocklist → QEMU elsewhere", whole, blocklist, 10, 0, "ceph-lease", powerCutOnCeph},
-		{"ceph-unreachable", "one node loses access to Ceph → guest writes again", whole, blocklist, 3, time.Minute, "", cephUnreachable},
+		{"container", "Power cut, BMC, until a container responds", whole, bmc, 5, 0, "", containerPowerCut("nas")},
+		{"container-ceph", "The same on Ceph", whole, cephBMC, 5, 0, "container", containerPowerCut("fast")},
+		{"ceph-lease", "Power cut on Ceph, no BMC", whole, ceph, 5, 13 * s, "", powerCutOnCeph},
+		{"ceph", "Power cut, Ceph blocklist", whole, blocklist, 10, 0, "ceph-lease", powerCutOnCeph},
+		{"ceph-unreachable", "One node loses access to Ceph; time without writes", whole, blocklist, 3, time.Minute, "", cephUnreachable},
 
-		{"suspicion-fast", "power cut → manager's record, R = 250 ms", "", fast, 10, s, "", suspicion},
-		{"lease-fast", "power cut, lease of 5 s alone → QEMU elsewhere", whole, fast, 10, 9 * s, "", failoverAfter(powerCut, false)},
-		{"lease-cut-off-fast", "all cables cut, lease of 5 s alone → QEMU elsewhere", whole, fast, 10, 9 * s, "", failoverAfter(cutOff, false)},
-		{"power-off-fast", "power cut, BMC says off → QEMU elsewhere", whole, bmcFast, 10, 2 * s, "", failoverAfter(powerCut, false)},
+		{"suspicion-fast", "Power cut, until detected", "", fast, 10, s, "", suspicion},
+		{"lease-fast", "Power cut, no BMC", whole, fast, 10, 9 * s, "", failoverAfter(powerCut, false)},
+		{"lease-cut-off-fast", "Links down, no BMC", whole, fast, 10, 9 * s, "", failoverAfter(cutOff, false)},
+		{"power-off-fast", "Power cut, BMC", whole, bmcFast, 10, 2 * s, "", failoverAfter(powerCut, false)},
 
-		{"faults", fmt.Sprintf("%d random faults, lease alone; slowest recovery of all guests", faults), "one writer, " + whole, setup{nodes: 5}, 1, 0, "", nemesis},
-		{"faults-bmc", "the same with BMCs", "one writer, " + whole, setup{nodes: 5, bmc: true}, 1, 0, "", nemesis},
+		{"faults", fmt.Sprintf("Slowest recovery in %d random faults, five nodes", faults), "one writer, " + whole, setup{nodes: 5}, 1, 0, "", nemesis},
+		{"faults-bmc", "The same with BMCs", "one writer, " + whole, setup{nodes: 5, bmc: true}, 1, 0, "", nemesis},
 	}
 }
 
