@@ -15,18 +15,14 @@ func timings() []tuning {
 		{"mon_election_timeout", "2", "seconds for which an election waits for unresponsive monitors (default: 5)"},
 		{"mon_tick_interval", "1", "monitor tick interval in seconds (default: 5)"},
 		{"paxos_propose_interval", "0.1", "delay in seconds before a snapshot or blocklist entry is committed (default: 1)"},
-		pingInterval(),
+		// If it is not below the timeout, every client drops its monitor session at each ping.
+		{"mon_client_ping_interval", "0.5", "seconds between a client's checks of its monitor (default: 10)"},
 		{"mon_client_ping_timeout", "2", "seconds until clients give up on an unresponsive monitor (default: 30)"},
 		{"mon_client_hunt_interval", "1", "seconds until clients try the next monitor (default: 3)"},
-		{"objecter_timeout", "3", "seconds until clients with a pending write request a new OSD map (default: 10)"},
+		{"objecter_tick_interval", "0.25", "seconds between a client's checks for pending requests (default: 5)"},
+		{"objecter_timeout", "0.25", "seconds until clients with a pending write request a new OSD map (default: 10)"},
 		{"osd_client_watch_timeout", "10", "seconds for which an image counts as open after its QEMU process was killed (default: 30)"},
 	}
-}
-
-// pingInterval must be below mon_client_ping_timeout. Otherwise every client drops its monitor session at each ping, and
-// notices a failed monitor only then.
-func pingInterval() tuning {
-	return tuning{"mon_client_ping_interval", "0.5", "seconds between a client's checks of its monitor (default: 10)"}
 }
 
 // unused are the manager's modules that are not needed, half of its memory.

@@ -83,15 +83,21 @@ func SetMons(conf []byte, addresses []string) []byte {
 	return []byte(b.String())
 }
 
-// Upgrade returns conf with the ping interval that version 0.1.0 did not set, unless an administrator has set one or
-// has changed the ping timeout.
+// Upgrade replaces two timeouts of version 0.1.0, and adds the intervals that they depend on. It keeps a timeout if an
+// administrator has changed it or has set its interval.
 func Upgrade(conf []byte) []byte {
-	const timeout = "\nmon_client_ping_timeout = 3\n"
-	if regexp.MustCompile(`mon[ _-]client[ _-]ping[ _-]interval`).Match(conf) {
-		return conf
+	all := timings()
+	for i, o := range all {
+		if o.name != "mon_client_ping_timeout" && o.name != "objecter_timeout" {
+			continue
+		}
+		interval := all[i-1]
+		if !regexp.MustCompile(strings.ReplaceAll(interval.name, "_", "[ _-]")).Match(conf) {
+			lines := fmt.Appendf(nil, "\n%s = %s\n# %s\n%s = %s\n", o.name, o.value, interval.why, interval.name, interval.value)
+			conf = bytes.Replace(conf, []byte("\n"+o.name+" = 3\n"), lines, 1)
+		}
 	}
-	o := pingInterval()
-	return bytes.Replace(conf, []byte(timeout), fmt.Appendf(nil, "%s# %s\n%s = %s\n", timeout, o.why, o.name, o.value), 1)
+	return conf
 }
 
 // FirstKeys are the keyrings with which a cluster begins: the monitors', which has the admin's key as well, and the admin's.

@@ -76,15 +76,19 @@ func TestWhatCephRefusesIsASentence(t *testing.T) {
 	}
 }
 
-func TestAnUpgradeAddsThePingIntervalUnlessAnAdministratorHasChosenOne(t *testing.T) {
+func TestAnUpgradeReplacesTheReleasedTimeoutsUnlessAnAdministratorHasChosenOthers(t *testing.T) {
 	const released = "[global]\nmon_client_ping_timeout = 3\nobjecter_timeout = 3\n"
 	upgraded := Upgrade([]byte(released))
-	if value(upgraded, "mon_client_ping_interval") != "0.5" || value(upgraded, "objecter_timeout") != "3" {
-		t.Errorf("got\n%s", upgraded)
+	for _, name := range []string{
+		"mon_client_ping_timeout", "mon_client_ping_interval", "objecter_timeout", "objecter_tick_interval",
+	} {
+		if got, want := value(upgraded, name), value(shared(false), name); got != want {
+			t.Errorf("%s is %q, want %q", name, got, want)
+		}
 	}
 	for _, conf := range []string{
-		string(upgraded), string(shared(false)), released + "mon client ping interval = 2\n",
-		"[global]\nmon_client_ping_timeout = 30\n",
+		string(upgraded), string(shared(false)), "[global]\nmon_client_ping_timeout = 30\n",
+		released + "mon client ping interval = 2\nobjecter-tick-interval = 1\n",
 	} {
 		if diff := cmp.Diff(conf, string(Upgrade([]byte(conf)))); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
