@@ -29,5 +29,5 @@ var StartInOrder = startInOrder
 var RetryStart = retryStart
 
 func (s *Starter) Launch(ctx context.Context, id model.VMID, p planned, o guest.Ownership, at guest.Term, say guest.Logf) error {
-	return s.launch(ctx, id, p, o, at, say)
+	return s.launch(ctx, Request{ID: id, Log: say}, p, o, at)
 }
