@@ -1,1 +1,0 @@
-export{t as default}from"./AddNodeDialog-B1_Dsjww.js";

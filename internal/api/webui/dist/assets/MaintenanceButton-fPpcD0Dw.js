@@ -1,1 +1,0 @@
-export{t as default}from"./MaintenanceButton-CH7qKmt6.js";

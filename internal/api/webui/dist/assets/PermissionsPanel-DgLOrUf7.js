@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-CUm5-sx2.js";

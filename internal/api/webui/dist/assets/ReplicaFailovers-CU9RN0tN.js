@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-DW_20DhN.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-BrY0d7J5.js";

@@ -1,0 +1,1 @@
+var e=[`dir`,`nfs`],t=[`zfspool`,`dir`],n=[`zfspool`,`dir`,`lvm`,`lvmthin`];export{t as n,n as r,e as t};
