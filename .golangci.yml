@@ -23,6 +23,8 @@ linters:
     - staticcheck
     - unused
   settings:
+    misspell:
+      ignore-rules: [implementasi] # in the title of a cited paper
     depguard:
       rules:
         # what runs inside the probe guest stays small

@@ -31,7 +31,7 @@ func TestTheLeaderRemovesWhatFormerNodesLeftInTheStore(t *testing.T) {
 
 	n.Store.MemberList = append(n.Store.MemberList,
 		etcd.Member{ID: "3", PeerURLs: []string{"https://10.0.1.3:2380"}, Learner: true}, // of a join that never finished
-		etcd.Member{ID: "4", Name: "n4"},                                                 // of a node that left while its disk was full
+		etcd.Member{ID: "4", Name: "n4"}, // of a node that left while its disk was full
 	)
 	putState("n4")
 	ctx, cancel := context.WithCancel(t.Context())

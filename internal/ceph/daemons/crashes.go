@@ -25,7 +25,7 @@ func (k *Keeper) PostCrashes(ctx context.Context) error {
 	} else if err != nil {
 		return err
 	}
-	defer lib.Close()
+	defer func() { _ = lib.Close() }()
 	complete, _ := fs.Glob(lib.FS(), "crash/*/done") // the pattern is valid
 	for _, marker := range complete {
 		if err := k.postCrash(ctx, lib, path.Dir(marker)); err != nil {
