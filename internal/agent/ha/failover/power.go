@@ -2,6 +2,7 @@ package failover
 
 import (
 	"context"
+	"errors"
 	"slices"
 	"time"
 
@@ -28,6 +29,10 @@ type powerAnswer struct {
 
 func provesOff(o fence.Outcome) bool { return o.Proof != nil && o.Proof.Kind == corefence.Power }
 
+func anyBusy(o fence.Outcome) bool {
+	return slices.ContainsFunc(o.Said, func(s fence.Said) bool { return errors.Is(s.Err, fence.ErrBusy) })
+}
+
 // deniesOff reports whether a BMC has responded without proving that its node is off.
 func deniesOff(s fence.Said) bool { return fencing.IsRefusal(s.Err) && !fencing.IsBlocklist(s.Method) }
 
@@ -53,7 +58,12 @@ func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (
 	}
 	delete(f.answers, node)
 	a = powerAnswer{live: live.Revision, began: sys.BootTime()}
-	a.Outcome = f.Fencing.Set(f.Mirror.Snapshot(), fencing.SetKey{Node: node, Purpose: "failover"}).Ask(ctx, signs)
+	devices := f.Fencing.Set(f.Mirror.Snapshot(), fencing.SetKey{Node: node, Purpose: "failover"})
+	// A device that a cancelled query still occupies has not been asked, and might report "on".
+	for a.Outcome = devices.Ask(ctx, signs); ctx.Err() == nil && !provesOff(a.Outcome) && anyBusy(a.Outcome); {
+		state.Sleep(ctx, 20*time.Millisecond)
+		a.Outcome = devices.Ask(ctx, signs)
+	}
 	if a.ended = sys.BootTime(); ctx.Err() != nil { // a BMC may have been about to report "on"
 		return fence.Outcome{}, ctx.Err()
 	}

@@ -107,12 +107,22 @@ func TestAFailedQueryIsReusedOnlyWithTheOperatorsConfirmation(t *testing.T) {
 	testutil.Must(t, l.check(t.Context(), false))
 }
 
-func TestACancelledQueryIsNotReused(t *testing.T) {
+func TestACancelledQueryIsNotReusedAndHidesNoBMC(t *testing.T) {
 	l := newLostNode(t)
 	l.Off.Store(false)
 	ctx, cancel := context.WithCancel(t.Context())
-	l.n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) { cancel(); return corefence.Sign{}, false }
-	if l.check(ctx, true) == nil || l.check(t.Context(), true) == nil {
-		t.Error("a node that is on counts as off")
+	var calls atomic.Int32
+	retried := make(chan struct{})
+	l.n.Member.Fencing.Heartbeat = func(string) (corefence.Sign, bool) {
+		switch calls.Add(1) {
+		case 2: // the first query has read the BMC, and still occupies it
+			cancel()
+			<-retried
+		case 3: // the second query is about to begin
+			time.AfterFunc(50*time.Millisecond, func() { close(retried) })
+		}
+		return corefence.Sign{}, false
 	}
+	testutil.WantErrorWith(t, l.check(ctx, true), context.Canceled, "")
+	testutil.WantErrorWith(t, l.check(t.Context(), true), model.ErrBusy, "power off the node")
 }
