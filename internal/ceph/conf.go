@@ -3,7 +3,7 @@ package ceph
 // tuning is an option that is not as Ceph has it, and why; "" where that is plain.
 type tuning struct{ name, value, why string }
 
-// timings let a guest's write wait some 6 s for a node that died, where Ceph's own let it wait 31 s. Measured together, not one by one.
+// timings shorten the time that a guest's write waits for a failed node.
 func timings() []tuning {
 	return []tuning{
 		{"osd_heartbeat_interval", "1", "OSD heartbeat interval in seconds (default: 6)"},

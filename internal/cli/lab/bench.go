@@ -36,7 +36,7 @@ func benchMigration(env *command.Env) *cobra.Command {
 		Short: "Benchmark live migration against bare QMP",
 		Long: `Start a three-node lab on this host and migrate guests in alternating pairs, with Sauh and with
 plain QMP commands on the same QEMU. Requires root and changes nothing outside the lab. A full run
-takes about 30 minutes; use --only to select benchmarks.
+takes a long time; use --only to select benchmarks.
 
 The exit status is 1 if a target is missed. A ratio misses its target only if its 95 % confidence
 interval lies above 1.1. If the interval includes 1.1, the verdict is inconclusive: increase --runs.`,

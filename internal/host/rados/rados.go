@@ -1,6 +1,6 @@
 // Package rados is a shortcut for the few `ceph` commands that a recovery waits for. That program spends most of its
-// time on starting and on downloading the syntax of all commands; Ceph's Python binding, on which it is built, needs a
-// fifth of the CPU time. This package is no client library and reports no errors: when the shortcut fails, the caller
+// time on starting and on downloading the syntax of all commands; Ceph's Python binding, on which it is built, starts
+// much faster. This package is no client library and reports no errors: when the shortcut fails, the caller
 // runs `ceph`, which explains why. Only idempotent commands may be listed in [commands].
 package rados
 

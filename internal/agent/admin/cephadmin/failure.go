@@ -44,7 +44,7 @@ type failureReporter struct {
 	elect    func(context.Context) error
 	ask      asker
 	responds func(ctx context.Context, address string) bool
-	// registered is when a node last joined the cluster, after a start of its agent or after it was fenced.
+	// registered is when a node's agent last started, as after a reboot.
 	registered func(node string) int64
 	marked     map[string]markDown // the last one of each node
 }
