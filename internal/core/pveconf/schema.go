@@ -49,6 +49,8 @@ func keyOption(key string) (option, bool) {
 		o.unit = "MiB"
 	case "name":
 		o.maxLen = 253 // of a DNS name
+	case "lock":
+		o.enum += " " + LockDestroyed
 	case "snapstate": // only in files, between the beginning and the end of making a snapshot
 		return option{name: name, enum: "prepare commit delete", form: ""}, true
 	}

@@ -130,6 +130,9 @@ func (p Paths) Histories() string { return filepath.Join(p.State, "rrd") }
 // Leftovers is the directory that lists the volumes which migrations may have left behind.
 func (p Paths) Leftovers() string { return filepath.Join(p.State, "leftovers") }
 
+// Destroys is the directory that records the destroy tasks which have not finished.
+func (p Paths) Destroys() string { return filepath.Join(p.State, "destroys") }
+
 // Scratch is the directory of the scratch images of backups and live clones.
 func (p Paths) Scratch() string { return filepath.Join(p.State, "scratch") }
 

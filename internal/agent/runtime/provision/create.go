@@ -40,6 +40,8 @@ type CreatorDeps struct {
 	Quotas    *quotas.Service
 	// RunDir holds the runtime files of a container's volume while it is filled.
 	RunDir string
+	// DestroyDir holds a record of each destroy task that has not finished.
+	DestroyDir string
 	// Datacenter returns the cluster's current options.
 	Datacenter func() pveconf.Datacenter
 }

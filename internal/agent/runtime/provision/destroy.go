@@ -47,7 +47,8 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRe
 	if conf.Protection() {
 		return o, nil, model.Errorf(model.ErrBusy, "can't remove %s %s - protection mode enabled", kind.Noun(), id)
 	}
-	if lock := conf.Lock(); lock != "" && lock != disks.LockSuspended && !r.SkipLock {
+	_, began := c.beganDestroy(id, o.Config.Value)
+	if lock := conf.Lock(); lock != "" && lock != disks.LockSuspended && !r.SkipLock && !began {
 		return o, nil, model.Errorf(model.ErrBusy, "%s is locked (%s)", kind.Noun(), lock)
 	}
 	for _, volume := range ownVolumes(id, conf) {
@@ -86,32 +87,46 @@ func (c *Creator) Forget(ctx context.Context, id model.VMID, also ...string) (*p
 }
 
 func (c *Creator) forget(ctx context.Context, id model.VMID, skipLock bool, also ...string) (conf *pveconf.Guest, err error) {
-	for range state.EditTries { // somebody may change HA's resources for another guest
-		if conf, err = c.forgetOnce(ctx, id, skipLock, also); !errors.Is(err, store.ErrConflict) {
-			break
-		}
-	}
+	err = retryConflicts(func() (err error) {
+		conf, err = c.forgetOnce(ctx, id, skipLock, also)
+		return err
+	})
 	return conf, err
 }
 
-func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, skipLock bool, also []string) (*pveconf.Guest, error) {
+// retryConflicts repeats a transaction that compares the HA resources, which may change for another guest.
+func retryConflicts(transact func() error) (err error) {
+	for range state.EditTries {
+		if err = transact(); !errors.Is(err, store.ErrConflict) {
+			break
+		}
+	}
+	return err
+}
+
+// checkRemoval is mayDestroy, and returns the conditions under which its answer holds.
+func (c *Creator) checkRemoval(
+	ctx context.Context, id model.VMID, skipLock bool,
+) (guest.Ownership, *pveconf.Guest, []store.Cond, error) {
 	resources, err := state.Read(ctx, c.Store, state.HAResourcesKey) // first: the guest is none in this file, or the transaction fails
 	if err != nil {
-		return nil, state.WriteError("destroy guest "+id.String(), err)
+		return guest.Ownership{}, nil, nil, state.WriteError("destroy guest "+id.String(), err)
 	}
 	o, conf, err := c.mayDestroy(ctx, id, api.DestroyRequest{SkipLock: skipLock})
+	return o, conf, []store.Cond{
+		{Key: resources.Key, Revision: resources.ModRevision},
+		{Key: o.Config.Key, Revision: o.Config.ModRevision},
+		{Key: model.IntentPrefix + id.String()},
+		{Key: model.ProtectedPrefix + id.String(), Revision: o.Protected.Revision},
+	}, err
+}
+
+func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, skipLock bool, also []string) (*pveconf.Guest, error) {
+	o, conf, conditions, err := c.checkRemoval(ctx, id, skipLock)
 	if err != nil {
 		return nil, err
 	}
-	txn := store.Txn{
-		If: []store.Cond{
-			{Key: resources.Key, Revision: resources.ModRevision},
-			{Key: o.Config.Key, Revision: o.Config.ModRevision},
-			{Key: model.IntentPrefix + id.String()},
-			{Key: model.ProtectedPrefix + id.String(), Revision: o.Protected.Revision},
-		},
-		Then: []store.Op{store.Delete(o.Config.Key)},
-	}
+	txn := store.Txn{If: conditions, Then: []store.Op{store.Delete(o.Config.Key)}}
 	if o.Protected.Revision != 0 {
 		txn.Then = append(txn.Then, store.Delete(model.ProtectedPrefix+id.String()))
 	}
@@ -157,9 +172,10 @@ func forgetFailovers(ctx context.Context, st store.Store, id model.VMID, txn *st
 	return nil
 }
 
-// destroy deletes the file first, so that nobody starts the guest any more, then its volumes. The caller holds the guest's lock.
+// destroy deletes the configuration last, so that an interruption leaves no volume without a guest, and no new guest
+// can have a volume of the same name meanwhile. The caller holds the guest's lock.
 func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyRequest, t *task.Task) error {
-	conf, err := c.forget(ctx, id, r.SkipLock, state.GuestFirewallKey(id))
+	conf, err := c.lockDestroyed(ctx, id, r)
 	if err != nil {
 		return err
 	}
@@ -170,7 +186,14 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 			errs = append(errs, fmt.Errorf("guest %s was destroyed, but its volume %s could not be deleted (%w); delete it with `sauh storage free %s`", id, volume, err, volume))
 		}
 	}
-	return errors.Join(append(errs, c.searchLeft(ctx, id, r.Lost, t))...)
+	errs = append(errs, c.searchLeft(ctx, id, r.Lost, t))
+	if err = ctx.Err(); err == nil {
+		_, err = c.forget(ctx, id, true, state.GuestFirewallKey(id))
+	}
+	if err != nil {
+		return fmt.Errorf("guest %s is only partly destroyed; it stays locked until this node can finish: %w", id, err)
+	}
+	return errors.Join(append(errs, c.dropRecord(id))...)
 }
 
 // searchLeft names the volumes made for a guest that its file did not name, or deletes them.

@@ -18,6 +18,10 @@ func (c *Creator) PlanGuest(ctx context.Context, r api.CreateGuestRequest) (*new
 	return c.planGuest(ctx, r)
 }
 
+func (o *Provisioner) ResumeDestroy(ctx context.Context, id model.VMID) error {
+	return o.resumeDestroy(ctx, id)
+}
+
 var WithMAC = addMAC
 
 func (g *Importer) AddFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) error {

@@ -45,6 +45,12 @@ func NewProvisioner(d ProvisionerDeps) *Provisioner {
 
 // Destroy implements api.Guests.
 func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyRequest) (string, error) {
+	return o.startDestroy(ctx, id, r, false)
+}
+
+func (o *Provisioner) startDestroy(
+	ctx context.Context, id model.VMID, r api.DestroyRequest, resumed bool,
+) (string, error) {
 	if err := o.Files.CheckWritable(id, o.Quorate()); err != nil {
 		return "", err
 	}
@@ -62,6 +68,12 @@ func (o *Provisioner) Destroy(ctx context.Context, id model.VMID, r api.DestroyR
 			return err
 		}
 		defer release()
+		if resumed {
+			if err := o.Creator.checkInterrupted(ctx, id); err != nil {
+				return err
+			}
+			t.Logf("resuming an interrupted task")
+		}
 		if r.Purge {
 			if err := o.purge(ctx, id, r); err != nil {
 				return err

@@ -1,0 +1,159 @@
+package provision
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+)
+
+// resumeInterval is how often interrupted destroy tasks are looked for, and maxResumeBackoff the longest pause before
+// another attempt at one.
+const (
+	resumeInterval   = 2 * time.Second
+	maxResumeBackoff = time.Minute
+)
+
+// destroyRecord shows that this node has begun to destroy a guest. The lock alone does not: a user can set it, and an
+// import or a restored store can bring it back.
+type destroyRecord struct {
+	// Digest is that of the configuration with its lock.
+	Digest string `json:"digest"`
+	Purge  bool   `json:"purge,omitempty"`
+	Lost   bool   `json:"unreferenced,omitempty"`
+}
+
+func (c *Creator) recordPath(id model.VMID) string { return filepath.Join(c.DestroyDir, id.String()) }
+
+// beganDestroy returns the record if it describes this content of the guest's configuration.
+func (c *Creator) beganDestroy(id model.VMID, file []byte) (rec destroyRecord, ok bool) {
+	data, err := os.ReadFile(c.recordPath(id))
+	return rec, err == nil && json.Unmarshal(data, &rec) == nil && rec.Digest == pveconf.Digest(file)
+}
+
+func (c *Creator) dropRecord(id model.VMID) error {
+	if err := os.Remove(c.recordPath(id)); !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	return nil
+}
+
+// lockDestroyed is the point of no return: the guest no longer starts, but keeps its ID and the names of its volumes.
+func (c *Creator) lockDestroyed(
+	ctx context.Context, id model.VMID, r api.DestroyRequest,
+) (conf *pveconf.Guest, err error) {
+	err = retryConflicts(func() error {
+		o, found, conditions, err := c.checkRemoval(ctx, id, r.SkipLock)
+		if conf = found; err != nil {
+			return err
+		}
+		if err := conf.Set("lock", pveconf.LockDestroyed); err != nil {
+			return err
+		}
+		rec := destroyRecord{Digest: pveconf.Digest(conf.Bytes()), Purge: r.Purge, Lost: r.Lost}
+		if err := sys.WriteFile(c.recordPath(id), state.MustJSON(rec)); err != nil {
+			// Destroying a guest must work on a full disk.
+			c.Log.Warn("cannot record a destroy task, so it will not resume if interrupted", "vmid", id, "err", err)
+		}
+		_, err = c.Store.Txn(ctx, store.Txn{If: conditions, Then: []store.Op{store.Put(o.Config.Key, conf.Bytes())}})
+		return state.WriteError("destroy guest "+id.String(), err)
+	})
+	return conf, err
+}
+
+// ResumeDestroys completes this node's interrupted destroy tasks until ctx is done.
+func (o *Provisioner) ResumeDestroys(ctx context.Context) {
+	type retry struct {
+		at      time.Time
+		backoff time.Duration
+	}
+	for retries := map[model.VMID]retry{}; ctx.Err() == nil; state.Sleep(ctx, resumeInterval) {
+		records, _ := os.ReadDir(o.Creator.DestroyDir) // it exists after the first destroy
+		earlier := retries
+		retries = map[model.VMID]retry{}
+		for _, record := range records {
+			id, err := model.ParseVMID(record.Name())
+			if err != nil {
+				continue
+			}
+			r := earlier[id]
+			if o.Quorate() && !o.Tasks.Locks.IsHeld(id) && !time.Now().Before(r.at) {
+				if err := o.resumeDestroy(ctx, id); err != nil {
+					o.Creator.Log.Warn("cannot resume an interrupted destroy task yet", "vmid", id, "err", err)
+				}
+				r.backoff = min(max(2*r.backoff, resumeInterval), maxResumeBackoff)
+				r.at = time.Now().Add(r.backoff)
+			}
+			retries[id] = r
+		}
+	}
+}
+
+// resumeDestroy starts the task again. It waits for the guest's storages, because the task would abandon the volumes of
+// one that does not respond.
+func (o *Provisioner) resumeDestroy(ctx context.Context, id model.VMID) error {
+	c := o.Creator
+	file, err := state.ReadGuestFile(ctx, c.Store, c.Node, id)
+	if err != nil {
+		return err
+	}
+	rec, began := c.beganDestroy(id, file.Value)
+	if !began {
+		return o.dropStaleRecord(ctx, id)
+	}
+	conf, err := pveconf.ParseAt(file.Key, file.Value)
+	if err != nil {
+		return err
+	}
+	for _, volume := range ownVolumes(id, conf) {
+		if err := c.probeStorage(ctx, volume); err != nil {
+			return err
+		}
+	}
+	_, err = o.startDestroy(ctx, id, api.DestroyRequest{Purge: rec.Purge, Lost: rec.Lost}, true)
+	return err
+}
+
+func (o *Provisioner) dropStaleRecord(ctx context.Context, id model.VMID) error {
+	unlock, err := o.Tasks.Locks.TryLock(id, guest.LockConfig)
+	if err != nil {
+		return err
+	}
+	defer unlock()
+	if err = o.Creator.checkInterrupted(ctx, id); errors.Is(err, model.ErrConflict) {
+		return o.Creator.dropRecord(id)
+	}
+	return err
+}
+
+// checkInterrupted refuses to resume if the guest was unlocked, edited or replaced. The caller holds the guest's lock.
+func (c *Creator) checkInterrupted(ctx context.Context, id model.VMID) error {
+	file, err := state.ReadGuestFile(ctx, c.Store, c.Node, id)
+	if _, began := c.beganDestroy(id, file.Value); err == nil && !began {
+		return model.Errorf(model.ErrConflict, "guest %s has changed since it was to be destroyed, so it is kept", id)
+	}
+	return err
+}
+
+func (c *Creator) probeStorage(ctx context.Context, volume string) error {
+	name, _ := state.VolumeStorage(volume)
+	drv, err := c.Storages.Driver(name)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
+	defer cancel()
+	_, err = drv.Capacity(ctx)
+	return err
+}

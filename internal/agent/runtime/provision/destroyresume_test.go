@@ -1,0 +1,106 @@
+package provision_test
+
+import (
+	"errors"
+	"os"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// interruptedDestroy returns a node whose destroy task of guest 100 has ended after its first transaction.
+func interruptedDestroy(t *testing.T, r api.DestroyRequest) (n *agenttest.Node, storageDir string) {
+	t.Helper()
+	n = agenttest.NewNode(t)
+	storageDir = n.Storage("nas", "")
+	testutil.Must(t, n.Create(100, "virtio0", "nas:1", "scsi0", "nas:1"))
+	n.Store.OnTxn(func(txn store.Txn) error {
+		_, err := n.Store.Store.Txn(t.Context(), txn)
+		return errors.Join(err, store.ErrNoQuorum)
+	})
+	if n.Run(n.Member.Backend.Guests.Destroy(t.Context(), 100, r)) == nil {
+		t.Fatal("the task was not interrupted")
+	}
+	n.Store.OnTxn(nil)
+	n.Sync()
+	if lock := n.GuestConfig(100)["lock"]; lock != "destroyed" {
+		t.Fatalf("the lock is %q", lock)
+	}
+	return n, storageDir
+}
+
+func resume(t *testing.T, n *agenttest.Node) {
+	t.Helper()
+	testutil.Must(t, n.Member.Provisioner.ResumeDestroy(t.Context(), 100))
+	n.WaitForTasks()
+}
+
+func wantLeft(t *testing.T, n *agenttest.Node, guest bool, volumes int) {
+	t.Helper()
+	if file, got := n.Get(model.GuestConfigKey("n1", 100)), n.Volumes("nas"); (file != "") != guest || len(got) != volumes {
+		t.Errorf("the configuration is %q, the volumes are %q", file, got)
+	}
+	if records, _ := os.ReadDir(n.Paths.Destroys()); len(records) > 0 {
+		t.Errorf("the record %s is left", records[0].Name())
+	}
+}
+
+func TestAnInterruptedDestroyIsResumed(t *testing.T) {
+	n, _ := interruptedDestroy(t, api.DestroyRequest{Lost: true})
+	testutil.WantErrorWith(t, n.Start(100), model.ErrBusy, "locked (destroyed)")
+	testutil.WantErrorWith(t, n.Create(100), model.ErrExists, "already exists")
+	testutil.Must(t, n.Member.Volumes.Delete(t.Context(), n.Volumes("nas")[0])) // the task had come so far
+	n.Allocate("nas", 100)
+
+	n.Member.Routines.Go(func() { n.Member.Provisioner.ResumeDestroys(n.Member.Ctx) })
+	testutil.Eventually(t, "the guest is gone", func() bool { return n.Get(model.GuestConfigKey("n1", 100)) == "" })
+	n.WaitForTasks()
+	wantLeft(t, n, false, 0)
+}
+
+func TestAnInterruptedDestroyWaitsForItsStorage(t *testing.T) {
+	n, dir := interruptedDestroy(t, api.DestroyRequest{})
+	testutil.Must(t, os.Rename(dir, dir+".away"))
+	if n.Member.Provisioner.ResumeDestroy(t.Context(), 100) == nil {
+		t.Fatal("the task was resumed without its storage")
+	}
+	testutil.Must(t, os.Rename(dir+".away", dir))
+	resume(t, n)
+	wantLeft(t, n, false, 0)
+}
+
+func TestAnInterruptedDestroyCanBeRepeated(t *testing.T) {
+	n, _ := interruptedDestroy(t, api.DestroyRequest{})
+	testutil.Must(t, n.DestroyGuest(100))
+	wantLeft(t, n, false, 0)
+}
+
+func TestADestroyIsNotResumedOnAnotherConfiguration(t *testing.T) {
+	for name, edit := range map[string]*strings.Replacer{
+		"unlocked":         strings.NewReplacer("lock: destroyed\n", ""),
+		"locked by a user": strings.NewReplacer("lock: destroyed\n", "lock: destroyed\nname: other\n"),
+	} {
+		t.Run(name, func(t *testing.T) {
+			n, _ := interruptedDestroy(t, api.DestroyRequest{})
+			key := model.GuestConfigKey("n1", 100)
+			n.Put(key, edit.Replace(n.Get(key)))
+			resume(t, n)
+			wantLeft(t, n, true, 2)
+		})
+	}
+}
+
+func TestAGuestIsDestroyedWithoutRoomForItsRecord(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Storage("nas", "")
+	testutil.Must(t, n.Create(100, "virtio0", "nas:1"))
+	testutil.Must(t, os.MkdirAll(n.Paths.State, 0o700))
+	testutil.Must(t, os.Symlink("nowhere", n.Paths.Destroys()))
+	testutil.Must(t, n.DestroyGuest(100))
+	wantLeft(t, n, false, 0)
+}
