@@ -32,7 +32,7 @@ var (
 	soakFirst    = flag.Int("soak-first", 1, "the number of the soak's first round")
 	soakRounds   = flag.Int("soak-rounds", 4, "how many rounds the soak runs")
 	soakMinutes  = flag.Int("soak-minutes", 0, "begin new rounds for this long, instead of -soak-rounds")
-	soakPatience = flag.Duration("soak-patience", patience, "how long the soak waits for a recovery or a cleanup")
+	soakTimeout  = flag.Duration("soak-timeout", patience, "how long the soak waits for a recovery or a cleanup")
 	soakKinds    = flag.String("soak-kinds", "vm,ct", "which kinds of guests the soak creates")
 	soakStorages = flag.String("soak-storages", "local,shared,nfs,ceph,zfs,sync", "which storages get guests")
 )

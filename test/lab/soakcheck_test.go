@@ -61,7 +61,7 @@ func (r *soakRound) check() {
 // poll waits for a condition. It logs why it is still waiting, so that a long run can be followed.
 func (s *soak) poll(what string, check func() error) error {
 	began, logged := time.Now(), time.Now()
-	err := testutil.Poll(time.Second, *soakPatience, func() error {
+	err := testutil.Poll(time.Second, *soakTimeout, func() error {
 		err := check()
 		if err != nil && time.Since(logged) > attempt {
 			logged = time.Now()
