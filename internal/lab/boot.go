@@ -251,6 +251,7 @@ func nodeMounts(spec bootSpec) []sys.Mount {
 		sys.Mount{Source: "tmp", Target: in("tmp"), Type: "tmpfs", Flags: unix.MS_NOSUID | unix.MS_NODEV, Data: "mode=1777"},
 		bind(filepath.Join(state, "lib"), "var/lib/sauh"),
 		bind(filepath.Join(state, "log"), "var/log/sauh"),
+		bind(filepath.Join(state, "log", "ceph"), "var/log/ceph"),
 		bind(filepath.Join(state, "etc"), "etc/sauh"),
 		bind(filepath.Join(state, "ceph"), "var/lib/ceph"),
 		bind(nasPath(spec.Dir), "srv/nas"),

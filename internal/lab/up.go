@@ -228,7 +228,7 @@ type agentConfig struct {
 
 func (r *Room) prepareNode(i int) error {
 	dir := filepath.Join(nodesPath(r.dir), NodeName(i))
-	for _, d := range []string{"lib", "log", "etc", "ceph"} {
+	for _, d := range []string{"lib", "log", "log/ceph", "etc", "ceph"} {
 		if err := os.MkdirAll(filepath.Join(dir, d), 0o755); err != nil {
 			return err
 		}
