@@ -1,6 +1,7 @@
 package pveconf
 
 import (
+	"cmp"
 	"slices"
 	"strings"
 )
@@ -100,5 +101,7 @@ func (t StorageType) Block() bool { return t.Formats != nil && !t.Files }
 
 // Reserves reports whether new volumes reserve their whole size on a storage with these options.
 func (t StorageType) Reserves(options map[string]string) bool {
-	return t.Thick && (options["sparse"] != "1" || !slices.Contains(t.keys, "sparse"))
+	value, set := options["sparse"]
+	sparse, _ := parseBool("sparse", cmp.Or(value, "1")) // a storage with an invalid value cannot be used
+	return t.Thick && (!set || !sparse || !slices.Contains(t.keys, "sparse"))
 }
