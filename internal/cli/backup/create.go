@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -110,10 +111,11 @@ func create(ctx context.Context, env *command.Env, c *client.Client, byNode map[
 		}
 	}
 	for _, node := range slices.Sorted(maps.Keys(tasks)) {
-		failures = append(failures, env.WaitTask(ctx, c, tasks[node], "backup on "+node, nil))
+		err := env.WaitTask(ctx, c, tasks[node], "backup on "+node, nil)
 		if ctx.Err() == nil {
-			failures = append(failures, sayCreated(ctx, env, c, tasks[node]))
+			err = cmp.Or(err, sayCreated(ctx, env, c, tasks[node])) // an unreachable node fails both
 		}
+		failures = append(failures, err)
 	}
 	return errors.Join(failures...)
 }
