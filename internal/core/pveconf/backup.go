@@ -8,9 +8,6 @@ const LockBackup = "backup"
 // LockCreate is the lock of a guest that has no data yet, or exists only for a boot test.
 const LockCreate = "create"
 
-// LockDestroyed is the lock of a guest whose volumes are being deleted.
-const LockDestroyed = "destroyed"
-
 // BackupDisk is a disk or a mount point, and whether a backup contains it.
 type BackupDisk struct {
 	Disk

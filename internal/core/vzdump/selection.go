@@ -12,9 +12,9 @@ import (
 // Empty reports whether s names no guests.
 func (s Selection) Empty() bool { return len(s.VMIDs) == 0 && s.Pool == "" && !s.All }
 
-// Admits reports whether s may select a guest. One that is still being created must be named to be selected.
+// Admits reports whether s may select a guest. One that is being created or destroyed must be named.
 func (s Selection) Admits(conf *pveconf.Guest) bool {
-	return len(s.VMIDs) > 0 || conf.Lock() != pveconf.LockCreate
+	return len(s.VMIDs) > 0 || !conf.Incomplete()
 }
 
 // Select returns the selected guests in ascending order. guests are all guests of the cluster, and pool are the members
@@ -132,7 +132,7 @@ func (inv Inventory) Select(j Job) (guests []Guest, missing []model.VMID) {
 // Uncovered returns the guests that no enabled job can back up, in ascending order.
 func (inv Inventory) Uncovered(jobs []Job) []Guest {
 	left := maps.Clone(inv.Guests)
-	maps.DeleteFunc(left, func(_ model.VMID, g Guest) bool { return g.Config.Lock() == pveconf.LockCreate })
+	maps.DeleteFunc(left, func(_ model.VMID, g Guest) bool { return g.Config.Incomplete() })
 	for _, j := range jobs {
 		o, err := inv.Options(j)
 		if err != nil || !j.Enabled {

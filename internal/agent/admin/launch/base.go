@@ -151,7 +151,7 @@ func (j *job) templateOf(ctx context.Context, r baseRecord) (template *pveconf.G
 		return nil, state.WriteError("look up the image's template", err)
 	}
 	j.Tasks.AwaitCache(ctx)
-	if f, err := j.Files.Owner(r.VMID); err == nil && f.Err == nil && f.Config.Template() {
+	if f, err := j.Files.Owner(r.VMID); err == nil && f.Err == nil && f.Config.Template() && !f.Config.Incomplete() {
 		if disks := f.Config.Disks(); len(disks) == 1 && disks[0].Volume == r.Volume {
 			template = f.Config
 		}

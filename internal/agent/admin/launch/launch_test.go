@@ -74,6 +74,17 @@ func TestAGuestWithTheIDOfADestroyedTemplateIsNotCloned(t *testing.T) {
 	}
 }
 
+func TestATemplateThatIsBeingDestroyedIsNotCloned(t *testing.T) {
+	f := newFixture(t)
+	testutil.Must(t, f.DestroyGuest(f.mustLaunch(vm+"network=none").VMID))
+	old := f.templates()[0]
+	f.Put(old.Key(), f.Get(old.Key())+"lock: destroyed\n")
+	disk := f.GuestConfig(f.mustLaunch(vm + "network=none").VMID)["virtio0"]
+	if strings.HasPrefix(disk, old.Config.Disks()[0].Volume) {
+		t.Errorf("the disk is %s", disk)
+	}
+}
+
 func TestAFailedLaunchRemovesWhatItCreatedAndNothingElse(t *testing.T) {
 	f := newFixture(t)
 	agenttest.ExitingQEMU(t)

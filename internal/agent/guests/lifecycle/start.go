@@ -289,6 +289,9 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 	if p.Config, err = pveconf.ParseKind(rt.Kind(), o.Config.Value); err != nil {
 		return p, fmt.Errorf("%s: %w", rt.Kind().ConfigPath(s.Node, r.ID), err)
 	}
+	if err := p.Config.CheckNotDestroyed(); err != nil { // even with SkipLock: what it wrote would be deleted
+		return p, &guest.ConfigLockedError{Err: err}
+	}
 	asleep := p.Config.Suspended()
 	if lock := p.Config.Lock(); lock != "" && asleep == nil && !r.SkipLock {
 		return p, &guest.ConfigLockedError{Err: model.Errorf(model.ErrBusy, "%s is locked (%s)", rt.Kind().Noun(), lock)}

@@ -115,6 +115,9 @@ func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
 		if len(old[1]) == 0 { // it was destroyed or moved a moment ago
 			return nil, state.WriteError(what, store.ErrConflict)
 		}
+		if conf, err := pveconf.ParseAt(f.Key(), old[1]); err == nil && conf.CheckNotDestroyed() != nil {
+			return nil, conf.CheckNotDestroyed()
+		}
 		next, err := edit.Apply(old[0])
 		return [][]byte{next, old[1]}, err
 	})

@@ -47,8 +47,7 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRe
 	if conf.Protection() {
 		return o, nil, model.Errorf(model.ErrBusy, "can't remove %s %s - protection mode enabled", kind.Noun(), id)
 	}
-	_, began := c.beganDestroy(id, o.Config.Value)
-	if lock := conf.Lock(); lock != "" && lock != disks.LockSuspended && !r.SkipLock && !began {
+	if lock := conf.Lock(); lock != "" && lock != disks.LockSuspended && lock != pveconf.LockDestroyed && !r.SkipLock {
 		return o, nil, model.Errorf(model.ErrBusy, "%s is locked (%s)", kind.Noun(), lock)
 	}
 	for _, volume := range ownVolumes(id, conf) {
@@ -191,7 +190,7 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 		_, err = c.forget(ctx, id, true, state.GuestFirewallKey(id))
 	}
 	if err != nil {
-		return fmt.Errorf("guest %s is only partly destroyed; it stays locked until this node can finish: %w", id, err)
+		return fmt.Errorf("guest %s is only partly destroyed (%w); if it does not disappear, repeat the command", id, err)
 	}
 	return errors.Join(append(errs, c.dropRecord(id))...)
 }

@@ -7,6 +7,8 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"slices"
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -116,10 +118,8 @@ func (o *Provisioner) resumeDestroy(ctx context.Context, id model.VMID) error {
 	if err != nil {
 		return err
 	}
-	for _, volume := range ownVolumes(id, conf) {
-		if err := c.probeStorage(ctx, volume); err != nil {
-			return err
-		}
+	if err := c.probeStorages(ctx, ownVolumes(id, conf), rec.Lost); err != nil {
+		return err
 	}
 	_, err = o.startDestroy(ctx, id, api.DestroyRequest{Purge: rec.Purge, Lost: rec.Lost}, true)
 	return err
@@ -146,14 +146,26 @@ func (c *Creator) checkInterrupted(ctx context.Context, id model.VMID) error {
 	return err
 }
 
-func (c *Creator) probeStorage(ctx context.Context, volume string) error {
-	name, _ := state.VolumeStorage(volume)
-	drv, err := c.Storages.Driver(name)
+// probeStorages checks the storages of the volumes. With all, it checks the others that this node can use too.
+func (c *Creator) probeStorages(ctx context.Context, volumes []string, all bool) error {
+	set, err := c.Storages.Cached()
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
-	defer cancel()
-	_, err = drv.Capacity(ctx)
-	return err
+	for _, s := range set.All {
+		needed := slices.ContainsFunc(volumes, func(v string) bool { return strings.HasPrefix(v, s.ID+":") })
+		drv, err := set.Driver(s.ID)
+		if !needed && (!all || err != nil) {
+			continue
+		}
+		if err == nil {
+			probe, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
+			_, err = drv.Capacity(probe)
+			cancel()
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
 }

@@ -7,6 +7,8 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -52,8 +54,6 @@ func wantLeft(t *testing.T, n *agenttest.Node, guest bool, volumes int) {
 
 func TestAnInterruptedDestroyIsResumed(t *testing.T) {
 	n, _ := interruptedDestroy(t, api.DestroyRequest{Lost: true})
-	testutil.WantErrorWith(t, n.Start(100), model.ErrBusy, "locked (destroyed)")
-	testutil.WantErrorWith(t, n.Create(100), model.ErrExists, "already exists")
 	testutil.Must(t, n.Member.Volumes.Delete(t.Context(), n.Volumes("nas")[0])) // the task had come so far
 	n.Allocate("nas", 100)
 
@@ -63,19 +63,40 @@ func TestAnInterruptedDestroyIsResumed(t *testing.T) {
 	wantLeft(t, n, false, 0)
 }
 
-func TestAnInterruptedDestroyWaitsForItsStorage(t *testing.T) {
-	n, dir := interruptedDestroy(t, api.DestroyRequest{})
-	testutil.Must(t, os.Rename(dir, dir+".away"))
-	if n.Member.Provisioner.ResumeDestroy(t.Context(), 100) == nil {
-		t.Fatal("the task was resumed without its storage")
+func TestAGuestThatIsBeingDestroyedCannotBeUsed(t *testing.T) {
+	n, _ := interruptedDestroy(t, api.DestroyRequest{})
+	testutil.WantErrorWith(t, n.Create(100), model.ErrExists, "already exists")
+	n.Put(state.StorageCfgKey, strings.Replace(n.Get(state.StorageCfgKey), "\tcontent", "\tshared 1\n\tcontent", 1))
+	for _, err := range []error{
+		n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, SkipLock: true, Log: t.Logf}),
+		n.Member.HAFiles.Resources.HAAdd(t.Context(), api.HAResource{SID: "vm:100"}),
+		n.Member.Replication.AddReplication(t.Context(), "100-0", map[string]string{"target": "n2"}),
+	} {
+		testutil.WantErrorWith(t, err, model.ErrBusy, "locked (destroyed)")
 	}
-	testutil.Must(t, os.Rename(dir+".away", dir))
+}
+
+func TestAnInterruptedDestroyWaitsForItsStorages(t *testing.T) {
+	n, own := interruptedDestroy(t, api.DestroyRequest{Lost: true})
+	other := n.Storage("other", "")
+	n.Allocate("other", 100)
+	for _, dir := range []string{own, other} {
+		testutil.Must(t, os.Rename(dir, dir+".away"))
+		if n.Member.Provisioner.ResumeDestroy(t.Context(), 100) == nil {
+			t.Fatal("the task was resumed without its storage")
+		}
+		testutil.Must(t, os.Rename(dir+".away", dir))
+	}
 	resume(t, n)
+	if left := n.Volumes("other"); len(left) > 0 {
+		t.Errorf("%q is left", left)
+	}
 	wantLeft(t, n, false, 0)
 }
 
-func TestAnInterruptedDestroyCanBeRepeated(t *testing.T) {
+func TestAnInterruptedDestroyCanBeRepeatedWithoutItsRecord(t *testing.T) {
 	n, _ := interruptedDestroy(t, api.DestroyRequest{})
+	testutil.Must(t, os.RemoveAll(n.Paths.Destroys()))
 	testutil.Must(t, n.DestroyGuest(100))
 	wantLeft(t, n, false, 0)
 }

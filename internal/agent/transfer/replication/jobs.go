@@ -90,6 +90,9 @@ func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[st
 		return err
 	}
 	f, err := r.Files.Owner(guest)
+	if err == nil && f.Err == nil {
+		err = f.Config.CheckNotDestroyed()
+	}
 	if err != nil {
 		return err
 	}
