@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"sync/atomic"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -199,9 +200,36 @@ func (s *Service) letGo(ctx context.Context, id model.VMID, d disk, gone bool, l
 		logf("keeping %s as an unused disk", d.volume)
 		return nil
 	}
-	if err := s.delete(ctx, d.volume); err != nil {
+	err := s.delete(ctx, d.volume)
+	if errors.Is(err, storage.ErrInUse) && s.awaitUnwatched(ctx, d.volume) {
+		err = s.delete(ctx, d.volume)
+	}
+	if err != nil {
 		return fmt.Errorf("the disk was moved, but %s remains as an unused disk: %w", d.volume, err)
 	}
 	logf("deleted %s", d.volume)
 	return s.dropUnused(context.WithoutCancel(ctx), id, d.volume)
+}
+
+// watchTimeout is a little more than the time for which Ceph by default lists a client that has exited, such as the
+// source of a live migration.
+const watchTimeout = 40 * time.Second
+
+// awaitUnwatched reports whether the storage tracks the clients of a volume, and has none left within watchTimeout.
+func (s *Service) awaitUnwatched(ctx context.Context, volume string) bool {
+	ctx, cancel := context.WithTimeout(ctx, watchTimeout)
+	defer cancel()
+	type watcher interface {
+		Watched(ctx context.Context, volume string) (bool, error)
+	}
+	return on(s, volume, "be watched", func(w watcher) error {
+		for {
+			if watched, err := w.Watched(ctx, volume); err != nil || !watched {
+				return err
+			}
+			if err := sleep(ctx, time.Second); err != nil {
+				return err
+			}
+		}
+	}) == nil
 }

@@ -240,3 +240,29 @@ func TestALiveMoveDoesNotOverfillAThinPool(t *testing.T) {
 	b.move(100, r)
 	b.holds(100, 1)
 }
+
+// lingering lists an exited client of its volumes, as Ceph does, for the first queries.
+type lingering struct {
+	*dir.Driver
+	queries int
+}
+
+func (l *lingering) Watched(context.Context, string) (bool, error) {
+	l.queries--
+	return l.queries > 0, nil
+}
+
+func (l *lingering) Delete(ctx context.Context, volume string) error {
+	if l.queries > 0 {
+		return storage.ErrInUse
+	}
+	return l.Driver.Delete(ctx, volume)
+}
+
+func TestAMoveDeletesItsSourceWhenAnExitedClientHasTimedOut(t *testing.T) {
+	b := newBench(t)
+	b.guest(100, storage.Raw)
+	b.storages["nas"] = &lingering{b.storages["nas"].(*dir.Driver), 2}
+	b.move(100, disks.MoveRequest{Disk: "virtio0", Storage: "fast", Delete: true})
+	b.onlyVolumes(100, 1)
+}
