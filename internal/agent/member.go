@@ -319,7 +319,7 @@ func (a *Agent) activate(m *Member) error {
 	m.GuestNetworks.Apply(m.Ctx) // before anything starts a guest
 	m.Routines.Go(func() { m.GuestNetworks.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
-	m.Routines.Go(func() { m.Provisioner.ResumeDestroys(m.Ctx) })
+	m.Routines.Go(func() { m.Provisioner.RecoverInterrupted(m.Ctx) })
 	m.Routines.Go(func() { m.Restores.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Quotas.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })

@@ -6,12 +6,17 @@ import (
 	"bufio"
 	"context"
 	"fmt"
+	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
 	"time"
 
+	"golang.org/x/sys/unix"
+
 	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // Kill kills the guest's QEMU.
@@ -104,6 +109,32 @@ func TestAGuestIsMadeStartedShutDownStoppedAndDestroyed(t *testing.T) {
 	if out := r.Must("n1", "storage content nas").out; strings.Contains(out, "nas:110/") {
 		t.Errorf("its disk is still there:\n%s", out)
 	}
+}
+
+func TestANodeDeletesTheVolumesOfACreationThatAPowerCutInterrupted(t *testing.T) {
+	r := open(t)
+	file := r.Guest(110).disk(image.Config{})
+	source, err := os.Open(filepath.Join(r.NAS(), filepath.Base(file)))
+	testutil.Must(t, err)
+	defer source.Close()
+	_, err = unix.FcntlInt(source.Fd(), unix.F_SETLEASE, unix.F_WRLCK) // the import waits to open the file
+	testutil.Must(t, err)
+	r.Must("n2", "vm create 110 --no-wait --set scsi0=nas:1 --set scsi1=nas:0,import-from="+file)
+	listed := func(want bool) func() error {
+		return func() error {
+			if out := r.Must("n1", "storage content nas").out; strings.Contains(out, "nas:110/") != want {
+				return fmt.Errorf("the storage has:\n%s", out)
+			}
+			return nil
+		}
+	}
+	r.Eventually("the first volume exists", patience, listed(true))
+	r.PowerOff("n2")
+	testutil.Must(t, listed(true)())
+	r.PowerOn("n2")
+	r.AllWell()
+	r.Refused("n1", "vm status 110", "does not exist")
+	r.Eventually("the volume is deleted", patience, listed(false))
 }
 
 // mustSpeakOnItsConsole asks the guest's serial port for its state, from another node.

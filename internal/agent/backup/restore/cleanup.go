@@ -29,22 +29,18 @@ const (
 
 // Run cleans up after interrupted restores until ctx is done. The process table must have adopted running guests.
 func (s *Service) Run(ctx context.Context) {
-	type retry struct {
-		at      time.Time
-		backoff time.Duration
-	}
-	retries := map[string]retry{}
+	retries := state.Retries{First: sweepInterval, Max: maxBackoff}
 	try := func(name string, f func() error) {
-		r := retries[name]
-		if !s.Quorate() || time.Now().Before(r.at) {
+		if !s.Quorate() {
 			return
 		}
-		delete(retries, name)
-		if err := f(); err != nil {
-			s.Log.Warn("cannot clean up after a restore yet", "record", name, "err", err)
-			backoff := min(max(2*r.backoff, sweepInterval), maxBackoff)
-			retries[name] = retry{time.Now().Add(backoff), backoff}
-		}
+		retries.Try(name, func() bool {
+			err := f()
+			if err != nil {
+				s.Log.Warn("cannot clean up after a restore yet", "record", name, "err", err)
+			}
+			return err == nil
+		})
 	}
 	for ; ctx.Err() == nil; state.Sleep(ctx, sweepInterval) {
 		for token, r := range s.abandoned() {
@@ -241,14 +237,9 @@ func (s *Service) deleteSnapshots(ctx context.Context, rec *record, conf *pvecon
 // onStorage calls f with the storage of a volume, if that responds: the guest's lock is held meanwhile.
 func (s *Service) onStorage(ctx context.Context, id string, f func(context.Context, storage.Driver) error) error {
 	name, _ := state.VolumeStorage(id)
-	drv, err := s.Storages.Driver(name)
+	drv, err := s.Storages.Responding(ctx, name)
 	if err != nil {
 		return err
-	}
-	probe, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
-	defer cancel()
-	if _, err := drv.Capacity(probe); err != nil {
-		return model.Errorf(model.ErrUnavailable, "%v", err)
 	}
 	ctx, stop := storage.WhileAdvancing(ctx, deleteTimeout)
 	defer stop()

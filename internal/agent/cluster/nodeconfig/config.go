@@ -133,6 +133,9 @@ func (p Paths) Leftovers() string { return filepath.Join(p.State, "leftovers") }
 // Destroys is the directory that records the destroy tasks which have not finished.
 func (p Paths) Destroys() string { return filepath.Join(p.State, "destroys") }
 
+// NewVolumes is the directory of the records of volumes that their guest's configuration does not name yet.
+func (p Paths) NewVolumes() string { return filepath.Join(p.State, "new-volumes") }
+
 // Scratch is the directory of the scratch images of backups and live clones.
 func (p Paths) Scratch() string { return filepath.Join(p.State, "scratch") }
 

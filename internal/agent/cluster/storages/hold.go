@@ -129,19 +129,34 @@ func (s *Service) holdKeys() []string {
 	return keys
 }
 
-// notHeld refuses a storage on which a node is creating volumes.
-func (s *Service) notHeld(name string) error {
+// findHold returns the first hold that matches, and its node; "" if there is none.
+func (s *Service) findHold(matches func(node string, h hold) bool) (string, hold) {
 	snap := s.Mirror.Snapshot()
 	for _, key := range s.holdKeys() {
 		var all []hold
 		if kv, ok := snap.Get(key); !ok || json.Unmarshal(kv.Value, &all) != nil {
 			continue
 		}
-		if i := slices.IndexFunc(all, func(h hold) bool { return h.Storage == name }); i >= 0 {
-			return model.Errorf(model.ErrBusy, "storage '%s' is in use by the %s on node %s; wait for that to finish, "+
-				"or if the node is down, start it or remove it from the cluster",
-				name, all[i].What, key[len(model.StorageUsePrefix):])
+		for _, h := range all {
+			if node := key[len(model.StorageUsePrefix):]; matches(node, h) {
+				return node, h
+			}
 		}
+	}
+	return "", hold{}
+}
+
+// HeldElsewhere returns another node that holds a storage for the operation what, or "".
+func (s *Service) HeldElsewhere(what string) string {
+	node, _ := s.findHold(func(node string, h hold) bool { return node != s.Node && h.What == what })
+	return node
+}
+
+// notHeld refuses a storage on which a node is creating volumes.
+func (s *Service) notHeld(name string) error {
+	if node, h := s.findHold(func(_ string, h hold) bool { return h.Storage == name }); node != "" {
+		return model.Errorf(model.ErrBusy, "storage '%s' is in use by the %s on node %s; wait for that to finish, "+
+			"or if the node is down, start it or remove it from the cluster", name, h.What, node)
 	}
 	return nil
 }

@@ -198,6 +198,20 @@ func (s *Service) Driver(name string) (storage.Driver, error) {
 	return set.Driver(name)
 }
 
+// Responding is Driver for a storage that responds now. model.ErrUnavailable if it does not.
+func (s *Service) Responding(ctx context.Context, name string) (storage.Driver, error) {
+	drv, err := s.Driver(name)
+	if err != nil {
+		return nil, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	if _, err := drv.Capacity(ctx); err != nil {
+		return nil, model.Errorf(model.ErrUnavailable, "%v", err)
+	}
+	return drv, nil
+}
+
 func openStorage(s pveconf.Storage, node string, local *storageLocal) (storage.Driver, error) {
 	return openAdding(s, node, local, false)
 }

@@ -42,6 +42,8 @@ type CreatorDeps struct {
 	RunDir string
 	// DestroyDir holds a record of each destroy task that has not finished.
 	DestroyDir string
+	// NewVolumesDir holds a record for each guest with new volumes that its configuration does not name yet.
+	NewVolumesDir string
 	// Datacenter returns the cluster's current options.
 	Datacenter func() pveconf.Datacenter
 }
@@ -267,37 +269,29 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 	for _, unmet := range pveconf.Unmet(plan.withVolumes()) {
 		t.Logf("NOTE: %s", unmet.Warning())
 	}
-	release, err := c.hold(ctx, "creation of guest "+id.String(), plan.volumes)
+	batch, err := c.beginVolumes(ctx, id, nil, plan.volumes)
 	if err != nil {
 		return err
 	}
-	defer release()
-	var made []storage.Volume
-	defer func() {
-		var keep *keepVolumes
-		if err != nil && !errors.As(err, &keep) {
-			c.deleteVolumes(ctx, made)
-		}
-	}()
+	defer func() { batch.end(ctx, err) }()
 	for _, v := range plan.volumes {
-		vol, err := c.makeVolume(ctx, v, t.Logf)
+		vol, err := batch.create(ctx, v, t.Logf)
 		if err != nil {
 			return fmt.Errorf("%s: %w", v.key, err)
 		}
-		made = append(made, vol)
 		t.Logf("%s: created volume %s (%d bytes)", v.key, vol.ID, vol.Size)
 		if err := plan.Config.Set(v.key, v.value(vol)); err != nil {
 			return err
 		}
 	}
-	if err := plannerOf(plan.Config.Kind()).finishNew(ctx, c, plan, made, t.Logf); err != nil {
+	if err := plannerOf(plan.Config.Kind()).finishNew(ctx, c, plan, batch.made, t.Logf); err != nil {
 		return err
 	}
 	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has its volumes
 	g := state.NewGuest{Node: c.Node, ID: id, Kind: plan.Config.Kind(), File: plan.Config.Bytes(), Pool: plan.pool}
 	unknown, err := g.Commit(ctx, c.Store)
 	if unknown {
-		return c.createdAfterAll(ctx, g, made, t)
+		return c.createdAfterAll(ctx, g, batch.made, t)
 	}
 	return err
 }
@@ -324,15 +318,10 @@ func (c *Creator) createdAfterAll(ctx context.Context, g state.NewGuest, made []
 		}
 	}
 	for _, v := range made {
-		t.Logf("WARN: keeping volume %s because guest %s may have been created", v.ID, id)
+		t.Logf("WARN: keeping volume %s until it is known whether guest %s was created", v.ID, id)
 	}
 	return &keepVolumes{state.WriteError("create guest "+id.String(), store.ErrNoQuorum)}
 }
-
-// keepVolumes marks an error after which the volumes must not be touched any more.
-type keepVolumes struct{ error }
-
-func (e *keepVolumes) Unwrap() error { return e.error }
 
 func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string, ...any)) (storage.Volume, error) {
 	if v.warning != "" {
@@ -360,21 +349,4 @@ func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string,
 		return err
 	})
 	return vol, err
-}
-
-// hold keeps the storages of new volumes configured until release is called.
-func (c *Creator) hold(ctx context.Context, what string, volumes []newVolume) (release func(), err error) {
-	var names []string
-	for _, v := range volumes {
-		names = append(names, v.storage)
-	}
-	return c.Storages.Hold(ctx, what, names...)
-}
-
-func (c *Creator) deleteVolumes(ctx context.Context, vols []storage.Volume) {
-	for _, v := range vols {
-		if err := c.Volumes.Delete(context.WithoutCancel(ctx), v.ID); err != nil {
-			c.Log.Warn("cannot delete volume after failed guest creation", "volume", v.ID, "err", err)
-		}
-	}
 }

@@ -192,7 +192,7 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 	if err != nil {
 		return fmt.Errorf("guest %s is only partly destroyed (%w); if it does not disappear, repeat the command", id, err)
 	}
-	return errors.Join(append(errs, c.dropRecord(id))...)
+	return errors.Join(append(errs, dropRecord(c.DestroyDir, id))...)
 }
 
 // searchLeft names the volumes made for a guest that its file did not name, or deletes them.

@@ -4,12 +4,9 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
-	"io/fs"
 	"os"
-	"path/filepath"
 	"slices"
 	"strings"
-	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -18,13 +15,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
-)
-
-// resumeInterval is how often interrupted destroy tasks are looked for, and maxResumeBackoff the longest pause before
-// another attempt at one.
-const (
-	resumeInterval   = 2 * time.Second
-	maxResumeBackoff = time.Minute
 )
 
 // destroyRecord shows that this node has begun to destroy a guest. The lock alone does not: a user can set it, and an
@@ -36,19 +26,10 @@ type destroyRecord struct {
 	Lost   bool   `json:"unreferenced,omitempty"`
 }
 
-func (c *Creator) recordPath(id model.VMID) string { return filepath.Join(c.DestroyDir, id.String()) }
-
 // beganDestroy returns the record if it describes this content of the guest's configuration.
 func (c *Creator) beganDestroy(id model.VMID, file []byte) (rec destroyRecord, ok bool) {
-	data, err := os.ReadFile(c.recordPath(id))
+	data, err := os.ReadFile(recordPath(c.DestroyDir, id))
 	return rec, err == nil && json.Unmarshal(data, &rec) == nil && rec.Digest == pveconf.Digest(file)
-}
-
-func (c *Creator) dropRecord(id model.VMID) error {
-	if err := os.Remove(c.recordPath(id)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
 }
 
 // lockDestroyed is the point of no return: the guest no longer starts, but keeps its ID and the names of its volumes.
@@ -64,7 +45,7 @@ func (c *Creator) lockDestroyed(
 			return err
 		}
 		rec := destroyRecord{Digest: pveconf.Digest(conf.Bytes()), Purge: r.Purge, Lost: r.Lost}
-		if err := sys.WriteFile(c.recordPath(id), state.MustJSON(rec)); err != nil {
+		if err := sys.WriteFile(recordPath(c.DestroyDir, id), state.MustJSON(rec)); err != nil {
 			// Destroying a guest must work on a full disk.
 			c.Log.Warn("cannot record a destroy task, so it will not resume if interrupted", "vmid", id, "err", err)
 		}
@@ -72,34 +53,6 @@ func (c *Creator) lockDestroyed(
 		return state.WriteError("destroy guest "+id.String(), err)
 	})
 	return conf, err
-}
-
-// ResumeDestroys completes this node's interrupted destroy tasks until ctx is done.
-func (o *Provisioner) ResumeDestroys(ctx context.Context) {
-	type retry struct {
-		at      time.Time
-		backoff time.Duration
-	}
-	for retries := map[model.VMID]retry{}; ctx.Err() == nil; state.Sleep(ctx, resumeInterval) {
-		records, _ := os.ReadDir(o.Creator.DestroyDir) // it exists after the first destroy
-		earlier := retries
-		retries = map[model.VMID]retry{}
-		for _, record := range records {
-			id, err := model.ParseVMID(record.Name())
-			if err != nil {
-				continue
-			}
-			r := earlier[id]
-			if o.Quorate() && !o.Tasks.Locks.IsHeld(id) && !time.Now().Before(r.at) {
-				if err := o.resumeDestroy(ctx, id); err != nil {
-					o.Creator.Log.Warn("cannot resume an interrupted destroy task yet", "vmid", id, "err", err)
-				}
-				r.backoff = min(max(2*r.backoff, resumeInterval), maxResumeBackoff)
-				r.at = time.Now().Add(r.backoff)
-			}
-			retries[id] = r
-		}
-	}
 }
 
 // resumeDestroy starts the task again. It waits for the guest's storages, because the task would abandon the volumes of
@@ -132,7 +85,7 @@ func (o *Provisioner) dropStaleRecord(ctx context.Context, id model.VMID) error 
 	}
 	defer unlock()
 	if err = o.Creator.checkInterrupted(ctx, id); errors.Is(err, model.ErrConflict) {
-		return o.Creator.dropRecord(id)
+		return dropRecord(o.Creator.DestroyDir, id)
 	}
 	return err
 }
@@ -154,16 +107,10 @@ func (c *Creator) probeStorages(ctx context.Context, volumes []string, all bool)
 	}
 	for _, s := range set.All {
 		needed := slices.ContainsFunc(volumes, func(v string) bool { return strings.HasPrefix(v, s.ID+":") })
-		drv, err := set.Driver(s.ID)
-		if !needed && (!all || err != nil) {
+		if _, err := set.Driver(s.ID); !needed && (!all || err != nil) {
 			continue
 		}
-		if err == nil {
-			probe, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
-			_, err = drv.Capacity(probe)
-			cancel()
-		}
-		if err != nil {
+		if _, err := c.Storages.Responding(ctx, s.ID); err != nil {
 			return err
 		}
 	}

@@ -1,6 +1,7 @@
 package provision_test
 
 import (
+	"context"
 	"errors"
 	"os"
 	"strings"
@@ -57,9 +58,40 @@ func TestAnInterruptedDestroyIsResumed(t *testing.T) {
 	testutil.Must(t, n.Member.Volumes.Delete(t.Context(), n.Volumes("nas")[0])) // the task had come so far
 	n.Allocate("nas", 100)
 
-	n.Member.Routines.Go(func() { n.Member.Provisioner.ResumeDestroys(n.Member.Ctx) })
+	n.Member.Routines.Go(func() { n.Member.Provisioner.RecoverInterrupted(n.Member.Ctx) })
 	testutil.Eventually(t, "the guest is gone", func() bool { return n.Get(model.GuestConfigKey("n1", 100)) == "" })
 	n.WaitForTasks()
+	wantLeft(t, n, false, 0)
+}
+
+func TestAResumedDestroyStillPurges(t *testing.T) {
+	n, _ := interruptedDestroy(t, api.DestroyRequest{Purge: true})
+	jobs := model.ConfigPrefix + "jobs.cfg"
+	n.Put(jobs, "vzdump: nightly\n\tschedule 2:00\n\tvmid 100,101\n")
+	resume(t, n)
+	wantLeft(t, n, false, 0)
+	if got := n.Get(jobs); !strings.Contains(got, "vmid 101\n") {
+		t.Errorf("the backup jobs are %q", got)
+	}
+}
+
+func TestACancelledDestroyIsResumed(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Storage("nas", "")
+	testutil.Must(t, n.Create(100, "virtio0", "nas:1"))
+	started := make(chan string, 1)
+	n.Store.OnTxn(func(txn store.Txn) error {
+		n.Store.OnTxn(nil)
+		_, err := n.Store.Store.Txn(t.Context(), txn)
+		return errors.Join(err, n.Agent.Tasks.CancelTask(t.Context(), <-started), context.Canceled)
+	})
+	upid, err := n.Member.Backend.Guests.Destroy(t.Context(), 100, api.DestroyRequest{})
+	started <- upid
+	if n.Run(upid, err) == nil {
+		t.Fatal("the task was not cancelled")
+	}
+	n.Sync()
+	resume(t, n)
 	wantLeft(t, n, false, 0)
 }
 

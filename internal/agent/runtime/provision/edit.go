@@ -95,15 +95,15 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	if err != nil {
 		return state.WriteError("update guest "+id.String(), err)
 	}
-	release, err := x.Creator.hold(ctx, "creation of a disk for guest "+id.String(), volumes)
+	batch, err := x.Creator.beginVolumes(ctx, id, file.Value, volumes)
 	if err != nil {
 		return err
 	}
-	defer release()
-	made, err := x.makeVolumes(ctx, volumes, &e, logf)
-	if err != nil {
+	if err := x.makeVolumes(ctx, batch, volumes, &e, logf); err != nil {
+		batch.end(ctx, err)
 		return err
 	}
+	made := batch.made
 	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has the volumes
 	running := x.Processes.Get(id) != nil || x.Processes.Unknown(id) != nil
 	var free []string
@@ -118,11 +118,10 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 		}
 		return conf.Bytes(), err
 	})
-	switch {
-	case errors.Is(err, model.ErrNoQuorum) && len(made) > 0: // it may have been written
-		return fmt.Errorf("%w; volume %s was created and has been kept", err, made[0].ID)
-	case err != nil:
-		x.Creator.deleteVolumes(ctx, made)
+	if errors.Is(err, model.ErrNoQuorum) && len(made) > 0 { // it may have been written
+		err = &keepVolumes{fmt.Errorf("%w; volume %s is kept until it is known whether the guest has it", err, made[0].ID)}
+	}
+	if batch.end(ctx, err); err != nil {
 		return err
 	}
 	if running {
@@ -317,22 +316,21 @@ func (x *Editor) keepSize(ctx context.Context, conf *pveconf.Guest, key, value s
 	return x.Creator.withSize(ctx, d)
 }
 
-// makeVolumes makes new volumes and writes them into the edit; all of them, or none.
-func (x *Editor) makeVolumes(ctx context.Context, volumes []newVolume, e *api.GuestEdit, logf func(string, ...any)) (made []storage.Volume, err error) {
+// makeVolumes creates new volumes and writes them into the edit.
+func (x *Editor) makeVolumes(
+	ctx context.Context, batch *volumeBatch, volumes []newVolume, e *api.GuestEdit, logf guest.Logf,
+) error {
 	e.Set = maps.Clone(e.Set)
 	for _, v := range volumes {
-		vol, err := x.Creator.makeVolume(ctx, v, logf)
-		if err == nil {
-			if made = append(made, vol); pveconf.IsMountKey(v.key) {
-				err = x.Creator.format(ctx, v, vol)
-			}
+		vol, err := batch.create(ctx, v, logf)
+		if err == nil && pveconf.IsMountKey(v.key) {
+			err = x.Creator.format(ctx, v, vol)
 		}
 		if err != nil {
-			x.Creator.deleteVolumes(ctx, made)
-			return nil, fmt.Errorf("%s: %w", v.key, err)
+			return fmt.Errorf("%s: %w", v.key, err)
 		}
 		logf("%s: created volume %s (%d bytes)", v.key, vol.ID, vol.Size)
 		e.Set[v.key] = v.value(vol)
 	}
-	return made, nil
+	return nil
 }

@@ -27,3 +27,7 @@ var WithMAC = addMAC
 func (g *Importer) AddFile(ctx context.Context, kind model.GuestKind, id model.VMID, file []byte) error {
 	return g.addFile(ctx, kind, id, file)
 }
+
+func (o *Provisioner) RecoverNewVolumes(ctx context.Context, id model.VMID) error {
+	return o.recoverNewVolumes(ctx, id)
+}

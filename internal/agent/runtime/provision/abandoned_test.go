@@ -1,0 +1,163 @@
+package provision_test
+
+import (
+	"errors"
+	"os"
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// abandoned is a node whose transaction for two new volumes of guest 100 got no answer and is not committed.
+type abandoned struct {
+	*agenttest.Node
+	dir    string
+	txn    store.Txn
+	others []string // the volumes from before
+}
+
+// eachAbandoned runs test for a new guest and for new disks of a guest.
+func eachAbandoned(t *testing.T, test func(*testing.T, *abandoned)) {
+	t.Helper()
+	t.Run("new guest", func(t *testing.T) { test(t, abandon(t, true)) })
+	t.Run("new disks", func(t *testing.T) { test(t, abandon(t, false)) })
+}
+
+func abandon(t *testing.T, newGuest bool) *abandoned {
+	t.Helper()
+	a := &abandoned{Node: agenttest.NewNode(t)}
+	a.dir = a.Storage("nas", "")
+	a.Allocate("nas", 100) // a user's, which no guest has
+	if !newGuest {
+		testutil.Must(t, a.Create(100, "virtio0", "nas:1"))
+	}
+	a.others = a.Volumes("nas")
+	a.Store.OnTxn(func(txn store.Txn) error { a.txn = txn; return store.ErrNoQuorum })
+	var err error
+	if newGuest {
+		err = a.Create(100, "scsi0", "nas:1", "ide2", "nas:cloudinit")
+	} else {
+		err = a.Set("", "", "scsi0", "nas:1", "ide2", "nas:cloudinit")
+	}
+	a.Store.OnTxn(nil)
+	if got := a.Volumes("nas"); err == nil || len(got) != len(a.others)+2 {
+		t.Fatalf("got %v and the volumes %q", err, got)
+	}
+	return a
+}
+
+func (a *abandoned) recover() error {
+	return a.Member.Provisioner.RecoverNewVolumes(a.T.Context(), 100)
+}
+
+func (a *abandoned) wantRecovered(more int) {
+	a.T.Helper()
+	testutil.Must(a.T, a.recover())
+	got := a.Volumes("nas")
+	missing := slices.ContainsFunc(a.others, func(v string) bool { return !slices.Contains(got, v) })
+	if missing || len(got) != len(a.others)+more {
+		a.T.Errorf("got %q, want %q and %d more", got, a.others, more)
+	}
+	wantNoRecord(a.Node)
+}
+
+func wantNoRecord(n *agenttest.Node) {
+	n.T.Helper()
+	if records, _ := os.ReadDir(n.Paths.NewVolumes()); len(records) > 0 {
+		n.T.Errorf("the record %s is left", records[0].Name())
+	}
+}
+
+func TestAbandonedVolumesAreDeletedAndCannotBeCommittedLater(t *testing.T) {
+	eachAbandoned(t, func(t *testing.T, a *abandoned) {
+		part := filepath.Join(a.dir, "images", "100", dir.PartPrefix+"1")
+		testutil.Must(t, os.WriteFile(part, nil, 0o600))
+		a.wantRecovered(0)
+		if _, err := os.Stat(part); err == nil {
+			t.Error("the incomplete image is left")
+		}
+		if _, err := a.Store.Txn(t.Context(), a.txn); !errors.Is(err, store.ErrConflict) {
+			t.Errorf("the late transaction: got %v, want a conflict", err)
+		}
+	})
+}
+
+func TestVolumesThatWereCommittedLateAreKept(t *testing.T) {
+	eachAbandoned(t, func(t *testing.T, a *abandoned) {
+		_, err := a.Store.Txn(t.Context(), a.txn)
+		testutil.Must(t, err)
+		a.wantRecovered(2)
+	})
+}
+
+func TestAbandonedVolumesAreKeptIfTheGuestIsOnAnotherNode(t *testing.T) {
+	eachAbandoned(t, func(_ *testing.T, a *abandoned) {
+		a.Put(model.GuestConfigKey("n2", 100), "memory: 32\n")
+		a.Put(model.VMIDPrefix+"100", string(model.VM.VMIDRecord("n2")))
+		if key := model.GuestConfigKey("n1", 100); a.Get(key) != "" {
+			a.Delete(key)
+		}
+		a.wantRecovered(2)
+	})
+}
+
+func TestAnAbandonedVolumeIsKeptIfAnotherGuestHasIt(t *testing.T) {
+	a := abandon(t, true)
+	volume := slices.DeleteFunc(a.Volumes("nas"), func(v string) bool { return v == a.others[0] })[1]
+	a.Put(model.GuestConfigKey("n1", 101), "scsi0: "+volume+"\n")
+	a.wantRecovered(1)
+}
+
+func TestAbandonedVolumesWaitForTheirStorage(t *testing.T) {
+	eachAbandoned(t, func(t *testing.T, a *abandoned) {
+		testutil.Must(t, os.Rename(a.dir, a.dir+".away"))
+		if err := a.recover(); !errors.Is(err, model.ErrUnavailable) {
+			t.Errorf("got %v without the storage", err)
+		}
+		testutil.Must(t, os.Rename(a.dir+".away", a.dir))
+		a.wantRecovered(0)
+	})
+}
+
+func TestAbandonedVolumesWaitForAnotherNodeThatCreatesTheGuest(t *testing.T) {
+	a := abandon(t, true)
+	a.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
+	a.Put(model.StorageUsePrefix+"n2", `[{"storage":"nas","what":"creation of guest 100"}]`)
+	testutil.WantErrorWith(t, a.recover(), model.ErrBusy, "node n2 is creating guest 100")
+	a.Put(model.StorageUsePrefix+"n2", "[]")
+	a.wantRecovered(0)
+}
+
+func TestARepeatedCreationDeletesAbandonedVolumesFirst(t *testing.T) {
+	a := abandon(t, true)
+	testutil.Must(t, a.Create(100, "scsi0", "nas:1", "ide2", "nas:cloudinit"))
+	wantNoRecord(a.Node)
+	a.wantRecovered(2)
+}
+
+func TestAVolumeThatAFailedCreationCannotDeleteIsDeletedLater(t *testing.T) {
+	a := &abandoned{Node: agenttest.NewNode(t)}
+	a.dir = a.Storage("nas", "")
+	a.Store.OnTxn(func(store.Txn) error { return errors.Join(errors.New("refused"), os.Rename(a.dir, a.dir+".away")) })
+	if a.Create(100, "scsi0", "nas:1") == nil {
+		t.Fatal("the guest was created")
+	}
+	a.Store.OnTxn(nil)
+	testutil.Must(t, os.Rename(a.dir+".away", a.dir))
+	a.wantRecovered(0)
+}
+
+func TestAGuestIsCreatedWithoutRoomForTheRecordOfItsVolumes(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Storage("nas", "")
+	testutil.Must(t, os.MkdirAll(n.Paths.State, 0o700))
+	testutil.Must(t, os.Symlink("nowhere", n.Paths.NewVolumes()))
+	testutil.Must(t, n.Create(100, "virtio0", "nas:1"))
+}

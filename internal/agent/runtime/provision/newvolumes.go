@@ -1,0 +1,138 @@
+package provision
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// newVolumesRecord lists volumes that a guest's configuration does not name yet.
+type newVolumesRecord struct {
+	// Digest is that of the configuration without them, or "" if the guest is new.
+	Digest string `json:"digest,omitempty"`
+	// Storages may have incomplete images of the guest.
+	Storages []string `json:"storages"`
+	// Volumes may not exist: a name is recorded before its volume is created.
+	Volumes []string `json:"volumes,omitempty"`
+}
+
+// volumeBatch creates the volumes for one transaction on a guest's configuration, and keeps a record of them on this
+// node until that has succeeded. The guest's lock is held from beginVolumes to end.
+type volumeBatch struct {
+	c       *Creator
+	id      model.VMID
+	release func()
+	made    []storage.Volume
+
+	mu     sync.Mutex // a driver that hangs may announce a name after its call was abandoned
+	record newVolumesRecord
+	ended  bool
+}
+
+// keepVolumes marks the error of a transaction whose outcome is unknown, so that the guest may have the new volumes.
+type keepVolumes struct{ error }
+
+func (e *keepVolumes) Unwrap() error { return e.error }
+
+func creationOf(id model.VMID) string { return "creation of guest " + id.String() }
+
+// beginVolumes keeps the volumes' storages configured until end. file is the configuration, or nil for a new guest.
+func (c *Creator) beginVolumes(
+	ctx context.Context, id model.VMID, file []byte, volumes []newVolume,
+) (b *volumeBatch, err error) {
+	b = &volumeBatch{c: c, id: id}
+	what := creationOf(id)
+	if len(file) > 0 {
+		what, b.record.Digest = "creation of a disk for guest "+id.String(), pveconf.Digest(file)
+	}
+	for _, v := range volumes {
+		if !slices.Contains(b.record.Storages, v.storage) {
+			b.record.Storages = append(b.record.Storages, v.storage)
+		}
+	}
+	if b.release, err = c.Storages.Hold(ctx, what, b.record.Storages...); err != nil || len(volumes) == 0 {
+		return b, err
+	}
+	if err := c.deleteAbandoned(ctx, id); err != nil { // their record is about to be replaced
+		c.Log.Warn("cannot delete the volumes of an interrupted task; find them with `sauh storage content`",
+			"vmid", id, "err", err)
+	}
+	b.save("")
+	return b, nil
+}
+
+// save records the volumes that were created, and next unless it is "".
+func (b *volumeBatch) save(next string) {
+	b.record.Volumes = nil
+	for _, v := range b.made {
+		b.record.Volumes = append(b.record.Volumes, v.ID)
+	}
+	if next != "" {
+		b.record.Volumes = append(b.record.Volumes, next)
+	}
+	if err := sys.WriteFile(recordPath(b.c.NewVolumesDir, b.id), state.MustJSON(b.record)); err != nil {
+		b.c.Log.Warn("cannot record new volumes, so they remain if the task is interrupted", "vmid", b.id, "err", err)
+		b.drop() // it may list a name that another volume has taken
+	}
+}
+
+func (b *volumeBatch) drop() {
+	if err := dropRecord(b.c.NewVolumesDir, b.id); err != nil {
+		b.c.Log.Warn("cannot delete the record of new volumes", "vmid", b.id, "err", err)
+	}
+}
+
+func (b *volumeBatch) create(ctx context.Context, v newVolume, logf guest.Logf) (storage.Volume, error) {
+	vol, err := b.c.makeVolume(storage.WithNaming(ctx, func(volume string) error {
+		b.mu.Lock()
+		defer b.mu.Unlock()
+		if b.ended {
+			return context.Canceled
+		}
+		b.save(volume)
+		return nil
+	}), v, logf)
+	if err != nil {
+		return vol, err
+	}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	if b.made = append(b.made, vol); !slices.Contains(b.record.Volumes, vol.ID) {
+		b.save("")
+	}
+	return vol, nil
+}
+
+// end deletes the volumes after an error. It leaves to deleteAbandoned those that it cannot delete, and all of them if
+// the outcome is unknown.
+func (b *volumeBatch) end(ctx context.Context, err error) {
+	defer b.release()
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	b.ended = true
+	if _, unknown := errors.AsType[*keepVolumes](err); unknown || len(b.record.Storages) == 0 {
+		return
+	}
+	if err != nil {
+		b.made = slices.DeleteFunc(b.made, func(v storage.Volume) bool {
+			err := b.c.Volumes.Delete(context.WithoutCancel(ctx), v.ID)
+			if err != nil {
+				b.c.Log.Warn("cannot delete a new volume after an error", "volume", v.ID, "err", err)
+			}
+			return err == nil
+		})
+	}
+	if err != nil && len(b.made) > 0 {
+		b.save("")
+		return
+	}
+	b.drop()
+}
