@@ -35,6 +35,18 @@ func writeFile(file string, data []byte, mode os.FileMode) error {
 	return syncDir(dir)
 }
 
+// RemoveFile deletes a file so that a power cut cannot bring it back. A missing file is no error.
+func RemoveFile(file string) error {
+	err := os.Remove(file)
+	if err == nil {
+		return syncDir(filepath.Dir(file))
+	}
+	if errors.Is(err, os.ErrNotExist) {
+		return nil
+	}
+	return err
+}
+
 func syncDir(dir string) error {
 	d, err := os.Open(dir)
 	if err != nil {

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"slices"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -15,6 +16,9 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 )
+
+// maxRecordAge bounds the time in which an administrator can delete an abandoned volume and reuse its name unnoticed.
+const maxRecordAge = 24 * time.Hour
 
 // recoverNewVolumes is deleteAbandoned for a guest on which no task runs.
 func (o *Provisioner) recoverNewVolumes(ctx context.Context, id model.VMID) error {
@@ -27,7 +31,7 @@ func (o *Provisioner) recoverNewVolumes(ctx context.Context, id model.VMID) erro
 	if g, err := o.Files.Owner(id); err == nil {
 		digest = pveconf.Digest(g.Raw)
 	}
-	if digest == rec.Digest { // the guest's lock must not wait for a storage that hangs
+	if digest == rec.Digest && c.isCurrent(rec) { // the guest's lock must not wait for a storage that hangs
 		for _, name := range rec.Storages {
 			if _, err := c.Storages.Responding(ctx, name); err != nil && !errors.Is(err, model.ErrNotFound) {
 				return err
@@ -39,7 +43,7 @@ func (o *Provisioner) recoverNewVolumes(ctx context.Context, id model.VMID) erro
 		return err
 	}
 	defer unlock()
-	return c.deleteAbandoned(ctx, id)
+	return c.deleteAbandoned(ctx, id, func(string) bool { return false })
 }
 
 // readNewVolumes returns nil if the guest has no record.
@@ -58,64 +62,78 @@ func (c *Creator) readNewVolumes(id model.VMID) (*newVolumesRecord, error) {
 	return &rec, nil
 }
 
-// deleteAbandoned deletes the volumes of a batch that did not end cleanly, and its record. If the guest has been
-// created or changed since, it keeps them: they may hold data by now, or their names may be those of other volumes. The
-// caller holds the guest's lock.
-func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID) error {
+func (c *Creator) isCurrent(rec *newVolumesRecord) bool {
+	return rec.Generation == c.generation() && time.Since(rec.Time) < maxRecordAge
+}
+
+// deleteAbandoned deletes the volumes of a batch that did not end cleanly, except planned ones, and its record. If the
+// guest has been created or changed since, or the record is not current, it keeps them: they may hold data by now, or
+// their names may be those of other volumes. The caller holds the guest's lock.
+func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID, planned func(volume string) bool) error {
 	rec, err := c.readNewVolumes(id)
 	if rec == nil {
 		return err
 	}
-	unchanged, err := c.fence(ctx, id, rec.Digest)
+	unchanged, err := c.fence(ctx, id, rec)
 	if err == nil {
 		err = state.AwaitCached(ctx, c.Store, c.Storages.Mirror, model.VMIDPrefix+id.String())
 	}
 	if err != nil {
 		return err
 	}
-	unused := slices.DeleteFunc(rec.Volumes, func(v string) bool { return c.Volumes.UserOf(v, 0) != "" })
-	if unchanged {
-		if err := c.deleteUnused(ctx, id, unused, rec.Storages); err != nil {
+	rec.Volumes = slices.DeleteFunc(rec.Volumes, func(v string) bool { return planned(v) || c.isNamed(v) })
+	if unchanged && c.isCurrent(rec) {
+		if err := c.deleteRecorded(ctx, id, rec); err != nil {
 			return err
 		}
-	} else if len(unused) > 0 {
-		c.Log.Warn("keeping the volumes of an interrupted task, because their guest has been created or changed since",
-			"vmid", id, "volumes", unused)
+	} else if len(rec.Volumes) > 0 {
+		c.Log.Warn("keeping the volumes of an interrupted task, because they may have been used since",
+			"vmid", id, "volumes", rec.Volumes)
 	}
 	return dropRecord(c.NewVolumesDir, id)
 }
 
-// deleteUnused deletes volumes, and the guest's incomplete images on storages.
-func (c *Creator) deleteUnused(ctx context.Context, id model.VMID, volumes, storages []string) error {
+// isNamed reports whether any guest has the volume, even as an unused disk.
+func (c *Creator) isNamed(volume string) bool {
+	return c.Volumes.UserOf(volume, 0) != "" || slices.ContainsFunc(c.Storages.Files.List(), func(g state.Guest) bool {
+		return g.Err == nil && g.Config.Names(volume)
+	})
+}
+
+// deleteRecorded deletes the record's volumes, each only once, and then the guest's incomplete images.
+func (c *Creator) deleteRecorded(ctx context.Context, id model.VMID, rec *newVolumesRecord) error {
+	c.writeNewVolumes(id, rec)
 	if node := c.Storages.HeldElsewhere(creationOf(id)); node != "" {
 		return model.Errorf(model.ErrBusy, "node %s is creating guest %s", node, id)
 	}
-	var errs []error
-	for _, volume := range volumes {
-		c.Log.Info("deleting a volume of an interrupted task", "volume", volume)
-		if err := c.Volumes.Delete(ctx, volume); !errors.Is(err, storage.ErrNotFound) {
-			errs = append(errs, err)
+	for len(rec.Volumes) > 0 {
+		if err := c.Volumes.Delete(ctx, rec.Volumes[0]); err != nil && !errors.Is(err, storage.ErrNotFound) {
+			return err
 		}
+		c.Log.Info("deleted a volume of an interrupted task", "volume", rec.Volumes[0])
+		rec.Volumes = rec.Volumes[1:]
+		c.writeNewVolumes(id, rec)
 	}
-	for _, name := range storages {
+	for _, name := range rec.Storages {
 		drv, _ := c.Storages.Driver(name) // nil if it was removed
 		if remover, ok := drv.(storage.PartRemover); ok {
-			errs = append(errs, storage.UntilStalled(ctx, func(ctx context.Context) error {
-				return remover.RemoveParts(ctx, id)
-			}))
+			remove := func(ctx context.Context) error { return remover.RemoveParts(ctx, id) }
+			if err := storage.UntilStalled(ctx, remove); err != nil {
+				return err
+			}
 		}
 	}
-	return errors.Join(errs...)
+	return nil
 }
 
-// fence reports whether this node's guest still has the configuration with that digest or, for "", whether the ID is
-// still free. If so, it rewrites a key that the batch's transaction compares, so that this cannot be committed late.
-func (c *Creator) fence(ctx context.Context, id model.VMID, digest string) (unchanged bool, err error) {
+// fence reports whether this node's guest still has the record's configuration or, without one, whether the ID is still
+// free. If so, it rewrites a key that the batch's transaction compares, so that this cannot be committed late.
+func (c *Creator) fence(ctx context.Context, id model.VMID, rec *newVolumesRecord) (unchanged bool, err error) {
 	var compared store.KV
 	var txn store.Txn
-	if digest != "" {
+	if rec.Digest != "" {
 		compared, err = state.ReadGuestFile(ctx, c.Store, c.Node, id)
-		unchanged = compared.ModRevision != 0 && pveconf.Digest(compared.Value) == digest
+		unchanged = compared.ModRevision != 0 && pveconf.Digest(compared.Value) == rec.Digest
 	} else {
 		var owner store.KV
 		if owner, err = state.Read(ctx, c.Store, model.VMIDPrefix+id.String()); err == nil {
@@ -123,10 +141,11 @@ func (c *Creator) fence(ctx context.Context, id model.VMID, digest string) (unch
 		}
 		unchanged, txn.If = owner.ModRevision == 0, []store.Cond{{Key: model.VMIDPrefix + id.String()}}
 	}
-	if err == nil && unchanged {
+	if err == nil && unchanged && !rec.Fenced {
 		txn.If = append(txn.If, store.Cond{Key: compared.Key, Revision: compared.ModRevision})
 		txn.Then = []store.Op{store.Put(compared.Key, compared.Value)}
 		_, err = c.Store.Txn(ctx, txn)
+		rec.Fenced = err == nil
 	}
 	return unchanged, state.WriteError("look up guest "+id.String(), err)
 }

@@ -4,12 +4,14 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/generation"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/testutil"
@@ -108,10 +110,54 @@ func TestAbandonedVolumesAreKeptIfTheGuestIsOnAnotherNode(t *testing.T) {
 	})
 }
 
+// disk is the abandoned volume of scsi0 of a new guest.
+const disk = "nas:100/vm-100-disk-1.raw"
+
 func TestAnAbandonedVolumeIsKeptIfAnotherGuestHasIt(t *testing.T) {
+	for _, key := range []string{"scsi0", "unused0"} {
+		a := abandon(t, true)
+		a.Put(model.GuestConfigKey("n1", 101), key+": "+disk+"\n")
+		a.wantRecovered(1)
+	}
+}
+
+func TestAnAbandonedVolumeIsKeptIfANewTaskUsesIt(t *testing.T) {
+	for _, params := range [][]string{{"scsi0", disk, "scsi1", "nas:1"}, {"scsi0", "nas:0,import-from=" + disk}} {
+		a := abandon(t, true)
+		testutil.Must(t, a.Create(100, params...))
+		a.wantRecovered(2)
+	}
+}
+
+func TestAbandonedVolumesAreKeptAfterARecoveryOfTheStore(t *testing.T) {
+	eachAbandoned(t, func(_ *testing.T, a *abandoned) {
+		a.Put(generation.Key, `{"number":1}`)
+		a.wantRecovered(2)
+	})
+}
+
+func TestVolumesThatWereAbandonedLongAgoAreKept(t *testing.T) {
 	a := abandon(t, true)
-	volume := slices.DeleteFunc(a.Volumes("nas"), func(v string) bool { return v == a.others[0] })[1]
-	a.Put(model.GuestConfigKey("n1", 101), "scsi0: "+volume+"\n")
+	path := filepath.Join(a.Paths.NewVolumes(), "100")
+	record, err := os.ReadFile(path)
+	testutil.Must(t, err)
+	record = regexp.MustCompile(`"time":"[0-9-]+`).ReplaceAll(record, []byte(`"time":"2020-01-01`))
+	testutil.Must(t, os.WriteFile(path, record, 0o600))
+	a.wantRecovered(2)
+}
+
+func TestAnAbandonedVolumeIsDeletedOnlyOnce(t *testing.T) {
+	a := abandon(t, true)
+	obstacle := filepath.Join(a.dir, "images", "100", dir.PartPrefix+"1")
+	testutil.Must(t, os.MkdirAll(filepath.Join(obstacle, "file"), 0o700))
+	if a.recover() == nil {
+		t.Fatal("the cleanup is complete")
+	}
+	testutil.Must(t, os.RemoveAll(obstacle))
+	if reused := a.Allocate("nas", 100); reused != disk {
+		t.Fatalf("the new volume is %s", reused)
+	}
+	a.Store.OnTxn(func(store.Txn) error { return errors.New("fenced twice") })
 	a.wantRecovered(1)
 }
 

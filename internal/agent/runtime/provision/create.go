@@ -269,7 +269,7 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 	for _, unmet := range pveconf.Unmet(plan.withVolumes()) {
 		t.Logf("NOTE: %s", unmet.Warning())
 	}
-	batch, err := c.beginVolumes(ctx, id, nil, plan.volumes)
+	batch, err := c.beginVolumes(ctx, id, nil, plan.Config, plan.volumes)
 	if err != nil {
 		return err
 	}

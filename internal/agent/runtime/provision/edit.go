@@ -95,7 +95,7 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 	if err != nil {
 		return state.WriteError("update guest "+id.String(), err)
 	}
-	batch, err := x.Creator.beginVolumes(ctx, id, file.Value, volumes)
+	batch, err := x.Creator.beginVolumes(ctx, id, file.Value, next, volumes)
 	if err != nil {
 		return err
 	}

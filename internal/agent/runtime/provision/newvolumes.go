@@ -5,9 +5,11 @@ import (
 	"errors"
 	"slices"
 	"sync"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/core/generation"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
@@ -22,6 +24,25 @@ type newVolumesRecord struct {
 	Storages []string `json:"storages"`
 	// Volumes may not exist: a name is recorded before its volume is created.
 	Volumes []string `json:"volumes,omitempty"`
+	// Generation identifies the store's history. A recovered store may lack a transaction that was committed.
+	Generation string `json:"generation"`
+	// Fenced means that the transaction can no longer be committed.
+	Fenced bool `json:"fenced,omitempty"`
+	// Time is when the task last wrote the record.
+	Time time.Time `json:"time"`
+}
+
+func (c *Creator) generation() string {
+	kv, _ := c.Storages.Mirror.Snapshot().Get(generation.Key)
+	return pveconf.Digest(kv.Value)
+}
+
+// writeNewVolumes replaces a guest's record. If it cannot, it deletes the old one, which may list another's volume.
+func (c *Creator) writeNewVolumes(id model.VMID, rec *newVolumesRecord) {
+	if err := sys.WriteFile(recordPath(c.NewVolumesDir, id), state.MustJSON(rec)); err != nil {
+		c.Log.Warn("cannot record new volumes, so they remain if the task is interrupted", "vmid", id,
+			"err", errors.Join(err, dropRecord(c.NewVolumesDir, id)))
+	}
 }
 
 // volumeBatch creates the volumes for one transaction on a guest's configuration, and keeps a record of them on this
@@ -44,9 +65,10 @@ func (e *keepVolumes) Unwrap() error { return e.error }
 
 func creationOf(id model.VMID) string { return "creation of guest " + id.String() }
 
-// beginVolumes keeps the volumes' storages configured until end. file is the configuration, or nil for a new guest.
+// beginVolumes keeps the volumes' storages configured until end. file is the configuration, or nil for a new guest,
+// and next is what the task intends to write.
 func (c *Creator) beginVolumes(
-	ctx context.Context, id model.VMID, file []byte, volumes []newVolume,
+	ctx context.Context, id model.VMID, file []byte, next *pveconf.Guest, volumes []newVolume,
 ) (b *volumeBatch, err error) {
 	b = &volumeBatch{c: c, id: id}
 	what := creationOf(id)
@@ -61,33 +83,28 @@ func (c *Creator) beginVolumes(
 	if b.release, err = c.Storages.Hold(ctx, what, b.record.Storages...); err != nil || len(volumes) == 0 {
 		return b, err
 	}
-	if err := c.deleteAbandoned(ctx, id); err != nil { // their record is about to be replaced
+	planned := func(volume string) bool {
+		return next.Names(volume) || slices.ContainsFunc(volumes, func(v newVolume) bool { return v.guestDisk == volume })
+	}
+	if err := c.deleteAbandoned(ctx, id, planned); err != nil { // their record is about to be replaced
 		c.Log.Warn("cannot delete the volumes of an interrupted task; find them with `sauh storage content`",
 			"vmid", id, "err", err)
 	}
+	b.record.Generation = c.generation()
 	b.save("")
 	return b, nil
 }
 
 // save records the volumes that were created, and next unless it is "".
 func (b *volumeBatch) save(next string) {
-	b.record.Volumes = nil
+	b.record.Volumes, b.record.Time = nil, time.Now()
 	for _, v := range b.made {
 		b.record.Volumes = append(b.record.Volumes, v.ID)
 	}
 	if next != "" {
 		b.record.Volumes = append(b.record.Volumes, next)
 	}
-	if err := sys.WriteFile(recordPath(b.c.NewVolumesDir, b.id), state.MustJSON(b.record)); err != nil {
-		b.c.Log.Warn("cannot record new volumes, so they remain if the task is interrupted", "vmid", b.id, "err", err)
-		b.drop() // it may list a name that another volume has taken
-	}
-}
-
-func (b *volumeBatch) drop() {
-	if err := dropRecord(b.c.NewVolumesDir, b.id); err != nil {
-		b.c.Log.Warn("cannot delete the record of new volumes", "vmid", b.id, "err", err)
-	}
+	b.c.writeNewVolumes(b.id, &b.record)
 }
 
 func (b *volumeBatch) create(ctx context.Context, v newVolume, logf guest.Logf) (storage.Volume, error) {
@@ -124,15 +141,16 @@ func (b *volumeBatch) end(ctx context.Context, err error) {
 	if err != nil {
 		b.made = slices.DeleteFunc(b.made, func(v storage.Volume) bool {
 			err := b.c.Volumes.Delete(context.WithoutCancel(ctx), v.ID)
-			if err != nil {
-				b.c.Log.Warn("cannot delete a new volume after an error", "volume", v.ID, "err", err)
+			if err == nil || errors.Is(err, storage.ErrNotFound) {
+				return true
 			}
-			return err == nil
+			b.c.Log.Warn("cannot delete a new volume after an error", "volume", v.ID, "err", err)
+			return false
 		})
 	}
 	if err != nil && len(b.made) > 0 {
 		b.save("")
-		return
+	} else if err := dropRecord(b.c.NewVolumesDir, b.id); err != nil {
+		b.c.Log.Warn("cannot delete the record of new volumes", "vmid", b.id, "err", err)
 	}
-	b.drop()
 }

@@ -2,14 +2,13 @@ package provision
 
 import (
 	"context"
-	"errors"
-	"io/fs"
 	"os"
 	"path/filepath"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // recoverInterval is how often records are looked for, and maxRecoverPause the longest pause between attempts at one.
@@ -48,9 +47,4 @@ func (o *Provisioner) RecoverInterrupted(ctx context.Context) {
 
 func recordPath(dir string, id model.VMID) string { return filepath.Join(dir, id.String()) }
 
-func dropRecord(dir string, id model.VMID) error {
-	if err := os.Remove(recordPath(dir, id)); !errors.Is(err, fs.ErrNotExist) {
-		return err
-	}
-	return nil
-}
+func dropRecord(dir string, id model.VMID) error { return sys.RemoveFile(recordPath(dir, id)) }
