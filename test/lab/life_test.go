@@ -15,6 +15,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -119,7 +120,9 @@ func TestANodeDeletesTheVolumesOfACreationThatAPowerCutInterrupted(t *testing.T)
 	defer source.Close()
 	_, err = unix.FcntlInt(source.Fd(), unix.F_SETLEASE, unix.F_WRLCK) // the import waits to open the file
 	testutil.Must(t, err)
-	r.Must("n2", "vm create 110 --no-wait --set scsi0=nas:1 --set scsi1=nas:0,import-from="+file)
+	params := map[string]string{"scsi0": "nas:1", "scsi1": "nas:0,import-from=" + file}
+	_, err = r.API("n2").CreateGuest(r.ctx(patience), "n2", api.CreateGuestRequest{VMID: 110, Params: params})
+	testutil.Must(t, err)
 	listed := func(want bool) func() error {
 		return func() error {
 			if out := r.Must("n1", "storage content nas").out; strings.Contains(out, "nas:110/") != want {
