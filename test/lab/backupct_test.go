@@ -49,6 +49,10 @@ func (c *dataContainer) mustKeepWriting() {
 func (c *dataContainer) backUp(storage string) (volume, log string) {
 	c.r.t.Helper()
 	a := c.r.Must("n1", fmt.Sprintf("backup create %s --storage %s", c.id, storage))
+	omits := regexp.MustCompile(`(?m)^mp1:`).MatchString(c.r.Must("n1", "pct config "+c.id.String()).out)
+	if strings.Contains(a.err, "mp1 of container "+c.id.String()+" is not backed up") != omits {
+		c.r.t.Errorf("want a note only for a mount point that is left out: %s", a)
+	}
 	latest := c.r.Must("n1", "api get /nodes/n1/tasks typefilter=vzdump limit=1").out
 	upid := regexp.MustCompile(`UPID:[^"\s]+`).FindString(latest)
 	return regexp.MustCompile(storage + `:backup/\S+`).FindString(a.out), c.r.Must("n1", "task log "+upid).out

@@ -117,7 +117,8 @@ func (s *Server) unreachable(r *http.Request, node string, err error) *Error {
 		if !st.Quorate {
 			next = "see 'sauh cluster recover --help' if most nodes are lost for good, because the cluster has no quorum"
 		} else if id, err := model.ParseVMID(guest); err == nil {
-			next = fmt.Sprintf("recover the guest on another node with '%s failover %s --to NODE'; "+
+			next = fmt.Sprintf("wait if HA manages the guest, or "+
+				"recover the guest on another node with '%s failover %s --to NODE'; "+
 				"if the node is lost for good, run 'sauh cluster remove %s --force'", kind.Command(), id, node)
 		}
 		e.message = fmt.Sprintf("node '%s' is offline and not responding; power it on, or %s", node, next)

@@ -307,7 +307,7 @@ func TestANodeThatIsOffIsSaidToBe(t *testing.T) {
 	n1.Change(func() { n1.Cluster.Nodes[2].Online = false })
 	for request, want := range map[string]string{
 		"POST /nodes/n3/qemu vmid=300":         "check 'sauh cluster status'",
-		"POST /nodes/n3/qemu/103/status/start": "recover the guest on another node with 'sauh vm failover 103 --to NODE'; if the node is lost for good, run 'sauh cluster remove n3 --force'",
+		"POST /nodes/n3/qemu/103/status/start": "wait if HA manages the guest, or recover the guest on another node with 'sauh vm failover 103 --to NODE'; if the node is lost for good, run 'sauh cluster remove n3 --force'",
 	} {
 		want = "< 595 node 'n3' is offline and not responding; power it on, or " + want + "\n"
 		if got := exchange(t, front, request); !strings.Contains(got, want) {

@@ -15,6 +15,8 @@ type BackupDisk struct {
 	Device string
 	// Excluded is the reason why backups omit it, or "".
 	Excluded string
+	// ByDefault means that it is omitted although nobody asked for that.
+	ByDefault bool
 }
 
 // BackupCandidates lists the guest's disks or mount points without CD drives, including those that backups omit.
@@ -30,7 +32,10 @@ func (g *Guest) BackupCandidates() []BackupDisk {
 		case container && strings.HasPrefix(d.Volume, "/"):
 			b.Excluded = "not a volume"
 		case container && d.NoBackup:
-			b.Excluded = "disabled"
+			value, _ := g.Get(d.Key)
+			m, _ := ParseMount(d.Key, value) // Disks has parsed it
+			_, chosen := m.Props.Get("backup")
+			b.Excluded, b.ByDefault = "disabled", !chosen
 		case d.NoBackup:
 			b.Excluded = "backup=no"
 		case d.Key == "efidisk0" && g.BIOS() != "ovmf":

@@ -270,7 +270,8 @@ func (c *Service) askOwner(ctx context.Context, node string, r provision.FileCha
 		return 0, state.WriteError("write the configuration of guest "+r.VMID.String(), err)
 	}
 	if _, err := c.Roster.Node(node); err == nil && !c.Online(node) {
-		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline; power it on, or recover the guest on another node with `%s failover %s --to %s`; "+
+		return 0, model.Errorf(model.ErrUnavailable, "node %s is offline; power it on, or wait if HA manages the guest, "+
+			"or recover the guest on another node with `%s failover %s --to %s`; "+
 			"if the node is lost for good, run `sauh cluster remove %[1]s --force`", node, r.Kind.Command(), r.VMID, c.Node)
 	}
 	return peer.Call[int64](ctx, c.Peers, node, peerPath(r.Kind), r)

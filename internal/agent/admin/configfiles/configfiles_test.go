@@ -359,6 +359,7 @@ func TestAFileOfALostNodesGuestSaysHowTheGuestIsSaved(t *testing.T) {
 	n.Put(model.GuestConfigKey("n2", 103), "memory: 64\n")
 	n.Sync()
 	err := n.Member.ConfigFiles.Rename(t.Context(), "nodes/n2/qemu-server/103.conf", "nodes/n1/qemu-server/103.conf")
-	testutil.WantError(t, err, model.ErrUnavailable, "node n2 is offline; power it on, or recover the guest on another node with `sauh vm failover 103 --to n1`; "+
+	testutil.WantError(t, err, model.ErrUnavailable, "node n2 is offline; power it on, or wait if HA manages the guest, "+
+		"or recover the guest on another node with `sauh vm failover 103 --to n1`; "+
 		"if the node is lost for good, run `sauh cluster remove n2 --force`")
 }

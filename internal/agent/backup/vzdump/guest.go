@@ -317,6 +317,10 @@ func (b *guestBackup) manifest(ctx context.Context) (backup.Manifest, error) {
 	for _, d := range b.conf.BackupCandidates() {
 		if d.Excluded != "" {
 			b.logf("excluding %s (%s): %s", d.Key, d.Volume, d.Excluded)
+			if d.ByDefault {
+				b.logf("NOTE: %s of container %s is not backed up; add backup=1 to its options, or backup=0 to omit this note",
+					d.Key, b.id)
+			}
 			continue
 		}
 		b.logf("including %s (%s)", d.Key, d.Volume)

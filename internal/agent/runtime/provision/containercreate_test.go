@@ -59,6 +59,15 @@ func TestANewContainerAndItsLaterMountPointsCanBeSnapshotted(t *testing.T) {
 		api.SnapshotRequest{Name: "one"})))
 }
 
+func TestAContainerWithoutItsDefaultStorageIsToldWhereToFindOne(t *testing.T) {
+	_, err := agenttest.NewNode(t).Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{
+		VMID: 100, Container: &api.ContainerSource{},
+	})
+	if err == nil || !strings.Contains(err.Error(), "storage 'local' does not exist; use one that `sauh storage list`") {
+		t.Errorf("got %v", err)
+	}
+}
+
 func TestTheFormatOfAContainersVolume(t *testing.T) {
 	n := agenttest.NewNode(t)
 	creator := n.Member.Editor.Creator

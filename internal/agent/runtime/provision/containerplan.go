@@ -3,6 +3,8 @@ package provision
 import (
 	"cmp"
 	"context"
+	"errors"
+	"fmt"
 	"maps"
 	"math"
 	"slices"
@@ -229,6 +231,9 @@ func (c *Creator) containerDriver(name string) (storage.Driver, error) {
 	set, err := c.Storages.Cached()
 	if err == nil {
 		err = set.Accepts(name, storage.RootDir)
+	}
+	if errors.Is(err, model.ErrNotFound) {
+		err = fmt.Errorf("%w; use one that `sauh storage list` shows with the content type rootdir", err)
 	}
 	if err != nil {
 		return nil, err
