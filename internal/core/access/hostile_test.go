@@ -2,6 +2,7 @@ package access_test
 
 import (
 	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -83,13 +84,18 @@ func FuzzUserFile(f *testing.F) {
 	f.Add([]byte(office), "a:1:b\nuser:eve@pve:1:\nacl:1:/:eve@pve:Administrator:")
 	f.Add([]byte("role:R:VM.Audit:\npool:p:x:100,101:nas:\n"), "%0Aacl:1")
 	f.Fuzz(func(t *testing.T, text []byte, said string) {
-		c, _ := access.Parse(text)
+		c, known := access.Parse(text)
 		before := len(c.Users)
 		_ = c.AddUser(said+"@pve", access.User{}, nil)
 		err := c.AddUser("new@pve", access.User{Comment: said, FirstName: said, Email: said, Keys: said}, nil)
 		_, _ = c.AddPool(said, said), c.AddGroup(said, said)
 		_ = c.SetRole(said, nil, true, false)
 		again, warnings := access.Parse(c.Print())
+		warnings = slices.DeleteFunc(warnings, func(w string) bool { // an entry without effect is kept, with its warning
+			_, w, _ = strings.Cut(w, ": ")
+			return (strings.Contains(w, "has no effect") || strings.Contains(w, "would get these rights")) &&
+				slices.ContainsFunc(known, func(k string) bool { return strings.HasSuffix(k, w) })
+		})
 		if len(warnings) > 0 {
 			t.Fatalf("%q is printed as %q, of which is not understood: %q", text, c.Print(), warnings)
 		}

@@ -44,6 +44,7 @@ func parse(text []byte) *parser {
 	}
 	for _, m := range p.mentions {
 		group, isGroup := strings.CutPrefix(m.who, "@")
+		isGroup = isGroup && plainID.MatchString(group) // a user's name can begin with @ too
 		_, _, isUser := SplitUser(m.who)
 		switch p.line = m.line; {
 		case isGroup && p.Groups[group] == nil:
