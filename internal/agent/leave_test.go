@@ -30,6 +30,7 @@ func ofTwo(t *testing.T) *agenttest.Node {
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Votes: 1})))
 	n.Store.MemberList = append(n.Store.MemberList, etcd.Member{ID: "2", Name: "n2"})
 	testutil.Must(t, nodeconfig.SaveJSON(n.Paths.Membership(), nodeconfig.Membership{Node: model.Node{Name: "n1"}, Cluster: n.Member.Cluster}))
+	testutil.Must(t, os.MkdirAll(n.Paths.NewVolumes(), 0o700))
 	return n
 }
 
@@ -51,6 +52,9 @@ func isOut(n *agenttest.Node) {
 	}
 	if _, err := os.Stat(n.Paths.Membership()); !errors.Is(err, os.ErrNotExist) {
 		n.T.Errorf("the membership is still on the disk: %v", err)
+	}
+	if _, err := os.Stat(n.Paths.NewVolumes()); !errors.Is(err, os.ErrNotExist) {
+		n.T.Errorf("another cluster would act on the records of new volumes: %v", err)
 	}
 	if err := n.Agent.NoMember(); !strings.Contains(err.Error(), "this node is not in a cluster (it left cluster test at 20") {
 		n.T.Errorf("nobody is told how that came: %v", err)

@@ -112,6 +112,13 @@ type PartRemover interface {
 	RemoveParts(ctx context.Context, id model.VMID) error
 }
 
+// Identifier is a Driver that can tell a volume from a later one of the same name.
+type Identifier interface {
+	// Identity returns a text that stays the same while the volume is written, and that no other volume has had under
+	// this ID. It is "" if the storage offers none. ErrNotFound, ErrUnavailable.
+	Identity(ctx context.Context, volid string) (string, error)
+}
+
 // Probed is a Driver whose storage is tried by a process of its own, all the time: whoever looks after this node's health has one for each storage.
 type Probed interface {
 	// Place names the storage for the function Probe of the driver's package, "zfs:tank" for example.

@@ -5,6 +5,7 @@ package labtest
 import (
 	"bufio"
 	"context"
+	"errors"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -131,7 +132,13 @@ func TestANodeDeletesTheVolumesOfACreationThatAPowerCutInterrupted(t *testing.T)
 			return nil
 		}
 	}
-	r.Eventually("the first volume exists", patience, listed(true))
+	r.Eventually("the first volume is recorded", patience, func() error {
+		record, err := os.ReadFile(filepath.Join(r.StateDir("n2"), "new-volumes", "110"))
+		if !strings.Contains(string(record), "nas:110/") {
+			return errors.Join(fmt.Errorf("the record is %q", record), err)
+		}
+		return nil
+	})
 	r.PowerOff("n2")
 	testutil.Must(t, listed(true)())
 	r.PowerOn("n2")

@@ -44,6 +44,7 @@ type group struct {
 // logical is a logical volume, as LVM reports it.
 type logical struct {
 	Name     string  `json:"lv_name"`
+	UUID     string  `json:"lv_uuid"`
 	Size     int64   `json:"lv_size,string"`
 	Active   string  `json:"lv_active"`
 	Mode     string  `json:"lv_permissions"`
@@ -55,7 +56,8 @@ type logical struct {
 	Metadata percent `json:"metadata_percent"`
 }
 
-const logicalFields = "lv_name,lv_size,lv_active,lv_permissions,lv_attr,lv_layout,pool_lv,origin,data_percent,metadata_percent"
+const logicalFields = "lv_name,lv_uuid,lv_size,lv_active,lv_permissions,lv_attr,lv_layout,pool_lv,origin," +
+	"data_percent,metadata_percent"
 
 // percent is a number that LVM leaves out where there is none.
 type percent float64

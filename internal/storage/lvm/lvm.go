@@ -156,6 +156,11 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 	return path, storage.Raw, nil
 }
 
+// Identity implements storage.Identifier.
+func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
+	return withVolume(ctx, d, volid, func(_ group, v logical) (string, error) { return v.UUID, nil })
+}
+
 // withVolume runs f for a volume that is there.
 func withVolume[T any](ctx context.Context, d *Driver, volid string, f func(group, logical) (T, error)) (T, error) {
 	return withRest(ctx, d, volid, func(g group, v logical) (T, error) {

@@ -44,6 +44,11 @@ func (d *Driver) Delete(ctx context.Context, volid string) error {
 	return d.change(ctx, func() error { return d.files.Delete(ctx, volid) })
 }
 
+// Identity implements storage.Identifier.
+func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
+	return activated(ctx, d, func() (string, error) { return d.files.Identity(ctx, volid) })
+}
+
 // RemoveParts implements storage.PartRemover.
 func (d *Driver) RemoveParts(ctx context.Context, id model.VMID) error {
 	return d.change(ctx, func() error { return d.files.RemoveParts(ctx, id) })

@@ -3,6 +3,7 @@ package nfs
 import (
 	"cmp"
 	"context"
+	"encoding/hex"
 	"errors"
 	"io/fs"
 	"path"
@@ -162,6 +163,20 @@ func (d *Direct) CheckUnused(ctx context.Context, volid string) error {
 		}
 		return d.unused(ctx, f, volid, at)
 	})
+}
+
+// Identity implements storage.Identifier.
+func (d *Direct) Identity(ctx context.Context, volid string) (identity string, err error) {
+	at, _, err := d.layout.Place(volid)
+	if err != nil {
+		return "", err
+	}
+	err = d.with(ctx, func(f *nfs3.FS) error {
+		handle, err := f.Handle(ctx, on(at))
+		identity = hex.EncodeToString(handle)
+		return d.explain(volid, err)
+	})
+	return identity, err
 }
 
 // unused refuses a base that has clones. Their headers name its file, whatever bases of its own its id has before that.

@@ -247,6 +247,12 @@ func (f *FS) Stat(ctx context.Context, name string) (Info, error) {
 	return info, pathError("stat", name, err)
 }
 
+// Handle returns the server's handle of a file, which a later file of the same name or inode number does not have.
+func (f *FS) Handle(ctx context.Context, name string) ([]byte, error) {
+	h, _, err := f.find(ctx, name)
+	return h, pathError("lookup", name, err)
+}
+
 // parent is the call's beginning for something in a directory: the directory, and the name there.
 func (f *FS) parent(ctx context.Context, name string) (xdr, error) {
 	dir, _, err := f.find(ctx, path.Dir(name))

@@ -203,6 +203,16 @@ func (d *Driver) File(ctx context.Context, volid string) (string, storage.Format
 	return d.image(disk, "").file(), storage.Raw, nil
 }
 
+// Identity implements storage.Identifier.
+func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
+	disk, err := d.split(volid)
+	if err != nil {
+		return "", err
+	}
+	x, err := d.info(ctx, disk)
+	return x.ID, err
+}
+
 // CheckUnused asks who watches the image, as everybody does who may write it, and whether it has clones.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 	disk, err := d.split(volid)

@@ -84,6 +84,7 @@ func (z *openZFS) do(in io.Reader, out io.Writer, verb string, args []string, na
 			return fmt.Sprintf("cannot create '%s': dataset already exists", name)
 		}
 		z.zvols[name] = &zvol{Props: map[string]string{"type": "volume", "volsize": args[len(args)-1]}}
+		z.zvols[name].Props["guid"] = strconv.FormatUint(rand.Uint64(), 10)
 		z.resize(name)
 	case verb == "get" && (volume == pool || v != nil):
 		z.get(out, args, name)

@@ -167,6 +167,23 @@ func (d *Driver) open(ctx context.Context, name string) (string, error) {
 	return d.layoutOf(x).open(ctx, x)
 }
 
+// Identity implements storage.Identifier.
+func (d *Driver) Identity(ctx context.Context, volid string) (string, error) {
+	name, err := d.split(volid)
+	if err != nil {
+		return "", err
+	}
+	return ask(ctx, d, d.cfg.Waits, "identity", func() (string, error) {
+		x, err := d.find(ctx, name)
+		if err != nil {
+			return "", err
+		}
+		out, err := d.zfs(ctx, "get", "-Hp", "-o", "name,property,value", "guid", x.name)
+		_, guid, _ := strings.Cut(out, "\tguid\t")
+		return strings.Trim(guid, "-\n"), err
+	})
+}
+
 // CheckUnused implements storage.UseChecker.
 func (d *Driver) CheckUnused(ctx context.Context, volid string) error {
 	name, err := d.split(volid)

@@ -42,7 +42,7 @@ func (s *Files) CopyVolume(ctx context.Context, r api.VolumeCopy) (string, error
 		return "", err
 	}
 	return s.Tasks.Start(ctx, "imgcopy", c.to, func(ctx context.Context, t *task.Task) error {
-		release, err := s.Storages.Hold(ctx, "copy of "+r.Volume, c.from, c.to)
+		release, err := s.Storages.Hold(ctx, copyHold+r.Volume, c.from, c.to)
 		if err != nil {
 			return err
 		}

@@ -5,6 +5,7 @@ import (
 	"context"
 	"encoding/json"
 	"slices"
+	"strings"
 	"sync"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -150,6 +151,23 @@ func (s *Service) findHold(matches func(node string, h hold) bool) (string, hold
 func (s *Service) HeldElsewhere(what string) string {
 	node, _ := s.findHold(func(node string, h hold) bool { return node != s.Node && h.What == what })
 	return node
+}
+
+// The operations that create a volume without holding the lock of its guest. The volume's ID follows copyHold.
+const (
+	allocationHold = "allocation of a volume"
+	copyHold       = "copy of "
+)
+
+// CheckNoLooseVolume returns model.ErrBusy while a node creates a volume on the storage without its guest's lock.
+func (s *Service) CheckNoLooseVolume(name string) error {
+	node, h := s.findHold(func(_ string, h hold) bool {
+		return h.Storage == name && (h.What == allocationHold || strings.HasPrefix(h.What, copyHold))
+	})
+	if node != "" {
+		return model.Errorf(model.ErrBusy, "storage '%s' is in use by the %s on node %s", name, h.What, node)
+	}
+	return nil
 }
 
 // notHeld refuses a storage on which a node is creating volumes.

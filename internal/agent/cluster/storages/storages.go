@@ -1,11 +1,8 @@
 package storages
 
 import (
-	"bytes"
 	"cmp"
 	"context"
-	"errors"
-	"fmt"
 	"os"
 	"path"
 	"slices"
@@ -16,14 +13,12 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
@@ -601,184 +596,6 @@ func editedStorages(old []byte, f func([]pveconf.Storage) ([]pveconf.Storage, er
 		next = []byte{}
 	}
 	return next, err
-}
-
-// Content implements api.Storages.
-func (s *Service) Content(ctx context.Context, name string) ([]storage.Volume, error) {
-	if st, err := s.BackupStorage(name); st.Type == pveconf.TypeKopia && !errors.Is(err, model.ErrUnavailable) {
-		return nil, nil
-	}
-	d, err := s.Driver(name)
-	if err != nil {
-		return nil, err
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
-	defer cancel()
-	volumes, err := d.List(ctx)
-	s.markContainerVolumes(name, volumes)
-	if snippets, ok := d.(snippetStore); ok && err == nil {
-		more, err := snippets.ListSnippets(ctx)
-		return append(volumes, more...), err
-	}
-	return volumes, err
-}
-
-// AllocateVolume implements api.Storages.
-func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.Allocation) (storage.Volume, error) {
-	if !s.Quorate() {
-		return storage.Volume{}, state.WriteError("allocate a volume on "+name, store.ErrNoQuorum)
-	}
-	release, err := s.Hold(ctx, "allocation of a volume", name)
-	if err != nil {
-		return storage.Volume{}, err
-	}
-	defer release()
-	d, err := s.Driver(name)
-	if err != nil {
-		return storage.Volume{}, err
-	}
-	if set, err := s.Cached(); err == nil && a.Content == "" {
-		a.Content = s.volumeContent(set, name, a.VMID)
-	}
-	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
-	defer cancel()
-	v, err := d.Allocate(ctx, a)
-	if err != nil {
-		return v, err
-	}
-	return v, s.Disown(ctx, v.ID)
-}
-
-// UserOf says which guest's file needs a volume that this node sees, now, from its next start on or in a snapshot: "virtio0 of guest 101 on n2"; "" for
-// none but except's. On a storage that is not shared another node's guests have volumes of their own.
-func (s *Service) UserOf(volid string, except model.VMID) string {
-	set, _ := s.Cached() // if it cannot be read, each may be shared
-	here := set.LocalReason([]pveconf.Disk{{Volume: volid}}) != ""
-	for _, g := range s.Files.List() {
-		if g.ID == except || here && g.Node != s.Node || !bytes.Contains(g.Raw, []byte(storage.BaseName(volid))) {
-			continue
-		}
-		if g.Err != nil {
-			return fmt.Sprintf("a volume of guest %s on %s, whose configuration cannot be parsed", g.ID, g.Node)
-		}
-		if key := pending.UsedBy(g.Config, volid); key != "" {
-			return fmt.Sprintf("%s of guest %s on %s", key, g.ID, g.Node)
-		}
-	}
-	return s.orphanUsing(volid)
-}
-
-// ReplicationOf is a replication job whose copies HA may use, and that can copy a guest's disks from a storage; "" for none.
-func (s *Service) ReplicationOf(id model.VMID, name string) string {
-	set, err := s.Cached()
-	jobs, err2 := mirror.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
-	if err != nil || err2 != nil {
-		return ""
-	}
-	for _, job := range jobs.Value {
-		if job.Guest != id || job.Target == s.Node || job.Disable || job.Remove != "" || job.MaxLoss == 0 {
-			continue
-		}
-		drv, err := Set{job.Target, set.All, set.local}.Driver(name)
-		if _, can := drv.(replicate.Storage); err == nil && (can || job.Synchronous) {
-			return job.ID
-		}
-	}
-	return ""
-}
-
-// neededElsewhere refuses to delete a volume that a guest of another node needs here: a replica, a disk that is arriving, or one that is yet to be set aside.
-func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid string) error {
-	snap := s.Mirror.Snapshot()
-	jobs, err := mirror.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
-	if err != nil {
-		return state.InFile(state.ReplicationCfgKey, err)
-	}
-	for _, j := range jobs.Value {
-		if j.Target != s.Node || j.Remove != "" || !state.OwnsVolume(j.Guest, volid) {
-			continue
-		}
-		last, _ := mirror.Get[model.ReplicationState](snap, model.ReplicationPrefix+j.ID) // unreadable lists no replica
-		is := last.Value.Synchronous.Status != model.SyncStale && last.Value.Synchronous.Copies[volid] != ""
-		if r, ok := d.(storage.Replicator); ok && !is {
-			l, err := r.Lineage(ctx, volid)
-			is = err == nil && l.Replica
-		}
-		if is {
-			return model.Errorf(model.ErrBusy, "volume %s is a replica of replication job %s; delete it with `sauh replication remove %s`", volid, j.ID, j.ID)
-		}
-	}
-	for _, g := range s.Files.List() {
-		if !state.OwnsVolume(g.ID, volid) {
-			continue
-		}
-		if _, moves := snap.Get(model.IntentPrefix + g.ID.String()); moves {
-			return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", g.ID)
-		}
-		return state.FailoverPending(snap, g.ID, s.Node)
-	}
-	return nil
-}
-
-// DeleteVolume implements api.Storages. A volume that a guest needs is refused.
-func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error) {
-	name, ok := state.VolumeStorage(volid)
-	if !ok {
-		return "", model.Invalidf("volume", "%q is not a valid volume ID; use <storage>:<name> as shown by `sauh storage content`", volid)
-	}
-	if user := s.UserOf(volid, 0); user != "" {
-		return "", model.Errorf(model.ErrBusy, "volume %s is in use as %s; detach it first", volid, user)
-	}
-	if !s.Quorate() {
-		return "", state.WriteError("delete "+volid, store.ErrNoQuorum)
-	}
-	d, err := s.Driver(name)
-	if err != nil {
-		return "", err
-	}
-	remove, err := s.deleter(d, name, volid)
-	if err != nil {
-		return "", err
-	}
-	asking, cancel := context.WithTimeout(ctx, s.Timeout())
-	defer cancel()
-	if err := s.neededElsewhere(asking, d, volid); err != nil {
-		return "", err
-	}
-	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
-		t.Logf("deleting volume %s", volid)
-		storage.Phase(ctx, model.PhaseDelete)
-		if err := s.Disown(ctx, volid); err != nil {
-			return err
-		}
-		if err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) }); err != nil {
-			return err
-		}
-		if s.Deleted != nil {
-			if err := s.Deleted(ctx, volid); err != nil {
-				return err
-			}
-		}
-		return s.forgetUnused(ctx, volid)
-	})
-}
-
-// forgetUnused takes a volume that is gone out of the files of this node's guests.
-func (s *Service) forgetUnused(ctx context.Context, volid string) error {
-	names := func(p pveconf.Prop) bool { return p.Value == volid }
-	for _, g := range s.Files.List() {
-		if g.Node != s.Node || !slices.ContainsFunc(g.Config.Unused(), names) {
-			continue
-		}
-		err := state.GuestEditor{Node: s.Node, Store: s.Store}.Edit(ctx, g.ID, "remove the reference to "+volid, func(conf *pveconf.Guest) error {
-			conf.DropUnused(volid)
-			return nil
-		})
-		if err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // File returns the path that a guest opens for a volume, and its format.

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// maxRecordAge bounds the time in which an administrator can delete an abandoned volume and reuse its name unnoticed.
+// maxRecordAge bounds the time in which an administrator can find an abandoned volume and write to it unnoticed.
 const maxRecordAge = 24 * time.Hour
 
 // recoverNewVolumes is deleteAbandoned for a guest on which no task runs.
@@ -67,8 +67,8 @@ func (c *Creator) isCurrent(rec *newVolumesRecord) bool {
 }
 
 // deleteAbandoned deletes the volumes of a batch that did not end cleanly, except planned ones, and its record. If the
-// guest has been created or changed since, or the record is not current, it keeps them: they may hold data by now, or
-// their names may be those of other volumes. The caller holds the guest's lock.
+// guest has been created or changed since, or the record is not current, it keeps them: they may hold data by now.
+// The caller holds the guest's lock.
 func (c *Creator) deleteAbandoned(ctx context.Context, id model.VMID, planned func(volume string) bool) error {
 	rec, err := c.readNewVolumes(id)
 	if rec == nil {
@@ -107,16 +107,19 @@ func (c *Creator) deleteRecorded(ctx context.Context, id model.VMID, rec *newVol
 		return model.Errorf(model.ErrBusy, "node %s is creating guest %s", node, id)
 	}
 	for len(rec.Volumes) > 0 {
-		if err := c.Volumes.Delete(ctx, rec.Volumes[0]); err != nil && !errors.Is(err, storage.ErrNotFound) {
+		err := c.deleteIdentical(ctx, rec.Volumes[0], rec.Identities[rec.Volumes[0]])
+		if err != nil && !errors.Is(err, storage.ErrNotFound) {
 			return err
 		}
-		c.Log.Info("deleted a volume of an interrupted task", "volume", rec.Volumes[0])
 		rec.Volumes = rec.Volumes[1:]
 		c.writeNewVolumes(id, rec)
 	}
 	for _, name := range rec.Storages {
 		drv, _ := c.Storages.Driver(name) // nil if it was removed
 		if remover, ok := drv.(storage.PartRemover); ok {
+			if err := c.Storages.CheckNoLooseVolume(name); err != nil { // its incomplete image may be among them
+				return err
+			}
 			remove := func(ctx context.Context) error { return remover.RemoveParts(ctx, id) }
 			if err := storage.UntilStalled(ctx, remove); err != nil {
 				return err
@@ -124,6 +127,20 @@ func (c *Creator) deleteRecorded(ctx context.Context, id model.VMID, rec *newVol
 		}
 	}
 	return nil
+}
+
+// deleteIdentical deletes a volume if it is the one that was recorded.
+func (c *Creator) deleteIdentical(ctx context.Context, volume, recorded string) error {
+	identity, err := c.identity(ctx, volume)
+	if err != nil {
+		return err
+	}
+	if identity == "" || identity != recorded {
+		c.Log.Warn("keeping a volume that may only have the name of one from an interrupted task", "volume", volume)
+		return nil
+	}
+	c.Log.Info("deleting a volume of an interrupted task", "volume", volume)
+	return c.Volumes.Delete(ctx, volume)
 }
 
 // fence reports whether this node's guest still has the record's configuration or, without one, whether the ID is still

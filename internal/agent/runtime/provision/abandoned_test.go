@@ -70,6 +70,15 @@ func (a *abandoned) wantRecovered(more int) {
 	wantNoRecord(a.Node)
 }
 
+func (a *abandoned) editRecord(pattern, replacement string) {
+	a.T.Helper()
+	path := filepath.Join(a.Paths.NewVolumes(), "100")
+	record, err := os.ReadFile(path)
+	testutil.Must(a.T, err)
+	record = regexp.MustCompile(pattern).ReplaceAll(record, []byte(replacement))
+	testutil.Must(a.T, os.WriteFile(path, record, 0o600))
+}
+
 func wantNoRecord(n *agenttest.Node) {
 	n.T.Helper()
 	if records, _ := os.ReadDir(n.Paths.NewVolumes()); len(records) > 0 {
@@ -138,11 +147,7 @@ func TestAbandonedVolumesAreKeptAfterARecoveryOfTheStore(t *testing.T) {
 
 func TestVolumesThatWereAbandonedLongAgoAreKept(t *testing.T) {
 	a := abandon(t, true)
-	path := filepath.Join(a.Paths.NewVolumes(), "100")
-	record, err := os.ReadFile(path)
-	testutil.Must(t, err)
-	record = regexp.MustCompile(`"time":"[0-9-]+`).ReplaceAll(record, []byte(`"time":"2020-01-01`))
-	testutil.Must(t, os.WriteFile(path, record, 0o600))
+	a.editRecord(`"time":"[0-9-]+`, `"time":"2020-01-01`)
 	a.wantRecovered(2)
 }
 
@@ -159,6 +164,37 @@ func TestAnAbandonedVolumeIsDeletedOnlyOnce(t *testing.T) {
 	}
 	a.Store.OnTxn(func(store.Txn) error { return errors.New("fenced twice") })
 	a.wantRecovered(1)
+}
+
+func TestAVolumeThatReusesTheNameOfAnAbandonedOneIsKept(t *testing.T) {
+	a := abandon(t, true)
+	testutil.Must(t, os.Remove(filepath.Join(a.dir, "images", "100", filepath.Base(disk))))
+	if reused := a.Allocate("nas", 100); reused != disk {
+		t.Fatalf("the new volume is %s", reused)
+	}
+	a.others = append(a.others, disk)
+	a.wantRecovered(0)
+}
+
+func TestAbandonedVolumesWithoutARecordedIdentityAreKept(t *testing.T) {
+	a := abandon(t, true)
+	a.editRecord(`"identities"`, `"unknown"`)
+	a.wantRecovered(2)
+}
+
+func TestTheIncompleteImageOfAnotherTaskIsKept(t *testing.T) {
+	for _, what := range []string{"allocation of a volume", "copy of nas:7/vm-7-disk-0.raw"} {
+		a := abandon(t, true)
+		part := filepath.Join(a.dir, "images", "100", dir.PartPrefix+"1")
+		testutil.Must(t, os.WriteFile(part, nil, 0o600))
+		a.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
+		a.Put(model.StorageUsePrefix+"n2", `[{"storage":"nas","what":"`+what+`"}]`)
+		testutil.WantErrorWith(t, a.recover(), model.ErrBusy, what)
+		_, err := os.Stat(part)
+		testutil.Must(t, err)
+		a.Put(model.StorageUsePrefix+"n2", `[{"storage":"other","what":"`+what+`"}]`)
+		a.wantRecovered(0)
+	}
 }
 
 func TestAbandonedVolumesWaitForTheirStorage(t *testing.T) {

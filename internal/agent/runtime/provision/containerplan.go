@@ -219,8 +219,7 @@ func (c *Creator) planMount(ctx context.Context, id model.VMID, old *pveconf.Gue
 		return nil, nil //nolint:nilnil // nothing to create
 	}
 	if err != nil || math.IsNaN(gib) || gib*float64(units.GiB) < minVolumeBytes || gib >= maxGiB {
-		return nil, model.Invalidf(m.Key, "the size of a new volume is a number of GiB from 0.01; use %s:4 for 4 GiB instead of %s",
-			name, m.Volume)
+		return nil, model.Invalidf(m.Key, "the size of a new volume is a number of GiB from 0.01; %s", sizeRemedy(name, size))
 	}
 	alloc := storage.Allocation{VMID: id, Content: storage.RootDir, Size: storage.RoundUp(int64(gib*float64(units.GiB)), units.MiB)}
 	return &newVolume{key: m.Key, storage: name, props: m.Props, alloc: alloc}, nil

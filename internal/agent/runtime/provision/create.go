@@ -139,7 +139,7 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 		return nil
 	}
 	if _, err := units.ParseBytes(size); err == nil && strings.Trim(size, "0123456789.") != "" {
-		return model.Invalidf(key, "the size of a new volume must be a number of GiB; use %s:4 for 4 GiB instead of %s", name, disk.Volume)
+		return model.Invalidf(key, "the size of a new volume must be a number of GiB; %s", sizeRemedy(name, size))
 	}
 	gib, err := strconv.ParseFloat(size, 64)
 	if err != nil { // the name of a volume

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"slices"
-	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -22,8 +21,9 @@ type newVolumesRecord struct {
 	Digest string `json:"digest,omitempty"`
 	// Storages may have incomplete images of the guest.
 	Storages []string `json:"storages"`
-	// Volumes may not exist: a name is recorded before its volume is created.
-	Volumes []string `json:"volumes,omitempty"`
+	Volumes  []string `json:"volumes,omitempty"`
+	// Identities tell the volumes from later ones of the same names. A volume without one is never deleted.
+	Identities map[string]string `json:"identities,omitempty"`
 	// Generation identifies the store's history. A recovered store may lack a transaction that was committed.
 	Generation string `json:"generation"`
 	// Fenced means that the transaction can no longer be committed.
@@ -52,10 +52,7 @@ type volumeBatch struct {
 	id      model.VMID
 	release func()
 	made    []storage.Volume
-
-	mu     sync.Mutex // a driver that hangs may announce a name after its call was abandoned
-	record newVolumesRecord
-	ended  bool
+	record  newVolumesRecord
 }
 
 // keepVolumes marks the error of a transaction whose outcome is unknown, so that the guest may have the new volumes.
@@ -90,51 +87,50 @@ func (c *Creator) beginVolumes(
 		c.Log.Warn("cannot delete the volumes of an interrupted task; find them with `sauh storage content`",
 			"vmid", id, "err", err)
 	}
-	b.record.Generation = c.generation()
-	b.save("")
+	b.record.Generation, b.record.Identities = c.generation(), map[string]string{}
+	b.save()
 	return b, nil
 }
 
-// save records the volumes that were created, and next unless it is "".
-func (b *volumeBatch) save(next string) {
+// save records the volumes that were created.
+func (b *volumeBatch) save() {
 	b.record.Volumes, b.record.Time = nil, time.Now()
 	for _, v := range b.made {
 		b.record.Volumes = append(b.record.Volumes, v.ID)
-	}
-	if next != "" {
-		b.record.Volumes = append(b.record.Volumes, next)
 	}
 	b.c.writeNewVolumes(b.id, &b.record)
 }
 
 func (b *volumeBatch) create(ctx context.Context, v newVolume, logf guest.Logf) (storage.Volume, error) {
-	vol, err := b.c.makeVolume(storage.WithNaming(ctx, func(volume string) error {
-		b.mu.Lock()
-		defer b.mu.Unlock()
-		if b.ended {
-			return context.Canceled
-		}
-		b.save(volume)
-		return nil
-	}), v, logf)
+	vol, err := b.c.makeVolume(ctx, v, logf)
 	if err != nil {
 		return vol, err
 	}
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	if b.made = append(b.made, vol); !slices.Contains(b.record.Volumes, vol.ID) {
-		b.save("")
+	if b.record.Identities[vol.ID], err = b.c.identity(ctx, vol.ID); err != nil {
+		b.c.Log.Warn("cannot identify a new volume, so it remains if the task is interrupted", "volume", vol.ID, "err", err)
 	}
+	b.made = append(b.made, vol)
+	b.save()
 	return vol, nil
+}
+
+// identity is storage.Identifier's, or "" if the driver has none.
+func (c *Creator) identity(ctx context.Context, volume string) (string, error) {
+	name, _ := state.VolumeStorage(volume)
+	drv, err := c.Storages.Driver(name)
+	identifier, ok := drv.(storage.Identifier)
+	if err != nil || !ok {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
+	defer cancel()
+	return identifier.Identity(ctx, volume)
 }
 
 // end deletes the volumes after an error. It leaves to deleteAbandoned those that it cannot delete, and all of them if
 // the outcome is unknown.
 func (b *volumeBatch) end(ctx context.Context, err error) {
 	defer b.release()
-	b.mu.Lock()
-	defer b.mu.Unlock()
-	b.ended = true
 	if _, unknown := errors.AsType[*keepVolumes](err); unknown || len(b.record.Storages) == 0 {
 		return
 	}
@@ -149,7 +145,7 @@ func (b *volumeBatch) end(ctx context.Context, err error) {
 		})
 	}
 	if err != nil && len(b.made) > 0 {
-		b.save("")
+		b.save()
 	} else if err := dropRecord(b.c.NewVolumesDir, b.id); err != nil {
 		b.c.Log.Warn("cannot delete the record of new volumes", "vmid", b.id, "err", err)
 	}

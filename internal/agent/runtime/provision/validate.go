@@ -2,7 +2,9 @@ package provision
 
 import (
 	"context"
+	"fmt"
 	"maps"
+	"math"
 	"regexp"
 	"slices"
 	"strings"
@@ -11,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -64,4 +67,13 @@ func refuseTags(key, value string) error {
 		}
 	}
 	return nil
+}
+
+// sizeRemedy says how to write the size of a new volume, keeping the user's if it only has a unit too many.
+func sizeRemedy(name, size string) string {
+	gib := 4.0
+	if n, err := units.ParseBytes(size); err == nil && n >= minVolumeBytes && n/units.GiB < maxGiB {
+		gib = math.Ceil(float64(n)/float64(units.GiB)*100) / 100
+	}
+	return fmt.Sprintf("use %s:%g for %[2]g GiB instead of %[1]s:%[3]s", name, gib, size)
 }
