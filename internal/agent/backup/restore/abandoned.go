@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -32,7 +33,7 @@ type incomplete struct {
 	Node   string     `json:"node"`
 	Joined int64      `json:"joined"`
 	VMID   model.VMID `json:"vmid"`
-	// Volumes has the size of each volume in bytes, by ID.
+	// Volumes has the size of each volume in bytes, by ID. One that may not exist has its short name and size 0.
 	Volumes map[string]int64 `json:"volumes"`
 }
 
@@ -46,11 +47,12 @@ func (s *Service) claim(id model.VMID, volumes map[string]int64) ([]byte, error)
 	return state.MustJSON(incomplete{Node: s.Node, Joined: self.Joined, VMID: id, Volumes: volumes}), err
 }
 
-// publish adds a volume that this restore has created on shared storage to its key.
+// publish adds a volume that this restore creates on shared storage to its key.
 func (s *Service) publish(ctx context.Context, rec *record, v storage.Volume) error {
 	if rec.Shared == nil {
 		rec.Shared = map[string]int64{}
 	}
+	delete(rec.Shared, shortName(v.ID))
 	rec.Shared[v.ID] = v.Size
 	value, err := s.claim(rec.VMID, rec.Shared)
 	if err := errors.Join(err, s.save(rec)); err != nil {
@@ -71,7 +73,7 @@ func (s *Service) setKey(ctx context.Context, rec *record, value []byte) error {
 func (s *Service) Disown(ctx context.Context, id string) error {
 	all, _ := mirror.List[incomplete](s.Files.Mirror.Snapshot(), IncompletePrefix) // an unreadable one deletes nothing
 	for token, r := range all {
-		if _, listed := r.Value.Volumes[id]; !listed {
+		if !lists(r.Value.Volumes, id) {
 			continue
 		}
 		what, keys := "remove "+id+" from an incomplete restore", []string{IncompletePrefix + token}
@@ -82,7 +84,8 @@ func (s *Service) Disown(ctx context.Context, id string) error {
 					return nil, err
 				}
 			}
-			if delete(now.Volumes, id); len(now.Volumes) == 0 {
+			maps.DeleteFunc(now.Volumes, func(listed string, _ int64) bool { return shortName(listed) == shortName(id) })
+			if len(now.Volumes) == 0 {
 				return [][]byte{nil}, nil
 			}
 			return [][]byte{state.MustJSON(now)}, nil
@@ -90,6 +93,27 @@ func (s *Service) Disown(ctx context.Context, id string) error {
 			return err
 		}
 	}
+	return nil
+}
+
+// lists reports whether volumes has one with the short name of id.
+func lists(volumes map[string]int64, id string) bool {
+	return slices.ContainsFunc(slices.Collect(maps.Keys(volumes)), func(v string) bool {
+		return shortName(v) == shortName(id)
+	})
+}
+
+// forgetDisowned removes the shared volumes that the key no longer lists from those that the cleanup deletes.
+func (s *Service) forgetDisowned(ctx context.Context, rec *record) error {
+	if rec.Shared == nil || len(rec.New) == 0 {
+		return nil
+	}
+	key, err := mirror.Read[incomplete](ctx, s.Store, rec.key())
+	if err != nil {
+		return err
+	}
+	disowned := func(v string) bool { return lists(rec.Shared, v) && !lists(key.Value.Volumes, v) }
+	rec.New = slices.DeleteFunc(rec.New, disowned)
 	return nil
 }
 

@@ -114,3 +114,89 @@ func TestAVolumeThatAUserReplacesIsNoLongerIncomplete(t *testing.T) {
 		return len(n.incomplete()) == 0 && len(n.Volumes("all")) == 1
 	})
 }
+
+// replace frees a volume, if it exists, and allocates another under its name, as a user of another node would.
+func (n *vmNode) replace(volid string, id model.VMID) string {
+	n.Sync()
+	if slices.Contains(n.Volumes("all"), volid) {
+		_, err := n.wait(n.Member.Storages.DeleteVolume(n.t.Context(), volid))
+		testutil.Must(n.t, err)
+	}
+	a := storage.Allocation{VMID: id, Name: fmt.Sprintf("vm-%s-disk-0", id), Format: storage.Raw, Size: 1 << 20}
+	v, err := n.Member.Storages.AllocateVolume(n.t.Context(), "all", a)
+	testutil.Must(n.t, err)
+	return v.ID
+}
+
+// cutOffAfter lets transactions fail after the first one that writes text, as if the node were lost there.
+func (n *vmNode) cutOffAfter(text string) {
+	lost := false
+	n.Store.OnTxn(func(txn store.Txn) error {
+		if lost {
+			return errors.New("lost")
+		}
+		lost = slices.ContainsFunc(txn.Then, func(op store.Op) bool { return strings.Contains(string(op.Value), text) })
+		return nil
+	})
+}
+
+func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
+	const volid = "all:100/vm-100-disk-0.raw"
+	for _, listed := range []string{`"all:vm-100-disk-0":0`, `"` + volid + `":1048576`} {
+		for _, reused := range []bool{false, true} {
+			n := newVMNode(t)
+			dir := n.Storage("all", "\tshared 1\n")
+			token := rand.Text()
+			file := filepath.Join(dir, "images", "100", "vm-100-disk-0.raw")
+			record := fmt.Sprintf(`{"vmid":100,"token":%q,"new":["all:vm-100-disk-0"],"shared":{%s}}`, token, listed)
+			testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, nil, 0o600),
+				os.MkdirAll(n.Member.Restores.Dir, 0o700),
+				os.WriteFile(filepath.Join(n.Member.Restores.Dir, "100-"+token+".json"), []byte(record), 0o600)))
+			n.Put(restore.IncompletePrefix+token, `{"node":"n1","vmid":100,"volumes":{`+listed+`}}`)
+			var want []string
+			if reused {
+				want = append(want, n.replace(volid, 100))
+			}
+			n.sweep()
+			if got := n.Volumes("all"); !slices.Equal(got, want) || len(n.incomplete()) > 0 {
+				t.Errorf("listed as %s: got %q, want %q; keys %v", listed, got, want, n.incomplete())
+			}
+		}
+	}
+}
+
+func TestAVolumeIsDeletedIfItsRestoreEndsBeforeListingItsSize(t *testing.T) {
+	n := newVMNode(t)
+	n.Storage("all", "\tshared 1\n")
+	archive := n.save(oneDisk, "drive-scsi0")
+	n.cutOffAfter(`"all:vm-100-disk-0":0`)
+	_, err := n.restore(api.GuestRestoreRequest{VMID: 100, Archive: archive, Storage: "all"})
+	wantError(t, err, "lost")
+	n.Store.OnTxn(nil)
+	n.sweep()
+	if got := n.Volumes("all"); len(got) > 0 || len(n.incomplete()) > 0 {
+		t.Errorf("left are %q and the keys %v", got, n.incomplete())
+	}
+}
+
+func TestTheCleanupKeepsAVolumeThatReusesTheNameOfAnOldOne(t *testing.T) {
+	for _, reused := range []bool{false, true} {
+		n := newVMNode(t)
+		n.Storage("all", "\tshared 1\n")
+		testutil.Must(t, n.Create(100, "scsi0", "all:0.001,format=raw"))
+		old, archive := n.Volumes("all")[0], n.save(oneDisk, "drive-scsi0")
+		n.cutOffAfter("name: saved")
+		_, _ = n.restore(api.GuestRestoreRequest{VMID: 100, Archive: archive, Storage: "all", Force: true})
+		n.Store.OnTxn(nil)
+		if got := n.Volumes("all"); len(got) != 2 {
+			t.Fatalf("before the cleanup: %q", got)
+		}
+		if reused {
+			n.replace(old, 100)
+		}
+		n.sweep()
+		if got := n.Volumes("all"); slices.Contains(got, old) != reused {
+			t.Errorf("reused %t: got %q", reused, got)
+		}
+	}
+}

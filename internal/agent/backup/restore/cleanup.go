@@ -170,13 +170,27 @@ func volumesOf(conf *pveconf.Guest) []string {
 
 // deleteVolumes deletes the record's volumes, except those that conf or another guest names.
 func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.Guest, logf guest.Logf) error {
+	if err := s.forgetDisowned(ctx, rec); err != nil {
+		return err
+	}
 	created, err := s.findNew(ctx, rec)
 	errs := []error{err}
 	for _, id := range slices.Concat(created, rec.Obsolete) {
 		if conf.Names(id) || s.Volumes.UserOf(id, rec.VMID) != "" {
 			continue
 		}
-		switch err := s.onStorage(ctx, id, func(ctx context.Context, d storage.Driver) error { return d.Delete(ctx, id) }); {
+		remove := func(ctx context.Context, d storage.Driver) error {
+			if identity, known := rec.Identities[id]; known {
+				if replaced, err := s.Storages.IsReplaced(ctx, id, identity); err != nil {
+					return err
+				} else if replaced {
+					logf("keeping volume %s, which may only have the name of the old guest's", id)
+					return storage.ErrNotFound
+				}
+			}
+			return d.Delete(ctx, id)
+		}
+		switch err := s.onStorage(ctx, id, remove); {
 		case err == nil:
 			logf("deleted volume %s", id)
 		case !errors.Is(err, storage.ErrNotFound):

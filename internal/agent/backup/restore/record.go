@@ -36,6 +36,8 @@ type record struct {
 	Obsolete  []string `json:"obsolete,omitempty"`
 	Kept      []string `json:"kept,omitempty"`
 	Snapshots []string `json:"snapshots,omitempty"`
+	// Identities are those of the obsolete volumes on shared storage.
+	Identities map[string]string `json:"identities,omitempty"`
 
 	test    bool
 	release func() // of the storages, or nil
@@ -99,14 +101,21 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 		if slices.Contains(taken, v.storage+":vm"+suffix) || slices.Contains(taken, v.storage+":base"+suffix) {
 			continue
 		}
-		rec.New = append(rec.New, v.storage+":vm"+suffix)
-		if err := s.save(rec); err != nil {
+		short := v.storage + ":vm" + suffix
+		rec.New = append(rec.New, short)
+		if drv.Features().Shared {
+			err = s.publish(ctx, rec, storage.Volume{ID: short})
+		} else {
+			err = s.save(rec)
+		}
+		if err != nil {
 			return err
 		}
 		a := storage.Allocation{VMID: j.VMID, Name: "vm" + suffix, Format: v.format, Size: v.size, Content: j.content()}
 		made, err := drv.Allocate(ctx, a)
 		if errors.Is(err, storage.ErrExists) {
 			rec.New = rec.New[:len(rec.New)-1]
+			delete(rec.Shared, short)
 			continue
 		}
 		if err == nil && drv.Features().Shared {

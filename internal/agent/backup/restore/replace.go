@@ -194,6 +194,12 @@ func (s *Service) commit(ctx context.Context, j *job, rec *record, logf guest.Lo
 		}
 	}
 	rec.Obsolete, rec.Kept = j.oldVolumes()
+	rec.Identities = map[string]string{}
+	for _, id := range rec.Obsolete {
+		if name, _ := state.VolumeStorage(id); s.Storages.Shared(name) {
+			rec.Identities[id], _ = s.Storages.Identity(ctx, id) // without one, the volume is kept
+		}
+	}
 	for _, id := range rec.Kept {
 		if err := j.conf.AddUnused(id); err != nil {
 			return err

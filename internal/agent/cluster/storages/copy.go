@@ -60,10 +60,11 @@ func (s *Files) CopyVolume(ctx context.Context, r api.VolumeCopy) (string, error
 		c.task = t
 		t.Logf("copying %s to %s on %s", c.Volume, c.Target, c.TargetNode)
 		made, err := c.run(ctx)
-		if err == nil {
-			t.Logf("created %s", made)
+		if err != nil {
+			return err
 		}
-		return err
+		t.Logf("created %s", made)
+		return s.Storages.Disown(ctx, c.Target) // a restore may have listed the name meanwhile
 	})
 }
 
@@ -76,6 +77,9 @@ func (s *Files) planCopy(ctx context.Context, r api.VolumeCopy) (*volumeCopy, er
 	c := &volumeCopy{Files: s, VolumeCopy: r}
 	c.from, _ = state.VolumeStorage(r.Volume)
 	if c.to, c.want, err = allocationFor(r.Target); err != nil {
+		return nil, err
+	}
+	if err := s.Storages.notBeingCloned(c.want.VMID); err != nil {
 		return nil, err
 	}
 	if _, isDisk := pveconf.OwnerOf(r.Volume); !isDisk || storage.IsForAll(r.Volume) {

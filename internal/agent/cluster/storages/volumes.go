@@ -43,6 +43,9 @@ func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.All
 	if !s.Quorate() {
 		return storage.Volume{}, state.WriteError("allocate a volume on "+name, store.ErrNoQuorum)
 	}
+	if err := s.notBeingCloned(a.VMID); err != nil {
+		return storage.Volume{}, err
+	}
 	release, err := s.Hold(ctx, allocationHold, name)
 	if err != nil {
 		return storage.Volume{}, err

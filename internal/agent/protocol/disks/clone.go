@@ -39,13 +39,6 @@ type cloned struct {
 	linked bool
 }
 
-// halfCloned reports whether a guest is a clone that is not whole. Proxmox VE locks the guest that is cloned in the same way, and that one
-// must not go; it has no state.
-func halfCloned(conf *pveconf.Guest) bool {
-	state, _ := conf.Get("snapstate")
-	return conf.Lock() == LockClone && state == pveconf.SnapshotPrepare
-}
-
 // CheckClone says at once what speaks against a clone.
 func (s *Service) CheckClone(ctx context.Context, id model.VMID, r CloneRequest) error {
 	conf, all, err := s.planClone(ctx, id, r)
@@ -359,7 +352,7 @@ func (s *Service) copyTo(
 // RemovePartialCopies deletes what an interrupted clone was writing on any of the storages, which is no volume yet. It
 // does nothing for any other guest. The caller holds the guest's lock, and calls Settle afterwards.
 func (s *Service) RemovePartialCopies(ctx context.Context, id model.VMID, storages []string, logf Logf) {
-	if conf, err := s.Files.Read(ctx, id); err != nil || !halfCloned(conf) {
+	if conf, err := s.Files.Read(ctx, id); err != nil || !pveconf.IsIncompleteClone(conf) {
 		return
 	}
 	for _, name := range storages {

@@ -22,7 +22,7 @@ const (
 	LockSnapshot   = "snapshot"
 	LockDelete     = "snapshot-delete"
 	LockRollback   = "rollback"
-	LockClone      = "clone"
+	LockClone      = pveconf.LockClone
 	LockSuspending = "suspending"
 	LockSuspended  = pveconf.LockSuspended
 )

@@ -105,7 +105,7 @@ func Unsettled(conf *pveconf.Guest, running bool) bool {
 	case LockRollback:
 		return !running
 	case LockClone:
-		return halfCloned(conf)
+		return pveconf.IsIncompleteClone(conf)
 	case LockSuspended:
 		return running
 	case "":

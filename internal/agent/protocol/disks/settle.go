@@ -61,7 +61,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 		}
 		err = p.End(ctx) // its memory is saved, and it has not run since
 	case LockClone:
-		if !halfCloned(conf) {
+		if !pveconf.IsIncompleteClone(conf) {
 			return nil
 		}
 		err = s.removeClone(ctx, id, logf)

@@ -103,8 +103,8 @@ func (c *Creator) isNamed(volume string) bool {
 // deleteRecorded deletes the record's volumes, each only once, and then the guest's incomplete images.
 func (c *Creator) deleteRecorded(ctx context.Context, id model.VMID, rec *newVolumesRecord) error {
 	c.writeNewVolumes(id, rec)
-	if node := c.Storages.HeldElsewhere(creationOf(id)); node != "" {
-		return model.Errorf(model.ErrBusy, "node %s is creating guest %s", node, id)
+	if err := c.notCreatedElsewhere(id); err != nil { // it may attach one of the volumes
+		return err
 	}
 	for len(rec.Volumes) > 0 {
 		err := c.deleteIdentical(ctx, rec.Volumes[0], rec.Identities[rec.Volumes[0]])
@@ -115,27 +115,40 @@ func (c *Creator) deleteRecorded(ctx context.Context, id model.VMID, rec *newVol
 		c.writeNewVolumes(id, rec)
 	}
 	for _, name := range rec.Storages {
-		drv, _ := c.Storages.Driver(name) // nil if it was removed
-		if remover, ok := drv.(storage.PartRemover); ok {
-			if err := c.Storages.CheckNoLooseVolume(name); err != nil { // its incomplete image may be among them
-				return err
-			}
-			remove := func(ctx context.Context) error { return remover.RemoveParts(ctx, id) }
-			if err := storage.UntilStalled(ctx, remove); err != nil {
-				return err
-			}
+		if err := c.removeParts(ctx, id, rec, name); err != nil {
+			return err
 		}
+	}
+	return nil
+}
+
+// removeParts deletes a guest's incomplete images on a storage, unless one of them may be another task's.
+func (c *Creator) removeParts(ctx context.Context, id model.VMID, rec *newVolumesRecord, name string) error {
+	drv, _ := c.Storages.Driver(name) // nil if it was removed
+	remover, ok := drv.(storage.PartRemover)
+	if _, err := c.Storages.Files.Owner(id); !ok || rec.Digest == "" && err == nil {
+		return nil
+	}
+	if err := errors.Join(c.notCreatedElsewhere(id), c.Storages.CheckNoLooseVolume(name)); err != nil {
+		return err
+	}
+	return storage.UntilStalled(ctx, func(ctx context.Context) error { return remover.RemoveParts(ctx, id) })
+}
+
+func (c *Creator) notCreatedElsewhere(id model.VMID) error {
+	if node := c.Storages.HeldElsewhere(creationOf(id)); node != "" {
+		return model.Errorf(model.ErrBusy, "node %s is creating guest %s", node, id)
 	}
 	return nil
 }
 
 // deleteIdentical deletes a volume if it is the one that was recorded.
 func (c *Creator) deleteIdentical(ctx context.Context, volume, recorded string) error {
-	identity, err := c.identity(ctx, volume)
+	replaced, err := c.Storages.IsReplaced(ctx, volume, recorded)
 	if err != nil {
 		return err
 	}
-	if identity == "" || identity != recorded {
+	if replaced || recorded == "" {
 		c.Log.Warn("keeping a volume that may only have the name of one from an interrupted task", "volume", volume)
 		return nil
 	}

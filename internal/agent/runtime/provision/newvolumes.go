@@ -106,25 +106,12 @@ func (b *volumeBatch) create(ctx context.Context, v newVolume, logf guest.Logf) 
 	if err != nil {
 		return vol, err
 	}
-	if b.record.Identities[vol.ID], err = b.c.identity(ctx, vol.ID); err != nil {
+	if b.record.Identities[vol.ID], err = b.c.Storages.Identity(context.WithoutCancel(ctx), vol.ID); err != nil {
 		b.c.Log.Warn("cannot identify a new volume, so it remains if the task is interrupted", "volume", vol.ID, "err", err)
 	}
 	b.made = append(b.made, vol)
 	b.save()
 	return vol, nil
-}
-
-// identity is storage.Identifier's, or "" if the driver has none.
-func (c *Creator) identity(ctx context.Context, volume string) (string, error) {
-	name, _ := state.VolumeStorage(volume)
-	drv, err := c.Storages.Driver(name)
-	identifier, ok := drv.(storage.Identifier)
-	if err != nil || !ok {
-		return "", err
-	}
-	ctx, cancel := context.WithTimeout(ctx, c.Storages.Timeout())
-	defer cancel()
-	return identifier.Identity(ctx, volume)
 }
 
 // end deletes the volumes after an error. It leaves to deleteAbandoned those that it cannot delete, and all of them if

@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -138,7 +139,8 @@ func (g *Service) settle(ctx context.Context, id model.VMID) error {
 	defer unlock()
 	logf := func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
 	if names, err := g.storageNames(); err == nil {
-		g.Disks.RemovePartialCopies(ctx, id, names, logf)
+		busy := func(name string) bool { return g.Storages.CheckNoLooseVolume(name) != nil } // old parts expire there
+		g.Disks.RemovePartialCopies(ctx, id, slices.DeleteFunc(names, busy), logf)
 	}
 	return g.Disks.Settle(ctx, id, logf)
 }

@@ -215,11 +215,11 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 		}
 		moment = ""
 	}
-	if state := moment == leftState; state {
-		moment = ""
-		if named, err := l.namedAnywhere(ctx, id, volume); err != nil || named {
+	if strings.HasPrefix(moment, leftState) {
+		if needed, err := l.isNeededState(ctx, id, volume, moment); err != nil || needed {
 			return err
 		}
+		moment = ""
 	} else if drv.Features().Shared { // since it was noted: another node may use it by now
 		return nil
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
@@ -138,6 +139,23 @@ func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
 		got := testutil.Value(drv.(storage.Replicator).Lineage(t.Context(), volume))(t)
 		if got.Replica == failedOver || got.Replica && (len(got.Marks) != 1 || got.Marks[0] != at) {
 			t.Errorf("failed over %v: %+v", failedOver, got)
+		}
+	}
+}
+
+func TestAVolumeThatReusesTheNameOfAnOldTPMStateIsKept(t *testing.T) {
+	for _, reused := range []bool{false, true} {
+		n := agenttest.NewNode(t)
+		dir := n.Storage("all", "\tshared 1\n")
+		volume := n.Allocate("all", 100)
+		testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{{Volume: volume, State: true}}, false))
+		if reused {
+			testutil.Must(t, os.RemoveAll(filepath.Join(dir, "images", "100")))
+			n.Allocate("all", 100)
+		}
+		testutil.Must(t, n.Member.Leftovers.Clear(t.Context(), 100, t.Logf))
+		if got := n.Volumes("all"); slices.Contains(got, volume) != reused {
+			t.Errorf("reused %t: got %q", reused, got)
 		}
 	}
 }

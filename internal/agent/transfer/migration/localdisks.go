@@ -306,7 +306,7 @@ func (d *Source) leave(id model.VMID, disks []move.Disk, left bool) error {
 	var errs []error
 	for _, x := range disks {
 		if x.Idle == left {
-			errs = append(errs, d.Leftovers.add(id, leftCopy(x)))
+			errs = append(errs, d.Leftovers.add(id, d.Leftovers.noteOf(context.Background(), x)))
 		}
 	}
 	return errors.Join(errs...)

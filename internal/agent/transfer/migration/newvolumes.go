@@ -3,6 +3,7 @@ package migration
 import (
 	"context"
 	"errors"
+	"strings"
 
 	"sauh.dev/sauh/internal/agent/protocol/move"
 	"sauh.dev/sauh/internal/core/model"
@@ -36,12 +37,32 @@ func (l *Leftovers) create(
 	}
 	v, err := build(ctx)
 	if err == nil {
-		err = l.add(id, leftCopy(move.Disk{Volume: v.ID, State: d.State}))
+		err = l.add(id, l.noteOf(ctx, move.Disk{Volume: v.ID, State: d.State}))
 	}
 	if err == nil {
 		err = l.remove(id, v.ID+"@"+leftNew)
 	}
 	return v, errors.Join(err, l.remove(id, parts))
+}
+
+// noteOf is leftCopy. For the state of a TPM on shared storage, whose name a user may reuse while this node is down, it
+// appends "=" and the volume's identity.
+func (l *Leftovers) noteOf(ctx context.Context, x move.Disk) string {
+	if name, _, _ := strings.Cut(x.Volume, ":"); !x.State || !l.Storages.Shared(name) {
+		return leftCopy(x)
+	}
+	identity, _ := l.Storages.Identity(context.WithoutCancel(ctx), x.Volume) // without one, the volume is kept
+	return leftCopy(x) + "=" + identity
+}
+
+// isNeededState reports whether a volume that was noted with leftState is in use, or another one of the same name.
+func (l *Leftovers) isNeededState(ctx context.Context, id model.VMID, volume, moment string) (bool, error) {
+	if _, identity, known := strings.Cut(moment, "="); known {
+		if replaced, err := l.Storages.IsReplaced(ctx, volume, identity); err != nil || replaced {
+			return replaced, err
+		}
+	}
+	return l.namedAnywhere(ctx, id, volume)
 }
 
 // isCreated reports whether a volume that was noted with leftNew may be from create. A replica is not.

@@ -1,0 +1,46 @@
+package storages
+
+import (
+	"context"
+	"errors"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// A cleanup can run long after its task, when a user has given the name of one of its volumes to another volume.
+
+// Identity is that of storage.Identifier, or "" if the storage has none.
+func (s *Service) Identity(ctx context.Context, volid string) (string, error) {
+	name, _ := state.VolumeStorage(volid)
+	drv, err := s.Driver(name)
+	identifier, ok := drv.(storage.Identifier)
+	if err != nil || !ok {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	return identifier.Identity(ctx, volid)
+}
+
+// IsReplaced reports whether a volume exists and does not have the recorded identity. A missing one is not replaced, so
+// that its driver can complete an interrupted deletion.
+func (s *Service) IsReplaced(ctx context.Context, volid, recorded string) (bool, error) {
+	identity, err := s.Identity(ctx, volid)
+	if errors.Is(err, storage.ErrNotFound) {
+		return false, nil
+	}
+	return err == nil && identity != recorded, err
+}
+
+// notBeingCloned refuses a user's volume for an incomplete clone, whose cleanup deletes the names that it has reserved.
+func (s *Service) notBeingCloned(id model.VMID) error {
+	g, err := s.Files.Owner(id)
+	if err == nil && g.Err == nil && pveconf.IsIncompleteClone(g.Config) {
+		return model.Errorf(model.ErrBusy, "guest %s is an incomplete clone on node %s; wait until that node has "+
+			"completed or removed it, or use another guest ID", id, g.Node)
+	}
+	return nil
+}
