@@ -80,7 +80,7 @@ func Run(t *testing.T, s Setup) {
 		{"AVolumeIsListedAndFoundAndGoneAfterDelete", lifecycle},
 		{"AnAllocationWithoutANameTakesTheNextFreeNumber", numbering},
 		{"AChosenNameIsAnnouncedBeforeItsVolumeExists", naming},
-		{"AVolumeThatReusesANameHasAnotherIdentity", identity},
+		{"AReusedNameHasAnotherIdentity", identity},
 		{"RemovingPartsKeepsVolumesAndFailsACopy", removingParts},
 		{"ANameThatIsTakenIsRefused", taken},
 		{"BadAllocationsAreInvalid", badAllocations},
