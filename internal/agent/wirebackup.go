@@ -70,7 +70,6 @@ func (m *Member) wireBackups(a *Agent) {
 		Catalog: m.Backups, Engine: m.BackupEngine, Arbiters: m.Arbiters, Protect: m.HAFiles.Resources.HAAdd,
 		Forget: m.Metrics.Forget, Quotas: m.Quotas,
 	})
-	m.Storages.Disown = m.Restores.Disown
 }
 
 func (m *Member) wireFileRestore(a *Agent) {

@@ -2,9 +2,7 @@ package restore
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"maps"
 	"os"
 	"slices"
 	"strings"
@@ -33,28 +31,31 @@ type incomplete struct {
 	Node   string     `json:"node"`
 	Joined int64      `json:"joined"`
 	VMID   model.VMID `json:"vmid"`
-	// Volumes has the size of each volume in bytes, by ID. One that may not exist has its short name and size 0.
-	Volumes map[string]int64 `json:"volumes"`
+	// Volumes has the size of each volume in bytes, and Identities its identity, by ID.
+	Volumes    map[string]int64  `json:"volumes"`
+	Identities map[string]string `json:"identities"`
 }
 
 func (r *record) key() string { return IncompletePrefix + r.Token }
 
 func (s *Service) roster() state.Roster { return state.Roster{Mirror: s.Files.Mirror} }
 
-// claim returns the value with which this node answers for volumes.
-func (s *Service) claim(id model.VMID, volumes map[string]int64) ([]byte, error) {
+// claim returns the value with which this node answers for the shared volumes of a record.
+func (s *Service) claim(rec *record) ([]byte, error) {
 	self, err := s.roster().Node(s.Node)
-	return state.MustJSON(incomplete{Node: s.Node, Joined: self.Joined, VMID: id, Volumes: volumes}), err
+	return state.MustJSON(incomplete{
+		Node: s.Node, Joined: self.Joined, VMID: rec.VMID, Volumes: rec.Shared, Identities: rec.Identities,
+	}), err
 }
 
-// publish adds a volume that this restore creates on shared storage to its key.
+// publish adds a volume that this restore has created on shared storage to its record and its key.
 func (s *Service) publish(ctx context.Context, rec *record, v storage.Volume) error {
 	if rec.Shared == nil {
 		rec.Shared = map[string]int64{}
 	}
-	delete(rec.Shared, shortName(v.ID))
 	rec.Shared[v.ID] = v.Size
-	value, err := s.claim(rec.VMID, rec.Shared)
+	s.identify(ctx, rec, v.ID)
+	value, err := s.claim(rec)
 	if err := errors.Join(err, s.save(rec)); err != nil {
 		return err
 	}
@@ -67,54 +68,6 @@ func (s *Service) setKey(ctx context.Context, rec *record, value []byte) error {
 	return state.EditKeys(ctx, s.Store, what, []string{rec.key()}, func([][]byte) ([][]byte, error) {
 		return [][]byte{value}, nil
 	})
-}
-
-// Disown removes a volume from the keys, because a user deletes it or has created another one under its name.
-func (s *Service) Disown(ctx context.Context, id string) error {
-	all, _ := mirror.List[incomplete](s.Files.Mirror.Snapshot(), IncompletePrefix) // an unreadable one deletes nothing
-	for token, r := range all {
-		if !lists(r.Value.Volumes, id) {
-			continue
-		}
-		what, keys := "remove "+id+" from an incomplete restore", []string{IncompletePrefix + token}
-		if err := state.EditKeys(ctx, s.Store, what, keys, func(old [][]byte) ([][]byte, error) {
-			var now incomplete
-			if old[0] != nil {
-				if err := json.Unmarshal(old[0], &now); err != nil {
-					return nil, err
-				}
-			}
-			maps.DeleteFunc(now.Volumes, func(listed string, _ int64) bool { return shortName(listed) == shortName(id) })
-			if len(now.Volumes) == 0 {
-				return [][]byte{nil}, nil
-			}
-			return [][]byte{state.MustJSON(now)}, nil
-		}); err != nil {
-			return err
-		}
-	}
-	return nil
-}
-
-// lists reports whether volumes has one with the short name of id.
-func lists(volumes map[string]int64, id string) bool {
-	return slices.ContainsFunc(slices.Collect(maps.Keys(volumes)), func(v string) bool {
-		return shortName(v) == shortName(id)
-	})
-}
-
-// forgetDisowned removes the shared volumes that the key no longer lists from those that the cleanup deletes.
-func (s *Service) forgetDisowned(ctx context.Context, rec *record) error {
-	if rec.Shared == nil || len(rec.New) == 0 {
-		return nil
-	}
-	key, err := mirror.Read[incomplete](ctx, s.Store, rec.key())
-	if err != nil {
-		return err
-	}
-	disowned := func(v string) bool { return lists(rec.Shared, v) && !lists(key.Value.Volumes, v) }
-	rec.New = slices.DeleteFunc(rec.New, disowned)
-	return nil
 }
 
 // abandoned returns the keys of restores whose node has been removed from the cluster, and whose guest is on this node
@@ -141,16 +94,18 @@ func (s *Service) adopt(ctx context.Context, token string, r mirror.Record[incom
 	if len(token) < minToken || strings.Contains(token, "/") {
 		return errors.New("the key has no valid token")
 	}
-	rec := &record{VMID: r.Value.VMID, Token: token, Decided: true, Shared: r.Value.Volumes}
-	for id, size := range r.Value.Volumes {
-		switch left, err := s.isLeftOver(ctx, rec.VMID, id, size); {
+	rec := &record{
+		VMID: r.Value.VMID, Token: token, Decided: true, Shared: r.Value.Volumes, Identities: r.Value.Identities,
+	}
+	for id := range rec.Shared {
+		switch left, err := s.isLeftOver(ctx, rec, id); {
 		case err != nil:
 			return err
 		case left:
 			rec.New = append(rec.New, shortName(id))
 		}
 	}
-	value, err := s.claim(rec.VMID, rec.Shared)
+	value, err := s.claim(rec)
 	if err != nil {
 		return err
 	}
@@ -165,7 +120,8 @@ func (s *Service) adopt(ctx context.Context, token string, r mirror.Record[incom
 
 // isLeftOver reports whether a volume of an abandoned restore still exists. It returns an error while that volume must
 // be kept.
-func (s *Service) isLeftOver(ctx context.Context, guest model.VMID, id string, size int64) (left bool, err error) {
+func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (left bool, err error) {
+	guest, size := rec.VMID, rec.Shared[id]
 	_, orphaned := s.Files.Mirror.Snapshot().Get(model.OrphanKey(guest))
 	if orphaned && s.Volumes.UserOf(id, guest) != "" {
 		return false, model.Errorf(model.ErrBusy, "orphaned guest %s has volume %s", guest, id)
@@ -176,9 +132,12 @@ func (s *Service) isLeftOver(ctx context.Context, guest model.VMID, id string, s
 		return false, err
 	}
 	err = s.onStorage(ctx, id, func(ctx context.Context, d storage.Driver) error {
+		if replaced, err := s.Storages.IsReplaced(ctx, id, rec.Identities[id]); err != nil || replaced {
+			return err
+		}
 		all, err := d.List(ctx)
 		for _, v := range all {
-			if v.ID != id || v.Size != size { // one of another size has only reused the name
+			if v.ID != id || v.Size != size { // one of another size was overwritten
 				continue
 			}
 			// A removed node may only be cut off, and not every storage has locks that would show its writer.

@@ -18,7 +18,6 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -38,7 +37,8 @@ func TestVolumesOnSharedStorageAreListedAsIncompleteUntilTheCommit(t *testing.T)
 	r := api.GuestRestoreRequest{VMID: 100, Archive: n.save(oneDisk, "drive-scsi0"), Storage: "all"}
 	for _, outcome := range []error{errors.New("failed"), nil} {
 		n.onRestore(func(context.Context) error {
-			wantText(t, fmt.Sprint(n.incomplete()), `"node":"n1"`, `"all:100/vm-100-disk-0.raw":1048576`)
+			wantText(t, fmt.Sprint(n.incomplete()), `"node":"n1"`, `"all:100/vm-100-disk-0.raw":1048576`,
+				`"identities":{"all:100/vm-100-disk-0.raw":"`)
 			return outcome
 		})
 		committed := false
@@ -66,8 +66,11 @@ func TestTheIncompleteVolumesOfARemovedNodeAreDeleted(t *testing.T) {
 		file, when := filepath.Join(dir, "images", name), time.Now().Add(-age)
 		testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, make([]byte, size), 0o600),
 			os.Chtimes(file, when, when)))
-		n.Put(restore.IncompletePrefix+rand.Text(),
-			fmt.Sprintf(`{"node":%q,"joined":%d,"vmid":%d,"volumes":{"all:%s":4096}}`, node, joined, id, name))
+		identity, err := n.Member.Storages.Identity(t.Context(), "all:"+name)
+		testutil.Must(t, err)
+		n.Put(restore.IncompletePrefix+rand.Text(), fmt.Sprintf(
+			`{"node":%q,"joined":%d,"vmid":%d,"volumes":{"all:%s":4096},"identities":{"all:%[4]s":%q}}`,
+			node, joined, id, name, identity))
 		return "all:" + name
 	}
 	abandon(101, "removed", 5, 4096, time.Hour)
@@ -78,54 +81,29 @@ func TestTheIncompleteVolumesOfARemovedNodeAreDeleted(t *testing.T) {
 	member, written := abandon(106, "n2", 5, 4096, time.Hour), abandon(107, "removed", 5, 4096, 0)
 	elsewhere := abandon(108, "removed", 5, 4096, time.Hour)
 	n.Put(model.GuestConfigKey("n2", 108), "name: elsewhere\n")
+	replaced := abandon(109, "removed", 5, 4096, 0)
+	replace(t, dir, replaced)
 
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { n.Member.Restores.Run(ctx); close(done) }()
-	testutil.Eventually(t, "only the last three keys are left", func() bool { return len(n.incomplete()) == 3 })
+	testutil.Eventually(t, "only the keys of 106 to 108 are left", func() bool { return len(n.incomplete()) == 3 })
 	cancel()
 	<-done
-	if diff := cmp.Diff([]string{attached, reused, member, written, elsewhere}, n.Volumes("all")); diff != "" {
+	want := []string{attached, reused, member, written, elsewhere, replaced}
+	if diff := cmp.Diff(want, n.Volumes("all")); diff != "" {
 		t.Error(diff)
 	}
 }
 
-func TestAVolumeThatAUserReplacesIsNoLongerIncomplete(t *testing.T) {
-	n := newVMNode(t)
-	n.Storage("all", "\tshared 1\n")
-	const first, second = "all:101/vm-101-disk-0.raw", "all:101/vm-101-disk-1.raw"
-	allocate := func() {
-		_, err := n.Member.Storages.AllocateVolume(t.Context(), "all",
-			storage.Allocation{VMID: 101, Format: storage.Raw, Size: 1 << 20})
-		testutil.Must(t, err)
-	}
-	allocate()
-	n.Put(model.NodePrefix+"n2", `{"name":"n2","joined":5}`)
-	n.Put(restore.IncompletePrefix+rand.Text(),
-		fmt.Sprintf(`{"node":"n2","joined":5,"vmid":101,"volumes":{%q:1048576,%q:1048576}}`, first, second))
-
-	allocate()
-	if got := fmt.Sprint(n.incomplete()); !strings.Contains(got, first) || strings.Contains(got, second) {
-		t.Errorf("after the allocation of %s: %s", second, got)
-	}
-	_, err := n.Member.Storages.DeleteVolume(t.Context(), first)
+// replace puts another file of the same size in the place of a volume, without Sauh.
+func replace(t *testing.T, dir, volid string) {
+	t.Helper()
+	file := filepath.Join(dir, "images", strings.TrimPrefix(volid, "all:"))
+	old, err := os.Stat(file)
 	testutil.Must(t, err)
-	testutil.Eventually(t, "the key and the volume are gone", func() bool {
-		return len(n.incomplete()) == 0 && len(n.Volumes("all")) == 1
-	})
-}
-
-// replace frees a volume, if it exists, and allocates another under its name, as a user of another node would.
-func (n *vmNode) replace(volid string, id model.VMID) string {
-	n.Sync()
-	if slices.Contains(n.Volumes("all"), volid) {
-		_, err := n.wait(n.Member.Storages.DeleteVolume(n.t.Context(), volid))
-		testutil.Must(n.t, err)
-	}
-	a := storage.Allocation{VMID: id, Name: fmt.Sprintf("vm-%s-disk-0", id), Format: storage.Raw, Size: 1 << 20}
-	v, err := n.Member.Storages.AllocateVolume(n.t.Context(), "all", a)
-	testutil.Must(n.t, err)
-	return v.ID
+	testutil.Must(t, errors.Join(os.Remove(file), os.WriteFile(file, make([]byte, old.Size()), 0o600),
+		os.Chtimes(file, old.ModTime(), old.ModTime())))
 }
 
 // cutOffAfter lets transactions fail after the first one that writes text, as if the node were lost there.
@@ -142,36 +120,52 @@ func (n *vmNode) cutOffAfter(text string) {
 
 func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 	const volid = "all:100/vm-100-disk-0.raw"
-	for _, listed := range []string{`"all:vm-100-disk-0":0`, `"` + volid + `":1048576`} {
-		for _, reused := range []bool{false, true} {
-			n := newVMNode(t)
-			dir := n.Storage("all", "\tshared 1\n")
-			token := rand.Text()
-			file := filepath.Join(dir, "images", "100", "vm-100-disk-0.raw")
-			record := fmt.Sprintf(`{"vmid":100,"token":%q,"new":["all:vm-100-disk-0"],"shared":{%s}}`, token, listed)
-			testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, nil, 0o600),
-				os.MkdirAll(n.Member.Restores.Dir, 0o700),
-				os.WriteFile(filepath.Join(n.Member.Restores.Dir, "100-"+token+".json"), []byte(record), 0o600)))
-			n.Put(restore.IncompletePrefix+token, `{"node":"n1","vmid":100,"volumes":{`+listed+`}}`)
-			var want []string
-			if reused {
-				want = append(want, n.replace(volid, 100))
-			}
-			n.sweep()
-			if got := n.Volumes("all"); !slices.Equal(got, want) || len(n.incomplete()) > 0 {
-				t.Errorf("listed as %s: got %q, want %q; keys %v", listed, got, want, n.incomplete())
-			}
+	for _, reused := range []bool{false, true} {
+		n := newVMNode(t)
+		dir := n.Storage("all", "\tshared 1\n")
+		archive := n.save(oneDisk, "drive-scsi0")
+		n.onRestore(func(context.Context) error {
+			n.Store.OnTxn(func(store.Txn) error { return errors.New("lost") })
+			return nil
+		})
+		_, err := n.restore(api.GuestRestoreRequest{VMID: 100, Archive: archive, Storage: "all"})
+		wantError(t, err, "lost")
+		n.Store.OnTxn(nil)
+		if got := n.Volumes("all"); !slices.Contains(got, volid) {
+			t.Fatalf("before the cleanup: %q", got)
+		}
+		if reused {
+			replace(t, dir, volid)
+		}
+		n.sweep()
+		if got := n.Volumes("all"); slices.Contains(got, volid) != reused || len(n.incomplete()) > 0 {
+			t.Errorf("reused %t: got %q and the keys %v", reused, got, n.incomplete())
 		}
 	}
 }
 
-func TestAVolumeIsDeletedIfItsRestoreEndsBeforeListingItsSize(t *testing.T) {
+func TestTheCleanupKeepsASharedVolumeOfWhichItKnowsOnlyTheName(t *testing.T) {
+	for _, list := range []string{`"new":["all:vm-100-disk-0"]`, `"obsolete":["all:100/vm-100-disk-0.raw"]`} {
+		n := newVMNode(t)
+		n.Storage("all", "\tshared 1\n")
+		volid, token := n.Allocate("all", 100), rand.Text()
+		record := fmt.Sprintf(`{"vmid":100,"token":%q,"decided":true,%s}`, token, list)
+		testutil.Must(t, errors.Join(os.MkdirAll(n.Member.Restores.Dir, 0o700),
+			os.WriteFile(filepath.Join(n.Member.Restores.Dir, "100-"+token+".json"), []byte(record), 0o600)))
+		n.sweep()
+		if got := n.Volumes("all"); !slices.Contains(got, volid) {
+			t.Errorf("%s: got %q", list, got)
+		}
+	}
+}
+
+func TestAVolumeIsDeletedIfItsRestoreCannotListItInTheStore(t *testing.T) {
 	n := newVMNode(t)
 	n.Storage("all", "\tshared 1\n")
 	archive := n.save(oneDisk, "drive-scsi0")
-	n.cutOffAfter(`"all:vm-100-disk-0":0`)
+	n.cutOffAfter("being restored")
 	_, err := n.restore(api.GuestRestoreRequest{VMID: 100, Archive: archive, Storage: "all"})
-	wantError(t, err, "lost")
+	wantError(t, err, "record the new volumes")
 	n.Store.OnTxn(nil)
 	n.sweep()
 	if got := n.Volumes("all"); len(got) > 0 || len(n.incomplete()) > 0 {
@@ -182,7 +176,7 @@ func TestAVolumeIsDeletedIfItsRestoreEndsBeforeListingItsSize(t *testing.T) {
 func TestTheCleanupKeepsAVolumeThatReusesTheNameOfAnOldOne(t *testing.T) {
 	for _, reused := range []bool{false, true} {
 		n := newVMNode(t)
-		n.Storage("all", "\tshared 1\n")
+		dir := n.Storage("all", "\tshared 1\n")
 		testutil.Must(t, n.Create(100, "scsi0", "all:0.001,format=raw"))
 		old, archive := n.Volumes("all")[0], n.save(oneDisk, "drive-scsi0")
 		n.cutOffAfter("name: saved")
@@ -192,7 +186,7 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfAnOldOne(t *testing.T) {
 			t.Fatalf("before the cleanup: %q", got)
 		}
 		if reused {
-			n.replace(old, 100)
+			replace(t, dir, old)
 		}
 		n.sweep()
 		if got := n.Volumes("all"); slices.Contains(got, old) != reused {

@@ -170,9 +170,6 @@ func volumesOf(conf *pveconf.Guest) []string {
 
 // deleteVolumes deletes the record's volumes, except those that conf or another guest names.
 func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.Guest, logf guest.Logf) error {
-	if err := s.forgetDisowned(ctx, rec); err != nil {
-		return err
-	}
 	created, err := s.findNew(ctx, rec)
 	errs := []error{err}
 	for _, id := range slices.Concat(created, rec.Obsolete) {
@@ -180,11 +177,12 @@ func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.
 			continue
 		}
 		remove := func(ctx context.Context, d storage.Driver) error {
-			if identity, known := rec.Identities[id]; known {
+			if identity, known := rec.Identities[id]; known || d.Features().Shared {
 				if replaced, err := s.Storages.IsReplaced(ctx, id, identity); err != nil {
 					return err
 				} else if replaced {
-					logf("keeping volume %s, which may only have the name of the old guest's", id)
+					logf("WARN: keeping volume %s, which may be another one of the same name; if it is not needed, "+
+						"delete it with `sauh storage free %[1]s`", id)
 					return storage.ErrNotFound
 				}
 			}

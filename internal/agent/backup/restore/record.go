@@ -36,14 +36,25 @@ type record struct {
 	Obsolete  []string `json:"obsolete,omitempty"`
 	Kept      []string `json:"kept,omitempty"`
 	Snapshots []string `json:"snapshots,omitempty"`
-	// Identities are those of the obsolete volumes on shared storage.
+	// Identities are those of the new and obsolete volumes on shared storage, where one without any is never deleted.
 	Identities map[string]string `json:"identities,omitempty"`
 
 	test    bool
 	release func() // of the storages, or nil
 }
 
-func newRecord(j *job) *record { return &record{VMID: j.VMID, Token: rand.Text(), test: j.test} }
+func newRecord(j *job) *record {
+	return &record{VMID: j.VMID, Token: rand.Text(), Identities: map[string]string{}, test: j.test}
+}
+
+// identify records the identity of a volume, even if the task was stopped.
+func (s *Service) identify(ctx context.Context, rec *record, id string) {
+	var err error
+	rec.Identities[id], err = s.Storages.Identity(context.WithoutCancel(ctx), id)
+	if err != nil && !errors.Is(err, storage.ErrNotFound) {
+		s.Log.Warn("cannot identify a volume, so the cleanup of the restore will keep it", "volume", id, "err", err)
+	}
+}
 
 func (s *Service) pathOf(rec *record) string {
 	return filepath.Join(s.Dir, rec.VMID.String()+"-"+rec.Token+".json")
@@ -101,21 +112,14 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 		if slices.Contains(taken, v.storage+":vm"+suffix) || slices.Contains(taken, v.storage+":base"+suffix) {
 			continue
 		}
-		short := v.storage + ":vm" + suffix
-		rec.New = append(rec.New, short)
-		if drv.Features().Shared {
-			err = s.publish(ctx, rec, storage.Volume{ID: short})
-		} else {
-			err = s.save(rec)
-		}
-		if err != nil {
+		rec.New = append(rec.New, v.storage+":vm"+suffix)
+		if err := s.save(rec); err != nil {
 			return err
 		}
 		a := storage.Allocation{VMID: j.VMID, Name: "vm" + suffix, Format: v.format, Size: v.size, Content: j.content()}
 		made, err := drv.Allocate(ctx, a)
 		if errors.Is(err, storage.ErrExists) {
 			rec.New = rec.New[:len(rec.New)-1]
-			delete(rec.Shared, short)
 			continue
 		}
 		if err == nil && drv.Features().Shared {

@@ -194,10 +194,9 @@ func (s *Service) commit(ctx context.Context, j *job, rec *record, logf guest.Lo
 		}
 	}
 	rec.Obsolete, rec.Kept = j.oldVolumes()
-	rec.Identities = map[string]string{}
 	for _, id := range rec.Obsolete {
 		if name, _ := state.VolumeStorage(id); s.Storages.Shared(name) {
-			rec.Identities[id], _ = s.Storages.Identity(ctx, id) // without one, the volume is kept
+			s.identify(ctx, rec, id)
 		}
 	}
 	for _, id := range rec.Kept {

@@ -47,9 +47,6 @@ func (s *Files) CopyVolume(ctx context.Context, r api.VolumeCopy) (string, error
 			return err
 		}
 		defer release()
-		if err := s.Storages.Disown(ctx, c.Target); err != nil {
-			return err
-		}
 		stall := storage.StallTimeout
 		if c.remote { // the other node reports nothing while it zeroes or syncs the new volume
 			stall = peer.WipeTimeout
@@ -64,7 +61,7 @@ func (s *Files) CopyVolume(ctx context.Context, r api.VolumeCopy) (string, error
 			return err
 		}
 		t.Logf("created %s", made)
-		return s.Storages.Disown(ctx, c.Target) // a restore may have listed the name meanwhile
+		return nil
 	})
 }
 

@@ -25,14 +25,14 @@ func (s *Service) Identity(ctx context.Context, volid string) (string, error) {
 	return identifier.Identity(ctx, volid)
 }
 
-// IsReplaced reports whether a volume exists and does not have the recorded identity. A missing one is not replaced, so
-// that its driver can complete an interrupted deletion.
+// IsReplaced reports whether a volume exists and may not be the one with the recorded identity, which is also so if
+// there is none. A missing one is not replaced, so that its driver can complete an interrupted deletion.
 func (s *Service) IsReplaced(ctx context.Context, volid, recorded string) (bool, error) {
 	identity, err := s.Identity(ctx, volid)
 	if errors.Is(err, storage.ErrNotFound) {
 		return false, nil
 	}
-	return err == nil && identity != recorded, err
+	return err == nil && (identity == "" || identity != recorded), err
 }
 
 // notBeingCloned refuses a user's volume for an incomplete clone, whose cleanup deletes the names that it has reserved.

@@ -1,7 +1,12 @@
 package storages_test
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
 	"testing"
+
+	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/api"
@@ -24,4 +29,25 @@ func TestAnIncompleteCloneGetsNoVolumeFromAUser(t *testing.T) {
 	testutil.WantErrorWith(t, err, model.ErrBusy, want)
 	_, err = n.Member.Storages.AllocateVolume(t.Context(), "all", storage.Allocation{VMID: 100, Size: 1 << 20})
 	testutil.Must(t, err)
+}
+
+func TestAVolumeWithoutAnIdentityCountsAsReplaced(t *testing.T) {
+	if !testutil.Privileged() {
+		t.Skip("needs root to mount")
+	}
+	n := agenttest.NewNode(t)
+	dir := n.Storage("all", "\tshared 1\n")
+	testutil.Must(t, unix.Mount("ramfs", dir, "ramfs", 0, "")) // it has neither creation times nor file handles
+	t.Cleanup(func() { testutil.Must(t, unix.Unmount(dir, unix.MNT_DETACH)) })
+	file := filepath.Join(dir, "images", "100", "vm-100-disk-0.raw")
+	testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(file), 0o755), os.WriteFile(file, nil, 0o600)))
+	const volid = "all:100/vm-100-disk-0.raw"
+	if identity := testutil.Value(n.Member.Storages.Identity(t.Context(), volid))(t); identity != "" {
+		t.Fatalf("the volume has the identity %q", identity)
+	}
+	for id, want := range map[string]bool{volid: true, "all:100/vm-100-disk-1.raw": false} {
+		if got, err := n.Member.Storages.IsReplaced(t.Context(), id, ""); err != nil || got != want {
+			t.Errorf("%s: got %t, %v", id, got, err)
+		}
+	}
 }

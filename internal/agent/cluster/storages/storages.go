@@ -60,8 +60,6 @@ type Deps struct {
 // Service are the cluster's storages as this node uses them; it implements api.Storages.
 type Service struct {
 	Deps
-	// Disown keeps the cleanup of an interrupted restore from deleting a volume under this ID.
-	Disown func(ctx context.Context, volid string) error
 
 	local      storageLocal
 	capacities capacities
@@ -73,8 +71,7 @@ type Service struct {
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service {
 	witness := func() bool { return d.Mirror != nil && state.Roster{Mirror: d.Mirror}.IsWitness(d.Node) }
-	disown := func(context.Context, string) error { return nil }
-	return &Service{Deps: d, Disown: disown, local: storageLocal{
+	return &Service{Deps: d, local: storageLocal{
 		node:   d.Node,
 		mounts: d.Mounts, seen: d.Seen, timeout: d.Profile.Stretch(Timeout), witness: witness, mirror: d.Mirror,
 	}}

@@ -60,11 +60,7 @@ func (s *Service) AllocateVolume(ctx context.Context, name string, a storage.All
 	}
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
-	v, err := d.Allocate(ctx, a)
-	if err != nil {
-		return v, err
-	}
-	return v, s.Disown(ctx, v.ID)
+	return d.Allocate(ctx, a)
 }
 
 // UserOf says which guest's file needs a volume that this node sees, now, from its next start on or in a snapshot: "virtio0 of guest 101 on n2"; "" for
@@ -166,9 +162,6 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
 		t.Logf("deleting volume %s", volid)
 		storage.Phase(ctx, model.PhaseDelete)
-		if err := s.Disown(ctx, volid); err != nil {
-			return err
-		}
 		if err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) }); err != nil {
 			return err
 		}

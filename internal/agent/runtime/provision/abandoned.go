@@ -148,7 +148,7 @@ func (c *Creator) deleteIdentical(ctx context.Context, volume, recorded string) 
 	if err != nil {
 		return err
 	}
-	if replaced || recorded == "" {
+	if replaced {
 		c.Log.Warn("keeping a volume that may only have the name of one from an interrupted task", "volume", volume)
 		return nil
 	}

@@ -197,6 +197,24 @@ func TestTheIncompleteImageOfAnotherTaskIsKept(t *testing.T) {
 	}
 }
 
+// Deleting the volumes can take minutes, in which another node may take the ID.
+func TestTheIncompleteImageOfALaterCreationIsKept(t *testing.T) {
+	for key, value := range map[string]string{
+		model.StorageUsePrefix + "n2":   `[{"storage":"nas","what":"creation of guest 100"}]`,
+		model.GuestConfigKey("n2", 100): "lock: create\n",
+	} {
+		a := abandon(t, true)
+		part := filepath.Join(a.dir, "images", "100", dir.PartPrefix+"1")
+		testutil.Must(t, os.WriteFile(part, nil, 0o600))
+		a.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
+		a.Put(key, value)
+		refused := a.Member.Creator.RemoveParts(t.Context(), 100, "nas")
+		if _, err := os.Stat(part); err != nil {
+			t.Errorf("with %s: %v; the cleanup returned %v", key, err, refused)
+		}
+	}
+}
+
 func TestAbandonedVolumesWaitForTheirStorage(t *testing.T) {
 	eachAbandoned(t, func(t *testing.T, a *abandoned) {
 		testutil.Must(t, os.Rename(a.dir, a.dir+".away"))

@@ -31,3 +31,8 @@ func (g *Importer) AddFile(ctx context.Context, kind model.GuestKind, id model.V
 func (o *Provisioner) RecoverNewVolumes(ctx context.Context, id model.VMID) error {
 	return o.recoverNewVolumes(ctx, id)
 }
+
+// RemoveParts is the last step in the cleanup of an interrupted creation.
+func (c *Creator) RemoveParts(ctx context.Context, id model.VMID, storage string) error {
+	return c.removeParts(ctx, id, &newVolumesRecord{}, storage)
+}

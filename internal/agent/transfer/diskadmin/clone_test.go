@@ -1,6 +1,9 @@
 package diskadmin_test
 
 import (
+	"errors"
+	"os"
+	"path/filepath"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -10,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -92,4 +96,19 @@ func TestACloneForANodeThatDoesNotTakeItIsNotMade(t *testing.T) {
 	testutil.WantError(t, clone(""), model.ErrUnavailable, "node n2 is not online; run `sauh cluster status` to see which nodes are online")
 	n.Put(model.HARequestPrefix+"n2", string(state.MustJSON(ha.NodeRequest{Maintenance: true})))
 	testutil.WantError(t, clone(""), model.ErrBusy, "node n2 is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off n2`")
+}
+
+func TestTheCleanupOfACloneKeepsTheIncompleteImageOfARunningCopy(t *testing.T) {
+	for _, copiedTo := range []string{"nas", "other"} {
+		n := agenttest.NewNode(t)
+		part := filepath.Join(n.Storage("nas", ""), "images", "101", dir.PartPrefix+"1")
+		testutil.Must(t, errors.Join(os.MkdirAll(filepath.Dir(part), 0o755), os.WriteFile(part, nil, 0o600)))
+		n.Put(model.GuestConfigKey("n1", 101), "lock: clone\nsnapstate: prepare\n")
+		n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
+		n.Put(model.StorageUsePrefix+"n2", `[{"storage":"`+copiedTo+`","what":"copy of nas:7/vm-7-disk-0.raw"}]`)
+		testutil.Must(t, n.Member.Disks.Settle(t.Context(), 101))
+		if _, err := os.Stat(part); (err == nil) != (copiedTo == "nas") {
+			t.Errorf("during a copy to %s: %v", copiedTo, err)
+		}
+	}
 }

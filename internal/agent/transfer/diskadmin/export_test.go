@@ -1,9 +1,15 @@
 package diskadmin
 
-import "sauh.dev/sauh/internal/core/model"
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/core/model"
+)
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
 func (g *Service) LockBoth(id model.VMID, clone model.VMID) (func(), error) {
 	return g.lockBoth(id, clone)
 }
+
+func (g *Service) Settle(ctx context.Context, id model.VMID) error { return g.settle(ctx, id) }
