@@ -170,6 +170,35 @@ func TestBackupRestoreFaultsLeaveTheOldGuest(t *testing.T) {
 	}
 }
 
+func TestBackupRestoreKeepsAVolumeThatReusedANameWhileItsNodeWasOff(t *testing.T) {
+	r := open(t)
+	r.bothTargets("/srv/nas/targets")
+	r.Must("n1", "qm create 150 --scsi0 nas:0.0625,format=raw --scsi1 nas:0.0625,format=raw")
+	r.randomDisk(64)
+	request := api.GuestRestoreRequest{Kind: model.VM, VMID: 151, Archive: r.newBackup("n1", "150 --storage files")}
+	request.Bandwidth.KiB = 512
+	testutil.Value(r.API("n1").RestoreBackup(r.ctx(patience), "n1", request))(t)
+	const reused, other = "nas:151/vm-151-disk-0.raw", "nas:151/vm-151-disk-1.raw"
+	r.Eventually("both volumes are recorded", patience, func() error {
+		if record := r.Shell("n1", "cat /var/lib/sauh/restores/*.json || true"); !strings.Contains(record, other) {
+			return fmt.Errorf("the record is %q", record)
+		}
+		return nil
+	})
+	r.PowerOff("n1")
+	r.Shell("n2", "cd /srv/nas/images && rm 151/vm-151-disk-0.raw && cp 150/vm-150-disk-0.raw 151/vm-151-disk-0.raw")
+	r.PowerOn("n1")
+	r.AgentsAnswer("n1")
+	r.Eventually("the cleanup has ended", patience, func() error {
+		if traces := r.traces(); strings.Contains(traces, ".json") || strings.Contains(traces, other) {
+			return errors.New(traces)
+		}
+		return nil
+	})
+	r.Shell("n2", "cd /srv/nas/images && cmp 150/vm-150-disk-0.raw 151/vm-151-disk-0.raw")
+	r.Must("n2", "storage free "+reused)
+}
+
 func TestBackupBootTestTellsWhatBoots(t *testing.T) {
 	r := open(t)
 	r.bothTargets("/srv/nas/targets")

@@ -263,6 +263,9 @@ func (p *soakPart) removeKeptVolumes() {
 			})
 		}
 	}
+	if p.failed == "restore" {
+		p.removeUnidentifiedVolumes()
+	}
 	if span, tried := p.backups["files"]; tried && span.to.IsZero() {
 		p.removeKeptFiles("n1", "an interrupted backup left a hidden file until the next one",
 			fmt.Sprintf("/srv/nas/files -name '.vzdump-*-%d-*.partial'", p.id))
@@ -275,6 +278,25 @@ func (p *soakPart) removeKeptVolumes() {
 		for _, volume := range setAside.FindAllString(p.r.Must(n, "storage content tank --node "+n).out, -1) {
 			p.round.needsOperator("a failover set a disk aside", volume)
 			p.r.Must(n, "storage free "+volume+" --node "+n)
+		}
+	}
+}
+
+// removeUnidentifiedVolumes deletes what a restore had created in the instant before its node failed.
+func (p *soakPart) removeUnidentifiedVolumes() {
+	kept := regexp.MustCompile(fmt.Sprintf(`keeping volume (\S+-%d-disk-\S+), because the restore ended before`, p.id))
+	for _, n := range p.r.names {
+		p.round.await("the restores on "+n+" are cleaned up", func() error {
+			if left := p.r.Shell(n, "ls /var/lib/sauh/restores | grep json || true"); left != "" {
+				return errors.New(left)
+			}
+			return nil
+		})
+		for _, e := range p.r.LogOf(n, agentUnit, p.round.began) {
+			if m := kept.FindStringSubmatch(e.text); m != nil {
+				p.round.needsOperator("an interrupted restore left an empty volume", m[1])
+				p.r.Must(n, "storage free "+m[1])
+			}
 		}
 	}
 }

@@ -121,7 +121,7 @@ func (s *Service) adopt(ctx context.Context, token string, r mirror.Record[incom
 // isLeftOver reports whether a volume of an abandoned restore still exists. It returns an error while that volume must
 // be kept.
 func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (left bool, err error) {
-	guest, size := rec.VMID, rec.Shared[id]
+	guest := rec.VMID
 	_, orphaned := s.Files.Mirror.Snapshot().Get(model.OrphanKey(guest))
 	if orphaned && s.Volumes.UserOf(id, guest) != "" {
 		return false, model.Errorf(model.ErrBusy, "orphaned guest %s has volume %s", guest, id)
@@ -132,12 +132,15 @@ func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (left 
 		return false, err
 	}
 	err = s.onStorage(ctx, id, func(ctx context.Context, d storage.Driver) error {
-		if replaced, err := s.Storages.IsReplaced(ctx, id, rec.Identities[id]); err != nil || replaced {
+		if why, err := s.whyKeep(ctx, rec, d, id); err != nil {
 			return err
+		} else if why != "" {
+			s.Log.Warn("keeping a volume of an interrupted restore, because "+why, "volume", id)
+			return nil
 		}
 		all, err := d.List(ctx)
 		for _, v := range all {
-			if v.ID != id || v.Size != size { // one of another size was overwritten
+			if v.ID != id || rec.isOverwritten(v) {
 				continue
 			}
 			// A removed node may only be cut off, and not every storage has locks that would show its writer.

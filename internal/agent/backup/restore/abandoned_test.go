@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/agent/backup/restore"
 	"sauh.dev/sauh/internal/api"
@@ -37,8 +38,12 @@ func TestVolumesOnSharedStorageAreListedAsIncompleteUntilTheCommit(t *testing.T)
 	r := api.GuestRestoreRequest{VMID: 100, Archive: n.save(oneDisk, "drive-scsi0"), Storage: "all"}
 	for _, outcome := range []error{errors.New("failed"), nil} {
 		n.onRestore(func(context.Context) error {
+			identity, err := n.Member.Storages.Identity(t.Context(), "all:100/vm-100-disk-0.raw")
+			if err != nil || identity == "" {
+				t.Errorf("the volume has no identity: %v", err)
+			}
 			wantText(t, fmt.Sprint(n.incomplete()), `"node":"n1"`, `"all:100/vm-100-disk-0.raw":1048576`,
-				`"identities":{"all:100/vm-100-disk-0.raw":"`)
+				`"identities":{"all:100/vm-100-disk-0.raw":"`+identity+`"`)
 			return outcome
 		})
 		committed := false
@@ -120,7 +125,7 @@ func (n *vmNode) cutOffAfter(text string) {
 
 func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 	const volid = "all:100/vm-100-disk-0.raw"
-	for _, reused := range []bool{false, true} {
+	for _, use := range []string{"none", "replaced", "overwritten"} {
 		n := newVMNode(t)
 		dir := n.Storage("all", "\tshared 1\n")
 		archive := n.save(oneDisk, "drive-scsi0")
@@ -134,12 +139,15 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 		if got := n.Volumes("all"); !slices.Contains(got, volid) {
 			t.Fatalf("before the cleanup: %q", got)
 		}
-		if reused {
+		switch use {
+		case "replaced":
 			replace(t, dir, volid)
+		case "overwritten":
+			testutil.Must(t, os.WriteFile(filepath.Join(dir, "images/100/vm-100-disk-0.raw"), make([]byte, 4096), 0o600))
 		}
 		n.sweep()
-		if got := n.Volumes("all"); slices.Contains(got, volid) != reused || len(n.incomplete()) > 0 {
-			t.Errorf("reused %t: got %q and the keys %v", reused, got, n.incomplete())
+		if got := n.Volumes("all"); slices.Contains(got, volid) != (use != "none") || len(n.incomplete()) > 0 {
+			t.Errorf("%s: got %q and the keys %v", use, got, n.incomplete())
 		}
 	}
 }
@@ -191,6 +199,23 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfAnOldOne(t *testing.T) {
 		n.sweep()
 		if got := n.Volumes("all"); slices.Contains(got, old) != reused {
 			t.Errorf("reused %t: got %q", reused, got)
+		}
+	}
+}
+
+func TestARestoreCleansUpOnAFileSystemWithoutIdentities(t *testing.T) {
+	if !testutil.Privileged() {
+		t.Skip("needs root to mount")
+	}
+	n := newVMNode(t)
+	dir := filepath.Join(n.Storage("all", "\tshared 1\n"), "images", "100") // ramfs would report no free space
+	testutil.Must(t, errors.Join(os.MkdirAll(dir, 0o755), unix.Mount("ramfs", dir, "ramfs", 0, "")))
+	t.Cleanup(func() { testutil.Must(t, unix.Unmount(dir, unix.MNT_DETACH)) })
+	r := api.GuestRestoreRequest{VMID: 100, Archive: n.save(oneDisk, "drive-scsi0"), Storage: "all", Force: true}
+	for _, outcome := range []error{nil, errors.New("failed"), nil} {
+		n.onRestore(func(context.Context) error { return outcome })
+		if _, err := n.restore(r); (err == nil) != (outcome == nil) || len(n.Volumes("all")) != 1 {
+			t.Errorf("outcome %v: got %v and the volumes %q", outcome, err, n.Volumes("all"))
 		}
 	}
 }

@@ -177,14 +177,11 @@ func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.
 			continue
 		}
 		remove := func(ctx context.Context, d storage.Driver) error {
-			if identity, known := rec.Identities[id]; known || d.Features().Shared {
-				if replaced, err := s.Storages.IsReplaced(ctx, id, identity); err != nil {
-					return err
-				} else if replaced {
-					logf("WARN: keeping volume %s, which may be another one of the same name; if it is not needed, "+
-						"delete it with `sauh storage free %[1]s`", id)
-					return storage.ErrNotFound
-				}
+			if why, err := s.whyKeep(ctx, rec, d, id); err != nil {
+				return err
+			} else if why != "" {
+				logf("WARN: keeping volume %s, because %s; if it is not needed, run `sauh storage free %[1]s`", id, why)
+				return storage.ErrNotFound
 			}
 			return d.Delete(ctx, id)
 		}
@@ -196,6 +193,29 @@ func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// whyKeep says why a volume may not be the one that the record means, or returns "".
+func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id string) (string, error) {
+	identity, known := rec.Identities[id]
+	switch {
+	case !known && d.Features().Shared:
+		return "the restore ended before it had identified it", nil
+	case !known, identity == "" && rec.release != nil: // the task still runs, so the name is enough
+		return "", nil
+	}
+	replaced, err := s.Storages.IsReplaced(ctx, id, identity)
+	if replaced {
+		return "it may be another one of the same name", nil
+	}
+	return "", err
+}
+
+// isOverwritten reports whether a new volume on shared storage has got another size since the task ended, as from a cp
+// onto its file.
+func (r *record) isOverwritten(v storage.Volume) bool {
+	size, listed := r.Shared[v.ID]
+	return r.release == nil && listed && v.Size != size
 }
 
 // findNew returns the IDs of the record's new volumes that exist.
@@ -212,7 +232,9 @@ func (s *Service) findNew(ctx context.Context, rec *record) (ids []string, faile
 			defer cancel()
 			all, err := d.List(ctx)
 			for _, v := range all {
-				if v.VMID == rec.VMID && rec.created(v.ID) {
+				if rec.isOverwritten(v) {
+					s.Log.Warn("keeping a volume of an interrupted restore, because its size has changed", "volume", v.ID)
+				} else if v.VMID == rec.VMID && rec.created(v.ID) {
 					ids = append(ids, v.ID)
 				}
 			}

@@ -36,7 +36,7 @@ type record struct {
 	Obsolete  []string `json:"obsolete,omitempty"`
 	Kept      []string `json:"kept,omitempty"`
 	Snapshots []string `json:"snapshots,omitempty"`
-	// Identities are those of the new and obsolete volumes on shared storage, where one without any is never deleted.
+	// Identities are those of the new and obsolete volumes on shared storage; "" if one could not be determined.
 	Identities map[string]string `json:"identities,omitempty"`
 
 	test    bool
@@ -52,7 +52,7 @@ func (s *Service) identify(ctx context.Context, rec *record, id string) {
 	var err error
 	rec.Identities[id], err = s.Storages.Identity(context.WithoutCancel(ctx), id)
 	if err != nil && !errors.Is(err, storage.ErrNotFound) {
-		s.Log.Warn("cannot identify a volume, so the cleanup of the restore will keep it", "volume", id, "err", err)
+		s.Log.Warn("cannot identify a volume, so it remains if the restore is interrupted", "volume", id, "err", err)
 	}
 }
 

@@ -57,8 +57,13 @@ func (l *Leftovers) noteOf(ctx context.Context, x move.Disk) string {
 
 // isNeededState reports whether a volume that was noted with leftState is in use, or another one of the same name.
 func (l *Leftovers) isNeededState(ctx context.Context, id model.VMID, volume, moment string) (bool, error) {
-	if _, identity, known := strings.Cut(moment, "="); known {
-		if replaced, err := l.Storages.IsReplaced(ctx, volume, identity); err != nil || replaced {
+	name, _, _ := strings.Cut(volume, ":")
+	if _, identity, known := strings.Cut(moment, "="); known || l.Storages.Shared(name) {
+		replaced, err := l.Storages.IsReplaced(ctx, volume, identity)
+		if replaced {
+			l.Log.Warn("keeping a volume that may only have the name of an old TPM state", "volume", volume)
+		}
+		if err != nil || replaced {
 			return replaced, err
 		}
 	}
