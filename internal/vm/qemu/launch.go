@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"strings"
+	"syscall"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -69,9 +70,9 @@ func launch(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer c.said.Close()
 	p, err := c.await(ctx, st)
 	if err != nil {
+		defer c.said.Close()
 		// Nothing of it may be left, a zombie included. What hangs on its storage is reported by whoever cleans up.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 		defer cancel()
@@ -174,7 +175,7 @@ func (c *child) await(ctx context.Context, st state) (*Process, error) {
 	if err != nil {
 		return nil, c.explain(ctx, st.Spec, err)
 	}
-	p, err := watch(st, conn, c.reap)
+	p, err := watch(st, conn, c)
 	if err != nil {
 		_ = conn.Close()
 		return nil, fmt.Errorf("start guest %s: QEMU exited immediately: %w", st.Spec.VMID, err)
@@ -197,9 +198,28 @@ func (c *child) explain(ctx context.Context, s Spec, cause error) error {
 	if ctx.Err() != nil {
 		return storage.Away("timed out starting QEMU for guest %s: its storage is not responding, or its cgroup was frozen (%v)", s.VMID, ctx.Err())
 	}
-	said := make([]byte, maxSaid)
-	if _, err := c.said.ReadAt(said, 0); err != nil {
+	output, err := c.output()
+	if err != nil {
 		return fmt.Errorf("start guest %s: %w", s.VMID, errors.Join(cause, err))
 	}
-	return explain(s, string(bytes.TrimRight(said, "\x00")), cause)
+	return explain(s, output, cause)
+}
+
+func (c *child) output() (string, error) {
+	said := make([]byte, maxSaid)
+	_, err := c.said.ReadAt(said, 0)
+	return string(bytes.TrimRight(said, "\x00")), err
+}
+
+// crash describes the end of a reaped QEMU that has neither quit nor been killed, and is otherwise "".
+func (c *child) crash() string {
+	state := c.cmd.ProcessState
+	if state == nil || state.Success() {
+		return ""
+	}
+	if status, ok := state.Sys().(syscall.WaitStatus); ok && status.Signal() == syscall.SIGKILL {
+		return ""
+	}
+	output, _ := c.output() // the status alone still helps
+	return strings.TrimSuffix(state.String()+": "+lastComplaint(output), ": ")
 }

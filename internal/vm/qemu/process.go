@@ -33,6 +33,7 @@ type Process struct {
 	pidfd *sys.PidFD
 	done  chan struct{} // closed when the process ended
 	wg    sync.WaitGroup
+	crash string // set before done is closed
 
 	// dialing is a lock that a context can give up waiting for. Its holder may dial and set conn.
 	dialing chan struct{}
@@ -64,9 +65,9 @@ type Facts struct {
 	Started    time.Time `json:"started"`
 }
 
-// watch refers to the process that st names. conn is a connection to its monitor, nil for none yet, and reap collects it
-// once it has ended, if this process is its parent.
-func watch(st state, conn *qmp.Conn, reap func()) (*Process, error) {
+// watch refers to the process that st names. conn is a connection to its monitor, nil for none yet, and c is nil unless
+// this process is its parent.
+func watch(st state, conn *qmp.Conn, c *child) (*Process, error) {
 	facts := st.Facts
 	pidfd, err := sys.OpenPidFD(facts.PID)
 	if err != nil {
@@ -82,8 +83,10 @@ func watch(st state, conn *qmp.Conn, reap func()) (*Process, error) {
 	p.wg.Go(func() {
 		if pidfd.Wait() == nil {
 			p.endOthers()
-			if reap != nil {
-				reap()
+			if c != nil {
+				c.reap()
+				p.crash = c.crash()
+				c.said.Close()
 			}
 			close(p.done)
 		}
@@ -176,6 +179,17 @@ func (p *Process) Facts() Facts { return p.facts }
 // Done is closed when the process has ended, whoever ended it. It stays open
 // after Close.
 func (p *Process) Done() <-chan struct{} { return p.done }
+
+// Crash returns the exit status and the last message of a QEMU that has crashed. It is "" for any other, and for one
+// that was adopted.
+func (p *Process) Crash() string {
+	select {
+	case <-p.done:
+		return p.crash
+	default:
+		return ""
+	}
+}
 
 // Running reports whether the process has not ended.
 func (p *Process) Running() bool { return !p.pidfd.Ended() }

@@ -227,6 +227,23 @@ func TestTheEndOfAGuestIsNoticed(t *testing.T) {
 	b.nothingLeft(t, 100)
 }
 
+func TestACrashIsToldFromAKill(t *testing.T) {
+	b := newBench(t)
+	for signal, want := range map[unix.Signal]string{unix.SIGABRT: "signal: aborted", unix.SIGKILL: "", unix.SIGTERM: ""} {
+		p := b.start(t, b.spec(100))
+		if err := unix.Kill(p.PID(), signal); err != nil {
+			t.Fatal(err)
+		}
+		waitDone(t, p)
+		if got := p.Crash(); !strings.HasPrefix(got, want) || (got == "") != (want == "") {
+			t.Errorf("after %v: got %q, want %q", signal, got, want)
+		}
+		if err := p.Cleanup(); err != nil {
+			t.Fatal(err)
+		}
+	}
+}
+
 func deadline(t *testing.T, d time.Duration) context.Context {
 	t.Helper()
 	ctx, cancel := context.WithTimeout(t.Context(), d)

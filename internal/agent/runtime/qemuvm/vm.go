@@ -119,6 +119,9 @@ func (i vmInstance) Stop(ctx context.Context, grace time.Duration) error {
 }
 
 func (i vmInstance) Cleanup(ctx context.Context) error {
+	if crash := i.vm.Crash(); crash != "" {
+		i.vm.log.Error("QEMU has crashed", "vmid", i.vm.Spec().VMID, "err", crash)
+	}
 	i.vm.Disconnect(ctx)
 	return i.vm.Cleanup()
 }
