@@ -186,6 +186,27 @@ func killQEMU(name string) func(*world, context.CancelFunc) {
 	}
 }
 
+// breakMonitor closes an agent's connections to QEMU, which goes on running.
+func breakMonitor(name string) func(*world, context.CancelFunc) {
+	return func(w *world, _ context.CancelFunc) {
+		a := w.nodes[name].life()
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		for _, c := range a.conns {
+			_ = c.Close()
+		}
+	}
+}
+
+// breakBusyMonitor is breakMonitor for a QEMU that accepts no new connection for a while.
+func breakBusyMonitor(name string) func(*world, context.CancelFunc) {
+	return func(w *world, cancel context.CancelFunc) {
+		w.nodes[name].busy.Store(true)
+		later(w, 2*time.Second, func() { w.nodes[name].busy.Store(false) })
+		breakMonitor(name)(w, cancel)
+	}
+}
+
 func powerOff(name string) func(*world, context.CancelFunc) {
 	return func(w *world, _ context.CancelFunc) {
 		m := w.nodes[name]
@@ -264,6 +285,14 @@ func faults() []fault {
 		{"both agents die", func(w *world, c context.CancelFunc) { killAgent(nodeA)(w, c); killAgent(nodeB)(w, c) }, false},
 		{"the source's QEMU dies", killQEMU(nodeA), true},
 		{"the target's QEMU dies", killQEMU(nodeB), true},
+		{"the source's monitor connection breaks", breakMonitor(nodeA), false},
+		{"the target's monitor connection breaks", breakMonitor(nodeB), false},
+		{"the monitor connection of a busy source breaks", breakBusyMonitor(nodeA), false},
+		{"the target's monitor connection breaks while it cannot commit", func(w *world, c context.CancelFunc) {
+			w.nodes[nodeB].store.SetQuorum(false)
+			later(w, 100*time.Millisecond, func() { breakMonitor(nodeB)(w, c) })
+			later(w, time.Second, func() { w.nodes[nodeB].store.SetQuorum(true) })
+		}, false},
 		{"the source node loses power", powerOff(nodeA), true},
 		{"the target node loses power", powerOff(nodeB), true},
 		{"the source node is isolated", isolate(nodeA), true},
@@ -385,6 +414,11 @@ func sufferIn(t *testing.T, pace qmptest.Pace, f fault, point string, way func(f
 		}
 		if err := w.verify(f.reboots); err != nil {
 			t.Errorf("%s at %q: %v", f.name, point, err)
+		}
+		for _, wrong := range []string{"cannot resolve the migration: " + errGone.Error(), "QEMU on the target exited"} {
+			if strings.Contains(f.name, "monitor") && w.said(wrong) {
+				t.Errorf("%s at %q: the log says %q", f.name, point, wrong)
+			}
 		}
 	}))
 	return struck

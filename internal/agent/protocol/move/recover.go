@@ -59,9 +59,9 @@ func (t *Target) recover(ctx context.Context, id model.VMID) (migrate.Verdict, e
 	case err != nil:
 		return "", err
 	case v == migrate.VerdictSplit && n.Role == migrate.RoleSource:
-		return migrate.VerdictMoved, t.serve(ctx, id, n, q)
+		return migrate.VerdictMoved, t.serve(ctx, id, n, s.qemu)
 	case v == migrate.VerdictSplit:
-		return migrate.VerdictHere, t.fetch(ctx, id, n, q)
+		return migrate.VerdictHere, t.fetch(ctx, id, n, s.qemu)
 	}
 	if s.qemu != nil {
 		d.forgetKeys(ctx, id, s.qemu)

@@ -167,7 +167,7 @@ func (s *settling) facts(ctx context.Context) (migrate.Facts, int64, error) {
 	return f, kv.ModRevision, s.ask(ctx, &f)
 }
 
-// ask adds what QEMU says; a process whose connection is over is gone.
+// ask adds what QEMU says.
 func (s *settling) ask(ctx context.Context, f *migrate.Facts) error {
 	if s.qemu == nil {
 		return nil
@@ -178,7 +178,16 @@ func (s *settling) ask(ctx context.Context, f *migrate.Facts) error {
 	}
 	if s.over() {
 		f.QEMU, f.Migration = "", ""
-		return s.qemu.Destroy(ctx)
+		q, gone := s.deps.reconnect(ctx, s.id, s.qemu)
+		switch {
+		case gone:
+			return s.qemu.Destroy(ctx)
+		case q == nil:
+			f.Silent = true
+			return nil
+		}
+		s.qemu, s.silent = q, false
+		return qmp.ErrClosed // the next round asks again
 	}
 	s.silent = s.silent || errors.Is(err, context.DeadlineExceeded) && ctx.Err() == nil
 	if s.silent {
@@ -208,7 +217,25 @@ func (s *settling) question(ctx context.Context, f *migrate.Facts) error {
 	return err
 }
 
-// over reports that the process is gone.
+// reconnect replaces a connection that has ended, which can also happen while the guest runs. It returns nil for a
+// process that exists but does not respond.
+func (d Deps) reconnect(ctx context.Context, id model.VMID, old QEMU) (q QEMU, gone bool) {
+	q, err := d.Find(ctx, id)
+	if errors.Is(err, model.ErrNotFound) {
+		return nil, true
+	}
+	_ = sleep(ctx, settleFirst) // the caller may come back at once; it notices the end of ctx
+	if err != nil {
+		return nil, false
+	}
+	d.log(id, fmt.Sprintf("reconnected to QEMU after an error: %v", old.QMP().Err()))
+	return q, false
+}
+
+// reconnected reports whether the process now has another connection than q's, with which the run began.
+func (s *settling) reconnected(q QEMU) bool { return s.qemu != nil && s.qemu.QMP() != q.QMP() }
+
+// over reports that the connection to the process has ended.
 func (s *settling) over() bool {
 	select {
 	case <-s.qemu.QMP().Done():
@@ -230,6 +257,7 @@ func (s *settling) do(ctx context.Context, step migrate.Step, revision int64) er
 		}
 		return err
 	case migrate.StepCommit:
+		s.commit.gone = s.qemu.QMP().Done()
 		return s.commit.once(ctx)
 	case migrate.StepCancel:
 		return monitor{s.qemu.QMP()}.do(ctx, "migrate_cancel", nil, nil)

@@ -175,8 +175,15 @@ func (s *source) follow(ctx context.Context) {
 // heard turns an event of QEMU into the machine's. MIGRATION does not say why it failed: that is asked for.
 func (s *source) heard(ctx context.Context, ev qmp.Event, ok bool) []migrate.Event {
 	if !ok {
-		s.events = nil
-		return []migrate.Event{migrate.Gone{}}
+		q, gone := s.reconnect(ctx, s.VMID, s.qemu)
+		if gone {
+			s.events = nil
+			return []migrate.Event{migrate.Gone{}}
+		} else if q == nil {
+			return nil
+		}
+		s.resubscribe(ctx, q)
+		return s.look(ctx)
 	}
 	if ev.Name == "MIGRATION_PASS" { // a round begins
 		return s.look(ctx)
@@ -500,6 +507,15 @@ func (s *source) subscribe(ctx context.Context) {
 	s.events = s.qemu.QMP().Subscribe(sub)
 }
 
+// resubscribe continues on a new connection to the process.
+func (s *source) resubscribe(ctx context.Context, q QEMU) {
+	if s.unsubscribe != nil {
+		s.unsubscribe()
+	}
+	s.qemu, s.events = q, nil
+	s.subscribe(ctx)
+}
+
 func (s *source) settle(ctx context.Context) migrate.Event {
 	s.observer.stop()
 	s.observer = nil
@@ -507,6 +523,9 @@ func (s *source) settle(ctx context.Context) migrate.Event {
 	v, err := run.run(ctx)
 	if err != nil {
 		return nil // ctx ended
+	}
+	if run.reconnected(s.qemu) {
+		s.resubscribe(ctx, run.qemu)
 	}
 	if v != migrate.VerdictMoved && v != migrate.VerdictSplit {
 		s.abort(ctx, s.state.Reason)

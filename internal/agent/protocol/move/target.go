@@ -296,8 +296,15 @@ func (r *target) follow(ctx context.Context) {
 
 func (r *target) heard(ctx context.Context, ev qmp.Event, ok bool) []migrate.Event {
 	if !ok {
-		r.events = nil
-		return []migrate.Event{migrate.Gone{}}
+		q, gone := r.reconnect(ctx, r.id, r.qemu)
+		if gone {
+			r.events = nil
+			return []migrate.Event{migrate.Gone{}}
+		} else if q == nil {
+			return nil
+		}
+		r.subscribe(ctx, q)
+		return r.look(ctx)
 	}
 	e, ok := translate(ev)
 	if !ok {
@@ -398,6 +405,9 @@ func (r *target) start(ctx context.Context) error {
 }
 
 func (r *target) subscribe(ctx context.Context, q QEMU) {
+	if r.unsubscribe != nil {
+		r.unsubscribe()
+	}
 	sub, cancel := context.WithCancel(ctx)
 	r.unsubscribe = cancel
 	r.qemu, r.events = q, q.QMP().Subscribe(sub)
@@ -454,6 +464,9 @@ func (r *target) settle(ctx context.Context) migrate.Event {
 	v, err := run.run(ctx)
 	if err != nil {
 		return nil // ctx ended
+	}
+	if run.reconnected(r.qemu) {
+		r.subscribe(ctx, run.qemu)
 	}
 	return migrate.Settled{Verdict: v}
 }

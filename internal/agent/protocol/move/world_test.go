@@ -11,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -66,6 +67,7 @@ type machine struct {
 	name  string
 	store *mem.Store
 	notes *memNotes
+	busy  atomic.Bool // its QEMU accepts no connection
 
 	// Guarded by w.mu.
 	off    bool
@@ -372,7 +374,9 @@ func (a *agent) deps() Deps {
 		Node: a.m.name, Store: gate{a.m.store, a}, Notes: notesOf{a}, Claims: &a.claims, Config: a.m.w.config,
 		Log: func(_ model.VMID, line string) { a.m.w.logf("%s %s", a.m.name, line) },
 		Find: func(ctx context.Context, _ model.VMID) (QEMU, error) {
-			if p := a.m.process(); p != nil {
+			if p := a.m.process(); p != nil && a.m.busy.Load() {
+				return nil, model.ErrUnavailable
+			} else if p != nil {
 				return a.hold(ctx, p)
 			}
 			return nil, model.ErrNotFound
@@ -404,7 +408,11 @@ func (a *agent) targetDeps() TargetDeps {
 			if p == nil {
 				return nil, errDead
 			}
-			return a.hold(ctx, p)
+			q, err := a.hold(ctx, p)
+			if err != nil && !a.isDead() {
+				p.Die()
+			}
+			return q, err
 		},
 		Protect: func(context.Context, model.VMID) error { return nil },
 		Allocate: func(_ context.Context, _ model.VMID, disks []Disk, content map[string][]byte) (map[string]string, error) {

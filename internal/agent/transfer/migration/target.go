@@ -144,10 +144,14 @@ func (a *Target) startIncoming(ctx context.Context, r move.StartRequest) (move.Q
 		return nil, err
 	}
 	a.Processes.Add(r.VMID, p)
-	if err := a.Synchronous.Admit(ctx, qemuvm.Of(p)); err != nil {
+	var q move.QEMU
+	if err = a.Synchronous.Admit(ctx, qemuvm.Of(p)); err == nil {
+		q, err = a.find(ctx, r.VMID)
+	}
+	if err != nil {
 		return nil, errors.Join(err, moveQEMU{VM: qemuvm.Of(p)}.Destroy(context.WithoutCancel(ctx)))
 	}
-	return a.find(ctx, r.VMID)
+	return q, nil
 }
 
 // protectIncoming puts a guest under the guard that became an HA resource while it moved.
