@@ -140,7 +140,7 @@ func (s *Service) isLeftOver(ctx context.Context, rec *record, id string) (left 
 		}
 		all, err := d.List(ctx)
 		for _, v := range all {
-			if v.ID != id || rec.isOverwritten(v) {
+			if v.ID != id || s.isOverwritten(rec, v) {
 				continue
 			}
 			// A removed node may only be cut off, and not every storage has locks that would show its writer.

@@ -212,10 +212,13 @@ func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id
 }
 
 // isOverwritten reports whether a new volume on shared storage has got another size since the task ended, as from a cp
-// onto its file.
-func (r *record) isOverwritten(v storage.Volume) bool {
-	size, listed := r.Shared[v.ID]
-	return r.release == nil && listed && v.Size != size
+// onto its file. It logs that such a volume is kept.
+func (s *Service) isOverwritten(rec *record, v storage.Volume) bool {
+	if size, listed := rec.Shared[v.ID]; rec.release != nil || !listed || v.Size == size {
+		return false
+	}
+	s.Log.Warn("keeping a volume of an interrupted restore, because its size has changed", "volume", v.ID)
+	return true
 }
 
 // findNew returns the IDs of the record's new volumes that exist.
@@ -232,9 +235,7 @@ func (s *Service) findNew(ctx context.Context, rec *record) (ids []string, faile
 			defer cancel()
 			all, err := d.List(ctx)
 			for _, v := range all {
-				if rec.isOverwritten(v) {
-					s.Log.Warn("keeping a volume of an interrupted restore, because its size has changed", "volume", v.ID)
-				} else if v.VMID == rec.VMID && rec.created(v.ID) {
+				if !s.isOverwritten(rec, v) && v.VMID == rec.VMID && rec.created(v.ID) {
 					ids = append(ids, v.ID)
 				}
 			}
