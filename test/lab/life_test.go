@@ -32,6 +32,15 @@ func (g *guest) Kill() time.Time {
 	return since
 }
 
+func TestACrashOfQEMUIsLoggedWithItsSignal(t *testing.T) {
+	r := open(t)
+	p, since := r.Guest(100).On("n2").QEMU(), time.Now()
+	if err := syscall.Kill(p.pid, syscall.SIGABRT); err != nil {
+		t.Fatal(err)
+	}
+	r.Logged("n2", agentUnit, since, "QEMU has crashed", "vmid=100", "signal: aborted")
+}
+
 func TestGuestsRunOnWithoutTheirAgentAndAreAdopted(t *testing.T) {
 	r := open(t)
 	free, protected := r.Guest(101).On("n2"), r.Guest(100).On("n2").Protected()

@@ -229,13 +229,17 @@ func TestTheEndOfAGuestIsNoticed(t *testing.T) {
 
 func TestACrashIsToldFromAKill(t *testing.T) {
 	b := newBench(t)
-	for signal, want := range map[unix.Signal]string{unix.SIGABRT: "signal: aborted", unix.SIGKILL: "", unix.SIGTERM: ""} {
+	const crash = "signal: aborted: assertion failed"
+	for signal, want := range map[unix.Signal]string{unix.SIGABRT: crash, unix.SIGKILL: "", unix.SIGTERM: ""} {
 		p := b.start(t, b.spec(100))
+		stderr := testutil.Value(os.OpenFile(fmt.Sprintf("/proc/%d/fd/2", p.PID()), os.O_WRONLY, 0))(t)
+		_, err := stderr.WriteString("first message\nassertion failed\n")
+		testutil.Must(t, errors.Join(err, stderr.Close()))
 		if err := unix.Kill(p.PID(), signal); err != nil {
 			t.Fatal(err)
 		}
 		waitDone(t, p)
-		if got := p.Crash(); !strings.HasPrefix(got, want) || (got == "") != (want == "") {
+		if got := strings.Replace(p.Crash(), " (core dumped)", "", 1); got != want {
 			t.Errorf("after %v: got %q, want %q", signal, got, want)
 		}
 		if err := p.Cleanup(); err != nil {

@@ -186,7 +186,7 @@ func killQEMU(name string) func(*world, context.CancelFunc) {
 	}
 }
 
-// breakMonitor closes an agent's connections to QEMU, which goes on running.
+// breakMonitor closes an agent's connections to QEMU, which keeps running.
 func breakMonitor(name string) func(*world, context.CancelFunc) {
 	return func(w *world, _ context.CancelFunc) {
 		a := w.nodes[name].life()

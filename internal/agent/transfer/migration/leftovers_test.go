@@ -159,3 +159,16 @@ func TestAVolumeThatReusesTheNameOfAnOldTPMStateIsKept(t *testing.T) {
 		}
 	}
 }
+
+func TestASharedTPMStateThatWasNotedWithoutAnIdentityIsKept(t *testing.T) {
+	for _, note := range []string{"@!tpm", "@!tpm="} { // by 0.1.0, and on a file system without identities
+		n := agenttest.NewNode(t)
+		n.Storage("all", "\tshared 1\n")
+		volume := n.Allocate("all", 100)
+		testutil.Must(t, n.Member.Leftovers.Add(100, volume+note))
+		testutil.Must(t, n.Member.Leftovers.Clear(t.Context(), 100, t.Logf))
+		if got := n.Volumes("all"); !slices.Contains(got, volume) {
+			t.Errorf("%s: got %q", note, got)
+		}
+	}
+}
