@@ -39,7 +39,12 @@ func (r *room) voters(node string) (names []string) {
 }
 
 func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
-	r := sized(t, lab.MaxNodes)
+	// With the default profile, the idle nodes take more than one slow core. On two, joins and a booting guest then
+	// starve the guards, and the watchdogs reset the nodes.
+	r := fresh(t, "size", lab.MaxNodes)
+	r.profile = "--ha-profile slow"
+	r.BuildCluster()
+	r.AllWell()
 	if got := r.voters("n32"); !slices.Equal(got, r.names[:voters.Max]) {
 		t.Fatalf("the voters are %v, want the first five nodes", got)
 	}
