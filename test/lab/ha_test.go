@@ -5,6 +5,7 @@ package labtest
 import (
 	"fmt"
 	"slices"
+	"strings"
 	"testing"
 
 	"sauh.dev/sauh/internal/core/lease"
@@ -35,7 +36,11 @@ func failover(r *room, g *guest, lost string) {
 	since := r.PowerOff(lost)
 	started := g.MustStartElsewhere(lost, since)
 	r.MustBeFencedByLease(lost, since)
-	if took := started.started.Sub(since); took < lease.DefaultParams().Lease/2 { // its last renewals may have been late
+	params, err := lease.Profile(strings.TrimPrefix(r.profile, "--ha-profile "))
+	if err != nil {
+		t.Fatal(err)
+	}
+	if took := started.started.Sub(since); took < params.Lease/2 { // its last renewals may have been late
 		t.Errorf("the guest was taken over after %v, before the lease of its node was over", took)
 	}
 	if g.MustAnswer(patience).BootID == boot {

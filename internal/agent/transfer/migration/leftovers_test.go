@@ -161,7 +161,7 @@ func TestAVolumeThatReusesTheNameOfAnOldTPMStateIsKept(t *testing.T) {
 }
 
 func TestASharedTPMStateThatWasNotedWithoutAnIdentityIsKept(t *testing.T) {
-	for _, note := range []string{"@!tpm", "@!tpm="} { // by 0.1.0, and on a file system without identities
+	for _, note := range []string{"@!tpm", "@!tpm="} { // the old format, and a failed lookup of the identity
 		n := agenttest.NewNode(t)
 		n.Storage("all", "\tshared 1\n")
 		volume := n.Allocate("all", 100)
