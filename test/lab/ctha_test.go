@@ -82,7 +82,7 @@ func TestContainerIsRelocatedByHAAndPausedByALostQuorum(t *testing.T) {
 func openForRounds(t *testing.T) *room {
 	t.Helper()
 	r := fresh(t, "room", len(nodes()))
-	r.profile = "--ha-profile " + cmp.Or(os.Getenv("SAUH_HA_PROFILE"), "default")
+	r.profile = os.Getenv("SAUH_HA_PROFILE")
 	r.BuildCluster()
 	r.AllWell()
 	return r

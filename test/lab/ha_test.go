@@ -5,10 +5,8 @@ package labtest
 import (
 	"fmt"
 	"slices"
-	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/core/lease"
 )
 
 func TestAGuestWhoseNodeLosesPowerComesBackElsewhere(t *testing.T) {
@@ -36,11 +34,7 @@ func failover(r *room, g *guest, lost string) {
 	since := r.PowerOff(lost)
 	started := g.MustStartElsewhere(lost, since)
 	r.MustBeFencedByLease(lost, since)
-	params, err := lease.Profile(strings.TrimPrefix(r.profile, "--ha-profile "))
-	if err != nil {
-		t.Fatal(err)
-	}
-	if took := started.started.Sub(since); took < params.Lease/2 { // its last renewals may have been late
+	if took := started.started.Sub(since); took < r.leaseTime()/2 { // its last renewals may have been late
 		t.Errorf("the guest was taken over after %v, before the lease of its node was over", took)
 	}
 	if g.MustAnswer(patience).BootID == boot {

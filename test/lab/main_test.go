@@ -103,7 +103,7 @@ func binary(env, name string) (string, error) {
 type world struct {
 	*lab.Room
 	names   []string // of the nodes
-	profile string   // flag of `cluster create`; "" is the default
+	profile string   // the HA profile; "" is the default
 	sampler *sampler
 	netns   *os.File // of the room itself: its probes reach guests and nodes
 

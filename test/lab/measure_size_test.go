@@ -27,7 +27,7 @@ func TestMeasureIdleNodesByClusterSize(t *testing.T) {
 	for _, name := range []string{"3", "8", "32"} {
 		t.Run(name, func(t *testing.T) {
 			size, _ := strconv.Atoi(name)
-			r := sized(t, size)
+			r := sized(t, size, "default")
 			r.waitOut(20 * time.Second)
 			costs, voting := r.idleCosts(30*time.Second), r.voters("n1")
 			byRole := map[bool][]idleCost{}

@@ -182,9 +182,7 @@ func (m *measurement) enter(t *testing.T, s setup) *room {
 		if err != nil {
 			t.Fatal(err)
 		}
-		if s.profile != "" {
-			w.profile = "--ha-profile " + s.profile
-		}
+		w.profile = s.profile
 		m.world, m.setup = w, s
 	}
 	r := enter(t, m.world)

@@ -91,7 +91,11 @@ func enter(t *testing.T, w *world) *room {
 func (r *room) BuildCluster() {
 	r.t.Helper()
 	r.AgentsAnswer(r.names...)
-	r.Must("n1", strings.TrimSpace("cluster create rt "+r.profile))
+	create := "cluster create rt"
+	if r.profile != "" {
+		create += " --ha-profile " + r.profile
+	}
+	r.Must("n1", create)
 	for _, n := range r.names[1:] {
 		r.Must(n, "cluster join "+r.JoinKey("n1"))
 	}
@@ -105,6 +109,11 @@ func (r *room) BuildCluster() {
 			return err
 		})
 	}
+}
+
+// leaseTime is the duration of a lease in the cluster's HA profile.
+func (r *room) leaseTime() time.Duration {
+	return testutil.Value(lease.Profile(r.profile))(r.t).Lease
 }
 
 // JoinKey makes a key on a member.

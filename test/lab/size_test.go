@@ -10,19 +10,18 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cluster/voting"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/voters"
 	"sauh.dev/sauh/internal/lab"
 )
 
-// replacement is how long a test waits for a lost voter's replacement, which begins after a minute.
-const replacement = 4 * time.Minute
-
-// sized gives the test a healthy cluster of n nodes.
-func sized(t *testing.T, n int) *room {
+// sized gives the test a healthy cluster of n nodes with an HA profile.
+func sized(t *testing.T, n int, profile string) *room {
 	t.Helper()
 	r := fresh(t, "size", n)
+	r.profile = profile
 	r.BuildCluster()
 	r.AllWell()
 	return r
@@ -39,12 +38,9 @@ func (r *room) voters(node string) (names []string) {
 }
 
 func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
-	// With the default profile, the idle nodes take more than one slow core. On two, joins and a booting guest then
+	// With the default profile, the idle nodes take more than one slow core. On two, the last joins can then
 	// starve the guards, and the watchdogs reset the nodes.
-	r := fresh(t, "size", lab.MaxNodes)
-	r.profile = "--ha-profile slow"
-	r.BuildCluster()
-	r.AllWell()
+	r := sized(t, lab.MaxNodes, "slow")
 	if got := r.voters("n32"); !slices.Equal(got, r.names[:voters.Max]) {
 		t.Fatalf("the voters are %v, want the first five nodes", got)
 	}
@@ -63,7 +59,7 @@ func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
 	since := r.PowerOff("n3")
 	g.MustStartElsewhere("n3", since)
 	l.MustGoOn(patience)
-	r.Eventually("n6 has the vote of n3", replacement, func() error {
+	r.Eventually("n6 has the vote of n3", voting.ReplaceLeases*r.leaseTime()+3*time.Minute, func() error {
 		if got := r.voters("n20"); !slices.Equal(got, []string{"n1", "n2", "n4", "n5", "n6"}) {
 			return fmt.Errorf("the voters are %v", got)
 		}
@@ -93,7 +89,7 @@ func startEpoch(st api.ClusterStatus, node string) uint64 {
 }
 
 func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
-	r := sized(t, 8)
+	r := sized(t, 8, "default")
 	r.Must("n6", "vm create 100 --memory 32 --name kept")
 	r.Must("n8", "cluster leave --yes")
 	r.stillAlone("n8")
@@ -139,7 +135,7 @@ func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
 }
 
 func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
-	r := sized(t, 6)
+	r := sized(t, 6, "default")
 	epoch := r.epoch("n6")
 	for _, network := range []lab.Network{lab.Cluster, lab.Mgmt} {
 		r.CutNetwork("n6", network)
@@ -184,7 +180,7 @@ func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 }
 
 func TestANonVoterUsesBothNetworksAgainAfterALinkReturns(t *testing.T) {
-	r := sized(t, 6)
+	r := sized(t, 6, "default")
 	awaitPaths := func(perConnection int) {
 		t.Helper()
 		r.Eventually(fmt.Sprintf("each connection of n6 to another agent has %d paths", perConnection), patience, func() error {
