@@ -54,7 +54,6 @@ func (s *Service) publish(ctx context.Context, rec *record, v storage.Volume) er
 		rec.Shared = map[string]int64{}
 	}
 	rec.Shared[v.ID] = v.Size
-	s.identify(ctx, rec, v.ID)
 	value, err := s.claim(rec)
 	if err := errors.Join(err, s.save(rec)); err != nil {
 		return err

@@ -123,11 +123,15 @@ func (n *vmNode) cutOffAfter(text string) {
 	})
 }
 
+const local, shared = "", "\tshared 1\n"
+
 func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 	const volid = "all:100/vm-100-disk-0.raw"
-	for _, use := range []string{"none", "replaced", "overwritten"} {
-		n := newVMNode(t)
-		dir := n.Storage("all", "\tshared 1\n")
+	for _, c := range []struct{ options, use string }{
+		{shared, "none"}, {shared, "replaced"}, {shared, "overwritten"}, {local, "none"}, {local, "replaced"},
+	} {
+		n, use := newVMNode(t), c.use
+		dir := n.Storage("all", c.options)
 		archive := n.save(oneDisk, "drive-scsi0")
 		n.onRestore(func(context.Context) error {
 			n.Store.OnTxn(func(store.Txn) error { return errors.New("lost") })
@@ -147,7 +151,7 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 		}
 		n.sweep()
 		if got := n.Volumes("all"); slices.Contains(got, volid) != (use != "none") || len(n.incomplete()) > 0 {
-			t.Errorf("%s: got %q and the keys %v", use, got, n.incomplete())
+			t.Errorf("%q: got %q and the keys %v", c, got, n.incomplete())
 		}
 	}
 }
@@ -182,9 +186,12 @@ func TestAVolumeIsDeletedIfItsRestoreCannotListItInTheStore(t *testing.T) {
 }
 
 func TestTheCleanupKeepsAVolumeThatReusesTheNameOfAnOldOne(t *testing.T) {
-	for _, reused := range []bool{false, true} {
-		n := newVMNode(t)
-		dir := n.Storage("all", "\tshared 1\n")
+	for _, c := range []struct {
+		options string
+		reused  bool
+	}{{shared, false}, {shared, true}, {local, false}, {local, true}} {
+		n, reused := newVMNode(t), c.reused
+		dir := n.Storage("all", c.options)
 		testutil.Must(t, n.Create(100, "scsi0", "all:0.001,format=raw"))
 		old, archive := n.Volumes("all")[0], n.save(oneDisk, "drive-scsi0")
 		n.cutOffAfter("name: saved")
@@ -198,7 +205,7 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfAnOldOne(t *testing.T) {
 		}
 		n.sweep()
 		if got := n.Volumes("all"); slices.Contains(got, old) != reused {
-			t.Errorf("reused %t: got %q", reused, got)
+			t.Errorf("%+v: got %q", c, got)
 		}
 	}
 }

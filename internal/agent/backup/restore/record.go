@@ -36,7 +36,7 @@ type record struct {
 	Obsolete  []string `json:"obsolete,omitempty"`
 	Kept      []string `json:"kept,omitempty"`
 	Snapshots []string `json:"snapshots,omitempty"`
-	// Identities are those of the new and obsolete volumes on shared storage; "" if one could not be determined.
+	// Identities are those of the new and obsolete volumes; "" if one could not be determined.
 	Identities map[string]string `json:"identities,omitempty"`
 
 	test    bool
@@ -122,8 +122,14 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 			rec.New = rec.New[:len(rec.New)-1]
 			continue
 		}
-		if err == nil && drv.Features().Shared {
+		if err != nil {
+			return err
+		}
+		s.identify(ctx, rec, made.ID)
+		if drv.Features().Shared {
 			err = s.publish(ctx, rec, made)
+		} else {
+			err = s.save(rec)
 		}
 		if err != nil {
 			return err

@@ -195,9 +195,7 @@ func (s *Service) commit(ctx context.Context, j *job, rec *record, logf guest.Lo
 	}
 	rec.Obsolete, rec.Kept = j.oldVolumes()
 	for _, id := range rec.Obsolete {
-		if name, _ := state.VolumeStorage(id); s.Storages.Shared(name) {
-			s.identify(ctx, rec, id)
-		}
+		s.identify(ctx, rec, id)
 	}
 	for _, id := range rec.Kept {
 		if err := j.conf.AddUnused(id); err != nil {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"net/http"
-	"slices"
 	"strconv"
 	"time"
 
@@ -53,7 +52,7 @@ func (a *Target) receiveChanges(r *http.Request) (string, error) {
 			return "", fmt.Errorf("allocate a volume on node %s: %w", a.Node, err)
 		}
 		volume = v.ID
-	} else if noted, err := a.Leftovers.volumes(id); err != nil || !slices.Contains(noted, volume) {
+	} else if noted, err := a.Leftovers.hasPlain(id, volume); !noted {
 		return "", errors.Join(err, model.Errorf(model.ErrConflict, "%s was not created by this migration", volume))
 	}
 	file, format, err := drv.File(ctx, volume)

@@ -48,7 +48,7 @@ type Leftovers struct {
 	mu sync.Mutex // held while a note is read and written
 	// guests are read-locked while a volume arrives, and locked by clear.
 	guests map[model.VMID]*sync.RWMutex
-	// final names the content with which volumes have left, by their notes. A later agent does not know it, because a
+	// final names the content with which volumes have left, by "VOLUME@MOMENT". A later agent does not know it, because a
 	// crash may have cost the volume its last writes.
 	final map[string]storage.Mark
 }
@@ -87,7 +87,8 @@ func (l *Leftovers) leftAt(noted string, at storage.Mark) {
 // remove forgets a note.
 func (l *Leftovers) remove(id model.VMID, noted string) error {
 	return l.edit(id, func(all []string) []string {
-		delete(l.final, noted)
+		volume, moment := splitLeft(noted)
+		delete(l.final, volume+"@"+moment)
 		return slices.DeleteFunc(all, func(v string) bool { return v == noted })
 	})
 }
@@ -116,6 +117,13 @@ func (l *Leftovers) add(id model.VMID, volume string) error {
 			return all
 		}
 		return append(all, volume)
+	})
+}
+
+// replace puts a note in the place of another, in one write.
+func (l *Leftovers) replace(id model.VMID, old, noted string) error {
+	return l.edit(id, func(all []string) []string {
+		return append(slices.DeleteFunc(all, func(v string) bool { return v == old || v == noted }), noted)
 	})
 }
 
@@ -215,12 +223,19 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 		}
 		moment = ""
 	}
-	if strings.HasPrefix(moment, leftState) {
-		if needed, err := l.isNeededState(ctx, id, volume, moment); err != nil || needed {
+	if moment == leftState {
+		if needed, err := l.namedAnywhere(ctx, id, volume); err != nil || needed {
 			return err
 		}
 		moment = ""
 	} else if drv.Features().Shared { // since it was noted: another node may use it by now
+		return nil
+	}
+	if replaced, err := l.isReplaced(ctx, drv, noted); err != nil {
+		return err
+	} else if replaced {
+		logf("WARN: keeping volume %s, because it may be another one of the same name; if it is not needed, run "+
+			"`sauh storage free %[1]s` on node %s", volume, l.Node)
 		return nil
 	}
 	if moment != "" {
@@ -254,7 +269,7 @@ func (l *Leftovers) keepAsReplica(
 ) error {
 	volume, moment := splitLeft(noted)
 	l.mu.Lock()
-	at, known := l.final[noted]
+	at, known := l.final[volume+"@"+moment]
 	l.mu.Unlock()
 	if r, ok := drv.(retirer); ok && known {
 		err := r.Retire(ctx, volume, at)

@@ -133,7 +133,7 @@ func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
 			n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","volumes":["`+volume+`"]}`)
 		}
 		l, noted, at := n.Member.Leftovers, volume+"@rep_100-0_1", storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
-		testutil.Must(t, l.Add(100, noted))
+		testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
 		l.LeftAt(noted, at)
 		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 		got := testutil.Value(drv.(storage.Replicator).Lineage(t.Context(), volume))(t)
@@ -143,19 +143,43 @@ func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
 	}
 }
 
-func TestAVolumeThatReusesTheNameOfAnOldTPMStateIsKept(t *testing.T) {
-	for _, reused := range []bool{false, true} {
-		n := agenttest.NewNode(t)
-		dir := n.Storage("all", "\tshared 1\n")
-		volume := n.Allocate("all", 100)
-		testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{{Volume: volume, State: true}}, false))
-		if reused {
-			testutil.Must(t, os.RemoveAll(filepath.Join(dir, "images", "100")))
-			n.Allocate("all", 100)
+func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
+	leave := func(x move.Disk) func(*agenttest.Node) string {
+		return func(n *agenttest.Node) string {
+			x.Volume = n.Allocate("all", 100)
+			testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{x}, false))
+			return x.Volume
 		}
-		testutil.Must(t, n.Member.Leftovers.Clear(t.Context(), 100, t.Logf))
-		if got := n.Volumes("all"); slices.Contains(got, volume) != reused {
-			t.Errorf("reused %t: got %q", reused, got)
+	}
+	arrive := func(n *agenttest.Node) string {
+		drv := testutil.Value(n.Member.Storages.Driver("all"))(t)
+		allocate := func(ctx context.Context) (storage.Volume, error) {
+			return drv.Allocate(ctx, storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20})
+		}
+		return testutil.Value(n.Member.Leftovers.Create(t.Context(), 100, drv, "all", allocate))(t).ID
+	}
+	for name, c := range map[string]struct {
+		options string
+		note    func(*agenttest.Node) string
+	}{
+		"shared TPM state": {"\tshared 1\n", leave(move.Disk{State: true})},
+		"local TPM state":  {"", leave(move.Disk{State: true})},
+		"source disk":      {"", leave(move.Disk{})},
+		"replicated disk":  {"", leave(move.Disk{Since: "rep_100-0_1"})},
+		"target disk":      {"", arrive},
+	} {
+		for _, reused := range []bool{false, true} {
+			n := agenttest.NewNode(t)
+			dir := n.Storage("all", c.options)
+			volume := c.note(n)
+			if reused {
+				testutil.Must(t, os.RemoveAll(filepath.Join(dir, "images", "100")))
+				n.Allocate("all", 100)
+			}
+			testutil.Must(t, n.Member.Leftovers.Clear(t.Context(), 100, t.Logf))
+			if got := n.Volumes("all"); slices.Contains(got, volume) != reused {
+				t.Errorf("%s, reused %t: got %q", name, reused, got)
+			}
 		}
 	}
 }

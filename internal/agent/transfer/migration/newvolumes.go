@@ -3,6 +3,7 @@ package migration
 import (
 	"context"
 	"errors"
+	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/protocol/move"
@@ -32,42 +33,52 @@ func (l *Leftovers) create(
 		ctx = storage.WithNaming(ctx, func(volume string) error {
 			taken := named
 			named = volume + "@" + leftNew
-			return errors.Join(l.remove(id, taken), l.add(id, named))
+			return l.replace(id, taken, named)
 		})
 	}
 	v, err := build(ctx)
 	if err == nil {
-		err = l.add(id, l.noteOf(ctx, move.Disk{Volume: v.ID, State: d.State}))
-	}
-	if err == nil {
-		err = l.remove(id, v.ID+"@"+leftNew)
+		err = l.replace(id, v.ID+"@"+leftNew, l.noteOf(ctx, move.Disk{Volume: v.ID, State: d.State}))
 	}
 	return v, errors.Join(err, l.remove(id, parts))
 }
 
-// noteOf is leftCopy. For the state of a TPM on shared storage, whose name a user may reuse while this node is down, it
-// appends "=" and the volume's identity.
+// noteOf is leftCopy with the volume's identity, if it has one: "VOLUME@[MOMENT]=IDENTITY". A user may reuse the name
+// before the cleanup runs.
 func (l *Leftovers) noteOf(ctx context.Context, x move.Disk) string {
-	if name, _, _ := strings.Cut(x.Volume, ":"); !x.State || !l.Storages.Shared(name) {
+	identity, _ := l.Storages.Identity(context.WithoutCancel(ctx), x.Volume) // isReplaced handles its absence
+	if identity == "" {
 		return leftCopy(x)
 	}
-	identity, _ := l.Storages.Identity(context.WithoutCancel(ctx), x.Volume) // without one, the volume is kept
-	return leftCopy(x) + "=" + identity
+	volume, moment := splitLeft(leftCopy(x))
+	return volume + "@" + moment + "=" + identity
 }
 
-// isNeededState reports whether a volume that was noted with leftState is in use, or another one of the same name.
-func (l *Leftovers) isNeededState(ctx context.Context, id model.VMID, volume, moment string) (bool, error) {
-	name, _, _ := strings.Cut(volume, ":")
-	if _, identity, known := strings.Cut(moment, "="); known || l.Storages.Shared(name) {
-		replaced, err := l.Storages.IsReplaced(ctx, volume, identity)
-		if replaced {
-			l.Log.Warn("keeping a volume that may only have the name of an old TPM state", "volume", volume)
-		}
-		if err != nil || replaced {
-			return replaced, err
-		}
+// splitLeft returns the volume and the moment of a note.
+func splitLeft(noted string) (volume, moment string) {
+	volume, moment, _ = strings.Cut(noted, "@")
+	moment, _, _ = strings.Cut(moment, "=")
+	return volume, moment
+}
+
+// isReplaced reports whether the volume of a note may be another one of the same name. If the note has no identity,
+// that is assumed on shared storage, where other nodes can reuse the name while this one is down.
+func (l *Leftovers) isReplaced(ctx context.Context, drv storage.Driver, noted string) (bool, error) {
+	volume, rest, _ := strings.Cut(noted, "@")
+	_, identity, known := strings.Cut(rest, "=")
+	if !known && !drv.Features().Shared {
+		return false, nil
 	}
-	return l.namedAnywhere(ctx, id, volume)
+	return l.Storages.IsReplaced(ctx, volume, identity)
+}
+
+// hasPlain reports whether a volume is noted for a guest, without a moment.
+func (l *Leftovers) hasPlain(id model.VMID, volume string) (bool, error) {
+	all, err := l.volumes(id)
+	return slices.ContainsFunc(all, func(noted string) bool {
+		v, moment := splitLeft(noted)
+		return v == volume && moment == ""
+	}), err
 }
 
 // isCreated reports whether a volume that was noted with leftNew may be from create. A replica is not.

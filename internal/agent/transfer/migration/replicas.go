@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
@@ -164,7 +163,11 @@ func (a *Target) adoptCopy(ctx context.Context, id model.VMID, x move.Disk) (str
 	if err := a.Leftovers.add(id, leftCopy(x)); err != nil {
 		return "", err
 	}
-	return x.Volume, a.Keeper.Own(ctx, x.Volume)
+	if err := a.Keeper.Own(ctx, x.Volume); err != nil {
+		return "", err
+	}
+	// Only now, because the promotion of an image can replace its file.
+	return x.Volume, a.Leftovers.replace(id, leftCopy(x), a.Leftovers.noteOf(ctx, x))
 }
 
 // copyRequest has a target take the copy of a disk for a guest that is off.
@@ -206,12 +209,6 @@ func (d *Source) hand(ctx context.Context, id model.VMID, target string, x move.
 	ctx, cancel := context.WithTimeout(ctx, replication.ReplicaTimeout)
 	defer cancel()
 	return peer.Call[string](ctx, d.Peers, target, adoptPath, copyRequest{id, x})
-}
-
-// splitLeft is the volume and the moment of what leftCopy noted.
-func splitLeft(noted string) (volume, snapshot string) {
-	volume, snapshot, _ = strings.Cut(noted, "@")
-	return volume, snapshot
 }
 
 func noteWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk) error {
