@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"slices"
 	"testing"
-
 )
 
 func TestAGuestWhoseNodeLosesPowerComesBackElsewhere(t *testing.T) {
