@@ -1,6 +1,10 @@
 package migrate
 
-import "time"
+import (
+	"time"
+
+	"sauh.dev/sauh/internal/core/qemubug"
+)
 
 // Config holds the knobs. Use Defaults.
 type Config struct {
@@ -48,6 +52,14 @@ type Stream struct {
 	MPTCP bool `json:"mptcp,omitempty"`
 	// Postcopy: the guest may go on at the target before all of its memory is there.
 	Postcopy bool `json:"postcopy,omitempty"`
+}
+
+// ForQEMU returns s as a source of version v can send it safely.
+func (s Stream) ForQEMU(v qemubug.Version) Stream {
+	if s.Secure && qemubug.ChannelTLSCrash.Affects(v) {
+		s.Channels, s.Compression = 0, ""
+	}
+	return s
 }
 
 // Defaults returns the knobs' usual values and their reasons.

@@ -99,6 +99,11 @@ var (
 		Effect: "hang until Ceph returns", Trigger: "a disk operation starts while Ceph is down",
 		Fixed: []Version{{10, 0, 4}, {10, 2, 0}}, Commit: "4af976ef39", Minor: true,
 	}
+	ChannelTLSCrash = &Defect{
+		Effect: "crash", Trigger: "an encrypted migration with several connections fails or is cancelled",
+		Since: Version{10, 0, 0}, Fixed: []Version{{10, 2, 0}}, Commit: "82f038d596",
+		Workaround: "encrypts memory on one connection, without compression",
+	}
 	PostcopyStuck = &Defect{
 		Effect: "unreported failure", Trigger: "a migration cannot switch to post-copy",
 		Since: Version{10, 0, 0}, // Sauh uses no post-copy on older versions
@@ -116,7 +121,7 @@ func All() []*Defect {
 	return []*Defect{
 		MirrorStartLoss, QCOW2Discard, QCOW2ZeroUnmap, QCOW2ZeroLoss, NFSStaleLength, NativeShortRead,
 		FUSEWrite, FUSEZeroLoss, IDEReset,
-		MirrorStartCrash, DrainAbort, GraphHang, PauseLosesInterrupt, URingStall, FirstLimitCrash,
+		ChannelTLSCrash, MirrorStartCrash, DrainAbort, GraphHang, PauseLosesInterrupt, URingStall, FirstLimitCrash,
 		SCSICancelHang, TrimHang, NFSHang, MirrorResetAbort, CephQueryHang, PostcopyStuck,
 	}
 }

@@ -149,7 +149,7 @@ func (d *document) phases(sec *section, loads []*result.Experiment) {
 		title: d.t("Data sent (MiB, logarithmic)", "Data terkirim (MiB, logaritmik)"), xName: d.t("round", "putaran"), curves: curves, log: true, whole: true,
 	})
 	sec.figure("rounds", d.t("Data sent in each round", "Data terkirim pada setiap putaran"), d.t(
-		"The same migrations, round by round, after compression. Round 1 is the first copy, and the last point includes stop "+
+		"The same migrations, round by round, as sent. Round 1 is the first copy, and the last point includes stop "+
 			"and copy. Rounds that were too short to measure separately share a point.",
 		"Migrasi yang sama, per putaran, setelah kompresi. Putaran 1 adalah salinan pertama, dan titik terakhir mencakup stop and "+
 			"copy. Putaran yang terlalu singkat untuk diukur sendiri digabung dalam satu titik."), c)

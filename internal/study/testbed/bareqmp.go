@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/protocol/move"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/study/journal"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -117,13 +118,17 @@ func (l *Lab) openMonitor(ctx context.Context, t *twin, node, endpoint string, i
 		return nil, fmt.Errorf("connect to %s on %s: %w", t.Name(), node, err)
 	}
 	limits := migrate.Defaults()
+	stream := limits.Stream.ForQEMU(qemubug.Version(c.Version()))
+	multifd := !insecure && stream.Channels > 0
 	params := map[string]any{"max-bandwidth": limits.Bandwidth, "downtime-limit": limits.Downtime.Milliseconds(), "tls-creds": ""}
 	if !insecure {
 		err = l.addKey(ctx, c, node, endpoint)
 		params["tls-creds"] = keyName
-		params["multifd-channels"], params["multifd-compression"] = limits.Stream.Channels, limits.Stream.Compression
 	}
-	capabilities := []map[string]any{{"capability": "events", "state": true}, {"capability": "multifd", "state": !insecure}}
+	if multifd {
+		params["multifd-channels"], params["multifd-compression"] = stream.Channels, stream.Compression
+	}
+	capabilities := []map[string]any{{"capability": "events", "state": true}, {"capability": "multifd", "state": multifd}}
 	err = cmp.Or(err, c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": capabilities}, nil),
 		c.Execute(ctx, "migrate-set-parameters", params, nil))
 	if err != nil {

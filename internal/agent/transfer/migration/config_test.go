@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -85,6 +86,7 @@ func TestPostcopyForAllKeepsNoGuestFromMovingThatCannotDoIt(t *testing.T) {
 	testutil.Must(t, err)
 	disks, to := []move.Disk{{Volume: "own:100/vm-100-disk-0.raw"}}, model.Node{QEMU: "10.0.2"}
 	usual := migrate.Defaults()
+	usual.Stream = usual.Stream.ForQEMU(p.Spec().QEMU)
 	usual.Disks = true
 	got, instead, err := moves.Settings(api.MigrateRequest{}, f, p, to, disks)
 	testutil.Must(t, err)
@@ -104,9 +106,42 @@ func TestPostcopyForAllKeepsNoGuestFromMovingThatCannotDoIt(t *testing.T) {
 	to.QEMU = "8.2.1"
 	got, instead, err = moves.Settings(api.MigrateRequest{}, f, p, to, nil)
 	testutil.Must(t, err)
-	if diff := cmp.Diff(migrate.Defaults(), got); diff != "" || !strings.Contains(instead, "WARN: convergence: using throttling instead of post-copy (set in datacenter.cfg): post-copy requires QEMU 10 or later on both nodes, but one has 8.2.1") {
+	usual.Disks = false
+	if diff := cmp.Diff(usual, got); diff != "" || !strings.Contains(instead, "WARN: convergence: using throttling instead of post-copy (set in datacenter.cfg): post-copy requires QEMU 10 or later on both nodes, but one has 8.2.1") {
 		t.Errorf("to an old QEMU; it is told %q\n%s", instead, diff)
 	}
 	_, _, err = moves.Settings(asked, f, p, to, nil)
 	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy requires QEMU 10 or later on both nodes, but one has 8.2.1; choose throttle or none")
+}
+
+func TestEncryptedMemoryUsesOneConnectionWhereSeveralCanCrashQEMU(t *testing.T) {
+	one := migrate.Stream{Secure: true}
+	for version, want := range map[string]migrate.Stream{
+		"": one, "10.0.2": one, "10.1.5": one, "7.2.19": migrate.Defaults().Stream, "10.2.0": migrate.Defaults().Stream,
+	} {
+		if got := migrate.Defaults().Stream.ForQEMU(qemubug.Parse(version)); got != want {
+			t.Errorf("QEMU %q: got %+v, want %+v", version, got, want)
+		}
+	}
+
+	n := agenttest.NewAPINode(t, 100)
+	n.AddRunningVM(agenttest.RunningSpec()) // on QEMU 10.0
+	moves, p := n.Member.MigrationSource, qemuvm.Of(n.Member.Processes.Get(100))
+	f := testutil.Value(moves.Files.Own(100))(t)
+	for _, c := range []struct {
+		r     api.MigrateRequest
+		want  migrate.Stream
+		warns bool
+	}{
+		{api.MigrateRequest{}, one, false},
+		{api.MigrateRequest{Compression: "none"}, one, false},
+		{api.MigrateRequest{Compression: "zstd"}, one, true},
+		{api.MigrateRequest{Channels: 4}, one, true},
+		{api.MigrateRequest{Channels: 4, Type: "insecure"}, migrate.Stream{Channels: 4}, false},
+	} {
+		got, warning, err := moves.Settings(c.r, f, p, model.Node{QEMU: "10.2.0"}, nil)
+		if err != nil || got.Stream != c.want || strings.HasPrefix(warning, "WARN: using one connection") != c.warns {
+			t.Errorf("%+v: got %+v, %q, %v", c.r, got.Stream, warning, err)
+		}
+	}
 }

@@ -416,7 +416,10 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to mo
 	if old == nil && to.QEMU != "" { // a node without one says so itself when it is asked
 		old = qemu.SupportsPostcopy(to.QEMU)
 	}
-	return moveConfig(r, f.Config, wanted, len(move.Written(along)) > 0, old)
+	how, instead, err = moveConfig(r, f.Config, wanted, len(move.Written(along)) > 0, old)
+	var overridden string
+	how.Stream, overridden = streamFor(how.Stream, r, p.Spec().QEMU)
+	return how, cmp.Or(overridden, instead), err // a request for channels rules out post-copy, so only one is set
 }
 
 func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM, target string, how migrate.Config, accepted acceptance, t *task.Task) error {
