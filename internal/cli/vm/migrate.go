@@ -107,8 +107,8 @@ func migrateFlags(cmd *cobra.Command, r *api.MigrateRequest) func() {
 	f.StringVar(&r.Network, "migration-network", "", "migration network, such as 10.10.3.0/24 (default: datacenter.cfg, or the cluster network)")
 	f.DurationVar(&r.Downtime, "downtime", 0, "initial downtime limit, such as 300ms (default: migrate_downtime, or 100ms)")
 	f.StringVar(&r.Convergence, "convergence", "", "strategy if the migration does not converge: throttle, postcopy or none (default throttle)")
-	f.IntVar(&r.Channels, "channels", 0, "number of additional parallel connections (default 2; none with post-copy or without encryption)")
-	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd for encrypted migrations, none with post-copy)")
+	f.IntVar(&r.Channels, "channels", 0, "number of additional parallel connections (default 2; none with post-copy or without encryption, and never with encryption on QEMU 10.0 or 10.1)")
+	f.StringVar(&r.Compression, "compression", "", "zstd or none (default zstd for encrypted migrations; none with post-copy, or with encryption on QEMU 10.0 or 10.1)")
 	multipath := f.Bool("multipath", false, "use both networks at once, which adds 200 ms of downtime (default: datacenter.cfg, or one network)")
 	return func() {
 		r.BandwidthKiB = limit()

@@ -151,7 +151,7 @@ func (d *document) phases(sec *section, loads []*result.Experiment) {
 	sec.figure("rounds", d.t("Data sent in each round", "Data terkirim pada setiap putaran"), d.t(
 		"The same migrations, round by round, as sent. Round 1 is the first copy, and the last point includes stop "+
 			"and copy. Rounds that were too short to measure separately share a point.",
-		"Migrasi yang sama, per putaran, setelah kompresi. Putaran 1 adalah salinan pertama, dan titik terakhir mencakup stop and "+
+		"Migrasi yang sama, per putaran, sebagaimana dikirim. Putaran 1 adalah salinan pertama, dan titik terakhir mencakup stop and "+
 			"copy. Putaran yang terlalu singkat untuk diukur sendiri digabung dalam satu titik."), c)
 }
 

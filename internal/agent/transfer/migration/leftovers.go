@@ -234,6 +234,9 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 	if replaced, err := l.isReplaced(ctx, drv, noted); err != nil {
 		return err
 	} else if replaced {
+		if own, err := isCreated(ctx, drv, volume); !own { // a replica needs no warning
+			return err
+		}
 		logf("WARN: keeping volume %s, because it may be another one of the same name; if it is not needed, run "+
 			"`sauh storage free %[1]s` on node %s", volume, l.Node)
 		return nil

@@ -3,9 +3,11 @@ package migration_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
@@ -194,5 +196,19 @@ func TestASharedTPMStateThatWasNotedWithoutAnIdentityIsKept(t *testing.T) {
 		if got := n.Volumes("all"); !slices.Contains(got, volume) {
 			t.Errorf("%s: got %q", note, got)
 		}
+	}
+}
+
+func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
+	const volume = "own:100/vm-100-disk-0.raw"
+	n := agenttest.NewNode(t)
+	n.Storage("own", "")
+	testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{{Volume: volume}}, false)) // it does not exist yet
+	n.Allocate("own", 100)
+	log := ""
+	logf := func(format string, args ...any) { log += fmt.Sprintf(format, args...) }
+	testutil.Must(t, n.Member.Leftovers.Clear(t.Context(), 100, logf))
+	if got := n.Volumes("own"); !slices.Contains(got, volume) || !strings.Contains(log, "sauh storage free "+volume) {
+		t.Errorf("got %q and the log %q", got, log)
 	}
 }

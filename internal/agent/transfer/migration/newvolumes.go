@@ -44,10 +44,10 @@ func (l *Leftovers) create(
 }
 
 // noteOf is leftCopy with the volume's identity, if it has one: "VOLUME@[MOMENT]=IDENTITY". A user may reuse the name
-// before the cleanup runs.
+// before the cleanup runs. If the lookup fails, IDENTITY is empty, and the volume is kept.
 func (l *Leftovers) noteOf(ctx context.Context, x move.Disk) string {
-	identity, _ := l.Storages.Identity(context.WithoutCancel(ctx), x.Volume) // isReplaced handles its absence
-	if identity == "" {
+	identity, err := l.Storages.Identity(context.WithoutCancel(ctx), x.Volume)
+	if identity == "" && err == nil {
 		return leftCopy(x)
 	}
 	volume, moment := splitLeft(leftCopy(x))
@@ -81,7 +81,7 @@ func (l *Leftovers) hasPlain(id model.VMID, volume string) (bool, error) {
 	}), err
 }
 
-// isCreated reports whether a volume that was noted with leftNew may be from create. A replica is not.
+// isCreated reports whether a volume may be from create, or from a user. A replica is not.
 func isCreated(ctx context.Context, drv storage.Driver, volume string) (bool, error) {
 	r, ok := drv.(storage.Replicator)
 	if !ok {
