@@ -3,11 +3,9 @@
 package labtest
 
 import (
-	"context"
 	"errors"
 	"regexp"
 	"strings"
-	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/core/units"
@@ -115,7 +113,7 @@ func (s *subject) migratePaused() {
 func (s *subject) migrateByPostcopy() {
 	s.renew()
 	s.Dirty(busy)
-	defer s.crawlAfterFirstPass()()
+	defer s.crawlAfterFirstPass(s.node)()
 	s.under(busyLoad, 0, func() {
 		s.must("migrate 100 --online --to %s --convergence postcopy --bwlimit 40000 --downtime 20ms", s.other)
 	})
@@ -125,32 +123,6 @@ func (s *subject) migrateByPostcopy() {
 	}
 	s.MustOnlyBeOn(s.other)
 	s.node, s.other = s.other, s.node
-}
-
-// crawlAfterFirstPass slows the next migration's pre-copy so much that it cannot converge, even if the guest gets little
-// CPU time.
-func (s *subject) crawlAfterFirstPass() (end func()) {
-	ctx, cancel := context.WithCancel(s.r.t.Context())
-	source, err := s.monitor(ctx, s.node)
-	testutil.Must(s.r.t, err)
-	events := source.Subscribe(ctx)
-	var watcher sync.WaitGroup
-	watcher.Go(func() {
-		passes := 0
-		for ev := range events {
-			if ev.Name != "MIGRATION_PASS" {
-				continue
-			}
-			if passes++; passes == 2 { // a failure shows as a migration without post-copy
-				_ = source.Execute(ctx, "migrate-set-parameters", map[string]int{"max-bandwidth": crawl << 10}, nil)
-			}
-		}
-	})
-	return func() {
-		cancel()
-		watcher.Wait()
-		_ = source.Close()
-	}
 }
 
 func (s *subject) migrateOffline() {

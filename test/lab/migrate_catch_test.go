@@ -3,12 +3,14 @@
 package labtest
 
 import (
+	"context"
 	"errors"
 	"fmt"
 	"math"
 	"os"
 	"strconv"
 	"strings"
+	"sync"
 	"syscall"
 	"time"
 
@@ -35,6 +37,7 @@ func (b blow) catch(g *guest) *migration {
 	switch b.phase {
 	case "postcopy": // with more left than goes over before the switch
 		g.DirtyOver(128, busy)
+		defer g.crawlAfterFirstPass("n1")()
 		how.Convergence, how.Downtime = "postcopy", 50*time.Millisecond
 	case "switchover": // with more left than the socket buffers hold
 		g.Dirty(busy)
@@ -68,6 +71,32 @@ func (b blow) catch(g *guest) *migration {
 	}
 	g.r.t.Logf("%s: the migration is in phase %s: %s", clock(), b.phase, b.fault)
 	return m
+}
+
+// crawlAfterFirstPass slows the next migration's pre-copy so much that it cannot converge, even if the guest gets little
+// CPU time.
+func (g *guest) crawlAfterFirstPass(node string) (end func()) {
+	ctx, cancel := context.WithCancel(g.r.t.Context())
+	source, err := g.monitor(ctx, node)
+	testutil.Must(g.r.t, err)
+	events := source.Subscribe(ctx)
+	var watcher sync.WaitGroup
+	watcher.Go(func() {
+		passes := 0
+		for ev := range events {
+			if ev.Name != "MIGRATION_PASS" {
+				continue
+			}
+			if passes++; passes == 2 { // a failure shows as a migration without post-copy
+				_ = source.Execute(ctx, "migrate-set-parameters", map[string]int{"max-bandwidth": crawl << 10}, nil)
+			}
+		}
+	})
+	return func() {
+		cancel()
+		watcher.Wait()
+		_ = source.Close()
+	}
 }
 
 // awaitData waits until the migration is in a phase and has transferred something.
