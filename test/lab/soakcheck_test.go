@@ -287,7 +287,8 @@ func (p *soakPart) removeUnidentifiedVolumes() {
 	kept := regexp.MustCompile(fmt.Sprintf(`keeping volume (\S+-%d-disk-\S+), because the restore ended before`, p.id))
 	for _, n := range p.r.names {
 		p.round.await("the restores on "+n+" are cleaned up", func() error {
-			if left := p.r.Shell(n, "ls /var/lib/sauh/restores | grep json || true"); left != "" {
+			// The directory does not exist before the node's first restore.
+			if left := p.r.Shell(n, "ls /var/lib/sauh/restores 2>/dev/null | grep json || true"); left != "" {
 				return errors.New(left)
 			}
 			return nil
