@@ -218,18 +218,20 @@ func greets(t *testing.T, s Spec) {
 	}
 }
 
+// ownNetwork is set in the environment of a test that has its own network namespace.
+const ownNetwork = "SAUH_TEST_NETWORK"
+
 // inNetwork runs the test once more, in a process with a network of its own, and returns true there.
 func inNetwork(t *testing.T) bool {
 	t.Helper()
-	const mark = "SAUH_TEST_NETWORK"
-	if os.Getenv(mark) != "" {
+	if os.Getenv(ownNetwork) != "" {
 		return true
 	}
 	if !testutil.Privileged() {
 		t.Skip("needs root to make a network")
 	}
 	again := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
-	again.Env = append(os.Environ(), mark+"=1")
+	again.Env = append(os.Environ(), ownNetwork+"=1")
 	again.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWNET}
 	out, err := again.CombinedOutput()
 	if t.Logf("%s", out); err != nil {
@@ -241,6 +243,12 @@ func inNetwork(t *testing.T) bool {
 // networkOf makes what the cards of s are connected to.
 func networkOf(t *testing.T, s Spec) {
 	t.Helper()
+	if !slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Tap != "" }) {
+		return
+	}
+	if os.Getenv(ownNetwork) == "" {
+		t.Fatal("this would change the host's network: call inNetwork first")
+	}
 	ip := func(args ...string) {
 		t.Helper()
 		if out, err := exec.Command("ip", args...).CombinedOutput(); err != nil {
