@@ -225,6 +225,7 @@ const ownNetwork = "SAUH_TEST_NETWORK"
 func inNetwork(t *testing.T) bool {
 	t.Helper()
 	if os.Getenv(ownNetwork) != "" {
+		testutil.Must(t, exec.CommandContext(t.Context(), "ip", "link", "set", "lo", "up").Run())
 		return true
 	}
 	if !testutil.Privileged() {
@@ -255,7 +256,6 @@ func networkOf(t *testing.T, s Spec) {
 			t.Fatalf("ip %v: %v %s", args, err, out)
 		}
 	}
-	ip("link", "set", "lo", "up")
 	if _, err := net.InterfaceByName("vmbr0"); err != nil {
 		ip("link", "add", "vmbr0", "type", "bridge")
 	}
