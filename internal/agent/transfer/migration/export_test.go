@@ -20,6 +20,10 @@ func (a *Target) Allocate(ctx context.Context, id model.VMID, disks []move.Disk,
 	return a.allocate(ctx, id, disks, content)
 }
 
+func (a *Target) AdoptCopy(ctx context.Context, id model.VMID, x move.Disk) (string, error) {
+	return a.adoptCopy(ctx, id, x)
+}
+
 func (a *Target) CatchUp(p *qemuvm.VM) { a.catchUp(p) }
 
 func (a *Target) Check(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {

@@ -212,3 +212,36 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 		t.Errorf("got %q and the log %q", got, log)
 	}
 }
+
+// withReplica is withVolume with a replica, which is at the sync that the disk names.
+func withReplica(t *testing.T) (n *agenttest.Node, drv storage.Driver, disk move.Disk) {
+	n, drv, volume := withVolume(t)
+	l, at := n.Member.Leftovers, storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
+	testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
+	l.LeftAt(volume+"@rep_100-0_1", at)
+	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+	return n, drv, move.Disk{Volume: volume, Since: at.Snapshot}
+}
+
+func TestAVolumeThatReusesTheNameOfAPromotedReplicaIsKept(t *testing.T) {
+	n, drv, disk := withReplica(t)
+	testutil.Value(n.Member.MigrationTarget.AdoptCopy(t.Context(), 100, disk))(t)
+	testutil.Must(t, drv.Delete(t.Context(), disk.Volume))
+	if reused := n.Allocate("own", 100); reused != disk.Volume {
+		t.Fatalf("the new volume is %s, want %s", reused, disk.Volume)
+	}
+	testutil.Must(t, n.Member.Leftovers.Clear(t.Context(), 100, t.Logf))
+	if got := n.Volumes("own"); !slices.Contains(got, disk.Volume) {
+		t.Errorf("got %q", got)
+	}
+}
+
+func TestAReplicaWithTheNameOfALeftoverIsKeptWithoutAWarning(t *testing.T) {
+	n, _, disk := withReplica(t)
+	testutil.Must(t, n.Member.Leftovers.Add(100, disk.Volume+"@=another"))
+	logf := func(format string, args ...any) { t.Errorf("logged: "+format, args...) }
+	testutil.Must(t, n.Member.Leftovers.Clear(t.Context(), 100, logf))
+	if got := n.Volumes("own"); !slices.Contains(got, disk.Volume) {
+		t.Errorf("got %q", got)
+	}
+}
