@@ -37,7 +37,7 @@ func TestCutOwnersOnCephNeverWriteAgain(t *testing.T) {
 	r.Must("n1", "vm disk move 158 virtio0 --delete --storage nas")
 }
 
-// The server takes whatever arrives, so the node is reset at the end of its lease; and when it has lost the server alone, its kernel forgets what the guest had written.
+// The server accepts every write that arrives, so only the guard's block of the old QEMU's sockets protects the disk.
 func TestCutOwnersOnNFSNeverWriteAgain(t *testing.T) {
 	r := open(t)
 	st := r.Cluster("n1")
@@ -46,11 +46,8 @@ func TestCutOwnersOnNFSNeverWriteAgain(t *testing.T) {
 	g := r.Guest(159).On(owner)
 	r.Must("n1", "vm disk move 159 virtio0 --delete --storage vms")
 	g.Protected().losesPath("2049")
-	resets := len(r.Node(owner).Resets)
 	g.On(owner).Protected().cutOff()
-	if len(r.Node(owner).Resets) == resets {
-		t.Errorf("%s was not reset", owner)
-	}
+	g.On(owner).Protected().mustSendNothingAfterTakeover("2049")
 	r.Must("n1", "ha remove vm:159")
 	r.Must("n1", "vm disk move 159 virtio0 --delete --storage nas")
 }

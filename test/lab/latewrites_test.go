@@ -1,0 +1,77 @@
+//go:build room
+
+package labtest
+
+import (
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// connections lists the guest's established TCP connections on a node as elements of an nftables set (source port,
+// destination address and port), and adds up the bytes that wait in them.
+func (g *guest) connections(node string) (elements []string, queued int) {
+	g.r.t.Helper()
+	socket := regexp.MustCompile(`(?m)^ESTAB +\d+ +(\d+) +\S+:(\d+) +(\S+):(\d+) .*cgroup:/sauh/guests/` + g.id.String())
+	for _, m := range socket.FindAllStringSubmatch(g.r.Shell(node, "ss -HOtne"), -1) {
+		n, _ := strconv.Atoi(m[1])
+		elements, queued = append(elements, strings.Join(m[2:], " . ")), queued+n
+	}
+	return elements, queued
+}
+
+// mustSendNothingAfterTakeover isolates the guest's node until the guest runs elsewhere. A storage may reject the old
+// QEMU's writes by itself, so it counts packets: with the storage's ports reachable again and the process still there,
+// none of its connections may reach any node, including its own. The switches drop the packets, because Linux soon
+// gives up a connection whose link has no carrier.
+func (g *guest) mustSendNothingAfterTakeover(ports string) {
+	r, t := g.r, g.r.t
+	t.Helper()
+	old, l := g.QEMU(), g.Ledger()
+	owner := old.node
+	nft := func(node, rules string) string { return r.Shell(node, "nft '"+rules+"'") }
+
+	// This keeps the next write in QEMU's socket even if it is for the node's own OSD.
+	nft(owner, "table inet stall { chain in { type filter hook input priority 0; "+
+		"iifname lo tcp dport { "+ports+" } drop; iifname lo tcp sport { "+ports+" } drop; }; }")
+	since := time.Now()
+	others := slices.DeleteFunc(slices.Clone(r.names), func(n string) bool { return n == owner })
+	testutil.Must(t, r.Partition(t.Context(), lab.Partition{Groups: [][]string{{owner}, others}}))
+	r.Logged(owner, guardUnit, since, "guest is now frozen")
+	g.MustStartElsewhere(owner, since)
+
+	held, queued := g.connections(owner)
+	if queued == 0 {
+		t.Fatalf("the old QEMU has nothing to send, so the test shows nothing: %v", held)
+	}
+	for _, n := range r.names {
+		nft(n, "table ip late { chain in { type filter hook input priority 1; ip saddr 10.10.2."+owner[1:]+
+			" tcp sport . ip daddr . tcp dport { "+strings.Join(held, ", ")+" } tcp flags & rst == 0 counter; }; }")
+	}
+	// Only the storage's traffic returns. The agent would learn that it was fenced, and have the old process killed.
+	nft(owner, "table inet path { chain out { type filter hook output priority 0; oifname lo accept; "+
+		"tcp dport { "+ports+" } accept; tcp sport { "+ports+" } accept; drop; }; }")
+	nft(owner, "delete table inet stall")
+	testutil.Must(t, r.Heal(t.Context()))
+	healed := time.Now()
+	g.MustAnswer(patience)
+	l.MustGoOn(patience)
+	r.waitOut(healed.Sub(since) + 5*time.Second) // TCP doubles its retransmission interval
+	nft(owner, "delete table inet path")
+	r.AllWell()
+	g.MustBeRidOf(old)
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+	r.mustNotHaveReset()
+	t.Logf("%d bytes were held back in %d connections", queued, len(held))
+	for _, n := range r.names {
+		if counted := nft(n, "list table ip late"); !strings.Contains(counted, "counter packets 0 ") {
+			t.Errorf("the old QEMU has reached %s:\n%s", n, counted)
+		}
+	}
+}
