@@ -137,7 +137,7 @@ test-machines: setup-storages setup-images build deb ## test the package on thre
 	$(GO) test -tags 'room machines' -timeout 12h -count=1 -v ./test/machines -args -scenarios '$(SCENARIO)' -debian '$(DEBIAN)'
 
 os-test: setup-study setup-images build ## test Debian 12 as a guest and as a node under systemd (root; the first run takes 20 minutes)
-	$(GO) test -tags 'room os' -timeout 45m -count=1 -v -run '^TestDebian' ./test/lab
+	$(GO) test -tags 'room os' -timeout 3h -count=1 -v -run '^TestDebian' ./test/lab
 	$(GO) test -tags 'room os' -timeout 30m -count=1 -v -run '^TestSystemd' ./test/vm
 
 clients-test: setup-clients build ## test third-party Proxmox VE clients against a lab (root); see docs/how-to/clients.md

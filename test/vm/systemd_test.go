@@ -24,6 +24,7 @@ echo '{"node":"n1","mgmt":"10.9.1.1","cluster":"10.9.2.1","bridge":"vmbr0"}' > /
 printf '[Service]\nExecStart=\nExecStart=/usr/local/bin/sauh guard --watchdog none\n' > /etc/systemd/system/sauh-guard.service.d/watchdog.conf
 systemctl daemon-reload
 systemctl enable --now sauh-guard sauh-agent sauh-drain
+for i in $(seq 600); do test -S /run/sauh/api.sock && break; sleep 1; done
 sauh cluster create demo
 cat > /usr/local/bin/said <<'END'
 echo "$1 units:" $(systemctl is-active sauh-guard sauh-agent sauh-drain)
