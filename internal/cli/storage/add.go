@@ -59,9 +59,10 @@ func storageTypes() map[string]storageType {
 		},
 		"nfs": {
 			"Add an NFS storage, mounted automatically on every node",
-			"Guests stall while the server is unreachable and continue when it returns. An isolated node is\n" +
-				"reset, because writes queued in its kernel could still reach the server. If a node's kernel cannot\n" +
-				"mount the export, QEMU accesses the images directly, which requires NFSv3.",
+			"Guests stall while the server is unreachable and continue when it returns. An isolated node with\n" +
+				"HA-managed guests on the mount is reset, because writes queued in its kernel could still reach the\n" +
+				"server. If a node's kernel cannot mount the export, QEMU accesses the images directly, which\n" +
+				"requires NFSv3. Such guests are frozen and their connections blocked instead.",
 			"sauh storage add nfs nas --server 10.0.0.9 --export /srv/vms",
 			append([]storageFlag{
 				{name: "server", help: "server name or address", need: true},
