@@ -136,9 +136,9 @@ room: build ## run the lab areas of test-full that take minutes each (root)
 test-machines: setup-storages setup-images build deb ## test the package on three emulated machines with KVM (root; over an hour); SCENARIO=kvm,bond DEBIAN=13
 	$(GO) test -tags 'room machines' -timeout 12h -count=1 -v ./test/machines -args -scenarios '$(SCENARIO)' -debian '$(DEBIAN)'
 
-os-test: setup-study setup-images build ## test Debian 12 as a guest and as a node under systemd (root; the first run takes 20 minutes)
+os-test: setup-study setup-images build ## test Debian 12 as a guest and as a node under systemd (root; the first run builds its images)
 	$(GO) test -tags 'room os' -timeout 3h -count=1 -v -run '^TestDebian' ./test/lab
-	$(GO) test -tags 'room os' -timeout 30m -count=1 -v -run '^TestSystemd' ./test/vm
+	$(GO) test -tags 'room os' -timeout 1h -count=1 -v -run '^TestSystemd' ./test/vm
 
 clients-test: setup-clients build ## test third-party Proxmox VE clients against a lab (root); see docs/how-to/clients.md
 	$(GO) test -tags 'room clients' -timeout 30m -count=1 -v -run '^TestOthersClients' ./test/lab

@@ -52,6 +52,18 @@ func TestCutOwnersOnNFSNeverWriteAgain(t *testing.T) {
 	r.Must("n1", "vm disk move 159 virtio0 --delete --storage nas")
 }
 
+// The guard cannot block what the kernel writes to a mounted storage, so it resets the node.
+func TestCutOwnersOnAMountWithLateWritesAreResetBeforeTheTakeover(t *testing.T) {
+	r := open(t)
+	r.Must("n1", "storage set nas --late-writes yes")
+	g := r.Guest(100).On("n2").Protected()
+	g.cutOff()
+	resets, successor := r.Node("n2").Resets, g.QEMU()
+	if len(resets) != 1 || !resets[0].At.Before(successor.started) {
+		t.Errorf("got the resets %+v, want one before %v started", resets, &successor)
+	}
+}
+
 // Here the owner has its own disk, which goes on until its lease is over. It is not the guest's any more.
 func TestCutOwnersOnZFSNeverWriteAgain(t *testing.T) {
 	r := open(t)

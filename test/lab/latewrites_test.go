@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"fmt"
 	"regexp"
 	"slices"
 	"strconv"
@@ -35,8 +36,23 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 	old, l := g.QEMU(), g.Ledger()
 	owner := old.node
 	nft := func(node, rules string) string { return r.Shell(node, "nft '"+rules+"'") }
+	onArrival := func(table string, connections []string, action string) {
+		for _, n := range r.names {
+			nft(n, "table ip "+table+" { chain in { type filter hook input priority 1; ip saddr 10.10.2."+owner[1:]+
+				" tcp sport . ip daddr . tcp dport { "+strings.Join(connections, ", ")+" } "+action+"; }; }")
+		}
+	}
 
-	// This keeps the next write in QEMU's socket even if it is for the node's own OSD.
+	// Replies still arrive, so the guest completes its current request, and the next one stays in QEMU's socket.
+	held, _ := g.connections(owner)
+	onArrival("hold", held, "drop")
+	r.Eventually("a request waits in QEMU's socket", patience, func() error {
+		if all, queued := g.connections(owner); queued == 0 {
+			return fmt.Errorf("nothing waits in %v", all)
+		}
+		return nil
+	})
+	// New connections to the node's own OSD must not deliver it either.
 	nft(owner, "table inet stall { chain in { type filter hook input priority 0; "+
 		"iifname lo tcp dport { "+ports+" } drop; iifname lo tcp sport { "+ports+" } drop; }; }")
 	since := time.Now()
@@ -49,9 +65,9 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 	if queued == 0 {
 		t.Fatalf("the old QEMU has nothing to send, so the test shows nothing: %v", held)
 	}
+	onArrival("late", held, "tcp flags & rst == 0 counter")
 	for _, n := range r.names {
-		nft(n, "table ip late { chain in { type filter hook input priority 1; ip saddr 10.10.2."+owner[1:]+
-			" tcp sport . ip daddr . tcp dport { "+strings.Join(held, ", ")+" } tcp flags & rst == 0 counter; }; }")
+		nft(n, "delete table ip hold")
 	}
 	// Only the storage's traffic returns. The agent would learn that it was fenced, and have the old process killed.
 	nft(owner, "table inet path { chain out { type filter hook output priority 0; oifname lo accept; "+
