@@ -48,8 +48,8 @@ func storageTypes() map[string]storageType {
 		"dir": {
 			"Add a directory storage",
 			"A shared directory must be available at the same path on every node. With --late-writes yes (the\n" +
-				"default for shared directories), an isolated node is reset, because writes queued in its kernel\n" +
-				"could still reach the storage.",
+				"default for shared directories), an isolated node with HA-managed guests on it is reset, because\n" +
+				"writes queued in its kernel could still reach the storage.",
 			"sauh storage add dir nas --path /mnt/nas --shared --late-writes no",
 			append([]storageFlag{
 				{name: "path", help: "directory path; created if it is missing", need: true},
@@ -62,7 +62,8 @@ func storageTypes() map[string]storageType {
 			"Guests stall while the server is unreachable and continue when it returns. An isolated node with\n" +
 				"HA-managed guests on the mount is reset, because writes queued in its kernel could still reach the\n" +
 				"server. If a node's kernel cannot mount the export, QEMU accesses the images directly, which\n" +
-				"requires NFSv3. Such guests are frozen and their connections blocked instead.",
+				"requires NFSv3. With that client, an isolated node freezes its HA-managed guests and blocks\n" +
+				"their connections instead.",
 			"sauh storage add nfs nas --server 10.0.0.9 --export /srv/vms",
 			append([]storageFlag{
 				{name: "server", help: "server name or address", need: true},
