@@ -152,7 +152,7 @@ storage-break: build ## test hung nodes, moves between all storage types, Ceph l
 
 openzfs-test: setup build ## test the ZFS driver and a guest on OpenZFS in VMs (root; the first run builds OpenZFS: 30 minutes)
 	SAUH_OPENZFS=$$(scripts/openzfs.sh) && export SAUH_OPENZFS && \
-	$(GO) test -tags 'room openzfs' -timeout 30m -count=1 -v -run '^(TestTheZFSDriver|TestAGuestRunsFromZvols)' ./test/vm
+	$(GO) test -tags 'room openzfs' -timeout 6h -count=1 -v -run '^(TestTheZFSDriver|TestAGuestRunsFromZvols)' ./test/vm
 
 fuzz: setup-go ## fuzz every parser for FUZZ_SECONDS each (default: one minute)
 	scripts/fuzz.sh $(or $(FUZZ_SECONDS),60)

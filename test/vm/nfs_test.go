@@ -47,7 +47,7 @@ func compile(t *testing.T, args ...string) (program string) {
 const hostModules = "virtio_ring virtio_pci_modern_dev virtio_pci_legacy_dev virtio virtio_pci 9pnet 9pnet_virtio netfs fscache 9p "
 
 // hangGuard ends a machine that does not finish. It is no speed target.
-const hangGuard = 30 * time.Minute
+const hangGuard = 90 * time.Minute
 
 // passes boots a machine with so many processors whose init runs tests with args and says how they ended. It returns all that they said.
 func passes(t *testing.T, processors int, o image.DirectOptions, args ...string) (said string) {
