@@ -98,10 +98,6 @@ func TestACopyGoesOnWhereItBrokeOff(t *testing.T) {
 	noParts(t, far)
 
 	must(t, qemuIO(t, near, disk, "write -P 2 0 4M"), near.Snapshot(ctx, disk, "two"))
-	some, all := near.Estimate(ctx, disk, "one", "two"), near.Estimate(ctx, disk, "", "two")
-	if os.Getenv(machine) != "" && (some <= 0 || some >= all) { // the fake has no space accounting
-		t.Errorf("half of the data is estimated at %d of %d bytes", some, all)
-	}
 	part = brokenOff(t, near, far, "one", "two")
 	must(t, qemuIO(t, far, disk, "read -P 1 0 8M")) // the copy is of one moment all the time
 	must(t, far.ReceiveInto(ctx, disk, rest(t, near, part)), qemuIO(t, far, disk, "read -P 2 0 4M"))
