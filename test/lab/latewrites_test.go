@@ -45,6 +45,7 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 
 	// Replies still arrive, so the guest completes its current request, and the next one stays in QEMU's socket.
 	held, _ := g.connections(owner)
+	stalled := time.Now()
 	onArrival("hold", held, "drop")
 	r.Eventually("a request waits in QEMU's socket", patience, func() error {
 		if all, queued := g.connections(owner); queued == 0 {
@@ -77,7 +78,7 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 	healed := time.Now()
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
-	r.waitOut(healed.Sub(since) + 5*time.Second) // TCP doubles its retransmission interval
+	r.waitOut(healed.Sub(stalled) + 5*time.Second) // TCP doubles its retransmission interval
 	nft(owner, "delete table inet path")
 	r.AllWell()
 	g.MustBeRidOf(old)
