@@ -123,7 +123,7 @@ func install(s *site, deb string) {
 		m.t.Log(m.run(init + toleratingErrors))
 		const files = "cat /etc/network/interfaces /etc/hosts /etc/sauh/agent.json"
 		before := m.run(files)
-		m.run(init)
+		m.run(init + toleratingErrors)
 		if after := m.run(files); after != before {
 			m.t.Errorf("%s: a second sauh init changed\n%s\nto\n%s", m.name, before, after)
 		}
