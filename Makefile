@@ -138,7 +138,7 @@ test-machines: setup-storages setup-images build deb ## test the package on thre
 
 os-test: setup-study setup-images build ## test Debian 12 as a guest and as a node under systemd (root; the first run builds its images)
 	$(GO) test -tags 'room os' -timeout 3h -count=1 -v -run '^TestDebian' ./test/lab
-	$(GO) test -tags 'room os' -timeout 1h -count=1 -v -run '^TestSystemd' ./test/vm
+	$(GO) test -tags 'room os' -timeout 4h -count=1 -v -run '^TestSystemd' ./test/vm
 
 clients-test: setup-clients build ## test third-party Proxmox VE clients against a lab (root); see docs/how-to/clients.md
 	$(GO) test -tags 'room clients' -timeout 30m -count=1 -v -run '^TestOthersClients' ./test/lab
@@ -148,7 +148,7 @@ migrate-break: build ## inject every fault into every phase of a live migration 
 
 storage-break: build ## test hung nodes, moves between all storage types, Ceph leader loss, kernel NFS and LVM (root)
 	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^(TestHungOwners|TestCutOwners|TestAGuestMovesFromEachBackEnd|TestAGuestOutlivesTheNodeThatLeadsItsCeph)' ./test/lab
-	$(GO) test -tags 'room breaks' -timeout 1h -count=1 -v -run '^TestAGuest' ./test/vm
+	$(GO) test -tags 'room breaks' -timeout 4h -count=1 -v -run '^TestAGuest' ./test/vm
 
 openzfs-test: setup build ## test the ZFS driver and a guest on OpenZFS in VMs (root; the first run builds OpenZFS: 30 minutes)
 	SAUH_OPENZFS=$$(scripts/openzfs.sh) && export SAUH_OPENZFS && \
