@@ -5,6 +5,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 
 	"sauh.dev/sauh/internal/core/units"
@@ -19,6 +20,9 @@ func TestAnEstimateIsCloseToTheSizeOfItsStream(t *testing.T) {
 	// A block of one repeated byte fits into its block pointer, and then counts as neither written nor referenced.
 	data, file := make([]byte, 8*units.MiB), filepath.Join(t.TempDir(), "random")
 	_, err := rand.NewChaCha8([32]byte{}).Read(data)
+	for block := range slices.Chunk(data, 4096) { // so that the stream is larger than the compressed disk
+		clear(block[1024:])
+	}
 	must(t, err, os.WriteFile(file, data, 0o600))
 	must(t, qemuIO(t, d, disk, "write -s "+file+" 0 8M"), d.Snapshot(ctx, disk, "one"))
 	must(t, qemuIO(t, d, disk, "write -s "+file+" 4M 2M"), d.Snapshot(ctx, disk, "two"))
