@@ -123,15 +123,16 @@ func trialOrder(number int, together bool) []method {
 func (r *runner) migrateAll(ctx context.Context, g *testbed.Guest, load *workload, t *result.Trial) error {
 	var pair journal.Migration
 	defer r.recorder.Edit(func(run *journal.Run) { run.Migrations = append(run.Migrations, pair) })
-	bare := func(m *journal.Move, prioritized bool, downtime, total string) (err error) {
-		if r.noBaseline {
+	var twinErr error // a failed migration leaves the twin unable to migrate again
+	bare := func(m *journal.Move, prioritized bool, downtime, total string) error {
+		if r.noBaseline || twinErr != nil {
 			return nil
 		}
-		if *m, err = r.bed.MigrateTwin(ctx, r.experiment.Insecure, prioritized); err == nil {
+		if *m, twinErr = r.bed.MigrateTwin(ctx, r.experiment.Insecure, prioritized); twinErr == nil {
 			t.SetMS(downtime, m.Gap)
 			t.SetMS(total, m.Total())
 		}
-		return r.baselineError(ctx, err)
+		return r.baselineError(ctx, twinErr)
 	}
 	order := []method{bySauh}
 	if r.experiment.Baseline && !r.noBaseline {

@@ -24,7 +24,8 @@ import (
 
 // MigrateTwin migrates the twin with bare QMP commands: the target resumes the guest by itself. Bandwidth, downtime
 // limit, encryption and compression are Sauh's. With prioritized, so is the CPU priority of the target during the
-// switchover. The total time lasts from the start of the target's QEMU until the source's has exited.
+// switchover. If the guest dirties memory too fast for the limit, QEMU's auto-converge throttles it. The total time
+// lasts from the start of the target's QEMU until the source's has exited.
 func (b *Bed) MigrateTwin(ctx context.Context, insecure, prioritized bool) (journal.Move, error) {
 	t := b.twin
 	m := journal.Move{From: t.node, To: t.home, Begin: b.Now()}
@@ -121,6 +122,7 @@ func (l *Lab) openMonitor(ctx context.Context, t *twin, node, endpoint string, i
 	stream := limits.Stream.ForQEMU(qemubug.Version(c.Version()))
 	multifd := !insecure && stream.Channels > 0
 	params := map[string]any{"max-bandwidth": limits.Bandwidth, "downtime-limit": limits.Downtime.Milliseconds(), "tls-creds": ""}
+	params["throttle-trigger-threshold"] = throttlePercent
 	if !insecure {
 		err = l.addKey(ctx, c, node, endpoint)
 		params["tls-creds"] = keyName
@@ -128,7 +130,11 @@ func (l *Lab) openMonitor(ctx context.Context, t *twin, node, endpoint string, i
 	if multifd {
 		params["multifd-channels"], params["multifd-compression"] = stream.Channels, stream.Compression
 	}
-	capabilities := []map[string]any{{"capability": "events", "state": true}, {"capability": "multifd", "state": multifd}}
+	capabilities := []map[string]any{
+		{"capability": "events", "state": true},
+		{"capability": "multifd", "state": multifd},
+		{"capability": "auto-converge", "state": true},
+	}
 	err = cmp.Or(err, c.Execute(ctx, "migrate-set-capabilities", map[string]any{"capabilities": capabilities}, nil),
 		c.Execute(ctx, "migrate-set-parameters", params, nil))
 	if err != nil {
@@ -136,6 +142,9 @@ func (l *Lab) openMonitor(ctx context.Context, t *twin, node, endpoint string, i
 	}
 	return c, nil
 }
+
+// throttlePercent is the dirty rate, as a share of the throughput, up to which Sauh leaves a guest alone too.
+const throttlePercent = 90
 
 const keyName = "bare"
 
