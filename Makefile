@@ -109,8 +109,8 @@ bench: setup-go ## check the speed and memory targets (root; hours on an idle ma
 	@scripts/setup.sh bench
 	@$(RUNTESTS) -minutes '$(MINUTES)' bench '$(AREA)'
 
-figures: setup-go ## write the results of make study and make bench into the performance page; COMMIT= if not HEAD's
-	@$(GO) run ./scripts/figures '$(COMMIT)'
+figures: setup-go ## write the results of make study and make bench into the performance page; COMMIT= if not HEAD's, AREA=study,unit
+	@$(GO) run ./scripts/figures '$(COMMIT)' '$(AREA)'
 
 clean: ## remove bin/ and out/
 	rm -rf bin out

@@ -24,10 +24,14 @@ func list(title string, rows ...string) []string {
 }
 
 func marked(f figure.Figure) string {
-	if f.Missed {
+	switch {
+	case f.Name == kept:
+		return kept
+	case f.Missed:
 		return f.Result() + missed
+	default:
+		return f.Result()
 	}
-	return f.Result()
 }
 
 func listed(label string, f figure.Figure) string { return row(label, marked(f), f.Target) }
@@ -51,8 +55,15 @@ func (r *results) stats(from source, experiment, metric string) result.Stats {
 	return r.experiment(from, experiment, metric).Stats(metric)
 }
 
+func (r *results) medianFigure(from source, experiment, metric string) figure.Figure {
+	if r.omits(from.area) {
+		return figure.Figure{Name: kept}
+	}
+	return figure.Of(metric, r.stats(from, experiment, metric).Median, metricUnit(metric))
+}
+
 func (r *results) medianIn(from source, experiment, metric string) string {
-	return figure.Format(r.stats(from, experiment, metric).Median, metricUnit(metric))
+	return marked(r.medianFigure(from, experiment, metric))
 }
 
 func (r *results) median(experiment, metric string) string {
@@ -61,6 +72,9 @@ func (r *results) median(experiment, metric string) string {
 
 // spread is the median with the range.
 func (r *results) spread(experiment, metric string) string {
+	if r.omits(fullStudy().area) {
+		return kept
+	}
 	s := r.stats(fullStudy(), experiment, metric)
 	return fmt.Sprintf("%s %s (%s–%s)",
 		figure.Number(s.Median), metricUnit(metric), figure.Number(s.Min), figure.Number(s.Max))
@@ -82,7 +96,7 @@ func (r *results) ratio(from source, experiment, metric string) string {
 	baseline := map[string]string{result.DowntimeMS: result.TunedDowntimeMS, result.TotalMS: result.TunedTotalMS}[metric]
 	e := r.experiment(from, experiment, baseline)
 	if e == nil {
-		return ""
+		return kept
 	}
 	ratio := e.Ratio(metric)
 	if ratio == nil {
@@ -96,7 +110,7 @@ func (r *results) ratio(from source, experiment, metric string) string {
 func (r *results) criteria(storage string) (cells []string) {
 	s := r.study(fullStudy())
 	if s == nil {
-		return nil
+		return []string{kept}
 	}
 	for _, v := range s.Verdicts() {
 		for _, c := range v.Criteria {

@@ -31,7 +31,7 @@ func read(t *testing.T, path string) string {
 
 // lookups are those of the real page.
 func lookups(t *testing.T) []lookup {
-	r := newResults(t.TempDir(), commit)
+	r := newResults(t.TempDir(), commit, areaNames())
 	r.fill(read(t, root+pagePath))
 	return r.asked
 }
@@ -50,7 +50,8 @@ func TestThePageHasEachTableOnceAndNoOther(t *testing.T) {
 		got = append(got, m[1])
 	}
 	slices.Sort(got)
-	if want := slices.Sorted(maps.Keys(new(results).blocks())); !slices.Equal(got, want) {
+	want := append(slices.Collect(maps.Keys(new(results).blocks())), runBlock)
+	if slices.Sort(want); !slices.Equal(got, want) {
 		t.Errorf("the page has the markers %q, want %q", got, want)
 	}
 	if strings.Contains(block().ReplaceAllString(page, ""), "\n|") {
@@ -142,6 +143,7 @@ type run struct {
 	lines    map[string][]any // by area
 	records  map[string]string
 	revision string
+	areas    string // the value of AREA
 }
 
 func testHost() journal.Host {
@@ -155,7 +157,7 @@ func hostLine(h journal.Host) any { return map[string]any{"host": h} }
 
 // newRun gives each metric the values 10 to 17, and each figure the value 3.
 func newRun(asked []lookup, planned []*result.Experiment) *run {
-	r := &run{map[string]*result.Study{}, map[string][]any{}, map[string]string{}, commit}
+	r := &run{map[string]*result.Study{}, map[string][]any{}, map[string]string{}, commit, ""}
 	for _, from := range []source{fullStudy(), preset("migration"), preset("storage")} {
 		r.studies[from.dir] = &result.Study{
 			Format: result.Format, ID: "id", Settings: result.Settings{MemoryMiB: guestMiB},
@@ -216,7 +218,7 @@ func (r *run) generate(t *testing.T, page, commit string) (string, error) {
 	}
 	path := filepath.Join(out, "page.md")
 	testutil.Must(t, os.WriteFile(path, []byte(page), 0o644))
-	err := update(path, out, commit)
+	err := update(path, out, commit, r.areas)
 	return read(t, path), err
 }
 
@@ -235,8 +237,9 @@ func TestTheTablesShowTheLatestResultsAndMarkMissedTargets(t *testing.T) {
 	got, err := r.generate(t, page, commit[:7])
 	testutil.Must(t, err)
 	for _, want := range []string{
-		"from commit " + commit + ", on this host:\nSome CPU, 2 cores, 24 GiB, Debian 12, Linux 6.1.\n",
-		"failed a check: experiment `ksm`, area `unit`.\n\n",
+		"|---|\n| `study` (failed), `unit` (failed), `lab`, ",
+		"`backup` | " + commit + " | Some CPU, 2 cores, 24 GiB, Debian 12, Linux 6.1 |\n\n",
+		"minutes.\nA trial of `ksm` failed.\n\n",
 		"| 20,000 guests: median latency | 1.23 s **missed** | ≤ 60 ms |\n",
 		"| Restore of the archive | 3 ms = 1.5 × 2 ms | ≤ 2 × |\n",
 		"| `added` | a fault | 2.45 s | 3 | ≤ 4 s |\n",
@@ -284,11 +287,66 @@ func TestIncompleteOrMixedResultsAreRefused(t *testing.T) {
 			r.add("ha", figure.Figure{Name: "ha/x", Unmeasured: true})
 		},
 		"web.figures is damaged": func(r *run) { r.add("web", "text") },
+		`unknown area "ceph"`:    func(r *run) { r.areas = "unit,ceph" },
 	} {
 		r := newRun(asked, planned)
 		spoil(r)
 		if got, err := r.generate(t, page, commit); !strings.Contains(fmt.Sprint(err), want) || got != page {
 			t.Errorf("got %v, and the page changed: %v; want %q", err, got != page, want)
+		}
+	}
+}
+
+// Each row must come from exactly one area, or a partial update would show a figure under the wrong commit.
+func TestAPartialUpdateChangesOnlyTheRowsOfItsAreas(t *testing.T) {
+	asked, planned := lookups(t), plan(t)
+	first := newRun(asked, planned)
+	first.records["lab"] = `{"outcome": "failed", "finished": true}`
+	page := testutil.Value(first.generate(t, read(t, root+pagePath), commit))(t)
+	// Mark every generated figure, so that a row that is rewritten differs.
+	lines := strings.Split(page, "\n")
+	for i, line := range lines {
+		if strings.HasPrefix(line, "| ") && !strings.HasPrefix(lines[i+1], "|-") && !strings.Contains(line, commit) {
+			lines[i] += " old"
+		}
+	}
+	marked := strings.Join(lines, "\n")
+	writers := make([][]string, len(lines))
+	for _, area := range areaNames() {
+		first.areas = area
+		for i, line := range strings.Split(testutil.Value(first.generate(t, marked, commit))(t), "\n") {
+			if line != lines[i] {
+				writers[i] = append(writers[i], area)
+			}
+			if line != lines[i] && line+" old" != lines[i] {
+				t.Errorf("AREA=%s turns %q into %q", area, lines[i], line)
+			}
+		}
+	}
+	for i, line := range lines {
+		if strings.HasSuffix(line, "| old") && len(writers[i]) != 1 {
+			t.Errorf("%q is written by the areas %q, want one", line, writers[i])
+		}
+	}
+
+	later, host := newRun(asked, planned), testHost()
+	host.CPU, host.Commit = "Other CPU", "ba9876543210"
+	later.studies, later.revision, later.areas = nil, host.Commit, "web"
+	later.lines = map[string][]any{"web": append([]any{hostLine(host)}, later.lines["web"][1:]...)}
+	got := testutil.Value(later.generate(t, page, host.Commit))(t)
+	want := "| `study`, `unit`, `lab` (failed), `ha`, `stock`, `migration`, `storage`, `containers`, `backup` | " +
+		commit + " | Some CPU, 2 cores, 24 GiB, Debian 12, Linux 6.1 |\n" +
+		"| `web` | ba9876543210 | Other CPU, 2 cores, 24 GiB, Debian 12, Linux 6.1 |\n\n"
+	if !strings.Contains(got, want) {
+		t.Errorf("the page lacks\n%s\nin\n%s", want, got)
+	}
+	for want, spoiled := range map[string]string{
+		`new row "Peak memory"`:  strings.Replace(page, "| Peak memory |", "| Memory |", 1),
+		`"ksm" has a new column`: strings.Replace(page, "| Memory | Share |", "| Memory |", 1),
+		"lacks the area `ha`":    strings.Replace(page, " `ha`,", "", 1),
+	} {
+		if got, err := later.generate(t, spoiled, host.Commit); !strings.Contains(fmt.Sprint(err), want) || got != spoiled {
+			t.Errorf("got %v, and the page changed: %v; want %q", err, got != spoiled, want)
 		}
 	}
 }

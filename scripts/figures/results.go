@@ -16,16 +16,16 @@ import (
 
 // source is the output directory of a study or of one of its presets.
 type source struct {
-	dir string
+	area, dir string
 	// start starts or completes the run, and remedy replaces its results.
 	start, remedy string
 }
 
 func fullStudy() source {
-	return source{"study", "run sudo make study", "move it away and run sudo make study"}
+	return source{"study", "study", "run sudo make study", "move it away and run sudo make study"}
 }
 
-func preset(area string) source { return source{"bench-" + area, rerun(area), rerun(area)} }
+func preset(area string) source { return source{area, "bench-" + area, rerun(area), rerun(area)} }
 
 func rerun(area string) string { return "run sudo make bench AREA=" + area }
 
@@ -33,12 +33,13 @@ func rerun(area string) string { return "run sudo make bench AREA=" + area }
 // attempt names everything that has to be measured again.
 type results struct {
 	out, commit string
+	selected    []string                 // the areas to read
 	studies     map[source]*result.Study // nil for one that is unusable
 	areas       map[string][]figure.Figure
 	// host is that of the first result, which is in hostFrom.
 	host     journal.Host
 	hostFrom string
-	// failed are the experiments and areas that failed.
+	// failed are the areas in which a test or a trial failed.
 	failed   []string
 	problems []string
 	// asked is what the tables have looked up, for the check that the runs can deliver it.
@@ -52,8 +53,11 @@ type lookup struct {
 	area, name         string
 }
 
-func newResults(out, commit string) *results {
-	return &results{out: out, commit: commit, studies: map[source]*result.Study{}, areas: map[string][]figure.Figure{}}
+func newResults(out, commit string, selected []string) *results {
+	return &results{
+		out: out, commit: commit, selected: selected,
+		studies: map[source]*result.Study{}, areas: map[string][]figure.Figure{},
+	}
 }
 
 func (r *results) problem(format string, args ...any) {
@@ -88,7 +92,7 @@ func (r *results) accept(path string, h journal.Host, remedy string) bool {
 const commitDigits = 12
 
 func (r *results) study(from source) *result.Study {
-	if s, read := r.studies[from]; read {
+	if s, read := r.studies[from]; read || r.omits(from.area) {
 		return s
 	}
 	r.studies[from] = nil
@@ -105,8 +109,8 @@ func (r *results) study(from source) *result.Study {
 	case len(s.WithStatus(result.Incomplete)) > 0:
 		r.problem("%s is incomplete: %s.", dir, from.start)
 	default:
-		for _, e := range s.WithStatus(result.Failed) {
-			r.failed = append(r.failed, "experiment `"+e.Name+"`")
+		if len(s.WithStatus(result.Failed)) > 0 {
+			r.failed = append(r.failed, from.area)
 		}
 		r.studies[from] = s
 	}
@@ -136,7 +140,7 @@ func (r *results) experiment(from source, name, metric string) *result.Experimen
 
 // area returns the latest of each figure of an area of `make bench`, in their first order, or nil if it is unusable.
 func (r *results) area(name string) []figure.Figure {
-	if all, read := r.areas[name]; read {
+	if all, read := r.areas[name]; read || r.omits(name) {
 		return all
 	}
 	r.areas[name] = nil
@@ -166,7 +170,7 @@ func (r *results) area(name string) []figure.Figure {
 		}
 	}
 	if record.Outcome != "passed" {
-		r.failed = append(r.failed, "area `"+name+"`")
+		r.failed = append(r.failed, name)
 	}
 	r.areas[name] = all
 	return all
@@ -216,5 +220,5 @@ func (r *results) figures(area, name string) (found []figure.Figure) {
 }
 
 func (r *results) figure(area, name string) figure.Figure {
-	return append(r.figures(area, name), figure.Figure{})[0]
+	return append(r.figures(area, name), figure.Figure{Name: kept})[0]
 }

@@ -12,7 +12,7 @@ import (
 // blocks returns, for the name in each marker of the page, the function that makes the lines after it.
 func (r *results) blocks() map[string]func() []string {
 	return map[string]func() []string{
-		runBlock: r.run, "verdict": r.verdict, "quorum": r.quorum, "recovery": r.recovery, "ha": r.ha,
+		"study": r.summary, "verdict": r.verdict, "quorum": r.quorum, "recovery": r.recovery, "ha": r.ha,
 		"availability": r.availability, "migration": r.migration, "baseline": r.baseline, "drain": r.drain,
 		"storage": r.storage, "disk sizes": r.diskSizes, "replication": r.replication, "backups": r.backups,
 		"containers": r.containers, "volumes": r.volumes, "api": r.api, "files": r.files, "store": r.store,
@@ -20,19 +20,16 @@ func (r *results) blocks() map[string]func() []string {
 	}
 }
 
-func (r *results) run() []string {
-	lines := []string{
-		fmt.Sprintf("All figures are from commit %s, on this host:", r.host.Commit), describe(r.host) + ".",
+func (r *results) summary() []string {
+	s := r.study(fullStudy())
+	if s == nil {
+		return []string{kept}
 	}
-	if s := r.study(fullStudy()); s != nil {
-		h := s.Environment.Host
-		lines = append(lines, fmt.Sprintf(
-			"Guests ran under QEMU %s with %s. The study's %d experiments took %.0f minutes.",
-			h.QEMU, strings.ToUpper(h.Accel), len(s.Experiments), s.Seconds/60))
-	}
-	// The tables do not show every target and condition.
-	if len(r.failed) > 0 {
-		lines = append(lines, "These missed a target or failed a check: "+strings.Join(r.failed, ", ")+".")
+	h := s.Environment.Host
+	lines := []string{fmt.Sprintf("Guests ran under QEMU %s with %s. The %d experiments took %.0f minutes.",
+		h.QEMU, strings.ToUpper(h.Accel), len(s.Experiments), s.Seconds/60)}
+	for _, e := range s.WithStatus(result.Failed) {
+		lines = append(lines, "A trial of `"+e.Name+"` failed.")
 	}
 	return lines
 }
@@ -83,6 +80,9 @@ func (r *results) availability() []string {
 }
 
 func (r *results) ha() []string {
+	if r.omits("ha") {
+		return []string{kept}
+	}
 	rows := header("Scenario", "Measurement", "Median", "n", "Target")
 	for _, f := range r.figures("ha", "ha/") {
 		name := "`" + strings.TrimPrefix(f.Name, "ha/") + "`"
@@ -122,11 +122,13 @@ func (r *results) baseline() []string {
 }
 
 func (r *results) drain() []string {
-	of := func(metric string) float64 { return r.stats(preset("migration"), "migration-drain", metric).Median }
-	gap := figure.Of("", of(result.DowntimeMS), "ms")
+	of := func(metric string) figure.Figure {
+		return r.medianFigure(preset("migration"), "migration-drain", metric)
+	}
+	gap := of(result.DowntimeMS)
 	return list("Measurement",
 		listed("Draining ten guests, three at a time, against one by one",
-			figure.Of("", of(result.TotalMS), "ms").Against(of(result.SingleMS)).AtMost(1)),
+			of(result.TotalMS).Against(of(result.SingleMS).Value).AtMost(1)),
 		listed("Longest downtime in the drain", gap.Want("< 1 s", gap.Value < result.DowntimeLimitMS)),
 		r.in("unit")("QEMU's pause with the ownership transaction, against without", "migration/pause"))
 }
@@ -195,6 +197,9 @@ func (r *results) backups() []string {
 }
 
 func (r *results) containers() []string {
+	if r.omits("containers") {
+		return []string{kept}
+	}
 	rows := header("Benchmark", "Measurement", "Result", "Target")
 	for _, f := range r.figures("containers", "containers/") {
 		rows = append(rows, row("`"+strings.Split(f.Name, "/")[1]+"`", f.What, marked(f), f.Target))
