@@ -40,7 +40,7 @@ func (s Source) converge(now time.Duration, p Pace) (Source, []Action) {
 	}
 	s.misses++
 	need := time.Duration(float64(p.Pause()) * margin)
-	if need <= s.Config.MaxDowntime && s.Downtime < s.Config.MaxDowntime {
+	if s.step == 0 && need <= s.Config.MaxDowntime && s.Downtime < s.Config.MaxDowntime {
 		steps := (need-s.Downtime)/s.Config.DowntimeStep + 1
 		return s.allow(min(s.Downtime+steps*s.Config.DowntimeStep, s.Config.MaxDowntime), p)
 	}
@@ -74,6 +74,8 @@ const (
 	lastPeriods = 6
 )
 
+// throttle leaves the downtime limit alone until the last step. QEMU pauses the guest as soon as its estimate fits the
+// limit, so a raised limit would be used in full, and exceeded if the throughput drops.
 func (s Source) throttle(now time.Duration, p Pace) (Source, []Action) {
 	switch steps := throttles(); {
 	case s.step > 0 && s.misses < throttlePeriods:
@@ -82,7 +84,7 @@ func (s Source) throttle(now time.Duration, p Pace) (Source, []Action) {
 		s.Throttle, s.misses = steps[s.step], 0
 		s.step++
 		actions := []Action{report("%s; throttling its vCPUs by %d %%", p, s.Throttle), SetThrottle{Percent: s.Throttle}}
-		if s.Downtime < s.Config.MaxDowntime {
+		if s.step == len(steps) && s.Downtime < s.Config.MaxDowntime {
 			s.Downtime = s.Config.MaxDowntime
 			actions = append(actions, SetDowntime{Downtime: s.Downtime})
 		}

@@ -167,6 +167,14 @@ func TestSourceDialogues(t *testing.T) {
 			{2300 * ms, Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100}, "precopy: SetDowntime{Downtime:400ms}"},
 			{2600 * ms, Progress{Round: 4, Sent: 4, Copied: 400, Remaining: 100}, "precopy:"},
 		},
+		"a throttled guest is throttled further before its pause grows": {
+			{1000 * ms, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 900}, "precopy:"},
+			{2000 * ms, Progress{Round: 2, Sent: 2, Copied: 200, Remaining: 100}, "precopy:"},
+			{3000 * ms, Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100}, "precopy: SetThrottle{Percent:20}"},
+			{3300 * ms, Progress{Round: 4, Sent: 4, Copied: 400, Remaining: 100}, "precopy:"},
+			{3600 * ms, Progress{Round: 5, Sent: 5, Copied: 500, Remaining: 100}, "precopy:"},
+			{3900 * ms, Progress{Round: 6, Sent: 6, Copied: 600, Remaining: 100}, "precopy: SetThrottle{Percent:40}"},
+		},
 		"a guest that writes too fast is slowed down, and then stays": slowedDown(),
 		"the first round takes as long as it needs": {
 			{1 * time.Second, Progress{Round: 1, Sent: 1, Remaining: 9000}, "precopy:"},
@@ -184,8 +192,8 @@ func TestSourceDialogues(t *testing.T) {
 func slowedDown() []talk {
 	d := []talk{{0, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 100}, "precopy:"}}
 	want := map[int]string{
-		3: " SetThrottle{Percent:20} SetDowntime{Downtime:500ms}", 6: " SetThrottle{Percent:40}", 9: " SetThrottle{Percent:60}",
-		12: " SetThrottle{Percent:80}", 15: " SetThrottle{Percent:95}",
+		3: " SetThrottle{Percent:20}", 6: " SetThrottle{Percent:40}", 9: " SetThrottle{Percent:60}",
+		12: " SetThrottle{Percent:80}", 15: " SetThrottle{Percent:95} SetDowntime{Downtime:500ms}",
 	}
 	for n := 2; n < 21; n++ {
 		p := Progress{Round: n, Sent: int64(n), Copied: int64(100 * n), Remaining: 100}

@@ -79,7 +79,7 @@ func TestALargeGuestThatConvergesOnASlowLinkIsLeftAlone(t *testing.T) {
 
 func TestALargeGuestThatDoesNotConvergeGetsItsPolicy(t *testing.T) {
 	for policy, want := range map[Policy][]string{
-		Throttle: {"SetThrottle{Percent:95}", "Brake", "Settle"},
+		Throttle: {"SetThrottle{Percent:95}", "SetDowntime{Downtime:500ms}", "Brake", "Settle"},
 		Postcopy: {"Split"},
 		Patience: {"SetDowntime{Downtime:500ms}", "Brake", "Settle"},
 	} {
