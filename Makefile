@@ -15,10 +15,11 @@ OWN_FLAGS := $(or $(GOFLAGS),$(shell PATH="$(PATH)" GOTOOLCHAIN=local $(GO) env 
 export GOFLAGS := $(strip $(SHARED_FLAGS) $(filter-out $(SHARED_FLAGS),$(OWN_FLAGS)))
 
 COMMIT  := $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
+DIRTY   := $(if $(shell git --no-optional-locks status --porcelain --untracked-files=no 2>/dev/null),-dirty)
 VERSION := $(shell cat VERSION)
 BIN     := bin
 PREFIX  ?= /usr/local
-LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)
+LDFLAGS := -s -w -X main.version=$(VERSION) -X main.commit=$(COMMIT)$(DIRTY)
 
 .PHONY: help build deb iso install uninstall web setup-web setup-browser demo study up down test test-full test-machines bench figures check fmt lint unit race sim soak lab-soak fuzz room os-test ha-measure node-measure size-measure api-measure address-measure clients-measure files-measure copies-measure migrate-break storage-break openzfs-test clients-test setup setup-storages setup-images setup-clients setup-file-restore setup-study setup-lint setup-go setup-lab setup-up setup-test setup-full clean
 

@@ -274,6 +274,9 @@ func TestIncompleteOrMixedResultsAreRefused(t *testing.T) {
 		"study is incomplete":                       func(r *run) { r.studies["study"].Find("ksm").Runs++ },
 		"lacks saved_mib of the experiment ksm":     func(r *run) { r.studies["study"].Find("ksm").Name = "other" },
 		"all four criteria on the storage dir":      func(r *run) { r.studies["study"].Environment.Storages = nil },
+		"bench-storage is from a build with uncommitted changes": func(r *run) {
+			r.studies["bench-storage"].Environment.Host.Commit += "-dirty"
+		},
 		"bench-storage is from another host": func(r *run) {
 			r.studies["bench-storage"].Environment.Host = other
 		},
@@ -348,5 +351,18 @@ func TestAPartialUpdateChangesOnlyTheRowsOfItsAreas(t *testing.T) {
 		if got, err := later.generate(t, spoiled, host.Commit); !strings.Contains(fmt.Sprint(err), want) || got != spoiled {
 			t.Errorf("got %v, and the page changed: %v; want %q", err, got != spoiled, want)
 		}
+	}
+}
+
+// A test of runtests checks that the manual has every area of `make bench`.
+func TestTheAreasAreThoseOfTheManual(t *testing.T) {
+	_, section, _ := strings.Cut(read(t, root+"docs/testing.md"), "\n## Benchmarks\n")
+	section, _, _ = strings.Cut(section, "\n## ")
+	want := []string{"study"}
+	for _, m := range regexp.MustCompile("(?m)^\\| `(\\w+)` \\|").FindAllStringSubmatch(section, -1) {
+		want = append(want, m[1])
+	}
+	if !slices.Equal(areaNames(), want) {
+		t.Errorf("got the areas %q, want %q", areaNames(), want)
 	}
 }

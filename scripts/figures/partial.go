@@ -30,7 +30,7 @@ func parseAreas(list string) ([]string, error) {
 
 func (r *results) omits(area string) bool { return !slices.Contains(r.selected, area) }
 
-// kept is the text of a cell, and the name of a figure, from an area that is omitted.
+// kept is the text of a cell, and the name of a figure, from an area that is omitted or lacks the result.
 const kept = "\x00"
 
 // headerLines is the number of lines before the rows of a table.

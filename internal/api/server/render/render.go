@@ -60,7 +60,7 @@ func Fingerprint(sum []byte) string { return strings.ReplaceAll(fmt.Sprintf("% X
 
 // RepoID is the commit in the form of Proxmox VE's repoid: hexadecimal, short.
 func RepoID(commit string) string {
-	id := strings.TrimLeft(commit, " ")
+	id := strings.TrimSuffix(strings.TrimLeft(commit, " "), "-dirty")
 	if len(id) > 16 {
 		id = id[:16]
 	}
