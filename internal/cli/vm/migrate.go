@@ -26,8 +26,8 @@ func vmMigrate(env noun) *cobra.Command {
 		Long: `Use --online to live-migrate a running guest. Its disks on non-shared storages are copied as well.
 Ctrl-C cancels the migration and leaves the guest on the source node.
 
-If the guest dirties memory faster than the network can transfer it, the allowed downtime is first
-raised slightly. After that, --convergence selects the strategy:
+If the guest dirties memory faster than the network can transfer it, the allowed downtime is raised,
+up to 500 ms. If the guest needs a longer pause, --convergence selects the strategy:
   throttle  Throttle the vCPUs, and abort if that does not help.
   postcopy  Resume on the target and fetch the rest there. A node failure then restarts the guest.
   none      Wait for a lower load, for up to 10 minutes or 5 times the first round, if longer.`,

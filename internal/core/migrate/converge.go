@@ -26,7 +26,8 @@ const slowRounds = 5
 
 // converge decides at the end of a period whether the copy will end, and takes the next measure if not.
 func (s Source) converge(now time.Duration, p Pace) (Source, []Action) {
-	if s.least == 0 || p.Left < s.least {
+	closer := s.least == 0 || p.Left < s.least
+	if closer {
 		s.least, s.gained = p.Left, now
 	}
 	if limit := max(s.Config.Limit, slowRounds*s.first); now-s.gained >= limit {
@@ -35,7 +36,10 @@ func (s Source) converge(now time.Duration, p Pace) (Source, []Action) {
 				"retry when it is less busy", limit.Round(time.Second), s.Downtime.Milliseconds(), p))
 	}
 	if p.Converges(s.Downtime) {
-		s.misses = 0
+		// A rest that shrinks and grows in turn must not hold up the remaining throttling steps.
+		if closer || s.step == 0 || s.step == len(throttles()) {
+			s.misses = 0
+		}
 		return s, nil
 	}
 	s.misses++
@@ -67,7 +71,7 @@ func (s Source) allow(d time.Duration, p Pace) (Source, []Action) {
 func throttles() []int { return []int{20, 40, 60, 80, 95} }
 
 const (
-	// throttlePeriods is how many periods in a row must fail to converge before the next step. QEMU takes two to
+	// throttlePeriods is how many periods must fail to converge before the next step. QEMU takes two to
 	// apply one.
 	throttlePeriods = 3
 	// lastPeriods is the same for giving up after the last step.

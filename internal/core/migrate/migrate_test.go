@@ -175,6 +175,16 @@ func TestSourceDialogues(t *testing.T) {
 			{3600 * ms, Progress{Round: 5, Sent: 5, Copied: 500, Remaining: 100}, "precopy:"},
 			{3900 * ms, Progress{Round: 6, Sent: 6, Copied: 600, Remaining: 100}, "precopy: SetThrottle{Percent:40}"},
 		},
+		"a rest that shrinks and grows in turn does not stop the throttling": {
+			{1000 * ms, Progress{Round: 1, Sent: 1, Copied: 100, Remaining: 900}, "precopy:"},
+			{2000 * ms, Progress{Round: 2, Sent: 2, Copied: 200, Remaining: 100}, "precopy:"},
+			{3000 * ms, Progress{Round: 3, Sent: 3, Copied: 300, Remaining: 100}, "precopy: SetThrottle{Percent:20}"},
+			{3200 * ms, Progress{Round: 4, Sent: 4, Copied: 400, Remaining: 150}, "precopy:"},
+			{3500 * ms, Progress{Round: 5, Sent: 5, Copied: 550, Remaining: 100}, "precopy:"},
+			{3700 * ms, Progress{Round: 6, Sent: 6, Copied: 650, Remaining: 150}, "precopy:"},
+			{4000 * ms, Progress{Round: 7, Sent: 7, Copied: 800, Remaining: 100}, "precopy:"},
+			{4200 * ms, Progress{Round: 8, Sent: 8, Copied: 900, Remaining: 150}, "precopy: SetThrottle{Percent:40}"},
+		},
 		"a guest that writes too fast is slowed down, and then stays": slowedDown(),
 		"the first round takes as long as it needs": {
 			{1 * time.Second, Progress{Round: 1, Sent: 1, Remaining: 9000}, "precopy:"},

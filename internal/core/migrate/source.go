@@ -30,7 +30,7 @@ type Source struct {
 	least  int64         // the smallest rest at the end of a period,
 	gained time.Duration // which was then
 	step   int           // how many of throttles were taken
-	misses int           // periods in a row since then that did not converge
+	misses int           // periods since then that did not converge; see converge
 	logged int           // the newest round that has a line in the log
 
 	mirror int64         // bytes of disks copied
