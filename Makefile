@@ -15,7 +15,7 @@ OWN_FLAGS := $(or $(GOFLAGS),$(shell PATH="$(PATH)" GOTOOLCHAIN=local $(GO) env 
 export GOFLAGS := $(strip $(SHARED_FLAGS) $(filter-out $(SHARED_FLAGS),$(OWN_FLAGS)))
 
 COMMIT  := $(shell git rev-parse --short=12 HEAD 2>/dev/null || echo unknown)
-DIRTY   := $(if $(shell git --no-optional-locks status --porcelain --untracked-files=no 2>/dev/null),-dirty)
+DIRTY   := $(if $(shell git --no-optional-locks status --porcelain 2>/dev/null),-dirty)
 VERSION := $(shell cat VERSION)
 BIN     := bin
 PREFIX  ?= /usr/local

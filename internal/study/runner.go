@@ -183,12 +183,9 @@ func (r *runner) openBed(ctx context.Context) (err error) {
 	if err != nil {
 		return fatal{err}
 	}
-	if before := r.study.Environment.Software(); before != "" && before != env.Software() {
-		env.Earlier = append(env.Earlier, before)
-	}
 	now := journal.DescribeHost(r.Version)
 	env.Host.Sauh, env.Host.Commit = now.Sauh, now.Commit
-	r.study.Environment = env
+	r.study.Environment = env.Continuing(r.study.Environment)
 	return nil
 }
 

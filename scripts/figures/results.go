@@ -77,7 +77,7 @@ func (r *results) accept(path string, h journal.Host, remedy string) bool {
 	case !strings.HasPrefix(h.Commit, r.commit[:min(len(r.commit), commitDigits)]):
 		r.problem("%s is from commit %s, not %s: %s, or set COMMIT.", path, h.Commit, r.commit, remedy)
 	case strings.HasSuffix(h.Commit, "-dirty"):
-		r.problem("%s is from a build with uncommitted changes: commit them, and %s.", path, remedy)
+		r.problem("%s is from a build with uncommitted changes: %s after a commit.", path, remedy)
 	case r.hostFrom == "":
 		r.host, r.hostFrom = h, path
 		return true

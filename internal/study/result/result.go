@@ -81,6 +81,18 @@ func (e Environment) Software() string {
 	return strings.Join(slices.Compact(slices.Sorted(slices.Values(all))), "; ")
 }
 
+// Continuing returns e, with the software of the previous part of the study in Earlier if it was different.
+func (e Environment) Continuing(previous Environment) Environment {
+	switch before := previous.Software(); {
+	case before == "":
+	case before != e.Software():
+		e.Earlier = append(e.Earlier, before)
+	case previous.Host.Commit != e.Host.Commit:
+		e.Earlier = append(e.Earlier, fmt.Sprintf("%s (%s)", before, previous.Host.Commit))
+	}
+	return e
+}
+
 // Node is a member of the cluster.
 type Node struct {
 	Name       string `json:"name"`
