@@ -112,7 +112,7 @@ async function measure(page: Page, count: number): Promise<Map<string, number[]>
   await repeat("list: scroll jump", (i) => jump(table.locator(".."), i));
 
   await repeat("tree: collapse or expand", () =>
-    timeToPaint(tree, "pointerup", () => tree.locator("button").first().click()),
+    timeToPaint(tree, "pointerup", () => tree.locator("button[aria-expanded]").first().click()),
   );
   await repeat("tree: keystroke", async (i) => {
     await tree.locator("a[tabindex='0']").evaluate((link) => link.focus({ preventScroll: true }));
