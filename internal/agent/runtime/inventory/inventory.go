@@ -99,7 +99,7 @@ func (v *Inventory) askStatuses(ctx context.Context, concern func(node string) b
 			}
 			mu.Lock()
 			defer mu.Unlock()
-			out[n.Name] = rows
+			out[n.Name] = slices.Clone(rows) // without the decoder's spare capacity
 		})
 	}
 	wg.Wait()
