@@ -148,6 +148,7 @@ func (v *Inventory) knownFiles() []*nodeFiles {
 
 // read fills f. Of files that are as they were the rows are taken from was.
 func (f *nodeFiles) read(files []state.Guest, was *nodeFiles) {
+	f.rows, f.revisions = make([]model.Guest, 0, len(files)), make([]int64, 0, len(files))
 	for _, file := range files {
 		i, same := slices.BinarySearchFunc(was.rows, file.ID, byID)
 		var row model.Guest
