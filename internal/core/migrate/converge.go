@@ -74,7 +74,7 @@ const (
 	// throttlePeriods is how many periods must fail to converge before the next step. QEMU takes two to
 	// apply one.
 	throttlePeriods = 3
-	// lastPeriods is the same for giving up after the last step.
+	// lastPeriods is how many periods in a row must fail to converge after the last step before the migration aborts.
 	lastPeriods = 6
 )
 
