@@ -112,10 +112,11 @@ func (c *haContainer) await(what, node string, ok func(api.HAResource) bool) {
 		if err != nil {
 			return err
 		}
-		if len(st.Services) != 1 || !ok(st.Services[0]) {
+		i := slices.IndexFunc(st.Services, func(s api.HAResource) bool { return s.SID == fmt.Sprint("ct:", c.id) })
+		if i < 0 || !ok(st.Services[i]) {
 			return fmt.Errorf("%+v", st.Services)
 		}
-		c.owner = st.Services[0].Node
+		c.owner = st.Services[i].Node
 		return nil
 	})
 }

@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"cmp"
 	"errors"
 	"math/rand/v2"
 	"strings"
@@ -57,9 +58,14 @@ func containerPowerCut(storage string) func(r *room) time.Duration {
 		}
 		st := r.Cluster("n1")
 		lost := r.otherThan(st.Manager, st.Leader)
-		if c.await("runs", "n1", func(s api.HAResource) bool { return s.Status == "started" }); c.owner != lost {
-			r.Must("n1", "ha migrate 150 --to "+lost)
-		}
+		// HA refuses or withdraws the move until the target has confirmed its access to a newly used storage.
+		r.Eventually("the container is on "+lost, patience, func() error {
+			if c.await("runs", "n1", func(s api.HAResource) bool { return s.Status == "started" }); c.owner == lost {
+				return nil
+			}
+			_, err := r.API("n1").HAMove(r.ctx(attempt), "ct:150", "migrate", lost)
+			return cmp.Or(err, errors.New("it is on "+c.owner))
+		})
 		c.mustRunOn(lost)
 		l := c.Ledger()
 		l.MustGoOn(patience)
