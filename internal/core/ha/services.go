@@ -236,7 +236,16 @@ func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 	case g.Lock != "":
 		return "the guest configuration is locked (" + g.Lock + ")", nil
 	}
-	return d.placing().planner.Check(g.SID(), c.Target)
+	refusal, with := d.placing().planner.Check(g.SID(), c.Target)
+	if refusal != "" {
+		return refusal, with
+	}
+	for _, sid := range append([]string{g.SID()}, with...) {
+		if o := d.placing().guests[sid]; o != nil && o.Node != c.Target && to.doubts(o) != "" {
+			return to.doubts(o) + "; retry shortly, or check the storage on " + c.Target, nil
+		}
+	}
+	return "", with
 }
 
 // along moves those that a rule keeps with g.

@@ -126,6 +126,46 @@ func TestNoGuestIsSentToANodeThatDoubtsThatItHasTheStorage(t *testing.T) {
 	s.is("vm:101 n2 started runs", "vm:102 n2 started runs", "vm:103 n2 started runs")
 }
 
+// An accepted request would stop the guest, and then be withdrawn.
+func TestARequestToMoveToANodeThatHasNotConfirmedTheStorageIsRefused(t *testing.T) {
+	const want = "n2 has not confirmed access to storage nas; retry shortly, or check the storage on n2"
+	for name, health := range map[string]ha.NodeHealth{
+		"in doubt":  {Doubt: []string{"nas"}},
+		"returning": {Lost: []string{"nas"}, Returning: []string{"nas"}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			s, relocate := onEach(t), ha.Command{Kind: ha.CommandRelocate, Target: "n2"}
+			s.store.set(model.HAHealthPrefix+"n2", health)
+			if got, _ := s.picture().Refusal(101, relocate); got != want {
+				t.Errorf("refusal %q, want %q", got, want)
+			}
+			s.asks(101, relocate)
+			s.run(second)
+			s.happened("refused vm:101: " + want)
+			s.regains("n2")
+			s.asks(101, relocate)
+			s.run(second)
+			s.happened("stop vm:101 on n1", "vm:101 n1→n2", "start vm:101 on n2")
+		})
+	}
+}
+
+func TestARequestIsRefusedIfTheTargetHasNotConfirmedThePartnersStorage(t *testing.T) {
+	s := newStage(t, "n1", "n2")
+	s.guest(100, "n1", pveconf.HAStarted)
+	s.guest(101, "n1", pveconf.HAStarted)
+	g := s.guests[100]
+	g.Storages = nil
+	s.guests[100] = g
+	s.ruled("resource-affinity: with\n\tresources vm:100,vm:101\n\taffinity positive\n")
+	s.run(5 * second)
+	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
+	s.log = nil
+	s.asks(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
+	s.run(second)
+	s.happened("refused vm:100: n2 has not confirmed access to storage nas; retry shortly, or check the storage on n2")
+}
+
 func TestGuestsGoToTheNodeThatAloneRegainsTheStorage(t *testing.T) {
 	s := onEach(t)
 	s.loses("nas", "n1", "n2", "n3")
