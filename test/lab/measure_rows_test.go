@@ -62,7 +62,10 @@ func (m *measurement) allRows() []row {
 		{"lease-cut-off-fast", "Links down, no BMC", whole, fast, 10, 9 * s, "", failoverAfter(cutOff, false)},
 		{"power-off-fast", "Power cut, BMC", whole, bmcFast, 10, 2 * s, "", failoverAfter(powerCut, false)},
 
-		{"faults", fmt.Sprintf("Slowest recovery in %d random faults, five nodes", faults), "one writer, " + whole, setup{nodes: 5}, 1, 0, "", nemesis},
+		{
+			"faults", fmt.Sprintf("%d random faults on five nodes; longest wait for the guests after one ends", faults),
+			"one writer, " + whole, setup{nodes: 5}, 1, 0, "", nemesis,
+		},
 		{"faults-bmc", "The same with BMCs", "one writer, " + whole, setup{nodes: 5, bmc: true}, 1, 0, "", nemesis},
 	}
 }
