@@ -64,7 +64,9 @@ func (m *measurement) allRows() []row {
 
 		{
 			"faults", fmt.Sprintf("%d random faults on five nodes; longest wait for the guests after one ends", faults),
-			"one writer, " + whole, setup{nodes: 5}, 1, 0, "", nemesis,
+			"one writer, " + whole,
+			setup{nodes: 5},
+			1, 0, "", nemesis,
 		},
 		{"faults-bmc", "The same with BMCs", "one writer, " + whole, setup{nodes: 5, bmc: true}, 1, 0, "", nemesis},
 	}
