@@ -33,12 +33,15 @@ func (p Picture) leaves(g Guest, storages []string, refused map[string]string) (
 	if storages != nil {
 		r.Storages = storages
 	}
-	r.Exclude = maps.Clone(pl.avoid)
-	maps.Copy(r.Exclude, refused)
-	r.Exclude[g.Node] = "the guest is leaving that node"
-	node, verdicts := pl.planner.Choose(r)
-	if node != "" {
-		return node, ""
+	var verdicts []place.Verdict
+	// A node that has not confirmed the guest's storages is the last resort: the migration checks them itself.
+	for _, avoid := range []map[string]string{pl.doubting(g), pl.avoid} {
+		r.Exclude = maps.Clone(avoid)
+		maps.Copy(r.Exclude, refused)
+		r.Exclude[g.Node] = "the guest is leaving that node"
+		if node, verdicts = pl.planner.Choose(r); node != "" {
+			return node, ""
+		}
 	}
 	var reasons []string
 	for _, v := range verdicts {

@@ -240,10 +240,8 @@ func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 	if refusal != "" {
 		return refusal, with
 	}
-	for _, sid := range append([]string{g.SID()}, with...) {
-		if o := d.placing().guests[sid]; o != nil && o.Node != c.Target && to.doubts(o) != "" {
-			return to.doubts(o) + "; retry shortly, or check the storage on " + c.Target, nil
-		}
+	if why := cmp.Or(to.doubts(g), d.doubtsPartner(to, g)); why != "" {
+		return why + "; retry shortly, or check the storage on " + c.Target, nil
 	}
 	return "", with
 }
@@ -312,7 +310,19 @@ func (d *decision) elsewhere(g *Guest, st StatusRecord) {
 	}
 	to := ""
 	if g.Local == "" && g.Lock == "" {
-		to, _ = d.placing().choose(*g, place.Request{Prefer: place.Next, Tried: next.Tried})
+		skip := slices.Clone(next.Tried)
+		for _, name := range d.names {
+			if d.doubtsPartner(d.nodes[name], g) != "" {
+				skip = append(skip, name)
+			}
+		}
+		to, _ = d.placing().choose(*g, place.Request{Prefer: place.Next, Tried: skip})
+		if to == "" || to == g.Node {
+			later, _ := d.placing().find(*g, place.Request{Prefer: place.Next, Tried: next.Tried})
+			if later != "" && later != g.Node {
+				next.Tried = st.Tried // no relocation is used up while that node confirms the storage
+			}
+		}
 	}
 	if to == "" || to == g.Node {
 		next.State, next.Target, next.Reason = StatusStarting, "",
@@ -529,6 +539,7 @@ func (d *decision) take(m place.Move) {
 	case busy || from == nil || to == nil || g.Node != m.From || !from.online(d.p) || !to.online(d.p):
 	case st.moving() && st.Node == g.Node || st.State != StatusStarted && st.State != StatusStarting:
 	case len(from.lostOf(g)) > 0 || len(to.lostOf(g)) > 0 || to.doubts(g) != "": // see flee
+	case d.doubtsPartner(to, g) != "": // the guest would arrive without its partners
 	case to.shun != "" || to.quarantined && from.leaving == "" && d.content(m):
 	case d.gaveUp(g, st) || exhausted(g, st) || d.patience(g, st):
 	case from.leaving == "" && (g.Lock != "" || d.entangled(m.SID)):

@@ -81,6 +81,25 @@ func (n *node) doubts(g *Guest) string {
 	return ""
 }
 
+// doubtsPartner returns why g must not be moved to the node yet, if a rule would take along a guest whose storage the
+// node has not confirmed; otherwise "".
+func (d *decision) doubtsPartner(to *node, g *Guest) string {
+	rules := d.view.Rules.Of(g.SID())
+	if rules == nil || len(to.Health.Doubt)+len(to.Health.Returning) == 0 {
+		return ""
+	}
+	for _, sid := range rules.Together {
+		o := d.placing().guests[sid]
+		if o == nil || o.Node == to.Name || to.doubts(o) == "" {
+			continue
+		}
+		if d.isHA(o.VMID) && o.movesTo(to.Name) && !d.placeGuest(o).Idle {
+			return to.doubts(o)
+		}
+	}
+	return ""
+}
+
 // hasLost is the sentence about it.
 func (n *node) hasLost(g *Guest) string {
 	return n.Name + " has lost access to storage " + strings.Join(n.lostOf(g), ", ")

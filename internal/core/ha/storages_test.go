@@ -2,6 +2,7 @@ package ha_test
 
 import (
 	"slices"
+	"strings"
 	"testing"
 	"time"
 
@@ -150,17 +151,73 @@ func TestARequestToMoveToANodeThatHasNotConfirmedTheStorageIsRefused(t *testing.
 	}
 }
 
-func TestARequestIsRefusedIfTheTargetHasNotConfirmedThePartnersStorage(t *testing.T) {
-	s := newStage(t, "n1", "n2")
+// partnersOnN1 runs two guests that a rule keeps together. n2 has not confirmed nas, which diskless does not use.
+func partnersOnN1(t *testing.T, diskless model.VMID, nodes ...string) *stage {
+	s := newStage(t, nodes...)
 	s.guest(100, "n1", pveconf.HAStarted)
 	s.guest(101, "n1", pveconf.HAStarted)
-	g := s.guests[100]
-	g.Storages = nil
-	s.guests[100] = g
+	s.edit(diskless, func(g *ha.Guest) { g.Storages = nil })
 	s.ruled("resource-affinity: with\n\tresources vm:100,vm:101\n\taffinity positive\n")
 	s.run(5 * second)
 	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
 	s.log = nil
+	return s
+}
+
+func TestAGuestThatFailsToStartSkipsANodeThatHasNotConfirmedThePartnersStorage(t *testing.T) {
+	s := partnersOnN1(t, 100, "n1", "n2", "n3")
+	s.config[100] = ha.Resource{MaxRestart: 0, MaxRelocate: 1}
+	s.fail = failStarts(100, 1)
+	delete(s.actor("n1").runs, 100)
+	s.run(30 * second)
+	s.is("vm:100 n3 started runs", "vm:101 n3 started runs")
+	if log := strings.Join(s.log, "\n"); strings.Contains(log, "n2") {
+		t.Errorf("n2 was tried:\n%s", log)
+	}
+}
+
+func TestWaitingForThePartnersStorageUsesUpNoRelocation(t *testing.T) {
+	s := partnersOnN1(t, 100, "n1", "n2")
+	s.config[100] = ha.Resource{MaxRestart: 0, MaxRelocate: 1}
+	s.fail = func(node string, a ha.Action) string {
+		if start, ok := a.(ha.Start); ok && start.VMID == 100 && node == "n1" {
+			return "no image"
+		}
+		return ""
+	}
+	delete(s.actor("n1").runs, 100)
+	s.run(time.Minute)
+	s.is("vm:100 n1 starting", "vm:101 n1 started runs")
+	s.regains("n2")
+	s.run(time.Minute)
+	s.is("vm:100 n2 started runs", "vm:101 n2 started runs")
+}
+
+func TestMaintenanceMovesPartnersOnlyWhenTheTargetHasConfirmedTheStoragesOfAll(t *testing.T) {
+	for _, diskless := range []model.VMID{100, 101} {
+		s := partnersOnN1(t, diskless, "n1", "n2")
+		s.maintain("n1", true)
+		s.run(30 * second)
+		s.is("vm:100 n1 started runs", "vm:101 n1 started runs")
+		s.regains("n2")
+		s.run(30 * second)
+		s.is("vm:100 n2 started runs", "vm:101 n2 started runs")
+	}
+}
+
+func TestADrainPrefersANodeThatHasConfirmedTheStorage(t *testing.T) {
+	s := onEach(t)
+	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
+	if node, why := s.picture().Leaves(101, nil); node != "n3" {
+		t.Errorf("it goes to %q: %s", node, why)
+	}
+	if node, why := s.picture().Leaves(101, map[string]string{"n3": "it is full"}); node != "n2" {
+		t.Errorf("without another node, it goes to %q: %s", node, why)
+	}
+}
+
+func TestARequestIsRefusedIfTheTargetHasNotConfirmedThePartnersStorage(t *testing.T) {
+	s := partnersOnN1(t, 100, "n1", "n2")
 	s.asks(100, ha.Command{Kind: ha.CommandRelocate, Target: "n2"})
 	s.run(second)
 	s.happened("refused vm:100: n2 has not confirmed access to storage nas; retry shortly, or check the storage on n2")
