@@ -25,3 +25,20 @@ func TestASlowCommandIsReportedWithTheTimeThatItHad(t *testing.T) {
 		t.Errorf("got %v, want ErrAway that matches %s", err, want)
 	}
 }
+
+func TestANegativeCapacityIsAskedForAgain(t *testing.T) {
+	for _, stats := range []string{`"stored":0,"max_avail":18446744023905140736`, `"stored":-4096,"max_avail":0`} {
+		program := filepath.Join(t.TempDir(), "ceph")
+		testutil.Must(t, os.WriteFile(program, []byte(`#!/bin/sh
+case "$*" in *"pool ls"*) echo '["rbd"]'; exit;; esac
+[ -e "$0.asked" ] && stats='"stored":1,"max_avail":2' || stats='`+stats+`'
+touch "$0.asked"
+echo '{"pools":[{"name":"rbd","stats":{'$stats'}}]}'
+`), 0o700))
+		t.Setenv("PATH", filepath.Dir(program)+":"+os.Getenv("PATH"))
+		got, err := testutil.Value(New(Config{Name: "fast", Pool: "rbd", Conf: os.DevNull}))(t).Capacity(t.Context())
+		if want := (storage.Capacity{Total: 3, Used: 1, Available: 2}); err != nil || got != want {
+			t.Errorf("after %s: got %+v, %v, want %+v", stats, got, err, want)
+		}
+	}
+}

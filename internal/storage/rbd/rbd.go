@@ -12,6 +12,7 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"math"
 	"regexp"
 	"slices"
 	"strings"
@@ -114,6 +115,8 @@ func (d *Driver) HasNoFiles() {}
 
 // Capacity is that of the pool: what its copies leave room for, or its quota.
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
+	ctx, cancel := context.WithTimeout(ctx, patience)
+	defer cancel()
 	for {
 		c, known, err := d.count(ctx)
 		if known || err != nil {
@@ -122,7 +125,7 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 		if err := d.hasPool(ctx); err != nil {
 			return c, err
 		}
-		select { // it is new, and Ceph's manager counts it in a moment
+		select { // Ceph's manager has valid figures in a moment
 		case <-ctx.Done():
 			return c, d.translate(ctx.Err())
 		case <-time.After(recount):
@@ -133,7 +136,7 @@ func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 // recount is the pause before a new pool is asked about again.
 const recount = 300 * time.Millisecond
 
-// count asks how much the pool has; known is false if Ceph's manager has not counted such a pool.
+// count asks how much the pool has; known is false if Ceph's manager has no valid figures for such a pool.
 func (d *Driver) count(ctx context.Context) (c storage.Capacity, known bool, err error) {
 	out, err := d.ceph(ctx, "df", "detail")
 	if err != nil {
@@ -144,8 +147,8 @@ func (d *Driver) count(ctx context.Context) (c storage.Capacity, known bool, err
 			Name  string
 			Stats struct {
 				Stored int64
-				Free   int64 `json:"max_avail"`
-				Quota  int64 `json:"quota_bytes"`
+				Free   uint64 `json:"max_avail"`
+				Quota  int64  `json:"quota_bytes"`
 			}
 		}
 	}
@@ -156,7 +159,12 @@ func (d *Driver) count(ctx context.Context) (c storage.Capacity, known bool, err
 		if p.Name != d.cfg.Pool {
 			continue
 		}
-		free := p.Stats.Free
+		// Ceph divides both by the share of replicas that are not degraded, which can be negative for a moment after
+		// an OSD has restarted. It prints max_avail as unsigned nevertheless.
+		if p.Stats.Free > math.MaxInt64 || p.Stats.Stored < 0 {
+			break
+		}
+		free := int64(p.Stats.Free)
 		if p.Stats.Quota > 0 {
 			free = max(0, min(free, p.Stats.Quota-p.Stats.Stored))
 		}
