@@ -350,7 +350,8 @@ func TestAJobTurnsRoundWhenTheLostNodeIsBack(t *testing.T) {
 			t.Errorf("settled %v: the target is %s, want %s", settled, jobs[0].Target, want)
 		}
 	}
-	if got := n.Get(model.ReplicationPrefix + "300-0"); got != "" {
+	got := n.Get(model.ReplicationPrefix + "300-0")
+	if got != string(state.MustJSON(model.ReplicationState{Source: "n1"})) {
 		t.Errorf("what n1 had copied is taken for what n2 has: %s", got)
 	}
 	n.Delete(model.NodePrefix + "n2")

@@ -166,7 +166,8 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 		return
 	}
 	f, err := mirror.Get[model.Failover](r.Mirror.Snapshot(), model.FailoverKey(job.Guest, s.Source))
-	if err != nil || f.Revision != 0 && (!f.Value.Settled || f.Value.To == r.Node && f.Value.Job == job.ID) {
+	byFailover := f.Value.To == r.Node && f.Value.Job == job.ID && !s.Migrating // the record can predate a migration
+	if err != nil || f.Revision != 0 && (!f.Value.Settled || byFailover) {
 		r.endMigrating(ctx, job)
 		return // the failover reverses it when the old disks are set aside
 	}
@@ -301,8 +302,12 @@ func ReverseJob(ctx context.Context, st store.Store, id, from, to string) error 
 	return reverseJob(ctx, st, id, from, to, nil)
 }
 
-// reverseJob also replaces the job's state; nil is none.
+// reverseJob also replaces the job's state; nil stands for one without a sync. That still names the source, so that
+// the job reverses again if the guest is already migrating back.
 func reverseJob(ctx context.Context, st store.Store, id, from, to string, next []byte) error {
+	if next == nil {
+		next = state.MustJSON(model.ReplicationState{Source: from})
+	}
 	return state.EditSectionsAnd(ctx, st, state.SectionEdit{
 		What: "reverse replication job " + id + " direction", Key: state.ReplicationCfgKey,
 		Check: func(_, file []byte) error { _, err := pveconf.ParseReplications(file); return err },

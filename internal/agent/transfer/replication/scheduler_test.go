@@ -11,6 +11,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/api"
@@ -143,6 +144,39 @@ func TestOnlyAnUnfinishedFailoverDelaysTheReversal(t *testing.T) {
 		if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, want) {
 			t.Errorf("settled %v: %s", settled, jobs)
 		}
+	}
+}
+
+// A failover's record lasts as long as the disks that it kept, and so can be older than a migration.
+func TestAFinishedFailoverToThisNodeDoesNotDelayTheReversalAfterAMigration(t *testing.T) {
+	for migrated, want := range map[bool]string{false: "target n1", true: "target n2"} {
+		n, _, k := agenttest.NewFailoverNode(t)
+		r := n.Member.Replication
+		s := r.State("300-0")
+		s.Migrating = migrated
+		n.Put(model.ReplicationPrefix+"300-0", string(state.MustJSON(s)))
+		arrived(n, k)
+		r.Peers = n.Receiver(func(w http.ResponseWriter, _ *http.Request) {
+			there := map[string]storage.Lineage{"tank:vm-300-disk-1": {Replica: true}}
+			_, _ = w.Write(state.MustJSON(peer.Response[map[string]storage.Lineage]{Data: there}))
+		})
+		finished := model.Failover{To: "n1", Job: "300-0", Settled: true}
+		n.Put(model.FailoverKey(300, "n2"), string(state.MustJSON(finished)))
+		due(n)
+		if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, want) {
+			t.Errorf("migrated %v: %s", migrated, jobs)
+		}
+	}
+}
+
+func TestAJobThatWasReversedDuringAMigrationBackReversesAgain(t *testing.T) {
+	n, _, k := agenttest.NewFailoverNode(t)
+	n.Put(state.ReplicationCfgKey, "local: 300-0\n\ttarget n2\n")
+	testutil.Must(t, replication.ReverseJob(t.Context(), n.Member.Replication.Store, "300-0", "n2", "n1"))
+	arrived(n, k)
+	due(n)
+	if jobs := n.Get(state.ReplicationCfgKey); !strings.Contains(jobs, "target n2") {
+		t.Errorf("the guest is on the target of its job: %s", jobs)
 	}
 }
 
