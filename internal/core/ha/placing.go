@@ -36,6 +36,10 @@ func (d *decision) placing() *placing {
 			d.place.guests[g.SID()] = g
 		}
 		d.place.exclude()
+		d.place.planner.Unready = func(sid, name string) bool {
+			n, g := d.nodes[name], d.place.guests[sid]
+			return n.shun != "" || n.doubts(g) != "" || d.doubtsPartner(n, g) != ""
+		}
 	}
 	return d.place
 }

@@ -205,6 +205,55 @@ func TestMaintenanceMovesPartnersOnlyWhenTheTargetHasConfirmedTheStoragesOfAll(t
 	}
 }
 
+func TestMaintenanceSkipsANodeThatHasNotConfirmedTheStorage(t *testing.T) {
+	s := onEach(t)
+	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
+	s.maintain("n1", true)
+	s.run(30 * second)
+	s.is("vm:101 n3 started runs", "vm:102 n2 started runs", "vm:103 n3 started runs")
+
+	for _, diskless := range []model.VMID{100, 101} {
+		s := partnersOnN1(t, diskless, "n1", "n2", "n3")
+		s.maintain("n1", true)
+		s.run(30 * second)
+		s.is("vm:100 n3 started runs", "vm:101 n3 started runs")
+	}
+}
+
+func TestPartnersThatWereSeparatedByADoubtAreReunited(t *testing.T) {
+	s := partnersOnN1(t, 100, "n1", "n2")
+	s.regains("n2")
+	s.run(second)
+	s.fail = func(_ string, a ha.Action) string {
+		if m, ok := a.(ha.Migrate); ok && m.VMID == 101 {
+			s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})
+			return "the storage is not responding"
+		}
+		return ""
+	}
+	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
+	s.run(time.Minute)
+	s.fail = nil
+	s.regains("n2")
+	s.run(5 * time.Minute)
+	if a, b := s.guests[100].Node, s.guests[101].Node; a != b {
+		t.Errorf("vm:100 is on %s, and vm:101 on %s:\n%s", a, b, strings.Join(s.log, "\n"))
+	}
+}
+
+func TestTheStorageOfAPartnerThatWouldNotFollowDoesNotDelayAMove(t *testing.T) {
+	for _, state := range []pveconf.HAState{pveconf.HAStopped, pveconf.HAIgnored} {
+		s := partnersOnN1(t, 100, "n1", "n2")
+		s.resources[101] = state
+		s.run(30 * second)
+		s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
+		s.run(30 * second)
+		if log := strings.Join(s.log, "\n"); !strings.Contains(log, "vm:100 n1→n2") {
+			t.Errorf("with a partner that is %s:\n%s", state, log)
+		}
+	}
+}
+
 func TestADrainPrefersANodeThatHasConfirmedTheStorage(t *testing.T) {
 	s := onEach(t)
 	s.store.set(model.HAHealthPrefix+"n2", ha.NodeHealth{Doubt: []string{"nas"}})

@@ -24,11 +24,30 @@ func (p *Planner) Evaluate() []Move {
 		if d.node < 0 || d.stay || d.node == g.node {
 			continue
 		}
+		joinsPartner := p.s.together[d.node] > 0
+		if !p.isOnline(g.node) && !joinsPartner && p.Unready != nil && p.Unready(g.sid, p.nodes[d.node].Name) {
+			d = p.preferReady(&q)
+		}
 		m := Move{SID: g.sid, From: g.Node, To: p.nodes[d.node].Name, Reason: p.because(&q, d), With: p.along(&q, d.node)}
 		p.Move(m.SID, m.To)
 		out = append(out, m)
 	}
 	return out
+}
+
+// preferReady decides again without the unready nodes. If no other node is eligible, the first decision stands.
+func (p *Planner) preferReady(q *query) decision {
+	q.exclude = make(map[string]string)
+	for _, n := range p.online {
+		if name := p.nodes[n].Name; p.Unready(q.sid, name) {
+			q.exclude[name] = "it is not ready for the guest"
+		}
+	}
+	if d := p.decide(q); d.node >= 0 && !d.stay {
+		return d
+	}
+	q.exclude = nil
+	return p.decide(q)
 }
 
 // sorted are the guests' indexes in the order of their names.

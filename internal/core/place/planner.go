@@ -11,6 +11,10 @@ import (
 
 // Planner is a cluster indexed for many questions, each answer counting for the next. It is not safe for concurrent use.
 type Planner struct {
+	// Unready, if set, reports that a node cannot accept a guest yet. [Planner.Evaluate] prefers other targets for the
+	// guests of a node in maintenance.
+	Unready func(sid, node string) bool
+
 	c      Cluster
 	mode   Mode // c.Mode, or the best one for which the nodes have told enough
 	nodes  []node

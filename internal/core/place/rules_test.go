@@ -287,3 +287,27 @@ func TestACommandIsChecked(t *testing.T) {
 		}
 	}
 }
+
+func TestMaintenanceAvoidsAnUnreadyNode(t *testing.T) {
+	preferred := near("near1", "vm:100", "n1")
+	for name, tt := range map[string]struct {
+		rules, want string
+		guests      []place.Guest
+	}{
+		"another node":  {preferred, "n2", []place.Guest{ha(100, "n4")}},
+		"no other node": {near("near1", "vm:100", "n1", "strict 1"), "n1", []place.Guest{ha(100, "n4")}},
+		"a failback":    {preferred, "n1", []place.Guest{ha(100, "n2")}},
+		"its partner": {
+			preferred + with("with1", "vm:100,vm:101"), "n1", []place.Guest{ha(100, "n4"), ha(101, "n1")},
+		},
+	} {
+		nodes := []place.Node{node("n1"), node("n2"), node("n4", state(place.Maintenance))}
+		c := place.Cluster{Guests: tt.guests, Nodes: nodes}
+		c.Rules = compile(t, c, tt.rules)
+		p := place.NewPlanner(c)
+		p.Unready = func(_, node string) bool { return node == "n1" }
+		if moves := p.Evaluate(); len(moves) != 1 || moves[0].To != tt.want {
+			t.Errorf("%s: got %+v, want one move to %s", name, moves, tt.want)
+		}
+	}
+}
