@@ -6,6 +6,7 @@ import (
 	"os"
 	"path/filepath"
 	"regexp"
+	"strings"
 	"testing"
 	"time"
 
@@ -40,5 +41,28 @@ echo '{"pools":[{"name":"rbd","stats":{'$stats'}}]}'
 		if want := (storage.Capacity{Total: 3, Used: 1, Available: 2}); err != nil || got != want {
 			t.Errorf("after %s: got %+v, %v, want %+v", stats, got, err, want)
 		}
+	}
+}
+
+func TestACapacityThatStaysInvalidIsReportedAsSuch(t *testing.T) {
+	program := filepath.Join(t.TempDir(), "ceph")
+	testutil.Must(t, os.WriteFile(program, []byte(`#!/bin/sh
+case "$*" in *"pool ls"*) echo '["rbd"]'; exit;; esac
+[ -e "$0.asked" ] && touch "$0.again" || touch "$0.asked"
+echo '{"pools":[{"name":"rbd","stats":{"stored":-4096}}]}'
+`), 0o700))
+	t.Setenv("PATH", filepath.Dir(program)+":"+os.Getenv("PATH"))
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	go func() {
+		for ; ctx.Err() == nil; time.Sleep(10 * time.Millisecond) {
+			if _, err := os.Stat(program + ".again"); err == nil {
+				cancel()
+			}
+		}
+	}()
+	_, err := testutil.Value(New(Config{Name: "fast", Pool: "rbd", Conf: os.DevNull}))(t).Capacity(ctx)
+	if !errors.Is(err, storage.ErrAway) || !strings.Contains(err.Error(), "no valid capacity for pool rbd") {
+		t.Errorf("got %v, want ErrAway about the capacity", err)
 	}
 }

@@ -117,17 +117,20 @@ func (d *Driver) HasNoFiles() {}
 func (d *Driver) Capacity(ctx context.Context) (storage.Capacity, error) {
 	ctx, cancel := context.WithTimeout(ctx, patience)
 	defer cancel()
-	for {
+	for retry := false; ; retry = true {
 		c, known, err := d.count(ctx)
-		if known || err != nil {
-			return c, err
+		if !known && err == nil {
+			err = d.hasPool(ctx)
 		}
-		if err := d.hasPool(ctx); err != nil {
+		if retry && !known && ctx.Err() != nil {
+			return c, &sentence{storage.Away("storage %s is not available: Ceph reports no valid capacity for pool %s; "+
+				"check its managers and OSDs with `ceph status`", d.cfg.Name, d.cfg.Pool), ctx.Err()}
+		}
+		if known || err != nil {
 			return c, err
 		}
 		select { // Ceph's manager has valid figures in a moment
 		case <-ctx.Done():
-			return c, d.translate(ctx.Err())
 		case <-time.After(recount):
 		}
 	}

@@ -61,9 +61,20 @@ func (h *Handler) poolUsage(ctx context.Context) (map[int]map[string]json.Number
 	}](ctx, h.cluster, "df")
 	usage := map[int]map[string]json.Number{}
 	for _, p := range df.Pools {
-		usage[p.ID] = p.Stats
+		usage[p.ID] = withoutInvalidSizes(p.Stats)
 	}
 	return usage, err
+}
+
+// withoutInvalidSizes omits the sizes that Ceph computes as negative for a moment after an OSD has restarted. It prints
+// max_avail as unsigned, so that one exceeds an int64.
+func withoutInvalidSizes(stats map[string]json.Number) map[string]json.Number {
+	for _, key := range []string{"stored", "max_avail"} {
+		if size, err := stats[key].Int64(); err != nil || size < 0 {
+			delete(stats, key)
+		}
+	}
+	return stats
 }
 
 func (h *Handler) cephPools(ctx context.Context, _ *rest.Call) (any, error) {
