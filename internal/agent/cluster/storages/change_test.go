@@ -266,3 +266,29 @@ func TestAStorageGetsTheNodesKeysWhileGuestsHaveDisksOnIt(t *testing.T) {
 		t.Error("another Ceph has other disks")
 	}
 }
+
+// failingStore fails the first read of storage.cfg.
+type failingStore struct {
+	store.Store
+	failed bool
+}
+
+func (s *failingStore) Get(ctx context.Context, key string, r store.Read) (store.KV, error) {
+	if key == state.StorageCfgKey && !s.failed {
+		s.failed = true
+		return store.KV{}, store.ErrNoQuorum
+	}
+	return s.Store.Get(ctx, key, r)
+}
+
+// The type decides whether secrets are deleted with the storage.
+func TestAStorageIsNotRemovedIfItsTypeCannotBeRead(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Storage("nas", "")
+	before, s := n.Get(state.StorageCfgKey), n.Member.Replication.Storages
+	s.Store = &failingStore{Store: s.Store}
+	err := s.RemoveStorage(t.Context(), "nas")
+	if !errors.Is(err, model.ErrNoQuorum) || n.Get(state.StorageCfgKey) != before {
+		t.Errorf("got %v, and storage.cfg has %q", err, n.Get(state.StorageCfgKey))
+	}
+}

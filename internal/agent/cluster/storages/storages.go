@@ -532,10 +532,14 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 	}
 	keys := append([]string{state.StorageCfgKey, state.FenceCfgKey, state.UserCfgKey}, s.holdKeys()...)
 	kept := len(keys)
-	if set, err := s.Read(ctx); err == nil && find(set.All, name) != nil && find(set.All, name).Type == pveconf.TypeKopia {
+	set, err := s.Read(ctx)
+	if err != nil {
+		return err
+	}
+	if st := find(set.All, name); st != nil && st.Type == pveconf.TypeKopia {
 		keys = append(keys, secretKeys(name)...)
 	}
-	err := state.EditKeys(ctx, s.Store, "remove storage "+name, keys, func(old [][]byte) ([][]byte, error) {
+	err = state.EditKeys(ctx, s.Store, "remove storage "+name, keys, func(old [][]byte) ([][]byte, error) {
 		next, err := editedStorages(old[0], remove)
 		rest := withoutStorage(old[1], name)
 		if err == nil && len(fenceNames(rest)) < len(fenceNames(old[1])) {
