@@ -78,6 +78,9 @@ func TestTheSetupWaitsForBothKindsOfReplica(t *testing.T) {
 		"scheduled":       {job("schedule", formerSchedule, model.ReplicationState{Sync: 1, BootID: "new"}), true},
 		"before the boot": {job("schedule", formerSchedule, model.ReplicationState{Sync: 1, BootID: "old"}), false},
 		"rescheduled":     {job("schedule", "daily", model.ReplicationState{Sync: 1, BootID: "old"}), true},
+		"rescheduled, after a failover": {
+			api.Replication{Source: "n2", Target: "n2", Values: map[string]string{"schedule": "daily"}}, true,
+		},
 	} {
 		if err := checkReplicas([]api.Replication{c.job}, "new"); (err == nil) != c.ready {
 			t.Errorf("%s: got %v", what, err)

@@ -64,7 +64,7 @@ func checkReplicas(jobs []api.Replication, bootID string) error {
 			continue // the user has changed it
 		case j.Synchronous():
 			current = st.Synchronous.Status == model.SyncInSync
-		case st.Sync != 0 && j.Values["schedule"] != formerSchedule:
+		case (st.Sync != 0 || j.Source == j.Target) && j.Values["schedule"] != formerSchedule:
 			continue // likewise
 		default:
 			// HA overestimates the age of a replica from before the boot, because lab nodes share the host's uptime.

@@ -493,7 +493,7 @@ func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec 
 	if err != nil {
 		return err
 	}
-	_, err = f.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: rec.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(next))}})
+	err = f.recordPromotion(ctx, key, rec.Revision, next)
 	if err != nil {
 		return state.WriteError("record the failover", err)
 	}
@@ -501,6 +501,26 @@ func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec 
 		"running while its node was unresponsive",
 		id, replicate.Moment(next.Snapshot).UTC().Format("2006-01-02 15:04:05.000"), next.Lost)
 	return nil
+}
+
+// recordPromotion writes the failover's record, and clears its job's last sync. The replicas are the guest's disks now,
+// so they must not count if the guest returns before the job has reversed.
+func (f *Service) recordPromotion(ctx context.Context, key string, revision int64, next model.Failover) error {
+	job, err := state.Read(ctx, f.Store, model.ReplicationPrefix+next.Job)
+	if err != nil {
+		return err
+	}
+	txn := store.Txn{
+		If:   []store.Cond{{Key: key, Revision: revision}, {Key: job.Key, Revision: job.ModRevision}},
+		Then: []store.Op{store.Put(key, state.MustJSON(next))},
+	}
+	if job.ModRevision != 0 {
+		_, lost, _ := model.ParseFailoverKey(key)
+		unsynced := model.ReplicationState{Source: lost, Target: f.Node, Volumes: next.Volumes}
+		txn.Then = append(txn.Then, store.Put(job.Key, state.MustJSON(unsynced)))
+	}
+	_, err = f.Store.Txn(ctx, txn)
+	return err
 }
 
 // MoveConfig takes a guest from a node that was cut off, without what only that node has: see leaveBehind. What speaks against it is store.ErrConflict.

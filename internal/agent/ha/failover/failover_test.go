@@ -387,3 +387,19 @@ func TestAContainerOfALostNodeFailsOverToItsReplicas(t *testing.T) {
 		t.Error("its replica was not promoted")
 	}
 }
+
+func TestPromotedReplicasDoNotCountIfTheGuestReturnsBeforeItsJobReverses(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	testutil.Must(t, n.Failover(api.FailoverRequest{}))
+	n.Sync()
+	now, own := time.Now(), []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}
+	if all, _ := failover.ReplicasOf(n.Member.Mirror.Snapshot(), 300, "n2", own, now); len(all) != 0 {
+		t.Errorf("back on n2, the guest could fail over to replicas that are gone: %+v", all)
+	}
+	r := n.Member.Replication
+	job, s := testutil.Value(r.Jobs())(t)[0], r.State("300-0")
+	if s.Source != "n2" || replicate.Next(job, s, "n2", now).After(now) {
+		t.Errorf("want source n2 and a sync that is due: %+v", s)
+	}
+}
