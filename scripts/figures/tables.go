@@ -247,6 +247,7 @@ func (r *results) files() []string {
 		lab("Time per write with eight writers", "files/from one write to the next, 8 writers"),
 		lab("Visible on another node, 99th percentile", "files/visible on another node after that, p99"),
 		lab("Open, read and close, median", "files/read, p50"),
+		lab("The same on a file system that does nothing", "files/a read of a file system that does nothing, p50"),
 		lab("Longest time to refuse a write without quorum", "files/the longest write until there is no quorum"))
 }
 
