@@ -99,11 +99,13 @@ func (s *subject) migrateOnlyChanges(migrate func()) {
 		memory += int64(testutil.Value(strconv.ParseFloat(round[1], 64))(t) * float64(units.MiB))
 	}
 	changed := s.data.UsedBytes()
-	t.Logf("the guest completed %.0f requests per second", done.Rate())
+	// The guest rewrites clusters that were sent already, so what it changes meanwhile has to be sent again.
+	again := done.ChangedBytes()
+	t.Logf("the guest completed %.0f requests per second, and changed %d MiB meanwhile", done.Rate(), again>>20)
 	t.Logf("%d MiB changed; the migration sent %d MiB, of which %d MiB were memory, and the next sync %d MiB\n%s",
 		changed>>20, sent>>20, memory>>20, next.Bytes>>20, log)
-	if sent < memory || sent > 2*changed+memory || next.Bytes > 2*changed {
-		t.Error("that is more than twice the changes, or was not measured")
+	if sent < memory || sent > 2*changed+again+memory || next.Bytes > 2*changed {
+		t.Error("that is more than the changes explain, or was not measured")
 	}
 	log = s.r.Must(s.node, "api get /nodes/"+s.node+"/replication/100-0/log").out
 	if strings.Contains(log, "full sync") {

@@ -80,3 +80,14 @@ func TestPrepareRefusesBadRegions(t *testing.T) {
 	_, err := Prepare(t.Context(), used)
 	must(t, err)
 }
+
+func TestChangedBytesCountsEachClusterOnce(t *testing.T) {
+	h := &History{operations: []*operation{
+		{request: request{Block: 0, Count: 1}},
+		{request: request{Block: clusterBlocks - 1, Count: 2}},
+		{request: request{Verb: verbFlush, Block: 9 * clusterBlocks}},
+	}}
+	if got := h.ChangedBytes(); got != 2*ClusterSize {
+		t.Errorf("got %d bytes, want two clusters", got)
+	}
+}

@@ -57,6 +57,17 @@ func (h *History) Rate() float64 {
 	return float64(len(h.operations)) / h.operations[len(h.operations)-1].issued.Seconds()
 }
 
+// ChangedBytes is the size of the clusters that the writers changed, each counted once.
+func (h *History) ChangedBytes() int64 {
+	clusters := map[int64]bool{}
+	for _, op := range h.operations {
+		for block := op.Block; block < op.Block+op.Count; block++ {
+			clusters[block/clusterBlocks] = true
+		}
+	}
+	return int64(len(clusters)) * ClusterSize
+}
+
 // LongestPause is the longest time between two acknowledgements. It includes stalls of the storage and the network.
 func (h *History) LongestPause() (longest time.Duration) {
 	var times []time.Duration
