@@ -233,12 +233,8 @@ func TestPartnersThatWereSeparatedByADoubtAreReunited(t *testing.T) {
 	}
 	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
 	s.run(time.Minute)
-	s.fail = nil
-	s.regains("n2")
-	s.run(5 * time.Minute)
-	if a, b := s.guests[100].Node, s.guests[101].Node; a != b {
-		t.Errorf("vm:100 is on %s, and vm:101 on %s:\n%s", a, b, strings.Join(s.log, "\n"))
-	}
+	s.happened("vm:100 n1→n2", "migrate vm:101 to n2 on n1 failed", "vm:100 n2→n1")
+	s.is("vm:100 n1 started runs", "vm:101 n1 started runs")
 }
 
 func TestTheStorageOfAPartnerThatWouldNotFollowDoesNotDelayAMove(t *testing.T) {
