@@ -3,6 +3,12 @@ package ceph
 // tuning is an option that is not as Ceph has it, and why; "" where that is plain.
 type tuning struct{ name, value, why string }
 
+// beacon limits an outage in which all OSDs are marked down but keep running. The monitors send new maps only to OSDs
+// that are up, so these learn of their state only from the reply to a beacon.
+func beacon() tuning {
+	return tuning{"osd_beacon_report_interval", "5", "seconds until a running OSD notices that it is marked down (default: 300)"}
+}
+
 // timings shorten the time that a guest's write waits for a failed node.
 func timings() []tuning {
 	return []tuning{
@@ -11,6 +17,7 @@ func timings() []tuning {
 		{"mon_osd_adjust_heartbeat_grace", "false", "do not extend the grace period of OSDs that were slow before"},
 		{"mon_osd_min_down_reporters", "2", "a three-node cluster has only two other nodes that can report a failure"},
 		{"osd_mon_report_interval", "1", "seconds until OSDs report changes to the monitors (default: 5)"},
+		beacon(),
 		{"mon_lease", "2", "seconds for which a monitor serves requests without its leader (default: 5)"},
 		{"mon_election_timeout", "2", "seconds for which an election waits for unresponsive monitors (default: 5)"},
 		{"mon_tick_interval", "1", "monitor tick interval in seconds (default: 5)"},

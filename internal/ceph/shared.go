@@ -84,15 +84,21 @@ func SetMons(conf []byte, addresses []string) []byte {
 }
 
 // Upgrade replaces two timeouts of version 0.1.0, and adds the intervals that they depend on. It keeps a timeout if an
-// administrator has changed it or has set its interval.
+// administrator has changed it or has set its interval. It also adds the OSDs' beacon interval, unless an
+// administrator has set it or has restored Ceph's own timings.
 func Upgrade(conf []byte) []byte {
+	isSet := func(o tuning) bool { return regexp.MustCompile(strings.ReplaceAll(o.name, "_", "[ _-]")).Match(conf) }
+	if o := beacon(); !isSet(o) {
+		const after = "\nosd_mon_report_interval = 1\n"
+		conf = bytes.Replace(conf, []byte(after), fmt.Appendf([]byte(after), "# %s\n%s = %s\n", o.why, o.name, o.value), 1)
+	}
 	all := timings()
 	for i, o := range all {
 		if o.name != "mon_client_ping_timeout" && o.name != "objecter_timeout" {
 			continue
 		}
 		interval := all[i-1]
-		if !regexp.MustCompile(strings.ReplaceAll(interval.name, "_", "[ _-]")).Match(conf) {
+		if !isSet(interval) {
 			lines := fmt.Appendf(nil, "\n%s = %s\n# %s\n%s = %s\n", o.name, o.value, interval.why, interval.name, interval.value)
 			conf = bytes.Replace(conf, []byte("\n"+o.name+" = 3\n"), lines, 1)
 		}

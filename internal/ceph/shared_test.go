@@ -77,10 +77,11 @@ func TestWhatCephRefusesIsASentence(t *testing.T) {
 }
 
 func TestAnUpgradeReplacesTheReleasedTimeoutsUnlessAnAdministratorHasChosenOthers(t *testing.T) {
-	const released = "[global]\nmon_client_ping_timeout = 3\nobjecter_timeout = 3\n"
+	const released = "[global]\nosd_mon_report_interval = 1\nmon_client_ping_timeout = 3\nobjecter_timeout = 3\n"
 	upgraded := Upgrade([]byte(released))
 	for _, name := range []string{
 		"mon_client_ping_timeout", "mon_client_ping_interval", "objecter_timeout", "objecter_tick_interval",
+		"osd_beacon_report_interval",
 	} {
 		if got, want := value(upgraded, name), value(shared(false), name); got != want {
 			t.Errorf("%s is %q, want %q", name, got, want)
@@ -88,7 +89,7 @@ func TestAnUpgradeReplacesTheReleasedTimeoutsUnlessAnAdministratorHasChosenOther
 	}
 	for _, conf := range []string{
 		string(upgraded), string(shared(false)), "[global]\nmon_client_ping_timeout = 30\n",
-		released + "mon client ping interval = 2\nobjecter-tick-interval = 1\n",
+		released + "mon client ping interval = 2\nobjecter-tick-interval = 1\n[osd]\nosd beacon report interval = 60\n",
 	} {
 		if diff := cmp.Diff(conf, string(Upgrade([]byte(conf)))); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)

@@ -67,6 +67,20 @@ func TestTwoMinutesWithoutAnyNetworkOnlyPauseAGuestOnCeph(t *testing.T) {
 	}
 }
 
+// After an outage of all networks, the monitors can act on outdated failure reports and mark every OSD down at once.
+func TestCephRecoversWhenAllRunningOSDsAreMarkedDown(t *testing.T) {
+	r := open(t)
+	g := r.onDefaultCeph("n3")
+	l := g.Ledger()
+	l.MustGoOn(patience)
+	r.Shell("n1", "ceph osd down 0 1 2")
+	marked := time.Now()
+	r.Eventually("Ceph is healthy", time.Minute, func() error { return r.cephWhole("n1") })
+	t.Logf("Ceph is healthy after %s", time.Since(marked).Round(time.Second))
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+}
+
 func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testing.T) {
 	r := open(t)
 	g := r.onDefaultCeph(r.otherThan(r.Cluster("n1").Manager, "n1"))

@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -89,6 +90,20 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 	}
 	backups = append(backups, backUp("repo")) // of the adopted processes
 	migrate("n3", "n1")
+
+	for _, n := range r.names { // the daemons get the upgraded ceph.conf as the upgrade guide describes
+		r.Eventually(n+" has the upgraded ceph.conf", patience, func() error {
+			if conf := r.Shell(n, "cat /etc/ceph/ceph.conf"); !strings.Contains(conf, "osd_beacon_report_interval") {
+				return errors.New(conf)
+			}
+			return nil
+		})
+		r.Must(n, "ceph restart --node "+n)
+		r.Eventually("Ceph is healthy", patience, func() error { return r.cephWhole(n) })
+	}
+	r.Shell("n1", "ceph osd down 0 1 2")
+	r.Eventually("Ceph is healthy", time.Minute, func() error { return r.cephWhole("n1") })
+	undisturbed()
 
 	ctWrites.MustBeWhole() // stops the client, which must not reach a restored copy
 	ct.Power("shutdown")
