@@ -265,8 +265,14 @@ func (f *Service) receives(id model.VMID, v model.Failover) bool {
 	})
 }
 
-// turn makes the lost node the target of that job.
+// turn makes the lost node the target of that job. The record can predate a migration or another failover that has
+// brought the guest back. That one then reverses the job, and needs the job's state for it.
 func (f *Service) turn(ctx context.Context, lost string, v model.Failover) error {
+	job, _ := mirror.Get[model.ReplicationState](f.Mirror.Snapshot(), model.ReplicationPrefix+v.Job) // or has no sync
+	fromElsewhere := !slices.Contains([]string{"", lost, f.Node}, job.Value.Source)
+	if fromElsewhere || job.Value.Migrating || job.Value.Synchronous.Status != "" {
+		return nil
+	}
 	f.Log.Info("reversing replication direction", "job", v.Job, "target", lost)
 	return replication.ReverseJob(ctx, f.Store, v.Job, f.Node, lost)
 }

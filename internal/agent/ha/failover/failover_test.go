@@ -361,6 +361,29 @@ func TestAJobTurnsRoundWhenTheLostNodeIsBack(t *testing.T) {
 	}
 }
 
+// A failover's record lasts as long as the disks that were set aside, so the guest can have left and returned since.
+func TestAnOldFailoverDoesNotReverseTheJobOfAGuestThatReturns(t *testing.T) {
+	for name, arrived := range map[string]model.ReplicationState{
+		"scheduled":    {Source: "n2", Target: "n1", Migrating: true},
+		"another node": {Source: "n3", Target: "n1"},
+		"synchronous":  {Source: "n2", Target: "n1", Synchronous: model.SyncState{Status: model.SyncInSync}},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n, _, _ := agenttest.NewFailoverNode(t)
+			file, want := n.Get(model.GuestConfigKey("n2", 300)), string(state.MustJSON(arrived))
+			n.Put(model.ReplicationPrefix+"300-0", want)
+			n.Delete(model.GuestConfigKey("n2", 300))
+			n.Put(model.GuestConfigKey("n1", 300), file)
+			old := model.Failover{To: "n1", Job: "300-0", Snapshot: "rep_300-0_1000", Settled: true}
+			n.Put(model.FailoverKey(300, "n2"), string(state.MustJSON(old)))
+			testutil.Must(t, n.Member.Failovers.Follow(t.Context(), 300, "n2", n.Member.Failovers.All()["300/n2"]))
+			if got := n.Get(model.ReplicationPrefix + "300-0"); got != want {
+				t.Errorf("the job's state is %s, want %s", got, want)
+			}
+		})
+	}
+}
+
 // HA does not start it, so nothing else would make its copies its own before something is done with them.
 func TestAStoppedHAGuestThatIsTakenOverByHandHasItsDisksAtOnce(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
