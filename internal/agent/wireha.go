@@ -33,7 +33,7 @@ func (m *Member) wireFencing(a *Agent, times lease.Params) {
 	m.Heartbeats = fencing.NewHeartbeats(fencing.HeartbeatsDeps{
 		Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Processes: m.Processes, Locks: m.Tasks.Locks,
 		Lease:   m.Liveness,
-		Timeout: fencing.QueryTimeout,
+		Timeout: fencing.QueryTimeout, TakeAfter: times.TakeAfter(),
 	})
 	m.Fencing = fencing.NewFencer(fencing.FencerDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness,

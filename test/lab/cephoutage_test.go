@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"errors"
 	"syscall"
 	"testing"
 	"time"
@@ -79,6 +80,32 @@ func TestCephRecoversWhenAllRunningOSDsAreMarkedDown(t *testing.T) {
 	t.Logf("Ceph is healthy after %s", time.Since(marked).Round(time.Second))
 	l.MustGoOn(patience)
 	l.MustBeWhole()
+}
+
+// The blocklist lets the guest start elsewhere while its old process, which cannot write, is not frozen yet.
+func TestARecoveryByTheBlocklistRaisesNoAlarmWhenTheNodeReturns(t *testing.T) {
+	r := open(t)
+	owner := r.otherThan(r.Cluster("n1").Manager, "n1")
+	g := r.onDefaultCeph(owner)
+	r.Rehearsed()
+	r.spare(g.id)
+	l, since := g.Ledger(), time.Now()
+	r.Cut(owner)
+	r.Logged(owner, guardUnit, since, "guest is now frozen")
+	g.MustStartElsewhere(owner, since)
+	r.Plug(owner)
+	r.managersLog(since, "ceph: blocklist fences "+owner)
+	r.AllWell()
+	g.MustAnswer(patience)
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+	r.Throughout(3*time.Second, "there is no alarm", func() error {
+		st, err := r.API("n1").HAStatus(r.ctx(patience))
+		if len(st.Alarms) > 0 {
+			return errors.New(st.Alarms[0].Text)
+		}
+		return err
+	})
 }
 
 func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testing.T) {

@@ -192,6 +192,7 @@ func (r Renewer) send(now time.Duration) (Renewer, []Action) {
 		live.Online, live.OnlineSeq = r.id.Online, uint64(r.id.OnlineAt/time.Microsecond)
 	}
 	live.BootID, live.Seq, live.Fenced, live.By, live.Left = r.id.BootID, r.lastSeq, false, "", r.leaving
+	live.Covers = "" // it must not describe a later fencing
 	r.attempts = append(r.attempts, attempt{live: live, sent: now})
 	r.busy = true
 	if register {

@@ -122,7 +122,7 @@ func TestAnAgentThatFindsItselfFencedInItsOwnBootHasTheGuestsKilled(t *testing.T
 func TestANewBootNeedsNoKillingAndKeepsTheEpoch(t *testing.T) {
 	for _, record := range []model.Live{
 		{BootID: "a", Epoch: 6, Seq: 99, Online: 1},
-		{BootID: "a", Epoch: 6, Seq: 99, Online: 1, Fenced: true, By: "n2"},
+		{BootID: "a", Epoch: 6, Seq: 99, Online: 1, Fenced: true, By: "n2", Covers: "100"},
 		{BootID: "a", Epoch: 6, Seq: 99, Online: 1, Left: true},
 	} {
 		d := newDialogue(t, "b")

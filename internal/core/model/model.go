@@ -167,6 +167,10 @@ func (l Live) CoversGuest(id VMID) bool {
 	return l.Covers == "" || slices.Contains(strings.Split(l.Covers, ","), id.String())
 }
 
+// Blocklists reports whether only its storage has fenced a guest of the node. The guest's process there cannot write,
+// but may run until the node's lease expires.
+func (l Live) Blocklists(id VMID) bool { return l.Fenced && l.Covers != "" && l.CoversGuest(id) }
+
 // Protected says that every QEMU process of a guest on Node runs under the
 // guard, so that the guest may be taken over when Node's lease is over. Only
 // Node itself writes it, after its guard confirmed, or the transaction that

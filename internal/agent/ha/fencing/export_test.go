@@ -23,6 +23,10 @@ func (b *Heartbeats) Begin(ctx context.Context, cfg beacon.Config) bool { return
 
 func (b *Heartbeats) Rest(id model.VMID) { b.rest(id) }
 
+func (b *Heartbeats) MayOverlap(id model.VMID, now time.Duration) bool {
+	return b.mayOverlap(b.Mirror.Snapshot(), now)(id)
+}
+
 type Entitled = entitled
 
 func (f *Fencer) Active() *atomic.Bool { return &f.active }

@@ -33,6 +33,7 @@ type HeartbeatsDeps struct {
 	Processes *guest.Table
 	Lease     guest.Lease
 	Timeout   time.Duration // of the status queries to QEMU: QueryTimeout, except in tests
+	TakeAfter time.Duration // how long a fenced node's lease can last
 }
 
 // Heartbeats tells the other members which guests run here and listens to them: for a guest that runs twice, and for how long each
@@ -46,6 +47,8 @@ type Heartbeats struct {
 
 	mu   sync.Mutex
 	mute map[model.VMID]time.Time // those whose QEMU did not answer in time are not asked before; guarded by mu
+	// blocklisted has the other nodes that are fenced by their storage alone; guarded by mu.
+	blocklisted map[string]blocklisting
 }
 
 // NewHeartbeats returns a new [Heartbeats]. It starts nothing.
@@ -194,9 +197,10 @@ func (b *Heartbeats) Running(ctx context.Context) []beacon.Guest {
 		out = append(out, beacon.Guest{VMID: id, Epoch: epoch, Revision: kv.CreateRevision})
 	}
 	now := sys.BootTime()
+	mayOverlap := b.mayOverlap(snap, now)
 	for id, p := range b.Processes.List() {
 		awake, known := p.Awake()
-		if p.Incoming.Load() || b.resting(id) || known && !awake {
+		if p.Incoming.Load() || b.resting(id) || known && !awake || mayOverlap(id) {
 			continue
 		}
 		if _, moves := snap.Get(model.IntentPrefix + id.String()); known && !moves && !b.Locks.IsHeld(id) && p.RunState.Running(now) {

@@ -3,6 +3,7 @@ package fencing_test
 import (
 	"net/netip"
 	"testing"
+	"time"
 
 	"github.com/google/go-cmp/cmp"
 
@@ -60,5 +61,33 @@ func TestANodeWithoutBeaconsIsHeardOfByItsRenewals(t *testing.T) {
 	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":3,"seq":1}`)
 	if signs := n.Member.Fencing.Signs("n2"); len(signs) != 1 {
 		t.Errorf("%+v", signs)
+	}
+}
+
+func TestAGuestMayOverlapWithItsBlocklistedProcessOnlyUntilTheLeaseExpires(t *testing.T) {
+	n := agenttest.NewHANode(t)
+	b, start := n.Member.Heartbeats, time.Hour
+	fenced := model.Live{Epoch: 3, Fenced: true, Covers: "100"}
+	again := model.Live{Epoch: 4, Fenced: true, Covers: "100"}
+	for _, step := range []struct {
+		name, node string
+		live       model.Live
+		id         model.VMID
+		after      time.Duration
+		want       bool
+	}{
+		{"this node is fenced", "n1", fenced, 100, 0, false},
+		{"powered off", "n2", model.Live{Epoch: 2, Fenced: true}, 100, 0, false},
+		{"blocklisted", "n2", fenced, 100, 0, true},
+		{"another guest", "n2", fenced, 101, 0, false},
+		{"the lease may last", "n2", fenced, 100, b.TakeAfter - 1, true},
+		{"the lease has expired", "n2", fenced, 100, b.TakeAfter, false},
+		{"blocklisted again", "n2", again, 100, b.TakeAfter, true},
+		{"returned", "n2", model.Live{Epoch: 4}, 100, b.TakeAfter, false},
+	} {
+		n.Put(model.LivePrefix+step.node, string(state.MustJSON(step.live)))
+		if got := b.MayOverlap(step.id, start+step.after); got != step.want {
+			t.Errorf("%s: got %v, want %v", step.name, got, step.want)
+		}
 	}
 }

@@ -531,15 +531,18 @@ func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
 		incoming  bool
 		frozen    bool
 		protected string
+		covers    string
 		want      bool
 	}{
-		"running":                                 {status: "running", want: true},
-		"running, and protected there":            {status: "running", protected: "n2", want: true},
-		"running, and the owner waits for this":   {status: "running", protected: "n1"},
-		"a source whose guest has migrated":       {status: "postmigrate"},
-		"a target that waits":                     {status: "inmigrate"},
-		"a target that nobody has settled yet":    {status: "running", incoming: true},
-		"frozen, whatever QEMU would say of that": {status: "running", frozen: true},
+		"running":                                   {status: "running", want: true},
+		"running, and protected there":              {status: "running", protected: "n2", want: true},
+		"running, and the owner waits for this":     {status: "running", protected: "n1"},
+		"running, and blocklisted":                  {status: "running", covers: "100"},
+		"running, and another guest is blocklisted": {status: "running", covers: "101", want: true},
+		"a source whose guest has migrated":         {status: "postmigrate"},
+		"a target that waits":                       {status: "inmigrate"},
+		"a target that nobody has settled yet":      {status: "running", incoming: true},
+		"frozen, whatever QEMU would say of that":   {status: "running", frozen: true},
 		"paused": {status: "paused"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -548,6 +551,9 @@ func TestARunningGuestOfAnotherNodeThatIsEndedRaisesTheAlarm(t *testing.T) {
 			n.Delete(model.GuestConfigKey("n1", 100))
 			if c.protected != "" {
 				n.Put(model.ProtectedPrefix+"100", string(state.MustJSON(model.Protected{Node: c.protected})))
+			}
+			if c.covers != "" {
+				n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{Fenced: true, Covers: c.covers})))
 			}
 			n.AddRunningVM(agenttest.RunningSpec())
 			p := n.Member.Processes.Get(100)

@@ -441,7 +441,8 @@ func (w *Worker) judgeStray(ctx context.Context, id model.VMID, p *guest.Process
 	if err != nil || f.Node == w.Node || p.Incoming.Load() || w.Processes.Frozen(id) {
 		return
 	}
-	if w.holds(ctx, id) {
+	live, _ := mirror.Get[model.Live](w.Mirror.Snapshot(), model.LivePrefix+w.Node) // if unreadable, it exempts no guest
+	if live.Value.Blocklists(id) || w.holds(ctx, id) {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, strayLimit)

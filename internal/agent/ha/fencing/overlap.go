@@ -1,0 +1,41 @@
+package fencing
+
+import (
+	"time"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// blocklisting is a node's fenced record, and when this agent first saw it.
+type blocklisting struct {
+	live model.Live
+	seen time.Duration
+}
+
+// mayOverlap returns a test for the guests that are recovered after a blocklist entry, while their old process may
+// still run. Heartbeats omit them until the old node's lease has expired, so that only a longer overlap raises an alarm.
+func (b *Heartbeats) mayOverlap(snap mirror.Snapshot, now time.Duration) func(model.VMID) bool {
+	records, _ := mirror.List[model.Live](snap, model.LivePrefix) // one that cannot be read exempts no guest
+	current := map[string]blocklisting{}
+	b.mu.Lock()
+	defer b.mu.Unlock()
+	for node, r := range records {
+		if node == b.Node || !r.Value.Fenced || r.Value.Covers == "" {
+			continue
+		}
+		current[node] = blocklisting{r.Value, now}
+		if known, ok := b.blocklisted[node]; ok && known.live.Epoch == r.Value.Epoch {
+			current[node] = blocklisting{r.Value, known.seen}
+		}
+	}
+	b.blocklisted = current
+	return func(id model.VMID) bool {
+		for _, c := range current {
+			if now-c.seen < b.TakeAfter && c.live.Blocklists(id) {
+				return true
+			}
+		}
+		return false
+	}
+}
