@@ -279,6 +279,18 @@ func TestAnAgentThatRestartsChangesNothing(t *testing.T) {
 	s.happened("start vm:100 on n3")
 }
 
+func TestMaintenanceSkipsANodeOnWhichHAIsDisarmed(t *testing.T) {
+	for disarmed, want := range map[string]string{"n2": "n3", "n3": "n2"} {
+		s := newStage(t, "n1", "n2", "n3")
+		s.guest(100, "n1", pveconf.HAStarted)
+		s.run(second)
+		s.store.set(model.HARequestPrefix+disarmed, ha.NodeRequest{Disarm: ha.DisarmIgnore})
+		s.maintain("n1", true)
+		s.run(30 * second)
+		s.is("vm:100 " + want + " started runs")
+	}
+}
+
 func TestDisarmedMeansHandsOff(t *testing.T) {
 	for _, how := range []ha.Disarm{ha.DisarmFreeze, ha.DisarmIgnore} {
 		s := newStage(t, "n1", "n2", "n3")
