@@ -19,6 +19,7 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/storagetest"
 	"sauh.dev/sauh/internal/testutil"
@@ -342,12 +343,37 @@ func TestTheDeviceOfANewZvolIsNotReplacedLater(t *testing.T) {
 			name := fmt.Sprintf("vm-100-disk-%d", n)
 			if err := d.create(t.Context(), name, units.MiB); err != nil {
 				t.Error(err)
-			} else if device := search(d.full(name)); !isFinal(device, d.full(name)) {
-				t.Errorf("%s has the device %q, which OpenZFS will replace", name, device)
+			} else if err := checkFinalDevice(t.Context(), d.full(name)); err != nil {
+				t.Error(err)
 			}
 		})
 	}
 	wg.Wait()
+}
+
+// checkFinalDevice returns an error unless a zvol already has its final device. It retries an open that OpenZFS
+// refuses while other volumes are being created, but does not wait for a device to appear.
+func checkFinalDevice(ctx context.Context, name string) error {
+	entries, _ := filepath.Glob("/sys/block/zd*") // the pattern is valid
+	var skipped error                             // other devices may be gone or being replaced
+	for _, entry := range entries {
+		f, err := sys.OpenDisk(ctx, filepath.Join("/dev", filepath.Base(entry)), os.O_RDONLY)
+		if err != nil {
+			skipped = errors.Join(skipped, err)
+			continue
+		}
+		is, err := sys.ZvolName(f)
+		skipped = errors.Join(skipped, err)
+		final := is == name && isFinal(f.Name(), name) // OpenZFS refuses only the first open
+		f.Close()
+		if final {
+			return nil
+		}
+		if is == name {
+			return fmt.Errorf("%s has the device %s, which OpenZFS will replace", name, f.Name())
+		}
+	}
+	return errors.Join(fmt.Errorf("%s has no device", name), skipped)
 }
 
 func TestAZvolThatUdevHasForgottenIsFound(t *testing.T) {
