@@ -15,7 +15,7 @@ import (
 // another format than the volume's name implies, or if a qcow2 image lacks a part. The volume may be in use.
 func CheckCopy(ctx context.Context, volid string, src Source) error {
 	if filepath.IsAbs(src.File) {
-		_, err := Within(ctx, func() (struct{}, error) { return struct{}{}, checkHeader(volid, src) },
+		_, err := Within(ctx, func() (struct{}, error) { return struct{}{}, checkHeader(ctx, volid, src) },
 			func(cause error) error { return cause })
 		if err != nil {
 			return err
@@ -39,7 +39,7 @@ func CheckCopy(ctx context.Context, volid string, src Source) error {
 // SourceAt describes an image file or a block device that belongs to no storage, for [CheckCopy].
 func SourceAt(ctx context.Context, path string, format Format) (Source, error) {
 	return Within(ctx, func() (Source, error) {
-		f, size, err := openDisk(path)
+		f, size, err := openDisk(ctx, path)
 		if err != nil {
 			return Source{}, err
 		}
@@ -52,8 +52,8 @@ func SourceAt(ctx context.Context, path string, format Format) (Source, error) {
 	}, func(cause error) error { return cause })
 }
 
-func checkHeader(volid string, src Source) error {
-	f, size, err := openDisk(src.File)
+func checkHeader(ctx context.Context, volid string, src Source) error {
+	f, size, err := openDisk(ctx, src.File)
 	if err != nil {
 		return err
 	}

@@ -20,6 +20,7 @@ import (
 	"unicode"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Images to be imported come from elsewhere, and whoever made one may want to read this node's files through it: a qcow2 file can name another
@@ -65,7 +66,7 @@ func inspect(ctx context.Context, file string, whole bool) (Source, error) {
 		return Source{}, model.Invalidf("import-from", "%q is not an absolute path", file)
 	}
 	path, name := SplitArchive(file)
-	f, size, err := openDisk(path)
+	f, size, err := openDisk(ctx, path)
 	if err != nil {
 		return Source{}, err
 	}
@@ -132,11 +133,11 @@ func qemuImgSays(ctx context.Context, args ...string) ([]byte, error) {
 }
 
 // openDisk opens an image file or a block device, and returns its length.
-func openDisk(path string) (*os.File, int64, error) {
+func openDisk(ctx context.Context, path string) (*os.File, int64, error) {
 	if info, err := os.Stat(path); err != nil || info.Mode().Type() != fs.ModeDevice {
 		return openImage(path)
 	}
-	f, err := os.Open(path)
+	f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)
 	if err != nil {
 		return nil, 0, model.Errorf(ErrUnavailable, "image %s: %v", path, err)
 	}

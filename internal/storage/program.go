@@ -83,6 +83,7 @@ func Convert(ctx context.Context, out io.Writer, src Source, target string, file
 
 // run runs a program that reads the source, and can open the files given besides.
 func (s Source) run(ctx context.Context, out io.Writer, files []string, argv ...string) error {
+	defer sys.HoldZvols(ctx, append([]string{s.File}, s.Files...)...)()
 	if s.Format == Raw {
 		return installed(Run(ctx, nil, out, argv...))
 	}

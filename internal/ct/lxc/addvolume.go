@@ -88,6 +88,7 @@ func (p *Process) record(change func([]export) []export) error {
 
 // open adds the block nodes of a volume to a running daemon.
 func (e export) open(ctx context.Context, conn *qmp.Conn) error {
+	defer sys.HoldZvols(ctx, e.Image.Path)()
 	var lent []*os.File
 	defer func() { sys.CloseAll(lent) }()
 	nodes, err := e.blockdevs(ctx, func(f *os.File) (string, error) {

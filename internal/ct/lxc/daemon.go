@@ -73,6 +73,7 @@ type daemon struct {
 	dir     string // exists, and is covered by a tmpfs in the daemon's mount namespace
 	exports []export
 	output  *os.File
+	release func() // closes the zvols held open for the daemon; it may be repeated
 }
 
 // newDaemon prepares the command, and records its version in exports.
@@ -82,7 +83,11 @@ func newDaemon(
 ) (_ *daemon, err error) {
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), DaemonBinary)
 	cmd.Dir, cmd.ExtraFiles = "/", []*os.File{monitor}
-	d := &daemon{cmd: cmd, dir: dir, exports: exports}
+	var paths []string
+	for _, e := range exports {
+		paths = append(paths, e.Image.Path)
+	}
+	d := &daemon{cmd: cmd, dir: dir, exports: exports, release: sys.HoldZvols(ctx, paths...)}
 	defer func() {
 		if err != nil {
 			d.close()
@@ -168,6 +173,7 @@ func (d *daemon) closeInherited() {
 }
 
 func (d *daemon) close() {
+	d.release()
 	d.closeInherited()
 	if d.output != nil {
 		d.output.Close()

@@ -192,6 +192,7 @@ func withDeviceIn(ctx context.Context, e export, c confinement, f func(export, *
 	if err != nil {
 		return d.explain(open, err)
 	}
+	d.release() // the last close can block, so leave it to the daemon
 	defer func() { _ = conn.Close() }()
 	defer context.AfterFunc(ctx, kill)()
 	device, err := e.attach(d.cmd.Process.Pid)

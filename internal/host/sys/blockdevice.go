@@ -7,6 +7,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strings"
 	"syscall"
 	"time"
 	"unsafe"
@@ -51,6 +52,23 @@ const (
 // opens a zvol that nobody has open. That is waited out, until ctx is done; ETIMEDOUT if it lasts.
 func OpenDisk(ctx context.Context, path string, flag int) (*os.File, error) {
 	return waitOut(ctx, func() (*os.File, error) { return os.OpenFile(path, flag, 0) })
+}
+
+// HoldZvols keeps any zvols among paths open until release is called. OpenZFS refuses only the first open (see
+// [OpenDisk]), so a program that does not retry can open them meanwhile. Errors are left for that program to report.
+func HoldZvols(ctx context.Context, paths ...string) (release func()) {
+	var held []*os.File
+	for _, path := range paths {
+		if !strings.HasPrefix(path, "/dev/zvol/") && !strings.HasPrefix(path, "/dev/zd") {
+			continue
+		}
+		if f, err := OpenDisk(ctx, path, os.O_RDONLY); err == nil {
+			held = append(held, f)
+		} else if errors.Is(err, syscall.ETIMEDOUT) {
+			break // the same lock blocks the others
+		}
+	}
+	return func() { CloseAll(held) }
 }
 
 func waitOut(ctx context.Context, open func() (*os.File, error)) (*os.File, error) {

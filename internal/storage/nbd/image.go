@@ -11,6 +11,8 @@ import (
 	"strings"
 	"syscall"
 	"time"
+
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // Image is an image that qemu-nbd serves to this process only. qemu-nbd exits when the connection closes, so it does
@@ -44,6 +46,7 @@ func ReadUnlocked(ctx context.Context, path, format string) (*Image, error) {
 }
 
 func runServer(ctx context.Context, path, format, mode string, contexts ...string) (*Image, error) {
+	defer sys.HoldZvols(ctx, path)()
 	socket, conn, err := Pair(ctx)
 	if err != nil {
 		return nil, err

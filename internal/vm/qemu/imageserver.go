@@ -40,6 +40,11 @@ type ImageServer struct {
 // ServeImages exports each disk under the name of its [Disk.Node], on a unix socket that only root may use. Of a disk,
 // it uses only the ID, the path and the format.
 func ServeImages(ctx context.Context, disks []Disk, socket string) (_ *ImageServer, err error) {
+	var paths []string
+	for _, d := range disks {
+		paths = append(paths, d.Path)
+	}
+	defer sys.HoldZvols(ctx, paths...)()
 	args, err := imageServerArgs(ctx, disks)
 	if err != nil {
 		return nil, err

@@ -8,6 +8,7 @@ import (
 	"os"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/tpmproxy"
 )
@@ -22,7 +23,7 @@ const variablesMagic, variablesMagicAt = "_FVH", 40
 // is model.ErrInvalid. The size says nothing: swtpm shrinks its file to the length of the state.
 func CheckState(ctx context.Context, key, volume, path string) (blank bool, err error) {
 	head, err := storage.Within(ctx, func() ([]byte, error) {
-		f, err := os.Open(path)
+		f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)
 		if err != nil {
 			return nil, err
 		}

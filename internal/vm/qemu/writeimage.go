@@ -21,6 +21,7 @@ func WriteImage(ctx context.Context, path string, format storage.Format, content
 		return err
 	}
 	defer func() { err = errors.Join(err, os.Remove(passing)) }()
+	defer sys.HoldZvols(ctx, path)()
 	_, err = sys.Output(ctx, "qemu-img", "convert", "-q", "-n", "-t", "writeback", "-f", "raw", "-O", string(format), passing, path)
 	if err != nil && strings.Contains(err.Error(), "Is another process using the image") {
 		return model.Errorf(storage.ErrInUse, "%s is in use by another process", path)
@@ -38,6 +39,7 @@ func ReadImage(ctx context.Context, path string, format storage.Format, passing 
 			err = errors.Join(err, gone)
 		}
 	}()
+	defer sys.HoldZvols(ctx, path)()
 	if _, err := sys.Output(ctx, "qemu-img", "convert", "-q", "-f", string(format), "-O", "raw", path, passing); err != nil {
 		return nil, fmt.Errorf("read %s: %w", path, err)
 	}
