@@ -10,9 +10,6 @@ import (
 	"strconv"
 	"strings"
 	"syscall"
-	"time"
-
-	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
@@ -106,108 +103,6 @@ func (z zvols) clone(ctx context.Context, snapshot, name string) error {
 		return err
 	}
 	return z.awaitFinalDevice(ctx, name)
-}
-
-// awaitFinalDevice waits until OpenZFS has applied hidePartitions to a new zvol. It does that in the background, by
-// replacing the device, and a path of the first device may meanwhile lead to another volume that got its number.
-func (z zvols) awaitFinalDevice(ctx context.Context, name string) error {
-	all, err := z.get(ctx, z.full(name))
-	if err != nil || len(all) == 0 || all[0].locked {
-		return err
-	}
-	for began := time.Now(); ; time.Sleep(settling / 100) {
-		path, err := z.open(ctx, all[0])
-		if err != nil || isFinal(path, all[0].name) {
-			return err
-		}
-		if time.Since(began) > shown || ctx.Err() != nil {
-			return storage.Away("storage %s is not responding: OpenZFS has not applied %s to %s; check `zpool status`",
-				z.cfg.Name, hidePartitions, all[0].name)
-		}
-	}
-}
-
-// isFinal reports whether path is the device of a zvol and has no minor numbers for partitions.
-func isFinal(path, name string) bool {
-	f, err := os.Open(path) // which keeps the device's number from being reused
-	if err != nil {
-		return false
-	}
-	defer f.Close()
-	var st unix.Stat_t
-	if is, err := sys.ZvolName(f); is != name || unix.Fstat(int(f.Fd()), &st) != nil {
-		return errors.Is(err, errors.ErrUnsupported)
-	}
-	minors, err := os.ReadFile(fmt.Sprintf("/sys/dev/block/%d:%d/range", unix.Major(st.Rdev), unix.Minor(st.Rdev)))
-	return err == nil && strings.TrimSpace(string(minors)) == "1"
-}
-
-const (
-	// shown is how long the device of a new zvol may take to appear on a busy node.
-	shown = 40 * time.Second
-	// udevPatience is how long udev may take to name it before it is searched otherwise, and the time between two searches.
-	udevPatience = time.Second
-)
-
-// open finds the device of a zvol. udev names it a moment after it is there, and until then perhaps another one has that name; or it never does: its rule opens
-// the device, and if OpenZFS refuses that (see [sys.OpenDisk]) udev forgets about it. So the device is then searched without udev, which is asked again for the next time.
-func (z zvols) open(ctx context.Context, x dataset) (string, error) {
-	if x.locked {
-		return "", model.Errorf(storage.ErrUnavailable, "volume %s:%s is encrypted and its key is not loaded: run `zfs load-key %s`", z.cfg.Name, z.nameOf(x), x.name)
-	}
-	path := filepath.Join(z.devices, x.name)
-	began := time.Now()
-	for searched := began; ; {
-		err := shows(path, x.name)
-		if err == nil {
-			return path, nil
-		}
-		if time.Since(searched) > udevPatience {
-			if device := search(x.name); device != "" {
-				return device, nil
-			}
-			searched = time.Now()
-		}
-		if time.Since(began) > shown || ctx.Err() != nil {
-			return "", model.Errorf(storage.ErrUnavailable, "volume %s:%s has no device node: %v; check that `zfs get volmode %s` does not report none", z.cfg.Name, z.nameOf(x), err, x.name)
-		}
-		time.Sleep(settling / 100)
-	}
-}
-
-// search asks every zvol for its name, and returns the device of one, "" if there is none. It has udev look at that again.
-func search(name string) (device string) {
-	all, _ := filepath.Glob("/sys/block/zd*") // the pattern is a good one
-	for _, entry := range all {
-		device := filepath.Join("/dev", filepath.Base(entry))
-		if is, err := zvolAt(device); err != nil || is != name {
-			continue
-		}
-		_ = os.WriteFile(filepath.Join(entry, "uevent"), []byte("change"), 0) // as `udevadm trigger` does; else the next one searches, too
-		return device
-	}
-	return ""
-}
-
-// shows says why a path is not the device of a zvol. The number of a device that is gone is given to the next one, and udev removes the old name only then.
-func shows(path, name string) error {
-	is, err := zvolAt(path)
-	if err == nil && is != name {
-		err = fmt.Errorf("%s still refers to %s", path, is)
-	}
-	if errors.Is(err, errors.ErrUnsupported) { // a version of ZFS that does not tell
-		return nil
-	}
-	return err
-}
-
-func zvolAt(path string) (name string, err error) {
-	f, err := os.Open(path)
-	if err != nil {
-		return "", err
-	}
-	defer f.Close()
-	return sys.ZvolName(f)
 }
 
 func (z zvols) grow(ctx context.Context, x dataset, size int64) error {

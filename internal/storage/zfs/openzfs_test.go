@@ -364,9 +364,10 @@ func checkFinalDevice(ctx context.Context, name string) error {
 		}
 		is, err := sys.ZvolName(f)
 		skipped = errors.Join(skipped, err)
-		final := is == name && isFinal(f.Name(), name) // OpenZFS refuses only the first open
+		final, err := isFinal(ctx, f.Name(), name) // OpenZFS refuses only the first open
+		skipped = errors.Join(skipped, err)
 		f.Close()
-		if final {
+		if is == name && final {
 			return nil
 		}
 		if is == name {
@@ -388,7 +389,7 @@ func TestAZvolThatUdevHasForgottenIsFound(t *testing.T) {
 	if err != nil || device == named {
 		t.Fatalf("got %s, %v", device, err)
 	}
-	if is, err := zvolAt(device); err != nil || is != d.full("vm-100-disk-0") {
+	if is, err := zvolAt(t.Context(), device); err != nil || is != d.full("vm-100-disk-0") {
 		t.Errorf("%s is %s, %v", device, is, err)
 	}
 	testutil.Eventually(t, "udev has created "+named, func() bool {

@@ -3,53 +3,16 @@
 package zvol
 
 import (
-	"context"
-	"errors"
 	"fmt"
-	"os"
-	"os/exec"
 	"path/filepath"
-	"sync"
-	"syscall"
 	"testing"
-
-	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
-	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/storage/storagetest"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
-
-// lockPools makes OpenZFS hold its global pool lock until unlock is called: a new pool waits for a lease on its file.
-func lockPools(t *testing.T) (unlock func()) {
-	t.Helper()
-	disk := filepath.Join(t.TempDir(), "disk")
-	must(t, os.WriteFile(disk, nil, 0o600), os.Truncate(disk, 128*units.MiB),
-		os.WriteFile("/proc/sys/fs/lease-break-time", []byte("3600"), 0))
-	f, err := os.Open(disk)
-	must(t, err)
-	_, err = unix.FcntlInt(f.Fd(), unix.F_SETLEASE, unix.F_RDLCK)
-	must(t, err)
-	create := exec.CommandContext(context.WithoutCancel(t.Context()), "zpool", "create", "-f", "-m", "none", "slow", disk)
-	must(t, create.Start())
-	unlock = sync.OnceFunc(func() {
-		must(t, f.Close(), create.Wait(), exec.CommandContext(context.WithoutCancel(t.Context()),
-			"zpool", "destroy", "slow").Run())
-	})
-	t.Cleanup(unlock)
-	return unlock
-}
-
-// refused reports whether OpenZFS refuses to open a zvol. A refusal takes about a second.
-func refused(path string) bool {
-	f, err := os.Open(path)
-	if err == nil {
-		f.Close()
-	}
-	return errors.Is(err, syscall.Errno(512))
-}
 
 func TestOperationsOnZvolsWaitForThePoolLock(t *testing.T) {
 	ctx, dir := t.Context(), t.TempDir()
@@ -100,11 +63,7 @@ func TestOperationsOnZvolsWaitForThePoolLock(t *testing.T) {
 		paths[name] = newZvol()
 		must(t, run(paths[name])) // warms the cache so that the programs start quickly
 	}
-	// udev removes the link of a zvol that it cannot open.
-	must(t, exec.CommandContext(ctx, "/openzfs/root/bin/udevadm", "settle").Run())
-
-	unlock := lockPools(t)
-	testutil.Eventually(t, "OpenZFS refuses to open a zvol", func() bool { return refused(probe) })
+	unlock := storagetest.LockZFSPools(t, probe)
 	results := make(chan error, len(operations))
 	for name, run := range operations {
 		go func() {
@@ -116,7 +75,7 @@ func TestOperationsOnZvolsWaitForThePoolLock(t *testing.T) {
 		}()
 	}
 	for range 10 {
-		if !refused(probe) {
+		if !storagetest.ZvolRefusesOpen(probe) {
 			t.Error("OpenZFS released the lock too early")
 		}
 	}
