@@ -82,7 +82,9 @@ func BenchmarkRestoreOneFile(b *testing.B) {
 
 // restoreOneFile returns the percentage of a backup that a node with an empty cache reads for a small file.
 func restoreOneFile(t testing.TB, sizeMiB int64) float64 {
-	testutil.NeedRoot(t)
+	if !testutil.Privileged() {
+		t.Skip("needs privileges to create the namespaces of the libguestfs appliance")
+	}
 	if err := guestfs.Installed(); err != nil {
 		t.Skip(err)
 	}

@@ -107,7 +107,9 @@ func backUpFileSystems(t *testing.T, data []byte) (backup.Location, string) {
 
 func TestSingleFilesOfFileSystems(t *testing.T) {
 	testutil.Slow(t, "boots the libguestfs appliance twice")
-	testutil.NeedRoot(t)
+	if !testutil.Privileged() {
+		t.Skip("needs privileges to create the namespaces of the libguestfs appliance")
+	}
 	if err := guestfs.Installed(); err != nil {
 		t.Skip(err)
 	}

@@ -152,7 +152,9 @@ type site struct {
 }
 
 func newSite(t testing.TB) *site {
-	testutil.NeedRoot(t)
+	if !testutil.Privileged() {
+		t.Skip("needs privileges to create a network namespace")
+	}
 	for _, program := range []string{"dnsmasq", "nft", "busybox"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("%s is not installed", program)

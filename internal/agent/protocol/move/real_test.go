@@ -322,8 +322,8 @@ func TestRealQEMUTakesEveryStream(t *testing.T) {
 		"encrypted post-copy":    {Secure: true, Postcopy: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			if s.Postcopy {
-				testutil.NeedRoot(t) // for userfaultfd
+			if s.Postcopy && !testutil.Privileged() {
+				t.Skip("needs privileges to use userfaultfd")
 			}
 			r := newRealRoom(t)
 			_, d := r.pair(t)
