@@ -43,7 +43,9 @@ func (p *PidFD) ForgetConnections(pid int) error {
 func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) error) error {
 	dir := fmt.Sprintf("/proc/%d/fd", pid)
 	entries, err := os.ReadDir(dir)
-	if err != nil {
+	if hiddenByExit(pid, err) {
+		return nil
+	} else if err != nil {
 		return fmt.Errorf("list connections of process %d: %w", pid, err)
 	}
 	raw, err := p.file.SyscallConn()
@@ -54,6 +56,10 @@ func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) err
 	for _, e := range entries {
 		name, err := os.Readlink(dir + "/" + e.Name())
 		number, bad := strconv.Atoi(e.Name())
+		if errors.Is(err, fs.ErrPermission) {
+			errs = append(errs, err)
+			break // the same holds for the others
+		}
 		if errors.Is(err, fs.ErrNotExist) || bad != nil || !strings.HasPrefix(name, "socket:") {
 			continue // closed meanwhile, or no socket
 		}
@@ -61,10 +67,16 @@ func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) err
 		closed := raw.Control(func(fd uintptr) { failed = withConnection(int(fd), number, do) })
 		errs = append(errs, closed, failed)
 	}
-	if err := errors.Join(errs...); err != nil {
+	if err := errors.Join(errs...); err != nil && !hiddenByExit(pid, err) {
 		return fmt.Errorf("modify connections of process %d: %w", pid, err)
 	}
 	return nil
+}
+
+// hiddenByExit reports whether err is a permission error for a process that has begun to exit. The kernel then gives
+// its entries in /proc to root, well before its pidfd reports the end, and closes its descriptors.
+func hiddenByExit(pid int, err error) bool {
+	return errors.Is(err, fs.ErrPermission) && exiting(pid)
 }
 
 // withConnection calls do with what a process has as descriptor number, if that is a connection over IP.

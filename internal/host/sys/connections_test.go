@@ -10,6 +10,7 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
+	"runtime"
 	"testing"
 	"time"
 
@@ -103,6 +104,75 @@ func TestWhatAProcessHasWrittenIsForgottenWithIt(t *testing.T) {
 		_ = conn.SetReadDeadline(time.Now().Add(time.Minute))
 		if _, err := io.Copy(io.Discard, conn); errors.Is(err, unix.ECONNRESET) != forget {
 			t.Errorf("forgotten: %v, and the other side reads until %v", forget, err)
+		}
+	}
+}
+
+// Only root may list the descriptors of a process that is exiting. That is no error, unlike the refusal to list those
+// of a process that keeps running.
+func TestOnlyAnExitingProcessMayHideItsConnections(t *testing.T) {
+	// Freeing its buffer makes the exit take some milliseconds.
+	cmd := exec.CommandContext(t.Context(), "dd", "if=/dev/zero", "bs=256M", "count=1")
+	out, err := cmd.StdoutPipe()
+	if err != nil {
+		t.Fatal(err)
+	}
+	if err := cmd.Start(); err != nil {
+		t.Fatal(err)
+	}
+	defer func() { _, _ = cmd.Process.Kill(), cmd.Wait() }()
+	if _, err := out.Read(make([]byte, 1)); err != nil {
+		t.Fatal(err)
+	}
+	pid := cmd.Process.Pid
+	p, err := sys.OpenPidFD(pid)
+	if err != nil {
+		t.Fatal(err)
+	}
+	defer p.Close()
+	if os.Geteuid() == 0 {
+		runtime.LockOSThread() // the thread ends with the test
+		_ = unix.Setfsuid(65534)
+		if uid, _ := unix.SetfsuidRetUid(-1); uid == 0 {
+			t.Skip("cannot change the user")
+		}
+		if err := p.ForgetConnections(pid); !errors.Is(err, os.ErrPermission) {
+			t.Errorf("running process of another user: %v, want a permission error", err)
+		}
+		// Root without CAP_SYS_PTRACE can list another user's descriptors, but cannot see what they are.
+		header, caps := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, [2]unix.CapUserData{}
+		if err := unix.Capget(&header, &caps[0]); err != nil {
+			t.Fatal(err)
+		}
+		setCapabilities := func(effective uint32) {
+			caps[0].Effective = effective
+			if err := unix.Capset(&header, &caps[0]); err != nil {
+				t.Fatal(err)
+			}
+		}
+		setCapabilities(caps[0].Permitted & (1 << unix.CAP_DAC_OVERRIDE))
+		if err := p.ForgetConnections(pid); !errors.Is(err, os.ErrPermission) {
+			t.Errorf("running process with unreadable descriptors: %v, want a permission error", err)
+		}
+		setCapabilities(0)
+	}
+	if err := cmd.Process.Kill(); err != nil {
+		t.Fatal(err)
+	}
+	for resident := int64(1); resident > 0; { // it is 0 as soon as the kernel starts to free the memory
+		if resident, err = sys.ProcessMemory(pid); err != nil {
+			t.Fatal(err)
+		}
+	}
+	for _, state := range []string{"exiting", "zombie"} {
+		if err := p.ForgetConnections(pid); err != nil {
+			t.Errorf("%s: %v", state, err)
+		}
+		if n, err := p.BreakConnections(pid, nil); n != 0 || err != nil {
+			t.Errorf("%s: %d connections were broken, %v", state, n, err)
+		}
+		if err := p.Wait(); err != nil {
+			t.Fatal(err)
 		}
 	}
 }

@@ -19,21 +19,41 @@ import (
 // later one with the same number. A process that is gone, or a zombie, gives
 // os.ErrProcessDone.
 func ProcessStart(pid int) (uint64, error) {
+	fields, err := processStat(pid)
+	if err != nil {
+		return 0, err
+	}
+	return strconv.ParseUint(fields[19], 10, 64)
+}
+
+// exiting reports whether a process has begun to exit, or has ended.
+func exiting(pid int) bool {
+	fields, err := processStat(pid)
+	if err != nil {
+		return errors.Is(err, os.ErrProcessDone)
+	}
+	const pfExiting = 0x4
+	flags, err := strconv.ParseUint(fields[6], 10, 64)
+	return err == nil && flags&pfExiting != 0
+}
+
+// processStat returns the fields of /proc/PID/stat from the state on, or os.ErrProcessDone as ProcessStart does.
+func processStat(pid int) ([]string, error) {
 	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/stat", pid))
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ESRCH) {
-		return 0, os.ErrProcessDone
+		return nil, os.ErrProcessDone
 	} else if err != nil {
-		return 0, err
+		return nil, err
 	}
 	// The name in parentheses may itself hold blanks and parentheses.
 	fields := strings.Fields(string(text[bytes.LastIndexByte(text, ')')+1:]))
 	if len(fields) < 20 {
-		return 0, fmt.Errorf("read /proc/%d/stat: %d fields", pid, len(fields))
+		return nil, fmt.Errorf("read /proc/%d/stat: %d fields", pid, len(fields))
 	}
 	if fields[0] == "Z" || fields[0] == "X" {
-		return 0, os.ErrProcessDone
+		return nil, os.ErrProcessDone
 	}
-	return strconv.ParseUint(fields[19], 10, 64)
+	return fields, nil
 }
 
 // ProcessMemory is the memory of a process that is in RAM, in bytes. fs.ErrNotExist if there is no such process.
