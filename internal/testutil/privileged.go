@@ -8,10 +8,10 @@ import (
 	"testing"
 )
 
-// Privileged reports whether the process is root with the privileges to mount file systems and configure networks.
-// Root in an unprivileged container lacks them, or has them only in its user namespace.
+// Privileged reports whether the process is root with the privileges to mount file systems, configure networks and
+// trace processes. Root in an unprivileged container lacks them, or has them only in its user namespace.
 func Privileged() bool {
-	const netAdmin, sysAdmin = 1 << 12, 1 << 21 // linux/capability.h
+	const needed = 1<<12 | 1<<19 | 1<<21 // CAP_NET_ADMIN, CAP_SYS_PTRACE and CAP_SYS_ADMIN
 	// An unreadable file counts as empty.
 	ids, _ := os.ReadFile("/proc/self/uid_map")
 	status, _ := os.ReadFile("/proc/self/status")
@@ -20,7 +20,7 @@ func Privileged() bool {
 		return false
 	}
 	capabilities, err := strconv.ParseUint(string(effective[1]), 16, 64)
-	return err == nil && capabilities&netAdmin != 0 && capabilities&sysAdmin != 0
+	return err == nil && capabilities&needed == needed
 }
 
 // NeedRoot skips a test that needs user ID 0, for example to open a read-only base image or to start a confined

@@ -33,6 +33,7 @@ func (p *PidFD) BreakConnections(pid int, peers []netip.AddrPort) (broken int, e
 
 // ForgetConnections has the kernel drop what a process has written to its TCP connections, and what has not arrived, at the end of the process. Otherwise it is sent
 // again and again for minutes, in case that a line which was cut is mended. It takes the same right, and pid is the same, as for BreakConnections.
+// It may have no effect on a process that has begun to exit, and reports no error then.
 func (p *PidFD) ForgetConnections(pid int) error {
 	return p.eachConnection(pid, func(fd int, _ netip.AddrPort) error {
 		return unix.SetsockoptLinger(fd, unix.SOL_SOCKET, unix.SO_LINGER, &unix.Linger{Onoff: 1})
@@ -74,7 +75,7 @@ func (p *PidFD) eachConnection(pid int, do func(fd int, peer netip.AddrPort) err
 }
 
 // hiddenByExit reports whether err is a permission error for a process that has begun to exit. The kernel then gives
-// its entries in /proc to root, well before its pidfd reports the end, and closes its descriptors.
+// its entries in /proc to root, well before its pidfd reports the end. Root cannot reach its sockets either.
 func hiddenByExit(pid int, err error) bool {
 	return errors.Is(err, fs.ErrPermission) && exiting(pid)
 }

@@ -10,7 +10,6 @@ import (
 	"net/netip"
 	"os"
 	"os/exec"
-	"runtime"
 	"testing"
 	"time"
 
@@ -130,31 +129,32 @@ func TestOnlyAnExitingProcessMayHideItsConnections(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer p.Close()
-	if os.Geteuid() == 0 {
-		runtime.LockOSThread() // the thread ends with the test
-		_ = unix.Setfsuid(65534)
-		if uid, _ := unix.SetfsuidRetUid(-1); uid == 0 {
-			t.Skip("cannot change the user")
-		}
-		if err := p.ForgetConnections(pid); !errors.Is(err, os.ErrPermission) {
-			t.Errorf("running process of another user: %v, want a permission error", err)
-		}
-		// Root without CAP_SYS_PTRACE can list another user's descriptors, but cannot see what they are.
-		header, caps := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, [2]unix.CapUserData{}
-		if err := unix.Capget(&header, &caps[0]); err != nil {
-			t.Fatal(err)
-		}
-		setCapabilities := func(effective uint32) {
-			caps[0].Effective = effective
-			if err := unix.Capset(&header, &caps[0]); err != nil {
-				t.Fatal(err)
+	root := os.Geteuid() == 0
+	// use modifies the connections with no other capabilities than those given, and as another user if this is root.
+	use := func(capabilities uint32) error {
+		return sys.OnThread(func() error {
+			header, caps := unix.CapUserHeader{Version: unix.LINUX_CAPABILITY_VERSION_3}, [2]unix.CapUserData{}
+			if root {
+				_ = unix.Setfsuid(65534)
+				uid, _ := unix.SetfsuidRetUid(-1)
+				root = uid != 0 // a user namespace may have no other user
 			}
+			if err := unix.Capget(&header, &caps[0]); err != nil {
+				t.Error(err)
+			}
+			caps[0].Effective = caps[0].Permitted & capabilities
+			if err := unix.Capset(&header, &caps[0]); err != nil {
+				t.Error(err)
+			}
+			_, err := p.BreakConnections(pid, nil)
+			return errors.Join(err, p.ForgetConnections(pid))
+		})
+	}
+	// CAP_DAC_OVERRIDE allows listing another user's descriptors, but not seeing what they are.
+	for _, capabilities := range []uint32{0, 1 << unix.CAP_DAC_OVERRIDE} {
+		if err := use(capabilities); root && !errors.Is(err, os.ErrPermission) {
+			t.Errorf("running process of another user, capabilities %#x: %v, want a permission error", capabilities, err)
 		}
-		setCapabilities(caps[0].Permitted & (1 << unix.CAP_DAC_OVERRIDE))
-		if err := p.ForgetConnections(pid); !errors.Is(err, os.ErrPermission) {
-			t.Errorf("running process with unreadable descriptors: %v, want a permission error", err)
-		}
-		setCapabilities(0)
 	}
 	if err := cmd.Process.Kill(); err != nil {
 		t.Fatal(err)
@@ -165,11 +165,8 @@ func TestOnlyAnExitingProcessMayHideItsConnections(t *testing.T) {
 		}
 	}
 	for _, state := range []string{"exiting", "zombie"} {
-		if err := p.ForgetConnections(pid); err != nil {
+		if err := use(0); err != nil {
 			t.Errorf("%s: %v", state, err)
-		}
-		if n, err := p.BreakConnections(pid, nil); n != 0 || err != nil {
-			t.Errorf("%s: %d connections were broken, %v", state, n, err)
 		}
 		if err := p.Wait(); err != nil {
 			t.Fatal(err)

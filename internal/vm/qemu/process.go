@@ -334,6 +334,7 @@ func (p *Process) BreakConnections(peers []netip.AddrPort) error {
 // Kill ends everything in the guest's cgroup at one stroke, frozen or not, and
 // waits for its end, at most ten seconds. nil means that nothing of it runs any more. What QEMU had written to a storage by itself, without the kernel's
 // file systems, is not sent after its end: another node may open the disks. If that cannot be arranged it is killed all the same, and the error says so once.
+// This does not cover a process that had begun to exit before the call.
 func (p *Process) Kill(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
