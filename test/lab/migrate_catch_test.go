@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"math"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"sync"
@@ -193,7 +194,26 @@ func (m *migration) set(source *qmp.Conn, name string, value int) {
 // limit changes the bandwidth limit of the running migration, both in QEMU and in the kernel's pacing of its sockets.
 func (m *migration) limit(source *qmp.Conn, bytesPerSecond int) {
 	m.r.t.Helper()
+	// The agent sets the pacing shortly after the transfer has started, which would undo the change.
+	m.r.Eventually("the migration's connections are paced", patience, func() error {
+		var rates []uint64
+		m.eachConnection(func(fd int) {
+			rates = append(rates, testutil.Value(unix.GetsockoptUint64(fd, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE))(m.r.t))
+		})
+		if len(rates) == 0 || slices.Contains(rates, math.MaxUint64) {
+			return fmt.Errorf("their rates are %v", rates)
+		}
+		return nil
+	})
 	m.set(source, "max-bandwidth", bytesPerSecond)
+	m.eachConnection(func(fd int) {
+		testutil.Must(m.r.t, unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE, bytesPerSecond))
+	})
+}
+
+// eachConnection calls do with a copy of each IPv4 connection of the source's QEMU.
+func (m *migration) eachConnection(do func(fd int)) {
+	m.r.t.Helper()
 	for _, pid := range m.qemus(m.from) {
 		process, err := unix.PidfdOpen(pid, 0)
 		testutil.Must(m.r.t, err)
@@ -201,10 +221,15 @@ func (m *migration) limit(source *qmp.Conn, bytesPerSecond int) {
 		testutil.Must(m.r.t, err)
 		for _, file := range files {
 			number, _ := strconv.Atoi(file.Name())
-			if fd, err := unix.PidfdGetfd(process, number, 0); err == nil {
-				_ = unix.SetsockoptInt(fd, unix.SOL_SOCKET, unix.SO_MAX_PACING_RATE, bytesPerSecond) // most are no sockets
-				_ = unix.Close(fd)
+			fd, err := unix.PidfdGetfd(process, number, 0)
+			if err != nil {
+				continue // closed meanwhile
 			}
+			peer, _ := unix.Getpeername(fd) // most are no sockets
+			if _, ok := peer.(*unix.SockaddrInet4); ok {
+				do(fd)
+			}
+			_ = unix.Close(fd)
 		}
 		_ = unix.Close(process)
 	}
