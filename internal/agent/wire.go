@@ -389,8 +389,9 @@ func networkHost(p nodeconfig.Paths) *vnet.Host {
 func (m *Member) newGuestNetworks(a *Agent) *guestnet.Service {
 	return guestnet.New(guestnet.Deps{
 		Node: m.Name, Log: m.Log.With("part", "guest networks"), Store: m.Store, Mirror: m.Mirror,
-		Set:     networkHost(a.Opts.Paths).Set,
-		Running: func(id model.VMID) bool { return m.Processes.Get(id) != nil },
+		Set:            networkHost(a.Opts.Paths).Set,
+		PublishBridges: func(ctx context.Context) error { return m.Bridges.Flush(ctx) },
+		Running:        func(id model.VMID) bool { return m.Processes.Get(id) != nil },
 		Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
 			return net.DefaultResolver.LookupNetIP(ctx, "ip4", host)
 		},

@@ -42,6 +42,8 @@ type Deps struct {
 	Running func(model.VMID) bool
 	// Set is vnet.Host.Set. It is not called concurrently.
 	Set func(context.Context, vnet.Spec) map[string]error
+	// PublishBridges returns when the store lists the node's current bridges.
+	PublishBridges func(context.Context) error
 	// Resolve returns the addresses of a host name.
 	Resolve func(ctx context.Context, host string) ([]netip.Addr, error)
 }
@@ -152,6 +154,10 @@ func (s *Service) publish(ctx context.Context, status sdn.Status) error {
 	old, err := mirror.Get[sdn.Status](s.Mirror.Snapshot(), key)
 	if status.Revision == 0 || err == nil && old.Value.Revision == status.Revision && maps.Equal(old.Value.Problems, status.Problems) {
 		return nil
+	}
+	// A request that has waited for the status may place a guest at once, and placement reads the list of bridges.
+	if err := s.PublishBridges(ctx); err != nil {
+		return err
 	}
 	return state.EditRecord(ctx, s.Store, "write the status", key, func([]byte) ([]byte, error) {
 		return state.MustJSON(status), nil

@@ -3,6 +3,7 @@ package nodestatus
 import (
 	"bytes"
 	"context"
+	"errors"
 	"log/slog"
 	"time"
 
@@ -34,6 +35,19 @@ func (b Bridges) Run(ctx context.Context) {
 		}
 		state.Sleep(ctx, bridgesInterval)
 	}
+}
+
+// Flush returns when the store has the current bridges, also if [Bridges.Run] writes the record at the same time.
+func (b Bridges) Flush(ctx context.Context) (err error) {
+	for range state.EditTries {
+		if err = state.AwaitCached(ctx, b.Store, b.Mirror, model.HABridgesPrefix+b.Node); err == nil {
+			err = b.Publish(ctx)
+		}
+		if !errors.Is(err, store.ErrConflict) {
+			break
+		}
+	}
+	return state.WriteError("publish the node's bridges", err)
 }
 
 // Publish writes the record if it has changed. It deletes the record if the bridges cannot be listed, so that the node

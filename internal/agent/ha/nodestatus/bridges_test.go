@@ -1,12 +1,16 @@
 package nodestatus_test
 
 import (
+	"context"
 	"errors"
+	"sync"
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/host/vnet"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -27,5 +31,49 @@ func TestANodePublishesItsBridgesOrNothing(t *testing.T) {
 	}
 	if lacksLab(errors.New("interrupted")) {
 		t.Error("the old record still counts although the bridges cannot be listed")
+	}
+}
+
+func TestANewNetworkIsUsableOnceTheNodeReportsIt(t *testing.T) {
+	for name, concurrent := range map[string]bool{"alone": false, "beside a periodic update": true} {
+		t.Run(name, func(t *testing.T) {
+			n := agenttest.NewNode(t)
+			m := n.Member
+			n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: n.Agent.BootID})))
+			bridges := []string{"vmbr0"}
+			m.Bridges.List = func() ([]string, error) { return bridges, nil }
+			testutil.Must(t, m.Bridges.Publish(t.Context()))
+			periodic := m.Bridges
+			periodic.List = func() ([]string, error) { return []string{"other"}, nil }
+			var once sync.Once
+			m.Bridges.List = func() ([]string, error) {
+				if concurrent {
+					once.Do(func() {
+						if err := periodic.Publish(t.Context()); err != nil {
+							t.Error(err)
+						}
+					})
+				}
+				return bridges, nil
+			}
+			m.GuestNetworks.Set = func(context.Context, vnet.Spec) map[string]error {
+				bridges = []string{"lab", "vmbr0"}
+				return nil
+			}
+			n.Put(sdn.AppliedKey, `{"networks":[{"name":"lab","zone":"z"}]}`)
+
+			ctx, cancel := context.WithCancel(t.Context())
+			var wg sync.WaitGroup
+			defer wg.Wait()
+			defer cancel()
+			wg.Go(func() { m.GuestNetworks.Run(ctx) })
+			testutil.Eventually(t, "the node's status", func() bool {
+				_, ok := m.Mirror.Snapshot().Get(sdn.StatusPrefix + "n1")
+				return ok
+			})
+			if faults := state.NetworkFaults(m.Mirror.Snapshot(), "n1", []string{"lab"}); len(faults) > 0 {
+				t.Errorf("placement refuses the network: %v", faults)
+			}
+		})
 	}
 }
