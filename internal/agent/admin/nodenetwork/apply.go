@@ -23,6 +23,8 @@ const (
 	stepInterval = 50 * time.Millisecond
 	// programTimeout ends a syntax check or a rollback that hangs. A DHCP client gives up after one minute.
 	programTimeout = 90 * time.Second
+	// publishTimeout bounds the wait for the store after a change, which does not need a quorum.
+	publishTimeout = 2 * time.Second
 )
 
 // ApplyNetwork implements api.NodeNetwork.
@@ -112,6 +114,9 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumberin
 	})
 	if reason == "" {
 		if err = s.commit(t, f); err == nil {
+			if len(r.replaced) == 0 { // with new addresses, the store may be unreachable until the agent has restarted
+				s.publishBridges(ctx, t)
+			}
 			return s.switchAddresses(t, r)
 		}
 		reason = err.Error()
@@ -122,6 +127,15 @@ func (s *Service) apply(ctx context.Context, t *task.Task, f files, r renumberin
 	}
 	s.awaitTargets(ctx, t, since(targets, time.Now()), f.current, trial.Wait)
 	return fmt.Errorf("the network changes were rolled back and are still staged: %s", reason)
+}
+
+// publishBridges lets a guest be placed on a new bridge as soon as the task has ended.
+func (s *Service) publishBridges(ctx context.Context, t *task.Task) {
+	ctx, cancel := context.WithTimeout(ctx, publishTimeout)
+	defer cancel()
+	if err := s.PublishBridges(ctx); err != nil {
+		t.Logf("NOTE: the change is saved; the other nodes learn of this node's bridges later (%v)", err)
+	}
 }
 
 func (s *Service) check(ctx context.Context, c *netconf.Config) (time.Duration, error) {

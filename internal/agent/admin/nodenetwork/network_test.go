@@ -55,8 +55,9 @@ func newNode(t *testing.T) *node {
 	n.Service = nodenetwork.New(nodenetwork.Deps{
 		Node: "n1", Paths: nodeconfig.Paths{State: dir, Run: filepath.Join(dir, "run")}, Tasks: tasks,
 		Lease: lease.DefaultParams(), Machine: n, Left: n.left,
-		Online:   func(name string) bool { return name != n.offline },
-		HAGuests: func() (int, int) { return n.haGuests[0], n.haGuests[1] },
+		PublishBridges: func(context.Context) error { return nil },
+		Online:         func(name string) bool { return name != n.offline },
+		HAGuests:       func() (int, int) { return n.haGuests[0], n.haGuests[1] },
 		Storages: func() map[string]time.Time {
 			probed := time.Now()
 			if d, active := n.since(); active && n.nasLost {
@@ -212,6 +213,21 @@ func TestAWorkingChangeIsSavedAlthoughAPeerIsDown(t *testing.T) {
 		}
 		if info, _ := os.Stat(filepath.Join(n.Paths.State, "etc/network/interfaces")); info.Mode().Perm() != 0o600 {
 			t.Errorf("a private file became %v", info.Mode())
+		}
+	})
+}
+
+func TestBridgesArePublishedAfterAChangeThatNeedsNoStore(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		n := newNode(t)
+		published := false
+		n.PublishBridges = func(ctx context.Context) error {
+			_, published = n.since()
+			<-ctx.Done() // the store does not respond
+			return ctx.Err()
+		}
+		if err := n.apply(0); err != nil || !published || !strings.Contains(n.saved(), "iface vmbr1") {
+			t.Errorf("error %v, published %v, saved %q", err, published, n.saved())
 		}
 	})
 }

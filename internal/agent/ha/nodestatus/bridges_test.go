@@ -35,45 +35,45 @@ func TestANodePublishesItsBridgesOrNothing(t *testing.T) {
 }
 
 func TestANewNetworkIsUsableOnceTheNodeReportsIt(t *testing.T) {
-	for name, concurrent := range map[string]bool{"alone": false, "beside a periodic update": true} {
-		t.Run(name, func(t *testing.T) {
-			n := agenttest.NewNode(t)
-			m := n.Member
-			n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: n.Agent.BootID})))
-			bridges := []string{"vmbr0"}
-			m.Bridges.List = func() ([]string, error) { return bridges, nil }
-			testutil.Must(t, m.Bridges.Publish(t.Context()))
-			periodic := m.Bridges
-			periodic.List = func() ([]string, error) { return []string{"other"}, nil }
-			var once sync.Once
-			m.Bridges.List = func() ([]string, error) {
-				if concurrent {
-					once.Do(func() {
-						if err := periodic.Publish(t.Context()); err != nil {
-							t.Error(err)
-						}
-					})
-				}
-				return bridges, nil
-			}
-			m.GuestNetworks.Set = func(context.Context, vnet.Spec) map[string]error {
-				bridges = []string{"lab", "vmbr0"}
-				return nil
-			}
-			n.Put(sdn.AppliedKey, `{"networks":[{"name":"lab","zone":"z"}]}`)
+	n := agenttest.NewNode(t)
+	m := n.Member
+	n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: n.Agent.BootID})))
+	bridges := []string{"vmbr0"}
+	m.Bridges.List = func() ([]string, error) { return bridges, nil }
+	testutil.Must(t, m.Bridges.Publish(t.Context()))
+	m.GuestNetworks.Set = func(context.Context, vnet.Spec) map[string]error {
+		bridges = []string{"lab", "vmbr0"}
+		return nil
+	}
+	n.Put(sdn.AppliedKey, `{"networks":[{"name":"lab","zone":"z"}]}`)
 
-			ctx, cancel := context.WithCancel(t.Context())
-			var wg sync.WaitGroup
-			defer wg.Wait()
-			defer cancel()
-			wg.Go(func() { m.GuestNetworks.Run(ctx) })
-			testutil.Eventually(t, "the node's status", func() bool {
-				_, ok := m.Mirror.Snapshot().Get(sdn.StatusPrefix + "n1")
-				return ok
-			})
-			if faults := state.NetworkFaults(m.Mirror.Snapshot(), "n1", []string{"lab"}); len(faults) > 0 {
-				t.Errorf("placement refuses the network: %v", faults)
-			}
-		})
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() { m.GuestNetworks.Run(ctx) })
+	testutil.Eventually(t, "the node's status", func() bool {
+		_, ok := m.Mirror.Snapshot().Get(sdn.StatusPrefix + "n1")
+		return ok
+	})
+	if faults := state.NetworkFaults(m.Mirror.Snapshot(), "n1", []string{"lab"}); len(faults) > 0 {
+		t.Errorf("placement refuses the network: %v", faults)
+	}
+}
+
+func TestAFlushReplacesAConcurrentUpdate(t *testing.T) {
+	n := agenttest.NewNode(t)
+	n.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: n.Agent.BootID})))
+	older, newer := n.Member.Bridges, n.Member.Bridges
+	older.List = func() ([]string, error) { return []string{"vmbr0"}, nil }
+	interfere := sync.OnceFunc(func() { testutil.Must(t, older.Publish(t.Context())) })
+	newer.List = func() ([]string, error) {
+		interfere()
+		return []string{"lab", "vmbr0"}, nil
+	}
+	testutil.Must(t, newer.Flush(t.Context()))
+	n.Sync()
+	if faults := state.NetworkFaults(n.Member.Mirror.Snapshot(), "n1", []string{"lab"}); len(faults) > 0 {
+		t.Errorf("the older list remains: %v", faults)
 	}
 }
