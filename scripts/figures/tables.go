@@ -2,6 +2,7 @@ package main
 
 import (
 	"fmt"
+	"slices"
 	"strconv"
 	"strings"
 
@@ -74,7 +75,7 @@ func (r *results) recovery() []string {
 }
 
 func (r *results) availability() []string {
-	return append(header("Five minutes with a migration and three node failures", "VM", "Container"),
+	return append(header("Five minutes with a migration and three node failures", "Emulated VM", "Container"),
 		row("Availability", r.median("recovery-availability", result.UptimePct),
 			r.median("container-availability", result.UptimePct)))
 }
@@ -196,20 +197,23 @@ func (r *results) backups() []string {
 		backup("20 GiB: share read to restore one small file", "backup/one file"))
 }
 
+// containers leaves out the figures that other tables have, and the parts of the overhead.
 func (r *results) containers() []string {
 	if r.omits("containers") {
 		return []string{kept}
 	}
-	rows := header("Benchmark", "Measurement", "Result", "Target")
+	rows := list("Measurement")
 	for _, f := range r.figures("containers", "containers/") {
-		rows = append(rows, row("`"+strings.Split(f.Name, "/")[1]+"`", f.What, marked(f), f.Target))
+		if f.Target != "" || slices.Contains([]string{"sequential write", "4 KiB write and fsync", "4 KiB random read"}, f.What) {
+			rows = append(rows, listed(capitalize(f.What), f))
+		}
 	}
 	return rows
 }
 
 func (r *results) volumes() []string {
 	unit := r.in("unit")
-	of := func(what string) string { return unit(strings.ToUpper(what[:1])+what[1:], "volume/"+what) }
+	of := func(what string) string { return unit(capitalize(what), "volume/"+what) }
 	return list("Measurement",
 		of("4 KiB random reads per second, depth 32"), of("4 KiB random writes per second, depth 32"),
 		of("sequential read in MiB/s, depth 1"), of("sequential read in MiB/s, depth 8"),
