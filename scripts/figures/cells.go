@@ -34,12 +34,6 @@ func marked(f figure.Figure) string {
 	}
 }
 
-// capitalize expects text that is empty or begins with an ASCII character.
-func capitalize(text string) string {
-	first := min(1, len(text))
-	return strings.ToUpper(text[:first]) + text[first:]
-}
-
 func listed(label string, f figure.Figure) string { return row(label, marked(f), f.Target) }
 
 // in returns a function that makes the row of a list from a figure of that area.

@@ -62,7 +62,9 @@ func TestThePageHasEachTableOnceAndNoOther(t *testing.T) {
 // benchmarkSources returns, for each area of `make bench`, the files that report figures.
 func benchmarkSources(t *testing.T) map[string][]string {
 	all := map[string][]string{
-		"web": {read(t, root+"web/e2e/scale.bench.ts")}, "containers": {read(t, root+"scripts/runtests/bench.go")},
+		"web": {read(t, root+"web/e2e/scale.bench.ts")}, "containers": {
+			read(t, root+"scripts/runtests/bench.go") + read(t, root+"internal/study/preset/containers.go"),
+		},
 	}
 	for _, dir := range []string{"internal", "test"} {
 		testutil.Must(t, filepath.WalkDir(root+dir, func(path string, _ fs.DirEntry, err error) error {

@@ -2,7 +2,6 @@ package main
 
 import (
 	"fmt"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -197,23 +196,21 @@ func (r *results) backups() []string {
 		backup("20 GiB: share read to restore one small file", "backup/one file"))
 }
 
-// containers leaves out the figures that other tables have, and the parts of the overhead.
+// containers leaves out sequential reads and parallel I/O, which the table of volumes measures with fio.
 func (r *results) containers() []string {
-	if r.omits("containers") {
-		return []string{kept}
-	}
-	rows := list("Measurement")
-	for _, f := range r.figures("containers", "containers/") {
-		if f.Target != "" || slices.Contains([]string{"sequential write", "4 KiB write and fsync", "4 KiB random read"}, f.What) {
-			rows = append(rows, listed(capitalize(f.What), f))
-		}
-	}
-	return rows
+	of := func(label, name string) string { return r.in("containers")(label, "containers/"+name) }
+	return list("Measurement",
+		of("Request to first ping", "start/request to first ping"),
+		of("Sequential write", "disk/sequential write"),
+		of("4 KiB write and fsync", "disk/4 KiB write and fsync"),
+		of("4 KiB random read", "disk/4 KiB random read"),
+		of("Overhead per container", "memory/overhead per container"),
+		of("Power cut to first ping, slowest", "recovery/power cut to first ping, slowest"))
 }
 
 func (r *results) volumes() []string {
 	unit := r.in("unit")
-	of := func(what string) string { return unit(capitalize(what), "volume/"+what) }
+	of := func(what string) string { return unit(strings.ToUpper(what[:1])+what[1:], "volume/"+what) }
 	return list("Measurement",
 		of("4 KiB random reads per second, depth 32"), of("4 KiB random writes per second, depth 32"),
 		of("sequential read in MiB/s, depth 1"), of("sequential read in MiB/s, depth 8"),
