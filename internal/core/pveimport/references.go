@@ -103,8 +103,8 @@ func rewriteValue(r Reference, value string, to func(Reference) string) string {
 	}
 	var kept []string
 	for option := range strings.SplitSeq(value, ",") {
-		name, volume, ok := strings.Cut(option, "=")
-		if r.Kind, r.Volume = Snippet, volume; !ok {
+		name, volume, _ := strings.Cut(option, "=")
+		if r.Kind, r.Volume = Snippet, volume; volume == "" {
 			kept = append(kept, option)
 		} else if volume = to(r); volume != "" {
 			kept = append(kept, name+"="+volume)
