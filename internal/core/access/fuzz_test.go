@@ -25,7 +25,8 @@ func FuzzSecondFactors(f *testing.F) {
 		if err != nil {
 			return
 		}
-		again := testutil.Value(access.ParseFactors(factors.Print()))(t)
+		printed := testutil.Value(access.ParseFactors([]byte(text)))(t).Print() // Print changes its receiver
+		again := testutil.Value(access.ParseFactors(printed))(t)
 		for user := range factors {
 			_, want := factors.Challenge(user)
 			if _, got := again.Challenge(user); got != want {

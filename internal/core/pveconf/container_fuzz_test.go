@@ -2,6 +2,7 @@ package pveconf_test
 
 import (
 	"errors"
+	"maps"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -27,13 +28,14 @@ func FuzzParseContainer(f *testing.F) {
 		if got := string(g.Bytes()); got != string(text) {
 			t.Fatalf("%q is printed as %q", text, got)
 		}
-		raw := g.Container().Raw
+		want, raw := maps.Clone(g.Values()), g.Container().Raw
+		want["memory"] = "777"
 		testutil.Must(t, g.Set("memory", "777"))
 		again, err := pveconf.ParseContainer(g.Bytes())
 		if err != nil {
 			t.Fatalf("%q became %q: %v", text, g.Bytes(), err)
 		}
-		if diff := cmp.Diff(g.Values(), again.Values()) + cmp.Diff(raw, again.Container().Raw); diff != "" {
+		if diff := cmp.Diff(want, again.Values()) + cmp.Diff(raw, again.Container().Raw); diff != "" {
 			t.Errorf("%q became %q:\n%s", text, g.Bytes(), diff)
 		}
 	})
