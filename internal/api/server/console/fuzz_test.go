@@ -56,13 +56,10 @@ func FuzzFrames(f *testing.F) {
 		defer conn.Close()
 		_ = conn.SetDeadline(time.Now().Add(time.Minute))
 		request := "GET / HTTP/1.1\r\nHost: n1\r\nConnection: Upgrade\r\nUpgrade: websocket\r\nSec-WebSocket-Version: 13\r\nSec-WebSocket-Key: MDEyMzQ1Njc4OWFiY2RlZg==\r\n\r\n"
-		_, err = conn.Write(append(append([]byte(request), frame(last|binary, said)...), raw...))
-		if err == nil {
-			err = conn.(*net.TCPConn).CloseWrite()
-		}
-		if err != nil {
-			t.Skip(err) // the server ended it first
-		}
+		// These fail if the server has ended the connection first. Its result must be taken even then, or the next input
+		// would get it.
+		_, _ = conn.Write(append(append([]byte(request), frame(last|binary, said)...), raw...))
+		_ = conn.(*net.TCPConn).CloseWrite()
 		select {
 		case h := <-got:
 			if !bytes.HasPrefix(h.typed, said) || len(h.typed) > len(said)+len(raw) || h.err == nil {
