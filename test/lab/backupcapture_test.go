@@ -156,7 +156,7 @@ func TestBackupAndCloneAreOfOneInstantAndNeverStallTheGuest(t *testing.T) {
 	g.slowBackup("n1")
 	r.Signal("n1", agentUnit, syscall.SIGKILL)
 	l.mustWriteMore()
-	r.AgentsAnswer("n1")
+	r.AllWell()
 	g.mustBeReleased("n1")
 	l.MustBeWhole()
 

@@ -193,6 +193,7 @@ func TestBackupFailuresDoNotHarmAContainer(t *testing.T) {
 	r.Signal("n1", "sauh-agent", syscall.SIGKILL)
 	c.mustBeReleased()
 	c.mustKeepWriting()
+	r.AllWell()
 
 	r.Shell("n1", "mkdir -p /var/lib/tiny && mount -t tmpfs -o size=2M tiny /var/lib/tiny")
 	r.Must("n1", "storage add dir tiny --path /var/lib/tiny --content images --nodes n1")

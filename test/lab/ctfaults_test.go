@@ -54,6 +54,7 @@ func TestContainerWaitsWhileItsStorageIsFullAndHARestartsItWhenReadOnly(t *testi
 	}
 	l.MustBeWhole()
 
+	r.AllWell() // the new agent reports containers before it has quorum
 	c = r.ProbeContainer(151, "n1", nil)
 	boot = c.MustAnswer(patience).BootID
 	r.Shell("n1", `loop=$(grep -o 'loop[0-9][0-9]*' /run/sauh-lxc/151/state.json); unshare --mount sh -c `+

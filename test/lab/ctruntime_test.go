@@ -184,6 +184,7 @@ func TestContainerRunsAndOutlivesItsAgent(t *testing.T) {
 	if r.PID("n1", "sauh-agent") == agent || c.MustAnswer(patience).BootID != boot {
 		t.Error("the agent has not restarted, or the container has")
 	}
+	r.AllWell()
 	c.Power("suspend")
 	if _, err := c.TrySh("true"); err == nil || !strings.Contains(err.Error(), "paused") {
 		t.Errorf("a command in a paused container: %v", err)
