@@ -88,7 +88,6 @@ func TestARecoveryByTheBlocklistRaisesNoAlarmWhenTheNodeReturns(t *testing.T) {
 	owner := r.otherThan(r.Cluster("n1").Manager, "n1")
 	g := r.onDefaultCeph(owner)
 	r.Rehearsed()
-	r.spare(g.id)
 	l, since := g.Ledger(), time.Now()
 	r.Cut(owner)
 	r.Logged(owner, guardUnit, since, "guest is now frozen")
@@ -111,6 +110,5 @@ func TestARecoveryByTheBlocklistRaisesNoAlarmWhenTheNodeReturns(t *testing.T) {
 func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testing.T) {
 	r := open(t)
 	g := r.onDefaultCeph(r.otherThan(r.Cluster("n1").Manager, "n1"))
-	r.spare(g.id) // the blocklist can let the guest start elsewhere before the old process is frozen
 	g.mustSendNothingAfterTakeover(cephPorts)
 }

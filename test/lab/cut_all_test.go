@@ -28,7 +28,6 @@ func TestCutOwnersOnCephNeverWriteAgain(t *testing.T) {
 	r.Rehearsed()
 	g := r.Guest(158).On("n1")
 	r.Must("n1", "vm disk move 158 virtio0 --delete --storage fast")
-	r.spare(158) // Ceph refuses the old one, which runs on until its lease is over
 	for owner := ""; owner != "n3"; {
 		owner = map[string]string{"": "n2", "n2": "n3"}[owner]
 		g.On(owner).Protected().cutOff()

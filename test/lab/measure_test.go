@@ -156,7 +156,7 @@ func (m *measurement) once(t *testing.T, rw row, tm *Timing) {
 	took := rw.measure(r)
 	t.Logf("%s: %s: %v", clock(), rw.name, took.Round(time.Millisecond))
 	tm.Values = append(tm.Values, took)
-	for _, v := range r.sampler.violationsSince(r.began) {
+	for _, v := range r.violationsSince(r.began) {
 		t.Error("two QEMUs of one guest ran at once:", v)
 	}
 	r.Repair()

@@ -67,7 +67,7 @@ func fresh(t *testing.T, kind string, n int) *room {
 	t.Cleanup(w.close)
 	r := enter(t, w)
 	t.Cleanup(func() {
-		for _, v := range w.sampler.violations() {
+		for _, v := range r.violationsSince(time.Time{}) {
 			t.Error("two QEMUs of one guest ran at once:", v)
 		}
 	})

@@ -35,6 +35,7 @@ type process struct {
 	vmid     model.VMID
 	pid      int // as the host numbers it
 	incoming bool
+	cephOnly bool      // it was started with all writable disks on Ceph
 	started  time.Time // by the kernel
 	first    time.Time // seen alive
 	last     time.Time // seen alive
@@ -59,10 +60,10 @@ func (p *process) String() string {
 	return s
 }
 
-// violation is a moment at which the rule was broken.
-type violation struct {
-	at   time.Time
-	text string
+// doubleRun is a sample in which several processes of one guest ran.
+type doubleRun struct {
+	at      time.Time
+	running []process // oldest first
 }
 
 // sampler looks at the guests' cgroups of all nodes, from outside, every 50 ms. It proves that no two QEMU
@@ -78,7 +79,7 @@ type sampler struct {
 	all     []*process          // in the order of their appearance; guarded by mu
 	live    map[string]*process // by node, guest and pid; guarded by mu
 	spared  map[model.VMID]bool // guarded by mu
-	broken  []violation         // guarded by mu
+	doubles []doubleRun         // guarded by mu
 	samples int                 // guarded by mu
 	longest time.Duration       // between two samples; guarded by mu
 }
@@ -220,9 +221,11 @@ func (s *sampler) note(node string, id model.VMID, pid int, frozen, freezerOn bo
 	p := s.live[fresh.key()]
 	if p == nil {
 		p = fresh
-		if p.started, p.incoming, ok = origin(pid); !ok {
+		var args []string
+		if p.started, args, ok = origin(pid); !ok {
 			return nil
 		}
+		p.incoming, p.cephOnly = slices.Contains(args, "-incoming"), writesOnlyToCeph(args)
 		p.first, p.cpu = now, cpu
 		s.live[p.key()] = p
 		s.all = append(s.all, p)
@@ -281,16 +284,17 @@ func (s *sampler) judge(ps []*process) {
 	if youngest.incoming && len(running) == 2 && busy < 2 {
 		return
 	}
-	var names []string
-	for _, p := range running {
-		names = append(names, p.String())
-	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.spared[running[0].vmid] {
 		return
 	}
-	s.broken = append(s.broken, violation{time.Now(), strings.Join(names, " AND ")})
+	d := doubleRun{at: time.Now()}
+	for _, p := range running {
+		d.running = append(d.running, *p)
+	}
+	slices.SortFunc(d.running, func(a, b process) int { return a.started.Compare(b.started) })
+	s.doubles = append(s.doubles, d)
 }
 
 // processes are all QEMU processes of a guest that were seen since the moment given, in the order of their appearance.
@@ -319,25 +323,38 @@ func (s *sampler) alive(id model.VMID) []process {
 	return out
 }
 
-func (s *sampler) violations() []string { return s.violationsSince(time.Time{}) }
-
-func (s *sampler) violationsSince(since time.Time) []string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	var out []string
-	for _, v := range s.broken {
-		if v.at.After(since) {
-			out = append(out, v.at.Format("15:04:05.000 ")+v.text)
-		}
+// violationsSince describes the double runs that no Ceph blocklist covers.
+func (r *room) violationsSince(since time.Time) []string {
+	r.sampler.mu.Lock()
+	doubles := slices.DeleteFunc(slices.Clone(r.sampler.doubles), func(d doubleRun) bool { return !d.at.After(since) })
+	r.sampler.mu.Unlock()
+	if len(doubles) == 0 {
+		return nil
 	}
+	var log []entry
+	for _, n := range r.names {
+		log = append(log, r.LogOf(n, agentUnit, time.Time{})...)
+	}
+	var out []string
+	for _, d := range doubles {
+		if d.coveredByBlocklist(log, r.leaseTime()) {
+			continue
+		}
+		var names []string
+		for _, p := range d.running {
+			names = append(names, p.String())
+		}
+		out = append(out, d.at.Format("15:04:05.000 ")+strings.Join(names, " AND "))
+	}
+	r.t.Logf("the Ceph blocklist covers %d of %d samples with a double run", len(doubles)-len(out), len(doubles))
 	return out
 }
 
 func (s *sampler) summary() string {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	return fmt.Sprintf("sampler: %d samples, at most %v apart, %d QEMU processes seen, rule broken %d times",
-		s.samples, s.longest.Round(time.Millisecond), len(s.all), len(s.broken))
+	return fmt.Sprintf("sampler: %d samples, at most %v apart, %d QEMU processes seen, %d double runs",
+		s.samples, s.longest.Round(time.Millisecond), len(s.all), len(s.doubles))
 }
 
 // isQEMU tells QEMU from the shell that becomes it.
@@ -346,18 +363,18 @@ func isQEMU(pid int) bool {
 	return err == nil && strings.HasPrefix(string(comm), "qemu-system")
 }
 
-// origin says when a process was started, and whether it waits for a migration.
-func origin(pid int) (started time.Time, incoming, ok bool) {
+// origin says when a process was started, and with which arguments.
+func origin(pid int) (started time.Time, args []string, ok bool) {
 	ticks, err := sys.ProcessStart(pid)
 	if err != nil {
-		return time.Time{}, false, false
+		return time.Time{}, nil, false
 	}
 	line, err := os.ReadFile(fmt.Sprintf("/proc/%d/cmdline", pid))
 	if err != nil {
-		return time.Time{}, false, false
+		return time.Time{}, nil, false
 	}
 	const tick = 10 * time.Millisecond // USER_HZ is 100 on every Linux
-	return wall(time.Duration(ticks) * tick), slices.Contains(strings.Split(string(line), "\x00"), "-incoming"), true
+	return wall(time.Duration(ticks) * tick), strings.Split(string(line), "\x00"), true
 }
 
 // vcpuTime is the CPU time that the virtual CPUs of a QEMU have used; its threads have names. It is not ok for a

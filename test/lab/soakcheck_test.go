@@ -53,7 +53,7 @@ func (r *soakRound) check() {
 		r.mustHaveNoLeftovers()
 	}
 	r.await("the cluster is ready for the next round", r.recovered, r.guestsRun, r.replicasReady)
-	if found := r.sampler.violationsSince(r.began); len(found) > 0 {
+	if found := r.violationsSince(r.began); len(found) > 0 {
 		r.t.Errorf("a guest ran twice: %s", found[0])
 	}
 }
