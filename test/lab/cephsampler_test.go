@@ -8,25 +8,31 @@ import (
 	"strings"
 	"testing"
 	"time"
+
+	"sauh.dev/sauh/internal/core/lease"
 )
 
 // coveredByBlocklist reports whether the older process could no longer write, and its lease may not have expired yet.
 // Disks can move while a guest runs, so only the newer process shows where they were at the failover.
-func (d doubleRun) coveredByBlocklist(agentLogs []entry, lease time.Duration) bool {
+func (d doubleRun) coveredByBlocklist(agentLogs []entry, p lease.Params) bool {
 	older, newer := d.running[0], d.running[1]
 	if len(d.running) > 2 || older.node == newer.node || newer.incoming || !newer.cephOnly {
 		return false
 	}
+	leaseLeft := p.Lease - p.FenceDelay() // a node is blocklisted only after it has not renewed for the fence delay
 	return slices.ContainsFunc(agentLogs, func(e entry) bool {
 		return strings.Contains(e.text, `node fenced by fence device" node=`+older.node+` method="ceph: `) &&
 			e.at.After(older.started) && e.at.After(older.thawedAt) &&
-			e.at.Before(newer.started) && d.at.Before(e.at.Add(lease))
+			e.at.Before(newer.started) && d.at.Before(e.at.Add(leaseLeft))
 	})
 }
 
 // writesOnlyToCeph reports whether QEMU's arguments have writable disks, and all of them are RBD images.
 func writesOnlyToCeph(args []string) (found bool) {
 	for i := 1; i < len(args); i++ {
+		if args[i-1] == "-tpmdev" {
+			return false // swtpm opens the TPM state, so its storage is unknown
+		}
 		if args[i-1] != "-blockdev" {
 			continue
 		}
@@ -66,11 +72,12 @@ func TestTheSamplerAcceptsADoubleRunOnlyBehindTheBlocklist(t *testing.T) {
 		{"all disks on Ceph", disks(rbd + rbd + cdrom), true},
 		{"one disk on NFS", disks(rbd + ` -blockdev {"driver":"nfs"}`), false},
 		{"an unknown disk", disks(rbd + " -blockdev driver=file"), false},
+		{"a TPM", disks(rbd + " -tpmdev emulator,id=tpm"), false},
 		{"no writable disk", disks(cdrom), false},
 		{"another method", func(_ *doubleRun, e *entry) { e.text = strings.ReplaceAll(e.text, "ceph", "ipmi") }, false},
 		{"an earlier blocklist", func(_ *doubleRun, e *entry) { e.at = second(0) }, false},
 		{"a late blocklist", func(_ *doubleRun, e *entry) { e.at = second(4) }, false},
-		{"an expired lease", func(d *doubleRun, _ *entry) { d.at = second(12) }, false},
+		{"an expired lease", func(d *doubleRun, _ *entry) { d.at = second(6) }, false},
 		{"a thawed process", func(d *doubleRun, _ *entry) { d.running[0].thawedAt = second(4) }, false},
 		{"another node", func(d *doubleRun, _ *entry) { d.running[0].node = "n1" }, false},
 		{"both on one node", func(d *doubleRun, _ *entry) { d.running[1].node = "n3" }, false},
@@ -83,7 +90,7 @@ func TestTheSamplerAcceptsADoubleRunOnlyBehindTheBlocklist(t *testing.T) {
 			{node: "n2", vmid: 106, started: second(3), cephOnly: true},
 		}}
 		tc.change(&d, &fenced)
-		if got := d.coveredByBlocklist([]entry{fenced}, 10*time.Second); got != tc.want {
+		if got := d.coveredByBlocklist([]entry{fenced}, lease.DefaultParams()); got != tc.want {
 			t.Errorf("%s: got %v, want %v", tc.name, got, tc.want)
 		}
 	}

@@ -13,9 +13,11 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // samplePace is how often the sampler looks at every node.
@@ -337,7 +339,7 @@ func (r *room) violationsSince(since time.Time) []string {
 	}
 	var out []string
 	for _, d := range doubles {
-		if d.coveredByBlocklist(log, r.leaseTime()) {
+		if d.coveredByBlocklist(log, testutil.Value(lease.Profile(r.profile))(r.t)) {
 			continue
 		}
 		var names []string
