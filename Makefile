@@ -230,4 +230,4 @@ setup-test: setup-go
 	@scripts/setup.sh test
 
 setup-full: setup-go
-	@for part in study images clients files browser race; do scripts/setup.sh $$part || exit; done
+	@for part in study images clients files browser race test; do scripts/setup.sh $$part || exit; done
