@@ -131,7 +131,9 @@ func runNode() error {
 		case cmd.Puts > 0:
 			answer.Puts = writePuts(s, cmd.Puts)
 		case cmd.Multipath != nil: // connections made before this have one path only
-			if err = network.EnableMultipath(ctx, cmd.Multipath); err == nil {
+			// Some kernels create network namespaces with multipath TCP disabled.
+			err = os.WriteFile("/proc/sys/net/mptcp/enabled", []byte("1"), 0o644)
+			if err = errors.Join(err, network.EnableMultipath(ctx, cmd.Multipath)); err == nil {
 				keep(cmd.Multipath)
 			}
 		case cmd.Counters:
