@@ -224,8 +224,13 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 		a.Log.Warn("connections cannot use both networks yet", "err", err)
 	}
 	m.Routines.Go(func() {
-		if err := network.KeepMultipath(m.Ctx, m.addresses, a.Log.With("part", "network")); err != nil {
-			a.Log.Warn("multipath is unavailable, a link failure will interrupt connections", "err", err)
+		const unavailable = "multipath is unavailable, a link failure will interrupt connections"
+		unusable := network.CheckMultipath()
+		if unusable != nil {
+			a.Log.Warn(unavailable, "err", unusable)
+		}
+		if err := network.KeepMultipath(m.Ctx, m.addresses, a.Log.With("part", "network")); err != nil && unusable == nil {
+			a.Log.Warn(unavailable, "err", err)
 		}
 	})
 	if err := m.openStore(ctx, p, ms, times, a.Cfg.StoreQuotaMiB); err != nil {

@@ -14,6 +14,9 @@ import (
 // ErrNoMultipath means that the kernel has no multipath TCP. Connections work, each over one network only.
 var ErrNoMultipath = errors.New("this kernel does not support multipath TCP")
 
+var errMultipathDisabled = errors.New("multipath TCP is disabled; run `sysctl -w net.mptcp.enabled=1`, remove any " +
+	"setting in /etc/sysctl.conf or /etc/sysctl.d that disables it, and restart the agent")
+
 var errNoInterface = errors.New("no interface on this node has this address")
 
 // From linux/mptcp_pm.h (family "mptcp_pm", version 1).
@@ -83,6 +86,21 @@ func EnableMultipath(ctx context.Context, addrs []netip.Addr) error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// CheckMultipath returns an error if this network namespace cannot create multipath TCP sockets. Endpoints do not show
+// this: the kernel accepts them even while multipath TCP is disabled.
+func CheckMultipath() error {
+	fd, err := unix.Socket(unix.AF_INET, unix.SOCK_STREAM|unix.SOCK_CLOEXEC, unix.IPPROTO_MPTCP)
+	switch {
+	case err == nil:
+		return unix.Close(fd)
+	case errors.Is(err, unix.ENOPROTOOPT):
+		return errMultipathDisabled
+	case errors.Is(err, unix.EPROTONOSUPPORT):
+		return ErrNoMultipath
+	}
+	return fmt.Errorf("create a multipath TCP socket: %w", err)
 }
 
 // multipath is the kernel's path manager as a generic netlink family.

@@ -247,6 +247,17 @@ func TestEnableMultipathIsIdempotent(t *testing.T) {
 	}
 }
 
+func TestCheckMultipathFollowsTheKernelSetting(t *testing.T) {
+	inNamespace(t)
+	needMultipath(t)
+	for setting, want := range map[string]error{"0": errMultipathDisabled, "1": nil} {
+		must(t, os.WriteFile("/proc/sys/net/mptcp/enabled", []byte(setting), 0o644))
+		if err := CheckMultipath(); !errors.Is(err, want) {
+			t.Errorf("net.mptcp.enabled=%s: error %v, want %v", setting, err, want)
+		}
+	}
+}
+
 func TestCarrierOfABridgeIsThatOfItsCardsNotOfItsGuests(t *testing.T) {
 	inNamespace(t)
 	ctx := t.Context()

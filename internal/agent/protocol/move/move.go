@@ -188,6 +188,8 @@ type Deps struct {
 	Log func(id model.VMID, line string)
 	// Find returns this node's process of the guest, connected, or model.ErrNotFound.
 	Find func(ctx context.Context, id model.VMID) (QEMU, error)
+	// CheckMultipath returns an error if this node's kernel cannot create multipath TCP sockets. Nil checks nothing.
+	CheckMultipath func() error
 }
 
 // SourceDeps is what the source needs besides.

@@ -77,8 +77,15 @@ func TestWhatOfAMoveOverBothNetworksTakesOneIsSaid(t *testing.T) {
 		if err := <-w.result; err != nil {
 			t.Error(err)
 		}
-		if !w.said("n2 does not support Multipath TCP; the migration uses one network") {
+		if !w.said("Multipath TCP is missing or disabled on n2; the migration uses one network") {
 			t.Error("nobody says that it took one network")
+		}
+	})
+	in(t, func(w *world) {
+		w.config.Stream.MPTCP, w.multipathErr = true, map[string]error{nodeA: errors.ErrUnsupported}
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil || !w.said("Multipath TCP is missing or disabled on n1;") {
+			t.Errorf("the log does not name the source, or the migration failed: %v", err)
 		}
 	})
 	disks := []Disk{{Node: "drive-virtio0"}}

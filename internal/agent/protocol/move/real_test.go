@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/tunnel"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qmp"
@@ -194,6 +195,7 @@ func (r *realRoom) log() string {
 func (r *realRoom) deps(c *mem.Cluster, name string) Deps {
 	return Deps{
 		Node: name, Store: c.Open(name), Notes: &memNotes{}, Claims: &Claims{}, Config: migrate.Defaults(),
+		CheckMultipath: network.CheckMultipath,
 		Log: func(_ model.VMID, line string) {
 			r.mu.Lock()
 			defer r.mu.Unlock()
@@ -337,7 +339,23 @@ func TestRealQEMUTakesEveryStream(t *testing.T) {
 			if len(rounds) == 0 || rounds[0].Pages == 0 || rounds[0].Bytes == 0 {
 				t.Errorf("rounds: %+v", rounds)
 			}
+			want := s.MPTCP && network.CheckMultipath() != nil
+			if got := strings.Contains(r.log(), "uses one network"); got != want {
+				t.Errorf("fallback to one network: %t, want %t\n%s", got, want, r.log())
+			}
 		})
+	}
+}
+
+func TestRealQEMUReportsWhyItCannotListen(t *testing.T) {
+	r := newRealRoom(t)
+	b := testutil.Value(r.start(t.Context(), nodeB, "-incoming", "defer"))(t)
+	taken := testutil.Value(net.Listen("tcp", "127.0.0.1:0"))(t)
+	defer taken.Close()
+	host, port, _ := net.SplitHostPort(taken.Addr().String())
+	err := monitor{b.conn}.incoming(t.Context(), address(b.conn.Version(), host, port, false))
+	if err == nil || !strings.Contains(err.Error(), "Address already in use") {
+		t.Errorf("error %v, want one about the address in use", err)
 	}
 }
 

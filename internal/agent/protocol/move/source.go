@@ -422,7 +422,7 @@ func (s *source) prepare() error {
 	asked := time.Now()
 	s.to, err = s.Peer.Prepare(ctx, PrepareRequest{
 		VMID: s.VMID, Task: s.Task, IntentRevision: s.note.IntentRevision, WasRunning: s.note.WasRunning, Machine: s.Machine,
-		Stream: s.Config.Stream, Key: s.key, Disks: slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.Idle }), Content: s.Content, Sent: sent,
+		Stream: s.usable(s.Config.Stream), Key: s.key, Disks: slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.Idle }), Content: s.Content, Sent: sent,
 	})
 	if refused := <-offered; err == nil {
 		err = refused
@@ -435,7 +435,7 @@ func (s *source) prepare() error {
 	}
 	s.log(s.VMID, fmt.Sprintf("target %s is ready after %d ms", s.Target, time.Since(asked).Milliseconds()))
 	if line := s.onePath(); line != "" {
-		s.log(s.VMID, line)
+		s.log(s.VMID, "NOTE: "+line)
 	}
 	if s.note.Peers = s.to.peers(); len(s.note.Peers) == 0 {
 		return nil
@@ -476,7 +476,12 @@ func (s *source) onePath() string {
 	case !stream.MPTCP || stream.Postcopy:
 		return ""
 	case !s.to.MPTCP:
-		return fmt.Sprintf("multipath: %s does not support Multipath TCP; the migration uses one network and fails if that network goes down", s.Target)
+		node := s.Target
+		if !s.usable(stream).MPTCP {
+			node = s.Node
+		}
+		return fmt.Sprintf("multipath: Multipath TCP is missing or disabled on %s; the migration uses one network "+
+			"and fails if that network goes down", node)
 	case len(s.written) > 0:
 		return "multipath: memory is sent over both networks, but disks use only one; the migration fails if that network goes down"
 	}

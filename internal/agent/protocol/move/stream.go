@@ -159,7 +159,14 @@ func anyAddress(host string) string {
 	return "0.0.0.0"
 }
 
-// listenAt tries multipath TCP if wanted, then plain TCP where QEMU or the kernel lacks it, and reports which one was taken.
+// usable returns s without multipath TCP if this node's kernel does not offer it. Trying is not an option: QEMU 10
+// refuses a second migrate-incoming after it has failed to create the socket.
+func (d Deps) usable(s migrate.Stream) migrate.Stream {
+	s.MPTCP = s.MPTCP && (d.CheckMultipath == nil || d.CheckMultipath() == nil)
+	return s
+}
+
+// listenAt tries multipath TCP if wanted, then plain TCP where QEMU lacks it, and reports which one was taken.
 func (m monitor) listenAt(ctx context.Context, host string, wanted bool) (mptcp bool, err error) {
 	var refusal *qmp.Error
 	if wanted { // a second path is joined at another address of this node
@@ -167,7 +174,11 @@ func (m monitor) listenAt(ctx context.Context, host string, wanted bool) (mptcp 
 			return true, err
 		}
 	}
-	return false, m.incoming(ctx, address(m.Version(), host, "0", false))
+	err = m.incoming(ctx, address(m.Version(), host, "0", false))
+	if err != nil && refusal != nil {
+		err = fmt.Errorf("listen with multipath TCP: %w; without it: %w", refusal, err)
+	}
+	return false, err
 }
 
 // incoming has QEMU wait for a guest. It stays after a failure, so that it can say why; QEMU before 9.1 does not know how.
@@ -176,7 +187,7 @@ func (m monitor) incoming(ctx context.Context, from map[string]any) error {
 	patient["exit-on-error"] = false
 	err := m.do(ctx, "migrate-incoming", patient, nil)
 	var refusal *qmp.Error
-	if errors.As(err, &refusal) {
+	if errors.As(err, &refusal) && strings.Contains(refusal.Desc, "exit-on-error") {
 		err = m.do(ctx, "migrate-incoming", from, nil)
 	}
 	return err

@@ -394,7 +394,7 @@ func (r *target) start(ctx context.Context) error {
 		return err
 	}
 	r.subscribe(ctx, q)
-	if r.answer, err = (monitor{q.QMP()}).listen(ctx, q, hosts, r.stream, r.key); err != nil {
+	if r.answer, err = (monitor{q.QMP()}).listen(ctx, q, hosts, r.usable(r.stream), r.key); err != nil {
 		return err
 	}
 	if err := r.takeDisks(ctx, hosts[0]); err != nil {

@@ -44,6 +44,8 @@ type world struct {
 	end     context.CancelFunc
 	result  chan error
 
+	multipathErr map[string]error // by node
+
 	mu      sync.Mutex
 	points  []string // what happened, in order
 	at      string   // where the fault strikes: a point and its number
@@ -372,7 +374,8 @@ func (a *agent) hold(ctx context.Context, p *process) (QEMU, error) {
 func (a *agent) deps() Deps {
 	return Deps{
 		Node: a.m.name, Store: gate{a.m.store, a}, Notes: notesOf{a}, Claims: &a.claims, Config: a.m.w.config,
-		Log: func(_ model.VMID, line string) { a.m.w.logf("%s %s", a.m.name, line) },
+		CheckMultipath: func() error { return a.m.w.multipathErr[a.m.name] },
+		Log:            func(_ model.VMID, line string) { a.m.w.logf("%s %s", a.m.name, line) },
 		Find: func(ctx context.Context, _ model.VMID) (QEMU, error) {
 			if p := a.m.process(); p != nil && a.m.busy.Load() {
 				return nil, model.ErrUnavailable

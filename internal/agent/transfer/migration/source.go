@@ -27,6 +27,7 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/block"
@@ -86,7 +87,7 @@ func (q moveQEMU) Destroy(ctx context.Context) error {
 func (m *Shared) deps(log func(model.VMID, string)) move.Deps {
 	return move.Deps{
 		Node: m.Node, Store: m.Store, Notes: move.DirNotes{Dir: m.Dir}, Claims: m.Claims, Config: migrate.Defaults(),
-		Log: log, Find: m.find,
+		Log: log, Find: m.find, CheckMultipath: network.CheckMultipath,
 	}
 }
 
