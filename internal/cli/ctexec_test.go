@@ -15,11 +15,20 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
+// fixedFd is a file whose Fd may be called while it is being closed. The command does not wait for its last read of
+// standard input, which only tests close.
+type fixedFd struct {
+	*os.File
+	fd uintptr
+}
+
+func (f fixedFd) Fd() uintptr { return f.fd }
+
 func TestACommandInAContainerFollowsTheTerminalAndRestoresIt(t *testing.T) {
 	master, slave := ptytest.Open(t)
 	fd, f := int(slave.Fd()), apitest.New().AddContainer()
 	m, _, errOut := agentOf(t, server.New(f.Backend(), server.Options{}), 0)
-	m.Env.Stdin, m.Env.Stdout = slave, slave
+	m.Env.Stdin, m.Env.Stdout = fixedFd{slave, slave.Fd()}, slave
 	before := testutil.Value(unix.IoctlGetTermios(fd, unix.TCGETS))(t)
 	testutil.Must(t, unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: 100, Row: 30}))
 	status := make(chan int, 1)
