@@ -93,7 +93,7 @@ func (r *runner) drain(ctx context.Context) error {
 				single += m.Total()
 			}
 			begin := r.bed.Now()
-			took, err := r.bed.Task(ctx, node, func(c *client.Client) (string, error) {
+			took, err := r.bed.TimeTask(ctx, node, testbed.SlowPoll, func(c *client.Client) (string, error) {
 				return c.EmptyNode(ctx, node, api.EmptyOptions{Parallel: drainParallel})
 			})
 			if err = cmp.Or(err, testbed.Sleep(ctx, testbed.Settle)); err != nil {

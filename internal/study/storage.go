@@ -92,7 +92,7 @@ func (r *runner) snapshotAndClone(ctx context.Context, g *testbed.Guest, t *resu
 		{"remove the clone", "", func(c *client.Client) (string, error) { return c.DestroyGuest(ctx, node, cloneID, false, false) }},
 		{"remove the snapshot", "", func(c *client.Client) (string, error) { return c.DeleteSnapshot(ctx, node, g.ID, snapshot, false) }},
 	} {
-		took, err := r.bed.Task(ctx, node, step.begin)
+		took, err := r.bed.TimeTask(ctx, node, testbed.FastPoll, step.begin)
 		if err != nil {
 			return fmt.Errorf("%s: %w", step.what, err)
 		}

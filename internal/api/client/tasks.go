@@ -92,7 +92,7 @@ func (w *waiter) wait(ctx context.Context, timeout time.Duration) error {
 		ended, err := w.poll(ctx)
 		switch {
 		case err == nil && ended:
-			return w.result()
+			return TaskResult(w.task)
 		case err == nil:
 			lastAnswer = time.Now()
 		case !IsUnreachable(err) || time.Since(lastAnswer) > timeout:
@@ -158,11 +158,12 @@ func (w *waiter) log(ctx context.Context) error {
 	return nil
 }
 
-func (w *waiter) result() error {
-	if s := w.task.ExitStatus; !model.TaskFailed(s) {
+// TaskResult returns the error of a finished task, or nil if it succeeded.
+func TaskResult(t model.Task) error {
+	if s := t.ExitStatus; !model.TaskFailed(s) {
 		return nil
 	} else if s == "" {
-		return fmt.Errorf("task %s finished without a result", w.upid)
+		return fmt.Errorf("task %s finished without a result", t.UPID)
 	}
-	return &TaskError{Task: w.task}
+	return &TaskError{Task: t}
 }

@@ -273,18 +273,6 @@ func (b *Bed) LogDirs() (dirs []string) {
 	return dirs
 }
 
-// Task starts a task through a node and returns how long it ran.
-func (b *Bed) Task(ctx context.Context, node string, begin func(*client.Client) (string, error)) (time.Duration, error) {
-	ctx, cancel := context.WithTimeout(ctx, longTimeout)
-	defer cancel()
-	c, since := b.API(node), b.Now()
-	upid, err := begin(c)
-	if err == nil {
-		err = c.WaitTask(ctx, upid, nil, nil)
-	}
-	return b.Now() - since, err
-}
-
 // Await polls check until it returns nil. The error after the timeout has the last reason.
 func Await(ctx context.Context, what string, timeout time.Duration, check func(context.Context) error) error {
 	limited, cancel := context.WithTimeout(ctx, timeout)

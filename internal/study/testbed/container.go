@@ -48,7 +48,7 @@ func (b *Bed) createContainer(ctx context.Context, g *Guest) (err error) {
 	}}
 	// An interrupt waits for the task, which would otherwise create the container after the cleanup.
 	ctx = context.WithoutCancel(ctx)
-	_, err = b.Task(ctx, g.home, func(c *client.Client) (string, error) { return c.For(model.CT).CreateGuest(ctx, g.home, request) })
+	err = b.Task(ctx, g.home, func(c *client.Client) (string, error) { return c.For(model.CT).CreateGuest(ctx, g.home, request) })
 	return err
 }
 
@@ -107,7 +107,7 @@ func (b *Bed) power(ctx context.Context, g *Guest, verb string) error {
 }
 
 func (b *Bed) switchGuest(ctx context.Context, node string, g *Guest, verb string) error {
-	_, err := b.Task(ctx, node, func(c *client.Client) (string, error) {
+	err := b.Task(ctx, node, func(c *client.Client) (string, error) {
 		return c.For(g.kind()).SwitchGuest(ctx, node, g.ID, verb, api.PowerRequest{})
 	})
 	if err != nil {

@@ -58,7 +58,7 @@ func (b *Bed) create(ctx context.Context, g *Guest) (err error) {
 	}
 	// An interrupt waits for the task, which would otherwise create the guest after the cleanup.
 	ctx = context.WithoutCancel(ctx)
-	_, err = b.Task(ctx, g.home, func(c *client.Client) (string, error) {
+	err = b.Task(ctx, g.home, func(c *client.Client) (string, error) {
 		return c.CreateGuest(ctx, g.home, api.CreateGuestRequest{VMID: g.ID, Start: true, Params: params})
 	})
 	return err
@@ -104,7 +104,7 @@ func (b *Bed) upload(ctx context.Context, node, staging, path string, file stora
 	defer f.Close()
 	upid, err := b.API(node).Upload(ctx, node, staging, file, api.Checksum{}, f)
 	if err == nil {
-		_, err = b.Task(context.WithoutCancel(ctx), node, func(*client.Client) (string, error) { return upid, nil })
+		err = b.Task(context.WithoutCancel(ctx), node, func(*client.Client) (string, error) { return upid, nil })
 	}
 	if err != nil {
 		return "", fmt.Errorf("upload %s to storage %s: %w", filepath.Base(path), staging, err)

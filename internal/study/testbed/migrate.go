@@ -4,11 +4,9 @@ import (
 	"cmp"
 	"context"
 	"fmt"
-	"math/rand/v2"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/study/journal"
 )
 
@@ -18,8 +16,6 @@ const (
 	Settle = time.Second
 	// Lead is how much of the echo before a migration is kept.
 	Lead = 500 * time.Millisecond
-	// taskPoll is rare enough not to slow a migration down on two cores.
-	taskPoll = 50 * time.Millisecond
 )
 
 // Ends returns the guest's node and the node to which it migrates next.
@@ -47,27 +43,19 @@ func (b *Bed) requestMigration(ctx context.Context, g *Guest, m *journal.Move, i
 	}
 	c := b.API(m.From).For(g.kind())
 	upid, err := c.Migrate(ctx, m.From, g.ID, how)
-	// The end is taken to be midway between two polls. With a random first pause, that is right on average.
-	running := b.Now()
-	for pause := rand.N(taskPoll); err == nil; pause = taskPoll {
-		var t model.Task
-		if err = Sleep(ctx, pause); err == nil {
-			t, err = c.Task(ctx, upid)
-		}
-		if t.End == 0 {
-			running = b.Now()
-			continue
-		}
-		m.End, m.Rounds = (running+b.Now())/2, t.Rounds
-		if p := t.Progress; p != nil {
-			m.Downtime, m.Copy = time.Duration(p.DowntimeMS)*time.Millisecond, time.Duration(p.TotalMS)*time.Millisecond
-		}
-		return c.WaitTask(ctx, upid, nil, nil)
+	if err != nil {
+		return err
 	}
-	if upid != "" {
+	t, end, err := awaitEnd(ctx, c, upid, b.Now, SlowPoll)
+	if t.End == 0 {
 		cleanup, cancel := context.WithTimeout(context.WithoutCancel(ctx), requestTimeout)
 		defer cancel()
 		_ = c.CancelTask(cleanup, upid) // the removal of the guest waits for a task that continues
+		return err
+	}
+	m.End, m.Rounds = end, t.Rounds
+	if p := t.Progress; p != nil {
+		m.Downtime, m.Copy = time.Duration(p.DowntimeMS)*time.Millisecond, time.Duration(p.TotalMS)*time.Millisecond
 	}
 	return err
 }

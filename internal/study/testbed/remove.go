@@ -103,12 +103,12 @@ func (b *Bed) destroy(ctx context.Context, id model.VMID, v volume) error {
 			return err
 		}
 		if g.Status != "stopped" {
-			_, err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) {
+			err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) {
 				return c.For(g.Kind()).SwitchGuest(ctx, g.Node, id, "stop", api.PowerRequest{})
 			})
 		}
 		if err == nil {
-			_, err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) {
+			err = b.Task(ctx, g.Node, func(c *client.Client) (string, error) {
 				return c.For(g.Kind()).DestroyGuest(ctx, g.Node, id, true, false)
 			})
 		}

@@ -86,7 +86,9 @@ func (b *Bed) Sync(ctx context.Context, g *Guest) (time.Duration, error) {
 	if err != nil {
 		return 0, err
 	}
-	return b.Task(ctx, node, func(c *client.Client) (string, error) { return c.RunReplication(ctx, node, g.job()) })
+	return b.TimeTask(ctx, node, FastPoll, func(c *client.Client) (string, error) {
+		return c.RunReplication(ctx, node, g.job())
+	})
 }
 
 func findJob(ctx context.Context, c *client.Client, g *Guest) (api.Replication, error) {
