@@ -160,6 +160,8 @@ func hostLine(h journal.Host) any { return map[string]any{"host": h} }
 // newRun gives each metric the values 10 to 17, and each figure the value 3.
 func newRun(asked []lookup, planned []*result.Experiment) *run {
 	r := &run{map[string]*result.Study{}, map[string][]any{}, map[string]string{}, commit, ""}
+	const passed = `{"outcome": "passed", "finished": true}`
+	r.records["migration"], r.records["storage"] = passed, passed
 	for _, from := range []source{fullStudy(), preset("migration"), preset("storage")} {
 		r.studies[from.dir] = &result.Study{
 			Format: result.Format, ID: "id", Settings: result.Settings{MemoryMiB: guestMiB},
@@ -191,7 +193,7 @@ func newRun(asked []lookup, planned []*result.Experiment) *run {
 			continue
 		}
 		if r.lines[l.area] == nil {
-			r.lines[l.area], r.records[l.area] = []any{hostLine(testHost())}, `{"outcome": "passed", "finished": true}`
+			r.lines[l.area], r.records[l.area] = []any{hostLine(testHost())}, passed
 		}
 		if strings.HasSuffix(l.name, "/") {
 			l.name += "new"
@@ -212,8 +214,10 @@ func (r *run) generate(t *testing.T, page, commit string) (string, error) {
 	}
 	dir := filepath.Join(out, "test", "bench", r.revision)
 	testutil.Must(t, os.MkdirAll(dir, 0o755))
+	for area, record := range r.records {
+		testutil.Must(t, os.WriteFile(filepath.Join(dir, area+".json"), []byte(record), 0o644))
+	}
 	for area, lines := range r.lines {
-		testutil.Must(t, os.WriteFile(filepath.Join(dir, area+".json"), []byte(r.records[area]), 0o644))
 		for _, line := range lines {
 			testutil.Must(t, figure.Append(filepath.Join(dir, area+".figures"), line))
 		}
@@ -228,6 +232,7 @@ func TestTheTablesShowTheLatestResultsAndMarkMissedTargets(t *testing.T) {
 	page, r := read(t, root+pagePath), newRun(lookups(t), plan(t))
 	r.add("unit", figure.Of("api/median", 1234, "ms").AtMost(60))
 	r.records["unit"] = `{"outcome": "failed", "finished": true}`
+	r.records["migration"] = r.records["unit"]
 	r.add("ha", figure.Figure{Name: "ha/added", What: "a fault", Value: 2450, Unit: "ms", Runs: 3, Target: "≤ 4 s"})
 	s := r.studies["study"]
 	s.Find("storage-zfs-recovery").Trials[0].Set(result.Lost, 5)
@@ -240,6 +245,7 @@ func TestTheTablesShowTheLatestResultsAndMarkMissedTargets(t *testing.T) {
 	testutil.Must(t, err)
 	for _, want := range []string{
 		"|---|\n| `study` (failed), `unit` (failed), `lab`, ",
+		"`migration` (failed), `storage`, ",
 		"`backup` | " + commit + " | Some CPU, 2 cores, 24 GiB, Debian 12, Linux 6.1 |\n\n",
 		"minutes.\nA trial of `ksm` failed.\n\n",
 		"| 20,000 guests: median latency | 1.23 s **missed** | ≤ 60 ms |\n",
@@ -291,8 +297,15 @@ func TestIncompleteOrMixedResultsAreRefused(t *testing.T) {
 		`could not measure "ha/x"`: func(r *run) {
 			r.add("ha", figure.Figure{Name: "ha/x", Unmeasured: true})
 		},
-		"web.figures is damaged": func(r *run) { r.add("web", "text") },
-		`unknown area "ceph"`:    func(r *run) { r.areas = "unit,ceph" },
+		"area migration has not finished": func(r *run) { delete(r.records, "migration") },
+		"storage.json is damaged":         func(r *run) { r.records["storage"] = `{"finished": true, "outcome` },
+		"bench-storage cannot be read: move it away and run sudo make bench AREA=storage": func(r *run) {
+			r.studies["bench-storage"].ID = ""
+		},
+		"web.figures is missing":      func(r *run) { delete(r.lines, "web") },
+		"web.figures names no commit": func(r *run) { r.lines["web"] = r.lines["web"][1:] },
+		"web.figures is damaged":      func(r *run) { r.add("web", "text") },
+		`unknown area "ceph"`:         func(r *run) { r.areas = "unit,ceph" },
 	} {
 		r := newRun(asked, planned)
 		spoil(r)

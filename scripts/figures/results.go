@@ -74,6 +74,8 @@ func describe(h journal.Host) string {
 // accept reports whether the results in a file are of the commit and of the same kind of host as the others.
 func (r *results) accept(path string, h journal.Host, remedy string) bool {
 	switch {
+	case h.Commit == "":
+		r.problem("%s names no commit: %s.", path, remedy)
 	case !strings.HasPrefix(h.Commit, r.commit[:min(len(r.commit), commitDigits)]):
 		r.problem("%s is from commit %s, not %s: %s, or set COMMIT.", path, h.Commit, r.commit, remedy)
 	case strings.HasSuffix(h.Commit, "-dirty"):
@@ -104,13 +106,16 @@ func (r *results) study(from source) *result.Study {
 	case os.IsNotExist(err):
 		r.problem("%s has no results: %s.", dir, from.start)
 	case err != nil:
-		r.problem("%v.", err)
+		r.problem("%s cannot be read: move it away and %s.", dir, from.start)
 	case !r.accept(dir, s.Environment.Host, from.remedy):
 	case from == fullStudy() && s.Settings != result.Settings{MemoryMiB: guestMiB} || len(s.Environment.Earlier) > 0:
 		r.problem("%s was run with options, or resumed with other software: %s.", dir, from.remedy)
 	case len(s.WithStatus(result.Incomplete)) > 0:
 		r.problem("%s is incomplete: %s.", dir, from.start)
 	default:
+		if from != fullStudy() { // a preset also fails by missing a target, which only its record shows
+			r.finished(from.area)
+		}
 		if len(s.WithStatus(result.Failed)) > 0 {
 			r.failed = append(r.failed, from.area)
 		}
@@ -140,15 +145,12 @@ func (r *results) experiment(from source, name, metric string) *result.Experimen
 	return nil
 }
 
-// area returns the latest of each figure of an area of `make bench`, in their first order, or nil if it is unusable.
-func (r *results) area(name string) []figure.Figure {
-	if all, read := r.areas[name]; read || r.omits(name) {
-		return all
-	}
-	r.areas[name] = nil
+// finished reads the record that `make bench` keeps about an area, and notes a failure. It returns the path of the
+// area's files without their extension, and whether the area has finished.
+func (r *results) finished(area string) (path string, ok bool) {
 	// The directories of revisions with uncommitted changes have longer names.
 	dir := (r.commit + strings.Repeat("?", commitDigits))[:commitDigits]
-	path := filepath.Join(r.out, "test", "bench", dir, name)
+	path = filepath.Join(r.out, "test", "bench", dir, area)
 	if found, _ := filepath.Glob(path + ".json"); len(found) == 1 { // a bad pattern matches nothing
 		path = strings.TrimSuffix(found[0], ".json")
 	}
@@ -156,13 +158,35 @@ func (r *results) area(name string) []figure.Figure {
 		Outcome  string
 		Finished bool
 	}
-	if text, err := os.ReadFile(path + ".json"); err != nil || json.Unmarshal(text, &record) != nil || !record.Finished {
-		r.problem("The area %s has not finished on commit %s without uncommitted changes: %s, or set COMMIT.",
-			name, r.commit, rerun(name))
+	text, err := os.ReadFile(path + ".json")
+	switch {
+	case err == nil && json.Unmarshal(text, &record) != nil:
+		r.problem("%s.json is damaged: %s.", path, rerun(area))
+		return path, false
+	case !record.Finished:
+		r.problem("The area %s has not finished on commit %s: %s with all changes committed, or set COMMIT or AREA.",
+			area, r.commit, rerun(area))
+	case record.Outcome != "passed":
+		r.failed = append(r.failed, area)
+	}
+	return path, record.Finished
+}
+
+// area returns the latest of each figure of an area of `make bench`, in their first order, or nil if it is unusable.
+func (r *results) area(name string) []figure.Figure {
+	if all, read := r.areas[name]; read || r.omits(name) {
+		return all
+	}
+	r.areas[name] = nil
+	path, ok := r.finished(name)
+	if !ok {
 		return nil
 	}
 	all, hosts, err := readFigures(path + ".figures")
-	if err != nil {
+	if os.IsNotExist(err) {
+		r.problem("%s.figures is missing: %s.", path, rerun(name))
+		return nil
+	} else if err != nil {
 		r.problem("%v: remove the file and %s.", err, rerun(name))
 		return nil
 	}
@@ -170,9 +194,6 @@ func (r *results) area(name string) []figure.Figure {
 		if !r.accept(path+".figures", hosts[f.Name], rerun(name)) {
 			return nil
 		}
-	}
-	if record.Outcome != "passed" {
-		r.failed = append(r.failed, name)
 	}
 	r.areas[name] = all
 	return all
