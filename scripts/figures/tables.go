@@ -116,6 +116,7 @@ func (r *results) baseline() []string {
 	return append(header("Ratio to bare QMP", "Downtime", "Total time"),
 		of("Idle", fullStudy(), "migration-baseline-encrypted"),
 		of("Idle, unencrypted", fullStudy(), "migration-baseline-unencrypted"),
+		of("Idle, another run", preset("migration"), "migration-idle"),
 		of("Network transfers", preset("migration"), "migration-transfers"),
 		of("Dirties 50 MiB/s", preset("migration"), "migration-dirty-50"),
 		of("Dirties up to 200 MiB/s", preset("migration"), "migration-dirty-200"))
@@ -172,7 +173,7 @@ func (r *results) diskSizes() []string {
 func (r *results) replication() []string {
 	lab := r.in("lab")
 	return list("Measurement",
-		row("ZFS: sync of 64 MiB", r.median("storage-zfs-io", result.SyncS), ""),
+		row("ZFS: sync of 64 MiB", r.spread("storage-zfs-io", result.SyncS), ""),
 		row("ZFS, every 10 s: writes lost by a failover", "Last "+r.spread("storage-zfs-recovery", result.LostS), ""),
 		lab("Directory: sync of 1 MiB", "replica/sync"),
 		lab("Directory, every 1 s: oldest replica at 5 MiB/s", "replica/age"),
