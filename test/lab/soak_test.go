@@ -64,6 +64,7 @@ type soak struct {
 	*room
 	guests   []*soakGuest
 	storages []string
+	asides   []soakAside
 	// restored are the backups that were checked, and reported the leftovers that have already failed the test.
 	restored, reported map[string]bool
 	counts             map[string]int // for the summary
@@ -114,6 +115,7 @@ func TestSoak(t *testing.T) {
 		}
 		s.counts["rounds"]++
 	}
+	s.freeAsides()
 }
 
 func newSoak(t *testing.T, seed uint64, rows []string) *soak {

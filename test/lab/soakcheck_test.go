@@ -41,6 +41,9 @@ func (r *soakRound) check() {
 		if p.replication == "sync" {
 			r.Must("n1", "replication verify "+p.jobID())
 		}
+		if p.replication == "scheduled" && p.failedOver() {
+			r.recordAsides(p.soakGuest)
+		}
 		p.removeKeptVolumes()
 	}
 	r.mustHaveNoLeftovers()
@@ -270,16 +273,6 @@ func (p *soakPart) removeKeptVolumes() {
 		p.removeKeptFiles("n1", "an interrupted backup left a hidden file until the next one",
 			fmt.Sprintf("/srv/nas/files -name '.vzdump-*-%d-*.partial'", p.id))
 	}
-	if p.replication != "scheduled" || !p.failedOver() {
-		return
-	}
-	setAside := regexp.MustCompile(fmt.Sprintf(`tank:vm-%d-lost-\S+`, p.id))
-	for _, n := range p.r.names {
-		for _, volume := range setAside.FindAllString(p.r.Must(n, "storage content tank --node "+n).out, -1) {
-			p.round.needsOperator("a failover set a disk aside", volume)
-			p.r.Must(n, "storage free "+volume+" --node "+n)
-		}
-	}
 }
 
 // removeUnidentifiedVolumes deletes what a restore had created in the instant before its node failed.
@@ -362,9 +355,11 @@ func (s *soak) leftovers() (left []string, err error) {
 		}
 		for line := range strings.Lines(string(out)) {
 			storage, name, _ := strings.Cut(strings.TrimSpace(line), " ")
-			if found := volumeKey(node, storage, name); wanted[found] {
+			found := volumeKey(node, storage, name)
+			needed := slices.ContainsFunc(s.asides, func(a soakAside) bool { return a.needs(found) })
+			if wanted[found] {
 				delete(wanted, found)
-			} else if name != "sauh-health" {
+			} else if name != "sauh-health" && !needed {
 				left = append(left, found)
 			}
 		}
@@ -390,10 +385,14 @@ func volumeKey(node, storage, name string) string {
 	return node + " " + storage + " " + volumeNoise.ReplaceAllString(path.Base(name), "$2")
 }
 
-// wantedVolumes returns the volumes and snapshots of all guests and replicas, and what is wrong in the configurations.
+// wantedVolumes returns the volumes and snapshots of all guests and replicas, the set-aside disks, and what is wrong in
+// the configurations.
 func (s *soak) wantedVolumes() (wanted map[string]bool, wrong []string, err error) {
 	guests, err := s.API("n1").Guests(s.ctx(attempt))
 	wanted = map[string]bool{}
+	for _, a := range s.asides {
+		wanted[a.key()] = true
+	}
 	for _, g := range guests {
 		explains := func(own *soakGuest) bool { return g.VMID == own.id || g.VMID == own.cloneID() }
 		if !slices.ContainsFunc(s.guests, explains) {
