@@ -64,7 +64,7 @@ type soak struct {
 	*room
 	guests   []*soakGuest
 	storages []string
-	asides   []soakAside
+	setAside []setAsideDisk
 	// restored are the backups that were checked, and reported the leftovers that have already failed the test.
 	restored, reported map[string]bool
 	counts             map[string]int // for the summary
@@ -115,7 +115,7 @@ func TestSoak(t *testing.T) {
 		}
 		s.counts["rounds"]++
 	}
-	s.freeAsides()
+	s.freeSetAsideDisks()
 }
 
 func newSoak(t *testing.T, seed uint64, rows []string) *soak {

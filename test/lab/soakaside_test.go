@@ -13,36 +13,37 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// soakAside is a disk that a failover to a scheduled replica has set aside. It has the only copy of the writes since
-// the last sync, so it must stay unchanged, and the cluster must keep working around it.
-type soakAside struct{ node, volume, digest string }
+// setAsideDisk is a disk that a failover to a scheduled replica has set aside. It has the only copy of the writes
+// since the last sync, so it must stay unchanged, and the cluster must keep working around it.
+type setAsideDisk struct{ node, volume, digest string }
 
-var asideVolume = regexp.MustCompile(`tank:vm-(\d+)-lost-\d+-(\S+)`)
+var setAsideVolume = regexp.MustCompile(`tank:vm-(\d+)-lost-\d+-(\S+)`)
 
-func (a soakAside) remedy() string { return "storage free " + a.volume + " --node " + a.node }
+func (a setAsideDisk) remedy() string { return "storage free " + a.volume + " --node " + a.node }
 
 // key is the disk's volumeKey.
-func (a soakAside) key() string {
+func (a setAsideDisk) key() string {
 	return volumeKey(a.node, "tank", strings.TrimPrefix(a.volume, "tank:"))
 }
 
 // needs reports whether a volumeKey is a snapshot of the disk, or one that the replica retains for it.
-func (a soakAside) needs(key string) bool {
-	replica := volumeKey(a.node, "tank", asideVolume.ReplaceAllString(a.volume, "vm-$1-$2"))
+func (a setAsideDisk) needs(key string) bool {
+	replica := volumeKey(a.node, "tank", setAsideVolume.ReplaceAllString(a.volume, "vm-$1-$2"))
 	return strings.HasPrefix(key, a.key()+"@") || strings.HasPrefix(key, replica+"@aside:")
 }
 
-func (s *soak) digestOf(a soakAside) string {
+func (s *soak) digestOf(a setAsideDisk) string {
 	return s.Shell(a.node, fmt.Sprintf("file=$(sauh pvesm path %s) && sha256sum <$file", a.volume))
 }
 
-// recordAsides requires that sauh doctor reports each new set-aside disk of the guest.
-func (s *soak) recordAsides(g *soakGuest) {
+// recordSetAsideDisks returns how many new set-aside disks the guest has. sauh doctor must report each.
+func (s *soak) recordSetAsideDisks(g *soakGuest) int {
+	before := len(s.setAside)
 	for _, node := range s.names {
 		content := s.Must(node, "storage content tank --node "+node).out
-		for _, m := range asideVolume.FindAllStringSubmatch(content, -1) {
-			a := soakAside{node: node, volume: m[0]}
-			known := slices.ContainsFunc(s.asides, func(b soakAside) bool { return a.key() == b.key() })
+		for _, m := range setAsideVolume.FindAllStringSubmatch(content, -1) {
+			a := setAsideDisk{node: node, volume: m[0]}
+			known := slices.ContainsFunc(s.setAside, func(b setAsideDisk) bool { return a.key() == b.key() })
 			if known || m[1] != g.id.String() {
 				continue
 			}
@@ -50,36 +51,40 @@ func (s *soak) recordAsides(g *soakGuest) {
 				s.t.Errorf("sauh doctor does not report %s on %s:\n%s", a.volume, node, out)
 			}
 			a.digest = s.digestOf(a)
-			s.asides = append(s.asides, a)
+			s.setAside = append(s.setAside, a)
 			s.counts["disks set aside"]++
 			s.t.Logf("%s: %s keeps %s", clock(), node, a.volume)
 		}
 	}
+	return len(s.setAside) - before
 }
 
-// changedAsides returns the set-aside disks whose content differs from when they were recorded.
-func (s *soak) changedAsides() []soakAside {
-	return slices.DeleteFunc(slices.Clone(s.asides), func(a soakAside) bool { return s.digestOf(a) == a.digest })
+// changedSetAsideDisks returns the set-aside disks whose content differs from when they were recorded.
+func (s *soak) changedSetAsideDisks() []setAsideDisk {
+	return slices.DeleteFunc(slices.Clone(s.setAside), func(a setAsideDisk) bool { return s.digestOf(a) == a.digest })
 }
 
-// freeAsides ends the soak. Deleting a set-aside disk must not harm the other ones, or leave anything behind.
-func (s *soak) freeAsides() {
-	if len(s.asides) == 0 {
+func (s *soak) mustKeepSetAsideDisks() {
+	if changed := s.changedSetAsideDisks(); len(changed) > 0 {
+		s.t.Fatalf("set-aside disks have changed: %v", changed)
+	}
+}
+
+// freeSetAsideDisks ends the soak. Deleting a set-aside disk must not harm the others or leave anything behind.
+func (s *soak) freeSetAsideDisks() {
+	if len(s.setAside) == 0 {
 		return
 	}
-	for ; len(s.asides) > 0; s.asides = s.asides[1:] {
-		if changed := s.changedAsides(); len(changed) > 0 {
-			s.t.Fatalf("set-aside disks have changed: %v", changed)
-		}
-		s.Must("n1", s.asides[0].remedy())
+	for ; len(s.setAside) > 0; s.setAside = s.setAside[1:] {
+		s.mustKeepSetAsideDisks()
+		s.Must("n1", s.setAside[0].remedy())
 	}
 	s.mustHaveNoLeftovers()
 }
 
-func TestTheSoakNoticesAChangedOrMissingSetAsideDisk(t *testing.T) {
-	s := newSoak(t, testutil.Seed(t), []string{"zfs"})
-	g := s.guests[0]
-	node := testutil.Value(g.Find())(t).Node
+// failOver cuts the power of the guest's node until HA has recovered its guests, and returns that node.
+func (s *soak) failOver(g *soakGuest) string {
+	node := testutil.Value(g.Find())(s.t).Node
 	s.PowerOff(node)
 	s.await("the guest has failed over", func() error {
 		rows, err := s.API(s.nodeAfter(node, 1)).Guests(s.ctx(attempt))
@@ -90,16 +95,25 @@ func TestTheSoakNoticesAChangedOrMissingSetAsideDisk(t *testing.T) {
 	})
 	s.Repair()
 	s.await("the cluster has recovered", s.recovered, s.guestsRun, s.replicasReady)
+	return node
+}
+
+func TestTheSoakNoticesAChangedOrMissingSetAsideDisk(t *testing.T) {
+	s := newSoak(t, testutil.Seed(t), []string{"zfs"})
+	g := s.guests[0]
+	node := s.failOver(g)
 	leftovers := func() string { return fmt.Sprint(testutil.Value(s.leftovers())(t)) }
 	if left := leftovers(); !strings.Contains(left, "-lost-") {
-		t.Fatalf("a set-aside disk that no failover explains is not reported: %s", left)
+		t.Fatalf("an unexpected set-aside disk is not reported: %s", left)
 	}
-	s.recordAsides(g)
+	if n := s.recordSetAsideDisks(g); n != 2 {
+		t.Fatalf("%d of the guest's 2 disks were set aside", n)
+	}
 	s.mustHaveNoLeftovers()
 
-	a := s.asides[0]
+	a := s.setAside[0]
 	s.Shell(node, fmt.Sprintf("echo changed | dd conv=notrunc of=$(sauh pvesm path %s)", a.volume))
-	if changed := s.changedAsides(); !slices.Equal(changed, []soakAside{a}) {
+	if changed := s.changedSetAsideDisks(); !slices.Equal(changed, []setAsideDisk{a}) {
 		t.Errorf("changed: %v, want %v", changed, a)
 	}
 	s.Must("n1", a.remedy())

@@ -41,8 +41,8 @@ func (r *soakRound) check() {
 		if p.replication == "sync" {
 			r.Must("n1", "replication verify "+p.jobID())
 		}
-		if p.replication == "scheduled" && p.failedOver() {
-			r.recordAsides(p.soakGuest)
+		if p.replication == "scheduled" && p.failedOver() && r.recordSetAsideDisks(p.soakGuest) == 0 {
+			r.t.Errorf("the failover of %v has set no disk aside", p.soakGuest)
 		}
 		p.removeKeptVolumes()
 	}
@@ -55,6 +55,7 @@ func (r *soakRound) check() {
 	if tidied {
 		r.mustHaveNoLeftovers()
 	}
+	r.mustKeepSetAsideDisks()
 	r.await("the cluster is ready for the next round", r.recovered, r.guestsRun, r.replicasReady)
 	if found := r.violationsSince(r.began); len(found) > 0 {
 		r.t.Errorf("a guest ran twice: %s", found[0])
@@ -356,7 +357,7 @@ func (s *soak) leftovers() (left []string, err error) {
 		for line := range strings.Lines(string(out)) {
 			storage, name, _ := strings.Cut(strings.TrimSpace(line), " ")
 			found := volumeKey(node, storage, name)
-			needed := slices.ContainsFunc(s.asides, func(a soakAside) bool { return a.needs(found) })
+			needed := slices.ContainsFunc(s.setAside, func(a setAsideDisk) bool { return a.needs(found) })
 			if wanted[found] {
 				delete(wanted, found)
 			} else if name != "sauh-health" && !needed {
@@ -390,7 +391,7 @@ func volumeKey(node, storage, name string) string {
 func (s *soak) wantedVolumes() (wanted map[string]bool, wrong []string, err error) {
 	guests, err := s.API("n1").Guests(s.ctx(attempt))
 	wanted = map[string]bool{}
-	for _, a := range s.asides {
+	for _, a := range s.setAside {
 		wanted[a.key()] = true
 	}
 	for _, g := range guests {
