@@ -65,6 +65,9 @@ type Brancher interface {
 	// and the older ones move to the replica. Either volume can be deleted first. Errors: ErrNotFound,
 	// errors.ErrUnsupported.
 	Branch(ctx context.Context, volid, from, snapshot string) error
+	// ReleaseSnapshots prepares for discarding the snapshots after one, or all of them for "". It returns ErrInUse if
+	// another volume shares them, and deletes those that were retained only for a volume that is gone.
+	ReleaseSnapshots(ctx context.Context, volid, after string) error
 }
 
 // Bookmarker is a Replicator that can send changes since a snapshot that is gone.

@@ -121,14 +121,41 @@ func (d *Driver) mayDiscardAfter(ctx context.Context, name, snapshot string) err
 	return err
 }
 
-// releaseBranches hands the snapshots of a volume that is about to be destroyed to the branches that need them.
+// ReleaseSnapshots implements storage.Brancher.
+func (d *Driver) ReleaseSnapshots(ctx context.Context, volid, after string) error {
+	name, err := d.split(volid)
+	if err != nil {
+		return err
+	}
+	later, err := within(ctx, d, func() ([]string, error) {
+		have, err := d.snapshots(ctx, name)
+		at := slices.Index(have, after)
+		if err != nil || at < 0 && after != "" {
+			return nil, err
+		}
+		return have[at+1:], d.mayDiscardAfter(ctx, name, after)
+	})
+	if err != nil || !slices.ContainsFunc(later, func(s string) bool { return strings.HasPrefix(s, retained) }) {
+		return err
+	}
+	return d.change(ctx, func() error { return d.dropRetained(ctx, d.full(name)) })
+}
+
+// releaseBranches hands the snapshots of a volume that is about to be destroyed to the branch with the newest origin,
+// of which the others then are clones. If an older branch kept some, a later replica would depend on it.
 func (d *Driver) releaseBranches(ctx context.Context, name string) error {
 	for {
 		all, err := d.branches(ctx, name)
 		if err != nil || len(all) == 0 {
 			return err
 		}
-		if err := d.promoteClone(ctx, all[0].name); err != nil {
+		have, err := d.listSnapshots(ctx, name)
+		if err != nil {
+			return err
+		}
+		position := func(x dataset) int { return slices.Index(have, strings.TrimPrefix(x.origin, d.full(name)+"@")) }
+		newest := slices.MaxFunc(all, func(a, b dataset) int { return position(a) - position(b) })
+		if err := d.promoteClone(ctx, newest.name); err != nil {
 			return err
 		}
 	}

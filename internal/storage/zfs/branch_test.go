@@ -80,3 +80,48 @@ func TestSetAsideDisksCanBeDeletedInAnyOrder(t *testing.T) {
 		t.Errorf("left over: %+v", left)
 	}
 }
+
+// An interrupted Branch leaves a volume that is destroyed before the next attempt.
+func TestAnOlderSetAsideDiskCanBeDeletedAfterARepeatedBranch(t *testing.T) {
+	testutil.Slow(t, "runs many replication cycles on real pools")
+	j, ctx := newJob(t), t.Context()
+	var kept []string
+	for i := range 3 { // the first and the last are on the same node
+		j.write(2*i + 1)
+		j.copied(i == 0, 2*i+1)
+		j.write(2*i + 2)
+		kept = append(kept, j.failOver(int64(i)))
+	}
+	have := testutil.Value(j.far.Snapshots(ctx, replicated))(t)
+	must(t, j.far.Delete(ctx, replicated), j.far.Branch(ctx, replicated, kept[2], have[len(have)-1]))
+	must(t, qemuIO(t, j.far, kept[0], "read -P 2 0 1M"), j.far.Delete(ctx, kept[0]))
+	must(t, qemuIO(t, j.far, kept[2], "read -P 6 0 1M"))
+	j.holds(5)
+}
+
+func TestReleaseSnapshotsNamesTheSetAsideDiskThatNeedsThem(t *testing.T) {
+	j, ctx := newJob(t), t.Context()
+	j.snapshots = func() []string { return []string{"old"} }
+	must(t, j.near.Snapshot(ctx, replicated, "old"))
+	j.write(1)
+	j.copied(true, 1)
+	j.write(2)
+	kept := j.failOver(7)
+	j.write(3)
+	j.copied(false, 3)
+	for _, after := range []string{"old", ""} {
+		err := j.far.ReleaseSnapshots(ctx, replicated, after)
+		if !errors.Is(err, storage.ErrInUse) || !strings.Contains(err.Error(), "sauh storage free "+kept) {
+			t.Errorf("after %q: %v", after, err)
+		}
+	}
+	have := testutil.Value(j.far.Snapshots(ctx, replicated))(t)
+	must(t, j.far.ReleaseSnapshots(ctx, replicated, have[len(have)-1]), j.far.ReleaseSnapshots(ctx, replicated, "absent"))
+
+	// This is what a crash in the deletion of the set-aside disk leaves.
+	testutil.Value(j.far.zfs(ctx, "destroy", "-r", j.far.full(strings.TrimPrefix(kept, "store:"))))(t)
+	must(t, j.far.ReleaseSnapshots(ctx, replicated, "old"))
+	if have := j.marks(j.far); have != "old 100-0 " {
+		t.Errorf("without its set-aside disk, the volume has the snapshots %q", have)
+	}
+}

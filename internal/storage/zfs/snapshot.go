@@ -51,6 +51,11 @@ func (d *Driver) snapshots(ctx context.Context, name string) ([]string, error) {
 	if _, err := d.find(ctx, name); err != nil {
 		return nil, err
 	}
+	return d.listSnapshots(ctx, name)
+}
+
+// listSnapshots is like snapshots, but also accepts an unfinished volume.
+func (d *Driver) listSnapshots(ctx context.Context, name string) ([]string, error) {
 	out, err := d.zfs(ctx, "list", "-H", "-r", "-d", "1", "-t", "snapshot", "-o", "name", d.full(name))
 	if err != nil {
 		return nil, err

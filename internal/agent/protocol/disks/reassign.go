@@ -178,7 +178,7 @@ func (s *Service) hasReplicationSnapshots(ctx context.Context, volume string) (b
 	if !ok {
 		return false, nil
 	}
-	names, err := keeper.Snapshots(ctx, volume)
+	names, err := ownSnapshots(ctx, keeper, volume, "")
 	for _, name := range names {
 		if !strings.HasPrefix(name, "_") {
 			return false, model.Invalidf("disk", "%s has the snapshot %q, which is not in the guest's configuration; "+

@@ -105,6 +105,17 @@ func makeWay(ctx context.Context, snaps storage.Snapshotter, volume, name string
 	return nil
 }
 
+// ownSnapshots lists a volume's snapshots for an operation that discards those after one, or all of them for "". It
+// refuses if a set-aside disk needs them: the advice to delete them by hand would lead to the loss of that disk.
+func ownSnapshots(ctx context.Context, snaps storage.Snapshotter, volume, after string) ([]string, error) {
+	if b, ok := snaps.(storage.Brancher); ok {
+		if err := b.ReleaseSnapshots(ctx, volume, after); err != nil {
+			return nil, err
+		}
+	}
+	return snaps.Snapshots(ctx, volume)
+}
+
 func noSnapshot(volume, name string) error {
 	return model.Errorf(model.ErrNotFound, "volume %s no longer has snapshot %s", volume, name)
 }
@@ -122,7 +133,7 @@ func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string)
 	}
 	ctx, cancel := context.WithTimeout(ctx, quick)
 	defer cancel()
-	have, err := snaps.Snapshots(ctx, volume)
+	have, err := ownSnapshots(ctx, snaps, volume, "")
 	switch {
 	case errors.Is(err, storage.ErrNotFound):
 		return nil // it became a base before this was cut short

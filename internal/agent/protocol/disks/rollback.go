@@ -43,7 +43,7 @@ func (s *Service) CheckRollback(ctx context.Context, id model.VMID, name string)
 			return err
 		}
 		err := on(s, d.volume, "have snapshots", func(snaps storage.Snapshotter) error {
-			have, err := snaps.Snapshots(ctx, d.volume)
+			have, err := ownSnapshots(ctx, snaps, d.volume, name)
 			if err == nil && !slices.Contains(have, name) {
 				err = noSnapshot(d.volume, name)
 			}
