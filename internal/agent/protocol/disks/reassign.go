@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -180,7 +181,7 @@ func (s *Service) hasReplicationSnapshots(ctx context.Context, volume string) (b
 	}
 	names, err := ownSnapshots(ctx, keeper, volume, "")
 	for _, name := range names {
-		if !strings.HasPrefix(name, "_") {
+		if !strings.HasPrefix(name, "_") && !replicate.Made(name) {
 			return false, model.Invalidf("disk", "%s has the snapshot %q, which is not in the guest's configuration; "+
 				"delete it on the storage first", volume, name)
 		}
