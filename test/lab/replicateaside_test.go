@@ -5,6 +5,8 @@ package labtest
 import (
 	"cmp"
 	"errors"
+	"fmt"
+	"slices"
 	"strings"
 	"testing"
 
@@ -18,7 +20,9 @@ func TestOperationsThatASetAsideDiskBlocksNameIt(t *testing.T) {
 	g := s.guests[0]
 	blocked := func(line string) {
 		t.Helper()
-		if a := s.Sauh("n1", line); a.code != 1 || !strings.Contains(a.err, "sauh storage free tank:vm-108-lost-") {
+		a := s.Sauh("n1", line)
+		named := func(disk setAsideDisk) bool { return strings.Contains(a.err, "`sauh "+disk.remedy()+"`") }
+		if a.code != 1 || !slices.ContainsFunc(s.setAside, named) || !strings.Contains(a.err, "the only copy") {
 			t.Errorf("want the set-aside disk as the reason, got %s", a)
 		}
 	}
@@ -32,6 +36,15 @@ func TestOperationsThatASetAsideDiskBlocksNameIt(t *testing.T) {
 	blocked("vm rollback 108 before")
 	testutil.Must(t, s.recovered())
 	testutil.Must(t, s.guestsRun())
+	disk := s.setAside[0]
+	s.Must("n2", fmt.Sprintf("storage copy %s nas:150/vm-150-data.raw --node %s", disk.volume, node))
+	if digest := s.Shell("n2", "sha256sum </srv/nas/images/150/vm-150-data.raw"); digest != disk.digest {
+		t.Errorf("the copy of %s has the digest %s, want %s", disk.volume, digest, disk.digest)
+	}
+	s.Must("n2", "storage free nas:150/vm-150-data.raw")
+	if a := s.Sauh("n3", "storage free "+disk.volume); a.code != 1 || !strings.Contains(a.err, "content tank --node n3") {
+		t.Errorf("on the wrong node: %s", a)
+	}
 	s.freeSetAsideDisks()
 	s.Must("n1", "vm rollback 108 before --start")
 	s.Must("n1", "vm snapshots delete 108 before")
@@ -60,4 +73,26 @@ func TestOperationsThatASetAsideDiskBlocksNameIt(t *testing.T) {
 	}
 	s.Must("n1", "vm disk reassign 108 scsi1 150")
 	s.Must("n1", "vm template 108")
+}
+
+func TestReassigningAReplicatedDiskCopiesIt(t *testing.T) {
+	s := newSoak(t, testutil.Seed(t), []string{"zfs"})
+	g := s.guests[0]
+	node := testutil.Value(g.Find())(t).Node
+	digest := func(id model.VMID) string {
+		volume, _, _ := strings.Cut(testutil.Value(s.config(id))(t)["scsi1"], ",")
+		return s.digestOf(setAsideDisk{node: node, volume: volume})
+	}
+	s.Must("n1", "ha remove vm:108")
+	s.Must("n1", "vm stop 108")
+	s.Must(node, "vm create 150")
+	want := digest(108)
+	s.Must("n1", "vm disk reassign 108 scsi1 150")
+	if got := digest(150); got != want {
+		t.Errorf("the reassigned disk has the digest %s, want %s", got, want)
+	}
+	s.SyncNow("n1", g.jobID())
+	if left := testutil.Value(s.leftovers())(t); !slices.Equal(left, []string{"guest 150"}) {
+		t.Errorf("left over: %q", left)
+	}
 }

@@ -78,7 +78,10 @@ func (d *Driver) neededBy(ctx context.Context, name string, snapshots []string) 
 	}
 	all, err := d.branches(ctx, name)
 	for _, x := range all {
-		if _, origin, _ := strings.Cut(x.origin, "@"); slices.Contains(snapshots, origin) {
+		_, origin, _ := strings.Cut(x.origin, "@")
+		// A sync can have renamed the origin since the snapshots were listed.
+		isOrigin := func(s string) bool { return s == origin || strings.HasPrefix(origin, retained+s+":") }
+		if slices.ContainsFunc(snapshots, isOrigin) {
 			return d.volume(x).ID, nil
 		}
 	}
@@ -104,8 +107,9 @@ func (d *Driver) dropOrRetain(ctx context.Context, name string, snapshots []stri
 
 func (d *Driver) inBranch(name, branch string) error {
 	return model.Errorf(storage.ErrInUse,
-		"volume %s:%s shares snapshots with %s, which was set aside after a failover: "+
-			"delete that with `sauh storage free %[3]s --node NODE` first", d.cfg.Name, name, branch)
+		"volume %s:%s shares snapshots with %s, which a failover has set aside and which holds the only copy of the "+
+			"last writes before it: recover any data that you need, then run `sauh storage free %[3]s --node %[4]s`",
+		d.cfg.Name, name, branch, d.cfg.Node)
 }
 
 // mayDiscardAfter refuses a rollback that would destroy the origin of a branch.
@@ -114,7 +118,11 @@ func (d *Driver) mayDiscardAfter(ctx context.Context, name, snapshot string) err
 	if err != nil {
 		return err
 	}
-	branch, err := d.neededBy(ctx, name, have[slices.Index(have, snapshot)+1:])
+	return d.mayDiscard(ctx, name, have[slices.Index(have, snapshot)+1:])
+}
+
+func (d *Driver) mayDiscard(ctx context.Context, name string, snapshots []string) error {
+	branch, err := d.neededBy(ctx, name, snapshots)
 	if branch != "" {
 		return d.inBranch(name, branch)
 	}
@@ -133,7 +141,7 @@ func (d *Driver) ReleaseSnapshots(ctx context.Context, volid, after string) erro
 		if err != nil || at < 0 && after != "" {
 			return nil, err
 		}
-		return have[at+1:], d.mayDiscardAfter(ctx, name, after)
+		return have[at+1:], d.mayDiscard(ctx, name, have[at+1:])
 	})
 	if err != nil || !slices.ContainsFunc(later, func(s string) bool { return strings.HasPrefix(s, retained) }) {
 		return err

@@ -119,7 +119,11 @@ func TestReleaseSnapshotsNamesTheSetAsideDiskThatNeedsThem(t *testing.T) {
 	must(t, j.far.ReleaseSnapshots(ctx, replicated, have[len(have)-1]), j.far.ReleaseSnapshots(ctx, replicated, "absent"))
 
 	// This is what a crash in the deletion of the set-aside disk leaves.
-	testutil.Value(j.far.zfs(ctx, "destroy", "-r", j.far.full(strings.TrimPrefix(kept, "store:"))))(t)
+	name := strings.TrimPrefix(kept, "store:")
+	must(t, j.far.detach(ctx, name), j.far.whenFree(ctx, func() error {
+		_, err := j.far.zfs(ctx, "destroy", "-r", j.far.full(name))
+		return err
+	}))
 	must(t, j.far.ReleaseSnapshots(ctx, replicated, "old"))
 	if have := j.marks(j.far); have != "old 100-0 " {
 		t.Errorf("without its set-aside disk, the volume has the snapshots %q", have)

@@ -22,6 +22,7 @@ import (
 // Config is one storage of the type zfspool, as storage.cfg describes it.
 type Config struct {
 	Name string // the storage's id
+	Node string // the name of this node, for messages
 	Pool string // "tank", or a dataset in it, "tank/vms"
 	// Blocksize of new zvols, "16k"; "" is what ZFS takes.
 	Blocksize string

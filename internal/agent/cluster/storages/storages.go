@@ -241,7 +241,7 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 		}, local.mountsNFS)
 	case "zfspool":
 		return zfs.New(zfs.Config{
-			Name: s.ID, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content,
+			Name: s.ID, Node: node, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content,
 			ContentOf: local.contentOf, Waits: &local.waits, Turns: &local.turns,
 		})
 	case "lvm", "lvmthin":

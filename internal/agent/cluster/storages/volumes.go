@@ -162,7 +162,10 @@ func (s *Service) DeleteVolume(ctx context.Context, volid string) (string, error
 	return s.Tasks.Start(ctx, "imgdel", name, func(ctx context.Context, t *task.Task) error {
 		t.Logf("deleting volume %s", volid)
 		storage.Phase(ctx, model.PhaseDelete)
-		if err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) }); err != nil {
+		err := storage.UntilStalled(ctx, func(ctx context.Context) error { return remove(ctx, volid) })
+		if errors.Is(err, storage.ErrNotFound) {
+			return fmt.Errorf("%w; check the name and the node with `sauh storage content %s --node %s`", err, name, s.Node)
+		} else if err != nil {
 			return err
 		}
 		if s.Deleted != nil {
