@@ -36,7 +36,7 @@ systemctl restart sauh-agent
 sh /usr/local/bin/said restarted
 cat > /var/lib/cloud/scripts/per-boot/said <<'END'
 #!/bin/sh
-exec > /dev/ttyS0 2>&1
+exec > /dev/ttyS1 2>&1
 sh /usr/local/bin/said second
 echo "ends:" $(sauh task list)
 systemctl poweroff
@@ -65,7 +65,7 @@ func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
 	run("qemu-img", "create", "-q", "-f", "qcow2", "-b", disk, "-F", "qcow2", own, "4G")
 	files := []iso9660.File{
 		{Path: "meta-data", Data: []byte("instance-id: n1\nlocal-hostname: n1\n")},
-		{Path: "user-data", Data: []byte("#cloud-config\npackage_update: false\nruncmd:\n- [sh, -c, 'mkdir -p /mnt; mount -o ro /dev/disk/by-label/cidata /mnt; sh /mnt/install > /dev/ttyS0 2>&1']\n")},
+		{Path: "user-data", Data: []byte("#cloud-config\npackage_update: false\nruncmd:\n- [sh, -c, 'mkdir -p /mnt; mount -o ro /dev/disk/by-label/cidata /mnt; sh /mnt/install > /dev/ttyS1 2>&1']\n")},
 		{Path: "network-config", Data: []byte("version: 2\nethernets:\n" +
 			"  a: {match: {macaddress: '52:54:00:09:01:01'}, addresses: [10.9.1.1/24]}\n  b: {match: {macaddress: '52:54:00:09:02:01'}, addresses: [10.9.2.1/24]}\n")},
 		{Path: "install", Data: []byte(installed)},
@@ -88,20 +88,28 @@ func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
 	if err := os.WriteFile(seed, image, 0o600); err != nil {
 		t.Fatal(err)
 	}
-	said := machine(t, 45*time.Minute, "-m", "1024", "-smp", "2", "-drive", "if=virtio,file="+own, "-drive", "if=virtio,format=raw,readonly=on,file="+seed,
+	// The scripts write to a serial port of their own: the console's getty hangs up its port when it starts.
+	output := filepath.Join(dir, "ttyS1")
+	machine(t, 45*time.Minute, "-chardev", "file,id=scripts,path="+output, "-device", "isa-serial,index=1,chardev=scripts",
+		"-m", "1024", "-smp", "2", "-drive", "if=virtio,file="+own, "-drive", "if=virtio,format=raw,readonly=on,file="+seed,
 		"-netdev", "user,id=a,restrict=on", "-device", "virtio-net-pci,netdev=a,mac=52:54:00:09:01:01",
 		"-netdev", "user,id=b,restrict=on", "-device", "virtio-net-pci,netdev=b,mac=52:54:00:09:02:01")
+	said, err := os.ReadFile(output)
+	if err != nil {
+		t.Fatal(err)
+	}
+	t.Logf("%s", said)
 	for _, want := range []string{
 		"first units: active active active", "restarted units: active active active", "second units: active active active", "second cluster: Cluster: demo", ":nodereboot:n1:root@pam: OK",
 	} {
-		if !strings.Contains(said, want) {
+		if !strings.Contains(string(said), want) {
 			t.Errorf("it never said %q", want)
 		}
 	}
 }
 
-// machine runs one until it powers itself off, and returns what it said.
-func machine(t *testing.T, within time.Duration, options ...string) string {
+// machine runs one until it powers itself off, and logs its console.
+func machine(t *testing.T, within time.Duration, options ...string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(options,
 		"-accel", "tcg,thread=multi", "-machine", "pc", "-nodefaults", "-no-user-config", "-display", "none", "-serial", "stdio")...)
@@ -112,5 +120,4 @@ func machine(t *testing.T, within time.Duration, options ...string) string {
 	if err != nil {
 		t.Fatalf("the machine did not power itself off within %v: %v", within, err)
 	}
-	return string(out)
 }
