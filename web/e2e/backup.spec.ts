@@ -1,7 +1,7 @@
 import type { Page } from "@playwright/test";
 
 import { expect, findGuest, lab, logIn, password, removeGuests, review, rootApi, test } from "./support";
-import { chooseWithKeys, dialog, finish, submit } from "./support/page";
+import { chooseWithKeys, dialog, finish, pressMenuItem, submit } from "./support/page";
 
 const [vmid, copyId] = [860, 861];
 const [dump, vault] = ["e2e-dump", "e2e-vault"];
@@ -28,7 +28,7 @@ const press = (page: Page, name: string) =>
 /** Chooses an action of the first backup whose row has the text. */
 async function act(page: Page, text: string, action: string) {
   await row(page, text).first().getByRole("button").press("Enter");
-  await page.getByRole("menuitem", { name: action, exact: true }).press("Enter");
+  await pressMenuItem(page, action);
 }
 
 async function done(page: Page, title: string) {

@@ -3,7 +3,7 @@ import { readFile } from "node:fs/promises";
 import type { Page } from "@playwright/test";
 
 import { expect, lab, logIn, review, rootApi, test } from "./support";
-import { dialog } from "./support/page";
+import { dialog, pressMenuItem } from "./support/page";
 
 const storage = "e2e-files";
 const directory = `/var/lib/${storage}`;
@@ -18,7 +18,7 @@ async function cleanUp() {
 async function browse(page: Page, guest: string) {
   await page.goto(`/storage/${storage}/backups`);
   await page.getByRole("main").getByRole("row").filter({ hasText: guest }).getByRole("button").press("Enter");
-  await page.getByRole("menuitem", { name: "Browse files" }).press("Enter");
+  await pressMenuItem(page, "Browse files");
 }
 
 test.beforeAll(async () => {

@@ -1,4 +1,5 @@
 import { expect, findGuest, logIn, removeGuests, review, rootApi, sauh, test } from "./support";
+import { closeMenu } from "./support/page";
 
 const ids = [200, 201, 202, 203];
 const pool = "guestlist";
@@ -94,8 +95,7 @@ test("rows are selected with the mouse and the keyboard", async ({ page }) => {
 
   await page.getByRole("button", { name: "Actions for reports (202)" }).click();
   await expect(page.getByRole("menuitem", { name: "Start" })).toBeVisible();
-  await page.keyboard.press("Escape");
-  await expect(page.getByRole("menu")).toBeHidden();
+  await closeMenu(page);
   await expect(page.getByRole("button", { name: "Actions for reports (202)" })).toBeFocused();
 });
 

@@ -1,5 +1,5 @@
 import { expect, lab, review, test } from "./support";
-import { chooseWithKeys, dialog, finish, submit } from "./support/page";
+import { chooseWithKeys, dialog, finish, pressMenuItem, submit } from "./support/page";
 
 const onNode = (command: string) => lab("exec", "n2", "--", "sh", "-c", command);
 
@@ -18,7 +18,7 @@ test("interfaces are staged, applied, rolled back and reverted", async ({ page }
   const button = (name: string) => page.getByRole("button", { name, exact: true });
   const create = async (type: string) => {
     await button("Create interface").press("Enter");
-    await page.getByRole("menuitem", { name: type, exact: true }).press("Enter");
+    await pressMenuItem(page, type);
   };
   const pending = page.getByRole("group", { name: "Pending changes" });
 

@@ -1,4 +1,5 @@
 import { expect, logIn, password, review, rootApi, test } from "./support";
+import { closeMenu } from "./support/page";
 
 test.use({ user: "" });
 
@@ -40,7 +41,7 @@ test("an auditor can open every page without an error, and is offered no change"
       await menu.click();
       await expect(page.getByRole("menu")).toBeVisible();
       offered.push(...(await page.getByRole("menuitem").allInnerTexts()));
-      await page.keyboard.press("Escape");
+      await closeMenu(page);
     }
     // Every user may create tokens for their own account, and Mapping.Audit allows a test notification.
     const allowed = address === "/notifications" ? "Test" : "Create token";

@@ -26,10 +26,28 @@ export async function finish(page: Page, button: string, fields: Record<string, 
   await expect(page.getByRole("dialog")).toHaveCount(0);
 }
 
+/** Waits until the open menu takes keys: the focus moves into it a frame after it appears. */
+async function menuHasFocus(page: Page): Promise<void> {
+  await expect(page.getByRole("menu").and(page.locator(":focus-within"))).toBeVisible();
+}
+
+/** Closes the open menu with Escape. */
+export async function closeMenu(page: Page): Promise<void> {
+  await menuHasFocus(page);
+  await page.keyboard.press("Escape");
+  await expect(page.getByRole("menu")).toBeHidden();
+}
+
+/** Chooses an item of the open menu with Enter. */
+export async function pressMenuItem(page: Page, name: string): Promise<void> {
+  await menuHasFocus(page);
+  await page.getByRole("menuitem", { name, exact: true }).press("Enter");
+}
+
 /** Like choose, for a row that a notification may cover. */
 export async function chooseWithKeys(page: Page, object: string, action: string): Promise<void> {
   await page.getByRole("button", { name: `Actions for ${object}`, exact: true }).press("Enter");
-  await page.getByRole("menuitem", { name: action, exact: true }).press("Enter");
+  await pressMenuItem(page, action);
 }
 
 /** Opens or closes the dialog's advanced fields. */
