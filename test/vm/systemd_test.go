@@ -90,6 +90,11 @@ func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
 	}
 	// The scripts write to a serial port of their own: the console's getty hangs up its port when it starts.
 	output := filepath.Join(dir, "ttyS1")
+	t.Cleanup(func() { // also after a timeout
+		if text, err := os.ReadFile(output); err == nil {
+			t.Logf("%s", text)
+		}
+	})
 	machine(t, 45*time.Minute, "-chardev", "file,id=scripts,path="+output, "-device", "isa-serial,index=1,chardev=scripts",
 		"-m", "1024", "-smp", "2", "-drive", "if=virtio,file="+own, "-drive", "if=virtio,format=raw,readonly=on,file="+seed,
 		"-netdev", "user,id=a,restrict=on", "-device", "virtio-net-pci,netdev=a,mac=52:54:00:09:01:01",
@@ -98,7 +103,6 @@ func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	t.Logf("%s", said)
 	for _, want := range []string{
 		"first units: active active active", "restarted units: active active active", "second units: active active active", "second cluster: Cluster: demo", ":nodereboot:n1:root@pam: OK",
 	} {
@@ -108,7 +112,7 @@ func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
 	}
 }
 
-// machine runs one until it powers itself off, and logs its console.
+// machine runs a VM until it powers itself off, and logs its console.
 func machine(t *testing.T, within time.Duration, options ...string) {
 	t.Helper()
 	cmd := exec.CommandContext(t.Context(), "qemu-system-x86_64", append(options,
