@@ -178,9 +178,10 @@ func (m *machine) awaitAgent() error {
 }
 
 // awaitBoot waits for the rest of the boot: the guest agent starts even before the NICs have their names.
+// ifupdown2 can still hold its lock when multi-user.target is reached.
 func (m *machine) awaitBoot() {
 	m.t.Helper()
-	m.until(m.name+" to boot", "systemctl is-active multi-user.target; udevadm settle")
+	m.until(m.name+" to boot", "systemctl is-system-running | grep -x -e running -e degraded; udevadm settle")
 }
 
 // run is try for a script that must succeed.
