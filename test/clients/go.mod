@@ -1,11 +1,11 @@
 // A module of its own, so that the programs of others do not become dependencies of Sauh.
 module sauh.dev/sauh/test/clients
 
-go 1.26.0
+go 1.27.0
 
 require (
 	github.com/Telmate/proxmox-api-go v0.0.0-20260201220834-d1b91f64e60f
-	github.com/luthermonson/go-proxmox v0.8.0
+	github.com/luthermonson/go-proxmox v0.12.0
 )
 
 require (

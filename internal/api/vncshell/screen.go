@@ -9,9 +9,9 @@ import (
 	"sync/atomic"
 	"unicode/utf8"
 
+	"charm.land/cvt"
 	uv "github.com/charmbracelet/ultraviolet"
 	"github.com/charmbracelet/x/ansi"
-	"github.com/charmbracelet/x/vt"
 )
 
 // cell is everything that determines the pixels of one character. The zero value is never on a screen.
@@ -27,12 +27,12 @@ type screen struct {
 	applicationKeys atomic.Bool
 
 	mu       sync.Mutex
-	emulator *vt.Emulator
+	emulator *cvt.Emulator
 }
 
 func newScreen(d Display) *screen {
 	columns, rows := d.Cells()
-	s := &screen{emulator: vt.NewEmulator(int(columns), int(rows))}
+	s := &screen{emulator: cvt.NewEmulator(int(columns), int(rows))}
 	s.emulator.SetScrollbackSize(1) // the smallest; 0 selects the default
 	s.emulator.SetDefaultForegroundColor(color.Gray{Y: 0xd0})
 	setMode := func(on bool) func(ansi.Mode) {
@@ -42,14 +42,14 @@ func newScreen(d Display) *screen {
 			}
 		}
 	}
-	s.emulator.SetCallbacks(vt.Callbacks{EnableMode: setMode(true), DisableMode: setMode(false)})
+	s.emulator.SetCallbacks(cvt.Callbacks{EnableMode: setMode(true), DisableMode: setMode(false)})
 	restrict(s.emulator)
 	return s
 }
 
 // restrict bounds the parameters that the emulator uses unchecked, as loop counts, margins or map keys. Its own handler
 // runs after one that returns false.
-func restrict(e *vt.Emulator) {
+func restrict(e *cvt.Emulator) {
 	clamp := func(prefix byte, commands string, limit int) {
 		for _, command := range []byte(commands) {
 			e.RegisterCsiHandler(ansi.Command(prefix, 0, command), func(params ansi.Params) bool {

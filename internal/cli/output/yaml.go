@@ -7,7 +7,7 @@ import (
 	"io"
 	"regexp"
 
-	"go.yaml.in/yaml/v3"
+	"go.yaml.in/yaml/v4"
 )
 
 // Encode writes v in the given format, "json" or "yaml".
@@ -33,9 +33,12 @@ func YAML(w io.Writer, v any) error {
 	if err != nil {
 		return err
 	}
-	enc := yaml.NewEncoder(w)
-	enc.SetIndent(2)
-	if err := enc.Encode(node); err != nil {
+	// Scripts read the output by line, so long values must not wrap.
+	enc, err := yaml.NewDumper(w, yaml.WithV3Defaults(), yaml.WithIndent(2), yaml.WithLineWidth(-1))
+	if err != nil {
+		return err
+	}
+	if err := enc.Dump(node); err != nil {
 		return err
 	}
 	return enc.Close()

@@ -61,3 +61,12 @@ func TestYAMLQuotesStringsThatLookLikeOtherTypes(t *testing.T) {
 		}
 	}
 }
+
+func TestYAMLKeepsALongValueOnOneLine(t *testing.T) {
+	long := strings.Repeat("word ", 60) + "end"
+	var got strings.Builder
+	err := YAML(&got, map[string]string{"plain": long, "quoted": "1 " + long})
+	if want := "plain: " + long + "\nquoted: \"1 " + long + "\"\n"; err != nil || got.String() != want {
+		t.Errorf("got %q, %v", got.String(), err)
+	}
+}

@@ -118,3 +118,9 @@ func TestPrivateKeysAreRefusedInEveryFormat(t *testing.T) {
 		}
 	}
 }
+
+func TestAStoredDSAKeyStaysValid(t *testing.T) {
+	if got, err := sshkeys.Clean(testutil.DSAPublicKey); err != nil || got != testutil.DSAPublicKey {
+		t.Errorf("got %q, %v", got, err)
+	}
+}
