@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-2Whqptd6.js";

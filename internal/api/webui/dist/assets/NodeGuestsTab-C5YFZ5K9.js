@@ -1,1 +1,0 @@
-import{t as e}from"./GuestList-BDGOCivV.js";import{jn as t}from"./vendor-Der_Yz7q.js";var n=t();function r({node:t}){return n.jsx(e,{node:t})}export{r as default};

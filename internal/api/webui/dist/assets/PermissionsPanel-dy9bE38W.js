@@ -1,0 +1,1 @@
+export{t as default}from"./PermissionsPanel-Dqt4o42U.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./ReplicaFailovers-uW6pngC4.js";

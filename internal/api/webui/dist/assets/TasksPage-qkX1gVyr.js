@@ -1,1 +1,0 @@
-import{A as e,Zn as t}from"./frame-D8woNsaJ.js";import{t as n}from"./TaskHistory-DQIOgs0s.js";import{jn as r}from"./vendor-Der_Yz7q.js";var i=r();function a(){return i.jsx(e,{title:t(`Tasks`),children:i.jsx(n,{})})}export{a as default};
