@@ -51,3 +51,10 @@ func TestSetupRefusesAGoWithAnotherChecksum(t *testing.T) {
 		mkdir -p $sums $GOMODCACHE/root; echo h1:other >$sums/v.ziphash; echo $GOMODCACHE/root`
 	refusedSetup(t, "go", "go", "does not have the checksum", map[string]string{"go": oldGo})
 }
+
+func TestSetupReplacesANodeJSThatIsTooOld(t *testing.T) {
+	mirror := httptest.NewServer(http.NotFoundHandler())
+	defer mirror.Close()
+	refusedSetup(t, "web", "node", "install Node.js 26", map[string]string{"node": "echo v24.21.0", "npm": "exit 1"},
+		"NODEJS_ORG_MIRROR="+mirror.URL)
+}

@@ -1,10 +1,10 @@
 # Part of setup.sh: puts Go, Node.js and the other tools into the cache.
 
-GO_VERSION=go1.26.8
-GO_CHECKSUM=h1:ZOmGe1OnfREDMIdb1Qi4G9JSuDPBLGExZMQ4nis1RXM= # of the toolchain module, as in a go.sum file
-NODE_VERSION=22.22.0
-NODE_SHA256=9aa8e9d2298ab68c600bd6fb86a6c13bce11a4eca1ba9b39d79fa021755d7c37
-GOLANGCI_VERSION=v2.15.0
+GO_VERSION=go1.27.3
+GO_CHECKSUM=h1:r0ub+FnqzZxoWm/dSUOI9DcIqYWn/mNYGFJcv7PyBzs= # of the toolchain module, as in a go.sum file
+NODE_VERSION=26.10.0
+NODE_SHA256=ca70e9e349de048b9522abb3adc05b3bd6f43c5ffd3ec57916c7da292f59f022
+GOLANGCI_VERSION=v2.16.0
 MINIO_VERSION=2025.01.20.14.49.07
 OPENTOFU_VERSION=1.11.5
 
@@ -59,10 +59,9 @@ install_go() {
 	rm -rf "$work"
 }
 
-# The build tools need Node.js 20.19 or 22.12 and later.
+# node_works accepts the pinned major version and later ones.
 node_works() {
-	command -v npm >/dev/null && node -e 'const [a, b] = process.versions.node.split(".").map(Number)
-		process.exit(a > 22 || a === 22 && b >= 12 || a === 20 && b >= 19 ? 0 : 1)' 2>/dev/null
+	command -v npm >/dev/null && have=$(node --version 2>/dev/null) && ! older "${have#v}" "${NODE_VERSION%%.*}"
 }
 
 # download_node unpacks the release of Node.js. NODEJS_ORG_MIRROR is the variable that nvm and node-gyp use too.
@@ -75,9 +74,10 @@ download_node() {
 	rm -rf "$work"
 	mkdir "$work"
 	curl -fsSL --connect-timeout 30 -o "$work/archive" "$url" ||
-		die "cannot download Node.js: check the network, set NODEJS_ORG_MIRROR, or install Node.js 22 or micromamba"
+		die "cannot download Node.js: check the network, set NODEJS_ORG_MIRROR, or install Node.js ${NODE_VERSION%%.*} or micromamba"
 	[ "$(sha256sum <"$work/archive")" = "$NODE_SHA256  -" ] ||
 		die "$url does not have the SHA-256 $NODE_SHA256 and was not installed: try another NODEJS_ORG_MIRROR"
+	if root; then install_missing libatomic1; fi # Node.js links to it, and a minimal system lacks it
 	tar -xJf "$work/archive" -C "$work" --no-same-owner
 	rm -rf "$CACHE/node"
 	mv "$work/$name" "$CACHE/node"
@@ -91,13 +91,11 @@ install_node() {
 		say "installing Node.js $NODE_VERSION from conda-forge into $CACHE/node"
 		rm -rf "$CACHE/node"
 		micromamba create -q -y -p "$CACHE/node" -c conda-forge "nodejs=$NODE_VERSION" >/dev/null
-	elif debian && ! bookworm && root && ! command -v node >/dev/null; then # Debian 12 and Ubuntu 24.04 have Node.js 18
-		install_missing nodejs npm
 	else
 		download_node
 	fi
 	hash -r
-	node_works || die "$(command -v node) does not work or is too old: install Node.js 22"
+	node_works || die "$(command -v node) does not work or is too old: install Node.js ${NODE_VERSION%%.*}"
 }
 
 install_web() {
