@@ -116,7 +116,11 @@ func mount(dir string, c Config) (*mounted, error) {
 		return nil, err
 	}
 	server, err := fs.Mount(fmt.Sprintf("/dev/fd/%d", dev), root, &fs.Options{
-		MountOptions: fuse.MountOptions{FsName: m.name, Name: fileSystem, DisableXAttrs: true, Logger: slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug)},
+		MountOptions: fuse.MountOptions{
+			FsName: m.name, Name: fileSystem, DisableXAttrs: true, Logger: slog.NewLogLogger(c.Log.Handler(), slog.LevelDebug),
+			// By default, go-fuse recovers, which would hide the bug and could leave locks held.
+			PanicHandler: func(p any) fuse.Status { panic(p) },
+		},
 	})
 	if err != nil {
 		return nil, fmt.Errorf("serve %s: %w", dir, err)
