@@ -1,7 +1,7 @@
 # Part of setup.sh: puts Go, Node.js and the other tools into the cache.
 
-GO_VERSION=go1.27.3
-GO_CHECKSUM=h1:r0ub+FnqzZxoWm/dSUOI9DcIqYWn/mNYGFJcv7PyBzs= # of the toolchain module, as in a go.sum file
+GO_VERSION=go1.27.5
+GO_CHECKSUM=h1:sPYjVmg/vHAi/rEghTfQ5CSKqd8QbAv6L5gH4KGPkms= # of the toolchain module, as in a go.sum file
 NODE_VERSION=26.10.0
 NODE_SHA256=ca70e9e349de048b9522abb3adc05b3bd6f43c5ffd3ec57916c7da292f59f022
 GOLANGCI_VERSION=v2.16.0
@@ -19,6 +19,7 @@ go_at_least() {
 # bootstrap_go DIR prints a Go that can download toolchains: the machine's, or the distribution's, unpacked into DIR.
 bootstrap_go() {
 	for program in "$GO" /usr/local/go/bin/go; do
+		[ "$(go_version "$program")" != $GO_VERSION ] || continue # it would use itself and download nothing
 		if go_at_least "$program" 1.21; then command -v "$program" && return; fi
 	done
 	case "${ID:-} ${VERSION_ID:-}" in
@@ -95,7 +96,7 @@ install_node() {
 		download_node
 	fi
 	hash -r
-	node_works || die "$(command -v node) does not work or is too old: install Node.js ${NODE_VERSION%%.*}"
+	node_works || die "$(command -v node) does not work or is too old: install libatomic1 and Node.js ${NODE_VERSION%%.*}"
 }
 
 install_web() {
