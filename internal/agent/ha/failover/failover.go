@@ -543,12 +543,18 @@ func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []strin
 		store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file),
 		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})),
 	}
+	compares := a.Compares()
 	if a.Copy != nil {
 		next := a.Copy.Failover
 		next.At, next.Left = time.Now().Unix(), left
 		ops = append(ops, store.Put(model.FailoverKey(a.VMID, a.From), state.MustJSON(next)))
 	} else if len(left) > 0 {
-		ops = append(ops, store.Put(model.LeftKey(a.VMID, a.From), state.MustJSON(left)))
+		earlier, err := state.Read(ctx, st, model.LeftKey(a.VMID, a.From))
+		if err != nil {
+			return 0, err
+		}
+		compares = append(compares, ha.Compare{Key: earlier.Key, Revision: earlier.ModRevision})
+		ops = append(ops, store.Put(earlier.Key, state.MustJSON(left)))
 	}
-	return state.Transact(ctx, st, a.Compares(), ops...)
+	return state.Transact(ctx, st, compares, ops...)
 }

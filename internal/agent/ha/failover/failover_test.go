@@ -426,3 +426,17 @@ func TestPromotedReplicasDoNotCountIfTheGuestReturnsBeforeItsJobReverses(t *test
 		t.Errorf("want source n2 and a sync that is due: %+v", s)
 	}
 }
+
+func TestAGuestOnSharedStorageIsRecoveredWithoutItsUnusedLocalVolume(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Storage("nas", "\tshared 1\n")
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	n.Put(model.GuestConfigKey("n2", 300), "unused0: tank:vm-300-disk-0\nvirtio0: nas:300/vm-300-disk-0.raw\n")
+	testutil.Must(t, n.Failover(api.FailoverRequest{}))
+	if got := n.Get(model.GuestConfigKey("n1", 300)); got != "virtio0: nas:300/vm-300-disk-0.raw\n" {
+		t.Errorf("its configuration is %q", got)
+	}
+	if got := n.Get(model.LeftKey(300, "n2")); !strings.Contains(got, "tank:vm-300-disk-0") {
+		t.Errorf("the record of what it left is %q", got)
+	}
+}
