@@ -31,6 +31,12 @@ type Identity struct {
 	Server        *tls.Config
 }
 
+// At returns the identity with the node's addresses, for tests that load none.
+func (id Identity) At(addresses ...netip.Addr) Identity {
+	id.addresses = addresses
+	return id
+}
+
 func loadIdentity(p nodeconfig.Paths, ms *nodeconfig.Membership) (Identity, error) {
 	keeper, err := certs.Open(certs.Files{CA: p.CACert(), Cert: p.NodeCert(), Key: p.NodeKey()})
 	if err != nil {

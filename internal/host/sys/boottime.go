@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"os"
 	"strings"
+	"sync/atomic"
 	"time"
 
 	"golang.org/x/sys/unix"
@@ -13,6 +14,9 @@ import (
 // included. All leases are counted on it, because it neither jumps when
 // somebody sets the date nor stops while the machine sleeps.
 func BootTime() time.Duration {
+	if since := simulatedBoot.Load(); since != nil {
+		return time.Since(*since)
+	}
 	var ts unix.Timespec
 	if err := unix.ClockGettime(unix.CLOCK_BOOTTIME, &ts); err != nil {
 		// The clock exists since Linux 2.6.39; without it no lease means anything.
@@ -20,6 +24,12 @@ func BootTime() time.Duration {
 	}
 	return time.Duration(ts.Nano())
 }
+
+var simulatedBoot atomic.Pointer[time.Time] //nolint:gochecknoglobals // a process has one clock
+
+// SimulateBoot makes [BootTime] count from at on the clock of package time, for the rest of the process. It is only for
+// tests in simulated time, because testing/synctest does not advance the kernel's clocks.
+func SimulateBoot(at time.Time) { simulatedBoot.Store(&at) }
 
 // BootID returns the kernel's random name of this boot.
 func BootID() (string, error) {

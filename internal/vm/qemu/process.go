@@ -31,7 +31,7 @@ type Process struct {
 	facts Facts
 
 	pidfd *sys.PidFD
-	done  chan struct{} // closed when the process ended
+	done  <-chan struct{} // closed when the process ended
 	wg    sync.WaitGroup
 	crash string // set before done is closed
 
@@ -53,6 +53,9 @@ type Process struct {
 	limitPaused bool
 
 	tpm tpmMonitor
+
+	// standIn replaces pidfd and the monitor's socket in tests; see Simulate.
+	standIn StandIn
 }
 
 // Facts are what is known of a process since its start.
@@ -78,7 +81,8 @@ func watch(st state, conn *qmp.Conn, c *child) (*Process, error) {
 		_ = pidfd.Close()
 		return nil, fmt.Errorf("process %d: %w", facts.PID, os.ErrProcessDone)
 	}
-	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, capture: st.Capture, cloned: st.Cloned, clonePaused: st.ClonePaused, facts: facts, pidfd: pidfd, done: make(chan struct{}), dialing: make(chan struct{}, 1), conn: conn}
+	done := make(chan struct{})
+	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, capture: st.Capture, cloned: st.Cloned, clonePaused: st.ClonePaused, facts: facts, pidfd: pidfd, done: done, dialing: make(chan struct{}, 1), conn: conn}
 	p.limitPaused = st.LimitPaused
 	p.wg.Go(func() {
 		if pidfd.Wait() == nil {
@@ -88,7 +92,7 @@ func watch(st state, conn *qmp.Conn, c *child) (*Process, error) {
 				p.crash = c.crash()
 				c.said.Close()
 			}
-			close(p.done)
+			close(done)
 		}
 	})
 	return p, nil
@@ -192,7 +196,12 @@ func (p *Process) Crash() string {
 }
 
 // Running reports whether the process has not ended.
-func (p *Process) Running() bool { return !p.pidfd.Ended() }
+func (p *Process) Running() bool {
+	if p.standIn != nil {
+		return p.standIn.Status() != ""
+	}
+	return !p.pidfd.Ended()
+}
 
 // Close drops the connection and the watch. The process goes on; Adopt finds it again.
 func (p *Process) Close() error {
@@ -202,6 +211,9 @@ func (p *Process) Close() error {
 	p.mu.Unlock()
 	if conn != nil {
 		_ = conn.Close()
+	}
+	if p.standIn != nil {
+		return nil
 	}
 	err := p.pidfd.Close()
 	p.wg.Wait()
@@ -224,7 +236,7 @@ func (p *Process) QMP(ctx context.Context) (*qmp.Conn, error) {
 	if conn := p.current(); conn != nil {
 		return conn, nil
 	}
-	conn, err := qmp.Dial(ctx, p.Spec().QMPSocket())
+	conn, err := p.dial(ctx)
 	if err != nil {
 		return nil, p.explain(err)
 	}
@@ -236,6 +248,13 @@ func (p *Process) QMP(ctx context.Context) (*qmp.Conn, error) {
 	}
 	p.conn = conn
 	return conn, nil
+}
+
+func (p *Process) dial(ctx context.Context) (*qmp.Conn, error) {
+	if p.standIn != nil {
+		return p.standIn.Dial(ctx)
+	}
+	return qmp.Dial(ctx, p.Spec().QMPSocket())
 }
 
 // current returns the connection unless it is over.
@@ -325,6 +344,9 @@ func (p *Process) Wait(ctx context.Context) error {
 
 // BreakConnections ends the process's TCP connections to peers, also while QEMU hears nothing because it waits for one of them. Twice is once.
 func (p *Process) BreakConnections(peers []netip.AddrPort) error {
+	if p.standIn != nil {
+		return nil
+	}
 	if _, err := p.pidfd.BreakConnections(p.facts.PID, peers); err != nil && p.Running() {
 		return fmt.Errorf("guest %s: %w", p.vmid, err)
 	}
@@ -336,6 +358,10 @@ func (p *Process) BreakConnections(peers []netip.AddrPort) error {
 // file systems, is not sent after its end: another node may open the disks. If that cannot be arranged it is killed all the same, and the error says so once.
 // This does not cover a process that had begun to exit before the call.
 func (p *Process) Kill(ctx context.Context) error {
+	if p.standIn != nil {
+		p.standIn.Die()
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
 	kept := p.pidfd.ForgetConnections(p.facts.PID)

@@ -30,6 +30,8 @@ type Deps struct {
 	Log    *slog.Logger
 	Roster state.Roster
 	TLS    *tls.Config
+	// Transport replaces the network in tests. It is nil otherwise.
+	Transport func(node string) http.RoundTripper
 }
 
 // Client reaches the other members' agents and answers them; it implements api.Peers.
@@ -236,6 +238,9 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 	n, err := p.Roster.Node(node)
 	if err != nil {
 		return nil, err
+	}
+	if p.Transport != nil {
+		return p.Transport(node), nil
 	}
 	live, err := mirror.Get[model.Live](p.Mirror.Snapshot(), model.LivePrefix+node)
 	if err != nil {

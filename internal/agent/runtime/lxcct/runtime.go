@@ -28,10 +28,18 @@ type RuntimeDeps struct {
 }
 
 // Runtime runs LXC containers.
-type Runtime struct{ RuntimeDeps }
+type Runtime struct {
+	RuntimeDeps
+
+	// BridgeExists and CheckHost are what planning asks of the machine. Tests without a guest network or LXC replace them.
+	BridgeExists func(ctx context.Context, name string) (bool, error)
+	CheckHost    func(lxc.Spec) error
+}
 
 // NewRuntime returns a new [Runtime]. It starts nothing.
-func NewRuntime(d RuntimeDeps) *Runtime { return &Runtime{RuntimeDeps: d} }
+func NewRuntime(d RuntimeDeps) *Runtime {
+	return &Runtime{RuntimeDeps: d, BridgeExists: network.BridgeExists, CheckHost: lxc.CheckHost}
+}
 
 var _ guest.Runtime = (*Runtime)(nil)
 
@@ -76,14 +84,14 @@ func (r *Runtime) spec(ctx context.Context, id model.VMID, conf *pveconf.Guest) 
 			return s, err
 		}
 	}
-	return s, lxc.CheckHost(s)
+	return s, r.CheckHost(s)
 }
 
 func (r *Runtime) checkBridge(ctx context.Context, n pveconf.ContainerNIC) error {
 	if n.Bridge == "" {
 		return nil
 	}
-	if ok, err := network.BridgeExists(ctx, n.Bridge); err != nil || !ok {
+	if ok, err := r.BridgeExists(ctx, n.Bridge); err != nil || !ok {
 		return model.Errorf(model.ErrNotFound, "%s: bridge '%s' does not exist on node %s", n.Key, n.Bridge, r.Node)
 	}
 	if most := network.MTU(n.Bridge); most > 0 && n.MTU > most {

@@ -33,11 +33,19 @@ type RuntimeDeps struct {
 }
 
 // Runtime runs QEMU virtual machines.
-type Runtime struct{ RuntimeDeps }
+type Runtime struct {
+	RuntimeDeps
+
+	// BridgeExists and Launch are what a start needs of the machine. Tests without a guest network or QEMU replace them.
+	BridgeExists func(ctx context.Context, name string) (bool, error)
+	Launch       func(ctx context.Context, spec qemu.Spec, group sys.Cgroup, log guest.Logf) (*qemu.Process, error)
+}
 
 // NewRuntime returns a new [Runtime]. It starts nothing.
 func NewRuntime(d RuntimeDeps) *Runtime {
-	return &Runtime{RuntimeDeps: d}
+	r := &Runtime{RuntimeDeps: d, BridgeExists: network.BridgeExists}
+	r.Launch = r.launch
+	return r
 }
 
 var _ guest.Runtime = (*Runtime)(nil)
@@ -152,7 +160,7 @@ func (s *Runtime) bridgeThere(ctx context.Context, key, bridge string) error {
 	if bridge == "" {
 		return nil
 	}
-	if ok, err := network.BridgeExists(ctx, bridge); err != nil || !ok {
+	if ok, err := s.BridgeExists(ctx, bridge); err != nil || !ok {
 		return model.Errorf(model.ErrNotFound, "%s: bridge '%s' does not exist on node %s", key, bridge, s.Node)
 	}
 	return nil

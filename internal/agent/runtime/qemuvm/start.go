@@ -29,6 +29,15 @@ func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgrou
 	for _, line := range spec.Overrides() {
 		say("NOTE: %s", line)
 	}
+	p, err := s.Launch(ctx, spec, group, say)
+	if err != nil {
+		return nil, err
+	}
+	return NewVM(p, spec.Incoming, s.Log).Entry, nil
+}
+
+// launch is the part of StartSpec that changes the machine.
+func (s *Runtime) launch(ctx context.Context, spec qemu.Spec, group sys.Cgroup, say guest.Logf) (*qemu.Process, error) {
 	if err := LimitMemory(group, spec, spec.MemoryMiB); err != nil {
 		return nil, err
 	}
@@ -49,7 +58,7 @@ func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgrou
 			say("WARN: cannot apply affinity, the guest runs on all CPUs: %v", err)
 		}
 	}
-	return NewVM(p, spec.Incoming, s.Log).Entry, nil
+	return p, nil
 }
 
 // makeTap makes the node's end of a card of the guest's that is on a bridge. What is to be filtered there is, from the first packet on.
