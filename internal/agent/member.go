@@ -34,6 +34,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/quotas"
 	"sauh.dev/sauh/internal/agent/cluster/realmsync"
 	"sauh.dev/sauh/internal/agent/cluster/sdnadmin"
+	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/cluster/tasklog"
@@ -97,6 +98,7 @@ type Member struct {
 	Membership  *membership.Service
 	Readdress   *readdress.Service
 	Storages    *storages.Service
+	Snippets    *snippets.Service
 	Images      *images.Service
 	ConfigFiles *configfiles.Service
 	SDN         *sdnadmin.Service
@@ -326,6 +328,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
 	m.Routines.Go(func() { m.Provisioner.RecoverInterrupted(m.Ctx) })
 	m.Routines.Go(func() { m.Restores.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Snippets.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Quotas.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Leftovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.MigrationSource.ResumeRestarts(m.Ctx, m.Log) })

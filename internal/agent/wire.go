@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -21,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/quotas"
 	"sauh.dev/sauh/internal/agent/cluster/sdnadmin"
+	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/cluster/trust"
@@ -111,14 +113,23 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
 		Profile: times, Mounts: a.Opts.Paths.Mounts(), Seen: filepath.Join(a.Opts.Paths.State, "directories"),
 		Caches: filepath.Join(a.Opts.Paths.State, "backup-cache"), Engine: m.backupEngine,
-		Admit:   func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
-		Deleted: func(ctx context.Context, volid string) error { return m.Synchronous.Forget(ctx, volid) },
+		Admit:      func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
+		CopiedFrom: func(id model.VMID, volid string) string { return m.Snippets.Source(id, volid) },
+		Deleted:    func(ctx context.Context, volid string) error { return m.Synchronous.Forget(ctx, volid) },
+	})
+	m.Snippets = snippets.New(snippets.Deps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Quorate: m.Store.Quorate,
 	})
 	m.Quotas = quotas.New(quotas.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages})
 	m.Arbiters = new(arbiter.Guests)
 	locks := guest.NewLocks(guest.LocksDeps{
 		Released: m.kick, Before: m.Arbiters.EndView,
-		Prepare: func(id model.VMID, what string) error { return m.Synchronous.BeforeOperation(id, what) },
+		Prepare: func(id model.VMID, what string) error {
+			if strings.HasPrefix(what, guest.LockMigration) {
+				m.Snippets.Save(m.Ctx, id)
+			}
+			return m.Synchronous.BeforeOperation(id, what)
+		},
 	})
 	m.Tasks = guest.Tasks{Locks: locks, List: a.Tasks, Store: m.Store, Mirror: m.Mirror}
 	m.Resources = guest.NewResources(guest.ResourcesDeps{
@@ -142,6 +153,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	paths := a.Opts.Paths
 	m.Hooks = guest.NewHooks(guest.HooksDeps{
 		Log: m.Log, Store: m.Store, Files: m.Guests, Storages: m.Storages, Usable: guest.Executable,
+		Snippets: m.Snippets, Dir: filepath.Join(paths.State, "hookscripts"),
 	})
 	m.Filter = nicfilter.New(nicfilter.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Set: new(network.Filter).Set,
@@ -154,6 +166,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	m.FirewallLog = nicfilter.NewPacketLog(nicfilter.LogDeps{Log: m.Log, Mirror: m.Mirror, Read: network.ReadPacketLog})
 	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{
 		Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, PrepareNICs: m.prepareNICs,
+		Snippets:       m.Snippets,
 		ReplicatesDisk: func(id model.VMID, key string) bool { return m.Synchronous.ReplicatesDisk(id, key) },
 	})
 	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, PrepareNICs: m.prepareNICs})
@@ -267,7 +280,7 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Creator = provision.NewCreator(provision.CreatorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes,
 		Processes: m.Processes, RunDir: paths.LXCRun(), Datacenter: m.datacenter, Quotas: m.Quotas,
-		DestroyDir: paths.Destroys(), NewVolumesDir: paths.NewVolumes(),
+		DestroyDir: paths.Destroys(), NewVolumesDir: paths.NewVolumes(), Snippets: m.Snippets,
 	})
 	m.Editor = provision.NewEditor(provision.EditorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks,

@@ -116,6 +116,11 @@ func limitSources() [][2]string {
 			"{core/firewall.mostAddresses}; an IP set counts each time it is used",
 		},
 		{"Snippet", "{storage.MaxSnippet bytes}"},
+		{
+			"Copies of all local snippets that guests use",
+			"{agent/cluster/snippets.maxTotal bytes}; guests outside HA get none beyond " +
+				"{agent/cluster/snippets.maxUnmanaged bytes}",
+		},
 		{"OVF descriptor", "{core/ovf.MaxSize bytes}"},
 	}
 }

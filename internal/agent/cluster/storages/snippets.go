@@ -59,7 +59,8 @@ func (k snippetKeeper) ReceiveFile(ctx context.Context, f storage.File, r io.Rea
 func (s *Service) snippetUnused(name, volid string) error {
 	shared := s.Shared(name)
 	for _, g := range s.Files.List() {
-		if g.Err == nil && (shared || g.Node == s.Node) && slices.Contains(pending.Snippets(g.Config), volid) {
+		here := shared || g.Node == s.Node || s.CopiedFrom(g.ID, volid) == s.Node
+		if g.Err == nil && here && slices.Contains(pending.Snippets(g.Config), volid) {
 			return model.Errorf(model.ErrBusy, "guest %s or one of its snapshots uses %s as hookscript or in "+
 				"cicustom; remove that reference first", g.ID, volid)
 		}

@@ -53,6 +53,8 @@ type Deps struct {
 	Engine func() backup.Engine
 	// Admit makes ready what a storage needs before it is tried; nil for nothing.
 	Admit func(ctx context.Context, s pveconf.Storage) error
+	// CopiedFrom returns the node that has the original of a guest's local snippet, or "".
+	CopiedFrom func(id model.VMID, volid string) string
 	// Deleted is called when a user has deleted a volume; nil for nothing.
 	Deleted func(ctx context.Context, volid string) error
 }

@@ -13,6 +13,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -28,6 +29,9 @@ type HooksDeps struct {
 	Files    state.Guests
 	Storages *storages.Service
 	Store    store.Store
+	Snippets *snippets.Service
+	// Dir holds the copies of scripts from other nodes while they run.
+	Dir string
 	// Usable is executable, which waits as long as the script's storage hangs.
 	Usable func(path string) error
 }
@@ -36,6 +40,8 @@ type HooksDeps struct {
 // Proxmox VE. One script of a guest runs at a time, so what the end of a guest cleans up is clean before it starts again.
 type Hooks struct {
 	HooksDeps
+
+	swept sync.Once // Dir was emptied
 
 	mu   sync.Mutex
 	turn map[model.VMID]chan struct{} // holds a token while a script of the guest runs; guarded by mu
@@ -73,7 +79,19 @@ func (h *Hooks) Run(ctx context.Context, id model.VMID, conf *pveconf.Guest, pha
 		return err
 	}
 	defer done()
-	script, err := h.script(ctx, volume, phase)
+	if set, err := h.Storages.Cached(); err == nil && phase == PreStart {
+		h.Snippets.CatchUp(ctx, conf, set)
+	}
+	script, copied, err := h.script(ctx, id, volume, phase)
+	if err == nil && copied != nil {
+		if phase == PreStart {
+			logf("NOTE: %s", copied.Note(volume))
+		}
+		var remove func()
+		if script, remove, err = h.unpack(id, volume, copied); err == nil {
+			defer remove()
+		}
+	}
 	if err == nil {
 		logf("%s: %s", phase, volume)
 		// By a shell, which becomes the script: until a storage shows the first page of a program, whoever starts that can start nothing else.
@@ -89,10 +107,10 @@ func (h *Hooks) Run(ctx context.Context, id model.VMID, conf *pveconf.Guest, pha
 }
 
 // Check says why a start could not run the script in a volume. It does not run it.
-func (h *Hooks) Check(ctx context.Context, volume string) error {
+func (h *Hooks) Check(ctx context.Context, id model.VMID, volume string) error {
 	ctx, cancel := context.WithTimeout(ctx, h.Storages.Timeout())
 	defer cancel()
-	_, err := h.script(ctx, volume, PreStart)
+	_, _, err := h.script(ctx, id, volume, PreStart)
 	return err
 }
 
@@ -112,27 +130,40 @@ func (h *Hooks) take(ctx context.Context, id model.VMID) (done func(), err error
 	}
 }
 
-// script finds the file of a volume "local:snippets/hook.sh".
-func (h *Hooks) script(ctx context.Context, volume, phase string) (string, error) {
+// script finds the file of a volume "local:snippets/hook.sh", or the copy that the guest uses instead.
+func (h *Hooks) script(ctx context.Context, id model.VMID, volume, phase string) (string, *snippets.Copy, error) {
+	set, err := h.Storages.Cached()
+	if err != nil {
+		return "", nil, err
+	}
+	if phase != PreStart { // a guest that starts can wait for a slow one
+		var cancel context.CancelFunc
+		ctx, cancel = context.WithTimeout(ctx, lookPatience)
+		defer cancel()
+	}
+	copied, err := h.Snippets.Substitute(ctx, id, volume, set)
+	if copied != nil && !copied.Executable {
+		err = model.Errorf(model.ErrInvalid, "the script is not executable; run chmod +x on it on node %s", copied.Source)
+	}
+	if err != nil || copied != nil {
+		return "", copied, err
+	}
+	path, err := h.ownScript(ctx, volume, set)
+	return path, nil, err
+}
+
+// ownScript finds this node's file of a volume.
+func (h *Hooks) ownScript(ctx context.Context, volume string, set storages.Set) (string, error) {
 	from, name, _ := strings.Cut(volume, ":")
 	name, ok := strings.CutPrefix(name, "snippets/")
 	if !ok || !filepath.IsLocal(name) {
 		return "", model.Invalidf("hookscript", "%s is not a snippet volume; use storage:snippets/name", volume)
-	}
-	set, err := h.Storages.Cached()
-	if err != nil {
-		return "", err
 	}
 	if _, err := set.Driver(from); err != nil { // it says why this node may not use it
 		return "", err
 	}
 	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == from })
 	path := filepath.Join(set.All[i].SnippetsPath(), name)
-	if phase != PreStart { // a guest that starts can wait for a slow one
-		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, lookPatience)
-		defer cancel()
-	}
 	return storage.WithinOne(ctx, h.Storages.Waits(), from+" hookscript", func() (string, error) { return path, h.Usable(path) }, func(cause error) error {
 		return storage.Away("cannot access the script on storage '%s': %v", from, cause)
 	})

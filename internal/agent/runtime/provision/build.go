@@ -57,7 +57,7 @@ func (o *Provisioner) planBuild(ctx context.Context, r api.CreateGuestRequest, h
 		err = nil // a container's template is planned last
 	}
 	if err == nil && r.HAManaged {
-		err = o.checkHAManaged(plan)
+		err = o.checkHAManaged(ctx, r.VMID, plan)
 	}
 	return plan, err
 }

@@ -274,6 +274,9 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old store.KV, nex
 	if err := w.Editor.staysInReach(id, was, conf, nil); err != nil {
 		return j, err
 	}
+	if err := w.Editor.checkSnippets(ctx, id, was, conf); err != nil {
+		return j, err
+	}
 	j = judged{conf: conf, edit: e, free: free}
 	if conf.Kind() == model.CT {
 		j.changesRaw = !slices.Equal(was.Container().Raw, conf.Container().Raw)

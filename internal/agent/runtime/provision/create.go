@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/agent/cluster/quotas"
+	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -38,6 +39,7 @@ type CreatorDeps struct {
 	Volumes   *guest.Volumes
 	Processes *guest.Table
 	Quotas    *quotas.Service
+	Snippets  *snippets.Service
 	// RunDir holds the runtime files of a container's volume while it is filled.
 	RunDir string
 	// DestroyDir holds a record of each destroy task that has not finished.

@@ -213,6 +213,9 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pve
 	if err == nil {
 		err = x.CheckAddresses(id, next)
 	}
+	if err == nil {
+		err = x.checkSnippets(ctx, id, old, next)
+	}
 	return next, volumes, err
 }
 

@@ -13,7 +13,7 @@ import (
 )
 
 // checkHAManaged refuses a planned guest that no other node could start. A new guest has no replicas.
-func (o *Provisioner) checkHAManaged(plan *newGuest) error {
+func (o *Provisioner) checkHAManaged(ctx context.Context, id model.VMID, plan *newGuest) error {
 	set, err := o.Creator.Storages.Cached()
 	if err != nil {
 		return err
@@ -29,7 +29,7 @@ func (o *Provisioner) checkHAManaged(plan *newGuest) error {
 		return model.Invalidf("ha-managed", "%s, so no other node could start the guest; use a shared storage, or "+
 			"create the guest without HA and enable it once the guest is replicated", why)
 	}
-	return nil
+	return o.Creator.Snippets.CheckLimits(ctx, id, nil, plan.Config)
 }
 
 // creates reports whether the disk's volume is still to be created.

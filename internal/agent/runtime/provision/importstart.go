@@ -140,7 +140,7 @@ func (vmPlanner) rehearse(ctx context.Context, p *importPlan, next *pveconf.Gues
 			"a standard model", cpu)
 	}
 	if !slices.Contains(p.broken, "cicustom") {
-		if err := qemuvm.CheckCloudInit(ctx, p.id, next, p.set); err != nil {
+		if err := p.Runtime.CheckCloudInit(ctx, p.id, next, p.set); err != nil {
 			return err
 		}
 	}

@@ -12,7 +12,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/pveimport"
@@ -85,9 +84,9 @@ func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error
 		_, err := p.set.Driver(r.Volume)
 		return err
 	case r.Key == "hookscript":
-		return p.Starter.Hooks.Check(ctx, r.Volume)
+		return p.Starter.Hooks.Check(ctx, p.id, r.Volume)
 	case r.Kind == pveimport.Snippet:
-		return qemuvm.CheckSnippet(ctx, r.Volume, p.set)
+		return p.Runtime.CheckSnippet(ctx, p.id, r.Volume, p.set)
 	case !isVolume && r.Key == "rootfs":
 		return model.Errorf(model.ErrInvalid, "%s is a path of the node; copy it into an image with `mke2fs -t ext4 -d`, "+
 			"and map it with --volume", r.Volume)

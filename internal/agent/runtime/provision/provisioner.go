@@ -132,7 +132,7 @@ func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (str
 	}
 	plan, err := o.Creator.planGuest(ctx, r)
 	if err == nil && r.HAManaged {
-		err = o.checkHAManaged(plan)
+		err = o.checkHAManaged(ctx, r.VMID, plan)
 	}
 	if err != nil {
 		return "", err

@@ -9,21 +9,21 @@ import (
 )
 
 // CheckCloudInit says why a start could not generate the guest's cloud-init drive. It writes nothing.
-func CheckCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
+func (s *Runtime) CheckCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
 	d, ok := CloudInitDrive(conf)
 	if !ok {
 		return nil
 	}
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
-	_, err := cloudInitImage(ctx, id, conf, d, set)
+	_, err := s.cloudInitImage(ctx, id, conf, d, set, nil)
 	return err
 }
 
 // CheckSnippet says why cloud-init could not be given a snippet.
-func CheckSnippet(ctx context.Context, volume string, set storages.Set) error {
+func (s *Runtime) CheckSnippet(ctx context.Context, id model.VMID, volume string, set storages.Set) error {
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
-	_, err := readSnippet(ctx, volume, set)
+	_, err := s.Snippets.Read(ctx, id, volume, set, nil)
 	return err
 }

@@ -14,6 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/protocol/move"
 	"sauh.dev/sauh/internal/core/cloudinit"
 	"sauh.dev/sauh/internal/core/crypt"
@@ -65,14 +66,17 @@ func EnsureCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, se
 
 // writeCloudInit writes what the guest's cloud-init reads into its drive, and returns what it was told. Nobody else may write there: the
 // caller is about to start the guest, or has taken the medium out. storage.ErrInUse while a QEMU elsewhere has it.
-func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, runDir string) (told map[string]string, err error) {
+func (s *Runtime) writeCloudInit(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, logf guest.Logf,
+) (told map[string]string, err error) {
 	d, ok := CloudInitDrive(conf)
 	if !ok {
 		return nil, nil
 	}
+	s.Snippets.CatchUp(ctx, conf, set)
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
-	image, err := cloudInitImage(ctx, id, conf, d, set)
+	image, err := s.cloudInitImage(ctx, id, conf, d, set, func(note string) { logf("NOTE: %s", note) })
 	if err != nil {
 		return nil, err
 	}
@@ -80,17 +84,19 @@ func writeCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set
 	if err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Key, err)
 	}
-	if err := qemu.WriteImage(ctx, file, format, image, filepath.Join(runDir, id.String()+".cloudinit")); err != nil {
+	if err := qemu.WriteImage(ctx, file, format, image, s.CloudInitFile(id)); err != nil {
 		return nil, fmt.Errorf("%s: %w", d.Key, err)
 	}
 	return cloudinit.Told(conf), nil
 }
 
 // cloudInitImage generates the content of the cloud-init drive d.
-func cloudInitImage(ctx context.Context, id model.VMID, conf *pveconf.Guest, d pveconf.Disk, set storages.Set) ([]byte, error) {
-	custom, err := customCloudInit(ctx, conf.CloudInit().Custom, set)
+func (s *Runtime) cloudInitImage(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, d pveconf.Disk, set storages.Set, note func(string),
+) ([]byte, error) {
+	custom, err := s.Snippets.CloudInit(ctx, id, conf.CloudInit().Custom, set, note)
 	if err != nil {
-		return nil, fmt.Errorf("cicustom: %w", err)
+		return nil, err
 	}
 	label, files, err := cloudinit.New(id, conf, guestResolvers(os.DirFS("/"))).Files(custom)
 	if err != nil {
@@ -147,38 +153,6 @@ func DropCloudInit(ctx context.Context, id model.VMID, drv storage.Driver) error
 		}
 	}
 	return nil
-}
-
-// customCloudInit reads the files that cicustom names.
-func customCloudInit(ctx context.Context, c pveconf.CICustom, set storages.Set) (cloudinit.Custom, error) {
-	var out cloudinit.Custom
-	for _, f := range []struct {
-		volume string
-		text   *[]byte
-	}{{c.User, &out.User}, {c.Network, &out.Network}, {c.Meta, &out.Meta}, {c.Vendor, &out.Vendor}} {
-		if f.volume == "" {
-			continue
-		}
-		text, err := readSnippet(ctx, f.volume, set)
-		if err != nil {
-			return out, err
-		}
-		*f.text = text
-	}
-	return out, nil
-}
-
-func readSnippet(ctx context.Context, volume string, set storages.Set) ([]byte, error) {
-	name, _ := state.VolumeStorage(volume)
-	drv, err := set.Driver(name)
-	if err != nil {
-		return nil, err
-	}
-	snippets, ok := drv.(storage.Snippeter)
-	if !ok {
-		return nil, model.Errorf(model.ErrInvalid, "storage %s does not support snippets; put %s on a directory storage", name, volume)
-	}
-	return snippets.Snippet(ctx, volume)
 }
 
 // guestResolvers returns the node's DNS settings for guests without their own. If the node uses only a local

@@ -8,6 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
+	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -26,6 +27,8 @@ type RuntimeDeps struct {
 	Log    *slog.Logger
 	Host   *hostinfo.Host
 	Roster state.Roster
+	// Snippets reads the files in cicustom.
+	Snippets *snippets.Service
 	// PrepareNICs returns when a guest's firewall rules and addresses are in place.
 	PrepareNICs func(context.Context, model.VMID) error
 	// ReplicatesDisk reports whether a guest's synchronous replication job includes the disk with a key. It may be nil.
@@ -117,7 +120,7 @@ func (p vmPlan) Check() error { return qemu.CheckFiles(p.spec) }
 // Start writes the cloud-init drive and starts QEMU.
 func (p vmPlan) Start(ctx context.Context, group sys.Cgroup, log guest.Logf) (*guest.Process, error) {
 	var err error
-	if p.spec.CloudInit, err = writeCloudInit(ctx, p.spec.VMID, p.conf, p.set, p.spec.RunDir); err != nil {
+	if p.spec.CloudInit, err = p.rt.writeCloudInit(ctx, p.spec.VMID, p.conf, p.set, log); err != nil {
 		return nil, err
 	}
 	return p.rt.StartSpec(ctx, p.spec, group, log)

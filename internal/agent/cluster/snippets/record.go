@@ -1,0 +1,116 @@
+package snippets
+
+import (
+	"fmt"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Keys of the store.
+const (
+	prefix       = "snippet/"
+	recordPrefix = prefix + "guest/" // + vmid + "/" + volume: record
+	dataPrefix   = prefix + "data/"  // + digest: the content, once for all guests
+	// sequenceKey is compared and written by every transaction that adds or removes content or a reference to it.
+	sequenceKey = prefix + "sequence"
+)
+
+const (
+	// maxTotal bounds all copies together: every node keeps them in memory and in each configuration snapshot.
+	maxTotal = 16 << 20
+	// maxUnmanaged is the total up to which guests outside HA get copies, so that they leave space for HA resources.
+	maxUnmanaged = 8 << 20
+)
+
+// content identifies a version of a snippet.
+type content struct {
+	// Digest is the SHA-256 sum in hex. It is empty for a file that is too large.
+	Digest     string `json:"digest,omitempty"`
+	Size       int64  `json:"size"`
+	Executable bool   `json:"executable,omitempty"`
+}
+
+func (c content) tooLarge() bool { return c.Size > storage.MaxSnippet }
+
+// record says which content a volume has for one guest. The store lacks that content if it exceeds a limit.
+type record struct {
+	content
+	// Source is the node that has the original.
+	Source string `json:"source"`
+	// Owner is the node that last had the guest, and OwnerStamp is the last stamp of its file, if it has had one.
+	Owner      string `json:"owner"`
+	OwnerStamp string `json:"owner_stamp,omitempty"`
+}
+
+// follow takes over an edit of the original, wherever the guest is. A deleted original changes nothing.
+func (r record) follow(node string, f file) record {
+	if r.Source == node {
+		return r.take(node, f)
+	}
+	return r
+}
+
+// next is follow on the node that owns the guest. That node's file also becomes the original if there is no stored
+// copy, or if it was created or changed while the guest was there. A file that an arriving guest finds there becomes
+// the original unless keep is set: it may be outdated or another guest's, and nobody reviews a failover.
+func (r record) next(node string, f file, stored, keep bool) record {
+	arrived := r.Owner != node
+	if !stored || arrived && !keep || !arrived && f.stamp != r.OwnerStamp {
+		r = r.take(node, f)
+	}
+	if arrived || f.exists() {
+		r.Owner, r.OwnerStamp = node, f.stamp
+	}
+	return r.follow(node, f)
+}
+
+func (r record) take(node string, f file) record {
+	if f.exists() {
+		r.content, r.Source = f.content, node
+	}
+	return r
+}
+
+func recordKey(id model.VMID, volume string) string { return recordPrefix + id.String() + "/" + volume }
+
+func parseRecordKey(key string) (id model.VMID, volume string) {
+	number, volume, _ := strings.Cut(strings.TrimPrefix(key, recordPrefix), "/")
+	id, _ = model.ParseVMID(number) // 0 is no guest's ID
+	return id, volume
+}
+
+// recordIn returns a guest's record. One that cannot be decoded is logged, counts as empty and is then replaced.
+func recordIn(snap mirror.Snapshot, id model.VMID, volume string) mirror.Record[record] {
+	r, err := mirror.Get[record](snap, recordKey(id, volume))
+	if err != nil {
+		r.Value = record{}
+	}
+	return r
+}
+
+func isStored(snap mirror.Snapshot, c content) bool {
+	_, ok := snap.Get(dataPrefix + c.Digest)
+	return ok
+}
+
+func usedBytes(snap mirror.Snapshot) (n int64) {
+	for kv := range snap.All(dataPrefix) {
+		n += int64(len(kv.Value))
+	}
+	return n
+}
+
+// whyNoCopy explains why the store does not have some content.
+func whyNoCopy(c content) string {
+	const remedy = "; move the file to a shared storage"
+	if c.tooLarge() {
+		return fmt.Sprintf("it is larger than %s, the limit for a snippet that follows its guest%s",
+			units.FormatBytes(storage.MaxSnippet), remedy)
+	}
+	return fmt.Sprintf("the cluster's copies of local snippets have reached their limit of %s, or %s for a guest "+
+		"outside HA%s", units.FormatBytes(maxTotal), units.FormatBytes(maxUnmanaged), remedy)
+}
