@@ -134,9 +134,9 @@ func TestAGuestThatMovesToItsCopyGoesOnWithThat(t *testing.T) {
 	r.Must("n1", "storage add zfspool tank --pool tank")
 	g := r.Guest(146).On("n1")
 	r.Must("n1", "vm disk move 146 virtio0 --delete --storage tank")
-	r.Must("n1", "replication add 146 --to n2")
+	r.Must("n1", "replication add 146 --to n2 --schedule */15")
 	first := r.SyncedAfter("146-0", 0) // a new job does not wait for its schedule
-	r.Must("n1", "replication add 146 --to n3")
+	r.Must("n1", "replication add 146 --to n3 --schedule */15")
 	other := r.SyncedAfter("146-1", 0)
 	r.Refused("n1", "vm destroy 146", "running")
 	l := g.Ledger()

@@ -1,4 +1,4 @@
-import { addReplication, jobRow, waitForSync } from "./steps/replication";
+import { addReplication, chooseSchedule, jobRow, waitForSync } from "./steps/replication";
 import { expect, logIn, removeGuests, review, rootApi, test } from "./support";
 import { choose } from "./support/page";
 
@@ -23,8 +23,8 @@ test.beforeAll(async () => {
 });
 test.afterAll(cleanUp);
 
-test("a job takes three clicks, and can be run, edited and disabled", async ({ page }) => {
-  expect(await addReplication(page, vmid, "n3")).toBeLessThanOrEqual(3);
+test("a scheduled job can be run, edited and disabled", async ({ page }) => {
+  await addReplication(page, vmid, "n3", "Every 15 minutes");
   await waitForSync(page, vmid, "n3");
   const row = jobRow(page, "n3");
   await expect(row).toContainText("Every 15 minutes");
@@ -72,6 +72,8 @@ test("the dialog says why a guest or a node is not eligible", async ({ page }) =
   await expect(dialog).toContainText("nothing to replicate");
   await expect(dialog.getByRole("button", { name: "Create" })).toBeDisabled();
   await pickGuest("ledger");
+  await expect(dialog).toContainText("A synchronous job must be the guest's only job.");
+  await chooseSchedule(dialog, "Every 15 minutes");
   await expect(dialog.getByRole("radio", { name: "n3" })).toBeDisabled();
   await expect(dialog).toContainText("The guest already has a job to this node.");
   await expect(dialog.getByRole("radio", { name: "n2" })).toBeChecked();
@@ -87,13 +89,13 @@ test("the dialog says why a guest or a node is not eligible", async ({ page }) =
   expect(await rootApi("get", "/nodes/n2/storage/tank/content", { vmid })).toEqual([]);
 });
 
-test("one switch creates a synchronous job, which is stale until its guest runs", async ({ page }) => {
+test("a job is synchronous by default, and stale until its guest runs", async ({ page }) => {
   await rootApi("post", "/nodes/n1/qemu", { vmid: syncVmid, name: "journal", memory: 64, virtio0: "tank:0.0625" });
   await page.goto(`/guests/${syncVmid}/replication`);
   await page.getByRole("button", { name: "Add job" }).click();
   const dialog = page.getByRole("dialog");
   await dialog.getByRole("radio", { name: "n2", exact: true }).click();
-  await dialog.getByRole("switch", { name: "Synchronous replication" }).check();
+  await expect(dialog.getByRole("switch", { name: "Synchronous replication" })).toBeChecked();
   await expect(dialog.getByLabel("Schedule")).toHaveCount(0);
   await expect(dialog.getByLabel("Maximum data loss")).toHaveCount(0);
   await dialog.getByLabel("Strict mode").check();

@@ -146,7 +146,7 @@ pvesr list => ^100-0 +local/n2 +\*/5 +10 +no
 pvesr enable 100-0
 pvesr update 100-0 --schedule */00
 pvesr list => ^100-0 +local/n2 +\*/00 +10 +yes
-pvesr create-local-job 100-1 n3 --comment a --disable --source n1
+pvesr create-local-job 100-1 n3 --schedule daily --comment a --disable --source n1
 ! pvesr create-local-job 100-2 n3 --remove_job full => cannot be marked for removal
 pvesr update 100-1 --comment b --disable 1 --rate 2.5 --source n1 --schedule 'sat..mon 2:30 UTC'
 pvesr read 100-1 => comment.*b.*rate.*2.5
@@ -157,6 +157,9 @@ pvesr status --guest 100 => ^100-0 +Yes.*^100-1 +No
 pvesr update 100-1 --remove_job local
 pvesr read 100-1 => remove_job.*local
 pvesr delete 100-1 --force
+pvesr delete 100-0 --force
+! pvesr create-local-job 100-0 n2 => synchronous replication; upgrade it first; or accept data loss.*--schedule
+pvesr create-local-job 100-0 n2 --max-loss 60
 pvesr delete 100-0 --keep
 ! pvesr prepare-local-job 100-0 --last_sync 1 => internal
 ! pvesr finalize-local-job 100-0 --last_sync 1 => internal

@@ -24,7 +24,7 @@ import (
 
 func replicationCommand(env *command.Env) *cobra.Command {
 	return command.Group("replication", "Manage storage replication",
-		"  sauh replication add 100 --to n2 --schedule '*/15'\n  sauh replication list",
+		"  sauh replication add 100 --to n2\n  sauh replication list",
 		replicationAdd(env), replicationSet(env), replicationList(env), replicationStatus(env), replicationRun(env),
 		replicationVerify(env), replicationRemove(env), replicationSchedule(env))
 }
@@ -32,23 +32,21 @@ func replicationCommand(env *command.Env) *cobra.Command {
 func replicationAdd(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "add VMID", Short: "Create a replication job",
-		Long: `The first sync is a full copy; later syncs are incremental. The disks must be on ZFS or directory
-storages that exist on both nodes. Disks on directory storages are only replicated while the guest
-is running.
+		Long: `A job is synchronous by default: each flushed write reaches both nodes before the guest sees it
+succeed, so a failover loses no data. The disks must be on ZFS, LVM, LVM-thin or directory storages
+that exist on both nodes. If the replica fails, the guest continues with one copy, or is paused if the
+job is --strict.
 
-The schedule is a Proxmox VE calendar event (*/15, 22:30, 'mon..fri 8..18:0/30', daily) or an
-interval ('every 30s').
-
-With --mode sync there is no schedule: each flushed write reaches both nodes before the guest sees it
-succeed, so a failover loses no data. This mode is for VMs on ZFS, LVM, LVM-thin or directory storages.
-If the replica fails, the VM continues with one copy, or is paused if the job is --strict.`,
-		Example: "  sauh replication add 100 --to n2 --schedule '*/15' --rate 50\n" +
-			"  sauh replication add 101 --to n2 --mode sync",
+With --schedule or --max-loss, the job is scheduled, and a failover loses all writes since its last
+sync. This requires ZFS or directory storages. The schedule is a Proxmox VE calendar event (*/15,
+22:30, 'mon..fri 8..18:0/30', daily) or an interval ('every 30s').`,
+		Example: "  sauh replication add 100 --to n2\n" +
+			"  sauh replication add 101 --to n2 --schedule '*/15' --rate 50",
 		Args: command.Args("VMID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), append([]command.Setting{
 		{Flag: "to", Key: "target", Help: "target node for the replicas (required)"},
-		{Flag: "mode", Key: "mode", Help: "scheduled or sync (default: scheduled)"},
+		{Flag: "mode", Key: "mode", Help: "sync or scheduled (default: sync, unless --schedule or --max-loss is given)"},
 	}, replicationSettings()...)...)
 	moveTo := cmd.Flags().String("move-to", "", "first move the disks from shared storages to this local storage")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -78,7 +76,7 @@ If the replica fails, the VM continues with one copy, or is paused if the job is
 			return err
 		}
 		env.Say("replication job %s created: guest %s is replicated to node %s", id, guest, values["target"])
-		if values["mode"] == pveconf.ModeSync {
+		if values["schedule"] == "" && values["max-loss"] == "" {
 			env.Say("the guest can fail over once the replica is in sync; wait for that with 'sauh replication run %s' "+
 				"while the guest runs", id)
 		}
@@ -90,7 +88,7 @@ If the replica fails, the VM continues with one copy, or is paused if the job is
 // replicationSettings are those that can be changed later, too.
 func replicationSettings() []command.Setting {
 	return []command.Setting{
-		{Flag: "schedule", Key: "schedule", Help: "replication schedule (default: */15)"},
+		{Flag: "schedule", Key: "schedule", Help: "schedule of a scheduled job; a failover loses the writes since the last sync"},
 		{Flag: "rate", Key: "rate", Help: "rate limit in MB/s (default: no limit)"},
 		{Flag: "max-loss", Key: "max-loss", Help: "maximum data loss in seconds that HA accepts on failover; 0 allows manual failover only (default: " +
 			"two schedule intervals, at least 60)"},

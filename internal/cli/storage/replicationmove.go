@@ -32,6 +32,9 @@ func moveAndReplicate(
 			section = section.With(key, value)
 		}
 	}
+	if values["mode"] == "" && values["schedule"] == "" && values["max-loss"] == "" {
+		section = section.With("mode", pveconf.ModeSync)
+	}
 	job, err := pveconf.ReplicationFromSection(section) // a mistake in an option must not cost a disk move
 	if err != nil {
 		return err

@@ -51,16 +51,27 @@ const longestLoss = 10 * 24 * time.Hour
 // leastLoss is what a guest may lose where nothing is said, whatever the schedule: a cycle takes its time, too.
 const leastLoss = time.Minute
 
-// MayLose is how much may be lost by going on from a copy that is as the guest was at sync. Without max-loss it is what the schedule promises with one
-// cycle missed: until the second time at which the job runs after sync, and a minute at least.
+// AcceptsLoss reports whether the user has accepted that HA fails over to a replica that lacks the latest writes: the job
+// is scheduled, and has a max-loss above 0, or an explicit schedule and no max-loss.
+func (r Replication) AcceptsLoss() bool {
+	_, explicit := r.Section.Get("schedule")
+	return !r.Synchronous && (r.MaxLoss > 0 || r.MaxLoss < 0 && explicit)
+}
+
+// MayLose is how much a failover to a replica from the time sync may lose. It is 0 unless the job
+// [Replication.AcceptsLoss]. Without max-loss, it is what the schedule promises with one missed sync: until the job's
+// second run after sync, and at least a minute.
 func (r Replication) MayLose(sync time.Time) time.Duration {
+	if !r.AcceptsLoss() {
+		return 0
+	}
 	if r.MaxLoss >= 0 {
 		return r.MaxLoss
 	}
 	return max(leastLoss, r.Event.Next(r.Event.Next(sync)).Sub(sync)) // one that never comes again has passed
 }
 
-// DefaultReplicationSchedule is that of a job which has none.
+// DefaultReplicationSchedule is that of a scheduled job which has none.
 const DefaultReplicationSchedule = "*/15"
 
 // replicationID is the format pve-replication-job-id of the Proxmox VE API.
@@ -98,7 +109,8 @@ func ParseReplications(text []byte) ([]Replication, error) {
 		}
 		if old, second := guests[r.Guest]; second && (old.Synchronous || r.Synchronous) {
 			return nil, s.invalid("mode", "guest %s already has replication job %s, and a synchronous job must be its only "+
-				"one; remove job %[2]s first", r.Guest, old.ID)
+				"one; remove a job, or accept data loss in a failover and make both scheduled, with a schedule each",
+				r.Guest, old.ID)
 		}
 		targets[key], guests[r.Guest] = r, r
 		out = append(out, r)

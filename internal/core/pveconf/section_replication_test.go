@@ -66,7 +66,8 @@ func TestAWrongReplicationJobIsNamedByLineAndSentence(t *testing.T) {
 		},
 		"beside a synchronous job": {
 			"local: 100-0\n\ttarget n2\nlocal: 100-1\n\ttarget n3\n\tmode sync\n",
-			`line 5: mode: guest 100 already has replication job 100-0, and a synchronous job must be its only one; remove job 100-0 first`,
+			`line 5: mode: guest 100 already has replication job 100-0, and a synchronous job must be its only one; ` +
+				`remove a job, or accept data loss in a failover and make both scheduled, with a schedule each`,
 		},
 		"twice": {
 			"local: 100-0\n\ttarget n2\nlocal: 100-1\n\ttarget n2\n",
@@ -82,19 +83,22 @@ func TestAWrongReplicationJobIsNamedByLineAndSentence(t *testing.T) {
 func TestWhatMayBeLostFollowsTheScheduleUnlessItIsSaid(t *testing.T) {
 	sync := time.Date(2026, 1, 1, 10, 7, 0, 0, time.UTC)
 	for keys, want := range map[string]time.Duration{
-		"":                      23 * time.Minute, // 10:15 may be missed, and 10:30 not
-		"schedule every 10s":    time.Minute,
-		"schedule 22:30":        36*time.Hour + 23*time.Minute,
-		"schedule 2026-1-1 9:0": time.Minute, // it never comes again
-		"max-loss 5":            5 * time.Second,
-		"max-loss 0":            0,
+		"":                             0,
+		"mode sync":                    0,
+		"schedule daily\n\tmax-loss 0": 0,
+		"schedule */15":                23 * time.Minute, // 10:15 may be missed, and 10:30 not
+		"schedule every 10s":           time.Minute,
+		"schedule 22:30":               36*time.Hour + 23*time.Minute,
+		"schedule 2026-1-1 9:0":        time.Minute, // it never comes again
+		"max-loss 5":                   5 * time.Second,
+		"max-loss 0":                   0,
 	} {
 		jobs, err := pveconf.ParseReplications([]byte("local: 100-0\n\ttarget n2\n\t" + keys + "\n"))
 		if err != nil {
 			t.Fatal(err)
 		}
-		if got := jobs[0].MayLose(sync); got != want {
-			t.Errorf("%q: %v may be lost, want %v", keys, got, want)
+		if got := jobs[0].MayLose(sync); got != want || jobs[0].AcceptsLoss() != (want > 0) {
+			t.Errorf("%q: %v may be lost, want %v; accepts loss: %v", keys, got, want, jobs[0].AcceptsLoss())
 		}
 	}
 }

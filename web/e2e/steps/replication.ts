@@ -10,9 +10,15 @@ export function jobRow(page: Page, target: string): Locator {
     .filter({ has: page.locator("td:nth-child(3)").getByRole("link", { name: target, exact: true }) });
 }
 
+/** Makes the job in a dialog a scheduled one. */
+export async function chooseSchedule(dialog: Locator, label: string): Promise<void> {
+  await dialog.getByRole("switch", { name: "Synchronous replication" }).uncheck();
+  await dialog.getByLabel("Schedule").selectOption({ label });
+}
+
 /**
  * Adds a job from a guest's Replication tab, and returns the number of clicks. The schedule is the label of a
- * preset, such as "Every 30 seconds".
+ * preset, such as "Every 30 seconds". Without one, the job is synchronous.
  */
 export async function addReplication(page: Page, vmid: number, target: string, schedule?: string): Promise<number> {
   await page.goto(`/guests/${vmid}/replication`);
@@ -22,7 +28,7 @@ export async function addReplication(page: Page, vmid: number, target: string, s
   await add.click();
   const dialog = page.getByRole("dialog");
   await dialog.getByRole("radio", { name: target, exact: true }).click();
-  if (schedule) await dialog.getByLabel("Schedule").selectOption({ label: schedule });
+  if (schedule) await chooseSchedule(dialog, schedule);
   await dialog.getByRole("button", { name: "Create" }).click();
   await expect(dialog).toBeHidden();
   return clicks();
@@ -31,5 +37,5 @@ export async function addReplication(page: Page, vmid: number, target: string, s
 /** Opens the guest's Replication tab and waits until the target has a replica. */
 export async function waitForSync(page: Page, vmid: number, target: string): Promise<void> {
   await page.goto(`/guests/${vmid}/replication`);
-  await expect(jobRow(page, target)).toContainText("Synced");
+  await expect(jobRow(page, target)).toContainText(/Synced|In sync/);
 }

@@ -90,7 +90,7 @@ func (s *Service) ReplicationOf(id model.VMID, name string) string {
 		return ""
 	}
 	for _, job := range jobs.Value {
-		if job.Guest != id || job.Target == s.Node || job.Disable || job.Remove != "" || job.MaxLoss == 0 {
+		if job.Guest != id || job.Target == s.Node || job.Disable || job.Remove != "" || !job.Synchronous && !job.AcceptsLoss() {
 			continue
 		}
 		drv, err := Set{job.Target, set.All, set.local}.Driver(name)

@@ -59,7 +59,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n\tmax-loss 0\n")
 	testutil.WantError(t, check(), model.ErrInvalid, "storage: guest 101 is an HA resource, and no other node could start it from storage own, which is not shared; choose a shared storage, "+
 		"or move and replicate its disks with `sauh replication add 101 --to NODE --move-to own`")
-	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n")
+	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n\tschedule */15\n")
 	testutil.Must(t, check())
 	n.Put(state.ReplicationCfgKey, "")
 	set := func(key, value string) error {

@@ -2,6 +2,7 @@ package replication
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"encoding/json"
 	"errors"
@@ -103,7 +104,10 @@ func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[st
 		if state.FindSection(*all, "", id) >= 0 {
 			return model.Errorf(model.ErrExists, "replication job '%s' already exists", id)
 		}
-		s, err := r.section(pveconf.Section{Type: "local", ID: id}, api.Edit{Set: state.Without(values, "source")})
+		s, err := r.section(pveconf.Section{Type: "local", ID: id}, api.Edit{Set: withDefaultMode(state.Without(values, "source"))})
+		if err == nil {
+			err = checkLoss(pveconf.Section{}, s)
+		}
 		if errors.As(err, new(needlessError)) {
 			return fmt.Errorf("%w; to move its disks to a local storage first, add --move-to STORAGE", err)
 		} else if err != nil {
@@ -142,12 +146,18 @@ func (r *Scheduler) section(s pveconf.Section, e api.Edit) (pveconf.Section, err
 	if _, err := r.Roster.Host(job.Target); err != nil {
 		return s, model.Invalidf("target", "%v", err)
 	}
-	if job.Synchronous {
-		if err := r.checkLevels(); err != nil {
-			return s, err
+	_, _, err = r.Volumes(job)
+	if !job.Synchronous {
+		return s, err
+	}
+	if err == nil {
+		err = r.checkLevels()
+	}
+	if job.Synchronous = false; err != nil {
+		if _, _, unfit := r.Volumes(job); unfit == nil {
+			err = orSchedule(err)
 		}
 	}
-	_, _, err = r.Volumes(job)
 	return s, err
 }
 
@@ -162,7 +172,7 @@ func (r *Scheduler) SetReplication(ctx context.Context, id string, e api.Edit) e
 		if all.Sections[i], err = r.section(old, e); err != nil {
 			return err
 		}
-		return checkChange(old, all.Sections[i])
+		return cmp.Or(checkChange(old, all.Sections[i]), checkLoss(old, all.Sections[i]))
 	})
 }
 
@@ -276,12 +286,17 @@ func (r *Scheduler) ValidateFile(old, next []byte) error {
 	}
 	before, _ := pveconf.ParseReplications(old) // one that cannot be read copies nothing
 	for _, job := range all {
-		if slices.ContainsFunc(before, func(b pveconf.Replication) bool {
-			return b.ID == job.ID && bytes.Equal(state.SectionText(b.Section), state.SectionText(job.Section))
-		}) {
-			continue
+		var was pveconf.Section
+		if i := slices.IndexFunc(before, func(b pveconf.Replication) bool { return b.ID == job.ID }); i >= 0 {
+			was = before[i].Section
+			if bytes.Equal(state.SectionText(was), state.SectionText(job.Section)) {
+				continue
+			}
 		}
 		if _, err := r.section(job.Section, api.Edit{}); err != nil {
+			return err
+		}
+		if err := checkLoss(was, job.Section); err != nil {
 			return err
 		}
 	}

@@ -60,7 +60,8 @@ function Lag({ job }: { job: Job }) {
   if (job.status === "in-sync") return t("None");
   const lag = Math.max(Math.round(now - job.last_sync), 0);
   if (isSynchronous(job)) return <Cell below={t("One copy, no automatic failover")}>{formatDuration(lag)}</Cell>;
-  const limit = job["max-loss"];
+  // Without a schedule or a limit, nobody has accepted a loss.
+  const limit = job["max-loss"] ?? (job.schedule ? undefined : 0);
   return (
     <Cell below={limit ? t("Limit {{time}}", { time: formatDuration(limit) }) : limit === 0 && t("Manual failover")}>
       {limit && lag > limit ? <Status tone="bad">{formatDuration(lag)}</Status> : formatDuration(lag)}

@@ -40,7 +40,7 @@ import {
   useReplicable,
 } from "./eligibility";
 import { isSynchronous, type JobConfig, jobPath } from "./jobs";
-import { defaultSchedule, presets } from "./schedule";
+import { presets } from "./schedule";
 import { ScheduleField } from "./ScheduleField";
 
 type Form = UseFormReturnType<Values>;
@@ -49,10 +49,10 @@ function initialValues(vmid: number | undefined, job?: JobConfig): Values {
   return {
     vmid: String(vmid ?? ""),
     target: job?.target ?? "",
-    synchronous: job !== undefined && isSynchronous(job),
+    synchronous: job === undefined || isSynchronous(job),
     strict: Boolean(job?.strict),
     storage: "",
-    schedule: job?.schedule ?? defaultSchedule,
+    schedule: job?.schedule ?? "",
     rate: job?.rate ?? "",
     "max-loss": job?.["max-loss"] ?? "",
     comment: job?.comment ?? "",
@@ -60,7 +60,8 @@ function initialValues(vmid: number | undefined, job?: JobConfig): Values {
 }
 
 const validate = {
-  schedule: (schedule: string, { synchronous }: Values) => (synchronous ? null : required(schedule)),
+  schedule: (schedule: string, values: Values) =>
+    values.synchronous || values["max-loss"] !== "" ? null : required(schedule),
   // The server's minimum is 1 MB/s.
   rate: (rate: Values["rate"]) => (rate === "" || Number(rate) >= 1 ? null : t("Enter at least 1 MiB/s.")),
 };
@@ -231,7 +232,7 @@ export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }
           nothingFoundMessage={t("Nothing matches your search.")}
           data={guestChoices(guests.filter((one) => !one.template))}
           value={form.values.vmid || null}
-          onChange={(vmid) => form.setValues({ vmid: vmid ?? "", target: "", storage: "", synchronous: false })}
+          onChange={(vmid) => form.setValues({ vmid: vmid ?? "", target: "", storage: "", synchronous: true })}
         />
       )}
       {guest && <GuestFields guest={guest} form={form} />}

@@ -15,9 +15,11 @@ interface Props {
   error?: ReactNode;
 }
 
-/** A preset or an expression, with the next runs as the server computes them. */
+const unchosen = "unchosen";
+
+/** A preset or an expression, with the next runs as the server computes them. An empty value selects none. */
 export function ScheduleField({ presets, value, onChange, error }: Props) {
-  const [custom, setCustom] = useState(!presets.includes(value));
+  const [custom, setCustom] = useState(value !== "" && !presets.includes(value));
   const [schedule] = useDebouncedValue(value.trim(), 250);
   const runs = useGet<{ timestamp: number }[]>(
     "/cluster/jobs/schedule-analyze",
@@ -31,10 +33,12 @@ export function ScheduleField({ presets, value, onChange, error }: Props) {
       <NativeSelect
         label={t("Schedule")}
         data={[
+          ...(value || custom ? [] : [{ value: unchosen, label: t("Choose a schedule"), disabled: true }]),
           ...presets.map((preset) => ({ value: preset, label: describeSchedule(preset) ?? preset })),
           { value: "", label: t("Custom") },
         ]}
-        value={custom ? "" : value}
+        value={custom ? "" : value || unchosen}
+        error={!custom && error}
         onChange={({ currentTarget }) => {
           setCustom(currentTarget.value === "");
           if (currentTarget.value) onChange(currentTarget.value);
@@ -52,7 +56,7 @@ export function ScheduleField({ presets, value, onChange, error }: Props) {
           onChange={({ currentTarget }) => onChange(currentTarget.value)}
         />
       )}
-      {!problem && (
+      {!problem && schedule !== "" && (
         <Text size="xs" c="dimmed" component="div" role="group" aria-label={t("Next runs")} mih={76}>
           <Text inherit fw={500} c="var(--text)">
             {t("Next runs")}

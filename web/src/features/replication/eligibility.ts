@@ -75,7 +75,11 @@ export function moveAdvice(guest: Guest): string {
 export function jobsObstacle(own: JobConfig[], synchronous: boolean): string | undefined {
   const [job] = own;
   if (!job || !(synchronous || isSynchronous(job))) return undefined;
-  return t("A synchronous job must be the guest's only job. Remove job {{id}} first.", { id: job.id });
+  return isSynchronous(job)
+    ? t("A synchronous job must be the guest's only job. Remove job {{id}} first.", { id: job.id })
+    : t("A synchronous job must be the guest's only job. Remove job {{id}}, or turn off synchronous replication.", {
+        id: job.id,
+      });
 }
 
 export function useJobConfigs() {
