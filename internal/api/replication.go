@@ -33,7 +33,8 @@ func (r Replication) Synchronous() bool { return r.State.Synchronous.Status != "
 type Replications interface {
 	// Replications lists all jobs; digest is that of replication.cfg.
 	Replications(ctx context.Context) (all []Replication, digest string, err error)
-	// AddReplication takes the keys of replication.cfg. ErrExists.
+	// AddReplication takes the keys of replication.cfg. Without a mode, a schedule and max-loss, the job is
+	// synchronous. ErrExists.
 	AddReplication(ctx context.Context, id string, values map[string]string) error
 	SetReplication(ctx context.Context, id string, e Edit) error
 	// RemoveReplication has the guest's node end a job, with its snapshots and, unless keep is set, the copies. With force only the entry goes, at once.
@@ -45,6 +46,45 @@ type Replications interface {
 	VerifyReplication(ctx context.Context, id string) (upid string, err error)
 	// ReplicationLog is what the last cycle of a job of this node's said.
 	ReplicationLog(ctx context.Context, id string) ([]string, error)
+}
+
+// NoReplicaError is the refusal of [HA.HAAdd] for a guest whose local disks have no replica yet. A [ReplicationSetup]
+// adds such a guest.
+type NoReplicaError struct {
+	Err  error
+	VMID model.VMID
+	// Job is the guest's job that will create the replica, or "" if it has none.
+	Job string
+}
+
+func (e *NoReplicaError) Error() string { return e.Err.Error() }
+func (e *NoReplicaError) Unwrap() error { return e.Err }
+
+// ReplicationSetup asks for a guest to be replicated. The caller has checked the permissions.
+type ReplicationSetup struct {
+	VMID model.VMID `json:"vmid"`
+	// Job is an existing job to use. If it is "", one is created from Values.
+	Job string `json:"job,omitempty"`
+	// Values are keys of replication.cfg. Without a target, a suitable node is chosen.
+	Values map[string]string `json:"values,omitempty"`
+	// MoveTo is a local storage for the guest's disks that are on shared storages, or "".
+	MoveTo string `json:"move_to,omitempty"`
+	// HA is the guest's new HA resource, or nil.
+	HA *HAResource `json:"ha,omitempty"`
+}
+
+// NewReplication is the response to POST /sauh/replication.
+type NewReplication struct {
+	ID     string `json:"id"`
+	Target string `json:"target"`
+	// UPID is the task that moves the disks and waits for the first sync. Only a setup with MoveTo or HA has one.
+	UPID string `json:"upid,omitempty"`
+}
+
+// ReplicationSetups sets up replication on the guest's node.
+type ReplicationSetups interface {
+	// SetUpReplication returns when the job and the HA resource exist. After an error, it has created neither.
+	SetUpReplication(ctx context.Context, s ReplicationSetup) (NewReplication, error)
 }
 
 // FailoverRequest is what a person says when a guest is to be taken from a node that is lost.

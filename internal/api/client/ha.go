@@ -63,11 +63,17 @@ func rest(v map[string]string, not ...string) map[string]string {
 
 // HAAdd protects a guest: SID, State, Comment and Values count.
 func (c *Client) HAAdd(ctx context.Context, r api.HAResource) error {
+	_, err := c.HAAddTask(ctx, r)
+	return err
+}
+
+// HAAddTask is HAAdd, and returns the task that waits for the first replica of the guest's local disks, or "".
+func (c *Client) HAAddTask(ctx context.Context, r api.HAResource) (upid string, err error) {
 	v := values("sid", r.SID, "state", r.State, "comment", r.Comment)
 	for key, value := range r.Values {
 		v.Set(key, value)
 	}
-	return c.post(ctx, "/cluster/ha/resources", v, nil)
+	return upid, c.post(ctx, "/cluster/ha/resources", v, &upid)
 }
 
 // edited are the parameters of a change.

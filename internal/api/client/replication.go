@@ -21,6 +21,17 @@ func (c *Client) AddReplication(ctx context.Context, id string, set map[string]s
 	return c.post(ctx, "/cluster/replication", v, nil)
 }
 
+// SetUpReplication creates a job under a free ID; see api.ReplicationSetup. set may lack the target, and moveTo may be "".
+func (c *Client) SetUpReplication(
+	ctx context.Context, id model.VMID, moveTo string, set map[string]string,
+) (job api.NewReplication, err error) {
+	v := values("vmid", id.String(), "move-to", moveTo)
+	for key, value := range set {
+		v.Set(key, value)
+	}
+	return job, c.post(ctx, "/sauh/replication", v, &job)
+}
+
 // SetReplication changes a job.
 func (c *Client) SetReplication(ctx context.Context, id string, e api.Edit) error {
 	return c.put(ctx, "/cluster/replication/"+esc(id), edited(e), nil)
