@@ -170,6 +170,8 @@ func (a *Agent) run(ctx context.Context) error {
 	srv := a.httpServer()
 	srv.ConnContext = server.LocalConnContext
 	served := make(chan error, 1)
+	// A create or join waits until the membership has been read: one that it wrote earlier would be started twice.
+	a.joining.Lock()
 	go func() { served <- srv.Serve(ln) }()
 	// Before the store starts, because the node may lack its addresses until then.
 	if err := nodenetwork.New(nodenetwork.Deps{Paths: a.Opts.Paths, Tasks: a.Tasks}).Recover(ctx); err != nil {
@@ -177,7 +179,8 @@ func (a *Agent) run(ctx context.Context) error {
 	}
 	a.Host.SetVersion(qemu.QEMUVersion(ctx))
 	ms, err := nodeconfig.LoadMembership(a.Opts.Paths.Membership())
-	endSetup := a.startSetup(ctx) // after that read, because a browser could create a membership
+	a.joining.Unlock()
+	endSetup := a.startSetup(ctx)
 	if err == nil && ms != nil {
 		err = a.startMember(ctx, ms)
 	}

@@ -4,7 +4,9 @@ import (
 	"context"
 	"crypto/tls"
 	"encoding/json"
+	"fmt"
 	"io"
+	"log/slog"
 	"net"
 	"net/http"
 	"net/http/cookiejar"
@@ -18,6 +20,7 @@ import (
 
 	"github.com/vishvananda/netlink"
 
+	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/api"
@@ -25,6 +28,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // browser uses the API port as the web UI does. It accepts every certificate.
@@ -252,4 +256,34 @@ func TestTheBannerOffersTheWebUIOnlyWhereItCanWork(t *testing.T) {
 	if !unavailable() {
 		t.Error("the banner offers the port of Proxmox VE")
 	}
+}
+
+// A starting agent once took the cluster that had just been created through its socket for one to resume, and exited
+// because the store's port was in use.
+func TestAClusterCanBeCreatedWhileTheAgentIsStarting(t *testing.T) {
+	if !isolated(t) {
+		return
+	}
+	// The agent's first call of QEMU is slow, as after a boot. It lasts until a cluster has been created, if one can be.
+	bin, opts := t.TempDir(), agenttest.NewAgentAt(t).Opts
+	const program = `#!/bin/sh
+mkdir "$0.called" 2>/dev/null && for i in $(seq 20); do [ -e %s ] || sleep 0.1; done
+echo 'QEMU emulator version 10.0.13'
+`
+	testutil.Must(t, os.WriteFile(filepath.Join(bin, qemu.Binary), fmt.Appendf(nil, program, opts.Paths.Membership()), 0o755))
+	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
+	testutil.Must(t, os.WriteFile(opts.Paths.Config, []byte(`{"node":"n1","mgmt":"127.0.1.1","cluster":"127.0.1.1"}`), 0o600))
+	log, err := os.Create(filepath.Join(bin, "log"))
+	testutil.Must(t, err)
+	opts.Log = slog.New(slog.NewTextHandler(log, nil))
+	a, ended := testutil.Value(agent.New(t.Context(), opts))(t), make(chan error, 1)
+	go func() { ended <- a.Run(t.Context()) }()
+	t.Cleanup(func() { testutil.Must(t, <-ended) })
+
+	c := client.New(client.Options{Socket: opts.Paths.APISocket()})
+	testutil.Eventually(t, "the agent responds", func() bool { _, err := c.Version(t.Context()); return err == nil })
+	testutil.Must(t, c.CreateCluster(t.Context(), api.CreateClusterRequest{Name: "test"}))
+	testutil.Eventually(t, "the agent has started or exited", func() bool {
+		return len(ended) > 0 || strings.Contains(string(testutil.Value(os.ReadFile(log.Name()))(t)), "agent started")
+	})
 }
