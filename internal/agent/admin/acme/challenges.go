@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net"
 	"net/http"
 	"os"
 	"time"
@@ -13,12 +12,13 @@ import (
 	"github.com/miekg/dns"
 
 	"sauh.dev/sauh/internal/core/acmeconf"
+	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
 // answerHTTP serves one HTTP-01 response until stop is called.
 func answerHTTP(ctx context.Context, address, path, response string) (stop func(), err error) {
-	ln, err := new(net.ListenConfig).Listen(ctx, "tcp", address)
+	ln, err := network.Listen(ctx, address)
 	if err != nil {
 		return nil, fmt.Errorf("answer the HTTP challenge: %w; stop the program that uses the port, or use a DNS plugin", err)
 	}

@@ -15,7 +15,6 @@ import (
 	"net/http"
 	"slices"
 	"sync"
-	"syscall"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
@@ -110,20 +109,10 @@ func (s *Server) serve(ctx context.Context, ln net.Listener) (release func()) {
 		_ = srv.Close()
 	})
 	return func() {
-		stopListening(ln)
+		_ = ln.Close()
 		srv.SetKeepAlivesEnabled(false) // the browser's next request must reach the member
 		end()
 	}
-}
-
-// stopListening frees the port at once. Close alone does not while a child process between fork and exec shares it.
-func stopListening(ln net.Listener) {
-	if conn, ok := ln.(syscall.Conn); ok {
-		if raw, err := conn.SyscallConn(); err == nil {
-			_ = raw.Control(func(fd uintptr) { _ = syscall.Shutdown(int(fd), syscall.SHUT_RDWR) })
-		}
-	}
-	_ = ln.Close()
 }
 
 // Release frees the port. It does not wait for requests, so a request may call it.

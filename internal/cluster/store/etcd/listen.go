@@ -18,7 +18,6 @@ import (
 	"syscall"
 	"time"
 
-	"go.etcd.io/etcd/client/pkg/v3/transport"
 	"go.etcd.io/etcd/client/pkg/v3/types"
 	"go.etcd.io/etcd/server/v3/embed"
 	"go.etcd.io/etcd/server/v3/etcdserver"
@@ -26,6 +25,7 @@ import (
 	"go.etcd.io/etcd/server/v3/etcdserver/api/rafthttp"
 
 	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/host/network"
 )
 
 // addressPoll is how often the member tries to listen on an address that no interface has yet. It is well below the
@@ -73,16 +73,15 @@ func listenForPeers(ec *embed.Config, verify func(*x509.Certificate, bool) error
 	return p, nil
 }
 
-// portReleaseTimeout is how long listen waits for a port that is in use. When a member restarts within the agent, a
-// program that the agent is starting holds a copy of the old socket from its fork until its exec.
+// portReleaseTimeout is how long listen waits for a port that is in use. An agent that was killed holds it until
+// its exit is complete, and so does a program that it was starting.
 const portReleaseTimeout = 3 * time.Second
 
 func (p *peerPort) listen(u url.URL) (net.Listener, error) {
 	for deadline := time.Now().Add(portReleaseTimeout); ; time.Sleep(20 * time.Millisecond) {
-		ln, err := transport.NewListenerWithOpts(u.Host, "http",
-			transport.WithTimeout(rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout))
+		ln, err := network.Listen(context.Background(), u.Host)
 		if err == nil {
-			return tls.NewListener(ln, p.tls), nil
+			return tls.NewListener(timeoutListener{ln, rafthttp.ConnReadTimeout, rafthttp.ConnWriteTimeout}, p.tls), nil
 		}
 		if !errors.Is(err, syscall.EADDRINUSE) || time.Now().After(deadline) {
 			return nil, err
