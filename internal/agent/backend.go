@@ -24,6 +24,7 @@ import (
 	"sauh.dev/sauh/internal/agent/ha/haadmin"
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
+	"sauh.dev/sauh/internal/agent/ha/verdict"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/runtime/addresses"
 	"sauh.dev/sauh/internal/agent/runtime/hardware"
@@ -157,6 +158,9 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		HA: haadmin.View{ResourceService: files.Resources, Status: haadmin.NewStatus(haadmin.StatusDeps{
 			ManagerView: seen, Mirror: m.Mirror, Roster: m.Roster, Liveness: m.Liveness, Quorate: m.Store.Quorate,
 			Heartbeats: m.Heartbeats, Configured: files.Resources, Methods: files.Fencing.MethodsOf,
+			Verdicts: verdict.New(verdict.Deps{
+				Node: m.Name, Store: m.Store, Mirror: m.Mirror, Liveness: m.Liveness, Params: seen.Params, View: seen.View,
+			}),
 		})},
 		Notifications: m.Notifications,
 		BackupJobs:    m.BackupJobs,

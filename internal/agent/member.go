@@ -48,6 +48,7 @@ import (
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
 	"sauh.dev/sauh/internal/agent/ha/nodestatus"
+	"sauh.dev/sauh/internal/agent/ha/verdict"
 	"sauh.dev/sauh/internal/agent/node/events"
 	"sauh.dev/sauh/internal/agent/node/history"
 	"sauh.dev/sauh/internal/agent/node/liveness"
@@ -180,6 +181,7 @@ type Member struct {
 	Backend server.Backend
 
 	GuestNetworks    *guestnet.Service
+	Verdicts         *verdict.Rehearser
 	ContainerVolumes *lxcct.Volumes
 	Handler          http.Handler  // the API with these roles
 	Woken            chan struct{} // has an element after something of this node changed that the worker looks at
@@ -361,6 +363,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Failovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Idle.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Bridges.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Verdicts.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Readdress.Run(m.Ctx) })
 	m.Routines.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks}).Runner(m.Ctx))
 	m.MountConfig(a)

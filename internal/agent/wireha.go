@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
 	"sauh.dev/sauh/internal/agent/ha/nodestatus"
+	"sauh.dev/sauh/internal/agent/ha/verdict"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -94,6 +95,10 @@ func (m *Member) wireHA(a *Agent, times lease.Params) {
 	m.Manager = hacontrol.NewManager(hacontrol.ManagerDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror, Liveness: m.Liveness,
 		Rules: book, Fencing: m.Fencing, Params: params, Woken: m.Quorum,
+	})
+	m.Verdicts = verdict.NewRehearser(verdict.RehearserDeps{
+		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages,
+		Starter: m.Starter, Failovers: m.Failovers,
 	})
 	m.Worker = hacontrol.NewWorker(hacontrol.WorkerDeps{
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Quorate: m.Store.Quorate, Mirror: m.Mirror,

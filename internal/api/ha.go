@@ -22,6 +22,8 @@ type HAResource struct {
 	Status string `json:"status,omitempty"` // started, stopped, starting, fence, recovery, migrate, error …
 	Reason string `json:"reason,omitempty"`
 	Target string `json:"target,omitempty"` // of migrate and relocate
+	// Protection is the verdict. It is missing without quorum, and if the guest does not exist.
+	Protection *HAProtection `json:"protection,omitempty"`
 	// The settings in effect: filled in by HAStatus, and by the client of what is configured.
 	MaxRestart  int  `json:"max_restart"`
 	MaxRelocate int  `json:"max_relocate"`
@@ -165,14 +167,19 @@ type HAPlacement struct {
 	Reason string `json:"reason"`
 	// Restart is set in a maintenance plan for a guest that HA must stop and start, because it cannot migrate live.
 	Restart bool `json:"restart,omitempty"`
+	// Wanted is set in a recovery plan for an HA resource that is requested to run.
+	Wanted bool `json:"wanted,omitempty"`
+	// Replica is set for a guest that would be recovered from replicas, and lose at most LossSeconds of writes.
+	Replica     bool    `json:"replica,omitempty"`
+	LossSeconds float64 `json:"loss_seconds,omitempty"`
 }
 
 // HAPlan is what would happen if nodes were lost at once.
 type HAPlan struct {
 	Lost []string `json:"lost"`
-	// Moves are the protected guests of the nodes lost, in the order in which they would be placed.
+	// Moves are the HA resources of those nodes for which HA would choose a node. One without To would find none.
 	Moves []HAPlacement `json:"moves"`
-	// Down are guests that nobody would bring back, and why: they are not protected, or are not to run.
+	// Down are the other guests of those nodes: they are not HA resources, are not requested to run, or cannot leave.
 	Down []HAPlacement `json:"down"`
 	// Quorate: the nodes that are left are enough to decide anything.
 	Quorate bool `json:"quorate"`
@@ -192,7 +199,7 @@ type HAExplanation struct {
 	Tried        []string `json:"tried,omitempty"`
 	MoveFailures int      `json:"move_failures,omitempty"`
 	Away         string   `json:"away,omitempty"` // the node in maintenance to which it returns
-	// Protected: its node's guard has it. Command is one that waits to be carried out.
+	// Protected: it would be recovered if its node failed. Command is one that waits to be carried out.
 	Protected bool   `json:"protected"`
 	Command   string `json:"command,omitempty"`
 	// Rules are those that name it, as sentences.
@@ -233,6 +240,8 @@ type HA interface {
 	// HANodeStates returns the nodes' State and Mode, which costs far less than HAStatus.
 	HANodeStates(ctx context.Context) ([]HANodeStatus, error)
 	HAExplain(ctx context.Context, sid string) (HAExplanation, error)
+	// HACheck returns the verdict on each resource. With fresh, all nodes first rehearse the starts again.
+	HACheck(ctx context.Context, fresh bool) (HACheck, error)
 	// HAWhatIf plans the loss of nodes with the planner that would be used.
 	HAWhatIf(ctx context.Context, nodes []string) (HAPlan, error)
 	// HAMaintenancePlan plans maintenance mode for nodes. Moves are their HA resources that are to run.

@@ -178,6 +178,12 @@ func (r haRole) HAExplain(_ context.Context, sid string) (api.HAExplanation, err
 	return read(r.f, "HA.HAExplain", func() api.HAExplanation { return r.f.Explained[sid] })
 }
 
+func (r haRole) HACheck(context.Context, bool) (api.HACheck, error) {
+	return read(r.f, "HA.HACheck", func() api.HACheck {
+		return api.HACheck{Guests: []api.HAProtection{{SID: "vm:100", VMID: 100, Node: "n1", Verdict: api.HAProtected, To: "n2"}}}
+	})
+}
+
 func (r haRole) HAWhatIf(_ context.Context, nodes []string) (api.HAPlan, error) {
 	for _, n := range nodes {
 		if err := r.f.member(n); err != nil {

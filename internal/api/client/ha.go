@@ -114,6 +114,14 @@ func (c *Client) HAExplain(ctx context.Context, sid string) (e api.HAExplanation
 	return e, c.get(ctx, "/sauh/ha/explain/"+esc(sid), nil, &e)
 }
 
+// HACheck returns the verdict on each HA resource. With fresh, all nodes first rehearse the starts again.
+func (c *Client) HACheck(ctx context.Context, fresh bool) (check api.HACheck, err error) {
+	if fresh {
+		return check, c.post(ctx, "/sauh/ha/check", nil, &check)
+	}
+	return check, c.get(ctx, "/sauh/ha/check", nil, &check)
+}
+
 // HAWhatIf plans the loss of nodes.
 func (c *Client) HAWhatIf(ctx context.Context, nodes []string) (p api.HAPlan, err error) {
 	return p, c.get(ctx, "/sauh/ha/what-if", values("nodes", strings.Join(nodes, ",")), &p)

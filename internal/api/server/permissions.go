@@ -125,10 +125,11 @@ func ownChecks() map[string]access.Check {
 		"PUT /sauh" + ct + "/file":           enter,
 	})
 	for _, path := range strings.Fields("/sauh/cluster/status /sauh/nodes/{node}/info /sauh/nodes/{node}/storage " +
-		"/sauh/ha/status /sauh/ha/explain/{sid} /sauh/ha/what-if /sauh/nodes/{node}/ha/alarms /sauh/replication " +
+		"/sauh/ha/status /sauh/ha/check /sauh/ha/explain/{sid} /sauh/ha/what-if /sauh/nodes/{node}/ha/alarms /sauh/replication " +
 		"/sauh/failovers /sauh/metrics /sauh/doctor /sauh/nodes/{node}/doctor /sauh/ceph/health /sauh/ceph/tree /sauh/ceph/pools /sauh/ceph/where") {
 		checks["GET "+path] = audit
 	}
+	checks["POST /sauh/ha/check"] = audit // it changes no guest and no setting
 	for _, pattern := range strings.Split("POST /sauh/ha/resources/{sid}/stop,PUT /sauh/ha/nodes/{node}/maintenance,DELETE /sauh/ha/nodes/{node}/maintenance,"+
 		"PUT /sauh/ha/nodes/{node}/disarm,DELETE /sauh/ha/nodes/{node}/disarm,PUT /sauh/ha/nodes/{node}/labels,DELETE /sauh/nodes/{node}/ha/alarms/{sid}", ",") {
 		checks[pattern] = needs("/", "Sys.Console") // as the rest of high availability

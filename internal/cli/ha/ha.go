@@ -24,7 +24,8 @@ const haStates = "started (or enabled), stopped, disabled or ignored"
 
 func haCommand(env *command.Env) *cobra.Command {
 	return command.Group("ha", "Manage high availability", "  sauh ha add vm:100\n  sauh ha status\n  sauh ha explain vm:100",
-		haAdd(env), haSet(env), haRemove(env), haList(env), haConfig(env), haStatus(env), haAcknowledge(env), haExplain(env), haWhatIf(env),
+		haAdd(env), haSet(env), haRemove(env), haList(env), haConfig(env), haStatus(env), haCheck(env),
+		haAcknowledge(env), haExplain(env), haWhatIf(env),
 		haFailovers(env),
 		haMove(env, "migrate", "Migrate an HA resource and the resources that must run with it; a container restarts"),
 		haMove(env, "relocate", "Stop an HA resource and restart it on another node"), haStop(env),

@@ -81,9 +81,21 @@ func printHA(env *command.Env, w io.Writer, st api.HAStatus) {
 		if r.Target != "" {
 			status += " to " + r.Target
 		}
-		rows = append(rows, []string{r.SID, r.Node, r.State, status, r.Reason})
+		rows = append(rows, []string{r.SID, r.Node, r.State, status, reasonOf(r)})
 	}
 	output.Table(w, rows...)
+}
+
+// reasonOf adds the verdict to the reason of a resource's status, if that is bad news.
+func reasonOf(r api.HAResource) string {
+	switch p := r.Protection; {
+	case p == nil || !p.Fails() || strings.Contains(r.Reason, p.Reason):
+		return r.Reason
+	case p.Verdict == api.HADown:
+		return cmp.Or(r.Reason, p.Reason)
+	default:
+		return strings.TrimPrefix(r.Reason+"; not protected by HA: "+p.Reason, "; ")
+	}
 }
 
 // reasonWithoutQuorum says what has become of a resource since its status was recorded.
@@ -318,7 +330,7 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 		status += " to " + e.Target
 	}
 	output.Fields(w, "Guest", e.SID, "Requested", e.State, "Status", status, "Node", e.Node, "Since", env.FormatTime(e.Since), "Reason", e.Reason,
-		"Start blocked", e.Hold, "Protected", output.YesNo(e.Protected), "Pending command", e.Command, "Failed starts", output.Number(e.Failures),
+		"Start blocked", e.Hold, "Protected", protection(e.Protection), "Pending command", e.Command, "Failed starts", output.Number(e.Failures),
 		"Failed nodes", strings.Join(e.Tried, ", "), "Failed migrations", output.Number(e.MoveFailures), "Returns to", e.Away)
 	if e.Status == "error" {
 		fmt.Fprintf(w, "HA does not start a guest in this state. Fix the cause, run `sauh ha set %s --state disabled`, "+
@@ -327,7 +339,9 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 	for _, r := range e.Rules {
 		fmt.Fprintln(w, "Rule "+r)
 	}
-	fmt.Fprintf(w, "\nIf %s failed now:\n", cmp.Or(e.Node, "its node"))
+	if e.Protection != nil {
+		printLeft(w, *e.Protection)
+	}
 	rows := [][]string{{"NODE", "VERDICT", "REASON"}}
 	for _, v := range e.Nodes {
 		word := "no"
@@ -339,7 +353,10 @@ func printExplanation(env *command.Env, w io.Writer, e api.HAExplanation) {
 		}
 		rows = append(rows, []string{v.Node, word, v.Reason})
 	}
-	output.Table(w, rows...)
+	if len(e.Nodes) > 0 {
+		fmt.Fprintf(w, "\nIf %s failed now:\n", cmp.Or(e.Node, "its node"))
+		output.Table(w, rows...)
+	}
 	if len(e.Log) == 0 {
 		return
 	}
@@ -379,9 +396,11 @@ func haWhatIf(env *command.Env) *cobra.Command {
 }
 
 func printPlan(w io.Writer, p api.HAPlan) {
-	lost := 0
-	for _, mv := range p.Moves {
-		if mv.To == "" {
+	recovered, lost := 0, 0
+	for _, g := range slices.Concat(p.Moves, p.Down) {
+		if g.To != "" {
+			recovered++
+		} else if g.Wanted {
 			lost++
 		}
 	}
@@ -393,15 +412,18 @@ func printPlan(w io.Writer, p api.HAPlan) {
 		}
 		when = "Once quorum returned"
 	}
-	if len(p.Moves) == 0 {
+	if recovered+lost == 0 {
 		fmt.Fprintf(w, "%s, no HA resource would need recovery.\n", when)
 	} else {
 		fmt.Fprintf(w, "%s, %s would be recovered and %d would not.\n", when,
-			output.Plural(len(p.Moves)-lost, "HA resource"), lost)
+			output.Plural(recovered, "HA resource"), lost)
 	}
 	if len(p.Moves) > 0 {
 		rows := [][]string{{"SID", "FROM", "TO", "REASON"}}
 		for _, mv := range p.Moves {
+			if mv.Replica {
+				mv.Reason += "; from a replica (data loss: " + dataLoss(mv.LossSeconds) + ")"
+			}
 			rows = append(rows, []string{mv.SID, mv.From, cmp.Or(mv.To, "NONE"), mv.Reason})
 		}
 		fmt.Fprintln(w)

@@ -247,13 +247,13 @@ func (w *Worker) start(o *outbox, g Guest, st StatusRecord) Action {
 	if w.writing(o, g, t) {
 		return nil
 	}
-	return Start{VMID: g.VMID, Kind: g.Kind, Attempt: t.attempts + 1, Pills: w.pills(g), Reason: startReason(t)}
+	return Start{VMID: g.VMID, Kind: g.Kind, Attempt: t.attempts + 1, Pills: w.pills(), Reason: startReason(t)}
 }
 
 // writing: writes of the QEMU that has ended may still be under way.
 func (w *Worker) writing(o *outbox, g Guest, t tries) bool {
 	until := t.endedAt + w.p.InFlight
-	if !t.ran || g.Local != "" || o.now >= until {
+	if !t.ran || g.Local != "" && !g.Dispensable || o.now >= until {
 		return false
 	}
 	o.wake(until)
@@ -362,10 +362,7 @@ func startReason(t tries) string {
 
 // pills are for every fenced node: one of them may hold the image, by a QEMU that its guard froze. A node that has
 // registered again has none left; to it a pill with its own epoch says nothing.
-func (w *Worker) pills(g Guest) []Pill {
-	if g.Local != "" {
-		return nil
-	}
+func (w *Worker) pills() []Pill {
 	var out []Pill
 	for _, node := range slices.Sorted(maps.Keys(w.view.Fenced)) {
 		if node != w.self {

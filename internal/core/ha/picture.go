@@ -1,8 +1,6 @@
 package ha
 
 import (
-	"maps"
-
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
 )
@@ -51,11 +49,11 @@ func (p Picture) Cluster() place.Cluster {
 		}
 	}
 	for i := range c.Guests {
-		g := &c.Guests[i]
+		g, v := &c.Guests[i], &p.d.view.Guests[i] // the two lists have the same order
 		if n := p.d.nodes[g.Node]; n != nil && n.disarm != Armed {
 			g.HA = false
 		}
-		g.HA = g.HA && (p.d.view.Guests[i].Local == "" || len(p.d.view.Guests[i].copies()) > 0) // the two lists have the same order
+		g.HA = g.HA && (v.Local == "" || v.Dispensable || len(v.copies()) > 0)
 	}
 	return c
 }
@@ -67,19 +65,6 @@ func (p Picture) guest(id model.VMID) Guest {
 		}
 	}
 	return Guest{}
-}
-
-// Elsewhere is where a guest would go if its node were lost now, "" for nowhere, and what speaks for and against each node.
-func (p Picture) Elsewhere(id model.VMID) (node string, verdicts []place.Verdict) {
-	g := p.guest(id)
-	if g.VMID == 0 {
-		return "", nil
-	}
-	pl := p.d.placing()
-	r := pl.request(g, place.Request{})
-	r.Exclude = maps.Clone(pl.avoid)
-	r.Exclude[g.Node] = "it is the guest's current node"
-	return pl.planner.Choose(r)
 }
 
 // IsContainer reports whether a guest is a container, which moves only by a restart.

@@ -15,6 +15,10 @@ func (s *stage) picture() ha.Picture {
 	return ha.Look("n1", ha.DefaultParams(), s.view(s.actor("n1")))
 }
 
+func (s *stage) forecast(nodes ...string) []ha.Forecast {
+	return ha.ForecastFailure("n1", ha.DefaultParams(), s.view(s.actor("n1")), nodes)
+}
+
 // What a person is told beforehand is what the manager does then.
 func TestAPictureRefusesWhatTheManagerWouldDrop(t *testing.T) {
 	for name, c := range map[string]struct {
@@ -83,14 +87,11 @@ func TestAPictureSaysWhereAGuestGoesWhenItsNodeIsLost(t *testing.T) {
 	s.guest(101, "n3", pveconf.HAStarted)
 	s.guest(102, "n3", pveconf.HAStarted)
 	s.run(second)
-	to, verdicts := s.picture().Elsewhere(100)
-	if to == "" || to == "n2" || len(verdicts) != 3 || !verdicts[0].Chosen {
-		t.Fatalf("%q, %+v", to, verdicts)
+	plan := s.forecast("n2")
+	if len(plan) != 1 || plan[0].To == "" || len(plan[0].Nodes) != 3 || !plan[0].Nodes[0].Chosen {
+		t.Fatalf("%+v", plan)
 	}
-	plan := place.WhatIf(s.picture().Cluster(), "n2")
-	if len(plan) != 1 || plan[0].Node != to {
-		t.Errorf("%+v", plan)
-	}
+	to := plan[0].To
 	s.die("n2")
 	s.run(20 * second)
 	s.is("vm:100 "+to+" started runs", "vm:101 n3 started runs", "vm:102 n3 started runs")
@@ -114,7 +115,7 @@ func TestAPictureTellsOfNodesThatTakeNoGuests(t *testing.T) {
 			t.Errorf("%+v", g)
 		}
 	}
-	if plan := place.WhatIf(p.Cluster(), "n2"); len(plan) != 0 {
+	if plan := s.forecast("n2"); plan[0].To != "" || plan[0].Reason != "HA is disarmed on n2" {
 		t.Errorf("%+v", plan)
 	}
 }

@@ -96,7 +96,7 @@ func (p *placing) doubting(g Guest) map[string]string {
 
 func (p *placing) request(g Guest, how place.Request) place.Request {
 	how.VMID, how.SID, how.MemoryMiB, how.CPUs, how.Storages = g.VMID, g.SID(), g.MemoryMiB, float64(g.CPUs), p.d.needs(&g)
-	how.Networks = g.Networks
+	how.Networks, how.Refusals = g.Networks, g.Refusals
 	how.Node, how.NoFailback, how.Home = g.Node, p.d.view.Config[g.VMID].NoFailback, p.d.view.Statuses[g.VMID].Away
 	return how
 }
@@ -139,7 +139,7 @@ func (d *decision) placeGuest(g *Guest) place.Guest {
 	pg := place.Guest{
 		VMID: g.VMID, SID: g.SID(), Node: g.Node, MemoryMiB: g.MemoryMiB, CPUs: float64(g.CPUs), Idle: g.Idle,
 		UsedCPUs: g.Load.CPU, UsedMiB: g.Load.MemoryMiB, Storages: d.needs(g), MoveStorages: d.moveNeeds(g),
-		NoFailback: conf.NoFailback, Home: st.Away, Networks: g.Networks,
+		NoFailback: conf.NoFailback, Home: st.Away, Networks: g.Networks, Refusals: g.Refusals,
 		NoRebalance: conf.NoRebalance || g.Lock != "" || g.Local != "" || g.Kind == KindContainer, // it would restart
 	}
 	if to, ok := d.movedTo(*g); ok {

@@ -35,6 +35,8 @@ type placed struct {
 	guest  Guest
 	to     string // "" with a reason
 	reason string
+	// verdicts are the placement's, if it was asked.
+	verdicts []place.Verdict
 }
 
 // plan is where the guests of lost nodes go.
@@ -59,11 +61,12 @@ func (d *decision) plan() plan {
 		return p
 	}
 	slices.SortStableFunc(guests, func(a, b Guest) int {
-		return cmp.Or(d.byOrder(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB), cmp.Compare(a.VMID, b.VMID))
+		started := cmp.Compare(d.view.Resources[a.VMID], d.view.Resources[b.VMID]) // sorts before stopped
+		return cmp.Or(started, d.byOrder(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB), cmp.Compare(a.VMID, b.VMID))
 	})
 	for _, g := range guests {
 		to, verdicts := d.placing().choose(g, place.Request{Prefer: place.Best})
-		n, pl := d.nodes[g.Node], placed{guest: g, to: to, reason: place.Explain(verdicts)}
+		n, pl := d.nodes[g.Node], placed{guest: g, to: to, reason: place.Explain(verdicts), verdicts: verdicts}
 		switch {
 		case to == "" && n.take:
 			p.stuck = append(p.stuck, pl)
@@ -215,7 +218,7 @@ func (d *decision) mayShoot(n *node) bool { return len(n.Fencing) > 0 && n.heard
 func (n *node) keeps(g *Guest) string {
 	only := "the guest is tied to " + g.Node + " because " + g.Local
 	switch {
-	case g.Local == "":
+	case g.Local == "" || g.Dispensable:
 		return ""
 	case len(g.copies()) > 0 && !g.copies()[0].Failover.Synchronous && n.ends != "" && n.ends != EndsRestart:
 		return fmt.Sprintf(

@@ -28,8 +28,8 @@ func (g *Guest) Tie() string {
 		return why + "; " + g.Replicas.Why
 	case g.NoReplica != "":
 		return why + ", and " + g.NoReplica
-	case g.Replicas == nil && g.movable():
-		return why + ", and its replication job allows no data loss"
+	case g.Replicas == nil && g.NoFailover != "":
+		return why + ", and " + g.NoFailover
 	}
 	return why
 }
@@ -37,12 +37,15 @@ func (g *Guest) Tie() string {
 // replicaOf names the pseudo-storage that the targets of a guest's planned moves have, as copiesOf does for failovers.
 func replicaOf(g *Guest) string { return "with a replica of " + g.SID() }
 
-// moveNeeds are the storages that the target of a replicated guest's planned move must have; nil for other guests.
+// moveNeeds are the storages that the target of a planned move must have, or nil if they are those of a recovery.
 func (d *decision) moveNeeds(g *Guest) []string {
-	if len(g.ReplicaNodes) == 0 {
-		return nil
+	switch all := slices.Concat(g.Storages, g.Media); {
+	case len(g.ReplicaNodes) > 0:
+		return withRuntime(g, append(d.shared(all), replicaOf(g)))
+	case len(g.Media) > 0:
+		return withRuntime(g, all)
 	}
-	return withRuntime(g, append(d.shared(g.Storages), replicaOf(g)))
+	return nil
 }
 
 // shared leaves out the storages that no member shares with others.

@@ -85,14 +85,21 @@ type Guest struct {
 	Node      string // whose path it is under
 	Revision  int64
 	MemoryMiB int64
-	// Storages are those of its volumes.
-	Storages []string
+	// Storages are those of the volumes that it cannot run without. Media are those of its CD images, which only a
+	// migration needs.
+	Storages, Media []string
+	// Refusals are the nodes that have found that they could not start it.
+	Refusals map[string]place.Refusal
 	// Networks are the bridges that it needs to start.
 	Networks []string
-	// Local names a volume or device that only Node has, "" if there is none. It is put under the guard only if it has Replicas.
-	Local string
+	// Local names a volume or device that only Node has, "" if there is none. It is put under the guard only if it has
+	// Replicas, or if all such things are Dispensable: a recovery leaves CDs and pending disks behind.
+	Local       string
+	Dispensable bool
 	// Replicas are what other nodes have of all that only Node has, nil if nobody may go on from that when Node is lost.
 	Replicas *Replicas
+	// NoFailover says why a guest has no Replicas although it is replicated.
+	NoFailover string
 	// ReplicaNodes are the only nodes that a guest with Local can migrate to. NoReplica says why there are none.
 	ReplicaNodes []string
 	NoReplica    string
@@ -133,7 +140,7 @@ type Copy struct {
 }
 
 // tied: nobody else could start the guest, so it runs on whatever becomes of the lease.
-func (g *Guest) tied() bool { return g.Local != "" && g.Replicas == nil }
+func (g *Guest) tied() bool { return g.Local != "" && !g.Dispensable && g.Replicas == nil }
 
 // copies are those from which the guest could go on now.
 func (g *Guest) copies() []Copy {

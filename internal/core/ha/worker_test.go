@@ -446,7 +446,7 @@ func TestWorkerDoesNotProtectAGuestThatOnlyThisNodeHas(t *testing.T) {
 	d.v.Guests[0].Local = "scsi0 is on storage local, which is not shared"
 	d.v.Fenced["n3"] = 7
 	delete(d.v.Protected, 100)
-	d.view("status vm:100 starting on n1", "start vm:100 attempt 1")
+	d.view("status vm:100 starting on n1", "start vm:100 attempt 1 pill n3:7") // it may also have shared disks
 	d.reason("status", "vm:100 is starting: not protected by HA: the guest is tied to n1 because scsi0 is on storage local, which is not shared")
 	d.v.Protected[100] = ha.Protected{Protected: model.Protected{Node: "n1"}, Revision: 200}
 	d.done("start", 0)

@@ -23,13 +23,15 @@ const (
 	HALoadPrefix            = "ha/load/"            // + name: what a node measured that it and its guests use, core/load.Record
 	HAIdlePrefix            = "ha/idle/"            // + name: which of its guests outside HA do not run
 	HABridgesPrefix         = "ha/bridges/"         // + name: the bridges that exist on a node, core/ha.NodeBridges
+	HAStartablePrefix       = "ha/startable/"       // + name: the HA guests of other nodes that a node could not start, core/ha.Rehearsals
+	HACheckKey              = "ha/check"            // a number whose change asks all nodes to renew that record
 	HAHistoryPrefix         = "ha/history/"         // + name: when a node was silent
 	HAServedPrefix          = "ha/served/"          // + name: when Ceph was last told to serve a node again that it had refused, in Unix nanoseconds
 	HAModeKey               = "ha/mode"             // whether HA is disarmed
 	HARehearsals            = "ha/rehearsal/"       // + name: how the ways to fence a node were tried last, []core/fence.Rehearsal
 	ReplicationPrefix       = "replication/"        // + id: how a replication job went last, ReplicationState
 	FailoverPrefix          = "failover/"           // + vmid + "/" + the lost node: Failover
-	LeftPrefix              = "left/"               // + vmid + "/" + the lost node: the lines of its file that a guest without copies went on without
+	LeftPrefix              = "left/"               // + vmid + "/" + the lost node: the configuration lines that a guest was recovered without
 	BackupJobPrefix         = "backup-job/"         // the plans of backup jobs and the nodes' progress; see agent/backup/backupjobs
 	StorageUsePrefix        = "storage-use/"        // + name: the storages on which a node's tasks are creating volumes
 	BackupChangePrefix      = "backup/change/"      // + storage: written after a shared repository has changed; the writer's name

@@ -95,6 +95,8 @@ type Guest struct {
 	MoveStorages []string
 	// Networks are the bridges of its NICs.
 	Networks []string
+	// Refusals are by node.
+	Refusals map[string]Refusal
 }
 
 // needs are the storages that the guest's next node must have.
@@ -143,6 +145,7 @@ type Request struct {
 	CPUs      float64  // 0 means as much as there is
 	Storages  []string // that the node must have
 	Networks  []string // bridges that the node must have
+	Refusals  map[string]Refusal
 	// Planned means that the guest runs and may stay, so it has no last resort; see [NetworkFault]. Stay implies it.
 	Planned bool
 	// Exclude maps a node to the reason why it must not be chosen.
@@ -167,6 +170,6 @@ func (r Request) Name() string {
 func (g Guest) Request(p Preference) Request {
 	return Request{
 		VMID: g.VMID, SID: g.SID, MemoryMiB: g.MemoryMiB, CPUs: g.CPUs, Storages: g.needs(p), Networks: g.Networks,
-		Prefer: p, Node: g.Node, NoFailback: g.NoFailback, Home: g.Home,
+		Prefer: p, Node: g.Node, NoFailback: g.NoFailback, Home: g.Home, Refusals: g.Refusals,
 	}
 }

@@ -22,14 +22,15 @@ type query struct {
 	alone    []string // its own
 	// networks and ownNetworks are like storages and alone.
 	networks, ownNetworks []string
-	// planned is [Request.Planned]. lastResort accepts the network faults with which the guest may start.
+	// planned is [Request.Planned]. lastResort accepts the faults and refusals with which the guest may start.
 	planned, lastResort bool
 
-	exclude map[string]string
-	tried   []string
-	prefer  Preference
-	node    int
-	home    int
+	refusals map[string]Refusal
+	exclude  map[string]string
+	tried    []string
+	prefer   Preference
+	node     int
+	home     int
 	// keep: it stays where it is allowed, even if there is a better class.
 	keep bool
 }
@@ -38,7 +39,7 @@ func (p *Planner) query(r Request) query {
 	q := query{
 		sid: r.Name(), self: -1, memMiB: r.MemoryMiB, cpus: r.CPUs, storages: r.Storages, exclude: r.Exclude, tried: r.Tried,
 		prefer: r.Prefer, node: p.index(r.Node), home: p.index(r.Home), keep: r.NoFailback,
-		networks: r.Networks, ownNetworks: r.Networks, planned: r.Planned || r.Prefer == Stay,
+		networks: r.Networks, ownNetworks: r.Networks, planned: r.Planned || r.Prefer == Stay, refusals: r.Refusals,
 	}
 	if i, ok := p.bySID[q.sid]; ok {
 		q.self = i
@@ -83,7 +84,7 @@ func (p *Planner) decide(q *query) decision {
 		q.alongMiB, q.storages, q.networks = 0, q.alone, q.ownNetworks
 		d = p.search(q)
 	}
-	if d.node < 0 && !q.planned && p.anyNetworkFault(q.networks) {
+	if d.node < 0 && !q.planned && (len(q.refusals) > 0 || p.anyNetworkFault(q.networks)) {
 		q.lastResort = true
 		d = p.search(q)
 	}
@@ -329,6 +330,9 @@ func (p *Planner) capacity(q *query, n int) refusal {
 		}
 	}
 	if r := p.networkRefusal(q, n); r.kind != fine {
+		return r
+	}
+	if r := p.startRefusal(q, n); r.kind != fine {
 		return r
 	}
 	if nd.MemoryMiB <= 0 {

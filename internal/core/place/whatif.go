@@ -37,14 +37,8 @@ func failures(n int) string {
 // DefaultBudget is about a second of work at 256 nodes.
 const DefaultBudget = 100_000
 
-// FailuresToTolerate counts the failures that the cluster can take now: every combination of so many nodes online is planned
-// as [Planner.Plan] would. budget bounds the work, in placements of one guest: a number of failures whose combinations would take more is not tried. 0
-// means [DefaultBudget]. The last node online counts as one that cannot be lost.
-func FailuresToTolerate(c Cluster, budget int) Tolerance {
-	return NewPlanner(c).tolerance(len(c.Nodes), budget)
-}
-
-// tolerance tries up to most failures.
+// tolerance tries up to most failures of online nodes, each as [Planner.Plan] would. budget bounds the work, in
+// placements of one guest; 0 means [DefaultBudget].
 func (p *Planner) tolerance(most, budget int) Tolerance {
 	if budget <= 0 {
 		budget = DefaultBudget
@@ -164,19 +158,6 @@ func (p *Planner) without(lost []int, guests map[int][]int) []Placement {
 	}
 	p.statesChanged()
 	return p.Plan(requests)
-}
-
-// WhatIf plans as if the nodes named were lost at once: where their HA guests would go, in the order of the plan, and why
-// those with Node "" would not come back. Names that the cluster does not have are passed over.
-func WhatIf(c Cluster, lost ...string) []Placement {
-	p := NewPlanner(c)
-	var indexes []int
-	for _, name := range lost {
-		if i := p.index(name); i >= 0 && !slices.Contains(indexes, i) {
-			indexes = append(indexes, i)
-		}
-	}
-	return p.without(indexes, p.byNode())
 }
 
 // Admit places r on node, "" for where Choose puts it, as a guest that is brought back, if the cluster can then still take so many node failures. Else it

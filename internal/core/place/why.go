@@ -25,6 +25,7 @@ const (
 	excluded
 	noStorage
 	noNetwork
+	cannotStart
 	noMemory
 	full
 )
@@ -87,7 +88,7 @@ func (p *Planner) refusal(name string, r refusal) string {
 			return name + " cannot run containers until it is upgraded"
 		}
 		return name + " has no storage " + r.text
-	case noNetwork:
+	case noNetwork, cannotStart:
 		return r.text
 	case noMemory:
 		return name + " has not reported its memory size"

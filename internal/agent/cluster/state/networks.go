@@ -7,20 +7,14 @@ import (
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
 // NetworksOf returns the bridges that a node must have to start a guest. A hook script may create a plain bridge, so a
-// guest with one needs only its VNets.
+// guest with one needs only its VNets. Pending changes do not count, because HA starts the guest without them.
 func NetworksOf(s mirror.Snapshot, conf *pveconf.Guest) (bridges []string) {
-	if keys, _ := pending.Keys(conf); len(keys) > 0 && conf.Suspended() == nil { // a start applies them
-		if next, err := pending.Merged(conf); err == nil {
-			conf = next
-		}
-	}
 	for _, nic := range conf.Nets() {
 		if nic.Bridge == "" || slices.Contains(bridges, nic.Bridge) {
 			continue

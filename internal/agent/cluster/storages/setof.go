@@ -9,5 +9,5 @@ import (
 // In is the last readable storage.cfg in a snapshot, which need not come from this node's store.
 func (s *Service) In(snap mirror.Snapshot) (Set, error) {
 	r, err := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages)
-	return Set{s.Node, r.Value, &s.local}, err
+	return Set{Node: s.Node, All: r.Value, local: &s.local}, err
 }

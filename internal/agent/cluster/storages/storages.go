@@ -95,6 +95,8 @@ type Set struct {
 	Node  string
 	All   []pveconf.Storage
 	local *storageLocal
+	// assumed are the volumes that count as present, with their formats; see Rehearsing.
+	assumed map[string]storage.Format
 }
 
 // storageLocal is what this node remembers of its storages beside their drivers, which are made for each use.
@@ -148,7 +150,7 @@ func (s *Service) Activate(ctx context.Context, name string) error {
 // Cached is storage.cfg as the mirror has it.
 func (s *Service) Cached() (Set, error) {
 	r, err := mirror.Decode(s.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
-	return Set{s.Node, r.Value, &s.local}, err
+	return Set{Node: s.Node, All: r.Value, local: &s.local}, err
 }
 
 // Read is storage.cfg, read linearizably: for whoever decides whether and how a guest is guarded.
@@ -157,7 +159,7 @@ func (s *Service) Read(ctx context.Context) (Set, error) {
 	if err != nil {
 		return Set{}, state.WriteError("read storage.cfg", err)
 	}
-	return Set{s.Node, all, &s.local}, nil
+	return Set{Node: s.Node, All: all, local: &s.local}, nil
 }
 
 // Driver opens a storage that this node may use.
@@ -603,6 +605,9 @@ func editedStorages(old []byte, f func([]pveconf.Storage) ([]pveconf.Storage, er
 
 // File returns the path that a guest opens for a volume, and its format.
 func (s Set) File(ctx context.Context, volid string) (string, storage.Format, error) {
+	if format, ok := s.assumed[volid]; ok {
+		return os.DevNull, format, nil
+	}
 	name, ok := state.VolumeStorage(volid)
 	if !ok {
 		return "", "", model.Invalidf("volume", "%q is not a valid volume ID", volid)
@@ -623,7 +628,7 @@ func (s *Service) Shared(name string) bool {
 }
 
 // On returns the same storages as another node sees them.
-func (s Set) On(node string) Set { return Set{node, s.All, s.local} }
+func (s Set) On(node string) Set { return Set{Node: node, All: s.All, local: s.local} }
 
 // Waits tracks the operations of this node that hang on a storage.
 func (s *Service) Waits() *storage.Waits { return &s.local.waits }

@@ -93,7 +93,7 @@ func (s *Service) ReplicationOf(id model.VMID, name string) string {
 		if job.Guest != id || job.Target == s.Node || job.Disable || job.Remove != "" || !job.Synchronous && !job.AcceptsLoss() {
 			continue
 		}
-		drv, err := Set{job.Target, set.All, set.local}.Driver(name)
+		drv, err := set.On(job.Target).Driver(name)
 		if _, can := drv.(replicate.Storage); err == nil && (can || job.Synchronous) {
 			return job.ID
 		}

@@ -87,12 +87,17 @@ func (s *Starter) lookUp(ctx context.Context, id model.VMID) (guest.Runtime, gue
 	if err != nil {
 		return nil, o, err
 	}
+	rt, err := s.runtime(o.Kind())
+	return rt, o, err
+}
+
+func (s *Starter) runtime(kind model.GuestKind) (guest.Runtime, error) {
 	for _, rt := range s.Runtimes {
-		if rt.Kind() == o.Kind() {
-			return rt, o, nil
+		if rt.Kind() == kind {
+			return rt, nil
 		}
 	}
-	return nil, o, model.Errorf(model.ErrInvalid, "node %s cannot run guests of type %s", s.Node, o.Kind().Type())
+	return nil, model.Errorf(model.ErrInvalid, "node %s cannot run guests of type %s", s.Node, kind.Type())
 }
 
 // CheckOpen says why no guest may start here any more.
@@ -108,6 +113,8 @@ type Request struct {
 	ID model.VMID
 	// HAOnly: give up unless the requested state is still started.
 	HAOnly bool
+	// Recovered starts the guest without a CD or pending changes that would keep it down. HAOnly implies it.
+	Recovered bool
 	// Paused starts a guest without running it.
 	Paused bool
 	// Markers are written first: the guest was taken over from these nodes.
@@ -118,6 +125,8 @@ type Request struct {
 	Debug bool
 	// admitted is shown the configuration of a guest against whose start nothing speaks; its error ends the start.
 	admitted func(conf *pveconf.Guest) error
+	// keepPending does not apply the pending changes. rehearsal means that the plan will not be started.
+	keepPending, rehearsal bool
 	// From is the memory that the guest goes on from; nil boots it, unless it is suspended.
 	From *pveconf.SavedMemory
 	Log  func(format string, args ...any)
@@ -175,7 +184,7 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	defer cancel()
 	asked := r.Paused
 	r.Paused = asked || s.Synchronous.Replicates(r.ID) // so that its first write is tracked
-	p, err := s.plan(ctx, rt, r, o)
+	p, err := s.planStart(ctx, rt, r, o)
 	if err != nil {
 		return err
 	}
@@ -184,8 +193,11 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		return err
 	}
 	defer admitted()
-	if err := s.commit(ctx, r.ID, p.Config, &o.Config); err != nil {
+	if err := s.commit(ctx, r.ID, p, &o.Config); err != nil {
 		return err
+	}
+	for _, what := range p.without {
+		r.Log("WARN: the guest starts without %s", what)
 	}
 	defer func() {
 		if err := s.Volumes.Free(whole, r.ID, p.free, r.Log); err != nil {
@@ -282,6 +294,11 @@ type planned struct {
 	// from is the memory that it goes on from, nil if it boots; asleep if it was suspended with it.
 	from   *pveconf.SavedMemory
 	asleep bool
+	// unchanged is the configuration before its pending changes were applied, or nil if there were none.
+	unchanged *pveconf.Guest
+	// without describes what an unattended start does without. ejected has the lines of the CD drives among that.
+	without []string
+	ejected map[string]string
 }
 
 // plan finds that out, and refuses what speaks against it.
@@ -297,13 +314,21 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 		return p, &guest.ConfigLockedError{Err: model.Errorf(model.ErrBusy, "%s is locked (%s)", rt.Kind().Noun(), lock)}
 	}
 	p.from, p.asleep = cmp.Or(r.From, asleep), asleep != nil
-	if p.from == nil { // what waits is not in the machine that a memory fits
+	if p.from == nil && !r.keepPending { // saved memory does not fit a changed machine
+		if changes, err := p.Config.Pending(); err != nil || !changes.IsEmpty() {
+			p.unchanged = p.Config.Clone()
+		}
 		if p.free, err = state.ApplyPending(r.ID, p.Config); err != nil {
 			return p, err
 		}
 	}
 	if r.admitted != nil {
 		if err := r.admitted(p.Config); err != nil {
+			return p, err
+		}
+	}
+	if r.unattended() {
+		if err := p.ejectMissing(ctx, o.Storages); err != nil {
 			return p, err
 		}
 	}
@@ -364,12 +389,16 @@ func (s *Starter) check(ctx context.Context, rt guest.Runtime, id model.VMID, o 
 
 // commit writes the file with what waited for this start, if anything did: from now on it says what the machine has. A configuration
 // with which the guest cannot start never gets here, so that the change can still be reverted.
-func (s *Starter) commit(ctx context.Context, id model.VMID, conf *pveconf.Guest, file *store.KV) error {
-	next := conf.Bytes()
+func (s *Starter) commit(ctx context.Context, id model.VMID, p planned, file *store.KV) error {
+	next := p.Config.Bytes()
 	if bytes.Equal(next, file.Value) {
 		return nil
 	}
-	rev, err := s.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: file.Key, Revision: file.ModRevision}}, Then: []store.Op{store.Put(file.Key, next)}})
+	txn := store.Txn{If: []store.Cond{{Key: file.Key, Revision: file.ModRevision}}, Then: []store.Op{store.Put(file.Key, next)}}
+	if err := state.RecordLeft(ctx, s.Store, &txn, id, s.Node, p.ejected); err != nil {
+		return state.WriteError("record the ejected CD of guest "+id.String(), err)
+	}
+	rev, err := s.Store.Txn(ctx, txn)
 	if err != nil {
 		return state.WriteError("apply pending changes of guest "+id.String(), err)
 	}
@@ -382,7 +411,7 @@ func (s *Starter) createCgroup(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, o guest.Ownership, at guest.Term,
 ) (protect bool, err error) {
 	mine := o.Protected.Revision != 0 && o.Protected.Value.Node == s.Node
-	tied := conf.HostAccess() != "" || o.Storages.LocalReason(state.RequiredDisks(conf.Disks(), o.Storages.All)) != ""
+	tied := conf.HostAccess() != "" || o.Storages.LocalReason(state.EssentialDisks(conf.Disks(), o.Storages.All)) != ""
 	protect = mine || o.State != "" && !tied
 	if err := s.Protector.CreateCgroup(ctx, id, conf.Disks(), o.Storages, protect, at); err != nil {
 		return false, err

@@ -6,9 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"maps"
 	"slices"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
@@ -20,10 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/ha/fencing"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/protocol/replicate"
-	"sauh.dev/sauh/internal/agent/runtime/provision"
-	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/agent/transfer/syncrep"
 	"sauh.dev/sauh/internal/api"
@@ -114,7 +109,7 @@ func (f *Service) Failover(ctx context.Context, id model.VMID, r api.FailoverReq
 			return nil // which needs the lock that this task has
 		}
 		if r.Start && (state == "" || state == pveconf.HAIgnored) {
-			return f.Starter.Start(ctx, lifecycle.Request{ID: id, Log: t.Logf})
+			return f.Starter.Start(ctx, lifecycle.Request{ID: id, Recovered: true, Log: t.Logf})
 		}
 		return f.Adopt(ctx, id, t.Logf)
 	})
@@ -158,7 +153,7 @@ func (f *Service) weigh(ctx context.Context, g state.Guest, accept bool, logf fu
 	if _, err := leaveBehind(conf, set.All, uncopied); err != nil {
 		return nil, nil, err
 	}
-	for _, name := range set.NamesOf(conf.Disks()) {
+	for _, name := range set.NamesOf(state.EssentialDisks(conf.Disks(), set.All)) {
 		if _, err := set.Driver(name); err != nil {
 			return nil, nil, err
 		}
@@ -337,81 +332,6 @@ func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
 	return keys
 }
 
-// fileElsewhere is the file of a guest that moves from a lost node, and the lines of it that hold there alone. One that cannot be read moves as it is.
-func fileElsewhere(file []byte, a ha.Move, all []pveconf.Storage, uncopied []string, logf func(string, ...any)) (next []byte, left map[string]string, err error) {
-	conf, err := pveconf.ParseKind(ha.GuestKind(a.Kind), file)
-	if err != nil {
-		return file, nil, nil //nolint:nilerr // as said above
-	}
-	if left, err = leaveBehind(conf, all, uncopied); err != nil {
-		return nil, nil, err
-	}
-	for _, key := range slices.Sorted(maps.Keys(left)) {
-		kind := "NOTE"
-		if slices.Contains(uncopied, key) {
-			kind = "WARN"
-		}
-		logf("%s: guest %s continues without %s, which is available only on node %s: %s", kind, a.VMID, key, a.From, left[key])
-	}
-	lock := conf.Lock()
-	memory, _ := conf.Get("vmstate")
-	_, there := state.VolumesOf([]pveconf.Disk{{Volume: memory}}, all)
-	asleep := lock == disks.LockSuspended && (a.Copy != nil || there != "") // its memory is newer than a copy of its disks, or lost as well
-	if asleep {
-		logf("WARN: guest %s will boot instead of resuming: its memory state (%s) does not match its disks or is available only on node %s", a.VMID, memory, a.From)
-		maps.Copy(left, disks.DropMemory(conf))
-	}
-	back := a.Copy != nil && lock == disks.LockRollback // a copy has none of the guest's snapshots to go back to
-	if back || asleep {
-		left["lock"] = lock
-	}
-	if back || asleep || a.DropLock {
-		conf.Delete("lock")
-	}
-	return conf.Bytes(), left, nil
-}
-
-// leaveBehind takes out of a guest's file what only the lost node has: CDs, unused volumes, disks that waited for the next start, and those whose keys are in uncopied. It returns the
-// lines as they were.
-func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) (left map[string]string, err error) {
-	left = map[string]string{}
-	for _, d := range append(conf.Disks(), provision.UnusedDisks(conf)...) {
-		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
-		value, _ := conf.Get(d.Key)
-		switch {
-		case local == "" || d.CloudInit():
-			continue
-		case d.CDROM:
-			err = errors.Join(err, conf.Set(d.Key, qemuvm.EmptyDrive))
-		case strings.HasPrefix(d.Key, "unused") || slices.Contains(uncopied, d.Key):
-			conf.Delete(d.Key)
-		default:
-			continue
-		}
-		left[d.Key] = value
-	}
-	next, unread := conf.Pending()
-	if unread != nil {
-		return left, err // the guest's start will say so
-	}
-	taken := func(key string) bool { _, has := conf.Get(key); return has || left[key] != "" }
-	for _, d := range next.Set.Disks() {
-		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
-		if local == "" || d.CloudInit() || d.Shared || slices.ContainsFunc(conf.Disks(), func(has pveconf.Disk) bool { return has.Volume == d.Volume }) {
-			continue
-		}
-		key := d.Key
-		value, _ := next.Set.Get(key)
-		for n := 0; taken(key); n++ { // by what it was to replace
-			key, value = "unused"+strconv.Itoa(n), d.Volume
-		}
-		left[key] = value
-		next.Set.Delete(d.Key)
-	}
-	conf.SetPending(next)
-	return left, err
-}
-
 // VerifiedReplicas are copies that a guest can go on from, and the revision of the record that says so.
 type VerifiedReplicas struct {
 	replicate.Copy
@@ -521,40 +441,4 @@ func (f *Service) recordPromotion(ctx context.Context, key string, revision int6
 	}
 	_, err = f.Store.Txn(ctx, txn)
 	return err
-}
-
-// MoveConfig takes a guest from a node that was cut off, without what only that node has: see leaveBehind. What speaks against it is store.ErrConflict.
-func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []string, logf func(string, ...any)) (int64, error) {
-	kind := ha.GuestKind(a.Kind)
-	from := kind.ConfigKey(a.From, a.VMID)
-	file, err := state.ReadForMove(ctx, st, from)
-	if err != nil {
-		return 0, err
-	}
-	all, err := state.ReadEffective(ctx, st, state.StorageCfgKey, pveconf.ParseStorages)
-	if err != nil {
-		return 0, err
-	}
-	file, left, err := fileElsewhere(file, a, all, uncopied, logf)
-	if err != nil {
-		return 0, fmt.Errorf("recover guest %s: %w", a.VMID, err)
-	}
-	ops := []store.Op{
-		store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file),
-		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})),
-	}
-	compares := a.Compares()
-	if a.Copy != nil {
-		next := a.Copy.Failover
-		next.At, next.Left = time.Now().Unix(), left
-		ops = append(ops, store.Put(model.FailoverKey(a.VMID, a.From), state.MustJSON(next)))
-	} else if len(left) > 0 {
-		earlier, err := state.Read(ctx, st, model.LeftKey(a.VMID, a.From))
-		if err != nil {
-			return 0, err
-		}
-		compares = append(compares, ha.Compare{Key: earlier.Key, Revision: earlier.ModRevision})
-		ops = append(ops, store.Put(earlier.Key, state.MustJSON(left)))
-	}
-	return state.Transact(ctx, st, compares, ops...)
 }

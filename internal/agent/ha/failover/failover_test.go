@@ -440,3 +440,14 @@ func TestAGuestOnSharedStorageIsRecoveredWithoutItsUnusedLocalVolume(t *testing.
 		t.Errorf("the record of what it left is %q", got)
 	}
 }
+
+func TestASecondRecoveryKeepsTheRecordOfWhatTheFirstLeft(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	n.Put(model.LeftKey(300, "n2"), `{"ide2":"own:iso/old.iso,media=cdrom","unused0":"tank:vm-300-disk-5"}`)
+	testutil.Must(t, n.Failover(api.FailoverRequest{}))
+	want := `{"ide2":"own:iso/x.iso,media=cdrom","unused0":"tank:vm-300-disk-7","unused1":"tank:vm-300-disk-5"}`
+	if got := n.Get(model.LeftKey(300, "n2")); got != want {
+		t.Errorf("got %s, want %s", got, want)
+	}
+}

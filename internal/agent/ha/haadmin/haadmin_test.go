@@ -546,6 +546,7 @@ func TestAMethodAndItsPasswordAreOneTransaction(t *testing.T) {
 func TestWhatIfNamesThoseThatNobodyWouldBringBack(t *testing.T) {
 	n := agenttest.NewAPINode(t, 100, 101, 102)
 	n.Put(model.GuestConfigKey("n1", 103), "memory: 512\n")
+	n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n\nvm: 101\n\tstate disabled\n\nvm: 102\n\tstate started\n")
 	n.Put(model.HAStatusPrefix+"vm:102", string(state.MustJSON(ha.Status{State: ha.StatusError, Node: "n1", Reason: "it does not start"})))
 	plan, err := n.Member.Backend.HA.HAWhatIf(t.Context(), []string{"n1"})

@@ -29,7 +29,7 @@ func TestOnlyCurrentRecordsKeepAGuestFromANodeWithoutItsNetwork(t *testing.T) {
 		"unreadable":        {conf: nic, bridges: `{"boot_id":"b-n2","bridges":7}`, applied: "{", status: "%d{"},
 		"no bridge":         {conf: "net0: virtio=BC:24:11:00:00:01\n", bridges: without},
 		"hook script":       {conf: nic + "hookscript: nas:snippets/bridge.sh\n", bridges: without},
-		"pending change":    {conf: nic + "[PENDING]\n" + strings.Replace(nic, "lab", "vmbr0", 1), bridges: without},
+		"pending change":    {conf: strings.Replace(nic, "lab", "vmbr0", 1) + "[PENDING]\n" + nic, bridges: without},
 		"outside the zone": {
 			conf: nic, applied: `{"networks":[{"name":"lab","zone":"z","nodes":["n1","n3"]}]}`,
 			refusal: "n2 is not in zone z of network lab",
@@ -45,6 +45,7 @@ func TestOnlyCurrentRecordsKeepAGuestFromANodeWithoutItsNetwork(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n := agenttest.NewAPINode(t, 100)
 			n.Put(model.GuestConfigKey("n1", 100), tc.conf)
+			n.Put(model.ProtectedPrefix+"100", `{"node":"n1"}`)
 			if tc.bridges != "" {
 				n.Put(model.HABridgesPrefix+"n2", tc.bridges)
 			}

@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
+	"sauh.dev/sauh/internal/agent/ha/verdict"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/doctor"
@@ -29,6 +30,7 @@ type StatusDeps struct {
 	Quorate    func() bool
 	Heartbeats *fencing.Heartbeats
 	Configured *ResourceService
+	Verdicts   *verdict.Service
 	// Methods are those by which a node can be fenced.
 	Methods func(node string) ([]api.HAFenceMethod, error)
 }
@@ -66,11 +68,23 @@ func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 		return out, nil //nolint:nilerr // it is among the problems, and without the resources nobody can say what may fail
 	}
 	owners := ownersIn(snap)
+	verdicts := map[string]*api.HAProtection{}
+	if view.Quorate {
+		for _, v := range h.Verdicts.Of(view) {
+			verdicts[v.SID] = &v
+		}
+	}
 	for _, s := range services {
+		s.Protection = verdicts[s.SID]
 		out.Services = append(out.Services, withStay(p, h.serviceStatus(snap, owners, s)))
 	}
-	out.Tolerance = h.tolerance(p, view)
+	out.Tolerance = h.Verdicts.Tolerance(view)
 	return out, nil
+}
+
+// HACheck implements api.HA.
+func (h *Status) HACheck(ctx context.Context, fresh bool) (api.HACheck, error) {
+	return h.Verdicts.HACheck(ctx, fresh)
 }
 
 // HANodeStates implements api.HA.
@@ -228,41 +242,6 @@ func nodeState(l witness, node string) api.HANodeStatus {
 	return s
 }
 
-// statusBudget bounds the plans behind a status: a fifth of a second at 256 nodes.
-const statusBudget = place.DefaultBudget / 5
-
-// tolerance is how many node failures the cluster can take: its guests must find places, and those who are left must be a majority.
-func (h *Status) tolerance(p ha.Picture, view ha.View) *api.HATolerance {
-	t := place.FailuresToTolerate(p.Cluster(), statusBudget)
-	out := &api.HATolerance{Nodes: t.Nodes, Exact: t.Exact, Failed: t.Failed, Wanted: view.Policy.Tolerate, Warn: view.Policy.WarnOnly}
-	for _, pl := range t.Unplaced {
-		out.Lost = append(out.Lost, placement(pl))
-	}
-	online, quorum := h.votes(nil)
-	spare := max(online-quorum, 0)
-	if spare < out.Nodes || !out.Exact && spare == out.Nodes {
-		out.Nodes, out.Exact, out.Failed, out.Lost = spare, true, nil, nil
-	}
-	out.Quorum = spare == out.Nodes && len(h.Roster.Nodes()) > 1
-	return out
-}
-
-// votes are those of the nodes that are heard of, without some, and how many are a majority.
-func (h *Status) votes(without []string) (online, quorum int) {
-	all := 0
-	for _, n := range h.Roster.Nodes() {
-		all += n.Votes
-		if (n.Name == h.Node || h.Liveness.Online(n.Name)) && !slices.Contains(without, n.Name) {
-			online += n.ActiveVotes()
-		}
-	}
-	return online, all/2 + 1
-}
-
-func placement(pl place.Placement) api.HAPlacement {
-	return api.HAPlacement{SID: pl.Request.Name(), From: pl.Request.Node, To: pl.Node, Reason: place.Explain(pl.Verdicts)}
-}
-
 // planned checks the nodes of a plan, and returns each of them once.
 func (h *Status) planned(nodes []string) ([]string, error) {
 	if len(nodes) == 0 {
@@ -282,8 +261,7 @@ func (h *Status) HAMaintenancePlan(_ context.Context, nodes []string) (api.HAPla
 	if err != nil {
 		return api.HAPlan{}, err
 	}
-	online, quorum := h.votes(nodes)
-	out := api.HAPlan{Lost: nodes, Moves: []api.HAPlacement{}, Down: []api.HAPlacement{}, Quorate: online >= quorum}
+	out := h.emptyPlan(nodes)
 	for _, d := range ha.PlanMaintenance(h.Node, h.Params, h.View(), nodes) {
 		pl := api.HAPlacement{SID: d.SID, From: d.From, To: d.To, Reason: d.Reason, Restart: d.Restart}
 		if d.Managed {
@@ -302,23 +280,23 @@ func (h *Status) HAWhatIf(_ context.Context, nodes []string) (api.HAPlan, error)
 		return api.HAPlan{}, err
 	}
 	view := h.View()
-	cluster := h.of(view).Cluster()
-	out := api.HAPlan{Lost: nodes, Moves: []api.HAPlacement{}, Down: []api.HAPlacement{}}
-	planned := map[string]bool{}
-	for _, pl := range place.WhatIf(cluster, nodes...) {
-		planned[pl.Request.Name()] = true
-		out.Moves = append(out.Moves, placement(pl))
-	}
-	for _, g := range view.Guests {
-		if slices.Contains(nodes, g.Node) && !planned[g.SID()] {
-			out.Down = append(out.Down, api.HAPlacement{SID: g.SID(), From: g.Node, Reason: whyDown(view, g)})
+	out := h.emptyPlan(nodes)
+	for _, f := range h.Verdicts.Forecast(view, nodes...) {
+		if f.Wanted && f.Nodes != nil {
+			out.Moves = append(out.Moves, verdict.Placement(f))
+		} else {
+			out.Down = append(out.Down, verdict.Placement(f))
 		}
 	}
-	online, quorum := h.votes(nodes)
-	if out.Quorate = online >= quorum; !out.Quorate {
+	if !out.Quorate {
 		out.Frozen = frozenWithout(view, nodes)
 	}
 	return out, nil
+}
+
+func (h *Status) emptyPlan(nodes []string) api.HAPlan {
+	quorate := h.Verdicts.SpareVotes(nodes...) >= 0
+	return api.HAPlan{Lost: nodes, Moves: []api.HAPlacement{}, Down: []api.HAPlacement{}, Quorate: quorate}
 }
 
 // frozenWithout lists the running guests that the guards of the other nodes freeze when their leases expire.
@@ -332,29 +310,6 @@ func frozenWithout(v ha.View, lost []string) (out []api.HAPlacement) {
 		}
 	}
 	return out
-}
-
-// whyDown says why nobody would bring a guest back.
-func whyDown(v ha.View, g ha.Guest) string {
-	state, isHA := v.Resources[g.VMID]
-	st := v.Statuses[g.VMID]
-	switch {
-	case !isHA || state == pveconf.HAIgnored:
-		return "it is not an HA resource and stays on " + g.Node
-	case g.Local != "":
-		if g.Replicas != nil && g.Replicas.Why != "" {
-			return "it can run only on " + g.Node + " because " + g.Local + "; " + g.Replicas.Why
-		}
-		if g.Replicas == nil && g.NoReplica != "" {
-			return "it can run only on " + g.Node + " because " + g.Local + ", and " + g.NoReplica
-		}
-		return "it can run only on " + g.Node + " because " + g.Local
-	case st.State == ha.StatusError:
-		return "it is in error state: " + st.Reason
-	case state != pveconf.HAStarted:
-		return "its requested state is not started (" + string(state) + ")"
-	}
-	return "HA is disarmed for this resource"
 }
 
 // HAExplain implements api.HA.
@@ -377,8 +332,10 @@ func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, 
 		MoveFailures: st.MoveFailures, Away: st.Away, Command: commandOf(snap, sid), Rules: rulesAbout(snap, sid),
 		Nodes: []api.HAVerdict{}, Log: []api.HADecision{},
 	}
-	out.Protected = out.Node != "" && view.Protected[id].Node == out.Node
-	_, verdicts := p.Elsewhere(id)
+	protection, verdicts, exists := h.Verdicts.OfGuest(view, id)
+	if exists && view.Quorate {
+		out.Protection, out.Protected = &protection, protection.Verdict == api.HAProtected
+	}
 	for _, v := range verdicts {
 		out.Nodes = append(out.Nodes, api.HAVerdict{Node: v.Node, OK: v.OK, Chosen: v.Chosen, Reason: v.Reason})
 	}

@@ -36,7 +36,7 @@ func replicaNodes(
 ) (nodes []string, why string) {
 	own := failover.LocalDisks(f.Config, c.storages)
 	if len(own) == 0 {
-		return nil, ""
+		return nil, localCD(f, c)
 	}
 	if len(jobs) == 0 {
 		return nil, "no other node has a replica; use `sauh replication add`, or move the disks to shared storage"
@@ -67,6 +67,15 @@ func replicaNodes(
 	return nodes, ""
 }
 
+// noFailover says why HA does not start the replicas of a scheduled job that is disabled or accepts no loss.
+func noFailover(job pveconf.Replication) string {
+	if job.Disable {
+		return "its replication job " + job.ID + " is disabled"
+	}
+	return fmt.Sprintf("a failover would lose the writes since the last sync, which job %s does not allow; run "+
+		"`sauh replication set %[1]s --mode sync`, or accept the loss with `sauh replication set %[1]s --max-loss SECONDS`", job.ID)
+}
+
 // isSynchronous reports whether a job keeps a synchronous replica.
 func isSynchronous(job pveconf.Replication) bool {
 	return job.Synchronous && !job.Disable && job.Remove == ""
@@ -85,7 +94,7 @@ func migrating(s mirror.Snapshot, jobs []pveconf.Replication, now time.Time) boo
 func localCD(f state.Guest, c ClusterRecords) string {
 	for _, d := range state.RequiredDisks(f.Config.Disks(), c.storages) {
 		if _, local := state.VolumesOf([]pveconf.Disk{d}, c.storages); local != "" && d.CDROM {
-			return fmt.Sprintf("CD images are not replicated; eject it with `sauh vm set %s --set %s=none,media=cdrom`",
+			return fmt.Sprintf("a local CD image cannot migrate; eject it with `sauh vm set %s --set %s=none,media=cdrom`",
 				f.ID, d.Key)
 		}
 	}

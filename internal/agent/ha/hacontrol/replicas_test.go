@@ -28,7 +28,7 @@ func TestTheViewSaysWhereAReplicatedGuestCanMigrate(t *testing.T) {
 		"old node":     {model.NodePrefix + "n3", `{"name":"n3","level":3}`, "[] HA migrates replicated guests only after node n3"},
 		"local CD": {
 			model.GuestConfigKey("n2", 300), "ide2: own:iso/x.iso,media=cdrom\nvirtio0: " + agenttest.DiskOf300 + "\n",
-			"[] CD images are not replicated; eject it with `sauh vm set 300 --set ide2=none,media=cdrom`",
+			"[] a local CD image cannot migrate; eject it with `sauh vm set 300 --set ide2=none,media=cdrom`",
 		},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -17,6 +17,7 @@ import (
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rules"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -118,11 +119,16 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 			noLive[name] = err.Error()
 		}
 	}
-	jobs := jobsByGuest(s)
+	jobs, rehearsals := jobsByGuest(s), state.RehearsalsIn(s)
 	var out []ha.Guest
 	for _, f := range files {
-		names, _ := state.VolumesOf(state.RequiredDisks(f.Config.Disks(), c.storages), c.storages)
-		_, local := state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages), c.storages)
+		disks := f.Config.Disks()
+		names, essential := state.VolumesOf(state.EssentialDisks(disks, c.storages), c.storages)
+		media, _ := state.VolumesOf(slices.DeleteFunc(disks, func(d pveconf.Disk) bool { return !state.IsCD(d) }), nil)
+		local := essential
+		if local == "" {
+			_, local = state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages), c.storages)
+		}
 		live := noLive[f.Node]
 		if local != "" && !slices.ContainsFunc(jobs[f.ID], isSynchronous) {
 			live = cmp.Or(live, migration.NoLiveSnapshots(f.Config, c.storages))
@@ -135,12 +141,13 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 			VMID: f.ID, Node: f.Node, Revision: f.Revision, MemoryMiB: f.Config.MemoryMiB(), CPUs: f.Config.Cores() * f.Config.Sockets(),
 			Storages: names, Local: local, Lock: f.Config.Lock(), RBD: onRBD, NoLive: live,
 			Idle: f.Config.Template(), Kind: ha.KindOf(f.Kind()), Networks: state.NetworksOf(s, f.Config),
+			Media: media, Dispensable: local != "" && essential == "", Refusals: refusals(rehearsals, f),
 		}
 		if f.Kind() == model.CT {
 			g.CPUs = f.Config.Container().Cores // 0 is all of the node's, also to the placement
 		}
 		if why := f.Config.HostAccess(); why != "" {
-			g.Local, local = why, "" // replicas do not help
+			g.Local, g.Dispensable, local = why, false, "" // replicas do not help
 		}
 		_, managed := c.states[f.ID]
 		if managed && local != "" {
@@ -150,6 +157,19 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 			g.ReplicaNodes, g.NoReplica = replicaNodes(s, c, f, jobs[f.ID])
 		}
 		out = append(out, g)
+	}
+	return out
+}
+
+// refusals are the other nodes' reasons for not being able to start a guest. A hook script may remove them.
+func refusals(rehearsals map[string]ha.Rehearsals, f state.Guest) (out map[string]place.Refusal) {
+	for node, r := range rehearsals {
+		if why := r.Guests[f.ID].Error; why != "" && node != f.Node {
+			if out == nil {
+				out = map[string]place.Refusal{}
+			}
+			out[node] = place.Refusal{Reason: node + " could not start it: " + why, Uncertain: f.Config.HookScript() != ""}
+		}
 	}
 	return out
 }
@@ -167,6 +187,9 @@ func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []
 		case w.Job.Synchronous && w.Lost == 0 && !w.Job.Disable:
 			r.Copies = append(r.Copies, *w.Replicas())
 		case w.Bound == 0 || w.Job.Disable:
+			if !w.Job.Synchronous {
+				g.NoFailover = noFailover(w.Job)
+			}
 			continue // nothing may be lost without a person's word, or it is not kept up to date any more
 		case w.Lost <= w.Bound:
 			r.Copies = append(r.Copies, *w.Replicas())
@@ -176,7 +199,7 @@ func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []
 		g.Replicas = &r
 	}
 	if i := slices.IndexFunc(jobs, isSynchronous); g.Replicas == nil && i >= 0 { // it stays protected meanwhile
-		r.Why, g.Replicas = "its replica on "+jobs[i].Target+" is not in sync", &r
+		r.Why, g.Replicas = "its replica on "+jobs[i].Target+" is not in sync; see `sauh replication list`", &r
 	}
 	if g.Replicas == nil && migrating(s, jobs, time.Unix(c.unix, 0)) {
 		r.Why, g.Replicas = "its replicas are being exchanged by a migration", &r

@@ -51,6 +51,9 @@ func EnsureCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, se
 	if err != nil {
 		return fmt.Errorf("%s: %w", d.Key, err)
 	}
+	if set.Assumes(d.Volume) {
+		return nil
+	}
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	if _, _, err = drv.File(ctx, d.Volume); !errors.Is(err, storage.ErrNotFound) {
@@ -199,4 +202,4 @@ func HashPassword(password, ostype string) string {
 }
 
 // EmptyDrive is a drive without a medium, in a guest's file.
-const EmptyDrive = "none,media=cdrom"
+const EmptyDrive = state.EmptyDrive

@@ -38,6 +38,8 @@ func (h *Status) Routes() []rest.Route {
 			return rest.OrEmpty(h.alarms.Alarms(ctx))
 		}),
 		rest.OnNode("DELETE /sauh/nodes/{node}/ha/alarms/{sid}", h.acknowledge),
+		rest.Handle("GET /sauh/ha/check", func(ctx context.Context, _ *rest.Call) (any, error) { return h.ha.HACheck(ctx, false) }),
+		rest.Handle("POST /sauh/ha/check", func(ctx context.Context, _ *rest.Call) (any, error) { return h.ha.HACheck(ctx, true) }),
 		rest.Handle("GET /sauh/ha/explain/{sid}", h.haExplain),
 		rest.Handle("GET /sauh/ha/what-if", h.haWhatIf, rest.Required(rest.Text("nodes")), rest.Flag("maintenance")),
 	}

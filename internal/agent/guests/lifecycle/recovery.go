@@ -1,0 +1,86 @@
+package lifecycle
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// This file has what sets a start by HA or after a failover apart. No user is there to correct the configuration, so
+// the guest starts without a CD image or pending changes that would keep it down.
+
+func (r Request) unattended() bool { return r.HAOnly || r.Recovered }
+
+// planStart is plan, which an unattended start repeats without the pending changes if they are in its way.
+func (s *Starter) planStart(ctx context.Context, rt guest.Runtime, r Request, o guest.Ownership) (planned, error) {
+	p, err := s.plan(ctx, rt, r, o)
+	if !r.unattended() || p.unchanged == nil {
+		return p, err
+	}
+	if err == nil {
+		err = s.checkChanges(r, p)
+	}
+	if err == nil || errors.Is(err, errHook) || errors.Is(err, storage.ErrAway) && !p.addsStorage(o.Storages) {
+		return p, err
+	}
+	r.keepPending = true
+	p, failed := s.plan(ctx, rt, r, o)
+	p.without = append(p.without, fmt.Sprintf("its pending changes (%v)", err))
+	return p, failed
+}
+
+// checkChanges finds the faults of pending changes that would otherwise show only after they are committed.
+func (s *Starter) checkChanges(r Request, p planned) error {
+	if p.Plan.MemoryMiB() > p.unchanged.MemoryMiB() {
+		if len(r.Markers) > 0 || r.rehearsal { // the memory may be meant for another guest of the failed node
+			return errors.New("a recovery reserves only the memory that the guest has")
+		}
+		release, err := s.Memory.Admit(r.ID, p.Plan.MemoryMiB())
+		if err != nil {
+			return err
+		}
+		release()
+	}
+	return p.Plan.Check()
+}
+
+// addsStorage reports whether the pending changes need a storage that the guest does not need now.
+func (p planned) addsStorage(set storages.Set) bool {
+	had := set.NamesOf(state.EssentialDisks(p.unchanged.Disks(), set.All))
+	return slices.ContainsFunc(set.NamesOf(state.EssentialDisks(p.Config.Disks(), set.All)), func(name string) bool {
+		return !slices.Contains(had, name)
+	})
+}
+
+// ejectMissing empties the CD drives whose images this node cannot open.
+func (p *planned) ejectMissing(ctx context.Context, set storages.Set) error {
+	needed := set.NamesOf(state.EssentialDisks(p.Config.Disks(), set.All))
+	for _, d := range p.Config.Drives() {
+		if !state.IsCD(d) {
+			continue
+		}
+		missing := set.CheckCD(ctx, d.Volume)
+		if missing == nil {
+			continue
+		}
+		name, _ := state.VolumeStorage(d.Volume)
+		if errors.Is(missing, storage.ErrAway) && slices.Contains(needed, name) { // the guest waits for it anyway
+			return fmt.Errorf("%s: %w", d.Key, missing)
+		}
+		if p.ejected == nil {
+			p.ejected = map[string]string{}
+		}
+		p.ejected[d.Key], _ = p.Config.Get(d.Key)
+		p.without = append(p.without, fmt.Sprintf("the CD in %s (%v)", d.Key, missing))
+		if err := p.Config.Set(d.Key, state.EmptyDrive); err != nil {
+			return err
+		}
+	}
+	return nil
+}

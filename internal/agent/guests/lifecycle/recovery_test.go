@@ -1,0 +1,73 @@
+package lifecycle_test
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/guests/lifecycle"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// picky runs VMs, except those with a NIC.
+type picky struct {
+	*other
+	memoryMiB int64
+}
+
+func (picky) Kind() model.GuestKind { return model.VM }
+
+func (p picky) MemoryMiB() int64 { return p.memoryMiB }
+
+func (p picky) Plan(_ context.Context, _ model.VMID, conf *pveconf.Guest, _ storages.Set, _ *pveconf.SavedMemory) (guest.Plan, error) {
+	if len(conf.Nets()) > 0 {
+		return nil, errors.New("no such bridge")
+	}
+	p.memoryMiB = conf.MemoryMiB()
+	return p, nil
+}
+
+func TestAStartByHADoesWithoutWhatWouldKeepTheGuestDown(t *testing.T) {
+	const cd, nic = "nas:iso/gone.iso,media=cdrom", "memory: 32\n\n[PENDING]\nnet0: virtio,bridge=vmbr9\n"
+	const more = "memory: 32\n\n[PENDING]\nmemory: 64\n"
+	for name, tt := range map[string]struct {
+		config, want, left string
+		fenced             []ha.Pill
+	}{
+		"a vanished CD":                {"ide2: " + cd + "\nmemory: 32\n", "ide2: none,media=cdrom\nmemory: 32\n", cd, nil},
+		"a change that cannot start":   {nic, nic, "", nil},
+		"a change that can":            {more, "memory: 64\n", "", nil},
+		"memory that others may need":  {more, more, "", []ha.Pill{{Node: "n2", Epoch: 2}}},
+		"memory that the node has not": {more[:len(more)-1] + "000000\n", more[:len(more)-1] + "000000\n", "", nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n, _, calls := agenttest.NewStartNode(t)
+			n.Member.Starter.Runtimes = []guest.Runtime{picky{other: &other{note: calls.Note, done: make(chan struct{})}}}
+			n.Put(state.HAResourcesKey, "vm: 200\n")
+			n.Put(model.GuestConfigKey("n1", 200), tt.config)
+			n.SetEpoch(3)
+			warned := false
+			testutil.Must(t, n.Member.Starter.Start(t.Context(), lifecycle.Request{
+				ID: 200, HAOnly: true, Markers: tt.fenced,
+				Log: func(format string, _ ...any) { warned = warned || strings.Contains(format, "starts without") },
+			}))
+			if got := n.Get(model.GuestConfigKey("n1", 200)); got != tt.want || warned == (tt.want == "memory: 64\n") {
+				t.Errorf("warned: %v; the configuration is %q, want %q", warned, got, tt.want)
+			}
+			if got := n.Get(model.LeftKey(200, "n1")); !strings.Contains(got, tt.left) || (got == "") != (tt.left == "") {
+				t.Errorf("the record of what was left is %q, want %q", got, tt.left)
+			}
+			p := n.Member.Processes.Get(200)
+			testutil.Must(t, p.StopNow(t.Context()))
+			testutil.Must(t, p.WaitCleaned(t.Context()))
+		})
+	}
+}

@@ -1,0 +1,70 @@
+package lifecycle
+
+import (
+	"context"
+	"fmt"
+	"slices"
+	"strconv"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Rehearse says why this node could not start a guest that another node owns. It runs the planning of a start, and
+// changes nothing. Local disks count as present, because a migration or a replica provides them. Memory is left to the
+// placement. storage.ErrAway means that there is no answer.
+func (s *Starter) Rehearse(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
+	_, err := s.rehearse(ctx, Request{ID: id}, conf)
+	return err
+}
+
+// RehearseRecovery is Rehearse for a start by HA. It also returns what the guest would start without.
+func (s *Starter) RehearseRecovery(ctx context.Context, id model.VMID, conf *pveconf.Guest) (without []string, err error) {
+	return s.rehearse(ctx, Request{ID: id, Recovered: true}, conf)
+}
+
+func (s *Starter) rehearse(ctx context.Context, r Request, conf *pveconf.Guest) ([]string, error) {
+	rt, err := s.runtime(conf.Kind())
+	if err != nil {
+		return nil, err
+	}
+	if err := rt.Ready(ctx); err != nil {
+		return nil, err
+	}
+	snap := s.Storages.Mirror.Snapshot()
+	set, err := s.Storages.In(snap)
+	if err != nil {
+		return nil, err
+	}
+	conf = conf.Clone()
+	if ha.DeadLock(conf.Lock()) || s.Disks.Unsettled(r.ID, conf, false) { // the move or the start removes it
+		conf.Delete("lock")
+	}
+	withoutScriptedBridges(conf, snap)
+	r.rehearsal = true
+	p, err := s.planStart(ctx, rt, r, guest.Ownership{Config: store.KV{Value: conf.Bytes()}, Storages: set.Rehearsing(conf)})
+	if err != nil {
+		return nil, err
+	}
+	if size, err := strconv.ParseInt(p.Config.HugePages(), 10, 64); err == nil {
+		if err := s.Memory.CheckFree(p.Plan.MemoryMiB(), size, 0); err != nil {
+			return nil, fmt.Errorf("hugepages: %w", err)
+		}
+	}
+	return p.without, p.Plan.Check()
+}
+
+// withoutScriptedBridges removes the NICs whose bridge the guest's hook script may create.
+func withoutScriptedBridges(conf *pveconf.Guest, s mirror.Snapshot) {
+	needed := state.NetworksOf(s, conf)
+	for _, nic := range conf.Nets() {
+		if nic.Bridge != "" && !slices.Contains(needed, nic.Bridge) {
+			conf.Delete(nic.Key)
+		}
+	}
+}

@@ -1,0 +1,159 @@
+package failover
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/protocol/disks"
+	"sauh.dev/sauh/internal/agent/runtime/provision"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Departure is a guest's configuration as it continues on another node, without its old node.
+type Departure struct {
+	Config *pveconf.Guest
+	// Left are the lines, by key, whose volumes only the old node has, and the guest's saved memory if it cannot use it.
+	Left map[string]string
+	// undone are the other lines that were removed. They apply again if the guest returns without having started.
+	undone map[string]string
+}
+
+// Depart plans a recovery's change to a configuration, and does not modify conf. replica means that the guest continues
+// from replicas, and uncopied are the keys of the disks that it continues without.
+func Depart(conf *pveconf.Guest, all []pveconf.Storage, replica bool, uncopied []string) (Departure, error) {
+	conf = conf.Clone()
+	left, err := leaveBehind(conf, all, uncopied)
+	d := Departure{Config: conf, Left: left, undone: map[string]string{}}
+	lock := conf.Lock()
+	memory, _ := conf.Get("vmstate")
+	_, local := state.VolumesOf([]pveconf.Disk{{Volume: memory}}, all)
+	// Saved memory is newer than a replica of the disks, or on the old node.
+	awakened := lock == disks.LockSuspended && (replica || local != "")
+	if awakened {
+		d.undone, d.Left["vmstate"] = disks.DropMemory(conf), memory
+	}
+	if awakened || replica && lock == disks.LockRollback { // a replica may lack the snapshot to roll back to
+		d.undone["lock"] = lock
+		conf.Delete("lock")
+	}
+	if ha.DeadLock(lock) {
+		conf.Delete("lock")
+	}
+	return d, err
+}
+
+// Without describes what the guest leaves behind.
+func (d Departure) Without() (out []string) {
+	for _, key := range slices.Sorted(maps.Keys(d.Left)) {
+		out = append(out, fmt.Sprintf("%s (%s)", key, state.LeftVolume(d.Left[key])))
+	}
+	return out
+}
+
+// leaveBehind removes from conf what only the old node has: CDs, unused volumes, pending disks, and the disks whose keys
+// are in uncopied. It returns the lines as they were.
+func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) (left map[string]string, err error) {
+	left = map[string]string{}
+	for _, d := range append(conf.Disks(), provision.UnusedDisks(conf)...) {
+		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
+		value, _ := conf.Get(d.Key)
+		switch {
+		case local == "" || d.CloudInit():
+			continue
+		case d.CDROM:
+			err = errors.Join(err, conf.Set(d.Key, state.EmptyDrive))
+		case strings.HasPrefix(d.Key, "unused") || slices.Contains(uncopied, d.Key):
+			conf.Delete(d.Key)
+		default:
+			continue
+		}
+		left[d.Key] = value
+	}
+	next, unreadable := conf.Pending()
+	if unreadable != nil {
+		return left, err // the guest starts without them
+	}
+	taken := func(key string) bool { _, has := conf.Get(key); return has || left[key] != "" }
+	for _, d := range next.Set.Disks() {
+		_, local := state.VolumesOf([]pveconf.Disk{d}, all)
+		attached := slices.ContainsFunc(conf.Disks(), func(has pveconf.Disk) bool { return has.Volume == d.Volume })
+		if local == "" || d.CloudInit() || d.Shared || attached {
+			continue
+		}
+		key := d.Key
+		value, _ := next.Set.Get(key)
+		for n := 0; !d.CDROM && taken(key); n++ { // by the disk that it was to replace
+			key, value = "unused"+strconv.Itoa(n), d.Volume
+		}
+		left[key] = value
+		next.Set.Delete(d.Key)
+	}
+	conf.SetPending(next)
+	return left, err
+}
+
+// MoveConfig takes a guest from a fenced node, without what only that node has. If anything that the move rests on has
+// changed, the error is store.ErrConflict.
+func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []string, logf func(string, ...any)) (int64, error) {
+	kind := ha.GuestKind(a.Kind)
+	from := kind.ConfigKey(a.From, a.VMID)
+	file, err := state.ReadForMove(ctx, st, from)
+	if err != nil {
+		return 0, err
+	}
+	all, err := state.ReadEffective(ctx, st, state.StorageCfgKey, pveconf.ParseStorages)
+	if err != nil {
+		return 0, err
+	}
+	var d Departure
+	if conf, unreadable := pveconf.ParseKind(kind, file); unreadable == nil { // otherwise it moves as it is
+		if d, err = Depart(conf, all, a.Copy != nil, uncopied); err != nil {
+			return 0, fmt.Errorf("recover guest %s: %w", a.VMID, err)
+		}
+		file = d.Config.Bytes()
+	}
+	txn := state.Comparing(a.Compares(),
+		store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file),
+		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})),
+	)
+	if a.Copy != nil {
+		next := a.Copy.Failover
+		next.At, next.Left = time.Now().Unix(), map[string]string{}
+		maps.Copy(next.Left, d.Left)
+		maps.Copy(next.Left, d.undone)
+		txn.Then = append(txn.Then, store.Put(model.FailoverKey(a.VMID, a.From), state.MustJSON(next)))
+	}
+	if err := state.RecordLeft(ctx, st, &txn, a.VMID, a.From, d.Left); err != nil {
+		return 0, err
+	}
+	revision, err := st.Txn(ctx, txn)
+	if err == nil {
+		d.log(a, uncopied, logf)
+	}
+	return revision, err
+}
+
+func (d Departure) log(a ha.Move, uncopied []string, logf func(string, ...any)) {
+	for _, key := range slices.Sorted(maps.Keys(d.Left)) {
+		const without = "guest %s continues without %s, which is available only on node %s: %s"
+		switch {
+		case key == "vmstate":
+			logf("WARN: guest %s will boot instead of resuming: its memory state (%s) does not match its disks or is "+
+				"available only on node %s", a.VMID, d.Left[key], a.From)
+		case slices.Contains(uncopied, key):
+			logf("WARN: "+without, a.VMID, key, a.From, d.Left[key])
+		default:
+			logf("NOTE: "+without, a.VMID, key, a.From, d.Left[key])
+		}
+	}
+}

@@ -1,0 +1,9 @@
+package verdict_test
+
+import (
+	"testing"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+)
+
+func TestMain(m *testing.M) { agenttest.Main(m) }

@@ -1,0 +1,290 @@
+package verdict
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"log/slog"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/agent/guests/lifecycle"
+	"sauh.dev/sauh/internal/agent/ha/failover"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+const (
+	// roundInterval is how long a refusal can outlast its cause, and so delay a recovery.
+	roundInterval = 5 * time.Second
+	// changeInterval batches the changes of a busy cluster.
+	changeInterval = 500 * time.Millisecond
+	// repeatAfter is how soon a guest that passed is rehearsed again, and a CD image is looked for again.
+	repeatAfter = 30 * time.Second
+	// roundBudget bounds the time that a round spends on repeating passed guests, and again on refused ones. Changed
+	// guests do not count.
+	roundBudget = 5 * time.Millisecond
+	// maxText keeps the record small.
+	maxText = 300
+)
+
+// RehearserDeps are the dependencies of [Rehearser].
+type RehearserDeps struct {
+	Node, BootID string
+	Log          *slog.Logger
+	Store        store.Store
+	Mirror       *mirror.Mirror
+	Storages     *storages.Service
+	Starter      *lifecycle.Starter
+	Failovers    *failover.Service
+}
+
+// Rehearser keeps this node's record of which HA guests of other nodes it could not start.
+type Rehearser struct {
+	RehearserDeps
+
+	// The fields below belong to Run.
+	guests   map[model.VMID]*candidate
+	inputs   [3]int64 // revisions that concern all guests
+	images   map[string]bool
+	searched time.Time // for images
+}
+
+// candidate is a guest that could be recovered here.
+type candidate struct {
+	state.Guest
+	images []string // in its CD drives
+	// local are its disks on its own node, and replica stands in for them here.
+	local   []pveconf.Disk
+	replica *model.Failover
+
+	result ha.Rehearsal
+	// at is the time of the last rehearsal, or zero if the guest has changed since. open means that it gave no answer.
+	at   time.Time
+	open bool
+}
+
+// NewRehearser returns a new [Rehearser]. It starts nothing.
+func NewRehearser(d RehearserDeps) *Rehearser { return &Rehearser{RehearserDeps: d} }
+
+// Run keeps the record current until ctx is done.
+func (r *Rehearser) Run(ctx context.Context) {
+	changed, stop := r.Mirror.Subscribe(state.NodesPrefix, state.HAResourcesKey, state.StorageCfgKey,
+		model.HABridgesPrefix+r.Node)
+	defer stop()
+	requested, stopRequests := r.Mirror.Subscribe(model.HACheckKey)
+	defer stopRequests()
+	var batch <-chan time.Time
+	for {
+		if err := r.Round(ctx, time.Now()); err != nil {
+			r.Log.Debug("cannot publish which guests this node could recover", "err", err)
+		}
+		next := time.After(roundInterval)
+		for waiting := true; waiting; {
+			select {
+			case <-ctx.Done():
+				return
+			case <-changed:
+				batch = cmp.Or(batch, time.After(changeInterval))
+				continue
+			case <-requested:
+			case <-batch:
+			case <-next:
+			}
+			batch, waiting = nil, false
+		}
+	}
+}
+
+// Round rehearses the guests that are due, and publishes the results. It is not safe for concurrent use.
+func (r *Rehearser) Round(ctx context.Context, now time.Time) error {
+	snap := r.Mirror.Snapshot()
+	set, err := r.Storages.In(snap)
+	if err != nil || (state.Roster{Mirror: r.Mirror}).IsWitness(r.Node) {
+		return err
+	}
+	if err := r.follow(snap, set, now); err != nil {
+		return err
+	}
+	if now.Sub(r.searched) >= repeatAfter {
+		r.searchImages(ctx, set)
+		r.searched = now
+	}
+	var changed, refused, passed []*candidate
+	for _, c := range r.guests {
+		switch age := now.Sub(c.at); {
+		case c.replica == nil && len(c.local) > 0: // the placement knows that
+		case c.at.IsZero():
+			changed = append(changed, c)
+		case (c.open || c.result.Error != "") && age >= roundInterval:
+			refused = append(refused, c)
+		case age >= repeatAfter:
+			passed = append(passed, c)
+		}
+	}
+	away := map[string]bool{}
+	for _, c := range changed {
+		r.rehearse(ctx, c, set, now, away)
+	}
+	for _, due := range [][]*candidate{refused, passed} {
+		slices.SortFunc(due, func(a, b *candidate) int { return a.at.Compare(b.at) })
+		for began := time.Now(); len(due) > 0 && time.Since(began) < roundBudget; due = due[1:] {
+			r.rehearse(ctx, due[0], set, now, away)
+		}
+	}
+	if ctx.Err() != nil { // the results are its errors
+		return ctx.Err()
+	}
+	return r.publish(ctx)
+}
+
+// follow brings the candidates up to date with the store.
+func (r *Rehearser) follow(snap mirror.Snapshot, set storages.Set, now time.Time) error {
+	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
+	if err != nil {
+		return err
+	}
+	var inputs [3]int64
+	for i, key := range []string{model.HACheckKey, state.StorageCfgKey, model.HABridgesPrefix + r.Node} {
+		kv, _ := snap.Get(key)
+		inputs[i] = kv.ModRevision
+	}
+	next := make(map[model.VMID]*candidate, len(r.guests))
+	for _, resource := range resources.Value {
+		g, ok := state.OwnerIn(snap, resource.VMID)
+		if !ok || g.Node == r.Node || resource.State == pveconf.HAIgnored {
+			continue
+		}
+		c := r.guests[g.ID]
+		if c == nil || inputs != r.inputs || c.Revision != g.Revision && !bytes.Equal(c.Raw, g.Raw) {
+			c = newCandidate(g, set)
+		}
+		had := c.replica != nil
+		if c.Guest = g; len(c.local) > 0 {
+			if c.replica = r.replicaOf(snap, c, now); had != (c.replica != nil) {
+				c.at, c.result = time.Time{}, ha.Rehearsal{}
+			}
+		}
+		next[g.ID] = c
+	}
+	r.guests, r.inputs = next, inputs
+	return nil
+}
+
+func newCandidate(g state.Guest, set storages.Set) *candidate {
+	c := &candidate{Guest: g, local: failover.LocalDisks(g.Config, set.All)}
+	for _, d := range g.Config.Drives() {
+		if state.IsCD(d) && set.LocalReason([]pveconf.Disk{d}) == "" {
+			c.images = append(c.images, d.Volume)
+		}
+	}
+	return c
+}
+
+// replicaOf returns this node's replica of a guest's local disks, however old it is, or nil.
+func (r *Rehearser) replicaOf(snap mirror.Snapshot, c *candidate, now time.Time) *model.Failover {
+	all, _ := failover.ReplicasOf(snap, c.ID, c.Node, c.local, now)
+	for _, replicas := range all {
+		if replicas.Job.Target == r.Node {
+			return &replicas.Replicas().Failover
+		}
+	}
+	return nil
+}
+
+// searchImages looks for each CD image once, and marks the guests of those that have vanished or returned as changed.
+// So they do not wait for their turn in a large cluster.
+func (r *Rehearser) searchImages(ctx context.Context, set storages.Set) {
+	found := map[string]bool{}
+	for _, c := range r.guests {
+		for _, image := range c.images {
+			if _, known := found[image]; !known {
+				found[image] = set.CheckCD(ctx, image) == nil
+			}
+			if was, known := r.images[image]; !known || was != found[image] {
+				c.at = time.Time{}
+			}
+		}
+	}
+	r.images = found
+}
+
+// rehearse updates a candidate's result. A storage that does not respond refuses nothing: the node reports it as lost,
+// and it may be back by the time of a recovery. away has the storages that a round no longer waits for.
+func (r *Rehearser) rehearse(ctx context.Context, c *candidate, set storages.Set, now time.Time, away map[string]bool) {
+	names := strings.Join(set.NamesOf(c.Config.Disks()), ",")
+	if away[names] {
+		return
+	}
+	without, err := r.plan(ctx, c, set)
+	c.at, c.result = now, ha.Rehearsal{}
+	c.open = errors.Is(err, storage.ErrAway) || errors.Is(err, context.DeadlineExceeded)
+	switch {
+	case c.open:
+		away[names] = true
+	case err != nil:
+		c.result.Error = shorten(err.Error())
+	default:
+		for _, what := range without {
+			c.result.Without = append(c.result.Without, shorten(what))
+		}
+	}
+}
+
+// plan goes through the steps of a recovery on this node.
+func (r *Rehearser) plan(ctx context.Context, c *candidate, set storages.Set) (without []string, err error) {
+	if c.Err != nil {
+		return nil, c.Err
+	}
+	ctx, cancel := context.WithTimeout(ctx, 2*set.Timeout())
+	defer cancel()
+	d, err := failover.Depart(c.Config, set.All, c.replica != nil, nil)
+	if err == nil && c.replica != nil {
+		err = r.Failovers.CheckReplicas(ctx, *c.replica)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return r.Starter.RehearseRecovery(ctx, c.ID, d.Config)
+}
+
+func shorten(text string) string {
+	if len(text) <= maxText {
+		return text
+	}
+	return strings.ToValidUTF8(text[:maxText], "") + "..."
+}
+
+// publish writes the record if it has changed.
+func (r *Rehearser) publish(ctx context.Context) error {
+	record := ha.Rehearsals{BootID: r.BootID, Request: r.inputs[0], Guests: map[model.VMID]ha.Rehearsal{}}
+	for id, c := range r.guests {
+		record.Guests[id] = c.result
+	}
+	maps.DeleteFunc(record.Guests, func(_ model.VMID, x ha.Rehearsal) bool { return x.Error == "" && x.Without == nil })
+	snap, key, value := r.Mirror.Snapshot(), model.HAStartablePrefix+r.Node, state.MustJSON(record)
+	old, _ := snap.Get(key)
+	self, member := snap.Get(model.NodePrefix + r.Node)
+	if !member || bytes.Equal(old.Value, value) {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, storages.Timeout)
+	defer cancel()
+	revision, err := r.Store.Txn(ctx, store.Txn{
+		If:   []store.Cond{{Key: key, Revision: old.ModRevision}, {Key: self.Key, Revision: self.ModRevision}},
+		Then: []store.Op{store.Put(key, value)},
+	})
+	if err != nil {
+		return err
+	}
+	return r.Mirror.Await(ctx, revision)
+}

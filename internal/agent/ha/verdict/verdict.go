@@ -1,0 +1,227 @@
+package verdict
+
+import (
+	"cmp"
+	"context"
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/failover"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// refreshTimeout bounds the wait for the nodes' rehearsals. It outlasts a storage that does not respond.
+const refreshTimeout = 25 * time.Second
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	Node     string
+	Store    store.Store
+	Mirror   *mirror.Mirror
+	Liveness guest.Observer
+	Params   ha.Params
+	// View is the cluster as this node's manager sees it.
+	View func() ha.View
+}
+
+// Service gives the verdict. It is safe for concurrent use.
+type Service struct{ Deps }
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service { return &Service{d} }
+
+// HACheck implements api.HA.
+func (s *Service) HACheck(ctx context.Context, fresh bool) (api.HACheck, error) {
+	var request int64
+	if fresh {
+		var err error
+		if request, err = s.refresh(ctx); err != nil {
+			return api.HACheck{}, err
+		}
+	}
+	view := s.View()
+	if !view.Quorate {
+		return api.HACheck{}, model.Errorf(model.ErrNoQuorum, "HA recovers no guest, because node %s has no quorum or "+
+			"cannot read the HA configuration; see `sauh ha status`", s.Node)
+	}
+	return api.HACheck{Guests: s.Of(view), Unchecked: s.unchecked(view, request)}, nil
+}
+
+// refresh has all online nodes rehearse every guest again, and returns the revision of that request.
+func (s *Service) refresh(ctx context.Context) (int64, error) {
+	changed, stop := s.Mirror.Subscribe(model.HAStartablePrefix, model.HACheckKey)
+	defer stop()
+	err := state.EditRecord(ctx, s.Store, "check the HA resources", model.HACheckKey, func(old []byte) ([]byte, error) {
+		count, _ := strconv.ParseInt(string(old), 10, 64) // any other value will do
+		return state.MustJSON(count + 1), nil
+	})
+	if err != nil {
+		return 0, err
+	}
+	request, err := state.Read(ctx, s.Store, model.HACheckKey)
+	if err == nil {
+		err = s.Mirror.Await(ctx, request.ModRevision)
+	}
+	if err != nil {
+		return 0, state.WriteError("check the HA resources", err)
+	}
+	timeout, poll := time.After(refreshTimeout), time.Tick(time.Second) // no event tells that a node went offline
+	for {
+		behind := false
+		for node, r := range state.RehearsalsIn(s.Mirror.Snapshot()) {
+			behind = behind || r.Request < request.ModRevision && s.online(node)
+		}
+		if !behind {
+			return request.ModRevision, nil
+		}
+		select {
+		case <-changed:
+		case <-poll:
+		case <-timeout:
+			return request.ModRevision, nil
+		case <-ctx.Done():
+			return 0, ctx.Err()
+		}
+	}
+}
+
+func (s *Service) online(node string) bool { return node == s.Node || s.Liveness.Online(node) }
+
+// unchecked lists the online nodes that have no rehearsals, or none since a request.
+func (s *Service) unchecked(view ha.View, request int64) (nodes []string) {
+	records := state.RehearsalsIn(s.Mirror.Snapshot())
+	for _, m := range view.Members {
+		if r, ok := records[m.Name]; s.online(m.Name) && (!ok || r.Request < request) {
+			nodes = append(nodes, m.Name)
+		}
+	}
+	slices.Sort(nodes)
+	return nodes
+}
+
+// Of returns the verdict on each HA resource of a view with quorum, by ID. Each assumes that only the guest's own node
+// fails, besides those that have failed already.
+func (s *Service) Of(view ha.View) []api.HAProtection {
+	resources, _ := state.Effective(s.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources) // the view has read it
+	nodes, listed := map[string]bool{}, map[model.VMID]bool{}
+	for _, r := range resources.Value {
+		listed[r.VMID] = r.State == pveconf.HAIgnored || view.Resources[r.VMID] != ""
+	}
+	for i := range view.Guests {
+		if g := &view.Guests[i]; listed[g.VMID] {
+			nodes[g.Node] = true
+		}
+	}
+	out, judge := []api.HAProtection{}, s.judge(view)
+	for node := range nodes {
+		for _, f := range s.Forecast(view, node) {
+			if listed[f.Guest.VMID] {
+				out = append(out, judge(f))
+			}
+		}
+	}
+	slices.SortFunc(out, func(a, b api.HAProtection) int { return cmp.Compare(a.VMID, b.VMID) })
+	return out
+}
+
+// OfGuest is Of for one guest, with the placement's findings on each node. ok is false if there is no such guest.
+func (s *Service) OfGuest(view ha.View, id model.VMID) (p api.HAProtection, nodes []place.Verdict, ok bool) {
+	i := slices.IndexFunc(view.Guests, func(g ha.Guest) bool { return g.VMID == id })
+	if i < 0 {
+		return p, nil, false
+	}
+	all := s.Forecast(view, view.Guests[i].Node)
+	f := all[slices.IndexFunc(all, func(f ha.Forecast) bool { return f.Guest.VMID == id })]
+	return s.judge(view)(f), f.Nodes, true
+}
+
+// Forecast returns what the manager would do with the guests of nodes that fail at once, given quorum.
+func (s *Service) Forecast(view ha.View, nodes ...string) []ha.Forecast {
+	return ha.ForecastFailure(s.Node, s.Params, view, nodes)
+}
+
+// judge returns the function that turns the forecast for a failure of a guest's node into its verdict.
+func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
+	snap := s.Mirror.Snapshot()
+	rehearsals, quorate := state.RehearsalsIn(snap), map[string]bool{}
+	all, _ := state.Effective(snap, state.StorageCfgKey, pveconf.ParseStorages) // the view has read it
+	for _, m := range view.Members {
+		quorate[m.Name] = s.SpareVotes(m.Name) >= 0
+	}
+	return func(f ha.Forecast) api.HAProtection {
+		g, st := f.Guest, view.Statuses[f.Guest.VMID]
+		p := api.HAProtection{
+			SID: g.SID(), VMID: g.VMID, Node: g.Node, Verdict: api.HAUnprotected, Reason: f.Reason, Left: leftBy(snap, g.VMID),
+		}
+		switch waits := st.State == ha.StatusRecovery || st.State == ha.StatusFence; {
+		case view.Resources[g.VMID] == "":
+			p.Verdict, p.Reason = api.HAInactive, "its requested state is ignored"
+		case !f.Wanted:
+			p.Verdict = api.HAInactive
+		case st.State == ha.StatusError:
+			p.Verdict = api.HADown
+		case !s.online(g.Node) && f.To != "":
+			p.Verdict, p.Reason = api.HADown, g.Node+" is offline; HA is recovering the guest on "+f.To
+			if waits && st.Node == g.Node {
+				p.Reason += " (" + st.Reason + ")"
+			}
+		case !s.online(g.Node):
+			p.Verdict, p.Reason = api.HADown, g.Node+" is offline; "+f.Reason
+		case st.State != ha.StatusStarted && st.Node == g.Node && (st.Hold != "" || st.Failures > 0):
+			p.Verdict, p.Reason = api.HADown, cmp.Or(st.Hold, st.Reason)
+		case f.To == "":
+		case !quorate[g.Node]:
+			p.Reason = "without " + g.Node + ", the other nodes would have no quorum"
+		default:
+			p.Verdict, p.To, p.Reason = api.HAProtected, f.To, ""
+			if f.Copy != nil {
+				p.Replica, p.LossSeconds = true, f.Copy.Failover.Lost
+			}
+			p.Without = append(leaves(snap, all.Value, f), rehearsals[f.To].Guests[g.VMID].Without...)
+		}
+		return p
+	}
+}
+
+// leaves describes what a recovery would leave on the guest's node.
+func leaves(snap mirror.Snapshot, all []pveconf.Storage, f ha.Forecast) []string {
+	g, ok := state.GuestOn(snap, f.Guest.Node, f.Guest.VMID)
+	if !ok || f.Guest.Local == "" && f.Guest.Lock == "" && len(g.Config.Unused()) == 0 {
+		return nil
+	}
+	d, _ := failover.Depart(g.Config, all, f.Copy != nil, nil) // its error is a refusal of each node
+	return d.Without()
+}
+
+func leftBy(snap mirror.Snapshot, id model.VMID) (out []api.LeftBehind) {
+	byNode := state.LeftBy(snap, id)
+	for _, node := range slices.Sorted(maps.Keys(byNode)) {
+		for _, key := range slices.Sorted(maps.Keys(byNode[node])) {
+			line := byNode[node][key]
+			out = append(out, api.LeftBehind{Node: node, Key: key, Volume: state.LeftVolume(line), Value: line})
+		}
+	}
+	return out
+}
+
+// SpareVotes is how many more votes than quorum needs would be online without some nodes. It is negative without quorum.
+func (s *Service) SpareVotes(without ...string) int {
+	all, online := 0, 0
+	for _, n := range (state.Roster{Mirror: s.Mirror}).Nodes() {
+		all += n.Votes
+		if s.online(n.Name) && !slices.Contains(without, n.Name) {
+			online += n.ActiveVotes()
+		}
+	}
+	return online - (all/2 + 1)
+}

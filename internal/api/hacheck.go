@@ -1,0 +1,49 @@
+package api
+
+import "sauh.dev/sauh/internal/core/model"
+
+// The verdicts on an HA resource.
+const (
+	HAProtected   = "protected"   // it would be recovered if its node failed
+	HAUnprotected = "unprotected" // it would stay down
+	HADown        = "down"        // it is requested to run, and does not
+	HAInactive    = "inactive"    // it is not requested to run
+)
+
+// HACheck is what `ha check` prints.
+type HACheck struct {
+	Guests []HAProtection `json:"guests"`
+	// Unchecked are the online nodes that have not reported which guests they could start.
+	Unchecked []string `json:"unchecked,omitempty"`
+}
+
+// HAProtection is the verdict on one HA resource: what a failure of its node would do to it now.
+type HAProtection struct {
+	SID     string     `json:"sid"`
+	VMID    model.VMID `json:"vmid"`
+	Node    string     `json:"node"`
+	Verdict string     `json:"verdict"`
+	// Reason explains each verdict but protected.
+	Reason string `json:"reason,omitempty"`
+	// To is the node that would start a protected guest.
+	To string `json:"to,omitempty"`
+	// Replica is set if it would start from replicas. It would then lose at most LossSeconds of writes.
+	Replica     bool    `json:"replica,omitempty"`
+	LossSeconds float64 `json:"loss_seconds,omitempty"`
+	// Without describes what it would start without, such as a CD, an unused volume or its pending changes.
+	Without []string `json:"without,omitempty"`
+	// Left is what earlier recoveries have left behind.
+	Left []LeftBehind `json:"left,omitempty"`
+}
+
+// Fails reports whether the guest is down, or would stay down after a failure of its node.
+func (p HAProtection) Fails() bool { return p.Verdict == HAUnprotected || p.Verdict == HADown }
+
+// LeftBehind is a line of a guest's configuration that it was recovered without.
+type LeftBehind struct {
+	// Node has the volume, if that is on a local storage.
+	Node   string `json:"node"`
+	Key    string `json:"key"`
+	Volume string `json:"volume"`
+	Value  string `json:"value"`
+}

@@ -1,0 +1,102 @@
+package ha
+
+import (
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Rehearsals is the record ha/startable/NODE: what that node found when it planned the start of other nodes' HA guests.
+type Rehearsals struct {
+	// BootID voids the record of an earlier boot.
+	BootID string `json:"boot_id"`
+	// Request is the revision of the last ha/check that the node has answered.
+	Request int64 `json:"request,omitempty"`
+	// Guests are those that would not start, or not with everything.
+	Guests map[model.VMID]Rehearsal `json:"guests,omitempty"`
+}
+
+// Rehearsal is the result for one guest.
+type Rehearsal struct {
+	// Error says why the guest would not start.
+	Error string `json:"error,omitempty"`
+	// Without describes what it would start without.
+	Without []string `json:"without,omitempty"`
+}
+
+// Forecast is what would become of a guest if its node failed now.
+type Forecast struct {
+	Guest *Guest
+	// Wanted is set for an HA resource that is requested to run.
+	Wanted bool
+	// To is the node that would start it, or "" if it would stay down. Reason explains either.
+	To, Reason string
+	// Copy is the replica that it would start from, or nil on shared storage.
+	Copy *Copy
+	// Nodes are the placement's findings, if the recovery got that far.
+	Nodes []place.Verdict
+}
+
+// ForecastFailure returns what the manager would do with each guest of some nodes if those failed at once. It marks them
+// as fenced in a view that was just made on the node self, and runs the manager's own recovery planning. The remaining
+// nodes count as having quorum.
+func ForecastFailure(self string, params Params, v View, nodes []string) []Forecast {
+	v.Members = slices.Clone(v.Members)
+	for i := range v.Members {
+		m := &v.Members[i]
+		if m.Name == self {
+			m.Silence, m.Heard, m.MayTake = 0, 0, false
+		}
+		if slices.Contains(nodes, m.Name) && !m.Live.Left { // one that has left keeps its shutdown policy
+			m.Live.Fenced, m.Live.Covers, m.Mode = true, "", NodeMode{}
+		}
+	}
+	d := Look("", params, v).d // any of the remaining nodes may be the manager
+	for _, name := range nodes {
+		if n := d.nodes[name]; n != nil && n.Live.Left && n.frozen == "" && n.disarm == Armed {
+			n.Live.Fenced, n.take = true, true
+		}
+	}
+	plan := d.plan()
+	planned := map[model.VMID]placed{}
+	for _, pl := range slices.Concat(plan.fenced, plan.stuck) {
+		planned[pl.guest.VMID] = pl
+	}
+	var out []Forecast
+	for i := range v.Guests {
+		if g := &v.Guests[i]; slices.Contains(nodes, g.Node) {
+			out = append(out, d.forecast(g, planned[g.VMID]))
+		}
+	}
+	return out
+}
+
+func (d *decision) forecast(g *Guest, pl placed) Forecast {
+	n, state, st := d.nodes[g.Node], d.view.Resources[g.VMID], d.view.Statuses[g.VMID]
+	f := Forecast{Guest: g, Wanted: state == pveconf.HAStarted, Nodes: pl.verdicts}
+	switch refusal, refused := g.Refusals[pl.to]; {
+	case !d.isHA(g.VMID):
+		f.Reason = "it is not an HA resource and stays on " + g.Node
+	case !f.Wanted:
+		f.Reason = "its requested state is not started (" + string(state) + ")"
+	case st.State == StatusError:
+		f.Reason = "it is in error state: " + st.Reason
+	case refused: // the last resort
+		f.Reason = refusal.Reason
+	case pl.reason != "":
+		f.To, f.Reason = pl.to, strings.TrimPrefix(pl.reason, cannot(*g, ""))
+	case n.disarm != Armed:
+		f.Reason = "HA is disarmed on " + g.Node
+	case n.frozen != "":
+		f.Reason = n.frozen
+	default:
+		f.Reason = g.Node + " has never been online"
+	}
+	if i := slices.IndexFunc(g.copies(), func(c Copy) bool { return c.Node == f.To }); i >= 0 {
+		f.Copy = &g.copies()[i]
+	}
+	return f
+}

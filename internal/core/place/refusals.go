@@ -1,0 +1,18 @@
+package place
+
+// Refusal is why a node could not start a guest, as that node has found out.
+type Refusal struct {
+	// Reason is a clause for a person: "n2 cannot start it: ...".
+	Reason string
+	// Uncertain means that the start may succeed all the same. The node is then the last resort of a guest that is down.
+	Uncertain bool
+}
+
+// startRefusal returns node n's refusal of the guest of q. A guest whose start has failed tries any node in the end.
+func (p *Planner) startRefusal(q *query, n int) refusal {
+	r, refused := q.refusals[p.nodes[n].Name]
+	if !refused || q.lastResort && (r.Uncertain || q.prefer == Next) {
+		return refusal{}
+	}
+	return refusal{kind: cannotStart, text: r.Reason}
+}
