@@ -435,7 +435,7 @@ func TestTheClusterIsDisarmedForATime(t *testing.T) {
 	}
 	plan, err := n.Member.Backend.HA.HAWhatIf(t.Context(), []string{"n1"})
 	testutil.Must(t, err)
-	if len(plan.Moves) != 0 || len(plan.Down) != 1 || plan.Down[0].Reason != "HA is disarmed for this resource" {
+	if len(plan.Moves) != 0 || len(plan.Down) != 1 || plan.Down[0].Reason != "HA is disarmed on n1" {
 		t.Errorf("%+v", plan)
 	}
 	testutil.Must(t, c.Arm(t.Context(), ""))

@@ -117,7 +117,8 @@ func (c *cluster) allAgree(want api.HAProtection) {
 	if diff := cmp.Diff(&want, explained.Protection); diff != "" || explained.Protected != protected {
 		t.Errorf("explain says protected = %v, and its verdict differs:\n%s", explained.Protected, diff)
 	}
-	if plan := testutil.Value(b.HAWhatIf(ctx, []string{"n2"}))(t); len(plan.Moves) != 1 || plan.Moves[0].To != want.To {
+	plan := testutil.Value(b.HAWhatIf(ctx, []string{"n2"}))(t)
+	if all := slices.Concat(plan.Moves, plan.Down); len(all) != 1 || all[0].To != want.To || !all[0].Wanted {
 		t.Errorf("what-if: %+v", plan)
 	}
 }
