@@ -124,6 +124,7 @@ type Member struct {
 	Generation  *recovery.Watcher
 	Starter     *lifecycle.Starter
 	Hotplug     *qemuvm.Hotplug
+	Thaws       *qemuvm.Thaws
 	Balloons    *qemuvm.Balloons
 	History     *history.Book
 	Metrics     *metrics.Collector
@@ -346,6 +347,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Load.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Metrics.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Addresses.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Thaws.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Balloons.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Filter.Run(m.Ctx) })
 	m.Routines.Go(func() { m.NodeFilter.Run(m.Ctx) })

@@ -198,6 +198,9 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Protector: m.Protector, Replicates: m.Synchronous.Replicates, Admit: m.admitDisk,
 	})
 	files := state.GuestEditor{Node: m.Name, Store: m.Store}
+	m.Thaws = qemuvm.NewThaws(qemuvm.ThawsDeps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Processes: m.Processes,
+	})
 	m.DiskOps = &disks.Service{
 		Files: files, Storage: m.Storages.Driver, UserOf: m.Storages.UserOf, Shared: m.Storages.Shared,
 		ScratchDir: paths.Scratch(), Hold: m.Storages.Hold, Containers: m.containerDisks(),
@@ -205,7 +208,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		Arbiters: m.Arbiters, Synchronous: m.Synchronous, Quotas: m.Quotas,
 		Unresponsive: func(ctx context.Context, names []string) []string { return m.Health.Unresponsive(ctx, names) },
 		Guests: qemuvm.NewDiskGuests(qemuvm.DiskGuestsDeps{
-			Files: files, Storages: m.Storages, Processes: m.Processes, Protector: m.Protector,
+			Files: files, Storages: m.Storages, Processes: m.Processes, Protector: m.Protector, Thaws: m.Thaws,
 			StartGuest: func(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf disks.Logf) error {
 				return m.Starter.Start(ctx, lifecycle.Request{ID: id, From: from, Log: logf})
 			},

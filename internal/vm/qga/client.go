@@ -48,8 +48,8 @@ func (e *Error) Error() string { return e.Desc }
 // Client asks the agent of one guest. It keeps no connection: QEMU serves one client of the port at a time, and between
 // two calls others may have it. Safe for concurrent use; calls wait for one another. The zero value is of no use.
 type Client struct {
-	// FreezeLimit returns the context of a Freeze or a Thaw, which must have a deadline. If it is nil, they take at most
-	// a minute. Set it before the first call.
+	// FreezeLimit returns the context of a Freeze, which must have a deadline. If it is nil, a Freeze takes at most a
+	// minute. Set it before the first call.
 	FreezeLimit func(context.Context) (context.Context, context.CancelFunc)
 
 	dial func(ctx context.Context) (net.Conn, error)

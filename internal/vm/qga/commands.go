@@ -94,16 +94,7 @@ const (
 // Freeze writes out and freezes the guest's file systems, and returns how many. It ends with [Client.FreezeLimit],
 // however long ctx lasts. After an error, Thaw: the guest may have frozen them all the same, late.
 func (c *Client) Freeze(ctx context.Context) (int, error) {
-	return c.fsfreeze(ctx, "guest-fsfreeze-freeze")
-}
-
-// Thaw undoes Freeze and returns how many file systems it thawed. What is not frozen is no error. The agent answers
-// only when an abandoned Freeze is complete, so Thaw has the same limit.
-func (c *Client) Thaw(ctx context.Context) (int, error) {
-	return c.fsfreeze(ctx, "guest-fsfreeze-thaw")
-}
-
-func (c *Client) fsfreeze(ctx context.Context, command string) (int, error) {
+	const command = "guest-fsfreeze-freeze"
 	limit := c.FreezeLimit
 	if limit == nil {
 		limit = func(ctx context.Context) (context.Context, context.CancelFunc) {
@@ -117,6 +108,12 @@ func (c *Client) fsfreeze(ctx context.Context, command string) (int, error) {
 		err = fmt.Errorf("%s: %w (%w)", command, ErrSilent, context.Cause(limited))
 	}
 	return n, err
+}
+
+// Thaw undoes Freeze and returns how many file systems it thawed. What is not frozen is no error. The agent answers
+// only when an abandoned Freeze is complete, so repeat it after ErrSilent.
+func (c *Client) Thaw(ctx context.Context) (int, error) {
+	return Ask[int](ctx, c, "guest-fsfreeze-thaw", nil)
 }
 
 // Program is what Exec runs inside the guest.

@@ -7,7 +7,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// agentOf returns the guest agent of p. A freeze or a thaw lasts as long as the guest writes out its dirty pages.
+// agentOf returns the guest agent of p. A freeze lasts as long as the guest writes out its dirty pages.
 func agentOf(p Process) *qga.Client {
 	agent := qga.Open(p.Spec().AgentSocket())
 	agent.FreezeLimit = func(ctx context.Context) (context.Context, context.CancelFunc) {

@@ -3,6 +3,7 @@ package disks
 import (
 	"context"
 	"encoding/json"
+	"errors"
 	"slices"
 	"testing"
 	"testing/synctest"
@@ -62,6 +63,23 @@ func TestASilentAgentKeepsNobodyWaitingForAsLongAsACopyMayTake(t *testing.T) {
 					t.Errorf("asked: %v, after %s", asked, took)
 				}
 			})
+		})
+	}
+}
+
+func TestAThawWaitsOnlyBrieflyForASilentAgent(t *testing.T) {
+	for cancelAfter, want := range map[time.Duration]time.Duration{
+		0: cancelledThawTimeout, time.Second: time.Second + cancelledThawTimeout, time.Hour: thawTimeout,
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			inside, began := qgatest.Start(), time.Now()
+			defer inside.Close()
+			inside.Silence(true)
+			ctx, cancel := context.WithTimeout(t.Context(), cancelAfter)
+			defer cancel()
+			if err := tryThaw(ctx, inside.Client()); !errors.Is(err, qga.ErrSilent) || time.Since(began) != want {
+				t.Errorf("cancelled after %s: got %v after %s, want %s", cancelAfter, err, time.Since(began), want)
+			}
 		})
 	}
 }

@@ -118,9 +118,12 @@ func (m machine) quiesce(ctx context.Context, freeze, pause bool, logf Logf, f f
 		logf("the guest is not running (%s), so its file systems are captured as they are", status)
 		return f()
 	}
-	c := qemu.Capture{Active: true, Frozen: freeze || m.Capture().Frozen, Paused: pause} // a thaw may have failed
+	c := qemu.Capture{Active: true, Frozen: freeze || m.Capture().Frozen, Paused: pause} // an earlier agent may have left it frozen
 	if err := m.NoteCapture(c); err != nil {
 		return err
+	}
+	if freeze {
+		defer suspendThaws(m)()
 	}
 	defer func() { err = errors.Join(err, m.NoteCapture(m.unquiesce(ctx, c, logf))) }()
 	if freeze {
@@ -146,7 +149,10 @@ func (m machine) quiesce(ctx context.Context, freeze, pause bool, logf Logf, f f
 // unquiesce resumes and thaws the guest as far as c requires, and returns what remains to be done.
 func (m machine) unquiesce(ctx context.Context, c qemu.Capture, logf Logf) qemu.Capture {
 	c.Paused = c.Paused && m.resume(ctx) != nil
-	c.Frozen = c.Frozen && (c.Paused || !thaw(context.WithoutCancel(ctx), m, logf))
+	if c.Frozen && !c.Paused {
+		thaw(ctx, m, logf)
+		c.Frozen = false
+	}
 	return c
 }
 
@@ -168,7 +174,6 @@ func (m machine) releaseCapture(ctx context.Context, logf Logf) error {
 	if m.unquiesce(ctx, m.Capture(), logf).Paused {
 		return model.Errorf(model.ErrUnavailable, "cannot resume guest %s, because QEMU is not responding", m.Spec().VMID)
 	}
-	// A guest agent that has not thawed by now is not asked again: each attempt keeps the guest locked.
 	if err := m.NoteCapture(qemu.Capture{Active: true}); err != nil {
 		return err
 	}

@@ -39,7 +39,7 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 	case LockSnapshot:
 		err = s.undoSnapshot(ctx, id, h, false, logf)
 		if p != nil && p.Spec().GuestAgent {
-			thaw(context.WithoutCancel(ctx), p, logf)
+			thaw(ctx, p, logf)
 		}
 	case pveconf.LockBackup:
 		if !s.ownsBackupLock(id, conf) {

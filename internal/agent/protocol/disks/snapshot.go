@@ -271,10 +271,17 @@ func (s *Service) takeStanding(ctx context.Context, h holder, all []disk, by map
 // freeze has the guest write out and hold its file systems, if it has an agent that may be asked for that. An agent that does not answer keeps nobody from a
 // snapshot, which is then what a power cut would leave.
 func freeze(ctx context.Context, conf *pveconf.Guest, p Process, logf Logf) (end func()) {
-	if !mayFreeze(conf, p) || !hold(ctx, agentOf(p), logf) {
+	if !mayFreeze(conf, p) {
 		return func() {}
 	}
-	return func() { thaw(context.WithoutCancel(ctx), p, logf) }
+	resume := suspendThaws(p)
+	if !hold(ctx, agentOf(p), logf) {
+		return resume
+	}
+	return func() {
+		defer resume()
+		thaw(ctx, p, logf)
+	}
 }
 
 func mayFreeze(conf *pveconf.Guest, p Process) bool {
@@ -297,15 +304,6 @@ func hold(ctx context.Context, agent *qga.Client, logf Logf) bool {
 		logf("froze %d guest file systems", n)
 	}
 	return true
-}
-
-// thaw undoes freeze, whoever called that, and reports whether the guest has confirmed it.
-func thaw(ctx context.Context, p Process, logf Logf) bool {
-	_, err := agentOf(p).Thaw(ctx)
-	if err != nil {
-		logf("WARN: guest file systems may still be frozen: %v", err)
-	}
-	return err == nil
 }
 
 // undoSnapshot takes back a snapshot that was not finished; the guest's file says which. It may be called again.

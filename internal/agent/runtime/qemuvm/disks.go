@@ -18,6 +18,7 @@ type DiskGuestsDeps struct {
 	Storages  *storages.Service
 	Processes *guest.Table
 	Protector *guest.Protector
+	Thaws     *Thaws
 	// StartGuest enters the start path.
 	StartGuest func(ctx context.Context, id model.VMID, from *pveconf.SavedMemory, logf disks.Logf) error
 }
@@ -40,7 +41,7 @@ func (g DiskGuests) Process(id model.VMID) (disks.Process, error) {
 		return nil, nil
 	}
 	if p := Of(entry); p != nil {
-		return diskProcess{p}, nil
+		return thawedProcess{diskProcess{p}, g.Thaws}, nil
 	}
 	return nil, model.Errorf(model.ErrBusy, "this operation is not possible while CT %s is running; stop it first", id)
 }
@@ -65,6 +66,20 @@ func (g DiskGuests) Guard(ctx context.Context, id model.VMID) error {
 	}
 	return g.Protector.Protect(ctx, id, conf, set, g.Protector.Term())
 }
+
+// thawedProcess adds disks.Thawer.
+type thawedProcess struct {
+	diskProcess
+	thaws *Thaws
+}
+
+var _ disks.Thawer = thawedProcess{}
+
+// ThawLater implements disks.Thawer.
+func (p thawedProcess) ThawLater(ctx context.Context) { p.thaws.add(ctx, p.Spec().VMID) }
+
+// SuspendThaws implements disks.Thawer.
+func (p thawedProcess) SuspendThaws() (resume func()) { return p.thaws.suspend(p.Spec().VMID) }
 
 // diskProcess implements disks.Process.
 type diskProcess struct{ *VM }

@@ -1,0 +1,73 @@
+package disks
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"sauh.dev/sauh/internal/vm/qga"
+)
+
+// Thawer is a [Process] whose thaw can be retried in the background, without the guest's lock. A guest agent answers
+// only when an abandoned freeze is complete, which can take an hour, and the file systems are frozen from then on.
+type Thawer interface {
+	// ThawLater has the thaw retried until the guest agent responds, also by later agents and on other nodes.
+	ThawLater(ctx context.Context)
+	// SuspendThaws keeps those retries from undoing a new freeze, until resume is called.
+	SuspendThaws() (resume func())
+}
+
+const (
+	// thawTimeout is how long an operation waits for a thaw, which takes milliseconds unless the guest runs hooks.
+	thawTimeout = 20 * time.Second
+	// cancelledThawTimeout is what remains of that for an operation that was cancelled.
+	cancelledThawTimeout = 2 * time.Second
+)
+
+func thawerOf(p Process) (Thawer, bool) {
+	if m, ok := p.(machine); ok {
+		p = m.Process
+	}
+	t, ok := p.(Thawer)
+	return t, ok
+}
+
+// suspendThaws comes before a freeze, and resume after its thaw.
+func suspendThaws(p Process) (resume func()) {
+	if t, ok := thawerOf(p); ok {
+		return t.SuspendThaws()
+	}
+	return func() {}
+}
+
+// thaw undoes a freeze, whoever requested that, also if ctx has ended. It returns within seconds, and leaves a guest
+// agent that has not responded by then to [Thawer].
+func thaw(ctx context.Context, p Process, logf Logf) {
+	err := tryThaw(ctx, qga.Open(p.Spec().AgentSocket()))
+	_, refused := errors.AsType[*qga.Error](err)
+	switch t, ok := thawerOf(p); {
+	case err == nil:
+	case ok && !refused:
+		t.ThawLater(context.WithoutCancel(ctx))
+		logf("WARN: guest file systems may still be frozen, and will be thawed when the guest agent responds: %v", err)
+	default:
+		logf("WARN: guest file systems may still be frozen: %v", err)
+	}
+}
+
+func tryThaw(ctx context.Context, agent *qga.Client) error {
+	limited, cancel := context.WithTimeout(context.WithoutCancel(ctx), thawTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, func() {
+		select {
+		case <-limited.Done():
+		case <-time.After(cancelledThawTimeout):
+			cancel()
+		}
+	})()
+	_, err := agent.Thaw(limited)
+	if errors.Is(err, context.Canceled) {
+		return qga.ErrSilent
+	}
+	return err
+}
