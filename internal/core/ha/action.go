@@ -157,6 +157,10 @@ type Stop struct {
 	Timeout time.Duration
 	// Hard ends it at once: a person wants it so, or its storage is lost, and it could not shut down.
 	Hard bool
+	// Target is set for a relocation, which the status of StatusRevision asks for. The agent first asks that node
+	// whether it could start the guest. If it could not, the guest keeps running, and the answer is FailRefused.
+	Target         string
+	StatusRevision int64
 }
 
 // Reset resets a guest whose kernel panicked or whose agent is silent.

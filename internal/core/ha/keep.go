@@ -19,6 +19,7 @@ func (w *Worker) decide(now time.Duration) []Action {
 		}
 		return []Action{Wake{at}}
 	}
+	w.ledger.expire(now, w.p)
 	o := outbox{ledger: w.ledger, now: now}
 	w.awaitArming(&o)
 	if w.view.NodeMode.Ends != "" && !w.stalled && slices.ContainsFunc(w.view.Guests, func(g Guest) bool {
@@ -94,9 +95,14 @@ func (w *Worker) act(o *outbox, a Action) {
 		return
 	}
 	before := len(o.list)
-	o.add(a)
-	if _, start := a.(Start); start && len(o.list) > before {
+	if o.add(a); len(o.list) == before {
+		return
+	}
+	if _, start := a.(Start); start {
 		t.attempts++
+	}
+	if t.streak.over(o.now, w.p) {
+		t.streak = streak{}
 	}
 	w.guests[id] = t
 }
@@ -138,6 +144,9 @@ func (w *Worker) keep(o *outbox, g Guest) {
 	w.report(o, g, state)
 	if a := w.next(o, g, state, prot); a != nil {
 		w.act(o, a)
+	} else if w.guests[g.VMID].postponed && w.runs(g.VMID) == (state == pveconf.HAStarted) {
+		w.change(g.VMID, func(t *tries) { t.note, t.postponed = "", false }) // the action is no longer needed
+		o.wake(o.now + w.p.Retry)
 	}
 }
 
@@ -218,7 +227,10 @@ func (w *Worker) moveOn(o *outbox, g Guest, st StatusRecord, prot Protected, run
 	case runs && (st.State == StatusMigrate || g.Kind == KindContainer && g.Local != ""):
 		return Migrate{g.VMID, g.Kind, st.Target, st.Revision, st.Reason, g.Local != ""}
 	case runs:
-		return Stop{VMID: g.VMID, Kind: g.Kind, Hard: w.lostDisks(g), Reason: "relocating to " + st.Target + ": " + st.Reason}
+		return Stop{
+			VMID: g.VMID, Kind: g.Kind, Hard: w.lostDisks(g), Target: st.Target, StatusRevision: st.Revision,
+			Reason: "relocating to " + st.Target + ": " + st.Reason,
+		}
 	default:
 		return Handover{
 			VMID: g.VMID, Kind: g.Kind, From: w.self, To: st.Target, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision,

@@ -60,6 +60,8 @@ func (p Picture) Stays(id model.VMID) string {
 		return "no such guest"
 	case st.moving() && st.Node == g.Node:
 		return ""
+	case st.State == StatusError:
+		return "the HA resource is in the error state: " + st.Reason
 	case !g.movable():
 		return g.Tie()
 	case exhausted(&g, st):
@@ -78,11 +80,60 @@ func (p Picture) NoLive(id model.VMID) string {
 	return ""
 }
 
+// Restarts reports whether a command would stop a running guest, and start it on the target.
+func (p Picture) Restarts(id model.VMID, kind CommandKind) bool {
+	g := p.guest(id)
+	return p.d.view.Statuses[id].State == StatusStarted && (kind == CommandRelocate || !g.live())
+}
+
 // DelaysShutdown reports whether a node's shutdown would wait indefinitely for a guest that HA cannot move.
 func (p Picture) DelaysShutdown(id model.VMID) bool {
 	v := p.d.view
 	return v.Policy.Shutdown == ShutdownMigrate && p.guest(id).Local == "" && v.Resources[id] == pveconf.HAStarted &&
-		v.Statuses[id].State != StatusError && p.Stays(id) != ""
+		v.Statuses[id].State != StatusError && (p.Stays(id) != "" || p.Progress(id, "").Stuck != "")
+}
+
+// Progress is how far HA has come with a guest that is to leave its node.
+type Progress struct {
+	// MoveFailures counts its consecutive failed moves. Stuck is the reason, once every target has declined the guest
+	// or several moves have failed.
+	MoveFailures int
+	Stuck        string
+	// Down says where and why the guest does not run although it should. Final means that HA does nothing about that.
+	Down  string
+	Final bool
+}
+
+// Progress judges a guest by its status. Down assumes that it has no process on the node that it leaves.
+func (p Picture) Progress(id model.VMID, from string) Progress {
+	g, st := p.guest(id), p.d.view.Statuses[id]
+	if g.VMID == 0 || p.d.view.Resources[id] != pveconf.HAStarted {
+		return Progress{}
+	}
+	out := Progress{MoveFailures: st.MoveFailures}
+	switch {
+	case st.moving():
+	case len(st.Refused) > 0 && p.d.nextTarget(g, st.Refused) == "":
+		out.Stuck = st.Refused.String()
+	case len(st.Refused) == 0 && st.MoveFailures >= maxReplicaMoveFailures:
+		out.Stuck = st.Reason
+	}
+	switch {
+	case p.Disarmed(id) && st.State != StatusError: // the status tells nothing
+	case st.Node != g.Node:
+		out.Down = "it has not started on " + g.Node
+	case st.State != StatusStarted:
+		out.Down = fmt.Sprintf("its HA state on %s is %s", g.Node, st.State)
+		if st.Reason != "" {
+			out.Down += ": " + st.Reason
+		}
+		out.Final = st.State == StatusError
+	case g.Node == from:
+		out.Down = "it has stopped on " + from
+	case !p.d.nodes[g.Node].online(p.d.p):
+		out.Down = g.Node + " is not online"
+	}
+	return out
 }
 
 // Departing lists the guests that HA is moving away from a node. A relocated guest has no process meanwhile.

@@ -7,9 +7,9 @@ import (
 
 // ledger remembers which actions are under way, so that none is given out twice.
 type ledger struct {
-	flying  map[string]Action        // given out, not answered
-	settled map[string]settled       // carried out, and no view shows it yet
-	retryAt map[string]time.Duration // failed; not before
+	flying  map[string]Action  // given out, not answered
+	settled map[string]settled // carried out, and no view shows it yet
+	failing map[string]streak  // not given out again before it is due
 }
 
 // settled is a transaction that was committed.
@@ -19,21 +19,36 @@ type settled struct {
 }
 
 func newLedger() ledger {
-	return ledger{make(map[string]Action), make(map[string]settled), make(map[string]time.Duration)}
+	return ledger{make(map[string]Action), make(map[string]settled), make(map[string]streak)}
 }
 
 func (l ledger) done(ev ActionDone) {
 	key := ev.Action.Key()
 	delete(l.flying, key)
-	delete(l.retryAt, key)
+	delete(l.failing, key)
 	if ev.Revision > 0 {
 		l.settled[key] = settled{ev.Action, ev.Revision}
 	}
 }
 
-func (l ledger) failed(a Action, retryAt time.Duration) {
-	delete(l.flying, a.Key())
-	l.retryAt[a.Key()] = retryAt
+// failed notes a failure, and returns when the action may be repeated.
+func (l ledger) failed(now time.Duration, ev ActionFailed, p Params) time.Duration {
+	key := ev.Action.Key()
+	delete(l.flying, key)
+	s := l.failing[key].after(now, ev, p)
+	switch ev.Action.(type) {
+	case Shoot:
+		s.due = max(s.due, now+4*p.Retry) // a BMC is slow
+	case AskFence:
+		s.due = now + p.Retry // testimony.refuse backs off, and starts over after a power-off
+	}
+	l.failing[key] = s
+	return s.due
+}
+
+// expire forgets the failures of actions that are no longer needed, so that they delay no later one.
+func (l ledger) expire(now time.Duration, p Params) {
+	maps.DeleteFunc(l.failing, func(key string, s streak) bool { return l.flying[key] == nil && s.over(now, p) })
 }
 
 // caughtUp forgets what a view of this revision shows.
@@ -63,8 +78,8 @@ func (o *outbox) add(a Action) {
 	if o.pending(key) != nil {
 		return
 	}
-	if at, ok := o.retryAt[key]; ok && o.now < at {
-		o.wake(at)
+	if due := o.failing[key].due; o.now < due {
+		o.wake(due)
 		return
 	}
 	o.flying[key] = a

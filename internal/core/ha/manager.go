@@ -82,8 +82,7 @@ func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 		}
 		return s, s.wakeAgain(next)
 	case ActionFailed:
-		retry := now + s.retry(ev.Action)
-		s.ledger.failed(ev.Action, retry)
+		retry := s.ledger.failed(now, ev, s.p)
 		s.fenceFailed(now, ev)
 		return s, s.wakeAgain(retry)
 	}
@@ -95,14 +94,6 @@ func (s State) Step(now time.Duration, ev Event) (State, []Action) {
 		}
 	}
 	return s, actions
-}
-
-// retry is the wait after a failed action.
-func (s *State) retry(a Action) time.Duration {
-	if _, ok := a.(Shoot); ok {
-		return 4 * s.p.Retry // a BMC is slow
-	}
-	return s.p.Retry
 }
 
 // lookNow asks for a view at once. Nothing is decided on the one before: it tells how silent the nodes were when it was made, and an agent
@@ -131,6 +122,7 @@ func (s *State) decide(now time.Duration) []Action {
 	if !s.view.Quorate || !s.view.LeaseValid {
 		return []Action{Wake{now + s.p.Unable}}
 	}
+	s.ledger.expire(now, s.p)
 	d := decision{State: s, now: now, out: outbox{ledger: s.ledger, now: now}}
 	d.survey()
 	if !d.selfUsable() {

@@ -213,7 +213,7 @@ func TestManagerGivesOutOneMoveAtATimeForAGuest(t *testing.T) {
 	d.guest(101, "n1", pveconf.HAStarted) // n2 would be the better place now
 	d.view()
 	d.says(ha.Tick{})
-	d.failed("move vm:100", ha.FailOther, "no quorum", "wake 250ms")
+	d.failed("move vm:100", ha.FailUnready, "no quorum", "wake 250ms")
 	d.now = 250 * time.Millisecond
 	d.says(ha.Tick{}, "move vm:100 n3→n2 [live 1001 conf 100 prot 200 node 2]")
 }

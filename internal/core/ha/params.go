@@ -13,8 +13,12 @@ type Params struct {
 	Suspect time.Duration
 	// Poll is how often a view is asked for while a node is silent and may not be taken yet, so it delays a failover.
 	Poll time.Duration
-	// Retry is the wait after an action that failed.
-	Retry time.Duration
+	// Retry is the wait after an action that failed. It grows to RetryMax while the action keeps failing.
+	Retry, RetryMax time.Duration
+	// ShowAfter is how long an action meets conflicts, or finds no quorum, before the guest's status shows the error.
+	ShowAfter time.Duration
+	// MoveTimeout: a planned move whose step has failed for so long, for whatever reason, is given up.
+	MoveTimeout time.Duration
 	// Unable is how often a view is asked for while there is no quorum or no valid lease: nothing in the store tells of their return, so
 	// whoever misses it must not stand still for ever.
 	Unable time.Duration
@@ -76,6 +80,10 @@ func DefaultParams() Params {
 		BackoffFirst: time.Second,
 		BackoffMax:   30 * time.Second,
 		Stable:       time.Minute,
+
+		RetryMax:    5 * time.Second,
+		ShowAfter:   2 * time.Second,  // an election
+		MoveTimeout: 10 * time.Second, // the guest may be down meanwhile
 
 		Ask:            2 * time.Second, // asking harms nobody
 		AskEvery:       250 * time.Millisecond,

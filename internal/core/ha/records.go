@@ -26,6 +26,8 @@ type Status struct {
 	Tried []string `json:"tried,omitempty"`
 	// MoveFailures counts the moves that failed in a row.
 	MoveFailures int `json:"move_failures,omitempty"`
+	// Refused are the targets that have declined the guest's planned move, in this round of attempts.
+	Refused Refusals `json:"refused,omitempty"`
 	// Away is the node in maintenance that the guest left, and to which it returns.
 	Away string `json:"away,omitempty"`
 	// Hold says why the manager does not let it start, "" if it may.
@@ -79,7 +81,7 @@ type StatusRecord struct {
 func (s Status) Says(o Status) bool {
 	return s.State == o.State && s.Node == o.Node && s.Reason == o.Reason && s.Target == o.Target &&
 		s.Failures == o.Failures && slices.Equal(s.Tried, o.Tried) && s.MoveFailures == o.MoveFailures &&
-		s.Away == o.Away && s.Hold == o.Hold && s.Ready == o.Ready
+		s.Away == o.Away && s.Hold == o.Hold && s.Ready == o.Ready && slices.Equal(s.Refused, o.Refused)
 }
 
 // after is s as it is written over old: with the time, and the log continued.

@@ -65,7 +65,7 @@ func (d *decision) plan() plan {
 		return cmp.Or(started, d.byOrder(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB), cmp.Compare(a.VMID, b.VMID))
 	})
 	for _, g := range guests {
-		to, verdicts := d.placing().choose(g, place.Request{Prefer: place.Best})
+		to, verdicts := d.recoveryTarget(g)
 		n, pl := d.nodes[g.Node], placed{guest: g, to: to, reason: place.Explain(verdicts), verdicts: verdicts}
 		switch {
 		case to == "" && n.take:
@@ -265,10 +265,13 @@ func (d *decision) cut(n *node, guests []placed, holds string) {
 		Node: n.Name, LiveRevision: n.LiveRevision, NewLive: live, Reason: why,
 		Method: n.method, Silence: min(cmp.Or(n.heard, n.silence), n.silence), Left: n.Live.Left,
 	})
+	reason := n.Name + " is being fenced; the guest is recovered afterwards"
+	if s, failing := d.trouble(Cut{Node: n.Name}); failing {
+		reason = "fencing " + n.Name + " failed: " + s.reason + "; retrying"
+	}
 	for _, g := range guests {
 		st := d.view.Statuses[g.guest.VMID].Status
-		st.State, st.Node, st.Target, st.Reason = StatusFence, n.Name, "", n.Name+
-			" is being fenced; the guest is recovered afterwards"
+		st.State, st.Node, st.Target, st.Reason = StatusFence, n.Name, "", reason
 		d.set(g.guest, st, 0)
 	}
 }
@@ -297,7 +300,13 @@ func (g Guest) locked() bool { return g.Lock != "" && g.Lock != pveconf.LockBack
 func (d *decision) move(g placed) {
 	id := g.guest.VMID
 	if _, ok := d.view.Intents[id]; ok {
+		if s, failing := d.trouble(ClearIntent{VMID: id}); failing {
+			d.recovery(placed{guest: g.guest, reason: "aborting the guest's migration failed: " + s.reason + "; retrying"})
+		}
 		return
+	}
+	if s, _ := d.trouble(Move{VMID: id}); len(s.targets) > 0 {
+		d.recovery(placed{guest: g.guest, reason: s.targets.String() + "; retrying"})
 	}
 	from, to := d.nodes[g.guest.Node], d.nodes[g.to]
 	a := Move{

@@ -14,7 +14,7 @@ func (w *Worker) report(o *outbox, g Guest, state pveconf.HAState) {
 	}
 	if w.wantsAway(g.VMID) && (state == pveconf.HAStarted || !runs) {
 		if why := w.moveBroken(t, old); why != "" {
-			w.write(o, g, w.unmoved(old, why, runs, state))
+			w.write(o, g, w.unmoved(t, old, why, runs, state))
 		}
 		return
 	}
@@ -44,9 +44,13 @@ func (w *Worker) moveBroken(t tries, old StatusRecord) string {
 }
 
 // unmoved is the record of a guest that stays where it is.
-func (w *Worker) unmoved(old StatusRecord, why string, runs bool, state pveconf.HAState) Status {
+func (w *Worker) unmoved(t tries, old StatusRecord, why string, runs bool, state pveconf.HAState) Status {
 	st := old.Status
-	st.Target, st.Reason = "", why
+	st.Target, st.Reason, st.Refused = "", why, nil
+	if t.refused && t.moveOf == old.Revision {
+		st.Refused = old.Refused.with(old.Target, why)
+		st.Reason = "the guest stays on " + w.self + ": " + st.Refused.String()
+	}
 	st.MoveFailures++
 	st.State = tries{}.status(state == pveconf.HAStarted, runs)
 	return st
@@ -58,7 +62,7 @@ func (w *Worker) state(o *outbox, g Guest, old StatusRecord, state pveconf.HASta
 	wanted := state == pveconf.HAStarted
 	st := old.Status
 	if st.Node != w.self {
-		st.Failures, st.MoveFailures, st.Hold = 0, 0, "" // it has come here
+		st.Failures, st.MoveFailures, st.Hold, st.Refused = 0, 0, "", nil // it has come here
 	}
 	if old.moving() || st.Away == w.self {
 		st.Away = other(st.Away, w.self)
@@ -68,7 +72,7 @@ func (w *Worker) state(o *outbox, g Guest, old StatusRecord, state pveconf.HASta
 	st.State = w.judge(o, t, st, wanted, runs)
 	switch {
 	case !wanted:
-		st.Failures, st.Tried, st.MoveFailures, st.Hold = 0, nil, 0, ""
+		st.Failures, st.Tried, st.MoveFailures, st.Hold, st.Refused = 0, nil, 0, "", nil
 	case runs:
 		st.Failures, st.Tried, st.Hold = 0, nil, ""
 	}

@@ -178,7 +178,7 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 	}
 	next := st.Status
 	next.State, next.Target, next.Reason = StatusStarting, "", "the guest stays on "+g.Node+": "+why
-	next.MoveFailures++
+	next.MoveFailures, next.Refused = next.MoveFailures+1, nil
 	if k := len(next.Tried) - 1; k >= 0 && next.Tried[k] == g.Node { // it left because it did not start here, and no other was tried
 		next.Tried = slices.Clone(next.Tried[:k])
 	}
@@ -207,7 +207,7 @@ func (d *decision) command(g *Guest, st StatusRecord) bool {
 	if next.Away == c.Target {
 		next.Away = ""
 	}
-	next.MoveFailures, next.Failures, next.Tried, next.IfStopped = 0, 0, nil, false
+	next.MoveFailures, next.Failures, next.Tried, next.Refused, next.IfStopped = 0, 0, nil, nil, false
 	d.set(*g, next, c.Revision)
 	d.placing().planner.Move(g.SID(), c.Target)
 	d.along(g, with, c.Target)
@@ -242,6 +242,9 @@ func (d *decision) refusal(g *Guest, c CommandRecord) (string, []string) {
 	}
 	if why := cmp.Or(to.doubts(g), d.doubtsPartner(to, g)); why != "" {
 		return why + "; retry shortly, or check the storage on " + c.Target, nil
+	}
+	if why := d.undone(g, c.Target, with); why != "" {
+		return why, nil
 	}
 	return "", with
 }
@@ -533,7 +536,15 @@ func (d *decision) take(m place.Move) {
 	if g == nil || d.undecided(*g) || !d.isHA(g.VMID) || !g.movesTo(m.To) || g.locked() {
 		return
 	}
-	st, from, to := d.view.Statuses[g.VMID], d.nodes[g.Node], d.nodes[m.To]
+	st, from := d.view.Statuses[g.VMID], d.nodes[g.Node]
+	if len(st.Refused) > 0 { // the other targets are asked at once, and all of them again after the backoff
+		if next := d.nextTarget(*g, st.Refused); next == "" {
+			st.Refused = nil
+		} else if next != m.To {
+			m.To, m.Reason = next, st.Refused.String()
+		}
+	}
+	to := d.nodes[m.To]
 	_, busy := d.view.Intents[g.VMID]
 	switch {
 	case busy || from == nil || to == nil || g.Node != m.From || !from.online(d.p) || !to.online(d.p):
@@ -541,7 +552,7 @@ func (d *decision) take(m place.Move) {
 	case len(from.lostOf(g)) > 0 || len(to.lostOf(g)) > 0 || to.doubts(g) != "": // see flee
 	case d.doubtsPartner(to, g) != "": // the guest would arrive without its partners
 	case to.shun != "" || to.quarantined && from.leaving == "" && d.content(m):
-	case d.gaveUp(g, st) || exhausted(g, st) || d.patience(g, st):
+	case d.gaveUp(g, st) || exhausted(g, st) || len(st.Refused) == 0 && d.patience(g, st):
 	case from.leaving == "" && (g.Lock != "" || d.entangled(m.SID)):
 	case len(m.With) == 0 && (d.full(m.From) || d.full(m.To)): // those that must be together move together
 	default:

@@ -115,7 +115,13 @@ func (d *decision) flee(n *node, g *Guest, st StatusRecord) {
 		d.stranded(n, g, st)
 		return
 	}
-	if g.locked() || d.patience(g, st) || d.full(n.Name) {
+	how := place.Request{Prefer: place.Best}
+	if len(st.Refused) > 0 { // as in take
+		if next, _ := d.placing().except(st.Refused).find(*g, how); next == "" || next == g.Node {
+			st.Refused = nil
+		}
+	}
+	if g.locked() || len(st.Refused) == 0 && d.patience(g, st) || d.full(n.Name) {
 		return
 	}
 	var known time.Duration
@@ -129,8 +135,7 @@ func (d *decision) flee(n *node, g *Guest, st StatusRecord) {
 		d.out.wake(known)
 		return
 	}
-	how := place.Request{Prefer: place.Best}
-	to, verdicts := d.placing().find(*g, how)
+	to, verdicts := d.placing().except(st.Refused).find(*g, how)
 	if to == "" || to == g.Node {
 		d.stays(n, g, st, verdicts)
 		return

@@ -31,9 +31,12 @@ type tries struct {
 	owed      int             // failed starts that the record does not have yet
 	paid      int             // how many of them the record that is being written has
 	stops     int             // stops that failed in a row
+	streak    streak          // the latest failures of one action
+	postponed bool            // note is about a failure that does not count
 	// moveFailed says why the move that the record of revision moveOf wants has failed, "" if it has not.
 	moveFailed string
 	moveOf     int64
+	refused    bool          // the target declined it
 	asked      bool          // it waits for the manager's word to start,
 	askedAt    time.Duration // since then
 	waits      bool          // it waits for others to run,
@@ -71,22 +74,34 @@ func (t *tries) fail(now time.Duration, p Params) {
 	t.failures++
 }
 
-// count notes a failure that the record must know, and reports whether what is done to the guest next must wait for it. A move
-// that failed must not keep the guest from running where it is: the manager sees to the wait.
-func (t *tries) count(a Action) bool {
-	switch a := a.(type) {
+// count notes a failure that the record must know.
+func (t *tries) count(a Action) {
+	switch a.(type) {
 	case Start:
 		t.owed++
 	case Stop:
 		t.stops++
-	case Migrate:
-		t.moveFailed, t.moveOf = t.note, a.StatusRevision
-		return false
-	case Handover:
-		t.moveFailed, t.moveOf = t.note, a.StatusRevision
-		return false
 	}
-	return true
+}
+
+// postpone notes a failure that does not count.
+func (t *tries) postpone(note string, until time.Duration) {
+	t.note, t.err, t.postponed, t.notBefore = note, false, true, until
+}
+
+// givesUp reports whether a failure ends the planned move that the action is a step of, and which status asked for
+// the move. A shutdown that fails is repeated.
+func (t *tries) givesUp(ev ActionFailed, p Params) (statusRevision int64, ends bool) {
+	ends = ev.Kind == FailRefused || t.streak.lasted() >= p.MoveTimeout
+	switch a := ev.Action.(type) {
+	case Migrate:
+		return a.StatusRevision, ends || ev.Kind == FailOther || ev.Kind == FailAway
+	case Handover:
+		return a.StatusRevision, ends || ev.Kind == FailOther || ev.Kind == FailAway
+	case Stop:
+		return a.StatusRevision, ends && a.Target != "" && ev.Kind != FailOther
+	}
+	return 0, false
 }
 
 // ended notes that the guest's QEMU is gone. One that ran stably starts with a clean sheet.
@@ -142,7 +157,9 @@ func verb(a Action) string {
 		return "handover"
 	case Reset:
 		return "reset"
-	default:
+	case Discard:
 		return "cleanup of the leftover process"
+	default:
+		return a.Key()
 	}
 }

@@ -293,6 +293,7 @@ const (
 	FailAway                  // Start only: a storage of the guest does not answer here, is not mounted, or its connection is broken
 	FailConfigLocked          // Start only: the guest's configuration has a lock, and nobody is seen who works on the guest
 	FailUnready               // the node cannot at the moment, whatever the guest: no quorum, a lease too short, the guard does not answer
+	FailRefused               // Stop and Migrate only: the target declined the guest, which was not disturbed
 )
 
 // ProcessGone says that a QEMU of this machine ended, whatever the cause. It

@@ -107,7 +107,7 @@ func (w *Worker) done(now time.Duration, a Action) {
 		return
 	}
 	w.change(id, func(t *tries) {
-		t.stale, t.note, t.err, t.vain = true, "", false, false
+		t.stale, t.note, t.err, t.vain, t.postponed, t.streak = true, "", false, false, false, streak{}
 		switch a.(type) {
 		case Start:
 			t.running, t.since, t.locked, t.owed, t.paid, t.aways = true, now, false, 0, 0, 0
@@ -122,40 +122,57 @@ func (w *Worker) done(now time.Duration, a Action) {
 func (w *Worker) failed(now time.Duration, ev ActionFailed) {
 	id, ok := subject(ev.Action)
 	if !ok {
-		w.ledger.failed(ev.Action, now+w.p.Retry)
+		w.ledger.failed(now, ev, w.p)
 		return
 	}
-	w.ledger.failed(ev.Action, 0)
+	delete(w.ledger.flying, ev.Action.Key()) // the guest's own wait applies to whatever is done to it next
 	w.change(id, func(t *tries) {
-		t.away = false
-		aways := t.aways
-		if ev.Kind != FailAway {
-			t.aways = 0
-		}
-		switch {
-		case ev.Kind == FailConflict:
-			t.notBefore = now + t.linger(now, w.p.Retry)
-		case ev.Kind == FailUnready: // nothing is wrong with the guest: not counted
-			t.notBefore = now + t.linger(now, w.p.LockRetry)
-			t.note, t.err = verb(ev.Action)+" postponed: "+ev.Reason, false
-		case ev.Kind == FailLocked && t.patient(now, w.p):
-			t.notBefore = now + w.lockWait(now, ev.Action, t)
-			t.note, t.err = "the disk image is still locked by another process; retrying", false
-		case ev.Kind == FailConfigLocked && t.patient(now, w.p):
-			t.notBefore = now + t.linger(now, w.p.LockRetry)
-			t.note, t.err = verb(ev.Action)+" postponed: "+ev.Reason, false
-		case w.withoutDisks(now, ev, aways, t): // as above; who waits for a storage waits longer
-			t.note, t.err = verb(ev.Action)+" postponed: "+ev.Reason, false
-			t.notBefore, t.aways, t.away = now+w.awayWait(aways), aways+1, true
-		default:
-			t.vain = false
-			t.note, t.err = verb(ev.Action)+" failed: "+ev.Reason, true
-			if t.count(ev.Action) {
-				t.fail(now, w.p)
+		t.streak = t.streak.after(now, ev, w.p)
+		if revision, ends := t.givesUp(ev, w.p); ends {
+			// The guest may run here at once. The manager backs off before the next move.
+			t.note, t.err, t.postponed = verb(ev.Action)+" failed: "+ev.Reason, true, false
+			t.moveFailed, t.moveOf, t.notBefore, t.streak = t.note, revision, now, streak{}
+			if t.refused = ev.Kind == FailRefused; t.refused {
+				t.moveFailed, t.note, t.err = ev.Reason, "", false // the record keeps the reasons of all targets
 			}
+			t.vain, t.locked, t.away, t.aways = false, false, false, 0
+			return
 		}
-		t.locked = t.locked && (ev.Kind == FailLocked || ev.Kind == FailConfigLocked)
+		w.retry(now, ev, t)
+		t.streak.due = t.notBefore
 	})
+}
+
+// retry decides whether a failure counts against the guest, and when the next attempt is made.
+func (w *Worker) retry(now time.Duration, ev ActionFailed, t *tries) {
+	_, start := ev.Action.(Start)
+	postponed, aways := verb(ev.Action)+" postponed: "+ev.Reason, t.aways
+	if t.away = false; ev.Kind != FailAway {
+		t.aways = 0
+	}
+	switch {
+	case ev.Kind == FailConflict && (!start || t.streak.lasted() < w.p.LockPatience):
+		if t.notBefore = t.streak.due; start {
+			t.notBefore = now + t.linger(now, w.p.Retry)
+		}
+		if t.streak.serious(w.p) {
+			t.postpone(postponed, t.notBefore)
+		}
+	case ev.Kind == FailUnready && !start:
+		t.postpone(postponed, t.streak.due)
+	case ev.Kind == FailLocked && t.patient(now, w.p):
+		t.postpone("the disk image is still locked by another process; retrying", now+w.lockWait(now, ev.Action, t))
+	case ev.Kind == FailUnready, ev.Kind == FailConfigLocked && t.patient(now, w.p):
+		t.postpone(postponed, now+t.linger(now, w.p.LockRetry))
+	case w.withoutDisks(now, ev, aways, t): // who waits for a storage waits longer
+		t.postpone(postponed, now+w.awayWait(aways))
+		t.aways, t.away = aways+1, true
+	default:
+		t.note, t.err, t.vain, t.postponed = verb(ev.Action)+" failed: "+ev.Reason, true, false, false
+		t.count(ev.Action)
+		t.fail(now, w.p)
+	}
+	t.locked = t.locked && (ev.Kind == FailLocked || ev.Kind == FailConfigLocked)
 }
 
 // lockWait is the wait after a start that found the image locked. Where a node was fenced, its guard may let go of the image at any moment, and no
@@ -261,7 +278,11 @@ func (w Worker) MayLeave(now time.Duration) (bool, string) {
 			return false, "an operation is in progress on " + g.SID()
 		}
 		if w.mustLeave(g) {
-			return false, fmt.Sprintf("%s has not left the node yet", g.SID())
+			why := g.SID() + " has not left the node yet"
+			if st := w.view.Statuses[g.VMID]; st.MoveFailures > 0 && !st.moving() {
+				why += ": " + st.Reason
+			}
+			return false, why
 		}
 		if _, runs := w.view.Processes[g.VMID]; runs && w.view.Statuses[g.VMID].State != StatusError {
 			if w.view.OthersRun {

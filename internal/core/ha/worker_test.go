@@ -236,7 +236,7 @@ func TestWorkerTriesRarerWhatLastsAndDoesNotCount(t *testing.T) {
 	}{
 		"locked image":         {ha.FailLocked, true},
 		"locked configuration": {ha.FailConfigLocked, true},
-		"busy":                 {ha.FailConflict, false},
+		"busy":                 {ha.FailConflict, true},
 		"the node's fault":     {ha.FailUnready, false},
 	} {
 		t.Run(name, func(t *testing.T) {

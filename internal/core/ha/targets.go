@@ -1,0 +1,82 @@
+package ha
+
+import (
+	"fmt"
+	"maps"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/place"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// This file chooses another target when one has failed, and recognizes a target that a rule would undo.
+
+// except returns the same placement without the nodes that have refused a guest.
+func (p *placing) except(refused Refusals) *placing {
+	if len(refused) == 0 {
+		return p
+	}
+	q := *p
+	q.shun, q.avoid = maps.Clone(p.shun), maps.Clone(p.avoid)
+	for _, r := range refused {
+		q.shun[r.Node], q.avoid[r.Node] = r.Reason, r.Reason
+	}
+	return &q
+}
+
+// recoveryTarget places a lost guest. Once its recovery has failed to every eligible node, they take turns.
+func (d *decision) recoveryTarget(g Guest) (string, []place.Verdict) {
+	for failed := d.ledger.failing[Move{VMID: g.VMID}.Key()].targets; ; failed = failed[1:] {
+		to, verdicts := d.placing().except(failed).choose(g, place.Request{Prefer: place.Best})
+		if to != "" || len(failed) == 0 {
+			return to, verdicts
+		}
+	}
+}
+
+// nextTarget is where placement sends a running guest, leaving out the nodes that have refused it; "" for nowhere.
+func (d *decision) nextTarget(g Guest, refused Refusals) string {
+	p := d.placing().except(refused)
+	r := p.request(g, place.Request{Prefer: place.Stay, Exclude: p.shun})
+	if needs := d.moveNeeds(&g); needs != nil {
+		r.Storages = needs
+	}
+	if to, _ := p.planner.Choose(r); to != g.Node {
+		return to
+	}
+	return ""
+}
+
+// undone says which node affinity rule would move a guest, or a partner that goes along, away from target at once.
+func (d *decision) undone(g *Guest, target string, with []string) string {
+	for _, sid := range append([]string{g.SID()}, with...) {
+		o, of := d.placing().guests[sid], d.view.Rules.Of(sid)
+		if o == nil || of == nil || of.Affinity == nil || d.view.Resources[o.VMID] != pveconf.HAStarted {
+			continue
+		}
+		there, allowed := of.Affinity.Priority[target]
+		moved := *o
+		moved.Node = target
+		back := d.nextTarget(moved, d.view.Statuses[o.VMID].Refused)
+		switch better, named := of.Affinity.Priority[back]; {
+		case !named || allowed && better <= there:
+		case !allowed && of.Affinity.Strict:
+			return fmt.Sprintf("HA rule '%s' does not allow %s on %s; add the node to the rule first",
+				of.Affinity.Rule, sid, target)
+		default:
+			return fmt.Sprintf("HA rule '%s' prefers %s, so HA would move %s there at once; "+
+				"run `sauh ha set %[3]s --failback=false` first, or change the rule", of.Affinity.Rule, back, sid)
+		}
+	}
+	return ""
+}
+
+// Undone says why HA would at once undo a user's migration of a guest to target; "" if it would not.
+func (p Picture) Undone(id model.VMID, target string) string {
+	g := p.guest(id)
+	if g.VMID == 0 || !p.d.isHA(id) || p.Disarmed(id) || p.d.nodes[target] == nil {
+		return ""
+	}
+	_, with := p.d.placing().planner.Check(g.SID(), target)
+	return p.d.undone(&g, target, with)
+}
