@@ -188,11 +188,27 @@ func (a *agent) unguard(id model.VMID, done func()) {
 	}
 	a.ask(guardDeadline, func(g *guardDaemon, reply func(error)) {
 		reply(g.unprotect(id.String()))
-	}, func(error) {
+	}, func(err error) {
 		if cg := a.node.group(id.String()); cg != nil && cg.q == nil && cg.mark == nil {
 			a.node.removeGroup(cg)
 		}
+		if err != nil {
+			a.releaseLater(id)
+		}
 		done()
+	})
+}
+
+// releaseLater repeats the release of an exited guest's group, which the guard refuses without a lease.
+func (a *agent) releaseLater(id model.VMID) {
+	a.s.after(a.s.haParams.Unable, &a.node.agentProc, func() {
+		switch cg := a.node.group(id.String()); {
+		case cg == nil || cg.mark == nil || cg.q != nil:
+		case !a.valid() || a.proc(id) != nil || !a.lock(id, "HA: unprotect"):
+			a.releaseLater(id)
+		default:
+			a.unguard(id, func() { a.unlock(id) })
+		}
 	})
 }
 
@@ -267,7 +283,7 @@ func (a *agent) writeLive(live model.Live, rev int64, done func(lease.Event)) {
 		key := model.LivePrefix + a.node.name
 		conds := []cond{{key, rev}}
 		if a.s.mut == mutRenewUncompared {
-			conds = nil
+			conds[0].mod = anyRevision
 		}
 		a.renewing = sent
 		a.txn(conds, []op{{key, live}}, func(rep reply) {
@@ -420,6 +436,11 @@ func (a *agent) get(key string, done func(reply)) {
 
 // txn makes a transaction.
 func (a *agent) txn(conds []cond, ops []op, done func(reply)) {
+	if err := validate(conds, ops); err != nil {
+		a.s.check.broken(ruleCompared, "the store refused a transaction of %s: %v", a.node.name, err)
+		a.s.after(0, &a.node.agentProc, func() { done(reply{err: err}) })
+		return
+	}
 	a.s.store.submit(&request{a: a, conds: conds, ops: ops, done: done})
 }
 

@@ -32,6 +32,8 @@ const (
 	ruleQuiet     Rule = "quiet"          // and nothing changes any more
 	ruleGuardless Rule = "guardless"      // a node renews only while its guard answers
 	ruleClean     Rule = "clean"          // a fenced node registers only after its old guests are dead
+	ruleCompared  Rule = "compared"       // a transaction compares each key that it writes
+	ruleBackoff   Rule = "backoff"        // an action that keeps failing is repeated rarely
 	ruleReset     Rule = "needless-reset" // no machine is reset without a fault
 )
 

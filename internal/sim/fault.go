@@ -61,6 +61,7 @@ const (
 	faultOrderly       Kind = "orderly-end"
 	faultMaintenance   Kind = "maintenance"
 	faultDisarm        Kind = "disarm"
+	faultActionFails   Kind = "action-keeps-failing"
 )
 
 // Fault is one thing that goes wrong, or that a person does.
@@ -186,6 +187,7 @@ func makePlan(s *sim, r *rng) Plan {
 		p.Faults = append(p.Faults, f)
 	}
 	slices.SortStableFunc(p.Faults, func(a, b Fault) int { return int(a.At - b.At) })
+	p.Faults = append(p.Faults, drawSabotage(s, p)...)
 	return p
 }
 
@@ -268,6 +270,8 @@ func (s *sim) strike(f *Fault, n *node, r *rng) (undo func()) {
 		s.endNode(f, n, r)
 	case faultMaintenance:
 		return s.maintain(f, n)
+	case faultActionFails:
+		return s.sabotage(f, r)
 	case faultDisarm:
 		return s.disarm(f, n, r)
 	case faultStorageCut, faultSlowKill, faultCutSlowFreeze:

@@ -31,7 +31,11 @@ type machines struct {
 }
 
 func (m *machines) start(a *agent) {
-	m.manager, m.worker = ha.New(a.node.name, a.s.haParams), ha.NewWorker(a.node.name, a.s.haParams)
+	p := a.s.haParams
+	if a.s.mut == mutNoBackoff {
+		p.RetryMax = p.Retry
+	}
+	m.manager, m.worker = ha.New(a.node.name, p), ha.NewWorker(a.node.name, p)
 	m.running = true
 	m.changed(a)
 }
@@ -119,6 +123,8 @@ func outcome(act ha.Action, rev int64, err error) ha.Event {
 	}
 	kind := ha.FailOther
 	switch {
+	case errors.Is(err, errDeclined):
+		kind = ha.FailRefused
 	case errors.Is(err, errLocked):
 		kind = ha.FailLocked
 	case errors.Is(err, model.ErrConflict), errors.Is(err, model.ErrBusy):
@@ -131,13 +137,15 @@ func outcome(act ha.Action, rev int64, err error) ha.Event {
 
 // doManager carries out the manager's decisions: each is one transaction, or a word with a BMC.
 func (a *agent) doManager(act ha.Action, done func(int64, error)) {
+	if a.sabotaged("manager", act, done) {
+		return
+	}
 	switch act := act.(type) {
 	case ha.TakeManager:
 		a.transact(act.Compares(), done, op{model.ManagerKey, act.Manager})
 	case ha.Cut:
 		if a.s.mut == mutCutUncompared {
-			a.transact(nil, done, op{model.LivePrefix + act.Node, act.NewLive})
-			return
+			act.LiveRevision = anyRevision
 		}
 		if a.s.mut == mutCutSameEpoch {
 			act.NewLive.Epoch--
@@ -167,7 +175,7 @@ func (a *agent) transact(compares []ha.Compare, done func(int64, error), ops ...
 	conds := make([]cond, 0, len(compares))
 	for _, c := range compares {
 		if a.s.leftOut(c.Key) {
-			continue
+			c.Revision = anyRevision
 		}
 		conds = append(conds, cond{c.Key, c.Revision})
 	}
@@ -205,6 +213,9 @@ func (a *agent) moveFile(act ha.Move, done func(int64, error)) {
 		ops := []op{{from, nil}, {a.s.fileKey(act.To, act.VMID), conf}}
 		if a.s.mut == mutMoveKeepsFile {
 			ops = ops[1:]
+		}
+		if a.s.mut == mutMoveWritesMore {
+			ops = append(ops, op{model.LeftPrefix + act.VMID.String() + "/" + act.From, "unused0"})
 		}
 		ops = append(ops, op{model.ProtectedPrefix + act.VMID.String(), model.Protected{Node: act.To}})
 		a.transact(act.Compares(), done, ops...)
@@ -286,6 +297,9 @@ func withoutWake(actions []ha.Action) []ha.Action {
 
 // doWorker carries out the worker's decisions under the guest's lock.
 func (a *agent) doWorker(act ha.Action, done func(int64, error)) {
+	if a.sabotaged("worker", act, done) {
+		return
+	}
 	switch act := act.(type) {
 	case ha.SetStatus:
 		a.setStatus(act, done)
@@ -386,6 +400,10 @@ func (a *agent) doStop(act ha.Stop, done func(int64, error)) {
 		done(0, nil)
 		return
 	}
+	if to := a.s.nodeNamed(act.Target); to != nil && !a.couldStart(q.g, to) {
+		done(0, errDeclined)
+		return
+	}
 	patience := shutdownPatience
 	if act.Timeout > 0 {
 		patience = act.Timeout
@@ -394,6 +412,11 @@ func (a *agent) doStop(act ha.Stop, done func(int64, error)) {
 		patience = 0
 	}
 	a.stopGuest(q, patience, func(err error) { done(0, err) })
+}
+
+// couldStart is the answer of a relocation's target.
+func (a *agent) couldStart(g *guest, to *node) bool {
+	return a.node.old || to.agentProc.runs() && a.s.linked(a.node, to) && g.storage.reachable(to)
 }
 
 func (a *agent) doDiscard(act ha.Discard, done func(int64, error)) {

@@ -539,7 +539,9 @@ func (c *committer) try(local bool, done func(error)) {
 		intent, protect := model.IntentPrefix+c.id.String(), model.ProtectedPrefix+c.id.String()
 		conds := []cond{{intent, c.intentRev}, {c.conf.key, c.conf.mod}, {to, 0}, {protect, c.protect.mod}, {model.LivePrefix + a.node.name, mod}}
 		if a.s.mut == mutCommitWithoutIntent {
-			conds = conds[1:2]
+			for _, i := range []int{0, 2, 3, 4} {
+				conds[i].mod = anyRevision
+			}
 		}
 		ops := []op{{c.conf.key, nil}, {to, c.conf.val}, {intent, nil}}
 		if c.protect.mod != 0 {

@@ -47,6 +47,8 @@ const (
 	mutUnackLate
 	mutMoveKeepsFile
 	mutMoveLiveUncompared
+	mutMoveWritesMore
+	mutNoBackoff
 	mutContBeforeCommit
 	mutCommitWithoutIntent
 	mutCommitUnknownIsMine
@@ -209,6 +211,8 @@ func Mutations() []Mutation {
 			"live-uncompared", "neither fencing nor recovery compares the liveness record",
 			443, ruleEpoch, mutMoveLiveUncompared,
 		},
+		{"move-writes-more", "a recovery writes a key that it does not compare", 0, ruleCompared, mutMoveWritesMore},
+		{"backoff-none", "an action that keeps failing is repeated four times a second", 13, ruleBackoff, mutNoBackoff},
 		{
 			"cont-before-commit", "the target resumes the guest before the ownership transaction",
 			5, ruleFile, mutContBeforeCommit,

@@ -28,6 +28,12 @@ func (s *sim) personMoves(g *guest, r *rng) {
 		s.personRelocates(a, g, target)
 		return
 	}
+	if a.view.prot != nil && !n.old && s.ruled() {
+		if why := ha.Look(n.name, s.haParams, a.managerView()).Undone(g.id, target.name); why != "" {
+			s.trace(n, "a user's migration is refused: %s", why)
+			return
+		}
+	}
 	if a.proc(g.id) == nil || a.view.prot == nil || !a.lock(g.id, "migration") {
 		return
 	}

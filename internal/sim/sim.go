@@ -75,6 +75,7 @@ type sim struct {
 	contacts  []contact
 	mode      ha.Mode // that people want; the store says so as soon as somebody can write it
 	dark      *node   // it stays without power to the end; nil for none
+	sabotaged *sabotage
 	processes int
 	tasks     int
 

@@ -68,6 +68,9 @@ func TestEachKindOfFaultIsInjectedAndBreaksNoRule(t *testing.T) {
 	if sum.Cuts == 0 || sum.Resets == 0 || sum.LateWrites == 0 || sum.Moves == 0 {
 		t.Errorf("the faults do nothing: %+v", sum)
 	}
+	if sum.Injected[faultActionFails] == 0 {
+		t.Errorf("%s was never injected in %d lives", faultActionFails, lives)
+	}
 	for _, k := range weighted() {
 		if sum.Injected[k.kind] == 0 {
 			t.Errorf("%s was never injected in %d lives", k.kind, lives)

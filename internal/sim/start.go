@@ -26,6 +26,8 @@ type ownership struct {
 var (
 	errLocked = errors.New("another process has the image open")
 	errFailed = errors.New("QEMU failed to start")
+
+	errDeclined = errors.New("the target could not start the guest")
 )
 
 // readOwnership reads everything that decides whether this node may start a guest, one key after the other.

@@ -1,6 +1,7 @@
 package sim
 
 import (
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -18,6 +19,9 @@ type cond struct {
 	key string
 	mod int64
 }
+
+// anyRevision makes a comparison hold always. Mutations use it.
+const anyRevision = -1
 
 type op struct {
 	key string
@@ -171,6 +175,25 @@ func (st *store) quorate(n *node) bool {
 	return st.leader != nil && st.hears(st.leader, n)
 }
 
+// validate refuses what the real store refuses: a key that is compared twice, written twice, or written without being
+// compared.
+func validate(conds []cond, ops []op) error {
+	for i, c := range conds {
+		if slices.ContainsFunc(conds[:i], func(o cond) bool { return o.key == c.key }) {
+			return model.Invalidf("txn", "key %q is compared twice", c.key)
+		}
+	}
+	for i, w := range ops {
+		if !slices.ContainsFunc(conds, func(c cond) bool { return c.key == w.key }) {
+			return model.Invalidf("txn", "key %q is written without being compared", w.key)
+		}
+		if slices.ContainsFunc(ops[:i], func(o op) bool { return o.key == w.key }) {
+			return model.Invalidf("txn", "key %q is written twice", w.key)
+		}
+	}
+	return nil
+}
+
 // submit carries a request to the leader and its answer back, with retries until the deadline.
 func (st *store) submit(r *request) {
 	s, n := st.s, r.a.node
@@ -256,7 +279,7 @@ func (st *store) arrive(r *request, term int) {
 // apply makes the transaction, or reports false when a compare does not hold.
 func (st *store) apply(r *request) bool {
 	for _, c := range r.conds {
-		if st.data[c.key].mod != c.mod {
+		if c.mod != anyRevision && st.data[c.key].mod != c.mod {
 			return false
 		}
 	}
