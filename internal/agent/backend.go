@@ -171,6 +171,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Nodes:   nodes,
 		Services: haadmin.NewServices(haadmin.ServicesDeps{
 			Resources: m.Resources, Store: m.Store, Roster: m.Roster, ManagerView: seen,
+			CheckRelocation: m.MigrationSource.CheckRelocation,
 		}),
 		Options: haadmin.NewOptions(haadmin.OptionsDeps{
 			Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, CheckMigrationNetwork: m.migrationNetwork().Check,

@@ -54,6 +54,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -314,7 +315,7 @@ func (m *Member) wireMigration(a *Agent) {
 	both := &migration.Shared{
 		Node: m.Name, Dir: paths.QEMURun(), Store: m.Store, Processes: m.Processes, Storages: m.Storages, Host: a.Host,
 		Runtime: m.Runtime, Claims: &move.Claims{}, Leftovers: m.Leftovers,
-		Containers: m.containerDisks(), Start: m.startMigrated, Synchronous: m.Synchronous,
+		Containers: m.containerDisks(), Start: m.startMigrated, Rehearse: m.rehearseArrival, Synchronous: m.Synchronous,
 	}
 	m.MigrationTarget = migration.NewTarget(migration.TargetDeps{
 		Shared: both, Log: m.Log, Addresses: m.addresses, Peers: m.Peers, Files: m.Guests, Mirror: m.Mirror,
@@ -324,7 +325,10 @@ func (m *Member) wireMigration(a *Agent) {
 	m.MigrationSource = migration.NewSource(migration.SourceDeps{
 		Shared: both, Files: m.Guests, Roster: m.Roster, Quorate: m.Store.Quorate, Mirror: m.Mirror,
 		Liveness: m.Liveness, Tasks: m.Tasks, Peers: m.Peers, Allowed: m.Resources.CheckNotFrozen, Queue: m.Queue,
-		Replication: m.Replication, History: m.History, Hooks: m.Hooks,
+		Replication: m.Replication, History: m.History, Hooks: m.Hooks, SaveSnippets: m.Snippets.Save,
+		Undone: func(id model.VMID, target string) string {
+			return ha.Look(m.Name, m.Manager.Params, m.Manager.View()).Undone(id, target)
+		},
 	})
 }
 
@@ -394,6 +398,31 @@ func (m *Member) startMigrated(ctx context.Context, id model.VMID, logf guest.Lo
 	if errors.Is(err, lifecycle.ErrNotWanted) {
 		logf("CT %s stays stopped because its requested HA state is no longer started", id)
 		return nil
+	}
+	return err
+}
+
+// rehearseArrival says why a guest that is stopped on another node for a move would not start here.
+func (m *Member) rehearseArrival(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
+	set, err := m.Storages.Read(ctx)
+	if err != nil {
+		return err
+	}
+	m.Snippets.CatchUp(ctx, conf, set)
+	if err := m.Hooks.CheckSnippets(ctx, id, conf); err != nil {
+		return err
+	}
+	if requested, managed := m.Resources.States()[id]; managed && requested != pveconf.HAIgnored {
+		_, err = m.Starter.RehearseRecovery(ctx, id, conf)
+	} else {
+		err = m.Starter.Rehearse(ctx, id, conf)
+	}
+	if err != nil {
+		return err
+	}
+	admitted, err := m.Memory.Admit(id, conf.MemoryMiB())
+	if err == nil {
+		admitted() // its start asks again
 	}
 	return err
 }

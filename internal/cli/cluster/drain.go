@@ -17,8 +17,11 @@ func nodeDrain(env *command.Env) *cobra.Command {
 		Long: `The node enters maintenance mode and accepts no guests until you run 'sauh ha maintenance off NODE'.
 HA resources then migrate back; other guests stay on their new nodes.
 
-The guests that are fastest to migrate go first, together with their local disks. Guests that cannot
-be migrated keep running and are listed at the end. Stopped guests stay on the node.`,
+The guests that are fastest to migrate go first, together with their local disks. Containers are
+restarted, but only on a node that has checked that it can start them. Stopped guests stay on the node.
+
+Guests that cannot leave keep running. The command fails if a guest remains or is down afterwards, and
+names each with the reason.`,
 		Example: "  sauh node drain n2\n  sauh node drain n2 --parallel 2 --bandwidth 500", Args: command.Args("NODE"),
 	}
 	cmd.Flags().IntVar(&o.Parallel, "parallel", o.Parallel, "maximum number of concurrent migrations")

@@ -79,7 +79,7 @@ func (s *Protector) CreateCgroup(ctx context.Context, id model.VMID, disks []pve
 // RemoveCgroup undoes prepareGroup.
 func (s *Protector) RemoveCgroup(ctx context.Context, id model.VMID, protect bool) {
 	if protect {
-		s.Processes.unguard(ctx, id)
+		s.Processes.Unguard(ctx, id)
 	}
 	if err := sys.Cgroup(s.Paths.CgroupOf(id.String())).Remove(); err != nil {
 		s.Log.Debug("cannot remove cgroup", "vmid", id, "err", err)

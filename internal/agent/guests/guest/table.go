@@ -80,7 +80,7 @@ func (ps *Table) AdoptAll(ctx context.Context) {
 	for _, id := range ids {
 		populated, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).Populated()
 		if err == nil && !populated && ps.Guard.Guarded()[id.String()] {
-			ps.unguard(ctx, id)
+			ps.Unguard(ctx, id)
 		}
 	}
 	var wg sync.WaitGroup
@@ -90,7 +90,7 @@ func (ps *Table) AdoptAll(ctx context.Context) {
 	wg.Wait()
 	for name := range ps.Guard.Guarded() {
 		if id, err := model.ParseVMID(name); err == nil && ps.Get(id) == nil {
-			ps.unguard(ctx, id) // it ended while no agent looked; kept, it would freeze or reset for nothing
+			ps.Unguard(ctx, id) // it ended while no agent looked; kept, it would freeze or reset for nothing
 		}
 	}
 }
@@ -189,7 +189,7 @@ func (ps *Table) ended(id model.VMID, p *Process) {
 	ps.Log.Info("guest process exited", "vmid", id, "pid", p.Info().PID)
 	const timeout = 5 * time.Second // for each step: a slow guard must not use up the time for the cleanup
 	ctx, cancel := context.WithTimeout(context.Background(), timeout)
-	ps.unguard(ctx, id)
+	ps.Unguard(ctx, id)
 	cancel()
 	ctx, cancel = context.WithTimeout(context.Background(), timeout)
 	defer cancel()
@@ -234,9 +234,18 @@ func (ps *Table) CheckAbsent(id model.VMID) error {
 	return nil
 }
 
-// unguard takes a group out of the guard's care if nothing runs in it. One that
+// Exited reports whether the guest is known to have no process here, not even one that is not in the table.
+func (ps *Table) Exited(id model.VMID) bool {
+	if ps.Get(id) != nil || ps.Unknown(id) != nil {
+		return false
+	}
+	populated, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).Populated()
+	return !populated && (err == nil || errors.Is(err, fs.ErrNotExist))
+}
+
+// Unguard takes a group out of the guard's care if nothing runs in it. One that
 // has a process stays, whoever lost sight of that: the guest's protected record promises it.
-func (ps *Table) unguard(ctx context.Context, id model.VMID) {
+func (ps *Table) Unguard(ctx context.Context, id model.VMID) {
 	populated, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).Populated()
 	if populated || err != nil && !errors.Is(err, fs.ErrNotExist) {
 		ps.Log.Warn("cgroup remains under the guard because it still has processes", "vmid", id, "err", err)

@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -35,6 +36,8 @@ type ServicesDeps struct {
 	Store  store.Store
 	Roster state.Roster
 	ManagerView
+	// CheckRelocation says why a guest must not be stopped to start it on a node.
+	CheckRelocation func(ctx context.Context, id model.VMID, node string) error
 }
 
 // Services is what a person wants done with guests that are HA resources. It implements api.HAServices.
@@ -90,6 +93,11 @@ func (h *Services) Move(ctx context.Context, sid, kind, node string) (api.HAMove
 			return out, nil
 		}
 		return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s: %s", sid, kind, node, refusal)
+	}
+	if p.Restarts(id, c.Kind) { // the owner asks again before it stops the guest
+		if err := h.CheckRelocation(ctx, id, node); migration.IsRefusal(err, node, id) {
+			return out, model.Errorf(model.ErrBusy, "%s cannot %s to %s, and keeps running: %v", sid, kind, node, err)
+		}
 	}
 	out.With, out.Waits = with, p.Frozen(id)
 	what := fmt.Sprintf("request that %s %s to %s", sid, kind, node)

@@ -25,3 +25,5 @@ type Machine = machine
 func (mc machine) Run(ctx context.Context, changes ...<-chan struct{}) { mc.run(ctx, changes...) }
 
 func (ss *startSeries) EndUnless(wanted func(model.VMID) bool) { ss.endUnless(wanted) }
+
+func (w *Worker) ReleaseExited(ctx context.Context) { w.releaseExited(ctx) }

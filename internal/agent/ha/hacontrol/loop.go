@@ -3,7 +3,6 @@ package hacontrol
 import (
 	"context"
 	"errors"
-	"log/slog"
 	"sync"
 	"time"
 
@@ -20,6 +19,7 @@ func Params(l lease.Params) ha.Params {
 	p := ha.DefaultParams()
 	p.TakeAfter, p.Suspect, p.InFlight = l.TakeAfter(), l.SuspectAfter(), l.InFlight
 	p.Permit, p.AwayPatience, p.RebootPatience = l.Stretch(p.Permit), l.Stretch(p.AwayPatience), l.Stretch(p.RebootPatience)
+	p.ShowAfter, p.MoveTimeout = l.Stretch(p.ShowAfter), l.Stretch(p.MoveTimeout)
 	p.Ask, p.FenceDelay, p.LockPatience = l.Lease/5, l.FenceDelay(), max(3*l.Lease, p.LockPatience)
 	return p
 }
@@ -125,6 +125,9 @@ type awayError struct{ error }
 
 func (e *awayError) Unwrap() error { return e.error }
 
+// refusedError marks a planned move that the target declined before the guest was disturbed.
+type refusedError struct{ error }
+
 // FailKind classifies the error of an action for the state machines.
 func FailKind(err error) ha.FailKind {
 	var away *awayError
@@ -132,6 +135,8 @@ func FailKind(err error) ha.FailKind {
 	var config *guest.ConfigLockedError
 	var own *guest.NotReadyError
 	switch {
+	case errors.As(err, new(refusedError)):
+		return ha.FailRefused
 	case errors.As(err, &locked):
 		return ha.FailLocked
 	case errors.As(err, &config):
@@ -146,33 +151,4 @@ func FailKind(err error) ha.FailKind {
 		return ha.FailUnready
 	}
 	return ha.FailOther
-}
-
-// LogAction says what became of an action.
-func LogAction(log *slog.Logger) func(ha.Action, error) {
-	return func(a ha.Action, err error) {
-		quiet := false
-		switch a.(type) {
-		case ha.SetStatus, ha.AskFence:
-			quiet = true
-		}
-		switch {
-		case err == nil && quiet:
-			log.Debug("ha: action completed", "why", a.Why())
-		case err == nil:
-			log.Info("ha: action completed", "why", a.Why())
-		case FailKind(err) == ha.FailConflict:
-			log.Debug("ha: action superseded", "why", a.Why(), "err", err)
-		case isQuestion(a):
-			log.Debug("ha: no response", "why", a.Why(), "err", err) // fencing.take says it, and not each time
-		default:
-			log.Warn("ha: action failed", "why", a.Why(), "err", err)
-		}
-	}
-}
-
-// isQuestion: it asks a method of fencing.
-func isQuestion(a ha.Action) bool {
-	_, ok := a.(ha.AskFence)
-	return ok
 }

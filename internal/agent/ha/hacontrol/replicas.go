@@ -128,7 +128,7 @@ func (w *Worker) moveWithDisks(ctx context.Context, a ha.Migrate, online bool) (
 		}
 		return kv.ModRevision, nil
 	}
-	if errors.Is(err, store.ErrConflict) || errors.Is(err, model.ErrNoQuorum) {
+	if errors.Is(err, store.ErrConflict) || errors.Is(err, model.ErrNoQuorum) || FailKind(err) == ha.FailRefused {
 		return 0, err
 	}
 	return 0, errors.New(err.Error())

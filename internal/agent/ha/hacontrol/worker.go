@@ -81,6 +81,9 @@ type LeaveState struct {
 func (w *Worker) Run(ctx context.Context) {
 	changed, stop := w.Mirror.SubscribeFunc(w.reads)
 	defer stop()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { w.releaseExited(ctx) })
 	state := ha.NewWorker(w.Node, w.Params)
 	machine{
 		Step: func(now time.Duration, ev ha.Event) (actions []ha.Action) {
@@ -206,6 +209,9 @@ func (w *Worker) Armed() bool {
 	return v.Mode.At(v.Unix) == ha.Armed && v.Request.DisarmAt(v.Unix) == ha.Armed
 }
 
+// LockStop holds a guest while the worker shuts it down.
+const LockStop = "HA: stop"
+
 // Do carries out the worker's decisions under the guest's lock.
 func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	switch a := a.(type) {
@@ -218,7 +224,10 @@ func (w *Worker) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.Start:
 		return w.underLock(ctx, a.VMID, "HA: start", func() (int64, error) { return 0, w.doStart(ctx, a) })
 	case ha.Stop:
-		return w.underLock(ctx, a.VMID, "HA: stop", func() (int64, error) { return 0, w.doStop(ctx, a) })
+		if err := w.checkRelocation(ctx, a); err != nil {
+			return 0, err
+		}
+		return w.underLock(ctx, a.VMID, LockStop, func() (int64, error) { return 0, w.doStop(ctx, a) })
 	case ha.Discard:
 		return w.underLock(ctx, a.VMID, "HA: kill stale process", func() (int64, error) { return 0, w.doDiscard(ctx, a) })
 	case ha.Reset:
@@ -307,6 +316,26 @@ func (w *Worker) doStart(ctx context.Context, a ha.Start) error {
 	})
 }
 
+// checkRelocation asks the target of a relocation whether it could start the guest, before the guest is stopped.
+func (w *Worker) checkRelocation(ctx context.Context, a ha.Stop) error {
+	if a.Target == "" || w.Processes.Get(a.VMID) == nil {
+		return nil
+	}
+	if err := w.Migrations.CheckRelocation(ctx, a.VMID, a.Target); err != nil {
+		return refusedError{err}
+	}
+	return w.checkStatus(ctx, ha.Guest{VMID: a.VMID, Kind: a.Kind}, a.StatusRevision) // the answer may have been slow
+}
+
+// checkStatus returns a conflict if the status that asked for a move has changed.
+func (w *Worker) checkStatus(ctx context.Context, g ha.Guest, revision int64) error {
+	rec, err := mirror.Read[ha.Status](ctx, w.Store, model.HAStatusPrefix+g.SID())
+	if err == nil && rec.Revision != revision {
+		return store.ErrConflict
+	}
+	return err
+}
+
 func (w *Worker) doStop(ctx context.Context, a ha.Stop) error {
 	p := w.Processes.Get(a.VMID)
 	if p == nil {
@@ -369,11 +398,7 @@ func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
 // migrate moves a guest by the one migration path, as a task.
 func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
 	still := func(ctx context.Context) error {
-		rec, err := mirror.Read[ha.Status](ctx, w.Store, model.HAStatusPrefix+ha.Guest{VMID: a.VMID, Kind: a.Kind}.SID())
-		if err == nil && rec.Revision != a.StatusRevision {
-			err = store.ErrConflict
-		}
-		return err
+		return w.checkStatus(ctx, ha.Guest{VMID: a.VMID, Kind: a.Kind}, a.StatusRevision)
 	}
 	if err := still(ctx); err != nil {
 		return err
@@ -399,6 +424,9 @@ func (w *Worker) migrate(ctx context.Context, a ha.Migrate, online bool) error {
 		t.Logf("%s", a.Why())
 		return still(ctx)
 	})
+	if online && migration.IsRefusal(err, a.Target, a.VMID) {
+		return refusedError{err}
+	}
 	if err != nil {
 		return err
 	}

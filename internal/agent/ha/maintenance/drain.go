@@ -7,13 +7,13 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/agent/ha/hacontrol"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/api"
@@ -59,6 +59,8 @@ const (
 	settled = 10 * time.Second
 	// unmoved is the same for guests that HA could move and does not: it may wait for others, or for a person.
 	unmoved = time.Minute
+	// unstarted is the same for guests that HA has moved and not started yet: one may wait five minutes for others.
+	unstarted = 6 * time.Minute
 	// emptyPace is how often it is looked who is left, besides when one has left.
 	emptyPace = 500 * time.Millisecond
 	// busyPace is how often a guest is tried again with which something else is being done.
@@ -86,6 +88,10 @@ func (e *Drain) Empty(ctx context.Context, o api.EmptyOptions) (string, error) {
 func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	e.Queue.SetBudget(drain.Budget{})
 	defer e.Queue.SetBudget(drain.DefaultBudget())
+	stays, before := newOutcomes(e.Node), e.Picture()
+	for id := range e.Processes.List() { // HA may move one before the first look below
+		stays.follow(id, before)
+	}
 	if err := e.Maintain(ctx, e.Node, true); err != nil {
 		return err
 	}
@@ -103,9 +109,8 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	defer cancel()
-	stays := &stayers{why: map[model.VMID]string{}, sending: map[model.VMID]bool{}}
 	begun := map[model.VMID]*guest.Process{}
-	var left map[model.VMID]string
+	var left, down map[model.VMID]string
 	sent := make(chan struct{}, 1)
 	for since := time.Now(); ctx.Err() == nil; awaitSent(ctx, sent) {
 		managed, err := e.Managed()
@@ -127,16 +132,19 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 				}
 			})
 		}
-		now := e.left(managed, stays)
-		if len(now) == 0 && err == nil {
-			t.Logf("no running guests remain on %s", e.Node)
-			return stays.stopped()
+		picture := e.Picture()
+		here := e.left(picture, managed, stays)
+		off, starting := stays.down(picture, here)
+		if !maps.Equal(here, left) || !slices.Equal(slices.Sorted(maps.Keys(off)), slices.Sorted(maps.Keys(down))) {
+			since = time.Now()
 		}
-		if !maps.Equal(now, left) {
-			since, left = time.Now(), now
-		}
-		if e.over(now, time.Since(since)) {
-			return errors.Join(remainError{staying(e.Node, now)}, stays.stopped())
+		left, down = here, off
+		empty := len(left) == 0 && err == nil
+		if (empty || e.over(left, time.Since(since))) && (!starting || time.Since(since) > unstarted) {
+			if empty {
+				t.Logf("no running guests remain on %s", e.Node)
+			}
+			return cmp.Or(failure(e.Node, left, down), err)
 		}
 	}
 	return ctx.Err()
@@ -155,8 +163,9 @@ func awaitSent(ctx context.Context, sent <-chan struct{}) {
 func (e *Drain) over(left map[model.VMID]string, unchanged time.Duration) bool {
 	patience := settled
 	for id, why := range left {
-		if e.Queue.Has(id) || e.Processes.Get(id) == nil && e.Locks.Holders()[id] != "" { // the latter is being relocated
-			return false
+		holder := e.Locks.Holders()[id]
+		if e.Queue.Has(id) || holder != "" && e.Processes.Get(id) == nil || holder == hacontrol.LockStop {
+			return false // it is being migrated or relocated
 		}
 		if why == "" {
 			patience = unmoved
@@ -166,23 +175,28 @@ func (e *Drain) over(left map[model.VMID]string, unchanged time.Duration) bool {
 }
 
 // left are the guests that run here or that HA is relocating, each with why it stays; "" for one that is on its way.
-func (e *Drain) left(managed func(model.VMID) bool, s *stayers) map[model.VMID]string {
+func (e *Drain) left(picture ha.Picture, managed func(model.VMID) bool, s *outcomes) map[model.VMID]string {
 	out := map[model.VMID]string{}
-	picture := e.Picture()
 	for _, id := range picture.Departing(e.Node) {
 		out[id] = ""
+		s.follow(id, picture)
 	}
 	for _, id := range s.inTransit() { // a container has no process while it is migrated
 		out[id] = ""
 	}
 	for id := range e.Processes.List() {
-		why := s.of(id)
-		if managed != nil && managed(id) && !e.Queue.Has(id) {
-			if why = picture.Stays(id); picture.Disarmed(id) {
-				why = "HA is disarmed"
-			}
+		if managed == nil || !managed(id) {
+			out[id] = s.of(id)
+			continue
 		}
-		out[id] = why
+		switch s.follow(id, picture); {
+		case picture.Disarmed(id):
+			out[id] = "HA is disarmed"
+		case s.of(id) != "" || e.Queue.Has(id):
+			out[id] = s.of(id)
+		default:
+			out[id] = picture.Stays(id)
+		}
 	}
 	return out
 }
@@ -203,25 +217,6 @@ func (e *Drain) Stays(id model.VMID) string {
 	return picture.Stays(id)
 }
 
-// remainError says that guests still run on the node.
-type remainError struct{ error }
-
-func (e remainError) Unwrap() error { return e.error }
-
-// OnlyGuestsRemain reports whether a drain has failed only because running guests could not leave.
-func OnlyGuestsRemain(err error) bool {
-	_, remain := errors.AsType[remainError](err)
-	return remain && !errors.Is(err, errLeftStopped)
-}
-
-func staying(node string, left map[model.VMID]string) error {
-	var parts []string
-	for _, id := range slices.Sorted(maps.Keys(left)) {
-		parts = append(parts, fmt.Sprintf("guest %s: %s", id, cmp.Or(left[id], "HA is not migrating it, see `sauh ha explain "+id.String()+"`")))
-	}
-	return model.Errorf(model.ErrUnavailable, "%d guest(s) remain on %s, which is in maintenance mode: %s", len(left), node, strings.Join(parts, "; "))
-}
-
 // send moves one guest to where it had better be, and to another node if that one does not take it.
 func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 	leave, err := e.Queue.Enter(ctx, id, func(context.Context) error { return nil })
@@ -231,7 +226,10 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 	defer leave()
 	refused := map[string]string{}
 	idle := 0 // answers in a row that it is busy, while nobody works on it
-	restart := e.Picture().IsContainer(id)
+	restart, kind, noun := e.Picture().IsContainer(id), model.VM, "VM"
+	if restart {
+		kind, noun = model.CT, "container"
+	}
 	for e.Processes.Get(id) != nil {
 		target, why := e.Picture().Leaves(id, refused)
 		if target == "" {
@@ -242,7 +240,8 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 		}
 		r := api.MigrateRequest{Target: target, Online: !restart, Restart: restart}
 		upid, err := e.Migrations.Begin(ctx, id, r, func(context.Context, *task.Task) error { return nil })
-		if err == nil {
+		begun := err == nil
+		if begun {
 			t.Logf("migrating guest %s to %s", id, target)
 			err = e.Tasks.Wait(ctx, upid)
 		}
@@ -260,58 +259,11 @@ func (e *Drain) send(ctx context.Context, id model.VMID, t *task.Task) error {
 		default:
 			t.Logf("cannot migrate guest %s to %s: %v", id, target, err)
 			refused[target], idle = err.Error(), 0
-			if restart && e.Processes.Get(id) == nil {
-				return fmt.Errorf("container %s %w (%w); find it with `sauh ct list`, and start it", id, errLeftStopped, err)
+			if (restart || begun) && e.Processes.Get(id) == nil {
+				return fmt.Errorf("%s %s %w (%w); find it with `%s list`, and start it",
+					noun, id, errLeftStopped, err, kind.Command())
 			}
 		}
 	}
 	return nil
-}
-
-// stayers are the guests that could not leave.
-type stayers struct {
-	mu  sync.Mutex
-	why map[model.VMID]string // guarded by mu
-	// sending are the guests that the drain is migrating. Guarded by mu.
-	sending map[model.VMID]bool
-	// down has an error for each container that a failed migration has left stopped. Guarded by mu.
-	down error
-}
-
-var errLeftStopped = errors.New("is stopped after a failed migration")
-
-func (s *stayers) stopped() error {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.down
-}
-
-func (s *stayers) begin(id model.VMID) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	s.sending[id] = true
-}
-
-func (s *stayers) inTransit() []model.VMID {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return slices.Collect(maps.Keys(s.sending))
-}
-
-func (s *stayers) note(id model.VMID, err error) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	delete(s.sending, id)
-	if err != nil {
-		s.why[id] = err.Error()
-	}
-	if errors.Is(err, errLeftStopped) {
-		s.down = errors.Join(s.down, err)
-	}
-}
-
-func (s *stayers) of(id model.VMID) string {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	return s.why[id]
 }

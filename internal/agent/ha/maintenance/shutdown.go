@@ -303,15 +303,15 @@ func (e *Shutdown) announce(ctx context.Context, end ha.NodeEnd, t *task.Task) (
 
 // awaitWorker returns when HA has nothing left to do here, by a view of rev or later.
 func (e *Shutdown) awaitWorker(ctx context.Context, rev int64, lonely bool, t *task.Task) error {
-	last := ""
+	said := map[string]bool{"": true} // a guest that no node takes alternates between two reasons
 	for ctx.Err() == nil {
 		l := e.Worker.MayLeave()
 		if l.May && (l.Revision >= rev || l.Lonely || lonely) {
 			return nil // without a quorum no view of rev need ever come
 		}
-		if l.Why != last && l.Why != "" {
+		if !said[l.Why] {
 			t.Logf("waiting: %s", l.Why)
-			last = l.Why
+			said[l.Why] = true
 		}
 		e.Wake()
 		state.Sleep(ctx, endPace)

@@ -129,7 +129,7 @@ func (pf *preflight) checkNode(ctx context.Context, to model.Node, rules haRules
 	if len(t.Reasons) == 0 && !pf.blocked {
 		pf.ask(ctx, to, &t)
 	}
-	rules.check(&t)
+	rules.check(&t, pf.undone(pf.guest.ID, to.Name))
 	t.Eligible = len(t.Reasons) == 0 && !pf.blocked
 	job, replicated := pf.replicasOn(pf.guest, to.Name, pf.along)
 	last := pf.Replication.State(job.ID)

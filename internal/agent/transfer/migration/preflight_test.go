@@ -128,7 +128,12 @@ func TestTheCheckAppliesHARules(t *testing.T) {
 			[]api.HABlocking{{SID: "vm:100", Cause: "node-affinity"}},
 			0,
 		},
-		{"node-affinity: rule\n\tresources vm:100\n\tnodes n1\n", nil, 1},
+		{
+			"node-affinity: rule\n\tresources vm:100\n\tnodes n1\n",
+			[]api.HABlocking{{SID: "vm:100", Cause: "node-affinity"}},
+			0,
+		},
+		{"node-affinity: rule\n\tresources vm:100\n\tnodes n1,n2\n", nil, 0},
 		{
 			"resource-affinity: rule\n\tresources vm:100,vm:101\n\taffinity negative\n",
 			[]api.HABlocking{{SID: "vm:101", Cause: "resource-affinity"}},
@@ -141,6 +146,19 @@ func TestTheCheckAppliesHARules(t *testing.T) {
 			t.Errorf("%s: got %+v", c.rule, got)
 		}
 	}
+}
+
+func TestAMigrationThatFailbackWouldUndoIsRefused(t *testing.T) {
+	n, _ := preflightNode(t, "")
+	n.Put(state.HARulesKey, "node-affinity: home\n\tresources vm:100\n\tnodes n1:2,n2:1\n")
+	const why = "HA rule 'home' prefers n1, so HA would move vm:100 there at once; " +
+		"run `sauh ha set vm:100 --failback=false` first, or change the rule"
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons, api.MigrationIssue{Code: api.IssueHARule, Message: why})
+	_, err := n.Member.MigrationSource.Migrate(t.Context(), 100, api.MigrateRequest{Target: "n2"})
+	testutil.WantErrorWith(t, err, model.ErrBusy, why)
+
+	n.Put(state.HAResourcesKey, "vm: 100\n\tfailback 0\n")
+	wantIssues(t, checkNode(t, n, "n2", "").Targets[0].Reasons)
 }
 
 func TestTheCheckAppliesRulesOnRacksAndSoftRules(t *testing.T) {

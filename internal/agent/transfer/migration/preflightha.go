@@ -16,8 +16,7 @@ import (
 // haRules are the HA rules that apply to one guest. The zero value has none.
 type haRules struct {
 	rules.Resource
-	sid, source string
-	failback    bool
+	sid string
 	// running maps the other resources of the rules that HA keeps running to their nodes.
 	running map[string]string
 	labels  map[string]rules.Node
@@ -37,10 +36,7 @@ func (d *Source) rulesOf(id model.VMID) haRules {
 	if err != nil || set == nil || set.Of(sid) == nil {
 		return haRules{}
 	}
-	r := haRules{
-		Resource: *set.Of(sid), sid: sid, source: d.Node, running: map[string]string{},
-		failback: resources.Value[guest.FindResource(resources.Value, id)].Failback,
-	}
+	r := haRules{Resource: *set.Of(sid), sid: sid, running: map[string]string{}}
 	r.labels = map[string]rules.Node{}
 	for name, n := range nodes {
 		r.labels[name] = rules.Node{Name: name, Rack: n.Value.Rack, Site: n.Value.Site}
@@ -64,23 +60,27 @@ func (d *Source) rulesOf(id model.VMID) haRules {
 	return r
 }
 
-// check adds the rules that forbid the target, and warns if HA would migrate the guest back.
-func (r haRules) check(t *api.MigrationTarget) {
+// undone is Undone, which takes a look at the whole cluster, only for a guest that has rules.
+func (d *Source) undone(id model.VMID, target string) string {
+	if r := d.rulesOf(id); r.Affinity == nil && len(r.Together) == 0 || target == d.Node {
+		return ""
+	}
+	return d.Undone(id, target)
+}
+
+// check adds the rules that forbid the target. undone says why HA would move the guest away from it.
+func (r haRules) check(t *api.MigrationTarget, undone string) {
 	sayf := func(format string, args ...any) api.MigrationIssue {
 		return api.MigrationIssue{Code: api.IssueHARule, Message: fmt.Sprintf(format, args...)}
 	}
-	if a := r.Affinity; a != nil {
-		there, allowed := a.Priority[t.Node]
-		here, preferred := a.Priority[r.source]
-		switch {
-		case a.Strict && !allowed:
-			t.Blocking = append(t.Blocking, api.HABlocking{SID: r.sid, Cause: "node-affinity"})
-			t.Reasons = append(t.Reasons, sayf("HA rule '%s' does not allow the guest on node %s", a.Rule, t.Node))
-		case r.failback && preferred && (!allowed || there < here):
-			t.Warnings = append(t.Warnings, sayf(
-				"HA rule '%s' prefers node %s, so HA will migrate the guest back unless you disable failback",
-				a.Rule, r.source))
+	if a := r.Affinity; a != nil && a.Strict {
+		if _, allowed := a.Priority[t.Node]; !allowed {
+			undone = fmt.Sprintf("HA rule '%s' does not allow the guest on node %s", a.Rule, t.Node)
 		}
+	}
+	if undone != "" {
+		t.Blocking = append(t.Blocking, api.HABlocking{SID: r.sid, Cause: "node-affinity"})
+		t.Reasons = append(t.Reasons, sayf("%s", undone))
 	}
 	for _, a := range r.Apart {
 		if r.running[a.SID] == t.Node {

@@ -9,7 +9,6 @@ import (
 	"net/url"
 	"slices"
 	"strconv"
-	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
@@ -88,7 +87,7 @@ func (m *restart) askAgain(ctx context.Context, check CheckRequest, limit time.D
 	for end := time.Now().Add(limit); ; state.Sleep(ctx, time.Second) {
 		err := m.AskTarget(ctx, m.target, check)
 		silent := errors.Is(err, context.DeadlineExceeded) ||
-			errors.Is(err, model.ErrUnavailable) && !strings.HasPrefix(err.Error(), refusalPrefix(m.target, m.id))
+			errors.Is(err, model.ErrUnavailable) && !IsRefusal(err, m.target, m.id)
 		if !silent || ctx.Err() != nil || m.online(m.target) != nil || time.Now().After(end) {
 			return err
 		}

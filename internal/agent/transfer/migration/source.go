@@ -53,6 +53,8 @@ type Shared struct {
 	Containers Containers
 	// Start enters the start path for a container after a restart migration. The caller holds the guest's lock.
 	Start func(ctx context.Context, id model.VMID, logf guest.Logf) error
+	// Rehearse says why this node could not start a guest of another node now. It changes nothing.
+	Rehearse func(ctx context.Context, id model.VMID, conf *pveconf.Guest) error
 }
 
 // moveQEMU lends a process to the migration.
@@ -124,6 +126,10 @@ type SourceDeps struct {
 	Hooks       *guest.Hooks
 	// Allowed says why a person may not move a guest.
 	Allowed func(node string, id model.VMID) error
+	// Undone says why HA would at once move a guest away from a target; "" if it would not.
+	Undone func(id model.VMID, target string) string
+	// SaveSnippets makes a guest's local snippets available to other nodes.
+	SaveSnippets func(ctx context.Context, id model.VMID)
 }
 
 // Source are the migrations of this node's guests to others.
@@ -169,6 +175,9 @@ func (d *Source) Migrate(ctx context.Context, id model.VMID, r api.MigrateReques
 	}
 	if err := d.CheckTarget(r.Target); err != nil {
 		return "", err
+	}
+	if why := d.undone(id, r.Target); why != "" {
+		return "", model.Errorf(model.ErrBusy, "cannot migrate guest %s to %s: %s", id, r.Target, why)
 	}
 	return d.Begin(ctx, id, r, func(context.Context, *task.Task) error { return nil })
 }
@@ -557,6 +566,11 @@ type CheckRequest struct {
 	InUse int64 `json:"in_use,omitempty"`
 	// Clone means that the guest is yet to be created, and will have other volumes than those in Config.
 	Clone bool `json:"clone,omitempty"`
+	// Start means that the guest will be stopped here and started on the target. Handover means that HA does so by
+	// moving only the configuration, so that nothing but the start needs a check. A target that does not know these
+	// fields checks as for any migration.
+	Start    bool `json:"start,omitempty"`
+	Handover bool `json:"handover,omitempty"`
 }
 
 // acceptance is a request that the target has accepted.
@@ -578,6 +592,7 @@ func (d *Source) checkRequest(ctx context.Context, f state.Guest, p *qemuvm.VM) 
 	r = CheckRequest{VMID: f.ID, Config: f.Raw}
 	if f.Kind() == model.CT {
 		r.Kind, r.Running = model.CT, d.Processes.Get(f.ID) != nil
+		r.Start = r.Running
 	}
 	if p != nil {
 		s := p.MigratingSpec()
@@ -603,6 +618,9 @@ func (d *Source) online(target string) error {
 func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) error {
 	if err := d.online(target); err != nil {
 		return err
+	}
+	if r.Start {
+		d.SaveSnippets(ctx, r.VMID)
 	}
 	path := "migrate/check"
 	if r.Kind == model.CT {

@@ -293,12 +293,15 @@ func (a *Target) hasLeft(ctx context.Context, id model.VMID) bool {
 	return true
 }
 
-func refusalPrefix(node string, id model.VMID) string {
-	return fmt.Sprintf("node %s cannot accept guest %s: ", node, id)
+// check says why this node cannot take a guest.
+func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (none struct{}, err error) {
+	if _, err = a.checkArrival(ctx, peer, r); err == nil && r.Start {
+		err = a.checkStart(ctx, r)
+	}
+	return none, err
 }
 
-// check says why this node cannot take a guest.
-func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {
+func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) (struct{}, error) {
 	var none struct{}
 	refuse := func(format string, args ...any) (struct{}, error) {
 		return none, model.Errorf(model.ErrUnavailable, "%s%s", refusalPrefix(a.Node, r.VMID), fmt.Sprintf(format, args...))
@@ -308,6 +311,9 @@ func (a *Target) check(ctx context.Context, peer string, r CheckRequest) (struct
 	}
 	if !a.hasLeft(ctx, r.VMID) {
 		return refuse("a process of the guest is still running there")
+	}
+	if r.Handover {
+		return none, nil
 	}
 	set, err := a.Storages.Read(ctx)
 	if err != nil {

@@ -1,0 +1,77 @@
+package hacontrol
+
+import (
+	"log/slog"
+	"maps"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/core/ha"
+)
+
+const (
+	// repeatAfter is how long the log does not repeat an error of an action.
+	repeatAfter = 10 * time.Minute
+	// seriesGap ends a series of failures. It is longer than any backoff.
+	seriesGap = time.Minute
+	// usualConflicts is how many conflicts in a row are no more than races between nodes.
+	usualConflicts = 8
+)
+
+// actionLog logs the outcomes of actions. It is safe for concurrent use.
+type actionLog struct {
+	log *slog.Logger
+
+	mu      sync.Mutex
+	failing map[string]*failures // by the action's key; guarded by mu
+}
+
+// failures is a series of failed attempts.
+type failures struct {
+	count  int
+	last   time.Time
+	logged map[string]time.Time // by the error without its numbers
+}
+
+// LogAction returns a function that logs the outcome of an action, and each of its errors only once in a while.
+func LogAction(log *slog.Logger) func(ha.Action, error) {
+	return (&actionLog{log: log, failing: map[string]*failures{}}).note
+}
+
+func (l *actionLog) note(a ha.Action, err error) {
+	_, status := a.(ha.SetStatus)
+	_, question := a.(ha.AskFence) // the fencer logs its errors
+	switch attempts, news := l.count(a, err); {
+	case err == nil && (status || question):
+		l.log.Debug("ha: action completed", "why", a.Why())
+	case err == nil:
+		l.log.Info("ha: action completed", "why", a.Why())
+	case news && !question:
+		l.log.Warn("ha: action failed", "why", a.Why(), "err", err, "attempts", attempts)
+	default:
+		l.log.Debug("ha: action failed", "why", a.Why(), "err", err, "attempts", attempts)
+	}
+}
+
+// count returns how often the action has failed in a row, and whether its error is worth a warning.
+func (l *actionLog) count(a ha.Action, err error) (attempts int, news bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err == nil {
+		delete(l.failing, a.Key())
+		return 0, false
+	}
+	now, f := time.Now(), l.failing[a.Key()]
+	if f == nil || now.Sub(f.last) > seriesGap {
+		f = &failures{logged: map[string]time.Time{}}
+		l.failing[a.Key()] = f
+	}
+	f.count, f.last = f.count+1, now
+	maps.DeleteFunc(f.logged, func(_ string, at time.Time) bool { return now.Sub(at) >= repeatAfter })
+	kind := ha.RefusalKind(err.Error())
+	if _, known := f.logged[kind]; known || FailKind(err) == ha.FailConflict && f.count <= usualConflicts {
+		return f.count, false
+	}
+	f.logged[kind] = now
+	return f.count, true
+}

@@ -1,0 +1,68 @@
+package migration
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// This file asks the target whether it could start a guest, before the guest is stopped to move there.
+
+// CheckRelocation says why HA must not stop a guest to start it on target. Any node can call it, but only the owner
+// checks a guest with local disks.
+func (d *Source) CheckRelocation(ctx context.Context, id model.VMID, target string) error {
+	f, err := d.Files.Owner(id)
+	if err != nil || f.Err != nil {
+		return cmp.Or(err, f.Err)
+	}
+	set, err := d.Storages.Cached()
+	if err != nil {
+		return err
+	}
+	r, err := d.checkRequest(ctx, f, nil)
+	if err != nil {
+		return err
+	}
+	r.Start, r.Handover = true, set.LocalReason(state.DisksWithPending(f.Config)) == ""
+	switch {
+	case r.Handover && target == d.Node:
+		return d.checkStart(ctx, r)
+	case r.Handover:
+	case f.Node != d.Node:
+		return nil
+	default: // an offline migration follows the stop
+		if r.Disks, err = d.disksAlong(ctx, f, nil, set, ""); err == nil {
+			r.Disks, err = d.withoutReplicated(ctx, id, target, r.Disks)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return d.AskTarget(ctx, target, r)
+}
+
+// checkStart says why this node could not start the guest.
+func (m *Shared) checkStart(ctx context.Context, r CheckRequest) error {
+	conf, err := pveconf.ParseKind(cmp.Or(r.Kind, model.VM), r.Config)
+	if err == nil {
+		err = m.Rehearse(ctx, r.VMID, conf)
+	}
+	if err != nil {
+		return model.Errorf(model.ErrUnavailable, "%sit would not start there: %v", refusalPrefix(m.Node, r.VMID), err)
+	}
+	return nil
+}
+
+func refusalPrefix(node string, id model.VMID) string {
+	return fmt.Sprintf("node %s cannot accept guest %s: ", node, id)
+}
+
+// IsRefusal reports whether an error is a target's answer that it cannot take a guest.
+func IsRefusal(err error, target string, id model.VMID) bool {
+	return err != nil && strings.HasPrefix(err.Error(), refusalPrefix(target, id))
+}
