@@ -284,6 +284,7 @@ func (r *results) size() []string {
 	}
 	return list("Measurement",
 		lab("CPU of an idle agent and guard with 20 halted guests, three nodes", "idle/CPU"),
+		lab("CPU of an idle agent with 1,000 HA resources and their verdict, against the same guests without HA", "verdict/CPU"),
 		lab("CPU of a non-voter, 32 nodes against 8", "size/growth of CPU"),
 		lab("Creating the last 300 of 3,000 guests, against the first", "creation/elapsed time"),
 		ratio("HA: evaluate all guests", "BenchmarkLook/healthy"),

@@ -22,7 +22,7 @@ func labAreas() []labArea {
 		{"guests", "", lab("console", "disks", "firewall", "grow", "guestnet", "import", "life", "nodefirewall", "power")},
 		{"migration", "", lab("drain", "migrate*", "movedisk")},
 		{"integrity", "", lab("integrity*")},
-		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "placement", "silence")},
+		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "placement", "silence", "verdict")},
 		{"fencing", "", lab("bmc", "fence", "ipmi", "shoot")},
 		{"replication", "", lab("failover", "replicate*", "zfs")},
 		{"synchronous", "", lab("sync*")},

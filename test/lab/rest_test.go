@@ -4,17 +4,22 @@ package labtest
 
 import (
 	"context"
+	"errors"
 	"fmt"
+	"net/http"
 	"os"
 	"path/filepath"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/admin/notify/notifytest"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
@@ -84,4 +89,64 @@ func (r *room) usage(node, unit string) (u usage) {
 		u.runs += n[2]
 	}
 	return u
+}
+
+// Keeping the verdict on 1,000 HA resources current may at most double the CPU time of an idle agent. The baseline is
+// the same cluster before the guests are HA-managed, so the figure includes all other costs of HA. The guests are
+// stopped, because no host has the memory; the nodes rehearse their starts all the same.
+func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
+	const (
+		guests, first = 1000, 1000
+		span          = time.Minute
+		most          = 2.0
+	)
+	r := open(t)
+	l, _, _ := r.listenInLab() // with a target, the sender of notifications follows the verdict
+	server := &http.Server{Handler: new(notifytest.Webhook)}
+	go func() { _ = server.Serve(l) }()
+	t.Cleanup(func() { _ = server.Close() })
+	r.HowTo("notifications.md", "Send to a webhook").Run("n1", "https://chat.example.com", "http://"+l.Addr().String())
+	r.Must("n1", "storage set nas --content images,iso")
+	r.Shell("n1", "mkdir -p /srv/nas/template/iso; truncate -s 1M /srv/nas/template/iso/x.iso")
+	var resources strings.Builder
+	for i := range guests {
+		g := r.Guest(model.VMID(first + i))
+		g.task(func(ctx context.Context, c *client.Client) (string, error) {
+			return c.CreateGuest(ctx, r.names[i%len(r.names)], api.CreateGuestRequest{VMID: g.id, Params: map[string]string{
+				"memory": "16", "virtio0": "nas:0.001,format=raw", "ide2": "nas:iso/x.iso,media=cdrom", "net0": "virtio,bridge=vmbr0",
+			}})
+		})
+		fmt.Fprintf(&resources, "vm: %d\n\tstate stopped\n\n", g.id)
+	}
+	idle := func() map[string]time.Duration {
+		r.waitOut(15 * time.Second) // until the changes have had their effects
+		used := map[string]time.Duration{}
+		for _, n := range r.names {
+			used[n] = -r.usage(n, agentUnit).cpu
+		}
+		r.waitOut(span)
+		for _, n := range r.names {
+			used[n] += r.usage(n, agentUnit).cpu
+		}
+		return used
+	}
+	before := idle()
+	testutil.Must(t, os.WriteFile(filepath.Join(r.NAS(), "resources.cfg"), []byte(resources.String()), 0o600))
+	r.Shell("n1", "cat /srv/nas/resources.cfg >/etc/pve/ha/resources.cfg")
+	r.Eventually("HA has taken up all guests", 5*patience, func() error {
+		st, err := r.API("n1").HAStatus(r.ctx(patience))
+		if err == nil && (len(st.Services) != guests || slices.ContainsFunc(st.Services, func(s api.HAResource) bool { return s.Status != "stopped" })) {
+			err = errors.New("not yet")
+		}
+		return err
+	})
+	began := time.Now()
+	r.Must("n1", "ha check")
+	t.Logf("ha check took %v", time.Since(began))
+	after, worst := idle(), 0.0
+	for _, n := range r.names {
+		t.Logf("the agent of %s used %v in %v, and %v without HA", n, after[n], span, before[n])
+		worst = max(worst, float64(after[n])/float64(before[n]))
+	}
+	figure.Of("verdict/CPU", worst, "×").AtMost(most).Report(t)
 }
