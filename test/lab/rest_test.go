@@ -132,7 +132,7 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	}
 	before := idle()
 	testutil.Must(t, os.WriteFile(filepath.Join(r.NAS(), "resources.cfg"), []byte(resources.String()), 0o600))
-	r.Shell("n1", "cat /srv/nas/resources.cfg >/etc/pve/ha/resources.cfg")
+	r.Shell("n1", "cat /srv/nas/resources.cfg >/etc/sauh/cluster/ha/resources.cfg")
 	r.Eventually("HA has taken up all guests", 5*patience, func() error {
 		st, err := r.API("n1").HAStatus(r.ctx(patience))
 		if err == nil && (len(st.Services) != guests || slices.ContainsFunc(st.Services, func(s api.HAResource) bool { return s.Status != "stopped" })) {

@@ -3,12 +3,9 @@ package lifecycle
 import (
 	"context"
 	"fmt"
-	"slices"
 	"strconv"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -36,8 +33,7 @@ func (s *Starter) rehearse(ctx context.Context, r Request, conf *pveconf.Guest) 
 	if err := rt.Ready(ctx); err != nil {
 		return nil, err
 	}
-	snap := s.Storages.Mirror.Snapshot()
-	set, err := s.Storages.In(snap)
+	set, err := s.Storages.In(s.Storages.Mirror.Snapshot())
 	if err != nil {
 		return nil, err
 	}
@@ -45,7 +41,6 @@ func (s *Starter) rehearse(ctx context.Context, r Request, conf *pveconf.Guest) 
 	if ha.DeadLock(conf.Lock()) || s.Disks.Unsettled(r.ID, conf, false) { // the move or the start removes it
 		conf.Delete("lock")
 	}
-	withoutScriptedBridges(conf, snap)
 	r.rehearsal = true
 	p, err := s.planStart(ctx, rt, r, guest.Ownership{Config: store.KV{Value: conf.Bytes()}, Storages: set.Rehearsing(conf)})
 	if err != nil {
@@ -57,14 +52,4 @@ func (s *Starter) rehearse(ctx context.Context, r Request, conf *pveconf.Guest) 
 		}
 	}
 	return p.without, p.Plan.Check()
-}
-
-// withoutScriptedBridges removes the NICs whose bridge the guest's hook script may create.
-func withoutScriptedBridges(conf *pveconf.Guest, s mirror.Snapshot) {
-	needed := state.NetworksOf(s, conf)
-	for _, nic := range conf.Nets() {
-		if nic.Bridge != "" && !slices.Contains(needed, nic.Bridge) {
-			conf.Delete(nic.Key)
-		}
-	}
 }
