@@ -224,7 +224,7 @@ func (w *Worker) moveOn(o *outbox, g Guest, st StatusRecord, prot Protected, run
 		return nil // the record will say so
 	case !member, !runs && w.writing(o, g, t):
 		return nil
-	case runs && (st.State == StatusMigrate || g.Kind == KindContainer && g.Local != ""):
+	case runs && (st.State == StatusMigrate || g.Kind == KindContainer && g.needsLocal()):
 		return Migrate{g.VMID, g.Kind, st.Target, st.Revision, st.Reason, g.Local != ""}
 	case runs:
 		return Stop{
@@ -235,7 +235,7 @@ func (w *Worker) moveOn(o *outbox, g Guest, st StatusRecord, prot Protected, run
 		return Handover{
 			VMID: g.VMID, Kind: g.Kind, From: w.self, To: st.Target, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision,
 			StatusRevision: st.Revision, ToRevision: to, Protected: prot.Node == w.self, Reason: st.Reason,
-			WithDisks: g.Local != "",
+			WithDisks: g.needsLocal(),
 		}
 	}
 }
@@ -265,7 +265,7 @@ func (w *Worker) start(o *outbox, g Guest, st StatusRecord) Action {
 // writing: writes of the QEMU that has ended may still be under way.
 func (w *Worker) writing(o *outbox, g Guest, t tries) bool {
 	until := t.endedAt + w.p.InFlight
-	if !t.ran || g.Local != "" && !g.Dispensable || o.now >= until {
+	if !t.ran || g.needsLocal() || o.now >= until {
 		return false
 	}
 	o.wake(until)

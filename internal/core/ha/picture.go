@@ -53,7 +53,7 @@ func (p Picture) Cluster() place.Cluster {
 		if n := p.d.nodes[g.Node]; n != nil && n.disarm != Armed {
 			g.HA = false
 		}
-		g.HA = g.HA && (v.Local == "" || v.Dispensable || len(v.copies()) > 0)
+		g.HA = g.HA && (!v.needsLocal() || len(v.copies()) > 0)
 	}
 	return c
 }

@@ -218,7 +218,7 @@ func (d *decision) mayShoot(n *node) bool { return len(n.Fencing) > 0 && n.heard
 func (n *node) keeps(g *Guest) string {
 	only := "the guest is tied to " + g.Node + " because " + g.Local
 	switch {
-	case g.Local == "" || g.Dispensable:
+	case !g.needsLocal():
 		return ""
 	case len(g.copies()) > 0 && !g.copies()[0].Failover.Synchronous && n.ends != "" && n.ends != EndsRestart:
 		return fmt.Sprintf(

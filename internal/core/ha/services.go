@@ -312,7 +312,7 @@ func (d *decision) elsewhere(g *Guest, st StatusRecord) {
 		return
 	}
 	to := ""
-	if g.Local == "" && g.Lock == "" {
+	if !g.needsLocal() && g.Lock == "" {
 		skip := slices.Clone(next.Tried)
 		for _, name := range d.names {
 			if d.doubtsPartner(d.nodes[name], g) != "" {

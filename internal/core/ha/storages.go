@@ -111,7 +111,7 @@ func (n *node) hasLost(g *Guest) string {
 //
 // Nobody leaves for a storage that answers again: what has just ended may have been the fault of all, too short for others to tell it.
 func (d *decision) flee(n *node, g *Guest, st StatusRecord) {
-	if g.Local != "" {
+	if g.needsLocal() {
 		d.stranded(n, g, st)
 		return
 	}

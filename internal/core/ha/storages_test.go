@@ -43,6 +43,24 @@ func (s *stage) reason(id model.VMID, want string) {
 	}
 }
 
+func TestALocalCDKeepsAGuestNeitherOnAFailedNodeNorWithALostStorage(t *testing.T) {
+	for name, fail := range map[string]func(*stage){
+		"node":    func(s *stage) { s.die("n3") },
+		"storage": func(s *stage) { s.loses("nas", "n3") },
+	} {
+		t.Run(name, func(t *testing.T) {
+			s := onEach(t)
+			g := s.guests[103]
+			g.Local, g.Dispensable = "ide2 is on storage local, which is not shared", true
+			s.guests[103] = g
+			s.run(second)
+			fail(s)
+			s.run(time.Minute)
+			s.is("vm:101 n1 started runs", "vm:102 n2 started runs", "vm:103 n1 started runs")
+		})
+	}
+}
+
 func TestGuestsLeaveANodeThatLostTheirStorageOnceTheOthersHadTheTimeToSayTheSame(t *testing.T) {
 	s := onEach(t)
 	s.guest(104, "n3", pveconf.HAStarted)

@@ -140,7 +140,10 @@ type Copy struct {
 }
 
 // tied: nobody else could start the guest, so it runs on whatever becomes of the lease.
-func (g *Guest) tied() bool { return g.Local != "" && !g.Dispensable && g.Replicas == nil }
+func (g *Guest) tied() bool { return g.needsLocal() && g.Replicas == nil }
+
+// needsLocal reports whether the guest cannot run without something that only its node has.
+func (g *Guest) needsLocal() bool { return g.Local != "" && !g.Dispensable }
 
 // copies are those from which the guest could go on now.
 func (g *Guest) copies() []Copy {

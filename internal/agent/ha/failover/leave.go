@@ -105,27 +105,11 @@ func leaveBehind(conf *pveconf.Guest, all []pveconf.Storage, uncopied []string) 
 // MoveConfig takes a guest from a fenced node, without what only that node has. If anything that the move rests on has
 // changed, the error is store.ErrConflict.
 func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []string, logf func(string, ...any)) (int64, error) {
-	kind := ha.GuestKind(a.Kind)
-	from := kind.ConfigKey(a.From, a.VMID)
-	file, err := state.ReadForMove(ctx, st, from)
+	txn := state.Comparing(a.Compares(), protect(a.VMID, a.To))
+	d, err := reassign(ctx, st, &txn, a, uncopied)
 	if err != nil {
 		return 0, err
 	}
-	all, err := state.ReadEffective(ctx, st, state.StorageCfgKey, pveconf.ParseStorages)
-	if err != nil {
-		return 0, err
-	}
-	var d Departure
-	if conf, unreadable := pveconf.ParseKind(kind, file); unreadable == nil { // otherwise it moves as it is
-		if d, err = Depart(conf, all, a.Copy != nil, uncopied); err != nil {
-			return 0, fmt.Errorf("recover guest %s: %w", a.VMID, err)
-		}
-		file = d.Config.Bytes()
-	}
-	txn := state.Comparing(a.Compares(),
-		store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file),
-		store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})),
-	)
 	if a.Copy != nil {
 		next := a.Copy.Failover
 		next.At, next.Left = time.Now().Unix(), map[string]string{}
@@ -133,14 +117,57 @@ func MoveConfig(ctx context.Context, st store.Store, a ha.Move, uncopied []strin
 		maps.Copy(next.Left, d.undone)
 		txn.Then = append(txn.Then, store.Put(model.FailoverKey(a.VMID, a.From), state.MustJSON(next)))
 	}
-	if err := state.RecordLeft(ctx, st, &txn, a.VMID, a.From, d.Left); err != nil {
-		return 0, err
-	}
 	revision, err := st.Txn(ctx, txn)
 	if err == nil {
 		d.log(a, uncopied, logf)
 	}
 	return revision, err
+}
+
+// HandOver is MoveConfig for the owner of a stopped guest on shared storage.
+func HandOver(ctx context.Context, st store.Store, a ha.Handover, logf func(string, ...any)) (int64, error) {
+	txn, move := state.Comparing(a.Compares()), ha.Move{VMID: a.VMID, Kind: a.Kind, From: a.From, To: a.To}
+	d, err := reassign(ctx, st, &txn, move, nil)
+	if err != nil {
+		return 0, err
+	}
+	if memory, ok := d.Left["vmstate"]; ok {
+		return 0, fmt.Errorf("the saved memory of guest %s is on local storage (%s); resume the guest first", a.VMID, memory)
+	}
+	if a.Protected {
+		txn.Then = append(txn.Then, protect(a.VMID, a.To))
+	}
+	revision, err := st.Txn(ctx, txn)
+	if err == nil {
+		d.log(move, nil, logf)
+	}
+	return revision, err
+}
+
+func protect(id model.VMID, node string) store.Op {
+	return store.Put(model.ProtectedPrefix+id.String(), state.MustJSON(model.Protected{Node: node}))
+}
+
+// reassign adds to txn the move of a guest's configuration, and the record of what it leaves behind.
+func reassign(ctx context.Context, st store.Store, txn *store.Txn, a ha.Move, uncopied []string) (d Departure, err error) {
+	kind := ha.GuestKind(a.Kind)
+	from := kind.ConfigKey(a.From, a.VMID)
+	file, err := state.ReadForMove(ctx, st, from)
+	if err != nil {
+		return d, err
+	}
+	all, err := state.ReadEffective(ctx, st, state.StorageCfgKey, pveconf.ParseStorages)
+	if err != nil {
+		return d, err
+	}
+	if conf, unreadable := pveconf.ParseKind(kind, file); unreadable == nil { // otherwise it moves as it is
+		if d, err = Depart(conf, all, a.Copy != nil, uncopied); err != nil {
+			return d, fmt.Errorf("move guest %s: %w", a.VMID, err)
+		}
+		file = d.Config.Bytes()
+	}
+	txn.Then = append(txn.Then, store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file))
+	return d, state.RecordLeft(ctx, st, txn, a.VMID, a.From, d.Left)
 }
 
 func (d Departure) log(a ha.Move, uncopied []string, logf func(string, ...any)) {

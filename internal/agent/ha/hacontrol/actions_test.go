@@ -223,6 +223,8 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	rev := func(key string) int64 { kv, _ := n.Member.Mirror.Snapshot().Get(key); return kv.ModRevision }
 	from, to := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100)
 	file := n.Get(from)
+	n.Storage("loc", "")
+	n.Put(from, file+"unused0: loc:100/vm-100-disk-0.raw\n")
 	good := ha.Handover{
 		VMID: 100, From: "n1", To: "n2", ConfigRevision: rev(from), ProtectedRevision: rev(model.ProtectedPrefix + "100"), Protected: true,
 		StatusRevision: rev(model.HAStatusPrefix + "vm:100"), ToRevision: rev(model.NodePrefix + "n2"),
@@ -263,7 +265,8 @@ func TestAHandoverTakesFileAndProtectionAlong(t *testing.T) {
 	}
 	_, err := n.Member.Worker.Do(t.Context(), good)
 	testutil.Must(t, err)
-	if n.Get(from) != "" || n.Get(to) != file || n.Get(model.ProtectedPrefix+"100") != `{"node":"n2"}` {
+	if n.Get(from) != "" || n.Get(to) != file || n.Get(model.ProtectedPrefix+"100") != `{"node":"n2"}` ||
+		n.Get(model.LeftKey(100, "n1")) != `{"unused0":"loc:100/vm-100-disk-0.raw"}` {
 		t.Errorf("after it: %v", n.Dump().Keys)
 	}
 }

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
+	"sauh.dev/sauh/internal/agent/ha/failover"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
@@ -382,17 +383,7 @@ func (w *Worker) doHandover(ctx context.Context, a ha.Handover) (int64, error) {
 	if err := w.Processes.CheckAbsent(a.VMID); err != nil {
 		return 0, err
 	}
-	kind := ha.GuestKind(a.Kind)
-	from := kind.ConfigKey(a.From, a.VMID)
-	file, err := state.ReadForMove(ctx, w.Store, from)
-	if err != nil {
-		return 0, err
-	}
-	ops := []store.Op{store.Delete(from), store.Put(kind.ConfigKey(a.To, a.VMID), file)}
-	if a.Protected {
-		ops = append(ops, store.Put(model.ProtectedPrefix+a.VMID.String(), state.MustJSON(model.Protected{Node: a.To})))
-	}
-	return state.Transact(ctx, w.Store, a.Compares(), ops...)
+	return failover.HandOver(ctx, w.Store, a, func(format string, args ...any) { w.Log.Info("ha: " + fmt.Sprintf(format, args...)) })
 }
 
 // migrate moves a guest by the one migration path, as a task.

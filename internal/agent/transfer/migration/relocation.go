@@ -28,7 +28,7 @@ func (d *Source) CheckRelocation(ctx context.Context, id model.VMID, target stri
 	if err != nil {
 		return err
 	}
-	r.Start, r.Handover = true, set.LocalReason(state.DisksWithPending(f.Config)) == ""
+	r.Start, r.Handover = true, set.LocalReason(state.EssentialDisks(f.Config.Disks(), set.All)) == ""
 	switch {
 	case r.Handover && target == d.Node:
 		return d.checkStart(ctx, r)
