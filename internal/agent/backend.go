@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/admin/nodenetwork"
 	"sauh.dev/sauh/internal/agent/admin/nodesystem"
 	"sauh.dev/sauh/internal/agent/admin/readdress"
+	"sauh.dev/sauh/internal/agent/admin/replicasetup"
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -75,6 +76,10 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Managed: m.Worker.Resources, Maintain: nodes.Maintenance, Interrupt: m.Tasks.Interrupt,
 	})
 	m.wireUpdates(a, system, drain, nodes, seen.Picture)
+	m.ReplicaSetup = replicasetup.New(replicasetup.Deps{
+		Node: m.Name, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages, Tasks: m.Tasks, Processes: m.Processes,
+		Peers: m.Peers, Disks: m.DiskOps, Jobs: m.Replication, HA: files.Resources, Picture: seen.Picture,
+	})
 	return server.Backend{
 		Cluster:       a,
 		Recovery:      a.Recovery,
@@ -132,7 +137,8 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			BeginTrim: m.Synchronous.BeginTrim,
 		}),
 
-		ContainerVolumes: m.ContainerVolumes,
+		ContainerVolumes:  m.ContainerVolumes,
+		ReplicationSetups: m.ReplicaSetup,
 
 		Containers:    m.Containers,
 		Storages:      m.Storages,
@@ -186,7 +192,7 @@ func (m *Member) newLaunch(seen haadmin.ManagerView) *launch.Service {
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Tasks: m.Tasks,
 		Processes: m.Processes, Storages: m.Storages, Images: m.Images, Provisioner: m.Provisioner, Disks: m.DiskOps,
 		GuestNetworks: m.GuestNetworks, NextID: m.Inventory.NextID, Picture: seen.Picture,
-		Neighbors: network.Neighbors, SSHPort: 22,
+		Neighbors: network.Neighbors, SSHPort: 22, Replication: m.ReplicaSetup,
 	})
 }
 
@@ -236,6 +242,7 @@ func (m *Member) registerPeers() {
 	m.migrationNetwork().Register(m.Peers)
 	m.Addresses.Register(m.Peers)
 	m.Replicas.Register(m.Peers)
+	m.Replication.Register(m.Peers)
 	m.Synchronous.Register(m.Peers)
 	m.ConfigFiles.Register(m.Peers)
 	m.Storages.Register(m.Peers)

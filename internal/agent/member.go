@@ -18,6 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/admin/readdress"
 	"sauh.dev/sauh/internal/agent/admin/recovery"
 	"sauh.dev/sauh/internal/agent/admin/removal"
+	"sauh.dev/sauh/internal/agent/admin/replicasetup"
 	"sauh.dev/sauh/internal/agent/admin/update"
 	"sauh.dev/sauh/internal/agent/backup/backupjobs"
 	"sauh.dev/sauh/internal/agent/backup/backups"
@@ -169,8 +170,10 @@ type Member struct {
 	Shutdown   *maintenance.Shutdown
 	Failovers  *failover.Service
 	Removal    *removal.Service
-	HAFiles    configfiles.HA
-	Ceph       *cephadmin.Service
+	// ReplicaSetup is created with the backend.
+	ReplicaSetup *replicasetup.Service
+	HAFiles      configfiles.HA
+	Ceph         *cephadmin.Service
 
 	Notifications  *notify.Service
 	Accounts       *accounts.Service

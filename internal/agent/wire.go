@@ -301,7 +301,7 @@ func (m *Member) wireGuests(a *Agent) {
 func (m *Member) wireMigration(a *Agent) {
 	paths := a.Opts.Paths
 	m.Replicas = replication.NewReplicas(replication.ReplicasDeps{
-		Ctx: m.Ctx, Node: m.Name, Mirror: m.Mirror, Files: m.Guests, Keeper: m.replicaKeeper(),
+		Ctx: m.Ctx, Node: m.Name, Mirror: m.Mirror, Files: m.Guests, Keeper: m.replicaKeeper(), Synchronous: m.Synchronous,
 	})
 	m.Replication = replication.NewScheduler(replication.SchedulerDeps{
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Files: m.Guests,

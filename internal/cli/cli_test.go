@@ -170,9 +170,6 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 		f.Held = false
 	case "synchronous":
 		f.AddSynchronous()
-	case "tank":
-		tank := api.StorageInfo{Storage: "tank", Type: "zfspool", Content: "images", Active: true}
-		f.Storages = append(f.Storages, tank)
 	case "needless":
 		f.Jobs[0].Rests, f.Jobs[0].Needless = "guest 100 has no local disks to replicate", true
 	case "endless":

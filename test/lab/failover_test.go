@@ -70,7 +70,6 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 	r.Must("n3", "storage add zfspool tank --pool tank --nodes n1,n2")
 	g := r.Guest(147).On("n1")
 	r.Must("n1", "vm disk move 147 virtio0 --delete --storage tank")
-	r.Refused("n1", "ha add vm:147", "replicate it with `sauh replication add`")
 	r.Must("n3", "replication add 147 --to n2 --schedule "+notSoon())
 	first := r.SyncedAfter("147-0", 0)
 	g.Protected()

@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"errors"
 	"fmt"
 	"os"
 	"strings"
@@ -34,7 +35,7 @@ func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T)
 	r.ownStorage()
 	s := &subject{guest: r.Guest(100).On("n1").Protected(), row: syncRaw, node: "n1", other: "n2"}
 	l := s.Ledger()
-	r.Must("n3", "replication add 100 --to n2 --mode sync --move-to own")
+	r.Must("n3", "replication add 100 --to n2 --move-to own")
 	s.mustBeInSync()
 	r.Eventually("the guard has the guest", patience, func() error {
 		if st, err := s.HA(); err != nil || st.Status != "started" || !s.marked("n1") {
@@ -58,21 +59,63 @@ func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T)
 	l.MustBeWhole()
 }
 
-func TestASynchronousJobReusesScheduledReplicas(t *testing.T) {
+func TestLaunchAndHAAddReplicateLocalGuestsInOneCommand(t *testing.T) {
+	r := open(t)
+	r.ownStorage()
+	r.Must("n1", "storage set own --nodes n1,n2")
+	r.Must("n1", "storage set nas --content images,import")
+	r.Shell("n1", "mkdir -p "+r.NAS()+"/import && truncate -s 8M "+r.NAS()+"/import/empty.raw")
+	g := r.Guest(100).On("n1")
+	r.Must("n1", "vm disk move 100 virtio0 --storage own")
+	l := g.Ledger()
+	r.Must("n3", "ha add 100")
+	r.Must("n3", "launch nas:import/empty.raw web --vmid 101 --node n1 --memory 64 --disk 0.1 --network none --wait 0 "+
+		"--ha --storage own")
+	for _, id := range []string{"100-0", "101-0"} {
+		if job, err := r.job(id); err != nil || job.Target != "n2" || job.State.Synchronous.Status != model.SyncInSync {
+			t.Fatalf("job %s is %+v (%v)", id, job, err)
+		}
+	}
+	launched := r.Guest(101)
+	r.Eventually("the guard has both guests", patience, func() error {
+		if !g.marked("n1") || !launched.marked("n1") {
+			return errors.New("one is missing")
+		}
+		return nil
+	})
+	l.MustGoOn(patience)
+	r.PowerOff("n1")
+	g.MustBe("running", "n2", patience)
+	launched.MustBe("running", "n2", patience)
+	l.MustGoOn(patience)
+	l.MustBeWhole()
+}
+
+func TestAJobChangesItsModeAndReusesItsReplicas(t *testing.T) {
 	for _, row := range []integrityRow{syncQcow2, syncZFS} {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSubject(open(t), row)
+			mustReuse := func(sent int64) {
+				t.Helper()
+				if sent > s.data.UsedBytes()/2 {
+					t.Errorf("it sent %d of %d bytes", sent, s.data.UsedBytes())
+				}
+			}
 			s.replicate()
 			s.r.SyncNow("n1", syncJob)
-			s.r.Must("n1", "replication remove --keep "+syncJob)
-			s.r.Must("n1", "replication add 100 --to n2 --mode sync")
-			if sent := s.mustBeInSync(); sent > s.data.UsedBytes()/2 {
-				t.Errorf("it sent %d of %d bytes", sent, s.data.UsedBytes())
-			}
+			s.r.Must("n3", "replication set "+syncJob+" --mode sync")
+			mustReuse(s.mustBeInSync())
 			s.live("snapshot 100 one")
 			s.mustBeInSync()
 			s.migrateUnder(busyLoad)
 			s.mustBeInSync()
+
+			s.live("snapshots delete 100 one")
+			s.r.Must("n3", "replication set "+syncJob+" --mode scheduled --schedule "+notSoon())
+			if first := s.r.SyncedAfter(syncJob, 0); row != syncZFS { // the two pools have no snapshot in common
+				mustReuse(first.Bytes)
+			}
+			s.migrateUnder(busyLoad) // which uses the replicas, and verifies the data
 		})
 	}
 }

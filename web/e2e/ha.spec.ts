@@ -64,7 +64,7 @@ test("enabling HA takes two clicks and keeps the guest's state", async ({ page }
   expect((await findGuest(shop)).status).toBe("running");
 });
 
-test("a local disk is pointed out, and an error can be cleared", async ({ page }) => {
+test("HA replicates a local disk, and an error can be cleared", async ({ page }) => {
   const storage = "ha-local";
   const path = "/var/lib/sauh/ha-local";
   for (const node of ["n1", "n2", "n3"]) await lab("exec", node, "--", "mkdir", "-p", path);
@@ -73,12 +73,16 @@ test("a local disk is pointed out, and an error can be cleared", async ({ page }
     await create(archive, "archive", "n2", { virtio0: `${storage}:1` });
     await page.goto(`/guests/${archive}/ha`);
     await page.getByRole("button", { name: "Enable HA" }).last().click();
-    await expect(dialog(page)).toContainText("No other node has virtio0 (ha-local)");
+    await expect(dialog(page)).toContainText("Enabling HA replicates virtio0 (ha-local) synchronously");
     await review(page, "ha-enable");
     await submit(page, "Enable HA");
-    await expect(dialog(page).getByRole("alert")).toContainText("cannot be HA-managed");
+    await expect(dialog(page)).toBeHidden();
+    expect(await rootApi("get", `/cluster/replication/${archive}-0`)).toMatchObject({ mode: "sync" });
   } finally {
     await removeGuests(archive);
+    await expect
+      .poll(() => rootApi("get", "/cluster/replication"))
+      .not.toContainEqual(expect.objectContaining({ guest: archive }));
     await rootApi("delete", `/storage/${storage}`);
   }
 

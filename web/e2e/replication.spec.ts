@@ -103,6 +103,28 @@ test("a job is synchronous by default, and stale until its guest runs", async ({
   await dialog.getByRole("button", { name: "Create" }).click();
   await expect(jobRow(page, "n2")).toContainText("Synchronous, strict");
   await expect(jobRow(page, "n2")).toContainText("Stale");
+
+  await choose(page, `${syncVmid}-0`, "Edit");
+  await chooseSchedule(dialog, "Every hour");
+  await review(page, "replication-mode-dialog");
+  await dialog.getByRole("button", { name: "Save" }).click();
+  await expect(jobRow(page, "n2")).toContainText("Every hour");
+  await waitForSync(page, syncVmid, "n2");
+});
+
+test("root can give a guest on another node a copy of a set-aside disk", async ({ page, context }) => {
+  const name = `vm-${sharedVmid}-lost-1797614302-disk-0`;
+  await rootApi("post", "/nodes/n2/storage/tank/content", { vmid: sharedVmid, filename: name, size: "8M" });
+  await logIn(context, "root@pam");
+  await page.goto("/storage/tank/disks?node=n2");
+  await choose(page, name, "Copy to a guest");
+  const dialog = page.getByRole("dialog");
+  await dialog.getByLabel("Storage", { exact: true }).selectOption("tank");
+  await review(page, "copy-disk-dialog");
+  await dialog.getByRole("button", { name: "Copy", exact: true }).click();
+  await expect(dialog).toBeHidden();
+  expect((await rootApi("get", `/nodes/n1/qemu/${sharedVmid}/config`)).unused0).toMatch(`tank:vm-${sharedVmid}-copy-`);
+  await rootApi("delete", `/nodes/n2/storage/tank/content/tank:${name}`);
 });
 
 test("root is offered a failover, which the server refuses while the node is alive", async ({ page, context }) => {

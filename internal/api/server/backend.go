@@ -87,6 +87,8 @@ type Backend struct {
 	ClusterAddress api.ClusterAddress
 	ACME           api.ACME
 	Updates        api.ClusterUpdates
+	// ReplicationSetups creates a job together with a disk move or an HA resource.
+	ReplicationSetups api.ReplicationSetups
 	// Containers runs commands and copies files in containers.
 	Containers api.Containers
 	// ContainerVolumes mounts, trims, checks and measures their file systems.

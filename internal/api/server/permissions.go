@@ -79,6 +79,7 @@ func ownChecks() map[string]access.Check {
 		"GET /sauh/coverage":                                   access.LoggedIn{},
 		"GET /sauh/events":                                     access.LoggedIn{}, // and maySee
 		"POST /cluster/replication":                            replicate,
+		"POST /sauh/replication":                               replicate,
 		"PUT /cluster/replication/{id}":                        replicate,
 		"DELETE /cluster/replication/{id}":                     replicate,
 		"POST /nodes/{node}/replication/{id}/schedule_now":     replicate,
@@ -180,6 +181,7 @@ func ownChecks() map[string]access.Check {
 func further() map[string]func(*rest.Call) error {
 	const vm, ct = " /nodes/{node}/qemu/{vmid}/", " /nodes/{node}/lxc/{vmid}/"
 	return map[string]func(*rest.Call) error{
+		"POST /sauh/replication":                    storage.MayMoveDisks,
 		"GET /cluster/replication/{id}":             storage.MaySeeReplication,
 		"GET /nodes/{node}/replication/{id}":        storage.MaySeeReplication,
 		"GET /nodes/{node}/replication/{id}/status": storage.MaySeeReplication,

@@ -37,7 +37,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		policy      = guest.NewPolicy(b.Guests, b.Options)
 		restore     = guest.NewRestore(b.Restores, b.BackupCatalog, b.Guests, b.Access, b.Storages, policy)
 		sdnStatus   = networks.NewStatus(b.SDN, b.Networks, b.Cluster)
-		haResources = ha.NewResources(b.HA, b.Services)
+		haResources = ha.NewResources(b.HA, b.Services, b.ReplicationSetups)
 		haStatus    = ha.NewStatus(b.Alarms, b.HA, b.Cluster, members)
 		login       = access.NewLogin(b.Access, b.Cluster, b.OpenID, b.Directory, opts.loginClock, opts.Logger)
 		// Polling has its own limiter, so that it does not wait for downloads of files and screenshots.
@@ -89,7 +89,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		launch.New(b.Launcher, b.Access, b.Storages, guest.Admission{}).Routes(),
 		images.New(b.Images).Routes(),
 		images.NewSources(b.ImageSources).Routes(),
-		storage.NewReplication(b.Replications, b.Guests).Routes(),
+		storage.NewReplication(b.Replications, b.ReplicationSetups, b.Guests).Routes(),
 		ceph.New(b.Ceph, b.CephNode).Routes(),
 
 		haResources.Routes(),

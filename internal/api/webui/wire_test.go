@@ -51,6 +51,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.HAFenceMethod{},
 		api.HAMove{},
 		api.Replication{},
+		api.NewReplication{},
 		api.Failover{},
 		api.NodeRemoval{},
 		api.TaskList{},

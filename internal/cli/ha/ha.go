@@ -51,7 +51,9 @@ func haAdd(env *command.Env) *cobra.Command {
 		Use: "add SID", Short: "Add a guest to HA, so that it is recovered if its node fails",
 		Example: "  sauh ha add vm:100 --comment 'the shop'\n  sauh ha add vm:101 --max-restart 3 --after vm:100:agent\n" +
 			"  sauh ha add ct:200",
-		Long: "Add a guest to HA, so that it is recovered if its node fails. SID is vm:ID, ct:ID, or just the guest's ID.",
+		Long: "Add a guest to HA, so that it is recovered if its node fails. SID is vm:ID, ct:ID, or just the guest's ID.\n\n" +
+			"A guest with local disks gets a synchronous replication job unless it has a job, and the command waits\n" +
+			"for the first sync. To choose the target node or the mode, run 'sauh replication add' first.",
 		Args: command.Args("SID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), resourceSettings()...)
@@ -66,10 +68,18 @@ func haAdd(env *command.Env) *cobra.Command {
 		if r.State == "" {
 			r.State = "started"
 		}
-		if err := c.HAAdd(ctx, r); err != nil {
+		upid, err := c.HAAddTask(ctx, r)
+		if err != nil {
 			return err
 		}
 		env.Say("%s added to HA, requested state %s", r.SID, r.State)
+		if upid == "" {
+			return nil
+		}
+		if err := env.WaitTask(ctx, c, upid, "replication of "+r.SID, nil); err != nil {
+			return err
+		}
+		env.Say("its local disks have a replication job; see 'sauh replication list'")
 		return nil
 	})
 	return cmd

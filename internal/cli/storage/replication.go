@@ -45,44 +45,49 @@ sync. This requires ZFS or directory storages. The schedule is a Proxmox VE cale
 		Args: command.Args("VMID"),
 	}
 	set := command.SettingFlags(cmd.Flags(), append([]command.Setting{
-		{Flag: "to", Key: "target", Help: "target node for the replicas (required)"},
+		{Flag: "to", Key: "target", Help: "target node for the replicas (default: one that could run the guest)"},
 		{Flag: "mode", Key: "mode", Help: "sync or scheduled (default: sync, unless --schedule or --max-loss is given)"},
 	}, replicationSettings()...)...)
-	moveTo := cmd.Flags().String("move-to", "", "first move the disks from shared storages to this local storage")
+	moveTo := cmd.Flags().String("move-to", "",
+		"move the disks from shared storages to this local storage, and wait for the first sync")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		guest, err := model.ParseVMID(args[0])
 		if err != nil {
 			return err
 		}
 		values := set.Values(cmd.Flags())
-		if values["target"] == "" {
-			return command.UsageError(cmd, "specify the target node, such as --to n2")
-		}
-		all, err := c.Replications(ctx)
+		job, err := addReplication(ctx, c, guest, *moveTo, values)
 		if err != nil {
 			return err
 		}
-		id := freeReplication(all, guest)
-		switch i := slices.IndexFunc(all, func(r api.Replication) bool { return r.Guest == guest }); {
-		case *moveTo == "":
-			err = c.AddReplication(ctx, id, values)
-		case i >= 0: // it could conflict with the new job, which would be found only after the move
-			err = fmt.Errorf("guest %s already has replication job %s; remove it, or move the disks with "+
-				"'sauh vm disk move' or 'sauh ct disk move'", guest, all[i].ID)
-		default:
-			err = moveAndReplicate(ctx, env, c, id, *moveTo, values)
+		if job.UPID != "" {
+			if err := env.WaitTask(ctx, c, job.UPID, "setup of replication job "+job.ID, nil); err != nil {
+				return err
+			}
 		}
-		if err != nil {
-			return err
-		}
-		env.Say("replication job %s created: guest %s is replicated to node %s", id, guest, values["target"])
-		if values["schedule"] == "" && values["max-loss"] == "" {
+		env.Say("replication job %s created: guest %s is replicated to node %s", job.ID, guest, job.Target)
+		if job.UPID == "" && values["schedule"] == "" && values["max-loss"] == "" {
 			env.Say("the guest can fail over once the replica is in sync; wait for that with 'sauh replication run %s' "+
-				"while the guest runs", id)
+				"while the guest runs", job.ID)
 		}
 		return nil
 	})
 	return cmd
+}
+
+// addReplication uses Proxmox VE's route where that is enough.
+func addReplication(
+	ctx context.Context, c *client.Client, guest model.VMID, moveTo string, values map[string]string,
+) (api.NewReplication, error) {
+	if moveTo != "" || values["target"] == "" {
+		return c.SetUpReplication(ctx, guest, moveTo, values)
+	}
+	all, err := c.Replications(ctx)
+	job := api.NewReplication{ID: freeReplication(all, guest), Target: values["target"]}
+	if err != nil {
+		return job, err
+	}
+	return job, c.AddReplication(ctx, job.ID, values)
 }
 
 // replicationSettings are those that can be changed later, too.
@@ -100,10 +105,16 @@ func replicationSettings() []command.Setting {
 func replicationSet(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "set JOB", Short: "Update or disable a replication job", Args: takesJob,
-		Example: "  sauh replication set 100-0 --schedule 'every 30s'\n  sauh replication set 100-0 --disable\n" +
+		Long: "After a change of the mode, the guest cannot fail over until the job has synced in its new mode. Both\n" +
+			"nodes must be online for that change.",
+		Example: "  sauh replication set 100-0 --mode sync\n  sauh replication set 100-0 --mode scheduled --schedule '*/5'\n" +
+			"  sauh replication set 100-0 --schedule 'every 30s'\n  sauh replication set 100-0 --disable\n" +
 			"  sauh replication set 100-0 --delete rate\n  sauh replication set 101-0 --strict=false",
 	}
-	set := command.SettingFlags(cmd.Flags(), append(replicationSettings(), command.Setting{Flag: "disable", Key: "disable", Help: "disable the job; use --disable=false to enable it", Bool: true})...).WithEditFlags(cmd.Flags())
+	set := command.SettingFlags(cmd.Flags(), append(replicationSettings(),
+		command.Setting{Flag: "mode", Key: "mode", Help: "sync, or scheduled together with --schedule or --max-loss"},
+		command.Setting{Flag: "disable", Key: "disable", Help: "disable the job; use --disable=false to enable it", Bool: true},
+	)...).WithEditFlags(cmd.Flags())
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		e, err := set.Edit(cmd)
 		if err != nil {

@@ -537,6 +537,12 @@ export interface NetworkStatus {
   conflict?: string;
 }
 
+export interface NewReplication {
+  id: string;
+  target: string;
+  upid?: string;
+}
+
 export interface Node {
   node: string;
   agent: boolean;

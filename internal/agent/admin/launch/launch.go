@@ -6,6 +6,7 @@
 package launch
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -14,6 +15,7 @@ import (
 	"os"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/admin/replicasetup"
 	"sauh.dev/sauh/internal/agent/cluster/guestnet"
 	"sauh.dev/sauh/internal/agent/cluster/images"
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -27,6 +29,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/ct/rootfs"
 	"sauh.dev/sauh/internal/storage"
@@ -46,6 +49,7 @@ type Deps struct {
 	Provisioner   *provision.Provisioner
 	Disks         *disks.Service
 	GuestNetworks *guestnet.Service
+	Replication   *replicasetup.Service
 	NextID        func(context.Context) (model.VMID, error)
 	// Picture is the cluster as the HA manager's placement sees it.
 	Picture func() ha.Picture
@@ -83,14 +87,16 @@ func (s *Service) Launch(ctx context.Context, l api.Launch) (upid string, err er
 	if l.Guest.Params, err = s.withCPU(l); err != nil {
 		return "", err
 	}
-	if err := s.Provisioner.CheckBuild(ctx, l.Guest, l.Volume != ""); err != nil {
+	j := &job{Service: s, Launch: l, id: l.Guest.VMID, kind: model.VM, hasSSH: !l.Image.NoSSH}
+	if l.Guest.Container != nil {
+		j.kind = model.CT
+	}
+	j.replicated = l.Guest.HAManaged && !s.Storages.Shared(l.Storage)
+	if err := cmp.Or(s.Provisioner.CheckBuild(ctx, j.request(), l.Volume != ""), j.checkTarget(ctx)); err != nil {
 		return "", err
 	}
 	return s.Tasks.List.Start(ctx, "launch", l.Guest.VMID.String(), func(ctx context.Context, t *task.Task) error {
-		j := &job{Service: s, Launch: l, task: t, id: l.Guest.VMID, kind: model.VM, hasSSH: !l.Image.NoSSH}
-		if l.Guest.Container != nil {
-			j.kind = model.CT
-		}
+		j.task = t
 		err := j.create(ctx)
 		l.Done()
 		if err == nil && l.Guest.Start {
@@ -109,6 +115,9 @@ type job struct {
 	id     model.VMID
 	kind   model.GuestKind
 	hasSSH bool
+	// replicated is set for an HA guest on a local storage, and replication is its job once that exists.
+	replicated  bool
+	replication pveconf.Replication
 }
 
 func (j *job) step(format string, args ...any) { j.task.Logf(api.LaunchStepPrefix+format, args...) }
@@ -134,6 +143,9 @@ func (j *job) create(ctx context.Context) (err error) {
 		return rootfs.AllowPasswordLogin(root)
 	}
 	b.Created = func(ctx context.Context) error {
+		if err := j.addReplication(ctx); err != nil {
+			return err
+		}
 		if b.Start {
 			j.step("starting")
 			storage.Phase(ctx, api.PhaseStart)
@@ -145,8 +157,14 @@ func (j *job) create(ctx context.Context) (err error) {
 		how = ", as a linked clone"
 	}
 	j.step("creating %s %s on node %s and storage %s%s", j.kind.Noun(), j.id, j.Node, j.Storage, how)
-	if _, err := j.Provisioner.Build(ctx, b, j.task); err != nil {
-		return errors.Join(j.withLeftover(ctx, err), base.abandon(ctx))
+	undo, err := j.Provisioner.Build(ctx, b, j.task)
+	if err == nil {
+		if err = j.protectReplicated(ctx); err != nil {
+			err = errors.Join(err, undo(ctx))
+		}
+	}
+	if err != nil {
+		return errors.Join(j.withLeftover(ctx, err), j.removeReplication(ctx), base.abandon(ctx))
 	}
 	if err := base.publish(ctx); err != nil {
 		j.task.Logf("NOTE: later launches cannot use the template: %v", err)
@@ -165,9 +183,16 @@ func (j *job) withLeftover(ctx context.Context, cause error) error {
 	return fmt.Errorf("%s: %w", api.LaunchLeftover, cause)
 }
 
+// request is what the provisioner is to do. A replicated guest gets its HA resource later.
+func (j *job) request() api.CreateGuestRequest {
+	r := j.Guest
+	r.HAManaged = r.HAManaged && !j.replicated
+	return r
+}
+
 // withImage is the request for the guest, with the image that is now known.
 func (j *job) withImage() api.CreateGuestRequest {
-	r := j.Guest
+	r := j.request()
 	if r.Container != nil {
 		source := *r.Container
 		source.Template, r.Container = j.Volume, &source

@@ -1,16 +1,16 @@
 package haadmin
 
 import (
+	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"slices"
 	"strings"
-	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/ha/failover"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -69,18 +69,22 @@ func (h *ResourceService) HAResources(context.Context) ([]api.HAResource, error)
 	return out, nil
 }
 
-// replicated: other nodes have copies of all that only the guest's node has.
-func (h *ResourceService) replicated(f state.Guest, set storages.Set) bool {
-	own := failover.LocalDisks(f.Config, set.All)
-	all, _ := failover.ReplicasOf(h.Mirror.Snapshot(), f.ID, f.Node, own, time.Now())
-	return len(own) > 0 && len(all) > 0
+// HAAdd implements api.HA. It returns an *api.NoReplicaError only if nothing else is wrong.
+func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
+	return h.add(ctx, r, false)
 }
 
-// HAAdd implements api.HA.
-func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
-	f, err := h.mayProtect(r.SID)
-	if err != nil {
-		return err
+// AddBeforeSync is HAAdd, and also accepts a guest whose replication job has not created a replica yet.
+func (h *ResourceService) AddBeforeSync(ctx context.Context, r api.HAResource) error {
+	return h.add(ctx, r, true)
+}
+
+func (h *ResourceService) add(ctx context.Context, r api.HAResource, beforeSync bool) error {
+	f, refusal := h.mayProtect(r.SID)
+	if missing, ok := errors.AsType[*api.NoReplicaError](refusal); !ok && refusal != nil {
+		return refusal
+	} else if ok && beforeSync && missing.Job != "" {
+		refusal = nil
 	}
 	id := f.ID
 	typ, _, _ := strings.Cut(f.SID(), ":")
@@ -111,7 +115,7 @@ func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
 		file.Sections = append(file.Sections, s)
 		return err
 	})
-	err = state.EditKeys(ctx, h.Store, what, []string{state.HAResourcesKey, f.Key()}, func(old [][]byte) ([][]byte, error) {
+	err := state.EditKeys(ctx, h.Store, what, []string{state.HAResourcesKey, f.Key()}, func(old [][]byte) ([][]byte, error) {
 		if len(old[1]) == 0 { // it was destroyed or moved a moment ago
 			return nil, state.WriteError(what, store.ErrConflict)
 		}
@@ -119,7 +123,7 @@ func (h *ResourceService) HAAdd(ctx context.Context, r api.HAResource) error {
 			return nil, conf.CheckNotDestroyed()
 		}
 		next, err := edit.Apply(old[0])
-		return [][]byte{next, old[1]}, err
+		return [][]byte{next, old[1]}, cmp.Or(err, refusal)
 	})
 	if err == nil {
 		h.Log.Info("HA resource added", "vmid", id, "node", f.Node)
@@ -147,15 +151,7 @@ func (h *ResourceService) mayProtect(sid string) (state.Guest, error) {
 		return f, model.Invalidf("sid", "%s cannot be HA-managed: %s, and HA could not stop writes that go this way; "+
 			"remove the setting first, and keep the guest's data on volumes", f.SID(), why)
 	}
-	set, err := h.Storages.Cached()
-	if err != nil {
-		return f, err
-	}
-	if why := set.LocalReason(state.RequiredDisks(state.DisksWithPending(f.Config), set.All)); why != "" && !h.replicated(f, set) {
-		return f, model.Invalidf("sid", "%s cannot be HA-managed: %s, so no other node could start it; replicate it with `sauh "+
-			"replication add`, or move the disk first", f.SID(), why)
-	}
-	return f, nil
+	return f, h.checkLocalDisks(f)
 }
 
 func (h *ResourceService) editResources(ctx context.Context, what, digest string, change func(*pveconf.SectionFile) error) error {
@@ -339,7 +335,8 @@ func (h *ResourceService) ValidateFile(old, next []byte) error {
 		}) {
 			continue
 		}
-		if _, err := h.mayProtect(r.SID()); err != nil {
+		_, err := h.mayProtect(r.SID())
+		if missing, ok := errors.AsType[*api.NoReplicaError](err); err != nil && (!ok || missing.Job == "") {
 			return err
 		}
 	}

@@ -56,15 +56,18 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 	return out, digest, nil
 }
 
-// edit changes replication.cfg, and by went what is known of how the job went before; nil leaves that.
-func (r *Scheduler) edit(ctx context.Context, what, digest, id string, went func(old []byte) []byte, change func(f *pveconf.SectionFile) error) error {
-	e := state.SectionEdit{
+func jobsEdit(what, digest string, change func(*pveconf.SectionFile) error) state.SectionEdit {
+	return state.SectionEdit{
 		What: what, Key: state.ReplicationCfgKey, Digest: digest, Change: change,
 		Check: func(_, next []byte) error { _, err := pveconf.ParseReplications(next); return err },
 	}
-	if went == nil {
-		return state.EditSections(ctx, r.Store, e)
-	}
+}
+
+// edit changes replication.cfg, and by went the job's record.
+func (r *Scheduler) edit(
+	ctx context.Context, what, id string, went func(old []byte) []byte, change func(f *pveconf.SectionFile) error,
+) error {
+	e := jobsEdit(what, "", change)
 	return state.EditKeys(ctx, r.Store, e.What, []string{e.Key, model.ReplicationPrefix + id}, func(old [][]byte) ([][]byte, error) {
 		next, err := e.Apply(old[0])
 		return [][]byte{next, went(old[1])}, err
@@ -90,6 +93,70 @@ func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[st
 	if err != nil {
 		return err
 	}
+	return r.add(ctx, guest, id, values, nil)
+}
+
+// AddJob is AddReplication under the guest's first free ID, which it returns. conf has the disks that the guest is
+// going to have.
+func (r *Scheduler) AddJob(
+	ctx context.Context, guest model.VMID, values map[string]string, conf *pveconf.Guest,
+) (id string, err error) {
+	jobs, _ := r.Jobs() // add reports the error
+	for n := 0; id == "" || slices.ContainsFunc(jobs, func(j pveconf.Replication) bool { return j.ID == id }); n++ {
+		id = fmt.Sprintf("%s-%d", guest, n)
+	}
+	return id, r.add(ctx, guest, id, values, conf)
+}
+
+// JobWith returns the ID of a guest's active job that has the options for a new one, or "".
+func (r *Scheduler) JobWith(guest model.VMID, values map[string]string) string {
+	jobs, _ := r.Jobs() // a new job is refused with the error
+	for _, job := range jobs {
+		has := state.APISection(job.Section).Values
+		has["comment"], has["mode"] = job.Comment, modeOf(job.Section)
+		same := job.Guest == guest && !job.Disable && job.Remove == "" && !lossUnstated(job.Section)
+		for key, value := range withDefaultMode(values) {
+			same = same && has[key] == value
+		}
+		if same {
+			return job.ID
+		}
+	}
+	return ""
+}
+
+// CheckJobs says why an active job of a guest could not replicate the disks of conf.
+func (r *Scheduler) CheckJobs(guest model.VMID, conf *pveconf.Guest) error {
+	jobs, err := r.Jobs()
+	if err != nil {
+		return state.InFile(state.ReplicationCfgKey, err)
+	}
+	for _, job := range jobs {
+		if job.Guest == guest && !job.Disable && job.Remove == "" {
+			if err := r.checkDisks(job, conf); err != nil {
+				return fmt.Errorf("job %s: %w", job.ID, err)
+			}
+		}
+	}
+	return nil
+}
+
+// checkDisks says why a job cannot replicate the disks of conf. nil stands for the guest's configuration.
+func (r *Scheduler) checkDisks(job pveconf.Replication, conf *pveconf.Guest) error {
+	if conf == nil {
+		_, _, err := r.Volumes(job)
+		return err
+	}
+	set, err := r.Storages.Cached()
+	if err == nil {
+		_, _, err = replicated(job, conf, set)
+	}
+	return err
+}
+
+func (r *Scheduler) add(
+	ctx context.Context, guest model.VMID, id string, values map[string]string, conf *pveconf.Guest,
+) error {
 	f, err := r.Files.Owner(guest)
 	if err == nil && f.Err == nil {
 		err = f.Config.CheckNotDestroyed()
@@ -100,11 +167,12 @@ func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[st
 	if source, given := values["source"]; given && source != f.Node {
 		return model.Invalidf("source", "guest %s is on node %s; omit this option, the job follows the guest", guest, f.Node)
 	}
-	return r.edit(ctx, "add replication job "+id, "", id, forgotten, func(all *pveconf.SectionFile) error {
+	return r.edit(ctx, "add replication job "+id, id, forgotten, func(all *pveconf.SectionFile) error {
 		if state.FindSection(*all, "", id) >= 0 {
 			return model.Errorf(model.ErrExists, "replication job '%s' already exists", id)
 		}
-		s, err := r.section(pveconf.Section{Type: "local", ID: id}, api.Edit{Set: withDefaultMode(state.Without(values, "source"))})
+		e := api.Edit{Set: withDefaultMode(state.Without(values, "source"))}
+		s, err := r.section(pveconf.Section{Type: "local", ID: id}, e, conf)
 		if err == nil {
 			err = checkLoss(pveconf.Section{}, s)
 		}
@@ -121,8 +189,8 @@ func (r *Scheduler) AddReplication(ctx context.Context, id string, values map[st
 	})
 }
 
-// section is s with the edit made, if the job can do what it says.
-func (r *Scheduler) section(s pveconf.Section, e api.Edit) (pveconf.Section, error) {
+// section is s with the edit made, if the job can do what it says. conf is that of checkDisks.
+func (r *Scheduler) section(s pveconf.Section, e api.Edit, conf *pveconf.Guest) (pveconf.Section, error) {
 	comment, commented := e.Set["comment"]
 	if commented {
 		e.Set = state.Without(e.Set, "comment")
@@ -146,33 +214,57 @@ func (r *Scheduler) section(s pveconf.Section, e api.Edit) (pveconf.Section, err
 	if _, err := r.Roster.Host(job.Target); err != nil {
 		return s, model.Invalidf("target", "%v", err)
 	}
-	_, _, err = r.Volumes(job)
-	if !job.Synchronous {
+	if err = r.checkDisks(job, conf); !job.Synchronous {
 		return s, err
 	}
 	if err == nil {
 		err = r.checkLevels()
 	}
-	if job.Synchronous = false; err != nil {
-		if _, _, unfit := r.Volumes(job); unfit == nil {
-			err = orSchedule(err)
-		}
+	if job.Synchronous = false; err != nil && r.checkDisks(job, conf) == nil {
+		err = orSchedule(err)
 	}
 	return s, err
 }
 
 // SetReplication implements api.Replications.
 func (r *Scheduler) SetReplication(ctx context.Context, id string, e api.Edit) error {
-	return r.edit(ctx, "update replication job "+id, e.Digest, id, nil, func(all *pveconf.SectionFile) (err error) {
+	e = withoutOtherMode(e)
+	changes := false
+	edit := r.update(id, e, func(old, next pveconf.Section) error {
+		changes = modeOf(old) != modeOf(next)
+		return nil
+	})
+	check := edit.Check
+	edit.Check = func(old, next []byte) error {
+		if err := check(old, next); err != nil || !changes {
+			return err
+		}
+		return errModeChange
+	}
+	err := state.EditSections(ctx, r.Store, edit)
+	if errors.Is(err, errModeChange) {
+		return r.requestMode(ctx, id, e)
+	}
+	return err
+}
+
+// update is the edit of one job. check sees its section before and after.
+func (r *Scheduler) update(id string, e api.Edit, check func(old, next pveconf.Section) error) state.SectionEdit {
+	return jobsEdit("update replication job "+id, e.Digest, func(all *pveconf.SectionFile) (err error) {
 		i := state.FindSection(*all, "", id)
 		if i < 0 {
 			return noJob(id)
 		}
 		old := all.Sections[i]
-		if all.Sections[i], err = r.section(old, e); err != nil {
+		if modeOf(old) == pveconf.ModeSync && e.Set["mode"] == "" && e.Set["schedule"]+e.Set["max-loss"] != "" &&
+			!slices.Contains(e.Delete, "mode") {
+			return model.Invalidf("mode", "job %s is synchronous and loses no data; to accept a loss, also set the mode "+
+				"to scheduled", id)
+		}
+		if all.Sections[i], err = r.section(old, e, nil); err != nil {
 			return err
 		}
-		return cmp.Or(checkChange(old, all.Sections[i]), checkLoss(old, all.Sections[i]))
+		return cmp.Or(checkLoss(old, all.Sections[i]), check(old, all.Sections[i]))
 	})
 }
 
@@ -185,7 +277,7 @@ func (r *Scheduler) RemoveReplication(ctx context.Context, id string, keep, forc
 	if keep {
 		how = pveconf.RemoveLocal
 	}
-	return r.edit(ctx, "remove replication job "+id, "", id, unpaused, func(all *pveconf.SectionFile) error {
+	return r.edit(ctx, "remove replication job "+id, id, unpaused, func(all *pveconf.SectionFile) error {
 		i := state.FindSection(*all, "", id)
 		if i < 0 {
 			return noJob(id)
@@ -197,7 +289,7 @@ func (r *Scheduler) RemoveReplication(ctx context.Context, id string, keep, forc
 
 // drop takes a job out of the file, with what is known of it.
 func (r *Scheduler) drop(ctx context.Context, id string) error {
-	return r.edit(ctx, "remove replication job "+id, "", id, forgotten, func(all *pveconf.SectionFile) error {
+	return r.edit(ctx, "remove replication job "+id, id, forgotten, func(all *pveconf.SectionFile) error {
 		i := state.FindSection(*all, "", id)
 		if i < 0 {
 			return noJob(id)
@@ -207,8 +299,8 @@ func (r *Scheduler) drop(ctx context.Context, id string) error {
 	})
 }
 
-// job is one that this node runs.
-func (r *Scheduler) job(id string) (job pveconf.Replication, err error) {
+// Job returns a job of a guest of this node.
+func (r *Scheduler) Job(id string) (job pveconf.Replication, err error) {
 	jobs, err := r.Jobs()
 	if err != nil {
 		return job, state.InFile(state.ReplicationCfgKey, err)
@@ -225,7 +317,7 @@ func (r *Scheduler) job(id string) (job pveconf.Replication, err error) {
 
 // runnable is a job that this node can sync now.
 func (r *Scheduler) runnable(id string) (pveconf.Replication, error) {
-	job, err := r.job(id)
+	job, err := r.Job(id)
 	if err != nil {
 		return job, err
 	}
@@ -243,32 +335,40 @@ func (r *Scheduler) RunReplication(ctx context.Context, id string) (string, erro
 		return "", err
 	}
 	return r.Tasks.List.Start(ctx, "replicate", id, func(ctx context.Context, t *task.Task) error {
-		if job.Synchronous {
-			return r.Synchronous.Await(ctx, job.Guest)
-		}
-		free, err := r.claim(job)
-		if err != nil {
-			t.Logf("waiting for a running sync to finish")
-			if free, err = r.follow(ctx, job, replicationsAtOnce); err != nil {
-				return ctx.Err()
-			}
-		}
-		defer free()
-		if job, err = r.runnable(id); err != nil || job.Synchronous { // it may have been changed meanwhile
-			return err
-		}
-		logf := r.logf(id)
-		_, err = r.Sync(ctx, job, false, func(format string, args ...any) {
-			t.Logf(format, args...)
-			logf(format, args...)
-		})
-		return err
+		return r.AwaitSync(ctx, job, t.Logf)
 	})
+}
+
+// AwaitSync returns when the replicas of a job of this node have everything that the guest wrote before the call.
+func (r *Scheduler) AwaitSync(ctx context.Context, job pveconf.Replication, logf func(string, ...any)) error {
+	if job.Synchronous {
+		return r.Synchronous.Await(ctx, job.Guest)
+	}
+	free, err := r.claim(job)
+	if err != nil {
+		logf("waiting for a running sync to finish")
+		if free, err = r.follow(ctx, job, replicationsAtOnce); err != nil {
+			return ctx.Err()
+		}
+	}
+	defer free()
+	if job, err = r.runnable(job.ID); err != nil { // it may have been changed meanwhile
+		return err
+	}
+	if job.Synchronous {
+		return r.Synchronous.Await(ctx, job.Guest)
+	}
+	keep := r.logf(job.ID)
+	_, err = r.Sync(ctx, job, false, func(format string, args ...any) {
+		logf(format, args...)
+		keep(format, args...)
+	})
+	return err
 }
 
 // ReplicationLog implements api.Replications.
 func (r *Scheduler) ReplicationLog(_ context.Context, id string) ([]string, error) {
-	if job, err := r.job(id); err != nil {
+	if job, err := r.Job(id); err != nil {
 		return nil, err
 	} else if job.Synchronous {
 		return r.Synchronous.JobLog(job.Guest), nil
@@ -293,8 +393,12 @@ func (r *Scheduler) ValidateFile(old, next []byte) error {
 				continue
 			}
 		}
-		if _, err := r.section(job.Section, api.Edit{}); err != nil {
+		if _, err := r.section(job.Section, api.Edit{}, nil); err != nil {
 			return err
+		}
+		if was.ID != "" && modeOf(was) != modeOf(job.Section) {
+			return model.Invalidf("mode", "the replicas of job %s must be converted for another mode; run `sauh "+
+				"replication set %[1]s --mode %s`", job.ID, modeOf(job.Section))
 		}
 		if err := checkLoss(was, job.Section); err != nil {
 			return err

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/transfer/syncrep"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -25,6 +26,7 @@ const (
 	replicaTidy     = "replica/tidy"
 	replicaTake     = "replica/take"
 	replicaDigests  = "replica/digests"
+	replicaPrepare  = "replica/prepare"
 )
 
 type replicaRequest struct {
@@ -46,7 +48,9 @@ type ReplicasDeps struct {
 	Mirror *mirror.Mirror
 	Files  state.Guests
 	Keeper replicate.Keeper
-	Ctx    context.Context //nolint:containedctx // its life, which what a copy is brought up to date with outlasts its request by
+	// Synchronous has the replicas of jobs that were synchronous before.
+	Synchronous *syncrep.Service
+	Ctx         context.Context //nolint:containedctx // its life, which what a copy is brought up to date with outlasts its request by
 }
 
 // Replicas answers the nodes whose guests' disks are copied here.
@@ -125,7 +129,24 @@ func (r *Replicas) lineages(ctx context.Context, peer string, q replicaRequest) 
 		return nil, err
 	}
 	defer free()
+	if err := r.Synchronous.HandOver(ctx, q.VMID); err != nil {
+		return nil, err
+	}
 	return r.Keeper.Begun(ctx, q.Volumes)
+}
+
+// prepare comes before a job changes its mode. It returns when no scheduled sync changes the replicas any more, and
+// when they no longer depend on the job's record.
+func (r *Replicas) prepare(ctx context.Context, peer string, q replicaRequest) (struct{}, error) {
+	if err := r.MayChange(peer, q.VMID); err != nil {
+		return struct{}{}, err
+	}
+	free, err := r.Seize(ctx, q.VMID)
+	if err != nil {
+		return struct{}{}, err
+	}
+	defer free()
+	return struct{}{}, r.Synchronous.ClaimFormer(ctx, q.VMID, peer)
 }
 
 // tidy goes on when nobody waits for it any more: what has come for an image in a directory is written into it here, which takes long if it is much and would begin anew each time.
@@ -280,5 +301,6 @@ func (r *Replicas) Register(p *peer.Client) {
 	peer.Handle(p, "peer/"+replicaLineages, r.lineages)
 	peer.Handle(p, "peer/"+replicaTidy, r.tidy)
 	peer.Handle(p, "peer/"+replicaDigests, r.digests)
+	peer.Handle(p, "peer/"+replicaPrepare, r.prepare)
 	p.HandleStream(replicaTake, r.take)
 }

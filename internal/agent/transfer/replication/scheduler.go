@@ -228,6 +228,9 @@ func (r *Scheduler) logf(id string) func(string, ...any) {
 func (r *Scheduler) Sync(ctx context.Context, job pveconf.Replication, locked bool, logf func(string, ...any)) (at time.Time, err error) {
 	working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
+	if now, err := r.Job(job.ID); err == nil && now.Synchronous != job.Synchronous {
+		return at, model.Errorf(model.ErrBusy, "the mode of job %s has just changed; retry", job.ID)
+	}
 	if job.Synchronous { // nothing else is due for it
 		return at, r.removeSynchronous(working, job)
 	}
@@ -345,23 +348,35 @@ func (r *Scheduler) remove(ctx context.Context, job pveconf.Replication, logf fu
 			return err
 		}
 	}
-	if f, err := r.Files.Owner(job.Guest); err == nil && f.Node == r.Node {
-		c := replicate.Cycle{Job: job.ID, Guest: job.Guest, Near: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf}
-		for _, d := range f.Config.OwnDisks() {
-			if _, err := c.Near.Storage(d.Value); err == nil {
-				c.Volumes = append(c.Volumes, d.Value)
-			}
-		}
-		if err := c.Forget(ctx); err != nil {
-			logf("WARN: cannot delete a replication snapshot on %s: %v", r.Node, err)
-		}
-	}
+	r.forgetSnapshots(ctx, job, logf)
 	if job.Remove == pveconf.RemoveFull {
 		if err := r.discard(ctx, job); err != nil {
 			return fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
 		}
+		if r.State(job.ID).Sync == 0 { // the job may have been synchronous until now
+			if err := r.Synchronous.Discard(ctx, job); err != nil {
+				logf("NOTE: cannot look for replicas of a former mode: %v", err)
+			}
+		}
 	}
 	return r.drop(ctx, job.ID)
+}
+
+// forgetSnapshots deletes a job's snapshots of the guest's disks, if this node has the guest.
+func (r *Scheduler) forgetSnapshots(ctx context.Context, job pveconf.Replication, logf func(string, ...any)) {
+	f, err := r.Files.Owner(job.Guest)
+	if err != nil || f.Node != r.Node {
+		return
+	}
+	c := replicate.Cycle{Job: job.ID, Guest: job.Guest, Near: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf}
+	for _, d := range f.Config.OwnDisks() {
+		if _, err := c.Near.Storage(d.Value); err == nil {
+			c.Volumes = append(c.Volumes, d.Value)
+		}
+	}
+	if err := c.Forget(ctx); err != nil {
+		logf("WARN: cannot delete a replication snapshot on %s: %v", r.Node, err)
+	}
 }
 
 // adopted refuses to touch the copies here from which a guest is to go on, and has not yet: they are all that it has.

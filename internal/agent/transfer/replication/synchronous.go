@@ -57,17 +57,6 @@ func (r *Scheduler) checkLevels() error {
 	return err
 }
 
-// checkChange refuses a change of a job that would leave its replicas behind.
-func checkChange(old, next pveconf.Section) error {
-	from, _ := pveconf.ReplicationFromSection(old) // the file has been parsed
-	to, _ := pveconf.ReplicationFromSection(next)
-	if from.Synchronous == to.Synchronous && (!to.Synchronous || from.Target == to.Target) {
-		return nil
-	}
-	return model.Errorf(model.ErrInvalid, "the mode of a job, and the target of a synchronous one, cannot be changed; "+
-		"run `sauh replication remove %s`, and add the job again", old.ID)
-}
-
 // describeSynchronous adapts the row of a synchronous job.
 func (r *Scheduler) describeSynchronous(row *api.Replication, job pveconf.Replication, now time.Time) {
 	s := &row.State
@@ -104,7 +93,7 @@ func (r *Scheduler) covers(job pveconf.Replication, s model.ReplicationState) bo
 
 // VerifyReplication implements api.Replications.
 func (r *Scheduler) VerifyReplication(ctx context.Context, id string) (string, error) {
-	job, err := r.job(id)
+	job, err := r.Job(id)
 	if err != nil {
 		return "", err
 	}
@@ -124,6 +113,8 @@ func (r *Scheduler) removeSynchronous(ctx context.Context, job pveconf.Replicati
 	if err == nil && job.Remove == pveconf.RemoveFull && !errors.Is(gone, model.ErrNotFound) {
 		if err = r.Synchronous.Discard(ctx, job); err != nil {
 			err = fmt.Errorf("remove the replicas on node %s: %w", job.Target, err)
+		} else if err := r.discard(ctx, job); err != nil { // the job may have been scheduled until its last sync
+			r.Log.Warn("cannot look for replicas of a former mode", "job", job.ID, "err", err)
 		}
 	}
 	if err == nil {

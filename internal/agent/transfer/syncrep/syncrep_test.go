@@ -180,6 +180,4 @@ func TestAnUnsuitableGuestOrNodeIsRefusedWithTheReason(t *testing.T) {
 	}
 	n.Put(model.GuestConfigKey("n1", 300), "virtio0: "+n.volume+"\n")
 	testutil.Must(t, add())
-	err := n.Member.Replication.SetReplication(t.Context(), "300-0", api.Edit{Delete: []string{"mode"}})
-	testutil.WantErrorWith(t, err, model.ErrInvalid, "cannot be changed")
 }

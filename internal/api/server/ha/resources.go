@@ -2,6 +2,8 @@ package ha
 
 import (
 	"context"
+	"errors"
+	"fmt"
 	"math"
 	"strings"
 
@@ -14,11 +16,12 @@ import (
 type Resources struct {
 	ha       api.HA
 	services api.HAServices
+	setups   api.ReplicationSetups
 }
 
 // NewResources returns a handler that uses the given dependencies.
-func NewResources(ha api.HA, services api.HAServices) *Resources {
-	return &Resources{ha: ha, services: services}
+func NewResources(ha api.HA, services api.HAServices, setups api.ReplicationSetups) *Resources {
+	return &Resources{ha: ha, services: services, setups: setups}
 }
 
 // Routes returns the routes that h serves.
@@ -171,7 +174,25 @@ func (h *Resources) haAdd(ctx context.Context, c *rest.Call) (any, error) {
 			delete(r.Values, key)
 		}
 	}
-	return nil, h.ha.HAAdd(ctx, r)
+	err = h.ha.HAAdd(ctx, r)
+	if missing, ok := errors.AsType[*api.NoReplicaError](err); ok {
+		return h.addReplicated(ctx, c, r, missing)
+	}
+	return nil, err
+}
+
+// addReplicated adds a guest whose local disks need a replica, and returns the task that waits for it.
+func (h *Resources) addReplicated(
+	ctx context.Context, c *rest.Call, r api.HAResource, missing *api.NoReplicaError,
+) (any, error) {
+	if err := c.Who.Need("/vms", "VM.Replicate"); err != nil && missing.Job == "" {
+		return nil, fmt.Errorf("%w; guest %s has local disks, so HA needs a replication job for it", err, missing.VMID)
+	}
+	job, err := h.setups.SetUpReplication(ctx, api.ReplicationSetup{VMID: missing.VMID, Job: missing.Job, HA: &r})
+	if err != nil {
+		return nil, err
+	}
+	return job.UPID, nil
 }
 
 func (h *Resources) haSet(ctx context.Context, c *rest.Call) (any, error) {

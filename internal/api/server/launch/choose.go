@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -76,12 +77,16 @@ func (h *Handler) usableStorages(ctx context.Context, r *request) ([]api.Storage
 	if r.kind == model.CT {
 		content = storage.RootDir
 	}
-	if r.Args.Bool("ha") {
-		which = "shared storage"
+	needsHA := r.Args.Bool("ha")
+	if needsHA {
+		which = "shared or replicable storage"
 	}
+	replicable := pveconf.ReplicatingTypes(pveconf.ReplicatesSynchronously)
 	fits := func(s api.StorageInfo) bool {
-		return slices.Contains(strings.Split(s.Content, ","), content) && (s.Shared || !r.Args.Bool("ha"))
+		return slices.Contains(strings.Split(s.Content, ","), content) &&
+			(s.Shared || !needsHA || slices.Contains(replicable, s.Type))
 	}
+	needsJob := func(s api.StorageInfo) bool { return needsHA && !s.Shared }
 	if name := r.Args["storage"]; name != "" {
 		if err := r.Who.Need("/storage/"+name, privilege); err != nil {
 			return nil, err
@@ -91,7 +96,7 @@ func (h *Handler) usableStorages(ctx context.Context, r *request) ([]api.Storage
 			return nil, rest.InvalidParam("storage", "%q is not a %s with content type %s; see 'sauh storage list'",
 				name, which, content)
 		}
-		return all[i : i+1], nil
+		return mayReplicate(r, all[i:i+1], needsJob)
 	}
 	all = slices.DeleteFunc(slices.Clone(all), func(s api.StorageInfo) bool { return !fits(s) })
 	if len(all) == 0 {
@@ -104,11 +109,23 @@ func (h *Handler) usableStorages(ctx context.Context, r *request) ([]api.Storage
 			"role PVEDatastoreUser on one", which, content, privilege)
 	}
 	slices.SortStableFunc(all, func(a, b api.StorageInfo) int {
-		return cmp.Or(first(a.Active || a.Skipped, b.Active || b.Skipped),
+		return cmp.Or(first(a.Active || a.Skipped, b.Active || b.Skipped), first(!needsJob(a), !needsJob(b)),
 			first(r.poolStorages[a.Storage], r.poolStorages[b.Storage]), first(a.Shared, b.Shared),
 			cmp.Compare(b.Available, a.Available))
 	})
-	return all, nil
+	return mayReplicate(r, all, needsJob)
+}
+
+// mayReplicate leaves out the storages that need a replication job, unless the caller may create one.
+func mayReplicate(r *request, all []api.StorageInfo, needsJob func(api.StorageInfo) bool) ([]api.StorageInfo, error) {
+	if r.Who.Has("/vms", "VM.Replicate") {
+		return all, nil
+	}
+	if allowed := slices.DeleteFunc(slices.Clone(all), needsJob); len(allowed) > 0 {
+		return allowed, nil
+	}
+	return nil, forbidden("Permission check failed (/vms, VM.Replicate); HA needs a replica of a guest on the local "+
+		"storage %s: use a shared storage, or launch the guest without HA", all[0].Storage)
 }
 
 // privateNetworks lists the networks with DHCP that the caller may use. Those that span nodes come first, and of these

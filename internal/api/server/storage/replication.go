@@ -1,6 +1,7 @@
 package storage
 
 import (
+	"cmp"
 	"context"
 	"os"
 	"strconv"
@@ -14,21 +15,23 @@ import (
 // Replication serves replication jobs.
 type Replication struct {
 	replications api.Replications
+	setups       api.ReplicationSetups
 	guests       api.Guests
 }
 
 // NewReplication returns a handler that uses the given dependencies.
-func NewReplication(replications api.Replications, guests api.Guests) *Replication {
-	return &Replication{replications: replications, guests: guests}
+func NewReplication(replications api.Replications, setups api.ReplicationSetups, guests api.Guests) *Replication {
+	return &Replication{replications: replications, setups: setups, guests: guests}
 }
 
 // Routes returns the routes that h serves.
 func (h *Replication) Routes() []rest.Route {
-	keys := []rest.Param{
-		rest.MaxText("comment", 4096), rest.Flag("disable"), rest.Number("max-loss"),
+	options := []rest.Param{
+		rest.MaxText("comment", 4096), rest.Number("max-loss"),
 		rest.Number("rate"), rest.MaxText("schedule", 128),
 		rest.OneOf("mode", pveconf.ModeScheduled, pveconf.ModeSync), rest.Flag("strict"),
 	}
+	keys := append([]rest.Param{rest.Flag("disable")}, options...)
 	removal := rest.OneOf("remove_job", "local", "full")
 	return append([]rest.Route{
 		rest.Handle("GET /cluster/replication", h.replicationList),
@@ -41,6 +44,8 @@ func (h *Replication) Routes() []rest.Route {
 		rest.Handle("PUT /cluster/replication/{id}", h.replicationSet,
 			append([]rest.Param{rest.Text("delete"), rest.Text("digest"), rest.Text("source"), removal}, keys...)...),
 		rest.Handle("DELETE /cluster/replication/{id}", h.replicationRemove, rest.Flag("keep"), rest.Flag("force")),
+		rest.Handle("POST /sauh/replication", h.replicationSetUp,
+			append([]rest.Param{rest.Required(rest.VMID()), rest.Text("target"), rest.Text("move-to")}, options...)...),
 		rest.Handle("GET /sauh/replication", func(ctx context.Context, _ *rest.Call) (any, error) {
 			all, _, err := h.replications.Replications(ctx)
 			return rest.OrEmpty(all, err)
@@ -158,6 +163,21 @@ func (h *Replication) replicationAdd(ctx context.Context, c *rest.Call) (any, er
 		return nil, rest.InvalidParam("remove_job", "a new job cannot be marked for removal; omit this parameter")
 	}
 	return nil, h.replications.AddReplication(ctx, c.Args["id"], rest.Settings(c.Args, "id", "type"))
+}
+
+// MayMoveDisks requires the privileges of a disk move if a new job is to move the guest's disks.
+func MayMoveDisks(c *rest.Call) error {
+	if c.Args["move-to"] == "" {
+		return nil
+	}
+	return cmp.Or(c.Who.Need(rest.GuestPath(c), "VM.Config.Disk"),
+		c.Who.Need("/storage/"+c.Args["move-to"], "Datastore.AllocateSpace"))
+}
+
+func (h *Replication) replicationSetUp(ctx context.Context, c *rest.Call) (any, error) {
+	return h.setups.SetUpReplication(ctx, api.ReplicationSetup{
+		VMID: c.Args.VMID(), MoveTo: c.Args["move-to"], Values: rest.Settings(c.Args, "vmid", "move-to"),
+	})
 }
 
 func (h *Replication) replicationSet(ctx context.Context, c *rest.Call) (any, error) {

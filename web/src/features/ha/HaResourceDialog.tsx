@@ -20,25 +20,24 @@ import {
 import type { Replication } from "@/api/wire";
 import { driveKind, isOn, properties, storageOf, toConfig, volumeKeys } from "@/features/hardware/config";
 import { t } from "@/i18n";
-import { Advanced, FormDialog, guestChoices, Notice, notify, openDialog } from "@/ui";
+import { Advanced, followTask, FormDialog, guestChoices, Notice, notify, openDialog } from "@/ui";
 
 import { ResourceFields, resourceParams, resourceValues } from "./ResourceFields";
 import { requestedStates } from "./shared";
 
 const ReplicationJobDialog = lazy(() => import("@/features/replication/ReplicationJobDialog"));
 
-/** The drives that only the guest's node can read. A cloud-init drive is regenerated on the next node. */
+/** The disks that only the guest's node can read. A recovery needs neither CDs nor a cloud-init drive. */
 function localDrives(config: GuestConfig, isLocal: (storage: string) => boolean) {
   const values = toConfig(config);
   return volumeKeys(values).flatMap((key) => {
     const { file = "", shared } = properties(values, key);
-    const kind = driveKind(values, key);
     const local = !isOn(shared) && (file.startsWith("/") || isLocal(storageOf(file)));
-    return local && kind !== "cloudinit" ? [{ key, storage: storageOf(file) || file, cdrom: kind === "cdrom" }] : [];
+    return local && driveKind(values, key) === "disk" ? [{ key, storage: storageOf(file) || file }] : [];
   });
 }
 
-/** Says which drives would prevent a recovery, or lose data in one. */
+/** Says how local disks are recovered. */
 function DiskWarnings({ guest }: { guest: Guest }) {
   const can = useCan();
   const { storages } = useResources();
@@ -46,23 +45,15 @@ function DiskWarnings({ guest }: { guest: Guest }) {
   const jobs = useGet<Replication[]>("/sauh/replication", undefined, { enabled: can("/", "Sys.Audit") }).data;
   if (!config) return null;
   const drives = localDrives(config, (name) => storages.some((one) => one.storage === name && !one.shared));
-  const list = (cdrom: boolean) =>
-    drives
-      .filter((drive) => drive.cdrom === cdrom)
-      .map((drive) => `${drive.key} (${drive.storage})`)
-      .join(", ");
-  const [disks, images] = [list(false), list(true)];
+  const disks = drives.map((drive) => `${drive.key} (${drive.storage})`).join(", ");
   const own = jobs?.filter((job) => job.guest === guest.vmid && job.target !== guest.node) ?? [];
   const synchronous = own.some((job) => job.state.synchronous);
   const targets = own
     .filter(({ state }) => (state.synchronous ? state.synchronous.status === "in-sync" : state.sync))
     .map((job) => job.target);
-  const waiting = synchronous
-    ? t("Wait until the replica of {{disks}} is in sync.", { disks })
-    : t("Wait until the first replication of {{disks}} has finished.", { disks });
-  const replicate = own.length === 0 && can("/vms", "VM.Replicate") && (
+  const choose = own.length === 0 && can("/vms", "VM.Replicate") && (
     <Button variant="default" onClick={() => openDialog(<ReplicationJobDialog guest={guest} />)}>
-      {t("Add replication")}
+      {t("Choose the node")}
     </Button>
   );
   return (
@@ -79,15 +70,10 @@ function DiskWarnings({ guest }: { guest: Guest }) {
         </Notice>
       )}
       {disks && jobs && targets.length === 0 && (
-        <Notice tone="warn" title={t("Local disks without a replica")} action={replicate}>
+        <Notice title={t("Local disks need a replica")} action={choose}>
           {own.length > 0
-            ? waiting
-            : t("No other node has {{disks}}. Replicate the guest, or move the disks to shared storage.", { disks })}
-        </Notice>
-      )}
-      {images && (
-        <Notice tone="warn" title={t("Local ISO image")}>
-          {t("No other node has the image in {{drives}}. Eject it, or use one on shared storage.", { drives: images })}
+            ? t("HA can recover the guest once {{disks}} has been replicated.", { disks })
+            : t("Enabling HA replicates {{disks}} synchronously to another node while the guest runs.", { disks })}
         </Notice>
       )}
     </>
@@ -123,12 +109,14 @@ export default function HaResourceDialog({ guest: given }: { guest?: Guest }) {
       disabled={!guest}
       onSubmit={async (values) => {
         if (!guest) return;
-        await api.post("/cluster/ha/resources", {
+        const upid = await api.post<string | null>("/cluster/ha/resources", {
           ...setOrDelete(resourceParams(values), {}),
           sid: guestSid(guest),
           state: values.state || (await currentState(guest)),
         });
-        notify(t("HA now manages {{name}}", { name: guestLabel(guest) }));
+        const names = { name: guestLabel(guest) };
+        notify(t("HA now manages {{name}}", names));
+        if (upid) await followTask(t("First sync of {{name}}", names), Promise.resolve(upid));
       }}
     >
       {given ? (

@@ -2,22 +2,13 @@ import { Checkbox, NativeSelect, Radio, Select, SimpleGrid, Stack, Switch, Text,
 import { useForm, type UseFormReturnType } from "@mantine/form";
 import { useEffect } from "react";
 
-import {
-  api,
-  get,
-  type Guest,
-  type GuestConfig,
-  guestLabel,
-  guestPath,
-  isContainer,
-  setOrDelete,
-  useResources,
-} from "@/api";
+import { api, type Guest, guestLabel, isContainer, setOrDelete, useResources } from "@/api";
 import { diskContent } from "@/features/hardware/choices";
 import { t } from "@/i18n";
 import {
   changedOnly,
   ErrorNotice,
+  followTask,
   FormDialog,
   guestChoices,
   Loading,
@@ -29,16 +20,8 @@ import {
 } from "@/ui";
 import { BandwidthInput } from "@/ui/BandwidthInput";
 
-import { createJob, moveAndCreateJob, settings, type Values } from "./create";
-import {
-  guestObstacle,
-  isReplicable,
-  jobsObstacle,
-  type LocalDisk,
-  sharedDisks,
-  useJobConfigs,
-  useReplicable,
-} from "./eligibility";
+import { createJob, modeChange, settings, type Values } from "./create";
+import { guestObstacle, isReplicable, jobsObstacle, type LocalDisk, useJobConfigs, useReplicable } from "./eligibility";
 import { isSynchronous, type JobConfig, jobPath } from "./jobs";
 import { presets } from "./schedule";
 import { ScheduleField } from "./ScheduleField";
@@ -65,6 +48,16 @@ const validate = {
   // The server's minimum is 1 MB/s.
   rate: (rate: Values["rate"]) => (rate === "" || Number(rate) >= 1 ? null : t("Enter at least 1 MiB/s.")),
 };
+
+function ModeSwitch({ form }: { form: Form }) {
+  return (
+    <Switch
+      label={t("Synchronous replication")}
+      description={t("Each write reaches both nodes, so a failover loses no data. Writes take longer.")}
+      {...form.getInputProps("synchronous", { type: "checkbox" })}
+    />
+  );
+}
 
 function Settings({ form }: { form: Form }) {
   const { synchronous } = form.values;
@@ -174,12 +167,7 @@ function GuestFields({ guest, form }: { guest: Guest; form: Form }) {
           {...form.getInputProps("storage")}
         />
       )}
-      {storage && (
-        <Notice tone="warn" title={t("Keep this page open until the job is created")}>
-          {guest.hastate && t("HA ignores the guest while its disks move.")}{" "}
-          {t("The guest cannot fail over until the first sync is complete.")}
-        </Notice>
-      )}
+      {storage && <Notice tone="warn">{t("The guest cannot fail over until the first sync is complete.")}</Notice>}
       {obstacle ? (
         <Obstacle text={obstacle} form={form} />
       ) : (
@@ -195,25 +183,20 @@ function GuestFields({ guest, form }: { guest: Guest; form: Form }) {
           <Targets guest={guest} disks={disks} form={form} />
         </>
       )}
-      <Switch
-        label={t("Synchronous replication")}
-        description={t("Each write reaches both nodes, so a failover loses no data. Writes take longer.")}
-        {...form.getInputProps("synchronous", { type: "checkbox" })}
-      />
+      <ModeSwitch form={form} />
     </>
   );
 }
 
 /** Creates a job. Without a guest, the user chooses one. */
 export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }) {
-  const { guests, storages } = useResources();
+  const { guests } = useResources();
   const form = useForm<Values>({ initialValues: initialValues(given?.vmid), validate });
   const guest = guests.find(({ vmid }) => String(vmid) === form.values.vmid);
   const create = async (values: Values) => {
-    if (!guest || !values.storage) return createJob(values);
-    // An earlier attempt may have moved some of the disks.
-    const disks = sharedDisks(await get<GuestConfig>(`${guestPath(guest)}/config`), storages).map(({ key }) => key);
-    return moveAndCreateJob(guest, disks, values);
+    const { id, upid } = await createJob(values);
+    if (upid) await followTask(t("Move and replicate"), Promise.resolve(upid));
+    else notify(t("Replication job {{id}} created", { id }));
   };
   return (
     <FormDialog
@@ -221,7 +204,7 @@ export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }
       submitLabel={t("Create")}
       form={form}
       disabled={!guest || !form.values.target}
-      onSubmit={async (values) => notify(t("Replication job {{id}} created", { id: await create(values) }))}
+      onSubmit={create}
     >
       {!given && (
         <Select
@@ -242,8 +225,13 @@ export default function ReplicationJobDialog({ guest: given }: { guest?: Guest }
 }
 
 export function EditJobDialog({ job }: { job: JobConfig }) {
-  const form = useForm<Values>({ initialValues: initialValues(job.guest, job), validate });
-  const save = (values: Values) => api.put(jobPath(job.id), setOrDelete(changedOnly(form, settings(values)), job));
+  // A job that was stored without a schedule may stay so.
+  const form = useForm<Values>({
+    initialValues: initialValues(job.guest, job),
+    validate: isSynchronous(job) || job.schedule ? validate : { rate: validate.rate },
+  });
+  const save = (values: Values) =>
+    api.put(jobPath(job.id), { ...setOrDelete(changedOnly(form, settings(values)), job), ...modeChange(job, values) });
   return (
     <FormDialog
       title={t("Edit replication job {{id}} to {{node}}", { id: job.id, node: job.target })}
@@ -251,6 +239,10 @@ export function EditJobDialog({ job }: { job: JobConfig }) {
       form={form}
       onSubmit={save}
     >
+      <ModeSwitch form={form} />
+      {form.isDirty("synchronous") && (
+        <Notice tone="warn">{t("The guest cannot fail over until the job has synced in its new mode.")}</Notice>
+      )}
       <Settings form={form} />
     </FormDialog>
   );

@@ -2,57 +2,37 @@ import { afterEach, expect, test, vi } from "vitest";
 
 import { api } from "@/api";
 
-import { createJob, moveAndCreateJob } from "./create";
+import { createJob, modeChange } from "./create";
 
-vi.mock("@/api", async (original) => ({
-  ...(await original()),
-  api: { post: vi.fn(), put: vi.fn() },
-  get: async (path) => (path === "/cluster/replication" ? [] : { state: "stopped" }),
-}));
+vi.mock("@/api", async (original) => ({ ...(await original()), api: { post: vi.fn() } }));
 afterEach(() => vi.resetAllMocks());
 
-const guest = { type: "qemu", vmid: 100, node: "n1", hastate: "stopped" };
 const values = {
   vmid: "100",
   target: "n2",
   synchronous: true,
   strict: true,
-  storage: "tank",
+  storage: "",
   schedule: "*/15",
   rate: "",
   "max-loss": 60,
   comment: "",
 };
-const job = { id: "100-0", type: "local", target: "n2" };
-const states = () => api.put.mock.calls.map(([, { state }]) => state);
+const job = { vmid: "100", target: "n2" };
 
-test("each mode sends only its own options", async () => {
+test("each mode sends only its own options, and no schedule that was not chosen", async () => {
   await createJob(values);
   await createJob({ ...values, synchronous: false });
+  await createJob({ ...values, synchronous: false, schedule: "", storage: "tank" });
   expect(api.post.mock.calls.map(([, params]) => params)).toEqual([
     { ...job, mode: "sync", strict: true },
-    { ...job, schedule: "*/15", "max-loss": 60 },
+    { ...job, mode: "scheduled", schedule: "*/15", "max-loss": 60 },
+    { ...job, mode: "scheduled", "max-loss": 60, "move-to": "tank" },
   ]);
 });
 
-test("HA ignores the guest from before the move until the job exists", async () => {
-  const seen = [];
-  api.post.mockImplementation(async (path) => void seen.push([path, ...states()]));
-  await moveAndCreateJob(guest, ["scsi0"], values);
-  expect(seen).toEqual([
-    ["/nodes/n1/qemu/100/move_disk", "ignored"],
-    ["/cluster/replication", "ignored"],
-  ]);
-  expect(states()).toEqual(["ignored", "stopped"]);
-});
-
-test("a failed move hands the guest back to HA", async () => {
-  api.post.mockRejectedValue(new Error("no space"));
-  await expect(moveAndCreateJob(guest, ["scsi0"], values)).rejects.toThrow("no space");
-  expect(states()).toEqual(["ignored", "stopped"]);
-});
-
-test("a guest outside HA only moves", async () => {
-  await moveAndCreateJob({ ...guest, hastate: undefined }, ["scsi0"], values);
-  expect(states()).toEqual([]);
+test("an edit sends the mode only if it changes", () => {
+  expect(modeChange({}, values)).toEqual({ mode: "sync" });
+  expect(modeChange({ mode: "sync" }, values)).toEqual({});
+  expect(modeChange({ mode: "sync" }, { ...values, synchronous: false })).toEqual({ mode: "scheduled" });
 });

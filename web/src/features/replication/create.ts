@@ -1,18 +1,7 @@
-import {
-  api,
-  get,
-  type Guest,
-  guestPath,
-  guestSid,
-  isContainer,
-  type Params,
-  path,
-  setOrDelete,
-  waitTask,
-} from "@/api";
-import { t } from "@/i18n";
+import { api, type Params, setOrDelete } from "@/api";
+import type { NewReplication } from "@/api/wire";
 
-import type { JobConfig } from "./jobs";
+import { isSynchronous, type JobConfig } from "./jobs";
 
 export interface Values {
   vmid: string;
@@ -33,44 +22,21 @@ export function settings({ synchronous, strict, schedule, rate, comment, "max-lo
   return { ...own, rate, comment: comment.trim() };
 }
 
-/** Returns the ID of the new job. */
-export async function createJob(values: Values): Promise<string> {
-  const taken = new Set((await get<JobConfig[]>("/cluster/replication")).map(({ id }) => id));
-  let number = 0;
-  while (taken.has(`${values.vmid}-${number}`)) number++;
-  const id = `${values.vmid}-${number}`;
-  await api.post("/cluster/replication", {
-    id,
-    type: "local",
-    target: values.target,
-    mode: values.synchronous ? "sync" : undefined,
-    ...setOrDelete(settings(values), {}),
-  });
-  return id;
+const mode = ({ synchronous }: Values) => (synchronous ? "sync" : "scheduled");
+
+/** The parameter that changes the mode of a job, if the values have another one. */
+export function modeChange(job: JobConfig, values: Values): Params {
+  return values.synchronous === isSynchronous(job) ? {} : { mode: mode(values) };
 }
 
-/**
- * The server refuses a job without local disks, and local disks for an HA resource without a job. So HA ignores the
- * guest in between, which keeps its options and rules.
- */
-export async function moveAndCreateJob(guest: Guest, disks: string[], values: Values): Promise<string> {
-  const resource = path`/cluster/ha/resources/${guestSid(guest)}`;
-  const { state = "started" } = guest.hastate ? await get<{ state?: string }>(resource) : { state: "ignored" };
-  const setState = (to: string) => (state === "ignored" ? undefined : api.put(resource, { state: to }));
-  const restore = async () => {
-    try {
-      await setState(state);
-    } catch (cause) {
-      throw new Error(t("HA still ignores the guest. Set its requested state on its HA tab."), { cause });
-    }
-  };
-  const noun = isContainer(guest) ? "volume" : "disk";
-  await setState("ignored");
-  try {
-    for (const disk of disks)
-      await waitTask(api.post(`${guestPath(guest)}/move_${noun}`, { [noun]: disk, storage: values.storage }));
-    return await createJob(values);
-  } finally {
-    await restore();
-  }
+/** The result has a task if disks move. */
+export function createJob(values: Values): Promise<NewReplication> {
+  const { vmid, target, storage, strict } = values;
+  const options = { ...settings(values), strict: (values.synchronous && strict) || "", "move-to": storage };
+  return api.post<NewReplication>("/sauh/replication", {
+    vmid,
+    target,
+    mode: mode(values),
+    ...setOrDelete(options, {}),
+  });
 }

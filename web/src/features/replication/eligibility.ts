@@ -99,8 +99,7 @@ export function useReplicable(guest: Guest) {
   const can = useCan();
   const config = useGuestConfig(guest);
   const disks = config.data && localDisks(config.data, storages);
-  const mayMove =
-    !guest.template && can(`/vms/${guest.vmid}`, "VM.Config.Disk") && (!guest.hastate || can("/", "Sys.Console"));
+  const mayMove = !guest.template && can(`/vms/${guest.vmid}`, "VM.Config.Disk");
   const shared = config.data && disks?.length === 0 && mayMove ? sharedDisks(config.data, storages) : [];
   const obstacle = shared.length > 0 ? moveAdvice(guest) : disks && guestObstacle(guest, disks, true);
   return { config, disks, movable: canMoveNow(guest) ? shared : [], obstacle };

@@ -86,6 +86,7 @@ export function taskName(type: string, id?: string): string {
     cephstop: () => t("Stop Ceph"),
     cephsetflags: () => t("Set Ceph flags"),
     replicate: () => t("Replication"),
+    replicasetup: () => t("Set up replication"),
     replicaverify: () => t("Verify replica"),
     imgcopy: () => t("Upload file"),
     imgdel: () => t("Delete volume"),

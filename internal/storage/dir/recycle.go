@@ -1,0 +1,34 @@
+package dir
+
+import (
+	"context"
+	"errors"
+)
+
+// Recycle turns a volume that nobody uses into what [Driver.Seed] would create from it, without a copy. The volume and
+// its snapshots are gone afterwards. Errors: storage.ErrNotFound, storage.ErrInUse.
+func (d *Driver) Recycle(ctx context.Context, volid string) error {
+	path, _, err := d.layout.Disk(volid)
+	if err != nil {
+		return err
+	}
+	snapshots, err := d.Snapshots(ctx, volid)
+	for _, name := range snapshots {
+		err = errors.Join(err, d.DeleteSnapshot(ctx, volid, name))
+	}
+	if err != nil {
+		return err
+	}
+	return d.change(ctx, "Recycle", func() error {
+		f, err := d.lock(volid, path)
+		if err != nil {
+			return err
+		}
+		defer f.Close()
+		if err := removeMarks(path); err != nil {
+			return d.volumeError(volid, err)
+		}
+		p := partial{file: path, base: nothing, mark: nothing}
+		return d.volumeError(volid, p.save(path))
+	})
+}
