@@ -1,7 +1,15 @@
 import { Button, Text, TextInput } from "@mantine/core";
-import { IconCloudDownload, IconCopy, IconDatabase, IconFile, IconTrash, IconUpload } from "@tabler/icons-react";
+import {
+  IconCloudDownload,
+  IconCopy,
+  IconCopyPlus,
+  IconDatabase,
+  IconFile,
+  IconTrash,
+  IconUpload,
+} from "@tabler/icons-react";
 
-import { api, path, useCan, useResources, waitTask } from "@/api";
+import { api, path, useCan, useIsRoot, useResources, waitTask } from "@/api";
 import { importAction } from "@/features/appliance/action";
 import { t } from "@/i18n";
 import {
@@ -21,6 +29,7 @@ import {
   useUrlState,
 } from "@/ui";
 
+import { CopyDiskDialog } from "./CopyDiskDialog";
 import { DownloadDialog } from "./DownloadDialog";
 import { DropZone } from "./DropZone";
 import type { NodeState } from "./status";
@@ -72,6 +81,7 @@ interface Props {
 export function Content({ config, state, content }: Props) {
   const query = useVolumes(state);
   const can = useCan();
+  const isRoot = useIsRoot();
   const [filter, setFilter] = useUrlState("q");
   const acl = storageAcl(state.storage);
   const disks = content === "images";
@@ -97,6 +107,12 @@ export function Content({ config, state, content }: Props) {
   };
   const actions = (volume: Volume): Action[] => [
     importAction({ node: state.node, storage: state.storage, volid: volume.volid }, can),
+    {
+      label: t("Copy to a guest"),
+      icon: IconCopyPlus,
+      hidden: !disks || !isRoot,
+      onClick: () => openDialog(<CopyDiskDialog place={state} volume={volume} />),
+    },
     {
       label: t("Copy volume ID"),
       icon: IconCopy,
