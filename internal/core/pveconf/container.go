@@ -96,7 +96,9 @@ func (g *Guest) Container() Container {
 	return c
 }
 
-func (g *Guest) mounts() []Mount {
+func (g *Guest) mounts() []Mount { return slices.Clone(g.parsedMounts.get(g.lines, g.parseMounts)) }
+
+func (g *Guest) parseMounts() []Mount {
 	all := each(g, ParseMount, "mp")
 	if root, ok := one(g, "rootfs", func(value string) (Mount, error) { return ParseMount("rootfs", value) }); ok {
 		all = slices.Insert(all, 0, root)

@@ -224,7 +224,8 @@ func (g *Guest) Disks() []Disk {
 // they are rootfs and mp[n], including bind mounts.
 func (g *Guest) Drives() []Disk {
 	if !g.container {
-		return each(g, ParseDisk, "virtio", "scsi", "sata", "ide")
+		parse := func() []Disk { return each(g, ParseDisk, "virtio", "scsi", "sata", "ide") }
+		return slices.Clone(g.parsedDrives.get(g.lines, parse))
 	}
 	var out []Disk
 	for _, m := range g.mounts() {

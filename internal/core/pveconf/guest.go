@@ -19,6 +19,10 @@ type Guest struct {
 	sections []GuestSection
 	// container selects the keys of lxc/ID.conf instead of those of qemu-server/ID.conf.
 	container bool
+
+	parsedDrives  memo[line, []Disk]
+	parsedMounts  memo[line, []Mount]
+	parsedPending memo[GuestSection, sectionConfig]
 }
 
 // NewGuest returns an empty configuration.
@@ -321,9 +325,13 @@ func (g *Guest) Delete(key string) bool {
 	return len(g.lines) < before
 }
 
-// Clone returns a copy that shares nothing with g.
+// Clone returns a copy that can be changed without affecting g.
 func (g *Guest) Clone() *Guest {
-	return &Guest{slices.Clone(g.lines), slices.Clone(g.sections), g.container}
+	next := &Guest{lines: slices.Clone(g.lines), sections: slices.Clone(g.sections), container: g.container}
+	next.parsedDrives.inherit(&g.parsedDrives)
+	next.parsedMounts.inherit(&g.parsedMounts)
+	next.parsedPending.inherit(&g.parsedPending)
+	return next
 }
 
 const hexDigits = "0123456789ABCDEF"

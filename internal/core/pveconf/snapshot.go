@@ -69,10 +69,17 @@ func (g *Guest) Pending() (Pending, error) {
 	if i < 0 {
 		return Pending{Set: NewGuest(g.Kind())}, nil
 	}
-	conf, err := g.sections[i].Config()
-	if err != nil {
-		return Pending{}, err
+	parsed := g.parsedPending.get(g.sections[i:i+1], func() sectionConfig {
+		conf, err := g.sections[i].Config()
+		if err == nil {
+			conf.Drives() // its clones inherit them
+		}
+		return sectionConfig{conf, err}
+	})
+	if parsed.err != nil {
+		return Pending{}, parsed.err
 	}
+	conf := parsed.conf.Clone()
 	p := Pending{Set: conf}
 	if at := conf.find("delete"); at >= 0 {
 		for _, key := range SplitList(conf.lines[at].value) {
