@@ -51,5 +51,8 @@ func (s *Starter) rehearse(ctx context.Context, r Request, conf *pveconf.Guest) 
 			return nil, fmt.Errorf("hugepages: %w", err)
 		}
 	}
+	if err := s.Hooks.CheckSnippets(ctx, r.ID, p.Config); err != nil {
+		return nil, err
+	}
 	return p.without, p.Plan.Check()
 }
