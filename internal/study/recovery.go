@@ -26,10 +26,20 @@ func (r *runner) recovery(ctx context.Context) error {
 		if err != nil {
 			return err
 		}
+		if r.preset.Everyday {
+			if r.everyday, err = r.bed.AddEveryday(ctx, node, g); err != nil {
+				return err
+			}
+			defer func() { r.everyday = nil }()
+		}
 		watch := r.bed.Watch(g)
 		defer watch.Stop()
 		f, err := r.failover(ctx, g, e.Fault, node, t, nil)
-		if err = errors.Join(err, recordWriters(t, watch.Stop(), f.Cut)); err != nil {
+		err = errors.Join(err, recordWriters(t, watch.Stop(), f.Cut))
+		if err == nil && r.everyday != nil {
+			err = r.everyday.Remove(ctx)
+		}
+		if err != nil {
 			return err
 		}
 		return r.checkBystanders(ctx, g, t)
@@ -98,6 +108,14 @@ func (r *runner) failover(
 	}
 	if err := r.checkData(ctx, g, t); err != nil {
 		return f, err
+	}
+	if r.everyday != nil { // before its node returns
+		to, err := r.everyday.AwaitRecovery(ctx)
+		if err != nil {
+			return f, err
+		}
+		r.bed.Logf("guest %s, with an unused local disk, a local hook script and a local CD, was recovered on %s, "+
+			"and its hook script ran there", r.everyday.ID, to)
 	}
 	f.PowerOn = r.bed.Now()
 	if err = r.repair(ctx, g, t); err == nil {

@@ -16,7 +16,8 @@ import (
 // runner is one run, from its start to its end or interruption.
 type runner struct {
 	Options
-	preset   Preset // zero without one
+	preset   Preset            // zero without one
+	everyday *testbed.Everyday // of the current trial, or nil
 	site     testbed.Site
 	study    *result.Study
 	progress *progress

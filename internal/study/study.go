@@ -60,6 +60,8 @@ type Preset struct {
 	Experiments []result.Spec
 	// Bystander uses a second guest for the faults, and keeps the migrating one running and HA-managed meanwhile.
 	Bystander bool
+	// Everyday adds a [testbed.Everyday] guest to the node that fails, which must be recovered too.
+	Everyday bool
 	// OptionalBaseline makes a failure of the bare-QMP guest a warning.
 	OptionalBaseline bool
 	// AfterTrial, unless nil, is called after each trial with the directories of the lab nodes' logs.

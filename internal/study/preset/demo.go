@@ -52,7 +52,7 @@ func Demo(ctx context.Context, o study.Options) error {
 	}
 	o.MemoryMiB, o.Storages = demoMemoryMiB, []string{"local"}
 	o.Preset = &study.Preset{
-		Name: "demo", Bystander: true, OptionalBaseline: true, AfterTrial: addFenceReason,
+		Name: "demo", Bystander: true, Everyday: true, OptionalBaseline: true, AfterTrial: addFenceReason,
 		Experiments: []result.Spec{
 			{Name: "migration-transfers", Kind: result.Migration, Storage: sharedDirectory, Load: result.Transfers, Baseline: true, Runs: moves},
 			cut("recovery-power-redfish", pveconf.FenceRedfish, false),

@@ -132,6 +132,8 @@ type Bed struct {
 	unswept map[model.VMID]bool
 	// probeImage is the path of the probe guest's image, once it is built.
 	probeImage string
+	// everydays counts the everyday guests so far.
+	everydays model.VMID
 
 	background context.Context
 	cancel     context.CancelFunc
