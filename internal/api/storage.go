@@ -4,6 +4,7 @@ import (
 	"context"
 	"io"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/fetch"
 )
@@ -48,8 +49,23 @@ type Storages interface {
 	// VolumePath is what programs on this node open.
 	VolumePath(ctx context.Context, volid string) (string, error)
 	AllocateVolume(ctx context.Context, name string, a storage.Allocation) (storage.Volume, error)
+	// FileUsers lists the guests whose configuration, pending changes or snapshots name an ISO image or a snippet.
+	FileUsers(ctx context.Context, volid string) ([]FileUser, error)
 	// DeleteVolume begins a task.
 	DeleteVolume(ctx context.Context, volid string) (upid string, err error)
+}
+
+// FileUser is a guest that uses an ISO image or a snippet.
+type FileUser struct {
+	VMID model.VMID `json:"vmid"`
+	Name string     `json:"name,omitempty"`
+}
+
+// FileUse is what a user learns about the guests that use an ISO image or a snippet.
+type FileUse struct {
+	Guests []FileUser `json:"guests"`
+	// Hidden counts the guests that the user may not see.
+	Hidden int `json:"hidden"`
 }
 
 // StorageFiles brings files to storages that this node reaches: images of CDs, and of disks to import.

@@ -235,9 +235,17 @@ test.describe("content", () => {
     expect(await onN1("sha256sum", `${directory}/template/iso/my_installer.iso`)).toContain(sha256(buffer));
     await review(page, "storage-content");
 
-    await choose(page, "my_installer.iso", "Delete");
-    await dialog.getByRole("button", { name: "Delete" }).click();
-    await expect(page.getByText("No files")).toBeVisible();
+    const guest = { vmid: 790, name: "installs", ide2: "e2e-files:iso/my_installer.iso,media=cdrom" };
+    await rootApi("post", "/nodes/n1/qemu", guest);
+    try {
+      await choose(page, "my_installer.iso", "Delete");
+      await expect(dialog.getByRole("listitem")).toHaveText("790 (installs)");
+      await review(page, "storage-delete-used");
+      await dialog.getByRole("button", { name: "Delete" }).click();
+      await expect(page.getByText("No files")).toBeVisible();
+    } finally {
+      await removeGuests(790);
+    }
   });
 
   test("a dropped snippet is uploaded", async ({ page }) => {

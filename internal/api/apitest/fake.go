@@ -670,6 +670,8 @@ func (r storagesRole) AllocateVolume(_ context.Context, name string, a storage.A
 	return storage.Volume{ID: fmt.Sprintf("%s:%d/vm-%d-disk-1.raw", name, a.VMID, a.VMID)}, err
 }
 
+func (storagesRole) FileUsers(context.Context, string) ([]api.FileUser, error) { return nil, nil }
+
 func (r storagesRole) DeleteVolume(ctx context.Context, volid string) (string, error) {
 	err := r.f.call("Storages.DeleteVolume", "%s", volid)
 	return r.f.task(ctx, "imgdel", 0, false), err

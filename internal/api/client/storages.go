@@ -54,6 +54,12 @@ func (c *Client) AllocateVolume(ctx context.Context, node, name string, a storag
 	return volid, c.post(ctx, contentPath(node, name), v, &volid)
 }
 
+// FileUse returns the guests that use an ISO image or a snippet.
+func (c *Client) FileUse(ctx context.Context, node, volid string) (use api.FileUse, err error) {
+	name, _, _ := strings.Cut(volid, ":")
+	return use, c.get(ctx, "/sauh/nodes/"+esc(node)+"/storage/"+esc(name)+"/users", values("volume", volid), &use)
+}
+
 // DeleteVolume deletes a volume, "<storage>:<name>", and returns when it is gone. Its errors are also those of WaitTask.
 func (c *Client) DeleteVolume(ctx context.Context, node, volid string) error {
 	name, _, _ := strings.Cut(volid, ":")

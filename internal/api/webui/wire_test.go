@@ -31,6 +31,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.RealmSyncJob{},
 		api.ClusterStatus{},
 		api.NodeInfo{},
+		api.FileUse{},
 		api.NetworkStatus{},
 		api.GuestNetwork{},
 		api.NetworkAddress{},

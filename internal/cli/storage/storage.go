@@ -132,22 +132,3 @@ func storageAlloc(env *command.Env) *cobra.Command {
 	})
 	return cmd
 }
-
-func storageFree(env *command.Env) *cobra.Command {
-	cmd := &cobra.Command{
-		Use: "free VOLUME", Short: "Delete a volume", Example: "  sauh storage free nas:100/vm-100-disk-1.qcow2", Args: command.Args("VOLUME"),
-	}
-	node := nodeFlag(cmd)
-	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
-		name, vol, ok := strings.Cut(args[0], ":")
-		if !ok || name == "" || vol == "" {
-			return command.UsageError(cmd, "invalid volume ID %q: expected STORAGE:NAME, as listed by 'sauh storage content STORAGE'", args[0])
-		}
-		if err := c.DeleteVolume(ctx, *node, args[0]); err != nil {
-			return err
-		}
-		env.Say("volume %s deleted", args[0])
-		return nil
-	})
-	return cmd
-}

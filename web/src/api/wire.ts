@@ -151,6 +151,16 @@ export interface Failover {
   kept?: KeptDisk[];
 }
 
+export interface FileUse {
+  guests: FileUser[] | null;
+  hidden: number;
+}
+
+export interface FileUser {
+  vmid: number;
+  name?: string;
+}
+
 export interface Finding {
   code: string;
   severity: string;
@@ -228,6 +238,7 @@ export interface HAExplanation {
   status?: string;
   reason?: string;
   target?: string;
+  protection?: HAProtection;
   max_restart: number;
   max_relocate: number;
   failback: boolean;
@@ -319,6 +330,9 @@ export interface HAPlacement {
   to?: string;
   reason: string;
   restart?: boolean;
+  wanted?: boolean;
+  replica?: boolean;
+  loss_seconds?: number;
 }
 
 export interface HAPlan {
@@ -328,6 +342,19 @@ export interface HAPlan {
   quorate: boolean;
   frozen?: HAPlacement[];
   unmanaged?: HAPlacement[];
+}
+
+export interface HAProtection {
+  sid: string;
+  vmid: number;
+  node: string;
+  verdict: string;
+  reason?: string;
+  to?: string;
+  replica?: boolean;
+  loss_seconds?: number;
+  without?: string[];
+  left?: LeftBehind[];
 }
 
 export interface HARecovery {
@@ -351,6 +378,7 @@ export interface HAResource {
   status?: string;
   reason?: string;
   target?: string;
+  protection?: HAProtection;
   max_restart: number;
   max_relocate: number;
   failback: boolean;
@@ -440,6 +468,13 @@ export interface Launched {
   pool?: string;
   user?: string;
   password?: string;
+}
+
+export interface LeftBehind {
+  node: string;
+  key: string;
+  volume: string;
+  value: string;
 }
 
 export interface LogLine {

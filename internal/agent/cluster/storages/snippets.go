@@ -3,11 +3,9 @@ package storages
 import (
 	"context"
 	"io"
-	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/nfs"
@@ -55,17 +53,21 @@ func (k snippetKeeper) ReceiveFile(ctx context.Context, f storage.File, r io.Rea
 	return k.snippets.ReceiveSnippet(ctx, f, r)
 }
 
-// snippetUnused refuses a snippet that a guest needs. On a storage that is not shared, each node has its own files.
-func (s *Service) snippetUnused(name, volid string) error {
-	shared := s.Shared(name)
-	for _, g := range s.Files.List() {
-		here := shared || g.Node == s.Node || s.CopiedFrom(g.ID, volid) == s.Node
-		if g.Err == nil && here && slices.Contains(pending.Snippets(g.Config), volid) {
-			return model.Errorf(model.ErrBusy, "guest %s or one of its snapshots uses %s as hookscript or in "+
-				"cicustom; remove that reference first", g.ID, volid)
-		}
+// snippetUnused refuses a snippet that a guest needs.
+func (s *Service) snippetUnused(volid string) error {
+	var ids []string
+	for _, g := range s.fileUsers(volid) {
+		ids = append(ids, g.VMID.String())
 	}
-	return nil
+	switch len(ids) {
+	case 0:
+		return nil
+	case 1:
+		return model.Errorf(model.ErrBusy, "guest %s or one of its snapshots uses %s as hookscript or in cicustom; "+
+			"remove that reference first", ids[0], volid)
+	}
+	return model.Errorf(model.ErrBusy, "guests %s or their snapshots use %s as hookscript or in cicustom; remove "+
+		"those references first", strings.Join(ids, ", "), volid)
 }
 
 // deleter returns the function that deletes a volume or a snippet, unless a guest needs the snippet.
@@ -77,5 +79,5 @@ func (s *Service) deleter(d storage.Driver, name, volid string) (func(context.Co
 	if err != nil {
 		return nil, err
 	}
-	return snippets.DeleteSnippet, s.snippetUnused(name, volid)
+	return snippets.DeleteSnippet, s.snippetUnused(volid)
 }

@@ -70,6 +70,7 @@ func (h *Storages) Routes() []rest.Route {
 		}),
 		rest.OnNode(content("GET"), h.content, rest.Text("content"), rest.VMID()),
 		rest.OnNode(content("GET")+"/{volume...}", h.volume),
+		rest.OnNode("GET /sauh/nodes/{node}/storage/{storage}/users", h.fileUsers, rest.Required(rest.Text("volume"))),
 		rest.WithTimeout(allocateTimeout, rest.OnNode(content("POST"), h.allocate, rest.NoSchema(rest.Text("filename")),
 			rest.Required(rest.Text("size")), rest.Required(rest.VMID()), rest.OneOf("format", "raw", "qcow2"))),
 		rest.OnNode(content("DELETE")+"/{volume...}", h.free, rest.Integer("delay", 1, 30)),

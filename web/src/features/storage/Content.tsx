@@ -1,4 +1,4 @@
-import { Button, Text, TextInput } from "@mantine/core";
+import { Button, Stack, Text, TextInput } from "@mantine/core";
 import {
   IconCloudDownload,
   IconCopy,
@@ -32,6 +32,7 @@ import {
 import { CopyDiskDialog } from "./CopyDiskDialog";
 import { DownloadDialog } from "./DownloadDialog";
 import { DropZone } from "./DropZone";
+import { FileUsers } from "./FileUsers";
 import type { NodeState } from "./status";
 import {
   contentName,
@@ -96,9 +97,14 @@ export function Content({ config, state, content }: Props) {
     const names = { name, storage: state.storage, node: state.node };
     confirm({
       title: t("Delete {{name}}?", names),
-      message: config.shared
-        ? t("This permanently deletes its data from storage {{storage}}.", names)
-        : t("This permanently deletes its data from storage {{storage}} on {{node}}.", names),
+      message: (
+        <Stack gap="sm">
+          {config.shared
+            ? t("This permanently deletes its data from storage {{storage}}.", names)
+            : t("This permanently deletes its data from storage {{storage}} on {{node}}.", names)}
+          {(content === "iso" || content === "snippets") && <FileUsers {...{ state, volid, content }} />}
+        </Stack>
+      ),
       submitLabel: t("Delete"),
       danger: true,
       typeName: disks ? name : undefined,
