@@ -9,6 +9,7 @@ import (
 	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
 	"sauh.dev/sauh/internal/cluster/certs"
@@ -42,13 +43,13 @@ var (
 	realmSecret = regexp.MustCompile(`(?im)^[ \t#]*(client-key|password)\b.*\n?`)
 )
 
-// withoutSecrets removes the cluster's credentials. What users have put into guests' settings and into the URLs and
-// headers of webhooks stays.
+// withoutSecrets removes the cluster's credentials and the copies of snippets. What users have put into guests'
+// settings and into the URLs and headers of webhooks stays.
 func withoutSecrets(d dump.Dump) dump.Dump {
 	d.NoSecrets = true
 	d.KVs = slices.DeleteFunc(slices.Clone(d.KVs), func(kv store.KV) bool {
 		return kv.Key != state.CACertKey &&
-			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey)
+			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey, snippets.Prefix)
 	})
 	for i, kv := range d.KVs {
 		switch path.Base(kv.Key) { // which includes the last valid copy that HA keeps

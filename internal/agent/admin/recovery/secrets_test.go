@@ -15,6 +15,7 @@ func TestCredentialsAreRemovedFromADump(t *testing.T) {
 		"config/priv/token.cfg": "hidden", "heartbeat-key": "hidden", "join/1": "hidden", "config/priv/sauh-ca.pem": "public",
 		"config/datacenter.cfg":      "http_proxy: http://joe:hid@den@proxy:3128\nemail_from: a@b\n",
 		"ha/readable/datacenter.cfg": "http_proxy: http://joe:hidden@proxy\n",
+		"snippet/data/0a":            "hidden",
 		"config/domains.cfg":         "openid: sso\n\tclient-key hidden\n\tclient-id sauh\n",
 	} {
 		d.KVs = append(d.KVs, store.KV{Key: key, Value: []byte(value)})

@@ -10,13 +10,15 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
+// Prefix begins all keys of this package. Treat their values as secrets.
+const Prefix = "snippet/"
+
 // Keys of the store.
 const (
-	prefix       = "snippet/"
-	recordPrefix = prefix + "guest/" // + vmid + "/" + volume: record
-	dataPrefix   = prefix + "data/"  // + digest: the content, once for all guests
+	recordPrefix = Prefix + "guest/" // + vmid + "/" + volume: record
+	dataPrefix   = Prefix + "data/"  // + digest: the content, once for all guests
 	// sequenceKey is compared and written by every transaction that adds or removes content or a reference to it.
-	sequenceKey = prefix + "sequence"
+	sequenceKey = Prefix + "sequence"
 )
 
 const (

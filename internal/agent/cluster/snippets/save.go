@@ -40,7 +40,7 @@ func newIndex() *state.GuestIndex[user] {
 
 // Run keeps the copies of this node's files current, and deletes unused copies, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
-	changed, stop := s.Mirror.Subscribe(prefix, state.NodesPrefix, state.StorageCfgKey, model.OrphanPrefix)
+	changed, stop := s.Mirror.Subscribe(Prefix, state.NodesPrefix, state.StorageCfgKey, model.OrphanPrefix)
 	defer stop()
 	tick := time.NewTicker(pollInterval)
 	defer tick.Stop()
