@@ -409,9 +409,6 @@ func (m *Member) rehearseArrival(ctx context.Context, id model.VMID, conf *pveco
 		return err
 	}
 	m.Snippets.CatchUp(ctx, conf, set)
-	if err := m.Hooks.CheckSnippets(ctx, id, conf); err != nil {
-		return err
-	}
 	if requested, managed := m.Resources.States()[id]; managed && requested != pveconf.HAIgnored {
 		_, err = m.Starter.RehearseRecovery(ctx, id, conf)
 	} else {
