@@ -18,8 +18,9 @@ import (
 const (
 	everydayStorage = "everyday"
 	everydayDir     = "/var/lib/everyday"
-	// hookLog gets a line for each call of the hook script, on the node where it runs.
-	hookLog = everydayDir + "/hook.log"
+	// hookLog gets a line for each call of the hook script, on the node where it runs. It is outside the storage,
+	// whose directory a node creates only at its first use.
+	hookLog = "/var/lib/everyday-hook.log"
 	// firstEverydayID is above the IDs of the probe guests and their clones.
 	firstEverydayID = 900
 )
@@ -96,7 +97,8 @@ func (g *Everyday) awaitStarted(ctx context.Context, ask, failed string) (node s
 		}
 		is, err := c.Guest(ctx, g.ID)
 		if r := st.Services[i]; r.Status != "started" || is.Status != "running" || is.Node == failed {
-			return cmp.Or(err, fmt.Errorf("it is %s on %s, and its HA status is %s %s", is.Status, is.Node, r.Status, r.Reason))
+			return cmp.Or(err, fmt.Errorf("it is %s on %s, and its HA status is %s %s",
+				is.Status, is.Node, r.Status, r.Reason))
 		}
 		node = is.Node
 		calls, _ := os.ReadFile(g.bed.lab.path(node, hookLog)) // there may be none yet

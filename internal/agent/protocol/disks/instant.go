@@ -118,7 +118,8 @@ func (m machine) quiesce(ctx context.Context, freeze, pause bool, logf Logf, f f
 		logf("the guest is not running (%s), so its file systems are captured as they are", status)
 		return f()
 	}
-	c := qemu.Capture{Active: true, Frozen: freeze || m.Capture().Frozen, Paused: pause} // an earlier agent may have left it frozen
+	// An earlier agent may have left it frozen.
+	c := qemu.Capture{Active: true, Frozen: freeze || m.Capture().Frozen, Paused: pause}
 	if err := m.NoteCapture(c); err != nil {
 		return err
 	}
