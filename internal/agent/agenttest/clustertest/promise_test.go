@@ -3,6 +3,7 @@ package clustertest_test
 import (
 	"errors"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"testing"
@@ -94,9 +95,12 @@ func (w *world) failNode(n *clustertest.Node) {
 	w.Await(recoveryLimit, func() bool {
 		return !slices.ContainsFunc(all, func(b before) bool { return promise[b.sid()].To != "" && b.runsOn() == "" })
 	})
+	recovered := w.observe()
 	w.Wait(aftermath)
+	// The promise is about the recovery. If HA moves guests afterwards to meet their rules, that can make room for more.
+	moved := slices.ContainsFunc(recovered, func(b before) bool { return b.ranOn != "" && b.runsOn() != b.ranOn })
 	now := w.check(n, false)
-	for _, b := range all {
+	for i, b := range all {
 		to, started := promise[b.sid()].To, b.startedOn()
 		switch {
 		case b.node != n.Name:
@@ -108,6 +112,7 @@ func (w *world) failNode(n *clustertest.Node) {
 			w.fail(b.guest, "was promised to run on %s, but is down", to)
 		case to != "" && started[0] != to:
 			w.fail(b.guest, "was promised to run on %s, but was started on %v", to, started)
+		case to == "" && len(started) > 0 && moved && recovered[i].ranOn == "":
 		case to == "" && len(started) > 0:
 			w.fail(b.guest, "was said to stay down, but was started on %v", started)
 		case to == "" && b.managed && !b.atRisk && b.ranOn != "":
@@ -152,6 +157,23 @@ func (w *world) checkStopped(g *guest, failed *clustertest.Node) {
 	}
 }
 
+// restorePower requires that the volumes that guests have left on a node are still there after its return.
+func (w *world) restorePower(n *clustertest.Node) {
+	before := w.check(n, false)
+	n.PowerOn()
+	w.Wait(time.Minute)
+	for _, g := range w.guests {
+		for _, left := range before[g.sid()].Left {
+			if !strings.Contains(left.Volume, "-disk-") || g.config().Names(left.Volume) {
+				continue
+			}
+			if _, err := os.Stat(n.Path(left.Volume)); err != nil {
+				w.fail(g, "left %+v behind, which is gone after the node's return: %v", left, err)
+			}
+		}
+	}
+}
+
 func errorIf(failed bool) error {
 	if failed {
 		return errors.New("no")
@@ -169,8 +191,7 @@ func TestExactlyThePromisedGuestsAreRecovered(t *testing.T) {
 			g.atRisk = g.atRisk || g.replicated() && len(w.Nodes) > 3
 		}
 		if len(w.Nodes) == 3 { // two of them are a quorum
-			w.victim.PowerOn()
-			w.Wait(time.Minute)
+			w.restorePower(w.victim)
 		}
 		w.failNode(w.survivor(w.victim))
 	})
