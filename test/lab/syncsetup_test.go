@@ -6,6 +6,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -64,7 +65,8 @@ func TestLaunchAndHAAddReplicateLocalGuestsInOneCommand(t *testing.T) {
 	r.ownStorage()
 	r.Must("n1", "storage set own --nodes n1,n2")
 	r.Must("n1", "storage set nas --content images,import")
-	r.Shell("n1", "mkdir -p "+r.NAS()+"/import && truncate -s 8M "+r.NAS()+"/import/empty.raw")
+	testutil.Must(t, os.MkdirAll(filepath.Join(r.NAS(), "import"), 0o755))
+	testutil.Must(t, os.WriteFile(filepath.Join(r.NAS(), "import", "empty.raw"), make([]byte, 1<<20), 0o644))
 	g := r.Guest(100).On("n1")
 	r.Must("n1", "vm disk move 100 virtio0 --storage own")
 	l := g.Ledger()

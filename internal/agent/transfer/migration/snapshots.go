@@ -26,7 +26,7 @@ func (d *Source) checkSnapshots(f state.Guest, target string, disks []move.Disk)
 		if why == "" && !slices.Contains(replicated, x) {
 			why = fmt.Sprintf("it is not replicated to storage %s on node %s", x.Storage, target)
 			if job.ID == "" {
-				why += fmt.Sprintf(" (see `sauh replication add %s --to %s`)", f.ID, target)
+				why += fmt.Sprintf(" (see `sauh replication add %s --to %s --schedule '*/15'`)", f.ID, target)
 			}
 		}
 		if why != "" {

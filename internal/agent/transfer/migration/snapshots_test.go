@@ -25,7 +25,7 @@ func TestSnapshotsMigrateOnlineOnlyToAZFSReplica(t *testing.T) {
 		want             string
 	}{
 		"replicated":    {"tank:vm-100-disk-0", "tank", job, ha.Level, ""},
-		"no job":        {"tank:vm-100-disk-0", "tank", "", ha.Level, "`sauh replication add 100 --to n2`"},
+		"no job":        {"tank:vm-100-disk-0", "tank", "", ha.Level, "`sauh replication add 100 --to n2 --schedule '*/15'`"},
 		"other storage": {"tank:vm-100-disk-0", "own", job, ha.Level, "not replicated to storage own on node n2"},
 		"old target":    {"tank:vm-100-disk-0", "tank", job, 3, "node n2 must be upgraded"},
 		"directory":     {"own:100/vm-100-disk-0.qcow2", "own", job, ha.Level, "storage own cannot replicate them"},
