@@ -10,6 +10,7 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
 	"sync"
 	"time"
 
@@ -138,6 +139,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	n.Settings = append(n.Settings, m.Backups.Complaints()...)
 	n.Networks = m.SDN.Failures()
 	n.Complaints = append(m.Heartbeats.Faults(m.Liveness.Online), m.migrationNetwork().Complaints()...)
+	n.Complaints = append(n.Complaints, m.leftBehind()...)
 	n.Rivals, n.DiskFaults = m.Generation.Rivals(), m.DiskFaults.Findings()
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
 		n.CutOff = cut[0].Name + ": " + cut[0].Reason
@@ -182,6 +184,26 @@ func (m *Member) lookAtSetAside(ctx context.Context) (func(*core.Node), error) {
 		}
 	}
 	return func(n *core.Node) { n.SetAside = found }, nil
+}
+
+// leftBehind reports the volumes that this node's guests were recovered without.
+func (m *Member) leftBehind() (out []core.Complaint) {
+	snap := m.Mirror.Snapshot()
+	for _, g := range m.Guests.Local() {
+		var volumes []string
+		for node, lines := range state.LeftBy(snap, g.ID) {
+			for key, line := range lines {
+				volumes = append(volumes, fmt.Sprintf("%s (%s) on %s", key, state.LeftVolume(line), node))
+			}
+		}
+		if len(volumes) > 0 {
+			slices.Sort(volumes)
+			text := fmt.Sprintf("guest %s left %s; see '%s reattach %[1]s'",
+				g.ID, strings.Join(volumes, ", "), g.Kind().Command())
+			out = append(out, core.Complaint{Code: core.VolumeLeft, Text: text})
+		}
+	}
+	return out
 }
 
 func countContainers(guests []state.Guest) (n int) {

@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/ceph"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
@@ -44,6 +45,29 @@ func TestAMemberExaminesItself(t *testing.T) {
 	}
 	if len(got.Certificates) != 1 {
 		t.Errorf("certificates: %+v", got.Certificates)
+	}
+}
+
+func TestDoctorReportsHAGuestsByTheirVerdictAndWhatAnyGuestLeftBehind(t *testing.T) {
+	n, _, _ := agenttest.NewStartNode(t)
+	for _, id := range []model.VMID{200, 201, 202} {
+		n.Put(model.GuestConfigKey("n1", id), "memory: 64\n")
+	}
+	n.Put(state.HAResourcesKey, "vm: 200\n\nvm: 201\n")
+	n.Put(model.HAStatusPrefix+"vm:200", `{"state":"error","node":"n1","reason":"boom"}`)
+	n.Put(model.LeftKey(202, "n2"), `{"unused0":"loc:202/vm-202-disk-0.raw"}`)
+	got := map[core.Code]string{}
+	for _, f := range testutil.Value(server.Examine(t.Context(), n.Member.Backend))(t).Findings {
+		got[f.Code] = f.Reason
+	}
+	check := testutil.Value(n.Member.Backend.HA.HACheck(t.Context(), false))(t)
+	for code, want := range map[core.Code]string{
+		core.HAGuestDown: "vm:200: it is in error state: boom", core.HAUnprotected: "vm:201: " + check.Guests[1].Reason,
+		core.VolumeLeft: "guest 202 left unused0 (loc:202/vm-202-disk-0.raw) on n2; see 'sauh vm reattach 202'",
+	} {
+		if got[code] != want {
+			t.Errorf("%s: got %q, want %q", code, got[code], want)
+		}
 	}
 }
 

@@ -272,6 +272,7 @@ func (m *Member) wireGuests(a *Agent) {
 		Storages: m.Storages, Quorate: m.Store.Quorate, History: m.History,
 		BackupJobs: func() ([]api.BackupJob, error) { return m.BackupJobs.BackupJobs() },
 		Heartbeats: func() *beacon.Beacon { return m.Heartbeats.Beacon() },
+		HAStatus:   func(ctx context.Context) (api.HAStatus, error) { return m.Backend.HA.HAStatus(ctx) },
 	})
 	m.Balloons = qemuvm.NewBalloons(qemuvm.BalloonsDeps{
 		Log: m.Log, Files: m.Guests, Processes: m.Processes, Memory: hostinfo.Memory,
@@ -380,6 +381,7 @@ func (m *Member) wireNotifications() {
 		Peers: notify.Agents{Client: m.Peers}, Quorate: m.Store.Quorate, Online: m.Liveness.Online,
 		Alarms: m.Heartbeats.Alarms, Timing: notify.DefaultTiming(),
 		Users:   func() (*access.Book, error) { return m.Accounts.Book() },
+		Check:   func(ctx context.Context) (api.HACheck, error) { return m.Backend.HA.HACheck(ctx, false) },
 		Examine: func(ctx context.Context) (api.Examination, error) { return server.Examine(ctx, m.Backend) },
 	})
 	m.Notifications.Register(m.Peers)

@@ -66,8 +66,18 @@ type HAFailover struct {
 	// Shutdown is set if the node shut down gracefully.
 	Shutdown bool         `json:"shutdown,omitempty"`
 	Guests   []HARecovery `json:"guests"`
-	// Truncated is set if more guests were recovered than the history holds.
+	// Down are the HA guests that stayed on the node, although they were requested to run.
+	Down []HAStranded `json:"down,omitempty"`
+	// Failed is set if there are such guests, or if a recovered guest failed to start.
+	Failed bool `json:"failed,omitempty"`
+	// Truncated is set if the node had more guests than the history holds.
 	Truncated bool `json:"truncated,omitempty"`
+}
+
+// HAStranded is a guest that a failover did not recover. Reason is missing if the history had no space for it.
+type HAStranded struct {
+	SID    string `json:"sid"`
+	Reason string `json:"reason,omitempty"`
 }
 
 // HARecovery is the recovery of one guest in a failover.
@@ -79,6 +89,8 @@ type HARecovery struct {
 	// Outcome is started, stopped (as requested), error or removed (from HA), and "" until one of them is reached.
 	Outcome   string `json:"outcome,omitempty"`
 	OutcomeMS int64  `json:"outcome_ms,omitempty"`
+	// Reason explains the outcome error.
+	Reason string `json:"reason,omitempty"`
 	// Replica is set if the guest was recovered from replicas. It then lost at most LostSeconds of writes.
 	Replica     bool    `json:"replica,omitempty"`
 	LostSeconds float64 `json:"lost_seconds,omitempty"`

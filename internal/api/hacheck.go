@@ -1,6 +1,9 @@
 package api
 
-import "sauh.dev/sauh/internal/core/model"
+import (
+	"sauh.dev/sauh/internal/core/doctor"
+	"sauh.dev/sauh/internal/core/model"
+)
 
 // The verdicts on an HA resource.
 const (
@@ -38,6 +41,11 @@ type HAProtection struct {
 
 // Fails reports whether the guest is down, or would stay down after a failure of its node.
 func (p HAProtection) Fails() bool { return p.Verdict == HAUnprotected || p.Verdict == HADown }
+
+// Finding is a verdict that fails, as doctor and the notifications take it.
+func (p HAProtection) Finding() doctor.Verdict {
+	return doctor.Verdict{SID: p.SID, VMID: p.VMID, Node: p.Node, Down: p.Verdict == HADown, Reason: p.Reason}
+}
 
 // LeftBehind is a line of a guest's configuration that it was recovered without.
 type LeftBehind struct {

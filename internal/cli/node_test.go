@@ -45,6 +45,7 @@ func TestCommandsOnANode(t *testing.T) {
 //
 //	put PATH FILE     writes a file of the cluster's configuration
 //	get PATH          prints one
+//	record KEY FILE   writes a record of the store
 //	file NAME SIZE    creates a file below $DIR
 //	archive NAME      creates a backup on nas that can be restored
 //	backups           creates backups on nas that can be listed
@@ -59,6 +60,8 @@ func nodeCommand(ts *testscript.TestScript, _ bool, args []string) {
 		n.Put(model.ConfigPrefix+args[1], ts.ReadFile(args[2]))
 	case "get":
 		fmt.Fprint(ts.Stdout(), n.Get(model.ConfigPrefix+args[1]))
+	case "record":
+		n.Put(args[1], ts.ReadFile(args[2]))
 	case "file":
 		n.AddFile(args[1], testutil.Value(strconv.ParseInt(args[2], 10, 64))(n.T))
 	case "archive":

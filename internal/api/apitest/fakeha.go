@@ -37,6 +37,7 @@ func haStatus() api.HAStatus {
 			{
 				SID: "vm:100", State: "started", Node: "n1", Status: "started", Reason: "running as requested",
 				MaxRestart: 3, MaxRelocate: 1, Failback: true, Rebalance: true,
+				Protection: &api.HAProtection{SID: "vm:100", VMID: 100, Node: "n1", Verdict: api.HAProtected, To: "n2"},
 			},
 			{SID: "vm:101", State: "started", Node: "n1", Status: "migrate", Target: "n2", Reason: "n1 is in maintenance mode", MaxRestart: 1, MaxRelocate: 1},
 		},
@@ -75,8 +76,8 @@ func explained() map[string]api.HAExplanation {
 func plan() api.HAPlan {
 	return api.HAPlan{
 		Moves: []api.HAPlacement{
-			{SID: "vm:100", From: "n2", To: "n1", Reason: "n1 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node"},
-			{SID: "vm:101", From: "n2", Reason: "no eligible node: n1 has no storage slow; n3 is fenced"},
+			{SID: "vm:100", From: "n2", To: "n1", Wanted: true, Reason: "n1 has 0 other guests and would have 12 % of its memory allocated, which makes it the best eligible node"},
+			{SID: "vm:101", From: "n2", Wanted: true, Reason: "no eligible node: n1 has no storage slow; n3 is fenced"},
 		},
 		Down: []api.HAPlacement{{SID: "vm:102", From: "n2", Reason: "it is not an HA resource and stays on n2"}}, Quorate: true,
 	}

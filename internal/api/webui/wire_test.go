@@ -46,6 +46,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.Examination{},
 		api.NotificationStatus{},
 		api.HAStatus{},
+		api.HACheck{},
 		api.HAPlan{},
 		api.HAExplanation{},
 		api.HAFenceFile{},

@@ -5,6 +5,7 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/spf13/cobra"
 
@@ -18,8 +19,9 @@ import (
 func haFailovers(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "failovers", Short: "Show the recent failovers and how long each step took",
-		Long: "Show each recent node failure, newest first: how the node was fenced, and where its guests were " +
-			"recovered.\nDurations count from the node's last sign of life.",
+		Long: "Show each recent node failure, newest first: how the node was fenced, where its guests were\n" +
+			"recovered, and why others stayed down. Durations count from the node's last sign of life.\n" +
+			"The exit status is 1 if a guest that stayed down in a failover is down now.",
 		Example: "  sauh ha failovers\n  sauh ha failovers --output json", Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
@@ -28,7 +30,7 @@ func haFailovers(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		return out.Print(all, func(w io.Writer) {
+		err = out.Print(all, func(w io.Writer) {
 			if len(all) == 0 {
 				fmt.Fprintln(w, "No failover has been recorded.")
 			}
@@ -39,8 +41,53 @@ func haFailovers(env *command.Env) *cobra.Command {
 				printFailover(env.FormatTime, w, f)
 			}
 		})
+		if err != nil {
+			return err
+		}
+		return checkStillDown(ctx, c, all)
 	})
 	return cmd
+}
+
+// checkStillDown fails only while there is something to do, because the history cannot be cleared.
+func checkStillDown(ctx context.Context, c *client.Client, all []api.HAFailover) error {
+	var sids []string
+	for _, f := range all {
+		for _, g := range stayedDown(f) {
+			sids = append(sids, g.SID)
+		}
+	}
+	if len(sids) == 0 {
+		return nil
+	}
+	status, err := c.HAStatus(ctx)
+	if err != nil {
+		return err
+	}
+	for _, s := range status.Services {
+		if s.Protection != nil && s.Protection.Verdict == api.HADown && slices.Contains(sids, s.SID) {
+			return command.ExitStatus(1)
+		}
+	}
+	return nil
+}
+
+// stayedDown lists the guests that were not recovered, and those that then failed to start.
+func stayedDown(f api.HAFailover) []api.HAStranded {
+	down := slices.Clone(f.Down)
+	for _, g := range f.Guests {
+		if g.Outcome == "error" {
+			down = append(down, api.HAStranded{SID: recoveredSID(g), Reason: g.Reason})
+		}
+	}
+	return down
+}
+
+func recoveredSID(g api.HARecovery) string {
+	if g.Container {
+		return model.CT.SID(g.VMID)
+	}
+	return model.VM.SID(g.VMID)
 }
 
 func printFailover(formatTime func(unix int64) string, w io.Writer, f api.HAFailover) {
@@ -59,9 +106,6 @@ func printFailover(formatTime func(unix int64) string, w io.Writer, f api.HAFail
 		fmt.Fprintf(w, "%s stopped responding (%s) and was fenced by %s %s.\n",
 			f.Node, formatTime(f.LastSeenMS/1000), cmp.Or(f.Method, "lease expiry"), after(f.FencedMS))
 	}
-	if len(f.Guests) == 0 {
-		return
-	}
 	rows := [][]string{{"SID", "TO", "RECOVERED", "OUTCOME", "DATA LOSS"}}
 	for _, g := range f.Guests {
 		outcome, loss := "not started yet", ""
@@ -74,14 +118,18 @@ func printFailover(formatTime func(unix int64) string, w io.Writer, f api.HAFail
 		case g.Replica:
 			loss = fmt.Sprintf("up to %.1f s", g.LostSeconds)
 		}
-		kind := model.VM
-		if g.Container {
-			kind = model.CT
-		}
-		rows = append(rows, []string{kind.SID(g.VMID), g.To, after(g.RecoveredMS), outcome, loss})
+		rows = append(rows, []string{recoveredSID(g), g.To, after(g.RecoveredMS), outcome, loss})
 	}
-	output.Table(w, rows...)
+	if len(f.Guests) > 0 {
+		output.Table(w, rows...)
+	}
+	if down := stayedDown(f); len(down) > 0 {
+		fmt.Fprintf(w, "error: %s stayed down:\n", output.Plural(len(down), "guest"))
+		for _, g := range down {
+			fmt.Fprintf(w, "  %s: %s\n", g.SID, output.OneLine(cmp.Or(g.Reason, "the reason was not recorded")))
+		}
+	}
 	if f.Truncated {
-		fmt.Fprintln(w, "More guests were recovered than the history holds.")
+		fmt.Fprintln(w, "The node had more guests than the history holds.")
 	}
 }

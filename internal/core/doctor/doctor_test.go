@@ -82,7 +82,7 @@ func configured(code Code) sign {
 }
 
 func signs() []sign {
-	return slices.Concat(clusterSigns(), togetherSigns(), machineSigns(), guestSigns())
+	return slices.Concat(clusterSigns(), togetherSigns(), machineSigns(), guestSigns(), haSigns())
 }
 
 func clusterSigns() []sign {
@@ -111,7 +111,7 @@ func clusterSigns() []sign {
 		},
 		{
 			NoRoom, cluster(func(c *Cluster) {
-				c.Tolerance = &Tolerance{Failed: []string{"n1"}, Homeless: []string{"vm:100", "vm:101"}}
+				c.Tolerance = &Tolerance{Wanted: 1, Failed: []string{"n1"}, Homeless: []string{"vm:100", "vm:101"}}
 			}), "",
 			"without n1, no node can take vm:100 and vm:101",
 			cluster(func(c *Cluster) {

@@ -28,6 +28,8 @@ type Cluster struct {
 	Unseen   []Unseen
 	// Fencing are the ways to prove a node dead sooner than its lease does.
 	Fencing []Fencing
+	// Verdicts are those on the HA resources that are down or unprotected.
+	Verdicts []Verdict
 	// Tolerance is nil if it is not known.
 	Tolerance *Tolerance
 	Copies    []Copy

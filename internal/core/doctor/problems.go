@@ -99,6 +99,9 @@ const (
 	BMCUntried        Code = "bmc-untried"
 	FencingNone       Code = "fencing-none"
 	NoRoom            Code = "no-room"
+	HAGuestDown       Code = "ha-guest-down"
+	HAUnprotected     Code = "ha-unprotected"
+	VolumeLeft        Code = "volume-left-behind"
 	CopiesLate        Code = "copies-late"
 	CopiesNeedless    Code = "copies-needless"
 	ReplicaStale      Code = "replica-stale"
@@ -205,6 +208,12 @@ func Problems() []Problem {
 			NodeSilent, Error,
 			"A node is online, but its agent does not respond.",
 			"On that node, check 'journalctl -u sauh-agent' and run 'sauh doctor'.",
+		},
+		{
+			HAGuestDown, Error,
+			"HA guests are requested to run, but are down.",
+			"Fix the reported cause; 'sauh ha explain VMID' has the details. To clear the error state, run " +
+				"'sauh ha set VMID --state disabled', and then the same with '--state started'.",
 		},
 		{
 			AddressMissing, Error,
@@ -349,6 +358,11 @@ func Problems() []Problem {
 			"The cluster loses quorum if one more node fails.",
 			"Bring offline nodes back online. A two-node cluster needs a third node, " +
 				"or a witness on a small machine: see 'sauh witness join --help'.",
+		},
+		{
+			HAUnprotected, Warning,
+			"HA guests are unprotected: if their node fails, they stay down.",
+			"Fix the reported cause, then run 'sauh ha check'.",
 		},
 		{
 			NoRoom, Warning,
@@ -611,6 +625,11 @@ func Problems() []Problem {
 			"A replication job has nothing left to replicate: " +
 				"the guest's disks are on shared storage or excluded from replication.",
 			"Remove it with 'sauh replication remove JOB'.",
+		},
+		{
+			VolumeLeft, Note,
+			"A guest was recovered without some of its volumes.",
+			"When the node that has them is online, attach them with the reported command, or in the web UI.",
 		},
 		{
 			DiskSetAside, Note,

@@ -31,6 +31,7 @@ func (f *findings) cluster(c Cluster, looked []Node) {
 		f.advise(NodeLost, "Restore quorum first. Then run 'sauh cluster key' here and 'sauh cluster join KEY' on that node.")
 	}
 	f.fencing(c)
+	f.verdicts(c.Verdicts)
 	if t := c.Tolerance; t != nil && len(c.Members) > 1 {
 		f.tolerance(*t)
 	}
@@ -95,13 +96,13 @@ func (f *findings) fencing(c Cluster) {
 	}
 }
 
-// tolerance: nobody asks for less than one. What the majority alone limits is told as VotesTight.
+// tolerance judges failures-to-tolerate. Without that option, the verdicts and VotesTight cover one failure.
 func (f *findings) tolerance(t Tolerance) {
 	switch {
-	case t.More:
-	case len(t.Homeless) > 0 && t.Nodes < max(t.Wanted, 1):
+	case t.More || t.Nodes >= t.Wanted:
+	case len(t.Homeless) > 0:
 		f.add("", NoRoom, "without %s, no node can take %s", enumerate(t.Failed), enumerate(t.Homeless))
-	case t.Nodes < t.Wanted:
+	default:
 		f.add("", NoRoom, "tolerated node failures: %d, but failures-to-tolerate is %d", t.Nodes, t.Wanted)
 	}
 }

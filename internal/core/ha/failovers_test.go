@@ -1,11 +1,14 @@
 package ha_test
 
 import (
+	"encoding/json"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 func TestTheFailoverHistoryTakesEventsTwiceAndOutOfOrder(t *testing.T) {
@@ -13,8 +16,8 @@ func TestTheFailoverHistoryTakesEventsTwiceAndOutOfOrder(t *testing.T) {
 	for range 2 {
 		h.Recovered("n3", 4, ha.Recovery{VMID: 100, To: "n1", Revision: 7, RecoveredMS: 3100})
 		h.Fenced(ha.Failover{Node: "n3", Epoch: 4, LastSeenMS: 1000, FencedMS: 3000, Method: "ipmi: n3"})
-		h.Ended(7, ha.OutcomeStarted, "n2", 4000)
-		h.Ended(7, ha.OutcomeError, "n1", 9000)
+		h.Ended(7, ha.OutcomeStarted, "n2", "running", 4000)
+		h.Ended(7, ha.OutcomeError, "n1", "late", 9000)
 	}
 	h.Fenced(ha.Failover{Node: "n3", Epoch: 4, FencedMS: 8000})
 	want := ha.Failovers{
@@ -41,5 +44,24 @@ func TestTheFailoverHistoryIsBounded(t *testing.T) {
 	}
 	if len(h) != 1 || len(h[0].Guests) != ha.MaxRecoveries || !h[0].Truncated {
 		t.Errorf("%d failovers, the oldest with %d guests", len(h), len(h[0].Guests))
+	}
+}
+
+func TestAGuestStaysDownInTheHistoryUntilItIsRecovered(t *testing.T) {
+	var h ha.Failovers
+	h.Fenced(ha.Failover{Node: "n3", Epoch: 4})
+	for range 2 {
+		h.StayedDown("n3", 4, ha.Stranded{VMID: 100, Reason: "vm:100 cannot be recovered: no replica"})
+		h.StayedDown("n3", 4, ha.Stranded{VMID: 101})
+		h.Recovered("n3", 4, ha.Recovery{VMID: 101, Revision: 7})
+	}
+	if diff := cmp.Diff([]ha.Stranded{{VMID: 100, Reason: "no replica"}}, h[0].Down); diff != "" {
+		t.Error(diff)
+	}
+	for id := range model.VMID(ha.MaxRecoveries) {
+		h.StayedDown("n3", 4, ha.Stranded{VMID: 1000 + id, Reason: strings.Repeat("long", 1000)})
+	}
+	if text, _ := json.Marshal(h); len(text) > 128<<10 || !h[0].Truncated || h[0].Down[0].Reason == "" {
+		t.Errorf("%d bytes, truncated: %v", len(text), h[0].Truncated)
 	}
 }

@@ -17,8 +17,6 @@ const (
 	// historyWait is how long the manager has to add a fencing to the failover history, which has the details. A manager
 	// of an older release never does.
 	historyWait = 5 * time.Second
-	// outcomeWait is how long a failover's notification waits for its guests to start.
-	outcomeWait = time.Minute
 	// listedGuests keeps a failover's message readable.
 	listedGuests = 50
 )
@@ -58,80 +56,6 @@ func Fencings(history ha.Failovers, live map[string]model.Live, now time.Time) R
 		}
 	}
 	return r
-}
-
-// Failovers reports the guests that HA moved away from fenced nodes, in one notification for each node. name returns a
-// guest's name, or "".
-func Failovers(history ha.Failovers, name func(model.VMID) string, now time.Time) Report {
-	r := Report{Type: Failover, At: now}
-	for _, f := range history {
-		var c Condition
-		for _, g := range f.Guests {
-			c.Keys = append(c.Keys, recoveryKey(g))
-			if g.Outcome == "" {
-				c.Hold = outcomeWait
-			}
-		}
-		c.Describe = func(keys []string) Notification {
-			guests := slices.DeleteFunc(slices.Clone(f.Guests), func(g ha.Recovery) bool {
-				return !slices.Contains(keys, recoveryKey(g))
-			})
-			return describeFailover(f, guests, name)
-		}
-		r.Conditions = append(r.Conditions, c)
-	}
-	return r
-}
-
-// recoveryKey changes if the guest fails to start, so that this is reported even after the recovery was.
-func recoveryKey(g ha.Recovery) string {
-	key := fmt.Sprintf("%d/%d", g.VMID, g.RecoveredMS)
-	if g.Outcome == ha.OutcomeError {
-		key += "/error"
-	}
-	return key
-}
-
-func describeFailover(f ha.Failover, guests []ha.Recovery, name func(model.VMID) string) Notification {
-	n := Notification{Severity: Warning, Fields: map[string]string{FieldHostname: f.Node}}
-	cause := "failed"
-	if f.Shutdown {
-		n.Severity, cause = Notice, "was shut down"
-	}
-	n.Title = fmt.Sprintf("Failover of %d guests from node %s", len(guests), f.Node)
-	if len(guests) == 1 {
-		n.Title = fmt.Sprintf("Failover of guest %s from node %s", guests[0].VMID, f.Node)
-		n.Fields[FieldVMID] = guests[0].VMID.String()
-	}
-	var failed, lines []string
-	for _, g := range guests {
-		line := "Guest " + g.VMID.String()
-		if name := name(g.VMID); name != "" {
-			line += " (" + OneLine(name) + ")"
-		}
-		line += ": " + map[ha.Outcome]string{
-			ha.OutcomeStarted: "started on ", ha.OutcomeStopped: "stopped, as requested, on ",
-			ha.OutcomeError: "failed to start on ", ha.OutcomeRemoved: "removed from HA before it started on ",
-			"": "not started yet on ",
-		}[g.Outcome] + g.To
-		switch {
-		case g.Replica && g.LostSeconds == 0:
-			line += ", from a replica; no data is lost"
-		case g.Replica:
-			line += fmt.Sprintf(", from a replica; up to %.0f s of writes are lost", g.LostSeconds)
-		}
-		if g.Outcome == ha.OutcomeError {
-			n.Severity, failed = Error, append(failed, line)
-		} else {
-			lines = append(lines, line)
-		}
-	}
-	if lines = append(failed, lines...); len(lines) > listedGuests {
-		lines = append(lines[:listedGuests], fmt.Sprintf("and %d more", len(lines)-listedGuests))
-	}
-	n.Message = fmt.Sprintf("Node %s %s, and HA moved these guests:\n\n%s\n\nSee 'sauh ha status'.",
-		f.Node, cause, strings.Join(lines, "\n"))
-	return n
 }
 
 // Replications reports the jobs whose last sync failed, by job ID. A job counts as new again after a successful sync.
@@ -246,12 +170,13 @@ const uncheckedKeep = 24 * time.Hour
 
 // DoctorErrors reports the errors of one run of doctor, which examined nodes. An error is reported when a run at least
 // confirm later still finds it, and forgotten when two such runs do not. Double runs, the loss of quorum, paused
-// guests and disk faults have their own reports.
+// guests, disk faults and HA guests that are down have their own reports.
 func DoctorErrors(findings []doctor.Finding, nodes []doctor.Node, confirm time.Duration, now time.Time) Report {
 	r := Report{Type: Doctor, At: now}
 	for _, f := range findings {
 		own := slices.Contains([]doctor.Code{
 			doctor.GuestTwice, doctor.NoQuorum, doctor.ReplicaPaused, doctor.GuestIOHeld, doctor.GuestReadOnly,
+			doctor.HAGuestDown,
 		}, f.Code)
 		if f.Severity != doctor.Error || own {
 			continue

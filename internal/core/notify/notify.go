@@ -40,6 +40,7 @@ func Fields() []string { return []string{FieldType, FieldHostname, FieldJob, Fie
 const (
 	Fencing       = "fencing"
 	Failover      = "failover"
+	Protection    = "ha-protection"
 	Replication   = "replication"
 	DoubleRun     = "double-run"
 	Doctor        = "doctor"
@@ -56,7 +57,8 @@ const (
 // Types lists the values of [FieldType] that matchers see.
 func Types() []string {
 	return []string{
-		Fencing, Failover, Replication, DoubleRun, Doctor, Backup, PackageUpdates, RealmSync, Certificate, ClusterUpdate,
+		Fencing, Failover, Protection, Replication, DoubleRun, Doctor, Backup, PackageUpdates, RealmSync, Certificate,
+		ClusterUpdate,
 	}
 }
 

@@ -74,6 +74,8 @@ type Condition struct {
 	Keys []string
 	// Hold is how long a key must persist before it is reported.
 	Hold time.Duration
+	// Covers maps a key to a condition of another type that it also reports, as TYPE/KEY.
+	Covers map[string]string
 	// Describe returns the severity, texts and fields of the notification about the keys that are new.
 	Describe func(keys []string) Notification
 }
@@ -102,6 +104,9 @@ func (s *State) Observe(r Report) (out []Notification) {
 			mark, known := s.Seen[prefix+key]
 			if !known || mark.Pending > now { // the latter after the clock was set back
 				mark.Pending = now
+			}
+			if other := c.Covers[key]; other != "" && !known {
+				s.Seen[other] = Mark{}
 			}
 			mark.Gone, present[key] = 0, true
 			if s.Seen[prefix+key] = mark; mark.Pending != 0 {

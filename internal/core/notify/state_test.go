@@ -73,7 +73,7 @@ func TestAFailoverIsReportedWhenItsGuestsHaveStarted(t *testing.T) {
 	o.expect(Failovers(history, name, o.now))
 	o.expect(Failovers(history, name, o.after(outcomeWait)), "Failover of guest 102 from node n2")
 	history[0].Guests[2].Outcome = ha.OutcomeError
-	if n := o.expect(Failovers(history, name, o.now), "Failover of guest 102 from node n2")[0]; n.Severity != Error {
+	if n := o.expect(Failovers(history, name, o.now), "Failover from node n2: guest 102 stayed down")[0]; n.Severity != Error {
 		t.Errorf("a failed start has the severity %s", n.Severity)
 	}
 }

@@ -219,6 +219,11 @@ export interface HABlocking {
   cause: string;
 }
 
+export interface HACheck {
+  guests: HAProtection[] | null;
+  unchecked?: string[];
+}
+
 export interface HADecision {
   unix: number;
   by: string;
@@ -264,6 +269,8 @@ export interface HAFailover {
   method?: string;
   shutdown?: boolean;
   guests: HARecovery[] | null;
+  down?: HAStranded[];
+  failed?: boolean;
   truncated?: boolean;
 }
 
@@ -364,6 +371,7 @@ export interface HARecovery {
   recovered_ms: number;
   outcome?: string;
   outcome_ms?: number;
+  reason?: string;
   replica?: boolean;
   lost_seconds?: number;
 }
@@ -398,6 +406,11 @@ export interface HAStatus {
   services: HAResource[] | null;
   tolerance?: HATolerance;
   failovers?: HAFailover[];
+}
+
+export interface HAStranded {
+  sid: string;
+  reason?: string;
 }
 
 export interface HATolerance {

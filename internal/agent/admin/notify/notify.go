@@ -1,9 +1,9 @@
 // Package notify stores the notification configuration, and delivers notifications by webhook, email and Gotify.
 //
-// One node, the sender, derives notifications from the store and from periodic runs of doctor. It queues them in the
-// store, so that another node continues if it fails. Delivery is at least once. The results of backups are events, which
-// their nodes add to the queue with [Service.Post]. No component waits for a delivery, and nothing is done until a
-// matcher has a target.
+// One node, the sender, derives notifications from the store, the HA verdict and periodic runs of doctor. It queues
+// them in the store, so that another node continues if it fails. Delivery is at least once. The results of backups are
+// events, which their nodes add to the queue with [Service.Post]. No component waits for a delivery, and nothing is done
+// until a matcher has a target.
 //
 // Start reading with [Service.Run].
 package notify
@@ -47,6 +47,8 @@ type Timing struct {
 	Send time.Duration
 	// Doctor is the interval of doctor's runs, and Confirm the delay of the first run and of the one after a new error.
 	Doctor, Confirm time.Duration
+	// Verdict is the interval at which the sender evaluates the HA verdict.
+	Verdict time.Duration
 	// Outage is how long a node must be unable to write to the store before it reports that.
 	Outage time.Duration
 }
@@ -55,7 +57,7 @@ type Timing struct {
 func DefaultTiming() Timing {
 	return Timing{
 		Poll: time.Second, Takeover: 3 * time.Second, Send: 15 * time.Second,
-		Doctor: 5 * time.Minute, Confirm: 30 * time.Second, Outage: time.Minute,
+		Doctor: 5 * time.Minute, Confirm: 30 * time.Second, Verdict: 15 * time.Second, Outage: time.Minute,
 	}
 }
 
@@ -79,6 +81,8 @@ type Deps struct {
 	Users         func() (*access.Book, error)
 	// Alarms returns this node's double-run alarms.
 	Alarms func(context.Context) ([]api.HAAlarm, error)
+	// Check returns the verdict on each HA resource.
+	Check func(context.Context) (api.HACheck, error)
 	// Examine runs doctor on the whole cluster.
 	Examine func(context.Context) (api.Examination, error)
 	Timing  Timing

@@ -44,6 +44,9 @@ type loop struct {
 	doctorRuns  int          // since this node became the sender
 	examination *core.Report // not recorded yet
 
+	checked time.Time // when the HA verdict was last due
+	planned core.Planned
+
 	outage outage
 }
 
@@ -51,6 +54,7 @@ type loop struct {
 // notifications while it is the sender.
 func (s *Service) Run(ctx context.Context) {
 	l := &loop{Service: s, finished: make(chan func()), sending: map[string]bool{}, senderSeen: time.Now()}
+	l.planned = core.Planned{}
 	defer l.wg.Wait()
 	tick := time.NewTicker(s.Timing.Poll)
 	defer tick.Stop()
@@ -112,6 +116,7 @@ func (l *loop) work(ctx context.Context, snap mirror.Snapshot, c configuration, 
 	case sender == l.Node:
 	case sender != "" && l.isUp(snap, sender):
 		l.resign(now)
+		l.followNodes(snap, now)
 		return nil
 	case sender != "" && now.Sub(l.senderSeen) < l.Timing.Takeover:
 		return nil
@@ -123,7 +128,7 @@ func (l *loop) work(ctx context.Context, snap mirror.Snapshot, c configuration, 
 			next.Ignore(r) // they happened before notifications were configured
 		}
 	}
-	l.update(next, snap, c, now)
+	l.update(ctx, next, snap, c, now)
 	if err := l.write(ctx, snap, StateKey, state.MustJSON(next)); err != nil {
 		return err
 	}
@@ -162,7 +167,7 @@ func (l *loop) forgetAttempts() {
 }
 
 // update records the finished attempts and queues what is new.
-func (l *loop) update(next *core.State, snap mirror.Snapshot, c configuration, now time.Time) {
+func (l *loop) update(ctx context.Context, next *core.State, snap mirror.Snapshot, c configuration, now time.Time) {
 	for _, a := range l.attempts {
 		next.Record(a)
 	}
@@ -176,6 +181,7 @@ func (l *loop) update(next *core.State, snap mirror.Snapshot, c configuration, n
 		core.Replications(values[model.ReplicationState](snap, model.ReplicationPrefix), now),
 		core.DoubleRuns(values[core.Alarms](snap, AlarmsPrefix), func(node string) bool { return l.isUp(snap, node) }, now),
 	)
+	reports = append(reports, l.protection(ctx, snap, now)...)
 	if l.examination != nil {
 		reports = append(reports, *l.examination)
 	}

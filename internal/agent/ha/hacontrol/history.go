@@ -21,6 +21,8 @@ const (
 	// historyInterval batches the writes, so that they do not compete with the transactions of a recovery.
 	historyInterval = 500 * time.Millisecond
 	historyTimeout  = 5 * time.Second
+	// strandedAfter is how long a guest that has a target may remain on a fenced node before it counts as down.
+	strandedAfter = 15 * time.Second
 	// maxUnwritten bounds the events that wait for the store: a recovery and its outcome for a full history.
 	maxUnwritten = 2*ha.MaxRecoveries + ha.MaxFailovers
 )
@@ -93,7 +95,8 @@ func (h *History) pending() []func(*ha.Failovers) {
 	return slices.Clone(h.unwritten)
 }
 
-// Run writes what was noted and, while this node is the manager, adds the outcomes, until ctx is done.
+// Run writes what was noted and, while this node is the manager, adds the outcomes and the guests that stay down,
+// until ctx is done.
 func (h *History) Run(ctx context.Context) {
 	changed, stop := h.mirror.SubscribeFunc(concernsHA)
 	defer stop()
@@ -139,7 +142,8 @@ func (h *History) write(ctx context.Context) error {
 	return err
 }
 
-// observe notes the outcomes of open recoveries, including those that an earlier manager recorded.
+// observe notes how failovers end, including those that an earlier manager recorded. The renewals of the leases
+// call it regularly.
 func (h *History) observe() {
 	snap := h.mirror.Snapshot()
 	if manager, _ := mirror.Get[model.Manager](snap, model.ManagerKey); manager.Value.Node != h.node {
@@ -150,6 +154,44 @@ func (h *History) observe() {
 	for _, apply := range h.pending() {
 		apply(&all)
 	}
+	h.noteOutcomes(snap, all)
+	h.noteStranded(snap, all, time.Now())
+}
+
+// requestedStates is nil if the resources cannot be read.
+func requestedStates(snap mirror.Snapshot) map[model.VMID]pveconf.HAState {
+	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
+	if err != nil {
+		return nil
+	}
+	return guest.StatesOf(resources.Value)
+}
+
+// noteStranded notes the guests that should run and remain on a fenced node, with the manager's reason.
+func (h *History) noteStranded(snap mirror.Snapshot, all ha.Failovers, now time.Time) {
+	requested := sync.OnceValue(func() map[model.VMID]pveconf.HAState { return requestedStates(snap) })
+	for i := range all {
+		f := &all[i]
+		live, _ := mirror.Get[model.Live](snap, model.LivePrefix+f.Node) // a damaged one is not fenced
+		if !live.Value.Fenced || all.Last(f.Node, live.Value.Epoch) != f || f.Truncated {
+			continue
+		}
+		overdue := live.Value.Covers == "" && f.FencedMS != 0 && now.Sub(time.UnixMilli(f.FencedMS)) > strandedAfter
+		for _, g := range state.GuestsBelow(snap, f.Node+"/") {
+			status, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+g.Kind().SID(g.ID))
+			st := status.Value
+			waits := st.State == ha.StatusRecovery || st.State == ha.StatusFence && overdue
+			if waits && !f.Has(g.ID) && requested()[g.ID] == pveconf.HAStarted {
+				node, epoch := f.Node, f.Epoch
+				s := ha.Stranded{VMID: g.ID, Kind: ha.KindOf(g.Kind()), SinceMS: now.UnixMilli(), Reason: st.Reason}
+				h.note(func(all *ha.Failovers) { all.StayedDown(node, epoch, s) })
+			}
+		}
+	}
+}
+
+// noteOutcomes notes the outcomes of open recoveries.
+func (h *History) noteOutcomes(snap mirror.Snapshot, all ha.Failovers) {
 	var open []ha.Recovery
 	for _, f := range all {
 		for _, r := range f.Guests {
@@ -161,15 +203,14 @@ func (h *History) observe() {
 	if len(open) == 0 {
 		return
 	}
-	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
-	if err != nil {
+	requested := requestedStates(snap)
+	if requested == nil {
 		return
 	}
-	requested := guest.StatesOf(resources.Value)
 	for _, r := range open {
 		status, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+r.SID()) // a damaged one ends nothing
 		if outcome, node, at := outcomeOf(r, requested[r.VMID], status, time.Now()); outcome != "" {
-			h.note(func(all *ha.Failovers) { all.Ended(r.Revision, outcome, node, at.UnixMilli()) })
+			h.note(func(all *ha.Failovers) { all.Ended(r.Revision, outcome, node, status.Value.Reason, at.UnixMilli()) })
 		}
 	}
 }

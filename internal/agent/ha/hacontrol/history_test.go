@@ -98,3 +98,29 @@ func TestTheNextManagerCompletesTheRecordOfAFailover(t *testing.T) {
 		t.Errorf("the times are out of order: %+v", f)
 	}
 }
+
+func TestTheHistoryNamesTheGuestsThatStayedDownAndWhy(t *testing.T) {
+	n := agenttest.NewAPINode(t, 100)
+	n.Put(state.HAResourcesKey, "vm: 100\n\nvm: 101\n\nvm: 102\n\nvm: 103\n\tstate stopped\n")
+	n.Put(model.ManagerKey, string(state.MustJSON(model.Manager{Node: "n1"})))
+	n.Put(model.LivePrefix+"n3", string(state.MustJSON(model.Live{Epoch: 2, Fenced: true})))
+	n.Put(ha.FailoversKey, string(state.MustJSON(ha.Failovers{
+		{Node: "n3", Epoch: 1, FencedMS: 1},
+		{Node: "n3", Epoch: 2, FencedMS: 2, Guests: []ha.Recovery{{VMID: 100, To: "n1", Revision: 1}}},
+	})))
+	for id, st := range map[model.VMID]ha.Status{
+		100: {State: ha.StatusError, Node: "n1", Reason: "no bridge"},
+		101: {State: ha.StatusRecovery, Node: "n3", Reason: "vm:101 cannot be recovered: no replica"},
+		102: {State: ha.StatusFence, Node: "n3", Reason: "the recovery keeps failing"},
+		103: {State: ha.StatusRecovery, Node: "n3", Reason: "it need not run"},
+	} {
+		n.Put(model.GuestConfigKey(st.Node, id), "memory: 64\n")
+		n.Put(model.HAStatusPrefix+id.SID(), string(state.MustJSON(st)))
+	}
+	runHistory(t, n, "n1")
+	awaitHistory(t, n, api.HAFailover{
+		Node: "n3", Epoch: 2, Failed: true,
+		Guests: []api.HARecovery{{VMID: 100, To: "n1", Outcome: "error", Reason: "no bridge"}},
+		Down:   []api.HAStranded{{SID: "vm:101", Reason: "no replica"}, {SID: "vm:102", Reason: "the recovery keeps failing"}},
+	}, api.HAFailover{Node: "n3", Epoch: 1, Guests: []api.HARecovery{}})
+}

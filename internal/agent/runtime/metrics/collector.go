@@ -59,6 +59,7 @@ type Deps struct {
 	History    *history.Book
 	BackupJobs func() ([]api.BackupJob, error)
 	Heartbeats func() *beacon.Beacon // returns nil while they are not running
+	HAStatus   func(context.Context) (api.HAStatus, error)
 }
 
 // Collector reads what this node, its guests and its storages use, and keeps it. It implements api.Measurements.
@@ -66,6 +67,7 @@ type Collector struct {
 	Deps
 
 	rates map[string]*rrd.Rates // by the names of histories; run's own
+	ha    haCache
 
 	mu    sync.Mutex
 	last  []measured        // guarded by mu

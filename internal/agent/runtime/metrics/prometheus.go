@@ -76,6 +76,7 @@ func (m *Collector) Collect(out chan<- prometheus.Metric) {
 		}
 	}
 	m.collectReplicas(out)
+	m.collectHA(out)
 	m.collectHeartbeats(out)
 	if merged, err := sys.DefaultKSM.Read(); err == nil { // not every kernel has it
 		send("sauh_node_merging", "Whether KSM is active.", prometheus.GaugeValue, is[merged.Active], nil, nil)

@@ -111,7 +111,8 @@ func (h *Doctor) Examine(ctx context.Context, node string) (api.Examination, err
 			return api.Examination{}, rest.NotFoundf("no such cluster node '%s'", node)
 		}
 		members := slices.DeleteFunc(f.Cluster.Members, func(m doctor.Member) bool { return other(m.Name) })
-		f.Cluster = &doctor.Cluster{Quorate: st.Quorate, OneNode: true, Members: members}
+		verdicts := slices.DeleteFunc(f.Cluster.Verdicts, func(v doctor.Verdict) bool { return other(v.Node) })
+		f.Cluster = &doctor.Cluster{Quorate: st.Quorate, OneNode: true, Members: members, Verdicts: verdicts}
 	}
 	looked := rest.AskAllWithin(ctx, examineTimeout, h.members, h.running(ctx, st), func(node string) string {
 		return "/sauh/nodes/" + node + "/doctor"
@@ -150,6 +151,11 @@ func (h *Doctor) clusterFacts(ctx context.Context, st api.ClusterStatus) *doctor
 		c.Tolerance = &doctor.Tolerance{Nodes: t.Nodes, Wanted: t.Wanted, More: !t.Exact, Failed: t.Failed}
 		for _, l := range t.Lost {
 			c.Tolerance.Homeless = append(c.Tolerance.Homeless, l.SID)
+		}
+	}
+	for _, s := range ha.Services {
+		if s.Protection != nil && s.Protection.Fails() {
+			c.Verdicts = append(c.Verdicts, s.Protection.Finding())
 		}
 	}
 	for _, a := range ha.Alarms {

@@ -267,7 +267,7 @@ func (h *Handler) fieldValues(ctx context.Context, c *rest.Call) (any, error) {
 		}
 	}
 	for _, p := range doctor.Problems() {
-		if p.Severity == doctor.Error && p.Code != doctor.GuestTwice {
+		if p.Severity == doctor.Error && p.Code != doctor.GuestTwice || p.Code == doctor.HAUnprotected {
 			add(notify.FieldCode, string(p.Code), "")
 		}
 	}
