@@ -37,6 +37,7 @@ test("enabling HA takes two clicks and keeps the guest's state", async ({ page }
   expect(await clicks()).toBe(2);
   await expectHaStatus(page, shop, "Started");
   await expect(page.getByRole("table", { name: "Recovery targets" })).toContainText("First choice");
+  await expect(page.getByRole("region", { name: "Protection" })).toContainText(/Protected.*n[12].*No data is lost/);
   await review(page, "ha-guest");
 
   await page.getByRole("region", { name: "Settings" }).getByRole("button", { name: "Edit" }).click();
@@ -148,6 +149,34 @@ test("rules are created, edited and deleted, and the plan follows them", async (
   await review(page, "ha-what-if");
 });
 
+test("an unprotected guest appears wherever HA is summarized", async ({ page }) => {
+  await createManaged(shop, "shop");
+  await createManaged(ledger, "ledger");
+  const rule = { rule: "shop-home", type: "node-affinity", resources: `vm:${shop}`, nodes: "n3", strict: 1 };
+  await rootApi("post", "/cluster/ha/rules", rule);
+  try {
+    await page.goto("/ha");
+    await page.getByRole("button", { name: "Check now" }).click();
+    await expect(page.getByText("The verdicts are up to date")).toBeVisible();
+    await expect(row(page, "shop (900)")).toContainText(/Unprotected.*shop-home/);
+    await expect(row(page, "ledger")).toContainText(/Protected.*Recovery on n[12]\. No data is lost/);
+    await expect(page.getByRole("group", { name: "Unprotected" })).toContainText("1");
+    await expect(page.getByRole("group", { name: "Failure tolerance" })).toContainText("None");
+    await review(page, "ha-verdicts");
+
+    await page.goto(`/guests/${shop}/ha`);
+    await expect(page.getByRole("region", { name: "Protection" })).toContainText(/Unprotected.*shop-home/);
+    await review(page, "ha-guest-unprotected");
+
+    await page.goto("/");
+    await expect(page.getByText("1 HA guest is unprotected")).toBeVisible();
+    await expect(page.getByRole("region", { name: "Health checks" })).toContainText("HA guests are unprotected");
+    await review(page, "overview-unprotected");
+  } finally {
+    await rootApi("delete", "/cluster/ha/rules/shop-home");
+  }
+});
+
 test("HA is disarmed and armed", async ({ page }) => {
   await page.goto("/ha");
   await page.getByRole("button", { name: "Disarm HA" }).click();
@@ -245,6 +274,9 @@ test("maintenance shows its plan, drains the node and ends", async ({ page }) =>
 test("a power cut appears in the overview and as a failover timeline", async ({ page }) => {
   await createManaged(shop, "shop");
   await createManaged(ledger, "ledger");
+  await createManaged(worker, "worker");
+  const rule = { rule: "worker-home", type: "node-affinity", resources: `vm:${worker}`, nodes: "n3", strict: 1 };
+  await rootApi("post", "/cluster/ha/rules", rule);
   const before = (await rootApi("get", "/sauh/ha/status", { failovers: 1 })).failovers?.[0]?.fenced_ms ?? 0;
   await page.goto("/ha/failovers");
   try {
@@ -257,15 +289,18 @@ test("a power cut appears in the overview and as a failover timeline", async ({ 
     await expect(timeline).toContainText((await latest()).method ? "n3-bmc (Redfish)" : "Its lease ended");
     await expect(timeline).toContainText(/shop \(900\) was recovered to n[12].*shop \(900\) started on n[12]/);
     await expect(timeline).toContainText(/guests started within/);
+    await expect(timeline.getByRole("alert")).toContainText(/1 guest stayed down.*worker \(902\).*worker-home/);
     await review(page, "ha-failovers");
 
     await page.goto("/");
     await expect(page.getByRole("region", { name: "Node n3" })).toContainText("was fenced");
     await expect(page.getByRole("group", { name: "Failure tolerance" })).toContainText("would break quorum");
+    await expect(page.getByText("1 HA guest is down")).toBeVisible();
     await review(page, "overview-node-down");
   } finally {
     await lab("power", "n3", "on");
     const state = async () => (await haStatus()).nodes.find(({ node }) => node === "n3").state;
     await expect.poll(state, { timeout: 120_000 }).toBe("online");
+    await rootApi("delete", "/cluster/ha/rules/worker-home");
   }
 });

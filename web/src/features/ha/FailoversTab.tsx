@@ -1,4 +1,4 @@
-import { Text } from "@mantine/core";
+import { Box, Text } from "@mantine/core";
 import { IconTimeline } from "@tabler/icons-react";
 import { lazy, type ReactNode } from "react";
 
@@ -80,19 +80,22 @@ function guestSteps(guest: HARecovery): Step[] {
     },
   ];
   if (ended && tone && text) {
-    const detail =
-      outcome === "started" ? t("The start took {{time}}", { time: duration(ended - recovered) }) : undefined;
+    const took = t("The start took {{time}}", { time: duration(ended - recovered) });
+    const detail = outcome === "started" ? took : sentence(guest.reason ?? "");
     steps.push({ at: ended, tone, title: title(text), detail });
   }
   return steps;
 }
 
-function Summary({ guests, start }: { guests: HARecovery[]; start: number }) {
+const stayedDown = (count: number) => plural(count, "{{count}} guest stayed down", "{{count}} guests stayed down");
+
+function Summary({ guests, down, start }: { guests: HARecovery[]; down: number; start: number }) {
   const having = (outcome?: string) => guests.filter((guest) => guest.outcome === outcome);
   const [waiting, failed, started] = [having(undefined).length, having("error").length, having("started")];
   const last = Math.max(...started.map((guest) => guest.outcome_ms ?? 0));
   return (
     <>
+      {down > 0 && <Status tone="bad">{stayedDown(down)}</Status>}
       {failed > 0 && <Status tone="bad">{plural(failed, "{{count}} guest failed", "{{count}} guests failed")}</Status>}
       {waiting > 0 && (
         <Status tone="info">{plural(waiting, "{{count}} guest is starting", "{{count}} guests are starting")}</Status>
@@ -114,15 +117,31 @@ function Summary({ guests, start }: { guests: HARecovery[]; start: number }) {
 }
 
 function Timeline({ failover }: { failover: HAFailover }) {
-  const guests = failover.guests ?? [];
+  const [guests, down] = [failover.guests ?? [], failover.down ?? []];
   const steps = [...nodeSteps(failover), ...guests.flatMap(guestSteps)].sort((a, b) => a.at - b.at);
   const start = steps[0]?.at ?? 0;
   return (
     <Panel
       title={t("Failover of {{node}}", { node: failover.node })}
       description={formatTime(start / 1000)}
-      actions={failover.last_seen_ms ? <Summary guests={guests} start={start} /> : undefined}
+      actions={failover.last_seen_ms ? <Summary guests={guests} down={down.length} start={start} /> : undefined}
     >
+      {down.length > 0 && (
+        <Box mb="md">
+          <Notice tone="bad" title={stayedDown(down.length)}>
+            <Paged rows={down}>
+              {(page) =>
+                page.map(({ sid, reason }) => (
+                  <div key={sid}>
+                    <ResourceLink sid={sid} />
+                    {reason && `: ${sentence(reason)}`}
+                  </div>
+                ))
+              }
+            </Paged>
+          </Notice>
+        </Box>
+      )}
       <Paged rows={steps}>
         {(page) => (
           <ol className={classes.timeline}>
@@ -151,7 +170,7 @@ function Timeline({ failover }: { failover: HAFailover }) {
       )}
       {failover.truncated && (
         <Text size="xs" c="dimmed" mt="sm">
-          {t("More guests were recovered than the history holds.")}
+          {t("The node had more guests than the history holds.")}
         </Text>
       )}
     </Panel>

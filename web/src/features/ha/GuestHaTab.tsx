@@ -24,6 +24,7 @@ import {
 } from "@/ui";
 
 import HaResourceDialog from "./HaResourceDialog";
+import { GuestProtection } from "./Protection";
 import { confirmRecover, editResource, resourceActions } from "./resourceActions";
 import { resourceValues } from "./ResourceFields";
 import type { Rule } from "./RuleDialog";
@@ -113,7 +114,7 @@ function Explanation({ resource, name }: { resource: HAExplanation; name: string
     </Button>
   );
   const decisions = (resource.log ?? []).map((decision, index) => ({ ...decision, index })).reverse();
-  const recovers = ["started", "stopped"].includes(resource.state) && resource.status !== "error";
+  const candidates = resource.nodes?.filter(({ node }) => node !== resource.node) ?? [];
   return (
     <>
       {resource.status === "error" && (
@@ -121,17 +122,18 @@ function Explanation({ resource, name }: { resource: HAExplanation; name: string
           {sentence(resource.reason ?? "")}
         </Notice>
       )}
+      {resource.protection && <GuestProtection protection={resource.protection} />}
       <SimpleGrid cols={{ base: 1, md: 2 }} spacing={20}>
         <State resource={resource} />
         <Settings resource={resource} name={name} />
       </SimpleGrid>
-      {recovers && (
+      {candidates.length > 0 && (
         <Panel title={t("If {{node}} failed now", { node: resource.node ?? "" })} flush>
           <DataTable
             label={t("Recovery targets")}
-            rows={resource.nodes?.filter(({ node }) => node !== resource.node) ?? []}
+            rows={candidates}
             rowKey={({ node }) => node}
-            empty={<Empty title={t("The cluster has no other node")} />}
+            empty={null}
             columns={[
               { title: t("Node"), width: "15%", render: ({ node }) => <NodeLink node={node} /> },
               { title: t("Verdict"), width: "20%", render: (verdict) => <Verdict verdict={verdict} /> },

@@ -1,4 +1,4 @@
-import { TextInput } from "@mantine/core";
+import { Text, TextInput } from "@mantine/core";
 import { IconHeartRateMonitor } from "@tabler/icons-react";
 
 import { guestLabel, useResources } from "@/api";
@@ -8,11 +8,26 @@ import { AddButton, DataTable, Empty, NodeLink, noValue, Paged, Panel, useUrlSta
 
 import HaResourceDialog from "./HaResourceDialog";
 import { NodeTable } from "./NodeTable";
+import { CheckButton, ProtectionStats, VerdictBadge, verdictText } from "./Protection";
 import { resourceActions } from "./resourceActions";
 import { Reason, requestedStates, ResourceLink, ResourceState, useMayManage, vmidOf } from "./shared";
+import { urgency } from "./verdict";
 
-/** Resources that need attention come first. */
-const urgency = ({ status }: HAResource) => (["error", "recovery", "fence"].includes(status ?? "") ? 0 : 1);
+function Details({ resource: { protection, reason = "", comment } }: { resource: HAResource }) {
+  const verdict = protection && protection.verdict !== "inactive" ? verdictText(protection) : "";
+  // The verdict on a guest that is down already explains its status.
+  const status = [protection?.verdict !== "down" && reason, comment].filter(Boolean).join(" · ");
+  return (
+    <>
+      {verdict && (
+        <Text size="sm" style={{ overflowWrap: "anywhere" }}>
+          {verdict}
+        </Text>
+      )}
+      <Reason>{status || (verdict ? "" : noValue)}</Reason>
+    </>
+  );
+}
 
 function Resources({ resources }: { resources: HAResource[] }) {
   const mayManage = useMayManage();
@@ -23,7 +38,7 @@ function Resources({ resources }: { resources: HAResource[] }) {
   const wanted = search.trim().toLowerCase();
   const rows = resources
     .filter((row) => [name(row), row.node, row.comment].join(" ").toLowerCase().includes(wanted))
-    .sort((a, b) => urgency(a) - urgency(b) || vmidOf(a.sid) - vmidOf(b.sid));
+    .sort((a, b) => urgency(a.protection) - urgency(b.protection) || vmidOf(a.sid) - vmidOf(b.sid));
   const actions = (
     <>
       {resources.length > 0 && (
@@ -37,6 +52,7 @@ function Resources({ resources }: { resources: HAResource[] }) {
           onChange={(event) => setSearch(event.currentTarget.value)}
         />
       )}
+      {resources.length > 0 && <CheckButton />}
       {mayManage && <AddButton label={t("Add resource")} dialog={<HaResourceDialog />} />}
     </>
   );
@@ -75,9 +91,10 @@ function Resources({ resources }: { resources: HAResource[] }) {
                   </>
                 ),
               },
+              { title: t("Verdict"), render: ({ protection }) => <VerdictBadge protection={protection} /> },
               {
                 title: t("Details"),
-                render: (row) => <Reason>{[row.reason, row.comment].filter(Boolean).join(" · ") || noValue}</Reason>,
+                render: (row) => <Details resource={row} />,
                 wide: true,
                 width: "35%",
               },
@@ -92,6 +109,7 @@ function Resources({ resources }: { resources: HAResource[] }) {
 export function ResourcesTab({ status }: { status: HAStatus }) {
   return (
     <>
+      {!!status.services?.length && <ProtectionStats status={status} />}
       <Resources resources={status.services ?? []} />
       <NodeTable status={status} />
     </>

@@ -4,19 +4,19 @@ import { IconHelpHexagon } from "@tabler/icons-react";
 import { splitList, useGet, useResources } from "@/api";
 import type { HAPlan, HAStatus } from "@/api/wire";
 import { plural, t } from "@/i18n";
-import { Empty, formatNumber, Loaded, Panel, Stat, Status, useUrlState } from "@/ui";
+import { Empty, formatNumber, Loaded, Panel, sentence, Stat, Status, useUrlState } from "@/ui";
 
 import { PlanTable } from "./PlanTable";
+import { lossText } from "./Protection";
 import { vmidOf } from "./shared";
+import { outcomes } from "./verdict";
 
 function Plan({ plan }: { plan: HAPlan }) {
   const { guests } = useResources();
   // A guest that is stopped now loses nothing.
   const idle = new Set(guests.filter((guest) => guest.status === "stopped").map((guest) => guest.vmid));
-  const moves = plan.moves ?? [];
-  const recovered = plan.quorate ? moves.filter(({ to }) => to) : [];
-  const stranded = moves.filter(({ to }) => !to || !plan.quorate);
-  const down = (plan.down ?? []).filter(({ sid }) => !idle.has(vmidOf(sid)));
+  const { recovered, stranded, others } = outcomes(plan);
+  const down = others.filter(({ sid }) => !idle.has(vmidOf(sid)));
   const frozen = plan.frozen ?? [];
   const rows = [
     ...frozen.map((move) => ({ ...move, badge: <Status tone="bad">{t("Frozen")}</Status> })),
@@ -27,6 +27,7 @@ function Plan({ plan }: { plan: HAPlan }) {
     })),
     ...recovered.map((move) => ({
       ...move,
+      reason: move.replica ? `${lossText(move.loss_seconds)} ${sentence(move.reason)}` : move.reason,
       badge: <Status tone="good">{t("Starts on {{node}}", { node: move.to ?? "" })}</Status>,
     })),
     ...down.map((move) => ({ ...move, badge: <Status tone="warn">{t("Stays down")}</Status> })),

@@ -24,6 +24,7 @@ export const targetTypes = (): Record<string, string> => ({
 export const eventTypes = (): Record<string, string> => ({
   fencing: t("A node is fenced"),
   failover: t("Guests fail over"),
+  "ha-protection": t("An HA guest is down or unprotected"),
   replication: t("A replication job fails"),
   vzdump: t("A backup finishes or fails"),
   "double-run": t("A guest runs on two nodes"),

@@ -3,8 +3,9 @@ import { IconCircleCheck, IconRefresh } from "@tabler/icons-react";
 import { useEffect, useRef } from "react";
 
 import { useGet, useResources, useSession } from "@/api";
-import type { Examination, Finding, Replication } from "@/api/wire";
+import type { Examination, Finding, HAStatus, Replication } from "@/api/wire";
 import { healthLabel } from "@/features/ceph/healthText";
+import { having } from "@/features/ha/verdict";
 import { plural, t } from "@/i18n";
 import { Empty, Loaded, Notice, Panel, RelativeTime, sentence, Status, TextLink, type Tone } from "@/ui";
 
@@ -38,16 +39,17 @@ function FindingRow({ finding }: { finding: Finding }) {
 }
 
 /** The findings of `sauh doctor`, worst first. */
-export function Findings() {
+export function Findings({ ha }: { ha?: HAStatus }) {
   const query = useDoctor();
   const { refetch } = query;
-  // Findings from before a node failed or returned would contradict the rest of the page.
-  const membership = [useSession().quorate, ...useResources().nodes.map((node) => node.status)].join();
-  const checked = useRef(membership);
+  // Findings from before a node or an HA guest failed or returned would contradict the rest of the page.
+  const failing = ["down", "unprotected"].filter((verdict) => ha && having(ha, verdict).length > 0);
+  const health = [useSession().quorate, ...useResources().nodes.map((node) => node.status), ...failing].join();
+  const checked = useRef(health);
   useEffect(() => {
-    if (checked.current !== membership) void refetch();
-    checked.current = membership;
-  }, [membership, refetch]);
+    if (checked.current !== health) void refetch();
+    checked.current = health;
+  }, [health, refetch]);
   const actions = (
     <>
       {query.data && (

@@ -2,6 +2,7 @@ import { lazy, Suspense } from "react";
 
 import { useCan, useClusterStatus, useHaStatus, useResources, useSession } from "@/api";
 import type { HAStatus } from "@/api/wire";
+import { having } from "@/features/ha/verdict";
 import { plural, t } from "@/i18n";
 import { Loaded, Notice, Page, sentence, TextLink } from "@/ui";
 
@@ -14,8 +15,7 @@ const QuotaPanel = lazy(() => import("../access/Quotas"));
 
 function HaProblems({ ha }: { ha: HAStatus }) {
   const details = <TextLink to="/ha">{t("Details")}</TextLink>;
-  const down = ha.services?.filter(({ status }) => status === "error" || status === "recovery") ?? [];
-  const [first] = down;
+  const [down, unprotected] = [having(ha, "down"), having(ha, "unprotected")];
   return (
     <>
       {ha.alarms?.map((alarm) => (
@@ -23,13 +23,22 @@ function HaProblems({ ha }: { ha: HAStatus }) {
           {sentence(alarm.text)}
         </Notice>
       ))}
-      {first && (
+      {down[0] && (
         <Notice
           tone="bad"
-          title={plural(down.length, "HA cannot start {{count}} guest", "HA cannot start {{count}} guests")}
+          title={plural(down.length, "{{count}} HA guest is down", "{{count}} HA guests are down")}
           action={details}
         >
-          {first.sid}: {first.reason}
+          {down[0].sid}: {down[0].reason}
+        </Notice>
+      )}
+      {unprotected[0] && (
+        <Notice
+          tone="warn"
+          title={plural(unprotected.length, "{{count}} HA guest is unprotected", "{{count}} HA guests are unprotected")}
+          action={details}
+        >
+          {unprotected[0].sid}: {unprotected[0].reason}
         </Notice>
       )}
     </>
@@ -58,7 +67,7 @@ export default function OverviewPage() {
             <Stats {...{ audit, cluster, ha }} />
             <Suspense>{!audit && <QuotaPanel />}</Suspense>
             <NodeCards {...{ cluster, ha }} />
-            {audit && <Findings />}
+            {audit && <Findings ha={ha} />}
           </>
         )}
       </Loaded>
