@@ -69,6 +69,7 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 	r.PowerOff(sender)
 
 	fenced, failover := "[rt] Node "+sender+" was fenced", "[rt] Failover of guest 100 from node "+sender
+	const unprotected = "[rt] HA guest 100 is unprotected" // the next failure would break quorum
 	received := func(title string) (texts []string) {
 		for _, request := range hook.Requests()[1:] {
 			var body struct{ Text string }
@@ -82,7 +83,7 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 		return texts
 	}
 	// Doctor's report comes last, so by then a repeated notification would have arrived.
-	for _, title := range []string{fenced, failover, "[rt] " + sender + ": A node is offline"} {
+	for _, title := range []string{fenced, failover, unprotected, "[rt] " + sender + ": A node is offline"} {
 		r.Eventually(title, patience, func() error {
 			if len(received(title)) == 0 {
 				return fmt.Errorf("got %q", received(""))
@@ -93,6 +94,19 @@ func TestALostNodeAndItsFailoverAreNotified(t *testing.T) {
 	}
 	if len(received(fenced)) != 1 || len(received(failover)) != 1 || !strings.Contains(received(failover)[0], "(probe100): started on") {
 		t.Errorf("the webhook got %q", received(""))
+	}
+	if len(received(unprotected)) != 1 || len(received("[rt] HA guest 100 is down")) > 0 {
+		t.Errorf("the webhook got %q", received(""))
+	}
+	if out := r.Sauh(survivor, "doctor").out; !strings.Contains(out, "[ha-unprotected]") {
+		t.Errorf("doctor says:\n%s", out)
+	}
+	metrics := ""
+	for _, node := range slices.DeleteFunc(nodes(), func(n string) bool { return n == sender }) {
+		metrics += r.Shell(node, "curl -s --unix-socket /run/sauh/api.sock http://localhost/metrics | grep ^sauh_ha_")
+	}
+	if strings.Count(metrics, `sauh_ha_verdict{verdict="unprotected",vmid="100"} 1`) != 1 {
+		t.Errorf("the metrics are:\n%s", metrics)
 	}
 	var subjects []string
 	for _, m := range mail.Mails() {
