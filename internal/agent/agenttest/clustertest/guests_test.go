@@ -189,7 +189,7 @@ func (g *guest) migrate(to string) error {
 
 // replicate creates the guest's replication job.
 func (g *guest) replicate(to string) error {
-	values := map[string]string{"target": to, "mode": "sync"}
+	values := map[string]string{"target": to} // synchronous is the default
 	if g.layout == scheduled {
 		values = map[string]string{"target": to, "schedule": "*/1", "max-loss": fmt.Sprint(maxLoss.Seconds())}
 	}
