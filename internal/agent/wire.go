@@ -58,6 +58,7 @@ import (
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/ct/lxc"
 	"sauh.dev/sauh/internal/ha/beacon"
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/network"
@@ -171,7 +172,13 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 		ReplicatesDisk: func(id model.VMID, key string) bool { return m.Synchronous.ReplicatesDisk(id, key) },
 	})
 	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, PrepareNICs: m.prepareNICs})
-	runtimes := []guest.Runtime{m.Runtime, containers}
+	// The starter uses the first runtime of each kind. The others are those that a test may replace.
+	var starting []guest.Runtime
+	starting = []guest.Runtime{syncrep.Containers{
+		Runtime: containers, Planner: func() guest.Runtime { return starting[2] },
+		BeforeMount: func(ctx context.Context, d lxc.Daemon) error { return m.Synchronous.BeforeMount(ctx, d) },
+	}, m.Runtime, containers}
+	runtimes := starting[1:]
 	m.Processes = guest.NewTable(guest.TableDeps{
 		Paths: paths, Log: m.Log, Guard: m.Liveness, Runtimes: runtimes, Changed: m.kick, Busy: m.Tasks.Locks.Blocks,
 		After: m.Hooks.PostStop, Watch: m.watchGuest,
@@ -222,7 +229,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	})
 	m.Starter = lifecycle.NewStarter(lifecycle.StarterDeps{
 		Profile: times, Admit: m.Generation.Admit, Synchronous: m.Synchronous,
-		Node: m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: runtimes, Protector: m.Protector,
+		Node: m.Name, Paths: paths, Store: m.Store, Storages: m.Storages, Runtimes: starting, Protector: m.Protector,
 		Processes: m.Processes, Memory: m.Memory, Volumes: m.Volumes,
 		Disks: qemuvm.Disks{Service: m.DiskOps, Processes: m.Processes}, Hooks: m.Hooks,
 		Adopt: func(ctx context.Context, id model.VMID, logf func(string, ...any)) error {

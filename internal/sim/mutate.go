@@ -84,6 +84,12 @@ const (
 	mutSyncMigrationKept
 	mutSyncFormerAfterLoss
 	mutSyncFormerNever
+	mutSyncRejoinLossy
+	mutSyncRejoinUnchecked
+	mutSyncStartUnchecked
+	mutSyncArrivalUnheld
+	mutSyncFallbackUnused
+	mutSyncFallbackReplaced
 	mutLast
 )
 
@@ -276,39 +282,39 @@ func Mutations() []Mutation {
 		},
 		{
 			"sync-release-early", "held writes are released before the stale commit",
-			2, ruleSyncCurrent, mutSyncReleaseEarly,
+			1, ruleSyncCurrent, mutSyncReleaseEarly,
 		},
 		{
 			"sync-unconfirmed-unmarked", "stale is not committed after an in-sync commit with an unknown outcome",
-			1, ruleSyncCurrent, mutSyncUnconfirmedUnmarked,
+			0, ruleSyncCurrent, mutSyncUnconfirmedUnmarked,
 		},
 		{
 			"sync-failover-uncompared", "a failover does not compare the record",
-			17, ruleSyncLost, mutSyncFailoverUncompared,
+			31, ruleSyncLost, mutSyncFailoverUncompared,
 		},
 		{
 			"sync-reconnect", "the relay silently reconnects to a restarted replica",
-			0, ruleSyncCurrent, mutSyncReconnect,
+			19, ruleSyncCurrent, mutSyncReconnect,
 		},
 		{
-			"sync-start-unmarked", "a start does not commit stale",
+			"sync-start-unmarked", "a start neither rejoins the replica nor commits stale",
 			1, ruleSyncCurrent, mutSyncStartUnmarked,
 		},
 		{
 			"sync-rollback-unmarked", "a rollback does not commit stale",
-			0, ruleSyncCurrent, mutSyncRollbackUnmarked,
+			1, ruleSyncCurrent, mutSyncRollbackUnmarked,
 		},
 		{
 			"sync-unclean-trusted", "a start after a crash begins with an empty bitmap",
-			79, ruleSyncIdentical, mutSyncUncleanTrusted,
+			5, ruleSyncIdentical, mutSyncUncleanTrusted,
 		},
 		{
 			"sync-crash-clean", "a crash is recorded as a clean stop",
-			4, ruleSyncIdentical, mutSyncCrashClean,
+			1, ruleSyncIdentical, mutSyncCrashClean,
 		},
 		{
 			"sync-renew-unflushed", "the bitmap is renewed before the replica has flushed",
-			215, ruleSyncCurrent, mutSyncRenewUnflushed,
+			1300, ruleSyncCurrent, mutSyncRenewUnflushed,
 		},
 		{
 			"sync-forward-early", "writes are forwarded before syncing is committed",
@@ -316,23 +322,23 @@ func Mutations() []Mutation {
 		},
 		{
 			"sync-copy-undrained", "a resync reads the bitmap while released writes are in flight",
-			39, ruleSyncIdentical, mutSyncCopyUndrained,
+			67, ruleSyncIdentical, mutSyncCopyUndrained,
 		},
 		{
 			"sync-recreated-trusted", "a resync uses the bitmap for a recreated replica",
-			120, ruleSyncCurrent, mutSyncRecreatedTrusted,
+			3930, ruleSyncCurrent, mutSyncRecreatedTrusted,
 		},
 		{
 			"sync-promote-connected", "a promotion does not end the old primary's connection",
-			0, ruleSyncDeposed, mutSyncPromoteConnected,
+			8, ruleSyncDeposed, mutSyncPromoteConnected,
 		},
 		{
 			"sync-accept-running", "the old primary becomes the replica while its guest still runs",
-			2, ruleSyncDeposed, mutSyncAcceptRunning,
+			9, ruleSyncDeposed, mutSyncAcceptRunning,
 		},
 		{
 			"sync-migration-kept", "the stale commit does not cancel a migration",
-			1, ruleSyncLost, mutSyncMigrationKept,
+			8, ruleSyncLost, mutSyncMigrationKept,
 		},
 		{
 			"sync-former-after-loss", "the old primary becomes the replica after a failover with loss",
@@ -340,7 +346,31 @@ func Mutations() []Mutation {
 		},
 		{
 			"sync-former-never", "the old primary never becomes the replica",
-			2, ruleSyncRest, mutSyncFormerNever,
+			1, ruleSyncRest, mutSyncFormerNever,
+		},
+		{
+			"sync-rejoin-lossy", "a running guest rejoins a replica that has lost unflushed writes",
+			4, ruleSyncCurrent, mutSyncRejoinLossy,
+		},
+		{
+			"sync-rejoin-unchecked", "a new agent rejoins for a start that has not compared the copies",
+			744, ruleSyncConsistent, mutSyncRejoinUnchecked,
+		},
+		{
+			"sync-start-unchecked", "a guest runs after a crash before the copies are identical",
+			14, ruleSyncConsistent, mutSyncStartUnchecked,
+		},
+		{
+			"sync-arrival-unheld", "a guest that has migrated writes before it has rejoined",
+			1, ruleSyncCurrent, mutSyncArrivalUnheld,
+		},
+		{
+			"sync-fallback-unused", "a failover during a resync does not return to the fallback",
+			56, ruleSyncConsistent, mutSyncFallbackUnused,
+		},
+		{
+			"sync-fallback-replaced", "a repeated resync takes a new fallback",
+			56, ruleSyncConsistent, mutSyncFallbackReplaced,
 		},
 	}
 }

@@ -16,6 +16,7 @@ func TestSynchronousReplicationKeepsItsInvariantsUnderEveryFault(t *testing.T) {
 	for _, k := range []Kind{
 		"power-loss", "agent-restart", "isolation", "link-cut", "disk-error", "qemu-crash", "stop", "rollback",
 		"replica-recreated", "disks-freed", "failover", "failover-with-loss", "migration",
+		"rejoin", "start-in-sync", "fallback",
 	} {
 		if injected[SyncPrefix+k] == 0 {
 			t.Errorf("%s never took effect", k)

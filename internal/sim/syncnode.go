@@ -45,6 +45,9 @@ type syncNode struct {
 	locked  bool         // the guest's lock: a start, an arrival and the acceptance of a connection exclude each other
 	step    replica.Step // of the primary; "" if there is none
 	serving *syncConn    // the only connection whose requests reach the disk
+	intact  bool         // the replica has every write that it acknowledged on its last connection
+	// fallback is the snapshot from before a resync, or nil.
+	fallback *blocks
 
 	deposed bool // it has lost the guest, and has not yet killed its process; it cannot become the owner
 	lossy   bool // it lost the guest in a failover with accepted loss
@@ -61,6 +64,7 @@ type syncVM struct {
 	released bool
 	requests []*syncRequest
 	acked    blocks
+	basis    blocks // what the guest has found on its disk or flushed, and so relies on
 	// Bitmaps: dirty has the blocks that the replica may lack, renewed will replace it, and the guest must not write
 	// to blocked.
 	dirty, renewed, blocked int
@@ -68,11 +72,14 @@ type syncVM struct {
 	halt                    func()         // if set, the guest only flushes, and then calls it
 	intent                  time.Duration  // of its migration
 	exit                    replica.Result // "" while it runs
+	// attached tells the next agent that it may rejoin. The guest is paused while starting is set, and the relay has
+	// acknowledged nothing while unwritten is.
+	attached, starting, unwritten bool
 }
 
 // syncRequest is a write or a flush of the guest. It is acknowledged when both halves are complete.
 type syncRequest struct {
-	block         int
+	block, write  int
 	local, remote bool
 	acknowledge   func()
 }
@@ -86,7 +93,8 @@ func (n *syncNode) stopAgent() {
 	n.agent.end()
 	n.locked, n.step, n.serving = false, "", nil
 	if v := n.vm; v != nil {
-		v.conn, v.released, v.blocked = nil, false, 0
+		v.conn, v.released, v.blocked, v.unwritten = nil, false, 0, false
+		v.starting = v.starting && n.w.mut != mutSyncRejoinUnchecked
 	}
 }
 
@@ -97,7 +105,7 @@ func (n *syncNode) loseCache() {
 			n.durable[i] = n.cache[i]
 		}
 	}
-	n.cache = n.durable
+	n.cache, n.intact = n.durable, n.intact && n.w.mut == mutSyncRejoinLossy
 }
 
 // replaceable reports whether the user can delete the node's volume, because the record does not rely on it.
@@ -108,7 +116,7 @@ func (n *syncNode) replaceable() bool {
 
 func (n *syncNode) recreate() {
 	n.syncDisk, n.marked, n.volumeID = syncDisk{}, true, strconv.Itoa(n.w.next())
-	n.serving, n.kept = nil, false
+	n.serving, n.kept, n.fallback = nil, false, nil
 }
 
 func (n *syncNode) until(done func() bool, then func()) {
@@ -126,7 +134,7 @@ func (n *syncNode) reconcile() {
 	if v != nil {
 		migration = v.intent
 		if n.step == "" && !n.locked { // a new agent adopts the guest
-			n.run(replica.MarkStale)
+			n.run(replica.First(w.record, n.name, v.attached || w.mut == mutSyncRejoinUnchecked))
 		}
 	}
 	n.read(func(s syncStore, ok bool) {
@@ -139,6 +147,9 @@ func (n *syncNode) reconcile() {
 			n.agent.begin()
 			n.deposed = false
 		case s.owner != n:
+			if n.fallback != nil && s.revision == w.revision && !replica.NeedsFallback(s.record, n.name) {
+				n.fallback = nil // under its lock, nothing makes the node take one between the read and this
+			}
 			if n.lossy && !n.marked && n.replaceable() && !w.unlucky(90) {
 				w.count(n, "disks-freed")
 				n.recreate()
@@ -177,20 +188,44 @@ func (n *syncNode) start(rollback bool) {
 			if s.Clean || w.mut == mutSyncUncleanTrusted && s.Status == model.SyncInSync {
 				n.vm.dirty = 0
 			}
-			n.run(replica.Next(replica.MarkStale, r))
+			if !replica.Current(before, n.name) {
+				n.run(replica.Next(replica.MarkStale, r))
+			} else if w.mut == mutSyncStartUnmarked {
+				n.run(replica.Release)
+			} else {
+				w.count(n, "start-in-sync")
+				n.vm.starting = w.mut != mutSyncStartUnchecked
+				n.vm.unwritten = true
+				n.run(replica.Rejoin)
+			}
 		}
 	}
-	skip := w.mut == mutSyncStartUnmarked && !rollback || w.mut == mutSyncRollbackUnmarked && rollback
-	if skip && w.record.Source == n.name {
+	switch {
+	case rollback && w.mut == mutSyncRollbackUnmarked && w.record.Source == n.name:
 		then(replica.Done, w.record)
-		return
+	case rollback:
+		n.markStale(then)
+	default:
+		n.prepare(func(r replica.Record) replica.Record {
+			if replica.Current(r, n.name) {
+				return replica.Started(r)
+			}
+			return replica.Stale(r, n.name, n.peer.name, w.unix())
+		}, then)
 	}
-	n.markStale(then)
 }
 
 // promote turns the replica into the guest's own disk.
-func (n *syncNode) promote() {
-	n.marked = false
+func (n *syncNode) promote(r replica.Record) {
+	if f := n.fallback; f != nil && r.Synchronous.Partial && n.w.mut != mutSyncFallbackUnused {
+		n.w.count(n, "fallback")
+		n.cache, n.durable = *f, *f
+	}
+	if r.Target == n.name && r.Synchronous.Since != 0 && n.marked && n.volumeID == r.Synchronous.Copies[syncVolume] &&
+		!n.w.consistent(n.cache) {
+		n.w.violate(ruleSyncConsistent, "%s promotes %v, which mixes old and new blocks", n.name, n.cache)
+	}
+	n.marked, n.fallback, n.intact = false, nil, false
 	if n.w.mut != mutSyncPromoteConnected {
 		n.serving = nil
 	}
@@ -234,18 +269,23 @@ func resultOf(ok bool) replica.Result {
 
 // markStale commits Stale, after Swap if the guest has moved to its replica.
 func (n *syncNode) markStale(then func(replica.Result, replica.Record)) {
+	n.prepare(func(r replica.Record) replica.Record { return replica.Stale(r, n.name, n.peer.name, n.w.unix()) }, then)
+}
+
+// prepare is markStale with another change in place of Stale.
+func (n *syncNode) prepare(change func(replica.Record) replica.Record, then func(replica.Result, replica.Record)) {
 	w := n.w
 	n.commit(func(r replica.Record) replica.Record {
-		n.promote()
+		n.promote(r)
 		if r.Target != n.name {
-			return replica.Stale(r, n.name, n.peer.name, w.unix())
+			return change(r)
 		}
 		r = replica.Swap(r, w.unix())
 		r.Synchronous.Former = r.Synchronous.Former && w.mut != mutSyncFormerNever || w.mut == mutSyncFormerAfterLoss
 		return r
 	}, w.mut != mutSyncMigrationKept, func(r replica.Result, before replica.Record) {
 		if r == replica.Done && before.Target == n.name {
-			n.markStale(then)
+			n.prepare(change, then)
 			return
 		}
 		then(r, before)
@@ -272,6 +312,11 @@ func (n *syncNode) perform(v *syncVM, s replica.Step) {
 		if w.mut == mutSyncUnconfirmedUnmarked && r == replica.Failed && s == replica.MarkInSync {
 			next = replica.Release
 		}
+		if r == replica.Failed && v.conn == nil && w.rng.chance(70) { // the others were timeouts and errors
+			if again := replica.Next(s, replica.Disconnected); again == replica.Rejoin {
+				next = again
+			}
+		}
 		n.perform(v, next)
 	}
 	committed := func(r replica.Result, _ replica.Record) { done(r) }
@@ -283,10 +328,12 @@ func (n *syncNode) perform(v *syncVM, s replica.Step) {
 		}
 		n.markStale(committed)
 	case replica.Release:
+		v.starting = false
 		v.release()
 		done(replica.Done)
-	case replica.Connect:
-		n.connect(v, done)
+	case replica.Connect, replica.Rejoin:
+		v.conn, v.blocked = nil, 0
+		n.connect(v, s == replica.Rejoin, done)
 	case replica.MarkSyncing:
 		copies := map[string]string{syncVolume: v.conn.volumeID}
 		n.commit(func(r replica.Record) replica.Record {
@@ -294,9 +341,10 @@ func (n *syncNode) perform(v *syncVM, s replica.Step) {
 			v.full = r.Synchronous.Since == 0 && w.mut != mutSyncRecreatedTrusted
 			return r
 		}, false, committed)
-	case replica.Copy:
+	case replica.Copy, replica.Recheck:
 		n.resync(v, done)
 	case replica.MarkInSync:
+		v.attached, v.starting, v.full = true, false, false
 		n.commit(func(r replica.Record) replica.Record {
 			return replica.InSync(r, []string{syncVolume}, []string{"scsi0"}, w.unix())
 		}, false, committed)
@@ -310,27 +358,41 @@ func (n *syncNode) perform(v *syncVM, s replica.Step) {
 	}
 }
 
-// connect asks the replica's node for a connection. Writes stay released until the record says Partial.
-func (n *syncNode) connect(v *syncVM, done func(replica.Result)) {
-	w, p, c, deadline := n.w, n.peer, &syncConn{}, n.w.now+syncTimeout
-	if n.linked() && !p.locked {
-		p.locked = true
-		p.read(func(s syncStore, ok bool) {
-			p.locked = false
-			state := s.record.Synchronous
-			runs := p.vm != nil && w.mut != mutSyncAcceptRunning
-			if !ok || s.owner != n || state.Status != model.SyncStale || runs || !p.marked && !state.Former {
-				return
-			}
-			if !p.marked {
-				p.marked, p.volumeID = true, state.Copies[syncVolume]
-			}
-			p.serving, c.volumeID = c, p.volumeID
-		})
+// connect asks the replica's node for a connection. Writes stay released until the record says Partial, and held for a
+// rejoin, which also waits for an agent that restarts.
+func (n *syncNode) connect(v *syncVM, rejoin bool, done func(replica.Result)) {
+	w, p, c, deadline, asked := n.w, n.peer, &syncConn{}, n.w.now+syncTimeout, false
+	want, unflushed := model.SyncStale, rejoin && !v.starting && !v.unwritten
+	if rejoin {
+		want, deadline = model.SyncInSync, w.now+syncSlowest
 	}
-	n.until(func() bool { return p.serving == c || w.now > deadline }, func() {
+	open := func(s syncStore, ok bool) {
+		p.locked = false
+		state := s.record.Synchronous
+		runs := p.vm != nil && w.mut != mutSyncAcceptRunning
+		if !ok || s.owner != n || state.Status != want || runs || !p.marked && !state.Former || unflushed && !p.intact ||
+			w.now > deadline {
+			return
+		}
+		if !p.marked {
+			p.marked, p.volumeID = true, state.Copies[syncVolume]
+		}
+		if rejoin {
+			w.count(n, "rejoin")
+		} else if content := p.cache; replica.Consistent(s.record) || w.mut == mutSyncFallbackReplaced {
+			p.fallback = &content
+		}
+		p.serving, p.intact, c.volumeID = c, true, p.volumeID
+	}
+	n.until(func() bool {
+		if !asked && n.linked() && !p.locked && (p.vm == nil || !rejoin) {
+			asked, p.locked = true, true
+			p.read(open)
+		}
+		return p.serving == c || w.now > deadline
+	}, func() {
 		if p.serving == c {
-			v.conn, v.released = c, w.mut != mutSyncForwardEarly
+			v.conn, v.released = c, !rejoin && w.mut != mutSyncForwardEarly
 		}
 		done(resultOf(p.serving == c))
 	})
@@ -388,7 +450,12 @@ func (n *syncNode) drain(v *syncVM, mask int, then func()) {
 // resync begins to forward writes. It copies the dirty blocks, each while the guest does not write to it, and flushes
 // the replica.
 func (n *syncNode) resync(v *syncVM, done func(replica.Result)) {
-	v.released = false
+	v.released, v.unwritten = false, false
+	for _, r := range v.requests {
+		if !r.remote {
+			n.forward(v, r)
+		}
+	}
 	var next func(block, todo int)
 	next = func(block, todo int) {
 		v.blocked = 0
@@ -435,10 +502,16 @@ func (n *syncNode) watch(v *syncVM, done func(replica.Result)) {
 }
 
 func (v *syncVM) release() {
-	v.conn, v.released, v.blocked = nil, true, 0
+	v.conn, v.released, v.blocked, v.unwritten = nil, true, 0, false
 	for _, r := range slices.Clone(v.requests) {
 		r.remote = true
 		v.complete(r)
+	}
+}
+
+func (v *syncVM) build(on blocks) {
+	for i, write := range on {
+		v.basis[i] = max(v.basis[i], write)
 	}
 }
 
@@ -452,8 +525,11 @@ func (v *syncVM) complete(r *syncRequest) {
 func (n *syncNode) launch(dirty int) {
 	n.w.trace(n.name, "runs the guest")
 	n.vm = &syncVM{dirty: dirty}
+	for i := range n.cache {
+		n.vm.basis[i] = min(n.cache[i], n.durable[i])
+	}
 	n.vm.begin()
-	n.work()
+	n.w.after(0, &n.vm.process, n.work)
 }
 
 func (n *syncNode) exit(r replica.Result) {
@@ -469,15 +545,20 @@ func (n *syncNode) work() {
 	w.after(w.rng.between(0, 60*time.Millisecond), &v.process, n.work)
 	block, halt, covered := w.rng.n(len(n.cache)+1)-1, v.halt, v.acked
 	switch {
+	case v.starting:
 	case halt != nil:
 		if len(v.requests) == 0 {
 			n.issue(syncFlush, 0, func() { n.confirm(covered); halt() })
 		}
 	case slices.ContainsFunc(v.requests, func(r *syncRequest) bool { return r.block == block }):
 	case block == syncFlush:
-		n.issue(block, 0, func() { n.confirm(covered) })
+		n.issue(block, 0, func() {
+			n.confirm(covered)
+			v.build(covered)
+		})
 	case v.blocked&(1<<block) == 0:
 		write, superseded := w.next(), n.deposed && !n.lossy && n.peer.vm != nil
+		w.follows[write] = v.basis
 		n.issue(block, write, func() {
 			v.acked[block] = write
 			if superseded {
@@ -490,7 +571,7 @@ func (n *syncNode) work() {
 // issue applies a request to the two copies independently.
 func (n *syncNode) issue(block, write int, acknowledge func()) {
 	v := n.vm
-	r := &syncRequest{block: block, remote: v.released, acknowledge: acknowledge}
+	r := &syncRequest{block: block, write: write, remote: v.released, acknowledge: acknowledge}
 	v.requests = append(v.requests, r)
 	n.w.after(n.w.latency(3), &v.process, func() {
 		n.apply(block, write)
@@ -501,11 +582,15 @@ func (n *syncNode) issue(block, write int, acknowledge func()) {
 		v.complete(r)
 	})
 	if v.conn != nil && !v.released {
-		n.send(v, block, write, func(ok bool) {
-			r.remote = r.remote || ok
-			v.complete(r)
-		})
+		n.forward(v, r)
 	}
+}
+
+func (n *syncNode) forward(v *syncVM, r *syncRequest) {
+	n.send(v, r.block, r.write, func(ok bool) {
+		r.remote = r.remote || ok
+		v.complete(r)
+	})
 }
 
 // confirm records that the guest on n has seen writes flushed.

@@ -3,6 +3,7 @@ package sim
 import (
 	"fmt"
 	"io"
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/core/replica"
@@ -22,7 +23,9 @@ const (
 	ruleSyncDeposed   Rule = "sync-deposed"   // no old primary is acknowledged, and no running guest overwritten
 	ruleSyncKept      Rule = "sync-kept"      // writes that a failover gave up stay on the old primary
 	ruleSyncPartial   Rule = "sync-partial"   // a replica that mixes old and new blocks is recorded as partial
-	ruleSyncRest      Rule = "sync-rest"      // the pair returns to in-sync
+	// a replica that is current or promoted has no write without those that the guest relied on for it
+	ruleSyncConsistent Rule = "sync-consistent"
+	ruleSyncRest       Rule = "sync-rest" // the pair returns to in-sync
 )
 
 // The times are compressed, so that faults often overlap with the protocol's steps.
@@ -66,11 +69,18 @@ type syncWorld struct {
 	cuts    int    // of the link between them
 	serial  int    // numbers writes and volumes
 	flushed blocks // what the guest has seen flushed since loss was last accepted
+	// follows has the basis of the guest when it issued each write.
+	follows map[int]blocks
+}
+
+// consistent reports whether a power cut could have left a disk with this content.
+func (w *syncWorld) consistent(content blocks) bool {
+	return !slices.ContainsFunc(content[:], func(write int) bool { return !content.has(w.follows[write]) })
 }
 
 // runSync simulates one replicated guest, and adds the faults and operations that took effect to injected.
 func runSync(seed uint64, mut mutation, trace io.Writer, injected map[Kind]int) *Violation {
-	w := &syncWorld{mut: mut, out: trace, injected: injected}
+	w := &syncWorld{mut: mut, out: trace, injected: injected, follows: map[int]blocks{}}
 	w.rng = newRNG(seed)
 	a, b := &syncNode{w: w, name: "a"}, &syncNode{w: w, name: "b"}
 	a.peer, b.peer, w.owner, w.nodes = b, a, a, [2]*syncNode{a, b}
@@ -98,6 +108,8 @@ func (w *syncWorld) check() {
 		w.violate(ruleSyncLost, "the guest flushed %v, but its node %s has %v", w.flushed, own.name, own.syncDisk)
 	case replica.Current(w.record, own.name) && !other.has(w.flushed):
 		w.violate(ruleSyncCurrent, "the guest flushed %v, but its current replica has %v", w.flushed, other.syncDisk)
+	case replica.Current(w.record, own.name) && !w.consistent(other.cache):
+		w.violate(ruleSyncConsistent, "the current replica has %v, which mixes old and new blocks", other.cache)
 	case w.record.Synchronous.Clean && (own.syncDisk != other.syncDisk || own.cache != own.durable):
 		w.violate(ruleSyncIdentical, "the record is clean, but the copies are %v and %v", own.syncDisk, other.syncDisk)
 	}
@@ -172,6 +184,9 @@ func (w *syncWorld) inject() {
 		w.after(lasts, nil, n.boot)
 	case x == 2 && n.agent.up:
 		w.count(n, "agent-restart")
+		if n.serving != nil && w.rng.chance(30) { // its storage daemon is killed with what it has cached
+			n.loseCache()
+		}
 		n.stopAgent()
 		w.after(lasts, nil, n.boot)
 	case x == 3:
@@ -263,16 +278,18 @@ func (n *syncNode) receive(v *syncVM, id time.Duration) {
 		}
 		w.count(n, "migration")
 		w.intent = 0
+		w.record, w.revision = replica.Migrated(w.record, w.unix()), w.revision+1
 		n.become(false)
 		return true
 	}
 	arrive := func(ok bool) { // after an unknown outcome, the owner starts the guest again
 		n.locked = false
 		if ok {
-			n.promote()
+			n.promote(w.record)
 			n.launch(0)
-			n.vm.released = w.rng.chance(50) // Swap allows the guest to write before it is committed
-			n.run(replica.MarkStale)
+			n.vm.attached, n.vm.unwritten = true, true
+			n.vm.released = w.mut == mutSyncArrivalUnheld
+			n.run(replica.Rejoin)
 		}
 	}
 	n.read(func(s syncStore, ok bool) {

@@ -1,15 +1,20 @@
 // Package replica has the protocol of synchronous replication: the steps of the primary, which is the guest's node, and
 // the rules for the job's record in the store.
 //
-// It moves no data; agent/transfer/syncrep does. Invariant: while the record says in-sync, the replica has every write that the
-// guest has seen flushed. Start reading with DESIGN.md and [Next].
+// It moves no data; agent/transfer/syncrep does. Invariant: while the record says in-sync, the replica has every write
+// that the guest has seen flushed. Start reading with DESIGN.md and [Next].
 package replica
 
 // Step is what the primary does next. It does one at a time.
 type Step string
 
-// The steps. A primary begins with MarkStale, and holds the guest's writes until its first Release.
+// The steps. A primary begins with [First], and holds the guest's writes until a Release, Copy or Recheck.
 const (
+	// Rejoin opens a new connection to a replica that is in sync, while the guest's writes are held. If the relay may have
+	// acknowledged writes that were not flushed, it fails unless the replica still has them.
+	Rejoin Step = "rejoin"
+	// Recheck is Copy after a Rejoin. A guest that is starting does not run before it or a MarkStale is done.
+	Recheck Step = "recheck"
 	// MarkStale commits [Stale]. The guest's writes are held.
 	MarkStale Step = "mark-stale"
 	// Release acknowledges the held writes, and later ones, without the replica.
@@ -39,6 +44,8 @@ const (
 	Done Result = "done"
 	// Failed includes a commit whose outcome is unknown.
 	Failed Result = "failed"
+	// Disconnected is a failure in which the connection has ended without an error from the replica or a timeout.
+	Disconnected Result = "disconnected"
 	// Deposed means that the guest belongs to another node.
 	Deposed Result = "deposed"
 	// Stopped means that the guest has exited with all its writes complete and flushed on both nodes.
@@ -47,18 +54,29 @@ const (
 	Crashed Result = "crashed"
 )
 
+// First returns the first step of the primary on node. attached says that each write of the guest's process has gone,
+// and will go, to a relay.
+func First(r Record, node string, attached bool) Step {
+	if attached && Current(r, node) {
+		return Rejoin
+	}
+	return MarkStale
+}
+
 // Next returns the step that follows a result.
 func Next(s Step, r Result) Step {
 	switch {
 	case s == Watch && r == Stopped:
 		return MarkClean
-	case s == End || s == MarkClean || r != Done && r != Failed:
+	case s == End || s == MarkClean || r != Done && r != Failed && r != Disconnected:
 		return End
-	case r == Failed: // also before in-sync: that commit may still be on its way
+	case r == Disconnected && (s == Watch || s == Recheck):
+		return Rejoin
+	case r != Done: // also before in-sync: that commit may still be on its way
 		return MarkStale
 	}
 	return map[Step]Step{
 		MarkStale: Release, Release: Connect, Connect: MarkSyncing, MarkSyncing: Copy, Copy: MarkInSync,
-		MarkInSync: Watch, Watch: Watch,
+		Rejoin: Recheck, Recheck: MarkInSync, MarkInSync: Watch, Watch: Watch,
 	}[s]
 }

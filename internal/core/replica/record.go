@@ -12,7 +12,7 @@ import (
 type Record = model.ReplicationState
 
 // Stale is the record that allows the node source to write without the replica on target. Its commit also cancels a
-// migration to target. A start commits it before the guest runs.
+// migration to target.
 func Stale(r Record, source, target string, now int64) Record {
 	if r.Synchronous.Status == "" || r.Target != target {
 		r = Record{Synchronous: model.SyncState{Paused: r.Synchronous.Paused}}
@@ -25,8 +25,16 @@ func Stale(r Record, source, target string, now int64) Record {
 	return r
 }
 
-// Syncing is the record of a replica that is about to be updated. copies has the ID of each volume's replica.
+// Started is the record of a guest that is about to get a process, which will rejoin its replica.
+func Started(r Record) Record {
+	r.Synchronous.Clean = false
+	return r
+}
+
+// Syncing is the record of a replica that is about to be updated. copies has the ID of each volume's replica. The last
+// error no longer applies, but the failures count until the replica is in sync.
 func Syncing(r Record, copies map[string]string) Record {
+	r.Error = ""
 	s := &r.Synchronous
 	for volume, id := range s.Copies {
 		if now, kept := copies[volume]; kept && now != id {
@@ -41,6 +49,7 @@ func Syncing(r Record, copies map[string]string) Record {
 func InSync(r Record, volumes, keys []string, now int64) Record {
 	r.Volumes, r.Keys, r.Failures, r.Error = volumes, keys, 0, ""
 	r.Synchronous.Status, r.Synchronous.Partial, r.Synchronous.Since = model.SyncInSync, false, now
+	r.Synchronous.Former, r.Synchronous.Snapshots = false, nil
 	return r
 }
 
@@ -57,9 +66,26 @@ func Current(r Record, owner string) bool {
 	return r.Synchronous.Status == model.SyncInSync && r.Source == owner
 }
 
-// Swap is the record after the guest has moved to its replica. That node ends the old primary's connection, and commits
-// the record before it starts the guest. After a live migration it may commit later, because the record is not
-// [Current] for the new owner.
+// Consistent reports whether a replica that is not in sync is still as it was when it last was. Its node takes a
+// snapshot of it, the fallback, before a resync.
+func Consistent(r Record) bool { return r.Synchronous.Since != 0 && !r.Synchronous.Partial }
+
+// NeedsFallback reports whether node keeps that snapshot.
+func NeedsFallback(r Record, node string) bool {
+	return r.Target == node && r.Synchronous.Since != 0 && r.Synchronous.Status != model.SyncInSync
+}
+
+// Migrated is the record that is committed together with the migration of a guest to its [Current] replica. The old
+// primary has every write, and has stopped writing.
+func Migrated(r Record, now int64) Record {
+	next := Swap(r, now)
+	next.Synchronous.Status = model.SyncInSync
+	return next
+}
+
+// Swap is the record after the guest has moved to its replica without [Migrated], as in a failover. That node ends the
+// old primary's connection, and commits the record before it starts the guest. After a live migration it may commit
+// later, because the record is not [Current] for the new owner.
 //
 // The old primary's disks become the replica only if they have no acknowledged write that the guest now lacks.
 func Swap(r Record, now int64) Record {

@@ -9,23 +9,31 @@ import (
 )
 
 func TestNextFollowsTheProtocol(t *testing.T) {
-	results := []Result{Done, Failed, Stopped, Crashed, Deposed}
+	results := []Result{Done, Failed, Disconnected, Stopped, Crashed, Deposed}
 	for step, want := range map[Step][]Step{
-		MarkStale:   {Release, MarkStale, End, End, End},
-		Release:     {Connect, MarkStale, End, End, End},
-		Connect:     {MarkSyncing, MarkStale, End, End, End},
-		MarkSyncing: {Copy, MarkStale, End, End, End},
-		Copy:        {MarkInSync, MarkStale, End, End, End},
-		MarkInSync:  {Watch, MarkStale, End, End, End},
-		Watch:       {Watch, MarkStale, MarkClean, End, End},
-		MarkClean:   {End, End, End, End, End},
-		End:         {End, End, End, End, End},
+		Rejoin:      {Recheck, MarkStale, MarkStale, End, End, End},
+		Recheck:     {MarkInSync, MarkStale, Rejoin, End, End, End},
+		MarkStale:   {Release, MarkStale, MarkStale, End, End, End},
+		Release:     {Connect, MarkStale, MarkStale, End, End, End},
+		Connect:     {MarkSyncing, MarkStale, MarkStale, End, End, End},
+		MarkSyncing: {Copy, MarkStale, MarkStale, End, End, End},
+		Copy:        {MarkInSync, MarkStale, MarkStale, End, End, End},
+		MarkInSync:  {Watch, MarkStale, MarkStale, End, End, End},
+		Watch:       {Watch, MarkStale, Rejoin, MarkClean, End, End},
+		MarkClean:   {End, End, End, End, End, End},
+		End:         {End, End, End, End, End, End},
 	} {
 		for i, r := range results {
 			if got := Next(step, r); got != want[i] {
 				t.Errorf("Next(%s, %s) = %s, want %s", step, r, got, want[i])
 			}
 		}
+	}
+}
+
+func TestAResyncShowsNoErrorOfAnEarlierAttempt(t *testing.T) {
+	if r := Syncing(Record{Failures: 3, Error: "node b is offline"}, nil); r.Error != "" || r.Failures != 3 {
+		t.Errorf("the record is %+v", r)
 	}
 }
 
@@ -55,7 +63,13 @@ func TestRecordTransitions(t *testing.T) {
 		{"recreated", Syncing(behind, recreated), "a>b", "", state{Status: syncing, Partial: true, Copies: recreated}},
 		{"stop", Clean(synced), "a>b", "a", state{Status: inSync, Since: 20, Clean: true, Copies: copies}},
 		{"stop while stale", Clean(behind), "a>b", "", state{Status: stale, Since: 30, Copies: copies}},
-		{"start", Stale(Clean(synced), "a", "b", 30), "a>b", "", state{Status: stale, Since: 30, Copies: copies}},
+		{"start", Started(Clean(synced)), "a>b", "a", state{Status: inSync, Since: 20, Copies: copies}},
+		{"migration", Migrated(synced, 50), "b>a", "b", state{Status: inSync, Since: 50, Former: true, Copies: copies}},
+		{
+			"rejoin after a migration", InSync(Migrated(synced, 50), nil, nil, 60), "b>a", "b",
+			state{Status: inSync, Since: 60, Copies: copies},
+		},
+		{"rollback", Stale(Clean(synced), "a", "b", 30), "a>b", "", state{Status: stale, Since: 30, Copies: copies}},
 		{"failover", Swap(synced, 50), "b>a", "", state{Status: stale, Since: 50, Former: true, Copies: copies}},
 		{"failover with loss", Swap(behind, 50), "b>a", "", state{Status: stale}},
 		{

@@ -26,9 +26,6 @@ func imageID(key string) string { return "image-" + key }
 // passThrough describes the top node of a volume. An export cannot change its node, but this node can change its child.
 func passThrough(key, child string) map[string]any { return block.PassThrough(nodeName(key), child) }
 
-// StartBitmap has the writes to an image since the daemon opened it, if [StartOptions.Paused] was set.
-const StartBitmap = "sauh-start"
-
 func (e export) disk() qemu.Disk {
 	return qemu.Disk{
 		ID: e.Key, Path: e.Image.Path, Format: e.Image.Format, ReadOnly: e.ReadOnly || e.overlay, Discard: true,

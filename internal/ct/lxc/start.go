@@ -19,7 +19,6 @@ import (
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -33,7 +32,7 @@ type StartOptions struct {
 	Prepare func(root *os.File, s *Spec) error
 	// Logf receives warnings, and LXC's log if Spec.Debug is set.
 	Logf func(format string, args ...any)
-	// Paused pauses the container as soon as its init has been executed, and gives each writable image a [StartBitmap].
+	// Paused pauses the container as soon as its init has been executed.
 	Paused bool
 }
 
@@ -144,6 +143,9 @@ func (l *launch) run(ctx context.Context) (_ *Process, err error) {
 	if err := l.startServer(ctx); err != nil {
 		return nil, err
 	}
+	if err := l.beforeMount(ctx); err != nil {
+		return nil, err
+	}
 	if err := s.unlessHeld(ctx, l.Exports, l.killServer, func() error { return l.startMonitor(ctx) }); err != nil {
 		return nil, err
 	}
@@ -221,14 +223,6 @@ func (l *launch) startDaemon(ctx context.Context) error {
 	defer cancel()
 	if l.conn, err = qmp.Dial(ctx, s.qmpSocket()); err != nil {
 		return d.explain(ctx, err)
-	}
-	for _, e := range l.Exports {
-		if l.Paused && e.Redirectable {
-			written := block.Bitmap{Node: nodeName(imageID(e.Key)), Name: StartBitmap}
-			if err := block.Of(l.conn).Apply(ctx, written.Add()); err != nil {
-				return fmt.Errorf("track the writes to %s: %w", e.Key, err)
-			}
-		}
 	}
 	spare(l.Daemon.PID)
 	return nil

@@ -20,8 +20,12 @@ const (
 	flushTimeout = 3 * time.Minute
 )
 
+// ErrConnectionLost is the error of a [Mirror] whose connection has ended without an error from the replica or a
+// timeout.
+var ErrConnectionLost = errors.New("the connection was lost")
+
 // Mirror is one connection of a [Relay] to the replicas of all its disks. Any error or timeout ends it for all of them,
-// and the relay then holds writes. It never reconnects, because a replica may have lost unflushed writes meanwhile.
+// and the relay then holds writes. It does not reconnect, because a replica may have lost unflushed writes meanwhile.
 type Mirror struct {
 	relay *Relay
 	links map[string]*link
@@ -44,6 +48,8 @@ type link struct {
 	cookie  uint64
 	used    time.Time
 	window  *Window
+	// closed says that QEMU has closed the disk in order.
+	closed bool
 }
 
 type sent struct {
@@ -51,8 +57,9 @@ type sent struct {
 	at time.Time
 }
 
-// Forward begins to send each write to the replica of its disk, and to acknowledge it when the replica has. The relay
-// must be released, and takes over the connections, which are past [Handshake]. The caller closes the mirror.
+// Forward begins to send each write to the replica of its disk, and to acknowledge it when the replica has. That
+// includes the held writes. The relay takes over the connections, which are past [Handshake]. The caller closes the
+// mirror.
 func (r *Relay) Forward(replicas map[string]io.ReadWriteCloser, timeout time.Duration) *Mirror {
 	m := &Mirror{relay: r, links: map[string]*link{}, ended: make(chan struct{})}
 	for disk, conn := range replicas {
@@ -60,11 +67,15 @@ func (r *Relay) Forward(replicas map[string]io.ReadWriteCloser, timeout time.Dur
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	if !r.released || r.closed {
-		m.failLocked(errors.New("the relay is holding writes"))
+	if r.mirror != nil || r.closed {
+		m.failLocked(errors.New("the relay is closed or in use"))
 		return m
 	}
-	r.mirror, r.released = m, false
+	for _, q := range r.held {
+		q.client.dropLocked() // so that QEMU sends the data again
+	}
+	r.mirror, r.released, r.held = m, false, nil
+	r.changed.Broadcast()
 	for _, l := range m.links {
 		m.wg.Go(func() { m.fail(fmt.Errorf("%s: %w", l.disk, l.receive())) })
 	}
@@ -139,6 +150,9 @@ func (m *Mirror) Finish() bool {
 		r.changed.Wait()
 	}
 	orderly := !m.lostClient
+	for _, l := range m.links {
+		orderly = orderly && l.closed // it may have been killed before it had reconnected
+	}
 	r.mu.Unlock()
 	return m.Flush() == nil && orderly
 }
@@ -202,7 +216,7 @@ func (l *link) send(cookie uint64, message, data []byte) {
 		_, err = l.conn.Write(data)
 	}
 	if err != nil {
-		l.mirror.fail(fmt.Errorf("%s: %w", l.disk, err))
+		l.mirror.fail(fmt.Errorf("%s: %w: %w", l.disk, ErrConnectionLost, err))
 	}
 }
 
@@ -211,9 +225,9 @@ func (l *link) receive() error {
 	r, in, reply := l.mirror.relay, bufio.NewReader(l.conn), make([]byte, 16)
 	for be := binary.BigEndian; ; {
 		if _, err := io.ReadFull(in, reply); errors.Is(err, io.EOF) {
-			return errors.New("the connection was closed")
+			return ErrConnectionLost
 		} else if err != nil {
-			return err
+			return fmt.Errorf("%w: %w", ErrConnectionLost, err)
 		}
 		if be.Uint32(reply) != magicSimple {
 			return errMalformed
@@ -234,7 +248,7 @@ func (l *link) receive() error {
 		q.acknowledge()
 		if q.command == cmdRead {
 			if _, err := in.Discard(int(q.length)); err != nil {
-				return err
+				return fmt.Errorf("%w: %w", ErrConnectionLost, err)
 			}
 		}
 	}

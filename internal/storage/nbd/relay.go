@@ -11,6 +11,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"syscall"
 )
 
@@ -28,13 +29,14 @@ const (
 // holds writes, acknowledges them at once, or forwards them to a [Mirror]. It begins by holding them.
 type Relay struct {
 	mu sync.Mutex
-	// changed is signaled when a copy, a mirror or a client ends.
+	// changed is signaled when a copy, a mirror or a client ends, and when writes are no longer held.
 	changed  sync.Cond
 	released bool
 	mirror   *Mirror
-	held     []*request
-	clients  map[*client]bool
-	closed   bool
+	// held are the requests that a mirror has left unanswered; their data is gone. Later ones wait in pass.
+	held    []*request
+	clients map[*client]bool
+	closed  bool
 }
 
 // NewRelay returns a relay that holds writes.
@@ -60,6 +62,15 @@ type client struct {
 	conn    net.Conn
 	disk    string
 	writing sync.Mutex
+	// written counts the acknowledged writes, and flushed is what the last flush has covered of them.
+	written, flushed atomic.Int64
+	// dropped says that QEMU repeats the requests on another connection. The relay's mutex guards it and disk.
+	dropped bool
+}
+
+func (c *client) dropLocked() {
+	c.dropped = true
+	c.conn.Close()
 }
 
 // request is one that has not been answered. It is either a client's, or the relay's own and has done.
@@ -69,6 +80,7 @@ type request struct {
 	client         *client
 	cookie         uint64
 	done           chan error
+	covers         int64 // the client's written when a flush arrived
 }
 
 func (c *client) send(message []byte) {
@@ -84,6 +96,11 @@ func (q *request) acknowledge() {
 		q.done <- nil
 		return
 	}
+	if q.command == cmdFlush {
+		q.client.flushed.Store(q.covers)
+	} else {
+		q.client.written.Add(1)
+	}
 	q.client.send(binary.BigEndian.AppendUint64(binary.BigEndian.AppendUint64(nil, magicSimple<<32), q.cookie))
 }
 
@@ -92,10 +109,18 @@ func (r *Relay) Release() {
 	r.mu.Lock()
 	held := r.held
 	r.held, r.released = nil, r.mirror == nil
+	r.changed.Broadcast()
 	r.mu.Unlock()
 	for _, q := range held {
 		q.acknowledge()
 	}
+}
+
+// Hold undoes Release.
+func (r *Relay) Hold() {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.released = false
 }
 
 // Close disconnects the clients, and returns when Serve has ended for them. Held writes are not acknowledged.
@@ -107,8 +132,9 @@ func (r *Relay) Close() {
 		r.mirror.failLocked(net.ErrClosed)
 	}
 	for c := range r.clients {
-		c.conn.Close()
+		c.dropLocked()
 	}
+	r.changed.Broadcast()
 	for len(r.clients) > 0 {
 		r.changed.Wait()
 	}
@@ -118,22 +144,39 @@ func (r *Relay) Close() {
 func (r *Relay) Serve(conn net.Conn) {
 	defer conn.Close()
 	c := &client{conn: conn}
+	c.written.Store(1) // an earlier connection may have left writes unflushed
 	r.mu.Lock()
 	if r.closed {
 		r.mu.Unlock()
 		return
 	}
 	r.clients[c] = true
-	if m := r.mirror; m != nil && m.lostClient { // it repeats requests that the replica may still be working on
-		m.failLocked(errors.New("QEMU has reconnected"))
-	}
 	r.mu.Unlock()
 	err := r.serve(c)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	delete(r.clients, c)
-	if r.mirror != nil && err != nil {
-		r.mirror.lostClient = true
+	if m := r.mirror; m != nil && !c.dropped {
+		if m.lostClient = m.lostClient || err != nil; err == nil && m.links[c.disk] != nil {
+			m.links[c.disk].closed = true
+		}
+	}
+	r.changed.Broadcast()
+}
+
+// admit makes c the only client of a disk.
+func (r *Relay) admit(c *client, disk string) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	repeats := r.mirror != nil && r.mirror.lostClient
+	for other := range r.clients {
+		if other != c && other.disk == disk && !other.dropped {
+			other.dropLocked()
+			repeats = true
+		}
+	}
+	if c.disk = disk; repeats && r.mirror != nil { // the replica may still be working on those requests
+		r.mirror.failLocked(errors.New("QEMU has reconnected"))
 	}
 	r.changed.Broadcast()
 }
@@ -141,10 +184,11 @@ func (r *Relay) Serve(conn net.Conn) {
 // serve returns nil if the client has disconnected in order.
 func (r *Relay) serve(c *client) error {
 	in := bufio.NewReaderSize(c.conn, 64<<10)
-	size, err := c.greet(in)
+	disk, size, err := c.greet(in)
 	if err != nil {
 		return err
 	}
+	r.admit(c, disk)
 	message := make([]byte, requestHeader+MaxRequest)
 	for be := binary.BigEndian; ; {
 		if _, err := io.ReadFull(in, message[:requestHeader]); err != nil {
@@ -179,34 +223,37 @@ func (r *Relay) serve(c *client) error {
 	}
 }
 
-// pass forwards, holds or acknowledges a request. message is the request as it arrived.
+// pass forwards or acknowledges a request, and holds it until it can. message is the request as it arrived.
 func (r *Relay) pass(q *request, message []byte) {
+	c := q.client
+	q.covers = c.written.Load()
+	// The source of a migration flushes again when it exits, and no mirror comes for that.
+	needless := q.command == cmdFlush && q.covers == c.flushed.Load()
 	r.mu.Lock()
-	for r.mirror != nil && r.mirror.links[q.client.disk].copying(q) {
-		r.changed.Wait()
-	}
-	if m := r.mirror; m != nil {
-		if l := m.links[q.client.disk]; l != nil {
+	for !c.dropped {
+		switch m := r.mirror; {
+		case m == nil && (r.released || needless):
+			r.mu.Unlock()
+			q.acknowledge()
+			return
+		case m == nil || m.links[c.disk].copying(q):
+			r.changed.Wait()
+		case m.links[c.disk] == nil:
+			m.failLocked(fmt.Errorf("disk %s has no replica", c.disk))
+		default:
+			l := m.links[c.disk]
 			l.window.touch(q)
 			cookie := l.addLocked(q)
 			r.mu.Unlock()
 			l.send(cookie, message, nil)
 			return
 		}
-		m.failLocked(fmt.Errorf("disk %s has no replica", q.client.disk))
-	}
-	released := r.released
-	if !released {
-		r.held = append(r.held, q)
 	}
 	r.mu.Unlock()
-	if released {
-		q.acknowledge()
-	}
 }
 
-// greet is the relay's side of the handshake. It returns the size of the disk.
-func (c *client) greet(in io.Reader) (size int64, err error) {
+// greet is the relay's side of the handshake. It returns the disk and its size.
+func (c *client) greet(in io.Reader) (disk string, size int64, err error) {
 	const (
 		infoExport, infoBlockSize uint16 = 0, 3
 		flushAndZeroes, fastZero  uint16 = 1<<0 | 1<<2 | 1<<6, 1 << 11
@@ -225,13 +272,13 @@ func (c *client) greet(in io.Reader) (size int64, err error) {
 		if fast {
 			abilities |= fastZero
 		}
-		disk, digits, _ := strings.Cut(name, "/")
+		var digits string
+		disk, digits, _ = strings.Cut(name, "/")
 		if size, _ = strconv.ParseInt(digits, 10, 64); size <= 0 {
 			return nil, false
 		}
-		c.disk = disk
 		return encode(reply(repInfo, infoExport, size, abilities),
 			reply(repInfo, infoBlockSize, uint32(sector), uint32(4096), uint32(MaxRequest)), reply(repAck)), true
 	})
-	return size, err
+	return disk, size, err
 }

@@ -2,8 +2,11 @@ package nbd
 
 import (
 	"bytes"
+	"io"
+	"net"
 	"sync/atomic"
 	"testing"
+	"time"
 )
 
 // watchedDisk notes a read outside of its content.
@@ -36,7 +39,17 @@ func FuzzServers(f *testing.F) {
 			t.Error("the server read outside of the disk")
 		}
 		relay := NewRelay()
-		relay.Serve(script(stream))
+		ours, replica := net.Pipe()
+		go io.Copy(io.Discard, replica)
+		silent := relay.Forward(map[string]io.ReadWriteCloser{"a": ours}, time.Hour)
+		served := make(chan struct{})
+		go func() { relay.Serve(script(stream)); close(served) }()
+		select {
+		case <-served:
+		case <-silent.Done(): // the request was for another disk, and is held
+		}
+		silent.Close()
+		relay.Close()
 		for _, q := range relay.held {
 			if q.offset < 0 || q.offset%sector != 0 || q.length%sector != 0 {
 				t.Errorf("the relay holds %d bytes at %d", q.length, q.offset)

@@ -3,6 +3,7 @@ package block_test
 import (
 	"bytes"
 	"context"
+	"errors"
 	"fmt"
 	"io"
 	"math/rand/v2"
@@ -127,6 +128,51 @@ func TestAWriteWaitsForItsReleaseAfterTheReplicaHasFailed(t *testing.T) {
 	if nodes := testutil.Value(p.Nodes(ctx))(t); len(nodes) != 2 {
 		t.Errorf("QEMU still has the nodes %v", nodes)
 	}
+}
+
+func TestHeldWritesReachTheReplicaOnTheNextConnection(t *testing.T) {
+	p := startPair(t)
+	guests, data := p.guest(2), bytes.Repeat([]byte{7}, 4096)
+	ours, theirs := net.Pipe()
+	lost := p.relay.Forward(map[string]io.ReadWriteCloser{"disk": ours}, time.Minute)
+	defer lost.Close()
+	written := make(chan error, 2)
+	go func() { written <- guests[0].Write(data, 0) }()
+	testutil.Value(io.ReadFull(theirs, make([]byte, len(data))))(t) // it is in flight
+	theirs.Close()
+	if <-lost.Done(); !errors.Is(lost.Err(), nbd.ErrConnectionLost) {
+		t.Errorf("the mirror ended with %v", lost.Err())
+	}
+	go func() { written <- guests[1].Write(data, 4096) }()
+	testutil.Eventually(t, "the local image has the write", func() bool { return p.content("local")[4096] == 7 })
+
+	m := p.forward(time.Minute)
+	testutil.Must(t, errors.Join(<-written, <-written, m.Flush()))
+	if !bytes.HasPrefix(p.content("remote"), bytes.Repeat(data, 2)) {
+		t.Error("the replica lacks an acknowledged write")
+	}
+}
+
+func TestAFlushIsHeldOnlyIfItCoversAWrite(t *testing.T) {
+	p := startPair(t)
+	guest, data := p.guest(1)[0], bytes.Repeat([]byte{7}, 4096)
+	m := p.forward(time.Minute)
+	testutil.Must(t, errors.Join(guest.Write(data, 0), guest.Flush()))
+	m.Close()
+	testutil.Must(t, guest.Flush())
+
+	m = p.forward(time.Minute)
+	testutil.Must(t, guest.Write(data, 0))
+	m.Close()
+	flushed := make(chan error, 1)
+	go func() { flushed <- guest.Flush() }()
+	select {
+	case err := <-flushed:
+		t.Fatalf("the flush ended without the replica: %v", err)
+	case <-time.After(200 * time.Millisecond):
+	}
+	p.forward(time.Minute)
+	testutil.Must(t, <-flushed)
 }
 
 func TestASilentReplicaEndsTheMirror(t *testing.T) {

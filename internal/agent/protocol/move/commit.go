@@ -103,6 +103,9 @@ func (c *committer) try(ctx context.Context, fresh store.Read) error {
 		return err
 	}
 	t, err := c.txn(live)
+	if err == nil && c.Commit != nil {
+		err = c.Commit(ctx, &t, c.id, c.conf, fresh)
+	}
 	if err != nil {
 		return err
 	}

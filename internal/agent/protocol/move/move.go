@@ -230,6 +230,8 @@ type TargetDeps struct {
 	// Ready says why this node must not let protected guests run now: no valid lease,
 	// another epoch. It is asked just before the guest changes hands and must not block. Nil is always ready.
 	Ready func(ctx context.Context, id model.VMID) error
+	// Commit may add to the transaction that gives this node a guest, whose configuration is file. May be nil.
+	Commit func(ctx context.Context, txn *store.Txn, id model.VMID, file store.KV, fresh store.Read) error
 	// Continued is told that a guest is this node's now and goes on here. May be nil.
 	Continued func(id model.VMID)
 	// Finished is told the end of each guest's arrival: owner says that the guest is now this

@@ -544,10 +544,7 @@ func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, int
 	if o.Protected.Revision != 0 {
 		txn.Then = append(txn.Then, store.Put(protected, state.MustJSON(model.Protected{Node: target})))
 	}
-	if _, err := d.Store.Txn(ctx, txn); err != nil {
-		return state.WriteError("migrate guest "+id.String(), err)
-	}
-	return nil
+	return d.Synchronous.CommitStopped(ctx, txn, id, o.Config, target)
 }
 
 // CheckRequest asks a target whether it can take a guest.

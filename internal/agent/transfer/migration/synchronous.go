@@ -31,11 +31,11 @@ func (d *Source) withoutReplicated(
 	return rest, nil
 }
 
-// RefreshImages implements move.QEMU. It comes directly before the guest takes its disks, so it also closes them if
+// RefreshImages implements move.QEMU. It comes directly before the guest takes its disks, so it also prepares them if
 // they are replicas.
 func (q moveQEMU) RefreshImages(ctx context.Context) error {
-	if err := q.synchronous.Fence(ctx, q.Spec().VMID); err != nil {
+	if err := q.VM.RefreshImages(ctx); err != nil {
 		return err
 	}
-	return q.VM.RefreshImages(ctx)
+	return q.synchronous.Arrive(ctx, q.Spec().VMID)
 }

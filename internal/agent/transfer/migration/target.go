@@ -100,6 +100,7 @@ func (a *Target) targetDeps() move.TargetDeps {
 		Start:     a.startIncoming,
 		Protect:   a.protectIncoming,
 		Ready:     a.readyFor,
+		Commit:    a.Synchronous.CommitLive,
 		Continued: a.continued,
 		Finished:  a.ended,
 	}

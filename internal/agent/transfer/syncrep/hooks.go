@@ -56,6 +56,16 @@ func (s *Service) involved(id model.VMID) bool {
 	return has || s.cached(id).Synchronous.Status != "" || s.mayRelyOnRelay(id)
 }
 
+// isUnattached reports whether a guest's process would write without a replica that counts as in sync, if it ran. An
+// agent that dies during a start leaves such a process paused, until the next one has marked the replica as stale.
+func (s *Service) isUnattached(id model.VMID) bool {
+	if s.Processes.Get(id) == nil || !replica.Current(s.cached(id), s.Node) {
+		return false
+	}
+	a, _ := s.attachment(id) // an unreadable file lists no disk
+	return len(a.Disks) == 0
+}
+
 // BeforeOperation prepares a guest of this node for an operation that has just locked it. After an error, the operation
 // must not run.
 func (s *Service) BeforeOperation(id model.VMID, what string) error {
@@ -67,6 +77,9 @@ func (s *Service) BeforeOperation(id model.VMID, what string) error {
 		}
 	}
 	does := effectOf(what, job.Target)
+	if (does == interrupts || what == "resume" || what == "monitor command") && s.isUnattached(id) {
+		does = suspends
+	}
 	if does == harmless || !s.involved(id) {
 		return nil
 	}
@@ -188,61 +201,6 @@ func (s *Service) covers(job pveconf.Replication, r replica.Record) bool {
 		!slices.ContainsFunc(volumes, func(v string) bool { return !slices.Contains(r.Volumes, v) })
 }
 
-// BeforeStart comes directly before a guest's process is created. paused says that the guest will not run by itself,
-// and resume that replication is to resume it. The caller holds the guest's lock, and calls after with the outcome.
-func (s *Service) BeforeStart(
-	ctx context.Context, id model.VMID, conf *pveconf.Guest, paused, resume bool,
-) (after func(started bool, logf guest.Logf) error, err error) {
-	after = func(bool, guest.Logf) error { return nil }
-	if err := s.refuseOthers(id, conf); err != nil {
-		return nil, err
-	}
-	old, err := s.read(ctx, id)
-	if err != nil {
-		return nil, err
-	}
-	if old.revision == 0 && !resume && !s.involved(id) {
-		return after, s.refuseReplicas(id, conf)
-	}
-	var before replica.Record
-	err = s.with(ctx, id, func(e *entry) error {
-		s.finish(e)
-		if err := s.takeOver(ctx, e); err != nil {
-			return err
-		}
-		if err := s.refuseReplicas(id, conf); err != nil {
-			return err
-		}
-		return s.markStale(ctx, id, func(old replica.Record, next *replica.Record) {
-			before, next.Synchronous.Paused = old, resume
-			next.Failures, next.Error = 0, "" // they were those of the last process
-		})
-	})
-	return func(started bool, logf guest.Logf) error {
-		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), commitTimeout)
-		defer cancel()
-		job, _ := s.job(id)
-		current := replica.Current(before, s.Node) && before.Target == job.Target
-		if !started && current && paused && conf.Kind() == model.VM { // a container's init may have run
-			return s.commit(ctx, id, job, func(replica.Record) (replica.Record, error) { return before, nil })
-		}
-		p, running := s.process(id)
-		if !started || !running {
-			return nil
-		}
-		if current && paused && before.Synchronous.Clean {
-			s.beginBitmaps(ctx, p, before.Synchronous.Copies)
-		}
-		if resume && s.mustWait(job, s.cached(id)) {
-			logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict",
-				job.Target, job.ID)
-		} else if resume {
-			return s.unpause(ctx, p)
-		}
-		return nil
-	}, err
-}
-
 // Snapshot gives the replica a snapshot that the guest is getting, if it is in sync. The guest is stopped or paused.
 func (s *Service) Snapshot(ctx context.Context, id model.VMID, name string, logf func(string, ...any)) {
 	job, exists := s.job(id)
@@ -278,6 +236,9 @@ func (s *Service) Remove(ctx context.Context, id model.VMID) error {
 	return s.with(ctx, id, func(e *entry) error {
 		if s.cached(id).Target == s.Node {
 			return model.Errorf(model.ErrBusy, "the replica of guest %s has not been promoted yet", id)
+		}
+		if err := s.takeOverIfDue(ctx, e); err != nil {
+			return err
 		}
 		if p, running := s.process(id); running {
 			if err := s.retire(ctx, e, p); !errors.Is(err, errLocked) { // Run detaches the disks later

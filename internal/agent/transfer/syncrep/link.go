@@ -18,7 +18,6 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/storage/nbd"
-	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // qemuTimeout bounds a command. After a restart of the agent, QEMU may wait 16 s before it reconnects to the relay.
@@ -34,8 +33,10 @@ type link struct {
 	// session is nil while none runs. alone is set if the record is stale then, and the relay is released.
 	session *session
 	alone   bool
-	// attached are the disks that this agent has attached. A running session owns it.
-	attached []disk
+	// attached are the disks that are known to write to the relay. unwritten says that it has acknowledged none of the
+	// process's writes. A running session owns both.
+	attached  []disk
+	unwritten bool
 
 	// diverged is set when a write has failed locally, which the replica may have. The base bitmaps mark its blocks.
 	diverged atomic.Bool
@@ -55,7 +56,7 @@ func (s *Service) listen(ctx context.Context, e *entry, p process) error {
 	s.finish(e)
 	// The socket is replaced in one step, because its existence tells the next agent that QEMU may be waiting.
 	path, user := s.socket(e.id), p.user()
-	if err := errors.Join(os.MkdirAll(s.Paths.SyncRun(), 0o700), os.Chmod(s.Paths.SyncRun(), 0o711)); err != nil {
+	if err := s.createRunDir(); err != nil {
 		return err
 	}
 	socket, _, err := nbd.Listen(ctx, path, 0)
@@ -66,7 +67,7 @@ func (s *Service) listen(ctx context.Context, e *entry, p process) error {
 	if err := os.Chown(path, user, -1); err != nil {
 		return err
 	}
-	l := &link{guest: p, relay: nbd.NewRelay()}
+	l := &link{guest: p, relay: nbd.NewRelay(), attached: s.stillAttached(p)}
 	if l.listener, err = net.FileListener(socket); err != nil {
 		return err
 	}
@@ -136,6 +137,7 @@ func (s *Service) finish(e *entry) {
 	l.close()
 	if e.link = nil; exited {
 		_ = os.Remove(s.socket(e.id)) // a leftover only costs the next process a commit
+		_ = s.forgetAttachment(e.id)  // the next process removes it too
 	}
 }
 
@@ -146,6 +148,9 @@ func (s *Service) release(ctx context.Context, e *entry, p process) error {
 	}
 	if !s.Quorate() { // a session that works is better than writes that wait
 		return state.WriteError("suspend the replication of guest "+e.id.String(), store.ErrNoQuorum)
+	}
+	if err := s.takeOverIfDue(ctx, e); err != nil {
+		return err
 	}
 	e.link.stopSession()
 	if err := s.markStale(ctx, e.id, nil); err != nil {
@@ -159,27 +164,11 @@ func (s *Service) release(ctx context.Context, e *entry, p process) error {
 // detach follows release. It gives the guest its plain disks again, and closes the link. The caller holds the guest's
 // lock.
 func (s *Service) detach(ctx context.Context, e *entry) error {
-	if err := e.link.detachAll(ctx); err != nil {
+	if err := s.detachAll(ctx, e.link); err != nil {
 		return fmt.Errorf("suspend the replication of guest %s: %w", e.id, err)
 	}
 	s.finish(e)
 	return os.Remove(s.socket(e.id))
-}
-
-func (l *link) detachAll(ctx context.Context) error {
-	ctx, l.attached = qmp.WithCommandTimeout(ctx, qemuTimeout), nil
-	for _, d := range l.guest.disks() {
-		if d.unsuitable != nil {
-			continue
-		}
-		if err := d.endScan(ctx); err != nil { // of an agent that exited during a resync
-			return err
-		}
-		if err := d.qemu.DetachRelay(ctx, d.Quorum); err != nil {
-			return err
-		}
-	}
-	return nil
 }
 
 // watch sets l.diverged when a request of w fails, or may have.

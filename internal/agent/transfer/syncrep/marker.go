@@ -26,6 +26,8 @@ type marker struct {
 	Volumes map[string]string `json:"volumes"`
 	// Snapshots has the time of each guest snapshot that the replicas may have, by name.
 	Snapshots map[string]int64 `json:"snapshots"`
+	// Fallback is never nil, so that copies of a marker share it like the maps.
+	Fallback *fallback `json:"fallback,omitzero"`
 }
 
 func (s *Service) markerFile(id model.VMID) string {
@@ -33,7 +35,7 @@ func (s *Service) markerFile(id model.VMID) string {
 }
 
 func (s *Service) marker(id model.VMID) (marker, error) {
-	m := marker{map[string]string{}, map[string]int64{}}
+	m := marker{map[string]string{}, map[string]int64{}, &fallback{}}
 	text, err := os.ReadFile(s.markerFile(id))
 	if errors.Is(err, os.ErrNotExist) {
 		return m, nil
@@ -41,7 +43,7 @@ func (s *Service) marker(id model.VMID) (marker, error) {
 	if err == nil {
 		err = json.Unmarshal(text, &m)
 	}
-	if err == nil && (m.Volumes == nil || m.Snapshots == nil) {
+	if err == nil && (m.Volumes == nil || m.Snapshots == nil || m.Fallback == nil) {
 		err = errors.New("it is incomplete")
 	}
 	if err != nil {

@@ -2,9 +2,13 @@ package syncrep
 
 import (
 	"context"
+	"errors"
 	"slices"
+	"time"
 
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
@@ -56,35 +60,191 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, target string) ([]s
 // they must be in sync; the source cancels the migration before they fall behind.
 func (s *Service) Admit(ctx context.Context, vm *qemuvm.VM) error {
 	id := vm.Spec().VMID
-	m, err := s.marker(id)
-	if err != nil {
+	m, err := s.listed(ctx, id)
+	if err = errors.Join(err, s.forgetAttachment(id)); err != nil {
 		return err
 	}
 	used := slices.DeleteFunc(qemuvm.DisksOf(vm.Spec()), func(d pveconf.Disk) bool { return m.Volumes[d.Volume] == "" })
 	if len(used) == 0 {
 		return nil
 	}
-	r, err := s.read(ctx, id)
-	if err != nil {
-		return err
-	}
 	f, err := s.Files.Owner(id)
 	if err != nil {
 		return err
 	}
-	uncovered := func(d pveconf.Disk) bool { return !slices.Contains(r.Volumes, d.Volume) }
-	if !replica.Current(r.Record, f.Node) || r.Target != s.Node || slices.ContainsFunc(used, uncovered) {
-		return model.Errorf(model.ErrBusy, "the replica of guest %s on node %s is no longer in sync; retry", id, s.Node)
+	var volumes []string
+	for _, d := range used {
+		volumes = append(volumes, d.Volume)
 	}
-	s.beginBitmaps(ctx, process{Process: vm.Entry, id: id, vm: vm}, r.Synchronous.Copies)
-	return nil
+	return s.with(ctx, id, func(e *entry) error {
+		s.finish(e) // of the process that the guest had here before
+		r, err := s.prepareArrival(ctx, e, f.Node, volumes)
+		if err != nil {
+			return err
+		}
+		s.beginBitmaps(ctx, process{life: vm.Entry, id: id, vm: vm}, r.Synchronous.Copies)
+		return s.saveAttachment(id, attachment{Arriving: true})
+	})
 }
 
-// Fence closes the replicas of a guest that has become this node's, before its process takes them over.
-func (s *Service) Fence(ctx context.Context, id model.VMID) error {
-	if m, err := s.marker(id); err != nil || len(m.Volumes) == 0 {
+// listed returns a guest's marker. That includes the disks which it has just left here, and which are replicas already.
+func (s *Service) listed(ctx context.Context, id model.VMID) (m marker, err error) {
+	r, err := s.read(ctx, id)
+	if err != nil {
+		return m, err
+	} else if !r.Synchronous.Former {
+		return s.marker(id)
+	}
+	err = s.with(ctx, id, func(*entry) (err error) {
+		m, err = s.claimFormer(id, r)
+		return err
+	})
+	return m, err
+}
+
+// prepareArrival checks that this node's replicas of some volumes are in sync, and deletes their fallback.
+func (s *Service) prepareArrival(ctx context.Context, e *entry, owner string, volumes []string) (record, error) {
+	r, _, m, err := s.replicaOf(ctx, e.id, owner)
+	uncovered := func(volume string) bool { return !slices.Contains(r.Volumes, volume) }
+	if errors.Is(err, model.ErrConflict) ||
+		err == nil && (!replica.Current(r.Record, owner) || slices.ContainsFunc(volumes, uncovered)) {
+		err = model.Errorf(model.ErrBusy, "the replica of guest %s on node %s is no longer in sync; retry", e.id, s.Node)
+	}
+	if err != nil {
+		return r, err
+	}
+	return r, s.dropFallback(ctx, e, m)
+}
+
+// expect answers [Service.CommitStopped].
+func (s *Service) expect(ctx context.Context, peer string, id model.VMID) (struct{}, error) {
+	return struct{}{}, s.with(ctx, id, func(e *entry) error {
+		r, err := s.prepareArrival(ctx, e, peer, nil)
+		if err != nil {
+			return err
+		}
+		return s.CheckReplicas(ctx, r.Volumes)
+	})
+}
+
+// CommitLive adds the swap of the roles to the transaction with which this node takes a guest in a live migration, if
+// the guest's process has replicas as its disks. file is the guest's configuration.
+func (s *Service) CommitLive(
+	ctx context.Context, txn *store.Txn, id model.VMID, file store.KV, fresh store.Read,
+) error {
+	if a, err := s.attachment(id); err != nil || !a.Arriving {
+		return err
+	}
+	return s.swapWith(ctx, txn, id, file, s.Node, fresh)
+}
+
+// CommitStopped commits txn, which gives a stopped guest of this node to target. It swaps the roles too, if that is the
+// node of a replica that is in sync. file is the guest's configuration.
+func (s *Service) CommitStopped(ctx context.Context, txn store.Txn, id model.VMID, file store.KV, target string) error {
+	r := s.cached(id)
+	swaps := replica.Current(r, s.Node) && r.Target == target
+	if swaps {
+		_, err := call[struct{}](ctx, s, target, expectPath, id)
+		if swaps = err == nil; errors.Is(err, model.ErrUnavailable) {
+			_, err = call[string](ctx, s, target, lackingPath, id) // release 0.2.0 has only this, and swaps them itself
+		}
+		if err != nil {
+			return err
+		}
+	}
+	for try := 1; ; try++ { // any other job may change the file of the jobs meanwhile
+		whole := store.Txn{If: slices.Clone(txn.If), Then: slices.Clone(txn.Then)}
+		var err error
+		if swaps {
+			err = s.swapWith(ctx, &whole, id, file, target, store.Linearizable)
+		}
+		if err == nil {
+			_, err = s.Store.Txn(ctx, whole)
+		}
+		if !swaps || !errors.Is(err, store.ErrConflict) || try == state.EditTries {
+			return state.WriteError("migrate guest "+id.String(), err)
+		}
+	}
+}
+
+// swapWith adds [replica.Migrated] and the reversal of the job to the transaction that moves a guest to target. Without
+// them, that node swaps the roles afterwards.
+func (s *Service) swapWith(
+	ctx context.Context, txn *store.Txn, id model.VMID, file store.KV, target string, fresh store.Read,
+) error {
+	kvs, _, err := s.Store.List(ctx, recordsOf(id), fresh)
+	r := newest(synchronous(kvs))
+	if err != nil || r.Synchronous.Status != model.SyncInSync || r.Target != target {
+		return err
+	}
+	conf, err := pveconf.ParseAt(file.Key, file.Value)
+	if err != nil {
+		return err
+	}
+	next := replica.Migrated(r.Record, time.Now().Unix())
+	if next.Synchronous.Snapshots, err = snapshotTimes(conf); err != nil {
+		return err
+	}
+	txn.If = append(txn.If, store.Cond{Key: r.key, Revision: r.revision})
+	txn.Then = append(txn.Then, store.Put(r.key, state.MustJSON(next)))
+	return s.reverseJob(ctx, txn, r, fresh)
+}
+
+// Arrive comes after a live migration has made a guest this node's, and before its process runs. It closes the replicas
+// that the process takes over, and returns nil when that may write. It is idempotent.
+func (s *Service) Arrive(ctx context.Context, id model.VMID) error {
+	m, err := s.marker(id)
+	a, unread := s.attachment(id)
+	if err = errors.Join(err, unread); err != nil || len(m.Volumes) == 0 && !a.Arriving {
 		return err
 	}
 	defer s.Wake()
-	return s.with(ctx, id, func(e *entry) error { return s.fence(ctx, e) })
+	return s.with(ctx, id, func(e *entry) error {
+		p, running := s.process(id)
+		if err := s.fence(ctx, e); err != nil || !a.Arriving || !running {
+			return err
+		}
+		why := s.holdArrived(ctx, e, p)
+		if why == nil {
+			return nil
+		}
+		s.logf(id, "the replica cannot stay in sync: %v", why)
+		if err := s.takeOver(ctx, e); err != nil {
+			return err
+		}
+		if err := s.runAlone(ctx, e); err != nil {
+			return err
+		}
+		return s.forgetAttachment(id)
+	})
+}
+
+// holdArrived is holdWrites for the process of an incoming migration.
+func (s *Service) holdArrived(ctx context.Context, e *entry, p process) error {
+	conn, err := p.vm.QMP(ctx)
+	if err != nil {
+		return err
+	}
+	var migration struct {
+		Status string `json:"status"`
+	}
+	if err := conn.Execute(ctx, "query-migrate", nil, &migration); err != nil {
+		return err
+	}
+	switch r := s.cached(p.id); {
+	case e.link != nil || len(r.Volumes) == 0:
+		return errors.New("the migration was interrupted")
+	case migration.Status != "completed": // the source's process stays, so its disks cannot be served
+		return errors.New("the migration has switched to post-copy")
+	case !conn.Version().AtLeast(10, 0):
+		return errors.New("that needs QEMU 10.0 or later after a live migration")
+	default:
+		if err := conn.Execute(ctx, "blockdev-set-active", map[string]bool{"active": true}, nil); err != nil {
+			return err
+		}
+		if err := s.holdWrites(ctx, e, p, r.Volumes, r.Keys); err != nil {
+			return err
+		}
+		return s.saveAttachment(p.id, attachment{Disks: e.link.wanted()})
+	}
 }

@@ -8,7 +8,6 @@ import (
 	"sync"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/runtime/lxcct"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/core/model"
@@ -22,17 +21,31 @@ import (
 
 // process is a running guest. This file has all that differs between a VM and a container.
 type process struct {
-	*guest.Process
+	life
 	id model.VMID
-	// One of them is nil.
-	vm *qemuvm.VM
-	ct *lxcct.Container
+	// A VM has vm, and a container volumes. It also has ct, unless it is still starting.
+	vm      *qemuvm.VM
+	volumes lxc.Daemon
+	ct      *lxcct.Container
 }
+
+// life is a *guest.Process, or the start of a container.
+type life interface {
+	Running() bool
+	Done() <-chan struct{}
+}
+
+// incoming reports whether a VM waits for its memory, and has not run here.
+func (p process) incoming() bool { return p.vm != nil && p.vm.Entry.Incoming.Load() }
 
 // process returns false if the guest does not run.
 func (s *Service) process(id model.VMID) (process, bool) {
-	p := s.Processes.Get(id)
-	return process{p, id, qemuvm.Of(p), lxcct.Of(p)}, p != nil
+	running := s.Processes.Get(id)
+	p := process{life: running, id: id, vm: qemuvm.Of(running), ct: lxcct.Of(running)}
+	if p.ct != nil {
+		p.volumes = p.ct
+	}
+	return p, running != nil
 }
 
 // monitored is a QEMU or a storage daemon.
@@ -76,7 +89,7 @@ var errRestart = errors.New("the guest was started without support for this; sto
 
 // disks returns them as they are now.
 func (p process) disks() (all []disk) {
-	if p.ct != nil {
+	if p.volumes != nil {
 		return p.mounts()
 	}
 	spec := p.vm.Spec()
@@ -100,13 +113,13 @@ func (p process) disks() (all []disk) {
 }
 
 func (p process) mounts() (all []disk) {
-	own := &writer{p.ct, block.Of(daemon{p.ct}), p.ct.NBDSocket(), p.ct.SocketDir()}
-	for _, m := range p.ct.Spec().Mounts {
+	own := &writer{p.volumes, block.Of(daemon{p.volumes}), p.volumes.NBDSocket(), p.volumes.SocketDir()}
+	for _, m := range p.volumes.Spec().Mounts {
 		if m.Bind() || m.ReadOnly {
 			continue
 		}
 		one := disk{qemu: own, volume: m.Volume, path: m.Image.Path, format: m.Image.Format}
-		image, err := p.ct.ImageNode(m.Key)
+		image, err := p.volumes.ImageNode(m.Key)
 		if one.Quorum = (block.Quorum{Disk: m.Key, Exported: m.Node(), Node: image}); err != nil {
 			one.unsuitable = errRestart
 		}
@@ -120,8 +133,8 @@ func (p process) attach(ctx context.Context, d *disk, socket string) (err error)
 	if d.unsuitable != nil {
 		return d.unsuitable
 	}
-	if p.ct != nil {
-		conn, err := p.ct.QMP(ctx)
+	if p.volumes != nil {
+		conn, err := p.volumes.QMP(ctx)
 		if err != nil {
 			return err
 		}
@@ -149,19 +162,16 @@ func writersOf(disks []disk) (all []*writer) {
 
 // user is who connects to the relay, besides root.
 func (p process) user() int {
-	if p.ct != nil {
+	if p.volumes != nil {
 		return 0
 	}
 	return int(p.vm.Spec().User)
 }
 
-// trackSinceStart creates a bitmap with all writes to d since the start. A VM must not have run yet. A TPM gets none,
-// because it writes at once and has little state.
+// trackSinceStart creates a bitmap with all writes to d. The guest must not have run yet. A TPM gets none, because it
+// writes at once and has little state.
 func (p process) trackSinceStart(ctx context.Context, d disk, name string) error {
-	switch {
-	case p.ct != nil:
-		return d.qemu.Transaction(ctx, d.bitmap(lxc.StartBitmap).CopyTo(name, true)...)
-	case d.Exported != "" || d.unsuitable != nil:
+	if p.vm != nil && d.Exported != "" || d.unsuitable != nil {
 		return nil
 	}
 	return d.qemu.Apply(ctx, d.bitmap(name).Add())
@@ -169,8 +179,8 @@ func (p process) trackSinceStart(ctx context.Context, d disk, name string) error
 
 // executes reports whether the guest is not paused, also if it waits for the relay.
 func (p process) executes(ctx context.Context) bool {
-	if p.ct != nil {
-		return !p.ct.Paused()
+	if p.volumes != nil {
+		return p.ct != nil && !p.ct.Paused()
 	}
 	ctx, cancel := context.WithTimeout(qmp.WithCommandTimeout(ctx, 0), time.Second)
 	defer cancel()
@@ -209,6 +219,8 @@ func (p process) pause(ctx context.Context) {
 func (p process) unpause(ctx context.Context) error {
 	if p.ct != nil {
 		return p.ct.Resume()
+	} else if p.vm == nil { // the container's start does it
+		return errLocked
 	}
 	status, err := p.vm.Status(ctx)
 	if err == nil && (status.Status == "paused" || status.Status == "prelaunch") {

@@ -21,6 +21,9 @@ const exitTimeout = 5 * time.Second
 type openRequest struct {
 	VMID  model.VMID   `json:"vmid"`
 	Disks []wantedDisk `json:"disks"`
+	// Rejoin asks for replicas that are in sync, as they are. With Unflushed, they must be intact.
+	Rejoin    bool `json:"rejoin,omitempty"`
+	Unflushed bool `json:"unflushed,omitempty"`
 }
 
 type wantedDisk struct {
@@ -57,7 +60,10 @@ func (s *Service) replicaOf(
 
 // open creates the replicas that are missing, and serves them to the guest's node.
 func (s *Service) open(ctx context.Context, peer string, q openRequest) (answer opened, err error) {
-	for end := time.Now().Add(exitTimeout); s.Processes.CheckAbsent(q.VMID) != nil; state.Sleep(ctx, poll) {
+	// The process of an incoming migration takes the images only after Arrive has closed them.
+	a, _ := s.attachment(q.VMID) // otherwise it is waited for
+	harmless := q.Rejoin && a.Arriving
+	for end := time.Now().Add(exitTimeout); !harmless && s.Processes.CheckAbsent(q.VMID) != nil; state.Sleep(ctx, poll) {
 		if time.Now().After(end) || ctx.Err() != nil {
 			return answer, model.Errorf(model.ErrBusy, "node %s still has a process of guest %s", s.Node, q.VMID)
 		}
@@ -69,10 +75,17 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (answer 
 		if err != nil {
 			return err
 		}
+		if q.Rejoin {
+			answer, err = s.reopen(ctx, e, r, m, q)
+			return err
+		}
 		if r.Synchronous.Status != model.SyncStale {
 			return model.Errorf(model.ErrConflict, "the replica of guest %s is in use", q.VMID)
 		}
 		if err := s.fence(ctx, e); err != nil {
+			return err
+		}
+		if err := s.prepareFallback(ctx, e, m, r.Record, q.Disks); err != nil {
 			return err
 		}
 		var images []qemu.Disk
@@ -96,6 +109,36 @@ func (s *Service) open(ctx context.Context, peer string, q openRequest) (answer 
 		return s.serve(ctx, e, answer.Token, q.Disks, images)
 	})
 	return answer, err
+}
+
+// reopen serves replicas that are in sync.
+func (s *Service) reopen(ctx context.Context, e *entry, r record, m marker, q openRequest) (opened, error) {
+	answer := opened{Token: rand.Text(), Copies: r.Synchronous.Copies}
+	if r.Synchronous.Status != model.SyncInSync {
+		return answer, model.Errorf(model.ErrConflict, "the replica of guest %s is no longer in sync", q.VMID)
+	}
+	if err := s.closeIntact(ctx, e); err != nil {
+		return answer, err
+	}
+	if q.Unflushed && !s.isIntact(q.VMID) {
+		return answer, model.Errorf(model.ErrConflict, "node %s may have lost writes that were not flushed yet", s.Node)
+	}
+	var images []qemu.Disk
+	for _, d := range q.Disks {
+		if id := m.Volumes[d.Volume]; id == "" || id != answer.Copies[d.Volume] {
+			return answer, model.Errorf(model.ErrConflict, "%s on node %s is not the replica that was in sync", d.Volume, s.Node)
+		}
+		drv, err := s.driver(d.Volume)
+		image := qemu.Disk{ID: d.Key, Volume: d.Volume}
+		if err == nil {
+			image.Path, image.Format, err = drv.File(ctx, d.Volume)
+		}
+		if err != nil {
+			return answer, err
+		}
+		images = append(images, image)
+	}
+	return answer, s.serve(ctx, e, answer.Token, q.Disks, images)
 }
 
 // provide returns the replica of a disk, which is at least as large.

@@ -26,6 +26,9 @@ const (
 
 // undisturbed runs f when no operation other than a backup uses the guest. It repeats f if one interrupts it.
 func (s *session) undisturbed(ctx context.Context, f func(context.Context) error) error {
+	if s.starting { // the start has the guest's lock, and waits
+		return f(ctx)
+	}
 	for ; ctx.Err() == nil; state.Sleep(ctx, poll) {
 		try, interrupt := context.WithCancelCause(ctx)
 		done, err := s.Arbiters.Of(s.id).BeginSync(interrupt)

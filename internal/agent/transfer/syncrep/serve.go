@@ -7,8 +7,6 @@ import (
 	"io"
 	"net"
 	"net/http"
-	"os"
-	"path/filepath"
 	"slices"
 	"sync"
 
@@ -28,6 +26,7 @@ const (
 	snapshotPath = "syncrep/snapshot"
 	lackingPath  = "syncrep/lacking"
 	discardPath  = "syncrep/discard"
+	expectPath   = "syncrep/expect"
 )
 
 // Register serves the requests of primaries.
@@ -38,38 +37,8 @@ func (s *Service) Register(p *peer.Client) {
 	peer.Handle(p, "peer/"+snapshotPath, s.snapshot)
 	peer.Handle(p, "peer/"+lackingPath, s.lacking)
 	peer.Handle(p, "peer/"+discardPath, s.discard)
+	peer.Handle(p, "peer/"+expectPath, s.expect)
 	p.HandleMember(streamPath, s.stream)
-}
-
-// served is the replicas of a guest while they are open.
-type served struct {
-	*qemu.ImageServer
-	token, socket string
-	disks         []wantedDisk
-}
-
-func (s *Service) serve(ctx context.Context, e *entry, token string, disks []wantedDisk, images []qemu.Disk) error {
-	socket := filepath.Join(s.Paths.Run, "replica-"+e.id.String()+".sock")
-	_ = os.Remove(socket) // of a server that was killed
-	server, err := qemu.ServeImages(ctx, images, socket)
-	if err == nil {
-		e.served = &served{server, token, socket, disks}
-	}
-	return err
-}
-
-// fence returns nil when nothing can write to a guest's replicas any more.
-func (s *Service) fence(ctx context.Context, e *entry) error {
-	if e.served == nil {
-		return nil
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.Storages.Timeout())
-	defer cancel()
-	if err := e.served.Stop(ctx); err != nil {
-		return err
-	}
-	e.served = nil
-	return nil
 }
 
 // readRequest is about the blocks of a replica at some offsets, or about the span at one.
@@ -93,6 +62,9 @@ func (s *Service) dial(ctx context.Context, q readRequest) (conn net.Conn, expor
 		}
 		export, size = qemu.Disk{ID: q.Key}.Node(), disks[i].Size
 		conn, err = new(net.Dialer).DialContext(ctx, "unix", e.served.socket)
+		if err == nil && len(q.Offsets) == 0 { // a stream
+			e.served.streams = append(e.served.streams, conn)
+		}
 		return err
 	})
 	return conn, export, size, err
@@ -166,7 +138,7 @@ func (s *Service) stream(w http.ResponseWriter, r *http.Request, _ string) {
 		if e.served == nil || e.served.token != q.Token {
 			return nil
 		}
-		return s.fence(ctx, e)
+		return s.closeIntact(ctx, e)
 	}))
 	if err != nil && !errors.Is(err, model.ErrUnavailable) {
 		s.Log.Warn("cannot close the replica", "vmid", id, "err", err)

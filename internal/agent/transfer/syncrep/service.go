@@ -1,8 +1,8 @@
 // Package syncrep replicates the local disks of guests synchronously. On the guest's node it runs the steps of
 // core/replica, whose DESIGN.md has the safety argument. On the other node it serves the replicas, and promotes them.
 //
-// It does not manage jobs; agent/transfer/replication does. Invariant: nothing writes a guest's disk without its replica unless
-// the job's record says so. Start reading with [Service.Run] and session.go.
+// It does not manage jobs; agent/transfer/replication does. Invariant: nothing writes a guest's disk without its
+// replica unless the job's record says so. Start reading with [Service.Run] and session.go.
 package syncrep
 
 import (
@@ -88,6 +88,12 @@ type entry struct {
 	link   *link   // as the primary
 	served *served // as the replica
 	pruned time.Time
+	// fallbackDue is when the replicas' fallback may be looked at again. noFallback is set while there is none.
+	fallbackDue time.Time
+	noFallback  bool
+
+	// start is set from BeforeStart until its outcome. Meanwhile, only the start changes link.
+	start atomic.Pointer[start]
 
 	// paused is the record's Paused, as last seen.
 	paused atomic.Bool
@@ -200,20 +206,28 @@ func (s *Service) entries() []*entry {
 }
 
 func (s *Service) reconcile(ctx context.Context, e *entry) error {
+	if e.start.Load() != nil {
+		return nil
+	}
 	p, running := s.process(e.id)
 	if e.link != nil && e.link.guest != p {
 		s.finish(e)
 	}
+	s.tendFallback(ctx, e)
 	f, err := s.Files.Own(e.id)
 	if err != nil {
 		return s.tendReplicas(ctx, e)
 	}
+	if running && p.incoming() && e.link == nil { // the guest's downtime must not include the promotion
+		return nil
+	}
 	if err := s.takeOverIfDue(ctx, e); err != nil {
 		return err
 	}
+	s.clearOutdatedError(ctx, e.id)
 	job, _ := s.job(e.id)
 	switch {
-	case s.Processes.Unknown(e.id) != nil || running && p.Incoming.Load():
+	case s.Processes.Unknown(e.id) != nil:
 		return nil
 	case !running:
 		e.paused.Store(false)
@@ -231,7 +245,7 @@ func (s *Service) reconcile(ctx context.Context, e *entry) error {
 		return err
 	}
 	e.link.stopSession()
-	s.startSession(ctx, e.link, job, volumes, keys, unfit)
+	s.startSession(ctx, e.link, job, volumes, keys, unfit, false)
 	return nil
 }
 
@@ -272,8 +286,8 @@ func (s *Service) locked(id model.VMID, f func() error) error {
 
 var errLocked = model.Errorf(model.ErrBusy, "another operation is using the guest")
 
-// close ends all work. A guest that the guard would freeze anyway, or whose job is strict, stays in sync, and its writes
-// wait for the next agent. Any other continues on one copy.
+// close ends all work. A guest that the guard would freeze anyway, or whose job is strict, stays in sync, and its
+// writes wait for the next agent. Any other continues on one copy.
 func (s *Service) close(ctx context.Context) {
 	s.setClosed()
 	ctx, cancel := context.WithTimeout(ctx, closeTimeout)
@@ -293,7 +307,7 @@ func (s *Service) close(ctx context.Context) {
 				}
 			}
 			s.finish(e)
-			_ = s.fence(ctx, e) // the server is killed with this process
+			_ = s.closeIntact(ctx, e) // the server is killed with this process
 		})
 	}
 	wg.Wait()

@@ -6,12 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"net/url"
 	"slices"
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -47,9 +45,13 @@ type session struct {
 	// open is the connection to the replica, or nil. done and total are the progress of a resync in bytes.
 	open        atomic.Pointer[connection]
 	done, total atomic.Int64
+	// mayRun receives nil when a guest that is starting has identical copies or a stale replica, and otherwise why not.
+	mayRun chan error
 
 	// The rest belongs to run.
-	// answer and streams are what Connect has opened, until Copy uses them.
+	// starting is set until mayRun has its value, and rejoined while the connection is that of a Rejoin.
+	starting, rejoined bool
+	// answer and streams are what Connect or Rejoin has opened, until the next step uses them.
 	answer   opened
 	streams  map[string]io.ReadWriteCloser
 	cause    error // of the last failure
@@ -66,15 +68,19 @@ type connection struct {
 	opened
 }
 
+// startSession runs a session on l. starting says that the guest has not run yet, and that its start holds its lock.
 func (s *Service) startSession(
-	ctx context.Context, l *link, job pveconf.Replication, volumes, keys []string, unfit error,
+	ctx context.Context, l *link, job pveconf.Replication, volumes, keys []string, unfit error, starting bool,
 ) {
 	ctx, cancel := context.WithCancel(qmp.WithCommandTimeout(context.WithoutCancel(ctx), qemuTimeout))
 	l.alone, l.session = false, &session{
 		Service: s, link: l, id: job.Guest, job: job, volumes: volumes, keys: keys, unfit: unfit, cancel: cancel,
 		ended: make(chan struct{}), retry: make(chan struct{}, 1), verify: make(chan verification),
+		starting: starting, mayRun: make(chan error, 1),
 	}
-	go l.session.run(ctx)
+	r := s.cached(job.Guest)
+	attached := unfit == nil && l.has(volumes) && listsExactly(r, job, volumes, keys)
+	go l.session.run(ctx, replica.First(r, s.Node, attached))
 }
 
 // serves reports whether the session, which may be nil, runs and is for these disks.
@@ -91,10 +97,16 @@ func (s *session) serves(job pveconf.Replication, volumes, keys []string) bool {
 	}
 }
 
-func (s *session) run(ctx context.Context) {
+// listsExactly reports whether a record is about a job's target, and these volumes under these keys.
+func listsExactly(r replica.Record, job pveconf.Replication, volumes, keys []string) bool {
+	return r.Target == job.Target && slices.Equal(r.Volumes, volumes) && slices.Equal(r.Keys, keys)
+}
+
+func (s *session) run(ctx context.Context, step replica.Step) {
 	defer close(s.ended)
+	defer s.letRun(errors.New("the guest has stopped, or belongs to another node"))
 	defer s.disconnect()
-	for step := replica.MarkStale; step != replica.End; {
+	for step != replica.End {
 		result, err := replica.Done, s.do(ctx, step)
 		switch {
 		case errors.Is(err, errDeposed):
@@ -104,15 +116,39 @@ func (s *session) run(ctx context.Context) {
 		case ctx.Err() != nil:
 			return
 		case err != nil:
-			if result = replica.Failed; step == replica.MarkStale {
-				s.Log.Debug("cannot record that the replica is stale", "vmid", s.id, "err", err)
-				state.Sleep(ctx, firstRetry)
-			} else {
-				s.cause, s.failures = err, s.failures+1
-			}
+			result = s.fail(ctx, step, err)
+		}
+		if step == replica.MarkStale || step == replica.MarkInSync && result == replica.Done {
+			s.letRun(err)
 		}
 		step = replica.Next(step, result)
 	}
+}
+
+func (s *session) letRun(err error) {
+	if s.starting {
+		s.starting = false
+		s.mayRun <- err
+	}
+}
+
+// fail notes why a step has failed. A rejoin that fails is no failure of the job; if the reason lasts, Connect finds
+// it.
+func (s *session) fail(ctx context.Context, step replica.Step, err error) replica.Result {
+	switch {
+	case step == replica.MarkStale:
+		s.Log.Debug("cannot record that the replica is stale", "vmid", s.id, "err", err)
+		state.Sleep(ctx, firstRetry)
+	case step == replica.Rejoin && errors.Is(err, errChanged): // as on the source of a migration
+	case step == replica.Rejoin || errors.Is(err, errSlowRecheck):
+		s.logf(s.id, "the replica cannot stay in sync: %v", err)
+	default:
+		s.cause, s.failures = err, s.failures+1
+	}
+	if errors.Is(err, nbd.ErrConnectionLost) {
+		return replica.Disconnected
+	}
+	return replica.Failed
 }
 
 // exit says how the guest has exited.
@@ -141,12 +177,12 @@ func (s *session) do(ctx context.Context, step replica.Step) error {
 	if step == replica.MarkClean {
 		return s.advance(context.WithoutCancel(ctx), model.SyncInSync, replica.Clean)
 	}
-	if step == replica.MarkStale {
+	if step == replica.MarkStale || step == replica.Rejoin {
 		s.disconnect()
 	}
-	if step == replica.Copy {
+	if step == replica.Copy || step == replica.Recheck {
 		s.open.Store(&connection{s.link.relay.Forward(s.streams, s.Timeout), s.answer})
-		s.streams = nil
+		s.streams, s.link.unwritten, s.rejoined = nil, false, step == replica.Recheck
 	}
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
@@ -174,8 +210,13 @@ func (s *session) step(ctx context.Context, step replica.Step, c *connection) er
 	case replica.MarkStale:
 		return s.fallBehind(ctx)
 	case replica.Release:
+		s.link.unwritten = false
 		s.link.relay.Release()
 		return nil
+	case replica.Rejoin:
+		return s.rejoin(ctx)
+	case replica.Recheck:
+		return s.recheck(ctx, c)
 	case replica.Connect:
 		return s.connect(ctx)
 	case replica.MarkSyncing:
@@ -227,8 +268,14 @@ func (s *session) fallBehind(ctx context.Context) error {
 }
 
 func (s *session) caughtUp(ctx context.Context) error {
-	took := time.Since(s.began)
-	err := s.advance(ctx, model.SyncSyncing, func(r replica.Record) replica.Record {
+	if err := s.saveAttachment(s.id, attachment{Disks: s.link.wanted()}); err != nil {
+		return err
+	}
+	took, from := time.Since(s.began), model.SyncSyncing
+	if s.rejoined {
+		from = model.SyncInSync
+	}
+	err := s.advance(ctx, from, func(r replica.Record) replica.Record {
 		r.Bytes, r.Seconds = s.sent, took.Seconds()
 		return replica.InSync(r, s.volumes, s.keys, time.Now().Unix())
 	})
@@ -262,109 +309,4 @@ func (s *session) watch(ctx context.Context, c *connection) error {
 		case <-tick.C:
 		}
 	}
-}
-
-// awaitRetry waits after a failure. It ends early when the target comes back online.
-func (s *session) awaitRetry(ctx context.Context) {
-	if s.failures == 0 {
-		return
-	}
-	offline := !s.Online(s.job.Target)
-	for end := time.Now().Add(min(firstRetry<<min(s.failures-1, 10), lastRetry)); time.Now().Before(end); {
-		_ = s.resume(ctx, s.link.guest) // strict mode may have been turned off
-		select {
-		case <-ctx.Done():
-			return
-		case <-s.retry:
-			return
-		case <-time.After(firstRetry):
-		}
-		if offline && s.Online(s.job.Target) {
-			return
-		}
-	}
-}
-
-func (s *session) connect(ctx context.Context) (err error) {
-	s.awaitRetry(ctx)
-	_ = s.resume(ctx, s.link.guest) // it is retried
-	if s.unfit != nil {
-		return s.unfit
-	}
-	for err := s.attach(ctx); err != nil; err = s.attach(ctx) {
-		if state.Sleep(ctx, poll); !errors.Is(err, errLocked) || ctx.Err() != nil {
-			return err
-		}
-	}
-	s.began, s.sent = time.Now(), 0
-	request := openRequest{VMID: s.id}
-	for _, d := range s.link.attached {
-		request.Disks = append(request.Disks, wantedDisk{Key: d.Disk, Volume: d.volume, Format: d.format, Size: d.size})
-	}
-	if s.answer, err = call[opened](ctx, s.Service, s.job.Target, openPath, request); err != nil {
-		return err
-	}
-	ctx, cancel := context.WithTimeout(ctx, s.Timeout)
-	defer cancel()
-	s.streams = map[string]io.ReadWriteCloser{}
-	for _, d := range s.link.attached {
-		query := url.Values{"vmid": {s.id.String()}, "token": {s.answer.Token}, "disk": {d.Disk}}
-		stream, err := peer.Upgrade(ctx, s.Peers, s.job.Target, streamPath, query)
-		if err != nil {
-			return err
-		}
-		s.streams[d.Disk] = stream
-	}
-	return nil
-}
-
-// attach makes the replicated disks write to the relay, and no others.
-func (s *session) attach(ctx context.Context) error {
-	l := s.link
-	if slices.EqualFunc(l.attached, s.volumes, func(d disk, volume string) bool { return d.volume == volume }) {
-		return nil
-	}
-	return s.locked(s.id, func() error {
-		if err := l.detachAll(ctx); err != nil {
-			return err
-		}
-		has := l.guest.disks()
-		var all []disk
-		for i, key := range s.keys {
-			at := slices.IndexFunc(has, func(d disk) bool { return d.Disk == key && d.volume == s.volumes[i] })
-			if at < 0 {
-				return fmt.Errorf("the running guest does not have %s; stop and start it", key)
-			}
-			d := has[at]
-			if err := l.guest.attach(ctx, &d, s.socket(s.id)); err != nil {
-				return fmt.Errorf("cannot replicate %s: %w", key, err)
-			}
-			if all = append(all, d); d.dropsDiscards {
-				s.logf(s.id, "NOTE: only `sauh vm agent %s trim` frees space on %s while it is replicated", s.id, key)
-			}
-		}
-		l.attached = all
-		return nil
-	})
-}
-
-// call makes a request that may take as long as the target's storage does. It ends when that node goes offline.
-func call[T any](ctx context.Context, s *Service, node, path string, request any) (answer T, err error) {
-	offline := model.Errorf(model.ErrUnavailable, "node %s is offline", node)
-	if !s.Online(node) {
-		return answer, offline
-	}
-	ctx, cancel := context.WithCancelCause(ctx)
-	defer cancel(nil)
-	go func() {
-		for state.Sleep(ctx, interval); ctx.Err() == nil; state.Sleep(ctx, interval) {
-			if !s.Online(node) {
-				cancel(offline)
-			}
-		}
-	}()
-	if answer, err = peer.Call[T](ctx, s.Peers, node, path, request); err != nil {
-		err = cmp.Or(context.Cause(ctx), err)
-	}
-	return answer, err
 }

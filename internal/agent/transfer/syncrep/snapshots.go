@@ -106,6 +106,9 @@ func (s *Service) snapshot(ctx context.Context, peer string, q snapshotRequest) 
 		if err != nil || !known || !replica.Current(r.Record, peer) {
 			return errors.Join(err, model.Errorf(model.ErrConflict, "it is not in sync"))
 		}
+		if err := s.dropFallback(ctx, e, m); err != nil {
+			return err
+		}
 		// The primary resumes the guest when it stops waiting. Until this has succeeded in time, the snapshot is obsolete.
 		m.Snapshots[q.Name] = 0
 		err = s.save(q.VMID, m)

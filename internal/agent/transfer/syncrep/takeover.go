@@ -2,6 +2,7 @@ package syncrep
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"maps"
 	"slices"
@@ -35,16 +36,27 @@ func (s *Service) Promote(ctx context.Context, id model.VMID) error {
 
 // takeOverIfDue is takeOver unless the store cache shows no reason for it.
 func (s *Service) takeOverIfDue(ctx context.Context, e *entry) error {
-	if s.cached(e.id).Target != s.Node {
+	if r := s.cached(e.id); r.Target != s.Node && !s.hasMigratedHere(e.id, r) {
 		return nil
 	}
 	return s.takeOver(ctx, e)
 }
 
-// takeOver swaps the roles, if the guest has come to the node of its replica by a migration or a failover.
+// hasMigratedHere reports whether a migration has made this node the primary, which still lists its disks as replicas.
+func (s *Service) hasMigratedHere(id model.VMID, r replica.Record) bool {
+	if !replica.Current(r, s.Node) || !r.Synchronous.Former {
+		return false
+	}
+	m, _ := s.marker(id) // a start reports the error
+	differs := func(volume string) bool { return m.Volumes[volume] != r.Synchronous.Copies[volume] }
+	return len(m.Volumes) > 0 && !slices.ContainsFunc(r.Volumes, differs)
+}
+
+// takeOver promotes the replicas, if the guest has come to their node by a migration or a failover. It also swaps the
+// roles, unless the migration has.
 func (s *Service) takeOver(ctx context.Context, e *entry) error {
 	r, err := s.read(ctx, e.id)
-	if err != nil || r.Target != s.Node {
+	if err != nil || r.Target != s.Node && !s.hasMigratedHere(e.id, r.Record) {
 		return err
 	}
 	own, err := state.ReadGuestFile(ctx, s.Store, s.Node, e.id)
@@ -56,6 +68,10 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 	conf, err := pveconf.ParseAt(own.Key, own.Value)
 	if err != nil {
 		return err
+	}
+	if r.Target != s.Node {
+		s.logf(e.id, "the guest has moved to this node; its replica is on node %s now", r.Target)
+		return s.unmark(ctx, e, r, conf)
 	}
 	failover, err := mirror.Read[model.Failover](ctx, s.Store, model.FailoverKey(e.id, r.Source))
 	if err != nil {
@@ -81,7 +97,7 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 		txn.If = append(txn.If, store.Cond{Key: key, Revision: failover.Revision})
 		txn.Then = append(txn.Then, store.Put(key, state.MustJSON(failover.Value)))
 	}
-	if err := s.reverseJob(ctx, &txn, r); err != nil {
+	if err := s.reverseJob(ctx, &txn, r, store.Linearizable); err != nil {
 		return err
 	}
 	if err := s.unmark(ctx, e, r, conf); err != nil {
@@ -104,7 +120,13 @@ func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.
 	if err != nil {
 		return err
 	}
-	if s.Processes.Get(e.id) == nil { // a migration has checked both
+	if s.Processes.Get(e.id) == nil { // a migration has seen to all of this
+		if err := s.restoreFallback(ctx, e.id, m, r.Record); err != nil {
+			return err
+		}
+		if err := s.dropFallback(ctx, e, m); err != nil {
+			return err
+		}
 		used := slices.DeleteFunc(slices.Clone(r.Volumes), func(v string) bool { return !conf.Names(v) })
 		if err := s.CheckReplicas(ctx, used); err != nil {
 			return err
@@ -130,9 +152,9 @@ func (s *Service) unmark(ctx context.Context, e *entry, r record, conf *pveconf.
 }
 
 // reverseJob adds to txn that the job's target becomes the node that the guest came from.
-func (s *Service) reverseJob(ctx context.Context, txn *store.Txn, r record) error {
-	file, err := state.Read(ctx, s.Store, state.ReplicationCfgKey)
-	if err != nil {
+func (s *Service) reverseJob(ctx context.Context, txn *store.Txn, r record, fresh store.Read) error {
+	file, err := s.Store.Get(ctx, state.ReplicationCfgKey, fresh)
+	if file.Key = state.ReplicationCfgKey; err != nil && !errors.Is(err, store.ErrNotFound) {
 		return err
 	}
 	edit := state.SectionEdit{Key: file.Key, Change: func(all *pveconf.SectionFile) error {

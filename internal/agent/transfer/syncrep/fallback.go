@@ -1,0 +1,183 @@
+package syncrep
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/replica"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// maxInternalFallback is the size of the largest qcow2 image that gets a fallback. Deleting the snapshot reads and
+// writes all of the image's metadata, 160 KiB for each GiB, while the guest's writes wait; that must end well within a
+// lease.
+const maxInternalFallback = 256 * units.GiB
+
+// fallback is the snapshot that keeps the last consistent state of a guest's replicas while a resync overwrites them.
+type fallback struct {
+	// Name is random, so no snapshot of the guest has it. It is "" if there is no fallback.
+	Name    string   `json:"name"`
+	Volumes []string `json:"volumes"`
+	// Complete says that each of the volumes has the snapshot.
+	Complete bool `json:"complete"`
+}
+
+// IsZero omits it from the marker.
+func (f *fallback) IsZero() bool { return f.Name == "" }
+
+// HasFallback reports whether a failover to this node in the middle of a resync would return the guest's replicas to
+// the state in which they were last in sync. Otherwise they mix old and new blocks.
+func (s *Service) HasFallback(id model.VMID) bool {
+	m, err := s.marker(id)
+	return err == nil && m.Fallback.Complete
+}
+
+// prepareFallback comes before a resync. The replicas are closed.
+func (s *Service) prepareFallback(ctx context.Context, e *entry, m marker, r replica.Record, disks []wantedDisk) error {
+	if r.Synchronous.Partial && m.Fallback.Complete && replica.NeedsFallback(r, s.Node) {
+		return nil
+	}
+	if err := s.dropFallback(ctx, e, m); err != nil || !replica.Consistent(r) {
+		return err
+	}
+	if err := s.takeFallback(ctx, e, m, r, disks); err != nil {
+		s.Log.Warn("the replica is resynced without a consistent copy to fall back to", "vmid", e.id, "err", err)
+		return s.dropFallback(ctx, e, m)
+	}
+	return nil
+}
+
+func (s *Service) takeFallback(ctx context.Context, e *entry, m marker, r replica.Record, disks []wantedDisk) error {
+	f := fallback{Name: "resync_" + strings.ToLower(rand.Text()[:12])}
+	for _, d := range disks {
+		if !slices.Contains(r.Volumes, d.Volume) { // a failover goes without a disk that was added since
+			continue
+		}
+		if id := m.Volumes[d.Volume]; id == "" || id != r.Synchronous.Copies[d.Volume] {
+			return fmt.Errorf("the replica of %s has been deleted", d.Volume)
+		}
+		snaps, err := s.snapshotter(d.Volume)
+		if err != nil {
+			return err
+		}
+		if by, err := snaps.SnapshotMaker(ctx, d.Volume); err != nil {
+			return err
+		} else if by == storage.ByQEMU && d.Size > maxInternalFallback {
+			return fmt.Errorf("%s is a qcow2 image of more than %s", d.Volume, units.FormatBytes(maxInternalFallback))
+		}
+		f.Volumes = append(f.Volumes, d.Volume)
+	}
+	*m.Fallback, e.noFallback = f, false
+	err := s.save(e.id, m)
+	for _, volume := range f.Volumes {
+		if err == nil {
+			err = s.changeSnapshot(ctx, e, volume, f.Name, true)
+			storage.Advanced(ctx)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	m.Fallback.Complete = true
+	return s.save(e.id, m)
+}
+
+// dropFallback deletes the fallback, if there is one. It may be repeated.
+func (s *Service) dropFallback(ctx context.Context, e *entry, m marker) error {
+	f := m.Fallback
+	if f.Name == "" {
+		return nil
+	}
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	defer cancel()
+	interrupted := !f.Complete
+	f.Complete = false
+	if err := s.save(e.id, m); err != nil {
+		return err
+	}
+	for _, volume := range f.Volumes {
+		if m.Volumes[volume] == "" { // it was deleted with its snapshots
+			continue
+		}
+		err := s.changeSnapshot(ctx, e, volume, f.Name, false)
+		if err == nil && interrupted && e.served == nil {
+			s.freeLeakedClusters(ctx, volume)
+		}
+		if err != nil && !errors.Is(err, storage.ErrNotFound) {
+			return fmt.Errorf("delete snapshot %s of %s: %w", f.Name, volume, err)
+		}
+		storage.Advanced(ctx)
+	}
+	*f = fallback{}
+	return s.save(e.id, m)
+}
+
+// freeLeakedClusters repairs the reference counts that an interrupted snapshot operation leaves in a qcow2 image.
+func (s *Service) freeLeakedClusters(ctx context.Context, volume string) {
+	drv, err := s.driver(volume)
+	if err != nil {
+		return
+	}
+	path, format, err := drv.File(ctx, volume)
+	if err == nil && format == storage.QCOW2 {
+		err = storage.QemuImg(ctx, io.Discard, "check", "-q", "-f", "qcow2", "-r", "leaks", path)
+	}
+	if err != nil {
+		s.Log.Warn("cannot free the space of an incomplete snapshot", "volume", volume, "err", err)
+	}
+}
+
+// restoreFallback returns closed replicas that mix old and new blocks to their fallback, if they have one. It may be
+// repeated until that is dropped.
+func (s *Service) restoreFallback(ctx context.Context, id model.VMID, m marker, r replica.Record) error {
+	f := m.Fallback
+	if !f.Complete || !r.Synchronous.Partial || !replica.NeedsFallback(r, s.Node) {
+		return nil
+	}
+	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
+	defer cancel()
+	for _, volume := range f.Volumes {
+		if m.Volumes[volume] == "" {
+			continue
+		}
+		snaps, err := s.snapshotter(volume)
+		if err == nil {
+			err = snaps.Rollback(ctx, volume, f.Name)
+		}
+		if err != nil {
+			return fmt.Errorf("return %s to its state before the interrupted resync: %w", volume, err)
+		}
+		storage.Advanced(ctx)
+	}
+	s.logf(id, "the interrupted resync is undone; the disks are as they were at %s UTC",
+		time.Unix(r.Synchronous.Since, 0).UTC().Format(time.DateTime))
+	return nil
+}
+
+// tendFallback deletes a fallback that the record no longer needs.
+func (s *Service) tendFallback(ctx context.Context, e *entry) {
+	if e.noFallback || time.Now().Before(e.fallbackDue) || replica.NeedsFallback(s.cached(e.id), s.Node) {
+		return
+	}
+	m, err := s.marker(e.id)
+	if err == nil && m.Fallback.Name != "" {
+		var r record
+		if r, err = s.read(ctx, e.id); err == nil && replica.NeedsFallback(r.Record, s.Node) {
+			return
+		} else if err == nil {
+			err = s.dropFallback(ctx, e, m)
+		}
+	}
+	if e.noFallback = err == nil; err != nil && ctx.Err() == nil {
+		e.fallbackDue = time.Now().Add(tendInterval)
+		s.Log.Warn("cannot delete the snapshot that a resync has left; will retry", "vmid", e.id, "err", err)
+	}
+}

@@ -1,0 +1,185 @@
+package syncrep
+
+import (
+	"context"
+	"errors"
+	"fmt"
+
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
+	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// start is the start of a guest that has or had a synchronous job.
+type start struct {
+	job    pveconf.Replication
+	before replica.Record
+	// rejoins says that the record was left in sync, so the process must not write before prepareProcess has succeeded.
+	rejoins, prepared bool
+	// tracks says that the copies are identical, and that the process waits for its bitmaps.
+	tracks bool
+	done   chan struct{}
+}
+
+// Running implements life.
+func (st *start) Running() bool {
+	select {
+	case <-st.done:
+		return false
+	default:
+		return true
+	}
+}
+
+// Done implements life.
+func (st *start) Done() <-chan struct{} { return st.done }
+
+// BeforeStart comes directly before a guest's process is created. paused says that the guest will not run by itself,
+// and resume that replication is to resume it. The caller holds the guest's lock, and calls after with the outcome.
+func (s *Service) BeforeStart(
+	ctx context.Context, id model.VMID, conf *pveconf.Guest, paused, resume bool,
+) (after func(started bool, logf guest.Logf) error, err error) {
+	if err := errors.Join(s.refuseOthers(id, conf), s.forgetAttachment(id)); err != nil {
+		return nil, err
+	}
+	old, err := s.read(ctx, id)
+	if err != nil {
+		return nil, err
+	}
+	if old.revision == 0 && !resume && !s.involved(id) {
+		return func(bool, guest.Logf) error { return nil }, s.refuseReplicas(id, conf)
+	}
+	st := &start{done: make(chan struct{})}
+	err = s.with(ctx, id, func(e *entry) error {
+		s.finish(e)
+		if err := s.takeOver(ctx, e); err != nil {
+			return err
+		}
+		if err := s.refuseReplicas(id, conf); err != nil {
+			return err
+		}
+		if err := s.recordStart(ctx, id, st, paused, resume); err != nil {
+			return err
+		}
+		e.start.Store(st)
+		return nil
+	})
+	return func(started bool, logf guest.Logf) error {
+		defer s.Wake()
+		defer s.entry(id).start.Store(nil)
+		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), qemuTimeout)
+		defer cancel()
+		p, running := s.process(id)
+		if started && running {
+			defer close(st.done)
+			return s.afterStart(ctx, st, p, resume, logf)
+		}
+		if close(st.done); !started && paused && conf.Kind() == model.VM && replica.Current(st.before, s.Node) {
+			// It has not run, unlike a container's init.
+			return s.commit(ctx, id, st.job, func(replica.Record) (replica.Record, error) { return st.before, nil })
+		}
+		return nil
+	}, err
+}
+
+// recordStart commits that the copies may come to differ, or that the replica is stale if the process cannot rejoin it.
+func (s *Service) recordStart(ctx context.Context, id model.VMID, st *start, paused, resume bool) error {
+	st.job, _ = s.job(id)
+	var volumes, keys []string
+	able := paused && s.runs(st.job)
+	if able {
+		var unfit error
+		volumes, keys, unfit = s.Volumes(st.job)
+		able = unfit == nil
+	}
+	return s.markStale(ctx, id, func(old replica.Record, next *replica.Record) {
+		st.before, st.rejoins = old, able && replica.Current(old, s.Node) && listsExactly(old, st.job, volumes, keys)
+		st.tracks = paused && replica.Current(old, s.Node) && old.Target == st.job.Target && old.Synchronous.Clean
+		if st.rejoins {
+			*next = replica.Started(old)
+		}
+		next.Synchronous.Paused = resume
+		next.Failures, next.Error = 0, "" // they were those of the last process
+	})
+}
+
+// BeforeMount attaches the volumes of a container that is starting.
+func (s *Service) BeforeMount(ctx context.Context, d lxc.Daemon) error {
+	id := d.Spec().VMID
+	s.mu.Lock()
+	e := s.guests[id]
+	s.mu.Unlock()
+	if e == nil {
+		return nil
+	}
+	if st := e.start.Load(); st != nil {
+		return s.prepareProcess(ctx, st, process{life: st, id: id, volumes: d})
+	}
+	return nil
+}
+
+// prepareProcess returns nil when a new process may write: its disks are attached, or the replica is marked as stale.
+func (s *Service) prepareProcess(ctx context.Context, st *start, p process) error {
+	ctx, r := qmp.WithCommandTimeout(ctx, qemuTimeout), st.before
+	if st.tracks && p.ct == nil {
+		s.beginBitmaps(ctx, p, r.Synchronous.Copies)
+	}
+	if st.prepared = !st.rejoins; st.prepared {
+		return nil
+	}
+	err := s.with(ctx, p.id, func(e *entry) error {
+		var why error
+		switch {
+		case p.ct != nil:
+			why = errors.New("the container has mounted its volumes already")
+		case p.incoming():
+			why = errors.New("the VM resumes from saved memory")
+		default:
+			why = s.holdWrites(ctx, e, p, r.Volumes, r.Keys)
+		}
+		if why != nil {
+			s.logf(p.id, "the replica cannot stay in sync: %v", why)
+			return s.runAlone(ctx, e)
+		}
+		s.startSession(ctx, e.link, st.job, r.Volumes, r.Keys, nil, true)
+		return <-e.link.session.mayRun // each step until then has a timeout
+	})
+	st.prepared = err == nil
+	return err
+}
+
+// runAlone lets a process that has not run yet write without its replica.
+func (s *Service) runAlone(ctx context.Context, e *entry) error {
+	if e.link != nil { // some disks may be attached
+		return s.release(ctx, e, e.link.guest)
+	}
+	return s.markStale(ctx, e.id, nil)
+}
+
+func (s *Service) afterStart(ctx context.Context, st *start, p process, resume bool, logf guest.Logf) error {
+	if st.prepared { // the container that was starting has a process now, whose session rejoins the replica
+		if err := s.with(ctx, p.id, func(e *entry) error {
+			if e.link == nil {
+				return nil
+			}
+			return s.listen(ctx, e, p)
+		}); err != nil {
+			logf("WARN: %v", err) // Run repeats it
+		}
+	} else if err := s.prepareProcess(ctx, st, p); err != nil {
+		if running := s.Processes.Get(p.id); running != nil {
+			err = errors.Join(err, running.Kill(context.WithoutCancel(ctx)))
+		}
+		return fmt.Errorf("the guest was stopped, because its replica would have missed writes unnoticed: %w", err)
+	}
+	if r := s.cached(p.id); resume && s.mustWait(st.job, r) && !replica.Current(r, s.Node) {
+		logf("NOTE: the guest stays paused until its replica on node %s is in sync, because job %s is strict",
+			st.job.Target, st.job.ID)
+	} else if resume {
+		return s.unpause(ctx, p)
+	}
+	return nil
+}

@@ -1,0 +1,42 @@
+package lxc
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// Daemon is the storage daemon of a container that runs or is starting. [Process] describes the methods.
+type Daemon interface {
+	Spec() Spec
+	QMP(ctx context.Context) (*qmp.Conn, error)
+	NBDSocket() string
+	SocketDir() string
+	ImageNode(key string) (string, error)
+}
+
+type beforeMountKey struct{}
+
+// WithBeforeMount returns a context with which [Start] calls f when the daemon has opened the volumes, and nothing has
+// written to them yet. An error of f ends the start. The Daemon is usable until the container exits.
+func WithBeforeMount(ctx context.Context, f func(context.Context, Daemon) error) context.Context {
+	return context.WithValue(ctx, beforeMountKey{}, f)
+}
+
+func (l *launch) beforeMount(ctx context.Context) error {
+	if f, ok := ctx.Value(beforeMountKey{}).(func(context.Context, Daemon) error); ok {
+		return f(ctx, &startingDaemon{l.Spec, l.conn})
+	}
+	return nil
+}
+
+type startingDaemon struct {
+	spec Spec
+	conn *qmp.Conn
+}
+
+func (d *startingDaemon) Spec() Spec                             { return d.spec }
+func (d *startingDaemon) QMP(context.Context) (*qmp.Conn, error) { return d.conn, d.conn.Err() }
+func (d *startingDaemon) NBDSocket() string                      { return d.spec.nbdSocket() }
+func (d *startingDaemon) SocketDir() string                      { return d.spec.path(socketDir) }
+func (d *startingDaemon) ImageNode(key string) (string, error)   { return nodeName(imageID(key)), nil }

@@ -1,0 +1,217 @@
+//go:build room
+
+package labtest
+
+import (
+	"fmt"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/lab/integrity"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+// neverStale runs an action during which the record of the job must stay in sync.
+func (s *subject) neverStale(action func()) {
+	s.r.t.Helper()
+	tried := testutil.Value(s.r.job(syncJob))(s.r.t).State
+	since := time.Now()
+	action()
+	s.mustBeInSync()
+	for _, node := range []string{"n1", "n2"} {
+		s.r.NeverLogged(node, agentUnit, since, "cannot stay in sync")
+	}
+	// Each commit of the status stale, and each swap of the roles, sets Try.
+	if now := testutil.Value(s.r.job(syncJob))(s.r.t).State; now.Source == tried.Source && now.Try != tried.Try {
+		s.r.t.Errorf("the replica was stale at %v", time.Unix(now.Try, 0))
+	}
+}
+
+// protect makes the guest an HA resource.
+func (s *subject) protect() {
+	if s.row.isVM() {
+		s.Protected()
+		return
+	}
+	s.r.Must("n1", "ha add ct:100")
+	(&haContainer{guest: s.guest}).mustRunOn("n1")
+}
+
+// mustRecover cuts the power of a node, which is the guest's or about to be, and waits until HA runs it on the other
+// one.
+func (s *subject) mustRecover(lost string) {
+	s.r.t.Helper()
+	s.r.PowerOff(lost)
+	if s.node == lost {
+		s.node, s.other = s.other, s.node
+	}
+	s.r.Eventually("the guest runs on "+s.node, patience, func() error {
+		if row, err := s.FindAt(s.node); err != nil || row.Node != s.node || row.Status != "running" {
+			return fmt.Errorf("it is %+v (%w)", row, err)
+		}
+		return nil
+	})
+}
+
+// bringBack follows mustRecover.
+func (s *subject) bringBack() {
+	s.r.PowerOn(s.other)
+	s.mustBeInSync()
+	s.r.AllWell()
+}
+
+// awaitOwner returns as soon as the store has given the guest to a node.
+func (s *subject) awaitOwner(node string) {
+	s.r.t.Helper()
+	ctx := s.r.ctx(patience)
+	for tick := time.Tick(5 * time.Millisecond); ; <-tick {
+		if job, err := s.r.job(syncJob); err == nil && job.Source == node {
+			return
+		}
+		testutil.Must(s.r.t, ctx.Err())
+	}
+}
+
+func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
+	for _, row := range []integrityRow{syncQcow2, syncCTRaw} {
+		t.Run(row.name, func(t *testing.T) {
+			s := newSynchronous(t, row)
+			s.step("restart", func() { s.neverStale(func() { s.stopped("set 100 --set description=restarted") }) })
+			s.step("start after a crash", func() {
+				s.neverStale(func() {
+					w := s.start(busyLoad)
+					s.mustWrite(w, 200)
+					testutil.Must(s.r.t, s.cgroup(s.node).Kill())
+					s.MustBe("stopped", s.node, patience)
+					s.r.Eventually("the guest starts", patience, func() error { return s.r.asError(s.node, s.command("start 100")) })
+					s.mustHold(w.Stop().Latest(), 1)
+				})
+			})
+			s.protect()
+			restart := func(node string, signal syscall.Signal) {
+				s.neverStale(func() {
+					s.under(busyLoad, 0, func() {
+						s.r.Logged(s.node, agentUnit, s.r.Signal(node, agentUnit, signal), "in sync with node "+s.other)
+						s.r.AgentsAnswer(node)
+					})
+				})
+				s.r.AllWell()
+			}
+			s.step("agents", func() {
+				restart(s.node, syscall.SIGKILL)
+				restart(s.other, syscall.SIGTERM)
+				if row.format == "raw" {
+					restart(s.other, syscall.SIGKILL)
+				} else {
+					restart(s.node, syscall.SIGTERM)
+				}
+			})
+			s.step("migrate", func() { s.neverStale(func() { s.migrateUnder(busyLoad) }) })
+		})
+	}
+}
+
+func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
+	for _, row := range []integrityRow{syncRaw, syncCTRaw} {
+		t.Run(row.name, func(t *testing.T) {
+			s := newSynchronous(t, row)
+			s.protect()
+			migrate := func(how api.MigrateRequest) {
+				how.Target, how.Online, how.Restart = s.other, row.isVM(), !row.isVM()
+				if m := s.Begin(s.node, how); how.BandwidthKiB != 0 {
+					m.awaitData("precopy")
+				}
+			}
+			cut := func(name string, operation func() (lost string)) {
+				s.step(name, func() {
+					w := s.start(busyLoad)
+					s.mustWrite(w, 200)
+					s.mustRecover(operation())
+					s.mustHoldAfterRestarts(w.Stop().Latest())
+					s.bringBack()
+				})
+			}
+			cut("target of a migration", func() string {
+				migrate(api.MigrateRequest{})
+				s.awaitOwner(s.other)
+				return s.other
+			})
+			if row.isVM() {
+				cut("source of a migration", func() string {
+					migrate(api.MigrateRequest{BandwidthKiB: crawl})
+					return s.node
+				})
+				cut("agent restart", func() string {
+					s.r.Logged(s.node, agentUnit, s.r.Signal(s.node, agentUnit, syscall.SIGKILL), "in sync with node")
+					return s.node
+				})
+			}
+			cut("start", func() string {
+				since := time.Now()
+				testutil.Must(s.r.t, s.cgroup(s.node).Kill())
+				s.r.Logged(s.node, agentUnit, since, "comparing all") // HA has started it, and it does not run yet
+				return s.node
+			})
+		})
+	}
+}
+
+// mustHoldAfterRestarts is mustHold for a guest that may have booted more than once.
+func (s *subject) mustHoldAfterRestarts(want integrity.Expectation) {
+	s.r.t.Helper()
+	s.judge("disk", func() (integrity.Report, error) { return s.data.Verify(s.r.ctx(patience), want) })
+}
+
+func TestAFailoverDuringAResyncReturnsToTheLastConsistentState(t *testing.T) {
+	for _, row := range []integrityRow{syncQcow2, syncZFS} {
+		t.Run(row.name, func(t *testing.T) {
+			s := newSynchronous(t, row)
+			r := s.r
+			snapshots := func() string {
+				if row == syncZFS {
+					return r.Shell("n2", "zfs list -H -t snapshot -o name")
+				}
+				return r.Shell("n2", "qemu-img snapshot -l -U "+s.ownPath(row.disk))
+			}
+			// fallBehind leaves the replica in a resync that would take hours, and returns what it had before.
+			fallBehind := func() integrity.Expectation {
+				done := s.under(busyLoad, 0, func() {})
+				before := done.Instant(time.Now(), time.Now())
+				r.Must("n1", "replication set "+syncJob+" --disable")
+				s.awaitReplica(model.SyncStale)
+				s.under(busyLoad, 0, func() {})
+				r.Must("n1", "replication set "+syncJob+" --disable=false --rate 0.01")
+				s.awaitReplica(model.SyncSyncing)
+				s.under(busyLoad, 0, func() {}) // these reach the replica
+				return before
+			}
+			s.live("snapshot 100 own")
+			s.mustBeInSync()
+			r.Eventually("the replica has only the guest's snapshot", patience, func() error {
+				if all := snapshots(); strings.Contains(all, "resync_") || !strings.Contains(all, "own") {
+					return fmt.Errorf("it has\n%s", all)
+				}
+				return nil
+			})
+
+			before := fallBehind()
+			r.Logged("n1", agentUnit, r.Signal("n2", agentUnit, syscall.SIGKILL), "only one copy")
+			r.AgentsAnswer("n2")
+			s.awaitReplica(model.SyncSyncing)
+			r.PowerOff("n1")
+			r.Eventually("the guest fails over", patience, func() error {
+				return r.asError("n3", "vm failover 100 --to n2 --node-is-off --accept-loss --start")
+			})
+			s.node, s.other = "n2", "n1"
+			s.mustHoldAfterRestarts(before)
+			if all := snapshots(); strings.Contains(all, "resync_") || !strings.Contains(all, "own") {
+				t.Errorf("the guest's disk has the snapshots\n%s", all)
+			}
+			s.must("rollback 100 own")
+		})
+	}
+}
