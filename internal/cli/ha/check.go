@@ -21,7 +21,7 @@ func haCheck(env *command.Env) *cobra.Command {
 		Use: "check", Short: "Check that each HA resource would be recovered if its node failed",
 		Long: "Each node plans the recovery and the start of the other nodes' HA resources, and changes nothing. The\n" +
 			"result says where each guest would be recovered and with what loss, or why it would not. The exit status\n" +
-			"is 1 if a guest is down or would stay down.",
+			"is 1 if a guest is down or would stay down, or if a node has not taken part.",
 		Example: "  sauh ha check\n  sauh ha check --cached --output json", Args: command.Args(),
 	}
 	cached := cmd.Flags().Bool("cached", false, "show the verdict that the cluster keeps, without asking the nodes again")
@@ -34,7 +34,9 @@ func haCheck(env *command.Env) *cobra.Command {
 		if err := out.Print(check, func(w io.Writer) { printCheck(w, check) }); err != nil {
 			return err
 		}
-		if slices.ContainsFunc(check.Guests, api.HAProtection.Fails) {
+		if slices.ContainsFunc(check.Guests, func(p api.HAProtection) bool {
+			return p.Fails() || p.Verdict == api.HAProtected && len(check.Unchecked) > 0
+		}) {
 			return command.ExitStatus(1)
 		}
 		return nil
@@ -61,7 +63,7 @@ func printCheck(w io.Writer, check api.HACheck) {
 	fmt.Fprintf(w, "\n%d protected, %d unprotected, %d down, %d inactive.\n",
 		count[api.HAProtected], count[api.HAUnprotected], count[api.HADown], count[api.HAInactive])
 	if len(check.Unchecked) > 0 {
-		fmt.Fprintf(w, "Starts on %s were not checked: the agent there is busy, starting, or older than 0.3.0.\n",
+		fmt.Fprintf(w, "This is not confirmed by %s: the agent there is busy, starting, or older than 0.3.0.\n",
 			output.Enumerate(check.Unchecked))
 	}
 	for _, g := range check.Guests {

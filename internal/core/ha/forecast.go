@@ -23,6 +23,8 @@ type Rehearsals struct {
 type Rehearsal struct {
 	// Error says why the guest would not start.
 	Error string `json:"error,omitempty"`
+	// Uncertain means that the cause may end by itself.
+	Uncertain bool `json:"uncertain,omitempty"`
 	// Without describes what it would start without.
 	Without []string `json:"without,omitempty"`
 }

@@ -80,6 +80,9 @@ func (s *Service) Substitute(ctx context.Context, id model.VMID, volume string, 
 		return nil, nil
 	}
 	here, err := s.inspect(ctx, set, volume)
+	if err != nil && recordIn(snap, id, volume).Revision == 0 {
+		return nil, nil //nolint:nilerr // the file may exist, and the caller's own access to it reports the error
+	}
 	r := s.advance(snap, id, volume, true, here)
 	data, stored := snap.Get(dataPrefix + r.Digest)
 	switch {

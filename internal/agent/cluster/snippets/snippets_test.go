@@ -330,6 +330,18 @@ func TestTheOriginalOfAGuestOnAnotherNodeCannotBeDeleted(t *testing.T) {
 	wantError(t, err, model.ErrBusy, "guest 100")
 }
 
+func TestAnUploadDoesNotReplaceTheCopyThatAGuestHasBrought(t *testing.T) {
+	c := newCluster(t)
+	c.write("n2", "a", "original")
+	c.Put(model.GuestConfigKey("n2", 100), hook)
+	c.sync()
+	c.move(100, "n1")
+	c.on("n1")
+	files := c.Member.Backend.Files
+	wantError(t, files.CheckFile(t.Context(), "local", storage.File{Content: storage.Snippets, Name: "a"}), model.ErrExists, "from node n2")
+	testutil.Must(t, files.CheckFile(t.Context(), "local", storage.File{Content: storage.Snippets, Name: "b"}))
+}
+
 func wantError(t *testing.T, err, kind error, text string) {
 	t.Helper()
 	if !errors.Is(err, kind) || !strings.Contains(err.Error(), text) {

@@ -17,9 +17,14 @@ import (
 // EmptyDrive is the value of a CD drive without an image.
 const EmptyDrive = "none,media=cdrom"
 
-// EssentialDisks are the disks without which a guest cannot run: [RequiredDisks] without the CD images.
+// EssentialDisks are the disks without which a guest cannot run: [RequiredDisks] without the CD images, unless
+// the guest has no other drive to boot from.
 func EssentialDisks(disks []pveconf.Disk, all []pveconf.Storage) []pveconf.Disk {
-	return slices.DeleteFunc(RequiredDisks(disks, all), IsCD)
+	disks = RequiredDisks(disks, all)
+	if !slices.ContainsFunc(disks, func(d pveconf.Disk) bool { return !d.CDROM && d.Key != "efidisk0" && d.Key != "tpmstate0" }) {
+		return disks
+	}
+	return slices.DeleteFunc(disks, IsCD)
 }
 
 // IsCD reports whether a drive is a CD drive that can be empty, which a cloud-init drive cannot.

@@ -53,7 +53,9 @@ func (s *Files) keeper(name, content string) (storage.Keeper, error) {
 	}
 	if content == storage.Snippets {
 		snippets, err := snippetsOf(d, name)
-		return snippetKeeper{k, snippets}, err
+		return snippetKeeper{k, snippets, func(file string) error {
+			return s.Storages.notCopiedHere(name + ":" + storage.Snippets + "/" + file)
+		}}, err
 	}
 	return k, nil
 }

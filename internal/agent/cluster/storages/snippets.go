@@ -1,6 +1,7 @@
 package storages
 
 import (
+	"cmp"
 	"context"
 	"io"
 	"strings"
@@ -43,14 +44,30 @@ func snippetsOf(d any, name string) (snippetStore, error) {
 type snippetKeeper struct {
 	storage.Keeper
 	snippets snippetStore
+	// free refuses a name that a guest's copy of another node's snippet has.
+	free func(name string) error
 }
 
 func (k snippetKeeper) CheckFile(ctx context.Context, f storage.File) error {
-	return k.snippets.CheckSnippet(ctx, f)
+	return cmp.Or(k.snippets.CheckSnippet(ctx, f), k.free(f.Name))
 }
 
 func (k snippetKeeper) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
+	if err := k.free(f.Name); err != nil {
+		return storage.Volume{}, err
+	}
 	return k.snippets.ReceiveSnippet(ctx, f, r)
+}
+
+// notCopiedHere refuses a snippet that a guest has brought to this node as a copy. A new file would replace that copy.
+func (s *Service) notCopiedHere(volid string) error {
+	for _, g := range s.fileUsers(volid) {
+		if source := s.CopiedFrom(g.VMID, volid); source != "" && source != s.Node {
+			return model.Errorf(model.ErrExists, "a guest on node %s uses %s from node %s; choose another name",
+				s.Node, volid, source)
+		}
+	}
+	return nil
 }
 
 // snippetUnused refuses a snippet that a guest needs.

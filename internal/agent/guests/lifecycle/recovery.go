@@ -24,7 +24,7 @@ func (s *Starter) planStart(ctx context.Context, rt guest.Runtime, r Request, o 
 		return p, err
 	}
 	if err == nil {
-		err = s.checkChanges(r, p)
+		err = s.checkChanges(r, p, o)
 	}
 	if err == nil || errors.Is(err, errHook) || errors.Is(err, storage.ErrAway) && !p.addsStorage(o.Storages) {
 		return p, err
@@ -36,9 +36,11 @@ func (s *Starter) planStart(ctx context.Context, rt guest.Runtime, r Request, o 
 }
 
 // checkChanges finds the faults of pending changes that would otherwise show only after they are committed.
-func (s *Starter) checkChanges(r Request, p planned) error {
+func (s *Starter) checkChanges(r Request, p planned, o guest.Ownership) error {
 	if p.Plan.MemoryMiB() > p.unchanged.MemoryMiB() {
-		if len(r.Markers) > 0 || r.rehearsal { // the memory may be meant for another guest of the failed node
+		_, ran := s.launched.Load(r.ID)
+		moved := o.Protected.Revision == o.Config.ModRevision   // a recovery writes both
+		if len(r.Markers) > 0 && moved && !ran || r.rehearsal { // the memory may be meant for another guest of the failed node
 			return errors.New("a recovery reserves only the memory that the guest has")
 		}
 		release, err := s.Memory.Admit(r.ID, p.Plan.MemoryMiB())
@@ -60,9 +62,10 @@ func (p planned) addsStorage(set storages.Set) bool {
 
 // ejectMissing empties the CD drives whose images this node cannot open.
 func (p *planned) ejectMissing(ctx context.Context, set storages.Set) error {
-	needed := set.NamesOf(state.EssentialDisks(p.Config.Disks(), set.All))
+	essential := state.EssentialDisks(p.Config.Disks(), set.All)
+	needed := set.NamesOf(essential)
 	for _, d := range p.Config.Drives() {
-		if !state.IsCD(d) {
+		if !state.IsCD(d) || slices.ContainsFunc(essential, state.IsCD) {
 			continue
 		}
 		missing := set.CheckCD(ctx, d.Volume)

@@ -11,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -37,22 +38,32 @@ func (p picky) Plan(_ context.Context, _ model.VMID, conf *pveconf.Guest, _ stor
 
 func TestAStartByHADoesWithoutWhatWouldKeepTheGuestDown(t *testing.T) {
 	const cd, nic = "nas:iso/gone.iso,media=cdrom", "memory: 32\n\n[PENDING]\nnet0: virtio,bridge=vmbr9\n"
+	const disk = "\nmemory: 32\nvirtio0: nas:200/vm-200-disk-0.raw\n"
 	const more = "memory: 32\n\n[PENDING]\nmemory: 64\n"
 	for name, tt := range map[string]struct {
 		config, want, left string
 		fenced             []ha.Pill
 	}{
-		"a vanished CD":                {"ide2: " + cd + "\nmemory: 32\n", "ide2: none,media=cdrom\nmemory: 32\n", cd, nil},
+		"a vanished CD":                {"ide2: " + cd + disk, "ide2: none,media=cdrom" + disk, cd, nil},
 		"a change that cannot start":   {nic, nic, "", nil},
 		"a change that can":            {more, "memory: 64\n", "", nil},
 		"memory that others may need":  {more, more, "", []ha.Pill{{Node: "n2", Epoch: 2}}},
+		"memory after a user's edit":   {more, "memory: 64\n", "", []ha.Pill{{Node: "n2", Epoch: 2}}},
 		"memory that the node has not": {more[:len(more)-1] + "000000\n", more[:len(more)-1] + "000000\n", "", nil},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, _, calls := agenttest.NewStartNode(t)
 			n.Member.Starter.Runtimes = []guest.Runtime{picky{other: &other{note: calls.Note, done: make(chan struct{})}}}
+			n.Storage("nas", "\tshared 1\n")
 			n.Put(state.HAResourcesKey, "vm: 200\n")
-			n.Put(model.GuestConfigKey("n1", 200), tt.config)
+			config, protected := model.GuestConfigKey("n1", 200), model.ProtectedPrefix+"200"
+			testutil.Value(n.Other.Txn(t.Context(), store.Txn{
+				If:   []store.Cond{{Key: config}, {Key: protected}},
+				Then: []store.Op{store.Put(config, []byte(tt.config)), store.Put(protected, []byte(`{"node":"n1"}`))},
+			}))(t)
+			if n.Sync(); strings.HasSuffix(name, "edit") {
+				n.Put(config, tt.config)
+			}
 			n.SetEpoch(3)
 			warned := false
 			testutil.Must(t, n.Member.Starter.Start(t.Context(), lifecycle.Request{

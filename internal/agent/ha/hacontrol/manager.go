@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -37,7 +38,11 @@ type ManagerDeps struct {
 }
 
 // Manager is the shell of ha.State: it shows it the cluster and carries its decisions out, each by one transaction.
-type Manager struct{ ManagerDeps }
+type Manager struct {
+	ManagerDeps
+
+	fencing atomic.Int64 // the revision of the liveness record that it last tried to fence
+}
 
 // NewManager returns a new [Manager]. It starts nothing.
 func NewManager(d ManagerDeps) *Manager {
@@ -154,7 +159,9 @@ func (m *Manager) Do(ctx context.Context, a ha.Action) (int64, error) {
 	case ha.TakeManager:
 		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.ManagerKey, state.MustJSON(a.Manager)))
 	case ha.Cut:
-		m.Log.Warn("ha: "+a.Why(), "revision", a.LiveRevision)
+		if m.fencing.Swap(a.LiveRevision) != a.LiveRevision { // not for each retry
+			m.Log.Warn("ha: "+a.Why(), "revision", a.LiveRevision)
+		}
 		return state.Transact(ctx, m.Store, a.Compares(), store.Put(model.LivePrefix+a.Node, state.MustJSON(a.NewLive)))
 	case ha.Move:
 		return failover.MoveConfig(ctx, m.Store, a, nil, func(format string, args ...any) { m.Log.Info("ha: " + fmt.Sprintf(format, args...)) })

@@ -164,11 +164,13 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 // refusals are the other nodes' reasons for not being able to start a guest. A hook script may remove them.
 func refusals(rehearsals map[string]ha.Rehearsals, f state.Guest) (out map[string]place.Refusal) {
 	for node, r := range rehearsals {
-		if why := r.Guests[f.ID].Error; why != "" && node != f.Node {
+		if result := r.Guests[f.ID]; result.Error != "" && node != f.Node {
 			if out == nil {
 				out = map[string]place.Refusal{}
 			}
-			out[node] = place.Refusal{Reason: node + " could not start it: " + why, Uncertain: f.Config.HookScript() != ""}
+			out[node] = place.Refusal{
+				Reason: node + " could not start it: " + result.Error, Uncertain: result.Uncertain || f.Config.HookScript() != "",
+			}
 		}
 	}
 	return out

@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -31,7 +32,7 @@ const (
 	// repeatAfter is how soon a guest that passed is rehearsed again, and a CD image is looked for again.
 	repeatAfter = 30 * time.Second
 	// roundBudget bounds the time that a round spends on repeating passed guests, and again on refused ones. Changed
-	// guests do not count.
+	// guests do not count, and a round in which a result changes has no bound.
 	roundBudget = 5 * time.Millisecond
 	// maxText keeps the record small.
 	maxText = 300
@@ -68,9 +69,8 @@ type candidate struct {
 	replica *model.Failover
 
 	result ha.Rehearsal
-	// at is the time of the last rehearsal, or zero if the guest has changed since. open means that it gave no answer.
-	at   time.Time
-	open bool
+	// at is the time of the last rehearsal, or zero if the guest has changed since.
+	at time.Time
 }
 
 // NewRehearser returns a new [Rehearser]. It starts nothing.
@@ -125,7 +125,7 @@ func (r *Rehearser) Round(ctx context.Context, now time.Time) error {
 		case c.replica == nil && len(c.local) > 0: // the placement knows that
 		case c.at.IsZero():
 			changed = append(changed, c)
-		case (c.open || c.result.Error != "") && age >= roundInterval:
+		case c.result.Error != "" && age >= roundInterval:
 			refused = append(refused, c)
 		case age >= repeatAfter:
 			passed = append(passed, c)
@@ -137,8 +137,11 @@ func (r *Rehearser) Round(ctx context.Context, now time.Time) error {
 	}
 	for _, due := range [][]*candidate{refused, passed} {
 		slices.SortFunc(due, func(a, b *candidate) int { return a.at.Compare(b.at) })
-		for began := time.Now(); len(due) > 0 && time.Since(began) < roundBudget; due = due[1:] {
+		differs := false // then its cause may concern the others too
+		for began := time.Now(); len(due) > 0 && (differs || time.Since(began) < roundBudget); due = due[1:] {
+			passed := due[0].result.Error == ""
 			r.rehearse(ctx, due[0], set, now, away)
+			differs = differs || passed != (due[0].result.Error == "")
 		}
 	}
 	if ctx.Err() != nil { // the results are its errors
@@ -218,26 +221,29 @@ func (r *Rehearser) searchImages(ctx context.Context, set storages.Set) {
 	r.images = found
 }
 
-// rehearse updates a candidate's result. A storage that does not respond refuses nothing: the node reports it as lost,
-// and it may be back by the time of a recovery. away has the storages that a round no longer waits for.
+// rehearse updates a candidate's result. away has the sets of storages that this round has waited for in
+// vain, so that it waits only once for each.
 func (r *Rehearser) rehearse(ctx context.Context, c *candidate, set storages.Set, now time.Time, away map[string]bool) {
-	names := strings.Join(set.NamesOf(c.Config.Disks()), ",")
-	if away[names] {
-		return
+	volumes := c.Config.Disks()
+	for _, snippet := range pending.Snippets(c.Config) {
+		volumes = append(volumes, pveconf.Disk{Volume: snippet})
 	}
-	without, err := r.plan(ctx, c, set)
+	names := strings.Join(set.NamesOf(volumes), ", ")
 	c.at, c.result = now, ha.Rehearsal{}
-	c.open = errors.Is(err, storage.ErrAway) || errors.Is(err, context.DeadlineExceeded)
-	switch {
-	case c.open:
-		away[names] = true
-	case err != nil:
-		c.result.Error = shorten(err.Error())
-	default:
+	if !away[names] {
+		without, err := r.plan(ctx, c, set)
 		for _, what := range without {
 			c.result.Without = append(c.result.Without, shorten(what))
 		}
+		if !errors.Is(err, storage.ErrAway) && !errors.Is(err, context.DeadlineExceeded) {
+			if err != nil {
+				c.result = ha.Rehearsal{Error: shorten(err.Error())}
+			}
+			return
+		}
+		away[names] = true
 	}
+	c.result = ha.Rehearsal{Error: "a storage does not respond; the guest uses " + names, Uncertain: true}
 }
 
 // plan goes through the steps of a recovery on this node.

@@ -38,6 +38,7 @@ func newCluster(t *testing.T, config string) *cluster {
 	c := &cluster{Node: agenttest.NewAPINode(t), nas: t.TempDir(), now: time.Now()}
 	c.Put(state.StorageCfgKey, "dir: nas\n\tpath "+c.nas+"\n\tcontent images,iso\n\tshared 1\n\n"+
 		"dir: loc\n\tpath "+t.TempDir()+"\n\tcontent images,iso\n\n"+
+		"dir: off\n\tpath "+t.TempDir()+"\n\tcontent snippets\n\tshared 1\n\tis_mountpoint yes\n\n"+
 		"dir: far\n\tpath /far\n\tcontent iso\n\tshared 1\n\tnodes n2\n")
 	c.Put(model.LivePrefix+"n1", string(state.MustJSON(model.Live{BootID: c.Agent.BootID, Epoch: 1, Seq: 2})))
 	c.Put(model.HARequestPrefix+"n3", `{"maintenance":true}`)
@@ -80,6 +81,11 @@ func TestTheVerdictNamesWhatAGuestStartsWithoutOrWhyItStaysDown(t *testing.T) {
 			"lock: suspended\n" + disk + "vmstate: loc:100/vm-100-state-x.raw\n", api.HAProtected, "vmstate (loc:",
 		},
 		"a local disk":       {"virtio0: loc:100/vm-100-disk-0.raw\n", api.HAUnprotected, "no other node has a replica"},
+		"only a local CD":    {"ide2: loc:iso/x.iso,media=cdrom\n", api.HAUnprotected, "ide2 is on storage loc"},
+		"only a vanished CD": {"ide2: nas:iso/y.iso,media=cdrom\n", api.HAUnprotected, "n1 could not start it: ide2"},
+		"a script on a share that is not mounted": {
+			"hookscript: off:snippets/hook.sh\n" + disk, api.HAUnprotected, "n1 could not start it",
+		},
 		"a missing disk":     {"virtio0: nas:100/vm-100-disk-9.raw\n", api.HAUnprotected, "n1 could not start it: virtio0"},
 		"a missing bridge":   {"net0: virtio,bridge=nosuchbr\n" + disk, api.HAUnprotected, "bridge 'nosuchbr' does not exist"},
 		"an unknown machine": {"machine: pc-q35-99.0\n" + disk, api.HAUnprotected, "does not support machine type"},

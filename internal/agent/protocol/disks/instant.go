@@ -151,8 +151,7 @@ func (m machine) quiesce(ctx context.Context, freeze, pause bool, logf Logf, f f
 func (m machine) unquiesce(ctx context.Context, c qemu.Capture, logf Logf) qemu.Capture {
 	c.Paused = c.Paused && m.resume(ctx) != nil
 	if c.Frozen && !c.Paused {
-		thaw(ctx, m, logf)
-		c.Frozen = false
+		c.Frozen = thaw(ctx, m, logf)
 	}
 	return c
 }

@@ -12,7 +12,8 @@ import (
 // only when an abandoned freeze is complete, which can take an hour, and the file systems are frozen from then on.
 type Thawer interface {
 	// ThawLater has the thaw retried until the guest agent responds, also by later agents and on other nodes.
-	ThawLater(ctx context.Context)
+	// It reports whether the request is in the store; if not, only this agent knows of it.
+	ThawLater(ctx context.Context) (recorded bool)
 	// SuspendThaws keeps those retries from undoing a new freeze, until resume is called.
 	SuspendThaws() (resume func())
 }
@@ -41,18 +42,19 @@ func suspendThaws(p Process) (resume func()) {
 }
 
 // thaw undoes a freeze, whoever requested that, also if ctx has ended. It returns within seconds, and leaves a guest
-// agent that has not responded by then to [Thawer].
-func thaw(ctx context.Context, p Process, logf Logf) {
+// agent that has not responded by then to [Thawer]. open means that a later agent would not know of that.
+func thaw(ctx context.Context, p Process, logf Logf) (open bool) {
 	err := tryThaw(ctx, qga.Open(p.Spec().AgentSocket()))
 	_, refused := errors.AsType[*qga.Error](err)
 	switch t, ok := thawerOf(p); {
 	case err == nil:
 	case ok && !refused:
-		t.ThawLater(context.WithoutCancel(ctx))
+		open = !t.ThawLater(context.WithoutCancel(ctx))
 		logf("WARN: guest file systems may still be frozen, and will be thawed when the guest agent responds: %v", err)
 	default:
 		logf("WARN: guest file systems may still be frozen: %v", err)
 	}
+	return open
 }
 
 func tryThaw(ctx context.Context, agent *qga.Client) error {

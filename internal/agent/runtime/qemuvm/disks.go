@@ -76,7 +76,7 @@ type thawedProcess struct {
 var _ disks.Thawer = thawedProcess{}
 
 // ThawLater implements disks.Thawer.
-func (p thawedProcess) ThawLater(ctx context.Context) { p.thaws.add(ctx, p.Spec().VMID) }
+func (p thawedProcess) ThawLater(ctx context.Context) bool { return p.thaws.add(ctx, p.Spec().VMID) }
 
 // SuspendThaws implements disks.Thawer.
 func (p thawedProcess) SuspendThaws() (resume func()) { return p.thaws.suspend(p.Spec().VMID) }

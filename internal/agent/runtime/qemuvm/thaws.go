@@ -57,7 +57,7 @@ func (t *Thaws) suspend(id model.VMID) (resume func()) {
 }
 
 // add requests a thaw. It always writes a new revision, which a retry that has just succeeded does not delete.
-func (t *Thaws) add(ctx context.Context, id model.VMID) {
+func (t *Thaws) add(ctx context.Context, id model.VMID) (recorded bool) {
 	ctx, cancel := context.WithTimeout(ctx, qga.DefaultTimeout)
 	defer cancel()
 	key := thawPrefix + id.String()
@@ -72,6 +72,7 @@ func (t *Thaws) add(ctx context.Context, id model.VMID) {
 	} else {
 		t.unrecorded.Delete(id)
 	}
+	return err == nil
 }
 
 // Run retries thaws until ctx is done.
