@@ -17,9 +17,6 @@ func TestAProtectedVMSurvivesAPowerCutAtAnyPointOfItsMigration(t *testing.T) {
 	for _, l := range []layout{onShared, synchronous} {
 		for _, victim := range []string{"n1", "n2"} {
 			for _, after := range cuts {
-				if l == synchronous && victim == "n2" && after > 63 {
-					continue // whether n1 is then a current replica depends on the data path, which is not simulated
-				}
 				t.Run(fmt.Sprintf("%s/%s after %d ms", l, victim, after), func(t *testing.T) {
 					t.Parallel()
 					withVM(t, l, func(t *testing.T, c *clustertest.Cluster, g *guest) {
