@@ -161,7 +161,7 @@ func (w *world) checkStopped(g *guest, failed *clustertest.Node) {
 func (w *world) restorePower(n *clustertest.Node) {
 	before := w.check(n, false)
 	n.PowerOn()
-	w.Wait(time.Minute)
+	w.Wait(90 * time.Second) // guests fail back after a minute
 	for _, g := range w.guests {
 		for _, left := range before[g.sid()].Left {
 			if !strings.Contains(left.Volume, "-disk-") || g.config().Names(left.Volume) {
