@@ -72,3 +72,24 @@ func (p Picture) departure(g *Guest, m place.Move) Departure {
 	}
 	return d
 }
+
+// takesBack reports whether a node is only in maintenance mode, so that a guest can still run there.
+func (n *node) takesBack() bool {
+	return n != nil && n.Request.Maintenance && n.ends == "" && n.disarm == Armed
+}
+
+// sendBack returns a guest to the node that it left for maintenance, if it starts nowhere else. This manager then leaves
+// it there for the rest of that maintenance, because each further attempt would be an outage.
+func (d *decision) sendBack(g *Guest, next Status) bool {
+	home := d.nodes[next.Away]
+	if !home.takesBack() || !home.online(d.p) || len(home.lostOf(g)) > 0 || slices.Contains(next.Tried, home.Name) ||
+		g.needsLocal() || g.Lock != "" {
+		return false
+	}
+	next.State, next.Target = StatusRelocate, home.Name
+	next.Reason = "returning to " + home.Name + " despite maintenance mode, because it failed to start on " + g.Node +
+		": " + next.Reason
+	d.set(*g, next, 0)
+	d.sentBack[g.VMID] = home.Name
+	return true
+}

@@ -24,6 +24,7 @@ type State struct {
 	inquests map[string]*inquest
 	waits    map[model.VMID]wait
 	sent     map[model.VMID]sending
+	sentBack map[model.VMID]string // see sendBack
 	balancer place.Balancer
 	losses   map[loss]lost
 }
@@ -45,7 +46,7 @@ type wait struct {
 func New(self string, p Params) State {
 	return State{
 		self: self, p: p, ledger: newLedger(), inquests: make(map[string]*inquest),
-		waits: make(map[model.VMID]wait), sent: make(map[model.VMID]sending),
+		waits: make(map[model.VMID]wait), sent: make(map[model.VMID]sending), sentBack: make(map[model.VMID]string),
 	}
 }
 

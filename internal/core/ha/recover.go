@@ -62,7 +62,7 @@ func (d *decision) plan() plan {
 	}
 	slices.SortStableFunc(guests, func(a, b Guest) int {
 		started := cmp.Compare(d.view.Resources[a.VMID], d.view.Resources[b.VMID]) // sorts before stopped
-		return cmp.Or(started, d.byOrder(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB), cmp.Compare(a.VMID, b.VMID))
+		return cmp.Or(started, d.byOrder(a, b), byChoice(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB), cmp.Compare(a.VMID, b.VMID))
 	})
 	for _, g := range guests {
 		to, verdicts := d.recoveryTarget(g)
@@ -84,6 +84,9 @@ func (d *decision) plan() plan {
 func (d *decision) byOrder(a, b Guest) int {
 	return cmp.Compare(startOrder(d.view.Config[a.VMID]), startOrder(d.view.Config[b.VMID]))
 }
+
+// byChoice puts replicated guests first: they have few targets, and the others can make way or follow them.
+func byChoice(a, b Guest) int { return cmp.Compare(min(len(b.copies()), 1), min(len(a.copies()), 1)) }
 
 func startOrder(r Resource) uint { return uint(r.Order) - 1 }
 

@@ -8,12 +8,14 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // services looks at every guest whose node is there.
 func (d *decision) services() {
+	maps.DeleteFunc(d.sentBack, func(_ model.VMID, node string) bool { return !d.nodes[node].takesBack() })
 	var starts []*Guest
 	evaluate := d.view.Rules != nil
 	for i := range d.view.Guests {
@@ -165,7 +167,7 @@ func (d *decision) checkTarget(g *Guest, st StatusRecord) {
 		why = st.Target + " is no longer a cluster member"
 	case !to.online(d.p):
 		why = st.Target + " is not online"
-	case to.shun != "":
+	case to.shun != "" && !(st.Target == st.Away && len(st.Tried) > 0 && to.takesBack()):
 		why = to.shun
 	case len(to.lostOf(g)) > 0:
 		why = to.hasLost(g)
@@ -306,6 +308,9 @@ func (d *decision) elsewhere(g *Guest, st StatusRecord) {
 	next.Tried = append(slices.Clone(st.Tried), g.Node)
 	next.Failures = 0
 	if len(next.Tried) > conf.MaxRelocate {
+		if d.sendBack(g, next) {
+			return
+		}
 		next.State, next.Target = StatusError, ""
 		next.Reason = "failed to start on " + strings.Join(slices.Compact(slices.Clone(next.Tried)), ", ") + "; last error: " + st.Reason
 		d.set(*g, next, 0)
@@ -328,6 +333,9 @@ func (d *decision) elsewhere(g *Guest, st StatusRecord) {
 		}
 	}
 	if to == "" || to == g.Node {
+		if d.sendBack(g, next) {
+			return
+		}
 		next.State, next.Target, next.Reason = StatusStarting, "",
 			"no other node left to try, retrying on this node; last error: "+st.Reason
 		d.set(*g, next, 0)
@@ -551,6 +559,7 @@ func (d *decision) take(m place.Move) {
 	case st.moving() && st.Node == g.Node || st.State != StatusStarted && st.State != StatusStarting:
 	case len(from.lostOf(g)) > 0 || len(to.lostOf(g)) > 0 || to.doubts(g) != "": // see flee
 	case d.doubtsPartner(to, g) != "": // the guest would arrive without its partners
+	case d.sentBack[g.VMID] == g.Node && from.takesBack():
 	case to.shun != "" || to.quarantined && from.leaving == "" && d.content(m):
 	case d.gaveUp(g, st) || exhausted(g, st) || len(st.Refused) == 0 && d.patience(g, st):
 	case from.leaving == "" && (g.Lock != "" || d.entangled(m.SID)):

@@ -198,7 +198,7 @@ func TestExactlyThePromisedGuestsAreRecovered(t *testing.T) {
 }
 
 func TestADrainLeavesNoGuestDownAndFailsIfOneStays(t *testing.T) {
-	worlds{count: 3, managed: 70}.forEach(t, func(w *world) {
+	worlds{count: 3, managed: 70, tight: true}.forEach(t, func(w *world) {
 		n, all := w.victim, w.observe()
 		err := n.Task(n.API().Emptying.Empty(w.T.Context(), api.EmptyOptions{Parallel: 4}))
 		stayed := slices.DeleteFunc(slices.Clone(all), func(b before) bool { return b.runsOn() != n.Name })

@@ -128,7 +128,7 @@ func (w *world) populate(managed int) {
 // addResourceRules keeps two guests together, and two others apart.
 func (w *world) addResourceRules() {
 	// The recovery places each of a pair without regard to the nodes that the other can use, and corrects that later.
-	unfit := func(g *guest) bool { return !g.managed || g.replicated() || g.has("net1") }
+	unfit := func(g *guest) bool { return !g.managed || g.has("net1") }
 	all := slices.DeleteFunc(slices.Clone(w.guests), unfit)
 	w.rand.Shuffle(len(all), func(i, j int) { all[i], all[j] = all[j], all[i] })
 	for _, affinity := range []string{"positive", "negative"} {

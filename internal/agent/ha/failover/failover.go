@@ -313,8 +313,9 @@ func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
 			}
 		}
 	}
+	replicated := slices.ContainsFunc(jobs.Value, func(job pveconf.Replication) bool { return job.Guest == g.ID })
 	for _, d := range own {
-		never := d.NoReplicate || strings.HasPrefix(d.Volume, "/")
+		never := !replicated || d.NoReplicate || strings.HasPrefix(d.Volume, "/")
 		if !copied[d.Key] && (never || len(copied) > 0) {
 			keys = append(keys, d.Key)
 		}

@@ -451,3 +451,16 @@ func TestASecondRecoveryKeepsTheRecordOfWhatTheFirstLeft(t *testing.T) {
 		t.Errorf("got %s, want %s", got, want)
 	}
 }
+
+func TestAGuestWithoutAJobFailsOverWithoutItsLocalDataDiskOnRequest(t *testing.T) {
+	n, _, _ := agenttest.NewFailoverNode(t)
+	n.Storage("nas", "\tshared 1\n")
+	n.Delete(state.ReplicationCfgKey)
+	n.Put(model.ProtectedPrefix+"300", `{"node":"n2"}`)
+	n.Put(model.GuestConfigKey("n2", 300), "virtio0: nas:300/vm-300-disk-0.raw\nvirtio1: tank:vm-300-disk-0\n")
+	testutil.WantErrorWith(t, n.Failover(api.FailoverRequest{}), model.ErrInvalid, "--accept-loss")
+	testutil.Must(t, n.Failover(api.FailoverRequest{AcceptLoss: true}))
+	if got := n.Get(model.LeftKey(300, "n2")); got != `{"virtio1":"tank:vm-300-disk-0"}` {
+		t.Errorf("the record of what it left is %q", got)
+	}
+}

@@ -61,6 +61,8 @@ const (
 	unmoved = time.Minute
 	// unstarted is the same for guests that HA has moved and not started yet: one may wait five minutes for others.
 	unstarted = 6 * time.Minute
+	// maxChanges is how often a new reason for a guest counts as progress: HA retries a failing migration for ever.
+	maxChanges = 6
 	// emptyPace is how often it is looked who is left, besides when one has left.
 	emptyPace = 500 * time.Millisecond
 	// busyPace is how often a guest is tried again with which something else is being done.
@@ -111,6 +113,7 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 	defer cancel()
 	begun := map[model.VMID]*guest.Process{}
 	var left, down map[model.VMID]string
+	changes := map[model.VMID]int{}
 	sent := make(chan struct{}, 1)
 	for since := time.Now(); ctx.Err() == nil; awaitSent(ctx, sent) {
 		managed, err := e.Managed()
@@ -135,7 +138,14 @@ func (e *Drain) run(ctx context.Context, b drain.Budget, t *task.Task) error {
 		picture := e.Picture()
 		here := e.left(picture, managed, stays)
 		off, starting := stays.down(picture, here)
-		if !maps.Equal(here, left) || !slices.Equal(slices.Sorted(maps.Keys(off)), slices.Sorted(maps.Keys(down))) {
+		progress := len(here) != len(left)
+		for id, why := range here {
+			if before, known := left[id]; !known || why != before {
+				changes[id]++
+				progress = progress || changes[id] <= maxChanges
+			}
+		}
+		if progress || !slices.Equal(slices.Sorted(maps.Keys(off)), slices.Sorted(maps.Keys(down))) {
 			since = time.Now()
 		}
 		left, down = here, off

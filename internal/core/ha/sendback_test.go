@@ -1,0 +1,31 @@
+package ha_test
+
+import (
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/ha"
+)
+
+func TestAGuestThatStartsNowhereElseReturnsToItsNodeInMaintenanceAndStays(t *testing.T) {
+	s := newStage(t, "n1", "n2", "n3")
+	s.container(200, "n1")
+	s.run(second)
+	s.failing(ha.FailOther, func(node string, a ha.Action) bool {
+		_, start := a.(ha.Start)
+		return start && node != "n1"
+	})
+	s.maintain("n1", true)
+	s.run(time.Minute)
+	s.is("ct:200 n1 started runs")
+	s.log = nil
+	s.run(10 * time.Minute)
+	s.happened()
+
+	s.heal()
+	s.maintain("n1", false)
+	s.run(second)
+	s.maintain("n1", true)
+	s.run(time.Minute)
+	s.is("ct:200 n2 started runs")
+}
