@@ -95,12 +95,9 @@ func (w *world) failNode(n *clustertest.Node) {
 	w.Await(recoveryLimit, func() bool {
 		return !slices.ContainsFunc(all, func(b before) bool { return promise[b.sid()].To != "" && b.runsOn() == "" })
 	})
-	recovered := w.observe()
 	w.Wait(aftermath)
-	// The promise is about the recovery. If HA moves guests afterwards to meet their rules, that can make room for more.
-	moved := slices.ContainsFunc(recovered, func(b before) bool { return b.ranOn != "" && b.runsOn() != b.ranOn })
 	now := w.check(n, false)
-	for i, b := range all {
+	for _, b := range all {
 		to, started := promise[b.sid()].To, b.startedOn()
 		switch {
 		case b.node != n.Name:
@@ -112,7 +109,6 @@ func (w *world) failNode(n *clustertest.Node) {
 			w.fail(b.guest, "was promised to run on %s, but is down", to)
 		case to != "" && started[0] != to:
 			w.fail(b.guest, "was promised to run on %s, but was started on %v", to, started)
-		case to == "" && len(started) > 0 && moved && recovered[i].ranOn == "":
 		case to == "" && len(started) > 0:
 			w.fail(b.guest, "was said to stay down, but was started on %v", started)
 		case to == "" && b.managed && !b.atRisk && b.ranOn != "":
@@ -161,7 +157,7 @@ func (w *world) checkStopped(g *guest, failed *clustertest.Node) {
 func (w *world) restorePower(n *clustertest.Node) {
 	before := w.check(n, false)
 	n.PowerOn()
-	w.Wait(90 * time.Second) // guests fail back after a minute
+	w.Wait(time.Minute)
 	for _, g := range w.guests {
 		for _, left := range before[g.sid()].Left {
 			if !strings.Contains(left.Volume, "-disk-") || g.config().Names(left.Volume) {
