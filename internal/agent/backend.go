@@ -120,6 +120,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Snapshots:  m.Disks,
 		Disks:      m.Disks,
 		Features:   m.Disks,
+		Reattach:   m.Disks,
 		Addresses: addresses.NewBook(addresses.BookDeps{
 			Guests: m.Guests.List, Ask: m.Addresses.AskNode(m.Peers, m.Liveness.Online),
 		}),

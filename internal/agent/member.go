@@ -34,6 +34,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/quotas"
 	"sauh.dev/sauh/internal/agent/cluster/realmsync"
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/sdnadmin"
 	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -100,6 +101,7 @@ type Member struct {
 	Membership  *membership.Service
 	Readdress   *readdress.Service
 	Storages    *storages.Service
+	Recoverable *recoverable.Checker
 	Snippets    *snippets.Service
 	Images      *images.Service
 	ConfigFiles *configfiles.Service

@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/quotas"
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/sdnadmin"
 	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -111,10 +112,16 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	})
 	m.Roster, m.Guests = state.Roster{Mirror: m.Mirror}, state.Guests{Node: m.Name, Mirror: m.Mirror}
 	m.Peers = peer.New(peer.Deps{Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, TLS: m.client})
+	m.Recoverable = &recoverable.Checker{
+		Store: m.Store, Mirror: m.Mirror,
+		Replicable: func(job pveconf.Replication, conf *pveconf.Guest) error {
+			return m.Replication.Replicable(job, conf)
+		},
+	}
 	m.Storages = storages.New(storages.Deps{
 		Node: m.Name, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Quorate: m.Store.Quorate, Tasks: a.Tasks,
 		Profile: times, Mounts: a.Opts.Paths.Mounts(), Seen: filepath.Join(a.Opts.Paths.State, "directories"),
-		Caches: filepath.Join(a.Opts.Paths.State, "backup-cache"), Engine: m.backupEngine,
+		Caches: filepath.Join(a.Opts.Paths.State, "backup-cache"), Engine: m.backupEngine, Recoverable: m.Recoverable,
 		Admit:      func(ctx context.Context, s pveconf.Storage) error { return m.Ceph.AdmitStorage(ctx, s) },
 		CopiedFrom: func(id model.VMID, volid string) string { return m.Snippets.Source(id, volid) },
 		Deleted:    func(ctx context.Context, volid string) error { return m.Synchronous.Forget(ctx, volid) },
@@ -297,7 +304,7 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Editor = provision.NewEditor(provision.EditorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks,
 		Creator: m.Creator, Storages: m.Storages, Volumes: m.Volumes, Hotplug: m.Hotplug, Resources: m.Resources,
-		ApplyToContainer: m.Containers.Apply, CheckAddresses: m.GuestNetworks.CheckEdit,
+		ApplyToContainer: m.Containers.Apply, CheckAddresses: m.GuestNetworks.CheckEdit, Recoverable: m.Recoverable,
 	})
 	m.Importer = provision.NewImporter(provision.ImporterDeps{
 		Node: m.Name, Store: m.Store, Files: m.Guests, Locks: m.Tasks.Locks, Storages: m.Storages, Volumes: m.Volumes,
@@ -315,6 +322,7 @@ func (m *Member) wireMigration(a *Agent) {
 		Node: m.Name, BootID: a.BootID, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Files: m.Guests,
 		Storages: m.Storages, Quorate: m.Store.Quorate, Tasks: m.Tasks, Disks: m.DiskOps, Processes: m.Processes,
 		Peers: m.Peers, Replicas: m.Replicas, Arbiters: m.Arbiters, Synchronous: m.Synchronous,
+		Recoverable: m.Recoverable,
 	})
 	m.Leftovers = migration.NewLeftovers(migration.LeftoversDeps{
 		Dir: paths.Leftovers(), Node: m.Name, Log: m.Log, Store: m.Store, Storages: m.Storages, Locks: m.Tasks.Locks,
@@ -357,6 +365,7 @@ func (m *Member) wireConfiguration(a *Agent, times lease.Params) {
 		Node: m.Name, Log: m.Log, Files: m.Guests, Roster: m.Roster, Store: m.Store, Quorate: m.Store.Quorate,
 		Processes: m.Processes, Tasks: m.Tasks, Resources: m.Resources, Storages: m.Storages, Disks: m.DiskOps,
 		Migrations: m.MigrationSource, Editor: m.Editor, LeaveStopped: m.Power.LeaveStopped, Quotas: m.Quotas,
+		Online: m.Liveness.Online, Recoverable: m.Recoverable,
 	})
 	cephLog := m.Log.With("part", "ceph")
 	m.Ceph = cephadmin.New(cephadmin.Deps{
@@ -369,7 +378,7 @@ func (m *Member) wireConfiguration(a *Agent, times lease.Params) {
 		HA: m.HAFiles, Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,
 		Store:    m.Quotas.MembersStore(),
 		Writable: m.Membership.Writable, Online: m.Liveness.Online, Storages: m.Storages, Replication: m.Replication,
-		SDNWarnings: m.SDN.Warnings, CheckMigrationNetwork: m.migrationNetwork().Check,
+		SDNWarnings: m.SDN.Warnings, CheckMigrationNetwork: m.migrationNetwork().Check, Recoverable: m.Recoverable,
 		Guests: provision.NewFileWriter(provision.FileWriterDeps{
 			Editor: m.Editor, Importer: m.Importer, Migrate: m.MigrationSource.Migrate, Tasks: a.Tasks,
 			MayDelete: m.Replication.BeforeDestroy, Storages: m.Storages,

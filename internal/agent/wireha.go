@@ -121,6 +121,7 @@ func (m *Member) wireHA(a *Agent, times lease.Params) {
 	})
 	rules := haadmin.NewRules(haadmin.RulesDeps{
 		Store: m.Store, Mirror: m.Mirror, Roster: m.Roster, Known: m.Resources.List, View: m.Manager.View,
+		Recoverable: m.Recoverable,
 	})
 	m.HAFiles = configfiles.HA{
 		Rules: rules,

@@ -1,6 +1,10 @@
 package storage
 
-import "context"
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/core/model"
+)
 
 type namingKey struct{}
 
@@ -19,3 +23,9 @@ func Naming(ctx context.Context, volid string) error {
 	}
 	return nil
 }
+
+// ReservedDisks reports whether a new volume of a guest must not be called disk-n, although that name is free here.
+type ReservedDisks func(id model.VMID, n int) bool
+
+// Has calls r. If r is nil, no name is reserved.
+func (r ReservedDisks) Has(id model.VMID, n int) bool { return r != nil && r(id, n) }

@@ -219,6 +219,7 @@ func (f *Fake) Backend() server.Backend {
 		Preflight:     newPreflightRole(f),
 		Hardware:      hardwareRole{},
 		Features:      guestsRole{f},
+		Reattach:      guestsRole{f},
 		Addresses:     guestsRole{f},
 		TaskRunner:    tasksRole{f},
 		Login:         f.login,

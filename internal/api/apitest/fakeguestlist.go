@@ -49,6 +49,14 @@ func (r guestsRole) Feature(_ context.Context, id model.VMID, feature, snapshot 
 	return out, r.f.fail("Features.Feature")
 }
 
+func (guestsRole) LeftBehind(context.Context, model.VMID) ([]api.Reattachment, error) {
+	return []api.Reattachment{}, nil
+}
+
+func (guestsRole) Reattach(context.Context, model.VMID, api.ReattachRequest) ([]api.Reattachment, error) {
+	return []api.Reattachment{}, nil
+}
+
 type hardwareRole struct{}
 
 func (hardwareRole) CPUModels(context.Context) ([]api.CPUModel, error) {

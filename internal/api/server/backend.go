@@ -82,6 +82,7 @@ type Backend struct {
 	Preflight      api.MigrationChecks
 	Hardware       api.Hardware
 	Features       api.GuestFeatures
+	Reattach       api.GuestReattach
 	Addresses      api.AddressBook
 	TaskRunner     api.TaskRunner
 	ClusterAddress api.ClusterAddress

@@ -130,6 +130,10 @@ func ownChecks() map[string]access.Check {
 		"/sauh/failovers /sauh/metrics /sauh/doctor /sauh/nodes/{node}/doctor /sauh/ceph/health /sauh/ceph/tree /sauh/ceph/pools /sauh/ceph/where") {
 		checks["GET "+path] = audit
 	}
+	for _, path := range []string{" /sauh/nodes/{node}/qemu/{vmid}/reattach", " /sauh" + ct + "/reattach"} {
+		checks["GET"+path] = guestAudit
+		checks["POST"+path] = access.LoggedIn{} // and guest.MayReattach
+	}
 	checks["POST /sauh/ha/check"] = audit // it changes no guest and no setting
 	for _, pattern := range strings.Split("POST /sauh/ha/resources/{sid}/stop,PUT /sauh/ha/nodes/{node}/maintenance,DELETE /sauh/ha/nodes/{node}/maintenance,"+
 		"PUT /sauh/ha/nodes/{node}/disarm,DELETE /sauh/ha/nodes/{node}/disarm,PUT /sauh/ha/nodes/{node}/labels,DELETE /sauh/nodes/{node}/ha/alarms/{sid}", ",") {
@@ -225,6 +229,9 @@ func further() map[string]func(*rest.Call) error {
 
 		"POST" + vm + "status/suspend":               guest.MayHibernate,
 		"POST" + vm + "snapshot/{snapname}/rollback": guest.MayRollBack,
+
+		"POST /sauh/nodes/{node}/qemu/{vmid}/reattach": guest.MayReattach,
+		"POST /sauh/nodes/{node}/lxc/{vmid}/reattach":  guest.MayReattach,
 
 		"POST /nodes/{node}/lxc":                     guest.MayCreate,
 		"PUT" + ct + "config":                        guest.MayConfigure,

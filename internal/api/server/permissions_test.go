@@ -127,6 +127,8 @@ POST /sauh/nodes/{node}/launch
 PUT /sauh/pools/quota
 POST /sauh/pools/setup
 DELETE /sauh/pools/setup
+POST /sauh/nodes/{node}/qemu/{vmid}/reattach
+POST /sauh/nodes/{node}/lxc/{vmid}/reattach
 `
 
 func TestNoRouteIsOpenByMistake(t *testing.T) {

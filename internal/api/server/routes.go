@@ -71,6 +71,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		guest.NewCloudInit(b.CloudInit, owned).Routes(),
 		policy.Apply(guest.NewConfig(b.Snapshots, b.Guests, b.Edits, b.Tasks, owned).Routes()),
 		guest.NewPreflight(b.Preflight, owned).Routes(),
+		guest.NewReattach(b.Reattach, b.Guests, owned).Routes(),
 		guest.NewFeatures(b.Features, owned).Routes(),
 		guest.NewHardware(b.Hardware).Routes(),
 		bulk.New(b.Guests, b.Cluster, b.TaskRunner, b.Options).Routes(),

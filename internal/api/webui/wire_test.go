@@ -55,6 +55,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.Replication{},
 		api.NewReplication{},
 		api.Failover{},
+		api.Reattachment{},
 		api.NodeRemoval{},
 		api.TaskList{},
 		api.LogLine{},

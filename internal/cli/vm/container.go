@@ -28,7 +28,8 @@ func ctCommand(env noun) *cobra.Command {
 		switchCommand(env, "suspend", "Pause a container's processes", "suspended"),
 		runCommand(env, "resume", "Resume a suspended container", "resumed"),
 		snapshotCommand(env), snapshotsCommand(env), rollbackCommand(env), cloneCommand(env), templateCommand(env),
-		unlockCommand(env), shortcut(diskResizeCommand(env), "resize"), shortcut(diskMoveCommand(env), "move-volume"),
+		unlockCommand(env), reattachCommand(env),
+		shortcut(diskResizeCommand(env), "resize"), shortcut(diskMoveCommand(env), "move-volume"),
 		command.Group("disk", "Resize, move, reassign and rescan volumes", "  sauh ct disk reassign 200 mp0 201",
 			diskResizeCommand(env), diskMoveCommand(env), diskReassignCommand(env), diskRescanCommand(env)),
 	)...)

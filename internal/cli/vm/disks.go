@@ -20,7 +20,10 @@ import (
 
 // diskCommands are what is done with a guest's disks as a whole.
 func diskCommands(env noun) []*cobra.Command {
-	return []*cobra.Command{snapshotCommand(env), snapshotsCommand(env), rollbackCommand(env), cloneCommand(env), templateCommand(env), unlockCommand(env), vmDisk(env)}
+	return []*cobra.Command{
+		snapshotCommand(env), snapshotsCommand(env), rollbackCommand(env), cloneCommand(env), templateCommand(env),
+		unlockCommand(env), reattachCommand(env), vmDisk(env),
+	}
 }
 
 // diskTask is a command that starts a task on a guest and waits for it; more are its arguments behind VMID, which start is given. did

@@ -135,7 +135,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, dir, part st
 	}
 	for n := range storage.MaxDisks {
 		disk := fmt.Sprintf("disk-%d", n)
-		if !free(dir, a.VMID.String(), disk) {
+		if !free(dir, a.VMID.String(), disk) || d.cfg.Reserved.Has(a.VMID, n) {
 			continue
 		}
 		path := filepath.Join(dir, fmt.Sprintf("vm-%s-%s.%s", a.VMID, disk, a.Format))

@@ -36,6 +36,8 @@ type Config struct {
 	Content []string
 	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
 	ContentOf storage.ContentOf
+	// Reserved has the names that the driver does not choose for new volumes. It may be nil.
+	Reserved storage.ReservedDisks
 	// Mountpoint, if it is not empty, must be a mount point for the storage to be
 	// available: without it an unmounted directory would fill the disk below. It is
 	// Proxmox VE's option is_mountpoint: "yes" stands for Path itself.

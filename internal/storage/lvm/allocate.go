@@ -145,7 +145,7 @@ func (d *Driver) name(ctx context.Context, a storage.Allocation, try func(g grou
 	}
 	for n := range storage.MaxDisks {
 		name := fmt.Sprintf("vm-%s-disk-%d", a.VMID, n)
-		if g.taken(name) {
+		if g.taken(name) || d.cfg.Reserved.Has(a.VMID, n) {
 			continue
 		}
 		if err := storage.Naming(ctx, d.id(name)); err != nil {

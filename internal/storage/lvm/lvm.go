@@ -33,6 +33,8 @@ type Config struct {
 	Content []string
 	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
 	ContentOf storage.ContentOf
+	// Reserved has the names that the driver does not choose for new volumes. It may be nil.
+	Reserved storage.ReservedDisks
 	// Waits, if there are any, keep a volume group that hangs from being asked again and again.
 	Waits *storage.Waits
 }

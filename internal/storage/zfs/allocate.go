@@ -185,7 +185,7 @@ func (d *Driver) publish(ctx context.Context, a storage.Allocation, part string)
 	}
 	for n := range storage.MaxDisks {
 		disk := fmt.Sprintf("%s-disk-%d", a.VMID, n)
-		if taken[disk] {
+		if taken[disk] || d.cfg.Reserved.Has(a.VMID, n) {
 			continue
 		}
 		if err := storage.Naming(ctx, d.cfg.Name+":vm-"+disk); err != nil {

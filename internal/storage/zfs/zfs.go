@@ -32,6 +32,8 @@ type Config struct {
 	Content []string
 	// ContentOf tells the volumes of containers from those of VMs. It may be nil.
 	ContentOf storage.ContentOf
+	// Reserved has the names that the driver does not choose for new volumes. It may be nil.
+	Reserved storage.ReservedDisks
 	// Waits, if there are any, keep a pool that hangs from being asked again and again.
 	Waits *storage.Waits
 	// Turns order mounts and unmounts. Drivers that live at once on a node share them; nil gives this one its own.

@@ -806,6 +806,15 @@ export interface RealmSyncJob {
   error?: string;
 }
 
+export interface Reattachment {
+  node: string;
+  key: string;
+  volume: string;
+  as?: string;
+  note?: string;
+  blocked?: string;
+}
+
 export interface RecoveryGuest {
   vmid: number;
   name?: string;

@@ -9,6 +9,7 @@ import (
 	"unicode"
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -46,6 +47,8 @@ type Deps struct {
 	SDNWarnings func(file string) []string
 	// CheckMigrationNetwork names the nodes without an address in the migration network.
 	CheckMigrationNetwork func(context.Context, pveconf.Datacenter) error
+	// Recoverable refuses a change after which HA could not recover a guest.
+	Recoverable *recoverable.Checker
 }
 
 // Service changes the configuration for those who write files; it implements configfs.Changer. What is refused stands in
@@ -193,6 +196,9 @@ func (c *Service) edit(ctx context.Context, path string, over int64, f func(old 
 		}
 		if err == nil && rule != nil {
 			err = rule(ctx, notNil(old.Value), notNil(next))
+		}
+		if err == nil {
+			err = c.Recoverable.CheckFile(key, next)
 		}
 		if err != nil {
 			return 0, err

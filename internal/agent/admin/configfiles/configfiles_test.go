@@ -99,8 +99,9 @@ func TestAFileTiesNoHAResourceToItsNodeAndHasALimit(t *testing.T) {
 	n.Storage("own", "")
 	text := "memory: 64\nvirtio0: " + n.Allocate("nas", 100) + "\n"
 	n.Put(model.GuestConfigKey("n1", 100), text)
+	n.Put(model.NodePrefix+"n2", `{"name":"n2","id":2}`)
 	n.Put(state.HAResourcesKey, "vm: 100\n")
-	if err := write(n, conf100, text+"virtio1: "+n.Allocate("own", 100)+"\n"); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "no other node could start it") {
+	if err := write(n, conf100, text+"virtio1: "+n.Allocate("own", 100)+"\n"); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), "HA could no longer recover") {
 		t.Error(err)
 	}
 	snapshots := "\n[before]\n" + strings.Repeat("#"+strings.Repeat("x", 1022)+"\n", state.MaxGuestBytes>>10)

@@ -198,6 +198,9 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 		return err
 	}
 	if j.old != nil {
+		if err := s.Recoverable.CheckGuest(j.VMID, j.old, planned); err != nil {
+			return err
+		}
 		if err := s.checkUnused(ctx, j); err != nil {
 			return err
 		}

@@ -109,7 +109,8 @@ func (s *Service) allocate(ctx context.Context, j *job, v *volume, rec *record) 
 	}
 	for n := range storage.MaxDisks {
 		suffix := fmt.Sprintf("-%s-disk-%d", j.VMID, n)
-		if slices.Contains(taken, v.storage+":vm"+suffix) || slices.Contains(taken, v.storage+":base"+suffix) {
+		if slices.Contains(taken, v.storage+":vm"+suffix) || slices.Contains(taken, v.storage+":base"+suffix) ||
+			s.Storages.Reserved(j.VMID, n) {
 			continue
 		}
 		rec.New = append(rec.New, v.storage+":vm"+suffix)

@@ -306,6 +306,20 @@ func TestGuestsThatMustNotBeReplacedAreRefused(t *testing.T) {
 	}
 }
 
+func TestARestoreLeavesAnHAResourceRecoverable(t *testing.T) {
+	n := newVMNode(t)
+	n.Storage("share", "\tshared 1\n")
+	n.Put(model.NodePrefix+"n2", `{"name":"n2","id":2}`)
+	n.Put(model.GuestConfigKey("n1", 100), "scsi0: "+n.Allocate("share", 100)+"\n")
+	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
+	r := api.GuestRestoreRequest{VMID: 100, Archive: n.save(oneDisk, "drive-scsi0"), Force: true}
+	_, err := n.restore(r)
+	wantError(t, err, "HA could no longer recover vm:100: scsi0 is on storage nas")
+	r.Storage = "share"
+	_, err = n.restore(r)
+	testutil.Must(t, err)
+}
+
 func TestInconsistentBackupsAndRequestsAreRefused(t *testing.T) {
 	n := newVMNode(t)
 	before := n.state()

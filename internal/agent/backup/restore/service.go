@@ -7,6 +7,7 @@ import (
 	"log/slog"
 
 	"sauh.dev/sauh/internal/agent/cluster/quotas"
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -56,6 +57,8 @@ type Deps struct {
 	Protect func(ctx context.Context, r api.HAResource) error
 	// Forget deletes the guest's metrics history.
 	Forget func(model.VMID)
+	// Recoverable refuses a change after which HA could not recover a guest.
+	Recoverable *recoverable.Checker
 }
 
 // Service implements api.Restores.

@@ -92,7 +92,10 @@ func (s *Service) replacement(
 		if err := s.mayChange(ctx, old, &next); err != nil { // a guest may have been made since
 			return nil, err
 		}
-		return pveconf.PrintStorages(slices.Insert(all, i, next))
+		if file, err = pveconf.PrintStorages(slices.Insert(all, i, next)); err != nil {
+			return nil, err
+		}
+		return file, s.Recoverable.CheckFile(state.StorageCfgKey, file)
 	}
 }
 

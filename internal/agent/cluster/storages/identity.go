@@ -44,3 +44,10 @@ func (s *Service) notBeingCloned(id model.VMID) error {
 	}
 	return nil
 }
+
+// Reserved implements storage.ReservedDisks: the names of the volumes that a recovery has left behind are not reused.
+func (s *Service) Reserved(id model.VMID, n int) bool { return s.local.reserved(id, n) }
+
+func (l *storageLocal) reserved(id model.VMID, n int) bool {
+	return l != nil && l.mirror != nil && state.LeftDiskNumber(l.mirror.Snapshot(), id, n)
+}

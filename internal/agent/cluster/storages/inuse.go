@@ -60,17 +60,28 @@ func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pvec
 		if loses(g.Node) {
 			return "the guest is on " + g.Node + ": keep that node in the list, or migrate the guest first"
 		}
+		// The storage would no longer be probed or get fence markers, or a running guest would be guarded too weakly.
+		managed := slices.ContainsFunc(resources.Value, func(r pveconf.HAResource) bool {
+			return r.VMID == g.ID && r.State != pveconf.HAIgnored
+		})
+		if managed && (shares || disables && needs(g.Config, old.ID)) {
+			return fmt.Sprintf("HA relies on this setting: run `sauh ha remove %s` first", g.ID)
+		}
 		for _, job := range jobs.Value {
 			if job.Guest == g.ID && (shares || loses(job.Target)) {
 				return fmt.Sprintf("the guest is replicated to %s: run `sauh replication remove %s` first", job.Target, job.ID)
 			}
 		}
-		// The storage would no longer be probed or get fence markers, or a running guest would be guarded too weakly.
-		managed := slices.ContainsFunc(resources.Value, func(r pveconf.HAResource) bool { return r.VMID == g.ID })
-		if managed && (disables || shares) {
-			return fmt.Sprintf("HA relies on this setting: run `sauh ha remove %s` first", g.ID)
-		}
 		return ""
+	})
+}
+
+// needs reports whether a guest cannot start without a storage.
+func needs(conf *pveconf.Guest, name string) bool {
+	names, _ := state.VolumesOf(slices.DeleteFunc(conf.Disks(), state.IsCD), nil)
+	return slices.Contains(names, name) || slices.ContainsFunc(pending.Snippets(conf), func(snippet string) bool {
+		on, _ := state.VolumeStorage(snippet)
+		return on == name
 	})
 }
 

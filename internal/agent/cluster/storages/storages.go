@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/node/task"
@@ -57,6 +58,8 @@ type Deps struct {
 	CopiedFrom func(id model.VMID, volid string) string
 	// Deleted is called when a user has deleted a volume; nil for nothing.
 	Deleted func(ctx context.Context, volid string) error
+	// Recoverable refuses a change after which HA could not recover a guest.
+	Recoverable *recoverable.Checker
 }
 
 // Service are the cluster's storages as this node uses them; it implements api.Storages.
@@ -246,12 +249,12 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 	case "zfspool":
 		return zfs.New(zfs.Config{
 			Name: s.ID, Node: node, Pool: s.Pool, Blocksize: s.Blocksize, Sparse: s.Sparse, Content: s.Content,
-			ContentOf: local.contentOf, Waits: &local.waits, Turns: &local.turns,
+			ContentOf: local.contentOf, Reserved: local.reserved, Waits: &local.waits, Turns: &local.turns,
 		})
 	case "lvm", "lvmthin":
 		return lvm.New(lvm.Config{
 			Name: s.ID, Group: s.Group, Node: node, ThinPool: s.ThinPool, SafeRemove: s.SafeRemove, Content: s.Content,
-			ContentOf: local.contentOf, Waits: &local.waits,
+			ContentOf: local.contentOf, Reserved: local.reserved, Waits: &local.waits,
 		})
 	case TypeRBD:
 		return rbd.New(rbd.Config{
@@ -266,6 +269,7 @@ func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Dr
 	return dir.New(dir.Config{
 		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
 		Waits: &local.waits, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
+		Reserved: local.reserved,
 	})
 }
 

@@ -122,7 +122,7 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 		if live.Value.Fenced || live.Value.Left {
 			return model.Errorf(model.ErrUnavailable, "node %s has not returned yet", lost)
 		}
-		file, err := withLeft(o, rec.Value.Left)
+		conf, err := withLeft(o, rec.Value.Left)
 		if err != nil {
 			return err
 		}
@@ -136,12 +136,16 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 				{Key: record, Revision: rec.Revision},
 				{Key: model.LivePrefix + lost, Revision: live.Revision},
 			},
-			Then: []store.Op{store.Delete(o.Config.Key), store.Put(to, file), store.Delete(record)},
+			Then: []store.Op{store.Delete(o.Config.Key), store.Put(to, conf.Bytes()), store.Delete(record)},
 		}
 		if o.Protected.Revision != 0 {
 			txn.Then = append(txn.Then, store.Put(protected, state.MustJSON(model.Protected{Node: lost})))
 		}
-		revision, err := f.Store.Txn(ctx, txn)
+		var revision int64
+		returned := func(l state.LeftLine) bool { return l.AttachedIn(conf, lost, o.Storages.All) }
+		if err = state.DropLeft(ctx, f.Store, &txn, id, returned); err == nil {
+			revision, err = f.Store.Txn(ctx, txn)
+		}
 		if err != nil {
 			return state.WriteError("return guest "+id.String()+" to its previous node", err)
 		}
@@ -155,7 +159,7 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 }
 
 // withLeft is a guest's file with the lines that it had before the guest's node was lost, but for those that somebody has written since.
-func withLeft(o guest.Ownership, left map[string]string) ([]byte, error) {
+func withLeft(o guest.Ownership, left map[string]string) (*pveconf.Guest, error) {
 	conf, err := o.Parse()
 	if err != nil {
 		return nil, err
@@ -165,7 +169,7 @@ func withLeft(o guest.Ownership, left map[string]string) ([]byte, error) {
 			err = errors.Join(err, conf.Set(key, left[key]))
 		}
 	}
-	return conf.Bytes(), err
+	return conf, err
 }
 
 // setAside keeps what this node's disks of a guest have that the guest went on without.

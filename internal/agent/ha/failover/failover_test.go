@@ -230,6 +230,9 @@ func TestAGuestWithoutCopiesGoesBackToItsNode(t *testing.T) {
 	if got := n.Get(model.ProtectedPrefix + "300"); !strings.Contains(got, "n2") {
 		t.Errorf("it is under the guard of %s", got)
 	}
+	if got := n.Get(model.LeftKey(300, "n2")); got != "" {
+		t.Errorf("it has everything back, but is reported to have left %s", got)
+	}
 }
 
 func TestANewGuestIsNotTakenForTheOneThatWasLost(t *testing.T) {

@@ -63,7 +63,7 @@ func TestARemovalOnAnotherNodeCountsAtOnce(t *testing.T) {
 		"start after an error": {model.HAStatusPrefix + "vm:100", `{"state":"error"}`, start, "in error state"},
 		"local disk": {"", "", func(n *agenttest.Node) error {
 			return n.Set("", "", "virtio1", "own:0.001")
-		}, "HA resource"},
+		}, "HA could no longer recover"},
 		"template": {"", "", func(n *agenttest.Node) error {
 			_, err := n.Member.Disks.MakeTemplate(n.T.Context(), 100, "")
 			return err

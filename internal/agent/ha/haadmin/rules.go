@@ -6,6 +6,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/api"
@@ -25,6 +26,8 @@ type RulesDeps struct {
 	Known func() ([]pveconf.HAResource, error)
 	// View says which rules have no effect.
 	View func() ha.View
+	// Recoverable refuses a change after which HA could not recover a guest.
+	Recoverable *recoverable.Checker
 }
 
 // Rules are ha/rules.cfg, and ha/groups.cfg to read. It implements api.HARules.
@@ -194,7 +197,15 @@ func (h *Rules) knownNodes(named []pveconf.RuleNode) error {
 }
 
 func (h *Rules) editRules(ctx context.Context, what, digest string, change func(*pveconf.SectionFile) error) error {
-	return state.EditSections(ctx, h.Store, state.SectionEdit{What: what, Key: state.HARulesKey, Digest: digest, Change: change, Check: h.checkRules})
+	check := func(old, next []byte) error {
+		if err := h.checkRules(old, next); err != nil || old == nil {
+			return err
+		}
+		return h.Recoverable.CheckFile(state.HARulesKey, next)
+	}
+	return state.EditSections(ctx, h.Store, state.SectionEdit{
+		What: what, Key: state.HARulesKey, Digest: digest, Change: change, Check: check,
+	})
 }
 
 // checkRules refuses a contradiction that was not there before: one that came with a file from elsewhere must not keep anybody

@@ -23,6 +23,8 @@ type ReassignRequest struct {
 
 // Reassignment is a checked [ReassignRequest].
 type Reassignment struct {
+	// Reserved has the numbers that the volume must not get.
+	Reserved storage.ReservedDisks
 	ReassignRequest
 	Volume string
 	source model.VMID
@@ -259,7 +261,7 @@ func (s *Service) freeDiskID(ctx context.Context, drv storage.Driver, r Reassign
 	for n := range storage.MaxDisks {
 		volume, suffix := storage.DiskID(r.Volume, r.Target, n), fmt.Sprintf("-%s-disk-%d.", r.Target, n)
 		taken := func(v storage.Volume) bool { return strings.Contains(storage.BaseName(v.ID)+".", suffix) }
-		if !conf.Names(volume) && !slices.ContainsFunc(all, taken) {
+		if !conf.Names(volume) && !slices.ContainsFunc(all, taken) && !r.Reserved.Has(r.Target, n) {
 			return volume, nil
 		}
 	}

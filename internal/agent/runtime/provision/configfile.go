@@ -271,7 +271,7 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old store.KV, nex
 	if _, _, err := noteEdit(ctx, id, old, known); err != nil {
 		return j, err
 	}
-	if err := w.Editor.staysInReach(id, was, conf, nil); err != nil {
+	if err := w.Editor.Recoverable.CheckGuest(id, was, conf); err != nil {
 		return j, err
 	}
 	if err := w.Editor.checkSnippets(ctx, id, was, conf); err != nil {

@@ -145,6 +145,9 @@ func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, skipLock bool, 
 	if err := forgetFailovers(ctx, c.Store, id, &txn); err != nil {
 		return nil, err
 	}
+	if err := state.DropLeft(ctx, c.Store, &txn, id, func(state.LeftLine) bool { return true }); err != nil {
+		return nil, state.WriteError("destroy guest "+id.String(), err)
+	}
 	if err := guestnet.RemoveForwards(ctx, c.Store, id, &txn); err != nil {
 		return nil, err
 	}
@@ -183,6 +186,13 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 		t.Logf("deleting volume %s", volume)
 		if err := c.Volumes.Delete(ctx, volume); err != nil && !errors.Is(err, storage.ErrNotFound) {
 			errs = append(errs, fmt.Errorf("guest %s was destroyed, but its volume %s could not be deleted (%w); delete it with `sauh storage free %s`", id, volume, err, volume))
+		}
+	}
+	for _, l := range state.LeftLines(c.Storages.Mirror.Snapshot(), id) { // searchLeft finds those of this node
+		name, _ := state.VolumeStorage(l.Volume())
+		if l.Node != c.Node && state.OwnsVolume(id, l.Volume()) && !c.Storages.Shared(name) {
+			t.Logf("WARN: keeping volume %s, which a recovery left on node %s; delete it with `sauh storage free %[1]s "+
+				"--node %[2]s`", l.Volume(), l.Node)
 		}
 	}
 	errs = append(errs, c.searchLeft(ctx, id, r.Lost, t))

@@ -9,6 +9,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -41,6 +42,8 @@ type EditorDeps struct {
 	Resources *guest.Resources
 	// CheckAddresses refuses a configuration whose NICs cannot have their addresses in a guest network.
 	CheckAddresses func(model.VMID, *pveconf.Guest) error
+	// Recoverable refuses a change after which HA could not recover a guest.
+	Recoverable *recoverable.Checker
 }
 
 // Editor changes the configurations of this node's guests; it implements api.GuestEdits. The order of its steps, and what each
@@ -205,7 +208,7 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pve
 	}
 	next, _, err := noteEdit(ctx, id, kv, dry)
 	if err == nil {
-		err = x.staysInReach(id, old, next, volumes)
+		err = x.checkRecoverable(id, old, next, volumes)
 	}
 	if err == nil {
 		err = rules.checkEdit(ctx, x, id, old, next, e)
@@ -219,45 +222,21 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pve
 	return next, volumes, err
 }
 
-// staysInReach refuses a change from old to next, with the volumes that are to be made, that ties an HA resource to this node: nobody could take it over. One that is tied
-// already has copies elsewhere, or no protection to lose.
-func (x *Editor) staysInReach(id model.VMID, old, next *pveconf.Guest, volumes []newVolume) error {
-	if !x.Resources.IsManaged(id) {
-		return nil
-	}
-	set, err := x.Storages.Cached()
+// checkRecoverable refuses a change from old to next, which has stand-ins for new volumes, if it takes away a guest's
+// protection by HA.
+func (x *Editor) checkRecoverable(id model.VMID, old, next *pveconf.Guest, volumes []newVolume) error {
+	changes, err := next.Pending()
 	if err != nil {
 		return err
 	}
-	old, err1 := pending.Merged(old)
-	next, err2 := pending.Merged(next)
-	if err := errors.Join(err1, err2); err != nil {
-		return err
-	}
-	if why := next.HostAccess(); why != "" && old.HostAccess() == "" {
-		return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and HA could no longer recover it: %s; "+
-			"run `sauh ha remove %s` first", id, why, old.Kind().SID(id))
-	}
-	disks := next.Disks()
 	for _, v := range volumes {
-		if v.alloc.Name == "" { // else cloud-init reads it, and it is made anew elsewhere
-			replicate, given := v.props.Get("replicate")
-			disks = append(disks, pveconf.Disk{Key: v.key, Volume: v.storage + ":", NoReplicate: given && replicate == "0"})
+		if err := changes.Set.Set(v.key, v.placeholder()); err != nil {
+			return err
 		}
 	}
-	tied := func(disks []pveconf.Disk) string {
-		return set.LocalReason(state.RequiredDisks(slices.DeleteFunc(disks, func(d pveconf.Disk) bool { // a CD is in for a while, and `sauh ha status` says what it costs
-			name, _ := state.VolumeStorage(d.Volume)
-			return d.CDROM || !d.NoReplicate && x.Storages.ReplicationOf(id, name) != ""
-		}), set.All))
-	}
-	why := tied(disks)
-	if why == "" || tied(old.Disks()) != "" {
-		return nil
-	}
-	return model.Errorf(model.ErrInvalid, "guest %s is an HA resource, and no other node could start it: %s; choose a shared storage, "+
-		"or run `sauh ha set %[3]s --state ignored`, repeat this change, replicate the guest with "+
-		"`sauh replication add %[1]s --to NODE`, and set the state back", id, why, old.Kind().SID(id))
+	next = next.Clone()
+	next.SetPending(changes)
+	return x.Recoverable.CheckGuest(id, old, next)
 }
 
 // asKept gives keys and values the one spelling that files have, generates a requested vmgenid, and

@@ -107,13 +107,10 @@ func (o *Provisioner) purge(ctx context.Context, id model.VMID, r api.DestroyReq
 	if _, _, err := o.Creator.mayDestroy(ctx, id, r); err != nil {
 		return err
 	}
-	if err := o.RemoveReplication(ctx, id, true); err != nil {
-		return err
-	}
 	if err := o.Unprotect(ctx, id.String(), true); err != nil && !errors.Is(err, model.ErrNotFound) {
 		return err
 	}
-	return nil
+	return o.RemoveReplication(ctx, id, true) // last, because an HA resource cannot lose its only job
 }
 
 // Create implements api.Guests: everything that can be refused is refused

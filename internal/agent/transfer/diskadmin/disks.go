@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/quotas"
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -43,8 +44,12 @@ type Deps struct {
 	Migrations *migration.Source
 	Editor     *provision.Editor
 	Quotas     *quotas.Service
+	// Online reports whether another node is online.
+	Online func(node string) bool
 	// LeaveStopped is lifecycle.Power.LeaveStopped.
 	LeaveStopped func(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error
+	// Recoverable refuses a change after which HA could not recover a guest.
+	Recoverable *recoverable.Checker
 }
 
 // Service offers what package disks does as tasks; it implements api.GuestSnapshots and api.GuestDisks.
@@ -260,7 +265,10 @@ func (g *Service) DeleteSnapshot(ctx context.Context, id model.VMID, name string
 // Rollback implements api.GuestSnapshots. An HA resource that is to run is started by HA afterwards, whatever start says.
 func (g *Service) Rollback(ctx context.Context, id model.VMID, name string, start bool) (string, error) {
 	return g.begin(ctx, g.taskType(id, "rollback"), id, "rollback", func() error {
-		return errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckRollback(ctx, id, name))
+		if err := errors.Join(g.Resources.CheckNotFrozen(g.Node, id), g.Disks.CheckRollback(ctx, id, name)); err != nil {
+			return err
+		}
+		return g.checkRecoverable(id, func(conf *pveconf.Guest) error { return conf.GoBack(name) })
 	}, func(ctx context.Context, t *task.Task) error { return g.Disks.Rollback(ctx, id, name, start, t.Logf) })
 }
 
@@ -293,7 +301,7 @@ func (g *Service) MoveDisk(ctx context.Context, id model.VMID, r api.MoveDiskReq
 	}
 	want := disks.MoveRequest{Disk: r.Disk, Storage: r.Storage, Format: storage.Format(r.Format), Delete: r.Delete}
 	check := func() error {
-		return cmp.Or(g.sameDigest(id, r.Digest), g.Disks.CheckMove(ctx, id, want), g.staysInReach(id, r.Storage))
+		return cmp.Or(g.sameDigest(id, r.Digest), g.Disks.CheckMove(ctx, id, want), g.checkMoveRecoverable(id, r))
 	}
 	if r.Check {
 		return "", check()
@@ -317,16 +325,6 @@ func (g *Service) ExportDisk(ctx context.Context, id model.VMID, r api.ExportDis
 	want := disks.ExportRequest(r)
 	return g.begin(ctx, g.taskType(id, "export"), id, "export of "+r.Disk, func() error { return g.Disks.CheckExport(ctx, id, want) },
 		func(ctx context.Context, t *task.Task) error { return g.Disks.Export(ctx, id, want, t.Logf) })
-}
-
-// staysInReach refuses to bring a disk of an HA resource to a storage that only this node has, and from which nobody copies it: nobody could take the guest over.
-func (g *Service) staysInReach(id model.VMID, to string) error {
-	if to == "" || g.Disks.Shared(to) || !g.Resources.IsManaged(id) || g.Storages.ReplicationOf(id, to) != "" {
-		return nil
-	}
-	return model.Invalidf("storage", "guest %s is an HA resource, and no other node could start it from storage %s, which is not shared; "+
-		"choose a shared storage, or move and replicate its disks with "+
-		"`sauh replication add %[1]s --to NODE --move-to %[2]s`", id, to)
 }
 
 // Clone implements api.GuestDisks. A template never changes, so any number of its clones are made at once.

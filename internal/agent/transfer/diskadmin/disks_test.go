@@ -35,6 +35,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 	n.Storage("own", "")
 	n.Storage("fast", "\tshared 1\n")
 	testutil.Must(t, n.Create(101, "virtio0", "fast:0.01"))
+	n.Put(model.NodePrefix+"n2", `{"name":"n2","id":2}`)
 	n.Put(state.HAResourcesKey, "vm: 101\n\tstate started\n")
 	n.Sync()
 	move := func() error {
@@ -57,8 +58,7 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 		t.Errorf("a move to an unknown storage: %v", err)
 	}
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n\tmax-loss 0\n")
-	testutil.WantError(t, check(), model.ErrInvalid, "storage: guest 101 is an HA resource, and no other node could start it from storage own, which is not shared; choose a shared storage, "+
-		"or move and replicate its disks with `sauh replication add 101 --to NODE --move-to own`")
+	testutil.WantErrorWith(t, check(), model.ErrInvalid, "storage: HA could no longer recover vm:101")
 	n.Put(state.ReplicationCfgKey, "local: 101-0\n\ttarget n2\n\tschedule */15\n")
 	testutil.Must(t, check())
 	n.Put(state.ReplicationCfgKey, "")
@@ -66,9 +66,9 @@ func TestADiskOfAnHAResourceStaysWhereOtherNodesReachIt(t *testing.T) {
 		return n.Member.Backend.Edits.EditGuest(t.Context(), 101, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{key: value}}})
 	}
 	testutil.WantError(t, set("scsi1", "own:0.01"), model.ErrInvalid,
-		"guest 101 is an HA resource, and no other node could start it: scsi1 is on storage own, which is not shared; choose a shared storage, "+
-			"or run `sauh ha set vm:101 --state ignored`, repeat this change, replicate the guest with "+
-			"`sauh replication add 101 --to NODE`, and set the state back")
+		"HA could no longer recover vm:101: scsi1 is on storage own, which is not shared, and no job replicates it for HA; "+
+			"use a shared storage, replicate the guest first with `sauh replication add 101 --move-to own`, "+
+			"or give up the protection with `sauh ha set vm:101 --state ignored`")
 	testutil.Must(t, set("scsi1", "fast:0.01"))
 	testutil.Must(t, set("ide2", "own:cloudinit"))
 	n.Put(state.HAResourcesKey, "")

@@ -61,6 +61,7 @@ func (g *Service) planReassign(ctx context.Context, id model.VMID, r api.Reassig
 	}
 	want := disks.ReassignRequest{Disk: r.Disk, Target: r.Target, TargetDisk: cmp.Or(r.TargetDisk, r.Disk)}
 	plan, err := g.Disks.PlanReassign(ctx, id, want)
+	plan.Reserved = g.Storages.Reserved
 	if err != nil || strings.HasPrefix(want.TargetDisk, "unused") {
 		return plan, err
 	}

@@ -104,3 +104,5 @@ func (l *Leftovers) LeftAt(noted string, at storage.Mark) { l.leftAt(noted, at) 
 func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []move.Disk) error {
 	return l.reattached(ctx, id, disks)
 }
+
+func (l *Leftovers) Forget(ctx context.Context) { l.forget(ctx) }

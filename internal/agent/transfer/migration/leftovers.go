@@ -191,7 +191,7 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 // isLeft reports whether a volume is in one of the lines that a guest went on without.
 func isLeft(lines map[string]string, volume string) bool {
 	for _, line := range lines {
-		if named, _, _ := strings.Cut(line, ","); named == volume {
+		if state.LeftVolume(line) == volume {
 			return true
 		}
 	}
@@ -287,32 +287,24 @@ func (l *Leftovers) keepAsReplica(
 // reattached removes volumes that a guest on this node has again from the records of what it once left here. Those
 // would keep them after its migration.
 func (l *Leftovers) reattached(ctx context.Context, id model.VMID, disks []move.Disk) error {
-	drop := func(lines map[string]string) bool {
-		before := len(lines)
-		maps.DeleteFunc(lines, func(_, line string) bool {
-			named, _, _ := strings.Cut(line, ",")
-			return slices.ContainsFunc(disks, func(d move.Disk) bool { return d.Volume == named })
-		})
-		return len(lines) < before
+	along := func(line string) bool {
+		return slices.ContainsFunc(disks, func(d move.Disk) bool { return d.Volume == state.LeftVolume(line) })
 	}
-	lost, err := mirror.Read[model.Failover](ctx, l.Store, model.FailoverKey(id, l.Node))
-	if err != nil {
-		return err
-	}
-	left, err := mirror.Read[map[string]string](ctx, l.Store, model.LeftKey(id, l.Node))
+	key := model.FailoverKey(id, l.Node)
+	lost, err := mirror.Read[model.Failover](ctx, l.Store, key)
 	if err != nil {
 		return err
 	}
 	var txn store.Txn
-	put := func(key string, revision int64, value any) {
-		txn.If = append(txn.If, store.Cond{Key: key, Revision: revision})
-		txn.Then = append(txn.Then, store.Put(key, state.MustJSON(value)))
+	before := len(lost.Value.Left)
+	maps.DeleteFunc(lost.Value.Left, func(_, line string) bool { return along(line) })
+	if lost.Value.Settled && len(lost.Value.Left) < before {
+		txn.If = append(txn.If, store.Cond{Key: key, Revision: lost.Revision})
+		txn.Then = append(txn.Then, store.Put(key, state.MustJSON(lost.Value)))
 	}
-	if lost.Value.Settled && drop(lost.Value.Left) {
-		put(model.FailoverKey(id, l.Node), lost.Revision, lost.Value)
-	}
-	if drop(left.Value) {
-		put(model.LeftKey(id, l.Node), left.Revision, left.Value)
+	leaves := func(line state.LeftLine) bool { return line.Node == l.Node && along(line.Value) }
+	if err := state.DropLeft(ctx, l.Store, &txn, id, leaves); err != nil {
+		return err
 	}
 	if len(txn.Then) > 0 {
 		_, err = l.Store.Txn(ctx, txn)
@@ -359,21 +351,6 @@ func (l *Leftovers) Run(ctx context.Context) {
 		}
 		l.forget(ctx)
 		state.Sleep(ctx, leftoversPace)
-	}
-}
-
-// forget ends the records of what guests left here that nothing asks for any more.
-func (l *Leftovers) forget(ctx context.Context) {
-	all, _, _ := l.Store.List(ctx, model.LeftPrefix, store.Local) // the next round asks again
-	for _, kv := range all {
-		num, lost, _ := strings.Cut(strings.TrimPrefix(kv.Key, model.LeftPrefix), "/")
-		id, err := model.ParseVMID(num)
-		if err != nil || lost != l.Node {
-			continue
-		}
-		if noted, err := l.volumes(id); err == nil && len(noted) == 0 {
-			_, _ = l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: kv.Key, Revision: kv.ModRevision}}, Then: []store.Op{store.Delete(kv.Key)}})
-		}
 	}
 }
 

@@ -128,6 +128,32 @@ func TestAReattachedDiskLeavesWithItsGuest(t *testing.T) {
 	}
 }
 
+func TestWhatAGuestLeftBehindIsReportedUntilItIsObsolete(t *testing.T) {
+	n, drv, volume := withVolume(t)
+	here, there := model.GuestConfigKey("n1", 100), model.GuestConfigKey("n2", 100)
+	const cd = `"ide2":"gone:iso/x.iso,media=cdrom"`
+	both, onlyCD := `{`+cd+`,"unused0":"`+volume+`"}`, `{`+cd+`}`
+	leaves := func(what, want string) {
+		t.Helper()
+		n.Put(model.LeftKey(100, "n1"), both)
+		n.Member.Leftovers.Forget(t.Context())
+		if got := n.Get(model.LeftKey(100, "n1")); got != want {
+			t.Errorf("%s: the record is %q, want %q", what, got, want)
+		}
+	}
+	n.Put(there, "scsi0: "+volume+"\n")
+	leaves("another node has a volume of that name", both)
+	n.Delete(there)
+	leaves("the guest is gone", "")
+	n.Put(here, "memory: 32\n")
+	leaves("the guest is back", both)
+	n.Put(here, "scsi3: "+volume+"\n")
+	leaves("an edit has attached it", onlyCD)
+	n.Put(here, "memory: 32\n")
+	testutil.Must(t, drv.Delete(t.Context(), volume))
+	leaves("it was deleted", onlyCD)
+}
+
 func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
 	for _, failedOver := range []bool{false, true} {
 		n, drv, volume := withVolume(t)

@@ -56,10 +56,10 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 	return out, digest, nil
 }
 
-func jobsEdit(what, digest string, change func(*pveconf.SectionFile) error) state.SectionEdit {
+func (r *Scheduler) jobsEdit(what, digest string, change func(*pveconf.SectionFile) error) state.SectionEdit {
 	return state.SectionEdit{
 		What: what, Key: state.ReplicationCfgKey, Digest: digest, Change: change,
-		Check: func(_, next []byte) error { _, err := pveconf.ParseReplications(next); return err },
+		Check: r.checkFile,
 	}
 }
 
@@ -67,7 +67,7 @@ func jobsEdit(what, digest string, change func(*pveconf.SectionFile) error) stat
 func (r *Scheduler) edit(
 	ctx context.Context, what, id string, went func(old []byte) []byte, change func(f *pveconf.SectionFile) error,
 ) error {
-	e := jobsEdit(what, "", change)
+	e := r.jobsEdit(what, "", change)
 	return state.EditKeys(ctx, r.Store, e.What, []string{e.Key, model.ReplicationPrefix + id}, func(old [][]byte) ([][]byte, error) {
 		next, err := e.Apply(old[0])
 		return [][]byte{next, went(old[1])}, err
@@ -250,7 +250,7 @@ func (r *Scheduler) SetReplication(ctx context.Context, id string, e api.Edit) e
 
 // update is the edit of one job. check sees its section before and after.
 func (r *Scheduler) update(id string, e api.Edit, check func(old, next pveconf.Section) error) state.SectionEdit {
-	return jobsEdit("update replication job "+id, e.Digest, func(all *pveconf.SectionFile) (err error) {
+	return r.jobsEdit("update replication job "+id, e.Digest, func(all *pveconf.SectionFile) (err error) {
 		i := state.FindSection(*all, "", id)
 		if i < 0 {
 			return noJob(id)

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -54,6 +55,8 @@ type SchedulerDeps struct {
 	Arbiters  *arbiter.Guests
 	// Synchronous runs the jobs that are.
 	Synchronous *syncrep.Service
+	// Recoverable refuses a change after which HA could not recover a guest.
+	Recoverable *recoverable.Checker
 }
 
 // Scheduler runs the jobs of replication.cfg whose guests this node has.

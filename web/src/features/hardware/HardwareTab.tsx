@@ -9,6 +9,7 @@ import { drives, freeSlot } from "./config";
 import { type Context, deviceSettings } from "./devices";
 import { AddDiskEditor } from "./diskEditors";
 import { AddCloudInitEditor, AddEfiEditor, AddTpmEditor, CdEditor } from "./driveEditors";
+import { LeftBehind } from "./LeftBehind";
 import { NicEditor } from "./NicEditor";
 import { changeSeen } from "./pending";
 import { PendingNotice, SettingsTable } from "./SettingsTable";
@@ -46,6 +47,7 @@ function Hardware(context: Context) {
   const table = { guest: context.guest, versions: context.versions };
   return (
     <>
+      <LeftBehind {...context} />
       <PendingNotice settings={[...system, ...devices]} versions={context.versions} />
       <Panel title={t("System")} flush>
         <SettingsTable label={t("System")} settings={system} {...table} />

@@ -7,6 +7,7 @@ import { openDialog, Panel } from "@/ui";
 import { AddMenu } from "../AddMenu";
 import { type Config, isOn, keysOf, mounts } from "../config";
 import { type Context, device, unused, volume } from "../devices";
+import { LeftBehind } from "../LeftBehind";
 import { allKeys } from "../pending";
 import { PendingNotice, type Setting, SettingsTable } from "../SettingsTable";
 import { WithContext } from "../WithContext";
@@ -80,6 +81,7 @@ function Resources(given: Context) {
   );
   return (
     <>
+      <LeftBehind {...context} />
       <PendingNotice settings={[...system, ...devices]} versions={versions} />
       <Panel title={t("Limits")} flush>
         <SettingsTable label={t("Limits")} settings={system} {...{ guest, versions }} />

@@ -1,0 +1,223 @@
+package recoverable
+
+import (
+	"fmt"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/rules"
+)
+
+// cluster is the configuration that a recovery depends on, before or after a change.
+type cluster struct {
+	snap       mirror.Snapshot
+	replicable func(pveconf.Replication, *pveconf.Guest) error
+	nodes      []string
+	managed    map[model.VMID]bool
+	storages   []pveconf.Storage
+	jobs       []pveconf.Replication
+	rules      *rules.Set
+	// needsReplica counts only the jobs that have a replica on a node that has not failed.
+	needsReplica bool
+}
+
+// read returns the configuration in a snapshot, with text as the content of the file under key.
+func (k *Checker) read(s mirror.Snapshot, key string, text []byte) cluster {
+	c := cluster{snap: s, replicable: k.Replicable, managed: map[model.VMID]bool{}}
+	f := overlay{s, key, text}
+	resources := state.WithoutStaleResources(s, f.parse(state.HAResourcesKey, pveconf.ParseHAResources))
+	for _, r := range resources {
+		if r.Unsupported == "" && r.State != pveconf.HAIgnored {
+			c.managed[r.VMID] = true
+		}
+	}
+	if len(c.managed) == 0 {
+		return c
+	}
+	var places []rules.Node
+	for _, n := range (state.Roster{Mirror: k.Mirror}).Hosts() {
+		places = append(places, rules.Node{Name: n.Name, Rack: n.Rack, Site: n.Site})
+		if !n.Lost {
+			c.nodes = append(c.nodes, n.Name)
+		}
+	}
+	c.storages = f.parse(state.StorageCfgKey, pveconf.ParseStorages)
+	c.jobs = f.parse(state.ReplicationCfgKey, pveconf.ParseReplications)
+	all := f.parse(state.HARulesKey, pveconf.ParseHARules)
+	if groups := f.parse(state.HAGroupsKey, pveconf.ParseHAGroups); len(groups) > 0 {
+		all, _ = pveconf.GroupsToRules(groups, all, resources)
+	}
+	c.rules = rules.Compile(all, places)
+	return c
+}
+
+// overlay is a snapshot in which one file has another content.
+type overlay struct {
+	snap mirror.Snapshot
+	key  string
+	text []byte
+}
+
+// parse returns the last valid version of a file.
+func (o overlay) parse[T any](key string, parse func([]byte) ([]T, error)) []T {
+	if key == o.key {
+		if all, err := parse(o.text); err == nil {
+			return all
+		}
+	}
+	r, _ := state.Effective(o.snap, key, parse) // a file that was never valid has no effect
+	return r.Value
+}
+
+// obstacle keeps other nodes from taking a guest over. Its remedy is for a change of the guest's own configuration.
+type obstacle struct{ why, remedy string }
+
+func (o *obstacle) refusal(g state.Guest, remedy string) error {
+	ignore := "give up the protection with `sauh ha set " + g.SID() + " --state ignored`"
+	if remedy != "" {
+		ignore = remedy + ", or " + ignore
+	}
+	return refusedError{model.Errorf(model.ErrInvalid, "HA could no longer recover %s: %s; %s", g.SID(), o.why, ignore)}
+}
+
+// obstacle says why no other node could take a guest over with a configuration. It is nil if one could.
+func (c cluster) obstacle(g state.Guest, conf *pveconf.Guest) *obstacle {
+	nodes, o := c.candidates(g, conf)
+	if len(nodes) > 0 {
+		return nil
+	}
+	return &o
+}
+
+// standby names a node that could take a guest over.
+func (c cluster) standby(g state.Guest) string {
+	nodes, _ := c.candidates(g, g.Config)
+	return "node " + strings.Join(nodes[:min(len(nodes), 1)], "")
+}
+
+// maxReasons is the number of nodes that a refusal explains.
+const maxReasons = 3
+
+// candidates returns the nodes that could take a guest over, or the obstacle if there are none.
+func (c cluster) candidates(g state.Guest, conf *pveconf.Guest) (nodes []string, all obstacle) {
+	if why := conf.HostAccess(); why != "" {
+		return nil, obstacle{why: why}
+	}
+	others, all := c.withDisks(g, conf)
+	var reasons []string
+	for _, node := range others {
+		if o := c.obstacleOn(node, g, conf); o == nil {
+			nodes = append(nodes, node)
+		} else if len(reasons) < maxReasons {
+			reasons = append(reasons, o.why)
+			all = obstacle{strings.Join(reasons, ", and "), o.remedy}
+		}
+	}
+	return nodes, all
+}
+
+// withDisks returns the other nodes that have the guest's local disks, or the obstacle if there are none.
+func (c cluster) withDisks(g state.Guest, conf *pveconf.Guest) (nodes []string, o obstacle) {
+	var own []pveconf.Disk
+	var local, on string
+	for _, d := range slices.DeleteFunc(state.RequiredDisks(conf.Disks(), c.storages), state.IsCD) {
+		_, why := state.VolumesOf([]pveconf.Disk{d}, c.storages)
+		switch {
+		case why == "":
+			continue
+		case d.Shared: // a failover from replicas keeps it as it is
+		case d.NoReplicate:
+			return nil, obstacle{why + ", and has replicate=0", "omit that option or use a shared storage"}
+		default:
+			own = append(own, d)
+		}
+		local = why
+		on, _ = state.VolumeStorage(d.Volume)
+	}
+	others := slices.DeleteFunc(slices.Clone(c.nodes), func(node string) bool { return node == g.Node })
+	if local == "" {
+		return others, obstacle{why: "the cluster has no other node"}
+	}
+	o = obstacle{local, "use a shared storage"}
+	if len(own) == 0 {
+		return nil, o
+	}
+	o.why += ", and no job replicates it for HA"
+	hasJob := slices.ContainsFunc(c.jobs, func(job pveconf.Replication) bool { return job.Guest == g.ID })
+	if !hasJob && slices.ContainsFunc(others, func(node string) bool { return c.has(node, on) }) {
+		o.remedy += fmt.Sprintf(", replicate the guest first with `sauh replication add %s --move-to %s`", g.ID, on)
+	}
+	for _, job := range c.jobs {
+		if job.Guest != g.ID || !slices.Contains(others, job.Target) || !c.protects(job, g, own) {
+			continue
+		}
+		if err := c.replicable(job, conf); err != nil {
+			o = obstacle{why: fmt.Sprintf("job %s would fail: %v", job.ID, err)}
+			continue
+		}
+		nodes = append(nodes, job.Target)
+	}
+	return nodes, o
+}
+
+// protects reports whether HA starts the replicas of a job by itself.
+func (c cluster) protects(job pveconf.Replication, g state.Guest, own []pveconf.Disk) bool {
+	if job.Disable || job.Remove != "" || !job.Synchronous && !job.AcceptsLoss() {
+		return false
+	}
+	if !c.needsReplica {
+		return true
+	}
+	last, _ := mirror.Get[model.ReplicationState](c.snap, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+	target, _ := mirror.Get[model.Live](c.snap, model.LivePrefix+job.Target)
+	return !target.Value.Fenced && replicate.Missing(job, last.Value, g.Node, own) == ""
+}
+
+// obstacleOn says why a node that has the guest's local disks could not take it over. It is nil if it could.
+func (c cluster) obstacleOn(node string, g state.Guest, conf *pveconf.Guest) *obstacle {
+	if a := c.strictAffinity(g); a != nil {
+		if _, listed := a.Priority[node]; !listed {
+			return &obstacle{"rule " + a.Rule + " excludes " + node, "add " + node + " to that rule"}
+		}
+	}
+	for _, d := range slices.DeleteFunc(conf.Disks(), state.IsCD) {
+		name, onStorage := state.VolumeStorage(d.Volume)
+		if onStorage && !c.has(node, name) {
+			why := fmt.Sprintf("%s cannot use storage %s of %s", node, name, d.Key)
+			return &obstacle{why, "use a storage that " + node + " has"}
+		}
+	}
+	bridges := state.NetworksOf(c.snap, conf)
+	faults := state.NetworkFaults(c.snap, node, bridges)
+	for _, name := range bridges {
+		if f, ok := faults[name]; ok {
+			return &obstacle{f.Reason, "make " + name + " available on " + node + " first"}
+		}
+	}
+	return nil
+}
+
+func (c cluster) has(node, storage string) bool {
+	return slices.ContainsFunc(c.storages, func(s pveconf.Storage) bool {
+		return s.ID == storage && !s.Disable && s.Unsupported == "" && s.OnNode(node)
+	})
+}
+
+func (c cluster) strictAffinity(g state.Guest) *rules.NodeAffinity {
+	if r := c.rules.Of(g.SID()); r != nil && r.Affinity != nil && r.Affinity.Strict {
+		return r.Affinity
+	}
+	return nil
+}
+
+// pinned reports whether a strict rule names one node for a guest. Such a rule is never refused: it can only mean that
+// the guest must rather stay down than run elsewhere.
+func (c cluster) pinned(g state.Guest) bool {
+	a := c.strictAffinity(g)
+	return a != nil && len(a.Priority) == 1
+}

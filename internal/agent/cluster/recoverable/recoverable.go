@@ -1,0 +1,120 @@
+// Package recoverable refuses a change after which HA could no longer recover a guest.
+//
+// It judges configuration only, so that the answer does not depend on a node that is briefly offline or a replica that
+// is catching up. Package verdict says what a failure would do right now. Invariant: a change is refused only if HA
+// manages the guest, another node could take it over before the change, and none could afterwards. Start reading at
+// [Checker].
+package recoverable
+
+import (
+	"context"
+	"errors"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// refusedError wraps a model.ErrInvalid.
+type refusedError struct{ error }
+
+func (e refusedError) Unwrap() error { return e.error }
+
+// IsRefusal reports whether err is a refusal by a [Checker].
+func IsRefusal(err error) bool { return errors.As(err, new(refusedError)) }
+
+// cacheTimeout bounds the wait for the latest configuration. After it, the cached one decides.
+const cacheTimeout = 5 * time.Second
+
+// Checker checks changes before they are made. It is safe for concurrent use.
+type Checker struct {
+	Store  store.Store
+	Mirror *mirror.Mirror
+	// Replicable says why a job cannot replicate the disks of a configuration.
+	Replicable func(pveconf.Replication, *pveconf.Guest) error
+}
+
+// CheckGuest checks the change of a guest's configuration from old to next. What the change leaves pending counts,
+// because the next start applies it. What was pending before does not.
+func (k *Checker) CheckGuest(id model.VMID, old, next *pveconf.Guest) error {
+	return k.confirmed(func(s mirror.Snapshot) error {
+		g, found := state.OwnerIn(s, id)
+		c := k.read(s, "", nil)
+		if !found || !c.managed[id] {
+			return nil
+		}
+		changed, err := withChange(old, next)
+		if err != nil {
+			return err
+		}
+		if o := c.obstacle(g, changed); o != nil && c.obstacle(g, old) == nil {
+			return o.refusal(g, o.remedy)
+		}
+		return nil
+	})
+}
+
+// CheckFile checks the new content of a configuration file, given by its key. Files that do not affect a recovery pass,
+// and so do invalid ones, which are the caller's to refuse.
+func (k *Checker) CheckFile(key string, next []byte) error {
+	isRules := key == state.HARulesKey || key == state.HAGroupsKey
+	if !isRules && key != state.StorageCfgKey && key != state.ReplicationCfgKey {
+		return nil
+	}
+	return k.confirmed(func(s mirror.Snapshot) error {
+		before, after := k.read(s, "", nil), k.read(s, key, next)
+		before.needsReplica = key == state.ReplicationCfgKey // a job that protects nothing can always be removed
+		for _, g := range state.GuestsBelow(s, "") {
+			if g.Err != nil || !after.managed[g.ID] || isRules && after.pinned(g) {
+				continue
+			}
+			if o := after.obstacle(g, g.Config); o != nil && before.obstacle(g, g.Config) == nil {
+				return o.refusal(g, fileRemedy(key, g, before))
+			}
+		}
+		return nil
+	})
+}
+
+// confirmed repeats a check that fails on the latest configuration: the user may just have followed the remedy.
+func (k *Checker) confirmed(check func(mirror.Snapshot) error) error {
+	if check(k.Mirror.Snapshot()) == nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), cacheTimeout)
+	defer cancel()
+	_ = state.AwaitCached(ctx, k.Store, k.Mirror, state.HAResourcesKey) // otherwise the cache decides as it is
+	return check(k.Mirror.Snapshot())
+}
+
+// withChange returns next with the pending values applied that old does not have.
+func withChange(old, next *pveconf.Guest) (*pveconf.Guest, error) {
+	changes, err := next.Pending()
+	if err != nil {
+		return nil, err
+	}
+	if earlier, err := old.Pending(); err == nil {
+		for key, value := range earlier.Set.Values() {
+			if now, _ := changes.Set.Get(key); now == value {
+				changes.Set.Delete(key)
+			}
+		}
+	}
+	next = next.Clone()
+	next.SetPending(changes)
+	return pending.Merged(next)
+}
+
+func fileRemedy(key string, g state.Guest, before cluster) string {
+	switch key {
+	case state.ReplicationCfgKey:
+		return "move its disks to a shared storage first with `" + g.Kind().Command() + " disk move`"
+	case state.StorageCfgKey:
+		return "keep the storage available on " + before.standby(g)
+	}
+	return "add " + before.standby(g) + " to the rule"
+}

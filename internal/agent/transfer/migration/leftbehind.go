@@ -1,0 +1,82 @@
+package migration
+
+import (
+	"context"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// forget ends the report of what recoveries have left behind, for each line that this node knows to be obsolete: its
+// guest has the volume again or no longer exists, or the volume was deleted.
+func (l *Leftovers) forget(ctx context.Context) {
+	snap := l.Storages.Mirror.Snapshot()
+	set, err := l.Storages.In(snap)
+	if err != nil {
+		return
+	}
+	volumes, seen := listings{set, map[string][]storage.Volume{}}, map[model.VMID]bool{}
+	for kv := range snap.All(model.LeftPrefix) {
+		number, _, _ := strings.Cut(strings.TrimPrefix(kv.Key, model.LeftPrefix), "/")
+		id, err := model.ParseVMID(number)
+		if _, orphaned := snap.Get(model.OrphanKey(id)); err != nil || orphaned || seen[id] {
+			continue
+		}
+		seen[id] = true
+		g, exists := state.OwnerIn(snap, id)
+		lines := state.LeftLines(snap, id)
+		obsolete := slices.DeleteFunc(lines, func(line state.LeftLine) bool {
+			switch here := g.Node == l.Node; {
+			case !exists, here && line.AttachedIn(g.Config, g.Node, set.All):
+				return false
+			case line.IsCD(): // it may be reported because its image is missing
+				return true
+			default:
+				mine := line.Node == l.Node || here && line.IsOn(l.Node, set.All)
+				return !mine || !volumes.lack(ctx, line.Volume())
+			}
+		})
+		if len(obsolete) > 0 || len(lines) == 0 { // an empty record goes, too
+			_ = state.ForgetLeft(ctx, l.Store, id, obsolete) // the next round retries
+		}
+	}
+}
+
+// listings lists each storage at most once, however many volumes are looked up.
+type listings struct {
+	set       storages.Set
+	byStorage map[string][]storage.Volume // nil for one that cannot be listed
+}
+
+// lack reports whether a storage responds, and does not have a volume.
+func (s listings) lack(ctx context.Context, volume string) bool {
+	name, onStorage := state.VolumeStorage(volume)
+	if _, listed := s.byStorage[name]; onStorage && !listed {
+		s.byStorage[name] = s.list(ctx, name)
+	}
+	all := s.byStorage[name]
+	if all == nil || slices.ContainsFunc(all, func(v storage.Volume) bool { return pveconf.SameVolume(v.ID, volume) }) {
+		return false
+	}
+	held, err := s.set.Holds(ctx, volume) // a list has only the content types that the storage allows now
+	return err == nil && !held
+}
+
+func (s listings) list(ctx context.Context, name string) []storage.Volume {
+	drv, err := s.set.Driver(name)
+	if err != nil {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.set.Timeout())
+	defer cancel()
+	all, err := drv.List(ctx)
+	if err != nil {
+		return nil
+	}
+	return append([]storage.Volume{}, all...)
+}

@@ -1,0 +1,28 @@
+package replication
+
+import (
+	"errors"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// Replicable says why a job could not replicate the local disks of a configuration. Having none is no error.
+func (r *Scheduler) Replicable(job pveconf.Replication, conf *pveconf.Guest) error {
+	set, err := r.Storages.Cached()
+	if err == nil {
+		_, _, err = replicated(job, conf, set)
+	}
+	if errors.As(err, new(needlessError)) {
+		return nil
+	}
+	return err
+}
+
+// checkFile is the check of a state.SectionEdit of the jobs.
+func (r *Scheduler) checkFile(old, next []byte) error {
+	if _, err := pveconf.ParseReplications(next); err != nil || old == nil {
+		return err
+	}
+	return r.Recoverable.CheckFile(state.ReplicationCfgKey, next)
+}

@@ -1,0 +1,38 @@
+package api
+
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// GuestReattach gives this node's guests back what recoveries have left behind.
+type GuestReattach interface {
+	// LeftBehind says what Reattach would do with each line.
+	LeftBehind(ctx context.Context, id model.VMID) ([]Reattachment, error)
+	// Reattach attaches the lines that can be attached now, and returns all that were selected. It fails if none can.
+	Reattach(ctx context.Context, id model.VMID, r ReattachRequest) ([]Reattachment, error)
+}
+
+// ReattachRequest selects lines that a guest has left behind.
+type ReattachRequest struct {
+	// Only is a key or a volume; "" selects all lines.
+	Only string
+	// Discard ends the report instead. No volume is deleted.
+	Discard bool
+	// Allow refuses the equivalent edit of the configuration. A discarded disk has the value "".
+	Allow func(set map[string]string) error
+}
+
+// Reattachment is what becomes of a line that a guest has left behind.
+type Reattachment struct {
+	Node   string `json:"node"`
+	Key    string `json:"key"`
+	Volume string `json:"volume"`
+	// As is the key that the volume gets. It is "" if the line is blocked or discarded.
+	As string `json:"as,omitempty"`
+	// Note says why the key is another one, that the change is pending, or how to delete a discarded volume.
+	Note string `json:"note,omitempty"`
+	// Blocked says why the line cannot be attached now, and what to do.
+	Blocked string `json:"blocked,omitempty"`
+}
