@@ -60,7 +60,7 @@ export function CopyDiskDialog({ place, volume }: { place: Place; volume: Volume
         )}
       </Text>
       <Select
-        data-autofocus
+        data-autofocus={owner ? undefined : true}
         label={t("Guest")}
         searchable
         limit={100}
@@ -71,6 +71,7 @@ export function CopyDiskDialog({ place, volume }: { place: Place; volume: Volume
       />
       {choices.length > 0 && (
         <NativeSelect
+          data-autofocus
           label={t("Storage")}
           data={choices.map(({ value, label }) => ({ value, label }))}
           value={storage}
