@@ -153,18 +153,21 @@ func (w *world) checkStopped(g *guest, failed *clustertest.Node) {
 	}
 }
 
-// restorePower requires that the volumes that guests have left on a node are still there after its return.
+// restorePower requires that the volumes that guests have left on a node are still there and listed after its return.
 func (w *world) restorePower(n *clustertest.Node) {
 	before := w.check(n, false)
 	n.PowerOn()
 	w.Wait(time.Minute)
+	after := w.check(n, false)
 	for _, g := range w.guests {
 		for _, left := range before[g.sid()].Left {
 			if !strings.Contains(left.Volume, "-disk-") || g.config().Names(left.Volume) {
 				continue
 			}
-			if _, err := os.Stat(n.Path(left.Volume)); err != nil {
-				w.fail(g, "left %+v behind, which is gone after the node's return: %v", left, err)
+			_, err := os.Stat(n.Path(left.Volume))
+			if err != nil || !slices.Contains(after[g.sid()].Left, left) {
+				w.fail(g, "left %+v behind; after the node's return, its verdict lists %+v, and the file gives the error %v",
+					left, after[g.sid()].Left, err)
 			}
 		}
 	}
