@@ -122,7 +122,9 @@ func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 			s.protect()
 			migrate := func(how api.MigrateRequest) {
 				how.Target, how.Online, how.Restart = s.other, row.isVM(), !row.isVM()
-				if m := s.Begin(s.node, how); how.BandwidthKiB != 0 {
+				if !row.isVM() {
+					testutil.Value(s.r.API("n3").For(model.CT).Migrate(s.r.ctx(patience), s.node, s.id, how))(s.r.t)
+				} else if m := s.Begin(s.node, how); how.BandwidthKiB != 0 {
 					m.awaitData("precopy")
 				}
 			}
