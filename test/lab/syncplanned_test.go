@@ -179,14 +179,14 @@ func TestAFailoverDuringAResyncReturnsToTheLastConsistentState(t *testing.T) {
 				}
 				return r.Shell("n2", "qemu-img snapshot -l -U "+s.ownPath(row.disk))
 			}
-			// fallBehind leaves the replica in a resync that would take hours, and returns what it had before.
+			// fallBehind leaves the replica in a long resync, and returns what it had before.
 			fallBehind := func() integrity.Expectation {
-				done := s.under(busyLoad, 0, func() {})
-				before := done.Instant(time.Now(), time.Now())
-				r.Must("n1", "replication set "+syncJob+" --disable")
-				s.awaitReplica(model.SyncStale)
-				s.under(busyLoad, 0, func() {})
-				r.Must("n1", "replication set "+syncJob+" --disable=false --rate 0.01")
+				const filled = "own:100/vm-100-disk-9.raw"
+				before := s.under(busyLoad, 0, func() {}).Instant(time.Now(), time.Now())
+				r.Must("n1", "replication set "+syncJob+" --rate 1")
+				r.Must("n1", "pvesm alloc own 100 vm-100-disk-9.raw 512M --format raw")
+				r.Shell("n1", "yes | head -c 512M >"+strings.TrimSpace(r.Must("n1", "pvesm path "+filled).out))
+				s.must("set 100 --set virtio2=%s", filled)
 				s.awaitReplica(model.SyncSyncing)
 				s.under(busyLoad, 0, func() {}) // these reach the replica
 				return before
