@@ -1,6 +1,7 @@
 package recoverable_test
 
 import (
+	"context"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -34,6 +35,7 @@ func newFixture(t *testing.T, storage, more string) fixture {
 	testutil.Must(t, os.WriteFile(filepath.Join(isos, "x.iso"), make([]byte, 2048), 0o600))
 	f.Storage("nas", "\tshared 1\n")
 	f.Storage("solo", "\tshared 1\n\tnodes n1\n")
+	f.Put(model.NodePrefix+"n1", string(state.MustJSON(model.Node{Name: "n1", ID: 1, Votes: 1, Level: ha.Level})))
 	for i, name := range []string{"n2", "n3"} {
 		f.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{Name: name, ID: i + 2, Level: ha.Level})))
 		f.Put(model.LivePrefix+name, `{"boot_id":"b","epoch":1,"left":true}`) // nodes that are offline count, too
@@ -166,6 +168,9 @@ sauh replication remove 100-0 --force`)
 	f := newFixture(t, "nas", "")
 	f.Put(model.HABridgesPrefix+"n3", `{"boot_id":"b","bridges":["vmbr1"]}`)
 	f.run("sauh vm set 100 --net0 virtio,bridge=vmbr1")
+	f = newFixture(t, "nas", "")
+	f.Member.ReplicaSetup.FreeSpace = func(context.Context, string, string) (int64, error) { return 1 << 40, nil }
+	f.run("sauh replication add 100 --move-to own --to n2\nsauh vm set 100 --scsi1 own:0.01")
 	f = replicated(t, "\tschedule daily\n")
 	testutil.Must(t, f.Run(f.Member.Backend.Guests.Destroy(t.Context(), 100, api.DestroyRequest{Purge: true})))
 }
