@@ -225,7 +225,7 @@ func (j *job) checkHA(planned *pveconf.Guest, managed bool) error {
 	}
 	why, remedy := planned.HostAccess(), "remove that setting"
 	if why == "" {
-		why = j.storages.LocalReason(state.RequiredDisks(planned.Disks(), j.storages.All))
+		why = j.storages.LocalReason(state.EssentialDisks(planned.Disks(), j.storages.All))
 		remedy = "use a shared storage or replicate the guest"
 	}
 	switch {

@@ -25,7 +25,7 @@ func (o *Provisioner) checkHAManaged(ctx context.Context, id model.VMID, plan *n
 	for _, v := range plan.volumes {
 		disks = append(disks, pveconf.Disk{Key: v.key, Volume: v.storage + ":" + v.alloc.Name})
 	}
-	if why := set.LocalReason(state.RequiredDisks(disks, set.All)); why != "" {
+	if why := set.LocalReason(state.EssentialDisks(disks, set.All)); why != "" {
 		return model.Invalidf("ha-managed", "%s, so no other node could start the guest; use a shared storage, or "+
 			"create the guest without HA and enable it once the guest is replicated", why)
 	}

@@ -19,7 +19,8 @@ func TestANewGuestIsHAManagedOnlyWithSharedDisks(t *testing.T) {
 	n.Storage("local", "")
 	create := func(disk string) error {
 		return n.Run(n.Member.Provisioner.Create(t.Context(), api.CreateGuestRequest{
-			VMID: 100, HAManaged: true, Params: map[string]string{"virtio0": disk, "ide2": "local:cloudinit"},
+			VMID: 100, HAManaged: true,
+			Params: map[string]string{"virtio0": disk, "ide2": "local:cloudinit", "ide3": "/dev/null,media=cdrom"},
 		}))
 	}
 
