@@ -20,8 +20,7 @@ func haFailovers(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "failovers", Short: "Show the recent failovers and how long each step took",
 		Long: "Show each recent node failure, newest first: how the node was fenced, where its guests were\n" +
-			"recovered, and why others stayed down. Durations count from the node's last sign of life.\n" +
-			"The exit status is 1 if a guest that stayed down in a failover is down now.",
+			"recovered, and why others stayed down. Durations count from the node's last sign of life.",
 		Example: "  sauh ha failovers\n  sauh ha failovers --output json", Args: command.Args(),
 	}
 	out := env.OutputFlag(cmd)
@@ -30,7 +29,7 @@ func haFailovers(env *command.Env) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		err = out.Print(all, func(w io.Writer) {
+		return out.Print(all, func(w io.Writer) {
 			if len(all) == 0 {
 				fmt.Fprintln(w, "No failover has been recorded.")
 			}
@@ -41,35 +40,8 @@ func haFailovers(env *command.Env) *cobra.Command {
 				printFailover(env.FormatTime, w, f)
 			}
 		})
-		if err != nil {
-			return err
-		}
-		return checkStillDown(ctx, c, all)
 	})
 	return cmd
-}
-
-// checkStillDown fails only while there is something to do, because the history cannot be cleared.
-func checkStillDown(ctx context.Context, c *client.Client, all []api.HAFailover) error {
-	var sids []string
-	for _, f := range all {
-		for _, g := range stayedDown(f) {
-			sids = append(sids, g.SID)
-		}
-	}
-	if len(sids) == 0 {
-		return nil
-	}
-	status, err := c.HAStatus(ctx)
-	if err != nil {
-		return err
-	}
-	for _, s := range status.Services {
-		if s.Protection != nil && s.Protection.Verdict == api.HADown && slices.Contains(sids, s.SID) {
-			return command.ExitStatus(1)
-		}
-	}
-	return nil
 }
 
 // stayedDown lists the guests that were not recovered, and those that then failed to start.

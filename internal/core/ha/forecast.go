@@ -46,7 +46,8 @@ type Forecast struct {
 // as fenced in a view that was just made on the node self, and runs the manager's own recovery planning. The remaining
 // nodes count as having quorum.
 func ForecastFailure(self string, params Params, v View, nodes []string) []Forecast {
-	v.Members = slices.Clone(v.Members)
+	actual := v.Members
+	v.Members = slices.Clone(actual)
 	for i := range v.Members {
 		m := &v.Members[i]
 		if m.Name == self {
@@ -57,8 +58,10 @@ func ForecastFailure(self string, params Params, v View, nodes []string) []Forec
 		}
 	}
 	d := Look("", params, v).d // any of the remaining nodes may be the manager
-	for _, name := range nodes {
-		if n := d.nodes[name]; n != nil && n.Live.Left && n.frozen == "" && n.disarm == Armed {
+	for _, m := range actual {
+		n := d.nodes[m.Name]
+		n.assumed = n.Live.Fenced && !m.Live.Fenced
+		if slices.Contains(nodes, m.Name) && n.Live.Left && n.frozen == "" && n.disarm == Armed {
 			n.Live.Fenced, n.take = true, true
 		}
 	}

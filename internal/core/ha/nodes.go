@@ -30,6 +30,8 @@ type node struct {
 	leaving, shun string
 	// quarantined: it is a target only if there is no other.
 	quarantined bool
+	// assumed: it counts as fenced only for a forecast.
+	assumed bool
 }
 
 // survey judges all members.
@@ -197,6 +199,8 @@ func (d *decision) state(n *node) place.NodeState {
 	switch {
 	case n.LiveRevision == 0 || n.Live.Left:
 		return place.Offline
+	case n.assumed:
+		return place.Lost
 	case n.Live.Fenced:
 		return place.Fenced
 	case n.take || n.MayTake && n.Name != d.self || n.silence >= d.p.Suspect:

@@ -90,7 +90,7 @@ func TestTheVerdictNamesWhatAGuestStartsWithoutOrWhyItStaysDown(t *testing.T) {
 		"a missing bridge":   {"net0: virtio,bridge=nosuchbr\n" + disk, api.HAUnprotected, "bridge 'nosuchbr' does not exist"},
 		"an unknown machine": {"machine: pc-q35-99.0\n" + disk, api.HAUnprotected, "does not support machine type"},
 		"a lock that stays":  {"lock: create\n" + disk, api.HAUnprotected, "is locked (create)"},
-		"too much memory":    {"memory: 65536\n" + disk, api.HAUnprotected, "n3 is in maintenance mode"},
+		"too much memory":    {"memory: 65536\n" + disk, api.HAUnprotected, "n2 is assumed to have failed; n3 is in maintenance"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			c := newCluster(t, tt.config)
