@@ -130,7 +130,7 @@ func (m *Member) wireHA(a *Agent, times lease.Params) {
 		}),
 		Resources: haadmin.NewResourceService(haadmin.ResourceServiceDeps{
 			Resources: m.Resources, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
-			Purge: rules.PurgeRules,
+			Purge: rules.PurgeRules, Snippets: m.Snippets,
 		}),
 	}
 }

@@ -169,7 +169,7 @@ func (j *job) create(ctx context.Context) (err error) {
 	if err := base.publish(ctx); err != nil {
 		j.task.Logf("NOTE: later launches cannot use the template: %v", err)
 	}
-	return nil
+	return j.awaitReplica(ctx)
 }
 
 // withLeftover marks the error of a creation unless its guest is known to be gone, so that clients show its password.

@@ -3,6 +3,7 @@ package launch
 import (
 	"context"
 	"errors"
+	"fmt"
 
 	"sauh.dev/sauh/internal/agent/admin/replicasetup"
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -35,14 +36,10 @@ func (j *job) addReplication(ctx context.Context) error {
 	return err
 }
 
-// protectReplicated waits for the replica, and adds the HA resource.
+// protectReplicated adds the HA resource.
 func (j *job) protectReplicated(ctx context.Context) error {
 	if !j.replicated {
 		return nil
-	}
-	j.step("replicating to node %s", j.replication.Target)
-	if err := j.Replication.AwaitReplica(ctx, j.replication, j.task.Logf); err != nil {
-		return err
 	}
 	r := api.HAResource{SID: j.kind.SID(j.id), State: string(pveconf.HAStopped)}
 	if j.Guest.Start {
@@ -52,6 +49,19 @@ func (j *job) protectReplicated(ctx context.Context) error {
 		return err
 	}
 	j.task.Logf("added HA resource %s with the requested state %s", r.SID, r.State)
+	return nil
+}
+
+// awaitReplica waits for the first sync. The guest stays if that fails, because it may already hold a user's data.
+func (j *job) awaitReplica(ctx context.Context) error {
+	if !j.replicated {
+		return nil
+	}
+	j.step("replicating to node %s", j.replication.Target)
+	if err := j.Replication.AwaitReplica(ctx, j.replication, j.task.Logf); err != nil {
+		return j.withLeftover(ctx, fmt.Errorf("%w; guest %s cannot fail over until job %s has synced, which it retries by itself",
+			err, j.id, j.replication.ID))
+	}
 	return nil
 }
 

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -287,6 +288,7 @@ func TestASnippetAboveALimitIsRefusedForHA(t *testing.T) {
 	wantError(t, err, model.ErrInvalid, "larger than 1.0 MiB")
 
 	c.on("n1")
+	wantError(t, c.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:100"}), model.ErrInvalid, "larger than")
 	c.Put(model.GuestConfigKey("n1", 100), "memory: 32\n")
 	c.sync()
 	c.Put(state.HAResourcesKey, "vm: 100\n")

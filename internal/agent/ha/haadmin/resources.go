@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/cluster/snippets"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -24,6 +25,7 @@ import (
 // ResourceServiceDeps are the dependencies of [ResourceService].
 type ResourceServiceDeps struct {
 	*guest.Resources
+	Snippets *snippets.Service
 	Log      *slog.Logger
 	Store    store.Store
 	Mirror   *mirror.Mirror
@@ -87,6 +89,9 @@ func (h *ResourceService) add(ctx context.Context, r api.HAResource, beforeSync 
 		refusal = nil
 	}
 	id := f.ID
+	if err := h.Snippets.CheckLimits(ctx, id, nil, f.Config); err != nil {
+		return err
+	}
 	typ, _, _ := strings.Cut(f.SID(), ":")
 	e := api.Edit{Set: map[string]string{"state": "started"}}
 	for k, v := range r.Values {

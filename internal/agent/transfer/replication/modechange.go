@@ -106,13 +106,17 @@ func (r *Scheduler) changeMode(ctx context.Context, id string, e api.Edit) error
 		return nil
 	})
 	keys := []string{edit.Key, model.ReplicationPrefix + id, r.Files.Kind(job.Guest).ConfigKey(r.Node, job.Guest)}
-	return state.EditKeys(ctx, r.Store, edit.What, keys, func(old [][]byte) ([][]byte, error) {
+	err = state.EditKeys(ctx, r.Store, edit.What, keys, func(old [][]byte) ([][]byte, error) {
 		if len(old[2]) == 0 { // the guest has failed over
 			return nil, state.WriteError(edit.What, store.ErrConflict)
 		}
 		next, err := edit.Apply(old[0])
 		return [][]byte{next, nil, old[2]}, err
 	})
+	if err == nil && !job.Synchronous { // a job that stays scheduled needs them
+		r.forgetSnapshots(ctx, job, r.logf(job.ID))
+	}
+	return err
 }
 
 // quiesce ends the work of a job's current mode on both nodes, until free is called.
@@ -140,6 +144,5 @@ func (r *Scheduler) quiesce(ctx context.Context, job pveconf.Replication) (free 
 		free()
 		return nil, model.Errorf(model.ErrBusy, "guest %s has not released its last sync yet; retry", job.Guest)
 	}
-	r.forgetSnapshots(ctx, job, r.logf(job.ID))
 	return free, nil
 }
