@@ -225,6 +225,9 @@ func (p *reattachPlan) discard(ctx context.Context, allow func(map[string]string
 			node := l.Node
 			if l.IsOn(p.Node, p.storages.All) {
 				node = p.Node
+			} else if !p.Online(node) { // on its return, the record keeps it from cleaning the volume up
+				return nil, model.Errorf(model.ErrBusy, "node %s, which has %s, is offline; start it first, or run "+
+					"`sauh cluster remove %[1]s --force` if it will not return", node, r.Volume)
 			}
 			r.Note = fmt.Sprintf("the volume is kept; to delete it, run `sauh storage free %s --node %s`", r.Volume, node)
 		}

@@ -114,6 +114,8 @@ func TestAVolumeOfAnotherNodeIsNotMistakenForOneOfTheSameName(t *testing.T) {
 	n.run("! sauh vm reattach 100 => only node n2 has it; start node n2, which is offline, and then run " +
 		"`sauh vm migrate 100 --to n2`")
 	n.wantLeft("n2", `{"unused0":"`+volume+`"}`) // this node has the other two as well
+	n.run("! sauh vm reattach 100 --discard => node n2, which has .* is offline")
+	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":1,"seq":1}`)
 	n.run("sauh vm reattach 100 --discard => `sauh storage free " + volume + " --node n2`")
 	if n.wantLeft("n2", ""); len(n.Volumes("own")) == 0 {
 		t.Error("a volume was deleted")
