@@ -64,7 +64,12 @@ func (d *decision) plan() plan {
 		started := cmp.Compare(d.view.Resources[a.VMID], d.view.Resources[b.VMID]) // sorts before stopped
 		return cmp.Or(started, d.byOrder(a, b), byChoice(a, b), cmp.Compare(b.MemoryMiB, a.MemoryMiB), cmp.Compare(a.VMID, b.VMID))
 	})
-	for _, g := range guests {
+	for i, first := 0, len(guests); i < len(guests); i++ {
+		g := guests[i]
+		if i < first && d.lastResort(g) { // it must not take the place of a guest that would start
+			guests = append(guests, g)
+			continue
+		}
 		to, verdicts := d.recoveryTarget(g)
 		n, pl := d.nodes[g.Node], placed{guest: g, to: to, reason: place.Explain(verdicts), verdicts: verdicts}
 		switch {
@@ -78,6 +83,16 @@ func (d *decision) plan() plan {
 		}
 	}
 	return p
+}
+
+// lastResort reports whether a guest would go to a node that has found that it could not start it.
+func (d *decision) lastResort(g Guest) bool {
+	if len(g.Refusals) == 0 {
+		return false
+	}
+	to, _ := d.placing().find(g, place.Request{Prefer: place.Best})
+	_, refused := g.Refusals[to]
+	return refused
 }
 
 // byOrder compares by the order in which guests start; 0 is the last.

@@ -115,7 +115,7 @@ func TestAVolumeOfAnotherNodeIsNotMistakenForOneOfTheSameName(t *testing.T) {
 		"`sauh vm migrate 100 --to n2`")
 	n.wantLeft("n2", `{"unused0":"`+volume+`"}`) // this node has the other two as well
 	n.run("! sauh vm reattach 100 --discard => node n2, which has .* is offline")
-	n.Put(model.LivePrefix+"n2", `{"boot_id":"b","epoch":1,"seq":1}`)
+	n.Member.Disks.Online = func(string) bool { return true }
 	n.run("sauh vm reattach 100 --discard => `sauh storage free " + volume + " --node n2`")
 	if n.wantLeft("n2", ""); len(n.Volumes("own")) == 0 {
 		t.Error("a volume was deleted")
