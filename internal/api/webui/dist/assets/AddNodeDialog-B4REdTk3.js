@@ -1,0 +1,1 @@
+export{t as default}from"./AddNodeDialog-C9tP_B1d.js";

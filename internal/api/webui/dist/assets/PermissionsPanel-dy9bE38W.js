@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-Dqt4o42U.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./ReplicaFailovers-uW6pngC4.js";

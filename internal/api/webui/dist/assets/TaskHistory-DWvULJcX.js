@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-D860gVzi.js";
