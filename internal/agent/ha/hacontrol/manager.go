@@ -41,6 +41,7 @@ type ManagerDeps struct {
 type Manager struct {
 	ManagerDeps
 
+	guests  guestCache
 	fencing atomic.Int64 // the revision of the liveness record that it last tried to fence
 }
 
@@ -101,7 +102,7 @@ func (m *Manager) view(complete bool) ha.View {
 		Commands: c.commands, Policy: c.policy, Mode: c.mode, Rules: c.rules, Unix: c.unix,
 	}
 	if complete || manager.Value.Node == m.Node {
-		v.Guests = Guests(snap, c, "")
+		v.Guests = m.guests.at(snap, c)
 		rest(v.Guests, m.idle(snap, c))
 	}
 	loads := m.measured(snap, c, v.Guests)

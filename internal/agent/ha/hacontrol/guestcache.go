@@ -1,0 +1,43 @@
+package hacontrol
+
+import (
+	"slices"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/ha"
+)
+
+// guestCache keeps the description of all guests while only leases are renewed, because the manager of an idle cluster
+// makes a view every few seconds. The zero value is ready.
+type guestCache struct {
+	mu      sync.Mutex
+	changed int64 // of the snapshot that guests describes
+	guests  []ha.Guest
+}
+
+// at returns what [Guests] does for all nodes. The caller may change the elements, but not their slices and maps.
+func (g *guestCache) at(s mirror.Snapshot, c ClusterRecords) []ha.Guest {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	if g.changed == 0 || g.changed != s.Changed() {
+		g.changed, g.guests = s.Changed(), Guests(s, c, "")
+		return slices.Clone(g.guests)
+	}
+	var local []state.Guest // the age of their replicas grows with each renewal
+	var at []int
+	out := slices.Clone(g.guests)
+	for i := range out {
+		if out[i].Local == "" {
+			continue
+		}
+		if f, ok := state.GuestOn(s, out[i].Node, out[i].VMID); ok {
+			local, at = append(local, f), append(at, i)
+		}
+	}
+	for i, fresh := range describe(s, c, local) {
+		out[at[i]] = fresh
+	}
+	return out
+}
