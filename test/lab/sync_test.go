@@ -253,6 +253,7 @@ func TestAStaleReplicaIsNeverUsedSilently(t *testing.T) {
 			}
 			return nil
 		})
+		r.Eventually("n2 sees that n1 is offline", patience, func() error { return r.votes("n2", 3, 2, 2) })
 		r.Refused("n3", "vm failover 100 --to n2", "stale", "--accept-loss")
 		r.Shell("n2", "umount $(command -v qemu-storage-daemon)")
 		r.Eventually("the guest fails over", patience, func() error {
