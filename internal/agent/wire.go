@@ -204,7 +204,7 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	m.Synchronous = syncrep.New(syncrep.Deps{
 		Node: m.Name, Paths: paths, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Files: m.Guests, Storages: m.Storages,
 		Processes: m.Processes, Locks: m.Tasks.Locks, Arbiters: m.Arbiters, Peers: m.Peers, Quorate: m.Store.Quorate,
-		Online: m.Liveness.Online, Guards: m.Protector.Guards, Timeout: times.Lease,
+		Online: m.Liveness.Online, Guards: m.Protector.Guards, Timeout: times.Lease, RestTime: syncrep.RestTime,
 		Volumes:  func(job pveconf.Replication) ([]string, []string, error) { return m.Replication.Volumes(job) },
 		Needless: func(job pveconf.Replication) bool { return m.Replication.Needless(job) },
 	})

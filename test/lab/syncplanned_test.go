@@ -115,6 +115,27 @@ func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
 	}
 }
 
+func TestAStoppedGuestGetsASynchronousReplica(t *testing.T) {
+	for _, row := range []integrityRow{syncCTQcow2, syncZFS} {
+		t.Run(row.name, func(t *testing.T) {
+			s := newSubject(open(t), row)
+			want := s.under(busyLoad, 0, func() {}).Instant(time.Now(), time.Now())
+			s.must("shutdown 100")
+			s.r.Must("n1", "replication add 100 --to n2 --mode sync --rate 1")
+			s.awaitReplica(model.SyncSyncing)
+			s.must("disk resize 100 %s +8M", row.disk) // an operation interrupts the sync
+			s.r.Must("n1", "replication set "+syncJob+" --delete rate")
+			s.awaitReplica(model.SyncInSync)
+			s.r.PowerOff("n1")
+			s.r.Eventually("the guest fails over", patience, func() error {
+				return s.r.asError("n3", s.command("failover 100 --to n2 --node-is-off --start"))
+			})
+			s.node, s.other = "n2", "n1"
+			s.mustHold(want, 1)
+		})
+	}
+}
+
 func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
 	for _, row := range []integrityRow{syncRaw, syncCTRaw} {
 		t.Run(row.name, func(t *testing.T) {

@@ -38,7 +38,7 @@ type ImageServer struct {
 }
 
 // ServeImages exports each disk under the name of its [Disk.Node], on a unix socket that only root may use. Of a disk,
-// it uses only the ID, the path and the format.
+// it uses only the ID, the path, the format and ReadOnly. A read-only disk is left for the caller to export.
 func ServeImages(ctx context.Context, disks []Disk, socket string) (_ *ImageServer, err error) {
 	var paths []string
 	for _, d := range disks {
@@ -62,7 +62,7 @@ func ServeImages(ctx context.Context, disks []Disk, socket string) (_ *ImageServ
 		_, err = block.Of(s).Connect(ctx, socket, 0)
 	}
 	for _, d := range disks {
-		if err == nil {
+		if err == nil && !d.ReadOnly {
 			err = block.Of(s).Export(ctx, block.Export{ID: d.ID, Node: d.Node(), Writable: true})
 		}
 	}
@@ -88,7 +88,7 @@ func imageServerArgs(ctx context.Context, disks []Disk) (args []string, err erro
 	}
 	version := qemubug.Parse(text)
 	for _, d := range disks {
-		d = Disk{ID: d.ID, Path: d.Path, Format: d.Format, Direct: ProbeDirect(d.Path), QEMU: version}
+		d = Disk{ID: d.ID, Path: d.Path, Format: d.Format, ReadOnly: d.ReadOnly, Direct: ProbeDirect(d.Path), QEMU: version}
 		d.Discard = d.Format != storage.QCOW2 || !qemubug.QCOW2Discard.Affects(version)
 		nodes, err := Blockdevs(ctx, d, false, func(f *os.File) (string, error) {
 			return "", errors.Join(fmt.Errorf("%s is not a local image", d.Path), f.Close())

@@ -169,7 +169,11 @@ func (s *Service) create(
 // so and returns nil.
 func (s *Service) AwaitReplica(ctx context.Context, job pveconf.Replication, logf guest.Logf) error {
 	if (job.Synchronous || s.Jobs.Live(job.Guest)) && !s.awaitProcess(ctx, job.Guest) {
-		logf("NOTE: guest %s is stopped; it gets its replica when it runs, and cannot fail over until then", job.Guest)
+		when := "when it runs"
+		if job.Synchronous {
+			when = "in the background"
+		}
+		logf("NOTE: guest %s is stopped; it gets its replica %s, and cannot fail over until then", job.Guest, when)
 		return context.Cause(ctx)
 	}
 	logf("waiting for the first sync to node %s", job.Target)

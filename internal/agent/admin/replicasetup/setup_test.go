@@ -103,7 +103,7 @@ func TestHAAddGivesALocalGuestASynchronousJobToANodeThatFits(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			f := newFixture(t, "own", "")
 			f.free = tt.free
-			f.run("sauh ha add 100 --state stopped => it gets its replica when it runs")
+			f.run("sauh ha add 100 --state stopped => it gets its replica in the background")
 			f.want("local: 100-0 mode sync target "+tt.want, stopped)
 		})
 	}

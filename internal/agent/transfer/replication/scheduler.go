@@ -160,12 +160,7 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 		return fmt.Sprintf("guest %s is on the target node %s; the job resumes when the guest moves to another node", job.Guest, job.Target)
 	case r.Needless(job):
 		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToCopy(job), job.ID)
-	case job.Synchronous:
-		if r.stopped(f) && !r.inSync(job, f.Node) {
-			return fmt.Sprintf("guest %s is stopped, and a synchronous replica is updated only while it runs; start it",
-				job.Guest)
-		}
-	case r.stopped(f) && r.Live(job.Guest):
+	case !job.Synchronous && r.stopped(f) && r.Live(job.Guest):
 		return isOff(job.Guest).Error()
 	}
 	return ""

@@ -26,7 +26,7 @@ func TestEveryNodeShowsThatAJobWaitsForAStoppedGuest(t *testing.T) {
 		"HA-managed":      {scheduled, `{"boot_id":"b-n2","managed":[100]}`, `{}`, true},
 		"running":         {scheduled, `{"boot_id":"b-n2","guests":[101]}`, `{}`, false},
 		"an earlier boot": {scheduled, `{"boot_id":"old","guests":[100]}`, `{}`, false},
-		"stale":           {synchronous, stopped, `{}`, true},
+		"stale":           {synchronous, stopped, `{}`, false},
 		"in sync":         {synchronous, stopped, inSync, false},
 	} {
 		t.Run(name, func(t *testing.T) {

@@ -70,12 +70,6 @@ func (r *Scheduler) describeSynchronous(row *api.Replication, job pveconf.Replic
 	row.Next, row.Running = 0, s.Synchronous.Status == model.SyncSyncing
 }
 
-// inSync reports whether the replica of a synchronous job has every write that the guest made on its node, owner.
-func (r *Scheduler) inSync(job pveconf.Replication, owner string) bool {
-	s := r.State(job.ID)
-	return replica.Current(s, owner) && s.Target == job.Target && r.covers(job, s)
-}
-
 // covers reports whether a record lists every disk that its job has now. Unlike Volumes, it opens no storage, so it also
 // works on a witness.
 func (r *Scheduler) covers(job pveconf.Replication, s model.ReplicationState) bool {

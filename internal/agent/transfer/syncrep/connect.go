@@ -46,6 +46,11 @@ func (s *session) connect(ctx context.Context) error {
 	if s.unfit != nil {
 		return s.unfit
 	}
+	if rest := s.link.guest.rest(); rest != nil {
+		if err := s.openDisks(ctx, rest); err != nil {
+			return err
+		}
+	}
 	for !s.link.has(s.volumes) {
 		err := s.locked(s.id, func() error { return s.attach(ctx, s.link, s.volumes, s.keys) })
 		if err == nil {
@@ -127,8 +132,8 @@ func errStarting(node string) error {
 	return model.Errorf(model.ErrUnavailable, "the agent of node %s is starting", node)
 }
 
-// clearOutdatedError removes from the record of a guest of this node that its target is offline, once it is not. A
-// stopped guest makes no further attempt that would replace the error.
+// clearOutdatedError removes from the record of a guest of this node that its target is offline, once it is not. The
+// next attempt may have to wait for an operation, or never come.
 func (s *Service) clearOutdatedError(ctx context.Context, id model.VMID) {
 	outdated := func(r replica.Record) bool {
 		return r.Error != "" && r.Error == errOffline(r.Target).Error() && s.Online(r.Target)

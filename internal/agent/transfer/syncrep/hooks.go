@@ -69,6 +69,11 @@ func (s *Service) isUnattached(id model.VMID) bool {
 // BeforeOperation prepares a guest of this node for an operation that has just locked it. After an error, the operation
 // must not run.
 func (s *Service) BeforeOperation(id model.VMID, what string) error {
+	if what != guest.LockReplication {
+		if err := s.endRest(id); err != nil {
+			return err
+		}
+	}
 	job, _ := s.job(id)
 	if what == "resume" {
 		if r := s.cached(id); r.Synchronous.Paused && s.mustWait(job, r) && !replica.Current(r, s.Node) {

@@ -116,7 +116,9 @@ func (l *link) close() {
 	l.unwatch()
 	l.stopSession()
 	l.watchers.Wait()
-	l.listener.Close()
+	if l.listener != nil { // a stopped guest has none
+		l.listener.Close()
+	}
 	l.relay.Close()
 	l.wg.Wait()
 }
@@ -135,6 +137,9 @@ func (s *Service) finish(e *entry) {
 		}
 	}
 	l.close()
+	if e.resting.Swap(false) {
+		e.busy = time.Now()
+	}
 	if e.link = nil; exited {
 		_ = os.Remove(s.socket(e.id)) // a leftover only costs the next process a commit
 		_ = s.forgetAttachment(e.id)  // the next process removes it too

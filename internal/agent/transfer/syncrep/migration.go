@@ -27,7 +27,7 @@ func (s *Service) Replicated(ctx context.Context, id model.VMID, target string) 
 	}
 	if job.Remove != "" || !s.covers(job, r.Record) {
 		return nil, model.Errorf(model.ErrBusy, "cannot migrate guest %s to node %s, because its replica there is not in "+
-			"sync; with the guest running, wait for `sauh replication run %s`, or remove that job", id, target, job.ID)
+			"sync; wait for `sauh replication run %s`, or remove that job", id, target, job.ID)
 	}
 	volumes, _, err := s.Volumes(job)
 	if err != nil {

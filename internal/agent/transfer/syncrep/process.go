@@ -29,10 +29,24 @@ type process struct {
 	ct      *lxcct.Container
 }
 
-// life is a *guest.Process, or the start of a container.
+// life is a *guest.Process, the start of a container, or an [atRest].
 type life interface {
 	Running() bool
 	Done() <-chan struct{}
+}
+
+// span is a life that ends when it is closed.
+type span chan struct{}
+
+func (s span) Done() <-chan struct{} { return s }
+
+func (s span) Running() bool {
+	select {
+	case <-s:
+		return false
+	default:
+		return true
+	}
 }
 
 // incoming reports whether a VM waits for its memory, and has not run here.
@@ -179,7 +193,7 @@ func (p process) trackSinceStart(ctx context.Context, d disk, name string) error
 
 // executes reports whether the guest is not paused, also if it waits for the relay.
 func (p process) executes(ctx context.Context) bool {
-	if p.volumes != nil {
+	if p.vm == nil {
 		return p.ct != nil && !p.ct.Paused()
 	}
 	ctx, cancel := context.WithTimeout(qmp.WithCommandTimeout(ctx, 0), time.Second)
@@ -219,7 +233,7 @@ func (p process) pause(ctx context.Context) {
 func (p process) unpause(ctx context.Context) error {
 	if p.ct != nil {
 		return p.ct.Resume()
-	} else if p.vm == nil { // the container's start does it
+	} else if p.vm == nil { // there is no process yet
 		return errLocked
 	}
 	status, err := p.vm.Status(ctx)

@@ -60,6 +60,8 @@ type Deps struct {
 	Guards func(model.VMID) bool
 	// Timeout is how long a write may wait for the replica before that counts as failed.
 	Timeout time.Duration
+	// RestTime is how long a stopped guest must be left alone before its replica is synced.
+	RestTime time.Duration
 	// Volumes returns the volumes that a job replicates and their keys, or why it cannot.
 	Volumes func(pveconf.Replication) (volumes, keys []string, err error)
 	// Needless reports whether a job has no disks.
@@ -95,6 +97,12 @@ type entry struct {
 	// start is set from BeforeStart until its outcome. Meanwhile, only the start changes link.
 	start atomic.Pointer[start]
 
+	// resting is set while link is that of a stopped guest. busy is when the guest was last seen running or locked, and
+	// covered the revision of a configuration whose disks were all in sync.
+	resting atomic.Bool
+	busy    time.Time
+	covered int64
+
 	// paused is the record's Paused, as last seen.
 	paused atomic.Bool
 
@@ -114,6 +122,13 @@ func (s *Service) entry(id model.VMID) *entry {
 	if s.guests[id] == nil {
 		s.guests[id] = &entry{id: id, lock: make(chan struct{}, 1)}
 	}
+	return s.guests[id]
+}
+
+// known returns nil for a guest that has no entry.
+func (s *Service) known(id model.VMID) *entry {
+	s.mu.Lock()
+	defer s.mu.Unlock()
 	return s.guests[id]
 }
 
@@ -156,7 +171,7 @@ func (s *Service) Wake() {
 	}
 }
 
-// Run keeps a session for each running guest with a synchronous job, and looks after the replicas, until ctx ends.
+// Run keeps a session for each guest whose synchronous job needs one, and looks after the replicas, until ctx ends.
 func (s *Service) Run(ctx context.Context) {
 	changed, unsubscribe := s.Mirror.Subscribe(state.ReplicationCfgKey, model.ReplicationPrefix)
 	defer unsubscribe()
@@ -210,11 +225,14 @@ func (s *Service) reconcile(ctx context.Context, e *entry) error {
 		return nil
 	}
 	p, running := s.process(e.id)
-	if e.link != nil && e.link.guest != p {
+	if running || e.busy.IsZero() || s.Locks.IsHeld(e.id) {
+		e.busy = time.Now()
+	}
+	f, err := s.Files.Own(e.id)
+	if staysAtRest := e.resting.Load() && !running && err == nil; e.link != nil && e.link.guest != p && !staysAtRest {
 		s.finish(e)
 	}
 	s.tendFallback(ctx, e)
-	f, err := s.Files.Own(e.id)
 	if err != nil {
 		return s.tendReplicas(ctx, e)
 	}
@@ -231,7 +249,10 @@ func (s *Service) reconcile(ctx context.Context, e *entry) error {
 		return nil
 	case !running:
 		e.paused.Store(false)
-		return s.checkStopped(ctx, f)
+		if err := s.checkStopped(ctx, f); err != nil {
+			return err
+		}
+		return s.syncStopped(ctx, e, f)
 	case !s.runs(job):
 		return s.retire(ctx, e, p)
 	case e.link == nil && !s.mayRelyOnRelay(e.id) && s.Locks.IsHeld(e.id):
@@ -297,7 +318,8 @@ func (s *Service) close(ctx context.Context) {
 		wg.Go(func() {
 			e.lock <- struct{}{}
 			defer func() { <-e.lock }()
-			if job, _ := s.job(e.id); e.link != nil && e.link.guest.Running() && !job.Strict && !s.Guards(e.id) {
+			running := e.link != nil && e.link.guest.Running() && !e.resting.Load()
+			if job, _ := s.job(e.id); running && !job.Strict && !s.Guards(e.id) {
 				err := s.release(ctx, e, e.link.guest)
 				if err == nil {
 					err = s.locked(e.id, func() error { return s.detach(ctx, e) })

@@ -153,6 +153,9 @@ func (s *session) fail(ctx context.Context, step replica.Step, err error) replic
 
 // exit says how the guest has exited.
 func (s *session) exit() replica.Result {
+	if s.link.guest.rest() != nil { // it ends only in Watch
+		return replica.Stopped
+	}
 	if c := s.open.Load(); c == nil || !c.Finish() || s.distrusted {
 		return replica.Crashed
 	}
@@ -170,6 +173,7 @@ func (s *session) disconnect() {
 		stream.Close()
 	}
 	s.streams = nil
+	s.closeDisks()
 }
 
 // do carries out a step. It ends early if the guest exits, or if the step needs the connection and that fails.
@@ -228,6 +232,10 @@ func (s *session) step(ctx context.Context, step replica.Step, c *connection) er
 	case replica.MarkInSync:
 		return s.caughtUp(ctx)
 	default:
+		if rest := s.link.guest.rest(); rest != nil {
+			close(rest.span)
+			return nil
+		}
 		return s.watch(ctx, c)
 	}
 }

@@ -21,21 +21,9 @@ type start struct {
 	rejoins, prepared bool
 	// tracks says that the copies are identical, and that the process waits for its bitmaps.
 	tracks bool
-	done   chan struct{}
+	// done is the life of a container until it has a process.
+	done span
 }
-
-// Running implements life.
-func (st *start) Running() bool {
-	select {
-	case <-st.done:
-		return false
-	default:
-		return true
-	}
-}
-
-// Done implements life.
-func (st *start) Done() <-chan struct{} { return st.done }
 
 // BeforeStart comes directly before a guest's process is created. paused says that the guest will not run by itself,
 // and resume that replication is to resume it. The caller holds the guest's lock, and calls after with the outcome.
@@ -52,7 +40,7 @@ func (s *Service) BeforeStart(
 	if old.revision == 0 && !resume && !s.involved(id) {
 		return func(bool, guest.Logf) error { return nil }, s.refuseReplicas(id, conf)
 	}
-	st := &start{done: make(chan struct{})}
+	st := &start{done: make(span)}
 	err = s.with(ctx, id, func(e *entry) error {
 		s.finish(e)
 		if err := s.takeOver(ctx, e); err != nil {
@@ -109,14 +97,12 @@ func (s *Service) recordStart(ctx context.Context, id model.VMID, st *start, pau
 // BeforeMount attaches the volumes of a container that is starting.
 func (s *Service) BeforeMount(ctx context.Context, d lxc.Daemon) error {
 	id := d.Spec().VMID
-	s.mu.Lock()
-	e := s.guests[id]
-	s.mu.Unlock()
+	e := s.known(id)
 	if e == nil {
 		return nil
 	}
 	if st := e.start.Load(); st != nil {
-		return s.prepareProcess(ctx, st, process{life: st, id: id, volumes: d})
+		return s.prepareProcess(ctx, st, process{life: st.done, id: id, volumes: d})
 	}
 	return nil
 }

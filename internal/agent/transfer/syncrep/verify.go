@@ -128,7 +128,7 @@ func (s *session) forgetBitmaps(ctx context.Context, c *connection) {
 	}
 }
 
-// Await returns when a running guest is in sync, or with the error of the next attempt.
+// Await returns when a guest is in sync, or with the error of the next attempt.
 func (s *Service) Await(ctx context.Context, id model.VMID) error {
 	storage.Phase(ctx, model.PhaseReplicate)
 	var nudged *session
@@ -140,8 +140,12 @@ func (s *Service) Await(ctx context.Context, id model.VMID) error {
 			return nil
 		case r.Failures > failures:
 			return model.Errorf(model.ErrUnavailable, "%s", r.Error)
-		case !s.runs(job) || s.Processes.Get(id) == nil:
+		case !s.runs(job):
 			return model.Errorf(model.ErrBusy, "the job of guest %s no longer runs; see `sauh replication list`", id)
+		case running == nil && s.Processes.Get(id) == nil:
+			if err := s.whyNotAtRest(job); err != nil {
+				return err
+			}
 		case running == nil:
 		case running != nudged:
 			nudged = running

@@ -1,0 +1,169 @@
+package syncrep
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"path/filepath"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/replica"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage/nbd"
+	"sauh.dev/sauh/internal/vm/block"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// RestTime is the usual [Deps.RestTime]. Operations often follow each other, and each of them would interrupt a sync.
+const RestTime = 3 * time.Second
+
+// atRest takes the place of the process while the replica of a stopped guest is synced. Nothing writes its disks,
+// because each operation that locks the guest ends the sync first. It counts as stopped in order once it is in sync.
+type atRest struct {
+	span
+	// server reads the disks while the session has a connection.
+	server *qemu.ImageServer
+}
+
+// rest returns nil for a process.
+func (p process) rest() *atRest {
+	r, _ := p.life.(*atRest)
+	return r
+}
+
+// syncStopped keeps a session for a stopped guest whose replica is not in sync.
+func (s *Service) syncStopped(ctx context.Context, e *entry, f state.Guest) error {
+	job, _ := s.job(e.id)
+	if e.link == nil && replica.Current(s.cached(e.id), s.Node) && e.covered == f.Revision {
+		return nil
+	}
+	if !s.runs(job) || checkRest(f) != nil {
+		s.finish(e)
+		return nil
+	}
+	volumes, keys, unfit := s.Volumes(job)
+	if e.link != nil && e.link.guest.Running() && e.link.session.serves(job, volumes, keys) {
+		return nil
+	}
+	if s.finish(e); s.covers(job, s.cached(e.id)) {
+		e.covered = f.Revision
+		return nil
+	}
+	_, migrating := s.Mirror.Snapshot().Get(model.IntentPrefix + e.id.String())
+	if unfit != nil || migrating || time.Since(e.busy) < s.RestTime {
+		return nil
+	}
+	if err := s.refuseReplicas(e.id, f.Config); err != nil {
+		return err
+	}
+	return s.locked(e.id, func() error {
+		if s.Processes.CheckAbsent(e.id) != nil {
+			return errLocked
+		}
+		e.resting.Store(true)
+		e.link = &link{guest: process{life: &atRest{span: make(span)}, id: e.id}, relay: nbd.NewRelay(), unwatch: func() {}}
+		s.startSession(ctx, e.link, job, volumes, keys, nil, false)
+		return nil
+	})
+}
+
+// checkRest says why the disks of a stopped guest may be in the middle of a change.
+func checkRest(f state.Guest) error {
+	if f.Err == nil && f.Config.Lock() != "" && f.Config.Suspended() == nil {
+		return model.Errorf(model.ErrBusy, "guest %s is locked (%s); retry later", f.ID, f.Config.Lock())
+	}
+	return f.Err
+}
+
+// whyNotAtRest says why waiting for the sync of a stopped guest would be in vain.
+func (s *Service) whyNotAtRest(job pveconf.Replication) error {
+	f, err := s.Files.Own(job.Guest)
+	if err == nil && !s.Locks.IsHeld(job.Guest) {
+		_, _, unfit := s.Volumes(job)
+		if err = cmp.Or(checkRest(f), unfit); err == nil && s.cached(f.ID).Target != s.Node {
+			err = s.refuseReplicas(f.ID, f.Config)
+		}
+	}
+	return err
+}
+
+// endRest ends the sync of a stopped guest, if one runs, for an operation that has locked the guest.
+func (s *Service) endRest(id model.VMID) error {
+	if e := s.known(id); e == nil || !e.resting.Load() {
+		return nil
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), qemuTimeout)
+	defer cancel()
+	return s.with(ctx, id, func(e *entry) error {
+		if e.resting.Load() {
+			s.finish(e)
+		}
+		return nil
+	})
+}
+
+// openDisks opens those of a stopped guest for reading, in place of attaching them.
+func (s *session) openDisks(ctx context.Context, rest *atRest) error {
+	if !s.Online(s.job.Target) {
+		return errOffline(s.job.Target)
+	}
+	var images []qemu.Disk
+	for i, volume := range s.volumes {
+		drv, err := s.driver(volume)
+		image := qemu.Disk{ID: s.keys[i], Volume: volume, ReadOnly: true}
+		if err == nil {
+			image.Path, image.Format, err = drv.File(ctx, volume)
+		}
+		if err == nil { // a process that has crashed may have left writes in the cache, but the copies must stay identical
+			err = flushDisk(ctx, image.Path)
+		}
+		if err != nil {
+			return fmt.Errorf("open %s: %w", volume, err)
+		}
+		images = append(images, image)
+	}
+	socket := filepath.Join(s.Paths.Run, "stopped-"+s.id.String()+".sock")
+	_ = os.Remove(socket) // of a server that was killed
+	server, err := qemu.ServeImages(ctx, images, socket)
+	if err != nil {
+		return err
+	}
+	rest.server, s.link.attached = server, nil
+	reader := &writer{Monitor: block.Of(server), socket: socket}
+	for _, image := range images {
+		d := disk{
+			Quorum: block.Quorum{Disk: image.ID, Node: image.Node()}, qemu: reader,
+			volume: image.Volume, path: image.Path, format: image.Format,
+		}
+		if d.size, err = reader.Size(ctx, d.Node); err != nil {
+			return err
+		}
+		s.link.attached = append(s.link.attached, d)
+	}
+	return nil
+}
+
+func flushDisk(ctx context.Context, path string) error {
+	f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
+
+// closeDisks undoes openDisks. If the storage hangs, the operation that follows finds the disks in use.
+func (s *session) closeDisks() {
+	if rest := s.link.guest.rest(); rest != nil && rest.server != nil {
+		ctx, cancel := context.WithTimeout(context.Background(), s.Storages.Timeout())
+		defer cancel()
+		if err := rest.server.Stop(ctx); err != nil {
+			s.Log.Warn("cannot close the disks of a stopped guest", "vmid", s.id, "err", err)
+		}
+		rest.server = nil
+	}
+}
