@@ -182,7 +182,7 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 		return nil, err
 	}
 	if c.Job.Synchronous {
-		return c.Replicas(), weighSynchronous(g, c, accept, logf)
+		return c.Replicas(), f.weighSynchronous(g, c, accept, logf)
 	}
 	logf("the replicas are from %s; later writes are lost (up to %v, or more if the guest kept running while node %s was unresponsive)",
 		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime), c.Lost.Round(time.Millisecond), g.Node)
@@ -195,14 +195,14 @@ func (f *Service) copied(ctx context.Context, g state.Guest, own []pveconf.Disk,
 }
 
 // weighSynchronous refuses a stale replica unless the loss is accepted.
-func weighSynchronous(g state.Guest, c VerifiedReplicas, accept bool, logf func(string, ...any)) error {
+func (f *Service) weighSynchronous(g state.Guest, c VerifiedReplicas, accept bool, logf func(string, ...any)) error {
 	if c.Lost == 0 {
 		logf("the replica is in sync, so no acknowledged write is lost")
 		return nil
 	}
 	loss := fmt.Sprintf("the replica of guest %s has been stale since %s UTC and lacks later writes", g.ID,
 		time.Unix(c.State.Sync, 0).UTC().Format(time.DateTime))
-	if c.State.Synchronous.Partial {
+	if c.State.Synchronous.Partial && !f.Synchronous.HasFallback(g.ID) {
 		loss += ", and an interrupted resync may have left its file systems inconsistent"
 	}
 	if !accept {
