@@ -66,7 +66,7 @@ func nodeOperations(snap mirror.Snapshot) (ops []core.Operation) {
 func guestOperations(snap mirror.Snapshot, all []doctor.Verdict, statuses map[string]ha.Status) (ops []core.Operation) {
 	resyncs := map[string]bool{}
 	for job, s := range values[model.ReplicationState](snap, model.ReplicationPrefix) {
-		if s.Synchronous.Status == model.SyncSyncing && s.Failures == 0 {
+		if status := s.Synchronous.Status; status != "" && status != model.SyncInSync && s.Failures == 0 {
 			guest, _, _ := strings.Cut(job, "-")
 			resyncs[guest] = true
 		}

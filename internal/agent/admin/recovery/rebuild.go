@@ -61,7 +61,7 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 		var r replica.Record
 		if hasPrefix(kv.Key, model.ReplicationPrefix) && json.Unmarshal(kv.Value, &r) == nil && r.Synchronous.Status != "" {
 			r = replica.Stale(r, r.Source, r.Target, g.Started)
-			r.Synchronous.Former = false
+			r.Synchronous.Former, r.Synchronous.Partial = false, true // a resync may have begun, too
 			kv.Value = state.MustJSON(r)
 		}
 		if a.Restore && kv.Key == state.TicketKeysKey { // nodes that were removed since the backup know them

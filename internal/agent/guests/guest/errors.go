@@ -6,6 +6,9 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
+// ErrStoppedAtStart means that a guest's process was killed before the guest ran.
+var ErrStoppedAtStart = errors.New("the guest was stopped")
+
 // LockedError marks a start that another holder of the image's lock prevented.
 type LockedError struct{ Err error }
 

@@ -226,7 +226,9 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		return err
 	}
 	err = s.launch(ctx, r, p, o, at)
-	if late := after(err == nil, r.Log); late != nil {
+	if late := after(err == nil, r.Log); errors.Is(late, guest.ErrStoppedAtStart) {
+		return late
+	} else if late != nil {
 		r.Log("WARN: %v", late)
 	}
 	if err != nil || p.from == nil {

@@ -46,6 +46,9 @@ func (s *session) connect(ctx context.Context) error {
 	if s.unfit != nil {
 		return s.unfit
 	}
+	if err := s.refuseWriters(s.id, s.volumes); err != nil {
+		return err
+	}
 	if rest := s.link.guest.rest(); rest != nil {
 		if err := s.openDisks(ctx, rest); err != nil {
 			return err

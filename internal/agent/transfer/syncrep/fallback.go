@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
@@ -138,10 +139,19 @@ func (s *Service) freeLeakedClusters(ctx context.Context, volume string) {
 // restoreFallback returns closed replicas that mix old and new blocks to their fallback, if they have one. It may be
 // repeated until that is dropped.
 func (s *Service) restoreFallback(ctx context.Context, id model.VMID, m marker, r replica.Record) error {
-	f := m.Fallback
-	if !f.Complete || !r.Synchronous.Partial || !replica.NeedsFallback(r, s.Node) {
+	if !m.Fallback.Complete || !r.Synchronous.Partial || !replica.NeedsFallback(r, s.Node) {
 		return nil
 	}
+	if err := s.rollBack(ctx, m); err != nil {
+		return err
+	}
+	s.logf(id, "the interrupted resync is undone; the disks are as they were when the replica was last in sync")
+	return nil
+}
+
+// rollBack returns closed replicas to their fallback, which is complete.
+func (s *Service) rollBack(ctx context.Context, m marker) error {
+	f := m.Fallback
 	ctx, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 	defer cancel()
 	for _, volume := range f.Volumes {
@@ -157,8 +167,6 @@ func (s *Service) restoreFallback(ctx context.Context, id model.VMID, m marker, 
 		}
 		storage.Advanced(ctx)
 	}
-	s.logf(id, "the interrupted resync is undone; the disks are as they were at %s UTC",
-		time.Unix(r.Synchronous.Since, 0).UTC().Format(time.DateTime))
 	return nil
 }
 
@@ -173,11 +181,27 @@ func (s *Service) tendFallback(ctx context.Context, e *entry) {
 		if r, err = s.read(ctx, e.id); err == nil && replica.NeedsFallback(r.Record, s.Node) {
 			return
 		} else if err == nil {
-			err = s.dropFallback(ctx, e, m)
+			err = s.endFallback(ctx, e, m, r)
 		}
 	}
 	if e.noFallback = err == nil; err != nil && ctx.Err() == nil {
 		e.fallbackDue = time.Now().Add(tendInterval)
 		s.Log.Warn("cannot delete the snapshot that a resync has left; will retry", "vmid", e.id, "err", err)
 	}
+}
+
+// endFallback deletes the fallback. If the job was removed during a resync, the replicas that it has left return to
+// the fallback first, because they mix old and new blocks.
+func (s *Service) endFallback(ctx context.Context, e *entry, m marker, r record) error {
+	replicated := slices.ContainsFunc(s.jobs(), func(j pveconf.Replication) bool { return j.Guest == e.id && j.Remove == "" })
+	if m.Fallback.Complete && r.revision == 0 && !replicated {
+		err := s.fence(ctx, e)
+		if err == nil {
+			err = s.rollBack(ctx, m)
+		}
+		if err != nil && !errors.Is(err, storage.ErrNotFound) {
+			return err
+		}
+	}
+	return s.dropFallback(ctx, e, m)
 }

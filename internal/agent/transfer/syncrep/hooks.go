@@ -201,9 +201,13 @@ func (s *Service) InSync(id model.VMID) bool {
 }
 
 func (s *Service) covers(job pveconf.Replication, r replica.Record) bool {
-	volumes, _, err := s.Volumes(job)
-	return err == nil && replica.Current(r, s.Node) && r.Target == job.Target &&
-		!slices.ContainsFunc(volumes, func(v string) bool { return !slices.Contains(r.Volumes, v) })
+	volumes, keys, err := s.Volumes(job)
+	for i, volume := range volumes { // a failover needs each under the key that it has now
+		if at := slices.Index(r.Volumes, volume); at < 0 || at < len(r.Keys) && r.Keys[at] != keys[i] {
+			return false
+		}
+	}
+	return err == nil && replica.Current(r, s.Node) && r.Target == job.Target
 }
 
 // Snapshot gives the replica a snapshot that the guest is getting, if it is in sync. The guest is stopped or paused.

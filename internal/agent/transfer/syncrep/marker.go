@@ -80,17 +80,37 @@ func (s *Service) refuseReplicas(id model.VMID, conf *pveconf.Guest) error {
 	return err
 }
 
-// refuseOthers keeps a guest from writing to another guest's replica, or to a disk whose replica counts as in sync.
+// refuseOthers keeps a guest from writing to another guest's replica, or to a disk that another guest's job
+// replicates: its replica may be in sync, or about to be.
 func (s *Service) refuseOthers(id model.VMID, conf *pveconf.Guest) error {
 	for _, d := range conf.Disks() {
 		owner, owned := pveconf.OwnerOf(d.Volume)
 		if !owned || owner == id || d.ReadOnly || d.CDROM {
 			continue
 		}
-		r := s.cached(owner)
-		if s.IsReplica(owner, d.Volume) || replica.Current(r, s.Node) && slices.Contains(r.Volumes, d.Volume) {
+		var replicated []string
+		if job, _ := s.job(owner); s.runs(job) && slices.Contains(s.Files.Of(s.Node), owner) {
+			replicated, _, _ = s.Volumes(job) // a job that cannot run has none
+		}
+		if r := s.cached(owner); replica.Current(r, s.Node) {
+			replicated = append(replicated, r.Volumes...)
+		}
+		if s.IsReplica(owner, d.Volume) || slices.Contains(replicated, d.Volume) {
 			return model.Errorf(model.ErrBusy, "%s (%s) is replicated synchronously for guest %s; attach it with ro=1, or "+
 				"detach it", d.Key, d.Volume, owner)
+		}
+	}
+	return nil
+}
+
+// refuseWriters fails if another guest has one of a guest's volumes open for writing, as it may from before the job.
+func (s *Service) refuseWriters(id model.VMID, volumes []string) error {
+	for other, p := range s.Processes.List() {
+		for _, d := range p.Info().Disks {
+			if other != id && !d.ReadOnly && slices.Contains(volumes, d.Volume) {
+				return model.Errorf(model.ErrBusy, "guest %s can write to %s, which would bypass the replica; detach %s "+
+					"there, or stop that guest", other, d.Volume, d.Key)
+			}
 		}
 	}
 	return nil

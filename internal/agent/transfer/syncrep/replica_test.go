@@ -131,6 +131,19 @@ func TestTheFallbackIsDeletedWhenTheReplicaIsInSyncOrTheJobIsGone(t *testing.T) 
 	})
 }
 
+func TestAJobThatIsRemovedDuringAResyncLeavesAConsistentReplica(t *testing.T) {
+	withEachFormat(t, func(t *testing.T, n replicaNode) {
+		n.beginResync("1")
+		n.catchUp()
+		n.beginResync("2")
+		n.Put(state.ReplicationCfgKey, "")
+		n.Delete(recordKey)
+		testutil.Must(t, n.Member.Synchronous.Reconcile(t.Context(), 300))
+		n.io("read -P 1 0 1M")
+		n.mustHaveSnapshots()
+	})
+}
+
 func TestAGuestThatHasWrittenRejoinsOnlyAnIntactReplica(t *testing.T) {
 	withEachFormat(t, func(t *testing.T, n replicaNode) {
 		s, ctx := n.Member.Synchronous, t.Context()

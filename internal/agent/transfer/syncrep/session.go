@@ -24,6 +24,8 @@ const (
 	poll = 50 * time.Millisecond
 	// The wait after a failed attempt doubles from firstRetry to lastRetry.
 	firstRetry, lastRetry = 250 * time.Millisecond, 30 * time.Second
+	// maxRejoins is how many connections may be lost in a row before the guest continues without its replica.
+	maxRejoins = 3
 	// renewInterval is how often the bitmaps are reset, which bounds what a resync has to compare.
 	renewInterval = 5 * time.Minute
 )
@@ -145,7 +147,7 @@ func (s *session) fail(ctx context.Context, step replica.Step, err error) replic
 	default:
 		s.cause, s.failures = err, s.failures+1
 	}
-	if errors.Is(err, nbd.ErrConnectionLost) {
+	if errors.Is(err, nbd.ErrConnectionLost) && s.failures <= maxRejoins {
 		return replica.Disconnected
 	}
 	return replica.Failed
@@ -276,6 +278,9 @@ func (s *session) fallBehind(ctx context.Context) error {
 }
 
 func (s *session) caughtUp(ctx context.Context) error {
+	if err := s.refuseWriters(s.id, s.volumes); err != nil { // one may have been starting when the job was added
+		return err
+	}
 	if err := s.saveAttachment(s.id, attachment{Disks: s.link.wanted()}); err != nil {
 		return err
 	}

@@ -17,6 +17,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 func TestMain(m *testing.M) { agenttest.Main(m) }
@@ -147,6 +148,32 @@ func TestAnotherGuestCanOnlyReadEitherCopy(t *testing.T) {
 		}
 		testutil.WantErrorWith(t, start(""), model.ErrBusy, "ro=1")
 		testutil.Must(t, start(",ro=1"))
+		n.fallBehind() // and may be synced at any moment, also while its guest is stopped
+		testutil.WantErrorWith(t, start(""), model.ErrBusy, "ro=1")
+	}
+}
+
+func TestADiskThatAnotherGuestWritesIsNotSynced(t *testing.T) {
+	n := newNode(t, "n1", "n2")
+	n.fallBehind()
+	spec := agenttest.RunningSpec(qemu.Disk{ID: "scsi1", Volume: n.volume})
+	n.AddRunningVM(spec)
+	n.Member.Synchronous.RestTime = 0
+	testutil.Eventually(t, "the job fails", func() bool {
+		testutil.Must(t, n.Member.Synchronous.Reconcile(t.Context(), 300))
+		return n.record().Error != ""
+	})
+	if got := n.record().Error; !strings.Contains(got, "guest "+spec.VMID.String()+" can write to "+n.volume) {
+		t.Errorf("the job's error is %q", got)
+	}
+}
+
+func TestAReplicaDoesNotCoverADiskThatHasChangedItsKey(t *testing.T) {
+	n := newNode(t, "n1", "n2")
+	before := n.Member.Synchronous.InSync(300)
+	n.Put(model.GuestConfigKey("n1", 300), "memory: 256\nscsi0: "+n.volume+"\n")
+	if after := n.Member.Synchronous.InSync(300); !before || after {
+		t.Errorf("in sync before the change: %v, after it: %v", before, after)
 	}
 }
 
