@@ -1,7 +1,7 @@
 import type { Page } from "@playwright/test";
 
 import { addImages, tinyIso } from "./steps/create";
-import { expect, logIn, password, removeGuests, review, rootApi, test } from "./support";
+import { expect, lab, logIn, password, removeGuests, review, rootApi, test } from "./support";
 import { choose, toggleAdvanced } from "./support/page";
 
 const vmid = 750;
@@ -270,4 +270,19 @@ test("a user sees only the actions that their privileges allow", async ({ page, 
   await page.getByRole("button", { name: "Add device" }).click();
   await expect(page.getByRole("menuitem")).toHaveText(["CD drive"]);
   await rootApi("delete", `/access/users/${userid}`);
+});
+
+test("a CD that HA has ejected is reported and inserted again", async ({ page }) => {
+  await rootApi("put", `${guest}/config`, { ide2: `nas:iso/${tinyIso},media=cdrom` });
+  await lab("exec", "n1", "--", "rm", `/srv/nas/template/iso/${tinyIso}`);
+  await rootApi("post", "/cluster/ha/resources", { sid: `vm:${vmid}` });
+  await expect.poll(async () => (await config()).ide2).toBe("none,media=cdrom");
+  await page.goto(`/guests/${vmid}/hardware`);
+  const reattach = page.getByRole("button", { name: "Reattach" });
+  await expect(reattach).toBeDisabled();
+
+  await addImages();
+  await reattach.click();
+  await expect(reattach).toBeHidden();
+  expect((await config()).ide2).toContain(tinyIso);
 });

@@ -101,6 +101,6 @@ func protection(p *api.HAProtection) string {
 func printLeft(w io.Writer, p api.HAProtection) {
 	kind, _, _ := strings.Cut(p.SID, ":")
 	for _, l := range p.Left {
-		fmt.Fprintf(w, "%s left %s (%s) behind on %s; see `sauh %s reattach --help`.\n", p.SID, l.Key, l.Volume, l.Node, kind)
+		fmt.Fprintf(w, "%s was recovered without %s (%s); see `sauh %s reattach %s --list`.\n", p.SID, l.Key, l.Volume, kind, p.VMID)
 	}
 }

@@ -629,7 +629,7 @@ func Problems() []Problem {
 		{
 			VolumeLeft, Note,
 			"A guest was recovered without some of its volumes.",
-			"When the node that has them is online, attach them with the reported command, or in the web UI.",
+			"Attach them with the reported command or in the web UI, once their node or image is back. Add --discard to end the report instead.",
 		},
 		{
 			DiskSetAside, Note,

@@ -24,6 +24,8 @@ func (g *Guest) movesTo(node string) bool {
 func (g *Guest) Tie() string {
 	why := "the guest is tied to " + g.Node + " because " + g.Local
 	switch {
+	case g.Pinned != "":
+		return g.Pinned
 	case g.Replicas != nil && len(g.Replicas.Copies) == 0 && g.Replicas.Why != "" && g.movable():
 		return why + "; " + g.Replicas.Why
 	case g.NoReplica != "":

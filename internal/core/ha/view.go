@@ -98,6 +98,8 @@ type Guest struct {
 	Dispensable bool
 	// Replicas are what other nodes have of all that only Node has, nil if nobody may go on from that when Node is lost.
 	Replicas *Replicas
+	// Pinned says why a guest that could be recovered cannot migrate, with the remedy.
+	Pinned string
 	// NoFailover says why a guest has no Replicas although it is replicated.
 	NoFailover string
 	// ReplicaNodes are the only nodes that a guest with Local can migrate to. NoReplica says why there are none.

@@ -69,7 +69,11 @@ func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pvec
 		}
 		for _, job := range jobs.Value {
 			if job.Guest == g.ID && (shares || loses(job.Target)) {
-				return fmt.Sprintf("the guest is replicated to %s: run `sauh replication remove %s` first", job.Target, job.ID)
+				steps := "`sauh replication remove " + job.ID + "`"
+				if managed {
+					steps = "`sauh ha set " + g.SID() + " --state ignored` and " + steps
+				}
+				return fmt.Sprintf("the guest is replicated to %s: run %s first", job.Target, steps)
 			}
 		}
 		return ""

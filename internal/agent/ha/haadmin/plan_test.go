@@ -83,7 +83,7 @@ func TestALossOfQuorumFreezesTheHAGuestsOfTheRemainingNode(t *testing.T) {
 
 	n.Put(state.HARulesKey, "node-affinity: two\n\tresources vm:100\n\tnodes n1,n3\n\tstrict 1\n")
 	tolerance := testutil.Value(n.Member.Backend.HA.HAStatus(t.Context()))(t).Tolerance
-	if tolerance.Nodes != 1 || len(tolerance.Lost) != 1 || !tolerance.Quorum {
+	if tolerance.Nodes != 1 || len(tolerance.Lost) != 2 || !tolerance.Quorum {
 		t.Errorf("two failures strand a guest and break quorum, but got %+v", tolerance)
 	}
 }

@@ -36,7 +36,7 @@ func replicaNodes(
 ) (nodes []string, why string) {
 	own := failover.LocalDisks(f.Config, c.storages)
 	if len(own) == 0 {
-		return nil, localCD(f, c)
+		return nil, ""
 	}
 	if len(jobs) == 0 {
 		return nil, "no other node has a replica; use `sauh replication add`, or move the disks to shared storage"
@@ -88,6 +88,20 @@ func migrating(s mirror.Snapshot, jobs []pveconf.Replication, now time.Time) boo
 		last, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
 		return last.Value.Migrating && last.Value.Failures == 0 && !job.Disable && job.MayLose(now) != 0
 	})
+}
+
+// pinned names the CD image or pending disk that alone keeps a guest from migrating.
+func pinned(f state.Guest, c ClusterRecords, dispensable bool) string {
+	if why := localCD(f, c); why != "" || !dispensable {
+		return why
+	}
+	for _, d := range state.RequiredDisks(state.DisksWithPending(f.Config), c.storages) {
+		if _, local := state.VolumesOf([]pveconf.Disk{d}, c.storages); local != "" {
+			return fmt.Sprintf("its pending %s cannot migrate; revert that change with `%s set %s --revert %s`",
+				d.Key, f.Kind().Command(), f.ID, d.Key)
+		}
+	}
+	return ""
 }
 
 // localCD names a CD image that keeps the guest from migrating.

@@ -156,6 +156,9 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 		if local != "" && (managed || len(jobs[f.ID]) > 0) {
 			g.ReplicaNodes, g.NoReplica = replicaNodes(s, c, f, jobs[f.ID])
 		}
+		if g.Dispensable || g.Replicas != nil && len(g.Replicas.Copies) > 0 {
+			g.Pinned = pinned(f, c, g.Dispensable)
+		}
 		out = append(out, g)
 	}
 	return out

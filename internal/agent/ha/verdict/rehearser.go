@@ -260,7 +260,13 @@ func (r *Rehearser) plan(ctx context.Context, c *candidate, set storages.Set) (w
 	if err != nil {
 		return nil, err
 	}
-	return r.Starter.RehearseRecovery(ctx, c.ID, d.Config)
+	without, err = r.Starter.RehearseRecovery(ctx, c.ID, d.Config)
+	if c.replica != nil && c.replica.Synchronous {
+		for _, name := range r.Failovers.Synchronous.MissingSnapshots(c.ID, c.Config) {
+			without = append(without, "snapshot "+name+" (the replica lacks it, which also prevents a migration there)")
+		}
+	}
+	return without, err
 }
 
 func shorten(text string) string {

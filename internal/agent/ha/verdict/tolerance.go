@@ -43,15 +43,23 @@ func (s *Service) Tolerance(view ha.View) *api.HATolerance {
 	return out
 }
 
-// unrecovered lists the guests that a failure of nodes would take down for good.
+// unrecovered lists the guests that a failure of nodes would take down, or none if a loss of quorum is the only cause.
 func (s *Service) unrecovered(view ha.View, nodes []string) (lost []api.HAPlacement) {
 	if len(view.Resources) == 0 {
 		return nil
 	}
+	var others []api.HAPlacement
 	for _, f := range s.Forecast(view, nodes...) {
-		if f.To == "" && f.Wanted && view.Statuses[f.Guest.VMID].State != ha.StatusError {
+		switch g := f.Guest; {
+		case !f.Wanted || view.Statuses[g.VMID].State == ha.StatusError:
+		case f.To == "":
 			lost = append(lost, Placement(f))
+		default:
+			others = append(others, api.HAPlacement{SID: g.SID(), From: g.Node, Reason: noQuorum(nodes...), Wanted: true})
 		}
+	}
+	if lost != nil && s.SpareVotes(nodes...) < 0 {
+		return append(lost, others...)
 	}
 	return lost
 }

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -142,7 +143,10 @@ func (s *Service) OfGuest(view ha.View, id model.VMID) (p api.HAProtection, node
 	}
 	all := s.Forecast(view, view.Guests[i].Node)
 	f := all[slices.IndexFunc(all, func(f ha.Forecast) bool { return f.Guest.VMID == id })]
-	return s.judge(view)(f), f.Nodes, true
+	if p = s.judge(view)(f); p.Reason == noQuorum(f.Guest.Node) { // no placement would happen
+		return p, nil, true
+	}
+	return p, f.Nodes, true
 }
 
 // Forecast returns what the manager would do with the guests of nodes that fail at once, given quorum.
@@ -181,7 +185,7 @@ func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
 			p.Verdict, p.Reason = api.HADown, cmp.Or(st.Hold, st.Reason)
 		case f.To == "":
 		case !quorate[g.Node]:
-			p.Reason = "without " + g.Node + ", the other nodes would have no quorum"
+			p.Reason = noQuorum(g.Node)
 		default:
 			p.Verdict, p.To, p.Reason = api.HAProtected, f.To, ""
 			if f.Copy != nil {
@@ -191,6 +195,10 @@ func (s *Service) judge(view ha.View) func(ha.Forecast) api.HAProtection {
 		}
 		return p
 	}
+}
+
+func noQuorum(without ...string) string {
+	return "without " + strings.Join(without, " and ") + ", the other nodes would have no quorum"
 }
 
 // leaves describes what a recovery would leave on the guest's node.

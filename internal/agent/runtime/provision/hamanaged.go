@@ -27,7 +27,7 @@ func (o *Provisioner) checkHAManaged(ctx context.Context, id model.VMID, plan *n
 	}
 	if why := set.LocalReason(state.EssentialDisks(disks, set.All)); why != "" {
 		return model.Invalidf("ha-managed", "%s, so no other node could start the guest; use a shared storage, or "+
-			"create the guest without HA and enable it once the guest is replicated", why)
+			"create the guest without HA and then run `sauh ha add %s`, which replicates it", why, id)
 	}
 	return o.Creator.Snippets.CheckLimits(ctx, id, nil, plan.Config)
 }

@@ -114,7 +114,7 @@ func (p *reattachPlan) add(ctx context.Context, l state.LeftLine) (key, note str
 		note = "as " + l.Key + ", " + err.Error()
 	}
 	if _, onStorage := state.VolumeStorage(l.Volume()); l.IsCD() || !onStorage || p.isForeign(l) {
-		return "", "", fmt.Errorf("%s; change that, or discard this line", note)
+		return "", "", fmt.Errorf("%s; change that, or drop this line with --discard", note)
 	}
 	for n := 0; key == "" || p.taken(key, false); n++ {
 		key = "unused" + strconv.Itoa(n)
@@ -146,7 +146,7 @@ func (p *reattachPlan) checkVolume(ctx context.Context, l state.LeftLine) error 
 		case err == nil:
 			return nil
 		case l.Node == p.Node || p.storages.LocalReason([]pveconf.Disk{{Volume: volume}}) == "":
-			return fmt.Errorf("%w; restore the image, or discard this line", err)
+			return fmt.Errorf("%w; restore the image, or drop this line with --discard", err)
 		}
 		return fmt.Errorf("node %s does not have this image; upload it there, or %s", p.Node, p.wayBack(l.Node))
 	}
@@ -157,11 +157,11 @@ func (p *reattachPlan) checkVolume(ctx context.Context, l state.LeftLine) error 
 		return nil
 	}
 	if user := p.Storages.UserOf(volume, p.guest.ID); user != "" {
-		return fmt.Errorf("it is in use as %s; detach it there, or discard this line", user)
+		return fmt.Errorf("it is in use as %s; detach it there, or drop this line with --discard", user)
 	}
 	held, err := p.storages.Holds(ctx, volume)
 	if err == nil && !held {
-		err = errors.New("it no longer exists; discard this line")
+		err = errors.New("it no longer exists; drop this line with --discard")
 	}
 	return err
 }
@@ -189,7 +189,7 @@ func (p *reattachPlan) apply(ctx context.Context, allow func(map[string]string) 
 		for _, r := range out {
 			reasons = append(reasons, fmt.Sprintf("cannot reattach %s (%s): %s", r.Key, r.Volume, r.Blocked))
 		}
-		return nil, model.Errorf(model.ErrBusy, "%s", strings.Join(reasons, "\n"))
+		return nil, model.Errorf(model.ErrBusy, "%s", strings.Join(reasons, "; "))
 	}
 	if err := allow(p.set); err != nil {
 		return nil, err

@@ -157,7 +157,8 @@ func (r *Scheduler) rests(job pveconf.Replication) string {
 	case job.Disable:
 		return "it is disabled"
 	case f.Node == job.Target:
-		return fmt.Sprintf("guest %s is on the target node %s; the job resumes when the guest moves to another node", job.Guest, job.Target)
+		return fmt.Sprintf("guest %s is on the target node %s; the job resumes when the guest moves to another node, "+
+			"or after a failover when its old node is back", job.Guest, job.Target)
 	case r.Needless(job):
 		return fmt.Sprintf("%v; remove the job with `sauh replication remove %s`", nothingToCopy(job), job.ID)
 	case !job.Synchronous && r.stopped(f) && r.Live(job.Guest):

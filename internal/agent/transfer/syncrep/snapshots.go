@@ -125,6 +125,19 @@ func (s *Service) snapshot(ctx context.Context, peer string, q snapshotRequest) 
 	})
 }
 
+// MissingSnapshots lists the snapshots of a guest's replicated disks that this node has not taken of the replicas.
+func (s *Service) MissingSnapshots(id model.VMID, conf *pveconf.Guest) (names []string) {
+	m, _ := s.marker(id)       // a failover reports the error
+	all, _ := conf.Snapshots() // unreadable ones cannot be rolled back to anywhere
+	for _, snap := range all {
+		replicated := slices.ContainsFunc(snap.Config.OwnDisks(), func(d pveconf.Prop) bool { return m.Volumes[d.Value] != "" })
+		if replicated && m.Snapshots[snap.Name] != snap.Time.Unix() {
+			names = append(names, snap.Name)
+		}
+	}
+	return names
+}
+
 // lacking returns a snapshot of the guest that its replicas do not have, or "".
 func (s *Service) lacking(ctx context.Context, peer string, id model.VMID) (name string, err error) {
 	err = s.with(ctx, id, func(*entry) error {

@@ -168,6 +168,15 @@ func TestADiskThatAnotherGuestWritesIsNotSynced(t *testing.T) {
 	}
 }
 
+func TestTheReplicasNodeNamesTheSnapshotsThatItLacks(t *testing.T) {
+	n := newNode(t, "n2", "n1")
+	text := "[own]\nsnaptime: 1\nvirtio0: " + n.volume + "\n\n[shared]\nsnaptime: 2\nvirtio0: nas:300/vm-300-disk-0.raw\n"
+	conf := testutil.Value(pveconf.ParseGuest([]byte(text)))(t)
+	if got := n.Member.Synchronous.MissingSnapshots(300, conf); len(got) != 1 || got[0] != "own" {
+		t.Errorf("got %q", got)
+	}
+}
+
 func TestAReplicaDoesNotCoverADiskThatHasChangedItsKey(t *testing.T) {
 	n := newNode(t, "n1", "n2")
 	before := n.Member.Synchronous.InSync(300)

@@ -107,9 +107,7 @@ export function GuestProtection({ protection }: { protection: HAProtection }) {
           [t("Starts without"), without?.map((what) => <div key={what}>{what}</div>)],
           [
             t("Left behind"),
-            left?.map(({ node, key, volume }) => (
-              <div key={`${node}/${key}`}>{t("{{key}} ({{volume}}) on {{node}}", { key, volume, node })}</div>
-            )),
+            left?.map(({ node, key, volume }) => <div key={`${node}/${key}`}>{`${key} (${volume})`}</div>),
           ],
         ]}
       />

@@ -15,8 +15,8 @@ import { urgency } from "./verdict";
 
 function Details({ resource: { protection, reason = "", comment } }: { resource: HAResource }) {
   const verdict = protection && protection.verdict !== "inactive" ? verdictText(protection) : "";
-  // The verdict on a guest that is down already explains its status.
-  const status = [protection?.verdict !== "down" && reason, comment].filter(Boolean).join(" · ");
+  const explained = protection?.verdict === "down" || (protection?.reason && reason.includes(protection.reason));
+  const status = [!explained && reason, comment].filter(Boolean).join(" · ");
   return (
     <>
       {verdict && (
