@@ -1,1 +1,0 @@
-export{t as default}from"./AddNodeDialog-C9tP_B1d.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./OrderDialog-C94ldNca.js";
