@@ -132,7 +132,9 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 			Node: m.Name, APIPort: peer.APIPort, Files: m.Guests, Roster: m.Roster, Processes: m.Processes,
 			Certificate: func() tls.Certificate { return m.Certs.TLSCertificate() },
 		}),
-		CloudInit: qemuvm.NewCloudInits(qemuvm.CloudInitsDeps{Files: m.Guests, Processes: m.Processes}),
+		CloudInit: qemuvm.NewCloudInits(qemuvm.CloudInitsDeps{
+			Files: m.Guests, Processes: m.Processes, Networks: m.GuestNetworks,
+		}),
 		Agent: qemuvm.NewGuestAgents(qemuvm.GuestAgentsDeps{
 			Files: m.Guests, Processes: m.Processes, LeaveStopped: m.Power.LeaveStopped, Log: m.Log,
 			BeginTrim: m.Synchronous.BeginTrim,

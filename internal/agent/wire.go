@@ -175,10 +175,12 @@ func (m *Member) wireStartPath(a *Agent, times lease.Params) {
 	m.FirewallLog = nicfilter.NewPacketLog(nicfilter.LogDeps{Log: m.Log, Mirror: m.Mirror, Read: network.ReadPacketLog})
 	m.Runtime = qemuvm.NewRuntime(qemuvm.RuntimeDeps{
 		Node: m.Name, Paths: paths, Log: m.Log, Host: a.Host, Roster: m.Roster, PrepareNICs: m.prepareNICs,
-		Snippets:       m.Snippets,
+		Snippets: m.Snippets, Networks: m.GuestNetworks, Delegated: m.isDelegated,
 		ReplicatesDisk: func(id model.VMID, key string) bool { return m.Synchronous.ReplicatesDisk(id, key) },
 	})
-	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{Node: m.Name, Paths: paths, Log: m.Log, PrepareNICs: m.prepareNICs})
+	containers := lxcct.NewRuntime(lxcct.RuntimeDeps{
+		Node: m.Name, Paths: paths, Log: m.Log, PrepareNICs: m.prepareNICs, Networks: m.GuestNetworks,
+	})
 	// The starter uses the first runtime of each kind. The others are those that a test may replace.
 	var starting []guest.Runtime
 	starting = []guest.Runtime{syncrep.Containers{
@@ -300,6 +302,7 @@ func (m *Member) wireGuests(a *Agent) {
 		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes,
 		Processes: m.Processes, RunDir: paths.LXCRun(), Datacenter: m.datacenter, Quotas: m.Quotas,
 		DestroyDir: paths.Destroys(), NewVolumesDir: paths.NewVolumes(), Snippets: m.Snippets,
+		CheckAddresses: m.GuestNetworks.CheckEdit,
 	})
 	m.Editor = provision.NewEditor(provision.EditorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks,
@@ -450,6 +453,7 @@ func (m *Member) newGuestNetworks(a *Agent) *guestnet.Service {
 	return guestnet.New(guestnet.Deps{
 		Node: m.Name, Log: m.Log.With("part", "guest networks"), Store: m.Store, Mirror: m.Mirror,
 		Set:            networkHost(a.Opts.Paths).Set,
+		BridgeOf:       network.BridgeOf,
 		PublishBridges: func(ctx context.Context) error { return m.Bridges.Flush(ctx) },
 		Running:        func(id model.VMID) bool { return m.Processes.Get(id) != nil },
 		Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
@@ -464,6 +468,15 @@ func (m *Member) prepareNICs(ctx context.Context, id model.VMID) error {
 		return err
 	}
 	return m.GuestNetworks.Ready(ctx, id)
+}
+
+// isDelegated is [access.Config.Delegated] as the store has it now. In doubt, it is true.
+func (m *Member) isDelegated(ctx context.Context, id model.VMID) bool {
+	if state.AwaitCached(ctx, m.Store, m.Mirror, state.UserCfgKey) != nil {
+		return true
+	}
+	book, err := m.Accounts.Book()
+	return err != nil || book.Delegated(id)
 }
 
 // wireSDN creates the component that changes the configuration of guest networks.

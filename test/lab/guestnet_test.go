@@ -66,7 +66,7 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 			return err
 		})
 	}
-	r.Refused("n1", "pct set 200 --net0 name=eth0,bridge=office,ip=10.50.0.10/24", "leased to guest 101")
+	r.Refused("n1", "pct set 200 --net0 name=eth0,bridge=office,ip=10.50.0.10/24", "leased to another guest")
 	const askWeb = "timeout 5 wget -qO- http://web/stats"
 	sees(askWeb, boot)
 	sees("timeout 5 nc "+lab.OutsideAddress+" 80 </dev/null", "10.10.1.3")
@@ -112,4 +112,38 @@ func TestAGuestInAPrivateNetworkKeepsItsAddressNameAndForwards(t *testing.T) {
 	vm.ip = "10.10.1.2"
 	vm.MustAnswer(patience)
 	r.Refused("n1", "net remove office", "101")
+}
+
+func TestARunningGuestFollowsItsNICToAnotherNetwork(t *testing.T) {
+	r := fresh(t, "netmove", 3)
+	r.BuildCluster()
+	r.Must("n1", "net create one --subnet 10.50.0.0/24")
+	r.Must("n1", "net create other --subnet 10.51.0.0/24")
+	const nic = "name=eth0,hwaddr=BC:24:11:00:00:C8,ip=dhcp,bridge="
+	ct := r.ProbeContainer(200, "n1", map[string]string{"hostname": "mover", "net0": nic + "one"})
+	r.Must("n1", "net forward add 200 22")
+	in := func(network, prefix string) {
+		t.Helper()
+		script := "grep -x 'nameserver " + prefix + "1' /etc/resolv.conf && ip route | grep 'default via " + prefix + "1' && " +
+			"ping -c 1 -W 2 " + prefix + "1 && ping -c 1 -W 2 mover." + network + ".internal | grep 'from " + prefix + "'"
+		r.Eventually("the container works in "+network, patience, func() error { _, err := ct.TrySh(script); return err })
+		r.Eventually("the forward leads to "+network, patience, func() error {
+			if got := r.Must("n1", "net forward list").out; !strings.Contains(got, network) {
+				return fmt.Errorf("got %s", got)
+			}
+			return nil
+		})
+	}
+	in("one", "10.50.0.")
+	r.Refused("n1", "pct set 200 --net0 "+nic+"other,tag=5", "has no VLANs")
+	r.Must("n1", "pct set 200 --net0 "+nic+"other")
+	in("other", "10.51.0.")
+
+	const card = " --net0 virtio=BC:24:11:00:00:65,bridge="
+	r.Must("n1", "qm create 101 --memory 64"+card+"one")
+	r.Must("n1", "qm start 101")
+	r.Must("n1", "qm set 101"+card+"other")
+	if got := r.Must("n1", "qm config 101 --current").out; !strings.Contains(got, "bridge=other") {
+		t.Errorf("the running VM has\n%s", got)
+	}
 }

@@ -187,6 +187,8 @@ func (c *Client) RemoveGroup(ctx context.Context, name string) error {
 type Pool struct {
 	Name    string `json:"poolid"`
 	Comment string `json:"comment,omitempty"`
+	// Network is the one that a self-service setup has created for the pool. Only a list has it.
+	Network string `json:"network,omitempty"`
 	Members []struct {
 		ID string `json:"id"` // "qemu/100", "storage/n1/nas"
 	} `json:"members,omitempty"`

@@ -1,12 +1,20 @@
 package server_test
 
 import (
+	"context"
+	"crypto/tls"
+	"crypto/x509"
+	"net/http"
+	"net/http/httptest"
+	"net/url"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -62,8 +70,11 @@ func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 	want("boss", class, "200 OK")
 	same("the second setup", once)
 
-	want("ada", "GET /pools", `[{"limits":{"cores":2,"disk":8589934592},"poolid":"class/ada","usage":{"guests":0,`)
-	const create = "POST /nodes/n1/qemu vmid=300&scsi0=nas:1&net0=virtio,bridge=class"
+	want("ada", "GET /pools", `[{"limits":{"cores":2,"disk":8589934592},"network":"class1","poolid":"class/ada","usage":{"guests":0,`)
+	want("boss", "GET /pools", `"network":"class2","poolid":"class/bob"`)
+	const create = "POST /nodes/n1/qemu vmid=300&scsi0=nas:1&net0=virtio,bridge=class1"
+	want("ada", create+"&pool=class/ada&net1=virtio,bridge=class2", "(/sdn/zones/class2/class2, SDN.Use)")
+	want("ada", create+",tag=5&pool=class/ada", "network class1 has no VLANs")
 	want("ada", create, "or /pool/{pool}, VM.Allocate with the parameter 'pool'")
 	want("ada", create+"&pool=class/bob", "or /pool/class/bob, VM.Allocate")
 	want("ada", create+"&pool=class/ada", "200 OK")
@@ -89,6 +100,40 @@ func TestSelfServiceIsSetUpRepeatedAndUndone(t *testing.T) {
 	same("the teardown", empty)
 }
 
+func TestRepeatingASetupOfSauh020SeparatesItsPools(t *testing.T) {
+	const grants = "acl:1:/sdn/zones/students/students:ada@pve,bob@pve:PVESDNUser:\n" +
+		"acl:1:/pool/class/ada:ada@pve:PVEVMAdmin,PVEPoolUser:\nacl:1:/pool/class/bob:bob@pve:PVEVMAdmin:\n"
+	srv, n := nodeWithUsers(t, school+"pool:class::::\npool:class/ada::100::\npool:class/bob::101::\n"+grants)
+	n.Put(model.ConfigPrefix+access.PoolsFile, "pool: class\n\tcreated-network students\n\n"+
+		"pool: class/ada\n\tnetwork-grant /sdn/zones/students/students ada@pve\n\n"+
+		"pool: class/bob\n\tnetwork-grant /sdn/zones/students/students bob@pve\n")
+	as := func(who, line string) string {
+		r := ask(t, srv, line, "Authorization: PVEAPIToken="+who+"@pve!tk="+tokenSecret)
+		if n.Settle(); r.status != "200 OK" {
+			t.Fatalf("%s, %s: %s", who, line, r.status)
+		}
+		return r.body
+	}
+	as("boss", "POST /sauh/sdn/networks name=students")
+	for _, id := range []model.VMID{100, 101} {
+		as("boss", "PUT /nodes/n1/qemu/"+id.String()+"/config net0=virtio,bridge=students")
+		testutil.Must(t, n.Member.GuestNetworks.Ready(t.Context(), id))
+	}
+	if got := as("ada", "GET /cluster/sdn/ipams/pve/status"); !strings.Contains(got, `"web"`) || strings.Count(got, `"mac"`) != 1 {
+		t.Errorf("in the shared network, a user sees %s", got)
+	}
+	w := requestAs(t, srv.Config.Handler, "boss@pve", "POST", "/sauh/pools/setup",
+		url.Values{"poolid": {"class"}, "each": {"1"}, "new-network": {"students"}, "users": {"@students"}})
+	got, _ := url.PathUnescape(w.Header().Get(api.WarningHeader))
+	if want := "change the bridge of their NICs: 100 to student1, 101 to student2"; !strings.Contains(got, want) {
+		t.Errorf("got %s, want %q", got, want)
+	}
+	if got := as("ada", "GET /sauh/sdn/networks"); !strings.Contains(got, "student1") || strings.Count(got, `"zone"`) != 1 {
+		t.Errorf("the user's networks are %s", got)
+	}
+	as("ada", "PUT /nodes/n1/qemu/100/config net0=virtio,bridge=student1")
+}
+
 func TestPoolsAreListedForWhoMayCreateGuestsInThem(t *testing.T) {
 	srv, _, _ := office(t, school+"pool:mine:secret:::\npool:theirs::::\nacl:1:/pool/mine:ada@pve:PVEVMAdmin:\n")
 	r := ask(t, srv, "GET /pools", "Authorization: PVEAPIToken=ada@pve!tk="+tokenSecret)
@@ -96,3 +141,26 @@ func TestPoolsAreListedForWhoMayCreateGuestsInThem(t *testing.T) {
 		t.Errorf("got %s", r.body)
 	}
 }
+
+// requestAs sends a request as the user whom a member names. It ends a stream once that has sent something.
+func requestAs(t *testing.T, h http.Handler, user, method, path string, form url.Values) *httptest.ResponseRecorder {
+	ctx, cancel := context.WithCancel(t.Context())
+	defer cancel()
+	target, body := api.Prefix+path, form.Encode()
+	if method == http.MethodGet || method == http.MethodDelete {
+		target, body = target+"?"+body, ""
+	}
+	r := httptest.NewRequestWithContext(ctx, method, target, strings.NewReader(body))
+	r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{}}}
+	r.Header.Set("Sauh-User", user)
+	w := endOnFlush{httptest.NewRecorder(), cancel}
+	h.ServeHTTP(w, r)
+	return w.ResponseRecorder
+}
+
+type endOnFlush struct {
+	*httptest.ResponseRecorder
+	end func()
+}
+
+func (w endOnFlush) Flush() { w.end() }

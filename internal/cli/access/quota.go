@@ -97,7 +97,7 @@ func poolSetup(env *command.Env) *cobra.Command {
 	f.BoolVar(&s.Each, "each", false, "give each user and group member an own pool, NAME/USER, with these limits")
 	f.StringSliceVar(&s.Storages, "storages", nil, "comma-separated list of storages for disks and images")
 	f.StringVar(&s.Network, "network", "", "existing guest network that the users may use")
-	f.StringVar(&s.NewNetwork, "new-network", "", "private network to create for the users")
+	f.StringVar(&s.NewNetwork, "new-network", "", "private network to create; with --each, NAME1, NAME2 and so on")
 	f.StringVar(&s.Bridge, "bridge", "", "bridge of the nodes that the users may use")
 	limits := limitFlags(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
@@ -110,7 +110,16 @@ func poolSetup(env *command.Env) *cobra.Command {
 			return err
 		}
 		env.Say("set up for %s: %s", strings.Join(s.Users, ", "), strings.Join(pools, ", "))
-		return nil
+		if s.NewNetwork == "" {
+			return nil
+		}
+		all, err := c.Pools(ctx)
+		for _, p := range all {
+			if p.Network != "" && slices.Contains(pools, p.Name) {
+				env.Say("pool %s has the network %s", p.Name, p.Network)
+			}
+		}
+		return err
 	})
 	return cmd
 }
@@ -118,7 +127,7 @@ func poolSetup(env *command.Env) *cobra.Command {
 func poolTeardown(env *command.Env) *cobra.Command {
 	return &cobra.Command{
 		Use: "teardown NAME", Short: "Undo the setup of a pool that has no guests", Args: command.Args("NAME"),
-		Long: "The command deletes the pool and the pools inside it, their limits and permissions, and the network that\n" +
+		Long: "The command deletes the pool and the pools inside it, their limits and permissions, and the networks that\n" +
 			"'sauh pool setup' created. Users, groups and storages remain.",
 		Example: "  sauh pool teardown class",
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {

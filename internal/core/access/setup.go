@@ -9,6 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/quota"
+	"sauh.dev/sauh/internal/core/sdn"
 )
 
 // networkRole lets a user connect guests to a network.
@@ -28,15 +29,18 @@ type Setup struct {
 	// Each gives every user, and every member of the groups, an own pool inside Pool, with its own limits.
 	Each     bool
 	Storages []string
-	// NetworkPath is the ACL path of a network or bridge, or "".
+	// NetworkPath is the ACL path of an existing network or bridge that all users get, or "".
 	NetworkPath string
-	// CreatedNetwork is the network's name if it was created for this pool.
-	CreatedNetwork string
-	Limits         map[quota.Resource]string
+	// OwnNetworks are, by pool, the networks that were created for it.
+	OwnNetworks map[string]OwnNetwork
+	Limits      map[quota.Resource]string
 }
 
-// SetUp creates what is missing of s, and returns the pools that the users work in. It removes nothing, so it can be
-// repeated. by must be allowed to make each of the changes.
+// OwnNetwork is the private network of one pool.
+type OwnNetwork struct{ Name, Path string }
+
+// SetUp creates what is missing of s, and returns the pools that the users work in. It can be repeated, and removes
+// only the use of the network that Sauh 0.2.0 created for all pools of a setup. by must be allowed to make each change.
 func (c *Config) SetUp(by *Rights, s Setup) (pools []string, err error) {
 	if err := s.allowed(by); err != nil {
 		return nil, err
@@ -52,12 +56,6 @@ func (c *Config) SetUp(by *Rights, s Setup) (pools []string, err error) {
 				return nil, err
 			}
 		}
-	}
-	if old := c.Pools[s.Pool].CreatedNetwork; old == "" {
-		c.Pools[s.Pool].CreatedNetwork = s.CreatedNetwork
-	} else if s.CreatedNetwork != "" && s.CreatedNetwork != old {
-		return nil, model.Invalidf("new-network", "pool '%s' already has its own network %s; create another one with "+
-			"`sauh net create`, and specify it as an existing network", s.Pool, old)
 	}
 	for _, name := range pools {
 		if err := c.setUpPool(by, name, owners[name], s); err != nil {
@@ -142,6 +140,9 @@ func (c *Config) setUpPool(by *Rights, name string, owners []string, s Setup) er
 		func(storage string) bool { return p.Storages[storage] })
 	err := cmp.Or(by.MayLimit(name), by.MayGrant("/pool/"+name), p.SetLimits(s.Limits),
 		c.AddToPool(name, nil, missing, false), c.Grant(by, granting("/pool/"+name, owners, poolRoleNames()...)))
+	if own, ok := s.OwnNetworks[name]; ok && err == nil {
+		s.NetworkPath, err = own.Path, c.giveNetwork(name, own.Name, s)
+	}
 	if err != nil || s.NetworkPath == "" {
 		return err
 	}
@@ -153,6 +154,61 @@ func (c *Config) setUpPool(by *Rights, name string, owners []string, s Setup) er
 		}
 	}
 	return c.Grant(by, granting(s.NetworkPath, owners, networkRole))
+}
+
+// giveNetwork records a pool's own network, which replaces one that all pools of the setup share.
+func (c *Config) giveNetwork(pool, network string, s Setup) error {
+	p := c.Pools[pool]
+	if p.CreatedNetwork != "" && p.CreatedNetwork != network {
+		return model.Invalidf("new-network", "pool '%s' already has its own network %s; create another one with "+
+			"`sauh net create`, and specify it as an existing network", pool, p.CreatedNetwork)
+	}
+	for _, other := range c.Pools {
+		if other.CreatedNetwork == network { // its network of that name was deleted
+			other.CreatedNetwork = ""
+		}
+	}
+	p.CreatedNetwork = network
+	shared := c.Pools[s.Pool].CreatedNetwork
+	if !s.Each || shared == "" {
+		return nil
+	}
+	isShared := func(g NetworkGrant) bool { return g.Path == sdn.ACLPath(shared, shared) }
+	before := slices.Clone(p.NetworkGrants)
+	p.NetworkGrants = slices.DeleteFunc(p.NetworkGrants, isShared)
+	c.revokeUnrecorded(before)
+	return nil
+}
+
+func (c *Config) revokeUnrecorded(grants []NetworkGrant) {
+	for _, g := range grants {
+		if !c.isRecorded(g) {
+			c.revoke(g.Path, granting(g.Path, []string{g.Who}, networkRole))
+		}
+	}
+}
+
+// PoolOfNetwork returns the pool for which a network was created, or "".
+func (c *Config) PoolOfNetwork(network string) string {
+	for name, p := range c.Pools {
+		if network != "" && p.CreatedNetwork == network {
+			return name
+		}
+	}
+	return ""
+}
+
+// Delegated reports whether permissions were granted on a guest itself, on its pool or on a pool around that. Its users
+// may then be others than those of the remaining guests.
+func (c *Config) Delegated(id model.VMID) bool {
+	paths := []string{"/vms/" + id.String()}
+	if pool := c.PoolOf(id); pool != "" {
+		paths = append(paths, steps("/pool/" + pool)[2:]...)
+	}
+	return slices.ContainsFunc(paths, func(path string) bool {
+		e := c.ACL[path]
+		return e != nil && len(e.Users)+len(e.Groups)+len(e.Tokens) > 0
+	})
 }
 
 func granting(path string, who []string, roles ...string) Granting {
@@ -212,10 +268,6 @@ func (c *Config) TearDown(by *Rights, pool string) (networks []string, err error
 			networks = append(networks, p.CreatedNetwork)
 		}
 	}
-	for _, g := range grants {
-		if !c.isRecorded(g) {
-			c.revoke(g.Path, granting(g.Path, []string{g.Who}, networkRole))
-		}
-	}
+	c.revokeUnrecorded(grants)
 	return networks, nil
 }

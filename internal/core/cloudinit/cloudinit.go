@@ -46,11 +46,13 @@ type Custom struct{ User, Network, Meta, Vendor []byte }
 
 // Guest is one guest's configuration as far as cloud-init is told of it.
 type Guest struct {
-	id    model.VMID
-	conf  *pveconf.Guest
-	ci    pveconf.CloudInit
-	node  Node
-	cards []card
+	id   model.VMID
+	conf *pveconf.Guest
+	ci   pveconf.CloudInit
+	node Node
+	// private, if not nil, takes the place of node, except in the instance ID.
+	private *Node
+	cards   []card
 }
 
 // card is a network card that has addresses.
@@ -73,6 +75,21 @@ func New(id model.VMID, conf *pveconf.Guest, node Node) Guest {
 	return g
 }
 
+// WithResolver returns a guest that gets these DNS settings instead of the node's, unless it has its own server. They
+// do not count for the instance ID, because a guest that sees another ID replaces its SSH host keys.
+func (g Guest) WithResolver(server, domain string) Guest {
+	if len(g.ci.NameServers) == 0 {
+		g.private = &Node{NameServers: []string{server}, SearchDomain: domain}
+	}
+	return g
+}
+
+// identifyingNetwork is the network configuration from which the instance ID is derived.
+func (g Guest) identifyingNetwork() string {
+	g.private = nil
+	return g.Network()
+}
+
 // Format is citype, or what suits the guest's system.
 func (g Guest) Format() string {
 	if g.ci.Type == "" && g.conf.Windows() {
@@ -90,7 +107,7 @@ func (g Guest) Files(custom Custom) (label string, files []iso9660.File, err err
 		return "CONTEXT", []iso9660.File{{Path: "context.sh", Data: []byte(g.context())}}, nil
 	}
 	user, network := orMade(custom.User, g.UserData), orMade(custom.Network, g.Network)
-	meta := orMade(custom.Meta, func() string { return g.meta(string(user), string(network)) })
+	meta := orMade(custom.Meta, func() string { return g.meta(string(user), string(orMade(custom.Network, g.identifyingNetwork))) })
 	if g.Format() == ConfigDrive {
 		return "config-2", []iso9660.File{
 			{Path: "openstack/latest/user_data", Data: user},
@@ -198,11 +215,12 @@ func (g Guest) meta(user, network string) string {
 // dns is who is asked for names, and where names without a domain are looked for.
 func (g Guest) dns() (servers, domains []string) {
 	servers, domains = g.ci.NameServers, g.ci.SearchDomains
+	defaults := cmp.Or(g.private, &g.node)
 	if len(servers) == 0 {
-		servers = g.node.NameServers
+		servers = defaults.NameServers
 	}
-	if len(domains) == 0 && g.node.SearchDomain != "" {
-		domains = []string{g.node.SearchDomain}
+	if len(domains) == 0 && defaults.SearchDomain != "" {
+		domains = []string{defaults.SearchDomain}
 	}
 	return servers, domains
 }

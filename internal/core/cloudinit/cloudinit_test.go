@@ -96,3 +96,27 @@ func TestWhoReadsTheTextsReadsNoPassword(t *testing.T) {
 		}
 	}
 }
+
+func TestTheResolverOfAPrivateNetworkLeavesTheInstanceID(t *testing.T) {
+	const conf = "net0: virtio=BC:24:11:00:00:01,bridge=net\nipconfig0: ip=10.50.0.7/24,gw=10.50.0.1\n"
+	for _, format := range []string{cloudinit.NoCloud, cloudinit.ConfigDrive} {
+		before := guest(t, conf+"citype: "+format+"\n")
+		after := before.WithResolver("10.50.0.53", "net.internal")
+		_, files, err := after.Files(cloudinit.Custom{})
+		if err != nil {
+			t.Fatal(err)
+		}
+		network, meta := string(files[1].Data), string(files[2].Data)
+		if !strings.Contains(network, "10.50.0.53") || !strings.Contains(network, "net.internal") ||
+			strings.Contains(network, "198.51.100.1") {
+			t.Errorf("%s: the network configuration is\n%s", format, network)
+		}
+		if want := before.Dump("meta"); meta != want || after.Dump("meta") != want {
+			t.Errorf("%s: the metadata is %q, want %q", format, meta, want)
+		}
+	}
+	own := guest(t, conf+"nameserver: 192.0.2.53\n")
+	if got := own.WithResolver("10.50.0.53", "net.internal").Network(); got != own.Network() {
+		t.Errorf("a guest with its own server gets\n%s", got)
+	}
+}

@@ -87,17 +87,17 @@ func hide(key, value string) string {
 // Dump is one of the texts, for a person, without the password. In user-data its line is a comment, and in Windows's meta-data there is none, so that
 // who makes a file for cicustom from it gives the guest no password that anybody can read here.
 func (g Guest) Dump(kind string) string {
-	user, network := g.UserData(), g.Network()
+	user := g.UserData()
 	switch kind {
 	case "network":
-		return network
+		return g.Network()
 	case "meta":
 		hashed := crypt.IsHash(g.ci.Password)
 		g.ci.Password = ""
 		if !hashed { // the drive's instance ID would let the reader test guesses, which a hash's secret salt prevents
 			user = g.UserData()
 		}
-		return g.meta(user, network)
+		return g.meta(user, g.identifyingNetwork())
 	}
 	var b strings.Builder
 	for line := range strings.Lines(user) {

@@ -35,10 +35,11 @@ func KindOfFile(path string) (Kind, bool) {
 	return Kind(i), i >= 0
 }
 
-// RangeKey is the only option that a section can repeat, and AllowKey the only one that Proxmox VE does not have.
+// RangeKey is the only option that a section can repeat, and Proxmox VE does not have the other two.
 const (
 	RangeKey = "dhcp-range"
 	AllowKey = "nat-allow"
+	BindKey  = "bind-nics"
 )
 
 // Files is the text of the three files, by [Kind].

@@ -14,7 +14,7 @@ const (
 	LastForwardPort  = 29999
 )
 
-// Forward passes connections to a port of every node on to a guest, wherever it runs. It ends with the guest.
+// Forward passes connections to a port of every node on to a guest, wherever it runs. It ends with the guest's NIC.
 type Forward struct {
 	Protocol  string     `json:"protocol"` // tcp or udp
 	Port      int        `json:"port"`
@@ -22,12 +22,31 @@ type Forward struct {
 	GuestPort int        `json:"guest_port"`
 	// Network selects the guest's NIC.
 	Network string `json:"network"`
+	// NIC is the key of that NIC, which the forward follows to another network. The guest's node fills it in.
+	NIC string `json:"nic,omitempty"`
 	// Source, if valid, limits the clients.
 	Source netip.Prefix `json:"source,omitzero"`
 }
 
 // Key is the forward's key in the store.
 func (f Forward) Key() string { return ForwardPrefix + f.Protocol + "/" + strconv.Itoa(f.Port) }
+
+// Follow returns the forward with the present network of its NIC, which is among nics. ok is false if that NIC was
+// removed, or is in no routed network.
+func (f Forward) Follow(nics []NIC) (_ Forward, ok bool) {
+	for _, matches := range []func(NIC) bool{
+		func(nic NIC) bool { return nic.Key == f.NIC && nic.Network == f.Network },
+		func(nic NIC) bool { return nic.Key == f.NIC },
+		func(nic NIC) bool { return nic.Network == f.Network },
+		func(NIC) bool { return f.NIC == "" && len(nics) == 1 }, // Sauh 0.2.0 left it behind
+	} {
+		if i := slices.IndexFunc(nics, matches); i >= 0 {
+			f.NIC, f.Network = nics[i].Key, nics[i].Network
+			return f, true
+		}
+	}
+	return f, false
+}
 
 // Check refuses a forward that is malformed or would take a port from the nodes. Port may be 0.
 func (f Forward) Check(a Applied) error {

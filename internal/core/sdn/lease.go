@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"hash/crc32"
 	"net/netip"
+	"slices"
 
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -32,6 +33,21 @@ type NIC struct {
 	Static netip.Addr
 	// Down: the NIC is disconnected.
 	Down bool
+	// Tagged: it has a VLAN tag or trunks.
+	Tagged bool
+}
+
+// Check refuses settings with which the NIC would not reach the network's gateway.
+func (nic NIC) Check(n Network) error {
+	if nic.Tagged {
+		return model.Invalidf(nic.Key, "network %s has no VLANs; remove tag and trunks, or use a bridge of the node", n.Name)
+	}
+	inside := slices.ContainsFunc(n.Subnets, func(s Subnet) bool { return s.Prefix.Contains(nic.Static) })
+	if nic.Static.IsValid() && !inside && n.BindsNICs() {
+		return model.Invalidf(nic.Key, "%s is in no subnet of network %s; use ip=dhcp, or an address in %s", nic.Static,
+			n.Name, n.Routed()[0].Prefix)
+	}
+	return nil
 }
 
 // Fits reports whether a lease's address is one that the NIC can have.

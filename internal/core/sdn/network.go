@@ -9,6 +9,8 @@ import (
 	"cmp"
 	"net/netip"
 	"slices"
+
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // Keys of the store. The values are JSON of the type named.
@@ -70,6 +72,8 @@ type Network struct {
 	Port int `json:"port,omitempty"`
 	// DHCP makes the nodes serve DHCP and DNS in the subnets that have a gateway.
 	DHCP bool `json:"dhcp,omitempty"`
+	// Unbound lets guests send with any address, although the nodes serve DHCP.
+	Unbound bool `json:"unbound,omitempty"`
 	// Domain is the DNS domain of the guests' names, or "" for the default.
 	Domain  string   `json:"domain,omitempty"`
 	Subnets []Subnet `json:"subnets,omitempty"`
@@ -89,6 +93,36 @@ func (n Network) Routed() []Subnet {
 	})
 }
 
+// Routes reports whether an address is in one of the routed subnets.
+func (n Network) Routes(a netip.Addr) bool {
+	return slices.ContainsFunc(n.Routed(), func(s Subnet) bool { return s.Prefix.Contains(a) })
+}
+
+// Served reports whether the nodes serve DHCP and DNS in the network.
+func (n Network) Served() bool { return n.DHCP && len(n.Routed()) > 0 }
+
+// BindsNICs reports whether guests can send only with their own MAC addresses and leases.
+func (n Network) BindsNICs() bool { return n.Served() && !n.Unbound }
+
+// Resolver returns the DNS server and the search domain of a guest that has none of its own. The first NIC with a way
+// out decides. ok is false if the node's settings apply.
+func (a Applied) Resolver(conf *pveconf.Guest) (server netip.Addr, domain string, ok bool) {
+	for _, nic := range conf.Nets() {
+		n, _ := a.Network(nic.Bridge)
+		if !n.Served() {
+			return netip.Addr{}, "", false
+		}
+		subnets, static := n.Routed(), conf.StaticAddress(nic.Key)
+		s := subnets[max(0, slices.IndexFunc(subnets, func(s Subnet) bool { return s.Prefix.Contains(static) }))]
+		if s.SNAT {
+			return s.Resolver(), n.DNSDomain(), true
+		} else if !ok {
+			server, domain, ok = s.Resolver(), n.DNSDomain(), true
+		}
+	}
+	return server, domain, ok
+}
+
 // Subnet is a range of addresses in a network.
 type Subnet struct {
 	Prefix  netip.Prefix `json:"prefix"`
@@ -102,6 +136,9 @@ type Subnet struct {
 	// DNSServer is announced by DHCP instead of the gateway.
 	DNSServer netip.Addr `json:"dns_server,omitzero"`
 }
+
+// Resolver is the DNS server of a served subnet.
+func (s Subnet) Resolver() netip.Addr { return cmp.Or(s.DNSServer, s.Gateway) }
 
 // Range is the addresses from Start to End, both included.
 type Range struct {

@@ -16,11 +16,26 @@ const firstPrivateTag = 10000
 // maxPrivateBits leaves 13 addresses beside the gateway, of which each node takes one.
 const maxPrivateBits = 28
 
+// CheckName refuses what cannot be the name of a network, as the value of a parameter.
+func CheckName(param, name string) error {
+	if !objectName.MatchString(name) {
+		return model.Invalidf(param, "%q %s", name, nameRule)
+	}
+	return nil
+}
+
+// NumberedName appends a number to a network's name, which it shortens as far as necessary.
+func NumberedName(name string, number int) string {
+	const maxName = 8
+	suffix := strconv.Itoa(number)
+	return name[:min(len(name), maxName-len(suffix))] + suffix
+}
+
 // CreatePrivate adds a VXLAN zone, a VNet of the same name and a subnet with DHCP, and puts them in force. Other
 // pending changes stay pending. If subnet is the zero value, it picks a free /24.
 func (s *State) CreatePrivate(w World, name string, subnet netip.Prefix, nat bool) error {
-	if !objectName.MatchString(name) {
-		return model.Invalidf("name", "%q %s", name, nameRule)
+	if err := CheckName("name", name); err != nil {
+		return err
 	}
 	if err := s.checkNameIsFree(name); err != nil {
 		return err

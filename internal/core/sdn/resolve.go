@@ -149,10 +149,11 @@ func (r *resolver) vnet(o object) {
 	if o.Type != "vnet" {
 		o.invalid("type", "%q is not a section of this file; use vnet", o.Type)
 	}
-	o.only("zone tag alias")
+	o.only("zone tag alias " + BindKey)
 	r.checkName(o)
 	tag := o.number("tag", 1, maxVNI)
 	n, known := r.zones[o.text("zone")]
+	n.Unbound = o.has(BindKey) && !o.flag(BindKey)
 	switch {
 	case o.text("zone") == "":
 		o.invalid("zone", "is missing; name the VNet's zone")
@@ -161,6 +162,9 @@ func (r *resolver) vnet(o object) {
 	case n.Type != "":
 		n.Name, n.Tag = o.ID, tag
 		r.checkTag(o, n)
+		if o.has(BindKey) && !n.Unbound && !n.DHCP {
+			o.conflict(BindKey, "NICs are bound only in a zone with DHCP; remove this option, or set the zone's dhcp")
+		}
 		r.networks = append(r.networks, n)
 	}
 }

@@ -71,6 +71,52 @@ func (p *Process) SetNIC(n NIC) error {
 	return p.recordSpec(func(s *Spec) { s.NICs = append(withoutNIC(s.NICs, n.Key), n) })
 }
 
+// SetLease replaces the IPv4 addresses of a NIC of the running container, as its DHCP client would. gateway may be the
+// zero value.
+func (p *Process) SetLease(key string, address netip.Prefix, gateway netip.Addr) error {
+	ns, err := p.NetworkNamespace()
+	if err != nil {
+		return err
+	}
+	defer ns.Close()
+	n, _ := findNIC(p.Spec().NICs, key)
+	return withNetwork(ns, func(c containerNetwork) error {
+		link, err := c.find(n)
+		if err != nil {
+			return err
+		}
+		return c.setLease(link, address, gateway)
+	})
+}
+
+func (c containerNetwork) setLease(link netlink.Link, address netip.Prefix, gateway netip.Addr) error {
+	addresses, addressErr := c.AddrList(link, netlink.FAMILY_V4)
+	routes, routeErr := c.RouteList(link, netlink.FAMILY_V4)
+	if err := errors.Join(addressErr, routeErr); err != nil {
+		return err
+	}
+	// The default route keeps its rank among those of other NICs. A new one ranks behind those of DHCP clients.
+	route := &netlink.Route{LinkIndex: link.Attrs().Index, Gw: gateway.AsSlice(), Priority: 2048}
+	for _, r := range routes {
+		if r.Gw != nil && (r.Dst == nil || r.Dst.IP.IsUnspecified()) {
+			route.Priority = r.Priority
+		}
+	}
+	for _, a := range addresses {
+		_ = c.AddrDel(link, &a) // the container may have deleted it; the last one takes the routes with it
+	}
+	if err := c.readdress(link, Addressing{}, Addressing{Addresses: []netip.Prefix{address}}); err != nil {
+		return err
+	}
+	if !gateway.IsValid() || link.Attrs().Flags&net.FlagUp == 0 {
+		return nil
+	}
+	if err := c.RouteAdd(route); err != nil && !errors.Is(err, unix.EEXIST) {
+		return fmt.Errorf("set the gateway %s: %w", gateway, err)
+	}
+	return nil
+}
+
 // RemoveNIC deletes the veth pair of a NIC of the running container. It is idempotent.
 func (p *Process) RemoveNIC(key string) error {
 	s := p.Spec()

@@ -45,15 +45,16 @@ func (t tree) configure(s Settings, node fs.FS) error {
 	}
 	for _, step := range []struct {
 		what string
+		live bool // a running container takes it too
 		do   func() error
 	}{
-		{"network", func() error { return t.setNetwork(system, links, s) }},
-		{"hostname", func() error { return t.setHostname(system.OSType, s, links) }},
-		{"DNS servers", func() error { return t.setResolver(s) }},
-		{"time zone", func() error { return t.setTimezone(s.Timezone, node) }},
-		{"terminals", func() error { return t.setTerminals(system, s) }},
+		{"network", true, func() error { return t.setNetwork(system, links, s) }},
+		{"hostname", true, func() error { return t.setHostname(system.OSType, s, links) }},
+		{"DNS servers", s.AlsoResolver, func() error { return t.setResolver(s) }},
+		{"time zone", false, func() error { return t.setTimezone(s.Timezone, node) }},
+		{"terminals", false, func() error { return t.setTerminals(system, s) }},
 	} {
-		if s.NetworkOnly && step.what != "network" && step.what != "hostname" {
+		if s.NetworkOnly && !step.live {
 			continue
 		}
 		if err := step.do(); err != nil {

@@ -24,8 +24,9 @@ type Settings struct {
 	Console bool
 	// Logf is told of settings that have no effect. It may be nil.
 	Logf func(format string, args ...any)
-	// NetworkOnly limits the changes to the NICs and the hostname, for a running container.
-	NetworkOnly bool
+	// NetworkOnly limits the changes to the NICs and the hostname, for a running container. AlsoResolver adds the DNS
+	// servers to them.
+	NetworkOnly, AlsoResolver bool
 }
 
 // NIC is a network interface. An address family whose value is "" or "manual" is left to the container.

@@ -22,3 +22,15 @@ func Bridges() ([]string, error) {
 	slices.Sort(names)
 	return names, nil
 }
+
+// BridgeOf returns the bridge that an interface is a port of, or "".
+func BridgeOf(name string) string {
+	link, err := netlink.LinkByName(name)
+	if err != nil || link.Attrs().MasterIndex == 0 {
+		return ""
+	}
+	if link, err = netlink.LinkByIndex(link.Attrs().MasterIndex); err != nil {
+		return ""
+	}
+	return link.Attrs().Name
+}

@@ -21,8 +21,6 @@ import (
 // leaseTime is how long a guest keeps its address without a server, and how soon it learns of changed settings.
 const leaseTime = "24h"
 
-func serves(n Network) bool { return n.DHCP && len(n.Routed()) > 0 }
-
 // server is the dnsmasq of one network. It hands out only the addresses in its files, and stores nothing.
 type server struct {
 	dir    string
@@ -39,7 +37,7 @@ func (s server) argument() string { return "--conf-file=" + s.path("dnsmasq.conf
 func (h *Host) removeServers(ctx context.Context, spec Spec) error {
 	entries, err := os.ReadDir(h.Dir)
 	for _, e := range entries {
-		if e.IsDir() && !slices.ContainsFunc(spec.Networks, func(n Network) bool { return n.Name == e.Name() && serves(n) }) {
+		if e.IsDir() && !slices.ContainsFunc(spec.Networks, func(n Network) bool { return n.Name == e.Name() && n.Served() }) {
 			s := h.server(e.Name())
 			if err := s.stop(ctx); err != nil {
 				return err
@@ -48,6 +46,15 @@ func (h *Host) removeServers(ctx context.Context, spec Spec) error {
 		}
 	}
 	return err
+}
+
+// allowServers raises the limit of inotify instances, which is 128 by default, because each dnsmasq takes one.
+func allowServers(count int) {
+	const file, forOthers = "/proc/sys/fs/inotify/max_user_instances", 112
+	text, _ := os.ReadFile(file)
+	if limit, err := strconv.Atoi(strings.TrimSpace(string(text))); err == nil && limit < count+forOthers {
+		_ = os.WriteFile(file, []byte(strconv.Itoa(count+forOthers)), 0) // a server that cannot start reports it
+	}
 }
 
 func (s server) ensure(ctx context.Context, n Network, mtu int) error {
@@ -123,17 +130,14 @@ func (s server) configuration(n Network, mtu, device int) []string {
 	}
 	for i, subnet := range n.Routed() {
 		tag, mask := "subnet"+strconv.Itoa(i), net.IP(ipNet(subnet.Prefix).Mask)
-		router, dns := "", subnet.Gateway // without NAT, a default route would lead nowhere
+		router := "" // without NAT, a default route would lead nowhere
 		if subnet.SNAT {
 			router = "," + subnet.Gateway.String()
-		}
-		if subnet.DNSServer.Is4() {
-			dns = subnet.DNSServer
 		}
 		lines = append(lines,
 			fmt.Sprintf("dhcp-range=set:%s,%s,static,%s,%s", tag, subnet.Prefix.Addr(), mask, leaseTime),
 			fmt.Sprintf("dhcp-option=tag:%s,option:router%s", tag, router),
-			fmt.Sprintf("dhcp-option=tag:%s,option:dns-server,%s", tag, dns))
+			fmt.Sprintf("dhcp-option=tag:%s,option:dns-server,%s", tag, subnet.Resolver()))
 	}
 	return lines
 }

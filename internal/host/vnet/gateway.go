@@ -22,6 +22,17 @@ import (
 
 func gatewayMAC(n Network) net.HardwareAddr { return stableMAC("gateway", n.Name) }
 
+func nodeMAC(network, node string) net.HardwareAddr { return stableMAC("node", network, node) }
+
+// UsesMAC reports whether a node has an interface with that MAC address in a network.
+func UsesMAC(node string, n sdn.Network, mac string) bool {
+	if !strings.EqualFold(mac[:min(len(mac), 2)], "0e") { // as all of stableMAC begin
+		return false
+	}
+	own := []net.HardwareAddr{gatewayMAC(Network{Network: n}), nodeMAC(n.Name, node), stableMAC("bridge", n.Name, node)}
+	return slices.ContainsFunc(own, func(a net.HardwareAddr) bool { return strings.EqualFold(a.String(), mac) })
+}
+
 func ensureGateway(node string, n Network, bridge netlink.Link, mtu int) error {
 	var gateways, own []netip.Prefix
 	for _, s := range n.Routed() {
@@ -37,7 +48,7 @@ func ensureGateway(node string, n Network, bridge netlink.Link, mtu int) error {
 		return err
 	}
 	attrs = attributes(sdn.NodeDevice+n.Name, mtu)
-	attrs.HardwareAddr = stableMAC("node", n.Name, node)
+	attrs.HardwareAddr = nodeMAC(n.Name, node)
 	return attach(n, attrs, sdn.NodePort+n.Name, bridge, own, 10)
 }
 

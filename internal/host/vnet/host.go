@@ -1,6 +1,6 @@
-// Package vnet builds a node's part of the guest networks: bridges, tunnels, gateways, NAT, port forwards, DHCP and DNS.
-// It knows nothing of the store, and works in the network namespace of the calling thread. All that it builds outlives
-// the process.
+// Package vnet builds a node's part of the guest networks: bridges, tunnels, gateways, NAT, port forwards, DHCP, DNS
+// and the bindings of NICs. It knows nothing of the store, and works in the network namespace of the calling thread.
+// All that it builds outlives the process.
 //
 // Invariant: no bridge is created before the rules that isolate it are in force. Start with [Host.Set];
 // docs/explanation/guest-networks.md describes the path of a packet.
@@ -25,6 +25,7 @@ type Spec struct {
 	Node     string
 	Networks []Network
 	Forwards []Forward
+	Bindings []Binding
 	// Closed are the addresses that guests never reach by NAT.
 	Closed []netip.Addr
 	// Private are networks that guests reach only where a subnet allows it. The node's own are added to them.
@@ -67,11 +68,12 @@ type Host struct {
 	// Cgroup, if set, takes the servers out of the caller's cgroup.
 	Cgroup sys.Cgroup
 
-	rules, handover network.Table
+	rules, handover, bindings network.Table
 }
 
 // Set makes the node follow spec, and removes what an earlier call built beyond it. It is idempotent. The result says,
-// by network, what does not work; one network's problem does not affect the others.
+// by network, what does not work; one network's problem does not affect the others. While the
+// bindings are not in force, each problem is an [ErrNotBound].
 func (h *Host) Set(ctx context.Context, spec Spec) map[string]error {
 	if _, err := os.Stat(h.Dir); len(spec.Networks) == 0 && errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -89,6 +91,9 @@ func (h *Host) Set(ctx context.Context, spec Spec) map[string]error {
 }
 
 func (h *Host) set(ctx context.Context, spec Spec, problems map[string]error) error {
+	if err := h.bindings.Ensure(ctx, "bridge", bindingTable, bindingRules(spec.Bindings)); err != nil {
+		return fmt.Errorf("%w: %w", ErrNotBound, err)
+	}
 	if err := publicDir(h.Dir); err != nil {
 		return err
 	}
@@ -110,9 +115,10 @@ func (h *Host) set(ctx context.Context, spec Spec, problems map[string]error) er
 	if err := startRouting(routing); err != nil {
 		return err
 	}
+	allowServers(len(spec.Networks))
 	for _, n := range spec.Networks {
 		mtu, err := ensureLinks(ctx, spec.Node, n, uplinks)
-		if err == nil && serves(n) {
+		if err == nil && n.Served() {
 			err = h.server(n.Name).ensure(ctx, n, mtu)
 		}
 		if err != nil {

@@ -152,7 +152,7 @@ func (t *layout) input() {
 		}
 		t.add("iifname %s ct direction reply accept", t.ends)
 		for _, n := range t.Networks {
-			if serves(n) {
+			if n.Served() {
 				t.add("iifname %s udp dport 67 accept", names(sdn.GatewayDevice+n.Name))
 			}
 			for _, s := range n.Routed() {
@@ -233,8 +233,10 @@ func (t *layout) translate() {
 			t.add("%s%s dport %d dnat ip to %s:%d", from, f.Protocol, f.Port, f.To, f.GuestPort)
 		}
 	})
+	t.redirectDNS()
 	public := addresses(t.public, true)
 	t.chain("arriving", "nat", "prerouting", -100, func() {
+		t.add("iifname %s meta l4proto { tcp, udp } th dport 53 jump dns", t.ends)
 		t.add("iifname != %s ip daddr %s jump forwards", slices.Concat(t.bridges, t.ends), public)
 	})
 	t.chain("local", "nat", "output", -100, func() { t.add("ip daddr %s jump forwards", public) })
@@ -245,6 +247,33 @@ func (t *layout) translate() {
 		// Some servers trust ports below 1024.
 		t.add("iifname %s meta l4proto { tcp, udp } masquerade to :1024-65535", t.ends)
 		t.add("iifname %s masquerade", t.ends)
+	})
+}
+
+// redirectDNS lets a guest's gateway answer the queries for servers that NAT does not reach. Guests that cloud-init has
+// configured with the node's resolver, or with the gateway of their former network, then resolve names as they are.
+func (t *layout) redirectDNS() {
+	each := func(rule func(Network, sdn.Subnet)) {
+		for _, n := range t.Networks {
+			for _, s := range translated(n) {
+				if n.Served() {
+					rule(n, s)
+				}
+			}
+		}
+	}
+	t.chain("dns-gateway", "", "", 0, func() {
+		each(func(n Network, s sdn.Subnet) {
+			t.add("iifname %s ip saddr %s dnat ip to %s", hostEnds(n), s.Prefix, s.Gateway)
+		})
+	})
+	t.chain("dns", "", "", 0, func() {
+		t.add("ip daddr %s goto dns-gateway", addresses(t.Closed, true))
+		each(func(n Network, s sdn.Subnet) {
+			t.add("ip saddr %s ip daddr %s return", s.Prefix, subnets(n.Routed()))
+			t.add("ip saddr %s ip daddr %s return", s.Prefix, prefixes(s.Allow))
+		})
+		t.add("ip daddr %s goto dns-gateway", prefixes(t.Private))
 	})
 }
 

@@ -8,13 +8,16 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
+// NoMemoryMerging is the machine option that excludes a guest from KSM.
+const NoMemoryMerging = "mem-merge=off"
+
 // setMachine gives s what the keys say of the board: firmware, clock, power states, and what the system inside expects of them.
 func (s *Spec) setMachine(g *pveconf.Guest) error {
 	m := g.MachineOptions()
 	s.setClock(g)
 	s.setPowerStates(m)
 	if !g.AllowKSM() {
-		s.MachineOptions = append(s.MachineOptions, "mem-merge=off")
+		s.MachineOptions = append(s.MachineOptions, NoMemoryMerging)
 	}
 	if g.BIOS() == "seabios" && !s.Display {
 		s.MachineOptions = append(s.MachineOptions, "smm=off") // as Proxmox VE does for its serial displays

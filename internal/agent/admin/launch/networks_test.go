@@ -6,6 +6,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
@@ -26,4 +27,16 @@ func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
 	f.Delete(model.NodePrefix + "n2")
 	_, err := f.service.Place(needs)
 	testutil.WantErrorWith(t, err, model.ErrInvalid, `no node has a network or bridge "vmbr9"`)
+}
+
+func TestAnAdministratorsGuestGetsAPoolsNetworkOnlyInThatPool(t *testing.T) {
+	f := newFixture(t)
+	f.addNetworks("ada", "office", "bob")
+	f.must("POST /pools poolid=ada", "POST /pools poolid=bob")
+	f.Put(model.ConfigPrefix+access.PoolsFile, "pool: ada\n\tcreated-network ada\n\npool: bob\n\tcreated-network bob\n")
+	for params, want := range map[string]string{"": "office", " pool=bob": "bob", " network=ada": "ada"} {
+		if got := f.mustLaunch(vm + params).Network; got != want {
+			t.Errorf("with%s: got network %s, want %s", params, got, want)
+		}
+	}
 }

@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/sdn"
 )
 
-// CheckEdit refuses a guest's next configuration if a new or changed NIC could not have its address. The guest would
-// otherwise take another one's address, or fail at its next start, which may be a recovery.
+// CheckEdit refuses a guest's first or next configuration if a new or changed NIC could not have its address. The guest
+// would otherwise be cut off, or fail at its next start, which may be a recovery.
 func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
 	v := s.view()
 	merged, err := pending.Merged(next)
@@ -26,7 +26,12 @@ func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
 		}
 	}
 	for _, nic := range g.nics {
-		if err := v.planLease(g, nic, &c); err != nil && !nic.Down && !slices.Contains(old.nics, nic) {
+		changed := !slices.Contains(old.nics, nic)
+		n, _ := v.applied.Network(nic.Network)
+		if err := nic.Check(n); err != nil && changed {
+			return err
+		}
+		if err := v.planLease(g, nic, &c); err != nil && !nic.Down && changed {
 			return model.Invalidf(nic.Key, "%v", err)
 		}
 	}

@@ -38,6 +38,7 @@ func newCluster(t testing.TB, set func(node string) func(context.Context, vnet.S
 		s := New(Deps{
 			Node: name, Log: log, Store: st, Mirror: mirror.New(st, log, nil), Running: func(model.VMID) bool { return false },
 			Set:            func(context.Context, vnet.Spec) map[string]error { return nil },
+			BridgeOf:       func(string) string { return "" },
 			PublishBridges: func(context.Context) error { return nil },
 			Resolve: func(_ context.Context, host string) ([]netip.Addr, error) {
 				return map[string][]netip.Addr{"nas.test": {netip.MustParseAddr("192.0.2.20")}}[host], nil

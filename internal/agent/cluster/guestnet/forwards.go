@@ -42,11 +42,11 @@ func (s *Service) AddForward(ctx context.Context, asked sdn.Forward) (f sdn.Forw
 			return model.Invalidf("network", "guest %s has no NIC in %s; create a network with `sauh net create`, and "+
 				"use it as the NIC's bridge", f.VMID, cmp.Or(f.Network, "a network")+" whose gateway is the cluster")
 		}
-		f.Network = g.nics[at].Network
+		f.Network, f.NIC = g.nics[at].Network, g.nics[at].Key
 		others := slices.DeleteFunc(s.Forwards(), func(o sdn.Forward) bool { return o.VMID != f.VMID })
 		for _, old := range others {
 			same := f
-			if same.Port = cmp.Or(f.Port, old.Port); same == old {
+			if same.Port, same.NIC = cmp.Or(f.Port, old.Port), old.NIC; same == old {
 				f = old
 				return nil
 			}
@@ -83,6 +83,20 @@ func pickPort(v view, c *changes, f *sdn.Forward) error {
 	}
 	return model.Errorf(model.ErrUnavailable, "all ports from %d to %d are forwarded; remove a forward",
 		sdn.FirstForwardPort, sdn.LastForwardPort)
+}
+
+// planForwards makes a guest's forwards follow their NICs, and deletes those that can no longer reach it.
+func (v view) planForwards(g guest, c *changes) {
+	for _, f := range v.forwards {
+		if f.VMID != g.id || g.unsettled {
+			continue
+		}
+		if next, ok := f.Follow(g.nics); !ok {
+			c.delete(f.Key())
+		} else if next != f {
+			c.put(f.Key(), next)
+		}
+	}
 }
 
 // RemoveForward deletes a forward. Open connections continue. Errors: model.ErrNotFound.

@@ -9,7 +9,6 @@ import (
 	"slices"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
 )
@@ -27,7 +26,7 @@ func (v view) errTaken(key string) error {
 	}
 	l, owner := v.leases[at], "reserved"
 	if l.VMID != 0 {
-		owner = "leased to guest " + l.VMID.String()
+		owner = "leased to another guest" // which may be another user's
 	} else if l.Node != "" {
 		owner = "leased to node " + l.Node
 	}
@@ -38,8 +37,8 @@ func (g guest) uses(l sdn.Lease) bool {
 	return slices.ContainsFunc(g.nics, func(nic sdn.NIC) bool { return nic.Network == l.Network && nic.MAC == l.MAC })
 }
 
-// leaseFor brings the leases of a guest of this node in line with its NICs. A NIC that cannot get an address does not
-// keep the others from getting theirs.
+// leaseFor brings the leases and forwards of a guest of this node in line with its NICs. A NIC that cannot get an
+// address does not keep the others from getting theirs.
 func (s *Service) leaseFor(ctx context.Context, id model.VMID) error {
 	var refused error
 	err := s.change(ctx, "lease an address", func(v view, c *changes) error {
@@ -65,6 +64,7 @@ func (s *Service) planLeases(v view, g guest, c *changes) (refused error) {
 			refused = errors.Join(refused, fmt.Errorf("guest %s: %s: %w", g.id, nic.Key, err))
 		}
 	}
+	v.planForwards(g, c)
 	if len(c.Then) > 0 {
 		c.compare(sdn.AppliedKey, g.key)
 	}
@@ -82,11 +82,11 @@ func release(l sdn.Lease, c *changes) {
 
 func (v view) planLease(g guest, nic sdn.NIC, c *changes) error {
 	n, _ := v.applied.Network(nic.Network)
+	if err := v.checkMAC(g, nic); err != nil {
+		return err
+	}
 	old, has := v.leaseOf(nic)
 	switch {
-	case has && old.VMID != g.id && old.VMID != 0:
-		return model.Errorf(model.ErrExists, "guest %s has the same MAC address in network %s; give one of them another",
-			old.VMID, n.Name)
 	case has && old.VMID == 0 && nic.Fits(n, old):
 		old.VMID = g.id
 		c.put(old.Key(), old)
@@ -95,9 +95,8 @@ func (v view) planLease(g guest, nic sdn.NIC, c *changes) error {
 		return nil
 	}
 	next := sdn.Lease{Network: n.Name, Address: nic.Static, MAC: nic.MAC, VMID: g.id}
-	routed := slices.ContainsFunc(n.Routed(), func(s sdn.Subnet) bool { return s.Prefix.Contains(nic.Static) })
 	switch {
-	case routed:
+	case n.Routes(nic.Static):
 		if err := n.CheckAddress(next.Address); err != nil {
 			return err
 		}
@@ -226,7 +225,7 @@ func (v view) sweep(c *changes) {
 			release(l, c)
 		}
 	}
-	for _, f := range mirror.Values[sdn.Forward](v.Snapshot, sdn.ForwardPrefix) {
+	for _, f := range v.forwards {
 		if _, ok := v.applied.Network(f.Network); len(c.Then) < batch && (!ok || gone(f.VMID)) {
 			c.delete(f.Key())
 		}

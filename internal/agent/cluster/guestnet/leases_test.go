@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"net/netip"
+	"slices"
 	"strings"
 	"sync"
 	"testing"
@@ -72,10 +73,10 @@ func TestAGuestCannotTakeAnotherOnesAddress(t *testing.T) {
 		t.Fatalf("the static address is leased as %s", got)
 	}
 	for config, want := range map[string]string{
-		"ipconfig0: ip=10.50.0.7/24\n":                 "leased to guest 100",
+		"ipconfig0: ip=10.50.0.7/24\n":                 "leased to another guest",
 		"ipconfig0: ip=10.50.0.1/24\n":                 "is the gateway",
 		"ipconfig0: ip=10.50.0.254/24\n":               "leased to node",
-		"net1: virtio=" + macOf(100) + ",bridge=net\n": "guest 100 has the same MAC address",
+		"net1: virtio=" + macOf(100) + ",bridge=net\n": "already in use in network net",
 	} {
 		c.create("n2", 101, "b", "net", "")
 		next := testutil.Value(pveconf.ParseGuest([]byte("net0: virtio=" + macOf(101) + ",bridge=net\n[PENDING]\n" + config)))(t)
@@ -147,4 +148,60 @@ func TestForwardsHavePortsOfTheirOwnAndEndWithTheGuest(t *testing.T) {
 	}
 	c.destroy("n1", 100)
 	testutil.Eventually(t, "forwards and lease are gone", func() bool { return len(n2.Forwards()) == 0 && len(n2.Leases()) == 3 })
+}
+
+func TestANICThatWouldNotReachItsGatewayIsRefused(t *testing.T) {
+	c, n := newCluster(t, nil), private("net", 1, "10.50.0.0/24")
+	c.apply(n)
+	check := func(config string) error {
+		return c.nodes["n1"].CheckEdit(100, testutil.Value(pveconf.ParseGuest([]byte(config)))(t))
+	}
+	nic := "net0: virtio=" + macOf(100) + ",bridge="
+	const gateway = "0E:E8:49:5F:78:75"
+	for config, want := range map[string]string{
+		nic + "net,tag=5\n":                         "has no VLANs",
+		nic + "net,tag=5,link_down=1\n":             "has no VLANs",
+		nic + "net,trunks=5-7\n":                    "has no VLANs",
+		nic + "net\nipconfig0: ip=10.51.0.7/24\n":   "use ip=dhcp, or an address in 10.50.0.0/24",
+		"net0: virtio=" + gateway + ",bridge=net\n": "already in use",
+	} {
+		testutil.WantErrorWith(t, check(config), model.ErrInvalid, want)
+	}
+	testutil.Must(t, check(nic+"vmbr0,tag=5\n"))
+	n.Unbound = true
+	c.apply(n)
+	testutil.Must(t, check(nic+"net\nipconfig0: ip=10.51.0.7/24\n"))
+}
+
+func TestAForwardFollowsItsNIC(t *testing.T) {
+	c := newCluster(t, nil)
+	c.apply(private("one", 1, "10.50.0.0/24"), private("other", 2, "10.51.0.0/24"), private("second", 3, "10.52.0.0/24"))
+	n1, second := c.nodes["n1"], "net1: virtio="+macOf(200)+",bridge=second\n"
+	want := func(networks ...string) {
+		t.Helper()
+		testutil.Must(t, n1.tend(t.Context()))
+		var got []string
+		for _, f := range n1.Forwards() {
+			got = append(got, f.Network)
+		}
+		if !slices.Equal(got, networks) {
+			t.Fatalf("the forwards lead to %v, want %v", got, networks)
+		}
+	}
+	c.create("n1", 100, "a", "one", second)
+	testutil.Value(n1.AddForward(t.Context(), sdn.Forward{Protocol: "tcp", VMID: 100, GuestPort: 22}))(t)
+	c.create("n1", 100, "a", "one", second+"[PENDING]\nnet0: virtio="+macOf(100)+",bridge=other\n")
+	want("one")
+	c.write(map[string][]byte{model.VM.ConfigKey("n1", 100): []byte("lock: create\n")})
+	want("one")
+	c.write(map[string][]byte{model.VM.ConfigKey("n1", 100): []byte("net0: virtio=" + macOf(300) + ",bridge=other\n" + second)})
+	want("other")
+	c.create("n1", 100, "a", "vmbr0", second) // the guest's other NIC is not exposed instead
+	want()
+
+	// Sauh 0.2.0 records no NIC, and may have left the forward in a network that the guest has left.
+	c.create("n1", 100, "a", "other", "")
+	c.write(map[string][]byte{sdn.ForwardPrefix + "tcp/22100": []byte(
+		`{"protocol":"tcp","port":22100,"vmid":100,"guest_port":22,"network":"one"}`)})
+	want("other")
 }

@@ -71,7 +71,7 @@ func TestFirewallsOfGuestsAndNodesLetTheNetworkWork(t *testing.T) {
 	s.apply(n)
 	cluster := testutil.Value(firewall.Parse(firewall.OfCluster, []byte("[OPTIONS]\nenable: 1\npolicy_in: DROP\n")))(t)
 	rules := testutil.Value(firewall.Parse(firewall.OfGuest, []byte("[OPTIONS]\nenable: 1\n[RULES]\nIN ACCEPT -p tcp -dport 22\n")))(t)
-	card := firewall.Card{Name: "net0", Tap: "veth100i0", Bridge: "net", MAC: macOf(100)}
+	card := firewall.Card{Name: "net0", Tap: "tap100i0", Bridge: "net", MAC: macOf(100)}
 	node := firewall.Node{Members: parseAll("10.10.1.1", "10.10.1.2", "10.10.1.3"), Guests: []sdn.Network{n}}
 	testutil.Must(t, s.machines["n1"].do(func() error {
 		return errors.Join(new(network.NodeFilter).Set(t.Context(), cluster, node),
@@ -167,7 +167,7 @@ func TestAReleasedAddressServesTheNextGuestAtOnce(t *testing.T) {
 	n.Type, n.Subnets[0].Ranges = sdn.Simple, []sdn.Range{{Start: only, End: only}}
 	s.apply(n)
 	s.machines["n1"].connect(s.boot("n1", 100, "first", "net", "").server())
-	s.machines["n1"].sh("ip link del veth100i0")
+	s.machines["n1"].sh("ip link del tap100i0")
 	s.destroy("n1", 100)
 	testutil.Eventually(t, "the address is free", func() bool { return len(s.nodes["n1"].Leases()) == 0 })
 	s.machines["n1"].connect(s.boot("n1", 101, "second", "net", "").server())
@@ -217,7 +217,7 @@ func TestANodeReportsProblemsRepairsDamageAndRemovesEverything(t *testing.T) {
 	n1.connect(a.server())
 
 	pid := strings.TrimSpace(string(testutil.Value(os.ReadFile(pidFile))(t)))
-	n1.sh("ip link del veth100i0")
+	n1.sh("ip link del tap100i0")
 	s.apply()
 	if after := n1.sh(describe); after != before {
 		t.Errorf("the node has\n%s\nwant\n%s", after, before)

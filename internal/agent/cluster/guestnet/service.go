@@ -1,8 +1,8 @@
 // Package guestnet makes a node follow the applied guest networks, and keeps their leases and port forwards in the
 // store. It does not edit the networks' configuration.
 //
-// Invariant: a guest's address is in the store, and its node serves it, before the guest's NIC is connected. Start with
-// [Service.Ready] and [Service.Run].
+// Invariant: a guest's address is in the store, and its node serves it and binds the NIC to it, before the NIC is
+// connected. Start with [Service.Ready] and [Service.Run].
 package guestnet
 
 import (
@@ -21,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/host/vnet"
 )
@@ -42,6 +43,8 @@ type Deps struct {
 	Running func(model.VMID) bool
 	// Set is vnet.Host.Set. It is not called concurrently.
 	Set func(context.Context, vnet.Spec) map[string]error
+	// BridgeOf returns the bridge that an interface of this node is a port of, or "".
+	BridgeOf func(port string) string
 	// PublishBridges returns when the store lists the node's current bridges.
 	PublishBridges func(context.Context) error
 	// Resolve returns the addresses of a host name.
@@ -57,10 +60,13 @@ type Service struct {
 	indexed  int64                   // the revision of the networks for which guests is valid; guarded by mu
 	resolved map[string][]netip.Addr // by host name; guarded by mu
 
-	setting sync.Mutex
-	spec    vnet.Spec  // what the node was last given; guarded by setting
-	setAt   time.Time  // guarded by setting
-	status  sdn.Status // the result; guarded by setting
+	connecting sync.Map // has the nicRef of each call of Connect
+
+	setting  sync.Mutex
+	spec     vnet.Spec  // what the node was last given; guarded by setting
+	setAt    time.Time  // guarded by setting
+	status   sdn.Status // the result; guarded by setting
+	notBound error      // why the bindings of spec are not in force; guarded by setting
 }
 
 // New returns a new [Service]. It starts nothing.
@@ -70,6 +76,19 @@ func New(d Deps) *Service { return &Service{Deps: d, indexed: -1, resolved: map[
 func (s *Service) Applied() (sdn.Applied, error) {
 	r, err := mirror.Get[sdn.Applied](s.Mirror.Snapshot(), sdn.AppliedKey)
 	return r.Value, err
+}
+
+// Network returns a network in force, or the zero value for another bridge.
+func (s *Service) Network(name string) sdn.Network {
+	applied, _ := s.Applied() // the mirror logs an unreadable record
+	n, _ := applied.Network(name)
+	return n
+}
+
+// Resolver is [sdn.Applied.Resolver] for the networks in force.
+func (s *Service) Resolver(conf *pveconf.Guest) (server netip.Addr, domain string, ok bool) {
+	applied, _ := s.Applied() // the mirror logs an unreadable record
+	return applied.Resolver(conf)
 }
 
 // Run keeps the node's networks current until ctx is done. They keep working afterwards.
@@ -106,11 +125,12 @@ func isInput(s mirror.Snapshot, key string) bool {
 	}
 	_, _, isGuest := model.ParseGuestConfigKey(key)
 	return isGuest || key == sdn.AppliedKey || key == floating.ConfigKey ||
-		mirror.Prefixes(sdn.LeasePrefix, sdn.ForwardPrefix, model.NodePrefix, model.VMIDPrefix)(s, key) || namesServers(s, key)
+		mirror.Prefixes(sdn.LeasePrefix, sdn.ForwardPrefix, model.NodePrefix, model.VMIDPrefix, model.IntentPrefix)(s, key) ||
+		namesServers(s, key)
 }
 
-// Ready returns when the guest's NICs have their addresses and this node serves them. It fails only if a NIC cannot
-// have an address, which [Service.CheckEdit] prevents for a guest that has run before.
+// Ready returns when the guest's NICs have their addresses, and this node serves them and binds the NICs to them. It
+// fails if a NIC cannot be bound or cannot have an address, which [Service.CheckEdit] prevents.
 func (s *Service) Ready(ctx context.Context, id model.VMID) error {
 	v := s.view()
 	if len(v.guests[id].nics) == 0 {
@@ -119,8 +139,7 @@ func (s *Service) Ready(ctx context.Context, id model.VMID) error {
 	if err := s.leaseFor(ctx, id); err != nil {
 		return err
 	}
-	s.Apply(ctx)
-	return nil
+	return s.bind(ctx, id)
 }
 
 // Apply makes the node follow what it knows of the store, and returns the result. It needs no quorum.
@@ -140,7 +159,11 @@ func (s *Service) Apply(ctx context.Context) sdn.Status {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), setTimeout)
 	defer cancel()
 	problems := map[string]string{}
+	s.notBound = nil
 	for name, err := range s.Set(ctx, spec) {
+		if errors.Is(err, vnet.ErrNotBound) {
+			s.notBound = err
+		}
 		if problems[name] = err.Error(); problems[name] != s.status.Problems[name] {
 			s.Log.Warn("guest network does not work on this node", "network", name, "err", err)
 		}

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/host/vnet"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // machine is a network namespace.
@@ -199,7 +200,7 @@ func (g fakeGuest) server() string { return g.address.String() + ":22" }
 
 func (s *site) plugGuest(node string, id model.VMID, network string) fakeGuest {
 	g := fakeGuest{machine: newMachine(s.t), id: id, network: network}
-	g.plug("eth0", s.machines[node], network, "veth"+id.String()+"i0")
+	g.plug("eth0", s.machines[node], network, qemu.TapName(id, 0))
 	g.sh("ip link set eth0 address %s", macOf(id))
 	g.serve(22)
 	return g
@@ -228,7 +229,9 @@ echo "$ip router=$router dns=$dns domain=$domain mtu=$mtu"
 
 // migrate moves a guest's NIC to another node and announces it, as QEMU does.
 func (s *site) migrate(g fakeGuest, from, to string) {
-	port := "veth" + g.id.String() + "i0"
+	port := qemu.TapName(g.id, 0)
+	s.put(model.IntentPrefix+g.id.String(), model.Intent{Source: from, Target: to})
+	testutil.Must(s.t, s.nodes[to].Ready(s.t.Context(), g.id))
 	s.machines[from].sh("ip link set %s netns %s", port, s.machines[to].path())
 	s.machines[to].sh("ip link set %s master %s up", port, g.network)
 	s.move(g.id, from, to)

@@ -6,7 +6,6 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/host/vnet"
@@ -27,6 +26,7 @@ func (s *Service) specOf(v view) vnet.Spec {
 	if len(spec.Networks) == 0 {
 		return vnet.Spec{Node: s.Node}
 	}
+	spec.Bindings = s.bindings(v)
 	for _, node := range v.nodes {
 		spec.Closed = append(spec.Closed, parseAll(node.AllAddresses()...)...)
 		if node.Name == s.Node && node.Cluster != node.Mgmt {
@@ -38,7 +38,7 @@ func (s *Service) specOf(v view) vnet.Spec {
 	}
 	spec.Closed = append(spec.Closed, s.serverAddresses(v.Snapshot)...)
 	spec.Private = append(spec.Private, serviceNetworks(v.Snapshot)...)
-	for _, f := range mirror.Values[sdn.Forward](v.Snapshot, sdn.ForwardPrefix) {
+	for _, f := range v.forwards {
 		n, ok := v.applied.Network(f.Network)
 		if !ok || !v.has(n, s.Node) || n.Type == sdn.Simple && v.guests[f.VMID].node != s.Node {
 			continue

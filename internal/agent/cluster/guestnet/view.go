@@ -24,6 +24,7 @@ type view struct {
 	nodes    []model.Node
 	guests   map[model.VMID]guest
 	leases   []sdn.Lease // by network and address
+	forwards []sdn.Forward
 	byMAC    map[[2]string]sdn.Lease
 }
 
@@ -33,6 +34,7 @@ type guest struct {
 	key, node string
 	name      string // its DNS name, or ""
 	nics      []sdn.NIC
+	ports     []port
 	// unsettled: its configuration is unreadable or being replaced, so its leases stay as they are.
 	unsettled bool
 }
@@ -54,6 +56,7 @@ func (s *Service) view() view {
 		v.guests[g.id] = g
 	}
 	v.nodes = mirror.Values[model.Node](v.Snapshot, model.NodePrefix)
+	v.forwards = mirror.Values[sdn.Forward](v.Snapshot, sdn.ForwardPrefix)
 	v.leases = mirror.Values[sdn.Lease](v.Snapshot, sdn.LeasePrefix)
 	slices.SortFunc(v.leases, func(a, b sdn.Lease) int {
 		return cmp.Or(cmp.Compare(a.Network, b.Network), a.Address.Compare(b.Address))
@@ -90,12 +93,14 @@ func guestOf(applied sdn.Applied, g state.Guest) guest {
 	if g.Config.Template() {
 		return out
 	}
-	out.nics = nicsOf(applied, g.Config)
-	if next, err := pending.Merged(g.Config); err == nil { // those that are being plugged in
-		for _, nic := range nicsOf(applied, next) {
-			if !slices.ContainsFunc(out.nics, func(has sdn.NIC) bool { return has.Network == nic.Network && has.MAC == nic.MAC }) {
-				out.nics = append(out.nics, nic)
-			}
+	next, err := pending.Merged(g.Config)
+	if err != nil {
+		next = g.Config
+	}
+	out.nics, out.ports = nicsOf(applied, g.Config), portsOf(g.ID, g.Config, next)
+	for _, nic := range nicsOf(applied, next) { // those that are being plugged in
+		if !slices.ContainsFunc(out.nics, func(has sdn.NIC) bool { return has.Network == nic.Network && has.MAC == nic.MAC }) {
+			out.nics = append(out.nics, nic)
 		}
 	}
 	return out
@@ -108,6 +113,7 @@ func nicsOf(applied sdn.Applied, conf *pveconf.Guest) (out []sdn.NIC) {
 		}
 		out = append(out, sdn.NIC{
 			Key: n.Key, Network: n.Bridge, MAC: n.MAC, Down: n.LinkDown, Static: conf.StaticAddress(n.Key),
+			Tagged: n.Tag > 0 || len(n.Trunks) > 0,
 		})
 	}
 	return out

@@ -5,7 +5,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"os"
 	"reflect"
 	"slices"
 	"strings"
@@ -14,8 +13,6 @@ import (
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/lxc"
-	"sauh.dev/sauh/internal/ct/rootfs"
-	"sauh.dev/sauh/internal/host/network"
 )
 
 // Apply gives a running container the pending values that conf has for keys, as far as it can take them without a
@@ -94,14 +91,14 @@ func (s *Service) plan(c *Container, conf *pveconf.Guest, key string) (_ step, w
 	case err != nil: // it depends on another pending change
 		return nil, err.Error()
 	case family == "net":
-		return s.planNIC(c, want, conf.Container(), key)
+		return s.planNIC(c, want, s.Runtime.settings(conf), key)
 	case !has.Hotplug:
 		return nil, startedEarlier
 	case family == "dev":
 		return planDevice(c, want, key)
 	case key == "hostname":
 		return func(context.Context) error {
-			return errors.Join(c.SetHostname(want.Hostname), c.writeNetwork(want, conf.Container()))
+			return errors.Join(c.SetHostname(want.Hostname), c.writeNetwork(want, s.Runtime.settings(conf), false))
 		}, ""
 	}
 	return s.planMount(c, want, conf, key)
@@ -203,84 +200,4 @@ func (s *Service) addMount(ctx context.Context, c *Container, m lxc.Mount, conf 
 		}
 	}
 	return c.AddMount(ctx, mounts[0])
-}
-
-func (s *Service) planNIC(c *Container, want lxc.Spec, settings pveconf.Container, key string) (_ step, why string) {
-	has := c.Spec()
-	hasKey := func(n lxc.NIC) bool { return n.Key == key }
-	old, had := find(has.NICs, hasKey)
-	nic, wanted := find(want.NICs, hasKey)
-	n, _ := find(settings.NICs, func(n pveconf.ContainerNIC) bool { return n.Key == key })
-	kept := had && old.Name == nic.Name && old.MAC == nic.MAC
-	mtu := func(n lxc.NIC) string { value, _, _ := strings.Cut(n.Setup, " "); return value }
-	dhcp := func(n lxc.NIC) int { return strings.Count(n.Setup, "dhcp") }
-	switch {
-	case kept && old.Setup == nic.Setup:
-		return func(ctx context.Context) error { return s.connect(ctx, nic, n) }, ""
-	case !has.Hotplug:
-		return nil, startedEarlier
-	case !wanted:
-		return func(context.Context) error { return errors.Join(c.RemoveNIC(key), c.writeNetwork(want, settings)) }, ""
-	case kept && mtu(old) != mtu(nic):
-		return nil, "the MTU of a NIC is set at the start"
-	case had && dhcp(nic) > 0 && (!kept || dhcp(old) != dhcp(nic)):
-		return nil, "the NIC would have no address until the container starts its DHCP client"
-	}
-	return func(ctx context.Context) error {
-		err := c.WithRoot(func(root *os.File) error {
-			system, err := rootfs.Detect(root)
-			nic.HostManaged = n.HostManaged || lacksNetworkService(system, want, settings)
-			return err
-		})
-		if err == nil && kept {
-			if err = s.connect(ctx, nic, n); err == nil {
-				err = c.SetNIC(nic)
-			}
-		} else if err == nil {
-			err = s.replaceNIC(ctx, c, nic, n)
-		}
-		if err != nil {
-			return err
-		}
-		c.announce([]pveconf.ContainerNIC{n})
-		return c.writeNetwork(want, settings)
-	}, ""
-}
-
-func (s *Service) connect(ctx context.Context, nic lxc.NIC, n pveconf.ContainerNIC) error {
-	if err := s.Runtime.checkBridge(ctx, n); err != nil {
-		return err
-	}
-	return network.ConnectVeth(ctx, vethOf(nic, n))
-}
-
-// replaceNIC gives the container a new veth pair, in place of the one that it may have for the key.
-func (s *Service) replaceNIC(ctx context.Context, c *Container, nic lxc.NIC, n pveconf.ContainerNIC) error {
-	if err := s.Runtime.checkBridge(ctx, n); err != nil {
-		return err
-	}
-	if err := s.Runtime.PrepareNICs(ctx, c.Spec().VMID); err != nil { // the rules are in place before the first packet
-		return err
-	}
-	if err := c.RemoveNIC(nic.Key); err != nil {
-		return err
-	}
-	err := network.CreateVeth(ctx, vethOf(nic, n))
-	if err == nil {
-		err = c.SetNIC(nic)
-	}
-	if err != nil {
-		removeVeths(ctx, s.Runtime.Log, []lxc.NIC{nic})
-	}
-	return err
-}
-
-// writeNetwork updates the container's own network configuration and hostname, which it reads when it reboots.
-func (c *Container) writeNetwork(want lxc.Spec, settings pveconf.Container) error {
-	if want.Mounts[0].ReadOnly {
-		return nil
-	}
-	own := settingsOf(want, settings)
-	own.NetworkOnly = true
-	return c.WithRoot(func(root *os.File) error { return rootfs.Configure(root, own) })
 }

@@ -8,6 +8,7 @@ import (
 	"os"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cluster/guestnet"
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -25,6 +26,7 @@ type RuntimeDeps struct {
 	Log   *slog.Logger
 	// PrepareNICs returns when a guest's firewall rules and addresses are in place.
 	PrepareNICs func(context.Context, model.VMID) error
+	Networks    *guestnet.Service
 }
 
 // Runtime runs LXC containers.
@@ -118,7 +120,18 @@ func (r *Runtime) Plan(
 	if err != nil {
 		return nil, err
 	}
-	return plan{rt: r, spec: s, settings: conf.Container()}, nil
+	return plan{rt: r, spec: s, settings: r.settings(conf)}, nil
+}
+
+// settings are a container's options. Without a DNS server of its own, it gets that of its private network.
+func (r *Runtime) settings(conf *pveconf.Guest) pveconf.Container {
+	c := conf.Container()
+	if server, domain, ok := r.Networks.Resolver(conf); ok && len(c.Nameservers) == 0 {
+		if c.Nameservers = []string{server.String()}; len(c.SearchDomains) == 0 {
+			c.SearchDomains = []string{domain}
+		}
+	}
+	return c
 }
 
 // plan is a container that is ready to start.

@@ -48,6 +48,8 @@ type CreatorDeps struct {
 	NewVolumesDir string
 	// Datacenter returns the cluster's current options.
 	Datacenter func() pveconf.Datacenter
+	// CheckAddresses refuses a configuration whose NICs cannot have their addresses in a guest network.
+	CheckAddresses func(model.VMID, *pveconf.Guest) error
 }
 
 // Creator makes guests and destroys them, with their volumes.
@@ -82,7 +84,11 @@ type newVolume struct {
 
 // planGuest checks the parameters of a new guest and finds out what is to be made.
 func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {
-	return plannerOf(kindOf(r)).planNew(ctx, c, r)
+	plan, err := plannerOf(kindOf(r)).planNew(ctx, c, r)
+	if err == nil {
+		err = c.CheckAddresses(r.VMID, plan.Config)
+	}
+	return plan, err
 }
 
 func kindOf(r api.CreateGuestRequest) model.GuestKind {

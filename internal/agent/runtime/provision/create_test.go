@@ -567,6 +567,7 @@ func TestAGuestIsPlannedWhereNoneCanRunYet(t *testing.T) {
 	for version, want := range map[string]string{"10.0.2": "creation-qemu=10.0.2,ctime=", "": "ctime="} {
 		c := provision.NewCreator(provision.CreatorDeps{
 			Host: hostinfo.New(), Datacenter: func() pveconf.Datacenter { return pveconf.Datacenter{} },
+			CheckAddresses: func(model.VMID, *pveconf.Guest) error { return nil },
 		})
 		c.Host.SetVersion(version, nil)
 		plan, err := c.PlanGuest(t.Context(), api.CreateGuestRequest{VMID: 100})

@@ -12,6 +12,7 @@ import (
 	"path/filepath"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/cluster/guestnet"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
@@ -101,7 +102,7 @@ func (s *Runtime) cloudInitImage(
 	if err != nil {
 		return nil, err
 	}
-	label, files, err := cloudinit.New(id, conf, guestResolvers(os.DirFS("/"))).Files(custom)
+	label, files, err := cloudInitOf(id, conf, s.Networks).Files(custom)
 	if err != nil {
 		return nil, err
 	}
@@ -156,6 +157,15 @@ func DropCloudInit(ctx context.Context, id model.VMID, drv storage.Driver) error
 		}
 	}
 	return nil
+}
+
+// cloudInitOf returns what a guest's cloud-init is told on this node.
+func cloudInitOf(id model.VMID, conf *pveconf.Guest, networks *guestnet.Service) cloudinit.Guest {
+	g := cloudinit.New(id, conf, guestResolvers(os.DirFS("/")))
+	if server, domain, ok := networks.Resolver(conf); ok {
+		return g.WithResolver(server.String(), domain)
+	}
+	return g
 }
 
 // guestResolvers returns the node's DNS settings for guests without their own. If the node uses only a local

@@ -2,8 +2,8 @@ package qemuvm
 
 import (
 	"context"
-	"os"
 
+	"sauh.dev/sauh/internal/agent/cluster/guestnet"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/core/cloudinit"
@@ -14,6 +14,7 @@ import (
 type CloudInitsDeps struct {
 	Files     state.Guests
 	Processes *guest.Table
+	Networks  *guestnet.Service
 }
 
 // CloudInits shows what this node's guests are told by their cloud-init drives; it implements api.CloudInit.
@@ -43,7 +44,7 @@ func (c *CloudInits) CloudInitText(_ context.Context, id model.VMID, kind string
 	if err != nil {
 		return "", err
 	}
-	return cloudinit.New(id, f.Config, guestResolvers(os.DirFS("/"))).Dump(kind), nil
+	return cloudInitOf(id, f.Config, c.Networks).Dump(kind), nil
 }
 
 // RemakeCloudInit implements api.CloudInit.

@@ -219,6 +219,9 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 			return false, err
 		}
 	case qemu.InPlace:
+		if x.changesNetwork(now, next, key) {
+			return x.moveNIC(ctx, p, conf, next, key)
+		}
 	}
 	if err := x.prepare(ctx, id, conf, next, key, set); err != nil {
 		return false, errors.Join(err, x.putBack(ctx, p, now, key))
@@ -284,10 +287,7 @@ func (x *Hotplug) prepare(ctx context.Context, id model.VMID, conf *pveconf.Gues
 		}
 		return x.Protector.Protect(ctx, id, conf, set, x.Protector.Term())
 	}
-	if err := x.Runtime.bridgeThere(ctx, key, n.Bridge); err != nil || n.Tap == "" {
-		return err
-	}
-	return x.Runtime.makeTap(ctx, next, n)
+	return x.connect(ctx, next, n)
 }
 
 // putBack gives the machine the device key again that it had as old, if that was taken out for another one.

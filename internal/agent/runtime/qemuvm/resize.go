@@ -100,7 +100,9 @@ func PendingReason(s qemu.Spec, conf *pveconf.Guest, key string) string {
 		if hasBalloon(next) != s.HasBalloon() {
 			return "the balloon device can be added or removed only at start"
 		}
-	case pending.Fixed, pending.Card, pending.Disk, pending.Share:
+	case pending.Card:
+		return staticNICReason(s, next, key)
+	case pending.Fixed, pending.Disk, pending.Share:
 	}
 	return ""
 }

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cluster/guestnet"
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/snippets"
@@ -31,6 +32,9 @@ type RuntimeDeps struct {
 	Snippets *snippets.Service
 	// PrepareNICs returns when a guest's firewall rules and addresses are in place.
 	PrepareNICs func(context.Context, model.VMID) error
+	Networks    *guestnet.Service
+	// Delegated reports whether users were given a guest, or its pool. Its memory is then never merged.
+	Delegated func(context.Context, model.VMID) bool
 	// ReplicatesDisk reports whether a guest's synchronous replication job includes the disk with a key. It may be nil.
 	ReplicatesDisk func(id model.VMID, key string) bool
 }
@@ -90,6 +94,9 @@ func (s *Runtime) Plan(ctx context.Context, id model.VMID, conf *pveconf.Guest, 
 	spec, err := s.Spec(ctx, id, conf, set)
 	if pin {
 		spec.Notes = append(spec.Notes, "machine: pinned to "+conf.Machine()+", because Windows needs stable hardware")
+	}
+	if _, explicit := conf.Get("allow-ksm"); explicit && conf.AllowKSM() && s.Delegated(ctx, id) {
+		spec.Notes = append(spec.Notes, "allow-ksm: has no effect, because users have permissions on the guest or its pool")
 	}
 	if err == nil && from != nil {
 		spec, err = spec.ForMemory(ctx, from.Machine, from.CPU, s.Resolver(set))

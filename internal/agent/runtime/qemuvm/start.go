@@ -26,6 +26,9 @@ func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgrou
 	for i, d := range spec.Disks {
 		spec.Disks[i].Served = d.TPM != "" && s.ReplicatesDisk != nil && s.ReplicatesDisk(spec.VMID, d.ID)
 	}
+	if !slices.Contains(spec.MachineOptions, qemu.NoMemoryMerging) && s.Delegated(ctx, spec.VMID) {
+		spec.MachineOptions = append(slices.Clone(spec.MachineOptions), qemu.NoMemoryMerging)
+	}
 	for _, line := range spec.Overrides() {
 		say("NOTE: %s", line)
 	}

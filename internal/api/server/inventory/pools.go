@@ -86,6 +86,7 @@ func (h *Pools) poolList(ctx context.Context, c *rest.Call) (any, error) {
 		o := rest.Object{"poolid": name}
 		if c.Who.Has("/pool/"+name, "Pool.Audit") {
 			rest.SetNonEmpty(o, "comment", book.Pools[name].Comment)
+			rest.SetNonEmpty(o, "network", book.Pools[name].CreatedNetwork)
 		} else if !c.Who.Has("/pool/"+name, "VM.Allocate") {
 			continue
 		}

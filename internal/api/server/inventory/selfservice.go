@@ -12,6 +12,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/quota"
+	"sauh.dev/sauh/internal/core/sdn"
 )
 
 // zonesPath is the ACL path above all networks.
@@ -83,53 +84,125 @@ func (h *SelfService) setUp(ctx context.Context, c *rest.Call) (any, error) {
 	if err := h.planNetwork(c, book, &s); err != nil {
 		return nil, err
 	}
-	if err := h.check(ctx, c, book, s); err != nil {
+	pools, err := h.check(ctx, c, book, s)
+	if err != nil {
 		return nil, err
 	}
-	if s.CreatedNetwork != "" {
-		n, err := h.networks.CreateNetwork(ctx, api.NetworkRequest{Name: s.CreatedNetwork})
-		if invalid := new(model.InvalidError); errors.As(err, &invalid) {
-			err = model.Invalidf("new-network", "%s", invalid.Msg)
-		}
-		if err != nil {
-			return nil, err
-		}
-		s.NetworkPath, ctx = n.ACLPath(), context.WithoutCancel(ctx)
+	created, err := h.createNetworks(ctx, c, book, pools, &s)
+	if len(created) > 0 {
+		ctx = context.WithoutCancel(ctx)
 	}
-	var pools []string
-	err = h.accounts.ChangeBook(ctx, func(b *access.Book) (err error) {
-		pools, err = b.SetUp(c.Who, s)
-		return err
-	})
+	if err == nil {
+		err = h.accounts.ChangeBook(ctx, func(b *access.Book) (err error) {
+			pools, err = b.SetUp(c.Who, s)
+			return err
+		})
+	}
 	switch {
-	case s.CreatedNetwork == "":
-	case err == nil:
+	case err == nil && len(s.OwnNetworks) > 0:
 		h.networks.AwaitNetworks(ctx)
-	case !errors.Is(err, model.ErrNoQuorum): // without a quorum, the change may still have been written
-		h.deleteNetwork(ctx, c, s.CreatedNetwork)
+		h.warnOfSharedNetwork(c, book, s)
+	case err != nil && !errors.Is(err, model.ErrNoQuorum): // without a quorum, the change may still have been written
+		for _, name := range created {
+			h.deleteNetwork(ctx, c, name)
+		}
 	}
 	return pools, err
 }
 
-// check tries a setup on a copy of the book, so that no network is created for one that is refused.
-func (h *SelfService) check(ctx context.Context, c *rest.Call, book *access.Book, s access.Setup) error {
+// createNetworks gives each pool its own network if the request asks for new ones. It returns the names of those that
+// it has created, also together with an error.
+func (h *SelfService) createNetworks(
+	ctx context.Context, c *rest.Call, book *access.Book, pools []string, s *access.Setup,
+) (created []string, err error) {
+	wanted := c.Args["new-network"]
+	if wanted == "" {
+		return nil, nil
+	}
+	s.NetworkPath, s.OwnNetworks = "", map[string]access.OwnNetwork{}
+	next := h.freeNames(wanted, book)
+	for _, pool := range pools {
+		name := wanted
+		if p := book.Pools[pool]; s.Each && p != nil && p.CreatedNetwork != "" {
+			name = p.CreatedNetwork
+		} else if s.Each {
+			name = next()
+		}
+		n, exists := h.network(name)
+		if !exists {
+			if err := c.Who.Need(zonesPath, "SDN.Allocate"); err != nil {
+				return created, err
+			}
+			n, err = h.networks.CreateNetwork(ctx, api.NetworkRequest{Name: name})
+			if invalid := new(model.InvalidError); errors.As(err, &invalid) {
+				err = model.Invalidf("new-network", "%s", invalid.Msg)
+			}
+			if err != nil {
+				return created, err
+			}
+			created = append(created, name)
+		} else if book.PoolOfNetwork(name) != pool { // another request has created it meanwhile
+			return created, errNetworkExists(name)
+		}
+		s.OwnNetworks[pool] = access.OwnNetwork{Name: name, Path: n.ACLPath()}
+	}
+	return created, nil
+}
+
+// freeNames returns a source of the names PREFIX1, PREFIX2 and so on that no network, zone or pool has.
+func (h *SelfService) freeNames(prefix string, book *access.Book) (next func() string) {
+	networks, count := h.networks.Networks(), 0
+	return func() string {
+		for {
+			count++
+			name := sdn.NumberedName(prefix, count)
+			used := func(n api.GuestNetwork) bool { return n.Name == name || n.Zone == name }
+			if book.PoolOfNetwork(name) == "" && !slices.ContainsFunc(networks, used) {
+				return name
+			}
+		}
+	}
+}
+
+// warnOfSharedNetwork names the guests that are still in the network that Sauh 0.2.0 created for all pools of a setup.
+func (h *SelfService) warnOfSharedNetwork(c *rest.Call, book *access.Book, s access.Setup) {
+	parent := book.Pools[s.Pool]
+	if !s.Each || parent == nil {
+		return
+	}
+	var moves []string
+	for _, a := range h.networks.Addresses() {
+		if own, ok := s.OwnNetworks[book.PoolOf(a.VMID)]; ok && a.VNet == parent.CreatedNetwork {
+			moves = append(moves, a.VMID.String()+" to "+own.Name)
+		}
+	}
+	if slices.Sort(moves); len(moves) > 0 {
+		c.Warn("guests are still in the shared network %s; change the bridge of their NICs: %s", parent.CreatedNetwork,
+			strings.Join(slices.Compact(moves), ", "))
+	}
+}
+
+// check tries a setup on a copy of the book, so that no network is created for one that is refused. It returns the
+// pools that the users will work in.
+func (h *SelfService) check(ctx context.Context, c *rest.Call, book *access.Book, s access.Setup) ([]string, error) {
 	trial, err := access.ReadBook(book.Print())
 	if err != nil {
-		return err
+		return nil, err
 	}
-	if _, err := trial.SetUp(c.Who, s); err != nil || len(s.Storages) == 0 {
-		return err
+	pools, err := trial.SetUp(c.Who, s)
+	if err != nil || len(s.Storages) == 0 {
+		return pools, err
 	}
 	all, err := h.storages.ListStorages(ctx)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	for _, name := range s.Storages {
 		if !slices.ContainsFunc(all, func(st api.StorageInfo) bool { return st.Storage == name }) {
-			return rest.InvalidParam("storage", "storage '%s' does not exist; run `sauh storage list`", name)
+			return nil, rest.InvalidParam("storage", "storage '%s' does not exist; run `sauh storage list`", name)
 		}
 	}
-	return nil
+	return pools, nil
 }
 
 // planNetwork sets the network of a setup. Until a new network exists, the path is that of all networks.
@@ -149,7 +222,7 @@ func (h *SelfService) planNetwork(c *rest.Call, book *access.Book, s *access.Set
 			return rest.InvalidParam(param, "%q is not the name of a bridge, such as vmbr0", name)
 		}
 		s.NetworkPath = rest.LocalBridges + "/" + name
-	case exists && (param != "new-network" || p != nil && p.CreatedNetwork == name):
+	case exists && (param != "new-network" || !s.Each && p != nil && p.CreatedNetwork == name):
 		if s.NetworkPath = n.ACLPath(); c.Who.NeedAny(s.NetworkPath, "SDN.Use", "SDN.Audit", "Permissions.Modify") != nil {
 			return c.Who.MayGrant(zonesPath) // without its path, which the user may not see
 		}
@@ -157,14 +230,18 @@ func (h *SelfService) planNetwork(c *rest.Call, book *access.Book, s *access.Set
 		return c.Who.MayGrant(zonesPath)
 	case param == "network":
 		return rest.InvalidParam(param, "network %s does not exist; create it, or run `sauh net list`", name)
-	case exists:
-		return rest.InvalidParam(param,
-			"network %s already exists; choose another name, or use it as an existing network", name)
+	case exists && !s.Each:
+		return errNetworkExists(name)
 	default:
-		s.NetworkPath, s.CreatedNetwork = zonesPath, name
-		return c.Who.Need(zonesPath, "SDN.Allocate")
+		s.NetworkPath = zonesPath
+		return sdn.CheckName(param, name)
 	}
 	return nil
+}
+
+func errNetworkExists(name string) error {
+	return rest.InvalidParam("new-network", "network %s already exists; choose another name, or use it as an existing "+
+		"network", name)
 }
 
 func (h *SelfService) network(name string) (api.GuestNetwork, bool) {

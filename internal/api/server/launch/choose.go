@@ -30,12 +30,12 @@ func forbidden(format string, args ...any) error {
 func (h *Handler) choosePool(r *request) error {
 	const allocate = "VM.Allocate"
 	anywhere := r.Who.On("/vms")[allocate] || r.Args.Has("vmid") && r.Who.Has(rest.GuestPath(r.Call), allocate)
-	if r.pool = r.Args["pool"]; r.pool == "" && anywhere {
-		return nil
-	}
 	book, err := rest.LoadBook(h.accounts)
 	if err != nil {
 		return err
+	}
+	if r.pool, r.poolOfNetwork = r.Args["pool"], book.PoolOfNetwork; r.pool == "" && anywhere {
+		return nil
 	}
 	for _, name := range slices.Sorted(maps.Keys(book.Pools)) {
 		if r.pool == "" && r.Who.Has("/pool/"+name, allocate) {
@@ -128,14 +128,17 @@ func mayReplicate(r *request, all []api.StorageInfo, needsJob func(api.StorageIn
 		"storage %s: use a shared storage, or launch the guest without HA", all[0].Storage)
 }
 
-// privateNetworks lists the networks with DHCP that the caller may use. Those that span nodes come first, and of these
-// the one with the lowest tag, which is usually the oldest.
+// privateNetworks lists the networks with DHCP that the caller may use. The pool's own comes first, then those that
+// span nodes, and of these the one with the lowest tag, which is usually the oldest. A caller who may use all networks
+// gets another pool's only by naming it.
 func (h *Handler) privateNetworks(r *request) []sdn.Network {
+	own := func(n sdn.Network) bool { return r.pool != "" && r.poolOfNetwork(n.Name) == r.pool }
 	all := slices.DeleteFunc(slices.Clone(h.launcher.Networks()), func(n sdn.Network) bool {
-		return !n.DHCP || len(n.Routed()) == 0 || !r.Who.Has(sdn.ACLPath(n.Zone, n.Name), "SDN.Use")
+		foreign := r.poolOfNetwork(n.Name) != "" && !own(n) && r.network != n.Name && r.Who.Has("/sdn/zones", "SDN.Use")
+		return !n.Served() || foreign || !r.Who.Has(sdn.ACLPath(n.Zone, n.Name), "SDN.Use")
 	})
 	slices.SortStableFunc(all, func(a, b sdn.Network) int {
-		return cmp.Or(first(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN), cmp.Compare(a.Tag, b.Tag))
+		return cmp.Or(first(own(a), own(b)), first(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN), cmp.Compare(a.Tag, b.Tag))
 	})
 	return all
 }
@@ -258,7 +261,7 @@ func chooseBridge(ctx context.Context, r *request) (string, error) {
 	}
 	var bridges []string
 	for _, row := range rows {
-		if row.Active == 1 && r.Who.Has(r.BridgePath(row.Iface), "SDN.Use") {
+		if row.Active == 1 && r.poolOfNetwork(row.Iface) == "" && r.Who.Has(r.BridgePath(row.Iface), "SDN.Use") {
 			bridges = append(bridges, row.Iface)
 		}
 	}

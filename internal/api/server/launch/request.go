@@ -48,6 +48,8 @@ type request struct {
 	pool, storage, network string
 	// poolStorages are members of the pool.
 	poolStorages map[string]bool
+	// poolOfNetwork returns the pool for which a network was created, or "".
+	poolOfNetwork func(string) string
 	// private says that network gives the guest a known address.
 	private bool
 }

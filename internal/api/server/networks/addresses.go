@@ -53,11 +53,20 @@ func checkIPAM(c *rest.Call) error {
 	return nil
 }
 
-// list shows the addresses in the networks that the user may audit, and elsewhere those of the user's guests.
+// list shows all addresses of the networks that the user administers. Elsewhere, it shows those of the guests that the
+// user may audit, and with SDN.Audit also those that are no guest's.
 func (h *Addresses) list(_ context.Context, c *rest.Call) (any, error) {
 	return rest.OrEmpty(slices.DeleteFunc(h.networks.Addresses(), func(a api.NetworkAddress) bool {
-		return c.Who.NeedAny(sdn.ACLPath(a.Zone, a.VNet), audit, allocate) != nil &&
-			(a.VMID == 0 || !c.Who.Has("/vms/"+a.VMID.String(), "VM.Audit"))
+		switch network := sdn.ACLPath(a.Zone, a.VNet); {
+		case c.Who.Has(network, allocate):
+			return false
+		case a.VMID != 0:
+			return !c.Who.Has(guestPath(a.VMID), "VM.Audit")
+		case a.MAC != "": // it is kept for a guest, whichever that will be
+			return !c.Who.Has(network, audit) || !c.Who.Has("/vms", "VM.Audit")
+		default:
+			return !c.Who.Has(network, audit)
+		}
 	}), checkIPAM(c))
 }
 

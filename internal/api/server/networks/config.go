@@ -31,7 +31,7 @@ func NewConfig(s api.SDN) *Config { return &Config{sdn: s} }
 func options(k sdn.Kind) (params []rest.Param) {
 	supported := map[sdn.Kind]string{
 		sdn.ZoneKind:   "bridge dhcp dnszone ipam mtu nodes peers vxlan-port",
-		sdn.VNetKind:   "alias tag zone",
+		sdn.VNetKind:   "alias tag zone " + sdn.BindKey,
 		sdn.SubnetKind: "dhcp-dns-server gateway snat " + sdn.AllowKey,
 	}
 	unsupported := map[sdn.Kind]string{
@@ -157,7 +157,7 @@ func (o objects) view(c *rest.Call, k sdn.Kind) (out []viewed, err error) {
 }
 
 func numeric() []string {
-	return strings.Fields("mtu tag vxlan-port snat vlanaware isolate-ports bridge-disable-mac-learning")
+	return strings.Fields("mtu tag vxlan-port snat vlanaware isolate-ports bridge-disable-mac-learning " + sdn.BindKey)
 }
 
 func renderSettings(set sdn.Settings) rest.Object {

@@ -99,7 +99,7 @@ func (h *Forwards) add(ctx context.Context, c *rest.Call) (_ any, err error) {
 func (h *Forwards) remove(ctx context.Context, c *rest.Call) (any, error) {
 	protocol, port, all := c.Args["protocol"], int(c.Args.Int("port", 0)), h.forwards.Forwards()
 	i := slices.IndexFunc(all, func(f sdn.Forward) bool { return f.Protocol == protocol && f.Port == port })
-	if i < 0 {
+	if i < 0 || c.Who.NeedAny(guestPath(all[i].VMID), "VM.Audit", editNetwork) != nil { // a refusal would name the guest
 		return nil, rest.NotFoundf("%s port %d is not forwarded; see 'sauh net forward list'", protocol, port)
 	}
 	if err := c.Who.Need(guestPath(all[i].VMID), editNetwork); err != nil {

@@ -23,6 +23,7 @@ import { SetupDialog } from "./SetupDialog";
 
 interface Pool extends PoolQuota {
   comment?: string;
+  network?: string;
   members?: { vmid?: number; storage?: string }[];
 }
 
@@ -136,7 +137,7 @@ export function Pools() {
     confirm({
       title: t("Tear down pool {{name}}?", { name: poolid }),
       message: t(
-        "The pool and the pools inside it must have no guests. They are deleted with their quotas, their permissions and the network that was created for them.",
+        "The pool and the pools inside it must have no guests. They are deleted with their quotas, their permissions and the networks that were created for them.",
       ),
       submitLabel: t("Tear down"),
       danger: true,
@@ -176,6 +177,9 @@ export function Pools() {
             columns={[
               { title: t("Name"), render: ({ poolid }) => poolid },
               { title: t("Members"), render: ({ poolid }) => <Members poolid={poolid} /> },
+              ...(pools.some(({ network }) => network)
+                ? [{ title: t("Network"), render: ({ network }: Pool) => network }]
+                : []),
               ...(pools.some(({ limits }) => limits) ? quotaColumns(true) : []),
               { title: t("Comment"), render: ({ comment }) => comment, wide: true },
             ]}

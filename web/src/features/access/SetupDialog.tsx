@@ -81,7 +81,11 @@ export function SetupDialog() {
         {...form.getInputProps("network")}
       />
       {form.values.network === "new" && (
-        <TextInput label={t("Name of the new network")} {...form.getInputProps("newNetwork")} />
+        <TextInput
+          label={t("Name of the new network")}
+          description={form.values.each && t("Each pool gets its own network, with a number after this name.")}
+          {...form.getInputProps("newNetwork")}
+        />
       )}
       <LimitFields form={form} />
     </FormDialog>

@@ -59,6 +59,7 @@ export function useNetworks(node: string) {
   const can = useCan();
   const local = useBridges(node);
   const query = useGet<Network[]>("/sauh/sdn/networks", undefined, { poll: false, live: false });
+  const pools = useGet<{ network?: string }[]>("/pools", undefined, { poll: false, live: false });
   const all = query.data ?? [];
   const rank = (one: Network) => (one.type === "vxlan" ? (one.tag ?? 0) : Number.MAX_SAFE_INTEGER);
   const usable = all
@@ -66,16 +67,21 @@ export function useNetworks(node: string) {
     .sort((a, b) => rank(a) - rank(b));
   const choice = ({ name, subnet }: Network) => ({ value: name, label: subnet ? `${name} (${subnet})` : name });
   const withDhcp = usable.filter((one) => one.dhcp).map(choice);
+  // An administrator's guest does not join the network of a self-service pool by default.
+  const isAdministrator = can("/sdn/zones", "SDN.Use");
+  const ofPool = ({ value }: { value: string }) =>
+    isAdministrator && (pools.data ?? []).some(({ network }) => network === value);
   const bridges = [
-    ...withDhcp,
+    ...withDhcp.filter((one) => !ofPool(one)),
     // The node lists only the bridges that the user may use or audit; a VLAN on one may need less than SDN.Use on it.
     ...local.bridges.filter(({ value }) => !all.some(({ name }) => name === value)),
     ...usable.filter((one) => !one.dhcp).map(choice),
+    ...withDhcp.filter(ofPool),
   ];
   return {
     bridges,
     withDhcp: withDhcp.map(({ value }) => value),
-    loading: local.loading || query.isLoading,
+    loading: local.loading || query.isLoading || pools.isLoading,
     error: local.error ?? query.error,
   };
 }

@@ -1,0 +1,143 @@
+package guestnet
+
+import (
+	"context"
+	"maps"
+	"net/netip"
+	"slices"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/netconf"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/host/vnet"
+	"sauh.dev/sauh/internal/vm/qemu"
+)
+
+// port is the node's end of a NIC.
+type port struct {
+	name, key string
+	// bridge is the configured one, and next the one after pending changes. Either may be "".
+	bridge, next string
+}
+
+func portsOf(id model.VMID, now, next *pveconf.Guest) (out []port) {
+	name := qemu.TapName
+	if now.Kind() == model.CT {
+		name = netconf.VethName
+	}
+	find := func(key string) *port {
+		at := slices.IndexFunc(out, func(p port) bool { return p.key == key })
+		if at < 0 {
+			_, index, _ := pveconf.SplitIndex(key)
+			at, out = len(out), append(out, port{name: name(id, index), key: key})
+		}
+		return &out[at]
+	}
+	for _, n := range now.Nets() {
+		find(n.Key).bridge = n.Bridge
+	}
+	for _, n := range next.Nets() {
+		find(n.Key).next = n.Bridge
+	}
+	return out
+}
+
+// nicRef names a guest's NIC.
+type nicRef struct {
+	id  model.VMID
+	key string
+}
+
+// Connect calls connect when a NIC of a running guest is bound as its pending change requires. The caller has called
+// [Service.Ready], holds the guest's lock, and has disconnected the NIC if it is on another bridge.
+func (s *Service) Connect(ctx context.Context, id model.VMID, key string, connect func() error) error {
+	s.connecting.Store(nicRef{id, key}, true)
+	defer s.Apply(ctx) // a NIC that has stayed where it was needs its former binding
+	defer s.connecting.Delete(nicRef{id, key})
+	if err := s.bind(ctx, id); err != nil {
+		return err
+	}
+	return connect()
+}
+
+// bind brings the node up to date. It fails if the guest has a NIC that must be bound and is not.
+func (s *Service) bind(ctx context.Context, id model.VMID) error {
+	s.Apply(ctx)
+	v := s.view()
+	s.setting.Lock()
+	defer s.setting.Unlock()
+	for _, nic := range v.guests[id].nics {
+		if n, _ := v.applied.Network(nic.Network); n.BindsNICs() && s.notBound != nil {
+			return model.Errorf(model.ErrUnavailable, "guest %s cannot use network %s: %v", id, n.Name, s.notBound)
+		}
+	}
+	return nil
+}
+
+// bridgeOf returns the bridge that a port is on, or is about to join.
+func (s *Service) bridgeOf(id model.VMID, p port) string {
+	if p.next == "" || p.next == p.bridge {
+		return p.bridge
+	}
+	if _, connecting := s.connecting.Load(nicRef{id, p.key}); connecting || p.bridge == "" && s.BridgeOf(p.name) == "" ||
+		s.BridgeOf(p.name) == p.next {
+		return p.next
+	}
+	return p.bridge
+}
+
+// bindings returns those of the guests that are on this node, or may be on their way to it.
+func (s *Service) bindings(v view) (out []vnet.Binding) {
+	shared := map[string][]netip.Addr{} // by network, the addresses that are reserved for no particular NIC
+	for _, l := range v.leases {
+		if l.Manual && l.MAC == "" {
+			shared[l.Network] = append(shared[l.Network], l.Address)
+		}
+	}
+	for _, id := range slices.Sorted(maps.Keys(v.guests)) {
+		g := v.guests[id]
+		if _, migrating := v.Get(model.IntentPrefix + id.String()); len(g.nics) == 0 ||
+			g.node != s.Node && !migrating && !s.Running(id) {
+			continue
+		}
+		for _, p := range g.ports {
+			if n, _ := v.applied.Network(s.bridgeOf(id, p)); n.BindsNICs() {
+				b := v.sourcesOf(g, n)
+				b.Port, b.Addresses = p.name, append(b.Addresses, shared[n.Name]...)
+				out = append(out, b)
+			}
+		}
+	}
+	return out
+}
+
+// sourcesOf returns the addresses of all NICs that a guest has in a network, because it may answer through any of them.
+func (v view) sourcesOf(g guest, n sdn.Network) (b vnet.Binding) {
+	for _, nic := range g.nics {
+		if nic.Network != n.Name || v.checkMAC(g, nic) != nil {
+			continue
+		}
+		b.MACs = append(b.MACs, nic.MAC)
+		if l, ok := v.leaseOf(nic); ok {
+			b.Addresses = append(b.Addresses, l.Address)
+		}
+		if nic.Static.IsValid() && !n.Routes(nic.Static) { // no other guest can have leased it
+			b.Addresses = append(b.Addresses, nic.Static)
+		}
+	}
+	return b
+}
+
+// checkMAC refuses a MAC address that a node or another guest has in the network. It does not name that guest, which
+// may be another user's.
+func (v view) checkMAC(g guest, nic sdn.NIC) error {
+	n, _ := v.applied.Network(nic.Network)
+	l, leased := v.leaseOf(nic)
+	if leased && l.VMID != g.id && l.VMID != 0 ||
+		slices.ContainsFunc(v.nodes, func(m model.Node) bool { return vnet.UsesMAC(m.Name, n, nic.MAC) }) {
+		return model.Errorf(model.ErrExists, "MAC address %s is already in use in network %s; give the NIC another",
+			nic.MAC, n.Name)
+	}
+	return nil
+}
