@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/ha/health"
 	"sauh.dev/sauh/internal/host/tunnel"
+	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/storage/lvm"
 	"sauh.dev/sauh/internal/storage/nfs"
 	"sauh.dev/sauh/internal/storage/rbd"
@@ -77,6 +78,10 @@ func agentProbe() *cobra.Command {
 // storageProbe tries the storage at a place: a directory, whose path begins with '/', or what storage.Probed says.
 func storageProbe(place, name string) func(context.Context) error {
 	switch kind, _, _ := strings.Cut(place, ":"); kind + ":" {
+	case dir.Scheme:
+		return func(context.Context) error {
+			return dir.Probe(place, func(path string) error { return health.ProbeDir(path, name) })
+		}
 	case nfs.Scheme:
 		return func(context.Context) error { return nfs.Probe(place, name) }
 	case rbd.Scheme:

@@ -7,7 +7,8 @@
 // Invariants: a volume has its final name only when it is complete, so nobody
 // sees half of one and two nodes that allocate at once in a shared directory get
 // different volumes; an operation that fails has left nothing; no name leads out
-// of the directory. Start reading with [New] and [Driver.Allocate].
+// of the directory; nothing is stored below the mount point of a file system that
+// is not mounted. Start reading with [New] and [Driver.Allocate].
 package dir
 
 import (
@@ -38,10 +39,14 @@ type Config struct {
 	ContentOf storage.ContentOf
 	// Reserved has the names that the driver does not choose for new volumes. It may be nil.
 	Reserved storage.ReservedDisks
-	// Mountpoint, if it is not empty, must be a mount point for the storage to be
-	// available: without it an unmounted directory would fill the disk below. It is
-	// Proxmox VE's option is_mountpoint: "yes" stands for Path itself.
+	// Mountpoint, if it is not empty, must be a mount point for the storage to be available. It is Proxmox VE's option
+	// is_mountpoint: "yes" stands for Path itself. It replaces the checks of KnownMount and Fstab.
 	Mountpoint string
+	// KnownMount is what [Driver.MarkMount] has returned on any node, or "". The storage is unavailable if the directory
+	// is neither on that mount nor has its marker.
+	KnownMount string
+	// Fstab is the node's fstab file, or "". The storage is unavailable while its entry there is not mounted.
+	Fstab string
 	// Waits, if there are any, keep a directory that hangs from being asked again and again.
 	Waits *storage.Waits
 	// Create says which missing directories are created.
@@ -65,6 +70,7 @@ var (
 	_ storage.Copier      = (*Driver)(nil)
 	_ storage.Sender      = (*Driver)(nil)
 	_ storage.Keeper      = (*Driver)(nil)
+	_ storage.Probed      = (*Driver)(nil)
 )
 
 // New checks the configuration. It does not touch the directory: a storage that
@@ -135,14 +141,8 @@ func within[T any](ctx context.Context, d *Driver, kind string, f func() (T, err
 
 // check reports whether the directory is there.
 func (d *Driver) check() error {
-	if d.cfg.Mountpoint != "" {
-		mounted, err := isMountpoint(d.cfg.Mountpoint)
-		if err != nil {
-			return d.unavailable(err)
-		}
-		if !mounted {
-			return storage.Away("storage %s is not available: nothing is mounted on %s", d.cfg.Name, d.cfg.Mountpoint)
-		}
+	if err := d.checkMounted(); err != nil {
+		return err
 	}
 	if err := d.firstUse(); err != nil {
 		return d.unavailable(err)
@@ -159,17 +159,6 @@ func (d *Driver) check() error {
 
 func (d *Driver) unavailable(err error) error {
 	return storage.Away("storage %s is not available: %v", d.cfg.Name, err)
-}
-
-// isMountpoint looks in the kernel's list, because a bind mount has the same
-// device number as what is around it.
-func isMountpoint(path string) (bool, error) {
-	real, err := filepath.EvalSymlinks(path)
-	if err != nil {
-		return false, err
-	}
-	m, err := sys.MountedOn(real)
-	return m != sys.MountPoint{}, err
 }
 
 // File returns the image's path and format, after a look at which other files it names.

@@ -98,5 +98,8 @@ func New(cfg Config) (*Driver, error) {
 // Features tells what the configuration declares.
 func (d *Driver) Features() storage.Features { return d.files.Features() }
 
+// Place implements storage.Probed.
+func (d *Driver) Place() string { return d.files.Place() }
+
 // Pill implements storage.Driver.
 func (d *Driver) Pill(node string) string { return d.files.Pill(node) }

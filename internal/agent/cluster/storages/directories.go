@@ -45,7 +45,7 @@ func (l *storageLocal) creation(s pveconf.Storage, adding bool) dir.Creation {
 
 // withNewDirectory makes a new local storage whose directory does not exist yet ask every node to create it.
 func withNewDirectory(s pveconf.Storage) (pveconf.Storage, error) {
-	if s.Type != "dir" && s.Repository.Backend != pveconf.BackendDir || s.Shared || s.Files.BasePathSet {
+	if !isDirectory(s) || s.Shared || s.Files.BasePathSet {
 		return s, nil
 	}
 	missing := make(chan bool, 1)
@@ -73,7 +73,9 @@ func (s *Service) forgetDirectories() {
 	records, _ := os.ReadDir(s.local.seen) // there may be none
 	for _, r := range records {
 		file := filepath.Join(s.local.seen, r.Name())
-		owns := func(x pveconf.Storage) bool { return s.local.record(x) == file || s.local.repositoryRecord(x) == file }
+		owns := func(x pveconf.Storage) bool {
+			return s.local.record(x) == file || s.local.repositoryRecord(x) == file || s.local.mountRecord(x) == file
+		}
 		if !slices.ContainsFunc(set.All, owns) {
 			_ = os.Remove(file) // the next round retries
 		}

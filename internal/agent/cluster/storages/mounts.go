@@ -13,10 +13,11 @@ import (
 const mountPace = 10 * time.Second
 
 // UnmountRemoved unmounts what this node has mounted for storages that are gone, elsewhere by now, or not for this node any more.
-// It also drops the node's records of storages and operations that are gone.
+// It also calls RecordMounts, and drops the node's records of storages and operations that are gone.
 func (s *Service) UnmountRemoved(ctx context.Context, log *slog.Logger) {
 	said := ""
 	for ctx.Err() == nil {
+		s.RecordMounts(ctx)
 		s.dropStaleHolds(ctx)
 		s.forgetDirectories()
 		s.dropCaches()

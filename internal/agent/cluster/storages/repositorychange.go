@@ -57,6 +57,7 @@ func (s *Service) addRepository(ctx context.Context, name string, params map[str
 	})
 	if err == nil && add.Repository.Backend == pveconf.BackendDir {
 		s.local.recordRepository(add)
+		s.recordMount(ctx, add, true)
 	}
 	return err
 }

@@ -266,11 +266,15 @@ func openAdding(s pveconf.Storage, node string, local *storageLocal, adding bool
 }
 
 func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Driver, error) {
-	return dir.New(dir.Config{
+	return dir.New(directoryConfig(s, local, adding))
+}
+
+func directoryConfig(s pveconf.Storage, local *storageLocal, adding bool) dir.Config {
+	return dir.Config{
 		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
 		Waits: &local.waits, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
-		Reserved: local.reserved,
-	})
+		Reserved: local.reserved, KnownMount: local.knownMount(s), Fstab: "/etc/fstab",
+	}
 }
 
 // ListStorages implements api.Storages.
@@ -379,9 +383,13 @@ func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[
 	if err := s.ownDirectory(ctx, add, set.All); err != nil {
 		return err
 	}
-	return s.edit(ctx, "add storage "+name, func(all []pveconf.Storage) ([]pveconf.Storage, error) {
+	err = s.edit(ctx, "add storage "+name, func(all []pveconf.Storage) ([]pveconf.Storage, error) {
 		return append(all, add), besideOthers(add, all)
 	})
+	if err == nil {
+		s.recordMount(ctx, add, true)
+	}
+	return err
 }
 
 // withKeys is a section with the values of keys. What is empty is not written: to Proxmox VE an empty value is none, and there are clients that always name all nodes, or "".

@@ -1,0 +1,117 @@
+package storages
+
+import (
+	"context"
+	"os"
+	"path/filepath"
+	"sync"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/storage/dir"
+)
+
+// Each node records on which mount it has found a directory storage, so that it refuses the directory below the mount
+// point later. For a shared storage, a record in the store also protects the nodes that have never mounted it.
+
+// mountPrefix, followed by a storage's name, is the key of its sharedMount.
+const mountPrefix = "storage-mount/"
+
+// sharedMount says that the directory at Path has the marker for Mount.
+type sharedMount struct {
+	Path  string `json:"path"`
+	Mount string `json:"mount"`
+}
+
+// isDirectory reports whether a storage is a directory that Sauh does not mount itself.
+func isDirectory(s pveconf.Storage) bool {
+	return s.Type == "dir" || s.Repository.Backend == pveconf.BackendDir
+}
+
+// mountRecord is the file with this node's record, or "" if it keeps none.
+func (l *storageLocal) mountRecord(s pveconf.Storage) string {
+	if l.seen == "" {
+		return ""
+	}
+	return l.record(s) + ".mount"
+}
+
+// knownMount is dir.Config.KnownMount.
+func (l *storageLocal) knownMount(s pveconf.Storage) string {
+	if s.Shared && l.mirror != nil {
+		r, _ := mirror.Get[sharedMount](l.mirror.Snapshot(), mountPrefix+s.ID) // an invalid record is replaced
+		if r.Value.Path == s.Path && filepath.IsAbs(r.Value.Mount) {
+			return r.Value.Mount
+		}
+	}
+	if own, _ := os.ReadFile(l.mountRecord(s)); filepath.IsAbs(string(own)) {
+		return string(own)
+	}
+	return ""
+}
+
+// RecordMounts updates the records of this node's directory storages, and deletes those of removed storages from the
+// store. It leaves what fails to the next call.
+func (s *Service) RecordMounts(ctx context.Context) {
+	snap := s.Mirror.Snapshot()
+	cfg, err := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
+	if err != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	for _, st := range cfg.Value { // concurrently, so that one that hangs delays no other
+		wg.Go(func() { s.recordMount(ctx, st, false) })
+	}
+	for kv := range snap.All(mountPrefix) {
+		if st := find(cfg.Value, kv.Key[len(mountPrefix):]); st == nil || !st.Shared {
+			s.replaceRecord(ctx, kv.ModRevision, store.Delete(kv.Key))
+		}
+	}
+}
+
+// recordMount records the mount of one storage. The directory of a shared storage that was just added on this node is
+// the right one even on the root file system, which the node may export to the others.
+func (s *Service) recordMount(ctx context.Context, st pveconf.Storage, added bool) {
+	if !isDirectory(st) || usable(st, s.Node, &s.local) != nil {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	key := mountPrefix + st.ID
+	old, _ := mirror.Get[sharedMount](s.Mirror.Snapshot(), key)
+	cfg := directoryConfig(st, &s.local, false)
+	cfg.Create = dir.Creation{}
+	d, err := dir.New(cfg)
+	if err != nil {
+		return
+	}
+	point, marked, err := d.MarkMount(ctx, added && st.Shared)
+	if err != nil || point == "" {
+		return
+	}
+	if file := s.local.mountRecord(st); file != "" && point != "/" {
+		if own, _ := os.ReadFile(file); string(own) != point {
+			_ = sys.WriteFile(file, []byte(point))
+		}
+	}
+	if next := (sharedMount{st.Path, point}); st.Shared && marked && next != old.Value {
+		s.replaceRecord(ctx, old.Revision, store.Put(key, state.MustJSON(next)))
+	}
+}
+
+// replaceRecord applies op unless another node has changed its key.
+func (s *Service) replaceRecord(ctx context.Context, revision int64, op store.Op) {
+	if !s.Quorate() {
+		return
+	}
+	txn := store.Txn{If: []store.Cond{{Key: op.Key, Revision: revision}}, Then: []store.Op{op}}
+	if _, err := s.Store.Txn(ctx, txn); err == nil {
+		_ = state.AwaitCached(ctx, s.Store, s.Mirror, op.Key)
+	}
+}

@@ -1,0 +1,123 @@
+package storages_test
+
+import (
+	"os"
+	"path/filepath"
+	"strings"
+	"testing"
+
+	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/dir"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+const mountKey = "storage-mount/nas"
+
+// mountOn makes share appear at point until the function that it returns is called.
+func mountOn(t *testing.T, share, point string) (unmount func()) {
+	t.Helper()
+	if !testutil.Privileged() {
+		t.Skip("mounting requires root")
+	}
+	testutil.Must(t, unix.Mount(share, point, "", unix.MS_BIND, ""))
+	t.Cleanup(func() { _ = unix.Unmount(point, unix.MNT_DETACH) })
+	return func() { testutil.Must(t, unix.Unmount(point, unix.MNT_DETACH)) }
+}
+
+// nodeWith returns a node whose storage nas is as an earlier release has left it: without any record.
+func nodeWith(t *testing.T, path, options string) *agenttest.Node {
+	n := agenttest.NewNode(t)
+	n.Put(state.StorageCfgKey, "dir: nas\n\tpath "+path+"\n\tcontent images,iso,backup\n"+options)
+	return n
+}
+
+// wantUse tries every way to use the storage nas. refusal is a part of each error, or "" if all must succeed.
+func wantUse(t *testing.T, n *agenttest.Node, refusal string) {
+	t.Helper()
+	ctx, s := t.Context(), n.Member.Storages
+	st, d := testutil.Value(s.BackupStorage("nas"))(t), testutil.Value(s.Driver("nas"))(t)
+	errs := map[string]error{"probe": dir.Probe(s.Place(st), func(string) error { return nil })}
+	_, errs["disk"] = d.Allocate(ctx, storage.Allocation{VMID: 100, Size: units.MiB})
+	_, errs["archive"] = s.BackupLocation(ctx, st)
+	iso := storage.File{Content: storage.ISO, Name: "a.iso", Replace: true}
+	_, errs["upload"] = d.(storage.Keeper).ReceiveFile(ctx, iso, strings.NewReader("x"))
+	for what, err := range errs {
+		if (err == nil) != (refusal == "") || err != nil && !strings.Contains(err.Error(), refusal) {
+			t.Errorf("%s: got %v, want %q", what, err, refusal)
+		}
+	}
+	if info := s.Info(ctx, st); info.Active != (refusal == "") {
+		t.Errorf("got %+v, want %q", info, refusal)
+	}
+}
+
+func TestAnExistingStorageIsRefusedWhileItIsNotMounted(t *testing.T) {
+	for name, c := range map[string]struct{ subdirectory, options string }{
+		"a share": {"", "\tshared 1\n"}, "a subdirectory of a share": {"vms", "\tshared 1\n"}, "a local disk": {"", ""},
+	} {
+		t.Run(name, func(t *testing.T) {
+			share, point := t.TempDir(), t.TempDir()
+			path := filepath.Join(point, c.subdirectory)
+			testutil.Must(t, os.MkdirAll(filepath.Join(share, c.subdirectory), 0o755))
+			testutil.Must(t, os.MkdirAll(path+"/.sauh/health", 0o755)) // from a probe of an earlier release
+			n := nodeWith(t, path, c.options)
+			n.Member.Storages.RecordMounts(t.Context()) // the upgrade finds it unmounted
+
+			unmount := mountOn(t, share, point)
+			n.Member.Storages.RecordMounts(t.Context())
+			wantUse(t, n, "")
+			before := testutil.Value(filepath.Glob(path + "/images/100/*"))(t)
+			unmount()
+			n.Member.Storages.RecordMounts(t.Context())
+			wantUse(t, n, point+" is not mounted")
+			if files := testutil.Value(filepath.Glob(path + "/*/*/*.*"))(t); len(files) > 0 || len(before) != 1 {
+				t.Errorf("the share has %q, and the disk below it %q", before, files)
+			}
+			mountOn(t, share, point)
+			wantUse(t, n, "")
+		})
+	}
+}
+
+func TestANodeThatHasNeverMountedAShareRefusesItUnlessItExportsIt(t *testing.T) {
+	share, point := t.TempDir(), t.TempDir()
+	unmount := mountOn(t, share, point)
+	first := agenttest.NewNode(t)
+	params := map[string]string{"type": "dir", "path": point, "shared": "1"}
+	testutil.Must(t, first.Member.Storages.AddStorage(t.Context(), "nas", params))
+	unmount()
+
+	other := nodeWith(t, point, "\tshared 1\n")
+	other.Put(mountKey, first.Get(mountKey))
+	wantUse(t, other, point+" is not mounted")
+	testutil.Must(t, os.CopyFS(point, os.DirFS(share))) // the node has the files on its own disk
+	wantUse(t, other, "")
+
+	testutil.Must(t, first.Member.Storages.RemoveStorage(t.Context(), "nas"))
+	first.Member.Storages.RecordMounts(t.Context())
+	if record := first.Get(mountKey); record != "" {
+		t.Errorf("a removed storage has the record %s", record)
+	}
+}
+
+func TestAShareThatWasAddedTooEarlyIsProtectedOnceItWasMounted(t *testing.T) {
+	n, point := agenttest.NewNode(t), t.TempDir()
+	params := map[string]string{"type": "dir", "path": point, "shared": "1", "content": "images,iso,backup"}
+	testutil.Must(t, n.Member.Storages.AddStorage(t.Context(), "nas", params))
+	wantUse(t, n, "") // it may be a plain directory
+	unmount := mountOn(t, t.TempDir(), point)
+	wantUse(t, n, "")
+	n.Member.Storages.RecordMounts(t.Context())
+	unmount()
+	wantUse(t, n, point+" is not mounted")
+
+	st := testutil.Value(n.Member.Storages.BackupStorage("nas"))(t)
+	_, remedy, _ := strings.Cut(n.Member.Storages.Info(t.Context(), st).Reason, "`mkdir -p ")
+	testutil.Must(t, os.MkdirAll(strings.TrimSuffix(remedy, "`"), 0o755))
+	wantUse(t, n, "")
+}
