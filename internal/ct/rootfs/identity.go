@@ -9,6 +9,7 @@ import (
 	"crypto/rsa"
 	"encoding/hex"
 	"encoding/pem"
+	"errors"
 	"fmt"
 	"os"
 	"regexp"
@@ -19,15 +20,19 @@ import (
 	"sauh.dev/sauh/internal/ct/inroot"
 )
 
-// ResetIdentity replaces the machine ID and the SSH host keys, and removes the random seed, so that a container shares
-// none of them with its template or with the source of a clone. Do not call it for the type Unmanaged.
+// ResetIdentity replaces the machine ID, the SSH host keys and the default TLS keys, and removes the random seed, so
+// that a container shares none of them with its template or with the source of a clone. Do not call it for the type
+// Unmanaged.
 func ResetIdentity(root *os.File) error {
 	t := tree{inroot.New(root)}
 	if err := t.resetMachineID(); err != nil {
 		return fmt.Errorf("reset the container's machine ID: %w", err)
 	}
-	if err := t.resetHostKeys(); err != nil {
+	if err := errors.Join(t.resetHostKeys(), t.resetDropbearKeys()); err != nil {
 		return fmt.Errorf("create the container's SSH host keys: %w", err)
+	}
+	if err := t.resetTLSKeys(); err != nil {
+		return fmt.Errorf("create the container's default TLS key: %w", err)
 	}
 	return nil
 }
@@ -57,6 +62,7 @@ func (t tree) resetMachineID() error {
 	}
 	for _, name := range []string{ // random seeds, and what DHCP clients derive their IDs from
 		"systemd/random-seed", "urandom/random-seed", "NetworkManager/secret_key", "wicked/duid.xml", "dhcpcd/duid",
+		"dhcpcd/secret", "seedrng/seed.credit", "seedrng/seed.no-credit",
 	} {
 		if err := t.remove("/var/lib/" + name); err != nil {
 			return err
