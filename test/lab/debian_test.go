@@ -88,8 +88,13 @@ func (d debian) givesBackSpace() {
 	full := takes()
 	d.inside("rm /passing")
 	d.inside("sync")
-	d.r.Must("n1", "vm agent "+d.id+" trim")
 	version := qemubug.Parse(testutil.Value(qemu.QEMUVersion(d.r.t.Context()))(d.r.t))
+	if qemubug.QCOW2Discard.Affects(version) {
+		d.r.Refused("n1", "vm agent "+d.id+" trim", "would free no space", "--format raw")
+		d.inside("fstrim /")
+	} else {
+		d.r.Must("n1", "vm agent "+d.id+" trim")
+	}
 	if free := full - takes(); (free < size/2) != qemubug.QCOW2Discard.Affects(version) {
 		d.r.t.Errorf("after a file of %d bytes was deleted, the disk takes %d bytes less with QEMU %s", size, free, version)
 	}

@@ -114,6 +114,11 @@ func (a agentCall) ask(ctx context.Context, name string) error {
 	if err != nil {
 		return err
 	}
+	if apiName == "fstrim" {
+		if err := a.checkTrim(answer); err != nil {
+			return err
+		}
+	}
 	if a.out.Structured() {
 		return a.out.Print(answer, nil)
 	}
@@ -130,6 +135,32 @@ func (a agentCall) ask(ctx context.Context, name string) error {
 		a.env.Say("guest %d: unused disk blocks trimmed", a.id)
 	default:
 		return a.printJSON(answer)
+	}
+	return nil
+}
+
+// checkTrim warns of the disks and file systems that were not trimmed, and fails if that is all file systems.
+func (a agentCall) checkTrim(answer json.RawMessage) error {
+	var result struct {
+		Paths    []struct{ Path, Error string }
+		Warnings []string
+	}
+	if err := json.Unmarshal(answer, &result); err != nil {
+		return fmt.Errorf("parse guest agent response: %w", err)
+	}
+	failed := 0
+	for _, p := range result.Paths {
+		if p.Error != "" {
+			failed++
+			result.Warnings = append(result.Warnings, p.Path+": "+p.Error)
+		}
+	}
+	for _, warning := range result.Warnings {
+		fmt.Fprintf(a.env.Stderr, "warning: %s\n", output.OneLine(warning))
+	}
+	if failed > 0 && failed == len(result.Paths) {
+		return fmt.Errorf("guest %d could not trim any file system; check that `lsblk --discard` in the guest shows "+
+			"support for discards", a.id)
 	}
 	return nil
 }

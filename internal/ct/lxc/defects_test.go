@@ -55,3 +55,15 @@ func TestALinkedCloneCanLoseZeroWritesOnlyWithoutTheVolumeServer(t *testing.T) {
 		}
 	}
 }
+
+func TestATrimKnowsWhetherAQCOW2VolumeIgnoresDiscards(t *testing.T) {
+	for _, c := range []struct {
+		version         string
+		served, ignores bool
+	}{{"7.2.15", false, false}, {"7.2.15", true, true}, {"10.0.2", false, true}, {"10.0.13", true, false}} {
+		e := export{Image: Image{"/srv/a.qcow2", storage.QCOW2}, QEMU: qemubug.Parse(c.version), Served: c.served}
+		if err := e.checkDiscards(t.Context()); (err != nil) != c.ignores {
+			t.Errorf("%+v: got %v", c, err)
+		}
+	}
+}

@@ -10,8 +10,10 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // Maintenance gives the node access to the volumes of a container, whether it runs or not. Errors as [WithVolume].
@@ -99,11 +101,14 @@ func (v Maintenance) Space(ctx context.Context, m Mount) (fs sys.FileSystem, err
 	return fs, err
 }
 
-// Trim discards the unused blocks of a volume and returns their size. The error is errors.ErrUnsupported if the
-// storage cannot discard.
+// Trim discards the unused blocks of a volume and returns their size. If the discards would be ignored, the error is
+// that of qemu.Disk.CheckDiscards or errors.ErrUnsupported.
 func (v Maintenance) Trim(ctx context.Context, m Mount) (trimmed int64, err error) {
 	const fiTrim = 0xc0185879
 	const step = 1 << 30 // the call cannot be canceled
+	if err := v.checkDiscards(ctx, m); err != nil {
+		return 0, err
+	}
 	err = v.with(ctx, m, nil, func(_, root *os.File) error {
 		if err := unix.Syncfs(int(root.Fd())); err != nil { // deleted blocks are free only after a commit
 			return err
@@ -121,6 +126,31 @@ func (v Maintenance) Trim(ctx context.Context, m Mount) (trimmed int64, err erro
 		return context.Cause(ctx)
 	})
 	return trimmed, err
+}
+
+// checkDiscards goes by the version of the daemon that serves the volume, or will.
+func (v Maintenance) checkDiscards(ctx context.Context, m Mount) error {
+	if v.Running != nil {
+		for _, e := range v.Running.exports() {
+			if e.Key == m.Key {
+				return e.checkDiscards(ctx)
+			}
+		}
+		return nil
+	}
+	version, err := qemu.ProgramVersion(ctx, DaemonBinary)
+	if err != nil {
+		return err
+	}
+	return export{Key: m.Key, Image: m.Image, QEMU: qemubug.Parse(version)}.checkDiscards(ctx)
+}
+
+func (e export) checkDiscards(ctx context.Context) error {
+	err := e.disk().CheckDiscards(ctx)
+	if errors.Is(err, qemu.ErrDiscardUnsafe) && !e.Served && qemubug.FUSEZeroLoss.Affects(e.QEMU) {
+		return nil // see qemu.Blockdevs
+	}
+	return err
 }
 
 // FsckOptions say how thoroughly [Maintenance.Fsck] works.

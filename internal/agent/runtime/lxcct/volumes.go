@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/ct/lxc"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // VolumesDeps are the dependencies of [Volumes].
@@ -156,23 +157,41 @@ func (v *Volumes) Trim(ctx context.Context, id model.VMID, rootOnly bool) (strin
 		if err != nil {
 			return err
 		}
-		return v.write(ctx, id, running, t.Logf, func(s volumeSet) error {
-			for _, m := range s.mounts {
-				if m.Bind() || m.ReadOnly || rootOnly && m.Key != "rootfs" {
-					continue
-				}
-				switch n, err := s.Trim(ctx, m); {
-				case errors.Is(err, errors.ErrUnsupported):
-					t.Logf("WARN: %s: the discard operation is not supported by the storage of %s", m.Path, m.Volume)
-				case err != nil:
-					return fmt.Errorf("trim %s: %w", m.Key, err)
-				default:
-					t.Logf("INFO: %s: %s (%d bytes) trimmed", m.Path, units.FormatBytes(n), n)
-				}
-			}
-			return nil
-		})
+		return v.write(ctx, id, running, t.Logf, func(s volumeSet) error { return s.trim(ctx, id, rootOnly, t.Logf) })
 	})
+}
+
+// trim warns of each volume that ignores discards, and fails if all do.
+func (s volumeSet) trim(ctx context.Context, id model.VMID, rootOnly bool, logf guest.Logf) error {
+	var ignored []string
+	effective := false
+	for _, m := range s.mounts {
+		if m.Bind() || m.ReadOnly || rootOnly && m.Key != "rootfs" {
+			continue
+		}
+		move := fmt.Sprintf("stop the container and run `sauh ct move-volume %s %s", id, m.Key)
+		switch n, err := s.Trim(ctx, m); {
+		case errors.Is(err, qemu.ErrDiscardUnsafe):
+			ignored = append(ignored, fmt.Sprintf("%s: %v; install QEMU 10.0.11 or later and restart the container, "+
+				"or give up snapshots: %s --format raw --delete`", m.Key, err, move))
+		case errors.Is(err, qemu.ErrDiscardUnsupported), errors.Is(err, errors.ErrUnsupported):
+			ignored = append(ignored, fmt.Sprintf("%s: the storage of %s does not support discards; to use another "+
+				"one, %s --storage STORAGE --delete`", m.Key, m.Volume, move))
+		case err != nil:
+			return fmt.Errorf("trim %s: %w", m.Key, err)
+		default:
+			effective = true
+			logf("INFO: %s: %s (%d bytes) trimmed", m.Path, units.FormatBytes(n), n)
+		}
+	}
+	if !effective && len(ignored) > 0 {
+		return model.Errorf(model.ErrInvalid, "a trim of container %s would free no space: %s", id,
+			strings.Join(ignored, ". "))
+	}
+	for _, problem := range ignored {
+		logf("WARN: %s", problem)
+	}
+	return nil
 }
 
 // Check implements api.ContainerVolumes.

@@ -38,8 +38,6 @@ func NewGuestAgents(d GuestAgentsDeps) *GuestAgents {
 const (
 	// agentFileLimit bounds the reading or writing of a file as a whole: a guest may answer each piece of it in time and never end.
 	agentFileLimit = 2 * time.Minute
-	// trimLimit is for what has to visit all of a guest's disks.
-	trimLimit = 10 * time.Minute
 	// syncLimit is for what writes out the guest's memory first.
 	syncLimit = time.Minute
 )
@@ -111,12 +109,7 @@ func (g *GuestAgents) command(ctx context.Context, c *qga.Client, id model.VMID,
 	case "fsfreeze-freeze", "fsfreeze-thaw":
 		limit = syncLimit
 	case "fstrim":
-		end, err := g.BeginTrim(id)
-		if err != nil {
-			return nil, err
-		}
-		defer end()
-		limit = trimLimit
+		return g.trim(ctx, c, id)
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()

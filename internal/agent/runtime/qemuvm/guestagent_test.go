@@ -18,9 +18,9 @@ import (
 )
 
 // inhabited gives guest 100 a process with a port for the guest agent, and an agent in it.
-func inhabited(n *agenttest.Node) *qgatest.Agent {
+func inhabited(n *agenttest.Node, disks ...qemu.Disk) *qgatest.Agent {
 	n.T.Helper()
-	spec := qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true}
+	spec := qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true, Disks: disks}
 	n.AddRunningVM(spec)
 	a := qgatest.Start()
 	n.T.Cleanup(a.Close)

@@ -1,0 +1,22 @@
+package lxcct
+
+import (
+	"os/exec"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/ct/lxc"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestATrimFailsIfAllVolumesIgnoreDiscards(t *testing.T) {
+	if _, err := exec.LookPath(lxc.DaemonBinary); err != nil {
+		t.Skip(err)
+	}
+	s := volumeSet{mounts: []lxc.Mount{
+		{Key: "rootfs", Volume: "nas:200/a.raw", Image: lxc.Image{Path: "nfs://127.0.0.1/a.raw", Format: storage.Raw}},
+	}}
+	err := s.trim(t.Context(), 200, false, t.Errorf)
+	testutil.WantErrorWith(t, err, model.ErrInvalid, "would free no space: rootfs: the storage of nas:200/a.raw")
+}
