@@ -286,7 +286,7 @@ func TestBackupLetsReplicationContinue(t *testing.T) {
 	r.ownStorage()
 	r.Must("n1", "storage set nas --content images,backup")
 	g := r.Guest(165)
-	g.storage, g.twin, g.params = "own", true, map[string]string{"virtio1": "own:1"}
+	g.storage, g.twin, g.params = "own", true, map[string]string{"virtio1": "own:1,format=raw"}
 	l := g.On("n1").Ledger()
 	job := map[string]string{"target": "n2", "schedule": "every 2s"}
 	if err := r.API("n1").AddReplication(r.ctx(patience), "165-0", job); err != nil {

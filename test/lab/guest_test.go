@@ -16,6 +16,7 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
+	"strings"
 	"sync"
 	"time"
 
@@ -166,8 +167,12 @@ func (g *guest) MustBe(status, node string, within time.Duration) {
 func (g *guest) create(node string) {
 	g.r.t.Helper()
 	file := g.disk(image.Config{Quiet: true, Twin: g.twin})
+	options := g.diskOptions
+	if !strings.Contains(options, "format=") { // tests read the ledger from the file
+		options += "format=raw,"
+	}
 	params := map[string]string{
-		"name": g.name(), "memory": "256", "virtio0": cmp.Or(g.storage, "nas") + ":0," + g.diskOptions + "import-from=" + file, "net0": "virtio,bridge=vmbr0", "serial0": "socket", "vga": "serial0",
+		"name": g.name(), "memory": "256", "virtio0": cmp.Or(g.storage, "nas") + ":0," + options + "import-from=" + file, "net0": "virtio,bridge=vmbr0", "serial0": "socket", "vga": "serial0",
 	}
 	maps.Copy(params, g.params)
 	g.task(func(ctx context.Context, c *client.Client) (string, error) {

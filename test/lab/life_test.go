@@ -112,7 +112,7 @@ func TestAGuestIsMadeStartedShutDownStoppedAndDestroyed(t *testing.T) {
 	if left := g.leftOn("n2"); left != "" {
 		t.Errorf("after the stop n2 has %q", left)
 	}
-	if out := r.Must("n1", "storage content nas").out; !strings.Contains(out, "nas:110/vm-110-disk-0.raw") {
+	if out := r.Must("n1", "storage content nas").out; !strings.Contains(out, "nas:110/vm-110-disk-0.") {
 		t.Errorf("its disk is not listed:\n%s", out)
 	}
 	r.Must("n3", "vm destroy 110")

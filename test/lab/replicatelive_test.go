@@ -14,7 +14,7 @@ func TestAGuestWithSeveralImagesGoesOnFromOneMomentOfAll(t *testing.T) {
 	r := open(t)
 	r.ownStorage()
 	g := r.Guest(157)
-	g.twin, g.params = true, map[string]string{"virtio1": "own:1", "tpmstate0": "own:1,version=v2.0"}
+	g.twin, g.params = true, map[string]string{"virtio1": "own:1,format=raw", "tpmstate0": "own:1,version=v2.0"}
 	g.On("n1")
 	r.Must("n1", "vm disk move 157 virtio0 --delete --storage own")
 	if err := r.API("n3").AddReplication(r.ctx(patience), "157-0", map[string]string{"target": "n2", "schedule": "every 2s"}); err != nil {

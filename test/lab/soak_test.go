@@ -189,6 +189,9 @@ func (s *soak) create(row soakRow, kind model.GuestKind, id model.VMID) {
 		if row.name == "nfs" || row.name == "ceph" { // saved memory needs a file
 			params["vmstatestorage"] = "nas"
 		}
+		if row.name != "ceph" && row.name != "zfs" {
+			g.diskOptions = "format=qcow2,"
+		}
 		g.storage, g.params = row.home, params
 		g.create(node)
 	} else {

@@ -31,7 +31,7 @@ test.beforeEach(async () => {
     name: "hardware",
     memory: 64,
     scsihw: "virtio-scsi-single",
-    scsi0: "nas:0.125,serial=kept",
+    scsi0: "nas:0.125,format=raw,serial=kept",
     ide2: "none,media=cdrom",
     net0: "virtio,bridge=vmbr0,mtu=1400",
   });

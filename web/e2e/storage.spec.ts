@@ -281,7 +281,8 @@ test.describe("content", () => {
 
   test("disks are listed with their guest, and a disk in use is not deleted", async ({ page }) => {
     const vmid = 800;
-    await rootApi("post", "/nodes/n1/qemu", { vmid, name: "owner", memory: 64, virtio0: "e2e-files:0.0625" });
+    const virtio0 = "e2e-files:0.0625,format=raw";
+    await rootApi("post", "/nodes/n1/qemu", { vmid, name: "owner", memory: 64, virtio0 });
     try {
       await page.goto("/storage/e2e-files/disks");
       const name = `vm-${vmid}-disk-0.raw`;

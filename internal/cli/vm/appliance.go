@@ -48,7 +48,7 @@ func vmImport(env noun) *cobra.Command {
 	}
 	flags := cmd.Flags()
 	flags.StringVar(&target.storage, "storage", "", "storage for the guest's disks (required)")
-	flags.StringVar(&target.format, "format", "", "raw or qcow2 (default: the storage's default format)")
+	flags.StringVar(&target.format, "format", "", "raw or qcow2 (default: as for any new disk on the storage)")
 	flags.StringSliceVar(&target.bridges, "bridge", []string{"vmbr0"},
 		"bridge for all NICs, or a list with one for each; none leaves a NIC out")
 	dryRun := flags.Bool("dry-run", false, "show the guest's settings and the warnings, but create nothing")

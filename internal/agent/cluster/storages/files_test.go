@@ -164,7 +164,7 @@ func TestADiskIsMadeOfAnImageThatAStorageHas(t *testing.T) {
 	}
 	testutil.Must(t, n.Create(100, "scsi0", "nas:0,import-from=nas:import/web.raw", "tpmstate0", "nas:1,version=v2.0"))
 	conf := n.GuestConfig(100)
-	if got := conf["scsi0"] + " " + conf["tpmstate0"]; got != "nas:100/vm-100-disk-0.raw,size=3M nas:100/vm-100-disk-1.raw,size=4M,version=v2.0" {
+	if got := conf["scsi0"] + " " + conf["tpmstate0"]; got != "nas:100/vm-100-disk-0.qcow2,size=3M nas:100/vm-100-disk-1.raw,size=4M,version=v2.0" {
 		t.Error(got)
 	}
 
@@ -175,7 +175,7 @@ func TestADiskIsMadeOfAnImageThatAStorageHas(t *testing.T) {
 	}
 	testutil.Must(t, n.Create(101, "scsi0", "nas:0,import-from=nas:import/web.qcow2", "scsi1", "nas:0,import-from=nas:import/web.qcow2,format=raw", "scsi2", "nas:0,import-from="+qcow2))
 	conf = n.GuestConfig(101)
-	if got := conf["scsi0"] + " " + conf["scsi1"] + " " + conf["scsi2"]; got != "nas:101/vm-101-disk-0.qcow2,size=3M nas:101/vm-101-disk-1.raw,size=3M nas:101/vm-101-disk-2.raw,size=3M" {
+	if got := conf["scsi0"] + " " + conf["scsi1"] + " " + conf["scsi2"]; got != "nas:101/vm-101-disk-0.qcow2,size=3M nas:101/vm-101-disk-1.raw,size=3M nas:101/vm-101-disk-2.qcow2,size=3M" {
 		t.Error(got)
 	}
 }

@@ -44,9 +44,9 @@ func abandon(t *testing.T, newGuest bool) *abandoned {
 	a.Store.OnTxn(func(txn store.Txn) error { a.txn = txn; return store.ErrNoQuorum })
 	var err error
 	if newGuest {
-		err = a.Create(100, "scsi0", "nas:1", "ide2", "nas:cloudinit")
+		err = a.Create(100, "scsi0", "nas:1,format=raw", "ide2", "nas:cloudinit")
 	} else {
-		err = a.Set("", "", "scsi0", "nas:1", "ide2", "nas:cloudinit")
+		err = a.Set("", "", "scsi0", "nas:1,format=raw", "ide2", "nas:cloudinit")
 	}
 	a.Store.OnTxn(nil)
 	if got := a.Volumes("nas"); err == nil || len(got) != len(a.others)+2 {
@@ -237,7 +237,7 @@ func TestAbandonedVolumesWaitForAnotherNodeThatCreatesTheGuest(t *testing.T) {
 
 func TestARepeatedCreationDeletesAbandonedVolumesFirst(t *testing.T) {
 	a := abandon(t, true)
-	testutil.Must(t, a.Create(100, "scsi0", "nas:1", "ide2", "nas:cloudinit"))
+	testutil.Must(t, a.Create(100, "scsi0", "nas:1,format=raw", "ide2", "nas:cloudinit"))
 	wantNoRecord(a.Node)
 	a.wantRecovered(2)
 }

@@ -163,7 +163,7 @@ func TestAContainerKeepsItsRootVolumeAndItsPrivileges(t *testing.T) {
 func TestAContainerDoesNotWriteToAnotherGuestsVolume(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.StorageFor("nas", "images,rootdir")
-	testutil.Must(t, n.Create(101, "virtio0", "nas:1"))
+	testutil.Must(t, n.Create(101, "virtio0", "nas:1,format=raw"))
 	n.Put(model.CT.ConfigKey("n1", 100), "rootfs: nas:100/vm-100-disk-0.raw,size=1G\nunprivileged: 1\n")
 	const mount = "nas:101/vm-101-disk-0.raw,mp=/srv"
 	testutil.WantErrorWith(t, n.Set("", "", "mp0", mount), model.ErrInvalid, "in use as virtio0 of guest 101")

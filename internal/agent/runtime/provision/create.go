@@ -116,8 +116,11 @@ func (v newVolume) placeholder() string {
 // maxGiB is where a size in bytes does not fit into 63 bits any more.
 const maxGiB = 1 << 33
 
-// planDisk understands <storage>:<GiB>[,format=…][,import-from=FILE] beside the volumes there are.
-func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, key, value string) error {
+// planDisk understands <storage>:<GiB>[,format=…][,import-from=FILE] beside the volumes there are. old is the VM's
+// configuration so far.
+func (c *Creator) planDisk(
+	ctx context.Context, plan *newGuest, id model.VMID, old *pveconf.Guest, key, value string,
+) error {
 	disk, err := pveconf.ParseDisk(key, value)
 	if err != nil {
 		return err
@@ -177,6 +180,11 @@ func (c *Creator) planDisk(ctx context.Context, plan *newGuest, id model.VMID, k
 	if f := v.alloc.Format; (disk.ImportFrom != "" || fixedSize) && f != "" && !holdsFormat(drv, f) {
 		v.alloc.Format = ""
 		v.warning = fmt.Sprintf("storage %s does not support format %s; using its default format", name, f)
+	}
+	if disk.Format == "" && !fixedSize && v.guestDisk == "" { // the others are small enough for snapshots, or are copies
+		if err := c.chooseDiskFormat(&v, old); err != nil {
+			return err
+		}
 	}
 	if key == "efidisk0" && v.file == "" {
 		v.alloc.Size = 0                                // that of the file, whatever was asked for

@@ -42,7 +42,7 @@ func TestAGuestIsCreatedWithItsVolumes(t *testing.T) {
 	testutil.Must(t, n.Create(100,
 		"name", "web", "memory", "64",
 		"virtio0", "nas:0.25,format=qcow2,discard=on",
-		"virtio1", "nas:0,import-from="+image,
+		"virtio1", "nas:0,format=raw,import-from="+image,
 		"virtio2", "nas:0.001",
 		"scsi0", existing.ID+",ro=1",
 		"scsi1", "/dev/zero",
@@ -60,7 +60,7 @@ func TestAGuestIsCreatedWithItsVolumes(t *testing.T) {
 		"name": "web", "memory": "64", "boot": "order=scsi0;scsi2;net0",
 		"virtio0": "nas:100/vm-100-disk-0.qcow2,discard=on,size=256M",
 		"virtio1": "nas:100/vm-100-disk-1.raw,size=3M",
-		"virtio2": "nas:100/vm-100-disk-2.raw,size=1049K",
+		"virtio2": "nas:100/vm-100-disk-2.qcow2,size=1049K",
 		"scsi0":   "nas:100/vm-100-old.raw,ro=1,size=1M",
 		"scsi1":   "/dev/zero",
 		"scsi2":   "none,media=cdrom",
@@ -345,7 +345,7 @@ func TestVolumesAreKeptWhileItIsNotKnownWhetherTheGuestWasCreated(t *testing.T) 
 			if committed != (err == nil) || err != nil && !errors.Is(err, model.ErrNoQuorum) {
 				t.Error(err)
 			}
-			if diff := cmp.Diff([]string{"nas:100/vm-100-disk-0.raw"}, n.Volumes("nas")); diff != "" {
+			if diff := cmp.Diff([]string{"nas:100/vm-100-disk-0.qcow2"}, n.Volumes("nas")); diff != "" {
 				t.Error(diff)
 			}
 		})
@@ -458,7 +458,7 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	testutil.Must(t, n.Create(100, "virtio0", "nas:1"))
-	const volume = "nas:100/vm-100-disk-0.raw"
+	const volume = "nas:100/vm-100-disk-0.qcow2"
 	stays := func() {
 		t.Helper()
 		if n.Get(model.GuestConfigKey("n1", 100)) == "" || len(n.Volumes("nas")) != 1 {
@@ -466,7 +466,7 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 		}
 	}
 	n.Put(model.GuestConfigKey("n2", 241), "virtio1: "+volume+"\n")
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.raw of guest 100 is also in use as virtio1 of guest 241 on n2; detach it there first")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 of guest 100 is also in use as virtio1 of guest 241 on n2; detach it there first")
 	stays()
 	n.Delete(model.GuestConfigKey("n2", 241))
 	path, _, err := testutil.Value(n.Member.Storages.Driver("nas"))(t).File(t.Context(), volume)
@@ -474,11 +474,11 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	testutil.Must(t, err)
 	testutil.Must(t, sys.TryLockRange(f, 100, 200)) // as a QEMU of which nobody knows does
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.raw is in use: stop the guest or the program that has it open")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 is in use: stop the guest or the program that has it open")
 	stays()
 	testutil.Must(t, f.Close())
 	n.AddRunningVM(qemu.Spec{VMID: 241, Disks: []qemu.Disk{{ID: "scsi1", Volume: volume}}})
-	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.raw of guest 100 is also in use as scsi1 of guest 241, which is running on n1; detach it there first")
+	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 of guest 100 is also in use as scsi1 of guest 241, which is running on n1; detach it there first")
 	stays()
 }
 
@@ -543,12 +543,12 @@ func TestDestroyDeletesTheGuestsOwnVolumesAlone(t *testing.T) {
 	testutil.Must(t, os.WriteFile(file, nil, 0o600))
 	values := n.GuestConfig(100)
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+values["virtio0"]+"\nunused0: "+strings.Split(values["scsi0"], ",")[0]+
-		"\nvirtio2: nas:1100/vm-1100-disk-0.raw\nvirtio3: vm-100-more:200/vm-200-disk-0.raw\nvirtio4: "+file+"\nscsi1: none,media=cdrom\n")
+		"\nvirtio2: nas:1100/vm-1100-disk-0.qcow2\nvirtio3: vm-100-more:200/vm-200-disk-0.raw\nvirtio4: "+file+"\nscsi1: none,media=cdrom\n")
 	testutil.Must(t, n.DestroyGuest(100))
-	if diff := cmp.Diff([]string{"nas:1100/vm-1100-disk-0.raw"}, n.Volumes("nas")); diff != "" {
+	if diff := cmp.Diff([]string{"nas:1100/vm-1100-disk-0.qcow2"}, n.Volumes("nas")); diff != "" {
 		t.Error(diff)
 	}
-	if diff := cmp.Diff([]string{"vm-100-more:200/vm-200-disk-0.raw"}, n.Volumes("vm-100-more")); diff != "" {
+	if diff := cmp.Diff([]string{"vm-100-more:200/vm-200-disk-0.qcow2"}, n.Volumes("vm-100-more")); diff != "" {
 		t.Error(diff)
 	}
 	if _, err := os.Stat(file); err != nil {

@@ -31,11 +31,11 @@ func TestADiskOfAGuestThatExistsGetsANewVolume(t *testing.T) {
 	key := model.GuestConfigKey("n1", 100)
 	n.Put(key, "memory: 64\n")
 	testutil.Must(t, n.Set("", "", "virtio0", "nas:0.25,discard=on"))
-	if got := n.Get(key); got != "memory: 64\nvirtio0: nas:100/vm-100-disk-0.raw,discard=on,size=256M\n" {
+	if got := n.Get(key); got != "memory: 64\nvirtio0: nas:100/vm-100-disk-0.qcow2,discard=on,size=256M\n" {
 		t.Errorf("the file is\n%s", got)
 	}
-	testutil.Must(t, n.Set("", "", "virtio0", "nas:100/vm-100-disk-0.raw,backup=0")) // as clients do that change an option
-	if got := n.GuestConfig(100)["virtio0"]; got != "nas:100/vm-100-disk-0.raw,backup=0,size=256M" {
+	testutil.Must(t, n.Set("", "", "virtio0", "nas:100/vm-100-disk-0.qcow2,backup=0")) // as clients do that change an option
+	if got := n.GuestConfig(100)["virtio0"]; got != "nas:100/vm-100-disk-0.qcow2,backup=0,size=256M" {
 		t.Errorf("the disk is now %s", got)
 	}
 	n.Store.OnTxn(func(store.Txn) error { return store.ErrConflict })
@@ -52,7 +52,7 @@ func TestADiskOfAGuestThatExistsGetsANewVolume(t *testing.T) {
 			t.Errorf("%s: it was changed", what)
 		}
 	}
-	if got := n.Volumes("nas"); !slices.Equal(got, []string{"nas:100/vm-100-disk-0.raw"}) {
+	if got := n.Volumes("nas"); !slices.Equal(got, []string{"nas:100/vm-100-disk-0.qcow2"}) {
 		t.Errorf("a change that failed left %v", got)
 	}
 }

@@ -42,7 +42,7 @@ func (vmPlanner) planNew(ctx context.Context, c *Creator, r api.CreateGuestReque
 				err = plan.Config.Set(k, v)
 			}
 		case isDiskKey(k):
-			if err = c.planDisk(ctx, plan, r.VMID, k, v); err == nil {
+			if err = c.planDisk(ctx, plan, r.VMID, &pveconf.Guest{}, k, v); err == nil {
 				err = attach(plan.Config, k)
 			}
 		case k == "cipassword":
@@ -146,7 +146,7 @@ func (vmPlanner) planEdit(
 		case isDiskKey(key) && names(old, e.Set[key]):
 			e.Set[key] = x.keepSize(ctx, old, key, e.Set[key])
 		case isDiskKey(key):
-			if err := x.Creator.planDisk(ctx, plan, id, key, e.Set[key]); err != nil {
+			if err := x.Creator.planDisk(ctx, plan, id, old, key, e.Set[key]); err != nil {
 				return nil, err
 			}
 			if value, there := plan.Config.Get(key); there {

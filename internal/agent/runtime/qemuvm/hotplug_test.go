@@ -30,13 +30,13 @@ func TestAMachineThatRunsTakesADiskAndReleasesIt(t *testing.T) {
 	key := model.GuestConfigKey("n1", 100)
 
 	testutil.Must(t, n.Set("", "", "virtio1", "nas:0.25"))
-	if got, want := n.Get(key), conf+"virtio1: nas:100/vm-100-disk-0.raw,size=256M\n"; got != want {
+	if got, want := n.Get(key), conf+"virtio1: nas:100/vm-100-disk-0.qcow2,size=256M\n"; got != want {
 		t.Errorf("the file is\n%s\nwant\n%s", got, want)
 	}
 	if _, there := p.Spec().Disk("virtio1"); !there {
 		t.Error("the machine does not have it")
 	}
-	testutil.Must(t, n.Set("", "", "virtio1", "nas:100/vm-100-disk-0.raw,discard=on,size=256M"))
+	testutil.Must(t, n.Set("", "", "virtio1", "nas:100/vm-100-disk-0.qcow2,discard=on,size=256M"))
 	if d, _ := p.Spec().Disk("virtio1"); !d.Discard {
 		t.Errorf("the disk is %+v", d)
 	}
@@ -57,11 +57,11 @@ func TestAMachineThatRunsTakesADiskAndReleasesIt(t *testing.T) {
 	}
 	qmptest.Eject(t, p.Spec().SpareSocket())
 	testutil.Must(t, n.Edit(api.GuestEdit{Edit: pending.Edit{Set: map[string]string{"hotplug": "disk"}, Delete: []string{"virtio1"}}}))
-	if got, want := n.Get(key), conf+"unused0: nas:100/vm-100-disk-0.raw\nhotplug: disk\n"; !sameLines(got, want) {
+	if got, want := n.Get(key), conf+"unused0: nas:100/vm-100-disk-0.qcow2\nhotplug: disk\n"; !sameLines(got, want) {
 		t.Errorf("the file is\n%s\nwant\n%s", got, want)
 	}
-	testutil.Must(t, n.Set("", "", "virtio1", "nas:100/vm-100-disk-0.raw"))
-	if got, want := n.Get(key), conf+"hotplug: disk\nvirtio1: nas:100/vm-100-disk-0.raw,size=256M\n"; !sameLines(got, want) {
+	testutil.Must(t, n.Set("", "", "virtio1", "nas:100/vm-100-disk-0.qcow2"))
+	if got, want := n.Get(key), conf+"hotplug: disk\nvirtio1: nas:100/vm-100-disk-0.qcow2,size=256M\n"; !sameLines(got, want) {
 		t.Errorf("attached again, it is\n%s\nwant\n%s", got, want)
 	}
 }

@@ -17,7 +17,7 @@ func TestClonesAndDiskMovesKeepToTheBandwidthLimit(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
-	testutil.Must(t, n.Create(100, "scsi0", "nas:0.01"))
+	testutil.Must(t, n.Create(100, "scsi0", "nas:0.01,format=raw"))
 	n.Put(state.DatacenterKey, "bwlimit: clone=8192\n")
 	n.Sync()
 	path, err := n.Member.Backend.Storages.VolumePath(t.Context(), "nas:100/vm-100-disk-0.raw")

@@ -21,7 +21,7 @@ func TestAGuestIsClonedAndBothAreFreeAfterwards(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
-	testutil.Must(t, n.Create(100, "scsi0", "nas:0.01", "tpmstate0", "nas:1,version=v2.0"))
+	testutil.Must(t, n.Create(100, "scsi0", "nas:0.01,format=raw", "tpmstate0", "nas:1,version=v2.0"))
 	testutil.Must(t, n.Run(n.Member.Backend.Disks.Clone(t.Context(), 100, api.CloneRequest{NewID: 101, Format: "qcow2"})))
 	n.Sync()
 	if diff := cmp.Diff([]string{"nas:100/vm-100-disk-0.raw", "nas:100/vm-100-disk-1.raw", "nas:101/vm-101-disk-0.qcow2", "nas:101/vm-101-disk-1.raw"}, n.Volumes("nas")); diff != "" {

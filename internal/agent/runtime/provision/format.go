@@ -1,6 +1,7 @@
 package provision
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 	"strings"
@@ -68,4 +69,17 @@ func (c *Creator) chooseFormats(volumes []newVolume, requested string) (err erro
 		}
 	}
 	return nil
+}
+
+// chooseDiskFormat gives a VM's new disk the format that supports snapshots. conf has the VM's existing disks. If one
+// of them is a raw file, the storage's default stays, as it does for a container; see FormatLike.
+func (c *Creator) chooseDiskFormat(v *newVolume, conf *pveconf.Guest) error {
+	if v.alloc.Format == storage.QCOW2 || slices.ContainsFunc(conf.Drives(), func(d pveconf.Disk) bool {
+		return !d.CDROM && strings.HasSuffix(d.Volume, "."+string(storage.Raw))
+	}) {
+		return nil
+	}
+	format, note, err := c.ContainerFormat(v.storage, api.FormatAuto)
+	v.alloc.Format, v.note = cmp.Or(format, v.alloc.Format), note
+	return err
 }
