@@ -360,6 +360,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Replication.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Synchronous.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Backups.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Inventory.Run(m.Ctx) })
 	m.Routines.Go(func() { m.BackupFiles.Run(m.Ctx) })
 	m.Routines.Go(func() { m.BackupRuns.ResumeRestarts(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.Run(m.Ctx) })

@@ -277,7 +277,8 @@ func (m *Member) wireGuests(a *Agent) {
 	m.Inventory = inventory.New(inventory.Deps{
 		Node: m.Name, Paths: paths, Log: m.Log, Mirror: m.Mirror, Files: m.Guests, Resources: m.Resources,
 		Roster: m.Roster, Liveness: m.Liveness, Processes: m.Processes, Peers: m.Peers,
-		ContainerPending: m.Containers.PendingReason,
+		ContainerPending: m.Containers.PendingReason, Store: m.Store, Storages: m.Storages,
+		BackupIDs: func(ctx context.Context, name string) ([]model.VMID, error) { return m.Backups.GuestIDs(ctx, name) },
 	})
 	m.Addresses = addresses.NewObserver(addresses.ObserverDeps{
 		Running: addresses.RunningGuests(m.Guests, m.Processes, m.Tasks.Locks.IsHeld), Neighbors: network.Neighbors,

@@ -11,18 +11,25 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/clusteraddress"
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/agent/cluster/realmsync"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
+	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/directory"
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
 // wireAccess creates the users' database and its sync with directories.
 func (m *Member) wireAccess(a *Agent) {
 	m.Accounts = accounts.New(accounts.Deps{Store: m.Quotas.MembersStore(), Mirror: m.Mirror})
+	a.Tasks.SetIdentities(task.Identities{
+		Guest:     func(id model.VMID) model.Identity { return state.IdentityIn(m.Mirror.Snapshot(), id) },
+		UserSince: m.Accounts.Since,
+	})
 	m.RealmSync = realmsync.New(realmsync.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Accounts: m.Accounts,
 		Directory: directory.Client{}, Post: m.Notifications.Post,

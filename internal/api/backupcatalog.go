@@ -36,16 +36,19 @@ type PruneRequest struct {
 	Storage string
 	// Retention is the text of prune-backups. If it is "", the storage must have that setting.
 	Retention string
-	// Type and VMID restrict the selection unless they are zero.
+	// Type and VMID restrict the selection unless they are zero. VMID means the guest that has the ID, or if there is
+	// none, the former ones.
 	Type backup.Type
 	VMID model.VMID
 	// WithCluster includes backups of the cluster's configuration when Type and VMID are zero.
 	WithCluster bool
+	// Permitted restricts the selection unless it is nil. It is not called concurrently.
+	Permitted func(backup.Info) bool
 }
 
 // Selects reports whether the request is about a backup.
 func (r PruneRequest) Selects(b backup.Info) bool {
-	if r.Type == "" && b.Type == backup.Cluster && !r.WithCluster {
+	if r.Type == "" && b.Type == backup.Cluster && !r.WithCluster || r.Permitted != nil && !r.Permitted(b) {
 		return false
 	}
 	return (r.Type == "" || r.Type == b.Type) && (r.VMID == 0 || r.VMID == b.VMID)
@@ -64,7 +67,10 @@ func MarkBackups(
 	all = slices.DeleteFunc(slices.Clone(all), func(b backup.Info) bool { return !selects(b) })
 	candidates := make([]vzdump.Candidate, len(all))
 	for i, b := range all {
-		candidates[i] = vzdump.Candidate{Type: string(b.Type), VMID: b.VMID, Time: b.Time, Protected: b.Protected}
+		candidates[i] = vzdump.Candidate{
+			Type: string(b.Type), VMID: b.VMID, Identity: b.Identity, Unassigned: b.Relation == backup.Unassigned,
+			Time: b.Time, Protected: b.Protected,
+		}
 		candidates[i].Corrupt = b.Verification != nil && b.Verification.State == backup.Failed
 	}
 	marked := make([]MarkedBackup, len(all))
@@ -75,8 +81,9 @@ func MarkBackups(
 }
 
 // MayUseBackup returns model.ErrForbidden unless who may see, restore, annotate and delete a backup on a storage. As in
-// Proxmox VE, that takes Datastore.Allocate, or Datastore.AllocateSpace and VM.Backup for the guest. A backup of the
-// cluster's configuration contains all secrets, and is only for root.
+// Proxmox VE, that takes Datastore.Allocate, or Datastore.AllocateSpace and VM.Backup for the guest. Privileges on a
+// later guest with the same ID do not count. A backup of the cluster's configuration contains all secrets, and is only
+// for root.
 func MayUseBackup(who *access.Rights, storage string, b backup.Info) error {
 	path := "/storage/" + storage
 	switch {
@@ -88,5 +95,12 @@ func MayUseBackup(who *access.Rights, storage string, b backup.Info) error {
 	if err := who.Need(path, "Datastore.AllocateSpace"); err != nil {
 		return err
 	}
-	return who.Need("/vms/"+b.VMID.String(), "VM.Backup")
+	switch {
+	case b.Relation == backup.Present:
+		return who.Need("/vms/"+b.VMID.String(), "VM.Backup")
+	case who.MayUseFormerBackups(b.VMID, b.Owners):
+		return nil
+	}
+	return model.Errorf(model.ErrForbidden, "Permission check failed (/vms, VM.Backup); the backup is not known to "+
+		"be of a guest that you have or had, so ask an administrator to restore it")
 }

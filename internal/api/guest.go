@@ -55,6 +55,7 @@ type Guests interface {
 	Owner(ctx context.Context, id model.VMID) (string, error)
 	// Kind returns the kind of any node's guest, also without quorum. It is model.VM for an ID that no guest has.
 	Kind(id model.VMID) model.GuestKind
+	// NextID returns an ID that no guest has had, as far as the store and this node's storages show.
 	NextID(ctx context.Context) (model.VMID, error)
 	// MayHaveExisted is true if a guest with this ID was deleted, and for some other IDs; see model.DeletedKey.
 	MayHaveExisted(id model.VMID) bool

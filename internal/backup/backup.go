@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -54,7 +55,27 @@ type Info struct {
 	Protected bool
 	// Verification is nil if the backup has never been verified.
 	Verification *Verification
+	// Identity is the UID of the guest, or the UUID of the cluster. Earlier releases and Proxmox VE record none.
+	Identity string
+
+	// Relation and Owners are set by the agent's catalog, not by a target. Owners is nil unless the backup is that of a
+	// guest that this cluster has destroyed.
+	Relation Relation             `json:"-"`
+	Owners   *access.FormerOwners `json:"-"`
 }
+
+// Relation says whose a backup is.
+type Relation int
+
+// The relations.
+const (
+	// Unassigned backups are of an unknown guest. They are never pruned.
+	Unassigned Relation = iota
+	// Present is the guest that has the backup's ID now.
+	Present
+	// Former is a guest that was destroyed, or that another cluster has.
+	Former
+)
 
 // Verification is the result of the latest check of a backup.
 type Verification struct {
@@ -77,6 +98,7 @@ type Annotation struct {
 	Notes        *string
 	Protected    *bool
 	Verification *Verification
+	Identity     *string
 	// Log replaces the log file of an archive, even if a hook script has moved the archive away. It cannot be combined
 	// with other changes. A repository keeps no logs.
 	Log *string

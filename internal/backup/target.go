@@ -38,6 +38,8 @@ type WriteOptions struct {
 	Threads   int
 	Notes     string
 	Protected bool
+	// Identity becomes Info.Identity.
+	Identity string
 }
 
 // Source is what a new backup contains.

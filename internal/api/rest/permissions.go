@@ -91,11 +91,12 @@ func NewOwnerCheck(guests api.Guests, peers api.Peers) OwnerCheck {
 	}
 }
 
-// StartedTask reports whether the user, or one of the user's tokens, started the task.
+// StartedTask reports whether the user, or one of the user's tokens, started the task. A deleted user of the
+// same name does not count.
 func StartedTask(who *access.Rights, upid string) bool {
 	by := model.UserOfTask(upid)
 	owner, _, _ := access.SplitToken(by)
-	return by != "" && (by == who.ID() || owner == who.ID())
+	return by != "" && (by == who.ID() || owner == who.ID()) && model.TimeOfTask(upid) >= who.Since()
 }
 
 // GuestPath returns the ACL path of the guest that the request names.

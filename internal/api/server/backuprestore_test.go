@@ -42,6 +42,7 @@ pool:mine:::
 role:Restorer:VM.Backup:
 acl:1:/vms/100:joe@pve:Restorer:
 acl:1:/vms/201:joe@pve:Restorer:
+acl:1:/vms/203:joe@pve:Restorer:
 acl:1:/vms/200:joe@pve:PVEVMAdmin:
 acl:1:/pool/mine:joe@pve:PVEVMAdmin:
 acl:1:/vms/200:ann@pve:PVEVMAdmin:
@@ -56,7 +57,8 @@ acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:
 		n.AddFile(name, 1<<20)
 	}
 	volume := "nas:backup/" + filepath.Base(n.AddArchive("vzdump-qemu-100-a.vma"))
-	container := "nas:backup/" + filepath.Base(n.AddArchive("vzdump-lxc-200-a.tar"))
+	n.Put(model.CT.ConfigKey("n1", 203), "unprivileged: 1\n")
+	container := "nas:backup/" + filepath.Base(n.AddArchive("vzdump-lxc-203-a.tar"))
 	vm, ct := "POST /nodes/n1/qemu archive="+volume+"&", "POST /nodes/n1/lxc restore=1&ostemplate="+container+"&"
 	// A request cannot override a drive.
 	withCD := func(name, volume string) string {

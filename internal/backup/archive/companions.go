@@ -31,7 +31,8 @@ type record struct {
 	Checksum     *checksum            `json:"checksum,omitempty"`
 	Verification *backup.Verification `json:"verification,omitempty"`
 	// VerifiedSize is the size of the archive at that verification, which says nothing about a file of another size.
-	VerifiedSize int64 `json:"verified-size,omitempty"`
+	VerifiedSize int64  `json:"verified-size,omitempty"`
+	Identity     string `json:"identity,omitempty"`
 }
 
 // checksum covers the archive's file. It detects damage, not forgery.
@@ -46,7 +47,7 @@ func (d *directory) describe(a entry) (backup.Info, error) {
 	r, recordErr := d.readRecord(a.name)
 	info := backup.Info{
 		Name: namePrefix + a.file, Type: a.typ, VMID: a.vmid, Time: a.time, Format: a.format, Size: a.size,
-		Notes: strings.ToValidUTF8(string(notes), "\uFFFD"), Protected: protected,
+		Notes: strings.ToValidUTF8(string(notes), "\uFFFD"), Protected: protected, Identity: r.Identity,
 	}
 	if r.VerifiedSize == a.size {
 		info.Verification = r.Verification
@@ -119,14 +120,19 @@ func (d *directory) Annotate(_ context.Context, volume string, change backup.Ann
 			return err
 		}
 	}
-	if change.Verification == nil {
+	if change.Verification == nil && change.Identity == nil {
 		return nil
 	}
 	r, err := d.readRecord(a.name)
 	if err != nil {
 		return err
 	}
-	r.Verification, r.VerifiedSize = change.Verification, a.size
+	if change.Verification != nil {
+		r.Verification, r.VerifiedSize = change.Verification, a.size
+	}
+	if change.Identity != nil {
+		r.Identity = *change.Identity
+	}
 	return d.writeRecord(a.name, r)
 }
 

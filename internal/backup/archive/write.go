@@ -68,7 +68,7 @@ func (p *partial) write(ctx context.Context, src backup.Source, o backup.WriteOp
 	n := p.name
 	return backup.Result{Read: read, Stored: sum.Size, Info: backup.Info{
 		Name: namePrefix + n.file, Type: n.typ, VMID: n.vmid, Time: n.time, Format: n.format, Size: sum.Size,
-		Notes: o.Notes, Protected: o.Protected,
+		Notes: o.Notes, Protected: o.Protected, Identity: o.Identity,
 	}}, p.commit()
 }
 
@@ -109,7 +109,7 @@ func (p *partial) writeCompanions(o backup.WriteOptions, sum checksum, log []byt
 	if err := d.writeCompanion(n.stem+logSuffix, log); err != nil {
 		return err
 	}
-	return d.writeRecord(n, record{Checksum: &sum})
+	return d.writeRecord(n, record{Checksum: &sum, Identity: o.Identity})
 }
 
 // journal is the text of an archive's log file.

@@ -165,7 +165,7 @@ func (s suite) roundTrip() {
 	var reports atomic.Int64
 	ctx := storage.WithProgress(s.t.Context(), func(_, _ int64) { reports.Add(1) })
 	o := s.options()
-	o.Notes = "first line\nzweite Zeile: ä <b>"
+	o.Identity, o.Notes = "UID", "first line\nzweite Zeile: ä <b>"
 	result, err := s.writer.Write(ctx, src, o)
 	s.want(err, nil)
 	info := result.Info
@@ -174,7 +174,7 @@ func (s suite) roundTrip() {
 	}
 	s.equal("info", info, backup.Info{
 		Name: info.Name, Format: info.Format, Size: info.Size, Type: backup.VM, VMID: s.id, Time: src.Time,
-		Notes: o.Notes,
+		Notes: o.Notes, Identity: o.Identity,
 	})
 	s.equal("list", s.list(), []backup.Info{info})
 	if result.Read < mib || result.Stored < mib || reports.Swap(0) == 0 {
@@ -228,6 +228,8 @@ func (s suite) annotate() {
 	step(backup.Annotation{Notes: new(want.Notes)})
 	want.Verification = &backup.Verification{State: backup.Passed, Boot: backup.Failed, Time: 1234, UPID: "UPID:n1:"}
 	step(backup.Annotation{Verification: want.Verification})
+	want.Identity = "UID"
+	step(backup.Annotation{Identity: new(want.Identity)})
 	want.Protected = true
 	step(backup.Annotation{Protected: new(true)})
 	step(backup.Annotation{})

@@ -29,17 +29,19 @@ const (
 	notesKind        = "sauh-notes"
 	protectedKind    = "sauh-protected"
 	verificationKind = "sauh-verification"
+	identityKind     = "sauh-identity" // of a backup that was written without one
 	damageKind       = "sauh-damage"
 	lostBatchKind    = "sauh-lost-manifests"
 )
 
 // record is what never changes about a backup.
 type record struct {
-	Type  backup.Type `json:"type"`
-	VMID  model.VMID  `json:"vmid"`
-	Time  int64       `json:"time"` // Unix seconds
-	Files []part      `json:"files,omitempty"`
-	Disks []part      `json:"disks,omitempty"`
+	Type     backup.Type `json:"type"`
+	VMID     model.VMID  `json:"vmid"`
+	Time     int64       `json:"time"` // Unix seconds
+	Files    []part      `json:"files,omitempty"`
+	Disks    []part      `json:"disks,omitempty"`
+	Identity string      `json:"identity,omitempty"`
 	// Generation is the damage.Generation at which the backup was written.
 	Generation string `json:"generation,omitempty"`
 
@@ -136,6 +138,9 @@ func (c *catalog) info(r record) backup.Info {
 	if info.Size = totalSize(r.Disks); len(r.Disks) == 0 {
 		info.Size = totalSize(r.Files)
 	}
+	if info.Identity = r.Identity; r.Identity == "" {
+		c.get(entryID(identityKind, info.Name), &info.Identity)
+	}
 	c.get(entryID(notesKind, info.Name), &info.Notes)
 	c.get(entryID(protectedKind, info.Name), &info.Protected)
 	c.get(entryID(verificationKind, info.Name), &info.Verification)
@@ -198,6 +203,9 @@ func (t *target) Annotate(ctx context.Context, name string, a backup.Annotation)
 		if a.Verification != nil {
 			entries = append(entries, c.attribute(verificationKind, name, a.Verification))
 		}
+		if a.Identity != nil {
+			entries = append(entries, c.attribute(identityKind, name, a.Identity))
+		}
 		if err != nil || len(entries) == 0 {
 			return err
 		}
@@ -214,7 +222,7 @@ func (t *target) Delete(ctx context.Context, name string) error {
 		if c.info(r).Protected {
 			return model.Errorf(model.ErrBusy, "backup %s is protected: remove the protection first", name)
 		}
-		return t.commit(ctx, c.unset(r.entry), c.unset(entryID(notesKind, name)),
+		return t.commit(ctx, c.unset(r.entry), c.unset(entryID(notesKind, name)), c.unset(entryID(identityKind, name)),
 			c.unset(entryID(protectedKind, name)), c.unset(entryID(verificationKind, name)))
 	})
 }

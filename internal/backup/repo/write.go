@@ -125,7 +125,10 @@ type parent struct {
 
 func (p *pass) run(ctx context.Context, session kopia.DirectRepositoryWriter) error {
 	c := p.catalog
-	p.record = record{Type: p.src.Type, VMID: p.src.VMID, Time: p.src.Time.Unix(), Generation: c.damage().Generation}
+	p.record = record{
+		Type: p.src.Type, VMID: p.src.VMID, Time: p.src.Time.Unix(), Identity: p.options.Identity,
+		Generation: c.damage().Generation,
+	}
 	p.writer = &writer{target: p.target, session: session, careful: p.repeated || p.record.Generation != ""}
 	p.checkpoint, p.result.Incremental = newCheckpoint(ctx, c.now()), nil
 	if err := c.wantUnused(p.record.name()); err != nil {

@@ -32,6 +32,7 @@ const (
 func Files() []string {
 	return []string{
 		UsersFile, PasswordsFile, TokensFile, FactorsFile, TicketKeysFile, RealmsFile, ClientKeysFile, PoolsFile,
+		IdentitiesFile,
 	}
 }
 
@@ -40,6 +41,7 @@ func Files() []string {
 func ReadBook(files map[string][]byte) (*Book, error) {
 	c, _ := Parse(files[UsersFile])
 	_ = c.ReadPools(files[PoolsFile]) // it is validated when it is written, and must not prevent a login
+	c.ReadIdentities(files[IdentitiesFile])
 	b := &Book{Config: c, Passwords: ParseSecrets(files[PasswordsFile], ":"), Secrets: ParseSecrets(files[TokensFile], " ")}
 	var err error
 	if b.Factors, err = ParseFactors(files[FactorsFile]); err != nil {
@@ -64,7 +66,7 @@ func (b *Book) Print() map[string][]byte {
 	files := map[string][]byte{
 		UsersFile: b.Config.Print(), PasswordsFile: b.Passwords.Print(":"), TokensFile: b.Secrets.Print(" "),
 		FactorsFile: b.Factors.Print(), TicketKeysFile: b.Keys.Print(), RealmsFile: b.Realms.Print(),
-		ClientKeysFile: b.Realms.PrintKeys(), PoolsFile: b.printPools(),
+		ClientKeysFile: b.Realms.PrintKeys(), PoolsFile: b.printPools(), IdentitiesFile: b.printIdentities(),
 	}
 	for realm, password := range b.Realms.passwords {
 		files[BindPasswordFile(realm)] = nil

@@ -16,6 +16,8 @@ type Config struct {
 	Pools  map[string]*Pool           // "a/b" is inside "a"
 	Roles  map[string]map[string]bool // the privileges of each role, the built-in ones among them
 	ACL    map[string]*Entry          // by path
+
+	identities map[string]int64 // by user; see [IdentitiesFile]
 }
 
 // User is a person or a program with a name.

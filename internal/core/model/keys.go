@@ -15,7 +15,7 @@ const (
 	JoinPrefix              = "join/"               // + secret id: one-time join secrets
 	ManagerKey              = "ha/manager"          // Manager
 	HAStatusPrefix          = "ha/service/"         // + sid: what the manager and the worker last decided
-	VMIDPrefix              = "vmid/"               // + vmid: taken by the guest that has the number, so that no two nodes create it at once; the node's name
+	VMIDPrefix              = "vmid/"               // + vmid: taken by the guest that has the number, so that no two nodes create it at once; the node's name and the Identity
 	HACommandPrefix         = "ha/command/"         // + sid: a person's command for one service, until it is acted on
 	HARequestPrefix         = "ha/request/"         // + name: what a person wants of a node: maintenance, disarm
 	HANodePrefix            = "ha/node/"            // + name: what a node says of its own orderly end

@@ -263,6 +263,8 @@ type Task struct {
 	End int64 `json:"endtime,omitempty"`
 	// ExitStatus is "OK", "WARNINGS: 2" or the error's text once the task ended.
 	ExitStatus string `json:"exitstatus,omitempty"`
+	// Former means that another guest has the ID of the task's guest by now.
+	Former bool `json:"former,omitempty"`
 	// Subject is the disk that the task moves, or the backup that it verifies.
 	Subject string `json:"subject,omitempty"`
 	// Progress is the current step of a long task, or its last transfer after its end. Rounds are a migration's.
@@ -284,6 +286,14 @@ func UPID(node string, pid int, pstart uint32, start time.Time, typ, id, user st
 func UserOfTask(upid string) string {
 	fields := strings.Split(upid, ":")
 	return fields[max(len(fields)-2, 0)]
+}
+
+// TimeOfTask returns the time in a UPID in Unix seconds, or 0.
+func TimeOfTask(upid string) int64 {
+	const field = 4
+	fields := strings.Split(upid, ":")
+	unix, _ := strconv.ParseInt(fields[min(field, len(fields)-1)], 16, 64)
+	return unix
 }
 
 // TaskNews is the begin of a task, or its end, as its node tells the others.

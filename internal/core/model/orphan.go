@@ -19,6 +19,8 @@ type Orphan struct {
 	Kind GuestKind `json:"kind"`
 	Node string    `json:"node"` // the last owner
 	At   int64     `json:"at"`   // when the guest was orphaned, in Unix seconds
+	// Identity is zero for a guest that has none yet.
+	Identity Identity `json:"identity,omitzero"`
 	// Config is the configuration file, unchanged.
 	Config []byte `json:"config"`
 	// Stopped is set only with proof that the guest can no longer write on Node: the node is powered off or shut down
@@ -44,7 +46,7 @@ func (o Orphan) Changes() []KeyChange {
 	id := o.VMID.String()
 	return []KeyChange{
 		{Key: OrphanKey(o.VMID), Value: record},
-		{Key: VMIDPrefix + id, Value: o.Kind.VMIDRecord(o.Node)},
+		{Key: VMIDPrefix + id, Value: o.Kind.IdentifiedRecord(o.Node, o.Identity)},
 		{Key: o.Kind.ConfigKey(o.Node, o.VMID)},
 		{Key: ProtectedPrefix + id},
 		{Key: IntentPrefix + id},

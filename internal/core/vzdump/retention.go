@@ -33,9 +33,12 @@ const (
 
 // Candidate is a backup as far as retention is concerned.
 type Candidate struct {
-	// Type and VMID form the group within which backups are counted.
-	Type string
-	VMID model.VMID
+	// Type, VMID and Identity form the group within which backups are counted.
+	Type     string
+	VMID     model.VMID
+	Identity string
+	// Unassigned is set if it is not known which guest the backup is of.
+	Unassigned bool
 	// Time is zero for a renamed archive.
 	Time      time.Time
 	Protected bool
@@ -44,8 +47,8 @@ type Candidate struct {
 }
 
 // MarkBackups returns the mark of each backup, by the rules of Proxmox VE. Hours, days, ISO weeks, months and years are
-// those of zone. Protected and renamed backups are kept and do not count. A corrupt backup expires like any
-// other, but never displaces an intact one.
+// those of zone. Protected, renamed and unassigned backups are kept and do not count. A corrupt backup expires like
+// any other, but never displaces an intact one.
 func MarkBackups(backups []Candidate, r Retention, zone *time.Location) []Mark {
 	marks, intact := markAll(backups, r, zone), slices.Clone(backups)
 	for i, b := range intact {
@@ -61,8 +64,9 @@ func MarkBackups(backups []Candidate, r Retention, zone *time.Location) []Mark {
 
 func markAll(backups []Candidate, r Retention, zone *time.Location) []Mark {
 	type guest struct {
-		typ  string
-		vmid model.VMID
+		typ      string
+		vmid     model.VMID
+		identity string
 	}
 	marks, groups := make([]Mark, len(backups)), map[guest][]dated{}
 	for i, b := range backups {
@@ -71,10 +75,10 @@ func markAll(backups []Candidate, r Retention, zone *time.Location) []Mark {
 			marks[i] = Protected
 		case b.Time.IsZero():
 			marks[i] = Renamed
-		case r.KeepsAll():
+		case r.KeepsAll() || b.Unassigned:
 			marks[i] = Keep
 		default:
-			g := guest{b.Type, b.VMID}
+			g := guest{b.Type, b.VMID, b.Identity}
 			groups[g] = append(groups[g], dated{b.Time.In(zone), &marks[i]})
 		}
 	}

@@ -941,6 +941,7 @@ export interface Task {
   starttime: number;
   endtime?: number;
   exitstatus?: string;
+  former?: boolean;
   subject?: string;
   progress?: MigrationProgress;
   rounds?: MigrationRound[];

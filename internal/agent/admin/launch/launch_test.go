@@ -112,7 +112,8 @@ func TestAFailedLaunchRemovesWhatItCreatedAndNothingElse(t *testing.T) {
 		return keys
 	}
 	before := stored()
-	_, log, err := f.launch("image=debian:13 disk=0.01 memory=16 network=none pool=class ha=1 config=scsi1=" + older)
+	_, log, err := f.launch("image=debian:13 vmid=100 disk=0.01 memory=16 network=none pool=class ha=1 config=scsi1=" +
+		older)
 	wantError(t, err, "start guest 100")
 	if !strings.Contains(log, "as a linked clone") {
 		t.Errorf("the launch has not created a template: %s", log)
@@ -124,7 +125,7 @@ func TestAFailedLaunchRemovesWhatItCreatedAndNothingElse(t *testing.T) {
 		t.Error(diff)
 	}
 
-	f.mustLaunch(vm + "network=none name=first")
+	f.mustLaunch(vm + "network=none name=first vmid=100")
 	_, _, err = f.launch(vm + "network=none vmid=100")
 	if wantError(t, err, "already exists"); f.GuestConfig(100)["name"] != "first" {
 		t.Errorf("guest 100 is now %v", f.GuestConfig(100))

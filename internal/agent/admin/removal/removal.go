@@ -211,7 +211,8 @@ func batch(snap mirror.Snapshot, node string, live mirror.Record[model.Live], of
 		_, migrating := snap.Get(model.IntentPrefix + id.String())
 		orphan := model.Orphan{
 			VMID: id, Kind: model.KindOfKey(kv.Key), Node: node, At: now, Config: kv.Value, Epoch: live.Value.Epoch,
-			Stopped: !migrating && (off || live.Revision != 0 && guardedBy(snap, id, node)),
+			Identity: state.IdentityIn(snap, id),
+			Stopped:  !migrating && (off || live.Revision != 0 && guardedBy(snap, id, node)),
 		}
 		addChanges(&txn, snap, orphan.Changes())
 		ids = append(ids, id)

@@ -123,7 +123,7 @@ func (s *Service) restoreChanges(snap mirror.Snapshot, o state.Orphan, file []by
 	changes := []model.KeyChange{
 		{Key: model.OrphanKey(o.ID)},
 		{Key: o.Record.Kind.ConfigKey(s.Node, o.ID), Value: append([]byte{}, file...)},
-		{Key: model.VMIDPrefix + o.ID.String(), Value: o.Record.Kind.VMIDRecord(s.Node)},
+		{Key: model.VMIDPrefix + o.ID.String(), Value: o.Record.Kind.IdentifiedRecord(s.Node, o.Record.Identity)},
 	}
 	if replicas != nil { // the guest's first start promotes them
 		record := replicas.Failover
@@ -306,10 +306,16 @@ func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 		}
 	}
 	return s.commit(ctx, "discard guest "+id.String(), func(snap mirror.Snapshot) ([]model.KeyChange, error) {
-		if _, err := findOrphan(snap, id); errors.Is(err, model.ErrNotFound) {
+		o, err := findOrphan(snap, id)
+		if errors.Is(err, model.ErrNotFound) {
 			return nil, err
 		}
+		conf, err := pveconf.ParseKind(o.Record.Kind, o.Record.Config)
+		if err != nil {
+			conf = pveconf.NewGuest(o.Record.Kind)
+		}
 		changes := []model.KeyChange{{Key: model.OrphanKey(id)}, {Key: model.VMIDPrefix + id.String()}, {Key: state.GuestFirewallKey(id)}}
+		changes = append(changes, state.Retirement(snap, id, conf)...)
 		for kv := range snap.All(model.FailoverPrefix + id.String() + "/") {
 			if rec, _ := mirror.Get[model.Failover](snap, kv.Key); rec.Value.Snapshot == "" { // replicas yet to be promoted
 				changes = append(changes, model.KeyChange{Key: kv.Key})

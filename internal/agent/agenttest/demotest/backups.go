@@ -47,11 +47,13 @@ func (n *Node) AddBackups() {
 }
 
 // AddArchive writes an uncompressed archive to nas that can be restored, and returns its path. It has a container if
-// the name ends in ".tar", and otherwise a VM with a disk on nas and any further lines of configuration.
+// the name ends in ".tar", and otherwise a VM with a disk on nas and any further lines of configuration. It belongs
+// to the guest whose ID is in the name, if there is one.
 func (n *Node) AddArchive(name string, lines ...string) string {
 	n.T.Helper()
 	file := filepath.Join(n.dump(), name)
 	testutil.Must(n.T, os.MkdirAll(n.dump(), 0o755))
+	defer n.assign("nas:backup/" + name)
 	if strings.HasSuffix(name, ".tar") {
 		const conf = "rootfs: nas:200/vm-200-disk-0.raw,size=1G\nunprivileged: 1\n"
 		var b strings.Builder
@@ -74,6 +76,16 @@ func (n *Node) AddArchive(name string, lines ...string) string {
 	testutil.Must(n.T, errors.Join(err, target.Close()))
 	testutil.Must(n.T, os.Rename(filepath.Join(scratch, filepath.Base(result.Info.Name)), file))
 	return file
+}
+
+func (n *Node) assign(volume string) {
+	n.T.Helper()
+	ctx, catalog := n.T.Context(), n.Member.Backups
+	if b, err := catalog.Find(ctx, volume); err == nil && b.VMID != 0 {
+		if uid, err := catalog.Identify(ctx, b.VMID); !errors.Is(err, model.ErrNotFound) {
+			testutil.Must(n.T, errors.Join(err, catalog.Annotate(ctx, volume, backup.Annotation{Identity: &uid})))
+		}
+	}
 }
 
 // RunBackupJobs starts the scheduler, which follows the real clock: schedule each job for the year 2060.

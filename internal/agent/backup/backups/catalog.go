@@ -49,6 +49,10 @@ type Lease interface {
 type Catalog struct {
 	Deps
 
+	// foreign has the backups that were compared with a guest and are not its own. adopted has the time of the last
+	// Adopt by storage.
+	foreign, adopted sync.Map
+
 	mu       sync.Mutex
 	listings map[string]*listing // by storage
 }
@@ -145,7 +149,9 @@ func (c *Catalog) mayProtect(ctx context.Context, id, volid string) error {
 	if err != nil || b.Protected || b.VMID == 0 {
 		return err
 	}
-	return c.CheckProtectedLimit(ctx, id, b.VMID)
+	return c.checkProtectedLimit(ctx, id, func(other backup.Info) bool {
+		return other.VMID == b.VMID && other.Relation == b.Relation && other.Identity == b.Identity
+	})
 }
 
 // defaultMaxProtected applies to users without Datastore.Allocate, as in Proxmox VE.
@@ -154,6 +160,12 @@ const defaultMaxProtected = 5
 // CheckProtectedLimit returns model.ErrInvalid if a guest may not have another protected backup on a storage. The
 // default limit depends on the user of ctx.
 func (c *Catalog) CheckProtectedLimit(ctx context.Context, storage string, vmid model.VMID) error {
+	return c.checkProtectedLimit(ctx, storage, func(b backup.Info) bool {
+		return b.VMID == vmid && b.Relation == backup.Present
+	})
+}
+
+func (c *Catalog) checkProtectedLimit(ctx context.Context, storage string, counts func(backup.Info) bool) error {
 	st, err := c.Storages.BackupStorage(storage)
 	if err != nil {
 		return err
@@ -175,7 +187,7 @@ func (c *Catalog) CheckProtectedLimit(ctx context.Context, storage string, vmid 
 	if err != nil {
 		return err
 	}
-	protected := slices.DeleteFunc(all, func(b backup.Info) bool { return !b.Protected || b.VMID != vmid })
+	protected := slices.DeleteFunc(all, func(b backup.Info) bool { return !b.Protected || !counts(b) })
 	if len(protected) < limit {
 		return nil
 	}

@@ -25,11 +25,14 @@ func archiveName(id model.VMID, day int) string {
 	return fmt.Sprintf("vzdump-qemu-%s-2026_01_%02d-03_04_05.vma", id, day)
 }
 
-// withArchives returns a node whose storage nas has these files in its dump directory.
+// withArchives returns a node whose storage nas has these files in its dump directory. Its guests 100 and 101 are
+// those of an earlier release.
 func withArchives(t *testing.T, options string, files ...string) (n *agenttest.Node, dump string) {
 	t.Helper()
 	n, dir := agenttest.NewNode(t), t.TempDir()
 	n.Put(state.StorageCfgKey, "dir: nas\n\tpath "+dir+"\n\tcontent images,backup\n"+options)
+	n.Put(model.GuestConfigKey("n1", 100), "name: web\n")
+	n.Put(model.GuestConfigKey("n1", 101), "name: db\n")
 	dump = testutil.Value(n.Member.Backups.Locate(t.Context(), "nas"))(t).Dump
 	testutil.Must(t, os.MkdirAll(dump, 0o700))
 	for _, name := range files {
@@ -161,7 +164,6 @@ func TestProtectionIsLimitedAndPreventsDeletion(t *testing.T) {
 
 func TestDestroyingAGuestKeepsItsBackups(t *testing.T) {
 	n, _ := withArchives(t, "", archiveName(100, 1))
-	testutil.Must(t, n.Create(100))
 	testutil.Must(t, n.Run(n.Member.Provisioner.Destroy(t.Context(), 100, api.DestroyRequest{Purge: true, Lost: true})))
 	wantArchives(t, n, archiveName(100, 1))
 }

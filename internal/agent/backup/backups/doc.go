@@ -2,5 +2,6 @@
 // schedules the maintenance of their targets. All access to a target goes through a backup.Engine.
 //
 // Invariant: nothing is deleted on the basis of a cached listing, or of a retention setting that cannot be parsed.
+// A backup belongs to a guest's identity, not to its ID, and one whose guest is in doubt is never pruned.
 // Start reading with [Catalog].
 package backups

@@ -57,7 +57,7 @@ func (c *Catalog) List(ctx context.Context, id string) ([]backup.Info, error) {
 	l := c.listingOf(ctx, st)
 	select {
 	case <-l.done:
-		return slices.Clone(l.backups), l.err
+		return c.assigned(l.backups), l.err
 	case <-ctx.Done():
 		if loaded := l.loaded.Load(); loaded >= loadingAfter && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return nil, storage.Away("node %s is still loading the index of backup storage %s (%d MiB so far); "+
@@ -103,7 +103,7 @@ func (c *Catalog) listingOf(ctx context.Context, st pveconf.Storage) *listing {
 	return l
 }
 
-// listAt bypasses the cache. The engine ends a listing that makes no progress.
+// listAt bypasses the cache, and does not assign the backups. The engine ends a listing that makes no progress.
 func (c *Catalog) listAt(ctx context.Context, at backup.Location) ([]backup.Info, error) {
 	all, err := c.Engine().List(ctx, at)
 	slices.SortFunc(all, func(a, b backup.Info) int {

@@ -108,6 +108,7 @@ func (c *Catalog) Run(ctx context.Context) {
 				// A node that cannot reach the repository leaves this to another, or to its next round.
 				_ = c.Storages.RecoverPassword(ctx, st, time.Now())
 				c.refreshStatus(ctx, st)
+				c.adoptDaily(ctx, st.ID)
 				if err := c.Maintain(ctx, st.ID, time.Now()); err != nil && ctx.Err() == nil {
 					c.Log.Warn("maintenance of a backup storage failed", "storage", st.ID, "err", err)
 				}

@@ -4,8 +4,10 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
@@ -42,8 +44,8 @@ func (c *Catalog) PruneAfter(
 		return nil
 	}
 	later := map[string]bool{}
-	err := c.prune(ctx, at, r, created.Name, func(b backup.Info) bool {
-		same := b.Type == created.Type && b.VMID == created.VMID
+	err := c.prune(ctx, at, r, created, func(b backup.Info) bool {
+		same := b.Type == created.Type && b.VMID == created.VMID && b.Identity == created.Identity
 		if same && b.Name != created.Name && b.Time.After(created.Time) {
 			later[b.Name] = true
 		}
@@ -56,9 +58,9 @@ func (c *Catalog) PruneAfter(
 	return err
 }
 
-// prune deletes the selected backups that r does not keep, except the one named spared.
+// prune deletes the selected backups that r does not keep, except created, which is the new backup or zero.
 func (c *Catalog) prune(
-	ctx context.Context, at backup.Location, r vzdump.Retention, spared string, selects func(backup.Info) bool,
+	ctx context.Context, at backup.Location, r vzdump.Retention, created backup.Info, selects func(backup.Info) bool,
 	logf func(string, ...any),
 ) error {
 	logf("prune backups with retention: %s", r)
@@ -67,9 +69,15 @@ func (c *Catalog) prune(
 		if err != nil {
 			return err
 		}
+		if all = c.assigned(all); created.VMID != 0 {
+			all = slices.DeleteFunc(all, func(b backup.Info) bool { return b.VMID != created.VMID })
+			if err := c.adopt(ctx, at, all); err != nil {
+				logf("NOTE: keeping older backups that cannot be assigned to the guest: %v", err)
+			}
+		}
 		var names []string
 		for _, b := range api.MarkBackups(all, r, selects, time.Local) {
-			if b.Mark == vzdump.Remove && b.Name != spared {
+			if b.Mark == vzdump.Remove && b.Name != created.Name {
 				names = append(names, b.Name)
 			}
 		}
@@ -108,6 +116,12 @@ func (c *Catalog) requested(req api.PruneRequest) (vzdump.Retention, error) {
 	return r, err
 }
 
+// selection is req.Selects, without the backups of the predecessors of the guest that the request names.
+func (c *Catalog) selection(req api.PruneRequest) func(backup.Info) bool {
+	_, exists := state.OwnerIn(c.Mirror.Snapshot(), req.VMID)
+	return func(b backup.Info) bool { return (!exists || b.Relation != backup.Former) && req.Selects(b) }
+}
+
 // PlanPrune implements api.BackupCatalog.
 func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.MarkedBackup, error) {
 	r, err := c.requested(req)
@@ -115,7 +129,7 @@ func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.Ma
 		return nil, err
 	}
 	all, err := c.List(ctx, req.Storage)
-	return api.MarkBackups(all, r, req.Selects, time.Local), err
+	return api.MarkBackups(all, r, c.selection(req), time.Local), err
 }
 
 // StartPrune implements api.BackupCatalog.
@@ -124,12 +138,12 @@ func (c *Catalog) StartPrune(ctx context.Context, req api.PruneRequest) (string,
 	if err != nil {
 		return "", err
 	}
-	id := taskID(req.Storage, req.VMID)
+	id, selects := taskID(req.Storage, req.VMID), c.selection(req)
 	return c.Tasks.Start(ctx, "prunebackups", id, func(ctx context.Context, t *task.Task) error {
 		at, err := c.Locate(ctx, req.Storage)
 		if err != nil {
 			return err
 		}
-		return c.prune(ctx, at, r, "", req.Selects, t.Logf)
+		return c.prune(ctx, at, r, backup.Info{}, selects, t.Logf)
 	})
 }

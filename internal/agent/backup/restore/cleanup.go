@@ -304,7 +304,7 @@ func (s *Service) remove(ctx context.Context, id model.VMID, file store.KV, left
 		case !slices.Equal(old[0], file.Value):
 			return nil, errChanged(id)
 		case leftovers:
-			return [][]byte{nil, nil, []byte("1")}, nil
+			return [][]byte{nil, nil, model.WithDeleted(old[2], id)}, nil
 		}
 		return [][]byte{nil, nil, old[2]}, nil
 	})

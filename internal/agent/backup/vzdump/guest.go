@@ -209,10 +209,13 @@ func (b *guestBackup) attempt(ctx context.Context, captured func(), discard bool
 		})
 		defer captured()
 	}
+	request := backup.Request{WriteOptions: b.writeOptions(b.id, b.conf.Name())}
+	if request.Identity, err = b.Catalog.Identify(ctx, b.id); err != nil {
+		return res, err
+	}
 	if err := b.lockConfig(ctx); err != nil {
 		return res, err
 	}
-	request := backup.Request{WriteOptions: b.writeOptions(b.id, b.conf.Name())}
 	var c *capture.Capture
 	if request.Manifest, err = b.manifest(ctx); err == nil {
 		storage.Phase(ctx, model.PhaseSnapshot)

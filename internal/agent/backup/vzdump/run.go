@@ -202,12 +202,16 @@ func (r *run) cluster(ctx context.Context) (backup.Result, error) {
 	if err != nil {
 		return backup.Result{}, err
 	}
+	identity, err := r.Catalog.Identify(ctx, 0)
+	if err != nil {
+		return backup.Result{}, err
+	}
 	storage.Phase(ctx, model.PhaseBackup)
 	return r.Engine.Backup(ctx, r.at, backup.Request{
 		Manifest: backup.Manifest{
 			Type: backup.Cluster, Time: r.nextTime(ctx, 0), Files: map[string][]byte{backup.ClusterDump: dump},
 		},
-		WriteOptions: backup.WriteOptions{Notes: "Configuration of cluster " + r.Cluster},
+		WriteOptions: backup.WriteOptions{Notes: "Configuration of cluster " + r.Cluster, Identity: identity},
 	})
 }
 

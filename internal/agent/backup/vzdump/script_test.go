@@ -13,6 +13,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/protocol/capture"
+	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/vzdump"
 	"sauh.dev/sauh/internal/testutil"
@@ -193,6 +194,8 @@ func TestALeftoverFileOfTheNodePrunesNothing(t *testing.T) {
 	n := newScripted(t, "")
 	old := filepath.Join(n.dump, "vzdump-qemu-100-2020_01_01-00_00_00.vma")
 	testutil.Must(t, errors.Join(os.MkdirAll(n.dump, 0o700), os.WriteFile(old, []byte("old"), 0o600)))
+	uid := testutil.Value(n.Member.Backups.Identify(t.Context(), 100))(t)
+	testutil.Must(t, n.Member.Backups.Annotate(t.Context(), old, backup.Annotation{Identity: &uid}))
 	const file = "prune-backups: keep-last=1\nmaxfiles: 1\ntmpdir: /t\nfleecing: 0\nperformance: max-workers=2\n"
 	n.Member.BackupJobs.DefaultsFile = n.write("vzdump.conf", file)
 	log, err := n.run()

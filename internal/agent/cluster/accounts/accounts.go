@@ -4,9 +4,11 @@ import (
 	"bytes"
 	"context"
 	"errors"
+	"maps"
 	"slices"
 	"strings"
 	"sync"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
@@ -83,9 +85,11 @@ func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) er
 		if err := extend(before); err != nil {
 			return err
 		}
+		users := maps.Clone(book.Users)
 		if err := f(book); err != nil {
 			return err
 		}
+		book.RenewIdentities(users, time.Now())
 		book.Realms.HideKeys()
 		after := book.Print()
 		for path, next := range after {
@@ -103,6 +107,15 @@ func (a *Service) ChangeBook(ctx context.Context, f func(*access.Book) error) er
 		return err
 	}
 	return state.AwaitCached(ctx, a.Store, a.Mirror, state.UserCfgKey)
+}
+
+// Since returns the identity of a user; see access.Config.Since.
+func (a *Service) Since(user string) int64 {
+	book, err := a.Book()
+	if err != nil {
+		return 0 // nobody can log in
+	}
+	return book.Since(user)
 }
 
 // HostPassword implements api.Access.

@@ -66,7 +66,7 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	number, key := model.VMIDPrefix+n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)
 	txn := store.Txn{
 		If:   []store.Cond{{Key: number}, {Key: key}, {Key: model.NodePrefix + n.Node, Revision: node.ModRevision}},
-		Then: []store.Op{store.Put(number, n.Kind.VMIDRecord(n.Node)), store.Put(key, n.File)},
+		Then: []store.Op{store.Put(number, n.Kind.IdentifiedRecord(n.Node, newIdentity())), store.Put(key, n.File)},
 	}
 	if err := n.withFirewall(ctx, st, &txn); err != nil || n.Pool == "" {
 		return txn, err

@@ -23,6 +23,7 @@ import (
 	"sort"
 	"strings"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
@@ -51,6 +52,8 @@ type List struct {
 	wg     sync.WaitGroup
 	news   chan struct{} // has room for one
 
+	identities atomic.Pointer[Identities]
+
 	mu      sync.Mutex
 	next    uint32           // guarded by mu
 	stopped bool             // guarded by mu
@@ -63,6 +66,7 @@ type Task struct {
 	mu     sync.Mutex
 	rec    model.Task // guarded by mu
 	lines  []string   // guarded by mu
+	guest  string     // the UID of its guest, or ""; guarded by mu
 	warned int        // how many of them are warnings; guarded by mu
 	err    error      // why it ended; guarded by mu
 	meter  meter      // guarded by mu
@@ -105,6 +109,7 @@ type storedTask struct {
 	model.Task
 	Lines  []string `json:"log"`
 	BootID string   `json:"boot_id,omitempty"`
+	Guest  string   `json:"guest,omitempty"`
 }
 
 func (ts *List) load(file string) *Task {
@@ -130,7 +135,7 @@ func (ts *List) load(file string) *Task {
 	}
 	done := make(chan struct{})
 	close(done)
-	t := &Task{rec: s.Task, lines: s.Lines, cancel: func() {}, log: ts.log, done: done}
+	t := &Task{rec: s.Task, lines: s.Lines, guest: s.Guest, cancel: func() {}, log: ts.log, done: done}
 	if interrupted {
 		ts.save(t) // after the next boot, the cause can no longer be determined
 	}
@@ -163,6 +168,7 @@ func (ts *List) Start(asked context.Context, typ, id string, f func(context.Cont
 	if err != nil {
 		return "", err
 	}
+	ts.identify(t)
 	t.Logf("%s %s on node %s", typ, id, ts.node())
 	ts.save(t)
 	ts.tell()
@@ -170,7 +176,9 @@ func (ts *List) Start(asked context.Context, typ, id string, f func(context.Cont
 		defer ts.wg.Done()
 		defer t.cancel()
 		stopKeeping := ts.keepLines(t)
-		t.finish(ctx, f(storage.WithPhases(storage.WithProgress(ctx, t.copied), t.began), t))
+		err := f(storage.WithPhases(storage.WithProgress(ctx, t.copied), t.began), t)
+		ts.identify(t)
+		t.finish(ctx, err)
 		stopKeeping()
 		ts.save(t)
 		ts.tell()
@@ -194,6 +202,7 @@ func (ts *List) tell() {
 // register makes a task that Stop waits for.
 func (ts *List) register(user, typ, id string) (context.Context, *Task, error) {
 	now, node := time.Now(), ts.node()
+	stamp := ts.upidTime(user, now)
 	ts.mu.Lock()
 	defer ts.mu.Unlock()
 	if ts.stopped {
@@ -203,7 +212,7 @@ func (ts *List) register(user, typ, id string) (context.Context, *Task, error) {
 	ts.next++
 	t := &Task{
 		rec: model.Task{
-			UPID: model.UPID(node, os.Getpid(), ts.next, now, typ, id, user), Node: node,
+			UPID: model.UPID(node, os.Getpid(), ts.next, stamp, typ, id, user), Node: node,
 			Type: typ, ID: id, User: user, Start: now.Unix(),
 		},
 		cancel: cancel, stops: ts.ctx, log: ts.log.With("task", typ, "id", id), done: make(chan struct{}), more: make(chan struct{}, 1),
@@ -285,7 +294,7 @@ func (t *Task) finish(ctx context.Context, err error) {
 
 func (ts *List) save(t *Task) {
 	t.mu.Lock()
-	s := storedTask{Task: t.rec, Lines: append([]string(nil), t.lines...), BootID: ts.boot}
+	s := storedTask{Task: t.rec, Lines: append([]string(nil), t.lines...), BootID: ts.boot, Guest: t.guest}
 	t.mu.Unlock()
 	data, err := json.MarshalIndent(s, "", "  ")
 	if err == nil {
@@ -323,7 +332,7 @@ func (ts *List) remove(file string) {
 func (ts *List) sortedLocked() []model.Task {
 	out := make([]model.Task, 0, len(ts.all))
 	for _, t := range ts.all {
-		out = append(out, t.record())
+		out = append(out, ts.shown(t))
 	}
 	sort.Slice(out, func(i, j int) bool {
 		if out[i].Start != out[j].Start {
@@ -373,7 +382,7 @@ func (ts *List) Task(_ context.Context, upid string) (model.Task, error) {
 	if err != nil {
 		return model.Task{}, err
 	}
-	return t.record(), nil
+	return ts.shown(t), nil
 }
 
 // TaskLog implements api.Tasks; limit 0 means all.

@@ -15,10 +15,12 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -37,6 +39,10 @@ type Deps struct {
 	Liveness  guest.Observer
 	Processes *guest.Table
 	Peers     *peer.Client
+	Store     store.Store
+	Storages  *storages.Service
+	// BackupIDs returns the guest IDs of the backups on a storage.
+	BackupIDs func(ctx context.Context, storage string) ([]model.VMID, error)
 	// ContainerPending says why a running container does not take the pending change of a key.
 	ContainerPending func(id model.VMID, conf *pveconf.Guest, key string) string
 }
@@ -46,11 +52,14 @@ type Inventory struct {
 	Deps
 
 	known atomic.Pointer[[]*nodeFiles] // as knownFiles last returned them
+
+	mu    sync.Mutex
+	scans map[string]*scan // by storage
 }
 
 // New returns a new [Inventory]. It starts nothing.
 func New(d Deps) *Inventory {
-	return &Inventory{Deps: d}
+	return &Inventory{Deps: d, scans: map[string]*scan{}}
 }
 
 // List implements api.Guests. Nodes that do not answer within a second leave their guests "unknown".
@@ -169,35 +178,6 @@ func (v *Inventory) Owner(_ context.Context, id model.VMID) (string, error) {
 
 // Kind implements api.Guests.
 func (v *Inventory) Kind(id model.VMID) model.GuestKind { return v.Files.Kind(id) }
-
-// NextID implements api.Guests.
-func (v *Inventory) NextID(context.Context) (model.VMID, error) {
-	var taken []model.VMID
-	for kv := range v.Mirror.Snapshot().All(state.NodesPrefix) {
-		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
-			taken = append(taken, id)
-		}
-	}
-	for _, o := range state.OrphansIn(v.Mirror.Snapshot()) {
-		taken = append(taken, o.ID)
-	}
-	for id := range state.ReservationsIn(v.Mirror.Snapshot(), time.Now()) {
-		taken = append(taken, id)
-	}
-	slices.Sort(taken)
-	lower, upper, _ := state.DatacenterIn(v.Mirror.Snapshot()).IDRange() // the default range, if it is invalid
-	next := lower
-	for _, id := range taken {
-		if id == next {
-			next++
-		}
-	}
-	if next >= upper {
-		return 0, model.Errorf(model.ErrExists, "unable to get any free VMID in range [%d, %d]; "+
-			"widen it with `sauh config set next-id=lower=ID,upper=ID`, or choose an ID yourself", lower, upper)
-	}
-	return next, nil
-}
 
 // Get implements api.Guests.
 func (v *Inventory) Get(ctx context.Context, id model.VMID) (model.Guest, error) {

@@ -135,12 +135,8 @@ func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, skipLock bool, 
 			txn.Then = append(txn.Then, store.Delete(key))
 		}
 	}
-	// The guest may leave volumes on nodes that cannot be asked when its ID is used again.
-	if kv, err := state.Read(ctx, c.Store, model.DeletedKey(id)); err != nil {
+	if err := state.Retire(ctx, c.Store, id, conf, &txn); err != nil {
 		return nil, state.WriteError("destroy guest "+id.String(), err)
-	} else if kv.ModRevision == 0 {
-		txn.If = append(txn.If, store.Cond{Key: kv.Key})
-		txn.Then = append(txn.Then, store.Put(kv.Key, []byte("1")))
 	}
 	if err := forgetFailovers(ctx, c.Store, id, &txn); err != nil {
 		return nil, err

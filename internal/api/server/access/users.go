@@ -182,10 +182,11 @@ func (h *Users) userAdd(ctx context.Context, c *rest.Call) (any, error) {
 	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
 		u := access.User{Enabled: true}
 		applyTo(&u, c.Args)
-		if hash != "" {
+		err := b.AddUser(id, u, pveconf.SplitList(c.Args["groups"]))
+		if hash != "" && err == nil {
 			b.Passwords[name] = hash
 		}
-		return b.AddUser(id, u, pveconf.SplitList(c.Args["groups"]))
+		return err
 	})
 }
 

@@ -165,12 +165,13 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 			return nil, err
 		}
 	}
-	name := c.Args["poolid"]
-	return nil, h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	name, losers := c.Args["poolid"], map[model.VMID][]string{}
+	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
 		p, err := b.Pool(name)
 		if err != nil {
 			return err
 		}
+		clear(losers)
 		for _, id := range guests { // one that comes from another pool takes that pool's users their rights
 			if other := b.PoolOf(id); other != "" && other != name {
 				if err := c.Who.MayGrant("/pool/" + other); err != nil {
@@ -184,6 +185,9 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 			if err := c.Who.MayLeave(b.Config, b.PoolOf(id), to); err != nil {
 				return err
 			}
+			if from := b.PoolOf(id); from != "" && from != to {
+				losers[id] = b.Disown(id)
+			}
 		}
 		if c.Args.Has("comment") {
 			p.Comment = strings.TrimSpace(c.Args["comment"])
@@ -193,4 +197,11 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 		}
 		return b.AddToPool(name, guests, storages, c.Args.Bool("allow-move"))
 	})
+	for _, id := range guests {
+		if err == nil && len(losers[id]) > 0 {
+			c.Warn("guest %s has left its pool, so the permissions of %s on /vms/%[1]s were removed; grant those that "+
+				"should stay with `sauh acl add`", id, strings.Join(losers[id], ", "))
+		}
+	}
+	return nil, err
 }

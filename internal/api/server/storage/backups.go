@@ -72,6 +72,12 @@ func backupRow(name string, b backup.Info) rest.Object {
 	if !b.Time.IsZero() {
 		o["ctime"] = b.Time.Unix()
 	}
+	if b.Relation == backup.Former {
+		o["former"] = 1
+	}
+	if b.Relation == backup.Unassigned {
+		o["unassigned"] = 1
+	}
 	if b.Protected {
 		o["protected"] = 1
 	}
@@ -145,6 +151,7 @@ func pruneRequest(c *rest.Call) (api.PruneRequest, error) {
 	if c.Args.Has("vmid") {
 		r.VMID = c.Args.VMID()
 	}
+	r.Permitted = func(b backup.Info) bool { return api.MayUseBackup(c.Who, c.Args["storage"], b) == nil }
 	err := api.MayUseBackup(c.Who, r.Storage, backup.Info{Type: backup.Cluster})
 	if r.WithCluster = err == nil; r.Type != backup.Cluster {
 		err = nil
@@ -162,9 +169,6 @@ func (h *Storages) planPrune(ctx context.Context, c *rest.Call) (any, error) {
 	marked, err := h.backups.PlanPrune(ctx, r)
 	rows := []rest.Object{}
 	for _, b := range marked {
-		if api.MayUseBackup(c.Who, r.Storage, b.Info) != nil {
-			continue
-		}
 		o := rest.Object{"volid": r.Storage + ":" + b.Name, "type": string(b.Type), "mark": string(b.Mark), "ctime": 0}
 		if !b.Time.IsZero() {
 			o["ctime"] = b.Time.Unix()
@@ -182,7 +186,7 @@ func (h *Storages) prune(ctx context.Context, c *rest.Call) (any, error) {
 	if err != nil {
 		return nil, err
 	}
-	if err := api.MayUseBackup(c.Who, r.Storage, backup.Info{VMID: r.VMID}); err != nil {
+	if err := api.MayUseBackup(c.Who, r.Storage, backup.Info{VMID: r.VMID, Relation: backup.Present}); err != nil {
 		return nil, err
 	}
 	return h.backups.StartPrune(ctx, r)

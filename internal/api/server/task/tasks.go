@@ -213,7 +213,7 @@ func wantTask(t model.Task, a rest.Args) bool {
 	case source != "active" && source != "all" && running: // archive is the default
 	case a.Bool("errors") && statusClass(t.ExitStatus) == "ok":
 	case !a.Bool("errors") && len(statusFilter(a)) > 0 && !slices.Contains(statusFilter(a), statusClass(t.ExitStatus)):
-	case a.Has("vmid") && t.ID != a["vmid"]:
+	case a.Has("vmid") && (t.ID != a["vmid"] || t.Former):
 	case a.Has("typefilter") && t.Type != a["typefilter"]:
 	case a.Has("userfilter") && !strings.Contains(strings.ToLower(t.User), strings.ToLower(a["userfilter"])):
 	case a.Has("since") && t.Start < a.Int("since", 0):

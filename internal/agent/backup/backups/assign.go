@@ -1,0 +1,196 @@
+package backups
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+// Identify returns the identity for a new backup of a guest, or of the cluster's configuration if id is 0.
+func (c *Catalog) Identify(ctx context.Context, id model.VMID) (string, error) {
+	if id == 0 {
+		cluster, err := mirror.Get[model.Cluster](c.Mirror.Snapshot(), model.ClusterKey)
+		return cluster.Value.UUID, err
+	}
+	return state.IdentifyForBackup(ctx, c.Store, c.Mirror, id)
+}
+
+// holders are the present and the former guests with one ID, or the cluster for the ID 0.
+type holders struct {
+	// typ is that of the present one, and "" if there is none.
+	typ      backup.Type
+	identity model.Identity
+	formers  []state.Former
+}
+
+func holdersIn(snap mirror.Snapshot, id model.VMID) holders {
+	if id == 0 {
+		cluster, _ := mirror.Get[model.Cluster](snap, model.ClusterKey)
+		return holders{typ: backup.Cluster, identity: model.Identity{
+			UID: cluster.Value.UUID, Since: max(cluster.Value.Created, 1), Assigned: time.Now().Unix(),
+		}}
+	}
+	h := holders{formers: state.FormersIn(snap, id)}
+	if g, ok := state.OwnerIn(snap, id); ok {
+		h.typ, h.identity = backup.Type(g.Kind().Type()), state.IdentityOf(snap, id, g.Config)
+	} else if o, _ := mirror.Get[model.Orphan](snap, model.OrphanKey(id)); o.Value.Identity.UID != "" {
+		h.typ, h.identity = backup.Type(o.Value.Kind.Type()), o.Value.Identity
+	}
+	return h
+}
+
+// assign sets whose backup b is.
+func (h holders) assign(b *backup.Info) {
+	has := func(typ backup.Type, i model.Identity) bool {
+		if b.Identity == "" {
+			return b.Type == typ && i.Covers(b.Time)
+		}
+		return b.Type == typ && b.Identity == i.UID
+	}
+	for _, f := range h.formers {
+		if has(backup.Type(f.Kind.Type()), f.Identity) {
+			b.Identity, b.Relation, b.Owners = f.UID, backup.Former, &f.Owners
+			return
+		}
+	}
+	if has(h.typ, h.identity) {
+		b.Identity, b.Relation = h.identity.UID, backup.Present
+	} else if b.Identity != "" {
+		b.Relation = backup.Former
+	}
+}
+
+// assigned returns a copy of a listing that says whose each backup is now.
+func (c *Catalog) assigned(listed []backup.Info) []backup.Info {
+	all, snap, byID := slices.Clone(listed), c.Mirror.Snapshot(), map[model.VMID]holders{}
+	for i, b := range all {
+		if _, known := byID[b.VMID]; !known {
+			byID[b.VMID] = holdersIn(snap, b.VMID)
+		}
+		byID[b.VMID].assign(&all[i])
+	}
+	return all
+}
+
+// Adopt gives the unassigned backups on a storage to the guests whose configuration they contain.
+func (c *Catalog) Adopt(ctx context.Context, storage string) error {
+	all, err := c.List(ctx, storage)
+	if err != nil {
+		return err
+	}
+	at, err := c.Locate(ctx, storage)
+	if err != nil {
+		return err
+	}
+	return c.adopt(ctx, at, all)
+}
+
+// adopt is Adopt for some backups. It updates those that it assigns.
+func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.Info) (failed error) {
+	for i, b := range all {
+		snap := c.Mirror.Snapshot()
+		g, exists := state.OwnerIn(snap, b.VMID)
+		if b.Relation != backup.Unassigned || !exists || g.Err != nil || string(b.Type) != g.Kind().Type() {
+			continue
+		}
+		// Whoever creates a guest chooses its configuration, so that proves nothing about the time before.
+		was := state.IdentityOf(snap, g.ID, g.Config)
+		pair := [3]string{at.Storage, b.Name, was.UID}
+		if _, differs := c.foreign.Load(pair); differs || !was.Older && b.Time.Unix() <= was.Assigned {
+			continue
+		}
+		same, err := c.isBackupOf(ctx, at, b.Name, g.Config)
+		if err == nil && !same {
+			c.foreign.Store(pair, true)
+		} else if err == nil {
+			err = c.stamp(ctx, at, &all[i], snap)
+		}
+		if failed = errors.Join(failed, err); errors.Is(err, model.ErrUnavailable) || ctx.Err() != nil {
+			break
+		}
+	}
+	return failed
+}
+
+// stamp writes the identity of a guest in snap to a backup.
+func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info, snap mirror.Snapshot) error {
+	uid, err := c.Identify(ctx, b.VMID)
+	key := model.VMIDPrefix + b.VMID.String()
+	was, reserved := snap.Get(key)
+	if is, _ := c.Mirror.Snapshot().Get(key); err != nil || reserved && is.CreateRevision != was.CreateRevision {
+		return err // or another guest has the ID by now
+	}
+	defer c.Changed(at.Storage)
+	if err := c.Engine().Annotate(ctx, at, b.Name, backup.Annotation{Identity: &uid}); err != nil {
+		return err
+	}
+	b.Identity, b.Relation = uid, backup.Present
+	return nil
+}
+
+// isBackupOf compares what is generated when a guest is created: a VM's UUID and creation time, or else a MAC address.
+func (c *Catalog) isBackupOf(ctx context.Context, at backup.Location, name string, conf *pveconf.Guest) (bool, error) {
+	m, err := c.Engine().Manifest(ctx, at, name)
+	if errors.Is(err, backup.ErrCorrupt) || errors.Is(err, model.ErrInvalid) || errors.Is(err, model.ErrNotFound) {
+		return false, nil
+	} else if err != nil {
+		return false, err
+	}
+	file := m.Files[backup.VMConfig]
+	if conf.Kind() == model.CT {
+		file = m.Files[backup.ContainerConfig]
+	}
+	saved, err := vzdump.ParseSavedConfig(conf.Kind(), file)
+	if err != nil {
+		return false, nil //nolint:nilerr // it shows nothing
+	}
+	if uuid := conf.SMBIOS().UUID; uuid != "" {
+		meta, _ := conf.Get("meta")
+		savedMeta, _ := saved.Config.Get("meta")
+		return strings.EqualFold(uuid, saved.Config.SMBIOS().UUID) && meta == savedMeta, nil
+	}
+	return slices.ContainsFunc(conf.Nets(), func(nic pveconf.Net) bool {
+		return nic.MAC != "" && slices.ContainsFunc(saved.Config.Nets(), func(other pveconf.Net) bool {
+			return strings.EqualFold(nic.MAC, other.MAC)
+		})
+	}), nil
+}
+
+// adoptDaily calls Adopt for a storage that is available, at most once a day.
+func (c *Catalog) adoptDaily(ctx context.Context, storage string) {
+	last, tried := c.adopted.Load(storage)
+	if allowed, _ := c.Allows(storage); !allowed || tried && time.Since(last.(time.Time)) < maintenanceInterval {
+		return
+	}
+	if _, err := c.Locate(ctx, storage); err != nil {
+		return
+	}
+	err := c.Adopt(ctx, storage)
+	if errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNoQuorum) {
+		return // the next round tries again
+	}
+	if c.adopted.Store(storage, time.Now()); err != nil && ctx.Err() == nil {
+		c.Log.Warn("cannot assign older backups to their guests", "storage", storage, "err", err)
+	}
+}
+
+// GuestIDs returns the IDs that the backups on a storage have. A storage that allows no backups has none.
+func (c *Catalog) GuestIDs(ctx context.Context, storage string) (ids []model.VMID, err error) {
+	if allowed, _ := c.Allows(storage); !allowed {
+		return nil, nil
+	}
+	all, err := c.List(ctx, storage)
+	for _, b := range all {
+		ids = append(ids, b.VMID)
+	}
+	return slices.Compact(ids), err
+}

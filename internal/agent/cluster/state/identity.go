@@ -1,0 +1,151 @@
+package state
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+const userIdentitiesKey = model.ConfigPrefix + access.IdentitiesFile
+
+// Former is a destroyed guest that may have backups.
+type Former struct {
+	model.Identity
+	Kind   model.GuestKind     `json:"kind"`
+	Owners access.FormerOwners `json:"owners"`
+}
+
+// FormersIn returns the destroyed guests with an ID.
+func FormersIn(s mirror.Snapshot, id model.VMID) []Former {
+	return mirror.Values[Former](s, model.FormerPrefix+id.String()+"/")
+}
+
+func newIdentity() model.Identity {
+	return model.Identity{UID: rand.Text(), Assigned: time.Now().Unix()}
+}
+
+// IdentityIn returns the identity that is recorded for an ID, or the zero value.
+func IdentityIn(s mirror.Snapshot, id model.VMID) model.Identity {
+	record, _ := s.Get(model.VMIDPrefix + id.String())
+	return model.IdentityOfRecord(record.Value)
+}
+
+// IdentityOf returns the identity of an existing guest. For a guest that has none yet, it returns the one that it would
+// get now, without a UID.
+func IdentityOf(s mirror.Snapshot, id model.VMID, conf *pveconf.Guest) model.Identity {
+	if i := IdentityIn(s, id); i.UID != "" {
+		return i
+	}
+	i := model.Identity{Assigned: time.Now().Unix(), Older: true}
+	record, reserved := s.Get(model.VMIDPrefix + id.String())
+	deleted, anyDeleted := s.Get(model.DeletedKey(id))
+	_, restored := s.Get(generation.Key) // the store may lack guests that came and went
+	if restored || anyDeleted && (!reserved || deleted.CreateRevision <= record.CreateRevision) {
+		return i
+	}
+	cluster, _ := mirror.Get[model.Cluster](s, model.ClusterKey)
+	i.Since = max(cluster.Value.Created, creationTime(conf), 1)
+	return i
+}
+
+// creationTime returns the time that a VM's configuration records, or 0.
+func creationTime(conf *pveconf.Guest) int64 {
+	meta, _ := conf.Get("meta")
+	for option := range strings.SplitSeq(meta, ",") {
+		if text, ok := strings.CutPrefix(option, "ctime="); ok {
+			unix, _ := strconv.ParseInt(text, 10, 64)
+			return unix
+		}
+	}
+	return 0
+}
+
+// IdentifyForBackup returns the UID for a guest's backups, which seen knows by then. It records that there may be such
+// backups, and gives a guest of an earlier release its identity. Errors: model.ErrNotFound, model.ErrNoQuorum.
+func IdentifyForBackup(ctx context.Context, st store.Store, seen *mirror.Mirror, id model.VMID) (string, error) {
+	key := model.VMIDPrefix + id.String()
+	for range EditTries {
+		if err := AwaitCached(ctx, st, seen, key); err != nil {
+			return "", err
+		}
+		s := seen.Snapshot()
+		g, exists := OwnerIn(s, id)
+		if !exists {
+			return "", NoGuest(id)
+		}
+		i := IdentityOf(s, id, g.Config)
+		if i.BackedUp {
+			return i.UID, nil
+		}
+		if i.BackedUp = true; i.UID == "" {
+			i.UID = rand.Text()
+		}
+		record, _ := s.Get(key)
+		_, err := st.Txn(ctx, store.Txn{
+			If:   []store.Cond{{Key: key, Revision: record.ModRevision}, {Key: g.Key(), Revision: g.Revision}},
+			Then: []store.Op{store.Put(key, g.Kind().IdentifiedRecord(g.Node, i))},
+		})
+		if err == nil {
+			return i.UID, AwaitCached(ctx, st, seen, key)
+		} else if !errors.Is(err, store.ErrConflict) {
+			return "", WriteError("record the identity of guest "+id.String(), err)
+		}
+	}
+	return "", WriteError("record the identity of guest "+id.String(), store.ErrConflict)
+}
+
+// Retirement returns the writes that must accompany the deletion of a guest: its ID is recorded as used, and its
+// owners keep its backups.
+func Retirement(s mirror.Snapshot, id model.VMID, conf *pveconf.Guest) []model.KeyChange {
+	deleted, _ := s.Get(model.DeletedKey(id))
+	changes := []model.KeyChange{{Key: model.DeletedKey(id), Value: model.WithDeleted(deleted.Value, id)}}
+	i := IdentityOf(s, id, conf)
+	if !i.BackedUp && i.Since == 0 {
+		return changes
+	}
+	if i.UID == "" {
+		i.UID = rand.Text()
+	}
+	users, _ := s.Get(UserCfgKey)
+	identities, _ := s.Get(userIdentitiesKey)
+	c, _ := access.Parse(users.Value)
+	c.ReadIdentities(identities.Value)
+	return append(changes, model.KeyChange{
+		Key:   model.FormerPrefix + id.String() + "/" + i.UID,
+		Value: MustJSON(Former{Identity: i, Kind: conf.Kind(), Owners: c.OwnersOf(id)}),
+	})
+}
+
+// Retire adds the [Retirement] of a guest to the transaction that deletes it.
+func Retire(ctx context.Context, st store.Store, id model.VMID, conf *pveconf.Guest, txn *store.Txn) error {
+	keys := []string{
+		model.VMIDPrefix + id.String(), model.DeletedKey(id), model.ClusterKey, generation.Key, UserCfgKey,
+		userIdentitiesKey,
+	}
+	var kvs []store.KV
+	for _, key := range slices.Sorted(slices.Values(keys)) {
+		if kv, err := Read(ctx, st, key); err != nil {
+			return err
+		} else if kv.ModRevision != 0 {
+			kvs = append(kvs, kv)
+		}
+	}
+	s := mirror.SnapshotOf(kvs, 0)
+	for _, c := range Retirement(s, id, conf) {
+		old, _ := s.Get(c.Key)
+		txn.If = append(txn.If, store.Cond{Key: c.Key, Revision: old.ModRevision})
+		txn.Then = append(txn.Then, store.Put(c.Key, c.Value))
+	}
+	return nil
+}

@@ -1,0 +1,47 @@
+package inventory
+
+import (
+	"context"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// NextID implements api.Guests. It returns the lowest ID of the range that has never been used.
+func (v *Inventory) NextID(ctx context.Context) (model.VMID, error) {
+	taken, snap := v.storedIDs(ctx), v.Mirror.Snapshot()
+	for kv := range snap.All(state.NodesPrefix) {
+		if _, id, ok := model.ParseGuestConfigKey(kv.Key); ok {
+			taken[id] = true
+		}
+	}
+	for _, o := range state.OrphansIn(snap) {
+		taken[o.ID] = true
+	}
+	for id := range state.ReservationsIn(snap, time.Now()) {
+		taken[id] = true
+	}
+	lower, upper, _ := state.DatacenterIn(snap).IDRange() // the default range, if it is invalid
+	for id := lower; id < upper; id++ {
+		// Earlier releases did not record which of the IDs that share a key they deleted. They suggested the lowest.
+		listed, unnamed := recorded(snap, id)
+		if !taken[id] && !listed && (!unnamed || id >= lower+model.DeletedKeys) {
+			return id, nil
+		}
+	}
+	return 0, model.Errorf(model.ErrExists, "unable to get any free VMID in range [%d, %d]; all have been used, so "+
+		"widen it with `sauh config set next-id=lower=ID,upper=ID`, or choose an ID yourself", lower, upper)
+}
+
+func recorded(snap mirror.Snapshot, id model.VMID) (listed, unnamed bool) {
+	kv, _ := snap.Get(model.DeletedKey(id))
+	return model.ListsDeleted(kv.Value, id)
+}
+
+// MayHaveExisted implements api.Guests.
+func (v *Inventory) MayHaveExisted(id model.VMID) bool {
+	_, ok := v.Mirror.Snapshot().Get(model.DeletedKey(id))
+	return ok
+}

@@ -1,0 +1,135 @@
+package inventory
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// This file finds the IDs that only volumes and backups still have: those of another cluster, and those that a
+// restored configuration does not know. Each node records them in the store, because others cannot see its storages.
+
+const (
+	// scanLifetime is how long a scan answers requests for an ID, and how often new storages are looked for.
+	scanLifetime = 30 * time.Second
+	// scanRetry is how soon a failed scan is repeated without such a request.
+	scanRetry = 10 * time.Minute
+	// scanWait is how long after its start a scan delays a request. A storage that took longer delays none again.
+	scanWait = 5 * time.Second
+)
+
+// scan is one listing of a storage. Its fields are guarded by Inventory.mu.
+type scan struct {
+	// settings is the revision of storage.cfg.
+	settings int64
+	// awaited ends when requests no longer wait for the scan.
+	awaited context.Context //nolint:containedctx // it is only waited for
+	// ids include those of the earlier scans.
+	ids          map[model.VMID]bool
+	began, ended time.Time
+	err          error
+}
+
+// storedIDs returns the IDs on this node's storages, as far as they respond in time.
+func (v *Inventory) storedIDs(ctx context.Context) map[model.VMID]bool {
+	await(ctx, v.startScans(ctx, func(s *scan) bool { return time.Since(s.ended) > scanLifetime }))
+	return v.scannedIDs()
+}
+
+func (v *Inventory) scannedIDs() map[model.VMID]bool {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	all := map[model.VMID]bool{}
+	for _, s := range v.scans {
+		maps.Copy(all, s.ids)
+	}
+	return all
+}
+
+// startScans scans the storages that are new or whose last scan is stale, and returns the latest scan of each.
+func (v *Inventory) startScans(ctx context.Context, stale func(*scan) bool) []*scan {
+	file, _ := v.Mirror.Snapshot().Get(state.StorageCfgKey)
+	set, _ := v.Storages.Cached() // an invalid file has no storages
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, st := range set.All {
+		last := v.scans[st.ID]
+		if last != nil && (last.ended.IsZero() || last.settings == file.ModRevision && !stale(last)) {
+			continue
+		}
+		s, wait := &scan{settings: file.ModRevision, ids: map[model.VMID]bool{}, began: time.Now()}, scanWait
+		if last != nil {
+			if s.ids = last.ids; last.ended.Sub(last.began) > scanWait {
+				wait = 0
+			}
+		}
+		awaited, finished := context.WithTimeout(context.WithoutCancel(ctx), wait)
+		s.awaited, v.scans[st.ID] = awaited, s
+		go func() { // both listings end by themselves if the storage hangs
+			defer finished()
+			v.scan(context.WithoutCancel(ctx), st.ID, s)
+		}()
+	}
+	return slices.Collect(maps.Values(v.scans))
+}
+
+func (v *Inventory) scan(ctx context.Context, name string, s *scan) {
+	volumes, err := v.Storages.Content(ctx, name)
+	backups, backupsErr := v.BackupIDs(ctx, name)
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	for _, volume := range volumes {
+		if volume.Content == storage.Images || volume.Content == storage.RootDir {
+			s.ids[volume.VMID] = true
+		}
+	}
+	for _, id := range backups {
+		s.ids[id] = true
+	}
+	delete(s.ids, 0)
+	s.ended, s.err = time.Now(), errors.Join(err, backupsErr)
+}
+
+// Run records the IDs on this node's storages as used, until ctx ends. An idle storage is listed only once.
+func (v *Inventory) Run(ctx context.Context) {
+	for state.Sleep(ctx, scanLifetime); ctx.Err() == nil; state.Sleep(ctx, scanLifetime) {
+		if err := v.RecordStoredIDs(ctx); err != nil {
+			v.Log.Debug("cannot record the guest IDs that storages have", "err", err)
+		}
+	}
+}
+
+// RecordStoredIDs is one round of Run.
+func (v *Inventory) RecordStoredIDs(ctx context.Context) error {
+	await(ctx, v.startScans(ctx, func(s *scan) bool { return s.err != nil && time.Since(s.ended) > scanRetry }))
+	for id := range v.scannedIDs() {
+		snap := v.Mirror.Snapshot()
+		_, reserved := snap.Get(model.VMIDPrefix + id.String())
+		if listed, _ := recorded(snap, id); listed || reserved {
+			continue
+		}
+		if _, exists := state.OwnerIn(snap, id); exists {
+			continue
+		}
+		add := func(old []byte) ([]byte, error) { return model.WithDeleted(old, id), nil }
+		if err := state.EditRecord(ctx, v.Store, "record ID "+id.String(), model.DeletedKey(id), add); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func await(ctx context.Context, scans []*scan) {
+	for _, s := range scans {
+		select {
+		case <-s.awaited.Done():
+		case <-ctx.Done():
+		}
+	}
+}

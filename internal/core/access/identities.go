@@ -1,0 +1,69 @@
+package access
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// IdentitiesFile tells a user from the earlier users of the same name, for which user.cfg has no place. Each line is
+// a time in Unix seconds and a name. The time grows whenever a user of that name is created or deleted.
+const IdentitiesFile = "user-identities.cfg"
+
+// ReadIdentities reads [IdentitiesFile]. It skips invalid lines.
+func (c *Config) ReadIdentities(text []byte) {
+	c.identities = map[string]int64{}
+	for line := range strings.Lines(string(text)) {
+		number, user, _ := strings.Cut(strings.TrimSpace(line), " ")
+		if since, err := strconv.ParseInt(number, 10, 64); err == nil && user != "" {
+			c.identities[user] = since
+		}
+	}
+}
+
+func (c *Config) printIdentities() (out []byte) {
+	for user, since := range sorted(c.identities) {
+		out = fmt.Appendf(out, "%d %s\n", since, user)
+	}
+	return out
+}
+
+// Since is the identity of a user, or of a token's user: a time in Unix seconds before which everything that has the
+// name belongs to someone else. It is 0 for a user of an earlier release.
+func (c *Config) Since(id string) int64 { return c.identities[userOf(id)] }
+
+// Since is [Config.Since] for the holder of the rights.
+func (r *Rights) Since() int64 { return r.cfg.Since(r.id) }
+
+func userOf(id string) string {
+	if user, _, isToken := SplitToken(id); isToken {
+		return user
+	}
+	return id
+}
+
+// RenewIdentities gives a new identity to each name that was added or removed since before was [Config.Users].
+func (c *Config) RenewIdentities(before map[string]*User, now time.Time) {
+	if c.identities == nil {
+		c.identities = map[string]int64{}
+	}
+	for _, users := range []map[string]*User{before, c.Users} {
+		for name := range users {
+			if (before[name] == nil) != (c.Users[name] == nil) {
+				c.identities[name] = max(c.identities[name], now.Unix()) + 1
+			}
+		}
+	}
+}
+
+// AddUser is [Config.AddUser] without the secrets and permissions that a namesake has left, which happens if it was
+// removed by editing user.cfg.
+func (b *Book) AddUser(id string, u User, groups []string) error {
+	if b.Users[id] == nil && b.Config.AddUser(id, User{}, nil) == nil {
+		if err := b.RemoveUser(id); err != nil {
+			return err
+		}
+	}
+	return b.Config.AddUser(id, u, groups)
+}

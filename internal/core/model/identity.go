@@ -1,0 +1,47 @@
+package model
+
+import (
+	"encoding/json"
+	"strings"
+	"time"
+)
+
+// FormerPrefix + vmid + "/" + UID holds the record of a destroyed guest that may have backups.
+const FormerPrefix = "former/"
+
+// Identity tells a guest from the others that have had its ID. It is part of the value under [VMIDPrefix], so it ends
+// with the guest even if a release without identities destroys that.
+type Identity struct {
+	// UID is random. It is "" for a guest of an earlier release until its first backup.
+	UID string `json:"uid"`
+	// Assigned is when the guest got the identity, in Unix seconds.
+	Assigned int64 `json:"assigned"`
+	// Older means that the guest existed before that.
+	Older bool `json:"older,omitempty"`
+	// Since is a time from which no other guest had the ID of an older guest, or 0 if none is known.
+	Since int64 `json:"since,omitempty"`
+	// BackedUp means that backups may have the UID.
+	BackedUp bool `json:"backed_up,omitempty"`
+}
+
+// Covers reports whether the time alone shows that a backup with the guest's ID and without a UID is the guest's.
+func (i Identity) Covers(t time.Time) bool {
+	return i.Since != 0 && i.Since <= t.Unix() && t.Unix() <= i.Assigned
+}
+
+// IdentifiedRecord is [GuestKind.VMIDRecord] with an identity.
+func (k GuestKind) IdentifiedRecord(node string, i Identity) []byte {
+	if i.UID == "" {
+		return k.VMIDRecord(node)
+	}
+	text, _ := json.Marshal(i) // it has no field that can fail to encode
+	return k.VMIDRecord(node + " " + string(text))
+}
+
+// IdentityOfRecord returns the identity in a value under [VMIDPrefix], or the zero value if it has none.
+func IdentityOfRecord(record []byte) (i Identity) {
+	if words := strings.Fields(string(record)); len(words) < 2 || json.Unmarshal([]byte(words[1]), &i) != nil {
+		return Identity{}
+	}
+	return i
+}
