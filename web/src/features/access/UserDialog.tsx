@@ -1,11 +1,11 @@
 import { Checkbox, MultiSelect, NativeSelect, PasswordInput, SimpleGrid, TextInput } from "@mantine/core";
 import { useForm } from "@mantine/form";
 
-import { api, splitList, useCan } from "@/api";
+import { api, splitList, useCan, useSession } from "@/api";
 import { t } from "@/i18n";
-import { changedOnly, FormDialog, required } from "@/ui";
+import { changedOnly, FormDialog, Notice, required } from "@/ui";
 
-import { fromDateInput, toDateInput, useGroups, type User, useRealms, userPath } from "./data";
+import { fromDateInput, isExpired, toDateInput, useGroups, type User, useRealms, userPath } from "./data";
 
 export function UserDialog({ user }: { user?: User }) {
   const can = useCan();
@@ -27,11 +27,16 @@ export function UserDialog({ user }: { user?: User }) {
     validate: { name: (name) => (user ? null : required(name)) },
   });
   const realm = (realms.find((one) => one.realm === form.values.realm) ?? realms[0])?.realm ?? "pve";
+  const { username } = useSession();
+  const locksOut =
+    user?.userid === username && (!form.values.enable || isExpired(fromDateInput(form.values.expire, user.expire)));
   return (
     <FormDialog
       title={user ? t("Edit user {{name}}", { name: user.userid }) : t("Create user")}
       size="lg"
       submitLabel={user ? t("Save") : t("Create")}
+      danger={locksOut}
+      typeName={locksOut ? username : undefined}
       form={form}
       fields={{ userid: "name" }}
       fieldFor={(error) => (error.kind === "exists" ? "name" : undefined)}
@@ -74,6 +79,11 @@ export function UserDialog({ user }: { user?: User }) {
       </SimpleGrid>
       <TextInput label={t("Comment")} {...form.getInputProps("comment")} />
       <Checkbox label={t("Enabled")} {...form.getInputProps("enable", { type: "checkbox" })} />
+      {locksOut && (
+        <Notice tone="warn">
+          {t("This is your own account. You are logged out, and only another administrator can let you in again.")}
+        </Notice>
+      )}
     </FormDialog>
   );
 }

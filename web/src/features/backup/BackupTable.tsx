@@ -32,16 +32,7 @@ import {
   type Tone,
 } from "@/ui";
 
-import {
-  type Backup,
-  backupName,
-  backupPath,
-  mayUse,
-  sizeKind,
-  sourceName,
-  type Verification,
-  verifies,
-} from "./backups";
+import { type Backup, backupName, backupPath, sizeKind, sourceName, type Verification, verifies } from "./backups";
 import { ConfigDialog, NotesDialog, VerifyDialog } from "./dialogs";
 import FilesDialog from "./FilesDialog";
 import RestoreDialog from "./RestoreDialog";
@@ -89,7 +80,6 @@ function actionsOf(backup: Backup, can: Can, guestExists: boolean): Action[] {
     icon: IconCopy,
     onClick: () => run(t("Copy volume ID"), navigator.clipboard.writeText(backup.volid)),
   };
-  if (!mayUse(can, backup.storage, backup.vmid)) return [copy];
   const cluster = backup.subtype === "config";
   const mayRestore =
     can.anywhere("VM.Allocate") || (guestExists && can(guestAcl({ vmid: backup.vmid ?? 0 }), "VM.Backup"));
@@ -216,6 +206,7 @@ export function BackupTable({ backups, origin, empty }: Props) {
             <Verified result={backup.verification} />
           )}
           {Boolean(backup.protected) && <Status tone="info">{t("Protected")}</Status>}
+          {backup.unassigned && <Status tone="neutral">{t("Unassigned, never pruned")}</Status>}
         </Group>
       ),
     },
@@ -227,7 +218,7 @@ export function BackupTable({ backups, origin, empty }: Props) {
           label={t("Backups")}
           rowKey={({ node, volid }) => `${node}/${volid}`}
           rowName={backupName}
-          actions={(backup) => actionsOf(backup, can, existing.has(backup.vmid ?? 0))}
+          actions={(backup) => actionsOf(backup, can, !backup.former && existing.has(backup.vmid ?? 0))}
           {...{ rows, columns, empty }}
         />
       )}

@@ -14,7 +14,7 @@ import { describeRetention } from "./retention";
 function Subject({ backup, guest }: { backup: Backup; guest?: Guest }) {
   const can = useCan();
   if (guest) return <GuestLink vmid={guest.vmid} tab="backups" />;
-  const absent = backup.vmid !== undefined && can(guestAcl({ vmid: backup.vmid }), "VM.Audit");
+  const absent = backup.vmid !== undefined && (backup.former || can(guestAcl({ vmid: backup.vmid }), "VM.Audit"));
   return (
     <>
       {subjectName(backup)}
@@ -34,7 +34,7 @@ export default function StorageBackups({ config, node }: { config: StorageConfig
   const query = useGet<Entry[]>(`${placePath(source)}/content`, { content: "backup" }, { poll: 30_000 });
   const [filter, setFilter] = useUrlState("q");
   const guests = new Map(useResources().guests.map((guest) => [`${guest.type}/${guest.vmid}`, guest]));
-  const guestOf = ({ subtype, vmid }: Entry) => guests.get(`${subtype}/${vmid}`);
+  const guestOf = ({ subtype, vmid, former }: Entry) => (former ? undefined : guests.get(`${subtype}/${vmid}`));
   const matches = (entry: Entry) => {
     const guest = guestOf(entry);
     const terms = [subjectName(entry), guest && guestLabel(guest), entry.notes, entry.volid].join(" ");

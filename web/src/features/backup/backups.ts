@@ -37,6 +37,10 @@ export interface Entry {
   protected?: 0 | 1;
   encrypted?: string;
   verification?: Verification;
+  /** Its guest was destroyed, or is in another cluster. A guest that has the ID now is another one. */
+  former?: 1;
+  /** It is not known which of the guests that have had the ID it is of. */
+  unassigned?: 1;
 }
 
 /** A storage, and the node that reads it. */
@@ -108,6 +112,7 @@ export function useGuestBackups(vmid: number, node: string) {
   return {
     backups: results
       .flatMap(({ source, query }) => query?.data?.map((entry): Backup => ({ ...entry, ...source })) ?? [])
+      .filter(({ former }) => !former)
       .sort(newestFirst),
     failures: results.flatMap(({ source, query }) => (query?.error ? [{ source, error: query.error }] : [])),
     loading: queries.some((query) => !query.isFetched),

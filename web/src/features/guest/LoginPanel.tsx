@@ -36,10 +36,17 @@ function LaunchState({ upid }: { upid: string }) {
   );
 }
 
-export function LoginPanel({ guest }: { guest: Guest }) {
+/** The user's launch of this very guest. Its task tells whether another guest has got the ID since. */
+function useOwnLaunch(vmid: number) {
   const { username } = useSession();
-  const stored = launches.useValue()[guest.vmid];
+  const stored = launches.useValue()[vmid];
   const launch = stored?.by === username ? stored : undefined;
+  const task = useGet<Task>(launch ? taskPath(launch.upid) : "", undefined, { enabled: launch !== undefined });
+  return task.isFetchedAfterMount && task.data && !task.data.former ? launch : undefined;
+}
+
+export function LoginPanel({ guest }: { guest: Guest }) {
+  const launch = useOwnLaunch(guest.vmid);
   const config = useGuestConfig(guest).data;
   const forwards = useGet<Forward[]>("/sauh/sdn/forwards", undefined, { poll: 15_000 }).data ?? [];
   const ips = useGuestAddresses().data?.find(({ vmid }) => vmid === guest.vmid)?.ips ?? [];

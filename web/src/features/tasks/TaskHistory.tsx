@@ -19,7 +19,7 @@ export default function TaskHistory({ node, vmid }: { node?: string; vmid?: numb
     const terms = `${taskName(task.type, task.id)} ${task.type} ${task.id} ${task.node} ${task.user}`.toLowerCase();
     return (
       (node === undefined || task.node === node) &&
-      (vmid === undefined || taskGuest(task) === vmid) &&
+      (vmid === undefined || (taskGuest(task) === vmid && !task.former)) &&
       (!state || taskState(task) === state) &&
       words.every((word) => terms.includes(word))
     );

@@ -36,7 +36,7 @@ export function TaskStatus({ task }: { task: Task }) {
 
 export function TaskObject({ task }: { task: Task }) {
   const vmid = taskGuest(task);
-  return vmid ? <GuestLink vmid={vmid} /> : task.id;
+  return vmid && !task.former ? <GuestLink vmid={vmid} /> : task.id;
 }
 
 export function TaskTable({ tasks, label }: { tasks: Task[]; label: string }) {
