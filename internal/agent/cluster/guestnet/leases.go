@@ -2,6 +2,7 @@ package guestnet
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"maps"
@@ -9,6 +10,8 @@ import (
 	"slices"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
 )
@@ -78,6 +81,26 @@ func release(l sdn.Lease, c *changes) {
 	} else {
 		c.delete(l.Key())
 	}
+}
+
+// ReleaseLeases adds the release of a guest's leases to txn, so that the next guest with its ID is not shown with them.
+func ReleaseLeases(ctx context.Context, st store.Store, id model.VMID, txn *store.Txn) error {
+	kvs, _, err := st.List(ctx, sdn.LeasePrefix, store.Linearizable)
+	if err != nil {
+		return state.WriteError("read the leases", err)
+	}
+	for _, kv := range kvs {
+		var l sdn.Lease
+		if json.Unmarshal(kv.Value, &l) != nil || l.VMID != id {
+			continue
+		}
+		op := store.Delete(kv.Key)
+		if l.VMID = 0; l.Manual {
+			op = store.Put(kv.Key, state.MustJSON(l))
+		}
+		txn.If, txn.Then = append(txn.If, store.Cond{Key: kv.Key, Revision: kv.ModRevision}), append(txn.Then, op)
+	}
+	return nil
 }
 
 func (v view) planLease(g guest, nic sdn.NIC, c *changes) error {

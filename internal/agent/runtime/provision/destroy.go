@@ -144,6 +144,9 @@ func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, skipLock bool, 
 	if err := state.DropLeft(ctx, c.Store, &txn, id, func(state.LeftLine) bool { return true }); err != nil {
 		return nil, state.WriteError("destroy guest "+id.String(), err)
 	}
+	if err := guestnet.ReleaseLeases(ctx, c.Store, id, &txn); err != nil {
+		return nil, err
+	}
 	if err := guestnet.RemoveForwards(ctx, c.Store, id, &txn); err != nil {
 		return nil, err
 	}
