@@ -24,6 +24,9 @@ func StopLoginClock(o Options) Options {
 	return o
 }
 
+// AllRoutes returns the routes of the table, without a backend.
+func AllRoutes() []rest.Route { return allRoutes() }
+
 func allRoutes() []rest.Route {
 	routes, _ := table(Backend{}, Options{}.withDefaults())
 	return routes.Routes
