@@ -205,7 +205,7 @@ func start(ctx context.Context, d access.Directory, server string, socket net.Co
 	if d.Mode == access.ModeTLS {
 		secure := tls.Client(socket, config)
 		if err := secure.HandshakeContext(ctx); err != nil {
-			return nil, handshakeError(err)
+			return nil, handshakeError(d, err)
 		}
 		socket = secure
 	}
@@ -215,15 +215,17 @@ func start(ctx context.Context, d access.Directory, server string, socket net.Co
 	if d.Mode == access.ModeStartTLS {
 		if err := conn.StartTLS(config); err != nil {
 			_ = conn.Close()
-			return nil, handshakeError(err)
+			return nil, handshakeError(d, err)
 		}
 	}
 	return conn, nil
 }
 
-func handshakeError(err error) error {
+func handshakeError(d access.Directory, err error) error {
 	if strings.Contains(err.Error(), "x509: ") { // go-ldap does not wrap the error of StartTLS
-		return fmt.Errorf("%w; set capath to the CA's certificate, and use a server name that the certificate has", err)
+		return fmt.Errorf("%w; set capath to the CA's certificate ('sauh realm set %s --capath FILE'), and use a server "+
+			"name that the certificate has, or accept any certificate with --verify=false", err, d.Realm)
 	}
-	return fmt.Errorf("start TLS: %w; check mode and port", err)
+	return fmt.Errorf("start TLS: %w; check mode and port, and enable TLS on the server, or send passwords unencrypted "+
+		"with 'sauh realm set %s --mode ldap'", err, d.Realm)
 }

@@ -98,10 +98,11 @@ func realmAdd(env *command.Env) *cobra.Command {
 			"and usually a client key. Add two redirect URLs: the URL of the web interface, and\n" +
 			fmt.Sprintf("http://localhost:%d/", loginPort) + " for 'sauh login'.\n\n" +
 			"An LDAP realm needs --server1, --base-dn and --user-attr, and an Active Directory realm --server1 and\n" +
-			"--domain. Their users can log in after 'sauh realm sync' or 'sauh user add'.",
+			"--domain. Their users can log in after 'sauh realm sync' or 'sauh user add'. By default, the connection\n" +
+			"uses StartTLS and verifies the server's certificate; name a private CA with --capath.",
 		Example: "  sauh realm add corp --issuer-url https://login.example.com --client-id sauh --client-key-stdin --username-claim username --autocreate <file\n" +
-			"  sauh realm add lab --type ldap --server1 ldap.example.com --mode ldaps --verify --base-dn dc=example,dc=com --user-attr uid\n" +
-			"  sauh realm add office --type ad --server1 dc1.example.com --mode ldaps --verify --domain example.com --bind-dn sauh@example.com --password-stdin <file",
+			"  sauh realm add lab --type ldap --server1 ldap.example.com --base-dn dc=example,dc=com --user-attr uid\n" +
+			"  sauh realm add office --type ad --server1 dc1.example.com --domain example.com --bind-dn sauh@example.com --password-stdin <file",
 	}
 	settings := realmFlags(env, cmd)
 	typ := cmd.Flags().String("type", "openid", "openid, ldap or ad")

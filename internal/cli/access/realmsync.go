@@ -20,7 +20,7 @@ func directoryFlags(f *pflag.FlagSet) {
 		{"server1", "name or address of the directory server"},
 		{"server2", "server to use when the first one fails"},
 		{"port", "port of the servers (default: 636 for ldaps, otherwise 389)"},
-		{"mode", "ldaps, ldap+starttls, or ldap without encryption (default: ldap)"},
+		{"mode", "ldaps, ldap+starttls, or ldap without encryption (default: ldap+starttls)"},
 		{"capath", "file or directory with the CA certificates, on every node (default: the system's)"},
 		{"cert", "file with a client certificate, on every node"},
 		{"certkey", "file with the key of the client certificate"},
@@ -40,7 +40,7 @@ func directoryFlags(f *pflag.FlagSet) {
 	} {
 		f.String(flag[0], "", flag[1])
 	}
-	f.Bool("verify", false, "verify the server's certificate")
+	f.Bool("verify", true, "verify the server's certificate")
 	f.Bool("case-sensitive", true, "require users to type their name in the same letter case")
 	f.Bool("check-connection", false, "refuse the settings unless the server accepts them")
 }

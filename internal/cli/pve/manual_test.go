@@ -106,7 +106,7 @@ pveum realm add corp --type openid --issuer-url https://a.example.com --client-i
 pveum realm modify corp --issuer-url https://b.example.com --client-id b --client-key c --acr-values d --autocreate 0 --comment e --default 0 --groups-autocreate 0 --groups-claim f --groups-overwrite 0 --query-userinfo 1 --scopes profile --delete prompt
 ! pveum realm modify corp --comment f --digest 0123 => modified configuration
 pveum realm list --noborder => ^corp +openid +e
-pveum realm add dir --type ldap --server1 a --base_dn dc=a --user_attr uid => unencrypted
+pveum realm add dir --type ldap --server1 a --base_dn dc=a --user_attr uid --mode ldap => unencrypted
 pveum realm add office --type ad --server1 a --domain a
 ! pveum realm modify corp --sync-defaults-options scope=both => has no such option
 ! pveum realm modify pve --tfa type=oath => second factor for a whole realm

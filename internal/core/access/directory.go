@@ -79,7 +79,7 @@ func (x Realm) Directory() (Directory, error) {
 	}
 	o := x.Options
 	d := Directory{
-		Realm: x.Name, Verify: o["verify"] == "1", CAPath: o["capath"], Cert: o["cert"], CertKey: o["certkey"],
+		Realm: x.Name, Verify: o["verify"] != "0", CAPath: o["capath"], Cert: o["cert"], CertKey: o["certkey"],
 		MinTLS: o["sslversion"], BaseDN: o["base_dn"], GroupDN: o["group_dn"], BindDN: o["bind_dn"],
 		Password: o[bindPassword], UserAttr: o["user_attr"], GroupAttr: cmp.Or(o["group_name_attr"], "cn"),
 		UserFilter: o["filter"], GroupFilter: o["group_filter"], CaseSensitive: o["case-sensitive"] != "0",
@@ -112,7 +112,7 @@ func (d *Directory) readServers(o map[string]string) error {
 	if d.Mode == "" && o["secure"] == "1" { // the option's older form
 		d.Mode = ModeTLS
 	}
-	d.Mode = cmp.Or(d.Mode, ModePlain)
+	d.Mode = cmp.Or(d.Mode, ModeStartTLS) // it has the port of Proxmox VE's default, which is not encrypted
 	port := map[string]string{ModePlain: "389", ModeStartTLS: "389", ModeTLS: "636"}[d.Mode]
 	if port == "" {
 		return model.Invalidf("mode", "unknown mode '%s'; use ldaps, ldap+starttls or ldap", d.Mode)
@@ -191,7 +191,7 @@ func (d *Directory) readSyncDefaults(o map[string]string) error {
 func (d Directory) Warnings() (out []string) {
 	switch {
 	case d.Mode == ModePlain:
-		out = append(out, "passwords are sent to the directory unencrypted; set mode to ldaps or ldap+starttls, and verify to 1")
+		out = append(out, "passwords are sent to the directory unencrypted; set mode to ldaps or ldap+starttls")
 	case !d.Verify:
 		out = append(out, "the directory's certificate is not verified, so an impostor can collect passwords; set verify to 1")
 	}

@@ -137,6 +137,32 @@ func TestWrongSettingsAreRefusedWithARemedy(t *testing.T) {
 	s.run(`sauh realm set corp --verify=false => certificate is not verified`)
 }
 
+func TestConnectionsAreEncryptedAndVerifiedByDefault(t *testing.T) {
+	s := newSite(t)
+	plain := directorytest.StartOpenLDAPWithoutTLS(t)
+	plain.Add(t, person("ada"))
+	const common = "\tserver1 127.0.0.1\n\tbase_dn " + base + "\n\tuser_attr uid\n\tport "
+	// Sauh 0.2.0 stored these realms without encryption or verification.
+	s.Put(model.ConfigPrefix+"domains.cfg", "ldap: old\n"+common+s.Port+"\n\nldap: tls\n"+common+s.TLSPort+
+		"\n\tmode ldaps\n\nldap: plain\n"+common+plain.Port+"\n")
+	s.run(`
+sauh realm add cli --type ldap --server1 127.0.0.1 --base-dn ` + base + ` --user-attr uid --port ` + s.Port + `
+pveum realm add api --type ldap --server1 127.0.0.1 --base_dn ` + base + ` --user_attr uid --secure 0 --port ` + s.Port)
+	for realm, remedy := range map[string]struct{ message, flags string }{
+		"old":   {"sauh realm set old --capath FILE", "--capath " + s.CAFile},
+		"tls":   {"--verify=false", "--verify=false"},
+		"plain": {"sauh realm set plain --mode ldap'", "--mode ldap"},
+		"cli":   {"sauh realm set cli --capath FILE", "--capath " + s.CAFile},
+		"api":   {"sauh realm set api --capath FILE", "--capath " + s.CAFile},
+	} {
+		user := "ada@" + realm
+		s.run("sauh user add " + user + "\n! sauh realm set " + realm + " --check-connection => " + remedy.message)
+		s.wantLogins([3]string{user, "secret of ada", ""})
+		s.run("sauh realm set " + realm + " --check-connection " + remedy.flags)
+		s.wantLogins([3]string{user, "secret of ada", user})
+	}
+}
+
 func TestTheBindPasswordIsOnlyInItsFile(t *testing.T) {
 	s := newSite(t)
 	var log, responses strings.Builder
@@ -257,11 +283,11 @@ func TestUsersOfActiveDirectoryLogInAfterASync(t *testing.T) {
 	s.Add(t, user("ada", `Lovelace\, Ada`, "512"), user("left", "left", "514"),
 		"dn: cn=ops,cn=Users,"+base+"\nobjectClass: group\nsAMAccountName: ops\nmember: cn=Lovelace\\, Ada,cn=Users,"+base)
 	s.run(`
-sauh realm add office --type ad --domain example.test --server1 ` + s.Host + ` --case-sensitive=false
+sauh realm add office --type ad --domain example.test --server1 ` + s.Host + ` --case-sensitive=false --mode ldap
 ! sauh realm sync office => set bind_dn
 pveum realm modify office --bind_dn ada@example.test --password ` + password + `
 ! sauh realm sync office => requires encryption
-sauh realm set office --mode ldap+starttls --verify --capath ` + s.CAFile + ` --check-connection
+sauh realm set office --delete mode --capath ` + s.CAFile + ` --check-connection
 sauh realm sync office => added 'ada@office' to group 'ops-office'
 sauh api get /access/users/ada@office => "firstname": "Ada"
 ! sauh api get /access/users/DC$@office => no such user

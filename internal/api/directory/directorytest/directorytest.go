@@ -51,8 +51,7 @@ include /etc/ldap/schema/inetorgperson.schema
 modulepath /usr/lib/ldap
 moduleload back_mdb
 allow bind_anon_dn
-TLSCertificateFile %[1]s/cert.pem
-TLSCertificateKeyFile %[1]s/key.pem
+%[2]s
 database mdb
 directory %[1]s
 dbnosync
@@ -67,15 +66,31 @@ access to * by * read
 // StartOpenLDAP starts a server whose directory has only its base entry.
 func StartOpenLDAP(t testing.TB) *Server {
 	t.Helper()
+	return startOpenLDAP(t, true)
+}
+
+// StartOpenLDAPWithoutTLS is [StartOpenLDAP] for a server that has no certificate.
+func StartOpenLDAPWithoutTLS(t testing.TB) *Server {
+	t.Helper()
+	return startOpenLDAP(t, false)
+}
+
+func startOpenLDAP(t testing.TB, withTLS bool) *Server {
+	t.Helper()
 	const slapd = "/usr/sbin/slapd"
 	need(t, slapd)
 	dir := t.TempDir()
 	s := &Server{Host: "127.0.0.1", Admin: "cn=admin," + BaseDN}
 	s.Port, s.TLSPort = freePorts(t)
-	s.certify(t, dir, "1")
+	urls, certificate := "ldap://"+s.Host+":"+s.Port, ""
+	if withTLS {
+		s.certify(t, dir, "1")
+		urls += " ldaps://" + s.Host + ":" + s.TLSPort
+		certificate = "TLSCertificateFile " + s.CAFile + "\nTLSCertificateKeyFile " + filepath.Join(dir, "key.pem")
+	}
 	config := filepath.Join(dir, "slapd.conf")
-	testutil.Must(t, os.WriteFile(config, fmt.Appendf(nil, slapdConfig, dir), 0o600))
-	s.start(t, slapd, "-d", "0", "-f", config, "-h", "ldap://"+s.Host+":"+s.Port+" ldaps://"+s.Host+":"+s.TLSPort)
+	testutil.Must(t, os.WriteFile(config, fmt.Appendf(nil, slapdConfig, dir, certificate), 0o600))
+	s.start(t, slapd, "-d", "0", "-f", config, "-h", urls)
 	s.Add(t, "dn: "+BaseDN+"\nobjectClass: domain\ndc: example")
 	return s
 }
@@ -167,7 +182,11 @@ func (s *Server) start(t testing.TB, program string, args ...string) {
 }
 
 func (s *Server) asAdmin(f func(*ldap.Conn) error) error {
-	conn, err := ldap.DialURL("ldaps://"+s.Host+":"+s.TLSPort, ldap.DialWithTLSConfig(&tls.Config{InsecureSkipVerify: true}))
+	address := "ldaps://" + s.Host + ":" + s.TLSPort
+	if s.CAFile == "" {
+		address = "ldap://" + s.Host + ":" + s.Port
+	}
+	conn, err := ldap.DialURL(address, ldap.DialWithTLSConfig(&tls.Config{InsecureSkipVerify: true}))
 	if err != nil {
 		return err
 	}

@@ -19,8 +19,8 @@ export function DirectoryDialog({ type, stored }: { type: string; stored?: Realm
     initialValues: {
       ...Object.fromEntries([...texts, ...(ad ? ["domain"] : [])].map((key) => [key, String(stored?.[key] ?? "")])),
       ...(!stored && !ad && { user_attr: "uid" }),
-      mode: String(stored?.mode ?? (!stored || stored.secure === 1 ? "ldaps" : "ldap")),
-      verify: !stored || stored.verify === 1,
+      mode: String(stored?.mode ?? (!stored || stored.secure === 1 ? "ldaps" : "ldap+starttls")),
+      verify: stored?.verify !== 0,
       "case-sensitive": stored ? stored["case-sensitive"] !== 0 : !ad,
       default: stored?.default === 1,
       "check-connection": true,
