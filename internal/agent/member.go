@@ -179,6 +179,7 @@ type Member struct {
 
 	Notifications  *notify.Service
 	Accounts       *accounts.Service
+	Sessions       *accounts.Sessions
 	ACME           *acme.Service
 	Updates        *update.Service
 	ClusterAddress *clusteraddress.Service
@@ -381,6 +382,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeats, which load the stored alarms
 	m.Routines.Go(func() { m.BackupJobs.Run(m.Ctx) })
 	m.Routines.Go(func() { m.RealmSync.Run(m.Ctx) })
+	m.Routines.Go(func() { m.Sessions.Run(m.Ctx, m.Accounts.Book) })
 	m.Routines.Go(func() { m.ClusterAddress.Run(m.Ctx) })
 	m.Routines.Go(func() { m.ACME.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Updates.Run(m.Ctx) })

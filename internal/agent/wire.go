@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/admin/configfiles"
 	"sauh.dev/sauh/internal/agent/admin/notify"
 	"sauh.dev/sauh/internal/agent/admin/recovery"
+	"sauh.dev/sauh/internal/agent/cluster/accounts"
 	"sauh.dev/sauh/internal/agent/cluster/guestnet"
 	"sauh.dev/sauh/internal/agent/cluster/hostinfo"
 	"sauh.dev/sauh/internal/agent/cluster/images"
@@ -130,6 +131,9 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages, Quorate: m.Store.Quorate,
 	})
 	m.Quotas = quotas.New(quotas.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages})
+	m.Sessions = accounts.NewSessions(accounts.SessionsDeps{
+		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Shadow: &accounts.Shadow{Path: accounts.ShadowFile},
+	})
 	m.Arbiters = new(arbiter.Guests)
 	locks := guest.NewLocks(guest.LocksDeps{
 		Released: m.kick, Before: m.Arbiters.EndView,
@@ -380,7 +384,7 @@ func (m *Member) wireConfiguration(a *Agent, times lease.Params) {
 	})
 	m.ConfigFiles = configfiles.New(configfiles.Deps{
 		HA: m.HAFiles, Node: m.Name, Log: m.Log, Mirror: m.Mirror, Roster: m.Roster, Peers: m.Peers,
-		Store:    m.Quotas.MembersStore(),
+		Store:    m.usersStore(),
 		Writable: m.Membership.Writable, Online: m.Liveness.Online, Storages: m.Storages, Replication: m.Replication,
 		SDNWarnings: m.SDN.Warnings, CheckMigrationNetwork: m.migrationNetwork().Check, Recoverable: m.Recoverable,
 		Guests: provision.NewFileWriter(provision.FileWriterDeps{

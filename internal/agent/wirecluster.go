@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/directory"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
@@ -23,9 +24,12 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
+// usersStore is the store for components that change users or pools.
+func (m *Member) usersStore() store.Store { return m.Sessions.Guard(m.Quotas.MembersStore()) }
+
 // wireAccess creates the users' database and its sync with directories.
 func (m *Member) wireAccess(a *Agent) {
-	m.Accounts = accounts.New(accounts.Deps{Store: m.Quotas.MembersStore(), Mirror: m.Mirror})
+	m.Accounts = accounts.New(accounts.Deps{Store: m.usersStore(), Mirror: m.Mirror, Sessions: m.Sessions})
 	a.Tasks.SetIdentities(task.Identities{
 		Guest:     func(id model.VMID) model.Identity { return state.IdentityIn(m.Mirror.Snapshot(), id) },
 		UserSince: m.Accounts.Since,

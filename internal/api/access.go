@@ -8,6 +8,7 @@ import (
 
 // Access keeps who may do what.
 type Access interface {
+	Sessions
 	// Book is what this node knows of it, also without a quorum. The caller does not change it.
 	Book() (*access.Book, error)
 	// ChangeBook has f change the newest book and keeps it as a whole if f returns nil. f is called again when somebody else was faster.

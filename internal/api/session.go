@@ -1,5 +1,20 @@
 package api
 
+import (
+	"context"
+
+	"sauh.dev/sauh/internal/core/access"
+)
+
+// Sessions ends sessions. Without quorum, a change takes effect on this node, and reaches the others with the quorum.
+type Sessions interface {
+	// Revocations returns what this node knows. The caller does not change it.
+	Revocations() *access.Revocations
+	EndSession(ctx context.Context, s access.Session) error
+	// SetDirectoryAccounts records what a directory says about users, by their IDs.
+	SetDirectoryAccounts(ctx context.Context, accounts map[string]access.DirectoryAccount) error
+}
+
 // Session is what a browser needs to know about its login and about the node that it talks to. It is the same for users
 // without any privileges, who must also learn that quorum is lost and where the other nodes are.
 type Session struct {

@@ -114,6 +114,7 @@ func sentence(err error) string {
 	text = badName.ReplaceAllString(text, "invalid name '$1': it must start with a letter and contain only letters, digits, - and _")
 	const said = ": value does not match the regex pattern"
 	return strings.NewReplacer(
+		"invalid token value!", "your login has ended; run 'sauh logout', and log in again",
 		"size"+said, "size: expected a number with an uppercase M or G, such as 20G; resize also accepts an increment such as +4G, but cannot shrink a disk",
 		"remove-vanished"+said, "remove-vanished: use none, or any of acl, entry and properties, as in 'acl;entry'",
 		"tokenid"+said, "tokenid: a token name must have at least two characters, start with a letter and contain only "+

@@ -50,6 +50,14 @@ func (a accessRole) HostPassword(_ context.Context, _, password string) error {
 	return nil
 }
 
+func (accessRole) Revocations() *access.Revocations { return new(access.Revocations) }
+
+func (accessRole) EndSession(context.Context, access.Session) error { return nil }
+
+func (accessRole) SetDirectoryAccounts(context.Context, map[string]access.DirectoryAccount) error {
+	return nil
+}
+
 // PoolUsage implements api.Quotas. Every pool uses two guests and nothing else.
 func (accessRole) PoolUsage(pools []string) map[string]quota.Usage {
 	out := map[string]quota.Usage{}

@@ -78,7 +78,7 @@ func bindName(conn *ldap.Conn, d access.Directory, name string) (string, error) 
 	if d.Domain != "" && strings.Contains(name, "@") {
 		return name, nil
 	}
-	if d.Domain != "" && d.BindDN == "" { // with it, a search is exact: this may be another account's principal name
+	if !d.Searchable() { // with bind_dn, a search is exact: this may be another account's principal name
 		return name + "@" + d.Domain, nil
 	}
 	err := bindService(conn, d)
@@ -134,7 +134,7 @@ func (Client) Check(ctx context.Context, d access.Directory, connect bool) error
 		return err
 	}
 	return withServer(ctx, d, connectTimeout, func(conn *ldap.Conn) error {
-		if err := bindService(conn, d); err != nil || d.BaseDN == "" || d.Domain != "" && d.BindDN == "" {
+		if err := bindService(conn, d); err != nil || d.BaseDN == "" || !d.Searchable() {
 			return err // without bind_dn, Active Directory allows logins but no search
 		}
 		if _, err := readEntry(conn, d.BaseDN, "1.1"); err != nil {

@@ -34,7 +34,7 @@ func (Client) List(ctx context.Context, d access.Directory, withGroups bool) (l 
 }
 
 func list(conn *ldap.Conn, d access.Directory, withGroups bool) (l access.Listing, err error) {
-	if d.Domain != "" && d.BindDN == "" {
+	if !d.Searchable() {
 		return l, errors.New("Active Directory cannot be searched anonymously; set bind_dn and its password")
 	}
 	if err := bindService(conn, d); err != nil {

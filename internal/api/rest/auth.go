@@ -18,8 +18,9 @@ import (
 
 // Headers by which a member that passes a request on says for whom, and from where it came. They count only with a member's certificate.
 const (
-	userHeader = "Sauh-User"
-	fromHeader = "Sauh-From"
+	userHeader    = "Sauh-User"
+	fromHeader    = "Sauh-From"
+	sessionHeader = "Sauh-Session"
 )
 
 // csrfHeader has the token without which a ticket changes nothing.
@@ -35,8 +36,9 @@ func (s *Server) isMember(r *http.Request) bool {
 	return s.cfg.Local(r) || r.TLS != nil && len(r.TLS.VerifiedChains) > 0
 }
 
-// asker gives the rights of who sent a request. Whoever shows nothing, or what is not valid, gets an error.
-func (s *Server) asker(r *http.Request, path []string) (*access.Rights, error) {
+// asker gives the rights of who sent a request. Whoever shows nothing, or what is not valid, gets an error. session is
+// the result of [Server.sessionOf].
+func (s *Server) asker(r *http.Request, path []string, session *access.Session) (*access.Rights, error) {
 	if s.isMember(r) {
 		named := r.Header.Values(userHeader)
 		if s.cfg.Local(r) || len(named) == 0 || named[0] == access.Root {
@@ -54,7 +56,7 @@ func (s *Server) asker(r *http.Request, path []string) (*access.Rights, error) {
 	kind, credentials := s.shown(r)
 	switch kind {
 	case ticketCookie:
-		return s.byTicket(r, path, credentials)
+		return s.byTicket(r, path, session)
 	case tokenKey:
 		return s.byToken(credentials)
 	}
@@ -100,16 +102,15 @@ func decoded(s string) string {
 	return s
 }
 
-func (s *Server) byTicket(r *http.Request, path []string, ticket string) (*access.Rights, error) {
+func (s *Server) byTicket(r *http.Request, path []string, session *access.Session) (*access.Rights, error) {
 	book, err := LoadBook(s.cfg.Access)
 	if err != nil {
 		return nil, err
 	}
-	now := time.Now()
-	user, err := book.Keys.Verify(ticket, book.Password, now)
-	if err != nil || book.MayLogIn(user, now) != nil {
+	if session == nil || checkSession(s.cfg.Access, book, *session) != nil {
 		return nil, notLoggedIn("permission denied - invalid PVE ticket")
 	}
+	user, now := session.User, time.Now()
 	if r.Method == http.MethodGet && r.Header.Get("Upgrade") == "" || book.Keys.VerifyCSRF(r.Header.Get(csrfHeader), user, now) {
 		return book.Rights(user), nil
 	}
@@ -142,7 +143,8 @@ func (s *Server) byToken(credentials string) (*access.Rights, error) {
 		return nil, err
 	}
 	id, secret, _ := strings.Cut(credentials, "=")
-	if _, _, ok := access.SplitToken(id); !ok || !access.VerifyToken(book.Secrets[id], secret) || book.MayLogIn(id, time.Now()) != nil {
+	if _, _, ok := access.SplitToken(id); !ok || !access.VerifyToken(book.Secrets[id], secret) ||
+		book.MayLogIn(id, time.Now()) != nil || s.cfg.Access.Revocations().Disabled(id) {
 		return nil, notLoggedIn("invalid token value!")
 	}
 	return book.Rights(id), nil
@@ -196,26 +198,4 @@ func keysOf(b *access.Book) access.Keys {
 		return nil
 	}
 	return b.Keys
-}
-
-// CurrentRights authenticates the user of a long-running request again and returns the user's current permissions.
-func (c *Call) CurrentRights() (*access.Rights, error) {
-	if c.Who.ID() == access.Root {
-		return c.Who, nil
-	}
-	book, err := LoadBook(c.server.cfg.Access)
-	if err != nil {
-		return nil, err
-	}
-	if err := book.MayLogIn(c.Who.ID(), time.Now()); err != nil {
-		return nil, err
-	}
-	now := book.Credential(c.Who.ID())
-	if c.credential == nil {
-		c.credential = &now
-	}
-	if *c.credential != now { // whoever began with a stolen one is to end with it
-		return nil, notLoggedIn("the password or token secret has changed; log in again")
-	}
-	return book.Rights(c.Who.ID()), nil
 }

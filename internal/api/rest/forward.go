@@ -14,7 +14,6 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -52,7 +51,7 @@ func (s *Server) remote(r *http.Request, node string) (string, bool, error) {
 }
 
 // forward lets another node answer, websockets included. That node decides what who may do.
-func (s *Server) forward(w http.ResponseWriter, r *http.Request, who *access.Rights, node string, patience time.Duration) error {
+func (s *Server) forward(w http.ResponseWriter, r *http.Request, c *Call, node string, patience time.Duration) error {
 	rt, err := s.members.transport(node)
 	if err != nil {
 		return err
@@ -73,8 +72,12 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, who *access.Rig
 			}
 			p.Out.URL.RawQuery = p.In.URL.RawQuery // the other node judges it
 			p.Out.Header.Set(forwardedHeader, s.cfg.Peers.LocalNode())
-			p.Out.Header.Set(userHeader, who.ID())
+			p.Out.Header.Set(userHeader, c.Who.ID())
 			p.Out.Header.Set(fromHeader, s.cameFrom(r))
+			p.Out.Header.Del(sessionHeader)
+			if c.session != nil { // so that the other node ends a console with it
+				p.Out.Header.Set(sessionHeader, c.session.Encode())
+			}
 			for _, secret := range []string{"Authorization", "Cookie", csrfHeader} {
 				p.Out.Header.Del(secret)
 			}
@@ -94,7 +97,7 @@ func (s *Server) forward(w http.ResponseWriter, r *http.Request, who *access.Rig
 				e = s.unreachable(r, node, err)
 			}
 			_ = body.Close() // never fails
-			s.failFor(w, r, who, e)
+			s.failFor(w, r, c.Who, e)
 		},
 		FlushInterval: -1,
 	}

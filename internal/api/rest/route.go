@@ -27,6 +27,7 @@ type Call struct {
 	LoggedIn string
 	// credential of who, when a request that lasts was first looked at; nil before.
 	credential *string
+	session    *access.Session // nil unless the client has sent a ticket
 	server     *Server
 	leave      func() // returns the turn that Limiter.Hold took; nil for none
 	warnings   []string

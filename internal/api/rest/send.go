@@ -21,7 +21,8 @@ import (
 type Sender func(ctx context.Context, method, path string, params url.Values, into any) error
 
 // Sender returns a [Sender] that acts as the user of c, also after c has been answered. Each request has the user's
-// permissions of that moment, and fails once the user can no longer log in with the same credentials.
+// permissions of that moment, and fails once the user can no longer log in with the same credentials. A logout does
+// not end the tasks that use it.
 func (c *Call) Sender() (Sender, error) {
 	user := &Call{Who: c.Who, From: c.From, server: c.server}
 	if _, err := user.CurrentRights(); err != nil { // records the credential, so that later calls only read

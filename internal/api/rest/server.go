@@ -155,7 +155,8 @@ func (s *Server) dispatch(w http.ResponseWriter, r *http.Request, path []string,
 // answer fills c as far as it comes; the parameters are there from when this node carries it out.
 func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c *Call) error {
 	rt, vars := s.match(r.Method, path)
-	who, err := s.asker(r, path)
+	c.session = s.sessionOf(r)
+	who, err := s.asker(r, path, c.session)
 	if err != nil && !(rt != nil && rt.Permission.Check == access.Anybody{}) {
 		return err
 	}
@@ -180,7 +181,7 @@ func (s *Server) answer(w http.ResponseWriter, r *http.Request, path []string, c
 	}
 	if rt.onNode {
 		if target, remote, err := s.remote(r, vars["node"]); err != nil || remote {
-			return s.forwardOr(w, r, who, target, rt.patience, err)
+			return s.forwardOr(w, r, c, target, rt.patience, err)
 		}
 	}
 	plain := r
@@ -235,11 +236,11 @@ func (s *Server) carryOut(w http.ResponseWriter, r *http.Request, rt *Route, c *
 	return Reply(w, r, data)
 }
 
-func (s *Server) forwardOr(w http.ResponseWriter, r *http.Request, who *access.Rights, target string, patience time.Duration, err error) error {
+func (s *Server) forwardOr(w http.ResponseWriter, r *http.Request, c *Call, target string, patience time.Duration, err error) error {
 	if err != nil {
 		return err
 	}
-	return s.forward(w, r, who, target, patience)
+	return s.forward(w, r, c, target, patience)
 }
 
 // withField is data with another top-level field beside it.

@@ -57,7 +57,8 @@ On a node, or after ~sauh login~, ~sauh api get /cluster/resources~ sends the sa
 - **API token:** send the header ~Authorization: PVEAPIToken=USER@REALM!TOKEN=SECRET~.
 - **Ticket:** send ~username~ and ~password~ to ~POST /access/ticket~. Pass the returned ~ticket~ in the cookie
   ~PVEAuthCookie~. For any method other than ~GET~, also pass the returned ~CSRFPreventionToken~ in the header of that
-  name. A ticket is valid for two hours.
+  name. A ticket is valid for two hours. To renew it, send it as the ~password~; that works until its
+  [session ends](../how-to/access.md#end-a-session), at most 24 hours after the login.
 
 ## Responses
 
@@ -89,7 +90,7 @@ and ~/sauh/ha/fence~. They are not listed below.
 
 A browser application can log in with ~POST /sauh/session~, which takes the credentials of ~POST /access/ticket~ or
 ~POST /access/openid/login~ and puts the ticket in an ~HttpOnly~ cookie. Without credentials it renews the cookie. ~GET~
-returns the user, the CSRF token, the quorum and the nodes' addresses, and ~DELETE~ removes the cookie.
+returns the user, the CSRF token, the quorum and the nodes' addresses, and ~DELETE~ ends the session of any ticket.
 
 ### A node without a cluster
 

@@ -3,6 +3,7 @@ package server
 import (
 	"cmp"
 	"slices"
+	"time"
 
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server/access"
@@ -45,7 +46,8 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		consoleTimeouts = console.Timeouts{
 			Idle:  opts.ConsolePatience,
 			Login: cmp.Or(opts.consoleLoginTimeout, opts.ConsolePatience),
-			Check: cmp.Or(opts.consoleCheckInterval, opts.ConsolePatience),
+			Check: cmp.Or(opts.consoleCheckInterval, time.Second),
+			Ping:  cmp.Or(opts.consoleCheckInterval, opts.ConsolePatience),
 		}
 		spice = console.NewSPICE(b.Access, b.SPICE, b.Peers, owned, consoleTimeouts)
 	)

@@ -27,7 +27,7 @@ type Options struct {
 	// ConsolePatience is how long the client of a console or another stream may be unresponsive; 0 means 30 s.
 	ConsolePatience time.Duration
 
-	// Tests shorten these without shortening every other console timeout; 0 is ConsolePatience.
+	// Tests shorten these without shortening every other console timeout; 0 is the default.
 	consoleLoginTimeout, consoleCheckInterval time.Duration
 	// loginClock replaces time.Now for login throttling, in tests.
 	loginClock func() time.Time

@@ -60,8 +60,8 @@ func TestWithoutAQuorumTheOldKeySignsOn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if user, err := (access.Keys{old}).Verify(ticket, f.Book.Password, time.Now()); user != "joe@pve" || err != nil {
-		t.Errorf("the old key did not sign it: %q, %v", user, err)
+	if s, err := (access.Keys{old}).Verify(ticket, f.Book.Password, time.Now()); s.User != "joe@pve" || err != nil {
+		t.Errorf("the old key did not sign it: %q, %v", s.User, err)
 	}
 	f.Change(func() { f.Fail["Access.ChangeBook"] = errors.New("the disk is full") })
 	if r := ask(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "401 authentication failure" {

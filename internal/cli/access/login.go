@@ -9,6 +9,7 @@ import (
 	"errors"
 	"fmt"
 	"io/fs"
+	"net/http"
 	"net/url"
 	"os"
 	"strings"
@@ -20,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
+	"sauh.dev/sauh/internal/core/access"
 )
 
 // apiPort is where nodes listen for everybody.
@@ -39,7 +41,8 @@ func loginCommand(env *command.Env) *cobra.Command {
 		Use: "login https://NODE:8006", Short: "Log in to a remote cluster", Args: command.Args("https://NODE:8006"),
 		Long: `The password is prompted for or read from standard input, and exchanged for an API token. The token
 is stored in ~/.config/sauh/login.json, which only you can read. On a node, root's commands always
-go to the local agent, even after a login.
+go to the local agent, even after a login. The login ends when the user's password changes or the
+user is disabled; for scripts, create a token with 'sauh token add'.
 
 The node's certificate is verified by its fingerprint. To print it, run this on the node:
   openssl x509 -in /var/lib/sauh/certs/node.pem -noout -fingerprint -sha256
@@ -121,9 +124,10 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	}
 	c := client.New(header)
 	defer c.Close()
-	l := command.Login{URL: address, Fingerprint: shown, Token: f.user + "!sauh-" + strings.ToLower(rand.Text()[:8])}
+	name := access.LoginTokenPrefix + strings.ToLower(rand.Text()[:8])
+	l := command.Login{URL: address, Fingerprint: shown, Token: f.user + "!" + name}
 	host, _ := os.Hostname() // a note is as good without
-	settings := map[string]string{"privsep": "0", "expire": expiry(env, f.lasts), "comment": "sauh login on " + host}
+	settings := map[string]string{"privsep": "0", "expire": expiry(env, f.lasts), "comment": access.LoginTokenComment + host}
 	if l.Secret, err = c.AddToken(ctx, l.Token, settings); err != nil {
 		return fmt.Errorf("create API token for %s: %w", f.user, err)
 	}
@@ -207,7 +211,11 @@ func logoutCommand(env *command.Env) *cobra.Command {
 			}
 			c := l.Client()
 			defer c.Close()
-			if err := c.GiveUpToken(cmd.Context()); err != nil {
+			err = c.GiveUpToken(cmd.Context())
+			if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusUnauthorized {
+				err = nil // the login has already ended
+			}
+			if err != nil {
 				if other, ok := errors.AsType[*client.CertificateError](err); ok {
 					err = other // without the advice to log out
 				}

@@ -29,7 +29,7 @@ func TestAConsolesTicketOpensThatConsoleForItsUserAndNotForLong(t *testing.T) {
 		{"of another guest", ticket, Console{"joe@pve", "/vms/101", 5900}, 0, false},
 		{"of another port", ticket, Console{"joe@pve", "/vms/100", 5901}, 0, false},
 		{"with another password", "another." + ticket[8:], joes, 0, false},
-		{"a login", keys.Ticket("joe@pve", "", now), joes, 0, false},
+		{"a login", keys.Ticket(Session{User: "joe@pve"}, "", now), joes, 0, false},
 		{"nothing", "", joes, 0, false},
 		{"parts of nothing", ":PVEVNC:::", joes, 0, false},
 	} {
@@ -38,7 +38,7 @@ func TestAConsolesTicketOpensThatConsoleForItsUserAndNotForLong(t *testing.T) {
 			t.Errorf("%s: %q, %v", tc.why, password, err)
 		}
 	}
-	if user, err := keys.Verify(ticket, func(string) string { return "" }, now); err == nil {
-		t.Errorf("it is a login of %s", user)
+	if s, err := keys.Verify(ticket, func(string) string { return "" }, now); err == nil {
+		t.Errorf("it is a login of %s", s.User)
 	}
 }

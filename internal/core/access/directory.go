@@ -187,6 +187,9 @@ func (d *Directory) readSyncDefaults(o map[string]string) error {
 	return nil
 }
 
+// Searchable reports whether users can be looked up. Active Directory does not allow that anonymously.
+func (d Directory) Searchable() bool { return d.Domain == "" || d.BindDN != "" }
+
 // Warnings describes the risks of the settings.
 func (d Directory) Warnings() (out []string) {
 	switch {
@@ -197,6 +200,9 @@ func (d Directory) Warnings() (out []string) {
 	}
 	if d.BindDN != "" && d.Password == "" {
 		out = append(out, "bind_dn has no password, so the directory cannot be searched; set the password")
+	}
+	if !d.Searchable() {
+		out = append(out, "users who are disabled in the directory keep their sessions and API tokens; set bind_dn")
 	}
 	if d.BindDN == "" && d.Password != "" {
 		out = append(out, "the password is not used without bind_dn; set bind_dn")

@@ -16,7 +16,7 @@ func FuzzTickets(f *testing.F) {
 	k := access.Keys{}.Rotate(noon, secret(1))
 	c := access.Console{User: "ada@pve", Path: "/vms/100", Port: 5900}
 	good := []string{
-		k.Ticket("ada@pve", "", noon), k.ConsoleTicket(c, "12345678", noon), k.CSRF("ada@pve", noon), k.ChallengeTicket("ada@pve", access.Challenge{TOTP: true}, noon),
+		k.Ticket(ada, "", noon), k.ConsoleTicket(c, "12345678", noon), k.CSRF("ada@pve", noon), k.ChallengeTicket(ada, "", access.Challenge{TOTP: true}, noon),
 	}
 	state := k.BeginOpenID("corp", "https://n1/", "random", noon).State
 	for _, ticket := range append([]string{state}, good...) {
@@ -27,7 +27,7 @@ func FuzzTickets(f *testing.F) {
 	f.Fuzz(func(t *testing.T, ticket string) {
 		_, login := k.Verify(ticket, none, noon)
 		_, console := k.VerifyConsole(ticket, c, noon)
-		challenge := k.VerifyChallenge(ticket, "ada@pve", noon)
+		_, challenge := k.VerifyChallenge(ticket, none, noon)
 		if l, err := k.ContinueOpenID(ticket, "https://n1/", noon); (err == nil) != (ticket == state) || err == nil && l.Realm != "corp" {
 			t.Errorf("%q is taken for a login at a provider: %+v", ticket, l)
 		}

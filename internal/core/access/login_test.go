@@ -16,11 +16,13 @@ func secret(b byte) []byte { return bytes.Repeat([]byte{b}, access.KeySize) }
 // none stands for users whose passwords are the host's.
 func none(string) string { return "" }
 
+var ada = access.Session{User: "ada@pve", ID: "first", Start: noon.Unix()}
+
 var noon = time.Unix(1_800_000_000, 0)
 
 func TestATicketHasTheFormThatClientsTakeApart(t *testing.T) {
 	k := access.Keys{}.Rotate(noon, secret(1))
-	ticket := k.Ticket("ada@pve", "", noon)
+	ticket := k.Ticket(ada, "", noon)
 	if !regexp.MustCompile(`^PVE:ada@pve:[A-F0-9]{8}::[^:\s]+$`).MatchString(ticket) {
 		t.Errorf("got %s", ticket)
 	}
@@ -31,30 +33,37 @@ func TestATicketHasTheFormThatClientsTakeApart(t *testing.T) {
 
 func TestATicketIsValidForTwoHoursAndForItsUserAlone(t *testing.T) {
 	k := access.Keys{}.Rotate(noon, secret(1))
-	ticket, csrf := k.Ticket("ada@pve", "", noon), k.CSRF("ada@pve", noon)
+	ticket, csrf := k.Ticket(ada, "", noon), k.CSRF("ada@pve", noon)
 	for _, tc := range []struct {
 		at time.Duration
 		ok bool
 	}{{0, true}, {-4 * time.Minute, true}, {-6 * time.Minute, false}, {119 * time.Minute, true}, {2 * time.Hour, false}} {
-		user, err := k.Verify(ticket, none, noon.Add(tc.at))
-		if (err == nil) != tc.ok || tc.ok && user != "ada@pve" || k.VerifyCSRF(csrf, "ada@pve", noon.Add(tc.at)) != tc.ok {
-			t.Errorf("after %s: %q, %v", tc.at, user, err)
+		s, err := k.Verify(ticket, none, noon.Add(tc.at))
+		if (err == nil) != tc.ok || tc.ok && s != ada || k.VerifyCSRF(csrf, "ada@pve", noon.Add(tc.at)) != tc.ok {
+			t.Errorf("after %s: %v, %v", tc.at, s, err)
 		}
 	}
-	challenge := k.ChallengeTicket("ada@pve", access.Challenge{TOTP: true}, noon)
+	challenge := k.ChallengeTicket(ada, "", access.Challenge{TOTP: true}, noon)
 	for _, forged := range []string{
 		"", "::", "PVE:", strings.Replace(ticket, "ada", "root", 1), strings.Replace(ticket, "@pve", "@pam", 1), ticket + "x", challenge,
-		access.Keys{}.Rotate(noon, secret(2)).Ticket("ada@pve", "", noon), "PVE:ada@pve:" + csrf, strings.Replace(csrf, ":", "::", 1),
+		strings.Replace(ticket, ada.Encode(), access.Session{User: ada.User, ID: "other", Start: ada.Start}.Encode(), 1),
+		access.Keys{}.Rotate(noon, secret(2)).Ticket(ada, "", noon), "PVE:ada@pve:" + csrf, strings.Replace(csrf, ":", "::", 1),
 	} {
-		if user, err := k.Verify(forged, none, noon); err == nil {
-			t.Errorf("%q is a ticket of %s", forged, user)
+		if s, err := k.Verify(forged, none, noon); err == nil {
+			t.Errorf("%q is a ticket of %s", forged, s.User)
 		}
 	}
 	if k.VerifyCSRF(csrf, "ben@pve", noon) || k.VerifyCSRF("", "ada@pve", noon) {
 		t.Error("a CSRF prevention token holds for somebody else")
 	}
-	if k.VerifyChallenge(challenge, "ada@pve", noon) != nil || k.VerifyChallenge(challenge, "ben@pve", noon) == nil || k.VerifyChallenge(ticket, "ada@pve", noon) == nil {
-		t.Error("a challenge is not that of its user alone")
+	if s, err := k.VerifyChallenge(challenge, none, noon); err != nil || s != ada {
+		t.Errorf("the challenge has the session %v: %v", s, err)
+	}
+	if _, err := k.VerifyChallenge(ticket, none, noon); err == nil {
+		t.Error("a ticket is taken for a challenge")
+	}
+	if _, err := k.VerifyChallenge(challenge, func(string) string { return "new" }, noon); err == nil {
+		t.Error("a challenge outlives its password")
 	}
 }
 
@@ -64,7 +73,7 @@ func TestATicketEndsWithThePassword(t *testing.T) {
 		t.Fatal(err)
 	}
 	k := access.Keys{}.Rotate(noon, secret(1))
-	ticket, root := k.Ticket("ada@pve", b.Password("ada@pve"), noon), k.Ticket(access.Root, b.Password(access.Root), noon)
+	ticket, root := k.Ticket(ada, b.Password("ada@pve"), noon), k.Ticket(access.Session{User: access.Root}, b.Password(access.Root), noon)
 	if _, err := k.Verify(ticket, b.Password, noon); err != nil {
 		t.Fatal(err)
 	}
@@ -91,7 +100,7 @@ func TestKeysRotateWithoutLoggingAnybodyOut(t *testing.T) {
 		if k.Due(now.Add(access.KeyLife - time.Second)) {
 			t.Fatalf("day %d: a new key too early", day)
 		}
-		last = k.Ticket("ada@pve", "", now.Add(access.KeyLife-time.Second))
+		last = k.Ticket(ada, "", now.Add(access.KeyLife-time.Second))
 		now = now.Add(access.KeyLife)
 	}
 	if len(k) != 2 {

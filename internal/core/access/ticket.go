@@ -102,38 +102,33 @@ const (
 	unfinished   = "!tfa!"
 )
 
-// Ticket proves for TicketLife that user logged in. There must be a key. password is what is kept of the user's: the ticket ends with it.
-func (k Keys) Ticket(user, password string, now time.Time) string {
-	return k.ticket(forLogin, user, password, now)
+// Ticket proves for TicketLife that the session's user has logged in. There must be a key. password is the stored hash
+// of the user's password, with which the ticket ends.
+func (k Keys) Ticket(s Session, password string, now time.Time) string {
+	return k.ticket(forLogin, s.User, s, password, now)
 }
 
-// ticket is "PVE:<data>:<time>::<signature>", the form that clients take apart. bound is signed, too, and does not stand in it.
-func (k Keys) ticket(purpose, data, bound string, now time.Time) string {
-	text := fmt.Sprintf("%s%s:%08X", prefix, data, now.Unix())
-	return text + "::" + k[0].sign(purpose, text+"\x00"+bound)
+// ticket is "PVE:<data>:<time>::<signature>.<session>". Clients read the parts before "::". password is only signed.
+func (k Keys) ticket(purpose, data string, s Session, password string, now time.Time) string {
+	text, session := fmt.Sprintf("%s%s:%08X", prefix, data, now.Unix()), s.Encode()
+	return text + "::" + k[0].sign(purpose, text+"\x00"+session+"\x00"+password) + "." + session
 }
 
-// Verify returns the user of a ticket, or ErrTicket. password gives what is kept of a user's now. Whether the user may still log in is another
-// question, see [Config.MayLogIn].
-func (k Keys) Verify(ticket string, password func(user string) string, now time.Time) (user string, err error) {
-	claimed, _, _ := strings.Cut(strings.TrimPrefix(ticket, prefix), ":")
-	user, err = k.verify(forLogin, ticket, password(claimed), now)
-	if _, _, ok := SplitUser(user); err != nil || !ok {
-		return "", ErrTicket
-	}
-	return user, nil
+// Verify returns the session of a ticket, or ErrTicket. password returns a user's current hash. The caller must also
+// ask [Book.MayLogIn] and [Revocations.Check].
+func (k Keys) Verify(ticket string, password func(user string) string, now time.Time) (Session, error) {
+	return k.verify(forLogin, ticket, password, now)
 }
 
-func (k Keys) verify(purpose, ticket, bound string, now time.Time) (data string, err error) {
-	text, signature, ok := strings.Cut(ticket, "::")
-	if !ok || !strings.HasPrefix(text, prefix) || !k.signedBy(purpose, text+"\x00"+bound, signature) {
-		return "", ErrTicket
+func (k Keys) verify(purpose, ticket string, password func(user string) string, now time.Time) (Session, error) {
+	text, proof, _ := strings.Cut(ticket, "::")
+	signature, session, _ := strings.Cut(proof, ".")
+	s, err := DecodeSession(session)
+	if err != nil || !k.signedBy(purpose, text+"\x00"+session+"\x00"+password(s.User), signature) ||
+		!fresh(text[strings.LastIndexByte(text, ':')+1:], TicketLife, now) {
+		return Session{}, ErrTicket
 	}
-	data, at, ok := strings.Cut(strings.TrimPrefix(text, prefix), ":")
-	if !ok || !fresh(at, TicketLife, now) {
-		return "", ErrTicket
-	}
-	return data, nil
+	return s, nil
 }
 
 // fresh says that the time in hexadecimal is not longer ago than life.
@@ -149,19 +144,18 @@ type Challenge struct {
 	Recovery []int `json:"recovery,omitempty"` // numbers of the keys that were not used yet
 }
 
-// ChallengeTicket proves that user gave the right password, and nothing more.
-func (k Keys) ChallengeTicket(user string, c Challenge, now time.Time) string {
+// ChallengeTicket is a [Keys.Ticket] which proves only that the user gave the right password.
+func (k Keys) ChallengeTicket(s Session, password string, c Challenge, now time.Time) string {
 	b, err := json.Marshal(c)
 	if err != nil {
 		panic(err) // numbers always marshal
 	}
-	return k.ticket(forChallenge, unfinished+url.QueryEscape(string(b)), user, now)
+	return k.ticket(forChallenge, unfinished+url.QueryEscape(string(b)), s, password, now)
 }
 
-// VerifyChallenge returns ErrTicket unless the ticket is a challenge of this very user.
-func (k Keys) VerifyChallenge(ticket, user string, now time.Time) error {
-	_, err := k.verify(forChallenge, ticket, user, now)
-	return err
+// VerifyChallenge is [Keys.Verify] for a [Keys.ChallengeTicket].
+func (k Keys) VerifyChallenge(ticket string, password func(user string) string, now time.Time) (Session, error) {
+	return k.verify(forChallenge, ticket, password, now)
 }
 
 // CSRF gives the token that a browser sends with each change besides the cookie that has the ticket. Another site's page can have the

@@ -50,6 +50,12 @@ func limitSources() [][2]string {
 		{"Time until failed logins are forgotten", "{core/access.forgive time}"},
 		{"Password checks at once on a node", "{api/server/access.hashesAtOnce}, and {api/server/access.directoryLoginsAtOnce} by directories; others wait"},
 		{"Wrong TOTP codes in a row", "{core/access.maxWrongCodes}, then TOTP is locked"},
+		{"Lifetime of a ticket, and of its session", "{core/access.TicketLife time} and {core/access.SessionLife time}"},
+		{
+			"Logouts in a day",
+			"{core/access.maxLogoutsOfUser} for a user, {core/access.maxLogouts} in all; another one ends all sessions of its user",
+		},
+		{"Users whose sessions have ended in a day", "{core/access.maxRevokedUsers}; another one ends all sessions of its realm"},
 		{"Event streams of a user on a node", "{api/server/cluster.mostFollowers}"},
 		{"Consoles of a user on a node", "{api/server/console.maxConsoles}"},
 		{"Console message", "{api/server/console.maxMessage bytes}"},
@@ -171,7 +177,7 @@ func figure(t *testing.T, api *schema.API, source []string) string {
 	}
 	for _, u := range map[string][]unit{
 		"bytes": {{1 << 30, "GiB"}, {1 << 20, "MiB"}, {1 << 10, "KiB"}},
-		"time":  {{int64(time.Minute), "min"}, {int64(time.Second), "s"}},
+		"time":  {{int64(time.Hour), "h"}, {int64(time.Minute), "min"}, {int64(time.Second), "s"}},
 	}[source[1]] {
 		if n%u.size == 0 {
 			return grouped(n/u.size) + " " + u.name
@@ -219,7 +225,7 @@ func evaluate(t *testing.T, pkg string, e ast.Expr) int64 {
 	case *ast.BasicLit:
 		return testutil.Value(strconv.ParseInt(e.Value, 0, 64))(t)
 	case *ast.SelectorExpr:
-		if d, ok := map[string]time.Duration{"Second": time.Second, "Minute": time.Minute}[e.Sel.Name]; ok {
+		if d, ok := map[string]time.Duration{"Second": time.Second, "Minute": time.Minute, "Hour": time.Hour}[e.Sel.Name]; ok {
 			return int64(d)
 		}
 	case *ast.Ident:

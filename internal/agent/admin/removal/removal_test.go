@@ -183,7 +183,7 @@ func TestTheTicketKeysThatARemovedNodeKnowsStopWorking(t *testing.T) {
 	n, now := newLost(t), time.Now()
 	works := func(signer access.Keys) bool {
 		keys := testutil.Value(n.Member.Backend.Access.Book())(t).Keys
-		_, err := keys.Verify(signer.Ticket("root@pam", "", now), func(string) string { return "" }, now)
+		_, err := keys.Verify(signer.Ticket(access.Session{User: access.Root}, "", now), func(string) string { return "" }, now)
 		return err == nil
 	}
 	known := testutil.Value(rest.SigningKeys(t.Context(), n.Member.Backend.Access))(t)

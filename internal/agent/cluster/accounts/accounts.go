@@ -22,6 +22,7 @@ import (
 type Deps struct {
 	Store  store.Store
 	Mirror *mirror.Mirror
+	*Sessions
 }
 
 // Service keeps who may do what among the configuration files. It implements api.Access.
@@ -120,6 +121,7 @@ func (a *Service) Since(user string) int64 {
 
 // HostPassword implements api.Access.
 func (a *Service) HostPassword(ctx context.Context, name, password string) error {
+	a.watchHostPassword(name + "@pam")
 	return sys.CheckPassword(ctx, name, password)
 }
 

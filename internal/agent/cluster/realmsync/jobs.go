@@ -6,6 +6,7 @@ import (
 	"errors"
 	"slices"
 	"strings"
+	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -162,8 +163,17 @@ func (s *Service) editJobs(ctx context.Context, change func(*vzdump.JobFile) err
 	return state.AwaitCached(ctx, s.d.Store, s.d.Mirror, jobsKey)
 }
 
-// Run starts the jobs that are due, until ctx is done.
+// Run starts the jobs and the checks of accounts that are due, until ctx is done.
 func (s *Service) Run(ctx context.Context) {
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { // a slow directory must not delay the jobs
+		for ; ctx.Err() == nil; state.Sleep(ctx, interval) {
+			if err := s.CheckAccounts(ctx, time.Now()); err != nil {
+				s.d.Log.Debug("accounts of directories not checked; retrying", "err", err)
+			}
+		}
+	})
 	for ; ctx.Err() == nil; state.Sleep(ctx, interval) {
 		if err := s.Step(ctx, time.Now()); err != nil {
 			s.d.Log.Debug("realm sync jobs not updated; retrying", "err", err)

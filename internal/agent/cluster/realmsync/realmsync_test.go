@@ -294,6 +294,19 @@ sauh api get /access/users/ada@office => "firstname": "Ada"
 sauh realm set office --mode ldaps`)
 	s.wantLogins([3]string{"Ada@office", password, "ada@office"}, [3]string{"ada@office", "wrong", ""},
 		[3]string{"ada@office", "", ""}, [3]string{"left@office", password, ""})
+	s.run("pveum realm modify office --bind_dn " + s.Admin + " --password " + directorytest.AdminPassword)
+	check, dn, token := s.checker(), `cn=Lovelace\, Ada,cn=Users,`+base, s.token("ada@office!ci")
+	for _, c := range [][3]string{{"userAccountControl", "514", "512"}, {"accountExpires", "130000000000000000", "0"}} {
+		ada := s.ticket("ada@office", password)
+		check("a login", "200 200", ada, token)
+		s.Replace(t, dn, c[0], c[1])
+		check("a change of "+c[0], "401 401", ada, token)
+		s.Replace(t, dn, c[0], c[2])
+		check("its reversal", "401 200", ada, token)
+	}
+	if s.Member.Sessions.Revocations().Directory["ada@office"].PasswordChanged == 0 {
+		t.Error("the time of the password change is not read")
+	}
 	s.run(`sauh realm set office --filter (!(userAccountControl:1.2.840.113556.1.4.803:=2))
 sauh realm sync office --remove-vanished entry => removed user 'left@office'`)
 }

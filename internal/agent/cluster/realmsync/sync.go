@@ -1,5 +1,6 @@
 // Package realmsync copies the users and groups of LDAP and Active Directory realms into user.cfg, on request and on a
 // schedule. A sync reads the whole directory first and then writes one transaction, so a failed one changes nothing.
+// It also checks every minute which users a directory has disabled; see [Service.CheckAccounts].
 package realmsync
 
 import (

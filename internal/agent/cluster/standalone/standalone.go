@@ -70,7 +70,7 @@ func (s *Server) Open(ctx context.Context) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.handler == nil {
-		s.handler = s.API(detached{s.Cluster, ctx}, new(rootAccount))
+		s.handler = s.API(detached{s.Cluster, ctx}, newRootAccount())
 	}
 	var failed error
 	for _, addr := range s.addresses() {

@@ -50,6 +50,7 @@ include /etc/ldap/schema/nis.schema
 include /etc/ldap/schema/inetorgperson.schema
 modulepath /usr/lib/ldap
 moduleload back_mdb
+moduleload ppolicy
 allow bind_anon_dn
 %[2]s
 database mdb
@@ -61,6 +62,7 @@ rootpw ` + AdminPassword + `
 limits dn.exact="cn=reader,` + BaseDN + `" size=500 size.prtotal=unlimited
 access to attrs=userPassword by anonymous auth by * none
 access to * by * read
+overlay ppolicy
 `
 
 // StartOpenLDAP starts a server whose directory has only its base entry.
@@ -217,6 +219,14 @@ func (s *Server) Add(t testing.TB, entries ...string) {
 		}
 		return nil
 	}))
+}
+
+// Replace sets the values of an entry's attribute. Without values, it removes the attribute.
+func (s *Server) Replace(t testing.TB, dn, attribute string, values ...string) {
+	t.Helper()
+	request := ldap.NewModifyRequest(dn, nil)
+	request.Replace(attribute, values)
+	testutil.Must(t, s.asAdmin(func(conn *ldap.Conn) error { return conn.Modify(request) }))
 }
 
 // Delete removes an entry.

@@ -2,6 +2,7 @@ package access
 
 import (
 	"context"
+	"crypto/rand"
 	"errors"
 	"log/slog"
 	"net/http"
@@ -130,12 +131,18 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 		return nil, err
 	}
 	now, challenge := time.Now(), access.Challenge{}
+	var session access.Session
 	missing := false
 	if again := c.Args["tfa-challenge"]; again != "" {
-		if err = keys.VerifyChallenge(again, user, now); err == nil {
+		session, err = keys.VerifyChallenge(again, book.Password, now)
+		if err != nil || session.User != user {
+			err = access.ErrTicket
+		} else if err = h.accounts.Revocations().Check(session, now); err == nil {
 			err = h.secondFactor(ctx, user, c.Args["password"])
 		}
-	} else if err = h.firstFactor(ctx, c.From, book, user, c.Args["password"]); err == nil && !isTicket(c.Args["password"]) {
+	} else if password := c.Args["password"]; isTicket(password) {
+		session, err = h.renew(user, password)
+	} else if session, err = h.firstFactor(ctx, c.From, book, user, password); err == nil {
 		challenge, missing = book.Factors.Challenge(user)
 		if otp := c.Args["otp"]; missing && otp != "" {
 			missing, err = false, h.secondFactor(ctx, user, otp)
@@ -154,7 +161,7 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 	if missing {
 		c.LogAttrs = append(c.LogAttrs, slog.Bool("second-factor-missing", true))
 		return rest.Object{
-			"username": user, "ticket": keys.ChallengeTicket(user, challenge, now),
+			"username": user, "ticket": keys.ChallengeTicket(session, book.Password(user), challenge, now),
 			"CSRFPreventionToken": keys.CSRF(user, now), "NeedTFA": 1,
 		}, nil
 	}
@@ -162,7 +169,7 @@ func (h *Login) tryLogin(ctx context.Context, c *rest.Call, user string) (any, e
 	if path := c.Args["path"]; path != "" {
 		return rest.Object{"username": user}, rights.Need(path, pveconf.SplitList(c.Args["privs"])...)
 	}
-	return h.ticket(ctx, rights, keys.Ticket(user, book.Password(user), now), keys.CSRF(user, now)), nil
+	return h.ticket(ctx, rights, keys.Ticket(session, book.Password(user), now), keys.CSRF(user, now)), nil
 }
 
 // giveUpToken deletes the token that asks for it. Proxmox VE lets no token do that.
@@ -197,16 +204,58 @@ func ones(set map[string]bool) rest.Object {
 
 func isTicket(password string) bool { return strings.HasPrefix(password, "PVE:") }
 
-// firstFactor returns nil if the password is that of the user, or a ticket of his. Root's ticket stands for everybody's.
-func (h *Login) firstFactor(ctx context.Context, from string, book *access.Book, user, password string) error {
-	if isTicket(password) {
-		of, err := book.Keys.Verify(password, book.Password, time.Now())
-		if err == nil && (of == user || of == access.Root) {
-			return book.MayLogIn(of, time.Now())
-		}
-		return access.ErrTicket
+// newSessionID has 60 random bits. It is not a secret, and only tells apart the sessions of one user.
+func newSessionID() string { return rand.Text()[:12] }
+
+// renew continues the session of a ticket. Root's ticket also opens a session of any other user, which ends with root's.
+func (h *Login) renew(user, ticket string) (access.Session, error) {
+	revoked := h.accounts.Revocations()
+	old, err := rest.VerifyTicket(h.accounts, ticket)
+	if err != nil || old.User == user {
+		return old, err
 	}
-	return h.password(ctx, from, book, user, password)
+	if old.User != access.Root {
+		return old, access.ErrTicket
+	}
+	s := revoked.Begin(user, newSessionID(), time.Unix(old.Start, 0))
+	s.RootID, s.Serial = old.ID, max(s.Serial, old.Serial)
+	return s, nil
+}
+
+// firstFactor begins a session if the password is that of the user.
+func (h *Login) firstFactor(
+	ctx context.Context, from string, book *access.Book, user, password string,
+) (access.Session, error) {
+	revoked := h.accounts.Revocations() // first, so that a password change during the check ends the session
+	if err := h.password(ctx, from, book, user, password); err != nil {
+		return access.Session{}, err
+	}
+	name, realmName, _ := access.SplitUser(user)
+	if realm, _ := book.Realms.Realm(realmName); realm.IsDirectory() { // password has found it
+		if err := h.refreshAccount(ctx, realm, name); err != nil {
+			return access.Session{}, err
+		}
+		revoked = h.accounts.Revocations()
+	}
+	return revoked.Begin(user, newSessionID(), time.Now()), nil
+}
+
+// refreshAccount records what the directory says about a user who has just logged in there. Otherwise, the next periodic
+// check would end the new session for an earlier password change.
+func (h *Login) refreshAccount(ctx context.Context, realm access.Realm, name string) error {
+	d, err := realm.Directory()
+	if err != nil {
+		return err
+	}
+	id := name + "@" + realm.Name
+	accounts, err := h.directory.Accounts(ctx, d, []string{name})
+	if err != nil || len(accounts) == 0 { // the directory has accepted the password, so the account is enabled
+		accounts = map[string]access.DirectoryAccount{id: {}}
+	}
+	if err := h.accounts.SetDirectoryAccounts(ctx, accounts); err != nil || !accounts[id].Disabled {
+		return err
+	}
+	return errors.New("the account is disabled in the directory")
 }
 
 // secondFactor takes the answer only once it is written down that it was used.

@@ -151,7 +151,8 @@ func (h *Login) tryOpenID(ctx context.Context, c *rest.Call, client access.Bindi
 		return nil, person.ID, err
 	}
 	c.LoggedIn = person.ID
-	return h.ticket(ctx, book.Rights(person.ID), keys.Ticket(person.ID, book.Password(person.ID), now), keys.CSRF(person.ID, now)), person.ID, nil
+	ticket := keys.Ticket(h.accounts.Revocations().Begin(person.ID, newSessionID(), now), book.Password(person.ID), now)
+	return h.ticket(ctx, book.Rights(person.ID), ticket, keys.CSRF(person.ID, now)), person.ID, nil
 }
 
 // welcome returns the book with what a login changes. A login that changes nothing needs no quorum.

@@ -23,7 +23,7 @@ func (h *Login) sessionRoutes() []rest.Route {
 		rest.Secret(rest.MaxText("code", 4096)), rest.MaxText("state", 1024), rest.MaxText("redirect-url", 255))
 	open.Stream = h.openSession
 	end := rest.Handle("DELETE /sauh/session", nil)
-	end.Stream = endSession
+	end.Stream = h.endSession
 	return []rest.Route{
 		open, rest.AllowReadOnly(end),
 		rest.Handle("GET /sauh/session", h.session),
@@ -63,11 +63,17 @@ func (h *Login) openSession(w http.ResponseWriter, r *http.Request, c *rest.Call
 	return rest.Reply(w, r, rest.Object{"username": fields["username"]})
 }
 
-func endSession(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
+// endSession ends the session of the request's ticket, with all its other tickets, and deletes the cookie.
+func (h *Login) endSession(w http.ResponseWriter, r *http.Request, c *rest.Call) error {
 	if err := checkSameOrigin(r); err != nil {
 		return err
 	}
 	setTicket(w, c, "", -1)
+	if s, ok := c.Session(); ok {
+		if err := h.accounts.EndSession(r.Context(), s); err != nil {
+			return err
+		}
+	}
 	return rest.Reply(w, r, nil)
 }
 

@@ -115,13 +115,28 @@ func (f *follower) run(r *http.Request) error {
 		if err := f.tell(); err != nil {
 			return err
 		}
+		if !f.wait(r, next, alive.C) {
+			return nil
+		}
+	}
+}
+
+// wait returns true when there is something to send, and false when the stream or its session ends.
+func (f *follower) wait(r *http.Request, next <-chan struct{}, alive <-chan time.Time) bool {
+	for {
 		select {
 		case <-next:
-		case <-alive.C:
+			return true
+		case <-alive:
+			return true
+		case <-time.After(time.Second):
+			if _, err := f.c.CurrentRights(); err != nil {
+				return false
+			}
 		case <-f.events.Done():
-			return nil
+			return false
 		case <-r.Context().Done():
-			return nil
+			return false
 		}
 	}
 }

@@ -32,8 +32,10 @@ type Timeouts struct {
 	Idle time.Duration
 	// Login is how long the client may take to log in.
 	Login time.Duration
-	// Check is the interval at which the client is pinged and its permissions are checked again.
+	// Check is the interval at which the client's session and permissions are checked again.
 	Check time.Duration
+	// Ping is the interval between pings.
+	Ping time.Duration
 }
 
 // Handler serves console tickets and WebSocket connections for guests and nodes.
@@ -157,21 +159,30 @@ func (h *Handler) console(w http.ResponseWriter, r *http.Request, c *rest.Call, 
 
 // watch ends a console whose client does not answer, or whose user has lost the right to it.
 func (h *Handler) watch(client *socket, allowed func() error, done <-chan struct{}) {
-	tick := time.NewTicker(h.timeouts.Check)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	wg.Go(func() { // apart from the pings, whose responses the client can delay
+		if err := repeat(h.timeouts.Check, allowed, done); err != nil {
+			client.end(err)
+		}
+	})
+	if repeat(h.timeouts.Ping, client.ping, done) != nil {
+		_ = client.ws.CloseNow()
+	}
+}
+
+// repeat calls f at an interval, and returns its first error, or nil when done is closed.
+func repeat(interval time.Duration, f func() error, done <-chan struct{}) error {
+	tick := time.NewTicker(interval)
 	defer tick.Stop()
 	for {
 		select {
 		case <-done:
-			return
+			return nil
 		case <-tick.C:
 		}
-		if err := allowed(); err != nil {
-			client.end(err)
-			return
-		}
-		if client.ping() != nil {
-			_ = client.ws.CloseNow()
-			return
+		if err := f(); err != nil {
+			return err
 		}
 	}
 }

@@ -83,7 +83,7 @@ func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Reque
 	done := make(chan struct{})
 	var wg sync.WaitGroup
 	wg.Go(func() {
-		if s.awaitRevocation(session.call, done) {
+		if repeat(s.timeouts.Check, func() error { return mayStill(session.call) }, done) != nil {
 			_ = viewer.Close()
 		}
 	})
@@ -91,20 +91,6 @@ func (s *SPICE) serveChannel(ctx context.Context, viewer net.Conn, r *http.Reque
 	join(&linkWatcher{ReadWriteCloser: wakingWriter{secure}, linked: linked}, display)
 	close(done)
 	wg.Wait()
-}
-
-// awaitRevocation returns true when the user has lost access to the console, and false when done is closed.
-func (s *SPICE) awaitRevocation(c *rest.Call, done <-chan struct{}) bool {
-	tick := time.NewTicker(s.timeouts.Check)
-	defer tick.Stop()
-	for mayStill(c) == nil {
-		select {
-		case <-done:
-			return false
-		case <-tick.C:
-		}
-	}
-	return true
 }
 
 // relay passes the channel on to the guest's node. The viewer's TLS ends there.

@@ -1,0 +1,82 @@
+package rest
+
+import (
+	"cmp"
+	"net/http"
+	"time"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/access"
+)
+
+// VerifyTicket returns the session of a ticket, unless the ticket is invalid or the session has ended.
+func VerifyTicket(accounts api.Access, ticket string) (access.Session, error) {
+	book, err := LoadBook(accounts)
+	if err != nil {
+		return access.Session{}, err
+	}
+	s, err := book.Keys.Verify(ticket, book.Password, time.Now())
+	if err != nil {
+		return s, err
+	}
+	return s, checkSession(accounts, book, s)
+}
+
+func checkSession(accounts api.Access, book *access.Book, s access.Session) error {
+	now := time.Now()
+	return cmp.Or(accounts.Revocations().Check(s, now), book.MayLogIn(s.User, now))
+}
+
+// sessionOf returns the session in which a request was sent, or nil if it has no correctly signed ticket. The session
+// may have ended.
+func (s *Server) sessionOf(r *http.Request) *access.Session {
+	var session access.Session
+	err := access.ErrTicket
+	if s.isMember(r) {
+		session, err = access.DecodeSession(r.Header.Get(sessionHeader))
+	} else if kind, ticket := s.shown(r); kind == ticketCookie {
+		if book, unreadable := LoadBook(s.cfg.Access); unreadable == nil {
+			session, err = book.Keys.Verify(ticket, book.Password, time.Now())
+		}
+	}
+	if err != nil {
+		return nil
+	}
+	return &session
+}
+
+// Session returns the session of the request's ticket, unless it has ended. It needs no CSRF token.
+func (c *Call) Session() (s access.Session, ok bool) {
+	book, err := LoadBook(c.server.cfg.Access)
+	if err != nil || c.session == nil || checkSession(c.server.cfg.Access, book, *c.session) != nil {
+		return s, false
+	}
+	return *c.session, true
+}
+
+// CurrentRights authenticates the user of a long-running request again and returns the user's current permissions.
+func (c *Call) CurrentRights() (*access.Rights, error) {
+	id, accounts := c.Who.ID(), c.server.cfg.Access
+	if id == access.Root && c.session == nil { // on the local socket, or a member
+		return c.Who, nil
+	}
+	book, err := LoadBook(accounts)
+	if err != nil {
+		return nil, err
+	}
+	if err := book.MayLogIn(id, time.Now()); err != nil {
+		return nil, err
+	}
+	revoked := accounts.Revocations()
+	if revoked.Disabled(id) || c.session != nil && revoked.Check(*c.session, time.Now()) != nil {
+		return nil, notLoggedIn(access.ErrSessionEnded.Error())
+	}
+	now := book.Credential(id)
+	if c.credential == nil {
+		c.credential = &now
+	}
+	if *c.credential != now { // whoever began with a stolen one is to end with it
+		return nil, notLoggedIn("the password or token secret has changed; log in again")
+	}
+	return book.Rights(id), nil
+}

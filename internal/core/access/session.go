@@ -1,0 +1,64 @@
+package access
+
+import (
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"regexp"
+	"strings"
+	"time"
+)
+
+// SessionLife is how long after a login its tickets can be used and renewed.
+const SessionLife = 24 * time.Hour
+
+// ErrSessionEnded is the error for a session that has expired or was revoked.
+var ErrSessionEnded = errors.New("the session has ended; log in again")
+
+// Session is one login. Its tickets carry it and no node stores it, so a login needs no quorum.
+type Session struct {
+	User  string `json:"u"`
+	ID    string `json:"i"`
+	Start int64  `json:"t"` // Unix seconds
+	// Serial is that of the [Revocations] which were known at the login.
+	Serial int64 `json:"s,omitzero"`
+	// RootID is the ID of the session with which root has logged in as User. This session ends with that one.
+	RootID string `json:"r,omitzero"`
+}
+
+// Encode returns the session in characters that a ticket, a cookie and a header can contain.
+func (s Session) Encode() string {
+	data, err := json.Marshal(s)
+	if err != nil {
+		panic(err) // strings and numbers always marshal
+	}
+	return base64.RawURLEncoding.EncodeToString(data)
+}
+
+// DecodeSession is the inverse of [Session.Encode].
+func DecodeSession(text string) (s Session, err error) {
+	data, err := base64.RawURLEncoding.DecodeString(text)
+	if err != nil || json.Unmarshal(data, &s) != nil {
+		return Session{}, ErrTicket
+	}
+	return s, nil
+}
+
+// The token of `sauh login` is named LoginTokenPrefix and eight random characters. Its comment is LoginTokenComment
+// and a host name.
+const (
+	LoginTokenPrefix  = "sauh-"
+	LoginTokenComment = "sauh login on "
+)
+
+var loginTokenName = regexp.MustCompile(`^` + LoginTokenPrefix + `[a-z2-7]{8}$`)
+
+// LoginTokens returns the names of the tokens that `sauh login` has created. Unlike other tokens, they are sessions.
+func (u *User) LoginTokens() (names []string) {
+	for name, t := range u.Tokens {
+		if strings.HasPrefix(t.Comment, strings.TrimSpace(LoginTokenComment)) && loginTokenName.MatchString(name) {
+			names = append(names, name)
+		}
+	}
+	return names
+}
