@@ -70,7 +70,8 @@ func (t tree) resetTLSKey(keyFile, certificateFile string) error {
 	if err != nil {
 		return err
 	}
-	if err := t.WriteFile(keyFile, pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private}), 0o600); err != nil {
+	private = pem.EncodeToMemory(&pem.Block{Type: "PRIVATE KEY", Bytes: private})
+	if err := t.WriteFile(keyFile, private, 0o600); err != nil {
 		return err
 	}
 	return t.WriteFile(certificateFile, pem.EncodeToMemory(&pem.Block{Type: "CERTIFICATE", Bytes: certificate}), 0o644)

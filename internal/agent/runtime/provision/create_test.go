@@ -543,7 +543,7 @@ func TestDestroyDeletesTheGuestsOwnVolumesAlone(t *testing.T) {
 	testutil.Must(t, os.WriteFile(file, nil, 0o600))
 	values := n.GuestConfig(100)
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+values["virtio0"]+"\nunused0: "+strings.Split(values["scsi0"], ",")[0]+
-		"\nvirtio2: nas:1100/vm-1100-disk-0.qcow2\nvirtio3: vm-100-more:200/vm-200-disk-0.raw\nvirtio4: "+file+"\nscsi1: none,media=cdrom\n")
+		"\nvirtio2: nas:1100/vm-1100-disk-0.qcow2\nvirtio3: vm-100-more:200/vm-200-disk-0.qcow2\nvirtio4: "+file+"\nscsi1: none,media=cdrom\n")
 	testutil.Must(t, n.DestroyGuest(100))
 	if diff := cmp.Diff([]string{"nas:1100/vm-1100-disk-0.qcow2"}, n.Volumes("nas")); diff != "" {
 		t.Error(diff)
