@@ -174,14 +174,15 @@ func (w *tenants) addContainer(pool, id, name string) {
 // mark puts the marker into all that A's VM can have.
 func (w *tenants) mark() {
 	const vm, comment = " /nodes/n1/qemu/" + vmA, " comment=" + marker
-	w.must(userA, "PUT"+vm+"/config scsi0=nas:0.001,format=qcow2 net0=virtio="+macA+",bridge=shared net1=virtio,bridge="+netA+
-		" name="+marker+" description="+marker+" tags="+marker+" ciuser="+marker)
+	w.must(userA, "PUT"+vm+"/config scsi0=nas:0.001,format=qcow2 net0=virtio="+macA+",bridge=shared"+
+		" net1=virtio,bridge="+netA+" name="+marker+" description="+marker+" tags="+marker+" ciuser="+marker)
 	id := testutil.Value(model.ParseVMID(vmA))(w.t)
 	testutil.Must(w.t, w.Member.GuestNetworks.Ready(w.t.Context(), id))
 	lease := w.Member.GuestNetworks.AddressesOf(id)[0].Address.String()
 	w.must(userA, "POST"+vm+"/snapshot snapname=first description="+marker,
 		"POST"+vm+"/firewall/rules type=in action=ACCEPT"+comment,
-		"POST"+vm+"/firewall/aliases name=first cidr=192.0.2.1"+comment, "POST /access/users/"+userA+"/token/first"+comment,
+		"POST"+vm+"/firewall/aliases name=first cidr=192.0.2.1"+comment,
+		"POST /access/users/"+userA+"/token/first"+comment,
 		"POST /sauh/sdn/forwards guest-port=22 port=22777 vmid="+vmA,
 		"POST /nodes/n1/vzdump storage=nas notes-template="+marker+" vmid="+vmA)
 	var volumes struct{ Data []struct{ VolID string } }
@@ -193,7 +194,8 @@ func (w *tenants) mark() {
 		w.names, w.secrets = append(w.names, v.VolID), append(w.secrets, v.VolID)
 		if strings.HasSuffix(v.VolID, ".qcow2") {
 			w.names = append(w.names, "nas:0,import-from="+v.VolID)
-			disk := testutil.Value(os.OpenFile(filepath.Join(w.Dir, "nas/images", v.VolID[4:]), os.O_APPEND|os.O_WRONLY, 0))(w.t)
+			file := filepath.Join(w.Dir, "nas/images", strings.TrimPrefix(v.VolID, "nas:"))
+			disk := testutil.Value(os.OpenFile(file, os.O_APPEND|os.O_WRONLY, 0))(w.t)
 			testutil.Value(disk.WriteString(marker))(w.t)
 			testutil.Must(w.t, disk.Close())
 		}
@@ -206,7 +208,8 @@ func (w *tenants) stateOfA() map[string]string {
 	out := map[string]string{}
 	for _, path := range []string{
 		"/nodes/n1/storage/nas/content", "/sauh/sdn/forwards", "/sauh/sdn/networks", "/access/permissions", "/pools",
-		"/access/users/" + userA + "/token", "/nodes/n1/lxc/" + containerA + "/config", "/nodes/n1/qemu/" + vmA + "/pending",
+		"/access/users/" + userA + "/token", "/nodes/n1/lxc/" + containerA + "/config",
+		"/nodes/n1/qemu/" + vmA + "/pending",
 	} {
 		out["GET "+path] = w.send(userA, "GET "+path).Body.String()
 	}
@@ -287,8 +290,8 @@ func (w *tenants) try(rt rest.Route) {
 		base := complete(rt, rest.Args{}, id)
 		code := send(base)
 		for _, name := range parametersOf(rt) {
-			if code == http.StatusForbidden && !base.Has(name) && base["vmid"] == id { // no option gives access to the guest itself
-				continue
+			if code == http.StatusForbidden && !base.Has(name) && base["vmid"] == id {
+				continue // no option gives access to the guest itself
 			}
 			for _, value := range append([]string{"1"}, w.names...) {
 				args := maps.Clone(base)
@@ -324,9 +327,11 @@ var enumeration = regexp.MustCompile(`enumeration '([^,']*)`)
 // complete gives each missing parameter the first value that the route's declaration accepts.
 func complete(rt rest.Route, args rest.Args, guest string) rest.Args {
 	usual := map[string]string{
-		"node": "n1", "vmid": guest, "storage": "nas", "newid": "888000002", "ipam": "pve", "vnet": "shared", "zone": "shared",
+		"node": "n1", "vmid": guest, "storage": "nas", "newid": "888000002",
+		"ipam": "pve", "vnet": "shared", "zone": "shared",
 	}
-	if rt.Method == http.MethodPost && !strings.Contains(rt.Pattern(), "{vmid}") && slices.Contains(parametersOf(rt), "start") {
+	if rt.Method == http.MethodPost && !strings.Contains(rt.Pattern(), "{vmid}") &&
+		slices.Contains(parametersOf(rt), "start") {
 		usual["vmid"] = "888000003" // it creates a guest
 	}
 	if !args.Has("pool") && rt.Method == http.MethodPost && slices.Contains(parametersOf(rt), "pool") {
