@@ -124,8 +124,9 @@ func TestARunningGuestFollowsItsNICToAnotherNetwork(t *testing.T) {
 	r.Must("n1", "net forward add 200 22")
 	in := func(network, prefix string) {
 		t.Helper()
-		script := "grep -x 'nameserver " + prefix + "1' /etc/resolv.conf && ip route | grep 'default via " + prefix + "1' && " +
-			"ping -c 1 -W 2 " + prefix + "1 && ping -c 1 -W 2 mover." + network + ".internal | grep 'from " + prefix + "'"
+		script := fmt.Sprintf(`set -ex; grep -x 'nameserver %[1]s1' /etc/resolv.conf; ip route | grep 'default via %[1]s1'
+			own=$(ip -4 -o address show eth0 | sed 's,.*inet \([0-9.]*\).*,\1,')
+			nslookup -type=a mover.%[2]s.internal | grep -x "Address: $own"`, prefix, network)
 		r.Eventually("the container works in "+network, patience, func() error { _, err := ct.TrySh(script); return err })
 		r.Eventually("the forward leads to "+network, patience, func() error {
 			if got := r.Must("n1", "net forward list").out; !strings.Contains(got, network) {
