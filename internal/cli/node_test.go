@@ -47,7 +47,7 @@ func TestCommandsOnANode(t *testing.T) {
 //	get PATH          prints one
 //	record KEY FILE   writes a record of the store
 //	file NAME SIZE    creates a file below $DIR
-//	archive NAME      creates a backup on nas that can be restored
+//	archive NAME LINE...   creates a backup on nas that can be restored
 //	backups           creates backups on nas that can be listed
 //	repository        adds the storage vault, with a backup of container 200
 //	scheduler         starts to run backup jobs
@@ -65,7 +65,7 @@ func nodeCommand(ts *testscript.TestScript, _ bool, args []string) {
 	case "file":
 		n.AddFile(args[1], testutil.Value(strconv.ParseInt(args[2], 10, 64))(n.T))
 	case "archive":
-		n.AddArchive(args[1])
+		n.AddArchive(args[1], args[2:]...)
 	case "backups":
 		n.AddBackups()
 	case "repository":

@@ -17,14 +17,14 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// newWritingContainer is container 200 with mp0 included in backups and mp1 left out. It appends each number first to a
-// file on rootfs and then to one on mp0.
+// newWritingContainer is container 200 with mp0 in its backups by default, and mp1 left out. It appends each number
+// first to a file on rootfs and then to one on mp0.
 func newWritingContainer(r *room, storage string) *dataContainer {
 	r.t.Helper()
 	c := newDataContainer(r, storage)
 	mp0 := regexp.MustCompile(`\S+vm-200-disk\S+mp=/data\S*`).FindString(r.Must("n1", "pct config 200").out)
 	r.Must("n1", "ct shutdown 200")
-	r.Must("n1", "pct set 200 --mp0 "+mp0+",backup=1 --mp1 "+storage+":0.02,mp=/cache")
+	r.Must("n1", "pct set 200 --mp0 "+mp0+" --mp1 "+storage+":0.02,mp=/cache,backup=0")
 	r.Must("n1", "storage set nas --content images,rootdir,vztmpl,backup")
 	r.Must("n1", "ct start 200")
 	c.sh("mkdir -p /tmp; touch /cache/file /tmp/file /log /data/log; chown 33:34 /data/first.bin; ln /first.bin /link")
@@ -49,10 +49,6 @@ func (c *dataContainer) mustKeepWriting() {
 func (c *dataContainer) backUp(storage string) (volume, log string) {
 	c.r.t.Helper()
 	a := c.r.Must("n1", fmt.Sprintf("backup create %s --storage %s", c.id, storage))
-	omits := regexp.MustCompile(`(?m)^mp1:`).MatchString(c.r.Must("n1", "pct config "+c.id.String()).out)
-	if strings.Contains(a.err, "mp1 of container "+c.id.String()+" is not backed up") != omits {
-		c.r.t.Errorf("want a note only for a mount point that is left out: %s", a)
-	}
 	latest := c.r.Must("n1", "api get /nodes/n1/tasks typefilter=vzdump limit=1").out
 	upid := regexp.MustCompile(`UPID:[^"\s]+`).FindString(latest)
 	return regexp.MustCompile(storage + `:backup/\S+`).FindString(a.out), c.r.Must("n1", "task log "+upid).out

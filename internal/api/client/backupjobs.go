@@ -69,6 +69,34 @@ func (c *Client) UncoveredGuests(ctx context.Context) (guests []UncoveredGuest, 
 	return guests, c.get(ctx, "/cluster/backup-info/not-backed-up", nil, &guests)
 }
 
+// OmittedVolume is a disk or a mount point that the backups of its guest do not contain.
+type OmittedVolume struct {
+	VMID                model.VMID
+	Key, Volume, Reason string
+}
+
+// OmittedVolumes lists the disks and mount points that a job omits from the backups of its guests.
+func (c *Client) OmittedVolumes(ctx context.Context, job string) (omitted []OmittedVolume, err error) {
+	var tree struct {
+		Children []struct {
+			ID       model.VMID
+			Children []struct {
+				ID, Name, Reason string
+				Included         int
+			}
+		}
+	}
+	err = c.get(ctx, backupJobPath(job)+"/included_volumes", nil, &tree)
+	for _, g := range tree.Children {
+		for _, v := range g.Children {
+			if _, key, _ := strings.Cut(v.ID, ":"); v.Included == 0 {
+				omitted = append(omitted, OmittedVolume{VMID: g.ID, Key: key, Volume: v.Name, Reason: v.Reason})
+			}
+		}
+	}
+	return omitted, err
+}
+
 // ExtractClusterBackup returns the file in a backup of the cluster's configuration.
 func (c *Client) ExtractClusterBackup(ctx context.Context, node, volume string) (b api.ConfigBackup, err error) {
 	return b, c.post(ctx, "/sauh/nodes/"+esc(node)+"/backup/extract", values("volume", volume), &b)

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/core/vzdump"
 )
 
 const exampleBackup = "backups:backup/vm/100/2026-01-02T03:04:05Z"
@@ -116,11 +117,13 @@ func showBackup(env *command.Env) *cobra.Command {
 		}
 		shown := struct {
 			client.Backup
-			Config string `json:"config,omitempty"`
+			Config  string   `json:"config,omitempty"`
+			Omitted []string `json:"omitted,omitempty"`
 		}{Backup: b}
 		var unreadable error
 		if b.Type != "config" {
 			shown.Config, unreadable = c.ConfigInBackup(ctx, b.Node, b.ID)
+			shown.Omitted = omittedIn(b, shown.Config)
 		}
 		err = out.Print(shown, func(w io.Writer) {
 			verification := verified(b)
@@ -131,6 +134,7 @@ func showBackup(env *command.Env) *cobra.Command {
 				"time", env.FormatTime(b.Time), "format", b.Format, "size", describeSize(b), "node", backupNode(b),
 				"encrypted", output.YesNo(b.Encrypted), "protected", output.YesNo(b.Protected), "verified", verification)
 			printBlock(w, "notes", b.Notes)
+			printBlock(w, "not in this backup", strings.Join(shown.Omitted, "\n"))
 			printBlock(w, "configuration", shown.Config)
 		})
 		if unreadable != nil {
@@ -139,6 +143,22 @@ func showBackup(env *command.Env) *cobra.Command {
 		return err
 	})
 	return cmd
+}
+
+// omittedIn describes the disks and mount points in a backup's configuration whose data the backup lacks.
+func omittedIn(b client.Backup, config string) (omitted []string) {
+	kind := model.VM
+	if b.Type == model.CT.Type() {
+		kind = model.CT
+	}
+	saved, err := vzdump.ParseSavedConfig(kind, []byte(config))
+	if err != nil {
+		return []string{"unknown, because the configuration is invalid: " + err.Error()}
+	}
+	for _, d := range saved.Missing() {
+		omitted = append(omitted, d.String())
+	}
+	return omitted
 }
 
 func printBlock(w io.Writer, title, text string) {

@@ -264,11 +264,16 @@ func jobRemove(env *command.Env) *cobra.Command {
 func uncoveredCommand(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "uncovered", Short: "List the guests that no backup job covers", Args: command.Args(),
-		Long: "A job that is disabled or cannot run covers no guests.", Example: "  sauh backup uncovered",
+		Long: "A job that is disabled or cannot run covers no guests. Notes name the disks and mount points that\n" +
+			"the backups of the other guests omit.",
+		Example: "  sauh backup uncovered",
 	}
 	out := env.OutputFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, _ []string) error {
 		guests, err := c.UncoveredGuests(ctx)
+		if err == nil {
+			err = noteOmittedVolumes(ctx, env, c, guests)
+		}
 		if err != nil {
 			return err
 		}
@@ -281,4 +286,26 @@ func uncoveredCommand(env *command.Env) *cobra.Command {
 		})
 	})
 	return cmd
+}
+
+// noteOmittedVolumes names what the backups of covered guests do not contain.
+func noteOmittedVolumes(ctx context.Context, env *command.Env, c *client.Client, left []client.UncoveredGuest) error {
+	jobs, err := c.BackupJobs(ctx)
+	if err != nil {
+		return err
+	}
+	noted := map[client.OmittedVolume]bool{}
+	for _, job := range jobs {
+		omitted, err := c.OmittedVolumes(ctx, fieldText(job["id"]))
+		if err != nil {
+			return err
+		}
+		for _, v := range omitted {
+			if !noted[v] && !slices.ContainsFunc(left, func(g client.UncoveredGuest) bool { return g.VMID == v.VMID }) {
+				env.Warn(fmt.Sprintf("NOTE: the backups of guest %s omit %s (%s): %s", v.VMID, v.Key, v.Volume, v.Reason))
+			}
+			noted[v] = true
+		}
+	}
+	return nil
 }

@@ -1,6 +1,9 @@
 package pveconf
 
-import "strings"
+import (
+	"slices"
+	"strings"
+)
 
 // LockBackup is the lock in the configuration of a guest that is being backed up.
 const LockBackup = "backup"
@@ -15,8 +18,17 @@ type BackupDisk struct {
 	Device string
 	// Excluded is the reason why backups omit it, or "".
 	Excluded string
-	// ByDefault means that it is omitted although nobody asked for that.
-	ByDefault bool
+	// Implicit marks a mount point that is included without the option backup. Proxmox VE, and Sauh up to 0.2.0, omit
+	// such a mount point.
+	Implicit bool
+}
+
+// String names the disk, and says why backups omit it if they do.
+func (b BackupDisk) String() string {
+	if b.Excluded == "" {
+		return b.Key + " (" + b.Volume + ")"
+	}
+	return b.Key + " (" + b.Volume + "): " + b.Excluded
 }
 
 // BackupCandidates lists the guest's disks or mount points without CD drives, including those that backups omit.
@@ -32,10 +44,10 @@ func (g *Guest) BackupCandidates() []BackupDisk {
 		case container && strings.HasPrefix(d.Volume, "/"):
 			b.Excluded = "not a volume"
 		case container && d.NoBackup:
-			value, _ := g.Get(d.Key)
-			m, _ := ParseMount(d.Key, value) // Disks has parsed it
-			_, chosen := m.Props.Get("backup")
-			b.Excluded, b.ByDefault = "disabled", !chosen
+			b.Excluded = "disabled"
+		case container && d.Key != "rootfs":
+			_, explicit := d.Props.Get("backup")
+			b.Implicit = !explicit
 		case d.NoBackup:
 			b.Excluded = "backup=no"
 		case d.Key == "efidisk0" && g.BIOS() != "ovmf":
@@ -55,6 +67,15 @@ func (g *Guest) BackupDisks() []BackupDisk {
 		}
 	}
 	return included
+}
+
+// BackupOmissions lists the disks and mount points that a backup omits, including unused volumes.
+func (g *Guest) BackupOmissions() []BackupDisk {
+	omitted := slices.DeleteFunc(g.BackupCandidates(), func(d BackupDisk) bool { return d.Excluded == "" })
+	for _, unused := range g.Unused() {
+		omitted = append(omitted, BackupDisk{Disk: Disk{Key: unused.Key, Volume: unused.Value}, Excluded: "not attached"})
+	}
+	return omitted
 }
 
 // BackupDevice returns the name that the disk or mount point with a configuration key has in a backup.

@@ -1,6 +1,7 @@
 package pveconf_test
 
 import (
+	"fmt"
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -8,18 +9,15 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestOnlyAMountPointWithoutTheBackupOptionIsOmittedByDefault(t *testing.T) {
-	g, err := pveconf.ParseAt(model.CT.ConfigKey("n1", 100), []byte("rootfs: nas:vm-100-disk-0\n"+
-		"mp0: nas:vm-100-disk-1,mp=/a\nmp1: nas:vm-100-disk-2,mp=/b,backup=0\n"+
-		"mp2: nas:vm-100-disk-3,mp=/c,backup=1\nmp3: /srv,mp=/d\n"))
+func TestEveryVolumeOfAContainerIsBackedUpUnlessItOptsOut(t *testing.T) {
+	g, err := pveconf.ParseAt(model.CT.ConfigKey("n1", 100), []byte("rootfs: nas:r\nmp0: nas:a,mp=/a\n"+
+		"mp1: nas:b,mp=/b,backup=0\nmp2: nas:c,mp=/c,backup=1\nmp3: /srv,mp=/d\nunused0: nas:e\n"))
 	testutil.Must(t, err)
-	var got string
-	for _, d := range g.BackupCandidates() {
-		if d.ByDefault {
-			got += d.Key
-		}
+	if got, want := fmt.Sprint(g.BackupDisks()), "[rootfs (nas:r) mp0 (nas:a) mp2 (nas:c)]"; got != want {
+		t.Errorf("included: got %s, want %s", got, want)
 	}
-	if got != "mp0" {
-		t.Errorf("got %q, want mp0", got)
+	const omitted = "[mp1 (nas:b): disabled mp3 (/srv): not a volume unused0 (nas:e): not attached]"
+	if got := fmt.Sprint(g.BackupOmissions()); got != omitted {
+		t.Errorf("omitted: got %s, want %s", got, omitted)
 	}
 }

@@ -119,7 +119,7 @@ func ParseMount(key, value string) (Mount, error) {
 	return Mount{
 		Disk: Disk{
 			Key: key, Volume: os.text("volume"), Size: os.size(), ReadOnly: os.flag("ro"), Shared: os.flag("shared"),
-			NoBackup: key != "rootfs" && !os.flag("backup"), NoReplicate: os.off("replicate"),
+			NoBackup: os.off("backup"), NoReplicate: os.off("replicate"),
 			Discard: slices.Contains(os.list("mountoptions"), "discard"), Props: os.Props,
 		},
 		Path: path.Clean("/" + os.text("mp")), Options: os.list("mountoptions"), IDs: ids,

@@ -27,14 +27,37 @@ type Saved struct {
 	Dropped []pveconf.Loss
 }
 
+// Missing lists the disks and mount points whose data is not in the backup. A container's backup has a mount point
+// only if its saved line has backup=1; see [SavedConfig].
+func (s Saved) Missing() (missing []pveconf.BackupDisk) {
+	for _, d := range s.Config.BackupCandidates() {
+		if d.Implicit {
+			d.Excluded = "it had no backup=1, which Proxmox VE and Sauh up to 0.2.0 require"
+		}
+		if d.Excluded != "" {
+			missing = append(missing, d)
+		}
+	}
+	return missing
+}
+
 // SavedDisk says where a VM's disk was. Storage and Format may be "".
 type SavedDisk struct{ Key, Device, Storage, Format string }
 
 // SavedConfig returns the configuration file for a guest's backup. formats has the image format of each of a VM's
 // disks by configuration key; a disk that it lacks has the format that its line or its volume's name gives.
+//
+// Each mount point that the backup contains gets backup=1, by which every release and Proxmox VE know that it has data.
 func SavedConfig(conf *pveconf.Guest, formats map[string]string) []byte {
+	saved := current(conf)
+	for _, d := range saved.BackupDisks() {
+		if d.Implicit {
+			value, _ := saved.Get(d.Key)
+			_ = saved.Set(d.Key, strings.TrimRight(value, ",")+",backup=1") // the line stays valid
+		}
+	}
 	var b strings.Builder
-	for line := range strings.Lines(string(current(conf).Bytes())) {
+	for line := range strings.Lines(string(saved.Bytes())) {
 		if isHint(line) { // a description that looks like one
 			line = "#" + strings.Replace(line[1:], "#", "%23", 1)
 		}

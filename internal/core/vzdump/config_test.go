@@ -92,3 +92,21 @@ func TestAnInvalidSavedOptionCanBeSkipped(t *testing.T) {
 		t.Errorf("got %q", got)
 	}
 }
+
+func TestTheSavedConfigurationOfAContainerTellsWhichMountPointsHaveData(t *testing.T) {
+	const text = "mp0: nas:a,mp=/a\nmp1: nas:b,mp=/b,backup=0\nmp2: /srv,mp=/c\nrootfs: nas:r\n"
+	missing := func(file []byte) (keys string) {
+		for _, d := range testutil.Value(vzdump.ParseSavedConfig(model.CT, file))(t).Missing() {
+			keys += d.Key
+		}
+		return keys
+	}
+	conf := testutil.Value(pveconf.ParseKind(model.CT, []byte(text)))(t)
+	file := vzdump.SavedConfig(conf, nil)
+	if want := strings.Replace(text, "mp=/a", "mp=/a,backup=1", 1); string(file) != want || string(conf.Bytes()) != text {
+		t.Errorf("saved %q, want %q; the guest has %q", file, want, conf.Bytes())
+	}
+	if now, earlier := missing(file), missing([]byte(text)); now != "mp1mp2" || earlier != "mp0mp1mp2" {
+		t.Errorf("a new backup lacks %s, and one of an earlier release %s", now, earlier)
+	}
+}

@@ -2,6 +2,7 @@ package vzdump_test
 
 import (
 	"errors"
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
@@ -15,6 +16,7 @@ func FuzzSavedConfigAndDefaults(f *testing.F) {
 	f.Add([]byte("#text\nmemory: 512\nscsi0: nas:100/vm-100-disk-0.qcow2,size=4G\nlock: backup\nfuture: 1\n[a]\nmemory: 64\n" +
 		"#qmdump#map:scsi0:drive-scsi0:nas:qcow2:\n"))
 	f.Add([]byte("hostname: a\nrootfs: local:100/vm-100-disk-0.raw,size=1G\nlxc.idmap: u 0 100000 65536\n"))
+	f.Add([]byte("rootfs: nas:a\nmp0: nas:b,mp=/b\nmp1: mp=/c,volume=nas:c,\n"))
 	f.Add([]byte("compress: zstd\nprune-backups: keep-last=2,keep-daily=7\nperformance: max-workers=4\nexclude-path: /a \"/b c\"\n"))
 	f.Fuzz(func(t *testing.T, text []byte) {
 		if _, _, err := vzdump.ParseDefaults(text); err != nil && !errors.Is(err, model.ErrInvalid) {
@@ -30,7 +32,15 @@ func FuzzSavedConfigAndDefaults(f *testing.F) {
 			if err != nil {
 				t.Fatalf("%q is saved as %q: %v", text, file, err)
 			}
-			if diff := cmp.Diff(first.Config.Values(), second.Config.Values()); diff != "" {
+			want, got := first.Config.Values(), second.Config.Values()
+			for _, d := range first.Config.BackupDisks() {
+				if d.Implicit && strings.Contains(got[d.Key], "backup=1") {
+					want[d.Key] = got[d.Key]
+				} else if d.Implicit {
+					t.Errorf("%q is saved as %q, without backup=1", text, file)
+				}
+			}
+			if diff := cmp.Diff(want, got); diff != "" {
 				t.Errorf("%q is saved as %q:\n%s", text, file, diff)
 			}
 		}

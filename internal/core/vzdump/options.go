@@ -91,6 +91,8 @@ type Outcome struct {
 	Volume   string
 	Size     int64 // bytes
 	Duration time.Duration
+	// Omitted describes each of the guest's disks and mount points that the backup does not contain.
+	Omitted []string
 	// Error is "" if the backup succeeded.
 	Error string
 }

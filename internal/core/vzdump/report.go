@@ -72,6 +72,7 @@ func (r Report) Notification() notify.Notification {
 	if len(r.Outcomes) > 0 {
 		r.writeTable(&b)
 	}
+	r.writeOmissions(&b)
 	n.Message = strings.TrimSpace(b.String())
 	return n
 }
@@ -92,9 +93,21 @@ func (r Report) writeTable(b *strings.Builder) {
 		}
 		if o.Error != "" {
 			status = "err"
+		} else if len(o.Omitted) > 0 {
+			status = fmt.Sprintf("ok, %d omitted", len(o.Omitted))
 		}
 		fmt.Fprintf(w, "%s\t%s\t%s\t%s\t%s\t%s\n", id, cmp.Or(name, "-"), status, o.Duration.Round(time.Second),
 			units.FormatBytes(o.Size), cmp.Or(o.Volume, "-"))
 	}
 	_ = w.Flush() // a strings.Builder never fails
+}
+
+func (r Report) writeOmissions(b *strings.Builder) {
+	heading := "\nNot backed up:\n"
+	for _, o := range r.Outcomes {
+		for _, disk := range o.Omitted {
+			fmt.Fprintf(b, "%s%s: %s\n", heading, o.subject(), notify.OneLine(disk))
+			heading = ""
+		}
+	}
 }

@@ -47,7 +47,7 @@ func (n *Node) AddBackups() {
 }
 
 // AddArchive writes an uncompressed archive to nas that can be restored, and returns its path. It has a container if
-// the name ends in ".tar", and otherwise a VM with a disk on nas and any further lines of configuration. It belongs
+// the name ends in ".tar", and otherwise a VM with a disk on nas. lines are added to its configuration. It belongs
 // to the guest whose ID is in the name, if there is one.
 func (n *Node) AddArchive(name string, lines ...string) string {
 	n.T.Helper()
@@ -55,7 +55,7 @@ func (n *Node) AddArchive(name string, lines ...string) string {
 	testutil.Must(n.T, os.MkdirAll(n.dump(), 0o755))
 	defer n.assign("nas:backup/" + name)
 	if strings.HasSuffix(name, ".tar") {
-		const conf = "rootfs: nas:200/vm-200-disk-0.raw,size=1G\nunprivileged: 1\n"
+		conf := "rootfs: nas:200/vm-200-disk-0.raw,size=1G\nunprivileged: 1\n" + strings.Join(lines, "\n")
 		var b strings.Builder
 		w := tar.NewWriter(&b)
 		testutil.Must(n.T, w.WriteHeader(&tar.Header{Name: "./etc/vzdump/pct.conf", Size: int64(len(conf))}))

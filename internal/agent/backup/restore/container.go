@@ -139,6 +139,9 @@ func planMount(j *job, m pveconf.Mount, requested int64) error {
 	covers := func(saved pveconf.Mount) bool { return saved.Path == m.Path && j.hasData(saved.Key) }
 	switch {
 	case m.Bind() && image < 0 && !slices.ContainsFunc(j.saved.Config.Container().Mounts, covers):
+		if !j.test && !overridden {
+			j.note("%s (%s) is a bind mount of %s, whose files are not in the backup", m.Key, m.Path, m.Volume)
+		}
 		return nil
 	case m.Bind() || overridden && requested == 0:
 		return model.Invalidf(m.Key, "a restore writes only to new volumes; use STORAGE:SIZE_IN_GIB, and attach %s "+
@@ -150,7 +153,11 @@ func planMount(j *job, m pveconf.Mount, requested int64) error {
 			j.conf.Delete(m.Key)
 			return nil
 		}
-		j.note("%s (%s) is not in the backup and gets an empty volume", m.Key, m.Path)
+		report := j.warn
+		if m.NoBackup { // as its owner has decided
+			report = j.note
+		}
+		report("%s (%s) is not in the backup and gets an empty volume", m.Key, m.Path)
 	}
 	v := volume{key: m.Key, size: cmp.Or(requested, storage.RoundUp(m.Size, units.MiB))}
 	if image >= 0 {

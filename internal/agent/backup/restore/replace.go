@@ -115,11 +115,11 @@ func (j *job) oldVolumes() (obsolete, kept []string) {
 	return obsolete, kept
 }
 
-// hasData reports whether the backup has the content of a new volume. A container's mount point without backup is
-// created empty.
+// hasData reports whether the backup has the content of a new volume. A mount point that it omits is created empty.
 func (j *job) hasData(key string) bool {
+	is := func(d pveconf.BackupDisk) bool { return d.Key == key }
 	return j.Kind == model.VM ||
-		slices.ContainsFunc(j.saved.Config.BackupDisks(), func(d pveconf.BackupDisk) bool { return d.Key == key })
+		slices.ContainsFunc(j.saved.Config.BackupDisks(), is) && !slices.ContainsFunc(j.saved.Missing(), is)
 }
 
 // checkUnused refuses to replace a guest whose disks other guests need, as the linked clones of a template do.

@@ -59,7 +59,14 @@ func (r *run) guest(ctx context.Context, id model.VMID) {
 		b.kind, b.name = g.Config.Kind(), g.Config.Name()
 	}
 	b.logStart()
-	b.logEnd(r.record(ctx, id, b.create))
+	out := r.record(ctx, id, b.create)
+	if b.stored != "" {
+		for _, d := range b.conf.BackupOmissions() {
+			out.Omitted = append(out.Omitted, d.String())
+		}
+	}
+	r.outcomes = append(r.outcomes, out)
+	b.logEnd(out)
 	if b.stored == "" {
 		b.hookOrWarn(ctx, "backup-abort")
 	}
@@ -317,16 +324,11 @@ func (b *guestBackup) manifest(ctx context.Context) (backup.Manifest, error) {
 		return m, err
 	}
 	formats := map[string]string{}
-	for _, d := range b.conf.BackupCandidates() {
-		if d.Excluded != "" {
-			b.logf("excluding %s (%s): %s", d.Key, d.Volume, d.Excluded)
-			if d.ByDefault {
-				b.logf("NOTE: %s of container %s is not backed up; add backup=1 to its options, or backup=0 to omit this note",
-					d.Key, b.id)
-			}
-			continue
-		}
-		b.logf("including %s (%s)", d.Key, d.Volume)
+	for _, d := range b.conf.BackupOmissions() {
+		b.logf("excluding %s", d)
+	}
+	for _, d := range b.conf.BackupDisks() {
+		b.logf("including %s", d)
 		if _, isVolume := state.VolumeStorage(d.Volume); isVolume {
 			_, format, err := set.File(ctx, d.Volume)
 			if err != nil {

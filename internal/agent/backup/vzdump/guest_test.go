@@ -81,3 +81,17 @@ func TestAGuestIsCapturedAgainIfTheTargetNeedsWhatWasDiscarded(t *testing.T) {
 		t.Errorf("%d backups, discards %v, error %v, configuration %v", listed, discards, err, n.GuestConfig(100))
 	}
 }
+
+func TestTheNotificationNamesWhatABackupOmits(t *testing.T) {
+	n := newNode(t)
+	n.Put(model.GuestConfigKey("n1", 100), "memory: 64\nscsi1: /dev/null,backup=0\nunused0: nas:100/old.raw\n")
+	var message string
+	n.Member.BackupRuns.Notify = func(_ context.Context, _ vzdump.Options, _ string, all []vzdump.Outcome, _ error) {
+		message = vzdump.Report{Outcomes: all}.Notification().Message
+	}
+	testutil.Value(backUp(t, n, func(backup.Request) error { return nil }))(t)
+	const want = "Not backed up:\nguest 100: scsi1 (/dev/null): backup=no\nguest 100: unused0 (nas:100/old.raw): not attached"
+	if !strings.HasSuffix(message, want) || !strings.Contains(message, "ok, 2 omitted") {
+		t.Errorf("got:\n%s", message)
+	}
+}

@@ -107,7 +107,7 @@ func (r *run) each(ctx context.Context, ids []model.VMID) (err error) {
 		return err
 	}
 	if r.o.Cluster {
-		r.record(ctx, 0, r.cluster)
+		r.outcomes = append(r.outcomes, r.record(ctx, 0, r.cluster))
 	}
 	for _, id := range ids {
 		if ctx.Err() != nil {
@@ -131,7 +131,7 @@ func (r *run) limited(ctx context.Context) (context.Context, error) {
 	return worker.WithIOPriority(storage.WithBandwidth(ctx, limit), r.o.IONice), err
 }
 
-// record makes one backup, prunes the older ones if it succeeds, and adds its outcome, which it returns.
+// record makes one backup, prunes the older ones if it succeeds, and returns its outcome.
 func (r *run) record(
 	ctx context.Context, id model.VMID, create func(context.Context) (backup.Result, error),
 ) vzdump.Outcome {
@@ -153,7 +153,6 @@ func (r *run) record(
 		out.Error = strings.ReplaceAll(err.Error(), "\n", "; ")
 		r.logf("ERROR: backup of %s failed: %s", subjectOf(id), out.Error)
 	}
-	r.outcomes = append(r.outcomes, out)
 	return out
 }
 

@@ -248,7 +248,9 @@ func isKept(key, old, restored string) bool {
 // diskOptions lists the options of a disk that do not describe its volume, such as its rate limits.
 func diskOptions(d pveconf.Disk) (options []string) {
 	for _, p := range d.Props.Without("file", "volume", "format", "size") {
-		options = append(options, p.Key+"="+p.Value)
+		if p.Key != "backup" || d.NoBackup { // a backup adds backup=1, which is the default
+			options = append(options, p.Key+"="+p.Value)
+		}
 	}
 	slices.Sort(options)
 	return options

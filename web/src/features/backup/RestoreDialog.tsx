@@ -21,7 +21,7 @@ import { BandwidthInput } from "@/ui/BandwidthInput";
 
 import { type Backup, backupName } from "./backups";
 import { useSavedConfig } from "./dialogs";
-import { originalStorages, parseConfig, restoreParams, staticAddresses, suggestName, typeOf } from "./restore";
+import { omittedDisks, originalStorages, parseConfig, restoreParams, staticAddresses, suggestName, typeOf } from "./restore";
 
 /** Why a backup cannot replace the guest that has its ID, if it cannot. */
 function obstacle(backup: Backup, guest: Guest, nodes: string[]): string | undefined {
@@ -78,6 +78,7 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
   const vmid = replaced?.vmid ?? (form.values.vmid === "" ? freeId : form.values.vmid);
 
   const saved = parseConfig(useSavedConfig(backup).data ?? "");
+  const omitted = omittedDisks(saved);
   const savedName = saved.name ?? saved.hostname;
   const suggestion = replaced ? "" : suggestName(savedName, resources.guests);
   const name = form.values.name ?? suggestion;
@@ -150,6 +151,11 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
           />
           <NativeSelect label={t("Node")} data={nodes} {...form.getInputProps("node")} value={node} />
         </SimpleGrid>
+      )}
+      {omitted.length > 0 && (
+        <Notice tone="warn">
+          {t("This backup does not contain the data of {{names}}.", { names: omitted.join(", ") })}
+        </Notice>
       )}
       <TextInput
         label={type === "lxc" ? t("Hostname") : t("Name")}

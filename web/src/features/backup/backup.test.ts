@@ -6,7 +6,7 @@ import { mayUse, sizeKind, sourcesOf, verifies } from "./backups";
 import { createParams, jobValues, updateParams } from "./jobForm";
 import { covers, type Job } from "./jobs";
 import { fromTemplate, toTemplate } from "./options";
-import { originalStorages, parseConfig, restoreParams, staticAddresses, suggestName } from "./restore";
+import { omittedDisks, originalStorages, parseConfig, restoreParams, staticAddresses, suggestName } from "./restore";
 import { describeRetention, retentionRules } from "./retention";
 
 test("retention is read from a storage's text and from a job's object", () => {
@@ -80,6 +80,12 @@ scsi2: gone:vm-100-disk-3
 `);
   expect([vm.name, originalStorages(vm)]).toEqual(["db", ["local-lvm", "tank"]]);
   expect(originalStorages(parseConfig("rootfs: tank:subvol-1\nmp0: /srv,mp=/srv\n"))).toEqual(["tank"]);
+});
+
+test("a backup lacks the disks that opted out, and the mount points without backup=1", () => {
+  const vm = "ide2: none,media=cdrom\nscsi0: a:b\nscsi1: a:c,backup=0\n";
+  const container = "rootfs: a:b\nmp0: a:c,mp=/c\nmp1: a:d,mp=/d,backup=1\nmp2: /srv,mp=/e,backup=1\n";
+  expect([vm, container].map((text) => omittedDisks(parseConfig(text)))).toEqual([["scsi1"], ["mp0", "mp2"]]);
 });
 
 test("only a replacement sends force", () => {

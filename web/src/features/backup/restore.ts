@@ -1,5 +1,5 @@
 import type { Guest, Params } from "@/api";
-import { type Config, driveKind, read, storageOf, volumeKeys } from "@/features/hardware/config";
+import { type Config, driveKind, isOn, properties, read, storageOf, volumeKeys } from "@/features/hardware/config";
 
 import type { Backup } from "./backups";
 
@@ -15,6 +15,15 @@ export function originalStorages(config: Config): string[] {
     (key) => driveKind(config, key) !== "cdrom" && read(config, `${key}:backup`) !== "0",
   );
   return [...new Set(saved.map((key) => storageOf(read(config, `${key}:file`))).filter(Boolean))];
+}
+
+/** The disks and mount points whose data is not in a backup. Of mount points, it has only those with backup=1. */
+export function omittedDisks(config: Config): string[] {
+  return volumeKeys(config).filter((key) => {
+    const mount = key.startsWith("mp");
+    const bind = mount && read(config, `${key}:file`).startsWith("/");
+    return driveKind(config, key) !== "cdrom" && (bind || !isOn(properties(config, key).backup, !mount));
+  });
 }
 
 /** Another name for a restored guest, or "" if no guest has its own. */

@@ -77,8 +77,7 @@ export function driveSummary(config: Config, key: string): string {
     isOn(all.iothread) && t("I/O thread"),
     isOn(all.ssd) && "SSD",
     isOn(all.ro) && t("read-only"),
-    // A mount point is backed up only on request.
-    !isOn(all.backup, family(key) !== "mp") && t("not backed up"),
+    (!isOn(all.backup, true) || (family(key) === "mp" && file.startsWith("/"))) && t("not backed up"),
     !isOn(all.replicate, true) && t("not replicated"),
     Object.keys(all).some((name) => /^(m?bps|iops)/.test(name)) && t("I/O limits"),
     all.version && `TPM ${all.version.slice(1)}`,

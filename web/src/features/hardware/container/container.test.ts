@@ -24,7 +24,7 @@ test("the volumes of a container are its root disk and its mount points", () => 
   };
   expect(volumeKeys(config)).toEqual(["rootfs", "mp2", "mp10"]);
   expect(read(config, "mp2:file")).toBe("tank:vm-100-disk-1");
-  expect(mountSummary(config, "mp2")).toBe("/srv · 1 GiB on tank · vm-100-disk-1 · not backed up");
+  expect(mountSummary(config, "mp2")).toBe("/srv · 1 GiB on tank · vm-100-disk-1");
   expect(mountSummary(config, "mp10")).toBe("/x · bind mount · /mnt/x · read-only · not backed up");
 });
 

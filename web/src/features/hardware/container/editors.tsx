@@ -53,7 +53,7 @@ function mountFields(key: string, bind: boolean): Field[] {
   return [
     { ...pathField(`${key}:mp`, t("Path in the container"), "/srv/data"), hidden },
     { id: `${key}:ro`, label: t("Read-only"), type: "check", hidden },
-    { id: `${key}:backup`, label: t("Include in backups"), type: "check", hidden: hidden || bind },
+    { id: `${key}:backup`, label: t("Include in backups"), type: "check", fallback: "1", hidden: hidden || bind },
     { id: `${key}:replicate`, label: t("Include in replication"), type: "check", fallback: "1", hidden: bind },
     {
       id: `${key}:shared`,
@@ -82,7 +82,6 @@ export function AddMountEditor({ guest, volume }: Props & { volume?: string }) {
       guest={guest}
       title={volume ? t("Attach {{name}}", { name: fileName(volume) }) : t("Add mount point")}
       submitLabel={volume ? t("Attach") : t("Add")}
-      seed={{ mp: "backup=1" }}
       fields={[...newVolume, ...mountFields("mp", false)]}
       finish={(draft, { storage, size }) => {
         write(draft, "mp:file", volume ?? `${storage}:${Number(size)}`);
