@@ -115,5 +115,9 @@ func TestAClusterIsRebuiltFromARepositoryAlone(t *testing.T) {
 	r.Must("n1", "backup restore --force "+volume(list, "vm/150"))
 	p.Step("n1")
 	mustHaveTheGuests()
+	if jobs := r.Must("n2", "backup job list").out; !strings.Contains(jobs, "disabled") {
+		t.Errorf("the restored cluster has resumed its job by itself:\n%s", jobs)
+	}
+	p.Step("n1")
 	r.Must("n1", "backup job run nightly")
 }

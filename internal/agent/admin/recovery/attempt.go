@@ -34,6 +34,9 @@ type Source struct {
 	formerCA *x509.Certificate
 	Nodes    []model.Node // by name
 
+	// factorWarning names the users whose second factors are lost, or is "".
+	factorWarning string
+
 	snap       mirror.Snapshot
 	generation generation.Generation
 }
@@ -50,6 +53,7 @@ func NewSource(d dump.Dump) (*Source, error) {
 	}
 	if d.NoSecrets {
 		var err error
+		d, s.factorWarning = withLockedFactors(d)
 		if s.Dump, s.formerCA, err = withNewSecrets(d, time.Now()); err != nil {
 			return nil, unusable("the cluster CA", err)
 		}
@@ -175,6 +179,9 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 	}
 	if a.formerCA != nil {
 		p.Warnings = append(p.Warnings, withoutSecretsWarning)
+		if a.factorWarning != "" {
+			p.Warnings = append(p.Warnings, a.factorWarning)
+		}
 		if len(p.Reachable)+len(a.Survivors) > 0 {
 			p.Refusal = "a backup without secrets cannot be restored while other nodes of the cluster remain; run " +
 				"`sauh cluster recover` on one of them, or restore a file from `sauh cluster backup` there"
@@ -186,6 +193,9 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 			return p, model.Invalidf("survivors", "%q is not another node of cluster %s; this is %s, and the configuration "+
 				"has the nodes %s", name, a.Cluster.Name, a.Self.Name, a.nodeNames())
 		}
+	}
+	if _, warning := a.pausedJobs(); warning != "" {
+		p.Warnings = append(p.Warnings, warning)
 	}
 	p.Warnings = append(p.Warnings, a.ageWarnings()...)
 	return p, nil

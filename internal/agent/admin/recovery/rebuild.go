@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/backup/backupjobs"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
@@ -66,6 +67,9 @@ func (a *Attempt) records(g generation.Generation) []store.KV {
 		}
 		if a.Restore && kv.Key == state.TicketKeysKey { // nodes that were removed since the backup know them
 			kv.Value = state.NewTicketKeys(time.Now())
+		}
+		if kv.Key == backupjobs.JobsKey {
+			kv.Value, _ = a.pausedJobs()
 		}
 		kvs = append(kvs, kv)
 	}

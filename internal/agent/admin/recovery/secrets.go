@@ -44,9 +44,10 @@ var (
 )
 
 // withoutSecrets removes the cluster's credentials and the copies of snippets. What users have put into guests'
-// settings and into the URLs and headers of webhooks stays.
+// settings and into the URLs and headers of webhooks stays, and so does the list of users with a second factor.
 func withoutSecrets(d dump.Dump) dump.Dump {
 	d.NoSecrets = true
+	factors, known := factorsWithoutSecrets(d)
 	d.KVs = slices.DeleteFunc(slices.Clone(d.KVs), func(kv store.KV) bool {
 		return kv.Key != state.CACertKey &&
 			hasPrefix(kv.Key, model.ConfigPrefix+"priv/", model.JoinPrefix, fencing.HeartbeatKey, snippets.Prefix)
@@ -58,6 +59,9 @@ func withoutSecrets(d dump.Dump) dump.Dump {
 		case "domains.cfg":
 			d.KVs[i].Value = realmSecret.ReplaceAll(kv.Value, nil)
 		}
+	}
+	if known {
+		d.KVs = append(d.KVs, store.KV{Key: factorsKey, Value: factors.Print()})
 	}
 	return d
 }

@@ -26,6 +26,7 @@ func TestCredentialsAreRemovedFromADump(t *testing.T) {
 	}
 	want := map[string]string{
 		"config/priv/sauh-ca.pem":    "public",
+		"config/priv/tfa.cfg":        "{}\n",
 		"config/datacenter.cfg":      "http_proxy: http://proxy:3128\nemail_from: a@b\n",
 		"ha/readable/datacenter.cfg": "http_proxy: http://proxy\n",
 		"config/domains.cfg":         "openid: sso\n\tclient-id sauh\n",
