@@ -116,6 +116,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Import:     m.Importer,
 		BackupRuns: m.BackupRuns,
 		Restores:   m.Restores,
+		References: m.References,
 		Edits:      m.Editor,
 		Snapshots:  m.Disks,
 		Disks:      m.Disks,

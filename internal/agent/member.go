@@ -23,6 +23,7 @@ import (
 	"sauh.dev/sauh/internal/agent/backup/backupjobs"
 	"sauh.dev/sauh/internal/agent/backup/backups"
 	"sauh.dev/sauh/internal/agent/backup/filerestore"
+	"sauh.dev/sauh/internal/agent/backup/references"
 	"sauh.dev/sauh/internal/agent/backup/restore"
 	"sauh.dev/sauh/internal/agent/backup/vzdump"
 	"sauh.dev/sauh/internal/agent/cluster/accounts"
@@ -172,6 +173,7 @@ type Member struct {
 	Shutdown   *maintenance.Shutdown
 	Failovers  *failover.Service
 	Removal    *removal.Service
+	References *references.Service
 	// ReplicaSetup is created with the backend.
 	ReplicaSetup *replicasetup.Service
 	HAFiles      configfiles.HA

@@ -366,6 +366,7 @@ func (m *Member) wireConfiguration(a *Agent, times lease.Params) {
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Creator: m.Creator, Starter: m.Starter,
 		Unprotect: m.HAFiles.Resources.HARemove, RemoveReplication: m.Replication.BeforeDestroy,
 		Arbiters:             m.Arbiters,
+		References:           func(id model.VMID) ([]api.GuestReference, error) { return m.References.References(id) },
 		RemoveFromBackupJobs: func(ctx context.Context, id model.VMID) error { return m.BackupJobs.RemoveGuest(ctx, id) },
 		Forget:               m.Metrics.Forget, Protect: m.HAFiles.Resources.HAAdd,
 	})

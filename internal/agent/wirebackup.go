@@ -7,11 +7,13 @@ import (
 	"sauh.dev/sauh/internal/agent/backup/backupjobs"
 	"sauh.dev/sauh/internal/agent/backup/backups"
 	"sauh.dev/sauh/internal/agent/backup/filerestore"
+	"sauh.dev/sauh/internal/agent/backup/references"
 	"sauh.dev/sauh/internal/agent/backup/restore"
 	"sauh.dev/sauh/internal/agent/backup/vzdump"
 	"sauh.dev/sauh/internal/agent/protocol/capture"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/runtime/lxcct"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/worker"
 	"sauh.dev/sauh/internal/core/access"
@@ -52,6 +54,7 @@ func (m *Member) wireBackups(a *Agent) {
 		ClusterDump: a.Recovery.ClusterDump,
 		Restarts:    filepath.Join(a.Opts.Paths.Run, "backup-restarts"), Log: m.Log, HAStatus: m.haStatusForBackups,
 		NodeDefaults: func() core.NodeDefaults { return m.BackupJobs.NodeDefaults() },
+		References:   func(id model.VMID) ([]byte, error) { return m.References.Record(id) },
 		UsesSendmail: m.Notifications.UsesSendmail,
 		Notify: func(ctx context.Context, o core.Options, upid string, outcomes []core.Outcome, err error) {
 			m.BackupJobs.Notify(ctx, o, upid, outcomes, err)
@@ -63,9 +66,17 @@ func (m *Member) wireBackups(a *Agent) {
 		Post: m.Notifications.Post, Users: func() (*access.Book, error) { return m.Backend.Access.Book() },
 		DefaultsFile: a.Opts.Paths.VZDump,
 	})
+	m.References = references.New(references.Deps{
+		Cluster: m.Cluster.UUID, Mirror: m.Mirror, AwaitCache: m.Tasks.AwaitCache, Users: m.Accounts.Book,
+		Networks: m.SDN, Forwards: m.GuestNetworks, Jobs: m.BackupJobs, Rules: m.HAFiles.Rules,
+		Protect: m.HAFiles.Resources.HAAdd,
+		SetUpReplication: func(ctx context.Context, r api.ReplicationSetup) (api.NewReplication, error) {
+			return m.ReplicaSetup.SetUpReplication(ctx, r)
+		},
+	})
 	m.Restores = restore.New(restore.Deps{
-		Recoverable: m.Recoverable,
-		Node:        m.Name, Dir: filepath.Join(a.Opts.Paths.State, "restores"), Log: m.Log, Store: m.Store,
+		Recoverable: m.Recoverable, References: m.References,
+		Node: m.Name, Dir: filepath.Join(a.Opts.Paths.State, "restores"), Log: m.Log, Store: m.Store,
 		Quorate: m.Store.Quorate, Files: m.Guests, Tasks: m.Tasks, Storages: m.Storages, Volumes: m.Volumes,
 		Processes: m.Processes, Resources: m.Resources, Creator: m.Creator, Starter: m.Starter, Disks: m.DiskOps,
 		Catalog: m.Backups, Engine: m.BackupEngine, Arbiters: m.Arbiters, Protect: m.HAFiles.Resources.HAAdd,

@@ -4,6 +4,7 @@ import (
 	"context"
 	"time"
 
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -32,6 +33,10 @@ type GuestRestoreRequest struct {
 	HAManaged     bool
 	Pool          string
 	Bandwidth     pveconf.BandwidthRequest
+	// GuestOnly leaves out the [GuestReference]s that the backup has recorded.
+	GuestOnly bool
+	// Caller decides which of them are restored. nil is root.
+	Caller *access.Rights
 	// Params override settings of the backup.
 	Params map[string]string
 	// Container has the parameters that only a container has. Its Template and Storage are not used.

@@ -34,6 +34,8 @@ const (
 	VMFirewall        = "qemu-server.fw"
 	ContainerConfig   = "pct.conf"
 	ContainerFirewall = "pct.fw"
+	// References is Sauh's own: the settings of the cluster that referred to the guest. A backup may lack it.
+	References = "sauh-references.json"
 	// ClusterDump is the only file of a Cluster backup.
 	ClusterDump = "cluster.dump"
 )

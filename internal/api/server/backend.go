@@ -27,6 +27,7 @@ type Backend struct {
 	Import        api.GuestImport
 	BackupRuns    api.BackupRuns
 	Restores      api.Restores
+	References    api.GuestReferences
 	Tasks         api.Tasks
 	Doctor        api.Doctor
 	Storages      api.Storages

@@ -195,7 +195,7 @@ func withNodeRoles(t *testing.T, n *demotest.Node) server.Backend {
 	b.ACME, b.ClusterAddress, b.Updates, b.RealmSync, b.Directory = own.ACME, own.ClusterAddress, own.Updates, own.RealmSync, own.Directory
 	b.SDN, b.Networks, b.Leases, b.Forwards, b.Network = own.SDN, own.Networks, own.Leases, own.Forwards, own.Network
 	b.BackupCatalog, b.BackupJobs, b.BackupRuns = own.BackupCatalog, own.BackupJobs, own.BackupRuns
-	b.Restores, b.Import, b.CloudInit = own.Restores, own.Import, own.CloudInit
+	b.Restores, b.References, b.Import, b.CloudInit = own.Restores, own.References, own.Import, own.CloudInit
 	b.Firewalls, b.Notifications, b.Quotas = own.Firewalls, own.Notifications, own.Quotas
 	return b
 }

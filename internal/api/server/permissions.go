@@ -88,6 +88,7 @@ func ownChecks() map[string]access.Check {
 		"GET /nodes/{node}/qemu/{vmid}/status":                 guestAudit,
 		"GET /nodes/{node}/qemu/{vmid}/agent":                  guestAudit,
 		"GET /nodes/{node}/qemu/{vmid}/snapshot/{snapname}":    guestAudit,
+		"GET /sauh/guests/{vmid}/references":                   guestAudit,
 		"GET /sauh/guests/{vmid}/config":                       guestAudit,
 		"GET /sauh/nodes/{node}/qemu/{vmid}/console":           needs("/vms/{vmid}", "VM.Console"),
 		"GET /sauh/nodes/{node}/qemu/{vmid}/screenshot":        needs("/vms/{vmid}", "VM.Console"),

@@ -74,6 +74,7 @@ func table(b Backend, opts Options) (*rest.Table, *console.SPICE) {
 		policy.Apply(guest.NewConfig(b.Snapshots, b.Guests, b.Edits, b.Tasks, owned).Routes()),
 		guest.NewPreflight(b.Preflight, owned).Routes(),
 		guest.NewReattach(b.Reattach, b.Guests, owned).Routes(),
+		guest.NewReferences(b.Guests, b.References).Routes(),
 		guest.NewFeatures(b.Features, owned).Routes(),
 		guest.NewHardware(b.Hardware).Routes(),
 		bulk.New(b.Guests, b.Cluster, b.TaskRunner, b.Options).Routes(),

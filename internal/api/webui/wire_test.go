@@ -37,6 +37,7 @@ func TestTheTypeScriptWireTypesMatchTheGoTypes(t *testing.T) {
 		api.NetworkAddress{},
 		api.NetworkChanges{},
 		api.PortForward{},
+		api.GuestReference{},
 		api.JoinKey{},
 		api.ConfigSnapshot{},
 		api.RecoveryPlan{},

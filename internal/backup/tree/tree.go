@@ -13,6 +13,7 @@ import (
 	"fmt"
 	"io"
 	"path"
+	"strings"
 
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
@@ -25,6 +26,9 @@ const (
 	configDir = "/etc/vzdump"
 	// maxConfigSize is the largest file that Proxmox VE's cluster file system holds.
 	maxConfigSize = 1 << 20
+	// The file backup.References is a PAX comment on the configuration, which other readers ignore. They would restore
+	// an entry of its own into the container.
+	commentRecord, referencesMark = "comment", backup.References + ":"
 )
 
 // isConfig reports whether an absolute path is reserved for the configuration.
@@ -57,6 +61,9 @@ func Files(r io.Reader) (map[string][]byte, error) {
 		}
 		if base := path.Base(name); len(data) > 0 && files[base] == nil {
 			files[base] = data
+		}
+		if text, ok := strings.CutPrefix(h.PAXRecords[commentRecord], referencesMark); ok {
+			files[backup.References] = []byte(text)
 		}
 	}
 	if files[backup.ContainerConfig] == nil {

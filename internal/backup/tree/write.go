@@ -25,9 +25,9 @@ import (
 // bufferSize is the unit of reading and writing. It also holds the largest attribute and list of attributes.
 const bufferSize = 256 << 10
 
-// Write writes the backup.ContainerConfig and backup.ContainerFirewall of files, and then t, to w. t must not change
-// meanwhile; file systems that are mounted in it are included. It respects storage.Bandwidth, and returns the number of
-// bytes read from files.
+// Write writes the backup.ContainerConfig, backup.ContainerFirewall and backup.References of files, and then t, to w.
+// t must not change meanwhile; file systems that are mounted in it are included. It respects storage.Bandwidth, and
+// returns the number of bytes read from files.
 func Write(ctx context.Context, w io.Writer, t backup.Tree, files map[string][]byte) (read int64, err error) {
 	w = storage.Paced(ctx, w, storage.Bandwidth(ctx))
 	a := &archiver{
@@ -44,6 +44,9 @@ func Write(ctx context.Context, w io.Writer, t backup.Tree, files map[string][]b
 		h := header{
 			kind: tar.TypeReg, name: "." + configDir + "/" + name, mode: 0o644, size: int64(len(files[name])),
 			modified: unix.Timespec{Sec: time.Now().Unix()},
+		}
+		if name == backup.ContainerConfig && len(files[backup.References]) > 0 {
+			h.records = map[string]string{commentRecord: referencesMark + string(files[backup.References])}
 		}
 		if err := a.write(h.encode(), files[name], padding(h.size)); err != nil {
 			return 0, err

@@ -204,12 +204,15 @@ func removeBackup(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "remove BACKUP", Short: "Delete a backup", Args: command.Args("BACKUP"),
 		Long: "Other backups are not affected, even incremental ones. A repository frees the space during its\n" +
-			"maintenance, about a week later.",
+			"maintenance, about a week later. On a terminal, the command asks for confirmation.",
 		Example: "  sauh backup remove " + exampleBackup,
 	}
-	node := holderFlag(cmd)
+	node, confirm := holderFlag(cmd), env.ConfirmFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		b, err := c.FindBackup(ctx, *node, args[0])
+		if err == nil {
+			err = confirm(func() string { return "Permanently delete the backup " + output.OneLine(b.ID) + "?" })
+		}
 		if err != nil {
 			return err
 		}

@@ -21,14 +21,15 @@ func pruneBackups(env *command.Env) *cobra.Command {
 		Args: command.OptionalArgs(0, "VMID"),
 		Long: "The rules apply to each guest, from --keep-last to --keep-yearly. Each rule keeps the newest backup of\n" +
 			"as many periods as it names, and skips the periods in which an earlier rule keeps one. Without rules,\n" +
-			"the storage's prune-backups setting applies. Protected backups and renamed archives are always kept.",
+			"the storage's prune-backups setting applies. Protected backups and renamed archives are always kept.\n" +
+			"On a terminal, the command names the backups and asks for confirmation.",
 		Example: "  sauh backup prune --storage backups --keep-daily 7 --keep-weekly 4 --dry-run\n" +
 			"  sauh backup prune 100 --storage backups --keep-last 3",
 	}
 	filter, out := filterFlags(cmd, "storage to prune (required)"), env.OutputFlag(cmd)
 	dryRun := cmd.Flags().Bool("dry-run", false, "only show what would be deleted")
 	kind := cmd.Flags().String("type", "", "only backups of this type: vm, ct or config")
-	rules := retentionFlags(cmd)
+	rules, confirm := retentionFlags(cmd), env.ConfirmFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		f, err := filter(args)
 		types := map[string]string{"": "", "vm": "qemu", "qemu": "qemu", "ct": "lxc", "lxc": "lxc", "config": "config"}
@@ -46,13 +47,21 @@ func pruneBackups(env *command.Env) *cobra.Command {
 			return err
 		}
 		warnSkipped(env, skipped)
+		prune := client.Prune{Retention: rules(), Type: typ, VMID: f.VMID}
 		marks, failures := []client.PruneMark{}, []error{}
 		for _, at := range places {
-			done, err := pruneAt(ctx, env, c, at, client.Prune{Retention: rules(), Type: typ, VMID: f.VMID}, *dryRun)
-			if err != nil && len(places) > 1 {
+			planned, err := c.PlanPrune(ctx, at, prune)
+			if err == nil && !*dryRun && countRemoved(planned) > 0 {
+				if err = confirm(func() string { return pruneQuestion(planned) }); err == nil {
+					err = pruneAt(ctx, env, c, at, prune)
+				}
+			}
+			if err == nil {
+				marks = append(marks, planned...)
+			} else if len(places) > 1 {
 				err = fmt.Errorf("node %s: %w", at.Node, err)
 			}
-			marks, failures = append(marks, done...), append(failures, err)
+			failures = append(failures, err)
 		}
 		if !slices.Contains(failures, nil) {
 			return failures[0]
@@ -83,21 +92,22 @@ func retentionFlags(cmd *cobra.Command) func() string {
 	}
 }
 
-func pruneAt(
-	ctx context.Context, env *command.Env, c *client.Client, at client.BackupPlace, p client.Prune, dryRun bool,
-) ([]client.PruneMark, error) {
-	marks, err := c.PlanPrune(ctx, at, p)
-	if err != nil || dryRun || countRemoved(marks) == 0 {
-		return marks, err
-	}
+func pruneAt(ctx context.Context, env *command.Env, c *client.Client, at client.BackupPlace, p client.Prune) error {
 	upid, err := c.StartPrune(ctx, at, p)
-	if err == nil {
-		err = env.WaitTask(ctx, c, upid, "pruning "+at.Storage, nil)
-	}
 	if err != nil {
-		return nil, err
+		return err
 	}
-	return marks, nil
+	return env.WaitTask(ctx, c, upid, "pruning "+at.Storage, nil)
+}
+
+func pruneQuestion(marks []client.PruneMark) string {
+	var b strings.Builder
+	for _, m := range marks {
+		if m.Mark == "remove" {
+			fmt.Fprintf(&b, "  %s\n", output.OneLine(m.ID))
+		}
+	}
+	return b.String() + "Permanently delete " + output.Plural(countRemoved(marks), "backup") + "?"
 }
 
 func countRemoved(marks []client.PruneMark) (n int) {

@@ -29,7 +29,10 @@ the node. Without VMID, the guest gets the ID that it had.
 
 An existing guest with that ID must be stopped. It is replaced only after all data has been restored and
 verified, so the storage needs space for both. Its snapshots are deleted, and disks that the backup does not
-contain are kept as unused. On a terminal, the command asks for confirmation; elsewhere it requires --force.`,
+contain are kept as unused. On a terminal, the command asks for confirmation; elsewhere it requires --force.
+
+If the guest no longer exists, it also gets back its port forwards, pool, backup and replication jobs, HA resource
+and HA rules, as far as you may set them. The task names the rest. A copy of an existing guest gets none of them.`,
 		Example: "  sauh backup restore backups:backup/vm/100/2026-01-02T03:04:05Z\n" +
 			"  sauh backup restore /mnt/old/vzdump-qemu-100-2026_01_02-03_04_05.vma.zst 200 --storage nas --unique",
 	}
@@ -41,6 +44,7 @@ contain are kept as unused. On a terminal, the command asks for confirmation; el
 	f.BoolVar(&r.Unique, "unique", false, "generate new MAC addresses and a new SMBIOS UUID")
 	f.BoolVar(&r.Start, "start", false, "start the guest afterwards")
 	f.BoolVar(&r.HAManaged, "ha", false, "make the guest HA-managed")
+	f.BoolVar(&r.GuestOnly, "guest-only", false, "do not restore the guest's port forwards, pool, jobs and HA settings")
 	f.BoolVar(&r.Force, "force", false, "replace an existing guest without asking")
 	f.BoolVarP(&r.Force, "yes", "y", false, "same as --force")
 	limit := f.Uint32("bwlimit", 0,

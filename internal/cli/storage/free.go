@@ -2,7 +2,6 @@ package storage
 
 import (
 	"context"
-	"errors"
 	"fmt"
 	"strings"
 
@@ -19,21 +18,28 @@ func storageFree(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "free VOLUME", Short: "Delete a volume", Args: command.Args("VOLUME"),
 		Long: `Delete a volume. A disk or a snippet that a guest uses is refused. For an ISO image that guests
-use, the command names them and, on a terminal, asks for confirmation.`,
+use, the command names them and, on a terminal, asks for confirmation. It also asks before it deletes a backup.`,
 		Example: "  sauh storage free nas:100/vm-100-disk-1.qcow2",
 	}
 	node := nodeFlag(cmd)
-	sure := cmd.Flags().BoolP("yes", "y", false, "do not ask for confirmation")
+	confirm := env.ConfirmFlag(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		name, vol, ok := strings.Cut(args[0], ":")
 		if !ok || name == "" || vol == "" {
 			return command.UsageError(cmd,
 				"invalid volume ID %q: expected STORAGE:NAME, as listed by 'sauh storage content STORAGE'", args[0])
 		}
-		if strings.HasPrefix(vol, storage.ISO+"/") {
+		question := ""
+		if strings.HasPrefix(vol, storage.Backup+"/") {
+			question = "Permanently delete the backup " + args[0] + "?"
+		} else if strings.HasPrefix(vol, storage.ISO+"/") {
 			// A node of an earlier release cannot tell, and the deletion reports any other error itself.
-			use, _ := c.FileUse(ctx, *node, args[0])
-			if err := confirmUse(env, args[0], use, *sure); err != nil {
+			if use, _ := c.FileUse(ctx, *node, args[0]); warnOfUse(env, args[0], use) {
+				question = "Delete it anyway?"
+			}
+		}
+		if question != "" {
+			if err := confirm(func() string { return question }); err != nil {
 				return err
 			}
 		}
@@ -46,8 +52,8 @@ use, the command names them and, on a terminal, asks for confirmation.`,
 	return cmd
 }
 
-// confirmUse names the guests that use an ISO image, and asks a user on a terminal whether to delete it anyway.
-func confirmUse(env *command.Env, volume string, use api.FileUse, sure bool) error {
+// warnOfUse names the guests that use an ISO image, and reports whether there are any.
+func warnOfUse(env *command.Env, volume string, use api.FileUse) bool {
 	var guests []string
 	for _, g := range use.Guests {
 		guests = append(guests, strings.TrimSuffix(fmt.Sprintf("guest %s (%s)", g.VMID, g.Name), " ()"))
@@ -56,16 +62,9 @@ func confirmUse(env *command.Env, volume string, use api.FileUse, sure bool) err
 		guests = append(guests, output.Plural(use.Hidden, "guest")+" that you cannot see")
 	}
 	if len(guests) == 0 {
-		return nil
+		return false
 	}
 	env.Warn(fmt.Sprintf("WARN: %s is used by %s; eject it from their CD-ROM drives, or starting them manually will fail",
 		volume, strings.Join(guests, ", ")))
-	if _, tty := output.Terminal(env.Stdin); !tty || sure {
-		return nil
-	}
-	yes, err := env.Confirm("Delete it anyway?")
-	if err == nil && !yes {
-		err = errors.New("nothing was changed")
-	}
-	return err
+	return true
 }

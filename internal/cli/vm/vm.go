@@ -59,16 +59,6 @@ func guestTask(env noun, cmd *cobra.Command, verb, did string, start taskRun) *c
 		})
 }
 
-func destroyCommand(env noun) *cobra.Command {
-	purge, lost := false, false
-	cmd := &cobra.Command{Use: "destroy VMID", Short: "Delete a stopped guest and its volumes", Example: "  sauh vm destroy 100 --purge"}
-	cmd.Flags().BoolVar(&purge, "purge", false, "also remove the guest from HA, replication and backup jobs")
-	cmd.Flags().BoolVar(&lost, "destroy-unreferenced-disks", false, "also delete volumes that belong to the guest but are not referenced in its configuration")
-	return guestTask(env, cmd, "deletion", "deleted", func(ctx context.Context, c *client.Client, node string, id model.VMID) (string, error) {
-		return c.DestroyGuest(ctx, node, id, purge, lost)
-	})
-}
-
 // settings are the flags that set keys of a guest's configuration.
 type settings struct {
 	cmd  *cobra.Command

@@ -207,6 +207,12 @@ export interface GuestPlan {
   reason?: string;
 }
 
+export interface GuestReference {
+  type: string;
+  id?: string;
+  sole?: boolean;
+}
+
 export interface HAAlarm {
   sid: string;
   unix: number;

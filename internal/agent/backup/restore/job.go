@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"strings"
 
+	"sauh.dev/sauh/internal/agent/backup/references"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/api"
@@ -51,6 +52,8 @@ type job struct {
 	volumes []volume
 	// firewall replaces the guest's rules, unless it is nil.
 	firewall []byte
+	// references is nil in a boot test.
+	references *references.Plan
 	// old is the guest that is replaced, or nil.
 	old *pveconf.Guest
 	// reserved is the file that the restored one replaces: the old guest's or the placeholder.

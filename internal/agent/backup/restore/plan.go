@@ -2,6 +2,7 @@ package restore
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -191,6 +192,12 @@ func (s *Service) planFirewall(ctx context.Context, j *job) error {
 
 // check refuses what is sure to fail after the data has been written, and warns of what the guest will lack.
 func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) error {
+	j.references = s.References.Plan(j.GuestRestoreRequest, j.manifest.Files[backup.References], j.old != nil)
+	j.Pool = j.references.Pool(func(pool string) error {
+		in := *j
+		in.Pool = pool
+		return cmp.Or(s.addToPool(ctx, &in, &store.Txn{}), s.Quotas.Check(ctx, in.growth()))
+	})
 	if err := s.addToPool(ctx, j, &store.Txn{}); err != nil {
 		return err
 	}

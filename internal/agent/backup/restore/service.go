@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"sauh.dev/sauh/internal/agent/backup/references"
 	"sauh.dev/sauh/internal/agent/cluster/quotas"
 	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -36,23 +37,24 @@ type Catalog interface {
 type Deps struct {
 	Node string
 	// Dir holds the records of restores that are in progress or not cleaned up.
-	Dir       string
-	Log       *slog.Logger
-	Store     store.Store
-	Quorate   func() bool
-	Files     state.Guests
-	Tasks     guest.Tasks
-	Storages  *storages.Service
-	Volumes   *guest.Volumes
-	Processes *guest.Table
-	Resources *guest.Resources
-	Creator   *provision.Creator
-	Starter   *lifecycle.Starter
-	Disks     *disks.Service
-	Quotas    *quotas.Service
-	Catalog   Catalog
-	Engine    backup.Engine
-	Arbiters  *arbiter.Guests
+	Dir        string
+	Log        *slog.Logger
+	Store      store.Store
+	Quorate    func() bool
+	Files      state.Guests
+	Tasks      guest.Tasks
+	Storages   *storages.Service
+	Volumes    *guest.Volumes
+	Processes  *guest.Table
+	Resources  *guest.Resources
+	Creator    *provision.Creator
+	Starter    *lifecycle.Starter
+	Disks      *disks.Service
+	Quotas     *quotas.Service
+	Catalog    Catalog
+	Engine     backup.Engine
+	Arbiters   *arbiter.Guests
+	References *references.Service
 	// Protect adds an HA resource.
 	Protect func(ctx context.Context, r api.HAResource) error
 	// Forget deletes the guest's metrics history.
@@ -193,32 +195,17 @@ func (s *Service) write(ctx context.Context, k kind, j *job, rec *record, logf g
 	return nil
 }
 
-// activate converts, starts and protects a guest that has been restored.
+// activate converts or starts a guest that has been restored, and creates the settings that refer to it.
 func (s *Service) activate(ctx context.Context, j *job, logf guest.Logf) error {
-	id := j.VMID
 	s.Tasks.AwaitCache(ctx)
-	if j.conf.Template() {
-		if err := s.Disks.Template(ctx, id, "", logf); err != nil {
-			logf("WARN: the template's disks are not base volumes, so it supports only full clones: %v", err)
-		}
-		return nil
-	}
-	requested, managed := s.Resources.States()[id]
-	if managed && j.Start {
-		logf("requesting that HA start the guest")
-		return s.Resources.Request(ctx, id, requested, pveconf.HAStarted)
-	}
-	var err error
-	if j.Start {
-		if err = s.Starter.Start(ctx, lifecycle.Request{ID: id, Log: logf}); err != nil {
-			err = fmt.Errorf("the guest was restored but failed to start: %w", err)
-		}
-	}
-	if !j.HAManaged || managed {
+	err := s.start(ctx, j, logf)
+	started := j.Start && err == nil
+	j.references.Apply(context.WithoutCancel(ctx), started, logf) // the guest exists, even if the task is cancelled
+	if _, managed := s.Resources.States()[j.VMID]; !j.HAManaged || managed {
 		return err
 	}
-	r := api.HAResource{SID: j.Kind.SID(id), State: string(pveconf.HAStopped)}
-	if j.Start && err == nil {
+	r := api.HAResource{SID: j.Kind.SID(j.VMID), State: string(pveconf.HAStopped)}
+	if started {
 		r.State = string(pveconf.HAStarted)
 	}
 	if refused := s.Protect(ctx, r); refused != nil {
@@ -227,4 +214,26 @@ func (s *Service) activate(ctx context.Context, j *job, logf guest.Logf) error {
 	}
 	logf("added HA resource %s with the requested state %s", r.SID, r.State)
 	return err
+}
+
+// start converts a template, or starts the guest if that was requested.
+func (s *Service) start(ctx context.Context, j *job, logf guest.Logf) error {
+	id := j.VMID
+	if j.conf.Template() {
+		if err := s.Disks.Template(ctx, id, "", logf); err != nil {
+			logf("WARN: the template's disks are not base volumes, so it supports only full clones: %v", err)
+		}
+		return nil
+	}
+	if !j.Start {
+		return nil
+	}
+	if requested, managed := s.Resources.States()[id]; managed {
+		logf("requesting that HA start the guest")
+		return s.Resources.Request(ctx, id, requested, pveconf.HAStarted)
+	}
+	if err := s.Starter.Start(ctx, lifecycle.Request{ID: id, Log: logf}); err != nil {
+		return fmt.Errorf("the guest was restored but failed to start: %w", err)
+	}
+	return nil
 }

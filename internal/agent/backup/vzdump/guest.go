@@ -338,6 +338,13 @@ func (b *guestBackup) manifest(ctx context.Context) (backup.Manifest, error) {
 		}
 	}
 	m.Files = map[string][]byte{configFile: vzdump.SavedConfig(b.conf, formats)}
+	references, err := b.References(b.id)
+	if err != nil {
+		b.logf("WARN: the backup may lack the guest's port forwards, HA settings, pool or jobs: %v", err)
+	}
+	if references != nil {
+		m.Files[backup.References] = references
+	}
 	firewall, err := state.Read(ctx, b.Store, state.GuestFirewallKey(b.id))
 	if len(firewall.Value) > 0 {
 		m.Files[firewallFile] = firewall.Value

@@ -50,6 +50,8 @@ type Deps struct {
 	Capturers map[model.GuestKind]capture.Capturer
 	Arbiters  *arbiter.Guests
 	HAStatus  func(model.VMID) HAStatus
+	// References returns the file backup.References of a guest, or nil. With an error, the file may be incomplete.
+	References func(model.VMID) ([]byte, error)
 	// ClusterDump returns the cluster's configuration for a target that is encrypted or not.
 	ClusterDump func(ctx context.Context, encrypted bool) ([]byte, error)
 	// NodeDefaults reads the node's vzdump.conf. Its values are already in a run's options.

@@ -31,6 +31,8 @@ type ProvisionerDeps struct {
 	// RemoveFromBackupJobs removes the guest from the lists of all backup jobs.
 	RemoveFromBackupJobs func(ctx context.Context, id model.VMID) error
 	Arbiters             *arbiter.Guests
+	// References lists the settings that refer to a guest, as far as they can be read.
+	References func(model.VMID) ([]api.GuestReference, error)
 	// Forget deletes the guest's metrics history.
 	Forget func(model.VMID)
 }
@@ -74,6 +76,7 @@ func (o *Provisioner) startDestroy(
 			}
 			t.Logf("resuming an interrupted task")
 		}
+		references, _ := o.References(id) // they are only logged
 		if r.Purge {
 			if err := o.purge(ctx, id, r); err != nil {
 				return err
@@ -98,6 +101,7 @@ func (o *Provisioner) startDestroy(
 				t.Logf("WARN: the guest is still listed in backup jobs (%v); remove it with 'sauh backup job set'", err)
 			}
 		}
+		o.logReferences(ctx, id, references, t)
 		return nil
 	})
 }

@@ -22,7 +22,7 @@ func (h *Lifecycle) containerCreateRoute() rest.Route {
 		rest.Required(rest.VMID()), rest.Required(rest.Text("ostemplate")), rest.Text("storage"), rest.Secret(rest.Text("password")),
 		rest.Secret(rest.Text("ssh-public-keys")), rest.Flag("ignore-unpack-errors"), rest.Flag("start"), rest.Text("pool"),
 		rest.Flag("ha-managed"), rest.Number("bwlimit"), rest.Flag("restore"), rest.Flag("force"), rest.Flag("unique"),
-		rest.OneOf("format", api.FormatAuto, "raw", "qcow2"))))
+		rest.OneOf("format", api.FormatAuto, "raw", "qcow2"), rest.Flag("guest-only"))))
 }
 
 func (h *Lifecycle) containerCreate(ctx context.Context, c *rest.Call) (any, error) {
@@ -36,8 +36,10 @@ func (h *Lifecycle) containerCreate(ctx context.Context, c *rest.Call) (any, err
 	if isRestore(c) {
 		return h.restores.restore(ctx, c, source.Template, source)
 	}
-	if c.Args.Bool("unique") {
-		return nil, rest.InvalidParam("restore", "missing property - 'unique' requires this property")
+	for _, name := range []string{"unique", "guest-only"} {
+		if c.Args.Bool(name) {
+			return nil, rest.InvalidParam("restore", "missing property - '%s' requires this property", name)
+		}
 	}
 	// Clients send force, which only lets a restore overwrite a container, with every create.
 	for _, name := range []string{"bwlimit", "force"} {

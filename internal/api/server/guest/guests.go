@@ -45,7 +45,7 @@ func (h *Lifecycle) Routes() []rest.Route {
 		rest.WithTimeout(openBackupTimeout, rest.WithGuestKeys(rest.OnNode("POST /nodes/{node}/qemu", h.guestCreate,
 			rest.Required(rest.VMID()), rest.Flag("start"), rest.Text("pool"), rest.Flag("ha-managed"),
 			rest.Text("archive"), rest.Flag("force"), rest.Flag("unique"), rest.Text("storage"), rest.Count("bwlimit"),
-			rest.Text("import-working-storage"), rest.Flag("live-restore")))),
+			rest.Text("import-working-storage"), rest.Flag("live-restore"), rest.Flag("guest-only")))),
 		rest.OnNode("GET /nodes/{node}/qemu/{vmid}", rest.Index("/nodes/{node}/qemu/{vmid}")),
 		destroy,
 		h.migrateRoute(),
@@ -127,7 +127,7 @@ func (h *Lifecycle) guestCreate(ctx context.Context, c *rest.Call) (any, error) 
 		}
 		return h.restores.restore(ctx, c, c.Args["archive"], nil)
 	}
-	for _, name := range []string{"force", "unique"} {
+	for _, name := range []string{"force", "unique", "guest-only"} {
 		if c.Args.Has(name) {
 			return nil, rest.InvalidParam("archive", "missing property - '%s' requires this property", name)
 		}

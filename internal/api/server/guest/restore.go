@@ -110,7 +110,7 @@ func (h *Restore) restore(ctx context.Context, c *rest.Call, archive string, sou
 		Kind: c.Kind, VMID: c.Args.VMID(), Archive: archive, Storage: c.Args["storage"], Pool: c.Args["pool"],
 		Force: c.Args.Bool("force"), Unique: c.Args.Bool("unique"), Start: c.Args.Bool("start"),
 		HAManaged: c.Args.Bool("ha-managed"), Bandwidth: bandwidth, Params: settingsOf(c), Container: source,
-		Notes:     c.Warnings(),
+		Notes: c.Warnings(), GuestOnly: c.Args.Bool("guest-only"), Caller: c.Who,
 		Authorize: func(ctx context.Context, p api.RestorePlan) error { return h.mayRestore(ctx, c, p) },
 	})
 }

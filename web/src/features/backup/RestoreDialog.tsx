@@ -21,7 +21,15 @@ import { BandwidthInput } from "@/ui/BandwidthInput";
 
 import { type Backup, backupName } from "./backups";
 import { useSavedConfig } from "./dialogs";
-import { omittedDisks, originalStorages, parseConfig, restoreParams, staticAddresses, suggestName, typeOf } from "./restore";
+import {
+  omittedDisks,
+  originalStorages,
+  parseConfig,
+  restoreParams,
+  staticAddresses,
+  suggestName,
+  typeOf,
+} from "./restore";
 
 /** Why a backup cannot replace the guest that has its ID, if it cannot. */
 function obstacle(backup: Backup, guest: Guest, nodes: string[]): string | undefined {
@@ -55,6 +63,7 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
       pool: "",
       // Two guests with the same MAC address would disturb each other.
       unique: mayCreate && existing !== undefined,
+      references: true,
       start: false,
       bwlimit: "" as number | string,
     },
@@ -190,6 +199,13 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
           )}
         </Notice>
       )}
+      {!replaced && (
+        <Checkbox
+          label={t("Bring back its port forwards, pool, jobs and HA settings")}
+          description={t("Only if the original guest no longer exists. The task names what it does not restore.")}
+          {...form.getInputProps("references", { type: "checkbox" })}
+        />
+      )}
       {mayStart && (
         <Checkbox label={t("Start after the restore")} {...form.getInputProps("start", { type: "checkbox" })} />
       )}
@@ -197,7 +213,10 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
         {!replaced && pools.length > 0 && (
           <NativeSelect
             label={t("Pool")}
-            data={poolChoices.map((value) => ({ value, label: value || t("None") }))}
+            data={poolChoices.map((value) => ({
+              value,
+              label: value || (form.values.references ? t("Default") : t("None")),
+            }))}
             {...form.getInputProps("pool")}
             value={pool}
           />

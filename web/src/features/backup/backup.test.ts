@@ -96,9 +96,11 @@ test("only a replacement sends force", () => {
     name: "a",
     pool: "p",
     unique: false,
+    references: true,
     start: false,
     bwlimit: "",
   };
+  expect(restoreParams({ subtype: "qemu", volid: "v" }, { ...values, references: false })["guest-only"]).toBe(true);
   expect(restoreParams({ subtype: "qemu", volid: "v" }, values)).toEqual({
     archive: "v",
     vmid: 100,

@@ -55,6 +55,8 @@ export interface RestoreValues {
   name: string;
   pool: string;
   unique: boolean;
+  /** Whether the settings that referred to the guest are restored too. */
+  references: boolean;
   start: boolean;
   bwlimit: number | string;
 }
@@ -73,6 +75,7 @@ export function restoreParams(backup: Pick<Backup, "subtype" | "volid">, values:
     storage: values.storage || undefined,
     pool: (!values.replace && values.pool) || undefined,
     unique: values.unique || undefined,
+    "guest-only": (!values.replace && !values.references) || undefined,
     start: values.start || undefined,
     bwlimit: values.bwlimit === "" ? undefined : values.bwlimit,
   };

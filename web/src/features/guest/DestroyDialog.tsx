@@ -7,6 +7,8 @@ import { driveSize, fileName, keysOf, properties, storageOf, toConfig, volumeKey
 import { t } from "@/i18n";
 import { formatBytes, FormDialog, href, Loaded, Notice, notify } from "@/ui";
 
+import { DestroyReferences } from "./DestroyReferences";
+
 export default function DestroyDialog({ guest: opened }: { guest: Guest }) {
   const guest = useGuest(opened.vmid) ?? opened;
   const config = useGuestConfig(guest);
@@ -48,6 +50,7 @@ export default function DestroyDialog({ guest: opened }: { guest: Guest }) {
       ) : (
         <Loaded query={config}>{() => null}</Loaded>
       )}
+      <DestroyReferences guest={guest} purge={form.values.purge} />
       <Checkbox
         label={t("Also remove it from HA, replication and backup jobs")}
         {...form.getInputProps("purge", { type: "checkbox" })}

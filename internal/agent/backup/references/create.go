@@ -1,0 +1,195 @@
+package references
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/guests/guest"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+// Each function in this file requires the privileges of the API route that creates its setting.
+
+// errRemoved is for a job or a rule that had other guests. It was not deleted with this guest alone, so somebody may
+// have wanted it gone.
+var errRemoved = errors.New("it no longer exists")
+
+func (p *Plan) addForward(ctx context.Context, f sdn.Forward) error {
+	f.VMID = p.request.VMID
+	err := p.needOnGuest("VM.Config.Network")
+	if err == nil && (f.Port < sdn.FirstForwardPort || f.Port > sdn.LastForwardPort) {
+		err = p.need("/", "Sys.Modify")
+	}
+	if err != nil {
+		return err
+	}
+	network, err := p.Networks.ForwardNetwork(f.VMID, f.Network)
+	if err == nil {
+		err = p.need(sdn.ACLPath(network.Zone, network.Name), "SDN.Use")
+	}
+	if err != nil {
+		return err
+	}
+	f.Network = network.Name
+	if _, err = p.Forwards.AddForward(ctx, f); errors.Is(err, model.ErrExists) {
+		return fmt.Errorf("the port is now forwarded elsewhere; it led to port %d of the guest", f.GuestPort)
+	}
+	return err
+}
+
+func (p *Plan) joinBackupJob(ctx context.Context, r reference) error {
+	if !p.sameCluster() {
+		return errOtherCluster
+	}
+	if err := p.need("/", "Sys.Modify"); err != nil {
+		return err
+	}
+	inventory, err := p.Jobs.BackupInventory()
+	if err != nil {
+		return err
+	}
+	id := p.request.VMID.String()
+	return p.Jobs.EditBackupJobs(ctx, func(f *vzdump.JobFile) error {
+		job, err := f.Job(r.ID)
+		if err != nil {
+			return p.addBackupJob(f, r, inventory)
+		}
+		key, fits := "vmid", len(job.VMIDs) > 0
+		if r.Type == api.RefExclusion {
+			key, fits = "exclude", job.All
+		}
+		if !fits {
+			return errors.New("the job now selects its guests in another way")
+		}
+		job = job.Changed(map[string]string{key: job.Values[key] + "," + id}, nil)
+		return cmp.Or(p.mayRun(job, inventory), f.Set(job))
+	})
+}
+
+// addBackupJob creates a job again that was deleted with its only guest.
+func (p *Plan) addBackupJob(f *vzdump.JobFile, r reference, inventory vzdump.Inventory) error {
+	switch {
+	case !r.Sole:
+		return errRemoved
+	case p.saved.Generation != p.generation(): // the original cluster may still run it
+		return errors.New("the cluster was recovered or restored after the backup")
+	}
+	job := vzdump.NewJob(r.ID, r.Values).Changed(map[string]string{"vmid": p.request.VMID.String()}, nil)
+	for _, key := range []string{"script", "tmpdir", "job-id", "stdout", "fleecing"} {
+		if job.Values[key] != "" && !p.isRoot() {
+			return model.Errorf(model.ErrForbidden, "only root@pam can restore a job with the option %s", key)
+		}
+	}
+	return cmp.Or(p.mayRun(job, inventory), f.Add(job))
+}
+
+// mayRun checks that a job can run, and that the caller may prune the backups of its target.
+func (p *Plan) mayRun(job vzdump.Job, inventory vzdump.Inventory) error {
+	o, err := inventory.Options(job)
+	switch {
+	case err != nil:
+		return err
+	case o.DumpDir != "" && !p.isRoot():
+		return model.Errorf(model.ErrForbidden, "only root@pam can edit a job with the option dumpdir")
+	}
+	return p.need("/storage/"+o.Storage, "Datastore.Allocate")
+}
+
+func (p *Plan) addReplication(ctx context.Context, values map[string]string) error {
+	if err := p.need("/vms", "VM.Replicate"); err != nil {
+		return err
+	}
+	setup := api.ReplicationSetup{VMID: p.request.VMID, Values: state.Without(values, "remove_job")}
+	_, err := p.SetUpReplication(ctx, setup)
+	if err != nil { // the former target may be gone, or may now have the guest
+		setup.Values = state.Without(setup.Values, "target")
+		_, err = p.SetUpReplication(ctx, setup)
+	}
+	return err
+}
+
+func (p *Plan) addHAResource(ctx context.Context, values map[string]string, logf guest.Logf) error {
+	if err := p.need("/", "Sys.Console"); err != nil {
+		return err
+	}
+	r := api.HAResource{
+		SID: p.request.Kind.SID(p.request.VMID), State: string(p.haState(pveconf.HAState(values["state"]))),
+		Comment: values["comment"], Values: state.Without(state.Without(values, "state"), "comment"),
+	}
+	after := r.Values["after"]
+	if !p.sameCluster() {
+		delete(r.Values, "after")
+	}
+	err := p.protect(ctx, r, logf)
+	if invalid, ok := errors.AsType[*model.InvalidError](err); ok && invalid.Param == "after" {
+		delete(r.Values, "after")
+		err = p.protect(ctx, r, logf)
+	}
+	if err == nil && after != r.Values["after"] {
+		logf("WARN: %s no longer starts after %s; set that again with `sauh ha set %[1]s --after`", r.SID, after)
+	}
+	return err
+}
+
+// haState is the requested state of a resource that was in the given one.
+func (p *Plan) haState(saved pveconf.HAState) pveconf.HAState {
+	keeps := saved == pveconf.HAIgnored || saved == pveconf.HADisabled && !p.started
+	switch {
+	case keeps && !p.request.HAManaged:
+		return saved
+	case p.started:
+		return pveconf.HAStarted
+	}
+	return pveconf.HAStopped
+}
+
+// protect adds an HA resource, with a replication job if the guest has local disks and none.
+func (p *Plan) protect(ctx context.Context, r api.HAResource, logf guest.Logf) error {
+	err := p.Protect(ctx, r)
+	missing, ok := errors.AsType[*api.NoReplicaError](err)
+	if !ok {
+		return err
+	}
+	if err := p.need("/vms", "VM.Replicate"); err != nil && missing.Job == "" {
+		return err
+	}
+	job, err := p.SetUpReplication(ctx, api.ReplicationSetup{VMID: missing.VMID, Job: missing.Job, HA: &r})
+	if err == nil {
+		logf("NOTE: the guest cannot fail over until job %s has replicated it to node %s; see task %s",
+			job.ID, job.Target, job.UPID)
+	}
+	return err
+}
+
+func (p *Plan) joinRule(ctx context.Context, r reference) error {
+	if !p.sameCluster() {
+		return errOtherCluster
+	}
+	file, err := p.Rules.Rules(ctx)
+	if err := cmp.Or(p.need("/", "Sys.Console"), err); err != nil {
+		return err
+	}
+	withGuest := func(sids []string) string { return strings.Join(append(sids, p.request.Kind.SID(p.request.VMID)), ",") }
+	i := slices.IndexFunc(file.List, func(rule api.Section) bool { return rule.ID == r.ID })
+	switch {
+	case i < 0 && !r.Sole:
+		return errRemoved
+	case i < 0:
+		values := state.Without(r.Values, "resources")
+		values["resources"] = withGuest(withoutGuest(pveconf.SplitList(r.Values["resources"]), p.saved.VMID))
+		return p.Rules.AddRule(ctx, api.Section{Type: r.RuleType, ID: r.ID, Values: values})
+	case file.List[i].Type != r.RuleType:
+		return errors.New("a rule of another type now has its name")
+	}
+	members := withGuest(pveconf.SplitList(file.List[i].Values["resources"]))
+	return p.Rules.SetRule(ctx, r.ID, api.Edit{Set: map[string]string{"resources": members}, Digest: file.Digest})
+}

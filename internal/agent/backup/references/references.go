@@ -1,0 +1,242 @@
+// Package references finds the settings of the cluster that refer to a guest, such as its port forwards and its HA
+// resource. It records them for a backup, and creates them again for a restored guest. It deletes none.
+//
+// Invariants: a record is untrusted input, so each setting needs the caller's permission and passes the checks of its
+// own API; and a restore takes no setting from another guest. Start reading at [Service.Plan].
+package references
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+	"unicode"
+
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
+	"sauh.dev/sauh/internal/core/vzdump"
+)
+
+// maxRecord is the size of the largest file that a VMA archive holds, in bytes.
+const maxRecord = 1<<16 - 1
+
+// Deps are the dependencies of [Service].
+type Deps struct {
+	// Cluster is the cluster's UUID.
+	Cluster string
+	Mirror  *mirror.Mirror
+	// AwaitCache returns when Mirror has this node's writes.
+	AwaitCache func(ctx context.Context)
+	Users      func() (*access.Book, error)
+	Networks   api.GuestNetworks
+	Forwards   api.PortForwards
+	Jobs       api.BackupJobs
+	Rules      api.HARules
+	// Protect adds an HA resource.
+	Protect          func(ctx context.Context, r api.HAResource) error
+	SetUpReplication func(ctx context.Context, r api.ReplicationSetup) (api.NewReplication, error)
+}
+
+// Service implements api.GuestReferences.
+type Service struct{ Deps }
+
+// New returns a new [Service]. It starts nothing.
+func New(d Deps) *Service { return &Service{Deps: d} }
+
+// record is the file backup.References.
+type record struct {
+	Cluster string `json:"cluster"`
+	// Generation changes with each recovery or restore of the cluster.
+	Generation int64       `json:"generation,omitempty"`
+	VMID       model.VMID  `json:"vmid"`
+	References []reference `json:"references"`
+}
+
+// reference has what is needed to create the setting again.
+type reference struct {
+	api.GuestReference
+	Forward sdn.Forward `json:"forward,omitzero"`
+	// RuleType and Values are those of a section. A job or a rule that outlives the guest has no values.
+	RuleType string            `json:"rule_type,omitempty"`
+	Values   map[string]string `json:"values,omitempty"`
+}
+
+func newReference(typ api.ReferenceType, id string) reference {
+	return reference{GuestReference: api.GuestReference{Type: typ, ID: id}}
+}
+
+// References implements api.GuestReferences. The guest need not exist.
+func (s *Service) References(id model.VMID) (all []api.GuestReference, err error) {
+	found, err := s.find(id)
+	for _, r := range found {
+		all = append(all, r.GuestReference)
+	}
+	return all, err
+}
+
+// Record returns the file backup.References, or nil if nothing refers to the guest. With an error, it may return an
+// incomplete file.
+func (s *Service) Record(id model.VMID) ([]byte, error) {
+	found, err := s.find(id)
+	if len(found) == 0 {
+		return nil, err
+	}
+	file := state.MustJSON(record{Cluster: s.Cluster, Generation: s.generation(), VMID: id, References: found})
+	if len(file) > maxRecord {
+		return nil, fmt.Errorf("they exceed %d bytes", maxRecord)
+	}
+	return file, err
+}
+
+func parseRecord(file []byte) (r record, err error) {
+	if len(file) > maxRecord {
+		return r, fmt.Errorf("it exceeds %d bytes", maxRecord)
+	}
+	if err := json.Unmarshal(file, &r); err != nil {
+		return record{}, err
+	}
+	for _, ref := range r.References {
+		if strings.ContainsFunc(ref.String(), unicode.IsControl) {
+			return record{}, fmt.Errorf("%q is not a valid name", ref.ID)
+		}
+	}
+	return r, nil
+}
+
+func (s *Service) generation() int64 {
+	g, _ := mirror.Get[generation.Generation](s.Mirror.Snapshot(), generation.Key) // the first has no record
+	return g.Value.Number
+}
+
+// find lists a guest's references in the order in which they can be created.
+func (s *Service) find(id model.VMID) (all []reference, err error) {
+	for _, list := range []func(model.VMID) ([]reference, error){
+		s.grants, s.forwards, s.backupJobs, s.replications, s.haResource, s.haRules,
+	} {
+		found, failure := list(id)
+		all, err = append(all, found...), errors.Join(err, failure)
+	}
+	return all, err
+}
+
+func (s *Service) grants(id model.VMID) (found []reference, _ error) {
+	book, err := s.Users()
+	if err != nil {
+		return nil, err
+	}
+	if pool := book.PoolOf(id); pool != "" {
+		found = append(found, newReference(api.RefPool, pool))
+	}
+	if _, listed := book.ACL["/vms/"+id.String()]; listed {
+		found = append(found, newReference(api.RefPermissions, ""))
+	}
+	return found, nil
+}
+
+func (s *Service) forwards(id model.VMID) (found []reference, _ error) {
+	for _, f := range s.Forwards.Forwards() {
+		if f.VMID == id {
+			r := newReference(api.RefForward, fmt.Sprintf("%s/%d", f.Protocol, f.Port))
+			r.Forward = f
+			found = append(found, r)
+		}
+	}
+	return found, nil
+}
+
+func (s *Service) backupJobs(id model.VMID) (found []reference, _ error) {
+	file, err := mirror.Decode(s.Mirror.Snapshot(), model.ConfigPrefix+vzdump.JobsFile, vzdump.ParseJobs)
+	for _, j := range file.Value.Jobs() {
+		r := newReference(api.RefBackupJob, j.ID)
+		switch r.Sole = slices.Equal(j.VMIDs, []model.VMID{id}); {
+		case r.Sole:
+			r.Values = j.Values
+		case slices.Contains(j.Exclude, id):
+			r.Type = api.RefExclusion
+		case !slices.Contains(j.VMIDs, id):
+			continue
+		}
+		found = append(found, r)
+	}
+	return found, inFile(model.ConfigPrefix+vzdump.JobsFile, err)
+}
+
+func (s *Service) replications(id model.VMID) (found []reference, _ error) {
+	file, err := mirror.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	for _, job := range file.Value {
+		if job.Guest == id && job.Remove == "" {
+			r := newReference(api.RefReplication, job.ID)
+			r.Values = state.Without(valuesOf(job.Section, job.Comment), "source")
+			found = append(found, r)
+		}
+	}
+	return found, inFile(state.ReplicationCfgKey, err)
+}
+
+func (s *Service) haResource(id model.VMID) (found []reference, _ error) {
+	file, err := state.Effective(s.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
+	hasDependents := false
+	for _, resource := range file.Value {
+		if resource.VMID == id {
+			r := newReference(api.RefHA, "")
+			r.Values = valuesOf(resource.Section, resource.Comment)
+			found = append(found, r)
+		}
+		for _, other := range resource.After {
+			hasDependents = hasDependents || other.VMID == id
+		}
+	}
+	if hasDependents {
+		found = append(found, newReference(api.RefHADependents, ""))
+	}
+	return found, inFile(state.HAResourcesKey, err)
+}
+
+func (s *Service) haRules(id model.VMID) (found []reference, _ error) {
+	file, err := mirror.Decode(s.Mirror.Snapshot(), state.HARulesKey, pveconf.ParseHARules)
+	for _, rule := range file.Value {
+		others := len(withoutGuest(rule.Resources, id))
+		if others == len(rule.Resources) {
+			continue
+		}
+		r := newReference(api.RefHARule, rule.Section.ID)
+		r.RuleType, r.Sole = rule.Section.Type, others == 0 || others == 1 && rule.Type != pveconf.NodeAffinity
+		if r.Sole {
+			r.Values = valuesOf(rule.Section, rule.Comment)
+		}
+		found = append(found, r)
+	}
+	return found, inFile(state.HARulesKey, err)
+}
+
+// withoutGuest returns a copy of a list of HA resources without a guest.
+func withoutGuest(sids []string, id model.VMID) []string {
+	return slices.DeleteFunc(slices.Clone(sids), func(sid string) bool {
+		other, _ := pveconf.ParseSID(sid)
+		return other == id
+	})
+}
+
+// valuesOf returns a section's options as the API takes them, which is with the decoded comment.
+func valuesOf(s pveconf.Section, comment string) map[string]string {
+	values := state.APISection(s).Values
+	if comment != "" {
+		values["comment"] = comment
+	}
+	return values
+}
+
+func inFile(key string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return state.InFile(key, err)
+}
