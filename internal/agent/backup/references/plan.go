@@ -42,13 +42,12 @@ func (s *Service) Plan(r api.GuestRestoreRequest, file []byte, replaces bool) *P
 	if file != nil {
 		p.saved, p.damage = parseRecord(file)
 	}
-	_, err := state.Guests{Mirror: s.Mirror}.Owner(p.saved.VMID)
 	switch {
 	case r.GuestOnly:
 		p.skip = "only the guest was requested"
 	case replaces:
 		p.skip = "a guest that is replaced keeps its current settings"
-	case err == nil && p.sameCluster():
+	case p.saved.UID != "" && state.IdentityIn(s.Mirror.Snapshot(), p.saved.VMID).UID == p.saved.UID:
 		p.skip = "guest " + p.saved.VMID.String() + " still exists, so this is a copy"
 	}
 	return p
@@ -64,7 +63,7 @@ func (p *Plan) Pool(check func(pool string) error) string {
 		return p.request.Pool
 	}
 	pool := p.saved.References[i].ID
-	if p.poolErr = p.mayJoin(pool); p.poolErr == nil {
+	if p.poolErr = p.mayJoin(pool, p.saved.References[i].Holders); p.poolErr == nil {
 		p.poolErr = check(pool)
 	}
 	if p.poolErr == nil {
@@ -73,10 +72,18 @@ func (p *Plan) Pool(check func(pool string) error) string {
 	return p.request.Pool
 }
 
-func (p *Plan) mayJoin(pool string) error {
+func (p *Plan) mayJoin(pool string, formerHolders []string) error {
+	book, err := p.Users()
+	if err != nil {
+		return err
+	}
+	holders := holdersOf(book, pool)
 	switch {
 	case !p.sameCluster():
 		return errOtherCluster
+	case len(holders) > 0 && len(formerHolders) > 0 &&
+		!slices.ContainsFunc(formerHolders, func(h string) bool { return slices.Contains(holders, h) }):
+		return errors.New("the pool now belongs to other users")
 	case p.isRoot():
 		return nil
 	}

@@ -28,6 +28,9 @@ import (
 // maxRecord is the size of the largest file that a VMA archive holds, in bytes.
 const maxRecord = 1<<16 - 1
 
+// maxHolders keeps the record small. One remaining holder is enough to recognize a pool.
+const maxHolders = 100
+
 // Deps are the dependencies of [Service].
 type Deps struct {
 	// Cluster is the cluster's UUID.
@@ -55,8 +58,10 @@ func New(d Deps) *Service { return &Service{Deps: d} }
 type record struct {
 	Cluster string `json:"cluster"`
 	// Generation changes with each recovery or restore of the cluster.
-	Generation int64       `json:"generation,omitempty"`
-	VMID       model.VMID  `json:"vmid"`
+	Generation int64      `json:"generation,omitempty"`
+	VMID       model.VMID `json:"vmid"`
+	// UID tells the guest from later ones with its ID.
+	UID        string      `json:"uid"`
 	References []reference `json:"references"`
 }
 
@@ -67,6 +72,8 @@ type reference struct {
 	// RuleType and Values are those of a section. A job or a rule that outlives the guest has no values.
 	RuleType string            `json:"rule_type,omitempty"`
 	Values   map[string]string `json:"values,omitempty"`
+	// Holders tell a pool from a later one with its name; see [holdersOf].
+	Holders []string `json:"holders,omitempty"`
 }
 
 func newReference(typ api.ReferenceType, id string) reference {
@@ -89,7 +96,10 @@ func (s *Service) Record(id model.VMID) ([]byte, error) {
 	if len(found) == 0 {
 		return nil, err
 	}
-	file := state.MustJSON(record{Cluster: s.Cluster, Generation: s.generation(), VMID: id, References: found})
+	file := state.MustJSON(record{
+		Cluster: s.Cluster, Generation: s.generation(), VMID: id, UID: state.IdentityIn(s.Mirror.Snapshot(), id).UID,
+		References: found,
+	})
 	if len(file) > maxRecord {
 		return nil, fmt.Errorf("they exceed %d bytes", maxRecord)
 	}
@@ -133,12 +143,29 @@ func (s *Service) grants(id model.VMID) (found []reference, _ error) {
 		return nil, err
 	}
 	if pool := book.PoolOf(id); pool != "" {
-		found = append(found, newReference(api.RefPool, pool))
+		r := newReference(api.RefPool, pool)
+		r.Holders = holdersOf(book, pool)
+		r.Holders = r.Holders[:min(len(r.Holders), maxHolders)]
+		found = append(found, r)
 	}
 	if _, listed := book.ACL["/vms/"+id.String()]; listed {
 		found = append(found, newReference(api.RefPermissions, ""))
 	}
 	return found, nil
+}
+
+// holdersOf lists the groups and users that have a role on a pool. A user's entry includes their identity.
+func holdersOf(book *access.Book, pool string) (holders []string) {
+	if e := book.ACL["/pool/"+pool]; e != nil {
+		for group := range e.Groups {
+			holders = append(holders, "@"+group)
+		}
+		for user := range e.Users {
+			holders = append(holders, fmt.Sprint(user, " ", book.Since(user)))
+		}
+	}
+	slices.Sort(holders)
+	return holders
 }
 
 func (s *Service) forwards(id model.VMID) (found []reference, _ error) {

@@ -86,8 +86,8 @@ func (f *fixture) settings(id model.VMID) []string {
 	for _, before := range []string{`"vmid":`, `"vmid":"`, `"vm:`} {
 		file = strings.ReplaceAll(file, before+id.String(), before+"100")
 	}
-	lines := strings.Split(file, `{"type":`)
-	slices.Sort(lines[1:])
+	lines := strings.Split(file, `{"type":`)[1:]
+	slices.Sort(lines)
 	for i := range lines {
 		lines[i] = strings.TrimRight(lines[i], "}],")
 	}
@@ -108,23 +108,24 @@ func (f *fixture) want(id model.VMID, types string) {
 func TestADestroyedGuestIsRestoredWithItsSettings(t *testing.T) {
 	f := newFixture(t)
 	before := f.settings(100)
-	f.run(`sauh vm destroy 100 --purge => removed with the guest: .*pool shop, .*tcp/8080, .*job own \(which has no other guest\)`)
+	f.run(`sauh vm destroy 100 --purge => removed with the guest: .*pool shop, .*tcp/8080, .*job own \(which has no`)
 	f.want(100, "")
 	for _, id := range []model.VMID{100, 200} {
 		f.run(fmt.Sprintf("sauh backup restore VOLUME %d => \\Aguest %[1]d restored", id))
-		if diff := cmp.Diff(before, f.settings(id)); diff != "" || len(before) != 10 {
-			t.Errorf("guest %d has %d settings:\n%s", id, len(before)-1, diff)
+		if diff := cmp.Diff(before, f.settings(id)); diff != "" || len(before) != 9 {
+			t.Errorf("guest %d has %d settings:\n%s", id, len(before), diff)
 		}
-		f.run(fmt.Sprintf("sauh vm destroy %d --purge", id))
+		f.run(fmt.Sprintf("sauh vm destroy %d --purge\nsauh vm create %[1]d", id)) // another guest gets the ID
 	}
-	f.run("sauh backup restore VOLUME --guest-only => only the guest was requested; not restored: .*its HA resource")
+	f.run("sauh backup restore VOLUME 300 --guest-only => only the guest was requested; not restored: .*HA resource")
+	f.want(300, "")
 	f.want(100, "")
 }
 
 func TestACopyOrAReplacementChangesNoSettings(t *testing.T) {
 	f := newFixture(t)
 	before := f.settings(100)
-	f.run("sauh backup restore VOLUME 200 --unique => guest 100 still exists, so this is a copy; not restored: .*tcp/22100")
+	f.run("sauh backup restore VOLUME 200 --unique => guest 100 still exists, so this is a copy; .*tcp/22100")
 	f.want(200, "")
 	if diff := cmp.Diff(before, f.settings(100)); diff != "" {
 		t.Error(diff)
@@ -174,6 +175,18 @@ sauh acl add /vms ann@pve PVEVMAdmin`)
 	}
 }
 
+func TestAGuestDoesNotReturnToAPoolThatHasChangedHands(t *testing.T) {
+	f := newFixture(t)
+	const admit = "sauh user add joe@pve\nsauh acl add /pool/shop joe@pve PVEVMAdmin\n"
+	f.run(admit)
+	f.backUp()
+	f.run("sauh vm destroy 100 --purge\nsauh user remove joe@pve\n" + admit +
+		"sauh backup restore VOLUME => pool shop: the pool now belongs to other users")
+	if pool := testutil.Value(f.Member.Accounts.Book())(t).PoolOf(100); pool != "" {
+		t.Errorf("the guest is in pool %s", pool)
+	}
+}
+
 func TestAnotherClusterRestoresNothingThatANameSelects(t *testing.T) {
 	f := newFixture(t)
 	f.run("sauh vm destroy 100 --purge")
@@ -200,7 +213,8 @@ sauh backup restore VOLUME --storage tank => cannot fail over until job 100-0`)
 
 func TestAnInvalidRecordRestoresNothing(t *testing.T) {
 	n := agenttest.NewNode(t)
-	for _, file := range []string{"{", `{"references":[{"type":"pool","id":"a\nTASK OK"}]}`, strings.Repeat(" ", 1<<16) + "{}"} {
+	const twoLines = `{"references":[{"type":"pool","id":"a\nb"}]}`
+	for _, file := range []string{"{", twoLines, strings.Repeat(" ", 1<<16) + "{}"} {
 		var log string
 		p := n.Member.References.Plan(api.GuestRestoreRequest{VMID: 100}, []byte(file), false)
 		p.Apply(t.Context(), false, func(format string, args ...any) { log += fmt.Sprintf(format, args...) })

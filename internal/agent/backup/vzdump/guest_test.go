@@ -90,7 +90,8 @@ func TestTheNotificationNamesWhatABackupOmits(t *testing.T) {
 		message = vzdump.Report{Outcomes: all}.Notification().Message
 	}
 	testutil.Value(backUp(t, n, func(backup.Request) error { return nil }))(t)
-	const want = "Not backed up:\nguest 100: scsi1 (/dev/null): backup=no\nguest 100: unused0 (nas:100/old.raw): not attached"
+	const want = "Not backed up:\nguest 100: scsi1 (/dev/null): backup=no\n" +
+		"guest 100: unused0 (nas:100/old.raw): not attached"
 	if !strings.HasSuffix(message, want) || !strings.Contains(message, "ok, 2 omitted") {
 		t.Errorf("got:\n%s", message)
 	}
