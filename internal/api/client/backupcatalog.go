@@ -32,6 +32,9 @@ type Backup struct {
 	Format string     `json:"format"`
 	Size   int64      `json:"size"` // bytes
 	Notes  string     `json:"notes,omitempty"`
+	// Former is set if the guest was destroyed or is in another cluster, and Unassigned if the guest is not known.
+	Former     bool `json:"former,omitempty"`
+	Unassigned bool `json:"unassigned,omitempty"`
 
 	Protected    bool                 `json:"protected"`
 	Encrypted    bool                 `json:"encrypted"`
@@ -135,9 +138,11 @@ func (c *Client) Backups(ctx context.Context, f BackupFilter) (all []Backup, ski
 func (c *Client) backupsAt(ctx context.Context, p BackupPlace, id model.VMID) ([]Backup, error) {
 	var rows []struct {
 		Backup
-		Subtype   string `json:"subtype"`
-		Protected int    `json:"protected"`
-		Encrypted string `json:"encrypted"`
+		Subtype    string `json:"subtype"`
+		Protected  int    `json:"protected"`
+		Encrypted  string `json:"encrypted"`
+		Former     int    `json:"former"`
+		Unassigned int    `json:"unassigned"`
 	}
 	params := values("content", "backup")
 	if id != 0 {
@@ -148,6 +153,7 @@ func (c *Client) backupsAt(ctx context.Context, p BackupPlace, id model.VMID) ([
 	for _, row := range rows {
 		b := row.Backup
 		b.BackupPlace, b.Type, b.Protected, b.Encrypted = p, row.Subtype, row.Protected == 1, row.Encrypted != ""
+		b.Former, b.Unassigned = row.Former == 1, row.Unassigned == 1
 		list = append(list, b)
 	}
 	return list, err

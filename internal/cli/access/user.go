@@ -196,7 +196,7 @@ func userPassword(env *command.Env) *cobra.Command {
 // userSwitch lets a user in or out, at once and with all tokens.
 func userSwitch(env *command.Env, verb, enable string) *cobra.Command {
 	short := map[string]string{"1": "Enable a user", "0": "Disable a user immediately, including all tickets and API tokens"}[enable]
-	return &cobra.Command{
+	cmd := &cobra.Command{
 		Use: verb + " NAME@REALM", Short: short, Example: "  sauh user " + verb + " joe@pve", Args: command.Args("NAME@REALM"),
 		RunE: env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 			if err := c.SetUser(ctx, args[0], map[string]string{"enable": enable}); err != nil {
@@ -206,10 +206,36 @@ func userSwitch(env *command.Env, verb, enable string) *cobra.Command {
 			return nil
 		}),
 	}
+	if enable == "0" {
+		confirmOwnAccount(env, cmd, "Disable")
+	}
+	return cmd
 }
 
 func userRemove(env *command.Env) *cobra.Command {
-	return remover(env, "user", "NAME@REALM", "joe@pve", "Delete a user with all API tokens and permissions", (*client.Client).RemoveUser)
+	cmd := remover(env, "user", "NAME@REALM", "joe@pve", "Delete a user with all API tokens and permissions",
+		(*client.Client).RemoveUser)
+	confirmOwnAccount(env, cmd, "Delete")
+	return cmd
+}
+
+// confirmOwnAccount makes a command ask first if its argument is the user who runs it.
+func confirmOwnAccount(env *command.Env, cmd *cobra.Command, verb string) {
+	confirm, run := env.ConfirmFlag(cmd), cmd.RunE
+	cmd.RunE = func(cmd *cobra.Command, args []string) error {
+		own := "root@pam"
+		login, remote, err := env.RemoteLogin()
+		if remote {
+			own = login.User()
+		}
+		if err == nil && args[0] == own {
+			err = confirm(func() string { return verb + " your own account " + own + "? You cannot log in afterwards." })
+		}
+		if err != nil {
+			return err
+		}
+		return run(cmd, args)
+	}
 }
 
 // remover is a command that deletes one thing by its name.

@@ -41,6 +41,8 @@ func listBackups(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "list [VMID]", Short: "List the backups in the cluster", Args: command.OptionalArgs(0, "VMID"),
 		Long: "The size of a backup in a repository is that of the guest's disks; backups there share their data.\n" +
+			"The notes begin with [former] if the guest was destroyed or is in another cluster, and with [unassigned] if\n" +
+			"it is not known which guest the backup is of. Unassigned backups are never pruned.\n" +
 			"A node or storage that cannot be reached is reported as a warning.",
 		Example: "  sauh backup list\n  sauh backup list 100 --storage backups",
 	}
@@ -59,6 +61,7 @@ func listBackups(env *command.Env) *cobra.Command {
 			rows := [][]string{{"BACKUP", "GUEST", "TYPE", "TIME", "SIZE", "NODE", "PROTECTED", "VERIFIED", "NOTES"}}
 			for _, b := range all {
 				notes, _, _ := strings.Cut(b.Notes, "\n")
+				notes = strings.TrimSpace(relation(b) + " " + notes)
 				rows = append(rows, []string{
 					b.ID, output.Number(int(b.VMID)), backupKind(b.Type), env.FormatTime(b.Time), units.FormatBytes(b.Size),
 					backupNode(b), output.YesNo(b.Protected), verified(b), notes,
@@ -68,6 +71,17 @@ func listBackups(env *command.Env) *cobra.Command {
 		})
 	})
 	return cmd
+}
+
+// relation marks a backup that is not known to be of the guest that has its ID.
+func relation(b client.Backup) string {
+	switch {
+	case b.Former:
+		return "[former]"
+	case b.Unassigned:
+		return "[unassigned]"
+	}
+	return ""
 }
 
 func backupKind(typ string) string {

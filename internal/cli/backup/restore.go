@@ -1,6 +1,7 @@
 package backup
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -65,6 +66,11 @@ and HA rules, as far as you may set them. The task names the rest. A copy of an 
 		if r.Bandwidth.KiB = int64(*limit); *limit == 0 && f.Changed("bwlimit") {
 			r.Bandwidth.KiB = api.NoLimit
 		}
+		if len(args) == 1 {
+			if err := refuseSuccessor(ctx, c, *node, r); err != nil {
+				return err
+			}
+		}
 		return runRestore(ctx, env, c, *node, r)
 	})
 	return cmd
@@ -113,6 +119,20 @@ func overrides(cmd *cobra.Command, kind model.GuestKind, pairs []string) (map[st
 		params[key] = value
 	}
 	return params, nil
+}
+
+// refuseSuccessor keeps a restore without an ID from replacing another guest that has got the backup's ID.
+func refuseSuccessor(ctx context.Context, c *client.Client, node string, r api.GuestRestoreRequest) error {
+	g, err := c.Guest(ctx, r.VMID)
+	if err != nil {
+		return nil //nolint:nilerr // runRestore reports it
+	}
+	// The restore also reports a backup that cannot be found. An archive's path is in no list.
+	if b, _ := c.FindBackup(ctx, cmp.Or(node, g.Node), r.Archive); !b.Former {
+		return nil
+	}
+	return model.Errorf(model.ErrExists, "guest %s is not the guest in the backup, although it has the same ID; specify "+
+		"a free ID, or %[1]s to replace it", r.VMID)
 }
 
 func runRestore(ctx context.Context, env *command.Env, c *client.Client, node string, r api.GuestRestoreRequest) error {

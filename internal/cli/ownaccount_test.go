@@ -1,0 +1,30 @@
+package cli
+
+import (
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/cli/ptytest"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func TestDisablingYourOwnAccountAsksOnATerminal(t *testing.T) {
+	for _, c := range []struct {
+		args, typed string
+		disabled    bool
+	}{{"root@pam", "no\n", false}, {"root@pam", "yes\n", true}, {"root@pam --yes", "", true}} {
+		b := apitest.New().Backend()
+		m, _, errOut := agentOf(t, server.New(b, server.Options{}), 0)
+		master, slave := ptytest.Open(t)
+		testutil.Value(master.WriteString(c.typed))(t)
+		m.Env.Stdin = slave
+		status := m.Run(t.Context(), strings.Fields("user disable "+c.args))
+		enabled := testutil.Value(b.Access.Book())(t).Users["root@pam"].Enabled
+		asked := strings.Contains(errOut.String(), "your own account")
+		if enabled == c.disabled || (status == 0) != c.disabled || asked != (c.typed != "") {
+			t.Errorf("%+v: status %d, enabled %t, %q", c, status, enabled, errOut)
+		}
+	}
+}
