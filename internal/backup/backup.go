@@ -64,6 +64,8 @@ type Info struct {
 	// guest that this cluster has destroyed.
 	Relation Relation             `json:"-"`
 	Owners   *access.FormerOwners `json:"-"`
+	// ByTime means that only the backup's time ties it to the present guest.
+	ByTime bool `json:"-"`
 }
 
 // Relation says whose a backup is.

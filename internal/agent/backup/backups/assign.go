@@ -48,8 +48,8 @@ func holdersIn(snap mirror.Snapshot, id model.VMID) holders {
 	return h
 }
 
-// assign sets whose backup b is.
-func (h holders) assign(b *backup.Info) {
+// assign sets whose backup b is. foreign means that its configuration is not the present guest's.
+func (h holders) assign(b *backup.Info, foreign bool) {
 	has := func(typ backup.Type, i model.Identity) bool {
 		if b.Identity == "" {
 			return b.Type == typ && i.Covers(b.Time)
@@ -62,26 +62,28 @@ func (h holders) assign(b *backup.Info) {
 			return
 		}
 	}
-	if has(h.typ, h.identity) {
-		b.Identity, b.Relation = h.identity.UID, backup.Present
+	if has(h.typ, h.identity) && (b.Identity != "" || !foreign) {
+		b.ByTime, b.Identity, b.Relation = b.Identity == "", h.identity.UID, backup.Present
 	} else if b.Identity != "" {
 		b.Relation = backup.Former
 	}
 }
 
 // assigned returns a copy of a listing that says whose each backup is now.
-func (c *Catalog) assigned(listed []backup.Info) []backup.Info {
+func (c *Catalog) assigned(storage string, listed []backup.Info) []backup.Info {
 	all, snap, byID := slices.Clone(listed), c.Mirror.Snapshot(), map[model.VMID]holders{}
 	for i, b := range all {
 		if _, known := byID[b.VMID]; !known {
 			byID[b.VMID] = holdersIn(snap, b.VMID)
 		}
-		byID[b.VMID].assign(&all[i])
+		_, foreign := c.foreign.Load([3]string{storage, b.Name, byID[b.VMID].identity.UID})
+		byID[b.VMID].assign(&all[i], foreign)
 	}
 	return all
 }
 
-// Adopt gives the unassigned backups on a storage to the guests whose configuration they contain.
+// Adopt gives the unassigned backups on a storage to the guests whose configuration they contain. It takes from a guest
+// those that have only its ID and lifetime, but another configuration: another cluster may write to the storage.
 func (c *Catalog) Adopt(ctx context.Context, storage string) error {
 	all, err := c.List(ctx, storage)
 	if err != nil {
@@ -94,8 +96,14 @@ func (c *Catalog) Adopt(ctx context.Context, storage string) error {
 	return c.adopt(ctx, at, all)
 }
 
-// adopt is Adopt for some backups. It updates those that it assigns.
+// adopt is Adopt for some backups. It updates all, where a backup that it could not compare is unassigned.
 func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.Info) (failed error) {
+	before := slices.Clone(all)
+	for i, b := range all {
+		if b.ByTime && b.VMID != 0 {
+			all[i].Identity, all[i].Relation = "", backup.Unassigned
+		}
+	}
 	for i, b := range all {
 		snap := c.Mirror.Snapshot()
 		g, exists := state.OwnerIn(snap, b.VMID)
@@ -108,11 +116,16 @@ func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.In
 		if _, differs := c.foreign.Load(pair); differs || !was.Older && b.Time.Unix() <= was.Assigned {
 			continue
 		}
-		same, err := c.isBackupOf(ctx, at, b.Name, g.Config)
-		if err == nil && !same {
-			c.foreign.Store(pair, true)
-		} else if err == nil {
+		found, err := c.compare(ctx, at, b.Name, g.Config)
+		switch {
+		case err != nil:
+		case b.ByTime && found != different:
+			all[i] = before[i]
+		// An earlier guest with the ID may have been given the same address.
+		case found == sameUUID, found == sameMAC && b.Time.Unix() > was.Assigned:
 			err = c.stamp(ctx, at, &all[i], snap)
+		default:
+			c.foreign.Store(pair, true)
 		}
 		if failed = errors.Join(failed, err); errors.Is(err, model.ErrUnavailable) || ctx.Err() != nil {
 			break
@@ -137,13 +150,23 @@ func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info,
 	return nil
 }
 
-// isBackupOf compares what is generated when a guest is created: a VM's UUID and creation time, or else a MAC address.
-func (c *Catalog) isBackupOf(ctx context.Context, at backup.Location, name string, conf *pveconf.Guest) (bool, error) {
+// evidence is what the configuration in a backup shows about its guest.
+type evidence int
+
+const (
+	noEvidence evidence = iota
+	different
+	sameMAC
+	sameUUID
+)
+
+// compare looks at what is generated when a guest is created: a VM's UUID and creation time, or else a MAC address.
+func (c *Catalog) compare(ctx context.Context, at backup.Location, name string, conf *pveconf.Guest) (evidence, error) {
 	m, err := c.Engine().Manifest(ctx, at, name)
 	if errors.Is(err, backup.ErrCorrupt) || errors.Is(err, model.ErrInvalid) || errors.Is(err, model.ErrNotFound) {
-		return false, nil
+		return noEvidence, nil
 	} else if err != nil {
-		return false, err
+		return noEvidence, err
 	}
 	file := m.Files[backup.VMConfig]
 	if conf.Kind() == model.CT {
@@ -151,18 +174,26 @@ func (c *Catalog) isBackupOf(ctx context.Context, at backup.Location, name strin
 	}
 	saved, err := vzdump.ParseSavedConfig(conf.Kind(), file)
 	if err != nil {
-		return false, nil //nolint:nilerr // it shows nothing
+		return noEvidence, nil //nolint:nilerr // it shows nothing
 	}
 	if uuid := conf.SMBIOS().UUID; uuid != "" {
 		meta, _ := conf.Get("meta")
 		savedMeta, _ := saved.Config.Get("meta")
-		return strings.EqualFold(uuid, saved.Config.SMBIOS().UUID) && meta == savedMeta, nil
+		if strings.EqualFold(uuid, saved.Config.SMBIOS().UUID) && meta == savedMeta {
+			return sameUUID, nil
+		}
+		return different, nil
 	}
-	return slices.ContainsFunc(conf.Nets(), func(nic pveconf.Net) bool {
-		return nic.MAC != "" && slices.ContainsFunc(saved.Config.Nets(), func(other pveconf.Net) bool {
-			return strings.EqualFold(nic.MAC, other.MAC)
-		})
-	}), nil
+	for _, nic := range conf.Nets() {
+		same := func(other pveconf.Net) bool { return nic.MAC != "" && strings.EqualFold(nic.MAC, other.MAC) }
+		if slices.ContainsFunc(saved.Config.Nets(), same) {
+			return sameMAC, nil
+		}
+	}
+	if len(conf.Nets())+len(saved.Config.Nets()) > 0 {
+		return different, nil
+	}
+	return noEvidence, nil
 }
 
 // adoptDaily calls Adopt for a storage that is available, at most once a day.

@@ -48,13 +48,14 @@ func TestBackupsOfEarlierReleasesAreAssignedOnlyWhereThatIsCertain(t *testing.T)
 		earlier, guest string // the configurations in the first two and the last two backups
 		want           string
 	}{
-		"the ID was never used before":     {"", "", "", "PPPP"},
-		"another ID was deleted later":     {"after", "", "", "PPPP"},
-		"they are older than the VM":       {"", uuid1, created + uuid2, "UUPP"},
-		"a reused ID, and another UUID":    {"before", uuid1 + mac1, uuid2 + mac1, "UUPP"},
-		"a reused ID, and a chosen UUID":   {"before", "meta: ctime=1\n" + uuid1, created + uuid1, "UUPP"},
-		"a reused ID, and another address": {"before", mac1, mac2, "UUPP"},
-		"a reused ID, and no evidence":     {"before", "cores: 1\n", "cores: 1\n", "UUUU"},
+		"the ID was never used before":      {"", mac1, mac1, "PPPP"},
+		"another cluster has the ID too":    {"", mac1, mac2, "UUPP"},
+		"another ID was deleted later":      {"after", mac1, mac1, "PPPP"},
+		"they are older than the VM":        {"", uuid1, created + uuid2, "UUPP"},
+		"a reused ID, and another UUID":     {"before", uuid1 + mac1, uuid2 + mac1, "UUPP"},
+		"a reused ID, and a chosen UUID":    {"before", "meta: ctime=1\n" + uuid1, created + uuid1, "UUPP"},
+		"a reused ID, and a chosen address": {"before", mac1, mac1, "UUUU"},
+		"a reused ID, and no evidence":      {"before", "cores: 1\n", "cores: 1\n", "UUUU"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, dump := withArchives(t, "")
@@ -78,6 +79,9 @@ func TestBackupsOfEarlierReleasesAreAssignedOnlyWhereThatIsCertain(t *testing.T)
 			testutil.Must(t, n.DestroyGuest(200))
 			testutil.Must(t, n.Create(200))
 			n.Put(model.GuestConfigKey("n1", 200), tc.guest+"name: web\n") // the same configuration
+			if tc.earlier == mac1 && tc.guest == mac2 {
+				return // no configuration is left to compare them with
+			}
 			wantRelations(t, n, map[string]string{"PPPP": "F", "UUPP": "UUF", "UUUU": "UUUU"}[tc.want])
 		})
 	}

@@ -57,7 +57,7 @@ func (c *Catalog) List(ctx context.Context, id string) ([]backup.Info, error) {
 	l := c.listingOf(ctx, st)
 	select {
 	case <-l.done:
-		return c.assigned(l.backups), l.err
+		return c.assigned(id, l.backups), l.err
 	case <-ctx.Done():
 		if loaded := l.loaded.Load(); loaded >= loadingAfter && errors.Is(ctx.Err(), context.DeadlineExceeded) {
 			return nil, storage.Away("node %s is still loading the index of backup storage %s (%d MiB so far); "+

@@ -69,11 +69,11 @@ func (c *Catalog) prune(
 		if err != nil {
 			return err
 		}
-		if all = c.assigned(all); created.VMID != 0 {
+		if all = c.assigned(at.Storage, all); created.VMID != 0 {
 			all = slices.DeleteFunc(all, func(b backup.Info) bool { return b.VMID != created.VMID })
-			if err := c.adopt(ctx, at, all); err != nil {
-				logf("NOTE: keeping older backups that cannot be assigned to the guest: %v", err)
-			}
+		}
+		if err := c.adopt(ctx, at, all); err != nil {
+			logf("NOTE: keeping older backups that cannot be assigned to a guest: %v", err)
 		}
 		var names []string
 		for _, b := range api.MarkBackups(all, r, selects, time.Local) {
