@@ -38,7 +38,6 @@ func (f Forward) Follow(nics []NIC) (_ Forward, ok bool) {
 		func(nic NIC) bool { return nic.Key == f.NIC && nic.Network == f.Network },
 		func(nic NIC) bool { return nic.Key == f.NIC },
 		func(nic NIC) bool { return nic.Network == f.Network },
-		func(NIC) bool { return f.NIC == "" && len(nics) == 1 }, // Sauh 0.2.0 left it behind
 	} {
 		if i := slices.IndexFunc(nics, matches); i >= 0 {
 			f.NIC, f.Network = nics[i].Key, nics[i].Network

@@ -199,9 +199,10 @@ func TestAForwardFollowsItsNIC(t *testing.T) {
 	c.create("n1", 100, "a", "vmbr0", second) // the guest's other NIC is not exposed instead
 	want()
 
-	// Sauh 0.2.0 records no NIC, and may have left the forward in a network that the guest has left.
+	// Sauh 0.2.0 records no NIC, and may have left the forward in a network that the guest has left. That port stays
+	// closed.
 	c.create("n1", 100, "a", "other", "")
 	c.write(map[string][]byte{sdn.ForwardPrefix + "tcp/22100": []byte(
 		`{"protocol":"tcp","port":22100,"vmid":100,"guest_port":22,"network":"one"}`)})
-	want("other")
+	want()
 }
