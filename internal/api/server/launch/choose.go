@@ -128,17 +128,20 @@ func mayReplicate(r *request, all []api.StorageInfo, needsJob func(api.StorageIn
 		"storage %s: use a shared storage, or launch the guest without HA", all[0].Storage)
 }
 
-// privateNetworks lists the networks with DHCP that the caller may use. The pool's own comes first, then those that
-// span nodes, and of these the one with the lowest tag, which is usually the oldest. A caller who may use all networks
-// gets another pool's only by naming it.
+// privateNetworks lists the networks with DHCP that the caller may use. The pool's own comes first, then that of a
+// pool above it, then those that span nodes, and of these the one with the lowest tag, which is usually the oldest. A
+// caller who may use all networks gets another pool's only by naming it.
 func (h *Handler) privateNetworks(r *request) []sdn.Network {
 	own := func(n sdn.Network) bool { return r.pool != "" && r.poolOfNetwork(n.Name) == r.pool }
+	above := func(n sdn.Network) bool { return strings.HasPrefix(r.pool, r.poolOfNetwork(n.Name)+"/") }
 	all := slices.DeleteFunc(slices.Clone(h.launcher.Networks()), func(n sdn.Network) bool {
-		foreign := r.poolOfNetwork(n.Name) != "" && !own(n) && r.network != n.Name && r.Who.Has("/sdn/zones", "SDN.Use")
+		foreign := r.poolOfNetwork(n.Name) != "" && !own(n) && !above(n) && r.network != n.Name &&
+			r.Who.Has("/sdn/zones", "SDN.Use")
 		return !n.Served() || foreign || !r.Who.Has(sdn.ACLPath(n.Zone, n.Name), "SDN.Use")
 	})
 	slices.SortStableFunc(all, func(a, b sdn.Network) int {
-		return cmp.Or(first(own(a), own(b)), first(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN), cmp.Compare(a.Tag, b.Tag))
+		return cmp.Or(first(own(a), own(b)), first(above(a), above(b)), first(a.Type == sdn.VXLAN, b.Type == sdn.VXLAN),
+			cmp.Compare(a.Tag, b.Tag))
 	})
 	return all
 }

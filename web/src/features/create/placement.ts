@@ -54,12 +54,12 @@ interface Network {
   nodes: { node: string }[];
 }
 
-/** The networks and bridges of a node that the user may use, in the order in which a launch prefers them. */
-export function useNetworks(node: string) {
+/** The networks and bridges of a node that the user may use, in the order in which a launch into the pool prefers them. */
+export function useNetworks(node: string, pool: string) {
   const can = useCan();
   const local = useBridges(node);
   const query = useGet<Network[]>("/sauh/sdn/networks", undefined, { poll: false, live: false });
-  const pools = useGet<{ network?: string }[]>("/pools", undefined, { poll: false, live: false });
+  const pools = useGet<{ poolid: string; network?: string }[]>("/pools", undefined, { poll: false, live: false });
   const all = query.data ?? [];
   const rank = (one: Network) => (one.type === "vxlan" ? (one.tag ?? 0) : Number.MAX_SAFE_INTEGER);
   const usable = all
@@ -71,12 +71,18 @@ export function useNetworks(node: string) {
   const isAdministrator = can("/sdn/zones", "SDN.Use");
   const ofPool = ({ value }: { value: string }) =>
     isAdministrator && (pools.data ?? []).some(({ network }) => network === value);
+  // The network of the chosen pool, or else of the nearest pool above it.
+  const own = (pools.data ?? [])
+    .filter(({ poolid, network }) => `${pool}/`.startsWith(`${poolid}/`) && withDhcp.some(({ value }) => value === network))
+    .sort((a, b) => b.poolid.length - a.poolid.length)[0]?.network;
+  const others = withDhcp.filter(({ value }) => value !== own);
   const bridges = [
-    ...withDhcp.filter((one) => !ofPool(one)),
+    ...withDhcp.filter(({ value }) => value === own),
+    ...others.filter((one) => !ofPool(one)),
     // The node lists only the bridges that the user may use or audit; a VLAN on one may need less than SDN.Use on it.
     ...local.bridges.filter(({ value }) => !all.some(({ name }) => name === value)),
     ...usable.filter((one) => !one.dhcp).map(choice),
-    ...withDhcp.filter(ofPool),
+    ...others.filter(ofPool),
   ];
   return {
     bridges,

@@ -18,8 +18,8 @@ export function useContainerPlan(edits: Partial<ContainerDraft>) {
   const sshkeys = useRememberedKeys();
   const { nodes, node } = useNodes("lxc", edits.node, template?.nodes);
   const storages = useDiskStorages(node, "lxc");
-  const { bridges, withDhcp, ...network } = useNetworks(node);
   const { nextId, vmid, pool, ...identity } = useIdentity(edits);
+  const { bridges, withDhcp, ...network } = useNetworks(node, pool);
   const unprivileged = !root || (edits.unprivileged ?? true);
   const draft: ContainerDraft = {
     ...containerDefaults,

@@ -67,10 +67,10 @@ export function usePlan(edits: Partial<Draft>) {
 
   const { nodes, node } = useNodes("qemu", edits.node, file?.nodes ?? cloning.nodes);
   const storages = useDiskStorages(node).filter((one) => one.shared || !template || template.node === node);
-  const { bridges, withDhcp, ...network } = useNetworks(node);
   const { snippets, snippetStorage } = useSnippets(node);
 
   const { nextId, vmid, pool, pools, poolOptional, mayStart, ...identity } = useIdentity(edits);
+  const { bridges, withDhcp, ...network } = useNetworks(node, pool);
   // A launch adds the HA resource for anyone who may start the guest.
   const mayHa = cloud ? mayStart : identity.mayHa;
 
