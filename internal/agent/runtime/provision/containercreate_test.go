@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/runtime/provision"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/inroot"
 	"sauh.dev/sauh/internal/ct/lxc"
@@ -88,6 +89,10 @@ func TestTheFormatOfAContainersVolume(t *testing.T) {
 		if err != nil || got != c.want || (note != "") != (c.qemu == "7.2.15") {
 			t.Errorf("%+v: got %q, %q, %v", c, got, note, err)
 		}
+	}
+	creator.Nodes = func() []model.Node { return []model.Node{{Name: "n2", QEMU: "7.2.15"}} }
+	if got, note, err := creator.ContainerFormat("nas0", api.FormatAuto); got != "" || !strings.Contains(note, "node n2") {
+		t.Errorf("with an old QEMU on another node: got %q, %q, %v", got, note, err)
 	}
 	const raw, qcow2 = "nas:100/vm-100-disk-0.raw", "nas:100/vm-100-disk-1.qcow2"
 	for file, want := range map[string]string{

@@ -46,6 +46,8 @@ type CreatorDeps struct {
 	DestroyDir string
 	// NewVolumesDir holds a record for each guest with new volumes that its configuration does not name yet.
 	NewVolumesDir string
+	// Nodes returns the cluster's nodes.
+	Nodes func() []model.Node
 	// Datacenter returns the cluster's current options.
 	Datacenter func() pveconf.Datacenter
 	// CheckAddresses refuses a configuration whose NICs cannot have their addresses in a guest network.

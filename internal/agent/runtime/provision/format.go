@@ -52,10 +52,13 @@ func (c *Creator) ContainerFormat(name, requested string) (f storage.Format, not
 	if chosen || !holdsFormat(drv, storage.QCOW2) {
 		return "", "", nil
 	}
-	// Sauh has no workaround for these.
-	if v := qemubug.Parse(c.Host.QEMUVersion()); qemubug.QCOW2ZeroUnmap.Affects(v) || qemubug.FUSEZeroLoss.Affects(v) {
-		return "", fmt.Sprintf("the new volume on storage %s is a raw file, which has no snapshots without reflinks, "+
-			"because this node's QEMU can corrupt qcow2 images; install QEMU 10", name), nil
+	// Sauh has no workaround for these, and the guest may move to any node.
+	others := slices.DeleteFunc(c.Nodes(), func(n model.Node) bool { return n.Name == c.Node || n.QEMU == "" })
+	for _, n := range append([]model.Node{{Name: c.Node, QEMU: c.Host.QEMUVersion()}}, others...) {
+		if v := qemubug.Parse(n.QEMU); qemubug.QCOW2ZeroUnmap.Affects(v) || qemubug.FUSEZeroLoss.Affects(v) {
+			return "", fmt.Sprintf("the new volume on storage %s is a raw file, which has no snapshots without reflinks, "+
+				"because the QEMU of node %s can corrupt qcow2 images; install QEMU 10", name, n.Name), nil
+		}
 	}
 	return storage.QCOW2, "", nil
 }
