@@ -128,11 +128,16 @@ func refuseSuccessor(ctx context.Context, c *client.Client, node string, r api.G
 		return nil //nolint:nilerr // runRestore reports it
 	}
 	// The restore also reports a backup that cannot be found. An archive's path is in no list.
-	if b, _ := c.FindBackup(ctx, cmp.Or(node, g.Node), r.Archive); !b.Former {
+	b, _ := c.FindBackup(ctx, cmp.Or(node, g.Node), r.Archive)
+	if !b.Former && !b.Unassigned {
 		return nil
 	}
-	return model.Errorf(model.ErrExists, "guest %s is not the guest in the backup, although it has the same ID; specify "+
-		"a free ID, or %[1]s to replace it", r.VMID)
+	verb := "is not"
+	if b.Unassigned {
+		verb = "may not be"
+	}
+	return model.Errorf(model.ErrExists, "guest %s %s the guest in the backup, although it has the same ID; specify "+
+		"a free ID, or %[1]s to replace it", r.VMID, verb)
 }
 
 func runRestore(ctx context.Context, env *command.Env, c *client.Client, node string, r api.GuestRestoreRequest) error {

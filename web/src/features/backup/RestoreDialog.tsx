@@ -50,7 +50,7 @@ export default function RestoreDialog({ backup }: { backup: Backup }) {
   const can = useCan();
   const resources = useResources();
   const type = typeOf(backup);
-  const existing = useGuest(backup.former ? 0 : (backup.vmid ?? 0));
+  const existing = useGuest(backup.former || backup.unassigned ? 0 : (backup.vmid ?? 0));
   const mayCreate = can.anywhere("VM.Allocate");
   const form = useForm({
     initialValues: {
