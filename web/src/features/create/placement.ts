@@ -73,7 +73,9 @@ export function useNetworks(node: string, pool: string) {
     isAdministrator && (pools.data ?? []).some(({ network }) => network === value);
   // The network of the chosen pool, or else of the nearest pool above it.
   const own = (pools.data ?? [])
-    .filter(({ poolid, network }) => `${pool}/`.startsWith(`${poolid}/`) && withDhcp.some(({ value }) => value === network))
+    .filter(
+      ({ poolid, network }) => `${pool}/`.startsWith(`${poolid}/`) && withDhcp.some(({ value }) => value === network),
+    )
     .sort((a, b) => b.poolid.length - a.poolid.length)[0]?.network;
   const others = withDhcp.filter(({ value }) => value !== own);
   const bridges = [

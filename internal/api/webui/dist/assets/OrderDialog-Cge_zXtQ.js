@@ -1,0 +1,1 @@
+export{t as default}from"./OrderDialog-s_UglpUy.js";
