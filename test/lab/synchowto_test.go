@@ -12,7 +12,7 @@ func TestSynchronousReplicationHowTo(t *testing.T) {
 	r := open(t)
 	r.ownStorage()
 	s := &subject{guest: r.Guest(100), row: syncRaw, node: "n1", other: "n2"}
-	s.storage, s.params = "own", map[string]string{"agent": "1"}
+	s.storage, s.diskOptions, s.params = "own", "discard=on,", map[string]string{"agent": "1"}
 	l := s.On("n1").Ledger()
 
 	r.HowTo(page, "Create a job").Run("n3")
