@@ -16,6 +16,12 @@ func (s *Service) Open(ctx context.Context, volume string, format storage.Format
 	return err
 }
 
+// OpenSized is the request for a resync of a disk with the given size.
+func (s *Service) OpenSized(ctx context.Context, volume string, format storage.Format, size int64) error {
+	_, err := s.open(ctx, "n2", openRequest{VMID: 300, Disks: []wantedDisk{{"virtio0", volume, format, size}}})
+	return err
+}
+
 // CloseReplicas is the end of a connection.
 func (s *Service) CloseReplicas(ctx context.Context, id model.VMID) error {
 	return s.with(ctx, id, func(e *entry) error { return s.closeIntact(ctx, e) })

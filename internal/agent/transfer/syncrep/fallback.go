@@ -13,14 +13,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
-	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 )
 
-// maxInternalFallback is the size of the largest qcow2 image that gets a fallback. Deleting the snapshot reads and
-// writes all of the image's metadata, 160 KiB for each GiB, while the guest's writes wait; that must end well within a
-// lease.
-const maxInternalFallback = 256 * units.GiB
+// catchUpWindow is how soon after a slow deletion of the fallback a resync counts as its consequence. The primary
+// retries at least this often.
+const catchUpWindow = 2 * lastRetry
 
 // fallback is the snapshot that keeps the last consistent state of a guest's replicas while a resync overwrites them.
 type fallback struct {
@@ -46,7 +44,10 @@ func (s *Service) prepareFallback(ctx context.Context, e *entry, m marker, r rep
 	if r.Synchronous.Partial && m.Fallback.Complete && replica.NeedsFallback(r, s.Node) {
 		return nil
 	}
-	if err := s.dropFallback(ctx, e, m); err != nil || !replica.Consistent(r) {
+	// Deleting another fallback would hold up the writes again, and cause the next resync.
+	catchingUp := time.Since(e.slowDeletion) < catchUpWindow
+	e.slowDeletion = time.Time{}
+	if err := s.dropFallback(ctx, e, m); err != nil || catchingUp || !replica.Consistent(r) {
 		return err
 	}
 	if err := s.takeFallback(ctx, e, m, r, disks); err != nil {
@@ -66,13 +67,11 @@ func (s *Service) takeFallback(ctx context.Context, e *entry, m marker, r replic
 			return fmt.Errorf("the replica of %s has been deleted", d.Volume)
 		}
 		snaps, err := s.snapshotter(d.Volume)
+		if err == nil {
+			_, err = snaps.SnapshotMaker(ctx, d.Volume)
+		}
 		if err != nil {
 			return err
-		}
-		if by, err := snaps.SnapshotMaker(ctx, d.Volume); err != nil {
-			return err
-		} else if by == storage.ByQEMU && d.Size > maxInternalFallback {
-			return fmt.Errorf("%s is a qcow2 image of more than %s", d.Volume, units.FormatBytes(maxInternalFallback))
 		}
 		f.Volumes = append(f.Volumes, d.Volume)
 	}
@@ -203,5 +202,10 @@ func (s *Service) endFallback(ctx context.Context, e *entry, m marker, r record)
 			return err
 		}
 	}
-	return s.dropFallback(ctx, e, m)
+	began := time.Now()
+	err := s.dropFallback(ctx, e, m)
+	if e.served != nil && time.Since(began) > s.Timeout/2 { // a qcow2 image serves no writes meanwhile
+		e.slowDeletion = time.Now()
+	}
+	return err
 }

@@ -131,6 +131,39 @@ func TestTheFallbackIsDeletedWhenTheReplicaIsInSyncOrTheJobIsGone(t *testing.T) 
 	})
 }
 
+func TestALargeImageHasAFallback(t *testing.T) {
+	withEachFormat(t, func(t *testing.T, n replicaNode) {
+		size := int64(1 << 20) // without reflinks, only a small raw file has snapshots
+		if n.format == storage.QCOW2 {
+			size = 1 << 40
+			testutil.Must(t, exec.Command("qemu-img", "resize", n.path, "1T").Run())
+		}
+		n.fallBehind()
+		testutil.Must(t, n.Member.Synchronous.OpenSized(t.Context(), n.volume, n.format, size))
+		if !n.Member.Synchronous.HasFallback(300) {
+			t.Error("there is no fallback")
+		}
+	})
+}
+
+func TestOnlyTheResyncThatASlowDeletionCausesHasNoFallback(t *testing.T) {
+	withEachFormat(t, func(t *testing.T, n replicaNode) {
+		s := n.Member.Synchronous
+		s.Timeout = 0 // every deletion outlasts it
+		for i, want := range []bool{true, false, true} {
+			n.fallBehind()
+			testutil.Must(t, n.open(false, false))
+			if s.HasFallback(300) != want {
+				t.Errorf("resync %d: has a fallback: %v, want %v", i, !want, want)
+			}
+			n.put(replica.Syncing(n.record(), n.record().Synchronous.Copies))
+			n.catchUp()
+			testutil.Must(t, s.Reconcile(t.Context(), 300))
+			n.mustHaveSnapshots()
+		}
+	})
+}
+
 func TestAJobThatIsRemovedDuringAResyncLeavesAConsistentReplica(t *testing.T) {
 	withEachFormat(t, func(t *testing.T, n replicaNode) {
 		n.beginResync("1")

@@ -93,6 +93,8 @@ type entry struct {
 	// fallbackDue is when the replicas' fallback may be looked at again. noFallback is set while there is none.
 	fallbackDue time.Time
 	noFallback  bool
+	// slowDeletion is when a deletion of the fallback ended that may have made the replicas stale.
+	slowDeletion time.Time
 
 	// start is set from BeforeStart until its outcome. Meanwhile, only the start changes link.
 	start atomic.Pointer[start]
