@@ -204,6 +204,7 @@ func (m *Member) nodeNetwork(a *Agent, times lease.Params) *nodenetwork.Service 
 	return nodenetwork.New(nodenetwork.Deps{
 		Node: m.Name, Paths: a.Opts.Paths, Tasks: a.Tasks, Lease: times, Nodes: m.Roster.Nodes, Online: m.Liveness.Online,
 		Storages: m.Health.ConfirmStorages, Addresses: m.Readdress,
+		CheckBridges:   func(removed []string) error { return m.Recoverable.CheckBridges(m.Name, removed) },
 		PublishBridges: func(ctx context.Context) error { return m.Bridges.Flush(ctx) },
 		Left: func(ctx context.Context) (time.Duration, error) {
 			st, err := guard.New(a.Opts.Paths.GuardSocket()).Status(ctx)

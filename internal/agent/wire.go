@@ -494,7 +494,7 @@ func (m *Member) wireSDN(a *Agent) {
 	})
 	m.SDN = sdnadmin.New(sdnadmin.Deps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks, Online: m.Liveness.Online,
-		Servers: m.GuestNetworks.Servers,
+		Servers: m.GuestNetworks.Servers, Recoverable: m.Recoverable,
 		Interfaces: func(ctx context.Context, node string) ([]api.Interface, error) {
 			if node == m.Name {
 				return local(ctx)

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"os"
+	"slices"
 	"strings"
 	"sync"
 	"time"
@@ -46,7 +47,22 @@ func (s *Service) ApplyNetwork(ctx context.Context, wait time.Duration) (string,
 	if err := netconf.CheckApply(host, f.current, f.staged, r.kept); err != nil {
 		return "", err
 	}
+	if err := s.CheckBridges(removedBridges(f)); err != nil {
+		return "", err
+	}
 	return s.startLocked(ctx, func(ctx context.Context, t *task.Task) error { return s.apply(ctx, t, f, r, host, wait) })
+}
+
+// removedBridges returns the bridges that the staged configuration deletes, or no longer starts at boot.
+func removedBridges(f files) (removed []string) {
+	started := f.staged.Started()
+	for _, old := range f.current.Started() {
+		stays := func(i netconf.Interface) bool { return i.Name == old.Name && i.Kind == netconf.Bridge }
+		if old.Kind == netconf.Bridge && !slices.ContainsFunc(started, stays) {
+			removed = append(removed, old.Name)
+		}
+	}
+	return removed
 }
 
 // startLocked refuses other changes until the task has finished.

@@ -57,6 +57,8 @@ type Deps struct {
 	// Storages returns when the last successful probe of each shared storage in use started.
 	Storages  func() map[string]time.Time
 	Addresses Addresses
+	// CheckBridges refuses to remove bridges that HA needs on this node.
+	CheckBridges func(removed []string) error
 	// PublishBridges returns when the store lists the node's current bridges.
 	PublishBridges func(context.Context) error
 	// Machine is nil for the real one.

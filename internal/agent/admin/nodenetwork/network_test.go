@@ -3,6 +3,7 @@ package nodenetwork_test
 import (
 	"context"
 	"errors"
+	"fmt"
 	"log/slog"
 	"net/netip"
 	"os"
@@ -20,6 +21,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/netconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const original = "auto ens5\niface ens5 inet static\n\taddress 10.0.1.1/24\n"
@@ -55,6 +57,7 @@ func newNode(t *testing.T) *node {
 	n.Service = nodenetwork.New(nodenetwork.Deps{
 		Node: "n1", Paths: nodeconfig.Paths{State: dir, Run: filepath.Join(dir, "run")}, Tasks: tasks,
 		Lease: lease.DefaultParams(), Machine: n, Left: n.left,
+		CheckBridges:   func([]string) error { return nil },
 		PublishBridges: func(context.Context) error { return nil },
 		Online:         func(name string) bool { return name != n.offline },
 		HAGuests:       func() (int, int) { return n.haGuests[0], n.haGuests[1] },
@@ -343,5 +346,19 @@ func TestRefusalsChangeNothing(t *testing.T) {
 		if _, active := n.since(); active || err == nil || !strings.Contains(err.Error(), want) || n.saved() != original {
 			t.Errorf("got %v (active %v), want %s", err, active, want)
 		}
+	}
+}
+
+func TestABridgeThatHANeedsIsNeitherDeletedNorLeftOutAtBoot(t *testing.T) {
+	const bridge = "iface %s inet manual\n\tbridge-ports none\n"
+	n := newNode(t)
+	current := original + fmt.Sprintf("auto vmbr2 vmbr3 vmbr4\n"+bridge+bridge+bridge, "vmbr2", "vmbr3", "vmbr4")
+	testutil.Must(t, n.RevertNetwork())
+	n.write("etc/network/interfaces", current)
+	n.write("etc/network/interfaces.new", original+fmt.Sprintf("auto vmbr4\n"+bridge+bridge, "vmbr3", "vmbr4"))
+	n.CheckBridges = func(removed []string) error { return fmt.Errorf("HA needs %v", removed) }
+	err := n.apply(0)
+	if _, active := n.since(); active || fmt.Sprint(err) != "HA needs [vmbr2 vmbr3]" || n.saved() != current {
+		t.Errorf("got %v (active %v), want a refusal", err, active)
 	}
 }

@@ -24,6 +24,8 @@ type cluster struct {
 	rules      *rules.Set
 	// needsReplica counts only the jobs that have a replica on a node that has not failed.
 	needsReplica bool
+	// network, if set, replaces the reason why a bridge does not work on a node. "" means that it works.
+	network func(node, bridge, fault string) string
 }
 
 // read returns the configuration in a snapshot, with text as the content of the file under key.
@@ -195,8 +197,12 @@ func (c cluster) obstacleOn(node string, g state.Guest, conf *pveconf.Guest) *ob
 	bridges := state.NetworksOf(c.snap, conf)
 	faults := state.NetworkFaults(c.snap, node, bridges)
 	for _, name := range bridges {
-		if f, ok := faults[name]; ok {
-			return &obstacle{f.Reason, "make " + name + " available on " + node + " first"}
+		fault := faults[name].Reason
+		if c.network != nil {
+			fault = c.network(node, name, fault)
+		}
+		if fault != "" {
+			return &obstacle{fault, "make " + name + " available on " + node + " first"}
 		}
 	}
 	return nil

@@ -9,6 +9,8 @@ package recoverable
 import (
 	"context"
 	"errors"
+	"fmt"
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -17,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
 )
 
 // refusedError wraps a model.ErrInvalid.
@@ -68,16 +71,64 @@ func (k *Checker) CheckFile(key string, next []byte) error {
 	return k.confirmed(func(s mirror.Snapshot) error {
 		before, after := k.read(s, "", nil), k.read(s, key, next)
 		before.needsReplica = key == state.ReplicationCfgKey // a job that protects nothing can always be removed
-		for _, g := range state.GuestsBelow(s, "") {
-			if g.Err != nil || !after.managed[g.ID] || isRules && after.pinned(g) {
-				continue
-			}
-			if o := after.obstacle(g, g.Config); o != nil && before.obstacle(g, g.Config) == nil {
-				return o.refusal(g, fileRemedy(key, g, before))
-			}
-		}
-		return nil
+		exempt := func(g state.Guest) bool { return isRules && after.pinned(g) }
+		return compare(before, after, exempt, func(g state.Guest) string { return fileRemedy(key, g, before) })
 	})
+}
+
+// CheckNetworks checks the guest networks that are about to be applied.
+func (k *Checker) CheckNetworks(next sdn.Applied) error {
+	return k.checkNetwork("zone", func(applied sdn.Applied, node, bridge, fault string) string {
+		vnet, isVNet := next.Network(bridge)
+		switch old, _ := applied.Network(bridge); {
+		case isVNet && !vnet.On(node):
+			return fmt.Sprintf("%s would not be in zone %s of network %s", node, vnet.Zone, bridge)
+		case isVNet && !old.On(node):
+			return "" // the node is joining the zone
+		}
+		return fault
+	})
+}
+
+// CheckBridges checks that a node can do without some bridges, and without the VLAN zones that they carry.
+func (k *Checker) CheckBridges(on string, removed []string) error {
+	if len(removed) == 0 {
+		return nil
+	}
+	return k.checkNetwork("bridge", func(applied sdn.Applied, node, bridge, fault string) string {
+		if vnet, isVNet := applied.Network(bridge); isVNet {
+			bridge = vnet.Bridge
+		}
+		if node == on && slices.Contains(removed, bridge) {
+			return fmt.Sprintf("%s would have no bridge %s", node, bridge)
+		}
+		return fault
+	})
+}
+
+func (k *Checker) checkNetwork(object string, next func(applied sdn.Applied, node, bridge, fault string) string) error {
+	return k.confirmed(func(s mirror.Snapshot) error {
+		applied, _ := mirror.Get[sdn.Applied](s, sdn.AppliedKey) // an unreadable record has no networks
+		before := k.read(s, "", nil)
+		after := before
+		after.network = func(node, bridge, fault string) string { return next(applied.Value, node, bridge, fault) }
+		return compare(before, after, nil, func(g state.Guest) string {
+			return "keep the " + object + " on " + before.standby(g) + ", connect the guest to another network"
+		})
+	})
+}
+
+// compare refuses a change of the cluster for the first guest that only before can recover. exempt may be nil.
+func compare(before, after cluster, exempt func(state.Guest) bool, remedy func(state.Guest) string) error {
+	for _, g := range state.GuestsBelow(after.snap, "") {
+		if g.Err != nil || !after.managed[g.ID] || exempt != nil && exempt(g) {
+			continue
+		}
+		if o := after.obstacle(g, g.Config); o != nil && before.obstacle(g, g.Config) == nil {
+			return o.refusal(g, remedy(g))
+		}
+	}
+	return nil
 }
 
 // confirmed repeats a check that fails on the latest configuration: the user may just have followed the remedy.

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -67,7 +68,7 @@ func (f fixture) refuses(rows ...string) {
 	f.t.Helper()
 	config := func() string {
 		return fmt.Sprint(f.Get(model.GuestConfigKey("n1", 100)), f.Get(state.StorageCfgKey), f.Get(state.HARulesKey),
-			f.Get(state.ReplicationCfgKey), f.Volumes("own"))
+			f.Get(state.ReplicationCfgKey), f.Get(sdn.AppliedKey), f.Volumes("own"))
 	}
 	before := config()
 	for _, row := range rows {
@@ -108,6 +109,42 @@ func TestChangesThatDefeatTheReplicasAreRefused(t *testing.T) {
 		"replication remove 100-0 --force => virtio0",
 	)
 	replicated(t, "\tmode sync\n").refuses("vm set 100 --scsi1 own:0.01,cache=unsafe => job 100-0 .*cache=unsafe")
+}
+
+// inZone has a guest in the network dmz, which n1 and n2 have on their vmbr0.
+func inZone(t *testing.T) fixture {
+	f := newFixture(t, "nas", "")
+	for _, name := range []string{"n2", "n3"} {
+		f.Put(model.HABridgesPrefix+name, `{"boot_id":"b","bridges":["dmz","vmbr0"]}`)
+	}
+	f.run(`
+sauh api post /cluster/sdn/zones zone=lan type=vlan bridge=vmbr0 nodes=n1,n2
+sauh api post /cluster/sdn/vnets vnet=dmz zone=lan tag=20
+sauh api put /cluster/sdn`)
+	guest := model.GuestConfigKey("n1", 100)
+	f.Put(guest, f.Get(guest)+"net0: virtio=02:00:00:00:00:01,bridge=dmz\n")
+	return f
+}
+
+func TestAZoneKeepsANodeThatCanRecoverItsGuests(t *testing.T) {
+	f := inZone(t)
+	f.run(`
+sauh api put /cluster/sdn/zones/lan nodes=n1,n3
+sauh api put /cluster/sdn
+sauh api put /cluster/sdn/zones/lan nodes=n1`)
+	f.refuses("api put /cluster/sdn => n2 would not be in zone lan.*keep the zone on node n3")
+}
+
+func TestTheLastOtherNodeKeepsTheBridgeOfAGuest(t *testing.T) {
+	plain := newFixture(t, "nas", "net0: virtio=02:00:00:00:00:01,bridge=vmbr0\n")
+	testutil.Must(t, plain.Member.Recoverable.CheckBridges("n2", []string{"vmbr0"}))
+	plain.Put(model.HABridgesPrefix+"n3", `{"boot_id":"b","bridges":[]}`)
+	for _, f := range []fixture{plain, inZone(t)} {
+		check := f.Member.Recoverable.CheckBridges
+		testutil.WantErrorWith(t, check("n2", []string{"vmbr0"}), model.ErrInvalid, "n2 would have no bridge vmbr0")
+		testutil.Must(t, check("n2", []string{"vmbr7"}))
+		testutil.Must(t, check("n3", []string{"vmbr0"}))
+	}
 }
 
 func TestFilesAreRefusedLikeCommands(t *testing.T) {

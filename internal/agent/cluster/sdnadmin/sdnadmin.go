@@ -13,6 +13,7 @@ import (
 	"net/netip"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/node/task"
@@ -35,6 +36,8 @@ type Deps struct {
 	Interfaces func(ctx context.Context, node string) ([]api.Interface, error)
 	// Servers returns the addresses of the storage servers and other machines that the nodes depend on.
 	Servers func(context.Context) []netip.Prefix
+	// Recoverable refuses networks with which HA could no longer recover a guest.
+	Recoverable *recoverable.Checker
 }
 
 // Service implements api.SDN and api.GuestNetworks.
@@ -161,7 +164,10 @@ func (s *Service) ApplySDN(ctx context.Context, token string, unlock bool) (stri
 		if u.apply = true; unlock {
 			u.Lock = ""
 		}
-		return u.Apply(w)
+		if err := u.Apply(w); err != nil {
+			return err
+		}
+		return s.Recoverable.CheckNetworks(u.Applied)
 	})
 	if err != nil {
 		return "", err
