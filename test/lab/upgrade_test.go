@@ -16,11 +16,13 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The releases that a cluster must be able to upgrade from: 0.1.0a and 0.1.0b. Both call themselves previousVersion.
+// The releases that a cluster must be able to upgrade from. 0.1.0a and 0.1.0b both call themselves previousVersion.
 const (
 	firstCommit     = "7a71ea26b8c3ffdb5a023283918c9310f14352c9"
 	secondCommit    = "c59fe8fbf32ececbc6fe46bca7b3b4e05f2f9ef0"
 	previousVersion = "0.1.0"
+	thirdCommit     = "61c4f69130598a70241c2fab2a5957a0bb3ac885"
+	thirdVersion    = "0.2.0"
 )
 
 // previousRelease returns the path of the first release's binary.
@@ -43,7 +45,11 @@ func releaseOf(t *testing.T, commit string) string {
 	const script = `git -C ../.. archive --output "$1/source.tar" "$2"; cd "$1"; tar -xf source.tar
 CGO_ENABLED=0 "${GO:-go}" build -trimpath -ldflags "-s -w -X main.version=$3 -X main.commit=$2" -o "$4.$$" ./cmd/sauh
 mv "$4.$$" "$4"`
-	build := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh", t.TempDir(), commit, previousVersion, path)
+	version := previousVersion
+	if commit == thirdCommit {
+		version = thirdVersion
+	}
+	build := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh", t.TempDir(), commit, version, path)
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build commit %.7s: %v\n%s", commit, err, out)
 	}
@@ -136,6 +142,9 @@ func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
 	t.Run(firstCommit[:7], func(t *testing.T) { upgradeAndReboot(t, previousRelease(t), previousVersion) })
 	t.Run(secondCommit[:7], func(t *testing.T) {
 		upgradeAndReboot(t, releaseOf(t, secondCommit), previousVersion+"+"+secondCommit[:7])
+	})
+	t.Run(thirdCommit[:7], func(t *testing.T) {
+		upgradeAndReboot(t, releaseOf(t, thirdCommit), thirdVersion+"+"+thirdCommit[:7])
 	})
 }
 
