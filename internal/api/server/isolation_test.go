@@ -30,6 +30,8 @@ import (
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -39,9 +41,10 @@ import (
 const (
 	marker                = "markerofa"
 	userA, poolA, netA    = "lovelace@pve", "class/lovelace", "class2"
-	userB, poolB          = "babbage@pve", "class/babbage"
+	userB, poolB, netB    = "babbage@pve", "class/babbage", "class1"
 	vmA, containerA, macA = "777000001", "777000011", "BC:24:11:77:77:01"
 	vmB, containerB       = "888000001", "888000011"
+	formerVM              = "888000021" // A has handed it over to B
 )
 
 // TestATenantSeesAndChangesNothingOfAnothers has B send requests to every route of the table. Their parameters come
@@ -64,6 +67,13 @@ func TestATenantSeesAndChangesNothingOfAnothers(t *testing.T) {
 			w.mark()
 			w.known = append(w.known, vmA)
 		},
+		"a guest was handed over to the other": func(w *tenants) {
+			w.createVM(userA, poolA, vmA)
+			w.mark()
+			w.createOwnVM(formerVM)
+			w.must(access.Root, "PUT /pools allow-move=1 poolid="+poolB+" vms="+formerVM)
+			w.guest, w.known = formerVM, append(w.known, netA) // B finds that name in the snapshot
+		},
 		"the other has reused the guest's ID": func(w *tenants) {
 			w.createVM(userA, poolA, vmA)
 			w.mark()
@@ -77,6 +87,7 @@ func TestATenantSeesAndChangesNothingOfAnothers(t *testing.T) {
 			w := newTenants(t)
 			prepare(w)
 			w.state = w.stateOfA()
+			w.checkNetworks("the preparation")
 			w.sweep(http.MethodGet)
 			w.secrets = nil // from here on, B may have stored them in its own objects
 			w.sweep(http.MethodPost, http.MethodPut, http.MethodDelete)
@@ -90,6 +101,8 @@ type tenants struct {
 	*demotest.Node
 	t   *testing.T
 	api http.Handler
+	// guest is the VM of its own that B sends requests for.
+	guest string
 	// names are what B sends to address A's objects.
 	names []string
 	// secrets must be in no response, unless they are in its request or known to B.
@@ -111,7 +124,7 @@ func newTenants(t *testing.T) *tenants {
 	n.Put(state.DatacenterKey, "http_proxy: "+proxy.URL+"\n")
 	n.Backend.Appliances = n.Fake.Backend().Appliances
 	w := &tenants{
-		Node: n, t: t, api: server.New(n.Backend, server.Options{}),
+		Node: n, t: t, api: server.New(n.Backend, server.Options{}), guest: vmB,
 		names:   []string{vmA, containerA, userA, poolA, netA, "/vms/" + vmA, "/pool/" + poolA, "vm:" + vmA, "first", "0"},
 		secrets: []string{vmA, containerA, "lovelace", netA, macA},
 	}
@@ -164,6 +177,30 @@ func taskIn(body string) string {
 
 func (w *tenants) createVM(user, pool, id string) {
 	w.must(user, "POST /nodes/n1/qemu memory=64 net0=virtio,bridge=shared vmid="+id+" pool="+pool)
+}
+
+// createOwnVM gives A a VM in its own network, with a forward, a snapshot and no marker.
+func (w *tenants) createOwnVM(id string) {
+	w.must(userA, "POST /nodes/n1/qemu memory=64 net0=virtio,bridge="+netA+" vmid="+id+" pool="+poolA,
+		"POST /sauh/sdn/forwards guest-port=22 vmid="+id, "POST /nodes/n1/qemu/"+id+"/snapshot snapname=first")
+}
+
+// checkNetworks looks for NICs, leases and forwards that a tenant's guests have in the other's network.
+func (w *tenants) checkNetworks(request string) {
+	w.t.Helper()
+	book, networks := testutil.Value(w.Backend.Access.Book())(w.t), w.Member.GuestNetworks
+	for _, g := range state.GuestsIn(w.Member.Mirror.Snapshot()) {
+		other := map[string]string{poolA: netB, poolB: netA}[book.PoolOf(g.ID)]
+		if other == "" || g.Err != nil {
+			continue
+		}
+		_ = networks.Ready(w.t.Context(), g.ID) // as the agent's loop does; B may have configured a NIC that gets no address
+		if slices.ContainsFunc(g.Config.Nets(), func(n pveconf.Net) bool { return n.Bridge == other }) ||
+			slices.ContainsFunc(networks.Leases(), func(l sdn.Lease) bool { return l.VMID == g.ID && l.Network == other }) ||
+			slices.ContainsFunc(networks.Forwards(), func(f sdn.Forward) bool { return f.VMID == g.ID && f.Network == other }) {
+			w.t.Fatalf("after %s, guest %s is in the other tenant's network %s", request, g.ID, other)
+		}
+	}
 }
 
 func (w *tenants) addContainer(pool, id, name string) {
@@ -282,7 +319,7 @@ func (w *tenants) try(rt rest.Route) {
 		}
 		return code
 	}
-	guests := []string{vmA, vmB}
+	guests := []string{vmA, w.guest}
 	if strings.Contains(rt.Pattern(), "/lxc/") {
 		guests = []string{containerA, containerB}
 	}
@@ -378,6 +415,7 @@ func (w *tenants) request(rt rest.Route, args rest.Args) (code int) {
 			response += w.send(userB, "GET /nodes/n1/tasks/"+url.PathEscape(upid)+"/log").Body.String()
 		}
 		w.checkStateOfA(fmt.Sprint(rt.Pattern(), " with ", args))
+		w.checkNetworks(fmt.Sprint(rt.Pattern(), " with ", args))
 		w.resetGuests(before)
 	}
 	sent := fmt.Sprint(args)

@@ -215,7 +215,7 @@ func (h *Disks) snapshotDescribe(ctx context.Context, c *rest.Call) (any, error)
 
 func (h *Disks) snapshotRollback(ctx context.Context, c *rest.Call) (any, error) {
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		if err := h.mayRestore(ctx, c, id); err != nil {
+		if err := cmp.Or(h.mayRestore(ctx, c, id), h.mayReturnToNetworks(ctx, c, id)); err != nil {
 			return "", err
 		}
 		return h.snapshots.Rollback(ctx, id, c.Args["snapname"], c.Args.Bool("start"))
@@ -241,7 +241,7 @@ func (h *Disks) clone(ctx context.Context, c *rest.Call) (any, error) {
 		return nil, err
 	}
 	return h.onOwned(ctx, c, func(id model.VMID) (string, error) {
-		if err := h.mayClone(ctx, c, id); err != nil {
+		if err := cmp.Or(h.mayClone(ctx, c, id), h.checkClonedNetworks(ctx, c, id)); err != nil {
 			return "", err
 		}
 		if err := nothingLeft(ctx, h.guests, h.storages, c, model.VMID(c.Args.Int("newid", 0))); err != nil {

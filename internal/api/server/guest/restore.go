@@ -1,6 +1,7 @@
 package guest
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -111,7 +112,9 @@ func (h *Restore) restore(ctx context.Context, c *rest.Call, archive string, sou
 		Force: c.Args.Bool("force"), Unique: c.Args.Bool("unique"), Start: c.Args.Bool("start"),
 		HAManaged: c.Args.Bool("ha-managed"), Bandwidth: bandwidth, Params: settingsOf(c), Container: source,
 		Notes: c.Warnings(), GuestOnly: c.Args.Bool("guest-only"), Caller: c.Who,
-		Authorize: func(ctx context.Context, p api.RestorePlan) error { return h.mayRestore(ctx, c, p) },
+		Authorize: func(ctx context.Context, p api.RestorePlan) error {
+			return cmp.Or(h.checkRestoredNetworks(c, p), h.mayRestore(ctx, c, p))
+		},
 	})
 }
 

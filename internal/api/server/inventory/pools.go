@@ -166,7 +166,7 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 		}
 	}
 	name, losers := c.Args["poolid"], map[model.VMID][]string{}
-	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+	change := func(b *access.Book) error {
 		p, err := b.Pool(name)
 		if err != nil {
 			return err
@@ -196,7 +196,13 @@ func (h *Pools) poolSet(ctx context.Context, c *rest.Call) (any, error) {
 			return b.RemoveFromPool(name, guests, storages)
 		}
 		return b.AddToPool(name, guests, storages, c.Args.Bool("allow-move"))
-	})
+	}
+	var err error
+	if c.Args.Bool("delete") {
+		err = h.accounts.ChangeBook(ctx, change)
+	} else {
+		err = h.handOver(ctx, c, guests, name, change)
+	}
 	for _, id := range guests {
 		if err == nil && len(losers[id]) > 0 {
 			c.Warn("guest %s has left its pool, so the permissions of %s on /vms/%[1]s were removed; grant those that "+

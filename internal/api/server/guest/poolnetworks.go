@@ -1,0 +1,97 @@
+package guest
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+)
+
+// A clone, a restore or a rollback takes its NICs from another configuration, which may be from another pool or from
+// before a hand-over. These checks keep it from putting a guest into another pool's network unnoticed.
+
+// enteredNetworks returns the NICs of next that are in another pool's network, unless the guest is in it already.
+func enteredNetworks(book *access.Book, c *rest.Call, pool string, now, next map[string]string) []pveconf.Net {
+	has := book.ForeignNICs(pool, c.Kind, now)
+	return slices.DeleteFunc(book.ForeignNICs(pool, c.Kind, next), func(n pveconf.Net) bool {
+		return slices.ContainsFunc(has, func(old pveconf.Net) bool { return old.Bridge == n.Bridge })
+	})
+}
+
+// checkRestoredNetworks accepts another pool's network only for a NIC that the request sets.
+func (h *Restore) checkRestoredNetworks(c *rest.Call, p api.RestorePlan) error {
+	book, err := rest.LoadBook(h.accounts)
+	if err != nil {
+		return err
+	}
+	pool := cmp.Or(c.Args["pool"], book.PoolOf(c.Args.VMID()))
+	if pool != book.PoolOf(c.Args.VMID()) {
+		p.Replaced = nil
+	}
+	for _, n := range enteredNetworks(book, c, pool, p.Replaced, p.Values) {
+		if !c.Args.Has(n.Key) {
+			return model.Invalidf(n.Key, "the backup has this NIC in network %s, which belongs to another pool than '%s'; "+
+				"set %s in the restore, with the bridge that it should use", n.Bridge, pool, n.Key)
+		}
+	}
+	return nil
+}
+
+// valuesOf returns a guest's configuration, and that of the snapshot that the request names or else the same again.
+func (h *Disks) valuesOf(ctx context.Context, c *rest.Call, id model.VMID) (now, named map[string]string, err error) {
+	cfg, err := h.guests.Config(ctx, id)
+	if err != nil || c.Args["snapname"] == "" {
+		return cfg.Values, cfg.Values, err
+	}
+	named, err = h.snapshots.SnapshotConfig(ctx, id, c.Args["snapname"])
+	return cfg.Values, named, err
+}
+
+func (h *Disks) checkClonedNetworks(ctx context.Context, c *rest.Call, id model.VMID) error {
+	pool := c.Args["pool"]
+	if pool == "" {
+		return nil
+	}
+	book, err := rest.LoadBook(h.accounts)
+	if err != nil {
+		return err
+	}
+	now, cloned, err := h.valuesOf(ctx, c, id)
+	if err != nil {
+		return err
+	}
+	if book.PoolOf(id) != pool {
+		now = nil
+	}
+	if nics := enteredNetworks(book, c, pool, now, cloned); len(nics) > 0 {
+		return model.Invalidf("pool", "%s of the clone would be in network %s, which belongs to another pool; clone it "+
+			"without a pool, and then run `sauh pool add`", nics[0].Key, nics[0].Bridge)
+	}
+	return nil
+}
+
+// mayReturnToNetworks requires the use of another pool's network that a rollback would connect the guest to.
+func (h *Disks) mayReturnToNetworks(ctx context.Context, c *rest.Call, id model.VMID) error {
+	book, err := rest.LoadBook(h.accounts)
+	if err != nil || book.PoolOf(id) == "" {
+		return err
+	}
+	now, kept, err := h.valuesOf(ctx, c, id)
+	if err != nil {
+		return err
+	}
+	for _, n := range enteredNetworks(book, c, book.PoolOf(id), now, kept) {
+		if !c.Who.Has(c.BridgePath(n.Bridge), "SDN.Use") {
+			return model.Errorf(model.ErrForbidden, "Permission check failed (SDN.Use on the network that %s has in the "+
+				"snapshot, which belongs to another pool); ask an administrator to roll back and then change the NIC", n.Key)
+		}
+		c.Warn("the snapshot has %s in network %s, which belongs to another pool; change its bridge after the rollback",
+			n.Key, n.Bridge)
+	}
+	return nil
+}

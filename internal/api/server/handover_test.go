@@ -1,0 +1,60 @@
+package server_test
+
+import (
+	"encoding/json"
+	"net/http"
+	"strings"
+	"testing"
+
+	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+)
+
+func (w *tenants) refused(user, line, reason string) {
+	w.t.Helper()
+	if r := w.send(user, line); r.Code == http.StatusOK || !strings.Contains(r.Body.String(), reason) {
+		w.t.Errorf("%s, %s: got %d %s, want %q", user, line, r.Code, r.Body, reason)
+	}
+}
+
+func TestAGuestLeavesTheNetworkOfItsFormerPool(t *testing.T) {
+	w := newTenants(t)
+	const vm, ct = " /nodes/n1/qemu/" + formerVM, " /nodes/n1/lxc/" + containerA
+	const toB = "PUT /pools allow-move=1 poolid=" + poolB + " vms="
+	isIn := func(guest, network string) {
+		t.Helper()
+		if config := w.must(access.Root, "GET"+guest+"/config"); !strings.Contains(config, "bridge="+network) {
+			t.Errorf("%s is not in %s: %s", guest, network, config)
+		}
+	}
+	w.createOwnVM(formerVM)
+	w.must(userA, "POST /nodes/n1/vzdump storage=nas vmid="+formerVM)
+	var backups struct{ Data []struct{ VolID string } }
+	testutil.Must(t, json.Unmarshal([]byte(w.must(userA, "GET /nodes/n1/storage/nas/content content=backup")), &backups))
+	restore := "POST /nodes/n1/qemu archive=" + backups.Data[0].VolID
+	w.must(access.Root, "POST /pools poolid=plain",
+		"PUT"+ct+"/config net0=name=eth0,ip=10.100.1.77/24,bridge="+netA)
+
+	w.refused(access.Root, "POST"+vm+"/clone newid=888000022 pool="+poolB, "clone it without a pool")
+	w.refused(access.Root, restore+" vmid=888000022 pool="+poolB, "set net0 in the restore")
+	w.refused(access.Root, "PUT /pools allow-move=1 poolid=plain vms="+formerVM, "give the NIC another bridge first")
+	w.refused(access.Root, "PUT /pools poolid="+poolB+" vms="+formerVM, "'allow-move' is not set")
+	w.refused(access.Root, toB+formerVM+","+containerA, "use ip=dhcp")
+	isIn(vm, netA)
+	w.must(access.Root, "PUT"+ct+"/config net0=name=eth0,ip=dhcp,bridge="+netA,
+		"PUT /pools delete=1 poolid="+poolA+" vms="+containerA)
+	w.must(access.Root, toB+formerVM+","+containerA) // the container in two steps, as the CLI and the web UI do it
+	isIn(vm, netB)
+	isIn(ct, netB)
+	w.checkNetworks("the hand-over")
+	if f := w.Member.GuestNetworks.Forwards(); len(f) != 1 || f[0].Network != netB {
+		t.Errorf("forwards: %v", f)
+	}
+	w.refused(userB, "POST"+vm+"/snapshot/first/rollback", "ask an administrator to roll back")
+	w.refused(access.Root, restore+" force=1 vmid="+formerVM, "set net0 in the restore")
+	w.must(userB, restore+" force=1 net0=virtio,bridge="+netB+" vmid="+formerVM)
+
+	w.Put(model.CT.ConfigKey("n1", 888000011), "hostname: b\n[pve:pending]\nnet0: name=eth0,bridge="+netB+"\n")
+	w.refused(access.Root, "PUT /pools allow-move=1 poolid="+poolA+" vms="+containerB, "has a pending change")
+}

@@ -1,0 +1,44 @@
+package access
+
+import (
+	"path"
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/sdn"
+)
+
+// NetworkOf returns the network that was created for a pool or, failing that, for the nearest pool around it, or "".
+func (c *Config) NetworkOf(pool string) string {
+	for ; c.Pools[pool] != nil; pool = path.Dir(pool) {
+		if network := c.Pools[pool].CreatedNetwork; network != "" {
+			return network
+		}
+	}
+	return ""
+}
+
+// isForeignNetwork reports whether a network was created for a pool other than this one and those around it, and no
+// setup shares it with this one. To a guest without a pool, no network is foreign.
+func (c *Config) isForeignNetwork(pool, network string) bool {
+	p, owner := c.Pools[pool], c.PoolOfNetwork(network)
+	if p == nil || owner == "" || strings.HasPrefix(pool+"/", owner+"/") {
+		return false
+	}
+	return !slices.ContainsFunc(p.NetworkGrants, func(g NetworkGrant) bool {
+		return g.Path == sdn.ACLPath(network, network)
+	})
+}
+
+// ForeignNICs returns the NICs of a guest's configuration that are in a network that is foreign to a pool.
+func (c *Config) ForeignNICs(pool string, kind model.GuestKind, values map[string]string) []pveconf.Net {
+	conf := pveconf.NewGuest(kind)
+	for key, value := range values {
+		if base, _, _ := pveconf.SplitIndex(key); base == "net" {
+			_ = conf.Set(key, value) // an invalid NIC is never connected
+		}
+	}
+	return slices.DeleteFunc(conf.Nets(), func(n pveconf.Net) bool { return !c.isForeignNetwork(pool, n.Bridge) })
+}
