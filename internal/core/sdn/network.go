@@ -74,6 +74,8 @@ type Network struct {
 	DHCP bool `json:"dhcp,omitempty"`
 	// Unbound lets guests send with any address, although the nodes serve DHCP.
 	Unbound bool `json:"unbound,omitempty"`
+	// BindAll also binds the NICs that Sauh 0.2.0 has connected. The VNet asks for it by setting [BindKey].
+	BindAll bool `json:"bind_all,omitempty"`
 	// Domain is the DNS domain of the guests' names, or "" for the default.
 	Domain  string   `json:"domain,omitempty"`
 	Subnets []Subnet `json:"subnets,omitempty"`

@@ -153,7 +153,8 @@ func (r *resolver) vnet(o object) {
 	r.checkName(o)
 	tag := o.number("tag", 1, maxVNI)
 	n, known := r.zones[o.text("zone")]
-	n.Unbound = o.has(BindKey) && !o.flag(BindKey)
+	n.BindAll = o.flag(BindKey)
+	n.Unbound = o.has(BindKey) && !n.BindAll
 	switch {
 	case o.text("zone") == "":
 		o.invalid("zone", "is missing; name the VNet's zone")
@@ -162,7 +163,7 @@ func (r *resolver) vnet(o object) {
 	case n.Type != "":
 		n.Name, n.Tag = o.ID, tag
 		r.checkTag(o, n)
-		if o.has(BindKey) && !n.Unbound && !n.DHCP {
+		if n.BindAll && !n.DHCP {
 			o.conflict(BindKey, "NICs are bound only in a zone with DHCP; remove this option, or set the zone's dhcp")
 		}
 		r.networks = append(r.networks, n)

@@ -2,8 +2,12 @@ package guestnet
 
 import (
 	"context"
+	"errors"
+	"io/fs"
 	"maps"
 	"net/netip"
+	"os"
+	"path/filepath"
 	"slices"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -87,6 +91,24 @@ func (s *Service) bridgeOf(id model.VMID, p port) string {
 	return p.bridge
 }
 
+// markBound records that a guest is about to start, arrive or change a NIC.
+func (s *Service) markBound(id model.VMID) error {
+	if s.BoundDir == "" {
+		return nil
+	}
+	if err := os.MkdirAll(s.BoundDir, 0o700); err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(s.BoundDir, id.String()), nil, 0o600)
+}
+
+// predatesBinding reports whether Sauh 0.2.0 has connected a port. The upgrade must not cut off such a guest, because
+// that release could not turn the binding off beforehand.
+func (s *Service) predatesBinding(id model.VMID, p port) bool {
+	_, err := os.Stat(filepath.Join(s.BoundDir, id.String()))
+	return s.BoundDir != "" && errors.Is(err, fs.ErrNotExist) && s.BridgeOf(p.name) != ""
+}
+
 // bindings returns those of the guests that are on this node, or may be on their way to it.
 func (s *Service) bindings(v view) (out []vnet.Binding) {
 	shared := map[string][]netip.Addr{} // by network, the addresses that are reserved for no particular NIC
@@ -102,7 +124,7 @@ func (s *Service) bindings(v view) (out []vnet.Binding) {
 			continue
 		}
 		for _, p := range g.ports {
-			if n, _ := v.applied.Network(s.bridgeOf(id, p)); n.BindsNICs() {
+			if n, _ := v.applied.Network(s.bridgeOf(id, p)); n.BindsNICs() && (n.BindAll || !s.predatesBinding(id, p)) {
 				b := v.sourcesOf(g, n)
 				b.Port, b.Addresses = p.name, append(b.Addresses, shared[n.Name]...)
 				out = append(out, b)

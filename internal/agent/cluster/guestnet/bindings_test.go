@@ -171,6 +171,32 @@ func TestAPortIsBoundAsTheNetworkThatItIsInRequires(t *testing.T) {
 	want("n3", first, "tap101i1[]")
 }
 
+func TestAnUpgradeBindsARunningGuestOnlyFromItsNextStart(t *testing.T) {
+	c, n := newCluster(t, nil), private("net", 1, "10.50.0.0/24")
+	c.apply(n)
+	for _, id := range []model.VMID{100, 101} {
+		c.bridges.Store(fmt.Sprintf("tap%di0", id), "net") // as Sauh 0.2.0 has left it
+		c.create("n1", id, "a", "net", "")
+	}
+	want := func(when string, ports ...string) {
+		t.Helper()
+		var got []string
+		restarted := New(c.nodes["n1"].Deps)
+		for _, b := range restarted.specOf(restarted.view()).Bindings {
+			got = append(got, b.Port)
+		}
+		if diff := cmp.Diff(ports, got); diff != "" {
+			t.Errorf("bindings %s (-want +got):\n%s", when, diff)
+		}
+	}
+	want("after the upgrade")
+	c.start("n1", 100)
+	want("after a start", "tap100i0")
+	n.BindAll = true
+	c.apply(n)
+	want("with bind-nics set", "tap100i0", "tap101i0")
+}
+
 func TestAGuestIsNotConnectedWithoutItsBinding(t *testing.T) {
 	c := newCluster(t, func(string) func(context.Context, vnet.Spec) map[string]error {
 		return func(_ context.Context, spec vnet.Spec) map[string]error {

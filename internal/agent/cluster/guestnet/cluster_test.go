@@ -23,6 +23,8 @@ type cluster struct {
 	t     testing.TB
 	store store.Store
 	nodes map[string]*Service
+	// bridges has the bridge of each port that a test declares to be connected.
+	bridges sync.Map
 }
 
 // newCluster starts the services. set, if not nil, stands for the nodes' kernels.
@@ -38,7 +40,8 @@ func newCluster(t testing.TB, set func(node string) func(context.Context, vnet.S
 		s := New(Deps{
 			Node: name, Log: log, Store: st, Mirror: mirror.New(st, log, nil), Running: func(model.VMID) bool { return false },
 			Set:            func(context.Context, vnet.Spec) map[string]error { return nil },
-			BridgeOf:       func(string) string { return "" },
+			BridgeOf:       c.bridgeOf,
+			BoundDir:       t.TempDir(),
 			PublishBridges: func(context.Context) error { return nil },
 			Resolve: func(_ context.Context, host string) ([]netip.Addr, error) {
 				return map[string][]netip.Addr{"nas.test": {netip.MustParseAddr("192.0.2.20")}}[host], nil
@@ -54,6 +57,12 @@ func newCluster(t testing.TB, set func(node string) func(context.Context, vnet.S
 	}
 	t.Cleanup(func() { cancel(); wg.Wait() })
 	return c
+}
+
+func (c *cluster) bridgeOf(port string) string {
+	value, _ := c.bridges.Load(port)
+	bridge, _ := value.(string)
+	return bridge
 }
 
 // write changes keys in one transaction; nil deletes. It returns when all nodes see that.

@@ -39,6 +39,9 @@ type Deps struct {
 	Log    *slog.Logger
 	Store  store.Store
 	Mirror *mirror.Mirror
+	// BoundDir has a file for each guest whose NICs were prepared by a release that binds them. It must be empty after
+	// a boot. Without it, all running guests are bound.
+	BoundDir string
 	// Running reports whether a guest has a process on this node.
 	Running func(model.VMID) bool
 	// Set is vnet.Host.Set. It is not called concurrently.
@@ -132,6 +135,9 @@ func isInput(s mirror.Snapshot, key string) bool {
 // Ready returns when the guest's NICs have their addresses, and this node serves them and binds the NICs to them. It
 // fails if a NIC cannot be bound or cannot have an address, which [Service.CheckEdit] prevents.
 func (s *Service) Ready(ctx context.Context, id model.VMID) error {
+	if err := s.markBound(id); err != nil { // even without a NIC in a guest network, because its bridge may become one
+		return err
+	}
 	v := s.view()
 	if len(v.guests[id].nics) == 0 {
 		return nil
