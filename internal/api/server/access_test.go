@@ -538,7 +538,7 @@ func TestAGuestsConfigurationReachesNothingElse(t *testing.T) {
 		"cores=2&vmid=0100": true,
 		"scsi1=nas:0,import-from=nas:import/a.ova/disk.vmdk": true, "scsi1=nas:0,import-from=ssd:import/a.ova/disk.vmdk": false,
 		"scsi1=nas:0,import-from=nas:import/a/disk.vmdk": false, "scsi1=nas:0,import-from=nas:iso/a.ova/disk.vmdk": false,
-		"cicustom=user=nas:snippets/a.yaml": true, "cicustom=user=nas:snippets/a.yaml,vendor=ssd:snippets/a.yaml": false, "delete=cicustom": true,
+		"cicustom=user=nas:snippets/a.yaml": false, "cicustom=user=nas:snippets/a.yaml,vendor=ssd:snippets/a.yaml": false, "delete=cicustom": true,
 	} {
 		key, v, _ := strings.Cut(value, "=")
 		v, more, _ := strings.Cut(v, "&")

@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/api/server/storage"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 func needs(path string, privileges ...string) access.Check {
@@ -206,6 +207,16 @@ func further() map[string]func(*rest.Call) error {
 		"PUT /cluster/backup/{id}":          backup.MayEditJob,
 		"GET /nodes/{node}/vzdump/defaults": backup.MaySeeDefaults,
 
+		"PUT /access/password":                        mayActAs,
+		"POST /access/users/{userid}/token/{tokenid}": mayActAs,
+		"PUT /access/users/{userid}/token/{tokenid}":  mayActAs,
+		"PUT /access/users/{userid}/unlock-tfa":       mayActAs,
+		"POST /access/tfa/{userid}":                   mayActAs,
+		"PUT /access/tfa/{userid}/{id}":               mayActAs,
+		"DELETE /access/tfa/{userid}/{id}":            mayActAs,
+		"POST /access/users":                          mayJoin,
+		"PUT /access/users/{userid}":                  mayJoin,
+
 		"POST /sauh/nodes/{node}/drain":   mayMigrateAll,
 		"POST /sauh/ha/fence-test/{node}": mayTestFencing,
 
@@ -241,6 +252,12 @@ func further() map[string]func(*rest.Call) error {
 		"POST" + ct + "migrate":                      guest.MayMigrate,
 		"POST" + ct + "snapshot/{snapname}/rollback": guest.MayRollBack,
 	}
+}
+
+func mayActAs(c *rest.Call) error { return c.Who.MayActAs(c.Args["userid"]) }
+
+func mayJoin(c *rest.Call) error {
+	return c.Who.MayJoin(c.Args["userid"], pveconf.SplitList(c.Args["groups"]))
 }
 
 // mayMigrateAll requires VM.Migrate on every guest, since a drain moves whatever runs on the node.

@@ -213,7 +213,8 @@ func (h *Config) readEdit(ctx context.Context, c *rest.Call) (model.VMID, api.Gu
 		Edit:   pending.Edit{Set: settingsOf(c), Force: c.Args.Bool("force")},
 		Digest: c.Args["digest"], SkipLock: c.Args.Bool("skiplock"),
 	}
-	if err := cmp.Or(h.mayReplace(ctx, c, e.Set), mayAttach(ctx, h.guests, c, e.Set)); err != nil {
+	err = cmp.Or(h.mayReplace(ctx, c, e.Set), mayAttach(ctx, h.guests, c, e.Set), h.mayChangeSnippets(ctx, c))
+	if err != nil {
 		return id, e, err
 	}
 	if e.Delete, err = keyList(c, "delete", e.Set); err != nil {

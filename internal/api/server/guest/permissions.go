@@ -47,7 +47,7 @@ func MayCreate(c *rest.Call) error {
 			return err
 		}
 	}
-	if err := mayFill(c); err != nil {
+	if err := cmp.Or(mayFill(c), mayReadSnippets(c, nil)); err != nil {
 		return err
 	}
 	if c.Args.Bool("start") {
@@ -323,7 +323,7 @@ func volumesOf(value string) []string {
 	return out
 }
 
-// mayTell asks for the storages of the snippets that cicustom names: the guest reads them.
+// mayTell asks for the storages of the snippets that cicustom names. See also [mayReadSnippets].
 func mayTell(c *rest.Call, value string) error {
 	if value == "" {
 		return nil

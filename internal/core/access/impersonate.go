@@ -1,0 +1,71 @@
+package access
+
+import (
+	"slices"
+	"strings"
+
+	"sauh.dev/sauh/internal/core/model"
+)
+
+// MayActAs allows changing a user's password, tokens or second factors, with which the caller could log in as that
+// user. The user must have no privilege that the caller lacks, apart from what [Rights.MayJoin] lets the caller have
+// through the user's groups.
+func (r *Rights) MayActAs(user string) error {
+	if r.id == Root || r.id == user {
+		return nil
+	}
+	managed := slices.DeleteFunc(r.cfg.GroupsOf(user), func(group string) bool {
+		return !r.Has("/access/groups/"+group, "User.Modify") && !r.Has("/access/groups", "User.Modify")
+	})
+	if !r.covers(r.cfg.Rights(user), r.cfg.memberOf(managed)) {
+		return model.Errorf(model.ErrForbidden, "%s (%s has privileges that you lack); ask an administrator who has them",
+			refusal, user)
+	}
+	return nil
+}
+
+// MayJoin allows adding a user to groups that the caller manages. That hands out a group's privileges, so those that
+// even PVEAdmin lacks, such as Permissions.Modify, must be the caller's own.
+func (r *Rights) MayJoin(user string, groups []string) error {
+	for _, group := range groups {
+		if g := r.cfg.Groups[group]; r.id == Root || g == nil || g.Members[user] {
+			continue
+		}
+		if member := r.cfg.memberOf([]string{group}); !r.covers(member, member) {
+			return model.Errorf(model.ErrForbidden, "%s (group %s has administrative privileges that you lack); ask an "+
+				"administrator who has them", refusal, group)
+		}
+	}
+	return nil
+}
+
+// memberOf returns the rights of a user who has only those of some groups.
+func (c *Config) memberOf(groups []string) *Rights {
+	const nobody = "member" // no user's name, because it has no realm
+	with := &Config{Groups: map[string]*Group{}, Pools: c.Pools, Roles: c.Roles, ACL: c.ACL}
+	for _, group := range groups {
+		with.Groups[group] = &Group{Members: map[string]bool{nobody: true}}
+	}
+	return with.Rights(nobody)
+}
+
+// covers reports whether r has or may grant each privilege of other. For those of PVEAdmin, delegated counts too.
+func (r *Rights) covers(other, delegated *Rights) bool {
+	if r.On("/")[permissionsModify] { // a narrower role further down does not limit who can grant everything
+		return true
+	}
+	for path, grants := range other.Everywhere() {
+		isLeaf := strings.HasPrefix(path, "/vms/") || strings.HasPrefix(path, "/storage/")
+		for privilege := range grants {
+			has := func(who *Rights, name string) bool {
+				propagates, ok := who.On(path)[name]
+				return ok && (propagates || isLeaf || !grants[privilege])
+			}
+			if !has(r, privilege) && !has(r, permissionsModify) &&
+				(!r.cfg.Roles["PVEAdmin"][privilege] || !has(delegated, privilege)) {
+				return false
+			}
+		}
+	}
+	return true
+}
