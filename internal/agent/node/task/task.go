@@ -33,8 +33,14 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// kept bounds how many ended tasks a node remembers; Proxmox VE keeps about as many in its active list.
-const kept = 500
+const (
+	// kept is how many of the last tasks a node remembers; Proxmox VE keeps about as many in its active list.
+	kept = 500
+	// keptPerUser is how many of a user's last tasks the tasks of others do not displace: one page of the list.
+	keptPerUser = 50
+	// maxKept bounds the list, however many users there are.
+	maxKept = 2000
+)
 
 // longestName is that of a file, with room for the endings that writing it takes: file systems allow 255 bytes.
 const longestName = 200
@@ -309,13 +315,19 @@ func (ts *List) save(t *Task) {
 // once more when it has ended.
 func (ts *List) retire(upid string) {
 	ts.mu.Lock()
-	ts.retired = append(ts.retired, upid)
-	excess := max(0, len(ts.retired)-kept)
-	oldest := ts.retired[:excess]
-	ts.retired = ts.retired[excess:]
-	for _, id := range oldest {
-		delete(ts.all, id)
+	var staying, oldest []string
+	counts := map[string]int{}
+	for _, id := range slices.Backward(append(ts.retired, upid)) {
+		user, _, _ := strings.Cut(ts.all[id].record().User, "!") // a token counts as its user
+		if counts[user]++; len(staying) < kept || counts[user] <= keptPerUser && len(staying) < maxKept {
+			staying = append(staying, id)
+		} else {
+			oldest = append(oldest, id)
+			delete(ts.all, id)
+		}
 	}
+	slices.Reverse(staying)
+	ts.retired = staying
 	ts.mu.Unlock()
 	for _, id := range oldest {
 		ts.remove(ts.file(id))

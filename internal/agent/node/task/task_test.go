@@ -283,6 +283,28 @@ func TestOnlyTheNewestTasksAreKept(t *testing.T) {
 	}
 }
 
+func TestOneUsersTasksDoNotDisplaceAnothers(t *testing.T) {
+	dir := t.TempDir()
+	for i := range keptPerUser + 1 + kept {
+		user := fmt.Sprintf("busy@pve!token%d", i)
+		if i <= keptPerUser {
+			user = "quiet@pve"
+		}
+		rec := storedTask{Task: model.Task{UPID: fmt.Sprint("UPID:", i), User: user, End: int64(1000 + i)}}
+		data, err := json.Marshal(rec)
+		must(t, err)
+		must(t, os.WriteFile(fmt.Sprintf("%s/UPID:%d.json", dir, i), data, 0o600))
+	}
+	ts := openTasks(t, dir)
+	ts.ended(t, start(t, ts, "qmstart", "100", func(context.Context, *Task) error { return nil }))
+	stays := map[int]bool{0: false, 1: true, keptPerUser: true, keptPerUser + 1: false, keptPerUser + 2: true}
+	for i, want := range stays {
+		if _, err := ts.Task(t.Context(), fmt.Sprint("UPID:", i)); (err == nil) != want {
+			t.Errorf("task %d: %v, want kept %t", i, err, want)
+		}
+	}
+}
+
 func TestALongTaskIsStillThereWhenItHasEnded(t *testing.T) {
 	ts := openTasks(t, t.TempDir())
 	end := make(chan struct{})
