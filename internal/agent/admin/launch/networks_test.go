@@ -31,10 +31,13 @@ func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
 
 func TestAnAdministratorsGuestGetsAPoolsNetworkOnlyInThatPool(t *testing.T) {
 	f := newFixture(t)
-	f.addNetworks("ada", "office", "bob")
-	f.must("POST /pools poolid=ada", "POST /pools poolid=bob")
-	f.Put(model.ConfigPrefix+access.PoolsFile, "pool: ada\n\tcreated-network ada\n\npool: bob\n\tcreated-network bob\n")
-	for params, want := range map[string]string{"": "office", " pool=bob": "bob", " network=ada": "ada"} {
+	f.addNetworks("ada", "office", "bob", "lab")
+	f.must("POST /pools poolid=ada", "POST /pools poolid=bob", "POST /pools poolid=bob/lab", "POST /pools poolid=bob/web")
+	f.Put(model.ConfigPrefix+access.PoolsFile, "pool: ada\n\tcreated-network ada\n\npool: bob\n\tcreated-network bob\n\n"+
+		"pool: bob/lab\n\tcreated-network lab\n")
+	for params, want := range map[string]string{
+		"": "office", " pool=bob": "bob", " pool=bob/lab": "lab", " pool=bob/web": "bob", " network=ada": "ada",
+	} {
 		if got := f.mustLaunch(vm + params).Network; got != want {
 			t.Errorf("with%s: got network %s, want %s", params, got, want)
 		}
