@@ -28,6 +28,9 @@ func (p *Plan) addForward(ctx context.Context, f sdn.Forward) error {
 	err := p.needOnGuest("VM.Config.Network")
 	if err == nil && (f.Port < sdn.FirstForwardPort || f.Port > sdn.LastForwardPort) {
 		err = p.need("/", "Sys.Modify")
+		if !p.sameCluster() { // its author would get a port such as 443 of every node
+			err = errOtherCluster
+		}
 	}
 	if err != nil {
 		return err
@@ -46,7 +49,7 @@ func (p *Plan) addForward(ctx context.Context, f sdn.Forward) error {
 	return err
 }
 
-func (p *Plan) joinBackupJob(ctx context.Context, r reference) error {
+func (p *Plan) joinBackupJob(ctx context.Context, r reference, logf guest.Logf) error {
 	if !p.sameCluster() {
 		return errOtherCluster
 	}
@@ -58,14 +61,17 @@ func (p *Plan) joinBackupJob(ctx context.Context, r reference) error {
 		return err
 	}
 	id := p.request.VMID.String()
-	return p.Jobs.EditBackupJobs(ctx, func(f *vzdump.JobFile) error {
-		job, err := f.Job(r.ID)
-		if err != nil {
-			return p.addBackupJob(f, r, inventory)
+	var job vzdump.Job
+	err = p.Jobs.EditBackupJobs(ctx, func(f *vzdump.JobFile) (err error) {
+		if job, err = f.Job(r.ID); err != nil {
+			if job, err = p.formerJob(r); err != nil {
+				return err
+			}
+			return cmp.Or(p.mayRun(job, inventory), f.Add(job))
 		}
 		key, fits := "vmid", len(job.VMIDs) > 0
 		if r.Type == api.RefExclusion {
-			key, fits = "exclude", job.All
+			key, fits = "exclude", job.All || job.Pool != ""
 		}
 		if !fits {
 			return errors.New("the job now selects its guests in another way")
@@ -73,23 +79,35 @@ func (p *Plan) joinBackupJob(ctx context.Context, r reference) error {
 		job = job.Changed(map[string]string{key: job.Values[key] + "," + id}, nil)
 		return cmp.Or(p.mayRun(job, inventory), f.Set(job))
 	})
+	owner, _ := state.OwnerIn(p.Mirror.Snapshot(), p.request.VMID)
+	if err == nil && r.Type == api.RefBackupJob && job.Node != "" && job.Node != owner.Node {
+		logf("WARN: backup job %s skips the guest, because it runs only on node %s; change that with "+
+			"`sauh backup job set %[1]s --node`", job.ID, job.Node)
+	}
+	return err
 }
 
-// addBackupJob creates a job again that was deleted with its only guest.
-func (p *Plan) addBackupJob(f *vzdump.JobFile, r reference, inventory vzdump.Inventory) error {
+// formerJob returns a job that was deleted with its only guest.
+func (p *Plan) formerJob(r reference) (job vzdump.Job, err error) {
 	switch {
 	case !r.Sole:
-		return errRemoved
+		return job, errRemoved
 	case p.saved.Generation != p.generation(): // the original cluster may still run it
-		return errors.New("the cluster was recovered or restored after the backup")
+		return job, errors.New("the cluster was recovered or restored after the backup")
+	case strings.Contains(r.ID, "/"): // the API could not name the job
+		return job, errors.New("its name is invalid")
 	}
-	job := vzdump.NewJob(r.ID, r.Values).Changed(map[string]string{"vmid": p.request.VMID.String()}, nil)
-	for _, key := range []string{"script", "tmpdir", "job-id", "stdout", "fleecing"} {
-		if job.Values[key] != "" && !p.isRoot() {
-			return model.Errorf(model.ErrForbidden, "only root@pam can restore a job with the option %s", key)
+	// Not even for root, who sees nothing of the job before the restore.
+	for _, key := range []string{"script", "dumpdir", "tmpdir", "job-id", "stdout"} {
+		if r.Values[key] != "" {
+			return job, fmt.Errorf("a backup cannot set the option %s", key)
 		}
 	}
-	return cmp.Or(p.mayRun(job, inventory), f.Add(job))
+	fleecing, _ := vzdump.ParseProperties("fleecing", r.Values["fleecing"]) // mayRun refuses an invalid value
+	if storage, ok := fleecing.Get("storage"); ok {
+		err = p.need("/storage/"+storage, "Datastore.AllocateSpace")
+	}
+	return vzdump.NewJob(r.ID, r.Values).Changed(map[string]string{"vmid": p.request.VMID.String()}, nil), err
 }
 
 // mayRun checks that a job can run, and that the caller may prune the backups of its target.

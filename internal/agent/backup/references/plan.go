@@ -81,13 +81,16 @@ func (p *Plan) mayJoin(pool string, formerHolders []string) error {
 	switch {
 	case !p.sameCluster():
 		return errOtherCluster
-	case len(holders) > 0 && len(formerHolders) > 0 &&
-		!slices.ContainsFunc(formerHolders, func(h string) bool { return slices.Contains(holders, h) }):
+	case !containsAll(holders, formerHolders) && !containsAll(formerHolders, holders): // its administrators may remain
 		return errors.New("the pool now belongs to other users")
 	case p.isRoot():
 		return nil
 	}
 	return p.request.Caller.NeedAny("/pool/"+pool, "VM.Allocate", "Pool.Allocate")
+}
+
+func containsAll(list, items []string) bool {
+	return !slices.ContainsFunc(items, func(item string) bool { return !slices.Contains(list, item) })
 }
 
 func (p *Plan) isRoot() bool { return p.request.Caller == nil || p.request.Caller.ID() == access.Root }
@@ -160,7 +163,7 @@ func (p *Plan) create(ctx context.Context, r reference, logf guest.Logf) (comman
 	case api.RefForward:
 		return "sauh net forward add --help", p.addForward(ctx, r.Forward)
 	case api.RefBackupJob, api.RefExclusion:
-		return "sauh backup job --help", p.joinBackupJob(ctx, r)
+		return "sauh backup job --help", p.joinBackupJob(ctx, r, logf)
 	case api.RefReplication:
 		return "sauh replication add --help", p.addReplication(ctx, r.Values)
 	case api.RefHA:

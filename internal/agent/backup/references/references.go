@@ -28,7 +28,7 @@ import (
 // maxRecord is the size of the largest file that a VMA archive holds, in bytes.
 const maxRecord = 1<<16 - 1
 
-// maxHolders keeps the record small. One remaining holder is enough to recognize a pool.
+// maxHolders keeps the record small.
 const maxHolders = 100
 
 // Deps are the dependencies of [Service].
@@ -113,12 +113,50 @@ func parseRecord(file []byte) (r record, err error) {
 	if err := json.Unmarshal(file, &r); err != nil {
 		return record{}, err
 	}
+	pools := 0
 	for _, ref := range r.References {
-		if strings.ContainsFunc(ref.String(), unicode.IsControl) {
-			return record{}, fmt.Errorf("%q is not a valid name", ref.ID)
+		if ref.Type == api.RefPool {
+			pools++
+		}
+		if err := ref.check(r.VMID); err != nil {
+			return record{}, err
 		}
 	}
+	if pools > 1 {
+		return record{}, errors.New("it has several pools")
+	}
 	return r, nil
+}
+
+// check refuses what [Service.Record] never writes for a guest: text that forges lines of the task's log, and a setting
+// that does more than the log would say.
+func (r reference) check(guest model.VMID) error {
+	texts := []string{r.String(), r.RuleType, r.Forward.Network}
+	for key, value := range r.Values {
+		if texts = append(texts, key); key != "comment" && key != vzdump.ExcludePath {
+			texts = append(texts, value)
+		}
+	}
+	for _, text := range texts {
+		if strings.ContainsFunc(text, func(c rune) bool { return c != '\t' && unicode.IsControl(c) }) {
+			return fmt.Errorf("%q has control characters", text)
+		}
+	}
+	others := len(withoutGuest(pveconf.SplitList(r.Values["resources"]), guest))
+	switch {
+	case r.Type == api.RefForward && (r.Forward.Port == 0 || r.ID != forwardID(r.Forward)):
+		return fmt.Errorf("%s has another port", r)
+	case r.Type == api.RefHARule && !isSole(pveconf.RuleType(r.RuleType), others):
+		return fmt.Errorf("HA rule %s is about other guests", r.ID)
+	}
+	return nil
+}
+
+func forwardID(f sdn.Forward) string { return fmt.Sprintf("%s/%d", f.Protocol, f.Port) }
+
+// isSole reports whether a rule with this many other guests has no effect without the guest.
+func isSole(typ pveconf.RuleType, others int) bool {
+	return others == 0 || others == 1 && typ != pveconf.NodeAffinity
 }
 
 func (s *Service) generation() int64 {
@@ -171,7 +209,7 @@ func holdersOf(book *access.Book, pool string) (holders []string) {
 func (s *Service) forwards(id model.VMID) (found []reference, _ error) {
 	for _, f := range s.Forwards.Forwards() {
 		if f.VMID == id {
-			r := newReference(api.RefForward, fmt.Sprintf("%s/%d", f.Protocol, f.Port))
+			r := newReference(api.RefForward, forwardID(f))
 			r.Forward = f
 			found = append(found, r)
 		}
@@ -235,7 +273,7 @@ func (s *Service) haRules(id model.VMID) (found []reference, _ error) {
 			continue
 		}
 		r := newReference(api.RefHARule, rule.Section.ID)
-		r.RuleType, r.Sole = rule.Section.Type, others == 0 || others == 1 && rule.Type != pveconf.NodeAffinity
+		r.RuleType, r.Sole = rule.Section.Type, isSole(rule.Type, others)
 		if r.Sole {
 			r.Values = valuesOf(rule.Section, rule.Comment)
 		}

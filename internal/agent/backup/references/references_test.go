@@ -178,7 +178,7 @@ sauh acl add /vms ann@pve PVEVMAdmin`)
 func TestAGuestDoesNotReturnToAPoolThatHasChangedHands(t *testing.T) {
 	f := newFixture(t)
 	const admit = "sauh user add joe@pve\nsauh acl add /pool/shop joe@pve PVEVMAdmin\n"
-	f.run(admit)
+	f.run(admit + "sauh group add teachers\nsauh acl add /pool/shop @teachers PVEVMAdmin")
 	f.backUp()
 	f.run("sauh vm destroy 100 --purge\nsauh user remove joe@pve\n" + admit +
 		"sauh backup restore VOLUME => pool shop: the pool now belongs to other users")
@@ -191,8 +191,53 @@ func TestAnotherClusterRestoresNothingThatANameSelects(t *testing.T) {
 	f := newFixture(t)
 	f.run("sauh vm destroy 100 --purge")
 	f.Member.References.Cluster = "another"
-	f.run("sauh backup restore VOLUME => pool shop: the backup is from another cluster")
-	f.want(100, "forward:tcp/8080 forward:tcp/22100 ha")
+	f.run("sauh backup restore VOLUME => pool shop: the backup is from another cluster.*tcp/8080: the backup is from")
+	f.want(100, "forward:tcp/22100 ha")
+}
+
+func TestAGuestIsExcludedFromItsPoolsJobAgain(t *testing.T) {
+	f := newFixture(t)
+	f.run("sauh backup job remove rest\nsauh backup job create rest --pool shop --schedule 2060-01-01 --storage local")
+	f.Put(backupjobs.JobsKey, strings.Replace(f.Get(backupjobs.JobsKey), "\tpool shop\n", "\tpool shop\n\texclude 100\n", 1))
+	f.backUp()
+	before := f.settings(100)
+	f.run("sauh vm destroy 100 --purge\nsauh backup restore VOLUME")
+	if diff := cmp.Diff(before, f.settings(100)); diff != "" {
+		t.Error(diff)
+	}
+}
+
+func TestAJobThatRunsOnAnotherNodeIsNamed(t *testing.T) {
+	f := newFixture(t)
+	f.run(`
+sauh vm destroy 100 --purge
+sauh backup job set both --node n2
+sauh backup restore VOLUME => backup job both skips the guest, because it runs only on node n2`)
+}
+
+func TestAnEditedRecordGainsNothingFromARestoreByRoot(t *testing.T) {
+	f := newFixture(t)
+	record := string(testutil.Value(f.Member.References.Record(100))(t))
+	f.run("sauh vm destroy 100 --purge\nsauh backup restore VOLUME --guest-only")
+	for _, tc := range []struct{ old, edited, want string }{
+		{`"vmid":"100"`, `"vmid":"100","script":"/bin/true"`, "a backup cannot set the option script"},
+		{`"port":22100`, `"port":443`, "tcp/22100 has another port"},
+		{`"resources":"vm:100"`, `"resources":"vm:100,vm:101"`, "HA rule alone is about other guests"},
+		{`"after":"vm:101"`, `"after":"vm:101\nTASK OK"`, "has control characters"},
+		{`"references":[`, `"references":[{"type":"pool","id":"other"},`, "several pools"},
+		{`"id":"own"`, `"id":"a/b"`, "its name is invalid"},
+	} {
+		var log string
+		file := strings.Replace(record, tc.old, tc.edited, 1)
+		p := f.Member.References.Plan(api.GuestRestoreRequest{Kind: model.VM, VMID: 100}, []byte(file), false)
+		p.Apply(t.Context(), false, func(format string, args ...any) { log += fmt.Sprintf(format, args...) })
+		if !strings.Contains(log, tc.want) {
+			t.Errorf("%s: %q lacks %q", tc.edited, log, tc.want)
+		}
+	}
+	if jobs := f.Get(backupjobs.JobsKey); strings.Contains(jobs, "script") || strings.Contains(jobs, "a/b") {
+		t.Errorf("the jobs are:\n%s", jobs)
+	}
 }
 
 func TestAnHAResourceOnLocalDisksGetsANewOrItsFormerReplicationJob(t *testing.T) {
