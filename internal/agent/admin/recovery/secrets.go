@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"context"
 	"crypto/x509"
+	"encoding/json"
 	"path"
 	"regexp"
 	"slices"
+	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/snippets"
@@ -15,14 +17,17 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/crypt"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/notify"
 )
 
 // withoutSecretsWarning is what a restore says about a backup without secrets.
 const withoutSecretsWarning = "this backup is from an unencrypted storage and has no secrets, so the cluster gets a " +
 	"new certificate authority: reinstall the other nodes before you reconnect them, and then set the passwords, " +
 	"API tokens and second factors of users, and the credentials of storages, Ceph, realms, fence devices, " +
-	"notification targets and the HTTP proxy again"
+	"notification targets and the HTTP proxy again, and also the URLs and headers of webhooks and the cloud-init " +
+	"passwords of Windows VMs"
 
 // ClusterDump returns the configuration for a backup job, in the format that [Service.Restore] reads. Only a dump for
 // an encrypted target has the secrets: with them, whoever can read the storage would be root on every node.
@@ -41,10 +46,37 @@ func (s *Service) ClusterDump(ctx context.Context, encrypted bool) ([]byte, erro
 var (
 	proxyUser   = regexp.MustCompile(`(?im)^([ \t#]*http_proxy[ \t]*:[ \t]*(?:\w+://)?).*@`)
 	realmSecret = regexp.MustCompile(`(?im)^[ \t#]*(client-key|password)\b.*\n?`)
+	// cloudInitPassword also matches in snapshots and pending changes.
+	cloudInitPassword = regexp.MustCompile(`(?m)^[ \t]*cipassword[ \t]*:(.*)\n?`)
+	webhookURL        = regexp.MustCompile(`(?m)^([ \t#]*url)[ \t].*`)
+	webhookHeader     = regexp.MustCompile(`(?m)^[ \t#]*header[ \t].*\n?`)
 )
 
-// withoutSecrets removes the cluster's credentials and the copies of snippets. What users have put into guests'
-// settings and into the URLs and headers of webhooks stays, and so does the list of users with a second factor.
+// withoutClearPasswords removes the passwords of Windows guests, which cannot be stored as hashes. Hashes stay, because
+// cloud-init would otherwise lock the account.
+func withoutClearPasswords(conf []byte) []byte {
+	return cloudInitPassword.ReplaceAllFunc(conf, func(line []byte) []byte {
+		if _, value, _ := strings.Cut(string(line), ":"); crypt.IsHash(strings.TrimSpace(value)) {
+			return line
+		}
+		return nil
+	})
+}
+
+// withoutWebhookTokens removes URLs and headers, which often contain tokens. Each URL becomes a missing secret, so that
+// `sauh doctor` names the target.
+func withoutWebhookTokens(file []byte) []byte {
+	file = webhookURL.ReplaceAll(file, []byte("$1 {{ secrets.url }}"))
+	return webhookHeader.ReplaceAllFunc(file, func(line []byte) []byte {
+		if strings.Contains(strings.ToLower(string(line)), "name=content-type,") {
+			return line
+		}
+		return nil
+	})
+}
+
+// withoutSecrets removes credentials and the copies of snippets. Containers' environment variables stay, without which
+// they would not work as before, and so does the list of users with a second factor.
 func withoutSecrets(d dump.Dump) dump.Dump {
 	d.NoSecrets = true
 	factors, known := factorsWithoutSecrets(d)
@@ -58,6 +90,15 @@ func withoutSecrets(d dump.Dump) dump.Dump {
 			d.KVs[i].Value = proxyUser.ReplaceAll(kv.Value, []byte("$1"))
 		case "domains.cfg":
 			d.KVs[i].Value = realmSecret.ReplaceAll(kv.Value, nil)
+		case notify.ConfigFile:
+			d.KVs[i].Value = withoutWebhookTokens(kv.Value)
+		}
+		var orphan model.Orphan
+		if _, _, isGuest := model.ParseGuestConfigKey(kv.Key); isGuest {
+			d.KVs[i].Value = withoutClearPasswords(kv.Value)
+		} else if hasPrefix(kv.Key, model.OrphanPrefix) && json.Unmarshal(kv.Value, &orphan) == nil {
+			orphan.Config = withoutClearPasswords(orphan.Config)
+			d.KVs[i].Value = state.MustJSON(orphan)
 		}
 	}
 	if known {

@@ -1,12 +1,17 @@
 package recovery
 
 import (
+	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/notify"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestCredentialsAreRemovedFromADump(t *testing.T) {
@@ -33,5 +38,33 @@ func TestCredentialsAreRemovedFromADump(t *testing.T) {
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
+	}
+}
+
+func TestClearPasswordsAndWebhookTokensAreRemovedFromADump(t *testing.T) {
+	const (
+		linux   = "cipassword: $6$salt$HASH\n"
+		windows = "cipassword: hidden\nostype: win11\n\n[old]\ncipassword: hidden\n"
+		json    = "\theader name=Content-Type,value=YXBwbGljYXRpb24vanNvbg==\n"
+		webhook = "webhook: chat\n\tmethod post\n\turl https://chat.invalid/hidden\n\theader name=X-Key,value=aGlkZGVu\n"
+	)
+	hashed := strings.Replace(linux, "HASH", strings.Repeat("a", 86), 1)
+	orphan := func(conf string) []byte { return state.MustJSON(model.Orphan{VMID: 102, Config: []byte(conf)}) }
+	kvs := withoutSecrets(dump.Dump{KVs: []store.KV{
+		{Key: model.GuestConfigKey("n1", 100), Value: []byte(hashed)},
+		{Key: model.GuestConfigKey("n1", 101), Value: []byte(windows)},
+		{Key: model.OrphanKey(102), Value: orphan(windows)},
+		{Key: model.ConfigPrefix + notify.ConfigFile, Value: []byte(webhook + json)},
+	}}).KVs
+	const rest = "ostype: win11\n\n[old]\n"
+	for i, want := range []string{
+		hashed, rest, string(orphan(rest)), "webhook: chat\n\tmethod post\n\turl {{ secrets.url }}\n" + json,
+	} {
+		if got := string(kvs[i].Value); got != want {
+			t.Errorf("%s is %q, want %q", kvs[i].Key, got, want)
+		}
+	}
+	if missing := testutil.Value(notify.Parse(kvs[3].Value, nil))(t).MissingSecrets(); len(missing) != 1 {
+		t.Errorf("the targets that lack a secret are %q", missing)
 	}
 }
