@@ -302,7 +302,10 @@ func (a *Agent) saveCerts(pair certs.Pair, ca *x509.Certificate) error {
 // wipeMembership removes everything that made this machine a member.
 func (a *Agent) wipeMembership() {
 	p := a.Opts.Paths
-	for _, path := range []string{p.Membership(), p.StoreData(), p.StoreData() + hybrid.DamagedSuffix, p.Nodes(), filepath.Dir(p.CACert()), p.ShutdownState(), p.Histories(), p.LocalFiles(), p.Leftovers(), p.NewVolumes()} {
+	for _, path := range []string{
+		p.Membership(), p.StoreData(), p.StoreData() + hybrid.DamagedSuffix, p.Nodes(), filepath.Dir(p.CACert()),
+		p.ShutdownState(), p.Histories(), p.LocalFiles(), p.Leftovers(), p.NewVolumes(), p.Logouts(),
+	} {
 		if err := os.RemoveAll(path); err != nil {
 			a.Log.Error("cannot delete membership data", "path", path, "err", err)
 		}

@@ -133,6 +133,7 @@ func (m *Member) wireState(a *Agent, times lease.Params) {
 	m.Quotas = quotas.New(quotas.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Storages: m.Storages})
 	m.Sessions = accounts.NewSessions(accounts.SessionsDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Shadow: &accounts.Shadow{Path: accounts.ShadowFile},
+		File: a.Opts.Paths.Logouts(),
 	})
 	m.Arbiters = new(arbiter.Guests)
 	locks := guest.NewLocks(guest.LocksDeps{

@@ -24,7 +24,7 @@ func VerifyTicket(accounts api.Access, ticket string) (access.Session, error) {
 
 func checkSession(accounts api.Access, book *access.Book, s access.Session) error {
 	now := time.Now()
-	return cmp.Or(accounts.Revocations().Check(s, now), book.MayLogIn(s.User, now))
+	return cmp.Or(book.CheckSession(accounts.Revocations(), s, now), book.MayLogIn(s.User, now))
 }
 
 // sessionOf returns the session in which a request was sent, or nil if it has no correctly signed ticket. The session
@@ -68,7 +68,7 @@ func (c *Call) CurrentRights() (*access.Rights, error) {
 		return nil, err
 	}
 	revoked := accounts.Revocations()
-	if revoked.Disabled(id) || c.session != nil && revoked.Check(*c.session, time.Now()) != nil {
+	if revoked.Disabled(id) || c.session != nil && book.CheckSession(revoked, *c.session, time.Now()) != nil {
 		return nil, notLoggedIn(access.ErrSessionEnded.Error())
 	}
 	now := book.Credential(id)

@@ -54,7 +54,7 @@ For the cluster address, run 'sauh cluster address show' instead.`,
 	cmd.Flags().Uint16Var(&f.port, "port", loginPort, "with --realm: local port for the browser redirect")
 	cmd.Flags().StringVar(&f.fingerprint, "fingerprint", "", "expected SHA-256 fingerprint of the node certificate, as printed by openssl; skips the prompt")
 	cmd.Flags().StringVar(&f.code, "code", "", "second factor: TOTP code or recovery:KEY")
-	cmd.Flags().DurationVar(&f.lasts, "expires-in", 30*24*time.Hour, "lifetime of the login; 0 means no expiry")
+	cmd.Flags().DurationVar(&f.lasts, "expires-in", 30*24*time.Hour, "lifetime of the login, if its realm allows it; 0 means no expiry")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		address, err := nodeURL(cmd, args[0])
 		if err != nil {
@@ -122,6 +122,7 @@ func logIn(env *command.Env, cmd *cobra.Command, address string, f loginFlags) e
 	if err != nil {
 		return err
 	}
+	header.Warn = func(text string) { env.Warn("WARN: " + text) }
 	c := client.New(header)
 	defer c.Close()
 	name := access.LoginTokenPrefix + strings.ToLower(rand.Text()[:8])

@@ -12,6 +12,29 @@ import (
 // SessionLife is how long after a login its tickets can be used and renewed.
 const SessionLife = 24 * time.Hour
 
+// ShortSessionLife replaces SessionLife where only a new login shows that a user is still enabled. Clients count on a
+// ticket for as long.
+const ShortSessionLife = TicketLife
+
+// HasShortSessions reports whether a user's realm cannot be asked which users it has disabled.
+func (b *Book) HasShortSessions(user string) bool {
+	_, name, _ := SplitUser(user)
+	realm, _ := b.Realms.Realm(name) // an unknown realm has the type ""
+	if !realm.IsDirectory() {
+		return realm.Type == OpenID
+	}
+	d, err := realm.Directory()
+	return err != nil || !d.Searchable()
+}
+
+// CheckSession returns ErrSessionEnded if a session has ended in r, or is older than its realm allows.
+func (b *Book) CheckSession(r *Revocations, s Session, now time.Time) error {
+	if s.RootID == "" && now.Sub(time.Unix(s.Start, 0)) >= ShortSessionLife && b.HasShortSessions(s.User) {
+		return ErrSessionEnded
+	}
+	return r.Check(s, now)
+}
+
 // ErrSessionEnded is the error for a session that has expired or was revoked.
 var ErrSessionEnded = errors.New("the session has ended; log in again")
 
@@ -53,10 +76,15 @@ const (
 
 var loginTokenName = regexp.MustCompile(`^` + LoginTokenPrefix + `[a-z2-7]{8}$`)
 
-// LoginTokens returns the names of the tokens that `sauh login` has created. Unlike other tokens, they are sessions.
+// IsLoginToken reports whether `sauh login` has created a token. Unlike other tokens, those are sessions.
+func IsLoginToken(name, comment string) bool {
+	return strings.HasPrefix(comment, strings.TrimSpace(LoginTokenComment)) && loginTokenName.MatchString(name)
+}
+
+// LoginTokens returns the names of the tokens that `sauh login` has created.
 func (u *User) LoginTokens() (names []string) {
 	for name, t := range u.Tokens {
-		if strings.HasPrefix(t.Comment, strings.TrimSpace(LoginTokenComment)) && loginTokenName.MatchString(name) {
+		if IsLoginToken(name, t.Comment) {
 			names = append(names, name)
 		}
 	}

@@ -4,8 +4,11 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
+	"os"
 	"slices"
 	"strings"
 	"sync"
@@ -16,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/host/sys"
 )
 
 // RevocationsKey holds the cluster's [access.Revocations].
@@ -37,17 +41,21 @@ type SessionsDeps struct {
 	Store  store.Store
 	Mirror *mirror.Mirror
 	Shadow *Shadow
+	// File keeps the logouts that the store does not have yet.
+	File string
 }
 
 // Sessions ends sessions on all nodes. It implements api.Sessions.
 //
-// A revocation takes effect on this node at once, and stays in memory until the store has it.
+// A revocation takes effect on this node at once, and stays in memory until the store has it. A logout also stays in a
+// file; the other revocations are found again after a restart.
 type Sessions struct {
 	SessionsDeps
 	saving chan struct{} // has an element during a save
 
 	mu       sync.Mutex
 	unsaved  []revocation
+	logouts  []access.Session    // the content of File
 	view     *access.Revocations // the stored record with unsaved applied; nil if it is outdated
 	revision int64               // of that record
 }
@@ -55,9 +63,25 @@ type Sessions struct {
 // revocation must be idempotent, because it may be applied to a record that has it already.
 type revocation func(*access.Revocations)
 
-// NewSessions returns a new [Sessions]. It starts nothing.
+// NewSessions returns a new [Sessions] with the logouts in the file. It starts nothing.
 func NewSessions(d SessionsDeps) *Sessions {
-	return &Sessions{SessionsDeps: d, saving: make(chan struct{}, 1)}
+	s := &Sessions{SessionsDeps: d, saving: make(chan struct{}, 1)}
+	data, err := os.ReadFile(d.File)
+	if err == nil {
+		err = json.Unmarshal(data, &s.logouts)
+	}
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		d.Log.Warn("cannot read the logouts that the cluster does not know yet", "file", d.File, "err", err)
+	}
+	for _, session := range s.logouts {
+		s.unsaved = append(s.unsaved, logOut(session))
+	}
+	return s
+}
+
+func logOut(session access.Session) revocation {
+	now := time.Now()
+	return func(r *access.Revocations) { r.LogOut(session, now) }
 }
 
 func parseRevocations(data []byte) *access.Revocations {
@@ -109,8 +133,19 @@ func (s *Sessions) watchHostPassword(user string) {
 
 // EndSession implements api.Sessions.
 func (s *Sessions) EndSession(ctx context.Context, session access.Session) error {
-	now := time.Now()
-	return s.record(ctx, func(r *access.Revocations) { r.LogOut(session, now) })
+	if err := s.record(ctx, logOut(session)); err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.unsaved) == 0 {
+		return nil
+	}
+	s.logouts = append(s.logouts, session)
+	if err := sys.WriteFile(s.File, state.MustJSON(s.logouts)); err != nil {
+		return fmt.Errorf("the session has ended only on this node, and until its agent restarts: %w", err)
+	}
+	return nil
 }
 
 // SetDirectoryAccounts implements api.Sessions.
@@ -205,6 +240,10 @@ func (s *Sessions) save(ctx context.Context) error {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	s.unsaved, s.view = s.unsaved[len(pending):], nil
+	if len(s.unsaved) == 0 && s.logouts != nil {
+		s.logouts = nil
+		_ = sys.RemoveFile(s.File) // applying its logouts again changes nothing
+	}
 	return nil
 }
 

@@ -30,6 +30,7 @@ import (
 	"sauh.dev/sauh/internal/cli/clitest"
 	"sauh.dev/sauh/internal/cluster/configfs"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -319,6 +320,61 @@ func TestLoginsAndLogoutsWorkWithoutQuorum(t *testing.T) {
 	s := testutil.Value(book.Keys.Verify(newRoot.ticket, book.Password, time.Now()))(t)
 	if accounts.NewSessions(deps).Revocations().Check(s, time.Now()) == nil {
 		t.Error("a new agent does not notice the change")
+	}
+}
+
+func TestALogoutWithoutQuorumOutlastsARestartOfTheAgent(t *testing.T) {
+	p := newPair(t)
+	p.addUser("joe@pve")
+	joe := p.logIn("joe@pve", clitest.Stdin)
+	p.step()
+	book := testutil.Value(p.other.Book())(t)
+	s := testutil.Value(book.Keys.Verify(joe.ticket, book.Password, time.Now()))(t)
+	p.Store.SetQuorate(false)
+	p.logOut(joe)
+
+	restarted := accounts.NewSessions(p.Member.Sessions.SessionsDeps)
+	if restarted.Revocations().Check(s, time.Now()) == nil {
+		t.Error("the session is valid again")
+	}
+	p.Store.SetQuorate(true)
+	testutil.Must(t, restarted.Step(t.Context(), book))
+	testutil.Must(t, state.AwaitCached(t.Context(), p.Other, p.other.Mirror, accounts.RevocationsKey))
+	p.want("the ticket, with quorum", joe.header, false, false)
+	if _, err := os.Stat(filepath.Join(p.Paths.State, "logouts.json")); err == nil {
+		t.Error("the file remains")
+	}
+}
+
+func TestSessionsAreShortInARealmThatCannotReportADisabledUser(t *testing.T) {
+	p := newPair(t)
+	p.logIn(access.Root, "any")
+	p.Put(model.ConfigPrefix+access.RealmsFile, "openid: sso\n\tissuer-url https://login.invalid\n\tclient-id sauh\n\n"+
+		"ad: blind\n\tdomain example.invalid\n\tserver1 dc.invalid\n\n"+
+		"ad: corp\n\tdomain example.invalid\n\tserver1 dc.invalid\n\tbind_dn sauh@example.invalid\n")
+	for user, short := range map[string]bool{"joe@sso": true, "joe@blind": true, "joe@corp": false} {
+		p.run("sauh user add " + user)
+		p.step()
+		book, now := testutil.Value(p.Member.Accounts.Book())(t), time.Now()
+		renewed := func(age time.Duration) http.Header {
+			s := p.Member.Sessions.Revocations().Begin(user, "old", now.Add(-age))
+			return http.Header{
+				"Cookie":              {"PVEAuthCookie=" + url.QueryEscape(book.Keys.Ticket(s, "", now))},
+				"Csrfpreventiontoken": {book.Keys.CSRF(user, now)},
+			}
+		}
+		p.want(user+" after an hour", renewed(time.Hour), true, true)
+		p.want(user+" after three hours", renewed(3*time.Hour), !short, !short)
+
+		l := login{user: user, header: renewed(0)}
+		p.addToken(l, "sauh-abcd2345", "sauh login on laptop")
+		p.addToken(l, "ci", "")
+		p.step()
+		book, later := testutil.Value(p.Member.Accounts.Book())(t), now.Add(3*time.Hour)
+		cli, ci := book.MayLogIn(user+"!sauh-abcd2345", later), book.MayLogIn(user+"!ci", later)
+		if (cli != nil) != short || ci != nil {
+			t.Errorf("%s after three hours: the login token: %v; the API token: %v", user, cli, ci)
+		}
 	}
 }
 

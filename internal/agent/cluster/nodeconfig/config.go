@@ -115,6 +115,9 @@ func (p Paths) Membership() string { return filepath.Join(p.State, "member.json"
 // FormerMembership is the file that records how the last membership ended.
 func (p Paths) FormerMembership() string { return filepath.Join(p.State, "former") }
 
+// Logouts is the file of the logouts that the store does not have yet.
+func (p Paths) Logouts() string { return filepath.Join(p.State, "logouts.json") }
+
 // StoreData is the store's data directory.
 func (p Paths) StoreData() string { return filepath.Join(p.State, "etcd") }
 

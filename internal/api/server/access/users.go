@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/rest"
@@ -269,12 +270,21 @@ func newSecret() string {
 func (h *Users) tokenAdd(ctx context.Context, c *rest.Call) (any, error) {
 	id, secret := tokenID(c), newSecret()
 	t := access.Token{Expire: c.Args.Int("expire", 0), Comment: c.Args["comment"], Separate: !c.Args.Has("privsep") || c.Args.Bool("privsep")}
+	user, name, _ := access.SplitToken(id)
+	limit := time.Now().Add(access.ShortSessionLife).Unix()
 	err := h.accounts.ChangeBook(ctx, func(b *access.Book) error {
+		if access.IsLoginToken(name, t.Comment) && b.HasShortSessions(user) && (t.Expire == 0 || t.Expire > limit) {
+			t.Expire = limit
+		}
 		b.Secrets[id] = access.HashToken(secret)
 		return b.AddToken(id, t)
 	})
 	if err != nil {
 		return nil, err
+	}
+	if t.Expire != c.Args.Int("expire", 0) {
+		c.Warn("the login lasts only %.0f hours, because the realm of %s does not report disabled users; "+
+			"for scripts, create a token with 'sauh token add'", access.ShortSessionLife.Hours(), user)
 	}
 	info := tokenRow(&t)
 	info["expire"], info["privsep"] = strconv.FormatInt(t.Expire, 10), strconv.Itoa(rest.Bit(t.Separate))
