@@ -68,8 +68,8 @@ func MarkBackups(
 	candidates := make([]vzdump.Candidate, len(all))
 	for i, b := range all {
 		candidates[i] = vzdump.Candidate{
-			Type: string(b.Type), VMID: b.VMID, Identity: b.Identity, Unassigned: b.Relation == backup.Unassigned,
-			Time: b.Time, Protected: b.Protected,
+			Type: string(b.Type), VMID: b.VMID, Identity: b.Identity, Time: b.Time, Protected: b.Protected,
+			Unassigned: b.Relation != backup.Present && b.Owners == nil, // which includes another cluster's guests
 		}
 		candidates[i].Corrupt = b.Verification != nil && b.Verification.State == backup.Failed
 	}
@@ -96,7 +96,7 @@ func MayUseBackup(who *access.Rights, storage string, b backup.Info) error {
 		return err
 	}
 	switch {
-	case b.Relation == backup.Present:
+	case b.Relation == backup.Present && !b.ByTime:
 		return who.Need("/vms/"+b.VMID.String(), "VM.Backup")
 	case who.MayUseFormerBackups(b.VMID, b.Owners):
 		return nil

@@ -64,7 +64,7 @@ type Info struct {
 	// guest that this cluster has destroyed.
 	Relation Relation             `json:"-"`
 	Owners   *access.FormerOwners `json:"-"`
-	// ByTime means that only the backup's time ties it to the present guest.
+	// ByTime means that only the backup's time ties it to the present guest: it has yet to be compared, or is corrupt.
 	ByTime bool `json:"-"`
 }
 
@@ -77,7 +77,7 @@ const (
 	Unassigned Relation = iota
 	// Present is the guest that has the backup's ID now.
 	Present
-	// Former is a guest that was destroyed, or that another cluster has.
+	// Former is a guest that was destroyed, or that another cluster has. Only with Owners is it pruned.
 	Former
 )
 

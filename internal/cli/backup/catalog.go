@@ -42,7 +42,7 @@ func listBackups(env *command.Env) *cobra.Command {
 		Use: "list [VMID]", Short: "List the backups in the cluster", Args: command.OptionalArgs(0, "VMID"),
 		Long: "The size of a backup in a repository is that of the guest's disks; backups there share their data.\n" +
 			"The notes begin with [former] if the guest was destroyed or is in another cluster, and with [unassigned] if\n" +
-			"it is not known which guest the backup is of. Unassigned backups are never pruned.\n" +
+			"it is not known which guest the backup is of. Only the backups of this cluster's guests are pruned.\n" +
 			"A node or storage that cannot be reached is reported as a warning.",
 		Example: "  sauh backup list\n  sauh backup list 100 --storage backups",
 	}

@@ -127,10 +127,11 @@ func refuseSuccessor(ctx context.Context, c *client.Client, node string, r api.G
 	if err != nil {
 		return nil //nolint:nilerr // runRestore reports it
 	}
-	// The restore also reports a backup that cannot be found. An archive's path is in no list.
-	b, _ := c.FindBackup(ctx, cmp.Or(node, g.Node), r.Archive)
-	if !b.Former && !b.Unassigned {
-		return nil
+	b := client.Backup{Unassigned: true} // an archive's path is in no list
+	if !path.IsAbs(r.Archive) {
+		if b, err = c.FindBackup(ctx, cmp.Or(node, g.Node), r.Archive); err != nil || !b.Former && !b.Unassigned {
+			return err
+		}
 	}
 	verb := "is not"
 	if b.Unassigned {

@@ -9,6 +9,9 @@ import (
 // FormerPrefix + vmid + "/" + UID holds the record of a destroyed guest that may have backups.
 const FormerPrefix = "former/"
 
+// FormerKey is the store key of a destroyed guest's record.
+func FormerKey(id VMID, uid string) string { return FormerPrefix + id.String() + "/" + uid }
+
 // Identity tells a guest from the others that have had its ID. It is part of the value under [VMIDPrefix], so it ends
 // with the guest even if a release without identities destroys that.
 type Identity struct {
@@ -24,7 +27,7 @@ type Identity struct {
 	BackedUp bool `json:"backed_up,omitempty"`
 }
 
-// Covers reports whether the time alone shows that a backup with the guest's ID and without a UID is the guest's.
+// Covers reports whether no other guest of this cluster had the ID at the time of a backup without a UID.
 func (i Identity) Covers(t time.Time) bool {
 	return i.Since != 0 && i.Since <= t.Unix() && t.Unix() <= i.Assigned
 }

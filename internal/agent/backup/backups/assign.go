@@ -1,6 +1,7 @@
 package backups
 
 import (
+	"bytes"
 	"context"
 	"errors"
 	"slices"
@@ -10,6 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/vzdump"
@@ -29,6 +31,7 @@ type holders struct {
 	// typ is that of the present one, and "" if there is none.
 	typ      backup.Type
 	identity model.Identity
+	traits   pveconf.Traits
 	formers  []state.Former
 }
 
@@ -42,6 +45,7 @@ func holdersIn(snap mirror.Snapshot, id model.VMID) holders {
 	h := holders{formers: state.FormersIn(snap, id)}
 	if g, ok := state.OwnerIn(snap, id); ok {
 		h.typ, h.identity = backup.Type(g.Kind().Type()), state.IdentityOf(snap, id, g.Config)
+		h.traits = g.Config.Traits()
 	} else if o, _ := mirror.Get[model.Orphan](snap, model.OrphanKey(id)); o.Value.Identity.UID != "" {
 		h.typ, h.identity = backup.Type(o.Value.Kind.Type()), o.Value.Identity
 	}
@@ -50,23 +54,28 @@ func holdersIn(snap mirror.Snapshot, id model.VMID) holders {
 
 // assign sets whose backup b is. foreign means that its configuration is not the present guest's.
 func (h holders) assign(b *backup.Info, foreign bool) {
-	has := func(typ backup.Type, i model.Identity) bool {
-		if b.Identity == "" {
-			return b.Type == typ && i.Covers(b.Time)
+	switch {
+	case b.Identity == "":
+		if b.Type == h.typ && h.identity.Covers(b.Time) && !foreign {
+			b.ByTime, b.Identity, b.Relation = true, h.identity.UID, backup.Present
 		}
-		return b.Type == typ && b.Identity == i.UID
-	}
-	for _, f := range h.formers {
-		if has(backup.Type(f.Kind.Type()), f.Identity) {
-			b.Identity, b.Relation, b.Owners = f.UID, backup.Former, &f.Owners
-			return
-		}
-	}
-	if has(h.typ, h.identity) && (b.Identity != "" || !foreign) {
-		b.ByTime, b.Identity, b.Relation = b.Identity == "", h.identity.UID, backup.Present
-	} else if b.Identity != "" {
+	case b.Type == h.typ && b.Identity == h.identity.UID:
+		b.Relation = backup.Present
+	default:
 		b.Relation = backup.Former
+		for _, f := range h.formers {
+			if string(b.Type) == f.Kind.Type() && b.Identity == f.UID {
+				b.Owners = &f.Owners
+			}
+		}
 	}
+}
+
+// comparison is a key of Catalog.foreign.
+type comparison struct{ storage, name, traits string }
+
+func (h holders) comparison(storage string, b backup.Info) comparison {
+	return comparison{storage, b.Name, strings.Join(h.traits, ",")}
 }
 
 // assigned returns a copy of a listing that says whose each backup is now.
@@ -76,14 +85,14 @@ func (c *Catalog) assigned(storage string, listed []backup.Info) []backup.Info {
 		if _, known := byID[b.VMID]; !known {
 			byID[b.VMID] = holdersIn(snap, b.VMID)
 		}
-		_, foreign := c.foreign.Load([3]string{storage, b.Name, byID[b.VMID].identity.UID})
+		_, foreign := c.foreign.Load(byID[b.VMID].comparison(storage, b))
 		byID[b.VMID].assign(&all[i], foreign)
 	}
 	return all
 }
 
-// Adopt gives the unassigned backups on a storage to the guests whose configuration they contain. It takes from a guest
-// those that have only its ID and lifetime, but another configuration: another cluster may write to the storage.
+// Adopt writes their guest's identity to the backups on a storage that have none, if they contain its configuration.
+// The guest's ID and lifetime are not enough, because another cluster may write to the storage.
 func (c *Catalog) Adopt(ctx context.Context, storage string) error {
 	all, err := c.List(ctx, storage)
 	if err != nil {
@@ -100,32 +109,32 @@ func (c *Catalog) Adopt(ctx context.Context, storage string) error {
 func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.Info) (failed error) {
 	before := slices.Clone(all)
 	for i, b := range all {
-		if b.ByTime && b.VMID != 0 {
+		if b.ByTime {
 			all[i].Identity, all[i].Relation = "", backup.Unassigned
 		}
 	}
 	for i, b := range all {
+		if b.Identity != "" {
+			continue
+		}
 		snap := c.Mirror.Snapshot()
-		g, exists := state.OwnerIn(snap, b.VMID)
-		if b.Relation != backup.Unassigned || !exists || g.Err != nil || string(b.Type) != g.Kind().Type() {
-			continue
-		}
+		h := holdersIn(snap, b.VMID)
 		// Whoever creates a guest chooses its configuration, so that proves nothing about the time before.
-		was := state.IdentityOf(snap, g.ID, g.Config)
-		pair := [3]string{at.Storage, b.Name, was.UID}
-		if _, differs := c.foreign.Load(pair); differs || !was.Older && b.Time.Unix() <= was.Assigned {
+		later := b.Time.Unix() > h.identity.Assigned
+		_, differs := c.foreign.Load(h.comparison(at.Storage, b))
+		if b.Type != h.typ || differs || !b.ByTime && !h.identity.Older && !later {
 			continue
 		}
-		found, err := c.compare(ctx, at, b.Name, g.Config)
+		found, err := c.compare(ctx, at, b, h)
 		switch {
 		case err != nil:
-		case b.ByTime && found != different:
+		case found == corrupt && b.ByTime:
 			all[i] = before[i]
 		// An earlier guest with the ID may have been given the same address.
-		case found == sameUUID, found == sameMAC && b.Time.Unix() > was.Assigned:
+		case found == sameUUID, found == sameMAC && (b.ByTime || later):
 			err = c.stamp(ctx, at, &all[i], snap)
 		default:
-			c.foreign.Store(pair, true)
+			c.foreign.Store(h.comparison(at.Storage, b), true)
 		}
 		if failed = errors.Join(failed, err); errors.Is(err, model.ErrUnavailable) || ctx.Err() != nil {
 			break
@@ -146,7 +155,7 @@ func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info,
 	if err := c.Engine().Annotate(ctx, at, b.Name, backup.Annotation{Identity: &uid}); err != nil {
 		return err
 	}
-	b.Identity, b.Relation = uid, backup.Present
+	b.Identity, b.Relation, b.ByTime = uid, backup.Present, false
 	return nil
 }
 
@@ -154,49 +163,52 @@ func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info,
 type evidence int
 
 const (
-	noEvidence evidence = iota
-	different
+	// corrupt backups show nothing, and nothing can be restored from them.
+	corrupt evidence = iota
+	noMatch
 	sameMAC
 	sameUUID
 )
 
-// compare looks at what is generated when a guest is created: a VM's UUID and creation time, or else a MAC address.
-func (c *Catalog) compare(ctx context.Context, at backup.Location, name string, conf *pveconf.Guest) (evidence, error) {
-	m, err := c.Engine().Manifest(ctx, at, name)
-	if errors.Is(err, backup.ErrCorrupt) || errors.Is(err, model.ErrInvalid) || errors.Is(err, model.ErrNotFound) {
-		return noEvidence, nil
-	} else if err != nil {
-		return noEvidence, err
+// compare reads the configuration in a backup, and compares it with the present guest or cluster.
+func (c *Catalog) compare(ctx context.Context, at backup.Location, b backup.Info, h holders) (evidence, error) {
+	m, err := c.Engine().Manifest(ctx, at, b.Name)
+	switch {
+	case errors.Is(err, backup.ErrCorrupt):
+		return corrupt, nil
+	case errors.Is(err, model.ErrInvalid), errors.Is(err, model.ErrNotFound):
+		return noMatch, nil
+	case err != nil:
+		return noMatch, err
+	case b.Type == backup.Cluster:
+		return compareCluster(m.Files[backup.ClusterDump], h.identity.UID), nil
+	case b.Type == backup.Container:
+		return compareGuest(model.CT, m.Files[backup.ContainerConfig], h.traits), nil
 	}
-	file := m.Files[backup.VMConfig]
-	if conf.Kind() == model.CT {
-		file = m.Files[backup.ContainerConfig]
-	}
-	saved, err := vzdump.ParseSavedConfig(conf.Kind(), file)
-	if err != nil {
-		return noEvidence, nil //nolint:nilerr // it shows nothing
-	}
-	if uuid := conf.SMBIOS().UUID; uuid != "" {
-		meta, _ := conf.Get("meta")
-		savedMeta, _ := saved.Config.Get("meta")
-		if strings.EqualFold(uuid, saved.Config.SMBIOS().UUID) && meta == savedMeta {
-			return sameUUID, nil
-		}
-		return different, nil
-	}
-	for _, nic := range conf.Nets() {
-		same := func(other pveconf.Net) bool { return nic.MAC != "" && strings.EqualFold(nic.MAC, other.MAC) }
-		if slices.ContainsFunc(saved.Config.Nets(), same) {
-			return sameMAC, nil
-		}
-	}
-	if len(conf.Nets())+len(saved.Config.Nets()) > 0 {
-		return different, nil
-	}
-	return noEvidence, nil
+	return compareGuest(model.VM, m.Files[backup.VMConfig], h.traits), nil
 }
 
-// adoptDaily calls Adopt for a storage that is available, at most once a day.
+func compareCluster(file []byte, uuid string) evidence {
+	switch d, err := dump.Read(bytes.NewReader(file)); {
+	case err != nil:
+		return corrupt
+	case d.UUID != uuid:
+		return noMatch
+	}
+	return sameUUID
+}
+
+func compareGuest(kind model.GuestKind, file []byte, traits pveconf.Traits) evidence {
+	switch saved, err := vzdump.ParseSavedConfig(kind, file); {
+	case err != nil || !traits.Match(saved.Config.Traits()):
+		return noMatch
+	case saved.Config.SMBIOS().UUID == "":
+		return sameMAC
+	}
+	return sameUUID
+}
+
+// adoptDaily calls Adopt and RenewFormers for a storage that is available, at most once a day.
 func (c *Catalog) adoptDaily(ctx context.Context, storage string) {
 	last, tried := c.adopted.Load(storage)
 	if allowed, _ := c.Allows(storage); !allowed || tried && time.Since(last.(time.Time)) < maintenanceInterval {
@@ -205,7 +217,7 @@ func (c *Catalog) adoptDaily(ctx context.Context, storage string) {
 	if _, err := c.Locate(ctx, storage); err != nil {
 		return
 	}
-	err := c.Adopt(ctx, storage)
+	err := errors.Join(c.RenewFormers(ctx, storage, time.Now()), c.Adopt(ctx, storage))
 	if errors.Is(err, model.ErrUnavailable) || errors.Is(err, model.ErrNoQuorum) {
 		return // the next round tries again
 	}

@@ -1,18 +1,34 @@
 package backups_test
 
 import (
+	"bytes"
 	"context"
 	"fmt"
 	"os"
 	"path/filepath"
+	"slices"
 	"testing"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
+	"sauh.dev/sauh/internal/cli/clitest"
+	"sauh.dev/sauh/internal/cluster/configfs"
+	"sauh.dev/sauh/internal/cluster/dump"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/vzdump"
 	"sauh.dev/sauh/internal/testutil"
+)
+
+const (
+	uuid1      = "smbios1: uuid=11111111-1111-4111-8111-111111111111\n"
+	uuid2      = "smbios1: uuid=22222222-2222-4222-8222-222222222222\n"
+	mac1, mac2 = "net0: virtio=BC:24:11:00:00:01\n", "net0: virtio=BC:24:11:00:00:02\n"
 )
 
 // contents makes the text of an archive its guest's configuration.
@@ -20,7 +36,7 @@ type contents struct{ backup.Engine }
 
 func (contents) Manifest(_ context.Context, at backup.Location, name string) (backup.Manifest, error) {
 	text, err := os.ReadFile(filepath.Join(at.Dump, filepath.Base(name)))
-	return backup.Manifest{Files: map[string][]byte{backup.VMConfig: text}}, err
+	return backup.Manifest{Files: map[string][]byte{backup.VMConfig: text, backup.ClusterDump: text}}, err
 }
 
 // wantRelations adopts what it can, and compares the backups' relations: Unassigned, Present or Former.
@@ -37,11 +53,6 @@ func wantRelations(t *testing.T, n *agenttest.Node, want string) {
 }
 
 func TestBackupsOfEarlierReleasesAreAssignedOnlyWhereThatIsCertain(t *testing.T) {
-	const (
-		uuid1      = "smbios1: uuid=11111111-1111-4111-8111-111111111111\n"
-		uuid2      = "smbios1: uuid=22222222-2222-4222-8222-222222222222\n"
-		mac1, mac2 = "net0: virtio=BC:24:11:00:00:01\n", "net0: virtio=BC:24:11:00:00:02\n"
-	)
 	created := fmt.Sprintf("meta: ctime=%d\n", time.Date(2026, 1, 3, 0, 0, 0, 0, time.Local).Unix())
 	for name, tc := range map[string]struct {
 		deleted        string // "before" or "after" the guest's creation
@@ -55,6 +66,8 @@ func TestBackupsOfEarlierReleasesAreAssignedOnlyWhereThatIsCertain(t *testing.T)
 		"a reused ID, and another UUID":     {"before", uuid1 + mac1, uuid2 + mac1, "UUPP"},
 		"a reused ID, and a chosen UUID":    {"before", "meta: ctime=1\n" + uuid1, created + uuid1, "UUPP"},
 		"a reused ID, and a chosen address": {"before", mac1, mac1, "UUUU"},
+		"nothing to compare":                {"", "cores: 1\n", "cores: 1\n", "UUUU"},
+		"an invalid configuration":          {"", "memory: much\n", mac1, "UUPP"},
 		"a reused ID, and no evidence":      {"before", "cores: 1\n", "cores: 1\n", "UUUU"},
 	} {
 		t.Run(name, func(t *testing.T) {
@@ -79,9 +92,6 @@ func TestBackupsOfEarlierReleasesAreAssignedOnlyWhereThatIsCertain(t *testing.T)
 			testutil.Must(t, n.DestroyGuest(200))
 			testutil.Must(t, n.Create(200))
 			n.Put(model.GuestConfigKey("n1", 200), tc.guest+"name: web\n") // the same configuration
-			if tc.earlier == mac1 && tc.guest == mac2 {
-				return // no configuration is left to compare them with
-			}
 			wantRelations(t, n, map[string]string{"PPPP": "F", "UUPP": "UUF", "UUUU": "UUUU"}[tc.want])
 		})
 	}
@@ -97,4 +107,122 @@ func TestAnIdentityEndsWhenAnEarlierReleaseReplacesItsGuest(t *testing.T) {
 	n.Delete(model.VMIDPrefix + "200")
 	n.Put(model.VMIDPrefix+"200", "n1")
 	wantRelations(t, n, "F")
+}
+
+// withOlderBackups returns a node with guest 200 of an earlier release, and a backup of each configuration.
+func withOlderBackups(t *testing.T, guest string, saved ...string) *agenttest.Node {
+	n, dump := withArchives(t, "")
+	n.Member.BackupEngine = contents{n.Member.BackupEngine}
+	for day, text := range saved {
+		testutil.Must(t, os.WriteFile(filepath.Join(dump, archiveName(200, day+1)), []byte(text), 0o600))
+	}
+	n.Put(model.VMIDPrefix+"200", "n1")
+	n.Put(model.GuestConfigKey("n1", 200), guest)
+	return n
+}
+
+func TestATenantGetsAnOlderBackupOnlyAfterItWasCompared(t *testing.T) {
+	n := withOlderBackups(t, mac1, mac2, mac1)
+	clitest.Run(t, n.Member.Backend, `
+sauh user add joe@pve
+sauh acl add /vms/200 joe@pve PVEVMAdmin
+sauh acl add /storage/nas joe@pve PVEDatastoreUser`)
+	want := func(when string, want ...bool) {
+		t.Helper()
+		n.Sync()
+		joe := testutil.Value(n.Member.Accounts.Book())(t).Rights("joe@pve")
+		for i, b := range testutil.Value(n.Member.Backups.List(t.Context(), "nas"))(t) {
+			if got := api.MayUseBackup(joe, "nas", b) == nil; got != want[i] {
+				t.Errorf("%s, access to backup %d is %v", when, i, got)
+			}
+		}
+	}
+	want("before the comparison", false, false)
+	wantRelations(t, n, "UP")
+	want("after the comparison", false, true)
+	testutil.Must(t, n.DestroyGuest(200))
+	want("after the guest's end", false, true)
+}
+
+func TestADryRunComparesOlderBackupsAsAPruneDoes(t *testing.T) {
+	n := withOlderBackups(t, mac1, mac2, mac1, mac1)
+	var got []vzdump.Mark
+	prune := api.PruneRequest{Storage: "nas", Retention: "keep-last=1"}
+	for _, b := range testutil.Value(n.Member.Backups.PlanPrune(t.Context(), prune))(t) {
+		got = append(got, b.Mark)
+	}
+	if want := []vzdump.Mark{vzdump.Keep, vzdump.Remove, vzdump.Keep}; !slices.Equal(got, want) {
+		t.Errorf("got %v, want %v", got, want)
+	}
+}
+
+func TestAnotherClustersBackupsAreNeverPruned(t *testing.T) {
+	n, dir := withArchives(t, "", archiveName(200, 1), archiveName(200, 2))
+	n.Member.BackupEngine = contents{n.Member.BackupEngine}
+	for day := range 2 {
+		testutil.Must(t, n.Member.Backups.Annotate(t.Context(), "nas:backup/"+archiveName(200, day+1),
+			backup.Annotation{Identity: new("ELSEWHERE")}))
+	}
+	n.Put(model.ClusterKey, `{"name":"demo","uuid":"this"}`)
+	for day, uuid := range []string{"another", "this", "this"} { // without an identity, as an earlier release wrote them
+		var file bytes.Buffer
+		kvs := []store.KV{{Key: model.ClusterKey, Value: state.MustJSON(model.Cluster{Name: "demo", UUID: uuid})}}
+		testutil.Must(t, dump.Write(&file, dump.Dump{Header: dump.Header{Cluster: "demo", UUID: uuid}, KVs: kvs}))
+		name := fmt.Sprintf("sauh-config-2026_01_%02d-03_04_05.dump", day+1)
+		testutil.Must(t, os.WriteFile(filepath.Join(dir, name), file.Bytes(), 0o600))
+	}
+	prune := api.PruneRequest{Storage: "nas", Retention: "keep-last=1", WithCluster: true}
+	testutil.Must(t, n.Run(n.Member.Backups.StartPrune(t.Context(), prune)))
+	wantRelations(t, n, "UPFF")
+}
+
+func TestAGuestWhoseFileIsDeletedAndWrittenAgainKeepsItsBackups(t *testing.T) {
+	const path, nic = "nodes/n1/qemu-server/200.conf", "memory: 64\n"
+	for name, tc := range map[string]struct {
+		destroyed  bool
+		file, want string
+	}{
+		"the same guest":    {false, uuid1 + nic + "name: edited\n", "P"},
+		"another guest":     {false, uuid2 + nic, "F"},
+		"a destroyed guest": {true, uuid1 + nic, "F"},
+	} {
+		t.Run(name, func(t *testing.T) {
+			n := withOlderBackups(t, uuid1+nic, uuid1+nic)
+			(&demotest.Node{Node: n}).NeedQEMU()
+			wantRelations(t, n, "P")
+			if tc.destroyed {
+				testutil.Must(t, n.DestroyGuest(200))
+			} else {
+				testutil.Must(t, n.Member.ConfigFiles.Delete(t.Context(), path, configfs.Any))
+			}
+			n.Sync()
+			testutil.Value(n.Member.ConfigFiles.Put(t.Context(), path, []byte(tc.file), configfs.Any))(t)
+			n.Sync()
+			wantRelations(t, n, tc.want)
+		})
+	}
+}
+
+func TestTheRecordOfADestroyedGuestLastsAsLongAsItsBackups(t *testing.T) {
+	n := withOlderBackups(t, mac1, mac1)
+	wantRelations(t, n, "P")
+	testutil.Must(t, n.DestroyGuest(200))
+	testutil.Must(t, n.DestroyGuest(100)) // which has no backups
+	wantRecords := func(days time.Duration, want int) {
+		t.Helper()
+		n.Sync()
+		now := time.Now().Add(days * 24 * time.Hour)
+		testutil.Must(t, n.Member.Backups.RenewFormers(t.Context(), "nas", now))
+		n.Sync()
+		n.Member.Backups.ExpireFormers(t.Context(), now)
+		n.Sync()
+		if got := len(mirror.Values[state.Former](n.Member.Mirror.Snapshot(), model.FormerPrefix)); got != want {
+			t.Errorf("%d records after %d days, want %d", got, days, want)
+		}
+	}
+	wantRecords(0, 1)
+	wantRecords(100, 1)
+	testutil.Must(t, n.Run(n.Member.Backups.StartDelete(t.Context(), "nas:backup/"+archiveName(200, 1))))
+	wantRecords(180, 1)
+	wantRecords(200, 0)
 }

@@ -92,13 +92,18 @@ func (c *Catalog) requestMaintenance(ctx context.Context, id string) {
 func (c *Catalog) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
-	var busy sync.Map // of storage names: one that hangs delays no other
+	var busy sync.Map     // of storage names: one that hangs delays no other
+	expired := time.Now() // after a long outage, the nodes get a day to renew the records of destroyed guests
 	for state.Sleep(ctx, roundInterval); ctx.Err() == nil; state.Sleep(ctx, roundInterval) {
 		set, err := c.Storages.Cached()
 		if err != nil {
 			continue
 		}
 		c.forgetRemoved(ctx, set.All)
+		if time.Since(expired) >= maintenanceInterval {
+			expired = time.Now()
+			c.ExpireFormers(ctx, expired)
+		}
 		for _, st := range set.All {
 			if _, running := busy.LoadOrStore(st.ID, true); running {
 				continue

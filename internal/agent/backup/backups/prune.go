@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/vzdump"
+	"sauh.dev/sauh/internal/storage"
 )
 
 // pruneTries is how often a prune starts again because another user deleted or protected one of its backups.
@@ -129,7 +130,20 @@ func (c *Catalog) PlanPrune(ctx context.Context, req api.PruneRequest) ([]api.Ma
 		return nil, err
 	}
 	all, err := c.List(ctx, req.Storage)
-	return api.MarkBackups(all, r, c.selection(req), time.Local), err
+	if err != nil {
+		return nil, err
+	}
+	at, err := c.Locate(ctx, req.Storage)
+	if err != nil {
+		return nil, err
+	}
+	all = slices.DeleteFunc(all, func(b backup.Info) bool { return req.VMID != 0 && b.VMID != req.VMID })
+	// A prune keeps what it cannot compare, but it has more time than this request.
+	if err := c.adopt(ctx, at, all); err != nil && ctx.Err() != nil {
+		return nil, storage.Away("node %s is still assigning the older backups on storage %s to their guests; retry",
+			c.Node, req.Storage)
+	}
+	return api.MarkBackups(all, r, c.selection(req), time.Local), nil
 }
 
 // StartPrune implements api.BackupCatalog.

@@ -3,6 +3,7 @@ package state
 import (
 	"context"
 	"crypto/rand"
+	"encoding/json"
 	"errors"
 	"slices"
 	"strconv"
@@ -24,11 +25,15 @@ type Former struct {
 	model.Identity
 	Kind   model.GuestKind     `json:"kind"`
 	Owners access.FormerOwners `json:"owners"`
+	// Seen is when the guest was destroyed, or a node last found its backups, in Unix seconds.
+	Seen int64 `json:"seen"`
+	// Traits are set if only the guest's configuration was deleted, so that the guest can return; see [NewGuest].
+	Traits pveconf.Traits `json:"traits,omitempty"`
 }
 
 // FormersIn returns the destroyed guests with an ID.
 func FormersIn(s mirror.Snapshot, id model.VMID) []Former {
-	return mirror.Values[Former](s, model.FormerPrefix+id.String()+"/")
+	return mirror.Values[Former](s, model.FormerKey(id, ""))
 }
 
 func newIdentity() model.Identity {
@@ -110,29 +115,41 @@ func IdentifyForBackup(ctx context.Context, st store.Store, seen *mirror.Mirror,
 func Retirement(s mirror.Snapshot, id model.VMID, conf *pveconf.Guest) []model.KeyChange {
 	deleted, _ := s.Get(model.DeletedKey(id))
 	changes := []model.KeyChange{{Key: model.DeletedKey(id), Value: model.WithDeleted(deleted.Value, id)}}
-	i := IdentityOf(s, id, conf)
-	if !i.BackedUp && i.Since == 0 {
+	i := IdentityIn(s, id)
+	if !i.BackedUp {
 		return changes
-	}
-	if i.UID == "" {
-		i.UID = rand.Text()
 	}
 	users, _ := s.Get(UserCfgKey)
 	identities, _ := s.Get(userIdentitiesKey)
 	c, _ := access.Parse(users.Value)
 	c.ReadIdentities(identities.Value)
-	return append(changes, model.KeyChange{
-		Key:   model.FormerPrefix + id.String() + "/" + i.UID,
-		Value: MustJSON(Former{Identity: i, Kind: conf.Kind(), Owners: c.OwnersOf(id)}),
-	})
+	f := Former{Identity: i, Kind: conf.Kind(), Owners: c.OwnersOf(id), Seen: time.Now().Unix()}
+	if conf.Lock() != pveconf.LockDestroyed {
+		f.Traits = conf.Traits()
+	}
+	return append(changes, model.KeyChange{Key: model.FormerKey(id, i.UID), Value: MustJSON(f)})
+}
+
+// identity returns a new identity, or takes that of a former guest with n's traits and deletes its record in txn.
+func (n NewGuest) identity(ctx context.Context, st store.Store, txn *store.Txn) (model.Identity, error) {
+	if len(n.Traits) == 0 {
+		return newIdentity(), nil
+	}
+	records, _, err := st.List(ctx, model.FormerKey(n.ID, ""), store.Linearizable)
+	for _, kv := range records {
+		var f Former
+		if json.Unmarshal(kv.Value, &f) == nil && f.Kind.Type() == n.Kind.Type() && f.Traits.Match(n.Traits) {
+			txn.If = append(txn.If, store.Cond{Key: kv.Key, Revision: kv.ModRevision})
+			txn.Then = append(txn.Then, store.Delete(kv.Key))
+			return f.Identity, nil
+		}
+	}
+	return newIdentity(), err
 }
 
 // Retire adds the [Retirement] of a guest to the transaction that deletes it.
 func Retire(ctx context.Context, st store.Store, id model.VMID, conf *pveconf.Guest, txn *store.Txn) error {
-	keys := []string{
-		model.VMIDPrefix + id.String(), model.DeletedKey(id), model.ClusterKey, generation.Key, UserCfgKey,
-		userIdentitiesKey,
-	}
+	keys := []string{model.VMIDPrefix + id.String(), model.DeletedKey(id), UserCfgKey, userIdentitiesKey}
 	var kvs []store.KV
 	for _, key := range slices.Sorted(slices.Values(keys)) {
 		if kv, err := Read(ctx, st, key); err != nil {

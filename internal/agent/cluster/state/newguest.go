@@ -4,11 +4,13 @@ import (
 	"context"
 	"encoding/json"
 	"errors"
+	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // NewGuest is a guest that is nobody's yet.
@@ -18,6 +20,9 @@ type NewGuest struct {
 	Kind model.GuestKind
 	File []byte
 	Pool string // "" for none
+	// Traits give the guest the identity of one with these traits and its ID, if only that one's configuration was
+	// deleted. Whoever creates a guest chooses its traits, so set them only for root.
+	Traits pveconf.Traits
 	// like is the guest whose firewall's rules it gets, 0 for none: then it has those that were written for it before.
 	like model.VMID
 }
@@ -66,8 +71,13 @@ func (n NewGuest) txn(ctx context.Context, st store.Store) (store.Txn, error) {
 	number, key := model.VMIDPrefix+n.ID.String(), n.Kind.ConfigKey(n.Node, n.ID)
 	txn := store.Txn{
 		If:   []store.Cond{{Key: number}, {Key: key}, {Key: model.NodePrefix + n.Node, Revision: node.ModRevision}},
-		Then: []store.Op{store.Put(number, n.Kind.IdentifiedRecord(n.Node, newIdentity())), store.Put(key, n.File)},
+		Then: []store.Op{store.Put(key, n.File)},
 	}
+	identity, err := n.identity(ctx, st, &txn)
+	if err != nil {
+		return txn, n.said(err)
+	}
+	txn.Then = slices.Insert(txn.Then, 0, store.Put(number, n.Kind.IdentifiedRecord(n.Node, identity)))
 	if err := n.withFirewall(ctx, st, &txn); err != nil || n.Pool == "" {
 		return txn, err
 	}

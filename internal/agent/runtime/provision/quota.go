@@ -70,6 +70,6 @@ func (g *Importer) commit(ctx context.Context, id model.VMID, conf *pveconf.Gues
 		return err
 	}
 	defer release()
-	_, err = state.NewGuest{Node: g.Node, ID: id, Kind: conf.Kind(), File: file}.Commit(ctx, g.Store)
+	_, err = state.NewGuest{Node: g.Node, ID: id, Kind: conf.Kind(), File: file, Traits: conf.Traits()}.Commit(ctx, g.Store)
 	return err
 }
