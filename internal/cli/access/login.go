@@ -54,7 +54,8 @@ For the cluster address, run 'sauh cluster address show' instead.`,
 	cmd.Flags().Uint16Var(&f.port, "port", loginPort, "with --realm: local port for the browser redirect")
 	cmd.Flags().StringVar(&f.fingerprint, "fingerprint", "", "expected SHA-256 fingerprint of the node certificate, as printed by openssl; skips the prompt")
 	cmd.Flags().StringVar(&f.code, "code", "", "second factor: TOTP code or recovery:KEY")
-	cmd.Flags().DurationVar(&f.lasts, "expires-in", 30*24*time.Hour, "lifetime of the login, if its realm allows it; 0 means no expiry")
+	cmd.Flags().DurationVar(&f.lasts, "expires-in", 30*24*time.Hour,
+		"lifetime of the login, if its realm allows it; 0 means no expiry")
 	cmd.RunE = func(cmd *cobra.Command, args []string) error {
 		address, err := nodeURL(cmd, args[0])
 		if err != nil {

@@ -37,6 +37,7 @@ func (n *Node) AddBackups() {
 	testutil.Must(n.T, os.RemoveAll(n.dump()))
 	for _, name := range []string{OldestOf100, MiddleOf100, NewestOf100, ContainerBackup} {
 		n.AddFile("nas/dump/"+name, 3<<20)
+		n.assign("nas:backup/" + name)
 	}
 	n.write(filepath.Join(n.dump(), ClusterBackup), "configuration\n")
 	n.write(filepath.Join(n.dump(), OldestOf100+".protected"), "")

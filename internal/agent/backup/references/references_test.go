@@ -198,7 +198,7 @@ func TestAnotherClusterRestoresNothingThatANameSelects(t *testing.T) {
 func TestAGuestIsExcludedFromItsPoolsJobAgain(t *testing.T) {
 	f := newFixture(t)
 	f.run("sauh backup job remove rest\nsauh backup job create rest --pool shop --schedule 2060-01-01 --storage local")
-	f.Put(backupjobs.JobsKey, strings.Replace(f.Get(backupjobs.JobsKey), "\tpool shop\n", "\tpool shop\n\texclude 100\n", 1))
+	f.Put(backupjobs.JobsKey, strings.Replace(f.Get(backupjobs.JobsKey), "pool shop\n", "pool shop\n\texclude 100\n", 1))
 	f.backUp()
 	before := f.settings(100)
 	f.run("sauh vm destroy 100 --purge\nsauh backup restore VOLUME")

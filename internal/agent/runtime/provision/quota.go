@@ -70,6 +70,7 @@ func (g *Importer) commit(ctx context.Context, id model.VMID, conf *pveconf.Gues
 		return err
 	}
 	defer release()
-	_, err = state.NewGuest{Node: g.Node, ID: id, Kind: conf.Kind(), File: file, Traits: conf.Traits()}.Commit(ctx, g.Store)
+	n := state.NewGuest{Node: g.Node, ID: id, Kind: conf.Kind(), File: file, Traits: conf.Traits()}
+	_, err = n.Commit(ctx, g.Store)
 	return err
 }
