@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"log/slog"
 	"net/http"
-	"path/filepath"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -253,7 +252,6 @@ func (a *Agent) openMember(ctx context.Context, ms *nodeconfig.Membership) (*Mem
 		return nil, err
 	}
 	m.Wire(a, m.Hybrid, times)
-	m.GuestNetworks.BoundDir = filepath.Join(p.Run, "bound-guests")
 	m.secureConnections()
 	m.Routines.Go(func() { m.Mirror.Run(m.Ctx) })
 	select {

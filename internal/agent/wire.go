@@ -461,6 +461,7 @@ func (m *Member) newGuestNetworks(a *Agent) *guestnet.Service {
 		Node: m.Name, Log: m.Log.With("part", "guest networks"), Store: m.Store, Mirror: m.Mirror,
 		Set:            networkHost(a.Opts.Paths).Set,
 		BridgeOf:       network.BridgeOf,
+		BoundDir:       filepath.Join(a.Opts.Paths.Run, "bound-guests"),
 		PublishBridges: func(ctx context.Context) error { return m.Bridges.Flush(ctx) },
 		Running:        func(id model.VMID) bool { return m.Processes.Get(id) != nil },
 		Resolve: func(ctx context.Context, host string) ([]netip.Addr, error) {
