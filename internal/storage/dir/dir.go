@@ -7,7 +7,7 @@
 // Invariants: a volume has its final name only when it is complete, so nobody
 // sees half of one and two nodes that allocate at once in a shared directory get
 // different volumes; an operation that fails has left nothing; no name leads out
-// of the directory; nothing is stored below the mount point of a file system that
+// of the directory; no volume is created below the mount point of a file system that
 // is not mounted. Start reading with [New] and [Driver.Allocate].
 package dir
 
@@ -45,6 +45,11 @@ type Config struct {
 	// KnownMount is what [Driver.MarkMount] has returned on any node, or "". The storage is unavailable if the directory
 	// is neither on that mount nor has its marker.
 	KnownMount string
+	// WasMounted means that this node has seen the directory on KnownMount, so no guest uses files below that.
+	WasMounted bool
+	// RootPeers are the other nodes for which [Driver.MarkRoot] was true. A directory on the root file system is
+	// unavailable if it has the marker of none of them.
+	RootPeers []string
 	// Fstab is the node's fstab file, or "". The storage is unavailable while its entry there is not mounted.
 	Fstab string
 	// Waits, if there are any, keep a directory that hangs from being asked again and again.
@@ -129,11 +134,7 @@ func within[T any](ctx context.Context, d *Driver, kind string, f func() (T, err
 		waits = nil
 	}
 	return storage.WithinOne(ctx, waits, d.cfg.Path+" "+kind, func() (T, error) {
-		if err := d.check(); err != nil {
-			var none T
-			return none, err
-		}
-		return f()
+		return checked(d, kind, f)
 	}, func(cause error) error {
 		return storage.Away("storage %s is not responding: %s: %v", d.cfg.Name, d.cfg.Path, cause)
 	})

@@ -8,10 +8,13 @@ import (
 	"net/url"
 	"os"
 	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 
 	"github.com/moby/sys/mountinfo"
 
+	"sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
@@ -31,7 +34,8 @@ func (d *Driver) checkMounted() error {
 		}
 		return nil
 	}
-	marked := c.KnownMount != "" && exists(d.mountMarker(c.KnownMount)) // first, because it triggers an automount
+	marker := d.mountMarker(cmp.Or(c.KnownMount, "/"))
+	marked := exists(marker) // first, because it triggers an automount
 	real := resolve(c.Path)
 	m, err := mountOf(real)
 	if err != nil {
@@ -40,20 +44,46 @@ func (d *Driver) checkMounted() error {
 	for _, point := range fstabMountPoints(c.Fstab) {
 		if (below(c.Path, point) || below(real, point)) && !below(m.Mountpoint, point) {
 			if at := resolve(point); below(real, at) && !below(m.Mountpoint, at) {
-				return storage.Away("storage %s is not available: %s is not mounted; run `mount %[2]s`, or remove its "+
-					"line from %s if it is obsolete", c.Name, point, c.Fstab)
+				return d.unmounted(point+" is not mounted", "run `mount "+point+"`", "remove that line from "+c.Fstab)
 			}
 		}
 	}
-	if c.KnownMount == "" || marked || m.Mountpoint != "/" && (below(m.Mountpoint, c.KnownMount) || isRemote(m)) {
-		return nil
+	accept := "run `mkdir -p " + marker + "`"
+	onRoot := m.Mountpoint == "/"
+	switch {
+	case marked:
+	case c.KnownMount != "" && (onRoot || !below(m.Mountpoint, c.KnownMount) && !isRemote(m)):
+		return d.unmounted(c.KnownMount+" is not mounted", "mount it", accept)
+	case onRoot && len(c.RootPeers) > 0 && !slices.ContainsFunc(c.RootPeers, d.hasRootMarker):
+		return d.unmounted(c.Path+" is not the directory that "+c.RootPeers[0]+" has", "mount the share on each node", accept)
 	}
-	problem := c.KnownMount + " is not mounted; mount it"
-	if c.KnownMount == "/" {
-		problem = c.Path + " is not the directory that the other nodes share; mount the share"
-	}
-	return storage.Away("storage %s is not available: %s on this node, or, only if the storage's files have been "+
-		"moved to this node's own disk, run `mkdir -p %s`", c.Name, problem, d.mountMarker(c.KnownMount))
+	return nil
+}
+
+func (d *Driver) rootMarker(node string) string { return d.markerPath("root-" + node) }
+
+func (d *Driver) hasRootMarker(node string) bool { return exists(d.rootMarker(node)) }
+
+// MarkRoot reports whether the path is on this node's root file system. If so, it leaves the marker that the other nodes
+// look for once they have node in Config.RootPeers. It works on a storage that is refused.
+func (d *Driver) MarkRoot(ctx context.Context, node string) (bool, error) {
+	return storage.WithinOne(ctx, d.cfg.Waits, d.cfg.Path+" MarkRoot", func() (bool, error) {
+		marked := d.hasRootMarker(node) // first, because it triggers an automount
+		m, err := mountOf(resolve(d.cfg.Path))
+		if err != nil || m.Mountpoint != "/" || d.cfg.Mountpoint != "" {
+			return false, err
+		}
+		if !marked {
+			_ = createMarker(d.rootMarker(node)) // a directory that is missing here is not shared either
+		}
+		return true, nil
+	}, d.unavailable)
+}
+
+// createMarker never creates the storage's own directory.
+func createMarker(marker string) error {
+	_ = os.Mkdir(filepath.Dir(marker), 0o755) // it may exist
+	return errors.Join(os.Mkdir(marker, 0o755), syncFile(filepath.Dir(marker)))
 }
 
 // mountMarker exists in a directory that a node has found on the file system at a mount point. It is a directory, so
@@ -62,10 +92,10 @@ func (d *Driver) mountMarker(point string) string {
 	return d.markerPath("mount-" + cmp.Or(strings.ReplaceAll(point[1:], "/", "-"), "root"))
 }
 
-// MarkMount returns the mount point that the caller should keep as Config.KnownMount, or "" to keep what it has. The
-// root file system counts only if root is set: the caller must know that the directory is the right one. marked reports
-// whether the directory has the marker by which a node recognizes it without that mount; a read-only one does not.
-func (d *Driver) MarkMount(ctx context.Context, root bool) (point string, marked bool, err error) {
+// MarkMount returns the mount point that the caller should keep as Config.KnownMount, or "" to keep what it has. It
+// is never the root. marked reports whether the directory has the marker by which a node recognizes it without that
+// mount; a read-only one does not.
+func (d *Driver) MarkMount(ctx context.Context) (point string, marked bool, err error) {
 	type result struct {
 		point  string
 		marked bool
@@ -75,15 +105,14 @@ func (d *Driver) MarkMount(ctx context.Context, root bool) (point string, marked
 	}
 	r, err := within(ctx, d, "MarkMount", func() (result, error) {
 		m, err := mountOf(resolve(d.cfg.Path))
-		if err != nil || m.Mountpoint == "/" && !root || !below(m.Mountpoint, cmp.Or(d.cfg.KnownMount, "/")) {
+		if err != nil || m.Mountpoint == "/" || !below(m.Mountpoint, cmp.Or(d.cfg.KnownMount, "/")) {
 			return result{}, err
 		}
 		marker := d.mountMarker(m.Mountpoint)
 		if exists(marker) {
 			return result{m.Mountpoint, true}, nil
 		}
-		_ = os.Mkdir(filepath.Dir(marker), 0o755) // it may exist
-		err = errors.Join(os.Mkdir(marker, 0o755), syncFile(filepath.Dir(marker)))
+		err = createMarker(marker)
 		if now, _ := mountOf(resolve(d.cfg.Path)); now.ID != m.ID { // the marker may be below the mount point
 			return result{}, os.Remove(marker)
 		}
@@ -133,11 +162,15 @@ func isMountpoint(path string) (bool, error) {
 	return m != sys.MountPoint{}, err
 }
 
-// fstabMountPoints lists the mount points in a file of the format fstab(5). A missing file has none.
+// fstabMountPoints lists the mount points in a file of the format fstab(5) that are mounted at boot or on access. A
+// missing file has none.
 func fstabMountPoints(file string) (points []string) {
 	text, _ := os.ReadFile(file)
 	for line := range strings.Lines(string(text)) {
-		if f := strings.Fields(line); len(f) > 1 && f[0][0] != '#' && filepath.IsAbs(f[1]) {
+		f := append(strings.Fields(line), "", "", "", "") // the last fields are optional
+		options := strings.Split(f[3], ",")
+		manual := slices.Contains(options, "noauto") && !slices.Contains(options, "x-systemd.automount")
+		if filepath.IsAbs(f[1]) && f[0][0] != '#' && !manual {
 			points = append(points, filepath.Clean(strings.ReplaceAll(f[1], `\040`, " ")))
 		}
 	}
@@ -152,6 +185,7 @@ func (d *Driver) Place() string {
 	c := d.cfg
 	return Scheme + url.Values{
 		"name": {c.Name}, "path": {c.Path}, "mountpoint": {c.Mountpoint}, "known": {c.KnownMount}, "fstab": {c.Fstab},
+		"peer": c.RootPeers, "was-mounted": {strconv.FormatBool(c.WasMounted)},
 	}.Encode()
 }
 
@@ -163,12 +197,14 @@ func Probe(place string, try func(dir string) error) error {
 	}
 	d, err := New(Config{
 		Name: v.Get("name"), Path: v.Get("path"), Mountpoint: v.Get("mountpoint"), KnownMount: v.Get("known"),
-		Fstab: v.Get("fstab"),
+		Fstab: v.Get("fstab"), RootPeers: v["peer"], WasMounted: v.Get("was-mounted") == "true",
 	})
 	if err != nil {
 		return err
 	}
-	if err := d.check(); err != nil {
+	if err := d.check(); isStranded(err) { // a loss would make HA stop the guests that run from it
+		return model.Errorf(health.ErrUntried, "%v", err)
+	} else if err != nil {
 		return err
 	}
 	return try(d.cfg.Path)

@@ -39,6 +39,17 @@ func TestADirectoryIsRefusedWhileItsFstabEntryIsNotMounted(t *testing.T) {
 	testutil.Must(t, os.Remove(unmounted)) // which fails unless it is empty
 }
 
+func TestAnFstabEntryThatIsMountedByHandDoesNotCount(t *testing.T) {
+	for options, accepted := range map[string]bool{"rw,noauto": true, "noauto,x-systemd.automount": false} {
+		path, fstab := t.TempDir(), filepath.Join(t.TempDir(), "fstab")
+		testutil.Must(t, os.WriteFile(fstab, []byte("/dev/sdb1 "+filepath.Dir(path)+" ext4 "+options+" 0 0\n"), 0o600))
+		_, err := open(t, dir.Config{Name: "nas", Path: path, Fstab: fstab}).Capacity(t.Context())
+		if (err == nil) != accepted {
+			t.Errorf("%s: got %v", options, err)
+		}
+	}
+}
+
 func TestOnlyANetworkFileSystemNeedsNoMarkerAboveTheKnownMount(t *testing.T) {
 	for source, accepted := range map[string]bool{"nas:/export": true, "//nas/share": true, "/dev/sdb1": false} {
 		point := tmpfs(t, "1m")
@@ -56,7 +67,7 @@ func TestAReadOnlyShareIsUsableWithoutAMarker(t *testing.T) {
 	point := tmpfs(t, "1m")
 	testutil.Must(t, unix.Mount("", point, "", unix.MS_REMOUNT|unix.MS_RDONLY, ""))
 	d := open(t, dir.Config{Name: "nas", Path: point, KnownMount: point})
-	if got, marked, err := d.MarkMount(t.Context(), false); got != point || marked || err != nil {
+	if got, marked, err := d.MarkMount(t.Context()); got != point || marked || err != nil {
 		t.Errorf("got %q, %t, %v", got, marked, err)
 	}
 }

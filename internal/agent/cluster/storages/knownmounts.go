@@ -4,6 +4,7 @@ import (
 	"context"
 	"os"
 	"path/filepath"
+	"slices"
 	"sync"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
@@ -23,7 +24,9 @@ const mountPrefix = "storage-mount/"
 // sharedMount says that the directory at Path has the marker for Mount.
 type sharedMount struct {
 	Path  string `json:"path"`
-	Mount string `json:"mount"`
+	Mount string `json:"mount,omitempty"`
+	// Roots are the nodes that have Path on their root file system, as long as no node has found a mount.
+	Roots []string `json:"roots,omitempty"`
 }
 
 // isDirectory reports whether a storage is a directory that Sauh does not mount itself.
@@ -39,18 +42,27 @@ func (l *storageLocal) mountRecord(s pveconf.Storage) string {
 	return l.record(s) + ".mount"
 }
 
-// knownMount is dir.Config.KnownMount.
-func (l *storageLocal) knownMount(s pveconf.Storage) string {
-	if s.Shared && l.mirror != nil {
-		r, _ := mirror.Get[sharedMount](l.mirror.Snapshot(), mountPrefix+s.ID) // an invalid record is replaced
-		if r.Value.Path == s.Path && filepath.IsAbs(r.Value.Mount) {
-			return r.Value.Mount
+// withMounts adds what this node and the cluster have recorded of a storage's mount.
+func (l *storageLocal) withMounts(s pveconf.Storage, cfg dir.Config) dir.Config {
+	if own, _ := os.ReadFile(l.mountRecord(s)); filepath.IsAbs(string(own)) {
+		cfg.KnownMount, cfg.WasMounted = string(own), true
+	}
+	if !s.Shared || l.mirror == nil {
+		return cfg
+	}
+	r, _ := mirror.Get[sharedMount](l.mirror.Snapshot(), mountPrefix+s.ID) // an invalid record is replaced
+	if r.Value.Path != s.Path {
+		return cfg
+	}
+	if filepath.IsAbs(r.Value.Mount) { // the node's own record may be of the file system below that mount
+		cfg.KnownMount, cfg.WasMounted = r.Value.Mount, cfg.KnownMount == r.Value.Mount
+	}
+	for _, node := range r.Value.Roots {
+		if node != l.node && s.OnNode(node) {
+			cfg.RootPeers = append(cfg.RootPeers, node)
 		}
 	}
-	if own, _ := os.ReadFile(l.mountRecord(s)); filepath.IsAbs(string(own)) {
-		return string(own)
-	}
-	return ""
+	return cfg
 }
 
 // RecordMounts updates the records of this node's directory storages, and deletes those of removed storages from the
@@ -66,7 +78,7 @@ func (s *Service) RecordMounts(ctx context.Context) {
 	var wg sync.WaitGroup
 	defer wg.Wait()
 	for _, st := range cfg.Value { // concurrently, so that one that hangs delays no other
-		wg.Go(func() { s.recordMount(ctx, st, false) })
+		wg.Go(func() { s.recordMount(ctx, st) })
 	}
 	for kv := range snap.All(mountPrefix) {
 		if st := find(cfg.Value, kv.Key[len(mountPrefix):]); st == nil || !st.Shared {
@@ -75,9 +87,8 @@ func (s *Service) RecordMounts(ctx context.Context) {
 	}
 }
 
-// recordMount records the mount of one storage. The directory of a shared storage that was just added on this node is
-// the right one even on the root file system, which the node may export to the others.
-func (s *Service) recordMount(ctx context.Context, st pveconf.Storage, added bool) {
+// recordMount records the mount of one storage.
+func (s *Service) recordMount(ctx context.Context, st pveconf.Storage) {
 	if !isDirectory(st) || usable(st, s.Node, &s.local) != nil {
 		return
 	}
@@ -91,17 +102,30 @@ func (s *Service) recordMount(ctx context.Context, st pveconf.Storage, added boo
 	if err != nil {
 		return
 	}
-	point, marked, err := d.MarkMount(ctx, added && st.Shared)
+	if st.Shared && cfg.KnownMount == "" {
+		if onRoot, _ := d.MarkRoot(ctx, s.Node); onRoot {
+			next := sharedMount{Path: st.Path}
+			if old.Value.Path == st.Path {
+				next = old.Value
+			}
+			if !slices.Contains(next.Roots, s.Node) {
+				next.Roots = append(slices.Clip(next.Roots), s.Node)
+				s.replaceRecord(ctx, old.Revision, store.Put(key, state.MustJSON(next)))
+			}
+			return
+		}
+	}
+	point, marked, err := d.MarkMount(ctx)
 	if err != nil || point == "" {
 		return
 	}
-	if file := s.local.mountRecord(st); file != "" && point != "/" {
+	if file := s.local.mountRecord(st); file != "" {
 		if own, _ := os.ReadFile(file); string(own) != point {
 			_ = sys.WriteFile(file, []byte(point))
 		}
 	}
-	if next := (sharedMount{st.Path, point}); st.Shared && marked && next != old.Value {
-		s.replaceRecord(ctx, old.Revision, store.Put(key, state.MustJSON(next)))
+	if st.Shared && marked && (old.Value.Path != st.Path || old.Value.Mount != point) {
+		s.replaceRecord(ctx, old.Revision, store.Put(key, state.MustJSON(sharedMount{Path: st.Path, Mount: point})))
 	}
 }
 

@@ -1,6 +1,8 @@
 package storages_test
 
 import (
+	"errors"
+	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -10,6 +12,8 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
@@ -120,4 +124,58 @@ func TestAShareThatWasAddedTooEarlyIsProtectedOnceItWasMounted(t *testing.T) {
 	_, remedy, _ := strings.Cut(n.Member.Storages.Info(t.Context(), st).Reason, "`mkdir -p ")
 	testutil.Must(t, os.MkdirAll(strings.TrimSuffix(remedy, "`"), 0o755))
 	wantUse(t, n, "")
+}
+
+func TestASharedDirectoryOnTheRootDiskIsRefusedUnlessAnotherNodeSeesIt(t *testing.T) {
+	path := t.TempDir()
+	n := nodeWith(t, path, "\tshared 1\n")
+	n.Member.Storages.RecordMounts(t.Context())
+	if record := n.Get(mountKey); strings.Contains(record, `"mount"`) {
+		t.Skip("the temporary directory is not on the root file system")
+	} else if _, err := os.Stat(path + "/.sauh/root-n1"); err != nil || !strings.Contains(record, `["n1"]`) {
+		t.Fatalf("got the record %q, and the marker: %v", record, err)
+	}
+	n.Put(mountKey, fmt.Sprintf(`{"path":%q,"roots":["n1","n2"]}`, path))
+	wantUse(t, n, path+" is not the directory that n2 has; mount the share")
+	testutil.Must(t, os.Mkdir(path+"/.sauh/root-n2", 0o755)) // as in a lab, whose nodes share the host's directory
+	wantUse(t, n, "")
+}
+
+func TestDisksBelowAnUnmountedShareStayUsableUntilTheyAreMovedAway(t *testing.T) {
+	agenttest.RequireQEMUImg(t)
+	ctx, point := t.Context(), t.TempDir()
+	n := nodeWith(t, point, "\tshared 1\n\ndir: other\n\tpath "+t.TempDir()+"\n\tcontent images\n")
+	s := n.Member.Storages
+	testutil.Must(t, n.Create(100, "scsi0", "nas:0.001"))
+	n.Put(mountKey, fmt.Sprintf(`{"path":%q,"mount":%[1]q}`, point)) // another node has it mounted
+
+	wantUse(t, n, "a mount would hide files on this node's own disk, such as images/100/vm-100-disk-0.qcow2; move the")
+	probe := func() error {
+		return dir.Probe(s.Place(testutil.Value(s.BackupStorage("nas"))(t)), func(string) error { return nil })
+	}
+	if err := probe(); !errors.Is(err, health.ErrUntried) {
+		t.Errorf("HA counts the storage as lost: %v", err)
+	}
+	testutil.Value(s.VolumePath(ctx, "nas:100/vm-100-disk-0.qcow2"))(t)
+	if _, err := s.VolumePath(ctx, "nas:101/vm-101-disk-0.raw"); !errors.Is(err, storage.ErrAway) {
+		t.Errorf("a volume that may be on the share: %v", err)
+	}
+
+	move := api.MoveDiskRequest{Disk: "scsi0", Storage: "other", Delete: true}
+	testutil.Must(t, n.Run(n.Member.Backend.Disks.MoveDisk(ctx, 100, move)))
+	wantUse(t, n, point+" is not mounted; mount it")
+	if err := probe(); !errors.Is(err, storage.ErrAway) {
+		t.Errorf("the probe of the empty directory: %v", err)
+	}
+}
+
+func TestNoGuestStartsFromAFileThatTheShareHasHidden(t *testing.T) {
+	point := t.TempDir()
+	n := nodeWith(t, point, "\tshared 1\n")
+	outdated := n.Allocate("nas", 100)
+	unmount := mountOn(t, t.TempDir(), point)
+	n.Member.Storages.RecordMounts(t.Context())
+	unmount()
+	_, err := n.Member.Storages.VolumePath(t.Context(), outdated)
+	testutil.WantErrorWith(t, err, storage.ErrAway, "move them out of "+point+", and then mount it")
 }

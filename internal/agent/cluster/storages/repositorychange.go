@@ -57,7 +57,7 @@ func (s *Service) addRepository(ctx context.Context, name string, params map[str
 	})
 	if err == nil && add.Repository.Backend == pveconf.BackendDir {
 		s.local.recordRepository(add)
-		s.recordMount(ctx, add, true)
+		s.recordMount(ctx, add)
 	}
 	return err
 }

@@ -270,11 +270,11 @@ func openDirectory(s pveconf.Storage, local *storageLocal, adding bool) (*dir.Dr
 }
 
 func directoryConfig(s pveconf.Storage, local *storageLocal, adding bool) dir.Config {
-	return dir.Config{
+	return local.withMounts(s, dir.Config{
 		Name: s.ID, Path: s.Path, Shared: s.Shared, LateWrites: s.LateWrites, Content: s.Content, Mountpoint: s.Mountpoint,
 		Waits: &local.waits, Create: local.creation(s, adding), Options: fileOptions(s), ContentOf: local.contentOf,
-		Reserved: local.reserved, KnownMount: local.knownMount(s), Fstab: "/etc/fstab",
-	}
+		Reserved: local.reserved, Fstab: "/etc/fstab",
+	})
 }
 
 // ListStorages implements api.Storages.
@@ -387,7 +387,7 @@ func (s *Service) AddStorageWithin(ctx context.Context, name string, params map[
 		return append(all, add), besideOthers(add, all)
 	})
 	if err == nil {
-		s.recordMount(ctx, add, true)
+		s.recordMount(ctx, add)
 	}
 	return err
 }
