@@ -73,6 +73,7 @@ type StorageFiles interface {
 	// CheckFile says what speaks against a file before any of it is sent. Errors as [storage.Keeper].
 	CheckFile(ctx context.Context, name string, f storage.File) error
 	// Upload begins a task that writes what r gives into a storage. It returns when r is at its end, or when nobody reads it any more.
+	// Without f.Replace, an existing file must have the same content.
 	Upload(ctx context.Context, name string, f storage.File, sum Checksum, r io.Reader) (upid string, err error)
 	// Download begins a task that fetches a file.
 	Download(ctx context.Context, name string, f storage.File, sum Checksum, from Source) (upid string, err error)

@@ -1,7 +1,9 @@
 package storage
 
 import (
+	"bytes"
 	"context"
+	"errors"
 	"io"
 )
 
@@ -12,8 +14,6 @@ type File struct {
 	Size    int64  // bytes, at most; 0 if nobody knows
 	// Replace allows a file of the same name to exist. That file stays until the new one is complete.
 	Replace bool
-	// Ambiguous means that letters were dropped from Name, so that a file of the same name may be an unrelated one.
-	Ambiguous bool
 }
 
 // Keeper is a Driver that takes such files.
@@ -25,4 +25,21 @@ type Keeper interface {
 	// FileToImport is the path of an image to be imported, for Driver.Import alone, which looks at it first. No QEMU may open it.
 	// It also returns the path of a container template. model.ErrInvalid for any other volume, ErrNotFound.
 	FileToImport(ctx context.Context, volid string) (path string, err error)
+}
+
+// SameContent reads a and b to their ends, or until they differ.
+func SameContent(a, b io.Reader) (bool, error) {
+	var x, y bytes.Buffer
+	for {
+		n, errA := x.ReadFrom(io.LimitReader(a, 1<<20))
+		_, errB := y.ReadFrom(io.LimitReader(b, 1<<20))
+		if err := errors.Join(errA, errB); err != nil || !bytes.Equal(x.Bytes(), y.Bytes()) {
+			return false, err
+		}
+		if n < 1<<20 {
+			return true, nil
+		}
+		x.Reset()
+		y.Reset()
+	}
 }

@@ -95,7 +95,11 @@ func (c *Client) Upload(ctx context.Context, node, name string, f storage.File, 
 	end := bytes.Clone(head.Bytes()[begin:])
 	head.Truncate(begin)
 	// The parameters stand in the address: so the server can refuse the file before it is sent.
-	target := c.base + api.Prefix + "/nodes/" + esc(node) + "/storage/" + esc(name) + "/upload?" + fileValues(f, sum).Encode()
+	v := fileValues(f, sum)
+	if f.Replace {
+		v.Set("overwrite", "1")
+	}
+	target := c.base + api.Prefix + "/nodes/" + esc(node) + "/storage/" + esc(name) + "/upload?" + v.Encode()
 	req, err := http.NewRequestWithContext(ctx, http.MethodPost, target, io.MultiReader(&head, io.LimitReader(r, f.Size), bytes.NewReader(end)))
 	if err != nil {
 		return "", err

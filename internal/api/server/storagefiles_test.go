@@ -60,6 +60,7 @@ func TestAFileIsUploadedAsItComes(t *testing.T) {
 		{"another content", "", form("content=backup", "filename@a.iso="+large), `"content":"value 'backup'`},
 		{"an unknown field", "", form("content=iso", "colour=red", "filename@a.iso=x"), `"colour":"property is not defined`},
 		{"half a checksum", "", form("content=iso", "checksum=ab", "filename@a.iso=x"), "requires this property"},
+		{"a name that loses letters", "?overwrite=1", form("content=iso", "filename@é.iso=x"), "may be an unrelated file"},
 		{"no file", "", form("content=iso"), "no file was sent"},
 		{"something after the file", "", form("content=iso", "filename@a.iso=x", "checksum=ab"), "send the file last"},
 		{"half a file", "", strings.TrimSuffix(form("content=iso", "filename@a.iso="+large), "\r\n--border--\r\n"), "the upload was interrupted"},

@@ -64,7 +64,7 @@ func (f fileFlags) read(name string) (file storage.File, sum api.Checksum, err e
 func storageUpload(env *command.Env) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "upload STORAGE FILE", Short: "Upload an ISO image, disk image or snippet to a storage",
-		Long: "A file of the same name is replaced once the upload is complete.\n\n" +
+		Long: "The upload fails if a different file has the same name, unless you add --overwrite.\n\n" +
 			"To insert an ISO image into a guest's CD-ROM drive, use --set ide2=STORAGE:iso/FILE,media=cdrom.\n" +
 			"To create a disk from a disk image, use --set scsi0=STORAGE:0,import-from=STORAGE:import/FILE.",
 		Example: "  sauh storage upload nas debian-12.iso --checksum sha256:9f86d081884c7d659a2feaa0c55ad015a3bf4f1b2b0b822cd15d6c15b0f00a08\n" +
@@ -73,6 +73,7 @@ func storageUpload(env *command.Env) *cobra.Command {
 		Args: command.Args("STORAGE", "FILE"),
 	}
 	flags := newFileFlags(cmd)
+	overwrite := cmd.Flags().Bool("overwrite", false, "replace a file of the same name once the upload is complete")
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		file, sum, err := flags.read(filepath.Base(args[1]))
 		if err != nil {
@@ -92,7 +93,7 @@ func storageUpload(env *command.Env) *cobra.Command {
 		if !info.Mode().IsRegular() {
 			return command.UsageError(cmd, "%s is not a regular file", args[1])
 		}
-		file.Size = info.Size()
+		file.Size, file.Replace = info.Size(), *overwrite
 		upid, err := c.Upload(ctx, *flags.node, args[0], file, sum, src)
 		if err != nil {
 			return err

@@ -204,6 +204,19 @@ func TestAnImageOfACDIsTakenWholeOrNotAtAll(t *testing.T) {
 }
 
 // There is no lock of a base that who clones it and who deletes it could hold in turn.
+func TestAnUploadIsComparedWithAnExistingFile(t *testing.T) {
+	d, f := direct(t, nfs3test.Export(t)), storage.File{Content: storage.ISO, Name: "a.iso"}
+	content := strings.Repeat("iso", 1<<20)
+	if _, err := d.ReceiveFile(t.Context(), f, strings.NewReader(content)); err != nil {
+		t.Fatal(err)
+	}
+	for _, upload := range []string{content, content + "x", content[:len(content)-1] + "x"} {
+		if same, err := d.HasContent(t.Context(), f, strings.NewReader(upload)); same != (upload == content) || err != nil {
+			t.Errorf("%d bytes: got %t, %v", len(upload), same, err)
+		}
+	}
+}
+
 func TestABaseIsNotDeletedBelowAClone(t *testing.T) {
 	d := direct(t, nfs3test.Export(t))
 	for range rounds(15) {

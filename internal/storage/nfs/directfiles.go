@@ -1,10 +1,12 @@
 package nfs
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"io"
 	"io/fs"
+	"math"
 	"path"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -43,6 +45,23 @@ func (d *Direct) takes(ctx context.Context, f *nfs3.FS, file storage.File, at, v
 		return d.explain(volid, err)
 	}
 	return d.fits(ctx, file.Size)
+}
+
+// HasContent reports whether an existing file consists of what r returns.
+func (d *Direct) HasContent(ctx context.Context, file storage.File, r io.Reader) (same bool, err error) {
+	at, v, err := d.newFile(file)
+	if err != nil {
+		return false, err
+	}
+	err = d.with(ctx, func(f *nfs3.FS) error {
+		existing, err := f.Open(ctx, on(at))
+		if err != nil {
+			return d.explain(v.ID, err)
+		}
+		same, err = storage.SameContent(bufio.NewReaderSize(io.NewSectionReader(existing, 0, math.MaxInt64), 1<<20), r)
+		return err
+	})
+	return same, err
 }
 
 // FileToImport implements storage.Keeper.

@@ -9,7 +9,9 @@ import (
 
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/storage/nfs"
 )
 
 // DownloadExisting answers a download to a file that exists. As in Proxmox VE, it succeeds without a transfer if the
@@ -23,7 +25,7 @@ func (s *Files) DownloadExisting(
 	}
 	volid := name + ":" + f.Content + "/" + f.Name
 	return s.Tasks.Start(ctx, "download", name, func(ctx context.Context, t *task.Task) error {
-		if err := s.verify(ctx, name, f.Content, volid, sum); err != nil {
+		if err := s.verify(ctx, name, f, sum); err != nil {
 			t.Logf("cannot use the existing file: %v", err)
 			return refusal
 		}
@@ -32,17 +34,55 @@ func (s *Files) DownloadExisting(
 	})
 }
 
-// verify reads a file and compares its checksum. It fails on a storage that the node does not mount.
-func (s *Files) verify(ctx context.Context, name, content, volid string, sum api.Checksum) error {
-	k, err := s.keeper(name, content)
-	if err != nil {
+// uploadExisting answers an upload to a file that exists, and that other users' guests may need. It succeeds only if
+// the content is the same, as when Packer uploads its ISO image again.
+func (s *Files) uploadExisting(ctx context.Context, name string, f storage.File, r io.Reader) (upid string, err error) {
+	volid := name + ":" + f.Content + "/" + f.Name
+	if f.Content == storage.Snippets {
+		if err := s.Storages.notCopiedHere(volid); err != nil {
+			return "", err
+		}
+	}
+	switch same, err := s.hasContent(ctx, name, f, r); {
+	case err != nil:
+		return "", err
+	case !same:
+		return "", model.Errorf(storage.ErrExists, "%s already exists with different content: choose another file name, "+
+			"delete it first, or replace it with `sauh storage upload --overwrite`", volid)
+	}
+	return s.Tasks.Start(ctx, "imgcopy", name, func(_ context.Context, t *task.Task) error {
+		t.Logf("%s already has this content; nothing to save", volid)
+		return nil
+	})
+}
+
+func (s *Files) hasContent(ctx context.Context, name string, f storage.File, r io.Reader) (same bool, err error) {
+	if d, _ := s.Storages.Driver(name); d != nil { // read reports the error
+		if unmounted, ok := d.(*nfs.Direct); ok {
+			return unmounted.HasContent(ctx, f, r)
+		}
+	}
+	err = s.read(ctx, name, f, func(file io.Reader) error {
+		same, err = storage.SameContent(file, r)
 		return err
-	}
-	locate := s.Storages.VolumePath
-	if content == storage.Import {
-		locate = k.FileToImport
-	}
-	path, err := locate(ctx, volid)
+	})
+	return same, err
+}
+
+// verify compares the checksum of a file.
+func (s *Files) verify(ctx context.Context, name string, f storage.File, sum api.Checksum) error {
+	return s.read(ctx, name, f, func(file io.Reader) error {
+		checked, err := sum.Reader(file)
+		if err == nil {
+			_, err = io.Copy(io.Discard, checked)
+		}
+		return err
+	})
+}
+
+// read calls use with the content of a file. It fails on a storage that the node does not mount.
+func (s *Files) read(ctx context.Context, name string, f storage.File, use func(io.Reader) error) error {
+	path, err := s.Storages.VolumePath(ctx, name+":"+f.Content+"/"+f.Name)
 	if err != nil {
 		return err
 	}
@@ -51,10 +91,6 @@ func (s *Files) verify(ctx context.Context, name, content, volid string, sum api
 		return err
 	}
 	defer file.Close()
-	defer context.AfterFunc(ctx, func() { _ = file.Close() })() // which ends the copy below
-	checked, err := sum.Reader(file)
-	if err == nil {
-		_, err = io.Copy(io.Discard, checked)
-	}
-	return err
+	defer context.AfterFunc(ctx, func() { _ = file.Close() })() // which ends the reading
+	return use(file)
 }

@@ -62,8 +62,10 @@ func (s *Files) keeper(name, content string) (storage.Keeper, error) {
 
 // CheckFile implements api.StorageFiles.
 func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) error {
-	f.Replace = !f.Ambiguous
-	return s.Check(ctx, name, f)
+	if err := s.Check(ctx, name, f); f.Replace || !errors.Is(err, storage.ErrExists) {
+		return err
+	}
+	return nil // the upload may have the same content
 }
 
 // Check returns an error if a storage would refuse a file whose name a user has chosen.
@@ -80,15 +82,15 @@ func (s *Files) Check(ctx context.Context, name string, f storage.File) error {
 	return k.CheckFile(ctx, f)
 }
 
-// Upload implements api.StorageFiles. As in Proxmox VE, an upload replaces a file of the same name, and a download
-// does not.
+// Upload implements api.StorageFiles.
 func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api.Checksum, r io.Reader) (string, error) {
-	f.Replace = !f.Ambiguous
-	if err := s.Check(ctx, name, f); err != nil {
-		return "", err
-	}
 	checked, err := sum.Reader(r)
 	if err != nil {
+		return "", err
+	}
+	if err := s.Check(ctx, name, f); !f.Replace && errors.Is(err, storage.ErrExists) {
+		return s.uploadExisting(ctx, name, f, checked)
+	} else if err != nil {
 		return "", err
 	}
 	read := &drained{r: checked, done: make(chan struct{})}

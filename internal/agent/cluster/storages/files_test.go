@@ -68,8 +68,13 @@ func TestAFileIsThereWholeAndWithItsChecksumOrNotAtAll(t *testing.T) {
 	}
 
 	testutil.Must(t, files.CheckFile(t.Context(), "nas", iso))
-	testutil.Must(t, upload(iso, api.Checksum{}, "a newer image"))
-	if err := upload(iso, wrong, content); err == nil {
+	testutil.Must(t, upload(iso, right, content))
+	for _, other := range []string{"a newer image", content[:5], content + "2"} {
+		testutil.WantErrorWith(t, upload(iso, api.Checksum{}, other), model.ErrExists, "exists with different content")
+	}
+	replacement := storage.File{Content: iso.Content, Name: iso.Name, Replace: true}
+	testutil.Must(t, upload(replacement, api.Checksum{}, "a newer image"))
+	if err := upload(replacement, wrong, content); err == nil {
 		t.Error("a replacement with a wrong checksum was accepted")
 	}
 	_, err := files.Download(t.Context(), "nas", iso, api.Checksum{}, api.Source{URL: "http://127.0.0.1:1/"})

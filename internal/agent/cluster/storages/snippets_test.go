@@ -18,7 +18,7 @@ func TestASnippetIsPrivateNotExecutableAndKeptWhileInUse(t *testing.T) {
 	dir := n.StorageFor("nas", "images,snippets")
 	files, storages := n.Member.Backend.Files, n.Member.Backend.Storages
 	upload := func(name, text string) error {
-		f := storage.File{Content: storage.Snippets, Name: name}
+		f := storage.File{Content: storage.Snippets, Name: name, Replace: true}
 		return n.Run(files.Upload(t.Context(), "nas", f, api.Checksum{}, strings.NewReader(text)))
 	}
 	const script = "#!/bin/sh\n"

@@ -57,14 +57,19 @@ func fileParams(contents ...string) []rest.Param {
 }
 
 func uploadParams() []rest.Param {
-	return fileParams(storage.ISO, storage.Template, storage.Import, storage.Snippets)
+	return append(fileParams(storage.ISO, storage.Template, storage.Import, storage.Snippets), rest.Flag("overwrite"))
 }
 
 // uploadedFile is wantedFile for an upload. Snippets, which Proxmox VE cannot upload, require more than ISO images:
-// cloud-init runs them as root in the guests that use them.
+// cloud-init runs them as root in the guests that use them. Replacing a file requires what deleting it does.
 func uploadedFile(c *rest.Call) (storage.File, api.Checksum, error) {
 	f, sum, err := wantedFile(c.Args)
-	if err == nil && f.Content == storage.Snippets {
+	f.Replace = c.Args.Bool("overwrite")
+	if f.Replace && strings.ContainsFunc(c.Args["filename"], func(r rune) bool { return r > unicode.MaxASCII }) {
+		return f, sum, rest.InvalidParam("filename", "would be saved as "+f.Name+", which may be an unrelated file; "+
+			"give that name to overwrite it")
+	}
+	if err == nil && (f.Replace || f.Content == storage.Snippets) {
 		err = c.Who.Need("/storage/"+c.Args["storage"], "Datastore.Allocate")
 	}
 	return f, sum, err
@@ -87,7 +92,6 @@ func wantedFile(a rest.Args) (f storage.File, sum api.Checksum, err error) {
 		return f, sum, rest.InvalidParams(errs)
 	}
 	f = storage.File{Content: a["content"], Name: storage.UploadName(a["filename"])}
-	f.Ambiguous = strings.ContainsFunc(a["filename"], func(r rune) bool { return r > unicode.MaxASCII })
 	return f, api.Checksum{Algorithm: a["checksum-algorithm"], Value: a["checksum"]}, nil
 }
 
