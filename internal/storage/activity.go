@@ -71,6 +71,25 @@ func watch(ctx context.Context, counter func() (int64, error)) (stop func()) {
 	return func() { close(stopped); <-ended }
 }
 
+// WatchHealth calls [Advanced] while probe succeeds, until stop is called. It is for a command whose work the kernel
+// completes even if the command is killed, and of which nothing else shows progress.
+func WatchHealth(ctx context.Context, probe func(context.Context) error) (stop func()) {
+	ctx, cancel := context.WithCancel(ctx)
+	go func() { // not waited for, because the probe may hang with the storage
+		for pause := activityInterval; ; pause = min(2*pause, StallTimeout/6) {
+			select {
+			case <-ctx.Done():
+				return
+			case <-time.After(pause):
+			}
+			if probe(ctx) == nil && ctx.Err() == nil {
+				Advanced(ctx)
+			}
+		}
+	}()
+	return cancel
+}
+
 // SyncFile makes the content of a file or a block device durable, and calls [Advanced] meanwhile: the page cache can
 // hold many minutes of writes. It blocks while the storage hangs; see [Within].
 func SyncFile(ctx context.Context, path string) error {

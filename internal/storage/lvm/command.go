@@ -21,6 +21,9 @@ func (d *Driver) lvm(ctx context.Context, args ...string) error {
 	}
 	ctx, cancel := storage.WhileAdvancing(context.WithoutCancel(ctx), storage.StallTimeout)
 	defer cancel()
+	if args[0] == "lvremove" { // its time grows with the volume
+		defer storage.WatchHealth(ctx, func(ctx context.Context) error { return Probe(ctx, d.Place()) })()
+	}
 	return d.translate(storage.Run(ctx, nil, nil, args...))
 }
 

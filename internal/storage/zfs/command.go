@@ -17,6 +17,9 @@ type runner func(ctx context.Context, in io.Reader, out io.Writer, argv ...strin
 
 // zfs runs `zfs args…` and returns what it printed.
 func (d *Driver) zfs(ctx context.Context, args ...string) (string, error) {
+	if args[0] == "destroy" || args[0] == "rollback" { // their time grows with the volume
+		defer storage.WatchHealth(ctx, func(ctx context.Context) error { return Probe(ctx, d.Place()) })()
+	}
 	var out bytes.Buffer
 	err := d.command(ctx, nil, &out, args...)
 	if err == nil && args[0] == "destroy" { // one of many, perhaps
