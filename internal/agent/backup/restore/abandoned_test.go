@@ -129,6 +129,7 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 	const volid = "all:100/vm-100-disk-0.raw"
 	for _, c := range []struct{ options, use string }{
 		{shared, "none"}, {shared, "replaced"}, {shared, "overwritten"}, {local, "none"}, {local, "replaced"},
+		{shared, "written later"}, {local, "written later"},
 	} {
 		n, use := newVMNode(t), c.use
 		dir := n.Storage("all", c.options)
@@ -146,6 +147,9 @@ func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 		switch use {
 		case "replaced":
 			replace(t, dir, volid)
+		case "written later":
+			later := time.Now().Add(time.Hour)
+			testutil.Must(t, os.Chtimes(filepath.Join(dir, "images/100/vm-100-disk-0.raw"), later, later))
 		case "overwritten":
 			testutil.Must(t, os.WriteFile(filepath.Join(dir, "images/100/vm-100-disk-0.raw"), make([]byte, 4096), 0o600))
 		}

@@ -23,6 +23,8 @@ const (
 	// sweepInterval is how often records are looked for, and maxBackoff the longest pause for one whose cleanup fails.
 	sweepInterval = 2 * time.Second
 	maxBackoff    = 10 * time.Minute
+	// activeInterval is how often a restore records that it still runs.
+	activeInterval = 10 * time.Second
 	// deleteTimeout bounds a deletion that reports no progress. A large volume with snapshots takes minutes.
 	deleteTimeout = 10 * time.Minute
 )
@@ -86,6 +88,9 @@ func load(path string) (rec *record, err error) {
 	case err != nil:
 		return nil, err
 	}
+	if info, err := os.Stat(path); err == nil && rec.Active.IsZero() {
+		rec.Active = info.ModTime()
+	}
 	return rec, nil
 }
 
@@ -109,6 +114,9 @@ func (s *Service) cleanUp(ctx context.Context, rec *record, logf guest.Logf) err
 	}
 	temporary := rec.marks(file.Value)
 	if temporary {
+		if rec.release == nil && s.Processes.Get(rec.VMID) != nil { // a boot test's guest has gone on writing
+			rec.Active = time.Now()
+		}
 		if err := s.stop(ctx, rec.VMID); err != nil {
 			return err
 		}
@@ -201,14 +209,20 @@ func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id
 	switch {
 	case !known && d.Features().Shared:
 		return "the restore ended before it had identified it", nil
-	case !known, identity == "" && rec.release != nil: // the task still runs, so the name is enough
+	case identity == "" && rec.release != nil: // the task still runs, so the name is enough
+		return "", nil
+	case known:
+		if replaced, err := s.Storages.IsReplaced(ctx, id, identity); replaced || err != nil {
+			return "it may be another one of the same name", err
+		}
+	}
+	if rec.Active.IsZero() { // the task still runs, or ran on another node
 		return "", nil
 	}
-	replaced, err := s.Storages.IsReplaced(ctx, id, identity)
-	if replaced {
-		return "it may be another one of the same name", nil
+	if foreign, err := s.Storages.IsForeign(ctx, id, rec.Active, known); foreign || err != nil {
+		return "it may have been written since the restore ended", err
 	}
-	return "", err
+	return "", nil
 }
 
 // isOverwritten reports whether a new volume on shared storage has got another size since the task ended, as from a cp

@@ -10,6 +10,9 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/backup"
@@ -38,6 +41,8 @@ type record struct {
 	Snapshots []string `json:"snapshots,omitempty"`
 	// Identities are those of the new and obsolete volumes; "" if one could not be determined.
 	Identities map[string]string `json:"identities,omitempty"`
+	// Active is when the task last ran. Until a cleanup saves the record, that is the modification time of its file.
+	Active time.Time `json:"active,omitzero"`
 
 	test    bool
 	release func() // of the storages, or nil
@@ -61,6 +66,25 @@ func (s *Service) pathOf(rec *record) string {
 }
 
 func (s *Service) save(rec *record) error { return sys.WriteFile(s.pathOf(rec), state.MustJSON(rec)) }
+
+// keepActive updates the modification time of the record's file until its storages are released.
+func (s *Service) keepActive(rec *record) {
+	path, release := s.pathOf(rec), rec.release
+	ctx, cancel := context.WithCancel(context.Background())
+	stopped := make(chan struct{})
+	go func() {
+		defer close(stopped)
+		for ctx.Err() == nil {
+			state.Sleep(ctx, activeInterval)
+			_ = unix.Utimes(path, nil) // it may not exist
+		}
+	}()
+	rec.release = func() {
+		cancel()
+		<-stopped
+		release()
+	}
+}
 
 func (s *Service) drop(ctx context.Context, rec *record) error {
 	if rec.Shared != nil {

@@ -173,6 +173,7 @@ func (s *Service) write(ctx context.Context, k kind, j *job, rec *record, logf g
 	if rec.release, err = s.Storages.Hold(ctx, "restore of guest "+j.VMID.String(), names...); err != nil {
 		return err
 	}
+	s.keepActive(rec)
 	if err := s.reserve(ctx, j, rec); err != nil {
 		return err
 	}

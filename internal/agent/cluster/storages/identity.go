@@ -3,6 +3,7 @@ package storages
 import (
 	"context"
 	"errors"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
@@ -33,6 +34,30 @@ func (s *Service) IsReplaced(ctx context.Context, volid, recorded string) (bool,
 		return false, nil
 	}
 	return err == nil && (identity == "" || identity != recorded), err
+}
+
+// writeSlack covers the interval at which a task records that it is active, delayed writeback, and the clock of a file
+// server.
+const writeSlack = time.Minute
+
+// IsForeign reports whether a volume exists and may hold a user's data instead of that of an interrupted task, which
+// was last active at a time. A file is foreign if it was written later. Other volumes have no such time, and are
+// foreign unless the task has identified them.
+func (s *Service) IsForeign(ctx context.Context, volid string, active time.Time, identified bool) (bool, error) {
+	name, _ := state.VolumeStorage(volid)
+	drv, err := s.Driver(name)
+	if err != nil {
+		return false, err
+	}
+	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
+	defer cancel()
+	all, err := drv.List(ctx)
+	for _, v := range all {
+		if pveconf.SameVolume(v.ID, volid) {
+			return v.Changed == 0 && !identified || time.Unix(v.Changed, 0).Sub(active) > writeSlack, nil
+		}
+	}
+	return false, err
 }
 
 // notBeingCloned refuses a user's volume for an incomplete clone, whose cleanup deletes the names that it has reserved.

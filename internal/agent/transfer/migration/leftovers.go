@@ -51,13 +51,19 @@ type Leftovers struct {
 	// final names the content with which volumes have left, by "VOLUME@MOMENT". A later agent does not know it, because a
 	// crash may have cost the volume its last writes.
 	final map[string]storage.Mark
+	// moving are the guests whose migration this agent has noted and not yet seen end. The modification time of a file of
+	// notes says when that was last so; a volume that was written later has a user's data.
+	moving map[model.VMID]bool
 }
 
 var errReceiving = model.Errorf(storage.ErrInUse, "a volume of the guest is still being received")
 
 // NewLeftovers returns a new [Leftovers]. It starts nothing.
 func NewLeftovers(d LeftoversDeps) *Leftovers {
-	return &Leftovers{LeftoversDeps: d, guests: map[model.VMID]*sync.RWMutex{}, final: map[string]storage.Mark{}}
+	return &Leftovers{
+		LeftoversDeps: d, guests: map[model.VMID]*sync.RWMutex{}, final: map[string]storage.Mark{},
+		moving: map[model.VMID]bool{},
+	}
 }
 
 func (l *Leftovers) guest(id model.VMID) *sync.RWMutex {
@@ -86,6 +92,7 @@ func (l *Leftovers) leftAt(noted string, at storage.Mark) {
 
 // remove forgets a note.
 func (l *Leftovers) remove(id model.VMID, noted string) error {
+	defer l.keepTime(id)()
 	return l.edit(id, func(all []string) []string {
 		volume, moment := splitLeft(noted)
 		delete(l.final, volume+"@"+moment)
@@ -113,7 +120,7 @@ func (l *Leftovers) volumes(id model.VMID) (all []string, err error) {
 // add notes a volume. The caller holds the guest's lock, or has called receiving.
 func (l *Leftovers) add(id model.VMID, volume string) error {
 	return l.edit(id, func(all []string) []string {
-		if slices.Contains(all, volume) {
+		if l.moving[id] = true; slices.Contains(all, volume) {
 			return all
 		}
 		return append(all, volume)
@@ -123,6 +130,7 @@ func (l *Leftovers) add(id model.VMID, volume string) error {
 // replace puts a note in the place of another, in one write.
 func (l *Leftovers) replace(id model.VMID, old, noted string) error {
 	return l.edit(id, func(all []string) []string {
+		l.moving[id] = true
 		return append(slices.DeleteFunc(all, func(v string) bool { return v == old || v == noted }), noted)
 	})
 }
@@ -160,6 +168,7 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	if _, err := l.Store.Get(ctx, model.IntentPrefix+id.String(), store.Linearizable); !errors.Is(err, store.ErrNotFound) {
 		return err // it is moving
 	}
+	l.markActive(id, false)
 	conf, err := state.GuestEditor{Node: l.Node, Store: l.Store}.Read(ctx, id)
 	if err != nil && !errors.Is(err, model.ErrNotFound) {
 		return err
@@ -231,14 +240,14 @@ func (l *Leftovers) settle(ctx context.Context, id model.VMID, conf *pveconf.Gue
 	} else if drv.Features().Shared { // since it was noted: another node may use it by now
 		return nil
 	}
-	if replaced, err := l.isReplaced(ctx, drv, noted); err != nil {
+	if replaced, err := l.isReplaced(ctx, id, drv, noted, moment); err != nil {
 		return err
 	} else if replaced {
 		if own, err := isCreated(ctx, drv, volume); !own { // a replica needs no warning
 			return err
 		}
-		logf("WARN: keeping volume %s, because it may be another one of the same name; if it is not needed, run "+
-			"`sauh storage free %[1]s` on node %s", volume, l.Node)
+		logf("WARN: keeping volume %s, because it may be another one of the same name or have other data; if it is not "+
+			"needed, run `sauh storage free %[1]s` on node %s", volume, l.Node)
 		return nil
 	}
 	if moment != "" {
@@ -339,6 +348,7 @@ func (l *Leftovers) Run(ctx context.Context) {
 			if err != nil {
 				continue
 			}
+			l.markActive(id, true)
 			unlock, err := l.Locks.TryLock(id, guest.LockCleanup)
 			if err != nil {
 				continue // it may be moving

@@ -9,9 +9,11 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
@@ -93,6 +95,27 @@ func withVolume(t *testing.T) (n *agenttest.Node, drv storage.Driver, volume str
 	n.Storage("own", "")
 	n.Put(model.GuestConfigKey("n2", 100), "memory: 32\n")
 	return n, testutil.Value(n.Member.Storages.Driver("own"))(t), n.Allocate("own", 100)
+}
+
+func TestAVolumeThatWasWrittenAfterItsMigrationWasInterruptedIsKept(t *testing.T) {
+	for _, interrupted := range []bool{false, true} {
+		n, drv, _ := withVolume(t)
+		l := n.Member.Leftovers
+		for range 2 {
+			testutil.Value(l.Create(t.Context(), 100, drv, "own", func(ctx context.Context) (storage.Volume, error) {
+				return drv.Allocate(ctx, storage.Allocation{VMID: 100, Format: storage.Raw, Size: 1 << 20})
+			}))(t)
+		}
+		noted, want := time.Now().Add(-time.Hour), 1
+		testutil.Must(t, os.Chtimes(filepath.Join(l.Dir, "100.json"), noted, noted))
+		if interrupted {
+			l, want = migration.NewLeftovers(l.LeftoversDeps), 3
+		}
+		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
+		if got := n.Volumes("own"); len(got) != want {
+			t.Errorf("interrupted %t: left are %q", interrupted, got)
+		}
+	}
 }
 
 func TestAVolumeIsDeletedIfItsAgentExitsBeforeItKnowsTheID(t *testing.T) {

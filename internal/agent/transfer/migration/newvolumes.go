@@ -3,8 +3,12 @@ package migration
 import (
 	"context"
 	"errors"
+	"os"
 	"slices"
 	"strings"
+	"time"
+
+	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/agent/protocol/move"
 	"sauh.dev/sauh/internal/core/model"
@@ -61,15 +65,43 @@ func splitLeft(noted string) (volume, moment string) {
 	return volume, moment
 }
 
-// isReplaced reports whether the volume of a note may be another one of the same name. If the note has no identity,
-// that is assumed on shared storage, where other nodes can reuse the name while this one is down.
-func (l *Leftovers) isReplaced(ctx context.Context, drv storage.Driver, noted string) (bool, error) {
+// isReplaced reports whether the volume of a note may be another one of the same name, or have been overwritten. If the
+// note has no identity, that is assumed on shared storage, where other nodes can reuse the name while this one is down.
+func (l *Leftovers) isReplaced(ctx context.Context, id model.VMID, drv storage.Driver, noted, moment string) (bool, error) {
 	volume, rest, _ := strings.Cut(noted, "@")
 	_, identity, known := strings.Cut(rest, "=")
-	if !known && !drv.Features().Shared {
-		return false, nil
+	if known || drv.Features().Shared {
+		if replaced, err := l.Storages.IsReplaced(ctx, volume, identity); replaced || err != nil {
+			return replaced, err
+		}
 	}
-	return l.Storages.IsReplaced(ctx, volume, identity)
+	info, err := os.Stat(l.file(id))
+	if err != nil {
+		return false, err
+	}
+	return l.Storages.IsForeign(ctx, volume, info.ModTime(), known || moment != "") // its sync identifies a replica
+}
+
+// markActive records that a migration which this agent has noted lasted until now, and whether it may go on.
+func (l *Leftovers) markActive(id model.VMID, continues bool) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.moving[id] {
+		_ = unix.Utimes(l.file(id), nil) // by the volumes' clock; a failure only keeps more
+	}
+	if !continues {
+		delete(l.moving, id)
+	}
+}
+
+// keepTime returns a function that gives a guest's file of notes its present modification time again.
+func (l *Leftovers) keepTime(id model.VMID) (restore func()) {
+	info, err := os.Stat(l.file(id))
+	return func() {
+		if err == nil {
+			_ = os.Chtimes(l.file(id), time.Time{}, info.ModTime()) // it may be gone
+		}
+	}
 }
 
 // hasPlain reports whether a volume is noted for a guest, without a moment.
