@@ -85,6 +85,9 @@ type Source struct {
 	// Files are those of this node that File has its data in, or directories with nothing else of worth. Whoever can write to File could have its header name
 	// others, also while it is read, so it is read with these alone. A raw image has no header, and needs none.
 	Files []string
+	// Chain, unless it is empty, is File followed by the paths of its backing files, whose extensions give their formats.
+	// These are read, whichever backing files the headers name by then.
+	Chain []string
 }
 
 // Copier is a Driver whose volumes can be copied, also to other storages.

@@ -54,5 +54,23 @@ func (s Source) Reading() []string {
 	if s.Snapshot != "" {
 		args = append(args, "-U", "-l", "snapshot.name="+s.Snapshot)
 	}
-	return append(args, s.File)
+	if s.Format != QCOW2 || len(s.Chain) == 0 {
+		return append(args, s.File)
+	}
+	options, _ := json.Marshal(chainOptions(s.Chain)) // they are only strings and maps
+	return append(args, "json:"+string(options))
+}
+
+// chainOptions are the block options that open an image with exactly these backing files. QEMU ignores the name in
+// a header only if the backing node has the option file.filename.
+func chainOptions(chain []string) map[string]any {
+	if len(chain) == 0 {
+		return nil
+	}
+	format := FormatOf(chain[0], Raw)
+	node := map[string]any{"driver": format, "file": map[string]any{"filename": chain[0]}}
+	if format == QCOW2 {
+		node["backing"] = chainOptions(chain[1:])
+	}
+	return node
 }

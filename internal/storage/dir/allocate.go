@@ -239,8 +239,9 @@ func (d *Driver) createImage(ctx context.Context, part string, a storage.Allocat
 
 func (d *Driver) copyImage(ctx context.Context, part string, a storage.Allocation, src storage.Source) error {
 	option, progress := storage.ConvertProgress(ctx, src.Size)
-	if err := d.imgError(ctx, "convert", storage.Convert(ctx, progress, src, part, []string{filepath.Dir(part)}, option, "-O", string(a.Format),
+	if err := d.imgError(ctx, "convert", storage.Convert(ctx, progress, src, part, []string{part}, option, "-O", string(a.Format),
 		"-o", "preallocation="+d.preallocation(a.Format))); err != nil {
+		_ = os.Truncate(part, 0) // Landlock keeps the file's space for a moment after its removal
 		return err
 	}
 	if a.Size == src.Size {

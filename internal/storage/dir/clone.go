@@ -179,6 +179,7 @@ func (d *Driver) Source(ctx context.Context, volid, snapshot string) (src storag
 		src.Size, src.Used = v.Size, v.Used
 		var err error
 		src.Files, err = d.lineage(volid, path, v.Format)
+		src.Chain = src.Files
 		return src, err
 	})
 	return src, func() {}, err

@@ -102,7 +102,7 @@ func (d *Driver) Seed(ctx context.Context, volid, from string) error {
 			}
 			options = append(options, "-o", "preallocation="+d.preallocation(v.Format))
 		}
-		if err := storage.Convert(ctx, progress, src, part, []string{dir}, options...); err != nil {
+		if err := storage.Convert(ctx, progress, src, part, []string{part}, options...); err != nil {
 			return d.imgError(ctx, "convert", err)
 		}
 		if err := syncFile(part); err != nil {

@@ -5,12 +5,14 @@ import (
 	"encoding/binary"
 	"errors"
 	"os"
+	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
 	"sauh.dev/sauh/internal/testutil"
@@ -154,6 +156,40 @@ func TestClonesOfBasesAreOpened(t *testing.T) {
 	_, _, err = d.File(t.Context(), "nas:100/vm-100-disk-8.qcow2")
 	if err == nil || !strings.Contains(err.Error(), "qemu-img rebase -u -f qcow2 -F raw -b ../101/base-101-disk-0.raw "+old) {
 		t.Errorf("a clone that does not say that its base is raw: %v", err)
+	}
+}
+
+func TestACopyIgnoresAHeaderThatChangesAfterItsCheck(t *testing.T) {
+	for _, reference := range []string{"backing file", "data file"} {
+		root := t.TempDir()
+		d := open(t, dir.Config{Name: "nas", Path: root})
+		v := testutil.Value(d.Allocate(t.Context(), storage.Allocation{VMID: 100, Format: storage.QCOW2, Size: units.MiB}))(t)
+		src, release, err := d.Source(t.Context(), v.ID, "")
+		testutil.Must(t, err)
+		defer release()
+
+		// The target's guest has another disk, beside which the copy is written.
+		other, data := filepath.Join(root, "images/101/vm-101-disk-0.raw"), bytes.Repeat([]byte("x"), 1<<20)
+		testutil.Must(t, os.MkdirAll(filepath.Dir(other), 0o755))
+		if reference == "data file" {
+			if err := sys.StartWithin(exec.Command("/nonexistent")); errors.Is(err, errors.ErrUnsupported) {
+				t.Skip("needs Landlock")
+			}
+			qemuImg(t, "create", "-q", "-f", "qcow2", "-o", "data_file_raw=on,data_file="+other, src.File, "1M")
+		} else {
+			src.Files = append(src.Files, root) // as without Landlock
+			qemuImg(t, "rebase", "-u", "-f", "qcow2", "-F", "raw", "-b", other, src.File)
+		}
+		write(t, other, data)
+		made, err := d.Copy(t.Context(), storage.Allocation{VMID: 101, Format: storage.Raw}, src)
+		if err == nil {
+			path, _, _ := d.File(t.Context(), made.ID)
+			if bytes.Equal(testutil.Value(os.ReadFile(path))(t), data) {
+				t.Errorf("the copy has the content of the %s", reference)
+			}
+		} else if reference == "backing file" {
+			t.Error(err)
+		}
 	}
 }
 

@@ -138,7 +138,7 @@ func newFile(ctx context.Context, file string) error {
 
 func convert(ctx context.Context, src storage.Source, r ExportRequest) error {
 	option, progress := storage.ConvertProgress(ctx, src.Size)
-	err := storage.Convert(ctx, progress, src, r.File, []string{filepath.Dir(r.File)}, option, "-O", r.Format)
+	err := storage.Convert(ctx, progress, src, r.File, []string{r.File}, option, "-O", r.Format)
 	if err != nil {
 		return err
 	}
