@@ -3,7 +3,10 @@ package lvm
 import (
 	"os"
 	"path/filepath"
+	"sync/atomic"
+	"syscall"
 	"testing"
+	"time"
 
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
@@ -11,15 +14,20 @@ import (
 
 func TestASilentRemovalInAHealthyGroupIsNoStall(t *testing.T) {
 	bin := t.TempDir()
-	advanced := filepath.Join(bin, "advanced")
-	for name, script := range map[string]string{
-		"vgs": "echo 0",
-		"lvremove": "sleep 2; rm -f " + advanced + // the start of a program can count as its I/O
-			"; for i in $(seq 10); do [ -e " + advanced + " ] && exit; sleep 2; done; exit 1",
-	} {
+	fifo := filepath.Join(bin, "done")
+	testutil.Must(t, syscall.Mkfifo(fifo, 0o600))
+	done := testutil.Value(os.OpenFile(fifo, os.O_RDWR, 0))(t)
+	defer done.Close()
+	defer time.AfterFunc(20*time.Second, func() { _, _ = done.WriteString("1\n") }).Stop()
+	for name, script := range map[string]string{"vgs": "echo 0", "lvremove": "read status <" + fifo + "; exit $status"} {
 		testutil.Must(t, os.WriteFile(filepath.Join(bin, name), []byte("#!/bin/sh\n"+script+"\n"), 0o755))
 	}
 	t.Setenv("PATH", bin+":"+os.Getenv("PATH"))
-	ctx := storage.WithAdvances(t.Context(), func() { _ = os.WriteFile(advanced, nil, 0o600) })
+	var advances atomic.Int32
+	ctx := storage.WithAdvances(t.Context(), func() {
+		if advances.Add(1) == 2 { // the start of a program can count as its I/O
+			_, _ = done.WriteString("0\n")
+		}
+	})
 	testutil.Must(t, (&Driver{cfg: Config{Name: "store", Group: "vms"}}).remove(ctx, "vm-100-disk-0"))
 }
