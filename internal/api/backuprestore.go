@@ -55,6 +55,8 @@ type RestorePlan struct {
 	Values map[string]string
 	// Replaced is the configuration of the guest that is replaced, and nil if there is none.
 	Replaced map[string]string
+	// Pool is the pool that the guest joins, if any.
+	Pool string
 	// Firewall reports that the guest's firewall rules change.
 	Firewall bool
 }

@@ -58,3 +58,33 @@ func TestAGuestLeavesTheNetworkOfItsFormerPool(t *testing.T) {
 	w.Put(model.CT.ConfigKey("n1", 888000011), "hostname: b\n[pve:pending]\nnet0: name=eth0,bridge="+netB+"\n")
 	w.refused(access.Root, "PUT /pools allow-move=1 poolid="+poolA+" vms="+containerB, "has a pending change")
 }
+
+func TestATenantCannotRollBackIntoTheNetworkThatAllPoolsShared(t *testing.T) {
+	w := newTenants(t)
+	const vm = " /nodes/n1/qemu/" + formerVM
+	w.createOwnVM(formerVM)
+	w.must(access.Root, "POST /access/users userid=teacher@pve",
+		"POST /sauh/pools/setup poolid=class storage=nas users=teacher@pve new-network=whole",
+		"PUT"+vm+"/config net0=virtio,bridge=whole", "POST"+vm+"/snapshot snapname=shared",
+		"PUT"+vm+"/config net0=virtio,bridge="+netA)
+	w.refused(userA, "POST"+vm+"/snapshot/shared/rollback", "ask an administrator to roll back")
+	w.must(userA, "POST"+vm+"/snapshot/first/rollback")
+}
+
+func TestARestoredGuestRejoinsNoPoolWithANICInAnotherPoolsNetwork(t *testing.T) {
+	for network, want := range map[string]string{netA: poolA, netB: ""} {
+		w := newTenants(t)
+		const vm = " /nodes/n1/qemu/" + formerVM
+		w.createOwnVM(formerVM)
+		w.must(access.Root, "PUT"+vm+"/config net0=virtio,bridge="+network,
+			"POST /nodes/n1/vzdump storage=nas vmid="+formerVM, "DELETE"+vm)
+		var backups struct{ Data []struct{ VolID string } }
+		listing := w.must(access.Root, "GET /nodes/n1/storage/nas/content content=backup vmid="+formerVM)
+		testutil.Must(t, json.Unmarshal([]byte(listing), &backups))
+		w.must(access.Root, "POST /nodes/n1/qemu vmid="+formerVM+" archive="+backups.Data[0].VolID)
+		id := testutil.Value(model.ParseVMID(formerVM))(t)
+		if got := testutil.Value(w.Backend.Access.Book())(t).PoolOf(id); got != want {
+			t.Errorf("with a NIC in %s, the guest is in pool %q, want %q", network, got, want)
+		}
+	}
+}

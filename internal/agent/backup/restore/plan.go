@@ -89,19 +89,24 @@ func (s *Service) plan(ctx context.Context, j *job) (kind, error) {
 	if err != nil {
 		return nil, err
 	}
-	if j.Authorize != nil {
-		p := api.RestorePlan{Kind: j.Kind, Values: requested(planned), Firewall: j.firewall != nil}
-		if j.old != nil {
-			p.Replaced = requested(j.old)
-		}
-		if err := j.Authorize(ctx, p); err != nil {
-			return nil, err
-		}
+	if err := j.authorize(ctx, planned); err != nil {
+		return nil, err
 	}
 	if j.test {
 		return k, nil
 	}
 	return k, s.check(ctx, j, planned)
+}
+
+func (j *job) authorize(ctx context.Context, planned *pveconf.Guest) error {
+	if j.Authorize == nil {
+		return nil
+	}
+	p := api.RestorePlan{Kind: j.Kind, Values: requested(planned), Pool: j.Pool, Firewall: j.firewall != nil}
+	if j.old != nil {
+		p.Replaced = requested(j.old)
+	}
+	return j.Authorize(ctx, p)
 }
 
 // parse reads the backup's configuration into the job.
@@ -196,7 +201,7 @@ func (s *Service) check(ctx context.Context, j *job, planned *pveconf.Guest) err
 	j.Pool = j.references.Pool(func(pool string) error {
 		in := *j
 		in.Pool = pool
-		return cmp.Or(s.addToPool(ctx, &in, &store.Txn{}), s.Quotas.Check(ctx, in.growth()))
+		return cmp.Or(s.addToPool(ctx, &in, &store.Txn{}), s.Quotas.Check(ctx, in.growth()), in.authorize(ctx, planned))
 	})
 	if err := s.addToPool(ctx, j, &store.Txn{}); err != nil {
 		return err

@@ -29,7 +29,7 @@ func (h *Restore) checkRestoredNetworks(c *rest.Call, p api.RestorePlan) error {
 	if err != nil {
 		return err
 	}
-	pool := cmp.Or(c.Args["pool"], book.PoolOf(c.Args.VMID()))
+	pool := cmp.Or(p.Pool, book.PoolOf(c.Args.VMID()))
 	if pool != book.PoolOf(c.Args.VMID()) {
 		p.Replaced = nil
 	}
@@ -75,7 +75,8 @@ func (h *Disks) checkClonedNetworks(ctx context.Context, c *rest.Call, id model.
 	return nil
 }
 
-// mayReturnToNetworks requires the use of another pool's network that a rollback would connect the guest to.
+// mayReturnToNetworks requires the use of each pool's network that a rollback would connect the guest to. That includes
+// the network of a pool around the guest's, which its users may have shared before they got their own.
 func (h *Disks) mayReturnToNetworks(ctx context.Context, c *rest.Call, id model.VMID) error {
 	book, err := rest.LoadBook(h.accounts)
 	if err != nil || book.PoolOf(id) == "" {
@@ -85,11 +86,16 @@ func (h *Disks) mayReturnToNetworks(ctx context.Context, c *rest.Call, id model.
 	if err != nil {
 		return err
 	}
-	for _, n := range enteredNetworks(book, c, book.PoolOf(id), now, kept) {
-		if !c.Who.Has(c.BridgePath(n.Bridge), "SDN.Use") {
+	has := access.NICsIn(c.Kind, now)
+	for _, n := range access.NICsIn(c.Kind, kept) {
+		stays := slices.ContainsFunc(has, func(old pveconf.Net) bool { return old.Bridge == n.Bridge })
+		owner := book.PoolOfNetwork(n.Bridge)
+		if !stays && owner != "" && owner != book.PoolOf(id) && !c.Who.Has(c.BridgePath(n.Bridge), "SDN.Use") {
 			return model.Errorf(model.ErrForbidden, "Permission check failed (SDN.Use on the network that %s has in the "+
 				"snapshot, which belongs to another pool); ask an administrator to roll back and then change the NIC", n.Key)
 		}
+	}
+	for _, n := range enteredNetworks(book, c, book.PoolOf(id), now, kept) {
 		c.Warn("the snapshot has %s in network %s, which belongs to another pool; change its bridge after the rollback",
 			n.Key, n.Bridge)
 	}
