@@ -71,6 +71,9 @@ func (h holders) assign(b *backup.Info, foreign bool) {
 	}
 }
 
+// backupKey is a key of Catalog.unrecorded.
+type backupKey struct{ storage, name string }
+
 // comparison is a key of Catalog.foreign.
 type comparison struct{ storage, name, traits string }
 
@@ -85,8 +88,12 @@ func (c *Catalog) assigned(storage string, listed []backup.Info) []backup.Info {
 		if _, known := byID[b.VMID]; !known {
 			byID[b.VMID] = holdersIn(snap, b.VMID)
 		}
-		_, foreign := c.foreign.Load(byID[b.VMID].comparison(storage, b))
-		byID[b.VMID].assign(&all[i], foreign)
+		h := byID[b.VMID]
+		if uid, ok := c.unrecorded.Load(backupKey{storage, b.Name}); ok && b.Identity == "" {
+			all[i].Identity = uid.(string)
+		}
+		_, foreign := c.foreign.Load(h.comparison(storage, b))
+		h.assign(&all[i], foreign)
 	}
 	return all
 }
@@ -115,6 +122,7 @@ func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.In
 	}
 	for i, b := range all {
 		if b.Identity != "" {
+			failed = errors.Join(failed, c.record(ctx, at, b))
 			continue
 		}
 		snap := c.Mirror.Snapshot()
@@ -151,12 +159,22 @@ func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info,
 	if is, _ := c.Mirror.Snapshot().Get(key); err != nil || reserved && is.CreateRevision != was.CreateRevision {
 		return err // or another guest has the ID by now
 	}
-	defer c.Changed(at.Storage)
-	if err := c.Engine().Annotate(ctx, at, b.Name, backup.Annotation{Identity: &uid}); err != nil {
-		return err
-	}
 	b.Identity, b.Relation, b.ByTime = uid, backup.Present, false
-	return nil
+	c.unrecorded.Store(backupKey{at.Storage, b.Name}, uid)
+	return c.record(ctx, at, *b)
+}
+
+// record writes the identity of a backup to its storage, unless it is there already.
+func (c *Catalog) record(ctx context.Context, at backup.Location, b backup.Info) error {
+	key := backupKey{at.Storage, b.Name}
+	if _, due := c.unrecorded.Load(key); !due {
+		return nil
+	}
+	err := c.Engine().Annotate(ctx, at, b.Name, backup.Annotation{Identity: &b.Identity})
+	if c.Changed(at.Storage); err == nil {
+		c.unrecorded.Delete(key)
+	}
+	return err
 }
 
 // evidence is what the configuration in a backup shows about its guest.

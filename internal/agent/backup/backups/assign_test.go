@@ -144,6 +144,28 @@ sauh acl add /storage/nas joe@pve PVEDatastoreUser`)
 	want("after the guest's end", false, true)
 }
 
+// readOnly is a storage that cannot record whose its backups are.
+type readOnly struct{ backup.Engine }
+
+func (readOnly) Annotate(context.Context, backup.Location, string, backup.Annotation) error {
+	return os.ErrPermission
+}
+
+func TestAMatchCountsWhileTheStorageCannotRecordIt(t *testing.T) {
+	n := withOlderBackups(t, mac1, mac2, mac1)
+	writable := n.Member.BackupEngine
+	n.Member.BackupEngine = readOnly{writable}
+	testutil.WantErrorWith(t, n.Member.Backups.Adopt(t.Context(), "nas"), os.ErrPermission, "")
+	all := testutil.Value(n.Member.Backups.List(t.Context(), "nas"))(t)
+	if all[0].Relation != backup.Unassigned || all[1].Relation != backup.Present || all[1].ByTime {
+		t.Errorf("got %+v, want only the second backup to be the guest's", all)
+	}
+	n.Member.BackupEngine = writable
+	wantRelations(t, n, "UP")
+	testutil.Must(t, n.DestroyGuest(200))
+	wantRelations(t, n, "UF") // so the match was recorded later
+}
+
 func TestADryRunComparesOlderBackupsAsAPruneDoes(t *testing.T) {
 	n := withOlderBackups(t, mac1, mac2, mac1, mac1)
 	var got []vzdump.Mark

@@ -49,9 +49,10 @@ type Lease interface {
 type Catalog struct {
 	Deps
 
-	// foreign has the backups that were compared with a guest and are not its own. adopted has the time of the last
-	// Adopt by storage.
-	foreign, adopted sync.Map
+	// foreign has the backups that were compared with a guest and are not its own. unrecorded has the guest's UID
+	// for those that are its own, but whose storage could not record that. adopted has the time of the last Adopt by
+	// storage.
+	foreign, unrecorded, adopted sync.Map
 
 	mu       sync.Mutex
 	listings map[string]*listing // by storage
