@@ -202,9 +202,12 @@ func (s *Service) endFallback(ctx context.Context, e *entry, m marker, r record)
 			return err
 		}
 	}
+	blocksWrites := e.served != nil && slices.ContainsFunc(e.served.disks, func(d wantedDisk) bool {
+		return d.Format == storage.QCOW2
+	})
 	began := time.Now()
 	err := s.dropFallback(ctx, e, m)
-	if e.served != nil && time.Since(began) > s.Timeout/2 { // a qcow2 image serves no writes meanwhile
+	if blocksWrites && time.Since(began) > s.Timeout/2 {
 		e.slowDeletion = time.Now()
 	}
 	return err
