@@ -64,8 +64,8 @@ func (d *Driver) rootMarker(node string) string { return d.markerPath("root-" + 
 
 func (d *Driver) hasRootMarker(node string) bool { return exists(d.rootMarker(node)) }
 
-// MarkRoot reports whether the path is on this node's root file system. If so, it leaves the marker that the other nodes
-// look for once they have node in Config.RootPeers. It works on a storage that is refused.
+// MarkRoot reports whether the directory is on this node's root file system. If so, it leaves the marker that the other
+// nodes look for once they have node in Config.RootPeers. It works on a storage that is refused.
 func (d *Driver) MarkRoot(ctx context.Context, node string) (bool, error) {
 	return storage.WithinOne(ctx, d.cfg.Waits, d.cfg.Path+" MarkRoot", func() (bool, error) {
 		marked := d.hasRootMarker(node) // first, because it triggers an automount
@@ -73,10 +73,7 @@ func (d *Driver) MarkRoot(ctx context.Context, node string) (bool, error) {
 		if err != nil || m.Mountpoint != "/" || d.cfg.Mountpoint != "" {
 			return false, err
 		}
-		if !marked {
-			_ = createMarker(d.rootMarker(node)) // a directory that is missing here is not shared either
-		}
-		return true, nil
+		return marked || createMarker(d.rootMarker(node)) == nil, nil // nothing is written to a missing directory
 	}, d.unavailable)
 }
 

@@ -10,6 +10,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage/dir"
@@ -58,7 +59,7 @@ func (l *storageLocal) withMounts(s pveconf.Storage, cfg dir.Config) dir.Config 
 		cfg.KnownMount, cfg.WasMounted = r.Value.Mount, cfg.KnownMount == r.Value.Mount
 	}
 	for _, node := range r.Value.Roots {
-		if node != l.node && s.OnNode(node) {
+		if _, member := l.mirror.Snapshot().Get(model.NodePrefix + node); member && node != l.node && s.OnNode(node) {
 			cfg.RootPeers = append(cfg.RootPeers, node)
 		}
 	}

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/health"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
@@ -136,9 +137,20 @@ func TestASharedDirectoryOnTheRootDiskIsRefusedUnlessAnotherNodeSeesIt(t *testin
 		t.Fatalf("got the record %q, and the marker: %v", record, err)
 	}
 	n.Put(mountKey, fmt.Sprintf(`{"path":%q,"roots":["n1","n2"]}`, path))
+	n.Put(model.NodePrefix+"n2", `{"name":"n2"}`)
 	wantUse(t, n, path+" is not the directory that n2 has; mount the share")
 	testutil.Must(t, os.Mkdir(path+"/.sauh/root-n2", 0o755)) // as in a lab, whose nodes share the host's directory
 	wantUse(t, n, "")
+	n.Put(mountKey, fmt.Sprintf(`{"path":%q,"roots":["n1","removed"]}`, path))
+	wantUse(t, n, "")
+}
+
+func TestANodeWithoutTheSharedDirectoryDoesNotPutItInDoubt(t *testing.T) {
+	n := nodeWith(t, filepath.Join(t.TempDir(), "missing"), "\tshared 1\n")
+	n.Member.Storages.RecordMounts(t.Context())
+	if record := n.Get(mountKey); record != "" {
+		t.Errorf("got the record %q", record)
+	}
 }
 
 func TestDisksBelowAnUnmountedShareStayUsableUntilTheyAreMovedAway(t *testing.T) {
