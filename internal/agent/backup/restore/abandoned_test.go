@@ -128,8 +128,13 @@ const local, shared = "", "\tshared 1\n"
 func TestTheCleanupKeepsAVolumeThatReusesTheNameOfANewOne(t *testing.T) {
 	const volid = "all:100/vm-100-disk-0.raw"
 	for _, c := range []struct{ options, use string }{
-		{shared, "none"}, {shared, "replaced"}, {shared, "overwritten"}, {local, "none"}, {local, "replaced"},
-		{shared, "written later"}, {local, "written later"},
+		{shared, "none"},
+		{shared, "replaced"},
+		{shared, "overwritten"},
+		{local, "none"},
+		{local, "replaced"},
+		{shared, "written later"},
+		{local, "written later"},
 	} {
 		n, use := newVMNode(t), c.use
 		dir := n.Storage("all", c.options)
