@@ -369,7 +369,7 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(func() { m.Ceph.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.KeepKeys(m.Ctx) })
 	m.Routines.Go(func() { m.Ceph.ReportFailures(m.Ctx) })
-	m.Routines.Go(func() { m.Storages.UnmountRemoved(m.Ctx, m.Log) })
+	m.Routines.Go(func() { m.Storages.MaintainMounts(m.Ctx, m.Log, storages.MountInterval) })
 	m.Routines.Go(func() { zfs.ResolveStalls(m.Ctx) })
 	m.Routines.Go(func() { m.Failovers.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Idle.Run(m.Ctx) })

@@ -1,12 +1,16 @@
 package storages_test
 
 import (
+	"context"
 	"errors"
 	"fmt"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"strings"
+	"sync"
 	"testing"
+	"time"
 
 	"golang.org/x/sys/unix"
 
@@ -125,6 +129,23 @@ func TestAShareThatWasAddedTooEarlyIsProtectedOnceItWasMounted(t *testing.T) {
 	_, remedy, _ := strings.Cut(n.Member.Storages.Info(t.Context(), st).Reason, "`mkdir -p ")
 	testutil.Must(t, os.MkdirAll(strings.TrimSuffix(remedy, "`"), 0o755))
 	wantUse(t, n, "")
+}
+
+func TestANodeRecordsAMountAsSoonAsAnotherAddsTheStorage(t *testing.T) {
+	n, point := agenttest.NewNode(t), t.TempDir()
+	unmount := mountOn(t, t.TempDir(), point)
+	n.Put(state.StorageCfgKey, "dir: other\n\tpath "+t.TempDir()+"\n")
+	n.Put(mountKey, "{}")
+	ctx, cancel := context.WithCancel(t.Context())
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer cancel()
+	wg.Go(func() { n.Member.Storages.MaintainMounts(ctx, slog.New(slog.DiscardHandler), time.Hour) })
+	testutil.Eventually(t, "the first round has deleted the obsolete record", func() bool { return n.Get(mountKey) == "" })
+	n.Put(state.StorageCfgKey, "dir: nas\n\tpath "+point+"\n\tcontent images,iso,backup\n\tshared 1\n")
+	testutil.Eventually(t, "the mount is recorded", func() bool { return strings.Contains(n.Get(mountKey), `"mount"`) })
+	unmount()
+	wantUse(t, n, point+" is not mounted")
 }
 
 func TestASharedDirectoryOnTheRootDiskIsRefusedUnlessAnotherNodeSeesIt(t *testing.T) {

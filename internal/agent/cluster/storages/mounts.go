@@ -9,12 +9,14 @@ import (
 	"sauh.dev/sauh/internal/storage/nfs"
 )
 
-// mountPace is how often is looked for mounts that storage.cfg does not name any more.
-const mountPace = 10 * time.Second
+// MountInterval is how often a node looks at the mounts of its storages.
+const MountInterval = 10 * time.Second
 
-// UnmountRemoved unmounts what this node has mounted for storages that are gone, elsewhere by now, or not for this node any more.
-// It also calls RecordMounts, and drops the node's records of storages and operations that are gone.
-func (s *Service) UnmountRemoved(ctx context.Context, log *slog.Logger) {
+// MaintainMounts calls RecordMounts, unmounts what this node has mounted for storages that it no longer has, and drops
+// its records of storages and operations that are gone. It does so at an interval, and whenever storage.cfg changes.
+func (s *Service) MaintainMounts(ctx context.Context, log *slog.Logger, interval time.Duration) {
+	changed, stop := s.Mirror.Subscribe(state.StorageCfgKey)
+	defer stop()
 	said := ""
 	for ctx.Err() == nil {
 		s.RecordMounts(ctx)
@@ -29,7 +31,11 @@ func (s *Service) UnmountRemoved(ctx context.Context, log *slog.Logger) {
 			log.Warn("a removed storage is still mounted", "err", now)
 		}
 		said = now
-		state.Sleep(ctx, mountPace)
+		select {
+		case <-ctx.Done():
+		case <-changed:
+		case <-time.After(interval):
+		}
 	}
 }
 
