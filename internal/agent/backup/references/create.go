@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"strings"
 
@@ -135,9 +136,22 @@ func (p *Plan) addReplication(ctx context.Context, values map[string]string) err
 	return err
 }
 
-func (p *Plan) addHAResource(ctx context.Context, values map[string]string, logf guest.Logf) error {
-	if err := p.need("/", "Sys.Console"); err != nil {
+// addDefaultHAResource adds what a launch would, for a caller who may not choose the settings.
+func (p *Plan) addDefaultHAResource(ctx context.Context, saved map[string]string, logf guest.Logf) error {
+	if err := p.needOnGuest("VM.PowerMgmt"); err != nil {
 		return err
+	}
+	r := api.HAResource{SID: p.request.Kind.SID(p.request.VMID), State: string(p.haState(pveconf.HAState(saved["state"])))}
+	err := p.protect(ctx, r, logf)
+	if lost := slices.Sorted(maps.Keys(state.Without(saved, "state"))); err == nil && len(lost) > 0 {
+		logf("WARN: its HA resource has default settings; ask an administrator to set %q again", strings.Join(lost, ", "))
+	}
+	return err
+}
+
+func (p *Plan) addHAResource(ctx context.Context, values map[string]string, logf guest.Logf) error {
+	if p.need("/", "Sys.Console") != nil {
+		return p.addDefaultHAResource(ctx, values, logf)
 	}
 	r := api.HAResource{
 		SID: p.request.Kind.SID(p.request.VMID), State: string(p.haState(pveconf.HAState(values["state"]))),

@@ -163,15 +163,23 @@ sauh user add joe@pve
 sauh user add ann@pve
 sauh acl add /pool/shop joe@pve PVEVMAdmin
 sauh acl add /sdn joe@pve PVESDNUser
-sauh acl add /vms ann@pve PVEVMAdmin`)
-	for user, want := range map[string]string{"joe@pve": "pool:shop forward:tcp/22100", "ann@pve": ""} {
+sauh acl add /vms ann@pve PVEVMAdmin
+sauh user add eve@pve`)
+	for user, want := range map[string]string{"joe@pve": "pool:shop forward:tcp/22100 ha", "ann@pve": "ha", "eve@pve": ""} {
 		rights := testutil.Value(f.Member.Accounts.Book())(t).Rights(user)
 		r := api.GuestRestoreRequest{Kind: model.VM, VMID: 100, Archive: f.volume, Caller: rights}
 		upid, err := f.Member.Restores.RestoreBackup(t.Context(), r)
 		testutil.Must(t, f.Run(upid, err))
-		f.run("sauh task log " + upid + " => not restored: its HA resource: Permission check failed.*ask an administrator")
+		warning := "its HA resource has default settings.*after, comment, max_restart"
+		if want == "" {
+			warning = "not restored: its HA resource: Permission check failed.*ask an administrator"
+		}
+		f.run("sauh task log " + upid + " => " + warning)
 		f.want(100, want)
-		f.run("sauh vm destroy 100")
+		if resources := f.Get(state.HAResourcesKey); strings.Contains(resources, "the shop") {
+			t.Errorf("%s has restored HA settings:\n%s", user, resources)
+		}
+		f.run("sauh vm destroy 100 --purge")
 	}
 }
 
