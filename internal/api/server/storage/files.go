@@ -66,8 +66,8 @@ func uploadedFile(c *rest.Call) (storage.File, api.Checksum, error) {
 	f, sum, err := wantedFile(c.Args)
 	f.Replace = c.Args.Bool("overwrite")
 	if f.Replace && strings.ContainsFunc(c.Args["filename"], func(r rune) bool { return r > unicode.MaxASCII }) {
-		return f, sum, rest.InvalidParam("filename", "would be saved as "+f.Name+", which may be an unrelated file; "+
-			"give that name to overwrite it")
+		return f, sum, rest.InvalidParam("filename", "would be saved as %s, which may be an unrelated file; "+
+			"give that name to overwrite it", f.Name)
 	}
 	if err == nil && (f.Replace || f.Content == storage.Snippets) {
 		err = c.Who.Need("/storage/"+c.Args["storage"], "Datastore.Allocate")
