@@ -5,6 +5,7 @@ import (
 	"net/url"
 	"strings"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/quota"
 )
 
@@ -222,8 +223,34 @@ func (c *Client) RemovePool(ctx context.Context, name string) error {
 }
 
 // ChangePool puts guests and storages, separated by commas, into a pool, or with remove takes them out.
-func (c *Client) ChangePool(ctx context.Context, name, guests, storages string, remove bool) error {
-	return c.put(ctx, "/pools", values("poolid", name, "vms", guests, "storage", storages, "delete", b01(remove)), nil)
+// With move, a guest may come from another pool.
+func (c *Client) ChangePool(ctx context.Context, name, guests, storages string, remove, move bool) error {
+	form := values("poolid", name, "vms", guests, "storage", storages, "delete", b01(remove), "allow-move", b01(move))
+	return c.put(ctx, "/pools", form, nil)
+}
+
+// OnlyPool returns the pool in which the caller may create a guest with this ID. It is "" if there are several, or if
+// the caller needs none.
+func (c *Client) OnlyPool(ctx context.Context, id model.VMID) (string, error) {
+	var granted map[string]map[string]int
+	if err := c.get(ctx, "/sauh/session/permissions", nil, &granted); err != nil {
+		return "", err
+	}
+	var pools []string
+	for path, privileges := range granted {
+		if _, may := privileges["VM.Allocate"]; !may {
+			continue
+		}
+		if pool, ok := strings.CutPrefix(path, "/pool/"); ok {
+			pools = append(pools, pool)
+		} else if path == "/" || path == "/vms" || path == "/vms/"+id.String() {
+			return "", nil
+		}
+	}
+	if len(pools) != 1 {
+		return "", nil
+	}
+	return pools[0], nil
 }
 
 // GiveUpToken deletes the token that this client shows.

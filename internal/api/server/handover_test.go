@@ -6,6 +6,7 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/cli/clitest"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
@@ -87,4 +88,25 @@ func TestARestoredGuestRejoinsNoPoolWithANICInAnotherPoolsNetwork(t *testing.T) 
 			t.Errorf("with a NIC in %s, the guest is in pool %q, want %q", network, got, want)
 		}
 	}
+}
+
+func TestAnUnavailableStorageKeepsATenantOnlyFromUsedIDs(t *testing.T) {
+	w := newTenants(t)
+	w.createOwnVM(formerVM)
+	w.must(userA, "DELETE /nodes/n1/qemu/"+formerVM)
+	w.Storage("away", "\tis_mountpoint yes\n")
+	create := "POST /nodes/n1/qemu memory=64 pool=" + poolA + " vmid="
+	w.refused(userA, create+formerVM, "choose another ID")
+	w.must(userA, create+"888000077")
+}
+
+func TestATenantRestoresIntoTheirOnlyPool(t *testing.T) {
+	w := newTenants(t)
+	w.createOwnVM(formerVM)
+	w.must(userA, "POST /nodes/n1/vzdump storage=nas vmid="+formerVM, "DELETE /nodes/n1/qemu/"+formerVM)
+	var backups struct{ Data []struct{ VolID string } }
+	testutil.Must(t, json.Unmarshal([]byte(w.must(userA, "GET /nodes/n1/storage/nas/content content=backup")), &backups))
+	restore := "sauh backup restore " + backups.Data[0].VolID
+	clitest.RunAs(t, w.Backend, userB, "! "+restore+" => ask an administrator")
+	clitest.RunAs(t, w.Backend, userA, restore+"\nsauh vm config "+formerVM+"\nsauh vm create 888000077 --pool "+poolA)
 }

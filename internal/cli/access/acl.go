@@ -250,6 +250,10 @@ func poolChange(env *command.Env, verb, short string, remove bool) *cobra.Comman
 	cmd := &cobra.Command{Use: verb + " NAME", Short: short, Example: "  sauh pool " + verb + " shop --guests 100,101 --storages nas", Args: command.Args("NAME")}
 	guests := cmd.Flags().StringSlice("guests", nil, "comma-separated list of guest IDs")
 	storages := cmd.Flags().StringSlice("storages", nil, "comma-separated list of storages")
+	var move bool
+	if !remove {
+		cmd.Flags().BoolVar(&move, "move", false, "take the guests from the pools that they are in")
+	}
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		if len(*guests)+len(*storages) == 0 {
 			return command.UsageError(cmd, "nothing to change: specify --guests or --storages")
@@ -259,7 +263,7 @@ func poolChange(env *command.Env, verb, short string, remove bool) *cobra.Comman
 				return err
 			}
 		}
-		if err := c.ChangePool(ctx, args[0], strings.Join(*guests, ","), strings.Join(*storages, ","), remove); err != nil {
+		if err := c.ChangePool(ctx, args[0], strings.Join(*guests, ","), strings.Join(*storages, ","), remove, move); err != nil {
 			return err
 		}
 		env.Say("pool %s updated", args[0])

@@ -41,7 +41,7 @@ and HA rules, as far as you may set them. The task names the rest. A copy of an 
 	f := cmd.Flags()
 	node := f.String("node", "", "node to restore on (default: that of the existing guest, or this node)")
 	f.StringVar(&r.Storage, "storage", "", "storage for all disks (default: the storage that each disk was on)")
-	f.StringVar(&r.Pool, "pool", "", "add the guest to this pool")
+	f.StringVar(&r.Pool, "pool", "", "add the guest to this pool (default: yours, if you may create guests only there)")
 	f.BoolVar(&r.Unique, "unique", false, "generate new MAC addresses and a new SMBIOS UUID")
 	f.BoolVar(&r.Start, "start", false, "start the guest afterwards")
 	f.BoolVar(&r.HAManaged, "ha", false, "make the guest HA-managed")
@@ -146,6 +146,11 @@ func runRestore(ctx context.Context, env *command.Env, c *client.Client, node st
 	switch {
 	case errors.Is(err, model.ErrNotFound):
 		old.Node = client.LocalNode
+		if r.Pool == "" {
+			if r.Pool, err = c.OnlyPool(ctx, r.VMID); err != nil {
+				return err
+			}
+		}
 	case err != nil:
 		return err
 	case !r.Force && old.Kind() == r.Kind:

@@ -3,6 +3,8 @@ package clitest
 
 import (
 	"context"
+	"crypto/tls"
+	"crypto/x509"
 	"net"
 	"net/http"
 	"os"
@@ -28,11 +30,26 @@ var shellWord = regexp.MustCompile(`'[^']*'|\S+`)
 // optionally followed by " => " and a pattern for its output. A command that starts with "! " must fail.
 func Run(t *testing.T, backend server.Backend, table string) {
 	t.Helper()
+	run(t, &http.Server{Handler: server.New(backend, server.Options{}), ConnContext: server.LocalConnContext}, table)
+}
+
+// RunAs is [Run] for a user, whose requests arrive as if a member had forwarded them.
+func RunAs(t *testing.T, backend server.Backend, user, table string) {
+	t.Helper()
+	api := server.New(backend, server.Options{})
+	run(t, &http.Server{Handler: http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
+		r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{{}}}
+		r.Header.Set("Sauh-User", user)
+		api.ServeHTTP(w, r)
+	})}, table)
+}
+
+func run(t *testing.T, srv *http.Server, table string) {
+	t.Helper()
 	dir := testutil.Value(os.MkdirTemp("", "sauh"))(t) // the test's directory is too long for a socket's path
 	t.Cleanup(func() { _ = os.RemoveAll(dir) })
 	socket := filepath.Join(dir, "api.sock")
 	listener := testutil.Value((&net.ListenConfig{}).Listen(t.Context(), "unix", socket))(t)
-	srv := &http.Server{Handler: server.New(backend, server.Options{}), ConnContext: server.LocalConnContext}
 	var wg sync.WaitGroup
 	wg.Go(func() { _ = srv.Serve(listener) }) // until it is closed
 	t.Cleanup(func() { _ = srv.Close(); wg.Wait() })

@@ -45,6 +45,7 @@ Use --set onboot=1 to start the container whenever its node boots.`,
 	o := &containerFlags{cmd: cmd, keys: ctSettingFlags(cmd)}
 	f := cmd.Flags()
 	f.StringVar(&o.node, "node", client.LocalNode, "node on which to create the container")
+	f.StringVar(&o.request.Pool, "pool", "", "add the container to this pool")
 	f.StringVar(&o.storage, "storage", "", "storage for the root volume (default local)")
 	f.StringVar(&o.disk, "disk", "", "size of the root volume in GiB, or with a unit, such as 512M (default 4)")
 	f.StringVar(&o.request.Format, "format", api.FormatAuto,

@@ -60,7 +60,7 @@ func (im *pveImport) restore(ctx context.Context, g *pveimport.Guest, s pveimpor
 		if err != nil {
 			return err
 		}
-		return im.c.ChangePool(ctx, s.Name, g.ID.String(), "", false)
+		return im.c.ChangePool(ctx, s.Name, g.ID.String(), "", false, false)
 	case pveimport.Firewall:
 		return im.c.ImportFirewall(ctx, im.node, g.ID, s.Text)
 	case pveimport.Replication:

@@ -147,6 +147,7 @@ func vmCreate(env noun) *cobra.Command {
 	cmd.Flags().BoolVar(&start, "start", false, "start the guest after creating it")
 	cmd.Flags().BoolVar(&ha, "ha", false, "make the guest HA-managed; its disks must be on shared storage")
 	node := cmd.Flags().String("node", client.LocalNode, "node on which to create the guest")
+	pool := cmd.Flags().String("pool", "", "add the guest to this pool")
 	keys := vmSettingFlags(cmd)
 	cmd.RunE = env.WithClient(func(ctx context.Context, c *client.Client, args []string) error {
 		id, err := model.ParseVMID(args[0])
@@ -157,7 +158,7 @@ func vmCreate(env noun) *cobra.Command {
 		if err != nil {
 			return err
 		}
-		request := api.CreateGuestRequest{VMID: id, Params: params, Start: start, HAManaged: ha}
+		request := api.CreateGuestRequest{VMID: id, Params: params, Start: start, HAManaged: ha, Pool: *pool}
 		return noSetting(env, cmd, createGuest(ctx, env, c, *node, request, "creation", "created"))
 	})
 	return cmd

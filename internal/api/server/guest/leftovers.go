@@ -4,7 +4,6 @@ import (
 	"cmp"
 	"context"
 	"errors"
-	"fmt"
 	"net/url"
 	"slices"
 	"sync"
@@ -20,7 +19,8 @@ import (
 const leftoverTimeout = 10 * time.Second
 
 // nothingLeft refuses an ID that still has volumes on any node, to a user who creates a guest only by the privileges
-// on a pool. With the guest, the volumes would be that user's.
+// on a pool. With the guest, the volumes would be that user's. A storage that cannot be read matters only if the ID was
+// used before.
 func nothingLeft(ctx context.Context, guests api.Guests, storages api.Storages, c *rest.Call, id model.VMID) error {
 	if c.Who.Has("/vms/"+id.String(), "VM.Allocate") {
 		return nil
@@ -29,14 +29,18 @@ func nothingLeft(ctx context.Context, guests api.Guests, storages api.Storages, 
 	if err != nil {
 		return err
 	}
+	reused := guests.MayHaveExisted(id)
 	var checked []string // shared storages, which look the same from other nodes
 	for _, st := range list {
 		if st.Skipped {
 			continue
 		}
 		volumes, err := storages.Content(ctx, st.Storage)
-		if err != nil {
-			return fmt.Errorf("check for volumes of a previous guest %s: %w", id, err)
+		if err != nil && reused {
+			return model.Errorf(model.ErrForbidden, "cannot check storage '%s' for volumes of a previous guest %s; "+
+				"choose another ID, or retry when the storage is available", st.Storage, id)
+		} else if err != nil {
+			continue
 		}
 		if slices.ContainsFunc(volumes, func(v storage.Volume) bool { return v.VMID == id }) {
 			return model.Errorf(model.ErrForbidden, "storage '%s' has volumes of a previous guest %s; choose another ID",
@@ -46,7 +50,7 @@ func nothingLeft(ctx context.Context, guests api.Guests, storages api.Storages, 
 			checked = append(checked, st.Storage)
 		}
 	}
-	return nothingLeftElsewhere(ctx, c, id, checked, guests.MayHaveExisted(id))
+	return nothingLeftElsewhere(ctx, c, id, checked, reused)
 }
 
 // nothingLeftElsewhere asks the other nodes. One that cannot answer matters only if the ID was used before.
