@@ -81,7 +81,8 @@ func limitSources() [][2]string {
 			"Replication syncs at once on a node",
 			"{agent/transfer/replication.replicationsAtOnce}; others wait, except those of migrations",
 		},
-		{"Finished tasks that a node keeps", "{agent/node/task.kept}"},
+		{"Finished tasks that a node keeps", "The last {agent/node/task.kept}, and each user's last " +
+			"{agent/node/task.keptPerUser}; at most {agent/node/task.maxKept}"},
 		{"File written to the configuration mount, and `cluster.fw`", "{core/limits.MaxFileBytes bytes}"},
 		{"Other files, when changed through the API", "{cluster/store/etcd.maxRequestBytes bytes} for one change"},
 		{"Notification configuration", "{core/notify.maxFile bytes}"},
