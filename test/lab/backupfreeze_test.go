@@ -131,7 +131,7 @@ func TestBackupFreezesAndThawsThroughARealGuestAgent(t *testing.T) {
 	g.mustBeReleased("n1")
 	r.Eventually("the guest is thawed once its freeze has ended", patience, func() error {
 		status, err := r.API("n1").AgentCommand(r.ctx(patience), "n1", g.id, "fsfreeze-status")
-		if text := fmt.Sprintf("%s", status); err == nil && !strings.Contains(text, "thawed") {
+		if text := string(status); err == nil && !strings.Contains(text, "thawed") {
 			err = errors.New(text)
 		}
 		return err
