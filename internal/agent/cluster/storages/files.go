@@ -62,10 +62,16 @@ func (s *Files) keeper(name, content string) (storage.Keeper, error) {
 
 // CheckFile implements api.StorageFiles.
 func (s *Files) CheckFile(ctx context.Context, name string, f storage.File) error {
-	if err := s.Check(ctx, name, f); f.Replace || !errors.Is(err, storage.ErrExists) {
+	if err := s.Check(ctx, name, f); !mayBeIdentical(f, err) {
 		return err
 	}
-	return nil // the upload may have the same content
+	return nil
+}
+
+// mayBeIdentical reports whether an upload was refused only for a file on the storage that may have the same content.
+func mayBeIdentical(f storage.File, err error) bool {
+	_, copied := errors.AsType[copiedHereError](err)
+	return !f.Replace && !copied && errors.Is(err, storage.ErrExists)
 }
 
 // Check returns an error if a storage would refuse a file whose name a user has chosen.
@@ -88,7 +94,7 @@ func (s *Files) Upload(ctx context.Context, name string, f storage.File, sum api
 	if err != nil {
 		return "", err
 	}
-	if err := s.Check(ctx, name, f); !f.Replace && errors.Is(err, storage.ErrExists) {
+	if err := s.Check(ctx, name, f); mayBeIdentical(f, err) {
 		return s.uploadExisting(ctx, name, f, checked)
 	} else if err != nil {
 		return "", err

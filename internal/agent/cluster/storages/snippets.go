@@ -59,12 +59,17 @@ func (k snippetKeeper) ReceiveFile(ctx context.Context, f storage.File, r io.Rea
 	return k.snippets.ReceiveSnippet(ctx, f, r)
 }
 
+// copiedHereError wraps a model.ErrExists for a name that no file on the storage needs to have.
+type copiedHereError struct{ error }
+
+func (e copiedHereError) Unwrap() error { return e.error }
+
 // notCopiedHere refuses a snippet that a guest has brought to this node as a copy. A new file would replace that copy.
 func (s *Service) notCopiedHere(volid string) error {
 	for _, g := range s.fileUsers(volid) {
 		if source := s.CopiedFrom(g.VMID, volid); source != "" && source != s.Node {
-			return model.Errorf(model.ErrExists, "a guest on node %s uses %s from node %s; choose another name",
-				s.Node, volid, source)
+			return copiedHereError{model.Errorf(model.ErrExists,
+				"a guest on node %s uses %s from node %s; choose another name", s.Node, volid, source)}
 		}
 	}
 	return nil
