@@ -96,7 +96,7 @@ func MayUseBackup(who *access.Rights, storage string, b backup.Info) error {
 		return err
 	}
 	switch {
-	case b.Relation == backup.Present && !b.ByTime:
+	case b.Relation == backup.Present:
 		return who.Need("/vms/"+b.VMID.String(), "VM.Backup")
 	case who.MayUseFormerBackups(b.VMID, b.Owners):
 		return nil

@@ -64,8 +64,6 @@ type Info struct {
 	// guest that this cluster has destroyed.
 	Relation Relation             `json:"-"`
 	Owners   *access.FormerOwners `json:"-"`
-	// ByTime means that only the backup's time ties it to the present guest: it has yet to be compared, or is corrupt.
-	ByTime bool `json:"-"`
 }
 
 // Relation says whose a backup is.

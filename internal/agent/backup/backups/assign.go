@@ -52,13 +52,10 @@ func holdersIn(snap mirror.Snapshot, id model.VMID) holders {
 	return h
 }
 
-// assign sets whose backup b is. foreign means that its configuration is not the present guest's.
-func (h holders) assign(b *backup.Info, foreign bool) {
+// assign sets whose backup b is. One without an identity stays unassigned until [Catalog.Adopt] gives it one.
+func (h holders) assign(b *backup.Info) {
 	switch {
 	case b.Identity == "":
-		if b.Type == h.typ && h.identity.Covers(b.Time) && !foreign {
-			b.ByTime, b.Identity, b.Relation = true, h.identity.UID, backup.Present
-		}
 	case b.Type == h.typ && b.Identity == h.identity.UID:
 		b.Relation = backup.Present
 	default:
@@ -88,12 +85,10 @@ func (c *Catalog) assigned(storage string, listed []backup.Info) []backup.Info {
 		if _, known := byID[b.VMID]; !known {
 			byID[b.VMID] = holdersIn(snap, b.VMID)
 		}
-		h := byID[b.VMID]
 		if uid, ok := c.unrecorded.Load(backupKey{storage, b.Name}); ok && b.Identity == "" {
 			all[i].Identity = uid.(string)
 		}
-		_, foreign := c.foreign.Load(h.comparison(storage, b))
-		h.assign(&all[i], foreign)
+		byID[b.VMID].assign(&all[i])
 	}
 	return all
 }
@@ -112,14 +107,8 @@ func (c *Catalog) Adopt(ctx context.Context, storage string) error {
 	return c.adopt(ctx, at, all)
 }
 
-// adopt is Adopt for some backups. It updates all, where a backup that it could not compare is unassigned.
+// adopt is Adopt for some backups, which it updates.
 func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.Info) (failed error) {
-	before := slices.Clone(all)
-	for i, b := range all {
-		if b.ByTime {
-			all[i].Identity, all[i].Relation = "", backup.Unassigned
-		}
-	}
 	for i, b := range all {
 		if b.Identity != "" {
 			failed = errors.Join(failed, c.record(ctx, at, b))
@@ -128,18 +117,16 @@ func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.In
 		snap := c.Mirror.Snapshot()
 		h := holdersIn(snap, b.VMID)
 		// Whoever creates a guest chooses its configuration, so that proves nothing about the time before.
-		later := b.Time.Unix() > h.identity.Assigned
+		plausible := h.identity.Covers(b.Time) || b.Time.Unix() > h.identity.Assigned
 		_, differs := c.foreign.Load(h.comparison(at.Storage, b))
-		if b.Type != h.typ || differs || !b.ByTime && !h.identity.Older && !later {
+		if b.Type != h.typ || differs || !plausible && !h.identity.Older {
 			continue
 		}
 		found, err := c.compare(ctx, at, b, h)
 		switch {
 		case err != nil:
-		case found == corrupt && b.ByTime:
-			all[i] = before[i]
 		// An earlier guest with the ID may have been given the same address.
-		case found == sameUUID, found == sameMAC && (b.ByTime || later):
+		case found == sameUUID, found == sameMAC && plausible:
 			err = c.stamp(ctx, at, &all[i], snap)
 		default:
 			c.foreign.Store(h.comparison(at.Storage, b), true)
@@ -159,7 +146,7 @@ func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info,
 	if is, _ := c.Mirror.Snapshot().Get(key); err != nil || reserved && is.CreateRevision != was.CreateRevision {
 		return err // or another guest has the ID by now
 	}
-	b.Identity, b.Relation, b.ByTime = uid, backup.Present, false
+	b.Identity, b.Relation = uid, backup.Present
 	c.unrecorded.Store(backupKey{at.Storage, b.Name}, uid)
 	return c.record(ctx, at, *b)
 }
@@ -181,9 +168,7 @@ func (c *Catalog) record(ctx context.Context, at backup.Location, b backup.Info)
 type evidence int
 
 const (
-	// corrupt backups show nothing, and nothing can be restored from them.
-	corrupt evidence = iota
-	noMatch
+	noMatch evidence = iota
 	sameMAC
 	sameUUID
 )
@@ -192,9 +177,7 @@ const (
 func (c *Catalog) compare(ctx context.Context, at backup.Location, b backup.Info, h holders) (evidence, error) {
 	m, err := c.Engine().Manifest(ctx, at, b.Name)
 	switch {
-	case errors.Is(err, backup.ErrCorrupt):
-		return corrupt, nil
-	case errors.Is(err, model.ErrInvalid), errors.Is(err, model.ErrNotFound):
+	case errors.Is(err, backup.ErrCorrupt), errors.Is(err, model.ErrInvalid), errors.Is(err, model.ErrNotFound):
 		return noMatch, nil
 	case err != nil:
 		return noMatch, err
@@ -207,10 +190,7 @@ func (c *Catalog) compare(ctx context.Context, at backup.Location, b backup.Info
 }
 
 func compareCluster(file []byte, uuid string) evidence {
-	switch d, err := dump.Read(bytes.NewReader(file)); {
-	case err != nil:
-		return corrupt
-	case d.UUID != uuid:
+	if d, err := dump.Read(bytes.NewReader(file)); err != nil || d.UUID != uuid {
 		return noMatch
 	}
 	return sameUUID

@@ -157,13 +157,23 @@ func TestAMatchCountsWhileTheStorageCannotRecordIt(t *testing.T) {
 	n.Member.BackupEngine = readOnly{writable}
 	testutil.WantErrorWith(t, n.Member.Backups.Adopt(t.Context(), "nas"), os.ErrPermission, "")
 	all := testutil.Value(n.Member.Backups.List(t.Context(), "nas"))(t)
-	if all[0].Relation != backup.Unassigned || all[1].Relation != backup.Present || all[1].ByTime {
+	if all[0].Relation != backup.Unassigned || all[1].Relation != backup.Present {
 		t.Errorf("got %+v, want only the second backup to be the guest's", all)
 	}
 	n.Member.BackupEngine = writable
 	wantRelations(t, n, "UP")
 	testutil.Must(t, n.DestroyGuest(200))
 	wantRelations(t, n, "UF") // so the match was recorded later
+}
+
+func TestNoBackupIsAssignedOrPrunedByItsTimeAlone(t *testing.T) {
+	n, _ := withArchives(t, "", archiveName(200, 1), archiveName(200, 2)) // they are corrupt
+	n.Put(model.VMIDPrefix+"200", "n1")
+	n.Put(model.GuestConfigKey("n1", 200), mac1)
+	clitest.Run(t, n.Member.Backend, "! sauh backup restore nas:backup/"+archiveName(200, 1)+" --force => may not be the guest")
+	prune := api.PruneRequest{Storage: "nas", Retention: "keep-last=1"}
+	testutil.Must(t, n.Run(n.Member.Backups.StartPrune(t.Context(), prune)))
+	wantRelations(t, n, "UU")
 }
 
 func TestADryRunComparesOlderBackupsAsAPruneDoes(t *testing.T) {
