@@ -2,7 +2,10 @@ package server_test
 
 import (
 	"encoding/json"
+	"errors"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 
@@ -109,4 +112,17 @@ func TestATenantRestoresIntoTheirOnlyPool(t *testing.T) {
 	restore := "sauh backup restore " + backups.Data[0].VolID
 	clitest.RunAs(t, w.Backend, userB, "! "+restore+" => ask an administrator")
 	clitest.RunAs(t, w.Backend, userA, restore+"\nsauh vm config "+formerVM+"\nsauh vm create 888000077 --pool "+poolA)
+}
+
+func TestATenantDoesNotSeeTheNamesOfSnippets(t *testing.T) {
+	w := newTenants(t)
+	dir := filepath.Join(w.StorageFor("scripts", "snippets"), "snippets")
+	testutil.Must(t, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, marker), []byte("x"), 0o600)))
+	w.must(access.Root, "POST /access/users userid=auditor@pve", "PUT /access/acl path=/ roles=PVEAuditor users=auditor@pve",
+		"PUT /access/acl path=/storage/scripts roles=PVEDatastoreUser users="+userB)
+	for user, want := range map[string]bool{access.Root: true, "auditor@pve": true, userB: false} {
+		if list := w.must(user, "GET /nodes/n1/storage/scripts/content"); strings.Contains(list, marker) != want {
+			t.Errorf("%s got %s", user, list)
+		}
+	}
 }

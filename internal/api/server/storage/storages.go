@@ -396,11 +396,16 @@ func MaySetLocation(c *rest.Call) error {
 	return nil
 }
 
-// seenVolumes leaves out the disks of guests that the asker may not see.
+// seenVolumes leaves out the disks of guests that the caller may not see, and snippets unless the caller has access
+// to all guests.
 func seenVolumes(c *rest.Call, list []storage.Volume) []storage.Volume {
-	all := c.Who.Has("/storage/"+c.Args["storage"], "Datastore.Allocate")
+	if c.Who.Has("/storage/"+c.Args["storage"], "Datastore.Allocate") {
+		return slices.Clone(list)
+	}
+	onAllGuests := c.Who.On("/vms")
+	snippets := onAllGuests["VM.Config.Cloudinit"] || onAllGuests["VM.Audit"]
 	return slices.DeleteFunc(slices.Clone(list), func(v storage.Volume) bool {
-		return !all && v.VMID != 0 && !c.Who.Has("/vms/"+v.VMID.String(), "VM.Audit")
+		return v.Content == storage.Snippets && !snippets || v.VMID != 0 && !c.Who.Has("/vms/"+v.VMID.String(), "VM.Audit")
 	})
 }
 
