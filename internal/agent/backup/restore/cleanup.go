@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -206,12 +207,14 @@ func (s *Service) deleteVolumes(ctx context.Context, rec *record, conf *pveconf.
 // whyKeep says why a volume may not be the one that the record means, or returns "".
 func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id string) (string, error) {
 	identity, known := rec.Identities[id]
+	evidence := storages.ByName
 	switch {
 	case !known && d.Features().Shared:
 		return "the restore ended before it had identified it", nil
 	case identity == "" && rec.release != nil: // the task still runs, so the name is enough
 		return "", nil
 	case known:
+		evidence = storages.ByIdentity
 		if replaced, err := s.Storages.IsReplaced(ctx, id, identity); replaced || err != nil {
 			return "it may be another one of the same name", err
 		}
@@ -219,7 +222,7 @@ func (s *Service) whyKeep(ctx context.Context, rec *record, d storage.Driver, id
 	if rec.Active.IsZero() { // the task still runs, or ran on another node
 		return "", nil
 	}
-	if foreign, err := s.Storages.IsForeign(ctx, id, rec.Active, known); foreign || err != nil {
+	if foreign, err := s.Storages.IsForeign(ctx, id, rec.Active, evidence); foreign || err != nil {
 		return "it may have been written since the restore ended", err
 	}
 	return "", nil

@@ -8,6 +8,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -40,10 +41,26 @@ func (s *Service) IsReplaced(ctx context.Context, volid, recorded string) (bool,
 // server.
 const writeSlack = time.Minute
 
+// unattendedLimit is how long a volume without a modification time counts as untouched. It covers a node's boot and its
+// wait for quorum.
+const unattendedLimit = 5 * time.Minute
+
+// Evidence is what an interrupted task knows of a volume.
+type Evidence int
+
+const (
+	// ByName means that the task ended before it had identified the volume.
+	ByName Evidence = iota
+	// ByIdentity means that it is the task's volume, whatever its content is now.
+	ByIdentity
+	// BySync means that the volume is a replica, whose content its last sync identifies.
+	BySync
+)
+
 // IsForeign reports whether a volume exists and may hold a user's data instead of that of an interrupted task, which
 // was last active at a time. A file is foreign if it was written later. Other volumes have no such time, and are
-// foreign unless the task has identified them.
-func (s *Service) IsForeign(ctx context.Context, volid string, active time.Time, identified bool) (bool, error) {
+// foreign once a user could have written to them.
+func (s *Service) IsForeign(ctx context.Context, volid string, active time.Time, known Evidence) (bool, error) {
 	name, _ := state.VolumeStorage(volid)
 	drv, err := s.Driver(name)
 	if err != nil {
@@ -54,10 +71,21 @@ func (s *Service) IsForeign(ctx context.Context, volid string, active time.Time,
 	all, err := drv.List(ctx)
 	for _, v := range all {
 		if pveconf.SameVolume(v.ID, volid) {
-			return v.Changed == 0 && !identified || time.Unix(v.Changed, 0).Sub(active) > writeSlack, nil
+			return isForeign(v, drv.Features().Shared, active, known), nil
 		}
 	}
 	return false, err
+}
+
+func isForeign(v storage.Volume, shared bool, active time.Time, known Evidence) bool {
+	if v.Changed != 0 {
+		return time.Unix(v.Changed, 0).Sub(active) > writeSlack
+	}
+	unattended := time.Since(active)
+	if !shared { // nobody could write to it while the node was off
+		unattended = min(unattended, sys.BootTime())
+	}
+	return known == ByName || known == ByIdentity && unattended > unattendedLimit
 }
 
 // notBeingCloned refuses a user's volume for an incomplete clone, whose cleanup deletes the names that it has reserved.

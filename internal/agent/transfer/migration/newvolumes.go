@@ -10,6 +10,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/protocol/move"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -79,7 +80,13 @@ func (l *Leftovers) isReplaced(ctx context.Context, id model.VMID, drv storage.D
 	if err != nil {
 		return false, err
 	}
-	return l.Storages.IsForeign(ctx, volume, info.ModTime(), known || moment != "") // its sync identifies a replica
+	evidence := storages.ByName
+	if moment != "" {
+		evidence = storages.BySync
+	} else if known {
+		evidence = storages.ByIdentity
+	}
+	return l.Storages.IsForeign(ctx, volume, info.ModTime(), evidence)
 }
 
 // markActive records that a migration which this agent has noted lasted until now, and whether it may go on.
