@@ -47,6 +47,9 @@ type Config struct {
 	KnownMount string
 	// WasMounted means that this node has seen the directory on KnownMount, so no guest uses files below that.
 	WasMounted bool
+	// PeerMount is the mount point on which another node has a local storage, or "". This node may use its root file
+	// system instead, but not below that point while it is an empty directory.
+	PeerMount string
 	// RootPeers are the other nodes for which [Driver.MarkRoot] was true. A directory on the root file system is
 	// unavailable if it has the marker of none of them.
 	RootPeers []string

@@ -54,10 +54,17 @@ func (d *Driver) checkMounted() error {
 	case marked:
 	case c.KnownMount != "" && (onRoot || !below(m.Mountpoint, c.KnownMount) && !isRemote(m)):
 		return d.unmounted(c.KnownMount+" is not mounted", "mount it", accept)
+	case onRoot && c.PeerMount != "" && below(real, c.PeerMount) && isEmptyDir(c.PeerMount):
+		return d.unmounted(c.PeerMount+" is empty, and a mount point on another node", "mount it", accept)
 	case onRoot && len(c.RootPeers) > 0 && !slices.ContainsFunc(c.RootPeers, d.hasRootMarker):
 		return d.unmounted(c.Path+" is not the directory that "+c.RootPeers[0]+" has", "mount the share on each node", accept)
 	}
 	return nil
+}
+
+func isEmptyDir(path string) bool {
+	entries, err := os.ReadDir(path)
+	return err == nil && len(entries) == 0
 }
 
 func (d *Driver) rootMarker(node string) string { return d.markerPath("root-" + node) }
@@ -182,7 +189,7 @@ func (d *Driver) Place() string {
 	c := d.cfg
 	return Scheme + url.Values{
 		"name": {c.Name}, "path": {c.Path}, "mountpoint": {c.Mountpoint}, "known": {c.KnownMount}, "fstab": {c.Fstab},
-		"peer": c.RootPeers, "was-mounted": {strconv.FormatBool(c.WasMounted)},
+		"peer": c.RootPeers, "peer-mount": {c.PeerMount}, "was-mounted": {strconv.FormatBool(c.WasMounted)},
 	}.Encode()
 }
 
@@ -194,7 +201,8 @@ func Probe(place string, try func(dir string) error) error {
 	}
 	d, err := New(Config{
 		Name: v.Get("name"), Path: v.Get("path"), Mountpoint: v.Get("mountpoint"), KnownMount: v.Get("known"),
-		Fstab: v.Get("fstab"), RootPeers: v["peer"], WasMounted: v.Get("was-mounted") == "true",
+		Fstab: v.Get("fstab"), RootPeers: v["peer"], PeerMount: v.Get("peer-mount"),
+		WasMounted: v.Get("was-mounted") == "true",
 	})
 	if err != nil {
 		return err

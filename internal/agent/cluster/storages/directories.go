@@ -74,7 +74,7 @@ func (s *Service) forgetDirectories() {
 	for _, r := range records {
 		file := filepath.Join(s.local.seen, r.Name())
 		owns := func(x pveconf.Storage) bool {
-			return s.local.record(x) == file || s.local.repositoryRecord(x) == file || s.local.mountRecord(x) == file
+			return s.local.record(x) == file || s.local.repositoryRecord(x) == file || s.local.mountFile(x) == file
 		}
 		if !slices.ContainsFunc(set.All, owns) {
 			_ = os.Remove(file) // the next round retries

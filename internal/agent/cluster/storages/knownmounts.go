@@ -17,15 +17,17 @@ import (
 )
 
 // Each node records on which mount it has found a directory storage, so that it refuses the directory below the mount
-// point later. For a shared storage, a record in the store also protects the nodes that have never mounted it.
+// point later. A record in the store also protects the nodes that have never mounted it.
 
-// mountPrefix, followed by a storage's name, is the key of its sharedMount.
+// mountPrefix, followed by a storage's name, is the key of its mountRecord.
 const mountPrefix = "storage-mount/"
 
-// sharedMount says that the directory at Path has the marker for Mount.
-type sharedMount struct {
+// mountRecord says that the directory at Path has the marker for Mount.
+type mountRecord struct {
 	Path  string `json:"path"`
 	Mount string `json:"mount,omitempty"`
+	// Local is the mount point on which the first node has found a storage that is not shared.
+	Local string `json:"local,omitempty"`
 	// Roots are the nodes that have Path on their root file system, as long as no node has found a mount.
 	Roots []string `json:"roots,omitempty"`
 }
@@ -35,8 +37,8 @@ func isDirectory(s pveconf.Storage) bool {
 	return s.Type == "dir" || s.Repository.Backend == pveconf.BackendDir
 }
 
-// mountRecord is the file with this node's record, or "" if it keeps none.
-func (l *storageLocal) mountRecord(s pveconf.Storage) string {
+// mountFile is the file with this node's record, or "" if it keeps none.
+func (l *storageLocal) mountFile(s pveconf.Storage) string {
 	if l.seen == "" {
 		return ""
 	}
@@ -45,14 +47,18 @@ func (l *storageLocal) mountRecord(s pveconf.Storage) string {
 
 // withMounts adds what this node and the cluster have recorded of a storage's mount.
 func (l *storageLocal) withMounts(s pveconf.Storage, cfg dir.Config) dir.Config {
-	if own, _ := os.ReadFile(l.mountRecord(s)); filepath.IsAbs(string(own)) {
+	if own, _ := os.ReadFile(l.mountFile(s)); filepath.IsAbs(string(own)) {
 		cfg.KnownMount, cfg.WasMounted = string(own), true
 	}
-	if !s.Shared || l.mirror == nil {
+	if l.mirror == nil {
 		return cfg
 	}
-	r, _ := mirror.Get[sharedMount](l.mirror.Snapshot(), mountPrefix+s.ID) // an invalid record is replaced
+	r, _ := mirror.Get[mountRecord](l.mirror.Snapshot(), mountPrefix+s.ID) // an invalid record is replaced
 	if r.Value.Path != s.Path {
+		return cfg
+	}
+	if !s.Shared {
+		cfg.PeerMount = r.Value.Local
 		return cfg
 	}
 	if filepath.IsAbs(r.Value.Mount) { // the node's own record may be of the file system below that mount
@@ -82,7 +88,7 @@ func (s *Service) RecordMounts(ctx context.Context) {
 		wg.Go(func() { s.recordMount(ctx, st) })
 	}
 	for kv := range snap.All(mountPrefix) {
-		if st := find(cfg.Value, kv.Key[len(mountPrefix):]); st == nil || !st.Shared {
+		if st := find(cfg.Value, kv.Key[len(mountPrefix):]); st == nil {
 			s.replaceRecord(ctx, kv.ModRevision, store.Delete(kv.Key))
 		}
 	}
@@ -96,7 +102,7 @@ func (s *Service) recordMount(ctx context.Context, st pveconf.Storage) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	key := mountPrefix + st.ID
-	old, _ := mirror.Get[sharedMount](s.Mirror.Snapshot(), key)
+	old, _ := mirror.Get[mountRecord](s.Mirror.Snapshot(), key)
 	cfg := directoryConfig(st, &s.local, false)
 	cfg.Create = dir.Creation{}
 	d, err := dir.New(cfg)
@@ -105,7 +111,7 @@ func (s *Service) recordMount(ctx context.Context, st pveconf.Storage) {
 	}
 	if st.Shared && cfg.KnownMount == "" {
 		if onRoot, _ := d.MarkRoot(ctx, s.Node); onRoot {
-			next := sharedMount{Path: st.Path}
+			next := mountRecord{Path: st.Path}
 			if old.Value.Path == st.Path {
 				next = old.Value
 			}
@@ -120,13 +126,16 @@ func (s *Service) recordMount(ctx context.Context, st pveconf.Storage) {
 	if err != nil || point == "" {
 		return
 	}
-	if file := s.local.mountRecord(st); file != "" {
+	if file := s.local.mountFile(st); file != "" {
 		if own, _ := os.ReadFile(file); string(own) != point {
 			_ = sys.WriteFile(file, []byte(point))
 		}
 	}
+	if !st.Shared && (old.Value.Path != st.Path || old.Value.Local == "") {
+		s.replaceRecord(ctx, old.Revision, store.Put(key, state.MustJSON(mountRecord{Path: st.Path, Local: point})))
+	}
 	if st.Shared && marked && (old.Value.Path != st.Path || old.Value.Mount != point) {
-		s.replaceRecord(ctx, old.Revision, store.Put(key, state.MustJSON(sharedMount{Path: st.Path, Mount: point})))
+		s.replaceRecord(ctx, old.Revision, store.Put(key, state.MustJSON(mountRecord{Path: st.Path, Mount: point})))
 	}
 }
 

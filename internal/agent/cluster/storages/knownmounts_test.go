@@ -114,6 +114,25 @@ func TestANodeThatHasNeverMountedAShareRefusesItUnlessItExportsIt(t *testing.T) 
 	}
 }
 
+func TestANodeThatHasNeverMountedItsLocalDiskRefusesTheEmptyMountPoint(t *testing.T) {
+	point := t.TempDir()
+	unmount, path := mountOn(t, t.TempDir(), point), filepath.Join(point, "vms")
+	first := agenttest.NewNode(t)
+	testutil.Must(t, first.Member.Storages.AddStorage(t.Context(), "nas", map[string]string{"type": "dir", "path": path}))
+	first.Member.Storages.RecordMounts(t.Context())
+	unmount()
+
+	other := nodeWith(t, path, "\tcreate-base-path 1\n")
+	other.Put(mountKey, first.Get(mountKey))
+	wantUse(t, other, point+" is empty, and a mount point on another node")
+	st := testutil.Value(other.Member.Storages.BackupStorage("nas"))(t)
+	_, remedy, _ := strings.Cut(other.Member.Storages.Info(t.Context(), st).Reason, "`mkdir -p ")
+	testutil.Must(t, os.MkdirAll(strings.TrimSuffix(remedy, "`"), 0o755))
+	wantUse(t, other, "")
+	testutil.Must(t, os.RemoveAll(point)) // a node without such a disk
+	wantUse(t, other, "")
+}
+
 func TestAShareThatWasAddedTooEarlyIsProtectedOnceItWasMounted(t *testing.T) {
 	n, point := agenttest.NewNode(t), t.TempDir()
 	params := map[string]string{"type": "dir", "path": point, "shared": "1", "content": "images,iso,backup"}

@@ -295,10 +295,10 @@ func TestAStorageThatIsLostAndAnswersAgainIsToldAsThat(t *testing.T) {
 func TestStoragesOfEachKindHaveAPlaceToProbe(t *testing.T) {
 	s := storages.New(storages.Deps{Node: "n1"})
 	for _, c := range []struct{ section, want string }{
-		{"dir: store\n\tpath /srv/a\n", "dir:fstab=%2Fetc%2Ffstab&known=&mountpoint=&name=store&path=%2Fsrv%2Fa&was-mounted=false"},
+		{"dir: store\n\tpath /srv/a\n", "dir:fstab=%2Fetc%2Ffstab&known=&mountpoint=&name=store&path=%2Fsrv%2Fa&peer-mount=&was-mounted=false"},
 		{
 			"nfs: store\n\tserver 10.0.0.9\n\texport /a\n\tpath /b\n\tclient kernel\n",
-			"dir:fstab=&known=&mountpoint=%2Fb&name=store&path=%2Fb&was-mounted=false",
+			"dir:fstab=&known=&mountpoint=%2Fb&name=store&path=%2Fb&peer-mount=&was-mounted=false",
 		},
 		{"zfspool: store\n\tpool tank/vms\n", "zfs:tank"},
 		{"lvm: store\n\tvgname disks\n", "lvm:disks"},
