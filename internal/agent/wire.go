@@ -270,6 +270,12 @@ func (m *Member) watchGuest(ctx context.Context, id model.VMID, p *guest.Process
 		return
 	}
 	var wg sync.WaitGroup
+	wg.Go(func() {
+		m.Runtime.LeaveKSM(ctx, id, vm, func(id model.VMID) bool {
+			book, err := m.Accounts.Book()
+			return err == nil && book.Delegated(id)
+		})
+	})
 	wg.Go(func() { m.Health.WatchGuest(ctx, id, vm) })
 	wg.Go(func() { m.Hotplug.Follow(ctx, id, vm) })
 	wg.Go(func() { m.Hotplug.ApplyWorkarounds(ctx, id, vm) })

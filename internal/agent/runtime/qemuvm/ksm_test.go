@@ -3,7 +3,11 @@ package qemuvm_test
 import (
 	"context"
 	"errors"
+	"fmt"
+	"os"
+	"regexp"
 	"slices"
+	"strings"
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
@@ -11,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
@@ -29,4 +34,24 @@ func TestTheMemoryOfAUsersVMIsNotMerged(t *testing.T) {
 			t.Errorf("with a grant on %s: merged %t, %v", path, merged, err)
 		}
 	}
+}
+
+func TestARunningVMLeavesKSMWhenAUserIsGivenIt(t *testing.T) {
+	if _, err := os.Stat("/sys/kernel/mm/ksm"); err != nil {
+		t.Skip("needs a kernel with KSM")
+	}
+	n := agenttest.NewNode(t)
+	vm := n.BootVM("memory: 64\nkvm: 0\n")
+	guestRAM := regexp.MustCompile(`(?s)\nSize: +65536 kB.*?VmFlags:[^\n]*`)
+	mergeable := func() bool {
+		maps := testutil.Value(os.ReadFile(fmt.Sprintf("/proc/%d/smaps", vm.PID())))(t)
+		return slices.ContainsFunc(guestRAM.FindAllString(string(maps), -1), func(m string) bool {
+			return strings.Contains(m, " mg")
+		})
+	}
+	if !mergeable() {
+		t.Fatal("an administrator's VM is excluded from KSM")
+	}
+	n.Put(state.UserCfgKey, "user:ada@pve:1:\npool:ada::100::\nacl:1:/pool/ada:ada@pve:PVEVMAdmin:\n")
+	testutil.Eventually(t, "the VM has left KSM", func() bool { return !mergeable() })
 }

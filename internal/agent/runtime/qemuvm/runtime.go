@@ -4,6 +4,7 @@ import (
 	"context"
 	"encoding/json"
 	"log/slog"
+	"sync"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/guestnet"
@@ -46,6 +47,9 @@ type Runtime struct {
 	// BridgeExists and Launch are what a start needs of the machine. Tests without a guest network or QEMU replace them.
 	BridgeExists func(ctx context.Context, name string) (bool, error)
 	Launch       func(ctx context.Context, spec qemu.Spec, group sys.Cgroup, log guest.Logf) (*qemu.Process, error)
+
+	// unmerging lets one VM at a time count on the node's available memory.
+	unmerging sync.Mutex
 }
 
 // NewRuntime returns a new [Runtime]. It starts nothing.
