@@ -38,11 +38,6 @@ func (s *Files) DownloadExisting(
 // the content is the same, as when Packer uploads its ISO image again.
 func (s *Files) uploadExisting(ctx context.Context, name string, f storage.File, r io.Reader) (upid string, err error) {
 	volid := name + ":" + f.Content + "/" + f.Name
-	if f.Content == storage.Snippets {
-		if err := s.Storages.notCopiedHere(volid); err != nil {
-			return "", err
-		}
-	}
 	switch same, err := s.hasContent(ctx, name, f, r); {
 	case err != nil:
 		return "", err

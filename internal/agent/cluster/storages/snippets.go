@@ -49,7 +49,7 @@ type snippetKeeper struct {
 }
 
 func (k snippetKeeper) CheckFile(ctx context.Context, f storage.File) error {
-	return cmp.Or(k.snippets.CheckSnippet(ctx, f), k.free(f.Name))
+	return cmp.Or(k.free(f.Name), k.snippets.CheckSnippet(ctx, f))
 }
 
 func (k snippetKeeper) ReceiveFile(ctx context.Context, f storage.File, r io.Reader) (storage.Volume, error) {
