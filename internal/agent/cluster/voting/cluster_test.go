@@ -42,6 +42,8 @@ type node struct {
 	initial map[string][]string
 	hasRun  bool
 
+	slowdown int
+
 	*hybrid.Store
 	ctx               context.Context
 	wg                sync.WaitGroup
@@ -52,14 +54,15 @@ type node struct {
 }
 
 // newCluster returns nodes of which the first is the only voter. It is running, and the others are not.
-func newCluster(t *testing.T, size int) []*node {
+// slowdown multiplies the store's timeouts.
+func newCluster(t *testing.T, size, slowdown int) []*node {
 	ca, err := certs.NewCA("test", time.Now())
 	testutil.Must(t, err)
 	nodes := make([]*node, size)
 	var records store.Txn
 	for i := range nodes {
 		addr := fmt.Sprintf("127.%d.%d.%d", 128+rand.IntN(64), rand.IntN(256), 1+rand.IntN(250))
-		n := &node{t: t, dir: t.TempDir(), ca: ca, stop: func() {}}
+		n := &node{t: t, dir: t.TempDir(), ca: ca, slowdown: slowdown, stop: func() {}}
 		n.Node = model.Node{Name: fmt.Sprint("n", i+1), ID: i + 1, Mgmt: addr, Cluster: addr, Level: 3}
 		n.pair, err = ca.Issue(n.Name, []string{addr}, time.Now())
 		testutil.Must(t, err)
@@ -118,6 +121,7 @@ func (n *node) start() {
 		Member: etcd.Config{
 			Name: n.Name, DataDir: n.file("etcd"), Addresses: n.Addresses(), Token: "test", Initial: n.initial,
 			TLS: etcd.TLSFiles{CA: n.file("ca"), Cert: n.file("cert"), Key: n.file("key")}, HasRun: n.hasRun, Logger: n.log(),
+			Slowdown: n.slowdown,
 		},
 		Network: faultyNetwork{dir, n}, Verify: dir.Verify,
 	})

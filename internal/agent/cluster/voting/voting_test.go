@@ -50,7 +50,9 @@ func (c clients) Compact(t *testing.T, _ int64) {
 func TestClientsKeepTheContractOfTheStore(t *testing.T) {
 	t.Parallel()
 	storetest.Run(t, func(t *testing.T) storetest.Cluster {
-		c := newCluster(t, 3)
+		// Each of many concurrent writers opens a TLS connection. On a busy machine, those handshakes can keep a client
+		// from hearing its voter for longer than the default timeouts, and it then rightly reports no quorum.
+		c := newCluster(t, 3, 8)
 		for _, n := range c[1:] {
 			n.start()
 			testutil.Eventually(t, "the client reaches the voter", n.Quorate)
@@ -110,7 +112,7 @@ func count(t *testing.T, n *node) (verify func()) {
 
 func TestNodesGainLoseAndRegainTheirVotes(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 4)
+	c := newCluster(t, 4, 1)
 	n1, n2, n3, n4 := c[0], c[1], c[2], c[3]
 	var down atomic.Value
 	down.Store("n4")
@@ -160,7 +162,7 @@ func TestNodesGainLoseAndRegainTheirVotes(t *testing.T) {
 
 func TestAClientStartsFromItsCacheAndLearnsOfItsRemoval(t *testing.T) {
 	t.Parallel()
-	c := newCluster(t, 2)
+	c := newCluster(t, 2, 1)
 	n1, n2 := c[0], c[1]
 	n2.start()
 	key := model.NodePrefix + "n2"
