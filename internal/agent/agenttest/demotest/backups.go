@@ -40,6 +40,7 @@ func (n *Node) AddBackups() {
 		n.assign("nas:backup/" + name)
 	}
 	n.write(filepath.Join(n.dump(), ClusterBackup), "configuration\n")
+	n.assign("nas:backup/" + ClusterBackup)
 	n.write(filepath.Join(n.dump(), OldestOf100+".protected"), "")
 	n.write(filepath.Join(n.dump(), OldestOf100+".notes"), "before the upgrade\nof the shop")
 	passed := backup.Verification{State: backup.Passed, Boot: backup.Passed, Time: apitest.Start}
@@ -82,7 +83,7 @@ func (n *Node) AddArchive(name string, lines ...string) string {
 func (n *Node) assign(volume string) {
 	n.T.Helper()
 	ctx, catalog := n.T.Context(), n.Member.Backups
-	if b, err := catalog.Find(ctx, volume); err == nil && b.VMID != 0 {
+	if b, err := catalog.Find(ctx, volume); err == nil && (b.VMID != 0 || b.Type == backup.Cluster) {
 		if uid, err := catalog.Identify(ctx, b.VMID); !errors.Is(err, model.ErrNotFound) {
 			testutil.Must(n.T, errors.Join(err, catalog.Annotate(ctx, volume, backup.Annotation{Identity: &uid})))
 		}

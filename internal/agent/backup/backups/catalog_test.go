@@ -41,6 +41,19 @@ func withArchives(t *testing.T, options string, files ...string) (n *agenttest.N
 	return n, dump
 }
 
+// identify gives each backup the identity of the guest with its ID, or of the cluster, as a backup run does.
+func identify(t *testing.T, n *agenttest.Node) {
+	t.Helper()
+	ctx, catalog := t.Context(), n.Member.Backups
+	n.Put(model.ClusterKey, `{"name":"demo","uuid":"this"}`)
+	for _, b := range testutil.Value(catalog.List(ctx, "nas"))(t) {
+		if b.VMID != 0 || b.Type == backup.Cluster {
+			uid := testutil.Value(catalog.Identify(ctx, b.VMID))(t)
+			testutil.Must(t, catalog.Annotate(ctx, "nas:"+b.Name, backup.Annotation{Identity: &uid}))
+		}
+	}
+}
+
 func wantArchives(t *testing.T, n *agenttest.Node, want ...string) {
 	t.Helper()
 	var got []string
@@ -102,6 +115,7 @@ func TestPruneDeletesOnlyWhatIsSelectedAndNotKept(t *testing.T) {
 		"sauh-config-2026_01_02-03_04_05.dump"
 	n, _ := withArchives(t, "\tprune-backups keep-last=1\n",
 		a(100, 1), a(100, 1)+".protected", a(100, 2), a(100, 3), a(101, 1), a(101, 2), renamed, config1, config2)
+	identify(t, n)
 	catalog := n.Member.Backups
 
 	testutil.Must(t, n.Run(catalog.StartPrune(t.Context(), api.PruneRequest{Storage: "nas", VMID: 100})))
@@ -115,6 +129,7 @@ func TestPruneDeletesOnlyWhatIsSelectedAndNotKept(t *testing.T) {
 func TestPruningAfterABackupKeepsItAndThoseFromTheFuture(t *testing.T) {
 	a := archiveName
 	n, dump := withArchives(t, "", a(100, 1), a(100, 2), a(100, 3), a(100, 4), a(101, 1))
+	identify(t, n)
 	created, log := testutil.Value(n.Member.Backups.Find(t.Context(), "nas:backup/"+a(100, 2)))(t), ""
 	logf := func(format string, args ...any) { log += fmt.Sprintf(format, args...) }
 	at := backup.Location{Storage: dump, Dump: dump}

@@ -130,7 +130,9 @@ func TestANodeThatHasNeverMountedItsLocalDiskRefusesTheEmptyMountPoint(t *testin
 	testutil.Must(t, os.MkdirAll(strings.TrimSuffix(remedy, "`"), 0o755))
 	wantUse(t, other, "")
 	testutil.Must(t, os.RemoveAll(point)) // a node without such a disk
-	wantUse(t, other, "")
+	third := nodeWith(t, path, "\tcreate-base-path 1\n")
+	third.Put(mountKey, first.Get(mountKey))
+	third.Allocate("nas", 100)
 }
 
 func TestAShareThatWasAddedTooEarlyIsProtectedOnceItWasMounted(t *testing.T) {
