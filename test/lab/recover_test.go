@@ -4,7 +4,6 @@ package labtest
 
 import (
 	"errors"
-	"fmt"
 	"os"
 	"path/filepath"
 	"strings"
@@ -241,38 +240,4 @@ func TestTwoSurvivorsOfFiveRecoverTogether(t *testing.T) {
 	for _, node := range r.names[2:] {
 		r.Must("n2", "cluster remove "+node)
 	}
-}
-
-func TestALostNodeOfThePreviousReleaseIsReportedUntilItIsUpgraded(t *testing.T) {
-	current := testutil.Value(binary("SAUH_BIN", "sauh"))(t)
-	r := openPrevious(t, previousRelease(t))
-	upgrade := func(node string) {
-		r.install(node, current)
-		r.Shell(node, "systemctl restart sauh-agent")
-		r.AgentsAnswer(node)
-	}
-	g := r.Guest(100).On("n2").Protected()
-	r.PowerOff("n2")
-	r.PowerOff("n3")
-	upgrade("n1")
-	r.Eventually("n1 is recovered", patience, func() error {
-		if a := r.Sauh("n1", "cluster recover --yes"); a.code != 0 {
-			return errors.New(a.String())
-		} else if !strings.Contains(a.err, "n2, n3 ran Sauh 0.1.0a") {
-			t.Errorf("no warning: %s", a)
-		}
-		return nil
-	})
-	g.MustBe("running", "n1", patience)
-
-	r.PowerOn("n2")
-	r.Eventually("doctor reports n2", patience, func() error {
-		if a := r.Sauh("n1", "doctor --output json"); !strings.Contains(a.out, "other-generation") {
-			return fmt.Errorf("%s", a)
-		}
-		return nil
-	})
-	upgrade("n2")
-	r.awaitSuperseded("n2")
-	r.joinAgain("n2")
 }

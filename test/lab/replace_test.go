@@ -6,8 +6,6 @@ import (
 	"fmt"
 	"strings"
 	"testing"
-
-	"sauh.dev/sauh/internal/testutil"
 )
 
 // The node is cut off rather than dead, and still runs a guest on shared storage when it is removed.
@@ -72,34 +70,4 @@ func TestALostNodeIsRemovedAndReplaced(t *testing.T) {
 	g.MustAnswer(patience)
 	g.Migrate("n3", "n2", true)
 	g.MustAnswer(patience)
-}
-
-func TestCertificatesAreRenewedAndNodesReplacedBesideThePreviousRelease(t *testing.T) {
-	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
-	r := openPrevious(t, previous)
-	r.upgradeAgent("n1", previous, current)
-	r.AllWell()
-	r.Must("n1", "node certificate renew")
-	r.Must("n3", "vm create 100 --memory 64")
-	r.PowerOff("n3")
-	r.Eventually("n1 sees that n3 is offline", patience, func() error { return r.votes("n1", 3, 2, 2) })
-	r.Must("n1", "cluster remove n3 --force --yes")
-
-	// The two remaining nodes have quorum only together, and now need new connections.
-	r.PowerOff("n2")
-	r.PowerOn("n2")
-	r.Eventually("n2 writes through n1", patience, func() error { return r.asError("n2", "vm create 101 --memory 64 --node n1") })
-	r.Refused("n2", "vm create 100 --memory 64", "already exists")
-
-	r.PowerOn("n3")
-	r.Eventually("n3 learns of its removal", patience, func() error {
-		if a := r.Sauh("n3", "cluster status"); !strings.Contains(a.err, "was removed from cluster") {
-			return fmt.Errorf("%s", a)
-		}
-		return nil
-	})
-	r.Must("n3", "cluster join "+r.JoinKey("n2"))
-	r.Eventually("n1 sees three nodes", patience, func() error { return r.votes("n1", 3, 3, 2) })
-	r.Must("n1", "vm orphan restore 100 --to n1")
-	r.Must("n1", "vm migrate 100 --to n3")
 }

@@ -16,42 +16,30 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The releases that a cluster must be able to upgrade from. 0.1.0a and 0.1.0b both call themselves previousVersion.
+// The only release from which a rolling upgrade is supported.
 const (
-	firstCommit     = "7a71ea26b8c3ffdb5a023283918c9310f14352c9"
-	secondCommit    = "c59fe8fbf32ececbc6fe46bca7b3b4e05f2f9ef0"
-	previousVersion = "0.1.0"
-	thirdCommit     = "61c4f69130598a70241c2fab2a5957a0bb3ac885"
-	thirdVersion    = "0.2.0"
+	previousVersion = "0.2.0"
+	previousCommit  = "61c4f69130598a70241c2fab2a5957a0bb3ac885"
 )
 
-// previousRelease returns the path of the first release's binary.
+// previousRelease returns the path of the previous release's binary. It builds it from the repository's history once.
 func previousRelease(t *testing.T) string {
 	t.Helper()
-	return releaseOf(t, firstCommit)
-}
-
-// releaseOf returns the path of a commit's binary. It builds it from the repository's history once.
-func releaseOf(t *testing.T, commit string) string {
-	t.Helper()
 	cache := cmp.Or(os.Getenv("SAUH_CACHE"), filepath.Join(testutil.Value(os.UserCacheDir())(t), "sauh"))
-	path := filepath.Join(cache, "releases", commit, "sauh")
+	path := filepath.Join(cache, "releases", previousCommit, "sauh")
 	if _, err := os.Stat(path); err == nil {
 		return path
 	}
-	if out, err := exec.CommandContext(t.Context(), "git", "cat-file", "-e", commit).CombinedOutput(); err != nil {
-		t.Skipf("commit %.7s is not in the history; use a full clone: %v %s", commit, err, out)
+	lookup := exec.CommandContext(t.Context(), "git", "cat-file", "-e", previousCommit)
+	if out, err := lookup.CombinedOutput(); err != nil {
+		t.Skipf("commit %.7s is not in the history; use a full clone: %v %s", previousCommit, err, out)
 	}
 	const script = `git -C ../.. archive --output "$1/source.tar" "$2"; cd "$1"; tar -xf source.tar
 CGO_ENABLED=0 "${GO:-go}" build -trimpath -ldflags "-s -w -X main.version=$3 -X main.commit=$2" -o "$4.$$" ./cmd/sauh
 mv "$4.$$" "$4"`
-	version := previousVersion
-	if commit == thirdCommit {
-		version = thirdVersion
-	}
-	build := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh", t.TempDir(), commit, version, path)
+	build := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh", t.TempDir(), previousCommit, previousVersion, path)
 	if out, err := build.CombinedOutput(); err != nil {
-		t.Fatalf("build commit %.7s: %v\n%s", commit, err, out)
+		t.Fatalf("build commit %.7s: %v\n%s", previousCommit, err, out)
 	}
 	return path
 }
@@ -138,19 +126,9 @@ func (g *guest) mustBeGuarded() {
 	})
 }
 
+// All agents are replaced, and then all guards.
 func TestARollingUpgradeRestartsNoGuest(t *testing.T) {
-	t.Run(firstCommit[:7], func(t *testing.T) { upgradeAndReboot(t, previousRelease(t), previousVersion) })
-	t.Run(secondCommit[:7], func(t *testing.T) {
-		upgradeAndReboot(t, releaseOf(t, secondCommit), previousVersion+"+"+secondCommit[:7])
-	})
-	t.Run(thirdCommit[:7], func(t *testing.T) {
-		upgradeAndReboot(t, releaseOf(t, thirdCommit), thirdVersion+"+"+thirdCommit[:7])
-	})
-}
-
-// upgradeAndReboot replaces all agents and then all guards. Status shows oldVersion for a node that runs previous.
-func upgradeAndReboot(t *testing.T, previous, oldVersion string) {
-	current := testutil.Value(binary("SAUH_BIN", "sauh"))(t)
+	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)
 	resident, traveler := r.Guest(100).On("n1").Protected(), r.Guest(101).On("n2").Protected()
 	guests := []*guest{resident, traveler}
@@ -160,7 +138,7 @@ func upgradeAndReboot(t *testing.T, previous, oldVersion string) {
 	}
 	versions, epochs := map[string]string{}, map[string]uint64{}
 	for _, n := range r.Cluster("n1").Nodes {
-		versions[n.Name], epochs[n.Name] = oldVersion, n.Epoch
+		versions[n.Name], epochs[n.Name] = previousVersion+"+"+previousCommit[:7], n.Epoch
 	}
 	undisturbed := func() {
 		t.Helper()

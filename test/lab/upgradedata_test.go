@@ -3,7 +3,6 @@
 package labtest
 
 import (
-	"errors"
 	"strings"
 	"testing"
 	"time"
@@ -13,31 +12,31 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// Release 0.1.0b creates everything: VM 100 on ZFS, replicated from n1 to n2; VM 102 on Ceph; container 103 with a
-// mount point that is replicated from n2 to n1; and backups of 100 and 103, which are restored as 101.
+// This test covers what the stored fixtures of cmd/sauh cannot hold. The previous release creates VM 100 on ZFS,
+// replicated from n1 to n2; VM 102 on Ceph; container 103 with a mount point that is replicated from n2 to n1; and
+// backups of the running guests 100 and 103, on which the backups after the upgrade build. They are restored as 101.
 func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
-	previous, current := releaseOf(t, secondCommit), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
+	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)
 	vm := newSubject(r, integrityRow{"zfs", "tank", "raw", 256 * units.MiB, "virtio1", ""})
 	r.Must("n1", "storage set tank --content images,rootdir")
 	ct := r.ProbeContainer(103, "n2", map[string]string{"mp0": "tank:0.0625,mp=/data,backup=1"})
 	files := &dataContainer{r: r, id: ct.id}
 
-	r.Shell("n1", "mkdir /srv/nas/files && sauh storage add dir files --content backup --path /srv/nas/files && "+
-		"echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --shared")
+	r.Shell("n1", "echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --shared")
 	type backup struct {
 		ofVM, ofCT string
 		disk       integrity.Expectation
 		sums       string
 	}
 	load := integrity.Load{Writers: 2, Rate: 24, NewClusters: 32}
-	backUp := func(storage string) (b backup) {
-		b.disk = vm.under(load, 0, func() { b.ofVM = r.newBackup("n1", "100 --storage "+storage) }).instant
+	backUp := func() (b backup) {
+		b.disk = vm.under(load, 0, func() { b.ofVM = r.newBackup("n1", "100 --storage repo") }).instant
 		files.write("file", 1<<20)
-		b.ofCT, b.sums = r.newBackup("n2", "103 --storage "+storage), files.sums
+		b.ofCT, b.sums = r.newBackup("n2", "103 --storage repo"), files.sums
 		return b
 	}
-	backups := []backup{backUp("files"), backUp("repo")}
+	backups := []backup{backUp()}
 
 	mustSync := func(full bool) {
 		t.Helper()
@@ -88,25 +87,8 @@ func TestAnUpgradeKeepsContainersCephReplicasAndBackups(t *testing.T) {
 			migrate("n1", "n3")
 		}
 	}
-	backups = append(backups, backUp("repo")) // of the adopted processes
+	backups = append(backups, backUp()) // of the adopted processes
 	migrate("n3", "n1")
-
-	r.Shell("n1", "ceph tell 'osd.*' config set bluestore_prefer_deferred_size_hdd 0 && "+
-		"ceph tell 'osd.*' config set bluestore_deferred_batch_ops 1")
-	for _, n := range r.names { // the daemons get the upgraded ceph.conf as the upgrade guide describes
-		r.Eventually(n+" has the upgraded ceph.conf", patience, func() error {
-			if conf := r.Shell(n, "cat /etc/ceph/ceph.conf"); !strings.Contains(conf, "osd_beacon_report_interval") ||
-				!strings.Contains(conf, "bluestore_deferred_batch_ops") {
-				return errors.New(conf)
-			}
-			return nil
-		})
-		r.Must(n, "ceph restart --node "+n)
-		r.Eventually("Ceph is healthy", patience, func() error { return r.cephWhole(n) })
-	}
-	r.Shell("n1", "ceph osd down 0 1 2")
-	r.Eventually("Ceph is healthy", time.Minute, func() error { return r.cephWhole("n1") })
-	undisturbed()
 
 	ctWrites.MustBeWhole() // stops the client, which must not reach a restored copy
 	ct.Power("shutdown")
