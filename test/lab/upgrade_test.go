@@ -37,7 +37,8 @@ func previousRelease(t *testing.T) string {
 	const script = `git -C ../.. archive --output "$1/source.tar" "$2"; cd "$1"; tar -xf source.tar
 CGO_ENABLED=0 "${GO:-go}" build -trimpath -ldflags "-s -w -X main.version=$3 -X main.commit=$2" -o "$4.$$" ./cmd/sauh
 mv "$4.$$" "$4"`
-	build := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh", t.TempDir(), previousCommit, previousVersion, path)
+	build := exec.CommandContext(t.Context(), "sh", "-ec", script, "sh",
+		t.TempDir(), previousCommit, previousVersion, path)
 	if out, err := build.CombinedOutput(); err != nil {
 		t.Fatalf("build commit %.7s: %v\n%s", previousCommit, err, out)
 	}
