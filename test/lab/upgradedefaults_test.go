@@ -13,7 +13,7 @@ import (
 // Under the previous release, VM 100 gets its disk below a share that n1 has not mounted, and container 200 uses an
 // address that is not its lease. The current release allows neither, but must not disturb these guests.
 func TestAnUpgradeDisturbsNoGuestThatTheNewDefaultsWouldRefuse(t *testing.T) {
-	previous, current := releaseOf(t, thirdCommit), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
+	previous, current := previousRelease(t), testutil.Value(binary("SAUH_BIN", "sauh"))(t)
 	r := openPrevious(t, previous)
 	for _, n := range r.names {
 		r.Shell(n, "mkdir -p /srv/nas/export /mnt/share")
