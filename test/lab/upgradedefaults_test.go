@@ -42,28 +42,25 @@ func TestAnUpgradeDisturbsNoGuestThatTheNewDefaultsWouldRefuse(t *testing.T) {
 		r.upgradeAgent(n, previous, current)
 		r.AllWell()
 	}
-	r.Eventually("n1 refuses new files on the share", patience, func() error {
-		if list := r.Sauh("n1", "storage list"); !strings.Contains(list.out, "a mount would hide") {
-			return fmt.Errorf("got %s", list)
-		}
-		return nil
-	})
-	r.Refused("n1", "vm create 101 --virtio0 share:0.01", "sauh vm disk move")
-	if check := r.Sauh("n1", "ha check"); !strings.Contains(check.out, "unprotected") {
-		t.Errorf("HA promises to recover a disk that only n1 has: %s", check)
+	shows := func(command, want string) {
+		t.Helper()
+		r.Eventually(command+" shows "+want, patience, func() error {
+			if got := r.Sauh("n1", command); !strings.Contains(got.out, want) {
+				return fmt.Errorf("got %s", got)
+			}
+			return nil
+		})
 	}
+	shows("storage list", "a mount would hide")
+	shows("ha check", "0 protected, 1 unprotected")
+	r.Refused("n1", "vm create 101 --virtio0 share:0.01", "sauh vm disk move")
 	runs(neighbor, reach)
 
 	r.Must("n1", "vm disk move 100 virtio0 --storage nas --delete")
 	r.Shell("n1", "mount --bind /srv/nas/export /mnt/share")
 	r.Must("n1", "vm disk move 100 virtio0 --storage share --delete")
 	r.Shell("n3", "ls /mnt/share/images/100/vm-100-*")
-	r.Eventually("HA protects the guest again", patience, func() error {
-		if check := r.Sauh("n1", "ha check"); strings.Contains(check.out, "unprotected") || !strings.Contains(check.out, "protected") {
-			return fmt.Errorf("got %s", check)
-		}
-		return nil
-	})
+	shows("ha check", "1 protected, 0 unprotected")
 	writes.MustGoOn(patience)
 	writes.MustBeWhole()
 	if vm.MustAnswer(patience).BootID != boot {
