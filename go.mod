@@ -2,10 +2,7 @@ module sauh.dev/sauh
 
 go 1.27.0
 
-// Samba's generated certificate often has a negative serial number, which Go refuses by default.
-godebug x509negativeserial=1
-
-// Later versions cannot read DSA keys, which guests and SFTP repositories of Sauh 0.1.0 may have.
+// Later versions cannot read DSA keys, which guests and SFTP repositories of any release may have.
 replace golang.org/x/crypto => golang.org/x/crypto v0.58.0
 
 // The web UI's sources and node_modules hold no Go code of this module.

@@ -1,5 +1,8 @@
 //go:debug multipathtcp=1
 
+// Samba's generated certificate often has a negative serial number, which Go refuses by default.
+//go:debug x509negativeserial=1
+
 // Sauh turns three or more Linux machines into a private cloud. This program is all of it: the node's agent, the
 // fencing guard, the command line and the laboratory, told apart by the first argument. Every connection that it
 // makes or accepts speaks multipath TCP where the kernel does, so that a cut link costs no connection.

@@ -1,3 +1,6 @@
+// As in cmd/sauh, for Samba's certificate.
+//go:debug x509negativeserial=1
+
 package realmsync_test
 
 import (
