@@ -1,6 +1,7 @@
 package agent
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -86,7 +87,7 @@ func (m *Member) backend(a *Agent, times lease.Params) server.Backend {
 		Follow:        m.Tasks.AwaitCache,
 		Tasks:         a.Tasks,
 		Peers:         m.Peers,
-		ReadOnly:      m.Membership.Writable,
+		ReadOnly:      func() error { return cmp.Or(m.Membership.Writable(), m.Membership.AwaitsUpgrade()) },
 		Events:        m.Events,
 		Access:        m.Accounts,
 		Directory:     directory.Client{},

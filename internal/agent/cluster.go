@@ -177,6 +177,11 @@ func (a *Agent) Create(ctx context.Context, r api.CreateClusterRequest) error {
 	if err := a.issueOwnCert(ca, node, now); err != nil {
 		return err
 	}
+	cert, err := certs.LoadCert(a.Opts.Paths.NodeCert())
+	if err != nil {
+		return err
+	}
+	node.PublicKey, node.Certificate = certs.KeyID(cert), certs.Fingerprint(cert)
 	ms := &nodeconfig.Membership{Node: node, Cluster: cluster, Initial: map[string][]string{node.Name: membership.PeerURLs(node)}}
 	m, err := a.openMember(ctx, ms)
 	if err != nil {

@@ -1,7 +1,6 @@
 package agent
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -113,7 +112,6 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 		return m.lookAtStorages(ctx, stores)
 	}})
 	looks = append(looks, doctor.Containers(countContainers(m.Guests.Local()), countContainers(m.Guests.List())))
-	looks = append(looks, m.defectLooks()...)
 	looks = append(looks, doctor.Look{What: "set-aside disks", Do: m.lookAtSetAside})
 	if _, ours := m.Mirror.Snapshot().Get(cephadmin.ConfKey); ours {
 		looks = append(looks, doctor.Look{What: "Ceph", Do: func(ctx context.Context) (func(*core.Node), error) { return lookAtCeph(ctx, ceph.DefaultConf) }})
@@ -139,6 +137,10 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	n.Settings = append(n.Settings, m.Backups.Complaints()...)
 	n.Networks = m.SDN.Failures()
 	n.Complaints = append(m.Heartbeats.Faults(m.Liveness.Online), m.migrationNetwork().Complaints()...)
+	m.addExposures(&n)
+	if err := m.Membership.AwaitsUpgrade(); err != nil {
+		n.Complaints = append(n.Complaints, core.Complaint{Code: core.VersionsDiffer, Text: err.Error()})
+	}
 	n.Complaints = append(n.Complaints, m.leftBehind()...)
 	n.Rivals, n.DiskFaults = m.Generation.Rivals(), m.DiskFaults.Findings()
 	if cut := m.Health.Current().Networks; len(cut) > 0 {
@@ -149,28 +151,19 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 
 // exposed is a running guest that QEMU serves.
 type exposed interface {
-	Exposures(context.Context) ([]qemubug.Exposure, error)
+	Exposures() []qemubug.Exposure
 }
 
-// defectLooks check each running guest for QEMU defects.
-func (m *Member) defectLooks() (looks []doctor.Look) {
+// addExposures records the QEMU defects that concern the running guests.
+func (m *Member) addExposures(n *core.Node) {
 	running := m.Processes.List()
 	for _, id := range slices.Sorted(maps.Keys(running)) {
-		g, ok := running[id].Instance.(exposed)
-		if !ok {
-			continue
+		if g, ok := running[id].Instance.(exposed); ok {
+			for _, e := range g.Exposures() {
+				n.AddExposure(id, e)
+			}
 		}
-		look := func(ctx context.Context) (func(*core.Node), error) {
-			all, err := g.Exposures(ctx)
-			return func(n *core.Node) {
-				for _, e := range all {
-					n.AddExposure(id, e)
-				}
-			}, err
-		}
-		looks = append(looks, doctor.Look{What: "QEMU of guest " + id.String(), Do: look})
 	}
-	return looks
 }
 
 // lookAtSetAside lists the disks that were kept after failovers.
@@ -270,10 +263,7 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 			if err != nil && !errors.Is(err, model.ErrUnavailable) {
 				return nil, err
 			}
-			g := core.Guard{Answers: err == nil, Grade: s.Grade, Weak: s.Weaknesses()}
-			if g.Answers && !s.BlocksNetwork {
-				g.CannotBlock = cmp.Or(s.CannotBlock, "the running guard is from Sauh 0.1.0a")
-			}
+			g := core.Guard{Answers: err == nil, Grade: s.Grade, Weak: s.Weak, CannotBlock: s.CannotBlock}
 			return func(n *core.Node) { n.Guard = &g }, nil
 		}},
 		{What: "LVM filter", Do: func(context.Context) (func(*core.Node), error) {

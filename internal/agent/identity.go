@@ -63,10 +63,7 @@ func (m *Member) Renewer() trust.Renewer {
 
 // verifier returns the component that tells members' certificates from others.
 func (m *Member) verifier() trust.Verifier {
-	return trust.Verifier{Mirror: m.Mirror, Own: m.Certs.Cert, Current: func() bool {
-		_, leased := m.Liveness.Valid()
-		return leased && m.Store.Quorate()
-	}}
+	return trust.Verifier{Mirror: m.Mirror, Own: m.Certs.Cert}
 }
 
 // secureConnections makes the API check its clients' membership, and present a custom certificate. It follows Wire.
@@ -172,15 +169,18 @@ func (m *Member) publishOnce(ctx context.Context, version, webURL string, host *
 	host.Describe(&n)
 	if n.Witness {
 		n.QEMU, n.Accel, n.CPUFeatures = "", "", "" // they must not limit the guests of other nodes
-	} else if n.Accel == "" {
-		return false // the probe is not done yet
+	}
+	probed := n.Witness || n.Accel != ""
+	if !probed { // other nodes may be waiting for the level
+		n = rec.Value
+		n.Level = ha.Level
 	}
 	if n == rec.Value {
-		return true
+		return probed
 	}
 	_, err = m.Store.Txn(ctx, store.Txn{
 		If:   []store.Cond{{Key: key, Revision: rec.Revision}},
 		Then: []store.Op{store.Put(key, state.MustJSON(n))},
 	})
-	return err == nil
+	return err == nil && probed
 }

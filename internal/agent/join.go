@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	"sauh.dev/sauh/internal/core/access"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -62,12 +63,10 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 	if err != nil {
 		return err
 	}
-	if err := reply.CheckAddresses(); err != nil {
-		return err
-	}
-	if reply.Node.Witness != self.Witness { // the member removes the node again when it does not start
-		return model.Errorf(model.ErrConflict, "cluster %s runs Sauh 0.1.0a, which has no witnesses; "+
-			"upgrade its nodes, and join again with a new key", reply.Cluster.Name)
+	// Sauh 0.1.0a records no key. It would also give a witness or a node with one network a store that cannot start.
+	if reply.Node.PublicKey == "" { // the member removes the node again when it does not start
+		return model.Errorf(model.ErrConflict, "cluster %s runs a release before Sauh %s; upgrade its nodes, and "+
+			"join again with a new key", reply.Cluster.Name, ha.MinRelease)
 	}
 	undo := a.wipeMembership
 	defer func() {
@@ -107,6 +106,9 @@ func (a *Agent) join(ctx context.Context, joinKeyText string, want model.Node) e
 		return fmt.Errorf("%w; this node is already a member of %s but cannot operate; run `sauh cluster remove %s` on a cluster member", err, reply.Cluster.Name, self.Name)
 	}
 	undo = nil
+	if err := m.Membership.AwaitsUpgrade(); err != nil {
+		return fmt.Errorf("joined cluster %s, but %w", reply.Cluster.Name, err)
+	}
 	return nil
 }
 

@@ -22,6 +22,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
@@ -59,7 +60,7 @@ func TestANodeIsAdmitted(t *testing.T) {
 	r := n.JoinRequest(2, now)
 	reply, err := n.Member.Membership.Admit(t.Context(), r, now)
 	testutil.Must(t, err)
-	want := model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "10.0.1.2", Joined: now.Unix()}
+	want := model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "10.0.1.2", Joined: now.Unix(), Level: ha.Level}
 	issued := testutil.Value(certs.ParseCert([]byte(reply.Cert)))(t)
 	want.Certificate, want.PublicKey = certs.Fingerprint(issued), certs.KeyID(issued)
 	if diff := cmp.Diff(want, reply.Node); diff != "" {
@@ -124,6 +125,10 @@ func TestARefusedJoinChangesNothing(t *testing.T) {
 			"addresses 10.0.1.1 and 10.0.1.2 are already in use by node n1; correct /etc/sauh/agent.json on n2, " +
 				"or, if it replaces that node, run `sauh cluster remove n1 --force` on a cluster member",
 		},
+		"the release is too old": {
+			func(r *membership.JoinRequest) { r.Node.Level = 5 }, 0, model.ErrConflict,
+			"n2 last ran a release before Sauh 0.2.0, which cannot run beside this one; upgrade Sauh there and join again",
+		},
 		"the name is none": {
 			func(r *membership.JoinRequest) { r.Node.Name = "N_2" }, 0, model.ErrInvalid,
 			`node: invalid node name "N_2"; use at most 63 lowercase letters, digits and '-'`,
@@ -156,13 +161,13 @@ func TestAClockThatIsTwoSecondsOffIsAllowed(t *testing.T) {
 	}
 }
 
-func TestASixthNodeJoinsWithoutAVoteOnceAllNodesAreUpgraded(t *testing.T) {
+func TestASixthNodeJoinsWithoutAVote(t *testing.T) {
 	n := agenttest.NewNode(t)
 	close(n.Store.Promoted)
 	now := time.Now()
-	admit := func(i, level int) (membership.JoinReply, error) {
+	admit := func(i int) (membership.JoinReply, error) {
 		r := n.JoinRequest(i, now)
-		r.Node.Level = level
+		r.Node.Level = ha.MinLevel
 		reply, err := n.Member.Membership.Admit(t.Context(), r, now)
 		if err != nil && n.Get(model.JoinPrefix+r.ID) == "" {
 			t.Errorf("the refusal of n%d used the key", i)
@@ -170,23 +175,17 @@ func TestASixthNodeJoinsWithoutAVoteOnceAllNodesAreUpgraded(t *testing.T) {
 		return reply, err
 	}
 	for i := 2; i <= 5; i++ {
-		reply, err := admit(i, 3)
+		reply, err := admit(i)
 		testutil.Must(t, err)
 		if reply.Node.ID != i || reply.Node.Joining {
 			t.Errorf("n%d was admitted as %+v", i, reply.Node)
 		}
 	}
-	_, err := admit(6, 3)
-	testutil.WantError(t, err, model.ErrBusy, "cluster test can have a witness or more than 5 nodes only when no node runs Sauh 0.1.0a; upgrade n1 first")
-	_, err = admit(5, 3)
+	_, err := admit(5)
 	if !errors.Is(err, model.ErrExists) {
 		t.Errorf("a reinstalled n5 is not told that its name is in use: %v", err)
 	}
-
-	n.Put(model.NodePrefix+"n1", `{"name":"n1","nodeid":1,"votes":1,"mgmt":"10.0.0.1","cluster":"10.0.1.1","level":3}`)
-	_, err = admit(6, 2)
-	testutil.WantError(t, err, model.ErrBusy, "n6 runs Sauh 0.1.0a, which cannot join a cluster with a witness or 5 nodes; upgrade Sauh on n6 and join again")
-	reply, err := admit(6, 3)
+	reply, err := admit(6)
 	testutil.Must(t, err)
 	members, err := n.Store.Members(t.Context())
 	testutil.Must(t, err)

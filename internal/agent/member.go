@@ -203,14 +203,17 @@ type Member struct {
 	Ctx      context.Context //nolint:containedctx // the life of the membership, shorter than the process'
 	Cancel   context.CancelFunc
 	Routines sync.WaitGroup
-	// endLease ends the renewals, which outlive Ctx: see Close.
-	endLease func()
+	// The renewals of the lease outlive Ctx: see Close.
+	leaseCtx    context.Context //nolint:containedctx // as Ctx
+	cancelLease context.CancelFunc
+	renewals    sync.WaitGroup
 }
 
 // NewMember is a member of which nothing runs and nothing is made yet.
 func NewMember(id Identity, log *slog.Logger) *Member {
-	m := &Member{Identity: id, Log: log, endLease: func() {}, Woken: make(chan struct{}, 1), Quorum: make(chan struct{}, 1)}
+	m := &Member{Identity: id, Log: log, Woken: make(chan struct{}, 1), Quorum: make(chan struct{}, 1)}
 	m.Ctx, m.Cancel = context.WithCancel(context.Background())
+	m.leaseCtx, m.cancelLease = context.WithCancel(context.Background())
 	return m
 }
 
@@ -320,7 +323,7 @@ func (a *Agent) startMember(ctx context.Context, ms *nodeconfig.Membership) erro
 	return a.activate(m)
 }
 
-// activate starts what a member does: adopt its guests, renew its lease, serve its peers, mind HA.
+// activate adopts the member's guests, serves its API, publishes its record and starts its work.
 func (a *Agent) activate(m *Member) error {
 	m.Memory.SetupCgroups()
 	m.Processes.AdoptAll(m.Ctx)
@@ -329,11 +332,23 @@ func (a *Agent) activate(m *Member) error {
 		m.Close()
 		return err
 	}
+	a.runRecovery(m)
+	m.Routines.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Build(), a.Cfg.WebURL, a.Host) })
+	m.Routines.Go(func() { m.Renewer().Run(m.Ctx) })
+	m.Membership.AfterUpgrade(m.Ctx, m.Routines.Go, func() { a.startWork(m) })
+	a.Current.Store(m)
+	a.wg.Go(func() { a.watchGeneration(m) })
+	a.wg.Go(func() { a.watchMembership(m) })
+	a.wg.Go(func() { a.watchLeaving(m) })
+	return nil
+}
+
+// startWork starts the lease, HA and everything else that acts on guests, storages and networks by itself.
+func (a *Agent) startWork(m *Member) {
 	m.MigrationTarget.ResolveInterrupted(m.Ctx)
 	m.Shutdown.Resume() // before the worker: an end that goes on starts no guest
 	m.StartLease()
 	m.runVoting()
-	a.runRecovery(m)
 	m.GuestNetworks.Apply(m.Ctx) // before anything starts a guest
 	m.Routines.Go(func() { m.GuestNetworks.Run(m.Ctx) })
 	m.Routines.Go(func() { m.Disks.RecoverInterrupted(m.Ctx) })
@@ -379,8 +394,6 @@ func (a *Agent) activate(m *Member) error {
 	m.Routines.Go(tasklog.New(tasklog.Deps{Node: m.Name, Log: m.Log, Store: m.Store, Mirror: m.Mirror, Tasks: a.Tasks}).Runner(m.Ctx))
 	m.MountConfig(a)
 	m.Heartbeats.Start(m.Ctx, a.BootID, a.Opts.Paths.State, m.addresses)
-	m.Routines.Go(func() { m.publishSelf(m.Ctx, a.Opts.Version.Build(), a.Cfg.WebURL, a.Host) })
-	m.Routines.Go(func() { m.Renewer().Run(m.Ctx) })
 	m.Routines.Go(func() { m.Notifications.Run(m.Ctx) }) // after the heartbeats, which load the stored alarms
 	m.Routines.Go(func() { m.BackupJobs.Run(m.Ctx) })
 	m.Routines.Go(func() { m.RealmSync.Run(m.Ctx) })
@@ -392,11 +405,6 @@ func (a *Agent) activate(m *Member) error {
 		m.ContainerVolumes.RecoverMounts(m.Ctx, m.Log) // their locks would prevent the start
 		m.Power.StartOnBoot(m.Ctx)
 	})
-	a.Current.Store(m)
-	a.wg.Go(func() { a.watchGeneration(m) })
-	a.wg.Go(func() { a.watchMembership(m) })
-	a.wg.Go(func() { a.watchLeaving(m) })
-	return nil
 }
 
 // MountConfig shows the configuration as files where this node's agent.json wants it.
@@ -417,12 +425,15 @@ func (a *Agent) stopMember() {
 	}
 }
 
-// StartLease renews the lease until endLease, which waits for the end of the last renewal.
+// StartLease renews the lease until endLease.
 func (m *Member) StartLease() {
-	ctx, cancel := context.WithCancel(context.WithoutCancel(m.Ctx))
-	var wg sync.WaitGroup
-	wg.Go(func() { m.Liveness.Run(ctx) })
-	m.endLease = func() { cancel(); wg.Wait() }
+	m.renewals.Go(func() { m.Liveness.Run(m.leaseCtx) })
+}
+
+// endLease waits for the end of the last renewal.
+func (m *Member) endLease() {
+	m.cancelLease()
+	m.renewals.Wait()
 }
 
 // Close renews the lease until all else has ended: a storage that hangs may hold that up for longer than the lease lasts, and the guests run on.

@@ -278,7 +278,6 @@ func (m *Member) watchGuest(ctx context.Context, id model.VMID, p *guest.Process
 	})
 	wg.Go(func() { m.Health.WatchGuest(ctx, id, vm) })
 	wg.Go(func() { m.Hotplug.Follow(ctx, id, vm) })
-	wg.Go(func() { m.Hotplug.ApplyWorkarounds(ctx, id, vm) })
 	wg.Wait()
 }
 

@@ -189,6 +189,7 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 	case "alarm":
 		f.Alarms = []api.HAAlarm{{SID: args[1], Unix: apitest.Start, Text: args[2]}}
 	case "disarmed":
+		f.HA.Voters = map[string]bool{"n1": true, "n2": false, "n3": false}
 		f.Alarms, f.HA.Problems = nil, []doctor.Complaint{
 			{Code: doctor.ConfigUnreadable, Text: "ha/rules.cfg: line 3: nodes: \"N 2\" is not a node: the previous version remains in effect; fix the file"},
 		}
@@ -201,6 +202,7 @@ func change(ts *testscript.TestScript, f *apitest.Fake, args []string) {
 	case "unmeasured":
 		f.HA.Nodes[0].Load, f.HA.Nodes[1].Load = nil, nil
 	case "cutoff":
+		f.HA.Voters = map[string]bool{"n1": true, "n2": false, "n3": false}
 		f.HA.Quorate, f.HA.Manager, f.HA.Local = false, "", "n1"
 		for i := range f.HA.Nodes {
 			f.HA.Nodes[i].State = "suspect" // it hears of itself as little as of the others

@@ -96,7 +96,6 @@ func (a *agent) open() {
 		if a.s.mut == mutForgetsEarly {
 			a.forget()
 		}
-		a.publish()
 		a.tellHealth()
 		a.startOnBoot()
 	})

@@ -162,7 +162,7 @@ func (c *checks) cut(n *node, was, live model.Live) {
 	if !was.Left && n.machine.up && n.agentProc.runs() && s.now-c.renewed[n.i] < 2*s.params.Renew {
 		c.broken(ruleNeedless, "%s was fenced although it renewed its lease %v ago", n.name, s.now-c.renewed[n.i])
 	}
-	if why := s.endExcuses(n, was); why != "" && !s.nodeNamed(live.By).old {
+	if why := s.endExcuses(n, was); why != "" {
 		c.broken(ruleNeedless, "%s was fenced although it stopped cleanly (%s) and %s", n.name, n.ended.how, why)
 	}
 	for _, q := range n.qemus {

@@ -1,7 +1,6 @@
 package sim
 
 import (
-	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/core/ha"
@@ -24,7 +23,7 @@ const unmountMost = 2 * time.Second
 // nothing about the other clusters.
 func (s *sim) drawContainers() {
 	r := newRNG(s.seed ^ 0x15244d)
-	if !r.chance(35) || !slices.ContainsFunc(s.nodes, func(n *node) bool { return !n.old }) {
+	if !r.chance(35) {
 		return
 	}
 	for _, g := range s.guests {
@@ -39,14 +38,6 @@ func (g *guest) isContainer() bool { return g.kind() == ha.KindContainer }
 // fileKey is the store key of a guest's configuration on a node.
 func (s *sim) fileKey(node string, id model.VMID) string {
 	return ha.GuestKind(s.guest(id).kind()).ConfigKey(node, id)
-}
-
-// homeOf returns the first node from the i-th on that can run the guest.
-func (s *sim) homeOf(g *guest, i int) *node {
-	for g.isContainer() && s.nodes[i].old {
-		i = (i + 1) % len(s.nodes)
-	}
-	return s.nodes[i]
 }
 
 // freezePayload is the part of a freeze that VMs do not have. The container's threads stop, unless they wait in the
@@ -94,9 +85,4 @@ func (s *sim) personRelocates(a *agent, g *guest, target *node) {
 	s.trace(a.node, "a user migrates %s to %s", g.sid, target.name)
 	command := ha.Command{Kind: ha.CommandMigrate, Target: target.name}
 	a.txn([]cond{{key, a.node.mirror[key].mod}}, []op{{key, command}}, func(reply) {})
-}
-
-// withoutContainers is what an agent of a release without containers sees of the guests.
-func withoutContainers(guests []ha.Guest) []ha.Guest {
-	return slices.DeleteFunc(slices.Clone(guests), func(g ha.Guest) bool { return g.Kind == ha.KindContainer })
 }

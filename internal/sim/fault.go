@@ -52,7 +52,6 @@ const (
 	faultSlowApply     Kind = "store-member-lags"
 	faultCutSlowFreeze Kind = "partition-and-slow-freeze"
 	faultWhole         Kind = "partition-whole"
-	faultTwoVersions   Kind = "two-versions"
 	faultPersonRules   Kind = "person-edits-rules"
 	faultPersonCommand Kind = "person-commands"
 	faultPanic         Kind = "guest-panics"
@@ -138,7 +137,7 @@ func weighted() []struct {
 		{faultSlowApply, 8},
 		{faultCutSlowFreeze, 4},
 		{faultWhole, 3},
-		{faultTwoVersions, 8},
+		{faultAgentKill, 8}, // a second share, since each upgrade restarts all agents
 		{faultPersonRules, 5},
 		{faultPersonCommand, 8},
 		{faultPanic, 3},
@@ -262,8 +261,6 @@ func (s *sim) strike(f *Fault, n *node, r *rng) (undo func()) {
 		return s.strikeGuest(f, r)
 	case faultPersonRules:
 		s.personRules(f, r)
-	case faultTwoVersions:
-		n.upgrade(r)
 	case faultGuestNetwork:
 		return n.lose(&n.lost.network)
 	case faultOrderly:

@@ -183,9 +183,6 @@ func (a *agent) transact(compares []ha.Compare, done func(int64, error), ops ...
 }
 
 func (a *agent) setStatus(act ha.SetStatus, done func(int64, error)) {
-	if a.node.old {
-		act.Status = statusAsBefore(act.Status)
-	}
 	ops := []op{{act.Compares()[0].Key, act.Status}}
 	if act.Command != 0 {
 		ops = append(ops, op{act.Compares()[1].Key, nil})
@@ -416,7 +413,7 @@ func (a *agent) doStop(act ha.Stop, done func(int64, error)) {
 
 // couldStart is the answer of a relocation's target.
 func (a *agent) couldStart(g *guest, to *node) bool {
-	return a.node.old || to.agentProc.runs() && a.s.linked(a.node, to) && g.storage.reachable(to)
+	return to.agentProc.runs() && a.s.linked(a.node, to) && g.storage.reachable(to)
 }
 
 func (a *agent) doDiscard(act ha.Discard, done func(int64, error)) {

@@ -52,7 +52,7 @@ func (n *node) lookAfterHealth(in time.Duration) {
 // tellHealth has the node's record say what it has lost.
 func (a *agent) tellHealth() {
 	n := a.node
-	if a.telling || n.old || a.view.prot == nil {
+	if a.telling || a.view.prot == nil {
 		return
 	}
 	var want ha.NodeHealth

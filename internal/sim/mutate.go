@@ -192,14 +192,14 @@ func Mutations() []Mutation {
 			"start-unguarded", "an HA-managed guest is started in a group that is not registered with the guard",
 			0, ruleGuarded, mutStartUnguarded,
 		},
-		{"start-unconfirmed", "a guest starts although the guard rejected it", 474, ruleGuarded, mutStartUnconfirmed},
+		{"start-unconfirmed", "a guest starts although the guard rejected it", 958, ruleGuarded, mutStartUnconfirmed},
 		{
 			"fence-epoch-off-by-one", "the epoch below which the guard kills guests is one too low",
 			149, ruleClean, mutFenceEpoch,
 		},
 		{
 			"local-reads", "reads that must be linearizable are served from the node's local copy",
-			288, ruleOneWriter, mutLocalReads,
+			1196, ruleOneWriter, mutLocalReads,
 		},
 		{
 			"ack-unguarded", "a guest is acknowledged before it is registered with the guard",
@@ -254,7 +254,7 @@ func Mutations() []Mutation {
 		},
 		{
 			"forgets-early", "a booting node deletes its shutdown record before it has registered",
-			410, ruleNeedless, mutForgetsEarly,
+			467, ruleNeedless, mutForgetsEarly,
 		},
 		{
 			"events-only", "a freeze counts only when the cgroup reports it, which a kernel thread in it prevents",

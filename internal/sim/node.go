@@ -50,7 +50,6 @@ type node struct {
 	loseAnswers int
 	killSlow    time.Duration // added to the death of a process: one that waits for a storage
 	freezeSlow  time.Duration // added to each freeze
-	old         bool          // its agent is of the earlier version
 	lost        wellness
 	wanted      ha.NodeRequest // what people ask of it
 	ended       lastEnd

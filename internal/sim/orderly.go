@@ -141,7 +141,7 @@ func (e *ending) down() {
 // forget deletes what an earlier life said of how this node ends. It is called once the node is registered: a node that left, and of which
 // nothing says why, is one whose guests are taken.
 func (a *agent) forget() {
-	if a.forgot || a.end != nil || a.node.old || a.node.ended.boot == "" { // it never said anything
+	if a.forgot || a.end != nil || a.node.ended.boot == "" { // it never said anything
 		return
 	}
 	a.forgot = true

@@ -28,7 +28,7 @@ func (s *sim) personMoves(g *guest, r *rng) {
 		s.personRelocates(a, g, target)
 		return
 	}
-	if a.view.prot != nil && !n.old && s.ruled() {
+	if a.view.prot != nil && s.ruled() {
 		if why := ha.Look(n.name, s.haParams, a.managerView()).Undone(g.id, target.name); why != "" {
 			s.trace(n, "a user's migration is refused: %s", why)
 			return

@@ -75,8 +75,8 @@ func (n *node) launch(g *guest, incoming bool) (*qemu, startError) {
 	case !incoming && g.storage.locks && g.locked != nil && g.locked.proc.up:
 		return nil, startLocked
 	}
-	if g.isContainer() && (incoming || n.old) {
-		s.check.broken(ruleFile, "%s was migrated live, or to %s, which cannot run containers", g.sid, n.name)
+	if g.isContainer() && incoming {
+		s.check.broken(ruleFile, "%s was migrated live to %s", g.sid, n.name)
 	}
 	s.processes++
 	q := &qemu{n: n, g: g, number: s.processes, started: s.now, cg: cg, incoming: incoming, waits: incoming, fresh: !incoming}

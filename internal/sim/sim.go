@@ -138,7 +138,6 @@ func newLife(o Options) *sim {
 	if o.Given {
 		s.plan.Faults = o.Faults
 	}
-	s.plan.begins(s)
 	s.drawContainers()
 	s.makeStore()
 	return s
@@ -224,7 +223,7 @@ func (s *sim) makeStore() {
 	s.store = &store{s: s, data: map[string]record{}}
 	s.check = newChecks(s)
 	for _, n := range s.nodes {
-		s.store.seed(model.NodePrefix+n.name, model.Node{Name: n.name, ID: n.i + 1, MemoryMiB: n.spec.memoryMiB, Level: n.level()})
+		s.store.seed(model.NodePrefix+n.name, model.Node{Name: n.name, ID: n.i + 1, MemoryMiB: n.spec.memoryMiB})
 	}
 	res := &resources{states: map[model.VMID]pveconf.HAState{}, config: map[model.VMID]ha.Resource{}}
 	homes := len(s.nodes)
@@ -232,7 +231,7 @@ func (s *sim) makeStore() {
 		homes = 1 + r.n(2)
 	}
 	for i, g := range s.guests {
-		n := s.homeOf(g, i%homes)
+		n := s.nodes[i%homes]
 		s.store.seed(s.fileKey(n.name, g.id), g.conf)
 		if i == len(s.guests)-1 && i > 2 {
 			continue // one guest that is no HA resource

@@ -56,7 +56,7 @@ func (s *sim) disarm(f *Fault, n *node, r *rng) func() {
 // endNode has a person end a node in order. Some nodes lose their power meanwhile, or their agent; some do not come back.
 func (s *sim) endNode(f *Fault, n *node, r *rng) {
 	a := n.agent
-	if n.old || a == nil || !n.agentProc.runs() || !a.ha.running || a.end != nil {
+	if a == nil || !n.agentProc.runs() || !a.ha.running || a.end != nil {
 		return
 	}
 	how, boots := ha.EndsReboot, n.boots

@@ -68,13 +68,12 @@ type views struct {
 	fenced   map[string]uint64
 	members  map[string]int64
 	self     string
-	old      bool // the agent is of the earlier version
 }
 
 // load takes everything in anew.
 func (v *views) load(a *agent) {
 	*v = views{
-		s: a.s, rev: a.s.store.log[a.node.applied-1].rev, self: a.node.name, old: a.node.old,
+		s: a.s, rev: a.s.store.log[a.node.applied-1].rev, self: a.node.name,
 		res: &resources{}, policy: &datacenter{}, rules: &ruleSet{},
 		prot: map[model.VMID]ha.Protected{}, intents: map[model.VMID]ha.Intent{}, statuses: map[model.VMID]ha.StatusRecord{},
 		commands: map[model.VMID]ha.CommandRecord{}, fenced: map[string]uint64{}, members: map[string]int64{},
@@ -155,9 +154,6 @@ func (v *views) changed(rec record) {
 		v.intents = put(v.intents, vmid(rest), ha.Intent{Intent: in, Revision: rec.mod}, there)
 	case model.HAStatusPrefix:
 		st, _ := rec.val.(ha.Status)
-		if v.old {
-			st = statusAsBefore(st)
-		}
 		v.statuses = put(v.statuses, vmid(rest), ha.StatusRecord{Status: st, Revision: rec.mod}, there)
 	case model.HACommandPrefix:
 		c, _ := rec.val.(ha.Command)
@@ -265,9 +261,6 @@ func (a *agent) managerView() ha.View {
 			view.Members = append(view.Members, a.memberView(n))
 		}
 	}
-	if v.old {
-		return asBefore(view)
-	}
 	return view
 }
 
@@ -276,7 +269,6 @@ func (a *agent) memberView(r *nodeRecord) ha.Member {
 	m := ha.Member{
 		Name: r.name, Revision: r.revision, MemoryMiB: n.spec.memoryMiB, CPUs: n.spec.cpus, Storages: n.spec.storages,
 		Request: r.request, Mode: r.mode, Health: r.health, History: r.history, HistoryRevision: r.histRev,
-		NoContainers: n.old,
 	}
 	live, rev, known := a.observer.Live(r.name)
 	if !known {
@@ -334,9 +326,6 @@ func (a *agent) workerView(guarded []string, known bool) ha.LocalView {
 			p.State = ha.ProcessIncoming
 		}
 		view.Processes[q.g.id] = p
-	}
-	if v.old {
-		return localAsBefore(view)
 	}
 	return view
 }

@@ -14,6 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/cluster/certs"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/joinkey"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
@@ -31,6 +32,7 @@ func (n *Node) JoinRequest(i int, now time.Time) membership.JoinRequest {
 	k, err := joinkey.Parse(text.Key)
 	testutil.Must(n.T, err)
 	self := model.Node{Name: fmt.Sprintf("n%d", i), Mgmt: fmt.Sprintf("10.0.0.%d", i), Cluster: fmt.Sprintf("10.0.1.%d", i)}
+	self.Level = ha.Level
 	_, csr, err := certs.NewRequest(self.Name, []string{self.Mgmt, self.Cluster})
 	testutil.Must(n.T, err)
 	return membership.JoinRequest{ID: k.ID, Secret: k.Secret, Node: self, CSR: string(csr), Time: now.UnixNano()}

@@ -159,9 +159,7 @@ func (c *Client) Console(ctx context.Context, node string, id model.VMID) (io.Re
 // SerialPort is [Client.Console] for any of the ports serial0 to serial3.
 func (c *Client) SerialPort(ctx context.Context, node string, id model.VMID, port string) (io.ReadWriteCloser, error) {
 	target := c.base + api.Prefix + "/sauh" + c.guestPath(node, id) + "/console"
-	if port != "serial0" { // older nodes do not know the parameter
-		target += "?" + values("serial", port).Encode()
-	}
+	target += "?" + values("serial", port).Encode()
 	ws, err := c.dial(ctx, target)
 	if err != nil {
 		return nil, err

@@ -116,12 +116,6 @@ func reasonWithoutQuorum(st api.HAStatus, r api.HAResource) string {
 // printMinority says what a person needs to know and do where too few nodes hear of each other.
 func printMinority(w io.Writer, st api.HAStatus) {
 	voters := st.Voters
-	if voters == nil { // an agent of an earlier release, where all nodes vote
-		voters = map[string]bool{}
-		for _, n := range st.Nodes {
-			voters[n.Node] = n.State == "online" || n.Node == st.Local
-		}
-	}
 	silent := slices.DeleteFunc(slices.Sorted(maps.Keys(voters)), func(name string) bool { return voters[name] })
 	all, needed := len(voters), len(voters)/2+1
 	if all-len(silent) >= needed {
@@ -285,7 +279,7 @@ func haAcknowledge(env *command.Env) *cobra.Command {
 				return err
 			}
 			found := false
-			for _, a := range st.Alarms { // a node of an older release takes a container for a VM
+			for _, a := range st.Alarms { // the argument may be a bare ID
 				if guest, _ := pveconf.ParseSID(a.SID); guest != id {
 					continue
 				}

@@ -158,7 +158,9 @@ pvesr update 100-1 --remove_job local
 pvesr read 100-1 => remove_job.*local
 pvesr delete 100-1 --force
 pvesr delete 100-0 --force
-! pvesr create-local-job 100-0 n2 => synchronous replication; upgrade it first; or accept data loss.*--schedule
+pvesr create-local-job 100-0 n2
+pvesr read 100-0 => mode.*sync
+pvesr delete 100-0 --force
 pvesr create-local-job 100-0 n2 --max-loss 60
 pvesr delete 100-0 --keep
 ! pvesr prepare-local-job 100-0 --last_sync 1 => internal

@@ -13,6 +13,8 @@ import (
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/cli/command"
+	"sauh.dev/sauh/internal/core/ha"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -61,6 +63,8 @@ type dependents struct {
 	// holdsQuorum is set if the other nodes have no quorum without this one.
 	holdsQuorum bool
 	disarmed    bool
+	// outdated names the members, including this one, that cannot run beside the new agent.
+	outdated error
 }
 
 // queryTimeout bounds the questions to a running agent or guard.
@@ -77,7 +81,12 @@ func (s services) dependents(ctx context.Context) (d dependents, err error) {
 	if err != nil {
 		return d, err
 	}
-	ha, err := s.agent.HAStatus(ctx)
+	var members []model.Node
+	for _, n := range cluster.Nodes {
+		members = append(members, n.Node)
+	}
+	d.outdated = ha.CheckLevels(members...)
+	status, err := s.agent.HAStatus(ctx)
 	if err != nil {
 		return d, err
 	}
@@ -85,9 +94,9 @@ func (s services) dependents(ctx context.Context) (d dependents, err error) {
 	d.holdsQuorum = cluster.Quorate && slices.ContainsFunc(cluster.Nodes, func(n api.NodeStatus) bool {
 		return n.Name == d.node && cluster.TotalVotes-n.ActiveVotes() < cluster.Quorum
 	})
-	d.disarmed = ha.Disarm != "" ||
-		slices.ContainsFunc(ha.Nodes, func(n api.HANodeStatus) bool { return n.Node == d.node && n.Disarm != "" })
-	for _, r := range ha.Services {
+	d.disarmed = status.Disarm != "" ||
+		slices.ContainsFunc(status.Nodes, func(n api.HANodeStatus) bool { return n.Node == d.node && n.Disarm != "" })
+	for _, r := range status.Services {
 		switch {
 		case r.State == "ignored":
 		case r.Node == d.node:
@@ -96,7 +105,7 @@ func (s services) dependents(ctx context.Context) (d dependents, err error) {
 			d.foreign = append(d.foreign, r.SID)
 		}
 	}
-	if ha.Disarm != "" && ha.Until == 0 {
+	if status.Disarm != "" && status.Until == 0 {
 		d.foreign = nil // they do not depend on quorum
 	}
 	return d, nil
@@ -126,6 +135,9 @@ func (s services) restart(ctx context.Context) error {
 	switch {
 	case err != nil:
 		return fmt.Errorf("the agent was not restarted: %w; repair it, %s", err, again)
+	case d.outdated != nil:
+		return fmt.Errorf("the agent was not restarted: %w; install Sauh %s on this node before it reboots, and "+
+			"upgrade all nodes to that release first, or remove those that are gone", d.outdated, ha.MinRelease)
 	case d.holdsQuorum && len(d.foreign) > 0:
 		return fmt.Errorf("the agent was not restarted, because the other nodes would lose quorum; bring all nodes "+
 			"online or run 'sauh ha disarm', %s", again)

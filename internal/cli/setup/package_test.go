@@ -9,6 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
@@ -17,6 +18,7 @@ import (
 // node is n1 of three, with its agent, its guard and systemd.
 type node struct {
 	noVote   bool
+	others   []api.NodeStatus
 	ha       api.HAStatus
 	offline  int
 	guarded  bool // the guard has a guest
@@ -36,11 +38,12 @@ func (n *node) NodeInfo(context.Context, string) (api.NodeInfo, error) {
 }
 
 func (n *node) ClusterStatus(context.Context) (api.ClusterStatus, error) {
-	self := api.NodeStatus{Node: model.Node{Name: "n1", Votes: 1}}
+	self := api.NodeStatus{Node: model.Node{Name: "n1", Votes: 1, Level: ha.MinLevel}}
 	if n.noVote {
 		self.Votes = 0
 	}
-	return api.ClusterStatus{Local: "n1", Nodes: []api.NodeStatus{self}, Quorate: true, TotalVotes: 3 - n.offline, Quorum: 2}, nil
+	nodes := append([]api.NodeStatus{self}, n.others...)
+	return api.ClusterStatus{Local: "n1", Nodes: nodes, Quorate: true, TotalVotes: 3 - n.offline, Quorum: 2}, nil
 }
 
 func (n *node) HAStatus(context.Context) (api.HAStatus, error) { return n.ha, nil }
@@ -79,6 +82,8 @@ func TestThePackageNeverMakesHAStopAGuest(t *testing.T) {
 	}
 	disarmed := on("n1")
 	disarmed.Nodes = []api.HANodeStatus{{Node: "n1", Disarm: "ignore"}}
+	old := []api.NodeStatus{{Node: model.Node{Name: "n2", Level: 5}}}
+	lost := []api.NodeStatus{{Node: model.Node{Name: "n2", Level: 5, Lost: true}}}
 	restart, stop := services.restart, services.stop
 	for name, c := range map[string]struct {
 		node     node
@@ -92,6 +97,9 @@ func TestThePackageNeverMakesHAStopAGuest(t *testing.T) {
 		"upgrade without a vote":      {node{ha: on("n2"), offline: 1, noVote: true}, restart, "disarm n1, restart sauh-agent, arm n1", "<nil>"},
 		"upgrade, guest not released": {node{ha: on("n1"), guarded: true, stubborn: true}, restart, "disarm n1, arm n1", "sauh node drain n1"},
 		"upgrade, no lease again":     {node{ha: on("n1"), noLease: true}, restart, "disarm n1, restart sauh-agent", "not renewed"},
+		"upgrade beside 0.1.0":        {node{ha: on("n1"), others: old}, restart, "", "not restarted: n2 last ran"},
+		"upgrade with a lost 0.1.0":   {node{others: lost}, restart, "restart sauh-agent", "<nil>"},
+		"removal beside 0.1.0":        {node{others: old}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},
 		"removal":                     {node{ha: on("n2")}, stop, "stop sauh-agent, disable --now sauh-drain sauh-agent", "<nil>"},
 		"removal with a guest":        {node{ha: on("n1"), guarded: true}, stop, "", "vm:100"},
 		"removal that costs quorum":   {node{ha: on("n2"), offline: 1}, stop, "", "lose quorum"},

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"os"
 	"path/filepath"
-	"slices"
 	"strconv"
 	"strings"
 
@@ -77,13 +76,7 @@ Use --set onboot=1 to start the container whenever its node boots.`,
 		if err := o.readCredentials(env, r.Container); err != nil {
 			return err
 		}
-		err = createGuest(ctx, env, c, o.node, r, "creation", "created")
-		if slices.Contains(command.RejectedParams(err, command.ReasonUndefined), "format") &&
-			r.Format == api.FormatAuto {
-			r.Format = "" // the node has not been upgraded yet
-			err = createGuest(ctx, env, c, o.node, r, "creation", "created")
-		}
-		return noSetting(env, cmd, err)
+		return noSetting(env, cmd, createGuest(ctx, env, c, o.node, r, "creation", "created"))
 	})
 	return cmd
 }

@@ -340,12 +340,6 @@ func guestSigns() []sign {
 		{GuestsCutOff, first(func(n *Node) { n.CutOff = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier", first(func(*Node) {})},
 		{QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program", first(func(n *Node) { n.QEMU.Accel = "tcg" })},
 		{
-			QEMURestart, first(exposed(qemubug.QCOW2Discard, qemubug.NeedsRestart)), "n1",
-			"guest 100: image corruption when a discard or zero write frees a qcow2 cluster during a write to it " +
-				"(QEMU 10.0.2; fixed in 10.0.11)",
-			first(func(*Node) {}),
-		},
-		{
 			QEMUDefect, first(exposed(qemubug.SCSICancelHang, qemubug.Open)), "n1",
 			"guest 100: hang when the guest cancels a slow virtio-scsi request (QEMU 10.0.2; fixed in 10.0.7)",
 			first(func(*Node) {}),

@@ -76,7 +76,6 @@ const (
 	NetworkFailed     Code = "network-failed"
 	QEMUMissing       Code = "qemu-missing"
 	QEMUOld           Code = "qemu-old"
-	QEMURestart       Code = "qemu-restart"
 	QEMUDefect        Code = "qemu-defect"
 	QEMUMinorDefect   Code = "qemu-minor-defect"
 	QEMUWorkaround    Code = "qemu-workaround"
@@ -173,8 +172,8 @@ func Problems() []Problem {
 		{
 			OtherGeneration, Error,
 			"A node runs as a member of the cluster from before or after a recovery, and may start the same guests.",
-			"Keep the side that was recovered last. Upgrade Sauh on the other side's nodes if they run 0.1.0a, " +
-				"then run 'sauh cluster join KEY' on each. Power off those that cannot be upgraded.",
+			"Keep the side that was recovered last, and run 'sauh cluster join KEY' on each node of the other side. " +
+				"Power off those that cannot join.",
 		},
 		{
 			NodeLost, Error,
@@ -501,18 +500,11 @@ func Problems() []Problem {
 			"Put `options vhost max_mem_regions=509` into a file in /etc/modprobe.d, and reboot the node.",
 		},
 		{
-			QEMURestart, Warning,
-			"Guests that Sauh 0.1.0 started run without the workaround for a QEMU defect.",
-			"Run 'sauh vm reboot VMID' or 'sauh ct reboot VMID'; a reboot inside a VM is not enough. A VM " +
-				"whose disks are all on shared storage can be live-migrated to an upgraded node instead, but that " +
-				"can hang a busy disk that has an I/O thread.",
-		},
-		{
 			QEMUDefect, Warning,
 			"Guests can trigger a QEMU defect that no setting avoids.",
 			"Install a QEMU with the fix (Debian 13 has one; the backport for Debian 12 stays at 10.0.2), " +
 				"then restart or live-migrate the guests. A linked clone's defect does not affect a full clone " +
-				"(`sauh vm clone --full`). For a container that Sauh 0.1.0 started, run `sauh ct reboot VMID` first.",
+				"(`sauh vm clone --full`).",
 		},
 		{
 			QEMUWorkaround, Note,

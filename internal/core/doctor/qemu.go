@@ -20,8 +20,6 @@ func (n *Node) AddExposure(id model.VMID, e qemubug.Exposure) {
 	switch {
 	case e.State == qemubug.Avoided:
 		code = QEMUWorkaround
-	case e.State == qemubug.NeedsRestart:
-		code = QEMURestart
 	case e.Defect.Minor:
 		code = QEMUMinorDefect
 	}

@@ -1,10 +1,7 @@
 package ha
 
 import (
-	"slices"
-
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/place"
 )
 
 // KindContainer is the Kind of a container's resource. That of a VM is "".
@@ -24,25 +21,4 @@ func GuestKind(kind string) model.GuestKind {
 		return model.CT
 	}
 	return model.VM
-}
-
-// withRuntime adds to the storages that a node must have for a guest that the node must be able to run it.
-func withRuntime(g *Guest, storages []string) []string {
-	if g.Kind != KindContainer {
-		return storages
-	}
-	return append(slices.Clip(storages), place.Containers)
-}
-
-// overlooksContainers reports whether the manager on node m would leave containers unrecovered that this node knows of.
-func (d *decision) overlooksContainers(m *node) bool {
-	if !m.NoContainers || d.nodes[d.self].NoContainers {
-		return false
-	}
-	for _, r := range d.view.Config {
-		if r.Kind == KindContainer {
-			return true
-		}
-	}
-	return false
 }

@@ -22,43 +22,6 @@ func (s *stage) key(node string, id model.VMID) string {
 	return ha.GuestKind(s.guests[id].Kind).ConfigKey(node, id)
 }
 
-func TestAContainerNeverGoesToANodeOfAnOlderRelease(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
-	s.actor("n2").member.NoContainers = true
-	s.container(100, "n1")
-	s.run(second)
-	s.log = nil
-	s.asks(100, ha.Command{Kind: ha.CommandMigrate, Target: "n2"})
-	s.run(second)
-	s.happened("refused ct:100: n2 cannot run containers until it is upgraded")
-	s.maintain("n1", true)
-	s.run(5 * second)
-	s.is("ct:100 n3 started runs")
-	s.maintain("n1", false)
-	s.run(10 * second)
-	s.is("ct:100 n1 started runs")
-	s.die("n1")
-	s.run(20 * second)
-	s.is("ct:100 n3 started runs")
-}
-
-func TestAManagerOfAnOlderReleaseIsReplacedOnlyIfThereAreContainers(t *testing.T) {
-	s := newStage(t, "n1", "n2", "n3")
-	s.run(second)
-	manager := func() string { return at[model.Manager](s, model.ManagerKey).Node }
-	old := manager()
-	s.actor(old).member.NoContainers = true
-	s.run(5 * second)
-	if manager() != old {
-		t.Fatalf("the manager changed to %s without containers", manager())
-	}
-	s.container(100, map[bool]string{true: "n2", false: "n3"}[old == "n3"])
-	s.run(5 * second)
-	if got := at[model.Manager](s, model.ManagerKey); got.Node == old || got.Term != 2 {
-		t.Errorf("manager %+v, want one change away from %s", got, old)
-	}
-}
-
 func TestOnlyVMsAreRebalanced(t *testing.T) {
 	for _, containers := range []bool{false, true} {
 		s := newStage(t, "n1", "n2", "n3")

@@ -23,7 +23,7 @@ func (p Picture) Leaves(id model.VMID, refused map[string]string) (node, why str
 		}
 	}
 	shared := append([]string{}, p.d.shared(g.Storages)...) // the target checks the local storages
-	return p.leaves(g, withRuntime(&g, shared), refused)
+	return p.leaves(g, shared, refused)
 }
 
 // leaves chooses among the nodes that have storages; nil stands for the guest's own.

@@ -191,8 +191,6 @@ func (d *decision) managerGone() (why string, at time.Duration) {
 		return name + ", the previous manager, is fenced", 0
 	case m.Live.Left:
 		return name + ", the previous manager, has stopped", 0
-	case d.overlooksContainers(m):
-		return name + ", the previous manager, runs Sauh 0.1.0a, which does not recover containers", 0
 	case m.silence >= d.p.Suspect:
 		return fmt.Sprintf("%s, the previous manager, has been unresponsive for %s",
 			name, m.silence.Round(100*time.Millisecond)), 0

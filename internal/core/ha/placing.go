@@ -124,9 +124,6 @@ func (d *decision) placeNode(n *node) place.Node {
 	if copied := d.copies()[n.Name]; copied != nil {
 		storages = slices.Concat(storages, copied)
 	}
-	if !n.NoContainers {
-		storages = append(slices.Clip(storages), place.Containers)
-	}
 	return place.Node{
 		Name: n.Name, State: d.state(n), MemoryMiB: n.MemoryMiB, CPUs: n.CPUs, Storages: storages, Rack: n.Rack, Site: n.Site,
 		Measured: n.Load != Load{}, UsedCPUs: n.Load.CPU, UsedMiB: n.Load.MemoryMiB, NetworkFaults: n.NetworkFaults,
@@ -183,9 +180,9 @@ func copiesOf(g *Guest) string { return "with replicas of " + g.SID() }
 // needs are the storages that a node must have for the guest.
 func (d *decision) needs(g *Guest) []string {
 	if len(g.copies()) == 0 {
-		return withRuntime(g, g.Storages)
+		return g.Storages
 	}
-	return withRuntime(g, append(slices.Clone(g.Replicas.Shared), copiesOf(g)))
+	return append(slices.Clone(g.Replicas.Shared), copiesOf(g))
 }
 
 // copies maps each node to what copiesOf and replicaOf call the copies that it has, and could use.

@@ -245,7 +245,7 @@ const (
 type NodeIdle struct {
 	BootID string       `json:"boot_id"`
 	Guests []model.VMID `json:"guests,omitempty"`
-	// Managed are its stopped HA resources. The placement does not use them, and earlier releases list none.
+	// Managed are its stopped HA resources. The placement does not use them.
 	Managed []model.VMID `json:"managed,omitempty"`
 }
 

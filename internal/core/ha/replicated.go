@@ -43,9 +43,9 @@ func replicaOf(g *Guest) string { return "with a replica of " + g.SID() }
 func (d *decision) moveNeeds(g *Guest) []string {
 	switch all := slices.Concat(g.Storages, g.Media); {
 	case len(g.ReplicaNodes) > 0:
-		return withRuntime(g, append(d.shared(all), replicaOf(g)))
+		return append(d.shared(all), replicaOf(g))
 	case len(g.Media) > 0:
-		return withRuntime(g, all)
+		return all
 	}
 	return nil
 }

@@ -47,31 +47,9 @@ type Member struct {
 	// CPUs is the number of processors, Load what is used of the member at the moment, by its guests and by all else.
 	CPUs int
 	Load Load
-	// NoContainers is set for a member below LevelContainers.
-	NoContainers bool
 	// Rack and Site are the member's failure domains, "" where nobody said.
 	Rack, Site string
 }
-
-// Level is the feature level that this version publishes in node/<name>. Every release has at least level 2. It must
-// still be published: a node of the first release does not fence by blocklist or report lost Ceph storage while a member
-// has a lower level. Level 3 adds the firewall of nodes, witnesses, and nodes without a vote.
-const Level = 8
-
-// LevelUpdates is the level from which a node takes part in a cluster update.
-const LevelUpdates = 8
-
-// LevelSyncReplication is the level from which a node knows synchronous replication jobs.
-const LevelSyncReplication = 7
-
-// LevelNFSMigration is the level from which a node receives qcow2 disks on QEMU's NFS client without losing writes.
-const LevelNFSMigration = 6
-
-// LevelContainers is the level from which a node runs containers, and its HA manager recovers them.
-const LevelContainers = 5
-
-// LevelReplicaMoves is the level from which replicas receive the guest's snapshots, and HA migrates replicated guests.
-const LevelReplicaMoves = 4
 
 // Load is what was measured, lossy and a few seconds old. The zero value is "not known".
 type Load struct {

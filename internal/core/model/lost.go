@@ -1,6 +1,6 @@
 package model
 
-// revokedKey is a PublicKey that no certificate has. An empty one would stand for a release that records no key.
+// revokedKey is a PublicKey that no certificate has. An empty one would mean that none is recorded yet.
 const revokedKey = "revoked"
 
 // AsLost returns the record that a node keeps when the cluster is recovered without it.

@@ -100,11 +100,11 @@ type Node struct {
 	UUID string `json:"uuid,omitempty"`
 	// Certificate is the SHA-256, in hexadecimal, of the certificate that the node shows to who asks for it by its address; "" if it does not tell.
 	Certificate string `json:"certificate,omitempty"`
-	// PublicKey is the SHA-256, in hexadecimal, of the key in the node's certificates; "" if its release records none.
+	// PublicKey is the SHA-256, in hexadecimal, of the key in the node's certificates. Sauh 0.1.0a stored none.
 	PublicKey string `json:"public_key,omitempty"`
 	// WebURL is the origin at which browsers reach the node, from agent.json; "" means port 8006 of Mgmt.
 	WebURL string `json:"web_url,omitempty"`
-	// Level tells which records the node's agent knows: ha.Level of its version. 0 is one that does not tell.
+	// Level is the ha.Level of the node's last agent.
 	Level int `json:"level,omitempty"`
 }
 
@@ -115,9 +115,6 @@ func (n Node) ActiveVotes() int {
 	}
 	return n.Votes
 }
-
-// SupportsClients reports whether the node's release knows witnesses and nodes without a vote.
-func (n Node) SupportsClients() bool { return n.Level >= 3 }
 
 // Addresses returns the cluster address and, unless the node has only one network, the management address.
 func (n Node) Addresses() []string {

@@ -24,7 +24,7 @@ type ReplicationState struct {
 	// Failures is how many cycles have failed one after the other, Error why the last one did.
 	Failures int    `json:"failures,omitempty"`
 	Error    string `json:"error,omitempty"`
-	// Synchronous is zero for a scheduled job. A synchronous job stores no Sync, so older releases never use its replica.
+	// Synchronous is zero for a scheduled job. A synchronous job stores no Sync.
 	Synchronous SyncState `json:"synchronous,omitzero"`
 }
 

@@ -47,10 +47,10 @@ func (c *Config) sections() iter.Seq[pveconf.Section] {
 	}
 }
 
-// storeBuiltins writes the built-in entries with these names to the file.
-func (c *Config) storeBuiltins(names ...string) {
+// storeBuiltin writes the built-in entry with this name, if there is one, to the file.
+func (c *Config) storeBuiltin(name string) {
 	for _, s := range builtins() {
-		if slices.Contains(names, s.ID) && !c.isStored(s.ID) {
+		if s.ID == name && !c.isStored(s.ID) {
 			c.public.Sections = append(c.public.Sections, s)
 		}
 	}

@@ -247,8 +247,7 @@ func (c *Config) Update(change Entry, del []string) error {
 	if err != nil {
 		return err
 	}
-	// A node of an older release finds a matcher's targets only in the file.
-	c.storeBuiltins(append([]string{change.Name}, change.Values["target"]...)...)
+	c.storeBuiltin(change.Name)
 	keys := Keys(change.Type)
 	for _, name := range slices.Concat(del, slices.Sorted(maps.Keys(change.Values))) {
 		if !slices.ContainsFunc(keys, func(k Key) bool { return k.Name == name }) {

@@ -14,8 +14,7 @@ import (
 )
 
 const (
-	// historyWait is how long the manager has to add a fencing to the failover history, which has the details. A manager
-	// of an older release never does.
+	// historyWait is how long the manager has to add a fencing to the failover history, which has the details.
 	historyWait = 5 * time.Second
 	// listedGuests keeps a failover's message readable.
 	listedGuests = 50

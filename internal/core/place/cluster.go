@@ -61,9 +61,6 @@ type Node struct {
 	UsedMiB  int64
 }
 
-// Containers stands for the ability to run containers, in the storages of a node and in those that a guest needs.
-const Containers = "for containers"
-
 // Guest is a guest that has a place, or had one on a node that is lost.
 type Guest struct {
 	VMID model.VMID

@@ -84,9 +84,6 @@ func (p *Planner) refusal(name string, r refusal) string {
 	case excluded:
 		return name + " is excluded: " + r.text
 	case noStorage:
-		if r.text == Containers {
-			return name + " cannot run containers until it is upgraded"
-		}
 		return name + " has no storage " + r.text
 	case noNetwork, cannotStart:
 		return r.text

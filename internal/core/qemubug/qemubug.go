@@ -41,9 +41,8 @@ type State int
 
 // The states.
 const (
-	Open         State = iota // there is no safe setting
-	Avoided                   // a safe setting replaces the configured one
-	NeedsRestart              // there is a safe setting, but the process was started without it
+	Open    State = iota // there is no safe setting
+	Avoided              // a safe setting replaces the configured one
 )
 
 // Exposure is a defect that concerns a running guest.

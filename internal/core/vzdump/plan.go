@@ -191,8 +191,7 @@ func (p *Plan) GiveUp(v View, unstarted bool) (nodes []string) {
 		case !v.Online(node):
 			part.Lost = "the node is offline, and did not back up " + part.Contents()
 		case !started && unstarted:
-			part.Lost = "the node did not start the backup of " + part.Contents() + "; check that it is online, and " +
-				"upgrade it if it runs Sauh 0.1.0a"
+			part.Lost = "the node did not start the backup of " + part.Contents() + "; check that it is online"
 		default:
 			continue
 		}

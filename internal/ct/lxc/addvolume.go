@@ -16,12 +16,8 @@ import (
 )
 
 // addVolume opens and mounts another volume, and records it in the state. The mount is not attached to any directory.
-// If the caller cannot use it, it closes the mount and calls dropVolume. Errors: as [Start], and errors.ErrUnsupported
-// if an earlier release has started the container.
+// If the caller cannot use it, it closes the mount and calls dropVolume. Errors: as [Start].
 func (p *Process) addVolume(ctx context.Context, m Mount) (mount *os.File, err error) {
-	if p.state.Server.PID == 0 {
-		return nil, errors.ErrUnsupported
-	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	conn, err := p.QMP(ctx)

@@ -12,7 +12,6 @@ type Daemon interface {
 	QMP(ctx context.Context) (*qmp.Conn, error)
 	NBDSocket() string
 	SocketDir() string
-	ImageNode(key string) (string, error)
 }
 
 type beforeMountKey struct{}
@@ -39,4 +38,3 @@ func (d *startingDaemon) Spec() Spec                             { return d.spec
 func (d *startingDaemon) QMP(context.Context) (*qmp.Conn, error) { return d.conn, d.conn.Err() }
 func (d *startingDaemon) NBDSocket() string                      { return d.spec.nbdSocket() }
 func (d *startingDaemon) SocketDir() string                      { return d.spec.path(socketDir) }
-func (d *startingDaemon) ImageNode(key string) (string, error)   { return nodeName(imageID(key)), nil }

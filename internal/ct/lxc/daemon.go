@@ -53,7 +53,7 @@ type export struct {
 	Errors *int64 `json:"errors,omitempty"`
 	// Redirectable means that the top node only passes requests on; see [Process.Redirect].
 	Redirectable bool `json:"redirectable,omitempty"`
-	// QEMU is the version of the daemon; unknown if an earlier release started it.
+	// QEMU is the version of the daemon.
 	QEMU qemubug.Version `json:"qemu,omitzero"`
 
 	// overlay keeps all writes in memory, and opens the image read-only.

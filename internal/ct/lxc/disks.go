@@ -1,7 +1,6 @@
 package lxc
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -294,7 +293,7 @@ func (p *Process) growFilesystem(ctx context.Context, e export, size int64) erro
 	// when it has reconnected.
 	var st unix.Statx_t
 	var failed error
-	file := inRootOf(cmp.Or(p.state.Server, p.state.Daemon).PID, e.File)
+	file := inRootOf(p.state.Server.PID, e.File)
 	err = poll(ctx, func() bool {
 		failed = unix.Statx(unix.AT_FDCWD, file, unix.AT_STATX_FORCE_SYNC, unix.STATX_SIZE, &st)
 		return failed != nil || int64(st.Size) >= size //nolint:gosec // the size of a file

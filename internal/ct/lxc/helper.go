@@ -63,7 +63,7 @@ func (s Spec) helperCommand(job string) ([]string, error) {
 // prepareRuntime sets up what LXC's configuration refers to, and completes the Spec.
 func (l *launch) prepareRuntime(ctx context.Context) error {
 	s := &l.Spec
-	s.Hotplug, s.BootNICs, s.LXCPath = true, s.NICs, publicPath(ctx, *s)
+	s.BootNICs, s.LXCPath = s.NICs, publicPath(ctx, *s)
 	if err := errors.Join(os.WriteFile(s.path(hookFile), nil, 0o600), s.createFstab()); err != nil {
 		return err
 	}

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// The methods in this file and in nics.go require Spec.Hotplug, and must not run at the same time. Their changes
+// The methods in this file and in nics.go must not run at the same time. Their changes
 // survive a reboot from inside, for which LXC does not read its configuration again: mounts are in the monitor's tree,
 // devices in a file that LXC reads at each boot, and the rest is repeated by [runHelper].
 

@@ -7,11 +7,9 @@ import (
 	"os"
 	"os/exec"
 	"path"
-	"slices"
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/ct/volumeserver"
 	"sauh.dev/sauh/internal/vm/block"
@@ -101,16 +99,8 @@ func newOverlay(ctx context.Context, inherit func(*os.File) (string, error)) (st
 	return inherit(f)
 }
 
-// ImageNode returns the block node below [Mount.Node] of a writable volume, on which a filter can be put. Errors:
-// model.ErrUnavailable if a release without backups has started the container.
-func (p *Process) ImageNode(key string) (string, error) {
-	if !slices.ContainsFunc(p.exports(), func(e export) bool { return e.Key == key && e.Redirectable }) {
-		return "", model.Errorf(model.ErrUnavailable, "container %s was started by an earlier version of Sauh and cannot "+
-			"be backed up while it runs; restart it once with `sauh ct reboot %[1]s`, or use `--mode stop`",
-			p.state.Spec.VMID)
-	}
-	return nodeName(imageID(key)), nil
-}
+// ImageNode returns the block node below [Mount.Node] of a writable volume, on which a filter can be put.
+func ImageNode(key string) string { return nodeName(imageID(key)) }
 
 // Redirect sends the container's requests for a volume to another block node. It is idempotent.
 func (p *Process) Redirect(ctx context.Context, key, node string) error {

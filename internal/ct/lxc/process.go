@@ -63,7 +63,7 @@ func watch(st state, conn *qmp.Conn) (*Process, error) {
 		_ = monitor.Close()
 		return nil, err
 	}
-	server, err := cmp.Or(st.Server, st.Daemon).open()
+	server, err := cmp.Or(st.Server, st.Daemon).open() // without a recorded server, it would be killed as a leftover
 	if err != nil {
 		_, _ = monitor.Close(), daemon.Close()
 		return nil, err

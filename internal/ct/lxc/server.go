@@ -160,15 +160,12 @@ func (p *Process) resize(ctx context.Context, e export, size int64) error {
 	}
 	p.exporting.Lock()
 	defer p.exporting.Unlock()
-	if e.Served {
-		err = block.Of(conn).Unexport(ctx, e.name())
-	}
+	err = block.Of(conn).Unexport(ctx, e.name())
 	if err == nil {
 		err = conn.Execute(ctx, "block_resize", map[string]any{"node-name": nodeName(e.Key), "size": size}, nil)
 	}
-	if e.Served { // if this fails, Reexport repairs it
-		err = errors.Join(err, p.state.Spec.serve(context.WithoutCancel(ctx), conn, e))
-	}
+	// If this fails, Reexport repairs it.
+	err = errors.Join(err, p.state.Spec.serve(context.WithoutCancel(ctx), conn, e))
 	if err != nil {
 		return p.explain(err)
 	}
@@ -183,7 +180,7 @@ func (p *Process) Reexport(ctx context.Context) error {
 	defer p.exporting.Unlock()
 	conn, err := p.QMP(ctx)
 	for _, e := range p.exports() {
-		if err == nil && e.Served {
+		if err == nil {
 			err = p.state.Spec.serve(ctx, conn, e)
 		}
 	}

@@ -41,10 +41,8 @@ type Spec struct {
 	// Raw lines come last in LXC's configuration.
 	Raw []pveconf.Prop `json:"raw,omitempty"`
 
-	// [Start] sets the remaining fields. They are zero if an earlier release has started the container.
+	// [Start] sets the remaining fields.
 
-	// Hotplug means that mounts, devices, NICs and the hostname can change while the container runs.
-	Hotplug bool `json:"hotplug,omitempty"`
 	// BootNICs are the NICs in LXC's configuration.
 	BootNICs []NIC `json:"boot_nics,omitempty"`
 	// LXCPath is the path under which LXC knows the container; "" is RunDir.

@@ -202,7 +202,7 @@ func (l *launch) startDaemon(ctx context.Context) error {
 	}
 	defer d.close()
 	for _, e := range l.Exports {
-		for _, x := range e.exposures(s, e.QEMU) {
+		for _, x := range e.exposures(s) {
 			if x.State == qemubug.Avoided {
 				l.Logf("NOTE: %s: %s", e.Key, x)
 			}

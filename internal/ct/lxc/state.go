@@ -25,7 +25,7 @@ type state struct {
 	Started time.Time  `json:"started"`
 	Daemon  identity   `json:"daemon"`
 	Monitor identity   `json:"monitor"`
-	// Server is the volume server; zero if an earlier release has started the container.
+	// Server is the volume server.
 	Server  identity `json:"server,omitzero"`
 	Exports []export `json:"exports"`
 }

@@ -78,10 +78,6 @@ func (c *Client) Status(ctx context.Context) (Status, error) {
 	if r.Status == nil {
 		return Status{}, fmt.Errorf("query guard at %s: the response contains no status", c.socket)
 	}
-	if c.profile == lease.ProfileSlow && r.Status.Profile == "" {
-		return Status{}, model.Errorf(model.ErrUnavailable, "the guard at %s is from Sauh 0.1.0a and does not "+
-			"support the HA profile slow; restart it with `systemctl restart sauh-guard`", c.socket)
-	}
 	return *r.Status, nil
 }
 

@@ -164,10 +164,6 @@ func TestAContainersOwnCgroupsCannotKeepItAliveOrRunning(t *testing.T) {
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
 	group := sys.Cgroup(GuestsDir(r.root)).Child("100")
 	must(t, group.Child(sys.DiskCgroup).Create())
-	s := testutil.Value(r.client.Status(t.Context()))(t)
-	if older := (Status{Groups: s.Groups}); len(s.Weaknesses()) != len(s.Weak) || len(older.Weaknesses()) != 1 {
-		t.Errorf("weaknesses: %q, and %q of an older guard", s.Weaknesses(), older.Weaknesses())
-	}
 	file, _ := startGuest(t, r.root, "100")
 	inner := group.Child("ct").Child("ns")
 	must(t, inner.Create())

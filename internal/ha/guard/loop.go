@@ -456,7 +456,7 @@ func (l *loop) status() Status {
 		PID: os.Getpid(), Epoch: l.state.Epoch(), Groups: l.state.Groups(),
 		Watchdog: l.cfg.Watchdog, Weak: slices.Concat(l.cfg.weak, l.dog.weak()),
 		Profile: l.profile.name, Stopping: l.stopping, Resetting: l.state.Resetting(),
-		BlocksNetwork: l.blocker != nil, CannotBlock: l.cannotBlock, FreezesContainers: true,
+		BlocksNetwork: l.blocker != nil, CannotBlock: l.cannotBlock,
 	}
 	if _, deadline, ok := l.state.Lease(); ok {
 		s.Leased, s.LeftMS = true, (deadline - l.cfg.now()).Milliseconds()

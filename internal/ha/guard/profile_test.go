@@ -1,11 +1,7 @@
 package guard
 
 import (
-	"bufio"
 	"errors"
-	"net"
-	"path/filepath"
-	"strings"
 	"testing"
 	"time"
 
@@ -45,28 +41,4 @@ func TestAnUpgradedAgentKeepsItsGuestsInTheFastProfile(t *testing.T) {
 	must(t, r.client.Renew(t.Context(), 1, r.clock.now()+5*time.Second))
 	must(t, r.client.Protect(t.Context(), testGroup("100", 1)))
 	must(t, r.client.ForProfile(lease.ProfileFast).Renew(t.Context(), 1, r.clock.now()+5*time.Second))
-}
-
-func TestAGuardOfAnEarlierReleaseIsRefusedInTheSlowProfileOnly(t *testing.T) {
-	socket := filepath.Join(t.TempDir(), "g.sock")
-	ln, err := net.Listen("unix", socket)
-	must(t, err)
-	defer ln.Close()
-	go func() {
-		for {
-			conn, err := ln.Accept()
-			if err != nil {
-				return
-			}
-			_, _ = bufio.NewReader(conn).ReadString('\n')
-			_, _ = conn.Write([]byte(`{"ok":true,"status":{"pid":1}}` + "\n"))
-			conn.Close()
-		}
-	}()
-	_, err = New(socket).ForProfile(lease.ProfileFast).Status(t.Context())
-	must(t, err)
-	_, err = New(socket).ForProfile(lease.ProfileSlow).Status(t.Context())
-	if err == nil || !strings.Contains(err.Error(), "systemctl restart sauh-guard") {
-		t.Errorf("Status() = %v", err)
-	}
 }

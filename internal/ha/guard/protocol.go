@@ -2,12 +2,10 @@ package guard
 
 import (
 	"encoding/json"
-	"slices"
 	"time"
 
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/host/sys"
 )
 
 // The protocol: over a unix socket, each line is one JSON request and gets one
@@ -66,25 +64,13 @@ type Status struct {
 	// Weak lists what the guard should have and has not, as sentences.
 	Weak []string `json:"weak,omitempty"`
 	// BlocksNetwork: the guard can block a group's connections in place of a reset. If it cannot, CannotBlock has the
-	// reason; the guard of an earlier release sends neither.
+	// reason.
 	BlocksNetwork bool   `json:"blocks_network,omitempty"`
 	CannotBlock   string `json:"cannot_block,omitempty"`
-	// FreezesContainers is false for the guard of an earlier release, which can reset the node instead.
-	FreezesContainers bool `json:"freezes_containers,omitempty"`
 	// Stopping: the guard was told to stop and does so when the last group is gone.
 	Stopping bool `json:"stopping,omitempty"`
 	// Resetting is why the machine is being reset.
 	Resetting string `json:"resetting,omitempty"`
-}
-
-// Weaknesses returns Weak, and what a guard of an earlier release cannot report itself.
-func (s Status) Weaknesses() []string {
-	container := func(g lease.GroupStatus) bool { return sys.Cgroup(g.Cgroup).HasDiskCgroup() }
-	if s.FreezesContainers || !slices.ContainsFunc(s.Groups, container) {
-		return s.Weak
-	}
-	return append(slices.Clone(s.Weak), "the running guard is from Sauh 0.1.0a and may reset the node instead "+
-		"of freezing a container; run `sauh node reboot` to start the installed guard")
 }
 
 // Grades of a watchdog.

@@ -7,7 +7,6 @@ import (
 	"math/rand/v2"
 	"slices"
 	"strings"
-	"time"
 
 	"github.com/vishvananda/netlink/nl"
 	"golang.org/x/sys/unix"
@@ -20,7 +19,6 @@ import (
 // nicIDs are the IDs of the NICs in the installed rules.
 type nicIDs struct {
 	byIdentity map[string]firewall.NICID // nil until they were read from the kernel
-	upgraded   time.Time                 // when rules without IDs were found
 }
 
 // load reads the IDs that an earlier agent installed.
@@ -40,9 +38,7 @@ func (n *nicIDs) load(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if n.byIdentity = firewall.ParseIDs(string(listing)); len(n.byIdentity) == 0 {
-		n.upgraded = time.Now()
-	}
+	n.byIdentity = firewall.ParseIDs(string(listing))
 	return nil
 }
 
@@ -56,8 +52,6 @@ func (n *nicIDs) assign(guests []firewall.Guest) ([]firewall.Guest, map[string]f
 	guests = slices.Clone(guests)
 	for i := range guests {
 		g := &guests[i]
-		// No NIC has claimed the connections from before an upgrade.
-		g.Arrived = g.Arrived || time.Since(n.upgraded) < firewall.ArrivalLasts
 		g.Cards = slices.Clone(g.Cards)
 		for j, c := range g.Cards {
 			id, ok := n.byIdentity[c.Identity()]

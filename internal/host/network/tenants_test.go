@@ -212,19 +212,6 @@ func TestAStrayPacketDoesNotOpenAPortAfterAMigration(t *testing.T) {
 	r.want("a request to connect", r.other.delivers(r.guest, guestMAC, tcp(from, to, syn)), false)
 }
 
-func TestConnectionsSurviveAnUpgradeFromRulesWithoutIDs(t *testing.T) {
-	r := newRoom(t)
-	must(t, nft(t.Context(), "table bridge sauh {\n}\n"))
-	c := r.other.dial(r.guest, 80)
-	const closed = enabled + "policy_out: DROP\n"
-	r.set(enabled, closed)
-	r.want("the connection", answers(c), true)
-	r.want("a new one", r.other.reaches(r.guest, 80), false)
-	r.filter.ids.upgraded = time.Now().Add(-firewall.ArrivalLasts)
-	r.set(enabled, closed)
-	r.want("the connection later", answers(c), true)
-}
-
 func TestBridgedPacketsDoNotOpenTheNodesFirewall(t *testing.T) {
 	r := newRoom(t)
 	node := enterNode(t)

@@ -2,9 +2,6 @@ package quickstart
 
 import (
 	"context"
-	"errors"
-	"fmt"
-	"net/http"
 	"slices"
 
 	"sauh.dev/sauh/internal/api"
@@ -38,10 +35,7 @@ func (s *setup) addNetwork(ctx context.Context) error {
 
 func (s *setup) createNetwork(ctx context.Context, c *client.Client) error {
 	list, err := c.Networks(ctx)
-	if refused, ok := errors.AsType[*client.Error](err); ok && refused.Status == http.StatusNotImplemented {
-		return permanentError{fmt.Errorf("the lab runs Sauh 0.1.0: stop it with `%s`",
-			s.command("down --keep-data"))}
-	} else if err != nil {
+	if err != nil {
 		return err
 	}
 	if i := slices.IndexFunc(list, func(n api.GuestNetwork) bool { return n.Name == networkName }); i >= 0 {

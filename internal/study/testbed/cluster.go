@@ -125,7 +125,7 @@ func (c *Cluster) findNodes(ctx context.Context) error {
 	for _, n := range st.Nodes {
 		sum, err := hex.DecodeString(n.Certificate)
 		if err != nil || len(sum) == 0 {
-			return fmt.Errorf("node %s does not publish its certificate: upgrade it", n.Name)
+			return fmt.Errorf("node %s has not published its certificate: check that its agent runs", n.Name)
 		}
 		url := "https://" + net.JoinHostPort(n.Mgmt, strconv.Itoa(lab.APIPort))
 		fingerprint := strings.ReplaceAll(fmt.Sprintf("% X", sum), " ", ":")

@@ -83,7 +83,7 @@ func (c *Cluster) checkContainers(name string) error {
 	i := slices.IndexFunc(c.volumes, func(v volume) bool { return v.Name == name })
 	switch {
 	case c.withoutLXC != "":
-		return fmt.Errorf("node %s cannot run containers: upgrade Sauh there, and install LXC", c.withoutLXC)
+		return fmt.Errorf("node %s cannot run containers: install LXC there", c.withoutLXC)
 	case i < 0 || !c.volumes[i].containers:
 		return fmt.Errorf("storage %s does not hold containers: add the content type %s with `sauh storage set`", name, storage.RootDir)
 	case c.volumes[i].templates == "":

@@ -21,17 +21,7 @@ func (s Spec) ForQEMU(v qemubug.Version) Spec {
 	return s
 }
 
-// Overridden returns s with the workarounds in place of the configured settings, for a release that has no workarounds.
-func (s Spec) Overridden() Spec {
-	s.Disks = slices.Clone(s.Disks)
-	for i, d := range s.Disks {
-		s.Disks[i] = d.safe()
-	}
-	return s
-}
-
-// safe returns d as QEMU gets it. If the version is unknown, the disk is open without workarounds, and gets only those
-// that a reopen can apply.
+// safe returns d as QEMU gets it. If the version is unknown, only the workarounds for qcow2 apply.
 func (d Disk) safe() Disk {
 	// qcow2's discard-no-unref is no alternative: it punches holes into clusters that snapshots still use.
 	if d.Format == storage.QCOW2 && qemubug.QCOW2Discard.Affects(d.QEMU) {
@@ -84,8 +74,12 @@ func (s Spec) threaded(d Disk) bool {
 	return d.IOThread && (family(d) == "virtio" || family(d) == "scsi" && s.SCSIController == scsiSingle)
 }
 
-// Exposures lists the defects of version v that the disks of s can trigger, or could without their workarounds.
-func (s Spec) Exposures(v qemubug.Version) []qemubug.Exposure {
+// Exposures lists the defects of its QEMU that the disks of s can trigger, or could without their workarounds.
+func (s Spec) Exposures() []qemubug.Exposure {
+	v := s.QEMU
+	if !v.Known() {
+		return nil
+	}
 	var all []qemubug.Exposure
 	for _, d := range s.Disks {
 		add := func(applies bool, defect *qemubug.Defect, state qemubug.State) {
@@ -93,15 +87,11 @@ func (s Spec) Exposures(v qemubug.Version) []qemubug.Exposure {
 				all = append(all, qemubug.Exposure{Defect: defect, QEMU: v, Disk: d.ID, State: state})
 			}
 		}
-		setting := qemubug.Avoided
-		if !d.QEMU.Known() {
-			setting = qemubug.NeedsRestart
-		}
 		writable := !d.CDROM && !d.ReadOnly
-		add(writable && d.Discard && d.Format == storage.QCOW2, qemubug.QCOW2Discard, setting)
-		add(d.linkedQCOW2() && d.DetectZeroes != "", qemubug.QCOW2ZeroLoss, setting)
-		add(s.threaded(d), threadDefect(v), setting)
-		add(d.aioDefect() != nil, d.aioDefect(), setting)
+		add(writable && d.Discard && d.Format == storage.QCOW2, qemubug.QCOW2Discard, qemubug.Avoided)
+		add(d.linkedQCOW2() && d.DetectZeroes != "", qemubug.QCOW2ZeroLoss, qemubug.Avoided)
+		add(s.threaded(d), threadDefect(v), qemubug.Avoided)
+		add(d.aioDefect() != nil, d.aioDefect(), qemubug.Avoided)
 
 		ata := writable && (family(d) == "ide" || family(d) == "sata")       // which offer TRIM even without discard=on
 		zeroes := writable && (family(d) == "virtio" || family(d) == "scsi") // which have a command for zero writes
@@ -120,7 +110,7 @@ func (s Spec) Exposures(v qemubug.Version) []qemubug.Exposure {
 // Overrides returns a line for a task log for each setting that a workaround replaces. Each begins with its disk.
 func (s Spec) Overrides() []string {
 	var lines []string
-	for _, e := range s.Exposures(s.QEMU) {
+	for _, e := range s.Exposures() {
 		if e.State == qemubug.Avoided {
 			lines = append(lines, fmt.Sprintf("%s: %s", e.Disk, e))
 		}
@@ -128,59 +118,14 @@ func (s Spec) Overrides() []string {
 	return lines
 }
 
-// runningVersion returns the version of the process, which may be older than the installed one.
-func (p *Process) runningVersion(ctx context.Context) (qemubug.Version, error) {
-	if v := p.Spec().QEMU; v.Known() {
-		return v, nil
+// Exposures lists the defects that concern the running guest.
+func (p *Process) Exposures() []qemubug.Exposure {
+	s := p.Spec()
+	all := s.Exposures()
+	if s.QEMU.Known() && qemubug.PostcopyStuck.Affects(s.QEMU) {
+		all = append(all, qemubug.Exposure{Defect: qemubug.PostcopyStuck, QEMU: s.QEMU})
 	}
-	conn, err := p.QMP(ctx)
-	if err != nil {
-		return qemubug.Version{}, err
-	}
-	return qemubug.Version(conn.Version()), nil
-}
-
-// Exposures lists the defects that concern the running guest. Errors as Execute.
-func (p *Process) Exposures(ctx context.Context) ([]qemubug.Exposure, error) {
-	v, err := p.runningVersion(ctx)
-	if err != nil {
-		return nil, err
-	}
-	all := p.Spec().Exposures(v)
-	if qemubug.PostcopyStuck.Affects(v) {
-		all = append(all, qemubug.Exposure{Defect: qemubug.PostcopyStuck, QEMU: v})
-	}
-	return all, nil
-}
-
-// ApplyWorkarounds reopens the qcow2 disks of a process that an earlier release started. It leaves the process alone
-// if it needs a restart anyway, or if the reopen could itself trigger a defect. The caller holds the guest's lock, and
-// no disk is being moved or migrated. It is idempotent. Errors as Execute.
-func (p *Process) ApplyWorkarounds(ctx context.Context) error {
-	v, err := p.runningVersion(ctx)
-	if err != nil {
-		return err
-	}
-	s := p.Spec().ForQEMU(v)
-	reopen := slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool {
-		return d.Format != storage.QCOW2 || d.CDROM || !d.Discard && !d.linkedQCOW2()
-	})
-	for _, e := range s.Exposures(v) {
-		switch e.Defect {
-		case threadDefect(v), qemubug.NativeShortRead, qemubug.URingStall:
-			return nil
-		case qemubug.TrimHang:
-			if len(reopen) > 0 {
-				return nil
-			}
-		}
-	}
-	for _, d := range reopen {
-		if err := p.reopen(ctx, d); err != nil {
-			return err
-		}
-	}
-	return p.keep(s, p.underWay())
+	return all
 }
 
 // guardFirstLimit runs change, which gives device id the settings of next. It pauses the guest meanwhile if that could

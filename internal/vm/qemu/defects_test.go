@@ -169,7 +169,7 @@ func TestOnlyGuestsWithTheTriggerAreAtRisk(t *testing.T) {
 	} {
 		v := qemubug.Parse(c.version)
 		var got []*qemubug.Defect
-		for _, e := range testutil.Value(fromText(t, c.config+"\n"))(t).ForQEMU(v).Exposures(v) {
+		for _, e := range testutil.Value(fromText(t, c.config+"\n"))(t).ForQEMU(v).Exposures() {
 			if e.State != qemubug.Avoided {
 				got = append(got, e.Defect)
 			}
@@ -180,53 +180,9 @@ func TestOnlyGuestsWithTheTriggerAreAtRisk(t *testing.T) {
 	}
 }
 
-func TestAnIOThreadOfAnEarlierReleaseNeedsARestartOnEveryVersion(t *testing.T) {
-	s := testutil.Value(fromText(t, "virtio0: nas:100/a.raw,iothread=1\n"))(t).ForQEMU(qemubug.Version{})
-	if args := Argv(s); !mentions(args, "iothread=iothread-virtio0") {
-		t.Errorf("the process has no I/O thread: %s", args)
-	}
-	for _, version := range []string{"7.2.22", "8.1.5", "10.0.2", "10.0.13", "11.1.0"} {
-		v := qemubug.Parse(version)
-		if !slices.ContainsFunc(s.Exposures(v), func(e qemubug.Exposure) bool { return e.State == qemubug.NeedsRestart }) {
-			t.Errorf("QEMU %s: %v", v, s.Exposures(v))
-		}
-	}
-}
-
-func TestAProcessOfAnEarlierReleaseIsProtectedOrReported(t *testing.T) {
-	if !qemubug.GraphHang.Affects(installed(t, Binary)) {
-		t.Skip("needs an affected QEMU")
-	}
-	for _, name := range []string{"plain", "linked", "iothread"} {
-		t.Run(name, func(t *testing.T) {
-			b := newBench(t)
-			d := qcow2Disk(t, b.runDir, name == "linked")
-			d.IOThread = name == "iothread"
-			s := b.spec(100).WithDisk(d)
-			p := b.start(t, s.ForQEMU(debian13))
-			testutil.Must(t, p.keep(s, ""))
-			p.Close()
-
-			p = b.adopt(t, 100)
-			testutil.Must(t, p.ApplyWorkarounds(t.Context()))
-			reported := slices.ContainsFunc(testutil.Value(p.Exposures(t.Context()))(t), func(e qemubug.Exposure) bool {
-				return e.Defect == qemubug.QCOW2Discard && e.State == qemubug.NeedsRestart
-			})
-			for _, c := range []string{"write -P 7 64k 64k", "discard 64k 64k"} {
-				line := map[string]string{"command-line": fmt.Sprintf("qemu-io -d %s %q", d.Backend(), c)}
-				testutil.Must(t, p.Execute(t.Context(), "human-monitor-command", line, nil))
-			}
-			testutil.Must(t, p.Quit(t.Context()))
-			if discarded := qemuIO(t, d, "read -P 7 64k 64k") != nil; discarded != d.IOThread || reported != discarded {
-				t.Errorf("discarded=%v and reported=%v, want both %v", discarded, reported, d.IOThread)
-			}
-		})
-	}
-}
-
 func TestOnlyTheFirstIOLimitPausesAGuestWithAnIOThread(t *testing.T) {
 	b := newBench(t)
-	s := b.spec(100) // without a version, as an earlier release started it
+	s := b.spec(100) // without a version, so that it keeps its I/O thread
 	s.Paused, s.Disks[0].IOThread = false, true
 	p := b.start(t, s)
 	events := testutil.Value(p.QMP(t.Context()))(t).Subscribe(t.Context())

@@ -44,12 +44,8 @@ type Process struct {
 	// changing is the device of which it is not known whether the machine has what spec says; "" for none.
 	changing string
 	// move is the disk that is on its way to another image, nil for none.
-	move    *Move
-	capture Capture
-	// cloned is what Cloned says.
-	cloned bool
-	// clonePaused is what ClonePaused says.
-	clonePaused bool
+	move        *Move
+	capture     Capture
 	limitPaused bool
 
 	tpm tpmMonitor
@@ -82,7 +78,7 @@ func watch(st state, conn *qmp.Conn, c *child) (*Process, error) {
 		return nil, fmt.Errorf("process %d: %w", facts.PID, os.ErrProcessDone)
 	}
 	done := make(chan struct{})
-	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, capture: st.Capture, cloned: st.Cloned, clonePaused: st.ClonePaused, facts: facts, pidfd: pidfd, done: done, dialing: make(chan struct{}, 1), conn: conn}
+	p := &Process{vmid: st.Spec.VMID, spec: st.Spec, changing: st.Changing, move: st.Move, capture: st.Capture, facts: facts, pidfd: pidfd, done: done, dialing: make(chan struct{}, 1), conn: conn}
 	p.limitPaused = st.LimitPaused
 	p.wg.Go(func() {
 		if pidfd.Wait() == nil {
@@ -140,30 +136,10 @@ func (p *Process) NoteCapture(c Capture) error {
 	return p.write(st)
 }
 
-// Cloned reports whether a clone by an earlier release may have left mirror jobs in the machine.
-func (p *Process) Cloned() bool { return p.state().Cloned }
-
-// NoteCloned keeps that, for later agents too.
-func (p *Process) NoteCloned(is bool) error {
-	st := p.state()
-	st.Cloned = is
-	return p.write(st)
-}
-
-// ClonePaused reports whether a clone has paused the guest and must resume it.
-func (p *Process) ClonePaused() bool { return p.state().ClonePaused }
-
-// NoteClonePaused records that, for later agents too.
-func (p *Process) NoteClonePaused(is bool) error {
-	st := p.state()
-	st.ClonePaused = is
-	return p.write(st)
-}
-
 func (p *Process) state() state {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return state{p.spec, p.facts, p.changing, p.move, p.capture, p.cloned, p.clonePaused, p.limitPaused}
+	return state{p.spec, p.facts, p.changing, p.move, p.capture, p.limitPaused}
 }
 
 func (p *Process) write(st state) error {
@@ -172,7 +148,7 @@ func (p *Process) write(st state) error {
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.spec, p.changing, p.move, p.cloned, p.clonePaused = st.Spec, st.Changing, st.Move, st.Cloned, st.ClonePaused
+	p.spec, p.changing, p.move = st.Spec, st.Changing, st.Move
 	p.capture, p.limitPaused = st.Capture, st.LimitPaused
 	return nil
 }

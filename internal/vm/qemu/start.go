@@ -47,10 +47,6 @@ type state struct {
 	Changing string  `json:"changing,omitempty"`
 	Move     *Move   `json:"move,omitempty"`
 	Capture  Capture `json:"capture,omitzero"`
-	// Cloned: a clone of the guest while it runs may have left something in the machine.
-	Cloned bool `json:"cloned,omitempty"`
-	// ClonePaused is set while a clone keeps the guest paused.
-	ClonePaused bool `json:"clone_paused,omitempty"`
 	// LimitPaused is set while the guest is paused for a disk's first I/O limit.
 	LimitPaused bool `json:"limit_paused,omitempty"`
 }

@@ -56,7 +56,7 @@ func (c *Service) rule(path string) fileRule {
 	case isGuestFirewall:
 		return plain(func(_, next []byte) error { return nicfilter.ValidateGuest(c.Mirror.Snapshot(), next) })
 	case nicfilter.IsNodeKey(key):
-		return plain(func(_, next []byte) error { return nicfilter.ValidateNode(c.Mirror.Snapshot(), key, next) })
+		return plain(func(_, next []byte) error { return nicfilter.ValidateNode(c.Mirror.Snapshot(), next) })
 	case key == state.DatacenterKey:
 		return plain(judgeDatacenter)
 	case key == state.ReplicationCfgKey:

@@ -40,9 +40,6 @@ func (s *Service) Place(needs api.NewGuestNeeds) (string, error) {
 	if needs.Network != "" {
 		r.Networks, r.Planned = []string{needs.Network}, true
 	}
-	if needs.Kind == model.CT {
-		r.Storages = append(r.Storages, place.Containers)
-	}
 	if s.Storages.Shared(needs.Storage) { // the placement also knows which nodes have lost it
 		r.Storages = append(r.Storages, needs.Storage)
 	}

@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/core/generation"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -128,16 +129,6 @@ func (a *Attempt) lost() []model.Node {
 	return slices.DeleteFunc(a.others(), func(n model.Node) bool { return slices.Contains(a.Survivors, n.Name) })
 }
 
-// earlierRelease lists the lost nodes whose release knows no generations, which came together with store clients.
-func (a *Attempt) earlierRelease() (names []string) {
-	for _, n := range a.lost() {
-		if !n.SupportsClients() {
-			names = append(names, n.Name)
-		}
-	}
-	return names
-}
-
 func (a *Attempt) board() board {
 	set, _ := a.Storages.In(a.snap) // without a readable storage.cfg, no guest starts
 	return board{a.Cluster.UUID, set}
@@ -169,9 +160,9 @@ func (a *Attempt) Plan(ctx context.Context) (api.RecoveryPlan, error) {
 		p.Warnings = append(p.Warnings, "the backup has no node "+a.Self.Name+", so it is added without guests; "+
 			"use --node-name to take the place of another node")
 	}
-	if old := a.earlierRelease(); len(old) > 0 {
-		p.Warnings = append(p.Warnings, strings.Join(old, ", ")+" ran Sauh 0.1.0a, which does not notice a "+
-			"recovery and can start guests a second time; upgrade Sauh on such a node before you reconnect it")
+	if err := ha.CheckLevels(a.lost()...); err != nil {
+		p.Warnings = append(p.Warnings, err.Error()+"; such a node may not notice the recovery and start guests a "+
+			"second time, so upgrade Sauh on it before you reconnect it")
 	}
 	var refusal error
 	if p.Reachable, refusal = a.checkNetwork(ctx); refusal != nil {
@@ -316,8 +307,7 @@ func (a *Attempt) checkNetwork(ctx context.Context) (reachable []string, refusal
 			refuse("cluster %s is working on node %s; repair the connection to that node, or if this node is not a member, "+
 				"run `sauh cluster key` there and `sauh cluster join` here", a.Cluster.Name, name)
 		case c.Status == nil || name == a.Self.Name:
-			refuse("node %s is running; repair the connection to it, upgrade it if it runs Sauh 0.1.0a, "+
-				"or power it off and retry", name)
+			refuse("node %s is running; repair the connection to it, or power it off and retry", name)
 		case !a.Restore && c.Status.newerThan(newest):
 			newest, newestOn = *c.Status, name
 			joined := slices.DeleteFunc(slices.Clone(newest.Nodes), func(n model.Node) bool {

@@ -15,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -31,7 +32,7 @@ type Pending struct {
 	CA   []byte `json:"ca,omitempty"`
 	Cert []byte `json:"cert,omitempty"`
 	Key  []byte `json:"key,omitempty"`
-	// EarlierRelease means that a lost node ran a release that writes no fence markers to storages without files.
+	// EarlierRelease means that a lost node ran a release that may write no fence markers to storages without files.
 	EarlierRelease bool `json:"earlier_release,omitempty"`
 }
 
@@ -48,7 +49,7 @@ func (a *Attempt) Stage(ctx context.Context, paths nodeconfig.Paths, log *slog.L
 		return nil, errors.New("an earlier recovery is incomplete; restart the agent with `systemctl restart sauh-agent`")
 	}
 	now := time.Now()
-	p := &Pending{EarlierRelease: len(a.earlierRelease()) > 0}
+	p := &Pending{EarlierRelease: ha.CheckLevels(a.lost()...) != nil}
 	if a.Restore {
 		pair, err := a.CA.Issue(a.Self.Name, []string{a.Self.Mgmt, a.Self.Cluster}, now)
 		if err == nil {

@@ -82,7 +82,7 @@ type Contact struct {
 	Heard bool
 	// Cert is the node's certificate, signed by the cluster's CA; nil if the handshake failed.
 	Cert *x509.Certificate
-	// Status is nil if the node gave no answer, as earlier releases do.
+	// Status is nil if the node gave no answer.
 	Status *Status
 }
 

@@ -91,9 +91,6 @@ func (s *Service) ChooseTarget(ctx context.Context, n Needs) (string, error) {
 		VMID: n.VMID, SID: n.Kind.SID(n.VMID), MemoryMiB: n.MemoryMiB, CPUs: 1, Storages: slices.Clone(n.Shared),
 		Networks: n.Networks, Exclude: full,
 	}
-	if n.Kind == model.CT {
-		r.Storages = append(r.Storages, place.Containers)
-	}
 	maps.Copy(r.Exclude, unfit)
 	node, verdicts := place.NewPlanner(cluster).Choose(r)
 	if node == "" { // disks may be thin, and other guests may be stopped at the time of a failover

@@ -84,9 +84,6 @@ func (n *Node) guests() state.Guests { return state.Guests{Node: n.d.Node, Mirro
 // Inspect implements [Machine].
 func (n *Node) Inspect(ctx context.Context, node string, packages bool) (p rollout.NodePlan, err error) {
 	if node != n.d.Node {
-		if other, _ := n.roster().Node(node); other.Level < ha.LevelUpdates {
-			return p, errors.New("it runs Sauh 0.1.0, which has no cluster update; upgrade Sauh on it by hand once")
-		}
 		return peer.Call[rollout.NodePlan](ctx, n.d.Peers, node, inspectPath, packages)
 	}
 	if packages {

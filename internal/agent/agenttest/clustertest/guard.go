@@ -55,7 +55,7 @@ func (g *fakeGuard) Status(context.Context) (guard.Status, error) {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	s := guard.Status{
-		Epoch: g.epoch, Leased: g.deadline > 0, LeftMS: (g.deadline - sys.BootTime()).Milliseconds(), FreezesContainers: true,
+		Epoch: g.epoch, Leased: g.deadline > 0, LeftMS: (g.deadline - sys.BootTime()).Milliseconds(),
 	}
 	for _, group := range g.groups {
 		s.Groups = append(s.Groups, lease.GroupStatus{Group: group})

@@ -306,8 +306,7 @@ func tasksOf(p vzdump.Plan, v vzdump.View) (tasks []api.BackupJobTask, complete 
 		case seen.Part == part.ID && seen.Done:
 			t.Error = seen.Error
 		default:
-			t.Error = cmp.Or(part.Lost,
-				"the node has not started the backup yet; upgrade it if it runs Sauh 0.1.0a")
+			t.Error = cmp.Or(part.Lost, "the node has not started the backup yet")
 			complete = complete && part.Lost != ""
 		}
 		tasks = append(tasks, t)

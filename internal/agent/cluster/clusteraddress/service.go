@@ -93,7 +93,7 @@ func (s *Service) ClusterAddress() (st api.ClusterAddressStatus) {
 		case !s.d.Online(n.Name):
 			st.Problems[n.Name] = "it is offline"
 		case c.Revision == 0:
-			st.Problems[n.Name] = "it has not reported yet, or it runs Sauh 0.1.0, which has no cluster address"
+			st.Problems[n.Name] = "it has not reported yet"
 		case c.Value.Reason != "":
 			st.Problems[n.Name] = c.Value.Reason
 		}

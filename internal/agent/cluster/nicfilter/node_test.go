@@ -9,28 +9,26 @@ import (
 	"slices"
 	"strings"
 	"testing"
-	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/nicfilter"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/firewall"
-	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func putMember(n *agenttest.Node, id, level int) {
+func putMember(n *agenttest.Node, id int) {
 	name := fmt.Sprint("n", id)
 	n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{
-		Name: name, ID: id, Mgmt: fmt.Sprint("10.1.0.", id), Cluster: fmt.Sprint("10.2.0.", id), Level: level,
+		Name: name, ID: id, Mgmt: fmt.Sprint("10.1.0.", id), Cluster: fmt.Sprint("10.2.0.", id),
 	})))
 }
 
 func TestNodeFilterKnowsAllMembersAndReportsFailures(t *testing.T) {
 	n := agenttest.NewNode(t)
-	putMember(n, 1, 3)
-	putMember(n, 7, 3)
+	putMember(n, 1)
+	putMember(n, 7)
 	n.Put(state.ClusterFirewallKey, "[OPTIONS]\nenable: 1\n")
 	n.Put(state.NodeFirewallKey("n1"), "[RULES]\nIN SSH(ACCEPT)\n")
 	n.Put(state.DatacenterKey, "migration: secure,network=10.3.0.0/24\n")
@@ -63,47 +61,20 @@ func TestNodeFilterKnowsAllMembersAndReportsFailures(t *testing.T) {
 	}
 }
 
-func TestNodeRulesNeedUpgradedNodesAndKeepTheirNames(t *testing.T) {
+func TestNodeRulesKeepTheirNames(t *testing.T) {
 	n := agenttest.NewNode(t)
-	for id := 1; id <= 3; id++ {
-		putMember(n, id, 3)
-	}
-	putMember(n, 2, 2)
+	putMember(n, 2)
 	const rules = "[RULES]\nGROUP web\n"
 	n.Put(state.ClusterFirewallKey, "[group web]\n")
 	cluster := func(text string) error { return nicfilter.ValidateCluster(n.Member.Mirror.Snapshot(), []byte(text)) }
-	host := func(node string) error {
-		return nicfilter.ValidateNode(n.Member.Mirror.Snapshot(), state.NodeFirewallKey(node), []byte(rules))
-	}
-	for _, err := range []error{
-		cluster(rules + "[group web]\n"), cluster("[OPTIONS]\npolicy_in: DROP\n"),
-		cluster("[rules]\n# none\n"), host("n2"),
-	} {
-		if !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "node n2") {
-			t.Errorf("with an old node: %v", err)
-		}
-	}
-	testutil.Must(t, errors.Join(cluster("[OPTIONS]\nenable: 1\npolicy_in: ACCEPT\n"), host("n1")))
-	putMember(n, 2, 3)
-	testutil.Must(t, errors.Join(cluster(rules+"[group web]\n"), host("n2")))
+	testutil.Must(t, cluster(rules+"[group web]\n"))
+	testutil.Must(t, nicfilter.ValidateNode(n.Member.Mirror.Snapshot(), []byte(rules)))
 	n.Put(state.NodeFirewallKey("n2"), rules)
 	if err := cluster(""); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), "nodes/n2/host.fw") {
 		t.Errorf("removing a group that a node uses: %v", err)
 	}
 	n.Delete(model.NodePrefix + "n2")
 	testutil.Must(t, cluster(""))
-}
-
-func TestAnOldNodeCannotJoinAClusterWithNodeRules(t *testing.T) {
-	n := agenttest.NewNode(t)
-	n.Put(state.ClusterFirewallKey, "[RULES]\nIN SSH(ACCEPT)\n")
-	r := n.JoinRequest(2, time.Now())
-	r.Node.Level = 0
-	if _, err := n.Member.Membership.Admit(t.Context(), r, time.Unix(0, r.Time)); !errors.Is(err, model.ErrInvalid) {
-		t.Errorf("got %v", err)
-	}
-	r.Node.Level = ha.Level
-	testutil.Value(n.Member.Membership.Admit(t.Context(), r, time.Unix(0, r.Time)))(t)
 }
 
 func TestPacketLogKeepsTheNewestEntriesInOrder(t *testing.T) {

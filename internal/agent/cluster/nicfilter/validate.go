@@ -2,10 +2,8 @@ package nicfilter
 
 import (
 	"path"
-	"regexp"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
@@ -21,11 +19,6 @@ func ValidateCluster(s mirror.Snapshot, next []byte) error {
 		return err
 	}
 	now, _ := clusterFirewall(s) // an unreadable file defines no names
-	if needsLevel(next) && !clusterNeedsLevel(s) {
-		if err := requireLevel(s, func(string) bool { return true }); err != nil {
-			return err
-		}
-	}
 	for kv := range s.All(model.ConfigPrefix) {
 		kind := firewall.OfGuest
 		if IsNodeKey(kv.Key) {
@@ -59,13 +52,8 @@ func isMemberKey(s mirror.Snapshot, key string) bool {
 // ValidateGuest checks a guest's firewall file against the cluster's.
 func ValidateGuest(s mirror.Snapshot, next []byte) error { return validate(s, firewall.OfGuest, next) }
 
-// ValidateNode checks the node firewall file with the given key against the cluster's.
-func ValidateNode(s mirror.Snapshot, key string, next []byte) error {
-	if err := validate(s, firewall.OfNode, next); err != nil || len(next) == 0 {
-		return err
-	}
-	return requireLevel(s, func(node string) bool { return state.NodeFirewallKey(node) == key })
-}
+// ValidateNode checks a node's firewall file against the cluster's.
+func ValidateNode(s mirror.Snapshot, next []byte) error { return validate(s, firewall.OfNode, next) }
 
 func validate(s mirror.Snapshot, kind firewall.Kind, next []byte) error {
 	file, err := firewall.Parse(kind, next)
@@ -77,41 +65,4 @@ func validate(s mirror.Snapshot, kind firewall.Kind, next []byte) error {
 		return err
 	}
 	return firewall.Check(cluster, file)
-}
-
-// nodeRulesLevel is the first feature level that filters nodes. An older agent ignores host.fw, and cannot read a
-// cluster.fw with node rules, so it would stop updating the rules of its guests.
-const nodeRulesLevel = 3
-
-var rulesHeader = regexp.MustCompile(`(?im)^\s*\[\s*rules\s*\]`)
-
-// needsLevel reports whether an older agent cannot read a cluster.fw. It rejects even an empty [RULES] section.
-func needsLevel(text []byte) bool {
-	f, err := firewall.Parse(firewall.OfCluster, text)
-	return err == nil && (f.HasNodeRules() || rulesHeader.Match(text))
-}
-
-func clusterNeedsLevel(s mirror.Snapshot) bool {
-	kv, _ := s.Get(state.ClusterFirewallKey)
-	return needsLevel(kv.Value)
-}
-
-// CheckJoin refuses a node that could not apply the cluster's firewall.
-func CheckJoin(s mirror.Snapshot, n model.Node) error {
-	if n.Level >= nodeRulesLevel || !clusterNeedsLevel(s) {
-		return nil
-	}
-	return model.Errorf(model.ErrInvalid, "the cluster has firewall rules for nodes, which the Sauh version on %s does "+
-		"not support; upgrade it and join again", n.Name)
-}
-
-func requireLevel(s mirror.Snapshot, concerned func(node string) bool) error {
-	nodes, _ := mirror.List[model.Node](s, model.NodePrefix)
-	for _, n := range nodes {
-		if concerned(n.Value.Name) && n.Value.Level < nodeRulesLevel {
-			return model.Errorf(model.ErrBusy, "node %s has not reported a Sauh version that supports rules for nodes; "+
-				"upgrade it, or wait until its agent has started", n.Value.Name)
-		}
-	}
-	return nil
 }

@@ -125,8 +125,7 @@ func Call[Resp any](ctx context.Context, p *Client, node, path string, req any) 
 	return request[Resp](ctx, p, http.MethodPost, node, "sauh/peer/"+path, bytes.NewReader(state.MustJSON(req)))
 }
 
-// Get reads a path below /nodes/NODE/ from another member's public API, as root. Use it for what an earlier release has
-// no peer request for.
+// Get reads a path below /nodes/NODE/ from another member's public API, as root.
 func Get[Resp any](ctx context.Context, p *Client, node, path string) (Resp, error) {
 	return request[Resp](ctx, p, http.MethodGet, node, "nodes/"+node+"/"+path, http.NoBody)
 }

@@ -52,7 +52,7 @@ func NetworkFaults(s mirror.Snapshot, node string, bridges []string) map[string]
 		case f.Missing:
 			f.Reason = fmt.Sprintf("%s has no bridge %s", node, name)
 		case isVNet && !known && !reports:
-			f.Reason = fmt.Sprintf("%s has never reported guest networks; it may run Sauh 0.1.0", node)
+			f.Reason = fmt.Sprintf("%s has never reported guest networks", node)
 		default:
 			continue
 		}

@@ -23,14 +23,13 @@ import (
 // cluster is the view of its first node, n1.
 type cluster struct {
 	trust.Renewer
-	t       *testing.T
-	ca      certs.Pair
-	now     time.Time
-	current bool
+	t   *testing.T
+	ca  certs.Pair
+	now time.Time
 }
 
 func newCluster(t *testing.T) *cluster {
-	c := &cluster{t: t, now: time.Now(), current: true}
+	c := &cluster{t: t, now: time.Now()}
 	c.ca = testutil.Value(certs.NewCA("test", c.now))(t)
 	st, log := mem.New().Open("n1"), slog.New(slog.DiscardHandler)
 	c.Renewer = trust.Renewer{
@@ -80,7 +79,7 @@ func (c *cluster) admit(by *certs.Keeper, name string) *certs.Keeper {
 }
 
 func (c *cluster) verifier() trust.Verifier {
-	return trust.Verifier{Mirror: c.Mirror, Own: c.Certs.Cert, Current: func() bool { return c.current }}
+	return trust.Verifier{Mirror: c.Mirror, Own: c.Certs.Cert}
 }
 
 func (c *cluster) want(accepted bool, what string, cert *x509.Certificate) {
@@ -111,21 +110,15 @@ func TestOnlyMembersAndTheNodesThatTheyAdmitAreAccepted(t *testing.T) {
 	refused(t, c.verifier().StorePeer(n2.Cert(), true), "does not belong to a member")
 }
 
-func TestNodesOfTheFirstReleaseAreKnownByTheirCertificates(t *testing.T) {
+func TestANodeWithoutARecordedKeyIsKnownOnlyByItsCertificate(t *testing.T) {
 	c := newCluster(t)
-	removed := c.issue("n2").Cert
-	c.now = c.now.Add(time.Hour)
 	n2 := c.issue("n2").Cert
 	c.set(model.NodePrefix+"n2", state.MustJSON(model.Node{Name: "n2", Joined: c.now.Unix()}))
-	c.want(true, "a node that has just joined", n2)
-	c.want(false, "its predecessor", removed)
+	c.want(false, "a certificate that is not recorded", n2)
 	c.set(model.NodePrefix+"n2", state.MustJSON(model.Node{Name: "n2", Certificate: certs.Fingerprint(n2)}))
 	c.want(true, "the recorded certificate", n2)
 	c.want(false, "another certificate", c.issue("n2").Cert)
-
-	c.current = false // n2 may have admitted n3 without an endorsement
-	testutil.Must(t, c.verifier().StorePeer(c.issue("n3").Cert, false))
-	refused(t, c.verifier().Member(c.issue("n3").Cert), "n3")
+	c.want(false, "a certificate of the CA alone", c.issue("n3").Cert)
 }
 
 func TestTheCAAndTheNodeCertificateAreRenewedInTime(t *testing.T) {

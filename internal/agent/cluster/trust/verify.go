@@ -10,7 +10,6 @@ import (
 	"crypto/x509"
 	"slices"
 	"strconv"
-	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
@@ -23,12 +22,7 @@ type Verifier struct {
 	Mirror *mirror.Mirror
 	// Own returns this node's certificate.
 	Own func() *x509.Certificate
-	// Current reports whether the view is known to be up to date.
-	Current func() bool
 }
-
-// issueSlack covers the backdating of a certificate and the time between its issue and the join's record.
-const issueSlack = 11 * time.Minute
 
 // Member refuses a certificate that is not that of a current member.
 func (v Verifier) Member(cert *x509.Certificate) error {
@@ -47,11 +41,10 @@ func (v Verifier) Member(cert *x509.Certificate) error {
 }
 
 // Peer is Member for the nodes that this node needs in order to catch up: its store's peers and the servers that it
-// calls. It relies on the CA alone while the node has no way to know the members' keys: until it has caught up with its
-// own join, and while it is out of date in a cluster with nodes of a release that endorses no keys.
+// calls. It relies on the CA alone until the node has caught up with its own join, and so knows the members' keys.
 func (v Verifier) Peer(cert *x509.Certificate) error {
 	err := v.Member(cert)
-	if err == nil || !recorded(v.Mirror.Snapshot(), v.Own()) || !AllKeysKnown(v.nodes()) && !v.Current() {
+	if err == nil || !recorded(v.Mirror.Snapshot(), v.Own()) {
 		return nil
 	}
 	return err
@@ -76,16 +69,9 @@ func recorded(snap mirror.Snapshot, cert *x509.Certificate) bool {
 		return false
 	case n.PublicKey != "":
 		return n.PublicKey == certs.KeyID(cert)
-	case n.Certificate != "": // a release that records no key, and never renews
+	default: // Sauh 0.1.0a stored no key, and the node needs its peers to record one
 		return n.Certificate == certs.Fingerprint(cert)
-	default: // such a release has just admitted the node
-		return cert.NotBefore.After(time.Unix(n.Joined, 0).Add(-issueSlack))
 	}
-}
-
-// AllKeysKnown reports whether every node runs a release that records its key.
-func AllKeysKnown(nodes []model.Node) bool {
-	return !slices.ContainsFunc(nodes, func(n model.Node) bool { return n.PublicKey == "" })
 }
 
 // MembershipOf describes the member list by the cluster's record, which each join writes, and its revision.

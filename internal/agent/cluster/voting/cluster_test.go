@@ -63,7 +63,7 @@ func newCluster(t *testing.T, size, slowdown int) []*node {
 	for i := range nodes {
 		addr := fmt.Sprintf("127.%d.%d.%d", 128+rand.IntN(64), rand.IntN(256), 1+rand.IntN(250))
 		n := &node{t: t, dir: t.TempDir(), ca: ca, slowdown: slowdown, stop: func() {}}
-		n.Node = model.Node{Name: fmt.Sprint("n", i+1), ID: i + 1, Mgmt: addr, Cluster: addr, Level: 3}
+		n.Node = model.Node{Name: fmt.Sprint("n", i+1), ID: i + 1, Mgmt: addr, Cluster: addr}
 		n.pair, err = ca.Issue(n.Name, []string{addr}, time.Now())
 		testutil.Must(t, err)
 		testutil.Must(t, errors.Join(n.pair.Save(n.file("cert"), n.file("key")), sys.WriteFile(n.file("ca"), certs.EncodeCert(ca.Cert))))

@@ -253,11 +253,6 @@ func (c *Controller) due(now time.Time, d voters.Decision) bool {
 
 // observe describes the nodes, and notes since when they have been offline.
 func (c *Controller) observe(now time.Time, records map[string]mirror.Record[model.Node]) []voters.Node {
-	// A node of an earlier release would take the loss of its vote for its removal from the cluster.
-	upgraded := true
-	for _, r := range records {
-		upgraded = upgraded && (r.Value.SupportsClients() || r.Value.Lost)
-	}
 	for name := range c.offline {
 		if _, ok := records[name]; !ok {
 			delete(c.offline, name)
@@ -274,7 +269,7 @@ func (c *Controller) observe(now time.Time, records map[string]mirror.Record[mod
 		nodes = append(nodes, voters.Node{
 			Name: name, ID: n.ID, Site: n.Site, Rack: n.Rack, Witness: n.Witness, Member: n.Votes > 0,
 			Leader: name == leader, Online: online, Unwilling: n.Leaving || n.Joining,
-			Lost: upgraded && !online && now.Sub(c.offline[name]) >= c.ReplaceAfter,
+			Lost: !online && now.Sub(c.offline[name]) >= c.ReplaceAfter,
 		})
 	}
 	return nodes

@@ -46,7 +46,7 @@ func (*failingClient) StartMember(context.Context, []etcd.Member) error { return
 func removedBySixthNode(t *testing.T, period time.Duration, edit func(n *model.Node)) []string {
 	f, records := &failingClient{}, mem.New().Open("n6")
 	for i := 1; i <= 6; i++ {
-		n := model.Node{Name: fmt.Sprint("n", i), ID: i, Mgmt: "10.0.0.1", Cluster: "10.0.0.1", Level: 3}
+		n := model.Node{Name: fmt.Sprint("n", i), ID: i, Mgmt: "10.0.0.1", Cluster: "10.0.0.1"}
 		if edit(&n); i <= 5 {
 			n.Votes, f.members = 1, append(f.members, etcd.Member{ID: n.Name, Name: n.Name})
 		}

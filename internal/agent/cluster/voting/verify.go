@@ -17,7 +17,6 @@ import (
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
-	"sauh.dev/sauh/internal/cluster/store/hybrid"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -98,9 +97,6 @@ func (d *Directory) ask(ctx context.Context, node string) (Standing, error) {
 		return Standing{}, err
 	}
 	defer resp.Body.Close()
-	if resp.StatusCode == http.StatusUnauthorized {
-		return Standing{}, hybrid.ErrUnsupported
-	}
 	if resp.StatusCode != http.StatusOK {
 		return Standing{}, fmt.Errorf("node %s returned %s", node, resp.Status)
 	}

@@ -36,7 +36,7 @@ func TestTheGuardMayBlockInPlaceOfAResetOnlyIfAllLateWritesComeFromQEMU(t *testi
 		conf := testutil.Value(pveconf.ParseGuest([]byte(c.conf)))(t)
 		testutil.Must(t, n.Member.Protector.Protect(t.Context(), 100, conf, set, n.Member.Protector.Term()))
 		calls := guard.Calls("protect")
-		// A guard of an earlier release reads only OnDeadline.
+		// A guard that cannot block falls back to OnDeadline.
 		if g := calls[len(calls)-1].Group; g.OnDeadline != lease.ResetMachine || g.BlockNetwork != c.block {
 			t.Errorf("%sgot %+v, want a reset with BlockNetwork %v", c.conf, g, c.block)
 		}

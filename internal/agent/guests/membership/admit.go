@@ -9,13 +9,13 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/guestnet"
-	"sauh.dev/sauh/internal/agent/cluster/nicfilter"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/trust"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
+	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/voters"
 )
@@ -56,16 +56,6 @@ func (m *Service) CatchUp(ctx context.Context) error {
 	return m.Mirror.Await(ctx, rev)
 }
 
-// CheckAddresses refuses the reply of a member that has registered a node with one network under two addresses, as
-// releases without support for such nodes do. The member removes the node again when it does not start.
-func (r JoinReply) CheckAddresses() error {
-	if len(r.Initial[r.Node.Name]) > len(PeerURLs(r.Node)) {
-		return model.Errorf(model.ErrConflict, "cluster %s runs Sauh 0.1.0a, which requires two networks on each node; "+
-			"upgrade its nodes, and join again with a new key", r.Cluster.Name)
-	}
-	return nil
-}
-
 // Admit is the member's side of a join. Every refusal comes before anything was changed.
 func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (JoinReply, error) {
 	if err := m.Writable(); err != nil {
@@ -81,8 +71,8 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	if d := now.Sub(time.Unix(0, r.Time)); d > maxClockDifference || d < -maxClockDifference {
 		return JoinReply{}, model.Errorf(model.ErrInvalid, "the clock of %s differs by %.1f s from that of %s (maximum %s); synchronize it (for example with chrony) and join again", r.Node.Name, -d.Seconds(), m.Node, maxClockDifference)
 	}
-	if err := nicfilter.CheckJoin(m.Mirror.Snapshot(), r.Node); err != nil {
-		return JoinReply{}, err
+	if err := ha.CheckLevels(r.Node); err != nil {
+		return JoinReply{}, fmt.Errorf("%w; upgrade Sauh there and join again", err)
 	}
 	if err := state.ClusterAddressIn(m.Mirror.Snapshot()).CheckFree(r.Node.Addresses()...); err != nil {
 		return JoinReply{}, err
@@ -197,7 +187,7 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 		}
 		n.ID, n.Rack, n.Site = lost.ID, lost.Rack, lost.Site
 	}
-	return n, m.checkReleases(members, n)
+	return n, nil
 }
 
 // reserve uses the secret up and records the node, without a vote yet. The

@@ -53,6 +53,8 @@ type Service struct {
 	wg        sync.WaitGroup        // joins under way
 	admitting sync.Mutex            // lets nodes that ask at the same time in one after the other
 	stall     atomic.Pointer[error] // see Stalled
+	// upgradeWait is set while the node waits for the upgrade of others.
+	upgradeWait atomic.Pointer[error]
 }
 
 // New returns a new [Service]. It starts nothing.

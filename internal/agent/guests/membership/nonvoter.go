@@ -3,36 +3,13 @@ package membership
 import (
 	"context"
 	"errors"
-	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/voters"
 )
-
-// checkReleases refuses a node that would put an earlier release into one cluster with a witness or a node without a
-// vote. Such a release cannot serve the one, and would start guests on the other.
-func (m *Service) checkReleases(members []model.Node, joining model.Node) error {
-	var old []string
-	needed := len(members) >= voters.Max || joining.Witness
-	for _, n := range members {
-		if needed = needed || n.Witness; !n.SupportsClients() && !n.Lost {
-			old = append(old, n.Name)
-		}
-	}
-	switch {
-	case needed && len(old) > 0:
-		return model.Errorf(model.ErrBusy, "cluster %s can have a witness or more than %d nodes only when no node "+
-			"runs Sauh 0.1.0a; upgrade %s first", m.Cluster.Name, voters.Max, strings.Join(old, ", "))
-	case needed && !joining.SupportsClients():
-		return model.Errorf(model.ErrBusy, "%s runs Sauh 0.1.0a, which cannot join a cluster with a witness or %d nodes; "+
-			"upgrade Sauh on %s and join again", joining.Name, voters.Max, joining.Name)
-	}
-	return nil
-}
 
 // awaitConfirmation rolls back the join of a node without a vote that does not call [Service.Confirm] in time.
 func (m *Service) awaitConfirmation(node model.Node) {

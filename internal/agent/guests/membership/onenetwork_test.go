@@ -2,7 +2,6 @@ package membership
 
 import (
 	"slices"
-	"strings"
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -17,17 +16,5 @@ func TestANodeHasOnePeerURLForEachOfItsNetworks(t *testing.T) {
 		if got := PeerURLs(model.Node{Mgmt: "10.0.0.1", Cluster: cluster}); !slices.Equal(got, want) {
 			t.Errorf("got %v, want %v", got, want)
 		}
-	}
-}
-
-func TestAMemberThatCannotAdmitANodeWithOneNetworkIsRecognized(t *testing.T) {
-	node := model.Node{Name: "n2", Mgmt: "10.0.0.2", Cluster: "10.0.0.2"}
-	reply := JoinReply{Node: node, Initial: map[string][]string{"n2": PeerURLs(node)}}
-	if err := reply.CheckAddresses(); err != nil {
-		t.Error(err)
-	}
-	reply.Initial["n2"] = slices.Repeat(PeerURLs(node), 2)
-	if err := reply.CheckAddresses(); err == nil || !strings.Contains(err.Error(), "upgrade") {
-		t.Errorf("got %v, want a request to upgrade", err)
 	}
 }

@@ -4,7 +4,6 @@ import (
 	"crypto/rand"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/cluster/trust"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -16,12 +15,11 @@ func NewHeartbeatKey() model.KeyChange {
 	return model.KeyChange{Key: HeartbeatKey, Value: []byte(rand.Text())}
 }
 
-// secret returns what the key of the heartbeats is derived from, or nil. That is the CA's key until a node is removed,
-// and while a member runs a release that knows no other secret.
+// secret returns what the key of the heartbeats is derived from, or nil. That is the CA's key until a node is removed.
 func (b *Heartbeats) secret() []byte {
 	snap := b.Mirror.Snapshot()
 	kv, replaced := snap.Get(HeartbeatKey)
-	if !replaced || !trust.AllKeysKnown(b.Roster.Nodes()) {
+	if !replaced {
 		kv, _ = snap.Get(state.CAKeyKey)
 	}
 	return kv.Value

@@ -4,14 +4,13 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // checkContainers refuses new settings in ha/resources.cfg that do not fit the kind of their guest. Settings that were
 // there before pass, so that they do not block other changes.
-func checkContainers(hosts []model.Node, old, next []byte) error {
+func checkContainers(old, next []byte) error {
 	all, err := pveconf.ParseHAResources(next)
 	if err != nil {
 		return err
@@ -30,7 +29,7 @@ func checkContainers(hosts []model.Node, old, next []byte) error {
 		}
 		for _, a := range r.After {
 			if i := guest.FindResource(all, a.VMID); i >= 0 && !slices.Contains(was.After, a) {
-				if err := checkDependency(hosts, a, all[i]); err != nil {
+				if err := checkDependency(a, all[i]); err != nil {
 					return err
 				}
 			}
@@ -39,8 +38,7 @@ func checkContainers(hosts []model.Node, old, next []byte) error {
 	return nil
 }
 
-func checkDependency(hosts []model.Node, a pveconf.HAAfter, on pveconf.HAResource) error {
-	outdated := slices.IndexFunc(hosts, func(n model.Node) bool { return n.Level < ha.LevelContainers })
+func checkDependency(a pveconf.HAAfter, on pveconf.HAResource) error {
 	switch {
 	case a.Kind != "" && a.Kind != on.Kind():
 		return model.Invalidf("after", "%s", pveconf.WrongKind(a.VMID, on.Kind()))
@@ -48,9 +46,6 @@ func checkDependency(hosts []model.Node, a pveconf.HAAfter, on pveconf.HAResourc
 		return nil
 	case a.Answers:
 		return model.Invalidf("after", "%s has no guest agent; use %[1]s:30 to wait until it has run for 30 s", on.SID())
-	case outdated >= 0: // it could not read the file any more
-		return model.Invalidf("after", "a resource can wait for a container only after node %s is upgraded",
-			hosts[outdated].Name)
 	}
 	return nil
 }

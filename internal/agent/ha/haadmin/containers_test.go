@@ -26,13 +26,6 @@ func withContainer(t *testing.T, settings string) *agenttest.Node {
 	return n
 }
 
-func setLevels(n *agenttest.Node, level int) {
-	for _, node := range n.Member.Roster.Hosts() {
-		node.Level = level
-		n.Put(model.NodePrefix+node.Name, string(state.MustJSON(node)))
-	}
-}
-
 func TestAContainerIsAResourceUnderItsOwnType(t *testing.T) {
 	n := withContainer(t, "lxc.init.cwd: /srv\n")
 	b, ctx := n.Member.Backend, t.Context()
@@ -74,9 +67,6 @@ func TestSettingsThatDoNotFitAContainerAreRefused(t *testing.T) {
 	invalid(t, h.HASet(ctx, "ct:200", set("reset-on", "silent")), "reset-on", 0, "omit reset-on")
 	invalid(t, h.HASet(ctx, "vm:100", set("after", "vm:200")), "after", 0, "use ct:200")
 	invalid(t, h.HASet(ctx, "vm:100", set("after", "200:agent")), "after", 0, "use ct:200:30")
-	setLevels(n, ha.LevelContainers-1)
-	invalid(t, h.HASet(ctx, "vm:100", set("after", "ct:200:30")), "after", 0, "is upgraded")
-	setLevels(n, ha.LevelContainers)
 	testutil.Must(t, h.HASet(ctx, "vm:100", set("after", "ct:200:30")))
 	invalid(t, h.HASet(ctx, "ct:200", set("after", "100")), "after", 0, "vm:100 after ct:200 after vm:100")
 }

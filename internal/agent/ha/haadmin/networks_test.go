@@ -38,7 +38,7 @@ func TestOnlyCurrentRecordsKeepAGuestFromANodeWithoutItsNetwork(t *testing.T) {
 			conf: nic, applied: vnet, status: problem, refusal: "network lab does not work on n2 (no dnsmasq)",
 		},
 		"release without guest networks": {
-			conf: nic, applied: vnet, refusal: "n2 has never reported guest networks; it may run Sauh 0.1.0",
+			conf: nic, applied: vnet, refusal: "n2 has never reported guest networks",
 		},
 		"old problem": {conf: nic, applied: vnet, status: strings.Replace(problem, "%d", "%d0", 1)},
 	} {

@@ -174,7 +174,7 @@ func (h *ResourceService) check(old, next []byte) error {
 	if err := checkResources(old, next); err != nil {
 		return err
 	}
-	return checkContainers(state.Roster{Mirror: h.Mirror}.Hosts(), old, next)
+	return checkContainers(old, next)
 }
 
 // findSection returns the index of the resource that sid names; see [pveconf.MatchSID].

@@ -76,8 +76,7 @@ func TestTheViewsHaveWhatPersonsAndNodesSay(t *testing.T) {
 		}
 		want := ha.Member{
 			Name: "n2", Revision: got.Revision, CPUs: 8, Rack: "r1", Site: "s1", Storages: []string{"nas"}, Why: got.Why,
-			NoContainers: true, // its record has no level
-			Request:      ha.NodeRequest{Maintenance: true}, Mode: ha.NodeMode{Ends: ha.EndsReboot, BootID: "b"}, Health: ha.NodeHealth{Lost: []string{"nas"}},
+			Request: ha.NodeRequest{Maintenance: true}, Mode: ha.NodeMode{Ends: ha.EndsReboot, BootID: "b"}, Health: ha.NodeHealth{Lost: []string{"nas"}},
 			History: ha.History{Silences: []ha.Silence{{Revision: 3, Unix: 4}}}, HistoryRevision: history,
 		}
 		if diff := cmp.Diff(want, got); diff != "" {

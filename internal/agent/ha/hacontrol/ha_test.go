@@ -297,7 +297,7 @@ func TestTheManagersViewShowsTheStoreAsOfOneRevision(t *testing.T) {
 		t.Error(diff)
 	}
 	n2 := ha.Member{
-		Name: "n2", Revision: rev(model.NodePrefix + "n2"), MemoryMiB: 4096, Storages: []string{"nas"}, NoContainers: true,
+		Name: "n2", Revision: rev(model.NodePrefix + "n2"), MemoryMiB: 4096, Storages: []string{"nas"},
 		Live: model.Live{BootID: "b", Epoch: 3, Seq: 1}, LiveRevision: rev(model.LivePrefix + "n2"),
 	}
 	if diff := cmp.Diff(n2, members["n2"]); diff != "" || len(members) != 2 {

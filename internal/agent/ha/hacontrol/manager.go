@@ -143,7 +143,6 @@ func (m *Manager) member(snap mirror.Snapshot, c ClusterRecords, name string, n 
 		Live: verdict.Live, LiveRevision: verdict.Revision, Silence: verdict.Silent, MayTake: verdict.May, Why: verdict.Reason, Wait: verdict.Wait,
 		Request: c.requests[name].Value, Mode: c.modes[name].Value, Health: c.health[name].Value,
 		History: history.Value, HistoryRevision: history.Revision, Rack: n.Value.Rack, Site: n.Value.Site,
-		NoContainers: n.Value.Level < ha.LevelContainers,
 	}
 	if name != m.Node {
 		m.Fencing.Describe(snap, &out)

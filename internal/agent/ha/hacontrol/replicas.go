@@ -1,11 +1,9 @@
 package hacontrol
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
@@ -61,7 +59,7 @@ func replicaNodes(
 	if len(nodes) == 0 {
 		return nil, "no other node has a current replica (" + strings.Join(problems, "; ") + ")"
 	}
-	if why := cmp.Or(localCD(f, c), outdated(f, c)); why != "" {
+	if why := localCD(f, c); why != "" {
 		return nil, why
 	}
 	return nodes, ""
@@ -110,21 +108,6 @@ func localCD(f state.Guest, c ClusterRecords) string {
 		if _, local := state.VolumesOf([]pveconf.Disk{d}, c.storages); local != "" && d.CDROM {
 			return fmt.Sprintf("a local CD image cannot migrate; eject it with `sauh vm set %s --set %s=none,media=cdrom`",
 				f.ID, d.Key)
-		}
-	}
-	return ""
-}
-
-// outdated names a node that keeps HA from migrating a replicated resource. Any node may be the manager, and an older
-// worker would hand a stopped guest over without its disks.
-func outdated(f state.Guest, c ClusterRecords) string {
-	if _, managed := c.states[f.ID]; !managed || f.Kind() == model.CT { // only current managers know containers
-		return ""
-	}
-	for _, name := range slices.Sorted(maps.Keys(c.nodes)) {
-		if c.nodes[name].Value.Level < ha.LevelReplicaMoves {
-			return fmt.Sprintf("HA migrates replicated guests only after node %s is upgraded; until then, use "+
-				"`sauh vm migrate %s --to NODE --online`", name, f.ID)
 		}
 	}
 	return ""

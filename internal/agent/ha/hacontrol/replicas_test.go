@@ -12,10 +12,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-func putLevel(n *agenttest.Node, node string, level int) {
-	n.Put(model.NodePrefix+node, string(state.MustJSON(model.Node{Name: node, Votes: 1, Level: level})))
-}
-
 func TestTheViewSaysWhereAReplicatedGuestCanMigrate(t *testing.T) {
 	const job, synced = "local: 300-0\n\ttarget n1\n", `"source":"n2","target":"n1","sync":1,"volumes":["tank:vm-300-disk-0"]`
 	for name, tt := range map[string]struct{ key, value, want string }{
@@ -25,7 +21,6 @@ func TestTheViewSaysWhereAReplicatedGuestCanMigrate(t *testing.T) {
 		"disabled":     {state.ReplicationCfgKey, job + "\tdisable 1\n", "(job 300-0: the job is disabled)"},
 		"not synced":   {model.ReplicationPrefix + "300-0", "{}", "(job 300-0: no sync has completed yet)"},
 		"failing":      {model.ReplicationPrefix + "300-0", "{" + synced + `,"failures":1}`, "`sauh replication run 300-0`"},
-		"old node":     {model.NodePrefix + "n3", `{"name":"n3","level":3}`, "[] HA migrates replicated guests only after node n3"},
 		"local CD": {
 			model.GuestConfigKey("n2", 300), "ide2: own:iso/x.iso,media=cdrom\nvirtio0: " + agenttest.DiskOf300 + "\n",
 			"[] a local CD image cannot migrate; eject it with `sauh vm set 300 --set ide2=none,media=cdrom`",
@@ -33,8 +28,6 @@ func TestTheViewSaysWhereAReplicatedGuestCanMigrate(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			n, _, _ := agenttest.NewFailoverNode(t)
-			putLevel(n, "n1", ha.Level)
-			putLevel(n, "n2", ha.Level)
 			n.Put(model.GuestConfigKey("n2", 300), "virtio0: "+agenttest.DiskOf300+"\n")
 			n.Put(state.HAResourcesKey, "vm: 300\n")
 			n.Put(tt.key, tt.value)

@@ -3,7 +3,6 @@ package maintenance_test
 import (
 	"context"
 	"errors"
-	"fmt"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -85,7 +84,7 @@ func TestADrainInterruptsABackup(t *testing.T) {
 func TestADrainReportsAContainerThatAFailedMigrationLeftStopped(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := agenttest.NewAPINode(t)
-		n.Put(model.NodePrefix+"n2", fmt.Sprintf(`{"name":"n2","memory_mib":8192,"cpus":4,"level":%d}`, ha.LevelContainers))
+		n.Put(model.NodePrefix+"n2", `{"name":"n2","memory_mib":8192,"cpus":4}`)
 		n.Put(model.CT.ConfigKey("n1", 200), "rootfs: nas:200/vm-200-disk-0.raw\n")
 		stop := n.AddRunning(200)
 		e := n.Member.Backend.Emptying.(*maintenance.Drain)

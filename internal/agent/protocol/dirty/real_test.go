@@ -56,8 +56,7 @@ type room struct {
 	guest     *machine
 	job       string
 	rate      int64
-	breaks    int  // bytes after which the connection is cut, 0 for never
-	older     bool // the target's release does not accept segments
+	breaks    int // bytes after which the connection is cut, 0 for never
 	sent      int
 	log       []string
 	now       time.Time
@@ -202,9 +201,6 @@ func (r *room) keeper() replicate.Keeper {
 }
 
 func (r *room) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
-	if r.older {
-		return r.keeper().Lineages(ctx, volumes)
-	}
 	return r.keeper().Begun(ctx, volumes)
 }
 

@@ -115,16 +115,6 @@ func TestAnInterruptedIncrementalSyncResumes(t *testing.T) {
 	r.finish(1 + 2 + 1)
 }
 
-func TestAnOlderTargetReceivesEachAttemptInFull(t *testing.T) {
-	r := newRoom(t, storage.QCOW2, 64<<20)
-	r.older = true
-	r.io("write -P 1 0 4M")
-	r.interrupt(3<<20 + overhead)
-	if r.finish(4); r.sent < 4<<20 {
-		t.Errorf("sent %d bytes of 4 MiB", r.sent)
-	}
-}
-
 func TestACancelledSyncOfASparseDiskReportsProgressAndResumes(t *testing.T) {
 	r := newRoom(t, storage.QCOW2, 1<<40)
 	r.io("write -P 1 0 4M")

@@ -54,12 +54,6 @@ type Process interface {
 	// Capture is what NoteCapture has recorded last, by this agent or an earlier one.
 	Capture() qemu.Capture
 	NoteCapture(c qemu.Capture) error
-	// Cloned is what NoteCloned has noted last. Only earlier releases set it.
-	Cloned() bool
-	NoteCloned(is bool) error
-	// ClonePaused is what NoteClonePaused has noted last.
-	ClonePaused() bool
-	NoteClonePaused(is bool) error
 	Mover
 }
 

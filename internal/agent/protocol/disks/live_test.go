@@ -132,25 +132,3 @@ func TestACancelledCloneReleasesItsSourceWhileTheCopyHangs(t *testing.T) {
 	b.stop(100)
 	b.holds(100, 10)
 }
-
-func TestACloneOfAnEarlierReleaseIsCleanedUp(t *testing.T) {
-	b := newBench(t)
-	b.guest(100, storage.QCOW2)
-	b.start(100)
-	p, node := b.process(100), "clone-101-virtio0"
-	b.must(errors.Join(
-		p.NoteCloned(true), p.NoteClonePaused(true),
-		p.Execute(t.Context(), "blockdev-add", map[string]any{"driver": "null-co", "node-name": node, "size": 1 << 20}, nil),
-		p.Execute(t.Context(), "blockdev-mirror", map[string]any{
-			"job-id": node, "device": "drive-virtio0", "target": node, "sync": "full", "auto-dismiss": false,
-		}, nil),
-		p.Execute(t.Context(), "stop", nil, nil),
-	))
-	b.adopt(100)
-	b.must(b.Settle(t.Context(), 100, t.Logf))
-	b.runs(100)
-	b.viewless(100)
-	if p := b.process(100); p.Cloned() || p.ClonePaused() {
-		t.Error("the clone is still recorded")
-	}
-}

@@ -28,12 +28,6 @@ func (s *Service) Settle(ctx context.Context, id model.VMID, logf Logf) error {
 			return err
 		}
 	}
-	if p != nil && p.Cloned() {
-		if err := (machine{p}).dropClones(ctx, logf); err != nil {
-			return err
-		}
-		logf("cleaned up after an interrupted clone of guest %s", id)
-	}
 	lock := conf.Lock()
 	switch lock {
 	case LockSnapshot:

@@ -20,9 +20,8 @@ import (
 // fakeGuest runs in a fake QEMU; nobody starts or ends it.
 type fakeGuest struct {
 	disks.Process
-	spec   qemu.Spec
-	conn   *qmp.Conn
-	cloned bool
+	spec qemu.Spec
+	conn *qmp.Conn
 }
 
 func (g fakeGuest) Spec() qemu.Spec { return g.spec }
@@ -33,12 +32,6 @@ func (g fakeGuest) Moving() *qemu.Move { return nil }
 
 func (g fakeGuest) Capture() qemu.Capture { return qemu.Capture{} }
 
-func (g fakeGuest) Cloned() bool { return g.cloned }
-
-func (g fakeGuest) NoteCloned(bool) error { return nil }
-
-func (g fakeGuest) ClonePaused() bool { return false }
-
 // fakeGuests has one.
 type fakeGuests struct {
 	disks.Guests
@@ -48,32 +41,28 @@ type fakeGuests struct {
 func (g fakeGuests) Process(model.VMID) (disks.Process, error) { return g.guest, nil }
 
 func TestFileSystemsGoOnWhenAnAgentWasKilledWhileTheyHeldStill(t *testing.T) {
-	for during, file := range map[string]string{"snapshot": "agent: 1\nlock: snapshot\n\n[one]\nagent: 1\nsnapstate: prepare\n", "clone": "agent: 1\n"} {
-		t.Run(during, func(t *testing.T) {
-			room := qmptest.NewRoom()
-			t.Cleanup(room.Close)
-			guest := fakeGuest{spec: qemu.Spec{VMID: 100, RunDir: t.TempDir(), GuestAgent: true}, cloned: during == "clone"}
-			socket := filepath.Join(guest.spec.RunDir, "qmp")
-			b := &bench{t: t, files: map[model.VMID]string{100: file}}
-			machine := room.Start("n1")
-			machine.Handle("query-block-jobs", func(json.RawMessage) (any, error) { return []any{}, nil })
-			b.must(machine.Listen(t.Context(), socket))
-			var err error
-			guest.conn, err = qmp.Dial(t.Context(), socket)
-			b.must(err)
-			t.Cleanup(func() { _ = guest.conn.Close() })
-			inside := qgatest.Start()
-			t.Cleanup(inside.Close)
-			inside.Handle("guest-fsfreeze-thaw", func(json.RawMessage) (any, error) { return 1, nil })
-			b.must(inside.Listen(t.Context(), guest.spec.AgentSocket()))
-			s := &disks.Service{Files: b, Guests: fakeGuests{guest: guest}}
-			b.must(s.Settle(t.Context(), 100, t.Logf))
-			if !slices.Contains(inside.Commands(), "guest-fsfreeze-thaw") {
-				t.Errorf("the guest's agent was asked %v", inside.Commands())
-			}
-			b.unlocked(100)
-		})
+	const file = "agent: 1\nlock: snapshot\n\n[one]\nagent: 1\nsnapstate: prepare\n"
+	room := qmptest.NewRoom()
+	t.Cleanup(room.Close)
+	guest := fakeGuest{spec: qemu.Spec{VMID: 100, RunDir: t.TempDir(), GuestAgent: true}}
+	socket := filepath.Join(guest.spec.RunDir, "qmp")
+	b := &bench{t: t, files: map[model.VMID]string{100: file}}
+	machine := room.Start("n1")
+	b.must(machine.Listen(t.Context(), socket))
+	var err error
+	guest.conn, err = qmp.Dial(t.Context(), socket)
+	b.must(err)
+	t.Cleanup(func() { _ = guest.conn.Close() })
+	inside := qgatest.Start()
+	t.Cleanup(inside.Close)
+	inside.Handle("guest-fsfreeze-thaw", func(json.RawMessage) (any, error) { return 1, nil })
+	b.must(inside.Listen(t.Context(), guest.spec.AgentSocket()))
+	s := &disks.Service{Files: b, Guests: fakeGuests{guest: guest}}
+	b.must(s.Settle(t.Context(), 100, t.Logf))
+	if !slices.Contains(inside.Commands(), "guest-fsfreeze-thaw") {
+		t.Errorf("the guest's agent was asked %v", inside.Commands())
 	}
+	b.unlocked(100)
 }
 
 func TestACloneWhoseAgentWasKilledLeavesNothingInTheGuestThatRuns(t *testing.T) {

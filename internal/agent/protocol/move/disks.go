@@ -27,7 +27,7 @@ type Disk struct {
 	Size    int64  `json:"size"` // bytes
 	// Used is how many bytes of data the disk has; 0 if that is unknown.
 	Used int64 `json:"used,omitempty"`
-	// Discard says that zeroes become holes at the target. Sources of version 0.1.0 set it only with discard=on.
+	// Discard says that zeroes become holes at the target.
 	Discard bool `json:"discard,omitempty"`
 	// HidesBase is block.Mirror.HidesBase. Only the source needs it.
 	HidesBase bool `json:"-"`

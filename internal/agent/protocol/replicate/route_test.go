@@ -103,7 +103,7 @@ func TestASyncAfterARollbackStartsFromThatSnapshot(t *testing.T) {
 }
 
 func TestOnlyAMigrationSendsSnapshotsOlderThanTheLastSync(t *testing.T) {
-	n := newNodes() // the target is of an earlier release
+	n := newNodes() // the replica is of an earlier release
 	n.take(t, "s1")
 	n.synced(t, 1, "rep")
 	n.snapshots = withSnapshots().snapshots

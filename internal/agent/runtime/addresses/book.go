@@ -31,7 +31,7 @@ const (
 type BookDeps struct {
 	// Guests lists the configurations of all guests, by ID.
 	Guests func() []state.Guest
-	// Ask returns a node's [Observer.Observed]. It fails for a node that is offline or runs an older release.
+	// Ask returns a node's [Observer.Observed]. It fails for a node that is offline.
 	Ask func(ctx context.Context, node string) (map[model.VMID]Observed, error)
 }
 

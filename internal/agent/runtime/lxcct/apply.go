@@ -71,8 +71,6 @@ type step func(context.Context) error
 
 func nothingToDo(context.Context) error { return nil }
 
-const startedEarlier = "Sauh 0.1.0b has started the container"
-
 // plan returns the step that gives a container the value of key in conf, or else the reason why there is none.
 func (s *Service) plan(c *Container, conf *pveconf.Guest, key string) (_ step, why string) {
 	family, _, _ := pveconf.SplitIndex(key)
@@ -92,8 +90,6 @@ func (s *Service) plan(c *Container, conf *pveconf.Guest, key string) (_ step, w
 		return nil, err.Error()
 	case family == "net":
 		return s.planNIC(c, want, s.Runtime.settings(conf), key)
-	case !has.Hotplug:
-		return nil, startedEarlier
 	case family == "dev":
 		return planDevice(c, want, key)
 	case key == "hostname":

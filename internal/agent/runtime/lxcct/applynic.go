@@ -33,8 +33,6 @@ func (s *Service) planNIC(c *Container, want lxc.Spec, settings pveconf.Containe
 		return nil, needsDHCPClient
 	case kept && old.Setup == nic.Setup && !enters:
 		return func(ctx context.Context) error { return s.connect(ctx, c, nic, n) }, ""
-	case !has.Hotplug:
-		return nil, startedEarlier
 	case !wanted:
 		return func(context.Context) error {
 			return errors.Join(c.RemoveNIC(key), c.writeNetwork(want, settings, leaves))

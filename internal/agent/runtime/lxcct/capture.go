@@ -144,10 +144,7 @@ func (s *session) openView(ctx context.Context) (keys []string, err error) {
 		if !s.includes(m.Volume) {
 			continue
 		}
-		d, err := s.container.disk(m)
-		if err != nil {
-			return nil, err
-		}
+		d := s.container.disk(m)
 		d.Scratch = space.For(m.Volume)
 		all, keys = append(all, d), append(keys, m.Key)
 	}
@@ -222,9 +219,7 @@ func (c Capturer) Release(ctx context.Context, id model.VMID) error {
 	if ct := Of(c.Disks.Processes.Get(id)); ct != nil {
 		var all []dirty.Disk
 		for _, m := range ct.writableMounts() {
-			if d, err := ct.disk(m); err == nil { // otherwise it cannot have a view
-				all = append(all, d)
-			}
+			all = append(all, ct.disk(m))
 		}
 		if err := errors.Join(ct.ThawFilesystems(ctx), dirty.Release(ctx, all)); err != nil && ct.Running() {
 			return err
@@ -267,13 +262,12 @@ func (c *Container) writableMounts() []lxc.Mount {
 }
 
 // disk describes a writable volume to package dirty.
-func (c *Container) disk(m lxc.Mount) (dirty.Disk, error) {
-	image, err := c.ImageNode(m.Key)
+func (c *Container) disk(m lxc.Mount) dirty.Disk {
 	return dirty.Disk{
-		QEMU: storageDaemon{diskContainer{c}}, Device: m.Key, Node: m.Node(), Under: image,
+		QEMU: storageDaemon{diskContainer{c}}, Device: m.Key, Node: m.Node(), Under: lxc.ImageNode(m.Key),
 		Give:   func(ctx context.Context, node string) error { return c.Redirect(ctx, m.Key, node) },
 		Socket: c.NBDSocket(),
-	}, err
+	}
 }
 
 // storageDaemon implements dirty.QEMU. The daemon runs as root, so it opens files and sockets by itself.

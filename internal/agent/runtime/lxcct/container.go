@@ -73,8 +73,8 @@ func (i instance) Running() bool { return i.c.Running() }
 func (i instance) Done() <-chan struct{} { return i.c.Done() }
 
 // Exposures lists the QEMU defects that concern the container's volumes.
-func (i instance) Exposures(ctx context.Context) ([]qemubug.Exposure, error) {
-	return i.c.Exposures(ctx)
+func (i instance) Exposures() []qemubug.Exposure {
+	return i.c.Exposures()
 }
 
 func (i instance) Info() guest.Info {

@@ -175,12 +175,10 @@ func TestAContainerDoesNotWriteToAnotherGuestsVolume(t *testing.T) {
 	testutil.Must(t, n.Member.Editor.CheckEdit(t.Context(), 100, edit))
 }
 
-func TestAContainerIsRefusedBesideAnOldNodeOrAnOldResource(t *testing.T) {
+func TestAContainerIsRefusedBesideAnOldResource(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.StorageFor("nas", "rootdir")
 	n.Put(state.HAResourcesKey, "ct: 100\n\tstate started\n")
 	testutil.WantErrorWith(t, createContainer(t, n, nil), model.ErrExists, "sauh ha remove ct:100")
 	testutil.Must(t, n.Member.Backend.HA.HARemove(t.Context(), "ct:100", true))
-	n.Put(model.NodePrefix+"old", `{"name":"old","level":4}`)
-	testutil.WantErrorWith(t, createContainer(t, n, nil), model.ErrUnavailable, "node old runs a version without")
 }

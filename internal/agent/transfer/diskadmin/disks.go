@@ -88,7 +88,7 @@ func (g *Service) RecoverInterrupted(ctx context.Context) {
 				continue
 			}
 			entry := g.Processes.Get(f.ID)
-			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Cloned() || p.Capture().Active) { // the guest may be paused, or its file systems frozen
+			if p := qemuvm.Of(entry); p != nil && (p.Moving() != nil || p.Capture().Active) { // the guest may be paused, or its file systems frozen
 				s.next, s.patience = time.Time{}, 0
 			} else if !g.Disks.Unsettled(f.ID, f.Config, entry != nil) {
 				continue

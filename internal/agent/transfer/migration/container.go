@@ -103,8 +103,6 @@ func tracked(ctx context.Context, v disks.ServedVolume, set storages.Set, to pve
 	return out, err
 }
 
-// checkContainerPath is separate from the check for VMs, so that an older release, which would read the configuration
-// as a VM's, does not answer it.
 const checkContainerPath = "migrate/check-container"
 
 // checkContainer says why this node cannot take a container.

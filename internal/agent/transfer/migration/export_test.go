@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
@@ -86,10 +85,6 @@ const VolumePath = volumePath
 
 func (d *Source) CheckSnapshots(f state.Guest, target string, disks []move.Disk) error {
 	return d.checkSnapshots(f, target, disks)
-}
-
-func (d *Source) CheckNFS(ctx context.Context, s qemu.Spec, to model.Node) error {
-	return d.checkNFS(ctx, s, to)
 }
 
 func (l *Leftovers) Create(

@@ -85,7 +85,7 @@ func (d *Source) explainFullCopies(job pveconf.Replication, disks, replicated []
 	for _, x := range disks {
 		if !x.Medium && !x.State && !slices.Contains(replicated, x) {
 			why := cmp.Or(d.Replication.WhyNoReplica(job, x),
-				"it has snapshots, and "+d.Replication.WhyNoSnapshots(x.Volume, job.Target))
+				"it has snapshots, and "+d.Replication.WhyNoSnapshots(x.Volume))
 			logf("NOTE: %s is copied in full despite replication job %s: %s", x.Volume, job.ID, why)
 		}
 	}
@@ -118,7 +118,7 @@ func (d *Source) replicasOn(f state.Guest, target string, disks []move.Disk) (pv
 	job, replicated := d.Replication.JobFor(f, target, disks)
 	kept := f.Config.KeptVolumes()
 	return job, slices.DeleteFunc(replicated, func(x move.Disk) bool {
-		return slices.Contains(kept, x.Volume) && d.Replication.WhyNoSnapshots(x.Volume, target) != ""
+		return slices.Contains(kept, x.Volume) && d.Replication.WhyNoSnapshots(x.Volume) != ""
 	})
 }
 

@@ -22,7 +22,7 @@ func withSnapshots(conf *pveconf.Guest, disks []move.Disk) []move.Disk {
 func (d *Source) checkSnapshots(f state.Guest, target string, disks []move.Disk) error {
 	job, replicated := d.Replication.JobFor(f, target, disks)
 	for _, x := range withSnapshots(f.Config, disks) {
-		why := d.Replication.WhyNoSnapshots(x.Volume, target)
+		why := d.Replication.WhyNoSnapshots(x.Volume)
 		if why == "" && !slices.Contains(replicated, x) {
 			why = fmt.Sprintf("it is not replicated to storage %s on node %s", x.Storage, target)
 			if job.ID == "" {

@@ -10,7 +10,6 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/protocol/move"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
-	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
@@ -21,19 +20,17 @@ func TestSnapshotsMigrateOnlineOnlyToAZFSReplica(t *testing.T) {
 	const job = "local: 100-0\n\ttarget n2\n"
 	for name, tt := range map[string]struct {
 		volume, to, jobs string
-		level            int
 		want             string
 	}{
-		"replicated":    {"tank:vm-100-disk-0", "tank", job, ha.Level, ""},
-		"no job":        {"tank:vm-100-disk-0", "tank", "", ha.Level, "`sauh replication add 100 --to n2 --schedule '*/15'`"},
-		"other storage": {"tank:vm-100-disk-0", "own", job, ha.Level, "not replicated to storage own on node n2"},
-		"old target":    {"tank:vm-100-disk-0", "tank", job, 3, "node n2 must be upgraded"},
-		"directory":     {"own:100/vm-100-disk-0.qcow2", "own", job, ha.Level, "storage own cannot replicate them"},
+		"replicated":    {"tank:vm-100-disk-0", "tank", job, ""},
+		"no job":        {"tank:vm-100-disk-0", "tank", "", "`sauh replication add 100 --to n2 --schedule '*/15'`"},
+		"other storage": {"tank:vm-100-disk-0", "own", job, "not replicated to storage own on node n2"},
+		"directory":     {"own:100/vm-100-disk-0.qcow2", "own", job, "storage own cannot replicate them"},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := agenttest.NewNode(t)
 			n.Put(state.StorageCfgKey, "zfspool: tank\n\tpool tank\n\ndir: own\n\tpath /own\n\tcontent images\n")
-			n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", Level: tt.level})))
+			n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2"})))
 			n.Put(state.ReplicationCfgKey, tt.jobs)
 			n.Put(model.GuestConfigKey("n1", 100), "scsi0: "+tt.volume+"\n\n[one]\nsnaptime: 1\nscsi0: "+tt.volume+"\n")
 			d := n.Member.MigrationSource

@@ -329,9 +329,6 @@ func (d *Source) negotiate(
 		if err := d.checkSnapshots(f, r.Target, along); err != nil {
 			return how, "", check, err
 		}
-		if err := d.checkNFS(ctx, p.Spec(), to); err != nil {
-			return how, "", check, err
-		}
 	}
 	if how, instead, err = d.config(r, f, p, to, along); err != nil {
 		return how, "", check, err
@@ -438,11 +435,7 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	if err := p.Look(ctx); err != nil {
 		return err
 	}
-	to, err := d.Roster.Host(target)
-	if err != nil {
-		return err
-	}
-	check.Machine = state.MustJSON(specFor(to, p.MigratingSpec(), d.Host.QEMUVersion(), t.Logf))
+	check.Machine = state.MustJSON(p.MigratingSpec())
 	deps := d.deps(func(_ model.VMID, line string) { t.Logf("%s", line) })
 	deps.Config = how
 	share := d.Queue.shareMiB() << 20

@@ -217,9 +217,6 @@ func (r *Scheduler) section(s pveconf.Section, e api.Edit, conf *pveconf.Guest) 
 	if err = r.checkDisks(job, conf); !job.Synchronous {
 		return s, err
 	}
-	if err == nil {
-		err = r.checkLevels()
-	}
 	if job.Synchronous = false; err != nil && r.checkDisks(job, conf) == nil {
 		err = orSchedule(err)
 	}

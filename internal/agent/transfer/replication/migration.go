@@ -14,7 +14,6 @@ import (
 	"sauh.dev/sauh/internal/agent/protocol/move"
 	"sauh.dev/sauh/internal/agent/protocol/replicate"
 	"sauh.dev/sauh/internal/cluster/store"
-	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
@@ -54,8 +53,8 @@ func (r *Scheduler) WhyNoReplica(job pveconf.Replication, x move.Disk) string {
 	return ""
 }
 
-// WhyNoSnapshots says why a replica of a volume on target would lack the guest's snapshots, or returns "".
-func (r *Scheduler) WhyNoSnapshots(volume, target string) string {
+// WhyNoSnapshots says why a replica of a volume would lack the guest's snapshots, or returns "".
+func (r *Scheduler) WhyNoSnapshots(volume string) string {
 	name, _ := state.VolumeStorage(volume)
 	drv, err := r.Storages.Driver(name)
 	if err != nil {
@@ -65,15 +64,7 @@ func (r *Scheduler) WhyNoSnapshots(volume, target string) string {
 	if _, byQEMU := drv.(scratcher); byQEMU || !replicates {
 		return "storage " + name + " cannot replicate them"
 	}
-	if !r.takesSnapshots(target) {
-		return "node " + target + " must be upgraded before it can receive them"
-	}
 	return ""
-}
-
-func (r *Scheduler) takesSnapshots(node string) bool {
-	n, err := r.Roster.Node(node)
-	return err == nil && n.Level >= ha.LevelReplicaMoves
 }
 
 // snapshots returns the names of a guest's snapshots.

@@ -281,9 +281,7 @@ func (r *Scheduler) copyOnce(
 		Now: time.Now, Logf: logf, Complete: locked,
 		Digests: to.digests(job.Guest), Synced: time.Unix(r.State(job.ID).Sync, 0),
 		Invalidate: func(ctx context.Context) error { return r.Invalidate(ctx, job) },
-	}
-	if r.takesSnapshots(job.Target) {
-		cycle.Snapshots = func() []string { return r.snapshots(job.Guest) }
+		Snapshots:  func() []string { return r.snapshots(job.Guest) },
 	}
 	at, err = cycle.Run(reading)
 	source.release()

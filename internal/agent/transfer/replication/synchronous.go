@@ -5,16 +5,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"strings"
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
@@ -44,17 +41,6 @@ func checkSynchronous(job pveconf.Replication, conf *pveconf.Guest, d pveconf.Pr
 		return nil
 	}
 	return model.Errorf(model.ErrInvalid, "cannot replicate guest %s synchronously: %s", job.Guest, why)
-}
-
-// checkLevels refuses a synchronous job while a node would take it for a scheduled one.
-func (r *Scheduler) checkLevels() error {
-	nodes, err := mirror.List[model.Node](r.Mirror.Snapshot(), model.NodePrefix)
-	for _, name := range slices.Sorted(maps.Keys(nodes)) {
-		if n := nodes[name].Value; n.Level < ha.LevelSyncReplication && !n.Lost {
-			return model.Invalidf("mode", "node %s does not support synchronous replication; upgrade it first", name)
-		}
-	}
-	return err
 }
 
 // describeSynchronous adapts the row of a synchronous job.

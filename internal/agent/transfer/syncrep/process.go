@@ -133,10 +133,7 @@ func (p process) mounts() (all []disk) {
 			continue
 		}
 		one := disk{qemu: own, volume: m.Volume, path: m.Image.Path, format: m.Image.Format}
-		image, err := p.volumes.ImageNode(m.Key)
-		if one.Quorum = (block.Quorum{Disk: m.Key, Exported: m.Node(), Node: image}); err != nil {
-			one.unsuitable = errRestart
-		}
+		one.Quorum = block.Quorum{Disk: m.Key, Exported: m.Node(), Node: lxc.ImageNode(m.Key)}
 		all = append(all, one)
 	}
 	return all

@@ -27,15 +27,12 @@ type Config struct {
 	Member  etcd.Config
 	Network remote.Network
 	// Verify asks the other nodes whether this one is still in the cluster. It returns the IDs of the store's members,
-	// etcd.ErrRemoved, [ErrUnsupported], or another error if no node with quorum responds.
+	// etcd.ErrRemoved, or another error if no node with quorum responds.
 	Verify func(ctx context.Context) (memberIDs []string, err error)
 	// Fallback, if not nil, returns the newest copy of the configuration for a client that reaches no voter and has
 	// no cache.
 	Fallback func() (dump.Dump, error)
 }
-
-// ErrUnsupported means that only nodes of a release without store clients responded.
-var ErrUnsupported = errors.New("the other nodes run Sauh 0.1.0a, which has no store clients")
 
 // Store implements store.Store. It is safe for concurrent use.
 type Store struct {

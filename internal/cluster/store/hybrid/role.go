@@ -173,9 +173,8 @@ func (s *Store) supervise() {
 // voters, and the voters refuse the certificate of a removed node, so neither learns it from the store.
 func (s *Store) verify(b *backend) {
 	ids, err := s.cfg.Verify(s.ctx)
-	justRemoved := b.client != nil && !s.Suspended() && !IsClient(s.cfg.Member.DataDir)
 	switch {
-	case errors.Is(err, etcd.ErrRemoved), errors.Is(err, ErrUnsupported) && justRemoved:
+	case errors.Is(err, etcd.ErrRemoved):
 		s.stop(etcd.ErrRemoved)
 	case err == nil && b.server != nil && !slices.Contains(ids, b.server.MemberID()):
 		s.demote(b)
