@@ -155,14 +155,3 @@ test("a stopped guest migrates offline, unless the target lacks its bridge", asy
   await expect(dialog.getByText("The guest has been migrated.")).toBeVisible();
   expect(await nodeOf(300)).toBe("n2");
 });
-
-test("a guest can leave a node whose release cannot check a migration", async ({ page }) => {
-  await createGuest(300);
-  await page.route(/qemu\/300\/migrate/, (route) =>
-    route.request().method() === "GET" ? route.fulfill({ status: 501, json: { data: null } }) : route.fallback(),
-  );
-  const { dialog } = await openDialog(page, 300);
-  await dialog.getByText("n2", { exact: true }).click();
-  await dialog.getByRole("button", { name: "Migrate to n2" }).click();
-  await expect.poll(() => nodeOf(300)).toBe("n2");
-});

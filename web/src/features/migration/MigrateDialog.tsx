@@ -1,23 +1,13 @@
 import { Button, Text } from "@mantine/core";
 import { useEffect, useRef, useState } from "react";
 
-import {
-  api,
-  type Guest,
-  guestLabel,
-  isContainer,
-  type Task,
-  taskApiPath,
-  useGuest,
-  useMayCancel,
-  useResources,
-} from "@/api";
+import { api, type Guest, guestLabel, isContainer, type Task, taskApiPath, useGuest, useMayCancel } from "@/api";
 import { t } from "@/i18n";
 import { Dialog, DialogActions, FormError, href, Loaded, Loading, Notice, TextLink, useCloseDialog } from "@/ui";
 
 import { MigrateForm } from "./MigrateForm";
 import { ProgressView, useMigrationTask } from "./MigrationProgress";
-import { assumedCheck, useCheck } from "./preflight";
+import { useCheck } from "./preflight";
 import { currentStep } from "./rounds";
 import { type Started, useStartedTask } from "./start";
 
@@ -99,11 +89,6 @@ function Choose({ guest, onStart }: { guest: Guest; onStart: (started: Started) 
   useEffect(() => {
     if (check?.task) onStart({ source, upid: check.task, live: check.running && !container, disks: false });
   }, [check, source, container, onStart]);
-  const { hosts: nodes } = useResources();
-  // A node of an earlier release has no check. Its guests must still be able to leave it during an upgrade.
-  const [unchecked, setUnchecked] = useState(false);
-  if (query.error?.status === 501 && !unchecked) setUnchecked(true);
-  if (unchecked) return <MigrateForm {...{ guest, onStart }} check={assumedCheck(guest, nodes)} />;
   if (query.data && (!check || check.task)) return <Loading />;
   return <Loaded query={query}>{(data) => <MigrateForm {...{ guest, onStart }} check={data.check} />}</Loaded>;
 }

@@ -3,7 +3,6 @@ import {
   freeMemory,
   type Guest,
   guestPath,
-  isActive,
   isContainer,
   type Params,
   type Query,
@@ -54,12 +53,6 @@ export function useCheck(
   enabled = true,
 ): Query<{ check: Check }> {
   return useGet(`${guestPath(guest)}/migrate`, migrationParams(guest, params), { live: false, enabled });
-}
-
-/** Offers every other online node, and leaves the refusal to the migration itself. */
-export function assumedCheck(guest: Guest, nodes: ClusterNode[]): Check {
-  const others = nodes.filter(({ node, status }) => node !== guest.node && status === "online");
-  return { running: isActive(guest), targets: others.map(({ node }) => ({ node, eligible: true })) };
 }
 
 /** Whether choosing another storage for the local disks may make the node eligible. */

@@ -1,1 +1,0 @@
-export{t as default}from"./AddNodeDialog-DIDBXa7z.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./AddNodeDialog-e0d7bux8.js";

@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-DnJSS1_R.js";
