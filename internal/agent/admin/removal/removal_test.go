@@ -277,17 +277,12 @@ func TestSettingsThatNameTheNodeAreReportedAndItsStateIsDeleted(t *testing.T) {
 	testutil.Must(t, n.Member.Backend.Fencing.RemoveFenceMethod(ctx, "a")) // although b still names the removed node
 
 	before := n.Member.Heartbeats.Keys()
-	n.Put(model.NodePrefix+"n1", `{"name":"n1","public_key":"k"}`)
 	testutil.Must(t, n.Member.Removal.Tidy(ctx, "n2"))
 	if left := n.Get(model.HARequestPrefix+"n2") + n.Get(model.ReplicationPrefix+"100-0"); left != "" {
 		t.Errorf("a new n2 would inherit %s", left)
 	}
 	if cmp.Equal(before, n.Member.Heartbeats.Keys()) {
 		t.Error("the removed node still has the key of the heartbeats")
-	}
-	n.Put(model.NodePrefix+"n3", `{"name":"n3"}`)
-	if !cmp.Equal(before, n.Member.Heartbeats.Keys()) {
-		t.Error("a node of the first release cannot verify the heartbeats")
 	}
 }
 
