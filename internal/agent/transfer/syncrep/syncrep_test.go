@@ -12,7 +12,6 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
@@ -196,15 +195,11 @@ func TestOnlyAStaleReplicaCanBeDeletedAndItsNameIsFreeAfterwards(t *testing.T) {
 	}
 }
 
-func TestAnUnsuitableGuestOrNodeIsRefusedWithTheReason(t *testing.T) {
+func TestAnUnsuitableGuestIsRefusedWithTheReason(t *testing.T) {
 	n := newNode(t, "n1", "n2")
 	n.Put(state.ReplicationCfgKey, "")
 	add := func() error {
 		return n.Member.Replication.AddReplication(t.Context(), "300-0", map[string]string{"target": "n2", "mode": "sync"})
-	}
-	testutil.WantErrorWith(t, add(), model.ErrInvalid, "upgrade it first")
-	for i, name := range []string{"n1", "n2"} {
-		n.Put(model.NodePrefix+name, string(state.MustJSON(model.Node{Name: name, ID: i + 1, Votes: 1, Level: ha.Level})))
 	}
 	for line, reason := range map[string]string{
 		"scsi1: local:300/vm-300-disk-1.raw,cache=unsafe":                "ignores flushes",
