@@ -159,7 +159,9 @@ func (c *Client) Console(ctx context.Context, node string, id model.VMID) (io.Re
 // SerialPort is [Client.Console] for any of the ports serial0 to serial3.
 func (c *Client) SerialPort(ctx context.Context, node string, id model.VMID, port string) (io.ReadWriteCloser, error) {
 	target := c.base + api.Prefix + "/sauh" + c.guestPath(node, id) + "/console"
-	target += "?" + values("serial", port).Encode()
+	if port != "serial0" { // a container's console has no such parameter
+		target += "?" + values("serial", port).Encode()
+	}
 	ws, err := c.dial(ctx, target)
 	if err != nil {
 		return nil, err
