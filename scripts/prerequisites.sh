@@ -5,6 +5,7 @@
 #   prerequisites.sh [STORAGE [API_PORT]]   for `make up`
 #   prerequisites.sh --lab                  for a lab that forwards no ports
 #   prerequisites.sh --tests                the same, worded for tests, which continue without a lab
+#   prerequisites.sh --install              for `make install`
 set -u
 cd "$(dirname "$0")/.."
 
@@ -29,8 +30,8 @@ check_system() {
 	'ubuntu '*) ! older "${VERSION_ID:-24.04}" 24.04 || problem "${PRETTY_NAME:-this Ubuntu} is too old: use Ubuntu 24.04" ;;
 	*debian* | *ubuntu*) ;;
 	*)
-		[ -n "${SAUH_LAB_KERNEL:-}" ] || problem "the lab's guests boot a Debian kernel: download the package that" \
-			"https://packages.debian.org/stable/linux-image-cloud-amd64 depends on, and set SAUH_LAB_KERNEL to its path"
+		command -v mmdebstrap >/dev/null ||
+			problem "the lab builds its Debian system with mmdebstrap: install it and Debian's archive keyring"
 		;;
 	esac
 	if older "$(uname -r)" 5.14; then problem "Linux $(uname -r) has no cgroup.kill: boot Linux 5.14 or newer"; fi
@@ -87,12 +88,7 @@ name_limits() {
 
 check_storage() {
 	case "$storage" in
-	dir | ceph | nfs) ;;
-	zfs)
-		if command -v zfs >/dev/null && ! command -v zfs-fuse >/dev/null; then
-			problem "STORAGE=zfs needs the package zfs-fuse, which would replace this machine's OpenZFS: use another STORAGE"
-		fi
-		;;
+	dir | zfs | ceph | nfs) ;;
 	*) problem "STORAGE=$storage is not a storage back end: use zfs, ceph or nfs, or dir for the lab's shared directory" ;;
 	esac
 }
@@ -139,6 +135,11 @@ check_ports() {
 }
 
 check_system
+if [ "$storage" = --install ]; then
+	[ ! -e /etc/sauh/agent.json ] || [ "${ID:-}" != debian ] || ! older "${VERSION_ID:-13}" 13 ||
+		{ echo 'Nodes require Debian 13: upgrade this one first, as docs/how-to/upgrade.md describes.' >&2 && exit 1; }
+	exit 0
+fi
 check_kernel
 heading='Nothing was installed or built. Fix this first:'
 case $storage in

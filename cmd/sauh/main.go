@@ -33,6 +33,7 @@ import (
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/lab/system"
 )
 
 // Set by the linker, which can set nothing but globals: -X main.version=… -X main.commit=…
@@ -56,7 +57,8 @@ func run() int {
 		Env: command.Env{
 			Version: v, Stdin: os.Stdin, Stdout: os.Stdout, Stderr: os.Stderr, Getenv: os.Getenv, Now: time.Now,
 		},
-		Examine: func(ctx context.Context) doctor.Node { return agent.Examine(ctx, o) },
+		Examine:        func(ctx context.Context) doctor.Node { return agent.Examine(ctx, o) },
+		EnterLabSystem: system.Enter,
 	}
 	p.Daemons = daemon.Daemons{
 		Agent: func(ctx context.Context, configPath string) error {

@@ -44,6 +44,8 @@ type Program struct {
 	Daemons daemon.Daemons
 	// Examine is used by `sauh doctor` while no agent runs. It may be nil.
 	Examine cluster.Examiner
+	// EnterLabSystem is nil where the process must not be replaced, as in tests.
+	EnterLabSystem lab.EnterSystem
 }
 
 // Run runs one command line (without the program name) and returns the exit status: 0, 1 after an error, 130 after
@@ -140,7 +142,7 @@ func (p *Program) root() *cobra.Command {
 	addGroup(root, "ha", "High availability:", ha.Commands(env))
 	addGroup(root, "access", "Access control:", access.Commands(env))
 	addGroup(root, "pve", "Proxmox VE-compatible commands:", pve.Commands(env))
-	addGroup(root, "lab", "Lab and testing:", lab.Commands(env))
+	addGroup(root, "lab", "Lab and testing:", lab.Commands(env, p.EnterLabSystem))
 	addGroup(root, "daemons", "Daemons:", daemon.Commands(p.Daemons))
 	addGroup(root, "help", "Help and shell integration:",
 		[]*cobra.Command{versionCommand(env), completionCommand(env), manCommand(env)})

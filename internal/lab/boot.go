@@ -8,6 +8,7 @@ import (
 	"net"
 	"os"
 	"path/filepath"
+	"slices"
 	"strings"
 
 	"github.com/vishvananda/netlink"
@@ -284,7 +285,15 @@ func hostLayers(mounts []*mountinfo.Info) []string {
 			layers = append(layers, m.Mountpoint)
 		}
 	}
+	slices.Sort(layers) // parents first
 	return layers
+}
+
+// skipHidden filters out the mounts of single files, and those that another mount covers.
+func skipHidden(m *mountinfo.Info) (skip, stop bool) {
+	var st unix.Statx_t
+	err := unix.Statx(unix.AT_FDCWD, m.Mountpoint, unix.AT_NO_AUTOMOUNT|unix.AT_STATX_DONT_SYNC, unix.STATX_TYPE|unix.STATX_MNT_ID, &st)
+	return err != nil || st.Mnt_id != uint64(m.ID) || st.Mode&unix.S_IFMT != unix.S_IFDIR, false
 }
 
 // private says whether a node has its own file system at or above path.

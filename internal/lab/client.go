@@ -51,6 +51,14 @@ func readPointer(name string) (pointer, error) {
 	return p, json.Unmarshal(text, &p)
 }
 
+// DataDir returns the data directory of an existing lab, or "".
+func DataDir(name string) string {
+	if p, err := readPointer(name); err == nil && exists(configPath(p.Dir)) {
+		return p.Dir
+	}
+	return ""
+}
+
 // Open finds the room of that name. It fails with model.ErrNotFound if there is
 // none, and with model.ErrUnavailable if its supervisor does not answer.
 func Open(ctx context.Context, name string) (*Room, error) {

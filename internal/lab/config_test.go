@@ -51,7 +51,7 @@ func TestANodeSeesTheHostsDisksAndNothingElseOfIt(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if diff := cmp.Diff([]string{"/", "/var", "/home"}, hostLayers(mounts)); diff != "" {
+	if diff := cmp.Diff([]string{"/", "/home", "/var"}, hostLayers(mounts)); diff != "" {
 		t.Errorf("layers (-want +got):\n%s", diff)
 	}
 }

@@ -93,11 +93,7 @@ func removeDir(dir string, keepData bool) ([]string, error) {
 	if err := removeIfEmpty(dir); err != nil {
 		return nil, err
 	}
-	removed := []string{dir}
-	if filepath.Dir(dir) == StateRoot {
-		return removed, removeIfEmpty(StateRoot)
-	}
-	return removed, nil
+	return []string{dir}, nil // StateRoot stays: processes in the lab's system have it mounted
 }
 
 func remove(path string) error {
@@ -114,7 +110,8 @@ func removeIfEmpty(dir string) error {
 	} else if err != nil {
 		return err
 	}
-	if err := remove(dir); !errors.Is(err, syscall.ENOTEMPTY) { // another lab may have started meanwhile
+	// Another lab may have started meanwhile, or the directory is a mount point.
+	if err := remove(dir); !errors.Is(err, syscall.ENOTEMPTY) && !errors.Is(err, syscall.EBUSY) {
 		return err
 	}
 	return nil

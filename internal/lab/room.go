@@ -109,7 +109,7 @@ func newSupervisor(dir string) (*supervisor, error) {
 		return nil, fmt.Errorf("read %s: %w", configPath(dir), err)
 	}
 	s.cgroup = filepath.Join(roomCgroups, cgroupName(s.config.Name))
-	mounts, err := mountinfo.GetMounts(nil)
+	mounts, err := mountinfo.GetMounts(skipHidden)
 	if err != nil {
 		return nil, err
 	}

@@ -83,7 +83,7 @@ func checkHost(c Config) error {
 		return err
 	}
 	if _, err := exec.LookPath("nft"); err != nil {
-		return errors.New("nft is not installed: run `apt install nftables`")
+		return errors.New("nft is not installed: run `sudo make setup`, or on an installed node `apt install nftables`")
 	}
 	text, err := os.ReadFile("/proc/filesystems")
 	if err != nil {

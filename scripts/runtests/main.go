@@ -12,6 +12,7 @@ package main
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"os"
@@ -23,6 +24,8 @@ import (
 	"time"
 
 	"golang.org/x/sys/unix"
+
+	"sauh.dev/sauh/internal/lab/system"
 )
 
 func main() {
@@ -36,6 +39,12 @@ func main() {
 	budget, err := parseBudget(*minutes, tier)
 	if err != nil {
 		exit(2, err)
+	}
+	if tier != "check" && !*list {
+		// Without the lab's system, tests use the host's programs, and skip where those are missing.
+		if err := system.Enter(); err != nil && !errors.Is(err, system.ErrUnavailable) {
+			exit(1, err)
+		}
 	}
 	src, err := readSource(".")
 	if err != nil {

@@ -32,19 +32,28 @@ bootstrap_go() {
 	echo "$1/usr/lib/go-$version/bin/go"
 }
 
+# visible PROGRAM fails if the lab's system, in which root runs the tests, would hide the program.
+visible() {
+	path=$(command -v "$1") || return
+	root || return 0
+	for path in "$path" "$(readlink -f "$path")"; do
+		case $path in /usr/local/* | "$CACHE"/*) ;; /usr/* | /bin/* | /var/*) return 1 ;; esac
+	done
+}
+
 # go_works accepts the machine's Go if it is recent enough, and the cache's if it is the pinned one.
 go_works() {
 	hash -r
-	go_at_least "$GO" "$(sed -n 's/^go //p' go.mod)" &&
+	visible "$GO" && go_at_least "$GO" "$(sed -n 's/^go //p' go.mod)" &&
 		{ [ "$(command -v "$GO")" != "$CACHE/go/bin/go" ] || [ "$(go_version "$GO")" = $GO_VERSION ]; }
 }
 
 install_go() {
 	if go_works; then return; fi
-	[ "$GO" = go ] || die "GO=$GO is missing or older than go.mod requires: omit GO, and $GO_VERSION is downloaded"
+	[ "$GO" = go ] || die "GO=$GO is missing, in /usr, or older than go.mod requires: omit GO, and $GO_VERSION is downloaded"
 	lock go 8
 	if go_works; then return; fi
-	[ -e /etc/ssl/certs/ca-certificates.crt ] || install_missing ca-certificates
+	[ -e /etc/ssl/certs/ca-certificates.crt ] || install_on_host ca-certificates
 	say "downloading $GO_VERSION into $CACHE/go"
 	work=$CACHE/go.part
 	[ ! -e "$work" ] || chmod -R u+w "$work" # Go unpacks a toolchain read-only
@@ -62,12 +71,12 @@ install_go() {
 
 # node_works accepts the pinned major version and later ones.
 node_works() {
-	command -v npm >/dev/null && have=$(node --version 2>/dev/null) && ! older "${have#v}" "${NODE_VERSION%%.*}"
+	visible npm && visible node && have=$(node --version 2>/dev/null) && ! older "${have#v}" "${NODE_VERSION%%.*}"
 }
 
 # download_node unpacks the release of Node.js. NODEJS_ORG_MIRROR is the variable that nvm and node-gyp use too.
 download_node() {
-	command -v curl >/dev/null && command -v xz >/dev/null || install_missing curl ca-certificates xz-utils
+	command -v curl >/dev/null && command -v xz >/dev/null || install_on_host curl ca-certificates xz-utils
 	name=node-v$NODE_VERSION-linux-x64
 	url=${NODEJS_ORG_MIRROR:-https://nodejs.org/dist}/v$NODE_VERSION/$name.tar.xz
 	say "downloading $url into $CACHE/node"
@@ -78,7 +87,7 @@ download_node() {
 		die "cannot download Node.js: check the network, set NODEJS_ORG_MIRROR, or install Node.js ${NODE_VERSION%%.*} or micromamba"
 	[ "$(sha256sum <"$work/archive")" = "$NODE_SHA256  -" ] ||
 		die "$url does not have the SHA-256 $NODE_SHA256 and was not installed: try another NODEJS_ORG_MIRROR"
-	if root; then install_missing libatomic1; fi # Node.js links to it, and a minimal system lacks it
+	if root; then install_on_host libatomic1; fi # Node.js links to it, and a minimal system lacks it
 	tar -xJf "$work/archive" -C "$work" --no-same-owner
 	rm -rf "$CACHE/node"
 	mv "$work/$name" "$CACHE/node"
@@ -131,6 +140,14 @@ install_opentofu() {
 	else
 		say "the OpenTofu test is skipped: install tofu or micromamba"
 	fi
+}
+
+# Debian 13 has no Packer. That of Debian 12 includes the Proxmox builders.
+install_packer() {
+	[ ! -x $SYSTEM/usr/bin/packer ] || return 0
+	say "installing Debian 12's Packer into $SYSTEM"
+	mmdebstrap --quiet --variant=extract --include=packer --aptopt="$(apt_proxy)" \
+		--extract-hook="cp \"\$1\"/usr/bin/packer $SYSTEM/usr/bin/" bookworm /dev/null "$(mirror Debian debian)"
 }
 
 install_linter() {

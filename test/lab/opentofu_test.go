@@ -30,7 +30,7 @@ func (r *room) runOpenTofu(t *testing.T) {
 	program, err := exec.LookPath("tofu")
 	if err != nil {
 		if program, err = exec.LookPath(filepath.Join(cache, "opentofu/bin/tofu")); err != nil {
-			t.Skip("OpenTofu is not installed; run scripts/setup.sh clients")
+			t.Skip("OpenTofu is not installed; run `sudo make setup-full`")
 		}
 	}
 	dir := filepath.Join(r.NAS(), "tofu")

@@ -22,7 +22,7 @@ import (
 func requireClient(t *testing.T, program string) {
 	t.Helper()
 	if _, err := exec.LookPath(program); err != nil {
-		t.Skipf("%s is not installed; run `sudo make setup-clients`", program)
+		t.Skipf("%s is not installed; run `sudo make setup-full`", program)
 	}
 }
 

@@ -39,7 +39,7 @@ func (u *upLab) runSpecs(specs ...string) {
 			output, err := cmd.CombinedOutput()
 			t.Logf("%s", output)
 			if err != nil {
-				t.Errorf("playwright: %v; `make setup-browser` installs what it needs", err)
+				t.Errorf("playwright: %v; `make setup-test` installs what it needs", err)
 			}
 		})
 	}

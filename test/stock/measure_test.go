@@ -17,7 +17,7 @@ func TestMeasureTheFirstRun(t *testing.T) {
 	for _, c := range []struct {
 		command        string
 		seconds, limit float64
-	}{{"make up", up.Seconds(), 2}, {"make test", test.Seconds(), 4}} {
+	}{{"make up", up.Seconds(), 2}, {"make test", test.Seconds(), 3}} {
 		figure.Of("first run/"+c.command, 1000*c.seconds, "ms").Against(1000 * build).AtMost(c.limit).Report(t)
 	}
 }

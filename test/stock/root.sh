@@ -9,7 +9,7 @@ NETWORK='http_proxy https_proxy no_proxy GOPROXY NODEJS_ORG_MIRROR NODE_EXTRA_CA
 case $1 in
 create)
 	cd "$(dirname "$0")/../.."
-	mmdebstrap --quiet --mode=root --variant=minbase --include=git,make,sudo "$3" "$dir"
+	mmdebstrap --quiet --mode=root --variant=minbase --include=git,make,sudo,openssh-client "$3" "$dir"
 	chmod 755 "$dir"
 	cp /etc/hosts /etc/resolv.conf "$dir/etc/"
 	echo "127.0.1.1 $(uname -n)" >>"$dir/etc/hosts"

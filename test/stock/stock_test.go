@@ -16,6 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/system"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -81,7 +82,6 @@ func (m machine) followTutorial(t *testing.T, want ...string) {
 	t.Helper()
 	page := testutil.Value(os.ReadFile("../../docs/tutorial/first-cluster.md"))(t)
 	var script strings.Builder
-	// The SSH client is there from an earlier `make up`.
 	script.WriteString(`[ -e ~/.ssh/id_ed25519 ] || ssh-keygen -q -t ed25519 -N '' -f ~/.ssh/id_ed25519
 		printf 'BatchMode yes\nStrictHostKeyChecking accept-new\n' >~/.ssh/config; chmod 600 ~/.ssh/config
 		`)
@@ -95,18 +95,17 @@ func (m machine) followTutorial(t *testing.T, want ...string) {
 // firstRun returns the durations of `make up` and `make test`.
 func (m machine) firstRun(t *testing.T) (up, test time.Duration) {
 	t.Helper()
-	up = m.run(t, "sudo make up", "setup: downloading go1.", "setup: installing:", "The cluster is ready")
+	m.run(t, "ls /etc/apt/sources.list* /etc/init.d /usr/lib/systemd/system >/tmp/before; cat /etc/sub?id >>/tmp/before")
+	up = m.run(t, "sudo make up", "setup: downloading go1.", "setup: creating a Debian 13 system", "The cluster is ready")
 	m.followTutorial(t)
 	test = m.run(t, "sudo CI=true make test", "core lab tests: ", " 0 failed, ")
-	m.run(t, `test ! -e /usr/sbin/policy-rc.d
-		if find /etc/systemd/system/*.wants /etc/rc2.d -type l ! -name 'K*' |
-			grep -E 'ssh|rpcbind|nfs|lxc|smart|zfs|ipmi|ceph-crash|qemu'; then exit 1; fi`)
+	m.run(t, `test ! -e /usr/bin/qemu-img
+		{ ls /etc/apt/sources.list* /etc/init.d /usr/lib/systemd/system; cat /etc/sub?id; } | diff /tmp/before -`)
 	return up, test
 }
 
 func TestStockDebian12(t *testing.T) {
 	m := newMachine(t, "bookworm")
-	m.run(t, "sudo apt-get update -qq; sudo apt-get install -qq busybox") // as the installer does; the lab needs another
 	m.firstRun(t)
 	t.Run("KernelWithoutNftablesForBridges", m.asWSL2)
 	t.Run("UnprivilegedContainer", m.unprivileged)
@@ -116,16 +115,7 @@ func TestStockDebian12(t *testing.T) {
 func TestStockDebian13(t *testing.T) {
 	m := newMachine(t, "trixie")
 	m.firstRun(t)
-	t.Run("AsUbuntu", m.asUbuntu)
-}
-
-// asUbuntu takes the branches of the set-up for Ubuntu. The packages are still Debian's.
-func (m machine) asUbuntu(t *testing.T) {
-	m.run(t, `printf 'ID=ubuntu\nID_LIKE=debian\nVERSION_ID=24.04\n' | sudo tee /etc/os-release
-		printf 'Package: linux-image-* lzop\nPin: version *\nPin-Priority: -1\n' | sudo tee /etc/apt/preferences.d/absent
-		sudo dpkg --purge lzop
-		sudo rm -r /var/cache/sauh/lab`)
-	m.run(t, "sudo make up; sudo make down", "apt has no package lzop", "downloading Debian's kernel", "The cluster is ready")
+	m.run(t, "sudo make distclean; sudo test ! -e /var/cache/sauh -a ! -e /var/lib/sauh-lab -a ! -e /root/.cache/sauh")
 }
 
 func (m machine) asWSL2(t *testing.T) {
@@ -137,11 +127,12 @@ if { echo "$*"; cat $file; } | grep -Eq 'tables? bridge'; then echo 'Error: Oper
 case $* in *'-f -') set -- -f $file ;; esac
 /usr/sbin/nft.real "$@"
 `
-	m.run(t, `sudo mv /usr/sbin/nft /usr/sbin/nft.real
+	const path = system.Dir + "/usr/sbin/nft"
+	m.run(t, "sudo mv "+path+" "+path+`.real
 			printf 'CONFIG_%s=y\n' NF_TABLES_NETDEV NETFILTER_EGRESS BLK_DEV_LOOP VXLAN |
 				sudo tee /boot/config-$(uname -r)`)
-	defer m.run(t, "sudo mv /usr/sbin/nft.real /usr/sbin/nft; sudo rm /boot/config-$(uname -r)")
-	testutil.Must(t, os.WriteFile(string(m)+"/usr/sbin/nft", []byte(nft), 0o755))
+	defer m.run(t, "sudo mv "+path+".real "+path+"; sudo rm /boot/config-$(uname -r)")
+	testutil.Must(t, os.WriteFile(string(m)+path, []byte(nft), 0o755))
 	m.followTutorial(t, "firewalls do not work", "no Multipath TCP")
 	m.run(t, "sudo make demo", "firewalls do not work")
 }

@@ -27,7 +27,7 @@ func TestTheLVMDriverWorksWithARealKernel(t *testing.T) {
 		t.Skip("this machine has device-mapper: go test ./internal/storage/lvm has tried all")
 	}
 	if _, err := exec.LookPath("lvm"); err != nil {
-		t.Skip("needs lvm2 and thin-provisioning-tools: run scripts/setup.sh storages")
+		t.Skip("needs lvm2 and thin-provisioning-tools: run `sudo make test`")
 	}
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/init")
 	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/storage/lvm")

@@ -6,6 +6,7 @@ import (
 	"io"
 	"io/fs"
 	"os"
+	"os/user"
 	"strings"
 
 	"sauh.dev/sauh/internal/core/sshkeys"
@@ -73,4 +74,16 @@ func ReadPublicKeys(flag, path string) (string, error) {
 		return "", fmt.Errorf("%s: %w", flag, err)
 	}
 	return strings.TrimSpace(text), nil
+}
+
+// SudoHome returns the home directory of the user who ran sudo, or "". sudo sets SUDO_HOME since version 1.9.16.
+func SudoHome(getenv func(string) string) string {
+	if home := getenv("SUDO_HOME"); home != "" || getenv("SUDO_USER") == "" {
+		return home
+	}
+	u, err := user.Lookup(getenv("SUDO_USER"))
+	if err != nil {
+		return ""
+	}
+	return u.HomeDir
 }

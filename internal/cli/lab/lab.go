@@ -17,13 +17,20 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/system"
 )
 
 // Commands returns the top-level commands for the lab, the simulator, the study and the benchmarks.
-func Commands(env *command.Env) []*cobra.Command {
+// If enter is nil, they use the programs of the process's own system.
+func Commands(env *command.Env, enter EnterSystem) []*cobra.Command {
+	if enter == nil {
+		enter = func(...string) error { return system.ErrUnavailable }
+	}
 	cmd := labCommand()
-	cmd.AddCommand(imageCommand(), probeCommand(), demoCommand(env.Version))
-	return []*cobra.Command{cmd, simCommand(env), studyCommand(env), benchCommand(env)}
+	cmd.AddCommand(imageCommand(), probeCommand(), demoCommand(env.Version), labSystem(enter))
+	all := []*cobra.Command{cmd, simCommand(env), studyCommand(env), benchCommand(env)}
+	runInSystem(enter, all)
+	return all
 }
 
 // labCommand is `sauh lab`: the machine room on one Linux box.
@@ -194,6 +201,10 @@ func labExec(name *string) *cobra.Command {
 			}
 			r, err := lab.Open(cmd.Context(), *name)
 			if err != nil {
+				return err
+			}
+			// A node does not know the host's users, and `sauh launch` looks for their SSH keys.
+			if err := os.Setenv("SUDO_HOME", command.SudoHome(os.Getenv)); err != nil {
 				return err
 			}
 			// Ctrl-C is the program's: it must not end this command before it.

@@ -4,7 +4,6 @@ import (
 	"context"
 	"net"
 	"os"
-	"os/user"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -28,7 +27,7 @@ type foundKeys struct {
 // findKeys collects the caller's public keys. What cannot be read is skipped.
 func findKeys(ctx context.Context, getenv func(string) string) *foundKeys {
 	found := &foundKeys{seen: map[string]bool{}}
-	for _, home := range []string{sudoHome(getenv), getenv("HOME")} {
+	for _, home := range []string{command.SudoHome(getenv), getenv("HOME")} {
 		if home == "" {
 			continue
 		}
@@ -44,18 +43,6 @@ func findKeys(ctx context.Context, getenv func(string) string) *foundKeys {
 		found.addFile(filepath.Join(home, ".ssh", "authorized_keys")) // whoever has logged in to this node
 	}
 	return found
-}
-
-// sudoHome returns the home directory of the user who ran sudo, or "". sudo sets SUDO_HOME since version 1.9.16.
-func sudoHome(getenv func(string) string) string {
-	if home := getenv("SUDO_HOME"); home != "" || getenv("SUDO_USER") == "" {
-		return home
-	}
-	u, err := user.Lookup(getenv("SUDO_USER"))
-	if err != nil {
-		return ""
-	}
-	return u.HomeDir
 }
 
 // addFile leaves out keys with options: they were meant to give less than a login.

@@ -13,6 +13,7 @@ import (
 	"golang.org/x/crypto/ssh"
 	"golang.org/x/crypto/ssh/agent"
 
+	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -52,7 +53,7 @@ func TestTheAgentsKeysComeBeforeRootsAuthorizedKeys(t *testing.T) {
 func TestTheHomeOfTheSudoUserIsLookedUp(t *testing.T) {
 	want := testutil.Value(user.Lookup("daemon"))(t).HomeDir
 	env := map[string]string{"SUDO_USER": "daemon"}
-	if got := sudoHome(func(name string) string { return env[name] }); got != want {
+	if got := command.SudoHome(func(name string) string { return env[name] }); got != want {
 		t.Errorf("got %q, want %q", got, want)
 	}
 }

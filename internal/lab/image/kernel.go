@@ -46,11 +46,7 @@ func findKernel(ctx context.Context, meta, pkg string, wanted []string) (*kernel
 	if pkg == "" {
 		out, _ := run(ctx, "", "apt-cache", "depends", meta) // fails without apt, and for an unknown package
 		if pkg = field(out, "Depends:"); pkg == "" {
-			downloaded := filepath.Join(DefaultCacheDir, meta+".deb") // by scripts/setup.sh, on Ubuntu
-			if _, err := os.Stat(downloaded); err == nil {
-				return kernelInFile(ctx, downloaded, wanted)
-			}
-			return nil, fmt.Errorf("%w: apt cannot find %s: on Debian, run `apt-get update`; elsewhere, download the "+
+			return nil, fmt.Errorf("%w: apt cannot find %s: run `sudo make setup`, or download the "+
 				"package that https://packages.debian.org/stable/%[2]s depends on, and set %s to its path",
 				ErrMissing, meta, KernelVariable)
 		}
@@ -61,7 +57,7 @@ func findKernel(ctx context.Context, meta, pkg string, wanted []string) (*kernel
 	}
 	version := field(out, "Candidate:")
 	if version == "" || version == "(none)" {
-		return nil, fmt.Errorf("%w: apt has no version of %s: run `apt-get update`", ErrMissing, pkg)
+		return nil, fmt.Errorf("%w: apt has no version of %s: run `sauh lab system -- apt-get update`", ErrMissing, pkg)
 	}
 	return &kernel{pkg: pkg, version: version, wanted: wanted}, nil
 }
@@ -128,7 +124,7 @@ func (k *kernel) download(ctx context.Context, dir string) (string, error) {
 		return k.file, nil
 	}
 	if _, err := run(ctx, dir, "apt-get", "-q", "download", k.pkg+"="+k.version); err != nil {
-		return "", fmt.Errorf("%w: download kernel: %w; run `apt-get update` and try again", ErrMissing, err)
+		return "", fmt.Errorf("%w: download kernel: %w; run `sauh lab system -- apt-get update` and try again", ErrMissing, err)
 	}
 	debs, err := filepath.Glob(filepath.Join(dir, "*.deb"))
 	if err != nil || len(debs) != 1 {
@@ -149,7 +145,7 @@ func (k *kernel) keep(ctx context.Context, root, keep string) error {
 	if err := os.Rename(images[0], filepath.Join(keep, "vmlinuz")); err != nil {
 		return fmt.Errorf("save kernel: %w", err)
 	}
-	found, err := findModules(root) // in /lib/modules on Debian 12, in /usr/lib/modules on Debian 13
+	found, err := findModules(root)
 	if err != nil {
 		return err
 	}

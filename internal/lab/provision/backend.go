@@ -6,6 +6,7 @@ import (
 	_ "embed"
 	"errors"
 	"fmt"
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -14,6 +15,7 @@ import (
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
+	"sauh.dev/sauh/internal/lab/system"
 )
 
 // MountsScript is the first part of a node's boot script: it mounts the directories on the spare disks.
@@ -100,10 +102,14 @@ func CheckPrograms(programs ...Program) error {
 		}
 		missing = append(missing, p.Package)
 	}
-	if missing != nil {
-		return fmt.Errorf("missing packages: install them with `sudo apt install %s`", strings.Join(missing, " "))
+	if missing == nil {
+		return nil
 	}
-	return nil
+	install := "apt install " + strings.Join(missing, " ")
+	if system.Entered() {
+		install = os.Args[0] + " lab system -- " + install
+	}
+	return fmt.Errorf("missing packages: install them with `sudo %s`", install)
 }
 
 // LabPrograms are the prerequisites of every lab that runs guests.

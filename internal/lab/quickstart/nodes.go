@@ -18,7 +18,7 @@ const spareDisks = 3
 // prepareNodes sets up what an installer would: ZFS and the root password. The cluster works without either, so a
 // failure is only reported. If the chosen storage needs ZFS, its own step tries again and fails.
 func (s *setup) prepareNodes(ctx context.Context) error {
-	// The host's packages may be newer than the node's boot.
+	// The system's packages may be newer than the node's boot.
 	if err := eachNode(func(node string) error { return s.lab.RefreshRoot(ctx, node) }); err != nil {
 		return err
 	}

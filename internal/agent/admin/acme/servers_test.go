@@ -61,7 +61,7 @@ func writeFile(t *testing.T, dir, name, text string) string {
 func startBIND(t *testing.T) int {
 	const named = "/usr/sbin/named"
 	if _, err := os.Stat(named); err != nil {
-		t.Skip("BIND is not installed: run scripts/setup.sh test")
+		t.Skip("BIND is not installed: run `sudo make test`")
 	}
 	dir, err := os.MkdirTemp("/var/cache/bind", "test") // where Debian's AppArmor profile lets BIND write
 	if err != nil {

@@ -28,7 +28,7 @@ import (
 // startRegistry runs Debian's docker-registry on loopback, with its data in dir.
 func startRegistry(t *testing.T) (address, dir string) {
 	if _, err := exec.LookPath("docker-registry"); err != nil {
-		t.Skip("docker-registry is not installed; run scripts/setup.sh run")
+		t.Skip("docker-registry is not installed; run `sudo make test`")
 	}
 	dir = t.TempDir()
 	config := filepath.Join(dir, "config.yml")

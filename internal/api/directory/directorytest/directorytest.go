@@ -130,7 +130,7 @@ func need(t testing.TB, files ...string) {
 	t.Helper()
 	for _, file := range files {
 		if _, err := os.Stat(file); err != nil {
-			t.Skipf("%s is not installed: run scripts/setup.sh test", file)
+			t.Skipf("%s is not installed: run `sudo make test`", file)
 		}
 	}
 }

@@ -39,7 +39,7 @@ func minioProgram() string {
 func StartS3(t testing.TB, o Options) *Server {
 	t.Helper()
 	if _, err := os.Stat(minioProgram()); err != nil {
-		t.Skip("MinIO is not installed: run scripts/setup.sh storages")
+		t.Skip("MinIO is not installed: run `sudo make test`")
 	}
 	free := listen(t, net.JoinHostPort(o.host(), "0"))
 	at := &backup.S3{

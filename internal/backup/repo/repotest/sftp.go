@@ -49,7 +49,7 @@ func NewKey(t testing.TB) (private, public string) {
 func StartSFTP(t testing.TB, o Options) *Server {
 	t.Helper()
 	if _, err := os.Stat(sshd); err != nil {
-		t.Skip("OpenSSH's server is not installed: run scripts/setup.sh storages")
+		t.Skip("OpenSSH's server is not installed: run `sudo make test`")
 	}
 	if os.Geteuid() == 0 {
 		testutil.Must(t, os.MkdirAll("/run/sshd", 0o755)) // for privilege separation
