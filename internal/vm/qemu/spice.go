@@ -39,8 +39,7 @@ func (s Spec) checkSPICE() error {
 			"directly, or remove -spice from args, and then stop and start the guest", s.VMID)
 	case s.SPICE:
 		return model.Errorf(model.ErrUnavailable, "QEMU had no SPICE module when guest %s started on its node: run "+
-			"`apt install qemu-system-modules-spice=$(dpkg-query -Wf '${Version}' qemu-system-x86)` there, "+
-			"and then stop and start the guest", s.VMID)
+			"`apt install qemu-system-modules-spice` there, and then stop and start the guest", s.VMID)
 	}
 	return model.Errorf(model.ErrInvalid, "guest %s is running without a SPICE display: unless vga is already qxl or "+
 		"virtio, run `sauh vm set %s --set vga=qxl`; then stop and start the guest", s.VMID, s.VMID)

@@ -34,7 +34,7 @@ func TestSPICEIsOfferedForQXLAndVirtioAndAddsNoDevice(t *testing.T) {
 func TestAGuestWithoutASPICEServerGetsARemedy(t *testing.T) {
 	for text, want := range map[string]string{
 		"vga: std\n":                         "sauh vm set 100 --set vga=qxl",
-		"vga: qxl\n":                         "apt install qemu-system-modules-spice=",
+		"vga: qxl\n":                         "apt install qemu-system-modules-spice",
 		"vga: qxl\nargs: -spice port=5930\n": "remove -spice from args",
 	} {
 		s := testutil.Value(fromText(t, text))(t)
