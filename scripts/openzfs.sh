@@ -1,5 +1,5 @@
 #!/bin/sh
-# Builds OpenZFS for the tests in test/vm, on Debian 12: compiles the modules for the kernel that the test VMs boot, and
+# Builds OpenZFS for the tests in test/vm, on Debian 13: compiles the modules for the kernel that the test VMs boot, and
 # unpacks the ZFS tools and udev next to them. Nothing is installed. The first run takes 15 minutes or more on two
 # cores; an interrupted run resumes where it stopped. Prints the directory that contains modules/ and root/.
 set -eu
@@ -9,7 +9,7 @@ say() { printf 'openzfs: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 
 . /etc/os-release
-[ "${ID:-} ${VERSION_ID:-}" = 'debian 12' ] || die "this script requires Debian 12, but this is ${PRETTY_NAME:-an unknown system}"
+[ "${ID:-} ${VERSION_ID:-}" = 'debian 13' ] || die "this script requires Debian 13, but this is ${PRETTY_NAME:-an unknown system}"
 release=$(apt-cache depends linux-image-amd64 | sed -n 's/.*Depends: linux-image-\([0-9].*\)/\1/p')
 [ -n "$release" ] || die "apt cannot find the package linux-image-amd64: run apt-get update"
 dir=$CACHE/$release
@@ -18,9 +18,11 @@ if [ -e "$dir/modules/zfs.ko" ]; then
 	exit
 fi
 
-fetch() { # OpenZFS is in contrib, which the host's package lists may not include
+command -v x86_64-linux-gnu-gcc-14 >/dev/null || die "the kernel's compiler is missing: install gcc, libc6-dev and libelf1t64"
+
+fetch() { # OpenZFS is in contrib, which the system's package lists may not include
 	mkdir -p "$dir/apt/lists/partial" "$dir/apt/cache/archives/partial" "$dir/debs"
-	echo 'deb http://deb.debian.org/debian bookworm-backports contrib' >"$dir/apt/sources.list"
+	echo 'deb http://deb.debian.org/debian trixie contrib' >"$dir/apt/sources.list"
 	cat >"$dir/apt/conf" <<-END
 		Dir::Etc::sourcelist "$dir/apt/sources.list";
 		Dir::Etc::sourceparts "-";
@@ -31,7 +33,8 @@ fetch() { # OpenZFS is in contrib, which the host's package lists may not includ
 	cd "$dir/debs"
 	APT_CONFIG=$dir/apt/conf apt-get update -qq
 	APT_CONFIG=$dir/apt/conf apt-get download -qq zfs-dkms zfsutils-linux libzfs6linux libzpool6linux libnvpair3linux libuutil3linux
-	apt-get download -qq -o APT::Sandbox::User=root "linux-headers-$release" "linux-headers-${release%-*}-common" linux-kbuild-6.1 udev libsystemd-shared
+	apt-get download -qq -o APT::Sandbox::User=root "linux-headers-$release" "linux-headers-${release%-*}-common" \
+		"linux-kbuild-${release%-*}" udev libsystemd-shared
 	for deb in *.deb; do dpkg-deb -x "$deb" "$dir/root"; done
 	touch "$dir/fetched"
 }

@@ -14,9 +14,9 @@ import (
 )
 
 // containerIsLimitedAndConfined tests what the lab cannot: the cgroup controllers and AppArmor.
-func containerIsLimitedAndConfined(t *testing.T, release string) {
+func containerIsLimitedAndConfined(t *testing.T) {
 	template := testutil.Value(image.Template(t.Context(), image.Options{Guest: repository + "/bin/sauh-guest"}))(t)
-	s := startCluster(t, release)
+	s := startCluster(t)
 	m := s.nodes[0]
 	if _, err := m.try("ip link show lxcbr0"); err == nil {
 		t.Error("the package has added LXC's bridge")

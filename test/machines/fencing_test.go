@@ -20,17 +20,12 @@ func (s *site) isolateNodes(state string) {
 	}
 }
 
-// Without a quorum anywhere, no node can take the guest over. On Linux 6.1, the guest's cgroup contains kernel threads
-// of KVM and vhost, which the freezer skips.
-func isolatedNodeFreezesAndResumesItsGuest(t *testing.T, release string) {
-	s := startCluster(t, release)
+// Without a quorum anywhere, no node can take the guest over.
+func isolatedNodeFreezesAndResumesItsGuest(t *testing.T) {
+	s := startCluster(t)
 	n1 := s.nodes[0]
 	s.addNFS()
 	n1.run("sauh storage set nas --late-writes no")
-	kernel := n1.run("uname -r")
-	if want := map[string]string{"12": "6.1.", "13": "6.12."}[release]; !strings.HasPrefix(kernel, want) {
-		t.Fatalf("the kernel is %s, want %sx", kernel, want)
-	}
 	g := n1.createGuest(100, "nas", "")
 	g.awaitWrites()
 	g.wantKVM(n1)
@@ -71,8 +66,8 @@ func (g *probeGuest) recoveredOn(nodes []*machine) (found *machine) {
 	return found
 }
 
-func powerLossLosesNothingAcknowledged(t *testing.T, release string) {
-	s := startCluster(t, release)
+func powerLossLosesNothingAcknowledged(t *testing.T) {
+	s := startCluster(t)
 	n1 := s.nodes[0]
 	s.addNFS()
 	shared := n1.createGuest(100, "nas", "")
@@ -96,8 +91,8 @@ func powerLossLosesNothingAcknowledged(t *testing.T, release string) {
 	local.verify(2)
 }
 
-func watchdogResetsTheNodeBeforeTheTakeover(t *testing.T, release string) {
-	s := startCluster(t, release)
+func watchdogResetsTheNodeBeforeTheTakeover(t *testing.T) {
+	s := startCluster(t)
 	n1 := s.nodes[0]
 	s.addNFS()
 	g := n1.createGuest(100, "nas", "")

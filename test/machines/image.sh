@@ -1,25 +1,21 @@
 #!/bin/sh
-# Builds the root file system of a stock Debian server, with the QEMU guest agent as the only addition.
+# Builds the root file system of a stock Debian 13 server, with the QEMU guest agent as the only addition.
 #
-#   image.sh RELEASE PACKAGE DIRECTORY
+#   image.sh PACKAGE DIRECTORY
 #
 # It writes disk.raw, vmlinuz and initrd into DIRECTORY. The machines have no route to a mirror, so apt resolves and
 # downloads here what PACKAGE and the scenarios will install, and the image's only source is a directory of those files.
 set -eu
 
-# download ROOT RELEASE PACKAGE runs as a hook of mmdebstrap, while the real mirrors are still configured.
+# download ROOT PACKAGE runs as a hook of mmdebstrap, while the real mirrors are still configured.
 download() {
-	root=$1 release=$2
-	cp "$3" "$root/tmp/sauh.deb"
+	root=$1
+	cp "$2" "$root/tmp/sauh.deb"
 	fetch() { chroot "$root" apt-get install -qq --download-only --no-install-recommends "$@"; }
 	fetch /tmp/sauh.deb
-	fetch ceph-mon ceph-mgr ceph-osd ceph-common qemu-block-extra
+	fetch ceph-mon ceph-mgr ceph-osd ceph-common
 	fetch nfs-common lvm2 thin-provisioning-tools lxcfs
-	if [ "$release" = bookworm ]; then # the version for which scripts/openzfs.sh builds the modules
-		echo 'deb http://deb.debian.org/debian bookworm-backports contrib' >>"$root/etc/apt/sources.list"
-		chroot "$root" apt-get update -qq
-		fetch -t bookworm-backports zfsutils-linux
-	fi
+	fetch zfsutils-linux # scripts/openzfs.sh builds the modules of the same version
 	mkdir -p "$root/srv/debian"
 	mv "$root"/var/cache/apt/archives/*.deb "$root/srv/debian"
 	chroot "$root" sh -c 'cd /srv/debian && apt-ftparchive packages . >Packages'
@@ -33,15 +29,15 @@ if [ "$1" = download ]; then
 	exit
 fi
 
-release=$1 package=$2 dir=$3
+package=$1 dir=$2
 root=$dir/root
-mmdebstrap --quiet --mode=root --variant=important \
+mmdebstrap --quiet --mode=root --variant=important --components=main,contrib \
 	--include=linux-image-amd64,initramfs-tools,qemu-guest-agent,dbus,systemd-timesyncd,apt-utils,ca-certificates,e2fsprogs \
 	--setup-hook='mkdir -p "$1/etc/initramfs-tools/conf.d"' \
 	--setup-hook='echo MODULES=list >"$1/etc/initramfs-tools/conf.d/modules"' \
 	--essential-hook='mkdir -p "$1/usr/share/initramfs-tools/modules.d"' \
 	--essential-hook='printf "virtio_pci\nvirtio_blk\next4\ncrc32c_generic\n" >"$1/usr/share/initramfs-tools/modules.d/root"' \
-	--customize-hook="sh '$0' download \"\$1\" $release '$package'" "$release" "$root"
+	--customize-hook="sh '$0' download \"\$1\" '$package'" trixie "$root"
 
 : >"$root/etc/machine-id"
 : >"$root/etc/resolv.conf"

@@ -23,10 +23,6 @@ const (
 	toleratingErrors = " || test $? = 3"
 )
 
-func codename(release string) string {
-	return map[string]string{"12": "bookworm", "13": "trixie"}[release]
-}
-
 // debianPackage returns the package that `make deb` wrote.
 func debianPackage(t *testing.T) string {
 	t.Helper()
@@ -62,25 +58,25 @@ func cached(t *testing.T, name string, inputs []string, build func(dir string)) 
 	return dir
 }
 
-// stockImage returns the directory with the disk, kernel and initrd of a Debian that has never booted.
-func stockImage(t *testing.T, release string) string {
+// stockImage returns the directory with the disk, kernel and initrd of a Debian 13 that has never booted.
+func stockImage(t *testing.T) string {
 	t.Helper()
 	deb := debianPackage(t)
 	dependencies := host(t, "dpkg-deb", "--field", deb, "Pre-Depends", "Depends")
 	script := testutil.Value(filepath.Abs("image.sh"))(t)
-	return cached(t, "stock"+release, []string{read(t, script), dependencies}, func(dir string) {
-		online(t, "sh", script, codename(release), deb, dir)
+	return cached(t, "stock", []string{read(t, script), dependencies}, func(dir string) {
+		online(t, "sh", script, deb, dir)
 	})
 }
 
 // preparedDisk returns a disk on which the package was installed and purged again, so that it has the dependencies.
 // Unpacking those takes minutes of emulation, and would be the same on every node.
-func preparedDisk(t *testing.T, release string) string {
+func preparedDisk(t *testing.T) string {
 	t.Helper()
-	stock := stockImage(t, release)
-	dir := cached(t, "prepared"+release, []string{stock}, func(dir string) {
+	stock := stockImage(t)
+	dir := cached(t, "prepared", []string{stock}, func(dir string) {
 		part(t, "prepare", func(t *testing.T) {
-			s := newSite(t, release)
+			s := newSite(t)
 			m := s.addNode(1, stock+"/disk.raw", dir)
 			m.boot()
 			m.setIdentity()
@@ -99,12 +95,12 @@ func preparedDisk(t *testing.T, release string) string {
 }
 
 // clusterDisks returns the directory with the disks of three nodes that form a cluster, set up as the manual says.
-func clusterDisks(t *testing.T, release string) string {
+func clusterDisks(t *testing.T) string {
 	t.Helper()
-	prepared, deb := preparedDisk(t, release), debianPackage(t)
-	return cached(t, "cluster"+release, []string{prepared, read(t, deb)}, func(dir string) {
+	prepared, deb := preparedDisk(t), debianPackage(t)
+	return cached(t, "cluster", []string{prepared, read(t, deb)}, func(dir string) {
 		part(t, "install", func(t *testing.T) {
-			s := newSite(t, release)
+			s := newSite(t)
 			for i := 1; i <= nodeCount; i++ {
 				s.addNode(i, prepared, dir).boot()
 			}

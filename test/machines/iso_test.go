@@ -18,7 +18,7 @@ import (
 const rootPassword = "correct-horse"
 
 // Each machine keeps the ISO as its first boot device, and its answer file, to the end.
-func blankMachinesBecomeAClusterFromTheISO(t *testing.T, _ string) {
+func blankMachinesBecomeAClusterFromTheISO(t *testing.T) {
 	step(t, "building the ISO")
 	online(t, "make", "-C", repository, "iso")
 	iso := strings.TrimSuffix(debianPackage(t), ".deb") + ".iso"

@@ -9,8 +9,8 @@ import (
 	"testing"
 )
 
-func guestRunsAndMigratesUnderKVM(t *testing.T, release string) {
-	s := startCluster(t, release)
+func guestRunsAndMigratesUnderKVM(t *testing.T) {
+	s := startCluster(t)
 	n1, n2 := s.nodes[0], s.nodes[1]
 	s.addNFS()
 	check := s.undisturbed()

@@ -16,33 +16,30 @@ import (
 
 var (
 	onlyScenarios = flag.String("scenarios", "", "comma-separated scenarios to run (default: all)")
-	onlyRelease   = flag.String("debian", "", "run on this Debian release, 12 or 13 (default: each scenario's own)")
 	hold          = flag.Bool("hold", false, "keep the machines of a failed scenario running until interrupted")
 )
 
 type scenario struct {
-	name     string
-	releases []string
-	run      func(t *testing.T, release string)
+	name string
+	run  func(t *testing.T)
 }
 
 func scenarios() []scenario {
-	both := []string{"12", "13"}
 	return []scenario{
-		{"kvm", both, guestRunsAndMigratesUnderKVM},
-		{"freeze", both, isolatedNodeFreezesAndResumesItsGuest},
-		{"power", []string{"13"}, powerLossLosesNothingAcknowledged},
-		{"watchdog", []string{"12"}, watchdogResetsTheNodeBeforeTheTakeover},
-		{"bond", []string{"13"}, bondSurvivesALinkLossAndVLANsStaySeparate},
-		{"rollback", both, badNetworkChangeIsRolledBack},
-		{"nfs", []string{"13"}, guestRestartsAfterLosingItsNFSLocks},
-		{"ceph", []string{"13"}, cephIsHealthyAfterAllNodesReboot},
-		{"volumes", []string{"12"}, specialVolumesWorkOnBlockDevices},
-		{"replica", []string{"12"}, synchronousReplicasSurviveAPowerLoss},
-		{"containers", both, containerIsLimitedAndConfined},
-		{"upgrade", []string{"13"}, packageUpgradeRestartsNoGuest},
-		{"update", []string{"13"}, clusterUpdateRestartsNoGuest},
-		{"iso", []string{"13"}, blankMachinesBecomeAClusterFromTheISO},
+		{"kvm", guestRunsAndMigratesUnderKVM},
+		{"freeze", isolatedNodeFreezesAndResumesItsGuest},
+		{"power", powerLossLosesNothingAcknowledged},
+		{"watchdog", watchdogResetsTheNodeBeforeTheTakeover},
+		{"bond", bondSurvivesALinkLossAndVLANsStaySeparate},
+		{"rollback", badNetworkChangeIsRolledBack},
+		{"nfs", guestRestartsAfterLosingItsNFSLocks},
+		{"ceph", cephIsHealthyAfterAllNodesReboot},
+		{"volumes", specialVolumesWorkOnBlockDevices},
+		{"replica", synchronousReplicasSurviveAPowerLoss},
+		{"containers", containerIsLimitedAndConfined},
+		{"upgrade", packageUpgradeRestartsNoGuest},
+		{"update", clusterUpdateRestartsNoGuest},
+		{"iso", blankMachinesBecomeAClusterFromTheISO},
 	}
 }
 
@@ -61,17 +58,8 @@ func TestScenarios(t *testing.T) {
 			t.Fatalf("unknown scenario %q: use one or more of %s", name, strings.Join(known, ","))
 		}
 	}
-	if *onlyRelease != "" && codename(*onlyRelease) == "" {
-		t.Fatalf("unknown Debian release %q: use 12 or 13", *onlyRelease)
-	}
 	for _, name := range wanted {
-		s := all[slices.Index(known, name)]
-		if *onlyRelease != "" && name != "iso" { // it brings its own Debian
-			s.releases = []string{*onlyRelease}
-		}
-		for _, release := range s.releases {
-			t.Run(s.name+"/debian"+release, func(t *testing.T) { s.run(t, release) })
-		}
+		t.Run(name, all[slices.Index(known, name)].run)
 	}
 }
 

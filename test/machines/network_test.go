@@ -54,8 +54,8 @@ ip link set ens4 up master br0
 // switchPort is the slot of the switch's NIC that is connected to a node's NIC.
 func switchPort(n *machine, slot int) int { return 2*n.number + slot - 1 }
 
-func bondSurvivesALinkLossAndVLANsStaySeparate(t *testing.T, release string) {
-	s := newCluster(t, release)
+func bondSurvivesALinkLossAndVLANsStaySeparate(t *testing.T) {
+	s := newCluster(t)
 	sw, configure := s.addSwitch()
 	s.start()
 	configure()
@@ -141,8 +141,8 @@ func (s *site) leaders() string {
 	return s.nodes[0].run("journalctl -b -u sauh-agent | grep 'the store has a new leader'")
 }
 
-func badNetworkChangeIsRolledBack(t *testing.T, release string) {
-	s := newCluster(t, release)
+func badNetworkChangeIsRolledBack(t *testing.T) {
+	s := newCluster(t)
 	n1 := s.nodes[0]
 	s.addBridge("nowhere")
 	n1.plug(6, "nowhere")

@@ -18,8 +18,8 @@ func (g *probeGuest) awaitInSync(m *machine) {
 
 // The guests' node and that of their replicas lose power together, and only the latter returns. So the guests continue
 // with what the replicas had flushed.
-func synchronousReplicasSurviveAPowerLoss(t *testing.T, release string) {
-	s := startWithZFSAndLVM(t, release, 2)
+func synchronousReplicasSurviveAPowerLoss(t *testing.T) {
+	s := startWithZFSAndLVM(t, 2)
 	n1, n2 := s.nodes[0], s.nodes[1]
 	for _, m := range s.nodes[:2] {
 		m.run("sauh disk zfs create tank /dev/vdb --add-storage; sauh disk lvmthin create thin /dev/vdc --add-storage")

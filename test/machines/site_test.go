@@ -35,9 +35,9 @@ type site struct {
 	undo     []func() // removes the links and servers, after the machines are off
 }
 
-func newSite(t *testing.T, release string) *site {
+func newSite(t *testing.T) *site {
 	t.Helper()
-	stock := stockImage(t, release)
+	stock := stockImage(t)
 	s := newEmptySite(t)
 	s.stock = stock
 	return s
@@ -189,10 +189,10 @@ func (s *site) ping(from, address string) {
 }
 
 // newCluster defines the nodes of an installed cluster, which are still off.
-func newCluster(t *testing.T, release string) *site {
+func newCluster(t *testing.T) *site {
 	t.Helper()
-	disks := clusterDisks(t, release)
-	s := newSite(t, release)
+	disks := clusterDisks(t)
+	s := newSite(t)
 	for i := 1; i <= nodeCount; i++ {
 		s.addNode(i, fmt.Sprintf("%s/n%d.qcow2", disks, i), s.dir)
 	}
@@ -200,9 +200,9 @@ func newCluster(t *testing.T, release string) *site {
 }
 
 // startCluster returns a running cluster.
-func startCluster(t *testing.T, release string) *site {
+func startCluster(t *testing.T) *site {
 	t.Helper()
-	s := newCluster(t, release)
+	s := newCluster(t)
 	s.start()
 	return s
 }

@@ -16,9 +16,9 @@ const relaxedCeph = `sauh ceph conf | sed -E '/^(osd_heartbeat|mon_lease|mon_ele
 sauh ceph conf --from /root/ceph.conf`
 
 // Two cores cannot carry Ceph on three emulated nodes.
-func cephIsHealthyAfterAllNodesReboot(t *testing.T, release string) {
-	prepared := preparedDisk(t, release)
-	s := newSite(t, release)
+func cephIsHealthyAfterAllNodesReboot(t *testing.T) {
+	prepared := preparedDisk(t)
+	s := newSite(t)
 	for i := 1; i <= 2; i++ {
 		s.addNode(i, prepared, s.dir).boot()
 	}
@@ -49,8 +49,8 @@ systemctl is-active "ceph-osd@$(ls /var/lib/ceph/osd | cut -d- -f2)"`, m.name))
 	g.verify(2)
 }
 
-func guestRestartsAfterLosingItsNFSLocks(t *testing.T, release string) {
-	s := startCluster(t, release)
+func guestRestartsAfterLosingItsNFSLocks(t *testing.T) {
+	s := startCluster(t)
 	n1 := s.nodes[0]
 	s.addNFSWithLease(20)
 	direct, cached := n1.createGuest(100, "nas", ""), n1.createGuest(101, "nas", "")
@@ -69,12 +69,9 @@ nft add rule inet outage out tcp dport 2049 drop; sleep 60; nft delete table ine
 }
 
 // startWithZFSAndLVM returns a running cluster whose first nodes have both.
-func startWithZFSAndLVM(t *testing.T, release string, nodes int) *site {
-	if release != "12" {
-		t.Skip("scripts/openzfs.sh builds OpenZFS only for Debian 12")
-	}
+func startWithZFSAndLVM(t *testing.T, nodes int) *site {
 	openzfs := online(t, repository+"/scripts/openzfs.sh")
-	s := startCluster(t, release)
+	s := startCluster(t)
 	modules := s.shared(openzfs + "/modules")
 	each(s.nodes[:nodes], func(m *machine) {
 		m.run(`mkdir -p /lib/modules/$(uname -r)/extra
@@ -84,8 +81,8 @@ cp ` + modules + `/*.ko /lib/modules/$(uname -r)/extra; depmod; modprobe zfs
 	return s
 }
 
-func specialVolumesWorkOnBlockDevices(t *testing.T, release string) {
-	n1 := startWithZFSAndLVM(t, release, 1).nodes[0]
+func specialVolumesWorkOnBlockDevices(t *testing.T) {
+	n1 := startWithZFSAndLVM(t, 1).nodes[0]
 	for i, kind := range []string{"lvm", "lvmthin", "zfs"} {
 		storage := "on-" + kind
 		n1.run(fmt.Sprintf("sauh disk %s create %s /dev/vd%c --add-storage", kind, storage, 'b'+i))

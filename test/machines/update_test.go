@@ -13,10 +13,10 @@ import (
 
 // A new release of Sauh arrives from an APT repository. Its installation restarts the agent that runs the update, and
 // its guard needs a reboot.
-func clusterUpdateRestartsNoGuest(t *testing.T, release string) {
+func clusterUpdateRestartsNoGuest(t *testing.T) {
 	const version = "99.0.0"
 	online(t, "make", "-C", repository, "deb", "VERSION="+version)
-	s := startCluster(t, release)
+	s := startCluster(t)
 	deb := s.shared(filepath.Join(repository, "out", "sauh_"+version+"_amd64.deb"))
 	n1 := s.nodes[0]
 	s.addNFS()

@@ -9,10 +9,10 @@ import (
 	"testing"
 )
 
-func packageUpgradeRestartsNoGuest(t *testing.T, release string) {
+func packageUpgradeRestartsNoGuest(t *testing.T) {
 	const version = "99.0.0"
 	online(t, "make", "-C", repository, "deb", "VERSION="+version)
-	s := startCluster(t, release)
+	s := startCluster(t)
 	deb := s.shared(filepath.Join(repository, "out", "sauh_"+version+"_amd64.deb"))
 	n1, n2 := s.nodes[0], s.nodes[1]
 	s.addNFS()

@@ -43,8 +43,8 @@ func compile(t *testing.T, args ...string) (program string) {
 	return program
 }
 
-// hostModules are those of virtio and of the file system through which a machine sees the programs of its host, in the order in which they need one another.
-const hostModules = "virtio_ring virtio_pci_modern_dev virtio_pci_legacy_dev virtio virtio_pci 9pnet 9pnet_virtio netfs fscache 9p "
+// hostModules are those of the file system through which a machine sees the programs of its host, in the order in which they need one another.
+const hostModules = "netfs 9pnet 9pnet_virtio 9p "
 
 // hangGuard ends a machine that does not finish. It is no speed target.
 const hangGuard = 90 * time.Minute

@@ -45,9 +45,9 @@ chmod +x /var/lib/cloud/scripts/per-boot/said
 systemctl reboot
 `
 
-// A machine with Debian and systemd, to which somebody brings the program and the units, is a node that survives its reboot.
+// A machine with Debian 13 and systemd, to which somebody brings the program and the units, is a node that survives its reboot.
 func TestSystemdRunsANodeAndEndsItInOrder(t *testing.T) {
-	disk, err := osimage.Debian(t.Context(), osimage.Options{})
+	disk, err := osimage.Debian(t.Context(), osimage.Options{Release: "13"})
 	if err != nil {
 		t.Fatal(err)
 	}

@@ -72,13 +72,13 @@ func boot() error {
 	if err != nil {
 		return err
 	}
-	root := made + "/root"
+	root := made + "/root/usr"
 	return errors.Join(
 		guest.LoadModules(made+"/modules"),
 		os.WriteFile("/sys/module/zfs/parameters/zfs_arc_max", []byte("134217728"), 0),
 		os.Symlink("/proc/self/mounts", "/etc/mtab"),
 		os.Setenv("PATH", root+"/sbin:"+os.Getenv("PATH")), // before zfs-fuse's, if the host has that
-		os.Setenv("LD_LIBRARY_PATH", root+"/lib/x86_64-linux-gnu:"+root+"/usr/lib/x86_64-linux-gnu/systemd"),
+		os.Setenv("LD_LIBRARY_PATH", root+"/lib/x86_64-linux-gnu:"+root+"/lib/x86_64-linux-gnu/systemd"),
 	)
 }
 
@@ -89,16 +89,16 @@ func startUdev(ctx context.Context) error {
 		return err
 	}
 	for _, name := range []string{"60-block.rules", "60-persistent-storage.rules", "60-zvol.rules"} {
-		text, err := os.ReadFile(filepath.Join(made, "root/lib/udev/rules.d", name))
+		text, err := os.ReadFile(filepath.Join(made, "root/usr/lib/udev/rules.d", name))
 		if err != nil {
 			return err
 		}
-		text = []byte(strings.ReplaceAll(string(text), "/lib/udev/zvol_id", made+"/root/lib/udev/zvol_id"))
+		text = []byte(strings.ReplaceAll(string(text), "/usr/lib/udev/zvol_id", made+"/root/usr/lib/udev/zvol_id"))
 		if err := os.WriteFile(filepath.Join(rules, name), text, 0o644); err != nil {
 			return err
 		}
 	}
-	udev := exec.CommandContext(ctx, made+"/root/bin/udevadm")
+	udev := exec.CommandContext(ctx, made+"/root/usr/bin/udevadm")
 	udev.Args[0] = "systemd-udevd" // one program is both
 	udev.Stdout, udev.Stderr = os.Stdout, os.Stdout
 	if err := udev.Start(); err != nil {
