@@ -253,7 +253,7 @@ func ownAddresses(own names, c Card) (spans []span, filtered bool) {
 
 // advertisements writes the chain that drops IPv6 neighbor advertisements for addresses other than the NIC's own.
 func (b *builder) advertisements(c Card, own []span) {
-	const target = "@th,64,128" // nftables 1.0.6 has no name for this field
+	const target = "@th,64,128" // the advertised address
 	b.chain(c.Tap+"-advert", func() {
 		for _, s := range merge(own) {
 			if s.v6() {

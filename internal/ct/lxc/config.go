@@ -2,10 +2,7 @@ package lxc
 
 import (
 	"cmp"
-	"encoding/binary"
 	"fmt"
-	"math"
-	"net/netip"
 	"path/filepath"
 	"slices"
 	"strconv"
@@ -221,22 +218,12 @@ func (s Spec) writeNICs(w *configWriter) {
 			w.set(prefix+"hwaddr", n.MAC)
 		}
 		for _, a := range n.atBoot().Addresses {
-			w.set(prefix+family[a.Addr().Is4()]+".address", withBroadcast(a))
+			w.set(prefix+family[a.Addr().Is4()]+".address", a.String())
 		}
 		for _, g := range n.atBoot().Gateways {
 			w.set(prefix+family[g.Is4()]+".gateway", g.String())
 		}
 	}
-}
-
-// withBroadcast appends the broadcast address, if the subnet has one. LXC 5.0 computes a wrong one.
-func withBroadcast(p netip.Prefix) string {
-	if !p.Addr().Is4() || p.Bits() > 30 {
-		return p.String()
-	}
-	last := p.Addr().As4()
-	binary.BigEndian.PutUint32(last[:], binary.BigEndian.Uint32(last[:])|math.MaxUint32>>p.Bits())
-	return p.String() + " " + netip.AddrFrom4(last).String()
 }
 
 // seccomp returns the container's system call filter, which extends the distribution's.

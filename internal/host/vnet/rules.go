@@ -65,11 +65,10 @@ func addresses(list []netip.Addr, is4 bool) (s set) {
 	return s
 }
 
-// prefixes returns the IPv4 prefixes that no other one contains, because older versions of nft refuse overlaps.
+// prefixes returns the IPv4 prefixes. nft merges those that overlap.
 func prefixes(list []netip.Prefix) (s set) {
 	for _, p := range list {
-		within := func(o netip.Prefix) bool { return o.Bits() < p.Bits() && o.Overlaps(p) }
-		if p.Addr().Is4() && !slices.ContainsFunc(list, within) {
+		if p.Addr().Is4() {
 			s = append(s, p.Masked().String())
 		}
 	}

@@ -323,20 +323,14 @@ func (b *Blocklist) clients(ctx context.Context, g fence.Guest) ([]netip.Addr, e
 	return out, nil
 }
 
-// addressesIn reads the addresses out of the answers of rbd lock ls (a list, or in old versions an object by lock id) and rbd status.
+// addressesIn reads the addresses out of the answers of rbd lock ls and rbd status.
 func addressesIn(locks, status []byte) ([]netip.Addr, error) {
 	type client struct {
 		Address string `json:"address"`
 	}
 	var all []client
 	if err := json.Unmarshal(locks, &all); err != nil {
-		var byID map[string]client
-		if json.Unmarshal(locks, &byID) != nil {
-			return nil, err
-		}
-		for _, c := range byID {
-			all = append(all, c)
-		}
+		return nil, err
 	}
 	var watched struct {
 		Watchers *[]client `json:"watchers"`
@@ -371,7 +365,7 @@ func (b *Blocklist) list(ctx context.Context) ([]entry, error) {
 		return nil, err
 	}
 	var raw []struct{ Addr, Until string }
-	// Ceph 16 writes a second list behind this one, of ranges.
+	// Ceph writes a second list behind this one, of ranges.
 	if err := json.NewDecoder(bytes.NewReader(text)).Decode(&raw); err != nil {
 		return nil, fmt.Errorf("read the blocklist: %w", err)
 	}
