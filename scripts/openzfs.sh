@@ -9,7 +9,7 @@ say() { printf 'openzfs: %s\n' "$*" >&2; }
 die() { say "$*"; exit 1; }
 
 . /etc/os-release
-[ "${ID:-} ${VERSION_ID:-}" = 'debian 13' ] || die "this script requires Debian 13, but this is ${PRETTY_NAME:-an unknown system}"
+[ "${ID:-} ${VERSION_ID:-}" = 'debian 13' ] || die "this script requires Debian 13, but this is ${PRETTY_NAME:-an unknown system}: run it with 'sauh lab system --'"
 release=$(apt-cache depends linux-image-amd64 | sed -n 's/.*Depends: linux-image-\([0-9].*\)/\1/p')
 [ -n "$release" ] || die "apt cannot find the package linux-image-amd64: run apt-get update"
 dir=$CACHE/$release
@@ -18,7 +18,7 @@ if [ -e "$dir/modules/zfs.ko" ]; then
 	exit
 fi
 
-command -v x86_64-linux-gnu-gcc-14 >/dev/null || die "the kernel's compiler is missing: install gcc, libc6-dev and libelf1t64"
+command -v x86_64-linux-gnu-gcc-14 >/dev/null || die "the kernel's compiler is missing: run scripts/setup.sh full"
 
 fetch() { # OpenZFS is in contrib, which the system's package lists may not include
 	mkdir -p "$dir/apt/lists/partial" "$dir/apt/cache/archives/partial" "$dir/debs"

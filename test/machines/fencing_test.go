@@ -3,7 +3,6 @@
 package machines
 
 import (
-	"strings"
 	"testing"
 	"time"
 

@@ -252,8 +252,8 @@ func (s *site) undisturbed() func() {
 	}
 }
 
-// addNFS exports a directory of the host as the storage nas. It offers no NFS 4.2, because Debian 12's
-// nfs-ganesha answers READ_PLUS wrongly, which Linux 6.12 uses. Like a real server's, its lease outlasts the trial of
+// addNFS exports a directory of the host as the storage nas. It offers no NFS 4.2, because nfs-ganesha is known
+// to answer READ_PLUS wrongly (seen in 4.3), which Linux 6.12 uses. Like a real server's, its lease outlasts the trial of
 // a network change.
 func (s *site) addNFS() { s.addNFSWithLease(120) }
 
