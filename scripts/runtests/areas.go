@@ -13,38 +13,53 @@ type labArea struct {
 	tag string
 	// files are patterns for the names of its files, without _test.go, after the last part of their directory.
 	files []string
+	// labs is how many of its tests run at once.
+	labs int
 }
 
-// labAreas puts each lab test into exactly one area; a test checks that. Quick areas come first.
+// How many labs two slow cores can carry without starving the nodes' lease renewals.
+const (
+	busyLabs = 2 // with a workload, Ceph, a browser or many boots
+	idleLabs = 3 // mostly waiting for timers
+)
+
+// labAreas are the lab areas that `make test-full` runs by default. Quick areas come first. Together with onDemandAreas,
+// they put each lab test into exactly one area; a test checks that.
 func labAreas() []labArea {
 	return []labArea{
-		{"cluster", "", lab("access", "address", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore")},
-		{"guests", "", lab("console", "disks", "firewall", "grow", "guestnet", "import", "life", "nodefirewall", "power")},
-		{"migration", "", lab("drain", "migrate*", "movedisk")},
-		{"integrity", "", lab("integrity*")},
-		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "placement", "silence", "verdict")},
-		{"fencing", "", lab("bmc", "fence", "ipmi", "shoot")},
-		{"replication", "", lab("failover", "replicate*", "zfs")},
-		{"synchronous", "", lab("sync*")},
-		{"storage", "", lab("compare", "nfs", "storage*")},
-		{"ceph", "", lab("ceph*")},
-		{"containers", "", lab("ct*")},
-		{"backup", "", lab("backup*")},
-		{"recover", "", lab("recover", "replace")},
-		{"soak", "", lab("soak*")},
-		{"upgrade", "", lab("update", "upgrade*")},
-		{"size", "", lab("size", "witness")},
-		{"up", "", lab("up")},
-		{"study", "", lab("study")},
-		{"web", "", lab("web")},
-		{"kernel", "", []string{"vm/*"}},
-		{"clients", "clients", []string{"*/*"}},
-		{"migrate-break", "breaks", lab("migrate_all")},
-		{"storage-break", "breaks", append(lab("backends", "cephlead", "cut_all", "hung_all"), "vm/guests")},
-		{"os", "os", []string{"*/*"}},
-		{"openzfs", "openzfs", []string{"*/*"}},
-		{"stock", "", []string{"stock/*"}},
-		{"machines", "machines", []string{"*/*"}},
+		{"cluster", "", lab("access", "address", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore"), idleLabs},
+		{"guests", "", lab("console", "disks", "firewall", "grow", "guestnet", "import", "life", "nodefirewall", "power"), busyLabs},
+		{"migration", "", lab("drain", "migrate*", "movedisk"), busyLabs},
+		{"integrity", "", lab("integrity*"), busyLabs},
+		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "placement", "silence", "verdict"), idleLabs},
+		{"fencing", "", lab("bmc", "fence", "ipmi", "shoot"), busyLabs},
+		{"replication", "", lab("failover", "replicate*", "zfs"), busyLabs},
+		{"synchronous", "", lab("sync*"), busyLabs},
+		{"storage", "", lab("compare", "nfs", "storage*"), busyLabs},
+		{"ceph", "", lab("ceph*"), busyLabs},
+		{"containers", "", lab("ct*"), idleLabs},
+		{"backup", "", lab("backup*"), idleLabs},
+		{"recover", "", lab("recover", "replace"), busyLabs},
+		{"soak", "", lab("soak*"), busyLabs},
+		{"upgrade", "", lab("update", "upgrade*"), busyLabs},
+		{"size", "", lab("size", "witness"), busyLabs},
+		{"up", "", lab("up"), busyLabs},
+		{"study", "", lab("study"), busyLabs},
+		{"web", "", lab("web"), busyLabs},
+		{"kernel", "", []string{"vm/*"}, busyLabs},
+		{"clients", "clients", []string{"*/*"}, busyLabs},
+	}
+}
+
+// onDemandAreas run only if AREA names them: exhaustive sweeps, and tests that build or emulate whole systems.
+func onDemandAreas() []labArea {
+	return []labArea{
+		{"migrate-break", "breaks", lab("migrate_all"), busyLabs},
+		{"storage-break", "breaks", append(lab("backends", "cephlead", "cut_all", "hung_all"), "vm/guests"), 1},
+		{"os", "os", []string{"*/*"}, 1},
+		{"openzfs", "openzfs", []string{"*/*"}, 1},
+		{"stock", "", []string{"stock/*"}, 1},
+		{"machines", "machines", []string{"*/*"}, 1},
 	}
 }
 

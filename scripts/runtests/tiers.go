@@ -53,6 +53,8 @@ func (p plan) steps() []step {
 type area struct {
 	name  string
 	steps []step
+	// onDemand: the area runs only if it is named.
+	onDemand bool
 	// without returns the steps without these tests. It is nil if the area can only run as a whole.
 	without func(tests []string) []step
 	// collect, unless nil, adds the results of steps that report no figures themselves to the area's file of figures.
@@ -101,9 +103,7 @@ func planTest(src source, m machine) plan {
 		for i := range steps {
 			steps[i].background = true
 		}
-		s := labStep("core lab tests", lab.having(core), core)
-		s.argv = append(s.argv, "-parallel", strconv.Itoa(overlappingLabs), "-args", "-overlap")
-		steps = append(steps, s)
+		steps = append(steps, overlapping(labStep("core lab tests", lab.having(core), core), busyLabs))
 	}
 	steps = append(steps, unitTests("unit tests", impure, "-short"))
 	if m.noWeb != "" {
@@ -115,16 +115,25 @@ func planTest(src source, m machine) plan {
 	return p
 }
 
-// overlappingLabs is how many core lab tests run at once. More would starve the nodes' lease renewals on two slow cores.
-const overlappingLabs = 2
+// overlapping makes a lab step run that many tests at once.
+func overlapping(s step, labs int) step {
+	if labs == 1 {
+		return s
+	}
+	s.argv = append(s.argv, "-parallel", strconv.Itoa(labs))
+	if slices.Contains(s.argv, "./test/lab") { // whose measurements call the same tests, one at a time
+		s.argv = append(s.argv, "-args", "-overlap")
+	}
+	return s
+}
 
-// choose returns the named areas in the tier's order, or all areas if none is named.
+// choose returns the named areas in the tier's order, or all but those on demand if none is named.
 func choose(all []area, names []string) (plan, error) {
 	var p plan
 	var known, omitted []string
 	for _, a := range all {
 		known = append(known, a.name)
-		if len(names) == 0 || slices.Contains(names, a.name) {
+		if len(names) == 0 && !a.onDemand || slices.Contains(names, a.name) {
 			p.areas = append(p.areas, a)
 		} else {
 			omitted = append(omitted, a.name)
@@ -160,14 +169,14 @@ func fullAreas(src source) []area {
 		withRace(unitTests("unit tests", raced.dirs())), simulatorRace(), webUnitTests(),
 	}
 	all := []area{{name: "unit", steps: unit}, {name: "sim", steps: []step{simulation(10_000)}}}
-	for _, a := range labAreas() {
+	for i, a := range slices.Concat(labAreas(), onDemandAreas()) {
 		files := src.where(a.has)
 		without := func(done []string) []step {
 			tests := slices.DeleteFunc(files.tests(), func(name string) bool { return slices.Contains(done, name) })
 			if len(tests) == 0 {
 				return nil
 			}
-			s := labStep("lab tests: "+a.name, files, tests)
+			s := overlapping(labStep("lab tests: "+a.name, files, tests), a.labs)
 			if a.name == "openzfs" {
 				const build = `SAUH_OPENZFS=$(scripts/openzfs.sh) && export SAUH_OPENZFS && exec "$@"`
 				s.argv = append([]string{"sh", "-c", build, "sh"}, s.argv...)
@@ -177,7 +186,7 @@ func fullAreas(src source) []area {
 			}
 			return []step{s}
 		}
-		all = append(all, area{name: a.name, steps: without(nil), without: without})
+		all = append(all, area{name: a.name, steps: without(nil), without: without, onDemand: i >= len(labAreas())})
 	}
 	return all
 }

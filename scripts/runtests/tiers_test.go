@@ -52,7 +52,7 @@ func runs(p plan, f testFile, test string) int {
 
 func TestEveryTestRunsOnceInTheFullTierOrInTheBenchmarks(t *testing.T) {
 	src := repository(t)
-	full, bench := mustPlan(t, src, "full"), mustPlan(t, src, "bench")
+	full, bench := plan{areas: fullAreas(src)}, mustPlan(t, src, "bench")
 	for _, f := range src {
 		if f.tagged("vm") {
 			continue // the tests in test/vm build these and run them inside a virtual machine
@@ -130,26 +130,9 @@ func TestWhatAMachineCannotRunIsNamedAndFailsOnlyInCI(t *testing.T) {
 	}
 }
 
-func TestMakeRoomRunsTheQuickLabAreas(t *testing.T) {
-	makefile, err := os.ReadFile("../../Makefile")
-	if err != nil {
-		t.Fatal(err)
-	}
-	line := regexp.MustCompile(`\nroom: .*\n.* full (.*)`).FindStringSubmatch(string(makefile))
-	var want []string
-	for _, a := range labAreas() {
-		if a.tag == "" && !slices.Contains([]string{"study", "web", "stock"}, a.name) {
-			want = append(want, a.name)
-		}
-	}
-	if line == nil || line[1] != strings.Join(want, " ") {
-		t.Errorf("got %q, want the areas %v", line, want)
-	}
-}
-
 func TestEveryAreaHasTests(t *testing.T) {
 	src := repository(t)
-	for _, a := range labAreas() {
+	for _, a := range slices.Concat(labAreas(), onDemandAreas()) {
 		if len(src.where(a.has).tests()) == 0 {
 			t.Errorf("the area %s has no tests", a.name)
 		}
@@ -192,6 +175,17 @@ func TestAreasSelectStepsAndNameTheRest(t *testing.T) {
 	}
 	if !strings.Contains(p.omitted, "fencing") || strings.Contains(p.omitted, "ceph") {
 		t.Errorf("omitted: %q", p.omitted)
+	}
+}
+
+func TestAnAreaOnDemandRunsOnlyIfItIsNamed(t *testing.T) {
+	src := repository(t)
+	const want = "the areas migrate-break, storage-break, os, openzfs, stock, machines"
+	if got := mustPlan(t, src, "full").omitted; got != want {
+		t.Errorf("omitted: got %q, want %q", got, want)
+	}
+	if s := mustPlan(t, src, "full", "stock").steps(); len(s) != 1 || s[0].name != "lab tests: stock" {
+		t.Errorf("got the steps %+v", s)
 	}
 }
 

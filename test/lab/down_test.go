@@ -20,6 +20,7 @@ import (
 )
 
 func TestARoomLeavesNothingBehindAlsoAfterACrash(t *testing.T) {
+	alone(t) // it looks for everything of this process on the host
 	sauh, err := binary("SAUH_BIN", "sauh")
 	if err != nil {
 		t.Fatal(err)

@@ -8,6 +8,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -16,8 +17,9 @@ import (
 )
 
 var (
-	overlapping = flag.Bool("overlap", false, "run up to -parallel tests at once; only for tests that open one lab each")
-	overlapped  atomic.Int32
+	overlapping = flag.Bool("overlap", false, "run up to -parallel tests at once")
+	scheduled   sync.Map // the tests that have called overlap or alone
+	labs        atomic.Int32
 )
 
 // exiting is locked when the process is interrupted. It then removes its labs, which fails the running tests; the next
@@ -31,13 +33,32 @@ func unlessExiting(f func()) {
 	f()
 }
 
-// overlap lets the test run beside others if -overlap is set. It returns kind, made unique among the labs that overlap.
-func overlap(t *testing.T, kind string) string {
-	if !*overlapping {
-		return kind
+// overlap lets the test run beside others if -overlap is set. Creating a lab calls it. A test whose subtests create the
+// labs calls it first, or the others would wait for its last subtest.
+func overlap(t *testing.T) {
+	if _, done := scheduled.LoadOrStore(t, true); !done && *overlapping {
+		t.Parallel()
 	}
-	t.Parallel()
-	return fmt.Sprint(kind, overlapped.Add(1))
+}
+
+// alone gives a top-level test the whole machine. Call it before creating a lab.
+func alone(t *testing.T) { scheduled.Store(t, true) }
+
+// unique makes a kind of lab unique in this process.
+func unique(kind string) string { return fmt.Sprint(kind, labs.Add(1)) }
+
+// allRows reports whether the tests run their whole tables instead of the rows that take a distinct code path. A -run
+// pattern that names subtests can select any row.
+func allRows() bool {
+	return os.Getenv("SAUH_ALL_ROWS") != "" || strings.Contains(flag.Lookup("test.run").Value.String(), "/")
+}
+
+// firstRows returns the first n rows of a table, or all of them if allRows.
+func firstRows[Row any](n int, rows ...Row) []Row {
+	if allRows() {
+		return rows
+	}
+	return rows[:n]
 }
 
 // keepLogs copies the complete logs of a lab to out/test/labs, before the lab is removed.

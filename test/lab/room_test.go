@@ -60,7 +60,8 @@ func open(t *testing.T) *room {
 // the test fails if two QEMU processes of one guest ever ran at the same time.
 func fresh(t *testing.T, kind string, n int) *room {
 	t.Helper()
-	w, err := raise(t.Context(), overlap(t, kind), n)
+	overlap(t)
+	w, err := raise(t.Context(), unique(kind), n)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -396,12 +397,25 @@ func (r *room) Shell(node, line string) string {
 // pollPace is how often Eventually and Throughout look.
 const pollPace = 50 * time.Millisecond
 
+// longestRest bounds the pause of Eventually after a slow check, when labs overlap. Without a pause, a check that starts
+// a program would take a whole core from them.
+const longestRest = 500 * time.Millisecond
+
 // Eventually waits until ok returns nil, and returns how long that took. within is a hang guard, usually patience: the
 // test ends if ok still fails after that long.
 func (r *room) Eventually(what string, within time.Duration, ok func() error) time.Duration {
 	r.t.Helper()
 	begin := time.Now()
-	if err := testutil.Poll(pollPace, within, ok); err != nil {
+	var rest time.Duration
+	check := func() error {
+		if *overlapping {
+			time.Sleep(rest)
+		}
+		began := time.Now()
+		defer func() { rest = min(2*time.Since(began), longestRest) }()
+		return ok()
+	}
+	if err := testutil.Poll(pollPace, within, check); err != nil {
 		r.t.Fatalf("%s: %s: %v", clock(), what, err)
 	}
 	return time.Since(begin)

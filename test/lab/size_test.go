@@ -40,6 +40,7 @@ func (r *room) voters(node string) (names []string) {
 func TestThirtyTwoNodesSurviveTheLossOfAVoterAndOfANonVoter(t *testing.T) {
 	// With the default profile, the idle nodes take more than one slow core. On two, the last joins can then
 	// starve the guards, and the watchdogs reset the nodes.
+	alone(t)
 	r := sized(t, lab.MaxNodes, "slow")
 	if got := r.voters("n32"); !slices.Equal(got, r.names[:voters.Max]) {
 		t.Fatalf("the voters are %v, want the first five nodes", got)

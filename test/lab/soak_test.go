@@ -90,6 +90,7 @@ func (g *soakGuest) command(format string, args ...any) string {
 
 // TestSoak runs random tasks under random faults. See docs/testing.md.
 func TestSoak(t *testing.T) {
+	alone(t) // twelve guests and Ceph
 	seed := cmp.Or(*soakSeed, testutil.Seed(t))
 	t.Logf("seed %d", seed)
 	s := newSoak(t, seed, strings.Split(*soakStorages, ","))

@@ -47,7 +47,8 @@ func runStudy(t *testing.T, stdin string, onLine func(line string, interrupt fun
 
 // labStudy is the command line of a study in a lab of its own.
 func labStudy(t *testing.T, out string, flags ...string) (name string, argv []string) {
-	name = fmt.Sprintf("%s%d-study", roomPrefix, os.Getpid())
+	overlap(t)
+	name = fmt.Sprintf("%s%d-%s", roomPrefix, os.Getpid(), unique("study"))
 	t.Cleanup(func() { _, _ = lab.Down(context.Background(), name, false) })
 	sauh, guest := testutil.Value(binary("SAUH_BIN", "sauh"))(t), testutil.Value(binary("SAUH_GUEST_BIN", "sauh-guest"))(t)
 	return name, append([]string{sauh, "study", "run", "--name", name, "--guest-binary", guest, "--out", out}, flags...)
@@ -124,8 +125,7 @@ func TestAStudyLosesNoWriteWithSynchronousReplication(t *testing.T) {
 func (u *upLab) logInFromRoom() []string {
 	t := u.t
 	t.Helper()
-	t.Setenv("XDG_CONFIG_HOME", t.TempDir())
-	inRoom := []string{u.sauh, "lab", "--name", u.name, "exec", "room", "--", u.sauh}
+	inRoom := []string{"env", "XDG_CONFIG_HOME=" + t.TempDir(), u.sauh, "lab", "--name", u.name, "exec", "room", "--", u.sauh}
 	fingerprint := strings.TrimSpace(u.lab(`exec n1 -- sh -c "openssl s_client -connect 10.10.1.1:8006 </dev/null 2>/dev/null | openssl x509 -noout -fingerprint -sha256 | cut -d= -f2"`))
 	if text, code := runStudy(t, u.password+"\n", nil, append(inRoom, "login", "https://10.10.1.1:8006", "--user", "admin@pve", "--fingerprint", fingerprint)...); code != 0 {
 		t.Fatal(text)

@@ -17,6 +17,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"time"
 
@@ -45,16 +46,21 @@ type upLab struct {
 // upHangGuard bounds one command or one wait.
 const upHangGuard = 6 * time.Minute
 
+// upPorts counts the ports that were given to labs, which may not listen on them yet.
+var upPorts atomic.Int32
+
 func newUpLab(t *testing.T, kind string) *upLab {
 	t.Helper()
-	kind = overlap(t, kind)
+	overlap(t)
+	kind = unique(kind)
 	sauh, err := binary("SAUH_BIN", "sauh")
 	if err != nil {
 		t.Fatal(err)
 	}
 	u := &upLab{t: t, sauh: sauh, name: fmt.Sprintf("%s%d-up-%s", roomPrefix, os.Getpid(), kind), hangGuard: upHangGuard}
-	for u.port = 10000 + os.Getpid()%10000; ; u.port += 5 { // below the ports that the cluster and the kernel assign
-		ls, err := lab.ListenLoopback(u.port, 5) // one more, for a change of ports
+	for {
+		u.port = 10000 + os.Getpid()%10000 + int(upPorts.Add(5)) // below the ports that the cluster and the kernel assign
+		ls, err := lab.ListenLoopback(u.port, 5)                 // one more, for a change of ports
 		if ls.Close(); err == nil {
 			break
 		} else if !errors.Is(err, model.ErrConflict) {

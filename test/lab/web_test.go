@@ -3,6 +3,7 @@
 package labtest
 
 import (
+	"fmt"
 	"os"
 	"os/exec"
 	"path/filepath"
@@ -80,9 +81,13 @@ func TestEveryScreenOfTheWebUI(t *testing.T) {
 	for i := range specs {
 		specs[i] = filepath.Base(specs[i])
 	}
-	u := webLab(t)
-	for _, node := range []string{"n1", "n2", "n3"} { // for the replication screens
-		u.lab("exec " + node + " -- sauh disk zfs create tank /dev/disk1 --add-storage")
+	for i, half := range [][]string{specs[:len(specs)/2], specs[len(specs)/2:]} { // two labs, which can overlap
+		t.Run(fmt.Sprint("lab", i+1), func(t *testing.T) {
+			u := webLab(t)
+			for _, node := range []string{"n1", "n2", "n3"} { // for the replication screens
+				u.lab("exec " + node + " -- sauh disk zfs create tank /dev/disk1 --add-storage")
+			}
+			u.runSpecs(half...)
+		})
 	}
-	u.runSpecs(specs...)
 }

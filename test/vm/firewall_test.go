@@ -11,6 +11,7 @@ import (
 
 // Build machines often lack nf_conntrack_bridge, so that the tests of host/network cover only br_netfilter there.
 func TestTheFirewallWorksWithADebianKernel(t *testing.T) {
+	t.Parallel()
 	const modules = ` llc stp bridge veth crc32c_generic libcrc32c nfnetlink nf_tables nf_defrag_ipv4 nf_defrag_ipv6
 		nf_conntrack nf_conntrack_bridge nf_conntrack_netlink nft_ct nft_meta_bridge nf_nat nft_nat nft_chain_nat`
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/init")

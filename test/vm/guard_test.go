@@ -12,6 +12,7 @@ import (
 )
 
 func TestAKVMGuestWithVhostIsFrozenThawedAndKilledWithoutAReset(t *testing.T) {
+	t.Parallel()
 	const modules = "i6300esb irqbypass kvm ccp kvm_amd tun tap vhost_iotlb vhost vhost_net"
 	said := boot(t, "kvm", modules, "-cpu", "EPYC,+svm,+npt", "-no-reboot")
 	running := find(t, said, 0, "GROUP frozen=false awake=true")
@@ -24,6 +25,7 @@ func TestAKVMGuestWithVhostIsFrozenThawedAndKilledWithoutAReset(t *testing.T) {
 }
 
 func TestTheGuardResetsWithSysrqBeforeTheDeadline(t *testing.T) {
+	t.Parallel()
 	said := boot(t, "late-writes", "i6300esb", "-no-reboot")
 	silence := find(t, said, 0, "SILENCE")
 	last := said[find(t, said, silence, "sysrq: Resetting")-1]
@@ -34,6 +36,7 @@ func TestTheGuardResetsWithSysrqBeforeTheDeadline(t *testing.T) {
 }
 
 func TestTheGuardBlocksConnectionsWithADebianKernel(t *testing.T) {
+	t.Parallel()
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/init")
 	tests := compile(t, "test", "-c", "sauh.dev/sauh/internal/ha/guard")
 	o := image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}}
@@ -55,6 +58,7 @@ func q35() []string {
 const iTCOModules = "softdog lpc_ich intel_pmc_bxt iTCO_vendor_support iTCO_wdt"
 
 func TestAnITCOWatchdogIsPreferredToSoftdogAndCountedTwice(t *testing.T) {
+	t.Parallel()
 	said := boot(t, "kill", iTCOModules, q35()...)
 	first := find(t, said, 0, `GUARD identity="iTCO_wdt" grade=hardware timeout=6 `)
 	lived := said[len(said)-1].at - said[find(t, said, first, "KILL")].at
@@ -64,6 +68,7 @@ func TestAnITCOWatchdogIsPreferredToSoftdogAndCountedTwice(t *testing.T) {
 }
 
 func TestAnIPMIWatchdogResetsAMachineWhoseGuardIsKilled(t *testing.T) {
+	t.Parallel()
 	said := boot(t, "kill", "ipmi_msghandler ipmi_si ipmi_watchdog",
 		"-device", "ipmi-bmc-sim,id=bmc", "-device", "isa-ipmi-kcs,bmc=bmc", "-no-reboot")
 	first := find(t, said, 0, armed("IPMI", "hardware"))

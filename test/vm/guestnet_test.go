@@ -11,6 +11,7 @@ import (
 
 // A node has nf_conntrack_bridge and no br_netfilter. On build machines it is often the other way round.
 func TestGuestNetworksWorkWithADebianKernel(t *testing.T) {
+	t.Parallel()
 	const modules = ` llc stp bridge veth udp_tunnel ip6_udp_tunnel vxlan crc32c_generic libcrc32c nfnetlink nf_tables
 		nf_defrag_ipv4 nf_defrag_ipv6 nf_conntrack nf_conntrack_bridge nf_conntrack_netlink nft_ct nft_meta_bridge nf_nat
 		nft_nat nft_masq nft_chain_nat nf_dup_ipv4 nft_dup_ipv4`

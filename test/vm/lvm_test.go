@@ -23,6 +23,7 @@ const sameOnEveryStorage = "PassesTheSuite/(AnAllocation|AName|Bad|Strange|WhatD
 
 // The tests of storage/lvm run in a machine whose kernel has device-mapper. Where this one has it, too, they have run already.
 func TestTheLVMDriverWorksWithARealKernel(t *testing.T) {
+	t.Parallel()
 	if devices, err := os.ReadFile("/proc/devices"); err == nil && strings.Contains(string(devices), "device-mapper") {
 		t.Skip("this machine has device-mapper: go test ./internal/storage/lvm has tried all")
 	}

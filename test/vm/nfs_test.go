@@ -26,6 +26,7 @@ const sameOnEveryFileSystem = "TestNFSPassesTheSuite/(Bad|Strange|AGuestCanUse|A
 
 // The tests of the package nfs below this one run in a machine whose kernel has NFS's client and server.
 func TestTheNFSDriverWorksWithARealServer(t *testing.T) {
+	t.Parallel()
 	init := compile(t, "test", "-c", "-tags", "vm", "sauh.dev/sauh/test/vm/nfs")
 	passes(t, 1, image.DirectOptions{Kernel: image.StandardKernel, Modules: nfsModules(), Init: init}, "-test.skip="+sameOnEveryFileSystem)
 }

@@ -8,7 +8,6 @@ import (
 	"fmt"
 	"os"
 	"os/exec"
-	"path/filepath"
 	"strconv"
 	"strings"
 	"syscall"
@@ -25,25 +24,15 @@ type line struct {
 	text string
 }
 
-// build makes the static programs and the initramfs.
+// build creates the initramfs, with the binary of `make build`.
 func build(t *testing.T, modules string) (kernel, initrd string) {
 	t.Helper()
 	if _, err := exec.LookPath("qemu-system-x86_64"); err != nil {
 		t.Fatal("needs the program qemu-system-x86_64: run scripts/setup.sh")
 	}
-	dir := t.TempDir()
-	programs := map[string]string{}
-	for name, pkg := range map[string]string{"sauh": "sauh.dev/sauh/cmd/sauh", "init": "sauh.dev/sauh/test/vm/init"} {
-		programs[name] = filepath.Join(dir, name)
-		cmd := exec.CommandContext(t.Context(), "go", "build", "-trimpath", "-buildvcs=false", "-ldflags=-s -w", "-o", programs[name], pkg)
-		cmd.Env = append(os.Environ(), "CGO_ENABLED=0")
-		if out, err := cmd.CombinedOutput(); err != nil {
-			t.Fatalf("build %s: %v\n%s", pkg, err, out)
-		}
-	}
-	kernel, initrd, err := image.Direct(t.Context(), dir, image.DirectOptions{
-		Kernel: image.StandardKernel, Modules: strings.Fields("watchdog " + modules), Init: programs["init"],
-		Programs: map[string]string{"sauh": programs["sauh"]},
+	kernel, initrd, err := image.Direct(t.Context(), t.TempDir(), image.DirectOptions{
+		Kernel: image.StandardKernel, Modules: strings.Fields("watchdog " + modules),
+		Init: compile(t, "build", "sauh.dev/sauh/test/vm/init"), Programs: map[string]string{"sauh": "../../bin/sauh"},
 	})
 	if err != nil {
 		t.Fatal(err)
@@ -115,6 +104,7 @@ func find(t *testing.T, said []line, from int, prefix string) int {
 }
 
 func TestAMachineWhoseGuardIsKilledIsResetByItsWatchdogAndSaysSoAfterwards(t *testing.T) {
+	t.Parallel()
 	said := boot(t, "kill", "i6300esb")
 	first := find(t, said, 0, "GUARD")
 	if want := armed("i6300ESB timer", "hardware"); said[first].text != want {
@@ -150,6 +140,7 @@ func livedOn(t *testing.T, kill, last line) {
 }
 
 func TestTheKernelsSoftwareWatchdogResetsTooAndIsShownAsSecondClass(t *testing.T) {
+	t.Parallel()
 	said := boot(t, "kill", "softdog", "-no-reboot") // it keeps no evidence over a reset, so the machine ends there
 	first := find(t, said, 0, "GUARD")
 	if want := armed("Software Watchdog", "software"); said[first].text != want {
@@ -159,6 +150,7 @@ func TestTheKernelsSoftwareWatchdogResetsTooAndIsShownAsSecondClass(t *testing.T
 }
 
 func TestAMachineThatFreezesItsGuestIsNotReset(t *testing.T) {
+	t.Parallel()
 	pausedWithoutReset(t, boot(t, "freeze", "i6300esb"))
 }
 
