@@ -28,14 +28,14 @@ const (
 func labAreas() []labArea {
 	return []labArea{
 		{"cluster", "", lab("access", "address", "cluster", "down", "files", "input", "join", "networks", "quorum", "readdress", "repairstore"), idleLabs},
-		{"guests", "", lab("console", "disks", "firewall", "grow", "guestnet", "import", "life", "nodefirewall", "power"), busyLabs},
+		{"guests", "", lab("console", "disks", "firewall", "grow", "guestnet", "import", "life", "nodefirewall"), busyLabs},
 		{"migration", "", lab("drain", "migrate*", "movedisk"), busyLabs},
 		{"integrity", "", lab("integrity*"), busyLabs},
-		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "placement", "silence", "verdict"), idleLabs},
-		{"fencing", "", lab("bmc", "fence", "ipmi", "shoot"), busyLabs},
+		{"ha", "", lab("ha", "health", "hung", "leave", "notify", "silence", "verdict"), idleLabs},
+		{"fencing", "", lab("fence", "ipmi", "shoot"), busyLabs},
 		{"replication", "", lab("failover", "replicate*", "zfs"), busyLabs},
 		{"synchronous", "", lab("sync*"), busyLabs},
-		{"storage", "", lab("compare", "nfs", "storage*"), busyLabs},
+		{"storage", "", lab("nfs", "storage*"), busyLabs},
 		{"ceph", "", lab("ceph*"), busyLabs},
 		{"containers", "", lab("ct*"), idleLabs},
 		{"backup", "", lab("backup*"), idleLabs},

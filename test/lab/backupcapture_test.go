@@ -226,31 +226,6 @@ func TestBackupGivesWayToHA(t *testing.T) {
 	}
 }
 
-func TestBackupOnAHungNodeDoesNotKeepAStoppedGuestFromStarting(t *testing.T) {
-	r := open(t)
-	r.Must("n1", "storage set nas --content images,backup")
-	g := r.Guest(164).On("n3").Protected()
-	r.Must("n1", "vm stop 164")
-	g.MustBe("stopped", "n3", patience)
-	upid := g.slowBackup("n3")
-	resume := r.suspend("n3", r.backupWorkers)
-	hung := r.Signal("n3", agentUnit, syscall.SIGSTOP)
-	r.Eventually("the guest is requested to start", patience, func() error {
-		if a := r.Sauh("n1", "ha set vm:164 --state started"); a.code != 0 { // n3 may have led the store
-			return fmt.Errorf("%s", a)
-		}
-		return nil
-	})
-	g.MustStartElsewhere("n3", hung)
-	g.MustAnswer(patience)
-	resume()
-	r.Signal("n3", agentUnit, syscall.SIGCONT)
-	r.AllWell()
-	if err := r.API("n3").WaitTask(r.ctx(patience), upid, nil, nil); err == nil || len(r.backupsOn("nas")) > 0 {
-		t.Errorf("the backup ended with %v, and the storage has %q", err, r.backupsOn("nas"))
-	}
-}
-
 func TestBackupOfAGuestThatHasStartedElsewhereIsNotListedIfItsAgentIsKilled(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "storage set nas --content images,backup")

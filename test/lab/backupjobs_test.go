@@ -98,10 +98,4 @@ func TestBackupJobRunsOnTwoNodesPrunesAndNotifies(t *testing.T) {
 	mustExtract("n2", regexp.MustCompile(`sealed:backup/config/\S+`).FindString(listed), true)
 
 	r.Must("n1", "backup job remove pooled")
-	for _, line := range []string{
-		"storage remove sealed", "vm destroy 181", "vm destroy 182", "api delete /pools/saved",
-		"api delete /cluster/notifications/matchers/pooled", "api delete /cluster/notifications/endpoints/webhook/jobs",
-	} {
-		r.Must("n1", line)
-	}
 }

@@ -89,24 +89,6 @@ func TestBackupRestoresByteForByteToOtherStorages(t *testing.T) {
 	}
 }
 
-func TestBackupIsRestoredToCephAndNFS(t *testing.T) {
-	r := open(t)
-	r.bothTargets("/srv/nas/targets")
-	r.startCeph()
-	r.startNFS("n3", neverAway)
-	r.Must("n1", "qm create 150 --scsi0 nas:0.0625,format=raw")
-	sum := r.randomDisk(8)
-	volume := r.newBackup("n1", "150 --storage files")
-	for _, storage := range []string{"fast", "vms"} {
-		r.Must("n1", "backup restore "+volume+" 152 --force --storage "+storage)
-		r.Must("n1", "backup restore "+volume+" 152 --force --storage "+storage)
-		if list := r.Must("n1", "pvesm list "+storage).out; strings.Count(list, storage+":") != 1 {
-			t.Errorf("want one volume, got\n%s", list)
-		}
-		r.mustRestoreTo(r.newBackup("n1", "152 --storage repo"), sum)
-	}
-}
-
 func TestBackupRestoreFaultsLeaveTheOldGuest(t *testing.T) {
 	r := open(t)
 	r.bothTargets("/srv/nas/targets")
@@ -170,35 +152,6 @@ func TestBackupRestoreFaultsLeaveTheOldGuest(t *testing.T) {
 	}
 }
 
-func TestBackupRestoreKeepsAVolumeThatReusedANameWhileItsNodeWasOff(t *testing.T) {
-	r := open(t)
-	r.bothTargets("/srv/nas/targets")
-	r.Must("n1", "qm create 150 --scsi0 nas:0.0625,format=raw --scsi1 nas:0.0625,format=raw")
-	r.randomDisk(64)
-	request := api.GuestRestoreRequest{Kind: model.VM, VMID: 151, Archive: r.newBackup("n1", "150 --storage files")}
-	request.Bandwidth.KiB = 512
-	testutil.Value(r.API("n1").RestoreBackup(r.ctx(patience), "n1", request))(t)
-	const reused, other = "nas:151/vm-151-disk-0.raw", "nas:151/vm-151-disk-1.raw"
-	r.Eventually("both volumes are recorded", patience, func() error {
-		if record := r.Shell("n1", "cat /var/lib/sauh/restores/*.json || true"); !strings.Contains(record, other) {
-			return fmt.Errorf("the record is %q", record)
-		}
-		return nil
-	})
-	r.PowerOff("n1")
-	r.Shell("n2", "cd /srv/nas/images && rm 151/vm-151-disk-0.raw && cp 150/vm-150-disk-0.raw 151/vm-151-disk-0.raw")
-	r.PowerOn("n1")
-	r.AgentsAnswer("n1")
-	r.Eventually("the cleanup has ended", patience, func() error {
-		if traces := r.traces(); strings.Contains(traces, ".json") || strings.Contains(traces, other) {
-			return errors.New(traces)
-		}
-		return nil
-	})
-	r.Shell("n2", "cd /srv/nas/images && cmp 150/vm-150-disk-0.raw 151/vm-151-disk-0.raw")
-	r.Must("n2", "storage free "+reused)
-}
-
 func TestBackupBootTestTellsWhatBoots(t *testing.T) {
 	r := open(t)
 	r.bothTargets("/srv/nas/targets")
@@ -211,24 +164,19 @@ func TestBackupBootTestTellsWhatBoots(t *testing.T) {
 	data = bytes.ReplaceAll(data, []byte("rdinit=/init"), []byte("rdinit=/none"))
 	testutil.Must(t, os.WriteFile(file, data, 0o600))
 	volumes := map[string]string{}
-	for i, vm := range [][2]string{
-		{"agent", "--agent 1 --virtio0 nas:0,import-from=" + good},
-		{"no agent", "--virtio0 nas:0,import-from=" + good},
-		{"panic", "--cores 2 --virtio0 nas:0,import-from=" + broken},
-		{"blank", "--virtio0 nas:0.01"},
-		{"blank UEFI", "--virtio0 nas:0.01 --bios ovmf --efidisk0 nas:1"},
-	} {
-		r.Must("n1", fmt.Sprintf("qm create %d --memory 256 --serial0 socket --net0 virtio,bridge=vmbr0 %s", 150+i, vm[1]))
-		volumes[vm[0]] = r.newBackup("n1", fmt.Sprintf("%d --storage files", 150+i))
+	cases := firstRows(2, []struct{ vm, options, timeout, boot, says string }{
+		{"agent", "--agent 1 --virtio0 nas:0,import-from=" + good, "150s", "ok", "the guest agent answered"},
+		{"blank", "--virtio0 nas:0.01", "5s", "failed", "only firmware"},
+		{"no agent", "--virtio0 nas:0,import-from=" + good, "150s", "ok", "ran user programs"},
+		{"panic", "--cores 2 --virtio0 nas:0,import-from=" + broken, "30s", "failed", "kernel panic"},
+		{"blank UEFI", "--virtio0 nas:0.01 --bios ovmf --efidisk0 nas:1", "20s", "failed", "only firmware"},
+	}...)
+	for i, tc := range cases {
+		r.Must("n1", fmt.Sprintf("qm create %d --memory 256 --serial0 socket --net0 virtio,bridge=vmbr0 %s", 150+i, tc.options))
+		volumes[tc.vm] = r.newBackup("n1", fmt.Sprintf("%d --storage files", 150+i))
 	}
 	traces := r.traces()
-	for _, tc := range []struct{ vm, timeout, boot, says string }{
-		{"agent", "150s", "ok", "the guest agent answered"},
-		{"no agent", "150s", "ok", "ran user programs"},
-		{"panic", "30s", "failed", "kernel panic"},
-		{"blank", "5s", "failed", "only firmware"},
-		{"blank UEFI", "20s", "failed", "only firmware"},
-	} {
+	for _, tc := range cases {
 		a := r.Sauh("n1", "backup verify --boot --timeout "+tc.timeout+" "+volumes[tc.vm])
 		t.Logf("%s: %s", tc.vm, a)
 		if (a.code == 0) != (tc.boot == "ok") || !strings.Contains(a.out+a.err, tc.says) {

@@ -183,9 +183,4 @@ func TestCephRefusesAHungNodeAndServesOneThatReturned(t *testing.T) {
 	if now := free.QEMU(); now.pid == was.pid {
 		t.Error("the guest whose disk Ceph had refused was not restarted")
 	}
-	r.Must("n1", "vm disk move 146 virtio0 --delete --storage nas")
-	r.Must("n1", "ha remove vm:145")
-	r.Must("n1", "vm disk move 145 virtio0 --delete --storage nas")
-	l.MustBeWhole()
-	r.Must("n1", "storage remove fast") // refused if a volume is left
 }

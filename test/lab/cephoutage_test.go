@@ -29,10 +29,16 @@ func (r *room) mustNotHaveReset() {
 	}
 }
 
-// The first outage takes only the quorum, so the guest's connections to Ceph work until the guard blocks them.
-func TestTwoMinutesWithoutAnyNetworkOnlyPauseAGuestOnCeph(t *testing.T) {
+func TestAGuestOnCephOutlastsOutagesOfTheWholeCluster(t *testing.T) {
 	r := open(t)
 	g := r.onDefaultCeph("n3")
+	r.step("all OSDs marked down", g.outlastsOSDsMarkedDown)
+	r.step("two minutes without any network", g.outlastsLossOfAllNetworks)
+}
+
+// The first outage takes only the quorum, so the guest's connections to Ceph work until the guard blocks them.
+func (g *guest) outlastsLossOfAllNetworks() {
+	r, t := g.r, g.r.t
 	before, boot := g.QEMU(), g.MustAnswer(patience).BootID
 	l, since := g.Ledger(), time.Now()
 	r.Signal("n1", agentUnit, syscall.SIGSTOP)
@@ -72,9 +78,8 @@ func TestTwoMinutesWithoutAnyNetworkOnlyPauseAGuestOnCeph(t *testing.T) {
 
 // After an outage of all networks, the monitors can act on outdated failure reports and mark every OSD down at once.
 // Ceph recovers by itself only if an OSD is connected to the leading monitor, so the test moves them all away from it.
-func TestCephRecoversWhenAllRunningOSDsAreMarkedDown(t *testing.T) {
-	r := open(t)
-	g := r.onDefaultCeph("n3")
+func (g *guest) outlastsOSDsMarkedDown() {
+	r, t := g.r, g.r.t
 	l := g.Ledger()
 	l.MustGoOn(patience)
 	leader := r.Shell("n1", `ceph quorum_status | sed -n 's/.*"quorum_leader_name":"\([^"]*\)".*/\1/p'`)
@@ -109,22 +114,12 @@ func TestCephRecoversWhenAllRunningOSDsAreMarkedDown(t *testing.T) {
 	l.MustBeWhole()
 }
 
-// The blocklist lets the guest start elsewhere while its old process, which cannot write, is not frozen yet.
-func TestARecoveryByTheBlocklistRaisesNoAlarmWhenTheNodeReturns(t *testing.T) {
+func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testing.T) {
 	r := open(t)
-	owner := r.otherThan(r.Cluster("n1").Manager, "n1")
-	g := r.onDefaultCeph(owner)
+	g := r.onDefaultCeph(r.otherThan(r.Cluster("n1").Manager, "n1"))
 	r.Rehearsed()
-	l, since := g.Ledger(), time.Now()
-	r.Cut(owner)
-	r.Logged(owner, guardUnit, since, "guest is now frozen")
-	g.MustStartElsewhere(owner, since)
-	r.Plug(owner)
-	r.managersLog(since, "ceph: blocklist fences "+owner)
-	r.AllWell()
-	g.MustAnswer(patience)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
+	g.mustSendNothingAfterTakeover(cephPorts)
+	// The blocklist let the guest start elsewhere while its old process, which could not write, was not frozen yet.
 	r.Throughout(3*time.Second, "there is no alarm", func() error {
 		st, err := r.API("n1").HAStatus(r.ctx(patience))
 		if len(st.Alarms) > 0 {
@@ -132,10 +127,4 @@ func TestARecoveryByTheBlocklistRaisesNoAlarmWhenTheNodeReturns(t *testing.T) {
 		}
 		return err
 	})
-}
-
-func TestAnIsolatedOwnerOnCephIsNotResetAndSendsNothingAfterTheTakeover(t *testing.T) {
-	r := open(t)
-	g := r.onDefaultCeph(r.otherThan(r.Cluster("n1").Manager, "n1"))
-	g.mustSendNothingAfterTakeover(cephPorts)
 }

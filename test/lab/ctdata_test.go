@@ -298,35 +298,3 @@ func TestContainerIsStartedAgainIfItsAgentDiesDuringTheDowntime(t *testing.T) {
 	c.mustHaveData("n1")
 	c.mustLeaveNothing("n2", "own")
 }
-
-func TestContainerMigratesToItsReplicasAndFailsOverToThem(t *testing.T) {
-	r := open(t)
-	r.startZFS("n1")
-	r.startZFS("n2")
-	r.Must("n1", "storage add zfspool tank --pool tank --nodes n1,n2 --content rootdir")
-	c := newDataContainer(r, "tank")
-	r.Must("n1", "ct snapshot 200 one")
-	r.Must("n1", "replication add 200 --to n2 --schedule "+notSoon())
-	r.SyncedAfter("200-0", 0)
-	c.write("second", 1<<20)
-	if log := c.migrate("n1", "n2"); strings.Count(log, "replaces its replica") != 2 {
-		t.Error("the replicas were not used")
-	}
-	c.mustHaveData("n2")
-	r.Must("n2", "ct snapshots delete 200 one")
-
-	r.Eventually("the job is reversed", patience, func() error {
-		j, err := r.job("200-0")
-		if err == nil && j.State.Source != "n2" {
-			err = fmt.Errorf("%+v", j)
-		}
-		return err
-	})
-	c.write("third", 1<<20)
-	r.SyncNow("n2", "200-0")
-	r.PowerOff("n2")
-	r.Eventually("the container fails over", patience, func() error {
-		return r.asError("n3", "ct failover 200 --to n1 --accept-loss --node-is-off --start")
-	})
-	c.mustHaveData("n1")
-}

@@ -47,11 +47,3 @@ func TestContainerTakesMountPointsAndNICsWhileItRuns(t *testing.T) {
 	c.Power("shutdown")
 	c.MustLeaveNothing()
 }
-
-func TestANewVolumeOfASynchronouslyReplicatedContainerIsPending(t *testing.T) {
-	s := newSynchronous(t, syncCTRaw)
-	if got := s.must("set 100 --set mp5=own:0.0625,mp=/late").out; !strings.Contains(got, "replicated synchronously") {
-		t.Errorf("got %q", got)
-	}
-	s.mustBeInSync()
-}

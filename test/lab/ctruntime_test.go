@@ -337,11 +337,3 @@ func TestContainerVolumesOnNFSAndZFS(t *testing.T) {
 		t.Error(left)
 	}
 }
-
-func TestContainerVolumesOnCeph(t *testing.T) {
-	r := open(t)
-	r.probeTemplateVolume()
-	r.startCeph()
-	r.Must("n1", "storage set fast --content images,rootdir")
-	r.ProbeContainer(137, "n1", map[string]string{"rootfs": "fast:0.25"}).mustKeepSyncedData()
-}

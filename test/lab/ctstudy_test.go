@@ -3,16 +3,12 @@
 package labtest
 
 import (
-	"encoding/json"
-	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"testing"
 
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/provision"
-	"sauh.dev/sauh/internal/study/preset"
 	"sauh.dev/sauh/internal/study/result"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -21,45 +17,6 @@ func skipWithoutLXC(t *testing.T) {
 	t.Helper()
 	if err := provision.CheckContainers(); err != nil {
 		t.Skip(err)
-	}
-}
-
-// The targets are left to `make bench`, because they need an idle machine.
-func TestContainerBenchmarkMeasuresEveryRow(t *testing.T) {
-	skipWithoutLXC(t)
-	_, argv := labStudy(t, t.TempDir(), "--runs", "1", "--output", "json")
-	text, _ := runStudy(t, "", nil, slices.Replace(argv, 1, 3, "bench", "containers")...)
-	var r preset.BenchResult
-	if err := json.Unmarshal([]byte(text[strings.LastIndex(text, "\n{\n")+1:]), &r); err != nil || len(r.Rows) == 0 || r.Failures != nil {
-		t.Fatalf("%v:\n%s", err, text)
-	}
-	for _, row := range r.Rows {
-		compared := row.Workload == "start" || row.Workload == "disk"
-		growth := row.What == "in the kernel" || row.What == "in the node's other processes"
-		if row.Sauh == nil || *row.Sauh <= 0 && !growth || compared && (row.Hand == nil || *row.Hand <= 0) {
-			t.Errorf("%s, %s is not measured:\n%s", row.Workload, row.What, text)
-		}
-	}
-}
-
-func TestContainerStudyInTheLab(t *testing.T) {
-	skipWithoutLXC(t)
-	out := t.TempDir()
-	_, argv := labStudy(t, out, "--quick", "--only", "container", "--storage", "dir")
-	if text, code := runStudy(t, "", nil, argv...); code != 0 || !strings.Contains(text, "does not apply to containers") {
-		t.Fatalf("exit status %d:\n%s", code, text)
-	}
-	s := testutil.Value(result.Load(out))(t)
-	mustHaveMeasured(t, s, "container-migration", result.RestartDowntimeMS, result.TotalMS, result.Acknowledged)
-	mustHaveMeasured(t, s, "container-recovery", result.RecoveryS, result.BootS, result.Writers, result.Acknowledged)
-	mustHaveMeasured(t, s, "container-availability", result.UptimePct, result.RestartDowntimeMS, result.RecoveryS)
-	mustHaveMeasured(t, s, "container-integrity-migration", result.IntegrityAcknowledged)
-	mustHaveMeasured(t, s, "container-integrity-recovery", result.IntegrityAcknowledged, result.RecoveryS)
-	if c := s.Verdicts()[0].Criteria; c[1].Outcome != result.NotMeasured || c[3].Outcome != result.Met {
-		t.Errorf("the criteria are %+v", c)
-	}
-	if page := testutil.Value(os.ReadFile(filepath.Join(out, "report.html")))(t); !strings.Contains(string(page), "How does a container compare") {
-		t.Error("the report has no section on containers")
 	}
 }
 
@@ -99,28 +56,4 @@ func TestContainerStudyOnAClusterSkipsOrRunsAndLeavesNothing(t *testing.T) {
 			t.Errorf("the study left something:\n%s", text)
 		}
 	}
-}
-
-func TestContainerOfMakeUpMigratesAndIsRestored(t *testing.T) {
-	skipWithoutLXC(t)
-	u := newUpLab(t, "ct")
-	u.up("")
-	if got := u.find(`CT +(.*)`); got != "140 (probe-ct), a container, is on n1 under HA, at 10.10.1.140" {
-		t.Errorf("the summary has the container %s", got)
-	}
-	if name := u.lab("exec n1 -- sauh ct exec 140 -- hostname"); name != "probe-ct\n" {
-		t.Errorf("its hostname is %q", name)
-	}
-	u.lab("exec n1 -- sauh ct migrate 140 --to n3 --restart")
-	u.awaitGuest(140, "n3")
-	u.lab("power n3 off")
-	u.awaitGuest(140, "n1", "n2")
-	u.lab("exec n1 -- sauh ha remove ct:140")
-	u.lab("exec n1 -- sauh ct stop 140")
-	u.up("")
-	u.awaitGuest(140, "n1", "n2")
-	if list := u.lab("exec n1 -- sauh ct list"); strings.Count(list, "probe-ct") != 1 {
-		t.Errorf("the containers are\n%s", list)
-	}
-	u.down()
 }

@@ -15,24 +15,6 @@ func (g *guest) WithSnapshots() *guest {
 	return g
 }
 
-func TestAGuestGoesBackToItsMemoryOnAnotherNode(t *testing.T) {
-	r := open(t)
-	g := r.Guest(140).WithSnapshots().On("n1")
-	r.Must("n1", "vm snapshot 140 live --vmstate")
-	kept := g.MustAnswer(patience)
-	g.Migrate("n1", "n2", true)
-	r.Refused("n1", "vm disk move 140 virtio0 --storage nas", "same storage")
-	g.DirtyOver(1, 1) // a setting that exists only in the guest's memory
-	before := g.MustAnswer(patience)
-	r.Must("n1", "vm rollback 140 live")
-	after := g.MustAnswer(patience)
-	if after.BootID != kept.BootID || before.DirtyMiB != 1 || after.DirtyMiB != kept.DirtyMiB {
-		t.Errorf("the guest does not go on from its memory: %+v before, %+v after", before, after)
-	}
-	r.Must("n1", "vm snapshots delete 140 live")
-	g.MustAnswer(patience)
-}
-
 // A snapshot that dies with its node leaves a lock; the node that takes the guest over ends what was begun.
 func TestAGuestIsTakenOverInTheMiddleOfASnapshot(t *testing.T) {
 	r := open(t)

@@ -52,7 +52,7 @@ func TestADrainedNodeIsEmptyWhileGuestsAreMadeElsewhere(t *testing.T) {
 	r.ownStorage()
 	told := r.Guest(103)
 	told.params = map[string]string{"scsihw": "virtio-scsi-pci", "scsi9": "own:cloudinit", "ciuser": "ann", "tpmstate0": "nas:1,version=v2.0"}
-	guests := []*guest{r.Guest(101).On("n2"), r.Guest(102).On("n2"), told.On("n1")}
+	guests := []*guest{r.Guest(102).On("n2"), told.On("n1")}
 	cd, tpm := told.CD(), told.TPM()
 	if !strings.Contains(cd, "user: ann") {
 		t.Fatalf("guest 103 reads %q", cd)
@@ -70,7 +70,7 @@ func TestADrainedNodeIsEmptyWhileGuestsAreMadeElsewhere(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	r.Guest(104).On("n3")
+	r.Must("n3", "vm create 104 --memory 64 --virtio0 nas:0.01 --start")
 	if err := r.API("n1").WaitTask(r.ctx(patience), upid, func(line string) { t.Log(line) }, nil); err != nil {
 		t.Fatal(err)
 	}

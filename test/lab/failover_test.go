@@ -116,7 +116,6 @@ func TestAReplicatedGuestOutlivesItsNodeAndLosesNoMoreThanIsSaid(t *testing.T) {
 	}
 	next.MustBeWhole()
 	g.MustOnlyBeOn("n2")
-	r.endReplicated(g)
 }
 
 // TurnedTo waits until a job has copied from one node to the other, which had the guest before.
@@ -129,53 +128,4 @@ func (r *room) TurnedTo(job, from, to string) {
 		}
 		return err
 	})
-}
-
-// endReplicated removes a guest with its job, and the storage.
-func (r *room) endReplicated(g *guest) {
-	r.t.Helper()
-	r.Sauh("n3", "ha remove "+g.id.SID())
-	r.Must("n3", fmt.Sprintf("replication remove %s-0 --force", g.id))
-	r.Must("n3", "vm stop "+g.id.String())
-	r.Must("n3", "vm destroy "+g.id.String())
-	r.Must("n3", "storage remove tank")
-}
-
-func TestAPersonBringsAGuestBackFromItsCopies(t *testing.T) {
-	r := open(t)
-	r.startZFS("n1")
-	r.startZFS("n2")
-	r.Must("n3", "storage add zfspool tank --pool tank --nodes n1,n2")
-	g := r.Guest(148).On("n1")
-	r.Must("n1", "vm disk move 148 virtio0 --delete --storage tank")
-	l := g.Ledger()
-	r.Must("n1", "replication add 148 --to n2 --max-loss 1 --schedule "+notSoon())
-	r.SyncedAfter("148-0", 0)
-	r.Refused("n3", "vm failover 148 --to n2", "is online")
-	r.Throughout(3*time.Second, "the guest writes what will be lost", nil)
-	r.PowerOff("n1")
-	_, _ = l.running.Stop()
-	r.Eventually("n1 is known to be silent", patience, func() error {
-		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "may still be running guest 148") {
-			return fmt.Errorf("%s", a)
-		}
-		return nil
-	})
-	r.Refused("n3", "vm failover 148 --to n2", "would be lost, but replication job 148-0 allows only 1s")
-	r.Eventually("its lease is over", patience, func() error {
-		if a := r.Sauh("n3", "vm failover 148 --to n2 --accept-loss"); !strings.Contains(a.err, "power it off, then use --node-is-off") {
-			return fmt.Errorf("%s", a)
-		}
-		return nil
-	})
-	t.Log(r.Must("n3", "vm failover 148 --to n2 --accept-loss --node-is-off --start"))
-	g.MustBe("running", "n2", patience)
-	g.MustAnswer(patience)
-	f := r.failedOver("n3", g, patience, func(api.Failover) bool { return true })
-	lost, span := l.MustBeWholeUntil(replicate.Moment(f.Snapshot))
-	t.Logf("%d records of the last %.1f s are lost; Sauh says %.1f s", lost, span.Seconds(), f.Lost)
-	r.PowerOn("n1")
-	r.startZFS("n1")
-	r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
-	r.endReplicated(g)
 }

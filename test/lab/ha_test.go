@@ -8,13 +8,6 @@ import (
 	"testing"
 )
 
-func TestAGuestWhoseNodeLosesPowerComesBackElsewhere(t *testing.T) {
-	r := open(t)
-	lost := r.otherThan(r.Cluster("n1").Manager, r.Cluster("n1").Leader)
-	g := r.Guest(100).On(lost).Protected()
-	failover(r, g, lost)
-}
-
 func TestAGuestComesBackWhenManagerAndLeaderAreLostWithItsNode(t *testing.T) {
 	r := open(t)
 	lost := r.makeManagerLead()

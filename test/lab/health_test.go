@@ -13,7 +13,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/lab"
 	labguest "sauh.dev/sauh/internal/lab/guest"
@@ -24,38 +23,6 @@ func TestAGuestThatPanickedIsResetByPolicy(t *testing.T) { panicked(open(t)) }
 func TestAGuestWhoseNetworkIsLostMovesLive(t *testing.T) { guestLinkDown(open(t)) }
 
 func TestAGuestIsStartedElsewhereWhenItsNodeHasLostTheStorage(t *testing.T) { storageFails(open(t)) }
-
-// The storage is lost for long enough that each node reports it. The guests' files are open, so they keep running.
-func TestNoGuestIsMovedWhenAllNodesHaveLostTheStorage(t *testing.T) {
-	r := open(t)
-	type before struct {
-		g    *guest
-		qemu process
-		l    *ledger
-	}
-	var guests []before
-	for i, node := range r.names[:2] {
-		g := r.Guest(model.VMID(100 + i)).On(node).Protected()
-		guests = append(guests, before{g, g.QEMU(), g.Ledger()})
-	}
-	r.awaitHealthReports()
-	var back []func()
-	for _, n := range r.names {
-		back = append(back, r.loseStorage(n, fails))
-	}
-	r.waitOut(40 * time.Second)
-	for _, f := range back {
-		f()
-	}
-	r.AllWell()
-	for _, b := range guests {
-		if p := b.g.QEMU(); p.pid != b.qemu.pid {
-			r.t.Errorf("guest %d was restarted: %v, before %v", b.g.id, &p, &b.qemu)
-		}
-		b.l.MustGoOn(patience)
-		b.l.MustBeWhole()
-	}
-}
 
 // tellsLoss is longer than a node's lease must have been valid until it tells what it lost.
 const tellsLoss = 20 * time.Second

@@ -34,6 +34,8 @@ func TestBadInputIsRefusedAndChangesNothing(t *testing.T) {
 			t.Fatalf("sauh %s changed something. Before:\n%s\nafter:\n%s", c.line, before, now)
 		}
 	}
+	r.refusesLineBreaks()
+	r.createsAGuestThatDoesNotStart()
 }
 
 // prepareInput makes what the bad input is about: guest 118 idle, guest 117 whose image is held by another
@@ -215,15 +217,14 @@ func badInput() []struct {
 	}
 }
 
-func TestAGuestThatDoesNotStartIsCreatedAllTheSame(t *testing.T) {
-	r := open(t)
+func (r *room) createsAGuestThatDoesNotStart() {
 	r.Refused("n1", "vm create 150 --net0 virtio,bridge=vmbr77 --start", "was created", "failed to start", "bridge 'vmbr77' does not exist on node n1")
 	r.Guest(150).MustBe("stopped", "n1", patience)
 }
 
-func TestALineBreakCannotBringAnotherLineIntoAConfiguration(t *testing.T) {
-	r := open(t)
-	r.Must("n1", "vm create 118 --name idle --memory 64")
+// refusesLineBreaks checks that a value cannot bring another line into a configuration.
+func (r *room) refusesLineBreaks() {
+	t := r.t
 	for key, value := range map[string]string{"name": "a\nlock: migrate", "tags": "a\r\nprotection: 1", "net0": "virtio,bridge=vmbr0\nonboot: 1"} {
 		err := r.API("n1").SetGuestConfig(r.ctx(patience), "n1", 118, map[string]string{key: value}, nil, "")
 		if err == nil || !strings.Contains(err.Error(), key) {

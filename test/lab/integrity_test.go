@@ -96,10 +96,27 @@ func (row integrityRow) run(t *testing.T, only ...string) {
 	}
 }
 
+// usualOperations run without allRows. Each operation occurs, and each storage driver copies a live disk and loses its
+// node. The short case has local-qcow2, and TestABusyReplicatedGuestMigratesOnlyItsChanges the VMs' "replicated".
+var usualOperations = map[string][]string{
+	"local-raw":    {"paused", "clone", "offline", "failover"},
+	"shared-qcow2": {"resize", "pause", "snapshot", "vmstate", "postcopy", "hibernate", "linked", "failover"},
+	"nfs-qcow2":    {"move", "snapshot", "migrate", "backup", "failover"},
+	"ceph":         {"move", "resize", "snapshot", "migrate", "backup", "failover"},
+	"zfs":          {"move", "snapshot", "migrate", "failover"},
+	"ct-local":     {"move", "snapshot", "migrate"},
+	"ct-zfs":       {"snapshot", "replicated", "failover"},
+}
+
 // TestIntegrity runs the workload of package integrity through every operation that copies or switches a disk.
 func TestIntegrity(t *testing.T) {
+	overlap(t)
 	for _, row := range integrityRows {
-		t.Run(row.name, func(t *testing.T) { row.run(t) })
+		if allRows() {
+			t.Run(row.name, func(t *testing.T) { row.run(t) })
+		} else if operations, ok := usualOperations[row.name]; ok {
+			t.Run(row.name, func(t *testing.T) { row.run(t, operations...) })
+		}
 	}
 }
 

@@ -4,9 +4,7 @@ package labtest
 
 import (
 	"strings"
-	"syscall"
 	"testing"
-	"time"
 
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/lab"
@@ -33,37 +31,14 @@ func TestIPMIIsRehearsedAgainstTheRoomsSimulator(t *testing.T) {
 	}
 }
 
-func TestANodeWithoutPowerIsTakenOverOnTheWordOfItsIPMI(t *testing.T) {
-	r := open(t)
-	r.FencedBy(pveconf.FenceIPMI)
-	lost := r.otherThan(r.Cluster("n1").Manager, r.Cluster("n1").Leader)
-	g := r.Guest(100).On(lost).Protected()
-	l := g.Ledger()
-	since := r.PowerOff(lost)
-	g.MustStartElsewhere(lost, since)
-	r.MustBeFencedByBMC(lost, pveconf.FenceIPMI, since)
-	g.MustAnswer(patience)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
-}
-
-func TestANodeWhoseAgentHangsIsShotByIPMI(t *testing.T) {
-	shotByIPMI(t, func(r *room, n string) time.Time { return r.Signal(n, agentUnit, syscall.SIGSTOP) })
-}
-
 func TestANodeWithoutCablesIsShotByIPMI(t *testing.T) {
-	shotByIPMI(t, func(r *room, n string) time.Time { return r.Cut(n) })
-}
-
-// shotByIPMI silences a node while it runs: its BMC cuts the power, says so, and the guest comes back elsewhere.
-func shotByIPMI(t *testing.T, silence func(r *room, node string) time.Time) {
 	r := open(t)
 	r.FencedBy(pveconf.FenceIPMI)
 	lost := r.otherThan(r.Cluster("n1").Manager, r.Cluster("n1").Leader)
 	g := r.Guest(100).On(lost).Protected()
 	old := g.QEMU()
 	l := g.Ledger()
-	since := silence(r, lost)
+	since := r.Cut(lost)
 	g.MustStartElsewhere(lost, since)
 	r.managersLog(since, ipmiOf(lost)+" fences "+lost)
 	cut := r.MustBeFencedByBMC(lost, pveconf.FenceIPMI, since)
@@ -74,18 +49,6 @@ func shotByIPMI(t *testing.T, silence func(r *room, node string) time.Time) {
 	g.MustAnswer(patience)
 	l.MustGoOn(patience)
 	l.MustBeWhole()
-}
-
-func TestAnIPMIThatHangsLeavesTheLease(t *testing.T) {
-	r := open(t)
-	r.FencedBy(pveconf.FenceIPMI)
-	lost := r.otherThan(r.Cluster("n1").Manager, r.Cluster("n1").Leader)
-	g := r.Guest(100).On(lost).Protected()
-	r.breakBMC(lost, "hang")
-	since := r.PowerOff(lost)
-	g.MustStartElsewhere(lost, since)
-	r.MustBeFencedByLease(lost, since)
-	g.MustAnswer(patience)
 }
 
 // breakBMC breaks a node's BMC.

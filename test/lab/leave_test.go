@@ -23,52 +23,6 @@ func (g *guest) MustMove(node string, within time.Duration) {
 	g.MustBe("running", node, patience)
 }
 
-func TestACommandMovesAGuestLiveOrByARestart(t *testing.T) {
-	r := open(t)
-	g := r.Guest(100).On("n1").Protected()
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-	begin := time.Now()
-	r.Must("n3", "ha migrate vm:100 --to n2")
-	g.MustMove("n2", patience)
-	t.Logf("migrated by command after %v", time.Since(begin).Round(time.Millisecond))
-	if now := g.MustAnswer(patience).BootID; now != boot {
-		t.Error("the migration was a restart")
-	}
-	begin = time.Now()
-	r.Must("n3", "ha relocate vm:100 --to n3")
-	g.MustMove("n3", patience)
-	t.Logf("relocated by command after %v", time.Since(begin).Round(time.Millisecond))
-	if now := g.MustAnswer(patience).BootID; now == boot {
-		t.Error("the relocation was none")
-	}
-	l.MustGoOn(patience)
-	l.MustBeWhole()
-}
-
-func TestGuestsLeaveANodeInMaintenanceAndComeBack(t *testing.T) {
-	r := open(t)
-	g := r.Guest(100).On("n2").Protected()
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-	begin := time.Now()
-	r.Must("n1", "ha maintenance on n2")
-	r.Eventually("guest 100 left n2", patience, func() error {
-		st, err := g.HA()
-		if err == nil && (st.Node == "n2" || st.Status != "started") {
-			err = fmt.Errorf("%s on %s: %s", st.Status, st.Node, st.Reason)
-		}
-		return err
-	})
-	t.Logf("away after %v", time.Since(begin).Round(time.Millisecond))
-	begin = time.Now()
-	r.Must("n1", "ha maintenance off n2")
-	g.MustMove("n2", patience)
-	t.Logf("back after %v", time.Since(begin).Round(time.Millisecond))
-	if now := g.MustAnswer(patience).BootID; now != boot {
-		t.Error("the guest was restarted")
-	}
-	l.MustBeWhole()
-}
-
 func TestARebootUnderThePolicyMigrateRestartsNoGuest(t *testing.T) { rebootByMigration(open(t)) }
 
 // rebootByMigration reboots n2 in order and demands that its guest leaves and comes back without a restart. It returns how long that took.

@@ -32,15 +32,6 @@ func (g *guest) Kill() time.Time {
 	return since
 }
 
-func TestACrashOfQEMUIsLoggedWithItsSignal(t *testing.T) {
-	r := open(t)
-	p, since := r.Guest(100).On("n2").QEMU(), time.Now()
-	if err := syscall.Kill(p.pid, syscall.SIGABRT); err != nil {
-		t.Fatal(err)
-	}
-	r.Logged("n2", agentUnit, since, "QEMU has crashed", "vmid=100", "signal: aborted")
-}
-
 func TestGuestsRunOnWithoutTheirAgentAndAreAdopted(t *testing.T) {
 	r := open(t)
 	free, protected := r.Guest(101).On("n2"), r.Guest(100).On("n2").Protected()
@@ -80,6 +71,11 @@ func TestTheEndOfAQEMUIsNoticed(t *testing.T) {
 		t.Errorf("processes after the kill: %v", ps)
 	}
 	r.Refused("n3", "vm shutdown 101", "101 not running")
+
+	r.Must("n3", "vm start 101")
+	since = time.Now()
+	testutil.Must(t, syscall.Kill(g.QEMU().pid, syscall.SIGABRT))
+	r.Logged("n1", agentUnit, since, "QEMU has crashed", "vmid=101", "signal: aborted")
 }
 
 func TestAGuestIsMadeStartedShutDownStoppedAndDestroyed(t *testing.T) {

@@ -27,9 +27,6 @@ const roomPrefix = "rt-"
 func TestMain(m *testing.M) { os.Exit(run(m)) }
 
 func run(m *testing.M) int {
-	if len(os.Args) == 5 && os.Args[1] == "fence" {
-		return fenceHere(os.Args[2], os.Args[3], os.Args[4])
-	}
 	if len(os.Args) == 4 && os.Args[1] == "files" {
 		return filesHere(os.Args[2], os.Args[3])
 	}

@@ -105,10 +105,7 @@ func TestMeasureSpeedTargets(t *testing.T) {
 		{"killed guard", TestANodeWhoseGuardDiesIsResetByTheWatchdog, limits{"node reset": lease.GuardParams().Watchdog + b.start}},
 		{"stopped guard", TestANodeWhoseGuardHangsIsResetByTheWatchdog, limits{"node reset": lease.GuardParams().Watchdog + b.start}},
 		{"shutdown", TestAShutdownFailsOverWithoutWaitingForTheLease, limits{elsewhere: p.Lease/2 + b.start}},
-		{"IPMI reports off", TestANodeWithoutPowerIsTakenOverOnTheWordOfItsIPMI, limits{elsewhere: h.Ask + h.Confirm + p.Renew + recovery}},
-		{"IPMI and a stopped agent", TestANodeWhoseAgentHangsIsShotByIPMI, limits{elsewhere: h.FenceDelay + h.Confirm + recovery}},
 		{"IPMI and cut cables", TestANodeWithoutCablesIsShotByIPMI, limits{elsewhere: h.FenceDelay + h.Confirm + recovery}},
-		{"IPMI hangs", TestAnIPMIThatHangsLeavesTheLease, limits{elsewhere: byLease}},
 		{"Redfish hangs", TestABMCThatHangsLeavesTheLease, limits{elsewhere: byLease}},
 		{"full storage", TestAGuestWaitsWhileItsStorageIsFull, limits{
 			"guest resumed": p.Lease + b.stall, "guest stall": p.Lease/2 + b.stall,

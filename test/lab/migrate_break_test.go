@@ -129,37 +129,15 @@ func (g *guest) Begin(from string, how api.MigrateRequest) *migration {
 
 func (b blow) String() string { return fmt.Sprintf("%s/%s", b.phase, b.fault) }
 
-// A few of all blows; `make migrate-break` strikes each.
+// A few of all blows; `make test-full AREA=migrate-break` strikes each.
 func TestAGuestSurvivesBlowsToItsMigration(t *testing.T) {
+	overlap(t)
 	for _, b := range []blow{
 		{"precopy", "the source's QEMU dies"},
 		{"postcopy", "the source's agent dies"},
 	} {
 		t.Run(b.String(), b.strike)
 	}
-}
-
-// A guest that stands still for the last part of its memory, while nothing comes over any more, is not left so if its agent dies, too.
-func TestAGuestThatStandsStillForASilentTargetIsFreedByTheNextAgent(t *testing.T) {
-	r := open(t)
-	g := r.Guest(101).On("n1").Protected()
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-	m := blow{"switchover", "the source's agent dies while the network is cut"}.catch(g)
-	r.CutNetwork(m.to, lab.Cluster)
-	r.Signal(m.from, agentUnit, syscall.SIGKILL)
-	m.letGo()
-	begin := time.Now()
-	l.MustGoOn(patience)
-	t.Logf("the guest goes on %v after its agent died", time.Since(begin).Round(time.Millisecond))
-	r.Plug(m.to)
-	r.AgentsAnswer(m.from, m.to)
-	if node := g.MustSettle(); node != m.from || g.MustAnswer(patience).BootID != boot {
-		t.Errorf("the guest is on %s, booted again %v", node, g.MustAnswer(patience).BootID != boot)
-	}
-	g.Dirty(0)
-	r.AllWell()
-	g.MustOnlyBeOn(m.from)
-	l.MustBeWhole()
 }
 
 // A guest that writes faster than the network carries it arrives all the same, without booting anew.

@@ -37,6 +37,7 @@ func TestAGuestMovesWhileItRuns(t *testing.T) {
 }
 
 func TestAMoveThatIsDisturbedLeavesTheGuestAtExactlyOnePlace(t *testing.T) {
+	r := open(t)
 	for _, c := range []struct {
 		name    string
 		disturb func(m *migration) // while the memory is being copied
@@ -51,9 +52,8 @@ func TestAMoveThatIsDisturbedLeavesTheGuestAtExactlyOnePlace(t *testing.T) {
 		{"the source's agent dies", func(m *migration) { m.r.Signal("n1", agentUnit, syscall.SIGKILL) }, false},
 		{"the target's agent dies", func(m *migration) { m.r.Signal("n2", agentUnit, syscall.SIGKILL) }, false},
 	} {
-		t.Run(c.name, func(t *testing.T) {
-			r := open(t)
-			g := r.Guest(101).On("n1").Protected()
+		r.step(c.name, func() {
+			t, g := r.t, r.Guest(101).On("n1").Protected()
 			boot, l := g.MustAnswer(patience).BootID, g.Ledger()
 			m := blow{"precopy", c.name}.catch(g)
 			c.disturb(m)

@@ -19,34 +19,7 @@ func (r *room) ownStorage() {
 	r.Must("n1", "storage add dir own --path /var/lib/sauh/own")
 }
 
-func TestAGuestMovesWithADiskThatOnlyItsNodeHas(t *testing.T) {
-	r := open(t)
-	r.ownStorage()
-	g := r.Guest(142).On("n1")
-	r.Must("n1", "vm disk move 142 virtio0 --delete --storage own")
-	r.Shell("n1", "cd /var/lib/sauh/own/images/142; echo kept >vm-142-disk-7.raw; truncate -s 1M vm-142-disk-7.raw")
-	r.Must("n1", "vm disk rescan 142")
-	boot, l := g.MustAnswer(patience).BootID, g.Ledger()
-	r.Must("n3", "vm migrate 142 --to n2 --online --bwlimit 200000")
-	r.unusedIsWhole("n2")
-	l.MustGoOn(patience)
-	g.MustOnlyBeOn("n2")
-	if left := r.Shell("n1", "ls /var/lib/sauh/own/images/142 2>/dev/null || true"); left != "" {
-		t.Errorf("n1 still has %s", left)
-	}
-	if now := g.MustAnswer(patience).BootID; now != boot {
-		t.Error("the guest booted again")
-	}
-	l.MustBeWhole()
-	r.Must("n2", "vm stop 142")
-	r.Must("n2", "vm migrate 142 --to n3") // off, its disk goes along, too
-	r.unusedIsWhole("n3")
-	r.Must("n3", "vm start 142")
-	g.MustAnswer(patience)
-	l.verify()
-}
-
-func TestAMoveThatIsCancelledLeavesNoUnusedVolumeAtItsTarget(t *testing.T) {
+func TestUnusedVolumesMigrateWithTheirGuestOrNotAtAll(t *testing.T) {
 	const images = "/var/lib/sauh/own/images/142"
 	r := open(t)
 	r.ownStorage()
@@ -79,6 +52,13 @@ func TestAMoveThatIsCancelledLeavesNoUnusedVolumeAtItsTarget(t *testing.T) {
 	}
 	l.MustGoOn(patience)
 	g.MustOnlyBeOn("n1")
+
+	r.Must("n3", "vm migrate 142 --to n2 --online")
+	r.unusedIsWhole("n2")
+	g.MustOnlyBeOn("n2")
+	if left := r.Shell("n1", "ls "+images+" 2>/dev/null || true"); left != "" {
+		t.Errorf("n1 still has %s", left)
+	}
 	if now := g.MustAnswer(patience).BootID; now != boot {
 		t.Error("the guest booted again")
 	}

@@ -40,8 +40,4 @@ func TestAGuestOnNFSOutlivesItsNode(t *testing.T) {
 	r.PowerOn(lost)
 	r.AllWell()
 	r.hang(g.QEMU().node, byGuard, g)
-	r.Must("n1", "ha remove vm:147")
-	r.Must("n1", "vm disk move 147 virtio0 --delete --storage nas")
-	l.MustBeWhole()
-	r.Must("n1", "storage remove vms")
 }

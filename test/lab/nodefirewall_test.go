@@ -14,12 +14,6 @@ func TestNodeFirewallCannotBreakTheCluster(t *testing.T) {
 	r := open(t)
 	g := r.Guest(118)
 	g.On("n1")
-	t.Cleanup(func() {
-		r.Shell("n1", "rm -f /etc/sauh/cluster/firewall/cluster.fw")
-		for _, n := range r.names {
-			r.awaitNodeTable(n, false)
-		}
-	})
 	r.Must("n1", "api put /cluster/firewall/options enable=1")
 	r.Must("n1", "api post /cluster/firewall/rules type=in action=DROP proto=tcp log=info enable=1")
 	r.Must("n1", "api post /cluster/firewall/rules type=out action=DROP enable=1")

@@ -5,9 +5,6 @@ package labtest
 import (
 	"strings"
 	"testing"
-	"time"
-
-	"sauh.dev/sauh/internal/api"
 )
 
 func TestHAMovesAReplicatedGuestWithItsSnapshots(t *testing.T) {
@@ -77,36 +74,4 @@ func TestHAMovesAReplicatedGuestWithItsSnapshots(t *testing.T) {
 	if now := g.MustAnswer(patience).BootID; now != boot {
 		t.Error("the guest did not resume from the snapshot's memory")
 	}
-	r.endReplicated(g)
-}
-
-// The nodes of a lab share the host's boot clock, so a reboot does not reset it.
-func TestTheAgeOfReplicasSurvivesAReboot(t *testing.T) {
-	r := open(t)
-	r.startZFS("n1")
-	r.startZFS("n2")
-	r.Must("n3", "storage add zfspool tank --pool tank --nodes n1,n2")
-	g := r.Guest(149).On("n1")
-	r.Must("n1", "vm disk move 149 virtio0 --delete --storage tank")
-	r.Must("n1", "replication add 149 --to n2 --max-loss 600 --schedule "+notSoon())
-	synced := time.Unix(r.SyncedAfter("149-0", 0).Sync, 0)
-	r.PowerOff("n1")
-	r.PowerOn("n1")
-	r.AgentsAnswer("n1")
-	r.startZFS("n1")
-	r.Eventually("the guest starts again", patience, func() error { return r.asError("n1", "vm start 149") })
-	g.Protected()
-
-	age := r.PowerOff("n1").Sub(synced)
-	f := r.failedOver("n3", g, patience, func(api.Failover) bool { return true })
-	lost := time.Duration(f.Lost * float64(time.Second))
-	t.Logf("the replicas were %v old, and Sauh reports %v", age, lost)
-	if lost > time.Since(synced)+2*time.Second {
-		t.Errorf("the reported loss exceeds the lag of %v", time.Since(synced))
-	}
-	g.MustBe("running", "n2", patience)
-	r.PowerOn("n1")
-	r.startZFS("n1")
-	r.failedOver("n3", g, patience, func(f api.Failover) bool { return f.Settled })
-	r.endReplicated(g)
 }

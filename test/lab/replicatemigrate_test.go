@@ -17,6 +17,7 @@ import (
 
 // A busy guest migrates to its replica and back, where it reads what the reversed job has replicated.
 func TestABusyReplicatedGuestMigratesOnlyItsChanges(t *testing.T) {
+	overlap(t)
 	for _, c := range []struct {
 		row    integrityRow
 		oldMiB int

@@ -88,6 +88,15 @@ func enter(t *testing.T, w *world) *room {
 	return r
 }
 
+// step runs f as a subtest in this lab. A failure ends the test, because the next steps depend on the lab's state.
+func (r *room) step(name string, f func()) {
+	t := r.t
+	defer func() { r.t = t }()
+	if !t.Run(name, func(t *testing.T) { r.t = t; f() }) {
+		t.FailNow()
+	}
+}
+
 // BuildCluster creates a cluster of all nodes and its storage.
 func (r *room) BuildCluster() {
 	r.t.Helper()

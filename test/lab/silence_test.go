@@ -8,11 +8,6 @@ import (
 	"time"
 )
 
-func TestASilenceShorterThanTheLeaseMovesAndRestartsNothing(t *testing.T) {
-	r := open(t)
-	r.outlastsSilence(func() { r.managersLog(r.Cut("n3"), "n3 was unresponsive") })
-}
-
 // outlastsSilence demands that nothing happens to n3 and its guest when its cables are plugged in again after silence,
 // which unplugs them and waits.
 func (r *room) outlastsSilence(silence func()) {
@@ -47,9 +42,12 @@ func (r *room) outlastsSilence(silence func()) {
 	l.MustBeWhole()
 }
 
-func TestASilenceLongerThanTheLeaseRestartsTheGuestElsewhereOnce(t *testing.T) {
+func TestOnlyASilenceLongerThanTheLeaseRestartsTheGuestElsewhere(t *testing.T) {
 	r := open(t)
-	g := r.Guest(100).On("n3").Protected()
+	r.outlastsSilence(func() { r.managersLog(r.Cut("n3"), "n3 was unresponsive") })
+	r.AllWell()
+
+	g := r.Guest(100)
 	before, boot, epoch := g.QEMU(), g.MustAnswer(patience).BootID, r.epoch("n3")
 	l := g.Ledger()
 	since := r.Cut("n3")

@@ -138,7 +138,19 @@ func TestANonVoterRestartsWithoutQuorumLeavesAndIsRemoved(t *testing.T) {
 func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	r := sized(t, 6, "default")
 	epoch := r.epoch("n6")
+	awaitPaths := func(perConnection int) {
+		t.Helper()
+		r.Eventually(fmt.Sprintf("each connection of n6 to another agent has %d paths", perConnection), patience, func() error {
+			out, err := r.Exec(r.ctx(patience), "n6", "ss", "-HtnM", "state", "established", "dport = :8006").Output()
+			connections := strings.Count(string(out), "mptcp ")
+			if paths := strings.Count(string(out), "\n") - connections; err != nil || connections == 0 || paths != perConnection*connections {
+				return errors.Join(err, fmt.Errorf("its connections are\n%s", out))
+			}
+			return nil
+		})
+	}
 	for _, network := range []lab.Network{lab.Cluster, lab.Mgmt} {
+		awaitPaths(2)
 		r.CutNetwork("n6", network)
 		r.Throughout(lease.DefaultParams().TakeAfter(), "n6 keeps its lease with one network", func() error {
 			in, err := r.API("n6").NodeInfo(r.ctx(patience), "n6")
@@ -147,9 +159,11 @@ func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 			}
 			return err
 		})
+		awaitPaths(1)
 		r.Plug("n6")
 		r.AllWell()
 	}
+	awaitPaths(2)
 
 	g := r.Guest(100).On("n6").Protected()
 	before, since, l := g.QEMU(), time.Now(), g.Ledger()
@@ -178,27 +192,4 @@ func TestANonVoterOutlastsNetworkFailuresAndIsFencedWhenIsolated(t *testing.T) {
 	r.AllWell()
 	g.MustHaveMovedOnce(since, before)
 	l.MustBeWhole()
-}
-
-func TestANonVoterUsesBothNetworksAgainAfterALinkReturns(t *testing.T) {
-	r := sized(t, 6, "default")
-	awaitPaths := func(perConnection int) {
-		t.Helper()
-		r.Eventually(fmt.Sprintf("each connection of n6 to another agent has %d paths", perConnection), patience, func() error {
-			out, err := r.Exec(r.ctx(patience), "n6", "ss", "-HtnM", "state", "established", "dport = :8006").Output()
-			connections := strings.Count(string(out), "mptcp ")
-			if paths := strings.Count(string(out), "\n") - connections; err != nil || connections == 0 || paths != perConnection*connections {
-				return errors.Join(err, fmt.Errorf("its connections are\n%s", out))
-			}
-			return nil
-		})
-	}
-	for _, network := range []lab.Network{lab.Cluster, lab.Mgmt} {
-		awaitPaths(2)
-		r.CutNetwork("n6", network)
-		awaitPaths(1)
-		r.Plug("n6")
-	}
-	awaitPaths(2)
-	r.AllWell()
 }

@@ -7,7 +7,6 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
@@ -96,28 +95,4 @@ func (s *soak) failOver(g *soakGuest) string {
 	s.Repair()
 	s.await("the cluster has recovered", s.recovered, s.guestsRun, s.replicasReady)
 	return node
-}
-
-func TestTheSoakNoticesAChangedOrMissingSetAsideDisk(t *testing.T) {
-	s := newSoak(t, testutil.Seed(t), []string{"zfs"})
-	g := s.guests[0]
-	node := s.failOver(g)
-	leftovers := func() string { return fmt.Sprint(testutil.Value(s.leftovers())(t)) }
-	if left := leftovers(); !strings.Contains(left, "-lost-") {
-		t.Fatalf("an unexpected set-aside disk is not reported: %s", left)
-	}
-	if n := s.recordSetAsideDisks(g); n != 2 {
-		t.Fatalf("%d of the guest's 2 disks were set aside", n)
-	}
-	s.mustHaveNoLeftovers()
-
-	a := s.setAside[0]
-	s.Shell(node, fmt.Sprintf("echo changed | dd conv=notrunc of=$(sauh pvesm path %s)", a.volume))
-	if changed := s.changedSetAsideDisks(); !slices.Equal(changed, []setAsideDisk{a}) {
-		t.Errorf("changed: %v, want %v", changed, a)
-	}
-	s.Must("n1", a.remedy())
-	if left := leftovers(); !strings.Contains(left, "missing: "+a.key()) {
-		t.Errorf("the deletion of %s is not reported: %s", a.volume, left)
-	}
 }

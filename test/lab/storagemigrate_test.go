@@ -31,6 +31,4 @@ func TestAllDisksLeaveAStorageWhileTheirGuestsWrite(t *testing.T) {
 	}
 	l.MustBeWhole()
 	k.MustBeWhole()
-	r.Must("n3", "storage migrate new nas")
-	r.Must("n1", "storage remove new")
 }

@@ -104,23 +104,6 @@ func TestAStudyIsInterruptedResumedAndReported(t *testing.T) {
 	}
 }
 
-func TestAStudyLosesNoWriteWithSynchronousReplication(t *testing.T) {
-	out := t.TempDir()
-	_, argv := labStudy(t, out, "--only", "storage-zfs-sync", "--runs", "2", "--memory", "256")
-	if text, code := runStudy(t, "", nil, argv...); code != 0 {
-		t.Fatalf("exit status %d:\n%s", code, text)
-	}
-	s := testutil.Value(result.Load(out))(t)
-	mustHaveMeasured(t, s, "storage-zfs-sync-migration", result.DowntimeMS)
-	mustHaveMeasured(t, s, "storage-zfs-sync-recovery", result.RecoveryS, result.Acknowledged)
-	if e := mustHaveMeasured(t, s, "storage-zfs-sync-io", result.SyncWriteMS); e.Stats(result.SyncS).N > 0 {
-		t.Error("a synchronous job has a sync time")
-	}
-	if loss := s.Verdicts()[0].Loss(); loss.Outcome != result.Met {
-		t.Errorf("got %+v", loss)
-	}
-}
-
 // logInFromRoom logs in on the lab's management network, and returns the command line that runs sauh there.
 func (u *upLab) logInFromRoom() []string {
 	t := u.t

@@ -80,15 +80,10 @@ func (s *subject) withoutComparing(action func()) {
 	}
 }
 
-func (s *subject) step(name string, f func()) {
-	t := s.r.t
-	defer func() { s.r.t = t }()
-	if !t.Run(name, func(t *testing.T) { s.r.t = t; f() }) {
-		t.FailNow()
-	}
-}
+func (s *subject) step(name string, f func()) { s.r.step(name, f) }
 
 func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
+	overlap(t)
 	for _, row := range []integrityRow{syncQcow2, syncZFS} {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
@@ -111,16 +106,18 @@ func TestEveryOperationKeepsASynchronousReplica(t *testing.T) {
 				s.mustBeInSync()
 			})
 			s.step("resize", func() { s.withoutComparing(s.resize) })
-			s.step("restart", func() { s.withoutComparing(func() { s.stopped("set 100 --set description=restarted") }) })
-			s.step("offline", func() {
-				s.stopped("migrate 100 --to %s", s.other)
-				s.node, s.other = s.other, s.node
-				s.mustBeInSync()
-			})
-			s.step("clone", func() {
-				s.clone()
-				s.mustBeInSync()
-			})
+			if row == syncQcow2 || allRows() {
+				s.step("restart", func() { s.withoutComparing(func() { s.stopped("set 100 --set description=restarted") }) })
+				s.step("offline", func() {
+					s.stopped("migrate 100 --to %s", s.other)
+					s.node, s.other = s.other, s.node
+					s.mustBeInSync()
+				})
+				s.step("clone", func() {
+					s.clone()
+					s.mustBeInSync()
+				})
+			}
 			if row == syncQcow2 {
 				s.step("hibernate", func() { s.withoutComparing(s.hibernate) })
 				s.step("backup", func() {
@@ -163,6 +160,7 @@ var nodeFaults = []nodeFault{
 
 // Run it with -sync-faults 20 for a longer search.
 func TestSynchronousReplicationLosesNoWrite(t *testing.T) {
+	overlap(t)
 	for _, row := range []integrityRow{syncRaw, syncCTRaw} {
 		t.Run(row.name, func(t *testing.T) { newSynchronous(t, row).surviveFaults() })
 	}
@@ -175,7 +173,11 @@ func (s *subject) surviveFaults() {
 		s.r.Must("n1", "ha add ct:100")
 		(&haContainer{guest: s.guest}).mustRunOn("n1")
 	}
-	for i := range *syncFaults {
+	rounds := *syncFaults
+	if !s.row.isVM() && !allRows() { // the other faults differ from a VM's only in the fencing, which ctha_test.go tests
+		rounds = (rounds + len(nodeFaults) - 1) / len(nodeFaults)
+	}
+	for i := range rounds {
 		fault := nodeFaults[i%len(nodeFaults)]
 		s.step(fmt.Sprintf("primary %d", i), func() {
 			w := s.start(busyLoad)

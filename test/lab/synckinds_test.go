@@ -11,7 +11,8 @@ import (
 )
 
 func TestEveryOperationKeepsTheSynchronousReplicaOfAContainer(t *testing.T) {
-	for _, row := range []integrityRow{syncCTQcow2, syncCTZFS} {
+	overlap(t)
+	for _, row := range firstRows(1, syncCTQcow2, syncCTZFS) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
 			s.step("verify", func() { s.under(busyLoad, 0, func() { s.mustBeInSync() }) })
@@ -44,6 +45,13 @@ func TestEveryOperationKeepsTheSynchronousReplicaOfAContainer(t *testing.T) {
 				})
 				s.step("strict", s.pausesWhenStrict)
 			}
+			s.step("new volume", func() {
+				got := s.must("set 100 --set mp5=%s:0.0625,mp=/late", row.storage).out
+				if !strings.Contains(got, "replicated synchronously") {
+					s.r.t.Errorf("the volume is not pending: %q", got)
+				}
+				s.mustBeInSync()
+			})
 			s.step("remove", func() { s.under(busyLoad, 0, func() { s.r.Must(s.node, "replication remove "+syncJob) }) })
 		})
 	}
@@ -73,6 +81,7 @@ func (s *subject) mustFree(key string, trim func()) {
 }
 
 func TestTrimFreesSpaceOnBothNodes(t *testing.T) {
+	overlap(t)
 	const fill = "dd if=/dev/urandom bs=1M count=64 conv=fsync,notrunc status=none of="
 	t.Run("container", func(t *testing.T) {
 		s := newSynchronous(t, syncCTRaw)

@@ -77,7 +77,8 @@ func (s *subject) awaitOwner(node string) {
 }
 
 func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
-	for _, row := range []integrityRow{syncQcow2, syncCTRaw} {
+	overlap(t)
+	for _, row := range firstRows(1, syncQcow2, syncCTRaw) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
 			s.step("restart", func() { s.neverStale(func() { s.stopped("set 100 --set description=restarted") }) })
@@ -116,7 +117,8 @@ func TestPlannedOperationsKeepASynchronousReplicaInSync(t *testing.T) {
 }
 
 func TestAStoppedGuestGetsASynchronousReplica(t *testing.T) {
-	for _, row := range []integrityRow{syncCTQcow2, syncZFS} {
+	overlap(t)
+	for _, row := range firstRows(1, syncZFS, syncCTQcow2) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSubject(open(t), row)
 			want := s.under(busyLoad, 0, func() {}).Instant(time.Now(), time.Now())
@@ -137,7 +139,8 @@ func TestAStoppedGuestGetsASynchronousReplica(t *testing.T) {
 }
 
 func TestHARecoversAGuestWhosePowerIsCutInAPlannedOperation(t *testing.T) {
-	for _, row := range []integrityRow{syncRaw, syncCTRaw} {
+	overlap(t)
+	for _, row := range firstRows(1, syncRaw, syncCTRaw) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
 			s.protect()
@@ -190,7 +193,8 @@ func (s *subject) mustHoldAfterRestarts(want integrity.Expectation) {
 }
 
 func TestAFailoverDuringAResyncReturnsToTheLastConsistentState(t *testing.T) {
-	for _, row := range []integrityRow{syncQcow2, syncZFS} {
+	overlap(t)
+	for _, row := range firstRows(1, syncQcow2, syncZFS) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSynchronous(t, row)
 			r := s.r

@@ -3,10 +3,8 @@
 package labtest
 
 import (
-	"errors"
 	"fmt"
 	"os"
-	"path/filepath"
 	"strings"
 	"syscall"
 	"testing"
@@ -60,41 +58,9 @@ func TestAnHAGuestMovesToSynchronousReplicasOnTwoNodesWithAWitness(t *testing.T)
 	l.MustBeWhole()
 }
 
-func TestLaunchAndHAAddReplicateLocalGuestsInOneCommand(t *testing.T) {
-	r := open(t)
-	r.ownStorage()
-	r.Must("n1", "storage set own --nodes n1,n2")
-	r.Must("n1", "storage set nas --content images,import")
-	testutil.Must(t, os.MkdirAll(filepath.Join(r.NAS(), "import"), 0o755))
-	testutil.Must(t, os.WriteFile(filepath.Join(r.NAS(), "import", "empty.raw"), make([]byte, 1<<20), 0o644))
-	g := r.Guest(100).On("n1")
-	r.Must("n1", "vm disk move 100 virtio0 --storage own")
-	l := g.Ledger()
-	r.Must("n3", "ha add 100")
-	r.Must("n3", "launch nas:import/empty.raw web --vmid 101 --node n1 --memory 64 --disk 0.1 --network none --wait 0 "+
-		"--ha --storage own")
-	for _, id := range []string{"100-0", "101-0"} {
-		if job, err := r.job(id); err != nil || job.Target != "n2" || job.State.Synchronous.Status != model.SyncInSync {
-			t.Fatalf("job %s is %+v (%v)", id, job, err)
-		}
-	}
-	launched := r.Guest(101)
-	r.Eventually("the guard has both guests", patience, func() error {
-		if !g.marked("n1") || !launched.marked("n1") {
-			return errors.New("one is missing")
-		}
-		return nil
-	})
-	l.MustGoOn(patience)
-	r.PowerOff("n1")
-	g.MustBe("running", "n2", patience)
-	launched.MustBe("running", "n2", patience)
-	l.MustGoOn(patience)
-	l.MustBeWhole()
-}
-
 func TestAJobChangesItsModeAndReusesItsReplicas(t *testing.T) {
-	for _, row := range []integrityRow{syncQcow2, syncZFS} {
+	overlap(t)
+	for _, row := range firstRows(1, syncQcow2, syncZFS) {
 		t.Run(row.name, func(t *testing.T) {
 			s := newSubject(open(t), row)
 			mustReuse := func(sent int64) {

@@ -385,9 +385,10 @@ func TestTheTutorialLaunchesDebianAndRecoversIt(t *testing.T) {
 }
 
 func TestMakeUpGivesAClusterThatSurvivesPowerCycles(t *testing.T) {
-	for _, c := range []struct{ backend, storage string }{
-		{"dir", "nas"}, {"zfs", "tank"}, {"nfs", "nfs"}, {"ceph", "ceph"},
-	} {
+	overlap(t)
+	type row struct{ backend, storage string }
+	// The soak sets NFS and Ceph up with the same code, and cuts the power of their nodes.
+	for _, c := range firstRows(2, row{"dir", "nas"}, row{"zfs", "tank"}, row{"nfs", "nfs"}, row{"ceph", "ceph"}) {
 		t.Run(c.backend, func(t *testing.T) {
 			testutil.Slow(t, "builds a cluster of its own and boots its guest three times")
 			u := newUpLab(t, c.backend)
@@ -422,12 +423,26 @@ func TestMakeUpCompletesWhatExistsAndKeepsTheUsersWork(t *testing.T) {
 	mine := u.lab("exec n1 -- sauh vm config 101")
 	u.lab("exec n1 -- sauh ha fence remove n2-bmc")
 	u.lab("exec n1 -- sauh ha remove vm:100")
+	withContainer := provision.CheckContainers() == nil
+	if withContainer {
+		if got := u.find(`CT +(.*)`); got != "140 (probe-ct), a container, is on n1 under HA, at 10.10.1.140" {
+			t.Errorf("the summary has the container %s", got)
+		}
+		u.lab("exec n1 -- sauh ha remove ct:140")
+		u.lab("exec n1 -- sauh ct stop 140")
+	}
 	u.lab("bmc n2 dead")
 	u.lab("power n3 off")
 	u.lab("link n3 all down")
 	u.lab("partition n3 n1,n2")
 	u.up("")
 	u.awaitGuest(100, "n1")
+	if withContainer {
+		u.awaitGuest(140, "n1")
+		if list := u.lab("exec n1 -- sauh ct list"); strings.Count(list, "probe-ct") != 1 {
+			t.Errorf("the containers are\n%s", list)
+		}
+	}
 	if methods := u.lab("exec n1 -- sauh ha fence list"); strings.Count(methods, " tested ") != 3 {
 		t.Errorf("the fence methods are\n%s", methods)
 	}

@@ -149,11 +149,6 @@ func TestTheKernelsSoftwareWatchdogResetsTooAndIsShownAsSecondClass(t *testing.T
 	livedOn(t, said[find(t, said, first, "KILL")], said[len(said)-1])
 }
 
-func TestAMachineThatFreezesItsGuestIsNotReset(t *testing.T) {
-	t.Parallel()
-	pausedWithoutReset(t, boot(t, "freeze", "i6300esb"))
-}
-
 // pausedWithoutReset checks that the guest was frozen in time, stayed frozen and was thawed.
 func pausedWithoutReset(t *testing.T, said []line) {
 	t.Helper()

@@ -122,8 +122,6 @@ func run(ctx context.Context) error {
 	switch scenario {
 	case "kill":
 		return killed(g)
-	case "freeze":
-		return frozen(ctx, client, &renewing)
 	case "kvm":
 		return frozenAndFenced(ctx, client, &renewing)
 	case "late-writes":
