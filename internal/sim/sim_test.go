@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// lives is the number of simulation runs in a unit test; `make sim` does 10,000.
+// lives is the number of simulation runs in a unit test; `make test-full AREA=sim` does 10,000.
 const lives = 300
 
 func TestALifeWithoutFaultsBreaksNoRule(t *testing.T) {

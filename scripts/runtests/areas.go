@@ -35,7 +35,7 @@ func labAreas() []labArea {
 		{"fencing", "", lab("fence", "ipmi", "shoot"), busyLabs},
 		{"replication", "", lab("failover", "replicate*", "zfs"), busyLabs},
 		{"synchronous", "", lab("sync*"), busyLabs},
-		{"storage", "", lab("nfs", "storage*"), busyLabs},
+		{"storage", "", lab("latewrites", "nfs", "storage*"), busyLabs},
 		{"ceph", "", lab("ceph*"), busyLabs},
 		{"containers", "", lab("ct*"), idleLabs},
 		{"backup", "", lab("backup*"), idleLabs},

@@ -1,6 +1,6 @@
 // Package labtest proves the promises of the whole on the real thing: three nodes in a
 // machine room, real QEMU, the probe guest, and faults. It has only tests, under the build
-// tag "room", because they need root and minutes: `make room` runs them.
+// tag "room", because they need root and minutes: `make test-full` runs them.
 //
 // It is not where a rule is tested in all its cases; that is next to the rule. Here each
 // test checks one statement of the manual, in a lab of its own.

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"testing"
 	"time"
 
 	"sauh.dev/sauh/internal/lab"
@@ -90,5 +91,46 @@ func (g *guest) mustSendNothingAfterTakeover(ports string) {
 		if counted := nft(n, "list table ip late"); !strings.Contains(counted, "counter packets 0 ") {
 			t.Errorf("the old QEMU has reached %s:\n%s", n, counted)
 		}
+	}
+}
+
+// cutOff unplugs the node of a protected guest until another has taken the guest over. Nothing that was on its way may arrive when the cables are back.
+func (g *guest) cutOff() {
+	r := g.r
+	r.t.Helper()
+	old, l := g.QEMU(), g.Ledger()
+	since := r.Cut(old.node)
+	g.MustStartElsewhere(old.node, since)
+	g.MustAnswer(patience)
+	l.MustGoOn(patience)
+	r.Plug(old.node)
+	r.AllWell()
+	l.MustGoOn(patience)
+	g.MustBeRidOf(old)
+	l.MustBeWhole()
+}
+
+// The server accepts every write that arrives, so only the guard's block of the old QEMU's sockets protects the disk.
+func TestCutOwnersOnNFSNeverWriteAgain(t *testing.T) {
+	r := open(t)
+	st := r.Cluster("n1")
+	owner := r.otherThan(st.Manager, st.Leader)
+	r.startNFS(st.Leader, "")
+	g := r.Guest(159).On(owner)
+	r.Must("n1", "vm disk move 159 virtio0 --delete --storage vms")
+	g.Protected().losesPath("2049")
+	g.On(owner).Protected().cutOff()
+	g.On(owner).Protected().mustSendNothingAfterTakeover("2049")
+}
+
+// The guard cannot block what the kernel writes to a mounted storage, so it resets the node.
+func TestCutOwnersOnAMountWithLateWritesAreResetBeforeTheTakeover(t *testing.T) {
+	r := open(t)
+	r.Must("n1", "storage set nas --late-writes yes")
+	g := r.Guest(100).On("n2").Protected()
+	g.cutOff()
+	resets, successor := r.Node("n2").Resets, g.QEMU()
+	if len(resets) != 1 || !resets[0].At.Before(successor.started) {
+		t.Errorf("got the resets %+v, want one before %v started", resets, &successor)
 	}
 }

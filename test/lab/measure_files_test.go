@@ -24,7 +24,7 @@ func TestMeasureFiles(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	peer := net.JoinHostPort(statusOf(t, r.world, "n2").ClusterAddress, "8006")
+	peer := net.JoinHostPort(r.Node("n2").ClusterAddress, "8006")
 	do := func(node, what string) []time.Duration {
 		out, err := r.Exec(t.Context(), node, "/srv/nas/files", "files", what, peer).Output()
 		var took []time.Duration

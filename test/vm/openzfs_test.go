@@ -38,7 +38,7 @@ func passesWithOpenZFS(t *testing.T, tests string, args ...string) (said string)
 	t.Helper()
 	made := os.Getenv("SAUH_OPENZFS")
 	if made == "" {
-		t.Fatal("needs OpenZFS for a kernel of its own: run make openzfs-test")
+		t.Fatal("needs OpenZFS for a kernel of its own: run make test-full AREA=openzfs")
 	}
 	init := compile(t, "build", "sauh.dev/sauh/test/vm/openzfs")
 	return passesWith(t, 2, image.DirectOptions{Kernel: image.StandardKernel, Modules: strings.Fields(hostModules), Init: init, Programs: map[string]string{"tests": tests}},

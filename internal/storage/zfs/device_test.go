@@ -18,7 +18,7 @@ import (
 
 func TestFindingADeviceWaitsForThePoolLockAndNamesIt(t *testing.T) {
 	if os.Getenv(machine) == "" {
-		t.Skip("needs OpenZFS: run make openzfs-test")
+		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
 	ctx, z := t.Context(), zvols{driver(t, Config{Name: "store", Pool: place(t), Sparse: true})}
 	newZvol := func(name string) (dataset, string) {

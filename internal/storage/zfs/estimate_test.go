@@ -13,7 +13,7 @@ import (
 
 func TestAnEstimateIsCloseToTheSizeOfItsStream(t *testing.T) {
 	if os.Getenv(machine) == "" {
-		t.Skip("needs OpenZFS: run make openzfs-test")
+		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
 	d, ctx := driver(t, Config{Name: "store", Pool: place(t)}), t.Context()
 	newDisk(t, d)

@@ -334,7 +334,7 @@ func plain(commands []string) []string {
 
 func TestTheDeviceOfANewZvolIsNotReplacedLater(t *testing.T) {
 	if os.Getenv(machine) == "" {
-		t.Skip("needs OpenZFS: run make openzfs-test")
+		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
 	d := driver(t, Config{Name: "store", Pool: place(t), Sparse: true})
 	var wg sync.WaitGroup
@@ -379,7 +379,7 @@ func checkFinalDevice(ctx context.Context, name string) error {
 
 func TestAZvolThatUdevHasForgottenIsFound(t *testing.T) {
 	if os.Getenv(machine) == "" {
-		t.Skip("needs OpenZFS: run make openzfs-test")
+		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
 	d := driver(t, Config{Name: "store", Pool: place(t)})
 	newDisk(t, d)

@@ -209,7 +209,7 @@ func TestChangesAreSentSinceABookmark(t *testing.T) {
 
 func TestAnEncryptedVolumeIsCopiedAsItIs(t *testing.T) {
 	if os.Getenv(machine) == "" {
-		t.Skip("needs OpenZFS: run make openzfs-test")
+		t.Skip("needs OpenZFS: run make test-full AREA=openzfs")
 	}
 	key := filepath.Join(t.TempDir(), "key")
 	must(t, os.WriteFile(key, bytes.Repeat([]byte{7}, 32), 0o600))
