@@ -5,13 +5,11 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"net/http/httptest"
 	"os"
 	"regexp"
 	"runtime/debug"
 	"slices"
 	"strconv"
-	"sync"
 	"testing"
 	"time"
 
@@ -65,7 +63,7 @@ func resetPeak(b *testing.B) {
 	testutil.Must(b, os.WriteFile("/proc/self/clear_refs", []byte("5"), 0o200))
 }
 
-// leastSamples is how many seconds a benchmark polls for, however short -benchtime is.
+// leastSamples is how many seconds the benchmark polls for.
 const leastSamples = 5
 
 // compressionTime is how long this machine takes to compress the whole resource list once.
@@ -97,15 +95,9 @@ func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 		return took
 	}
 	var times, changed []time.Duration
-	poll := func() {
+	for range figure.Runs(leastSamples) {
 		time.Sleep(time.Second)
 		times = append(times, get())
-	}
-	for b.Loop() {
-		poll()
-	}
-	for len(times) < leastSamples {
-		poll()
 	}
 	for i := range len(times) {
 		time.Sleep(time.Second)
@@ -115,84 +107,13 @@ func BenchmarkResourcesOfALargeCluster(b *testing.B) {
 	peak := peakMiB(b) // before the baseline allocates
 	baseline := c.compressionTime()
 	b.ReportMetric(0, "ns/op") // it waits most of the time
-	b.ReportMetric(at(changed, 0.5).Seconds()*1000, "p50-changed-ms")
-	b.ReportMetric(at(times, 0.5).Seconds()*1000, "p50-ms")
-	b.ReportMetric(at(times, 0.99).Seconds()*1000, "p99-ms")
 	b.ReportMetric(baseline.Seconds()*1000, "baseline-ms")
 	b.ReportMetric(float64(n)/(1<<20), "MiB/answer")
-	b.ReportMetric(peak, "peak-MiB")
 	if max(at(times, 0.5), at(changed, 0.5)) > baseline {
 		b.Errorf("median %v, after a change %v; want at most the %v that compressing the list takes",
 			at(times, 0.5), at(changed, 0.5), baseline)
 	}
-	figure.Time("api/median", at(times, 0.5)).Within(60 * time.Millisecond).Report(b)
-	figure.Time("api/median after a change", at(changed, 0.5)).Within(60 * time.Millisecond).Report(b)
+	figure.Times("api/median", times).Within(60 * time.Millisecond).Report(b)
+	figure.Times("api/median after a change", changed).Within(60 * time.Millisecond).Report(b)
 	figure.Of("api/peak memory", peak, "MiB").AtMost(mostMiB).Report(b)
-}
-
-// pollers are 200 clients of a server, each with its own connection.
-type pollers struct {
-	*crowded
-	server  string
-	clients [200]*http.Client
-
-	mu    sync.Mutex
-	times []time.Duration
-}
-
-func (c *crowded) pollersOf(server *httptest.Server) *pollers {
-	p := &pollers{crowded: c, server: server.URL}
-	for i := range p.clients {
-		tr, _ := server.Client().Transport.(*http.Transport)
-		p.clients[i] = &http.Client{Transport: tr.Clone()}
-		_, _, err := c.get(p.clients[i], p.server) // connects
-		testutil.Must(c.T, err)
-	}
-	return p
-}
-
-// poll has every client send one request, spread over a second.
-func (p *pollers) poll() {
-	var wg sync.WaitGroup
-	for i, client := range p.clients {
-		wg.Go(func() {
-			time.Sleep(time.Second * time.Duration(i+1) / time.Duration(len(p.clients)))
-			took, _, err := p.get(client, p.server)
-			if err != nil {
-				p.T.Error(err)
-			}
-			p.mu.Lock()
-			defer p.mu.Unlock()
-			p.times = append(p.times, took)
-		})
-	}
-	wg.Wait()
-}
-
-// 200 clients poll once a second. No request may fail, and the 99th percentile may be at most 200 ms. That of a
-// server that does no work shows how much of it is due to the machine.
-func BenchmarkManyClientsPoll(b *testing.B) {
-	resetPeak(b)
-	c := newCrowd(b, 3, 100)
-	agent := c.pollersOf(c.srv)
-	for b.Loop() {
-		agent.poll()
-	}
-	for len(agent.times) < leastSamples*len(agent.clients) {
-		agent.poll()
-	}
-	peak := peakMiB(b)
-	empty := httptest.NewTLSServer(http.HandlerFunc(func(http.ResponseWriter, *http.Request) {}))
-	defer empty.Close()
-	idle := c.pollersOf(empty)
-	for range leastSamples {
-		idle.poll()
-	}
-	p99, baseline := at(agent.times, 0.99), at(idle.times, 0.99)
-	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(at(agent.times, 0.5).Seconds()*1000, "p50-ms")
-	b.ReportMetric(p99.Seconds()*1000, "p99-ms")
-	b.ReportMetric(baseline.Seconds()*1000, "baseline-p99-ms")
-	b.ReportMetric(peak, "peak-MiB")
-	figure.Time("api/99th percentile", p99).Within(200 * time.Millisecond).Report(b)
 }

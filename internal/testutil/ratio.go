@@ -17,13 +17,12 @@ func Ratio(b *testing.B, limit float64, baseline, work func()) {
 		f()
 		return time.Since(start)
 	}
-	base, took := timed(baseline), timed(work)
+	base, took := timed(baseline), []time.Duration{timed(work)}
 	for b.Loop() {
 		b.StopTimer()
 		base = min(base, timed(baseline))
 		b.StartTimer()
-		took = min(took, timed(work))
+		took = append(took, timed(work))
 	}
-	b.ReportMetric(float64(took)/float64(base), "x-baseline")
-	figure.Time(b.Name(), took).Against(figure.MS(base)).AtMost(limit).Report(b)
+	figure.Times(b.Name(), took).Lowest().Against(figure.MS(base)).AtMost(limit).Report(b)
 }

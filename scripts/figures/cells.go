@@ -8,38 +8,49 @@ import (
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-const missed = " **missed**"
+const (
+	missed      = " **missed**"
+	failedTrial = " **a trial failed**"
+)
 
-func row(cells ...string) string {
-	return strings.ReplaceAll("| "+strings.Join(cells, " | ")+" |", "|  |", "| |")
+// cell is a result with its origin, or a fixed text.
+type cell struct {
+	text    string
+	from    origin
+	missing bool
 }
 
-func header(cells ...string) []string {
-	return []string{row(cells...), strings.Repeat("|---", len(cells)) + "|"}
+type table struct {
+	columns []string
+	rows    [][]cell
 }
+
+func newTable(columns ...string) table { return table{columns: columns} }
+
+func (t table) with(rows ...[]cell) table {
+	t.rows = append(t.rows, rows...)
+	return t
+}
+
+func row(label string, cells ...cell) []cell { return append([]cell{{text: label}}, cells...) }
 
 // list is a table of rows with a label, a result and a target.
-func list(title string, rows ...string) []string {
-	return append(header(title, "Result", "Target"), rows...)
+func list(title string, rows ...[]cell) table {
+	return newTable(title, "Result", "Target").with(rows...)
 }
 
-func marked(f figure.Figure) string {
-	switch {
-	case f.Name == kept:
-		return kept
-	case f.Missed:
-		return f.Result() + missed
-	default:
-		return f.Result()
+func (m measured) cell() cell {
+	c := cell{text: m.Result(), from: m.from, missing: m.from == origin{}}
+	if m.Missed {
+		c.text += missed
 	}
+	return c
 }
 
-func listed(label string, f figure.Figure) string { return row(label, marked(f), f.Target) }
+func listed(label string, m measured) []cell { return row(label, m.cell(), cell{text: m.Target}) }
 
-// in returns a function that makes the row of a list from a figure of that area.
-func (r *results) in(area string) func(label, name string) string {
-	return func(label, name string) string { return listed(label, r.figure(area, name)) }
-}
+// of returns the row of a list for a figure.
+func (r *results) of(label, name string) []cell { return listed(label, r.figure(name)) }
 
 // metricUnit is the unit that the name of a metric ends with.
 func metricUnit(metric string) string {
@@ -51,33 +62,24 @@ func metricUnit(metric string) string {
 	return ""
 }
 
-func (r *results) stats(from source, experiment, metric string) result.Stats {
-	return r.experiment(from, experiment, metric).Stats(metric)
-}
-
-func (r *results) medianFigure(from source, experiment, metric string) figure.Figure {
-	if r.omits(from.area) {
-		return figure.Figure{Name: kept}
+func (r *results) metric(dir, experiment, metric string) measured {
+	e, from := r.experiment(dir, experiment, metric)
+	if e == nil {
+		return measured{}
 	}
-	return figure.Of(metric, r.stats(from, experiment, metric).Median, metricUnit(metric))
+	return measured{Figure: figure.Median(metric, e.Values(metric), metricUnit(metric)), from: from}
 }
 
-func (r *results) medianIn(from source, experiment, metric string) string {
-	return marked(r.medianFigure(from, experiment, metric))
-}
-
-func (r *results) median(experiment, metric string) string {
-	return r.medianIn(fullStudy(), experiment, metric)
-}
-
-// spread is the median with the range.
-func (r *results) spread(experiment, metric string) string {
-	if r.omits(fullStudy().area) {
-		return kept
+func (r *results) medianIn(dir, experiment, metric string) cell {
+	c := r.metric(dir, experiment, metric).cell()
+	if !c.missing && r.studies[dir].Find(experiment).Status() == result.Failed {
+		c.text += failedTrial
 	}
-	s := r.stats(fullStudy(), experiment, metric)
-	return fmt.Sprintf("%s %s (%s–%s)",
-		figure.Number(s.Median), metricUnit(metric), figure.Number(s.Min), figure.Number(s.Max))
+	return c
+}
+
+func (r *results) median(experiment, metric string) cell {
+	return r.medianIn(fullStudy, experiment, metric)
 }
 
 func outcome(o result.Outcome) string {
@@ -92,25 +94,25 @@ func outcome(o result.Outcome) string {
 }
 
 // ratio compares a metric with bare QMP.
-func (r *results) ratio(from source, experiment, metric string) string {
+func (r *results) ratio(dir, experiment, metric string) cell {
 	baseline := map[string]string{result.DowntimeMS: result.TunedDowntimeMS, result.TotalMS: result.TunedTotalMS}[metric]
-	e := r.experiment(from, experiment, baseline)
-	if e == nil {
-		return kept
+	e, from := r.experiment(dir, experiment, baseline)
+	if e == nil || e.Ratio(metric) == nil {
+		return cell{missing: true}
 	}
 	ratio := e.Ratio(metric)
-	if ratio == nil {
-		r.problem("The experiment %s has no pair of %s and %s: %s.", experiment, metric, baseline, from.remedy)
-		return ""
+	text := fmt.Sprintf("%.2f (%s, %d pairs)%s", ratio.Median, ratio.Interval(), ratio.Pairs, outcome(ratio.Outcome))
+	if e.Status() == result.Failed {
+		text += failedTrial
 	}
-	return fmt.Sprintf("%.2f (%s)%s", ratio.Median, ratio.Interval(), outcome(ratio.Outcome))
+	return cell{text: text, from: from}
 }
 
-// criteria are the cells of a storage's verdict.
-func (r *results) criteria(storage string) (cells []string) {
-	s := r.study(fullStudy())
+// criteria are the four cells of a storage's verdict.
+func (r *results) criteria(storage string) (cells []cell) {
+	s, from := r.study(fullStudy)
 	if s == nil {
-		return []string{kept}
+		return []cell{{missing: true}}
 	}
 	for _, v := range s.Verdicts() {
 		for _, c := range v.Criteria {
@@ -126,11 +128,11 @@ func (r *results) criteria(storage string) (cells []string) {
 			default:
 				text += " (" + n + ")"
 			}
-			cells = append(cells, text+outcome(c.Outcome))
+			cells = append(cells, cell{text: text + outcome(c.Outcome), from: from})
 		}
 	}
 	if len(cells) < 4 {
-		r.problem("The study has not measured all four criteria on the storage %s: %s.", storage, fullStudy().remedy)
+		return []cell{{missing: true}}
 	}
 	return cells
 }

@@ -2,16 +2,14 @@ package main
 
 import (
 	"fmt"
-	"strconv"
 	"strings"
 
 	"sauh.dev/sauh/internal/study/result"
-	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// blocks returns, for the name in each marker of the page, the function that makes the lines after it.
-func (r *results) blocks() map[string]func() []string {
-	return map[string]func() []string{
+// tables returns, for the name in each marker of the page, the function that returns its table.
+func (r *results) tables() map[string]func() table {
+	return map[string]func() table{
 		"study": r.summary, "verdict": r.verdict, "quorum": r.quorum, "recovery": r.recovery, "ha": r.ha,
 		"availability": r.availability, "migration": r.migration, "baseline": r.baseline, "drain": r.drain,
 		"storage": r.storage, "disk sizes": r.diskSizes, "replication": r.replication, "backups": r.backups,
@@ -20,22 +18,24 @@ func (r *results) blocks() map[string]func() []string {
 	}
 }
 
-func (r *results) summary() []string {
-	s := r.study(fullStudy())
-	if s == nil {
-		return []string{kept}
+func (r *results) summary() table {
+	cells := []cell{{missing: true}}
+	if s, from := r.study(fullStudy); s != nil {
+		h, count := s.Environment.Host, fmt.Sprint(len(s.Experiments))
+		for _, e := range s.WithStatus(result.Failed) {
+			count += "; a trial of `" + e.Name + "` failed"
+		}
+		cells = []cell{
+			{text: h.QEMU + " with " + strings.ToUpper(h.Accel), from: from},
+			{text: count},
+			{text: fmt.Sprintf("%.0f", s.Seconds/60)},
+		}
 	}
-	h := s.Environment.Host
-	lines := []string{fmt.Sprintf("Guests ran under QEMU %s with %s. The %d experiments took %.0f minutes.",
-		h.QEMU, strings.ToUpper(h.Accel), len(s.Experiments), s.Seconds/60)}
-	for _, e := range s.WithStatus(result.Failed) {
-		lines = append(lines, "A trial of `"+e.Name+"` failed.")
-	}
-	return lines
+	return newTable("Study", "QEMU", "Experiments", "Minutes").with(row("Full run", cells...))
 }
 
-func (r *results) verdict() []string {
-	rows := header("Storage", "Time with quorum", "Longest downtime (n)", "Slowest recovery (n)",
+func (r *results) verdict() table {
+	t := newTable("Storage", "Time with quorum", "Longest downtime (n)", "Slowest recovery (n)",
 		"Acknowledged writes lost")
 	for _, s := range [][2]string{
 		{"Shared directory", "dir"},
@@ -44,55 +44,73 @@ func (r *results) verdict() []string {
 		{"NFS", "nfs"},
 		{"Ceph", "ceph"},
 	} {
-		rows = append(rows, row(append([]string{s[0]}, r.criteria(s[1])...)...))
+		t = t.with(row(s[0], r.criteria(s[1])...))
 	}
-	return rows
+	return t
 }
 
-func (r *results) quorum() []string {
-	rows := append(header("Fault for 15 s", "Minority is read-only after", "Guest outage"),
-		row("One link cut", "No minority", r.median("quorum-link", result.OutageS)))
+func (r *results) quorum() table {
+	t := newTable("Fault for 15 s", "Minority is read-only after", "Guest outage").with(
+		row("One link cut", cell{text: "No minority"}, r.median("quorum-link", result.OutageS)))
 	for _, f := range [][2]string{
 		{"One node isolated", "quorum-isolated"},
 		{"One-way partition", "quorum-one-way"},
 		{"Two of three nodes off", "quorum-majority"},
 	} {
-		rows = append(rows, row(f[0], r.median(f[1], result.ReadOnlyS), r.median(f[1], result.OutageS)))
+		t = t.with(row(f[0], r.median(f[1], result.ReadOnlyS), r.median(f[1], result.OutageS)))
 	}
-	return rows
+	return t
 }
 
-func (r *results) recovery() []string {
-	rows := header("Fence method", "Power cut", "Cable pull", "Hung node")
+func (r *results) recovery() table {
+	t := newTable("Fence method", "Power cut", "Cable pull", "Hung node")
 	for _, m := range [][2]string{
 		{"Lease", "lease"}, {"Redfish", "redfish"}, {"IPMI", "ipmi"}, {"Ceph blocklist", "ceph"},
 	} {
-		after := func(fault string) string { return r.spread("recovery-"+fault+"-"+m[1], result.RecoveryS) }
-		rows = append(rows, row(m[0], after("power"), after("cable"), after("hang")))
+		after := func(fault string) cell { return r.median("recovery-"+fault+"-"+m[1], result.RecoveryS) }
+		t = t.with(row(m[0], after("power"), after("cable"), after("hang")))
 	}
-	return rows
+	return t
 }
 
-func (r *results) availability() []string {
-	return append(header("Five minutes with a migration and three node failures", "Emulated VM", "Container"),
+func (r *results) availability() table {
+	return newTable("Five minutes with a migration and three node failures", "Emulated VM", "Container").with(
 		row("Availability", r.median("recovery-availability", result.UptimePct),
 			r.median("container-availability", result.UptimePct)))
 }
 
-func (r *results) ha() []string {
-	if r.omits("ha") {
-		return []string{kept}
-	}
-	rows := header("Scenario", "Measurement", "Median", "n", "Target")
-	for _, f := range r.figures("ha", "ha/") {
-		name := "`" + strings.TrimPrefix(f.Name, "ha/") + "`"
-		rows = append(rows, row(name, f.What, marked(f), strconv.Itoa(f.Runs), f.Target))
-	}
-	return rows
+func (r *results) ha() table {
+	of := func(name, what string) []cell { return r.of("`"+name+"`: "+what, "ha/"+name) }
+	return list("Scenario",
+		of("storage-hangs", "Storage hangs on one node"),
+		of("storage-fails", "Storage fails on one node"),
+		of("qemu-killed", "QEMU killed"),
+		of("networks-gone", "All links back after 30 s, until guests resume"),
+		of("networks-gone-long", "The same after 10 minutes"),
+		of("suspicion", "Power cut, until detected"),
+		of("lease", "Power cut, no BMC"),
+		of("lease-cut-off", "Links down, no BMC"),
+		of("lease-hung", "Agent and guard stopped, no BMC"),
+		of("lease-leader", "Power cut of the manager and leader, no BMC"),
+		of("power-off", "Power cut, BMC"),
+		of("cut-off", "Links down, BMC"),
+		of("hung", "Agent and guard stopped, BMC"),
+		of("hung-agent", "Agent stopped, BMC"),
+		of("power-off-leader", "Power cut of the manager and leader, BMC"),
+		of("cut-off-leader", "Links of the manager and leader down, BMC"),
+		of("container", "Power cut, BMC, until a container responds"),
+		of("container-ceph", "The same on Ceph"),
+		of("ceph-lease", "Power cut on Ceph, no BMC"),
+		of("ceph", "Power cut, Ceph blocklist"),
+		of("ceph-unreachable", "One node loses access to Ceph; time without writes"),
+		of("suspicion-fast", "Power cut, until detected"),
+		of("lease-fast", "Power cut, no BMC"),
+		of("lease-cut-off-fast", "Links down, no BMC"),
+		of("power-off-fast", "Power cut, BMC"))
 }
 
-func (r *results) migration() []string {
-	rows := header("Guest load", "Downtime", "Total time", "Data sent")
+func (r *results) migration() table {
+	t := newTable("Guest load", "Downtime", "Total time", "Data sent")
 	for _, l := range [][2]string{
 		{"Idle", "idle"},
 		{"Video streaming", "video"},
@@ -103,51 +121,49 @@ func (r *results) migration() []string {
 		{"Back and forth", "stress"},
 	} {
 		e := "migration-" + l[1]
-		rows = append(rows,
-			row(l[0], r.spread(e, result.DowntimeMS), r.median(e, result.TotalMS), r.median(e, result.SentMiB)))
+		t = t.with(row(l[0], r.median(e, result.DowntimeMS), r.median(e, result.TotalMS), r.median(e, result.SentMiB)))
 	}
-	return rows
+	return t
 }
 
-func (r *results) baseline() []string {
-	of := func(label string, from source, e string) string {
-		return row(label, r.ratio(from, e, result.DowntimeMS), r.ratio(from, e, result.TotalMS))
+func (r *results) baseline() table {
+	of := func(label string, dir string, e string) []cell {
+		return row(label, r.ratio(dir, e, result.DowntimeMS), r.ratio(dir, e, result.TotalMS))
 	}
-	return append(header("Ratio to bare QMP", "Downtime", "Total time"),
-		of("Idle", preset("migration"), "migration-idle"),
-		of("Network transfers", preset("migration"), "migration-transfers"),
-		of("Dirties 50 MiB/s", preset("migration"), "migration-dirty-50"),
-		of("Dirties up to 200 MiB/s", preset("migration"), "migration-dirty-200"),
-		of("Idle, unencrypted", fullStudy(), "migration-baseline-unencrypted"))
+	return newTable("Ratio to bare QMP", "Downtime", "Total time").with(
+		of("Idle", benchMigration, "migration-idle"),
+		of("Network transfers", benchMigration, "migration-transfers"),
+		of("Dirties 50 MiB/s", benchMigration, "migration-dirty-50"),
+		of("Dirties up to 200 MiB/s", benchMigration, "migration-dirty-200"),
+		of("Idle, unencrypted", fullStudy, "migration-baseline-unencrypted"))
 }
 
-func (r *results) drain() []string {
-	of := func(metric string) figure.Figure {
-		return r.medianFigure(preset("migration"), "migration-drain", metric)
-	}
-	gap := of(result.DowntimeMS)
+func (r *results) drain() table {
+	of := func(metric string) measured { return r.metric(benchMigration, "migration-drain", metric) }
+	total, gap := of(result.TotalMS), of(result.DowntimeMS)
+	total.Figure = total.Against(of(result.SingleMS).Value).AtMost(1)
+	gap.Figure = gap.Want("< 1 s", gap.Value < result.DowntimeLimitMS)
 	return list("Measurement",
-		listed("Draining ten guests, three at a time, against one by one",
-			of(result.TotalMS).Against(of(result.SingleMS).Value).AtMost(1)),
-		listed("Longest downtime in the drain", gap.Want("< 1 s", gap.Value < result.DowntimeLimitMS)),
-		r.in("unit")("QEMU's pause with the ownership transaction, against without", "migration/pause"))
+		listed("Draining ten guests, three at a time, against one by one", total),
+		listed("Longest downtime in the drain", gap),
+		r.of("QEMU's pause with the ownership transaction, against without", "migration/pause"))
 }
 
-func (r *results) storage() []string {
+func (r *results) storage() table {
 	// The experiment's name has %s in place of the storage.
-	of := func(label, experiment, metric string) string {
-		cells := []string{label}
+	of := func(label, experiment, metric string) []cell {
+		cells := row(label)
 		for _, s := range []string{"zfs", "zfs-sync", "nfs", "ceph"} {
 			cells = append(cells, r.median(fmt.Sprintf(experiment, s), metric))
 		}
-		return row(cells...)
+		return cells
 	}
-	once := func(label, metric string) string {
-		on := func(s string) string { return r.medianIn(preset("storage"), "storage-"+s+"-io", metric) }
-		return row(label, on("zfs"), "", on("nfs"), on("ceph"))
+	once := func(label, metric string) []cell {
+		on := func(s string) cell { return r.medianIn(benchStorage, "storage-"+s+"-io", metric) }
+		return row(label, on("zfs"), cell{}, on("nfs"), on("ceph"))
 	}
 	const io = "storage-%s-io"
-	return append(header("Measurement", "ZFS", "ZFS, synchronous", "NFS", "Ceph"),
+	return newTable("Measurement", "ZFS", "ZFS, synchronous", "NFS", "Ceph").with(
 		of("4 KiB write and fsync", io, result.SyncWriteMS),
 		of("4 KiB random read", io, result.RandomReadMS),
 		of("Sequential write", io, result.WriteMiBPS),
@@ -160,45 +176,44 @@ func (r *results) storage() []string {
 		once("Clone of 128 MiB, one trial", result.CloneS))
 }
 
-func (r *results) diskSizes() []string {
-	of := func(name string) string { return marked(r.figure("lab", "disk size/"+name)) }
-	return append(header("1 TiB against 100 GiB", "qcow2", "Raw"),
+func (r *results) diskSizes() table {
+	of := func(name string) cell { return r.figure("disk size/" + name).cell() }
+	return newTable("1 TiB against 100 GiB", "qcow2", "Raw").with(
 		row("Live move", of("qcow2/move"), of("raw/move")),
-		row("Snapshot and its deletion", of("qcow2/snapshot and its deletion"), ""),
+		row("Snapshot and its deletion", of("qcow2/snapshot and its deletion"), cell{}),
 		row("Incremental backup", of("qcow2/incremental backup"), of("raw/incremental backup")),
 		row("Live migration to the replica", of("qcow2/replicated migration"), of("raw/replicated migration")))
 }
 
-func (r *results) replication() []string {
-	lab := r.in("lab")
+func (r *results) replication() table {
 	return list("Measurement",
-		row("ZFS: sync of 64 MiB", r.spread("storage-zfs-io", result.SyncS), ""),
-		row("ZFS, every 10 s: writes lost by a failover", "Last "+r.spread("storage-zfs-recovery", result.LostS), ""),
-		lab("Directory: sync of 1 MiB", "replica/sync"),
-		lab("Directory, every 1 s: oldest replica at 5 MiB/s", "replica/age"),
-		lab("Synchronous: flushed 4 KiB write", "sync/flushed write"),
-		lab("Synchronous: sequential read", "sync/read"),
-		lab("Synchronous: sequential write", "sync/write"),
-		lab("The same against Ceph", "sync/write against Ceph"),
-		lab("Synchronous: more memory on both nodes", "sync/memory"))
+		row("ZFS: sync of 64 MiB", r.median("storage-zfs-io", result.SyncS), cell{}),
+		row("ZFS, every 10 s: span of the writes that a failover loses",
+			r.median("storage-zfs-recovery", result.LostS), cell{}),
+		r.of("Directory: sync of 1 MiB", "replica/sync"),
+		r.of("Directory, every 1 s: oldest replica at 5 MiB/s", "replica/age"),
+		r.of("Synchronous: flushed 4 KiB write", "sync/flushed write"),
+		r.of("Synchronous: sequential read", "sync/read"),
+		r.of("Synchronous: sequential write", "sync/write"),
+		r.of("The same against Ceph", "sync/write against Ceph"),
+		r.of("Synchronous: more memory on both nodes", "sync/memory"))
 }
 
-func (r *results) backups() []string {
-	backup := r.in("backup")
+func (r *results) backups() table {
 	return list("Operation",
-		backup("Full archive, against `zstd -1` without a flush", "backup/archive"),
-		backup("First backup to a repository, against restic", "backup/first"),
-		backup("Incremental backup, against restic", "backup/incremental"),
-		backup("Restore of the archive", "backup/restore/archive"),
-		backup("Restore from the repository", "backup/restore/repository"),
-		backup("20 GiB: memory for an archive", "backup/memory/archive"),
-		backup("20 GiB: memory for a repository", "backup/memory/repository"),
-		backup("20 GiB: share read to restore one small file", "backup/one file"))
+		r.of("Full archive, against `zstd -1` without a flush", "backup/archive"),
+		r.of("First backup to a repository, against restic", "backup/first"),
+		r.of("Incremental backup, against restic", "backup/incremental"),
+		r.of("Restore of the archive", "backup/restore/archive"),
+		r.of("Restore from the repository", "backup/restore/repository"),
+		r.of("20 GiB: memory for an archive", "backup/memory/archive"),
+		r.of("20 GiB: memory for a repository", "backup/memory/repository"),
+		r.of("20 GiB: share read to restore one small file", "backup/one file"))
 }
 
 // containers leaves out sequential reads and parallel I/O, which the table of volumes measures with fio.
-func (r *results) containers() []string {
-	of := func(label, name string) string { return r.in("containers")(label, "containers/"+name) }
+func (r *results) containers() table {
+	of := func(label, name string) []cell { return r.of(label, "containers/"+name) }
 	return list("Measurement",
 		of("Request to first ping", "start/request to first ping"),
 		of("Sequential write", "disk/sequential write"),
@@ -208,85 +223,80 @@ func (r *results) containers() []string {
 		of("Power cut to first ping, slowest", "recovery/power cut to first ping, slowest"))
 }
 
-func (r *results) volumes() []string {
-	unit := r.in("unit")
-	of := func(what string) string { return unit(strings.ToUpper(what[:1])+what[1:], "volume/"+what) }
+func (r *results) volumes() table {
+	of := func(what string) []cell { return r.of(strings.ToUpper(what[:1])+what[1:], "volume/"+what) }
 	return list("Measurement",
 		of("4 KiB random reads per second, depth 32"), of("4 KiB random writes per second, depth 32"),
 		of("sequential read in MiB/s, depth 1"), of("sequential read in MiB/s, depth 8"),
-		unit("pgbench transactions per second", "volume/pgbench transactions per second"),
-		unit("Helper processes afterwards, three volumes", "volume/memory"),
-		r.in("lab")("`sauh launch` of cached Debian until SSH answers, against a start", "launch/container"))
+		r.of("pgbench transactions per second", "volume/pgbench transactions per second"),
+		r.of("Helper processes afterwards, three volumes", "volume/memory"),
+		r.of("`sauh launch` of cached Debian until SSH answers, against a start", "launch/container"))
 }
 
-func (r *results) networks() []string {
-	lab := r.in("lab")
+func (r *results) networks() table {
 	return list("Measurement",
-		lab("Cluster address after a power cut, lease", "address/lease"),
-		lab("The same with a BMC", "address/BMC"),
-		r.in("unit")("Time for 64 MiB over a guest network", "BenchmarkThroughput"))
+		r.of("Cluster address after a power cut, lease", "address/lease"),
+		r.of("The same with a BMC", "address/BMC"),
+		r.of("Time for 64 MiB over a guest network", "BenchmarkThroughput"))
 }
 
-func (r *results) api() []string {
-	unit, lab, web := r.in("unit"), r.in("lab"), r.in("web")
+func (r *results) api() table {
 	return list("Measurement",
-		unit("20,000 guests: median latency", "api/median"),
-		unit("The same just after a change", "api/median after a change"),
-		unit("Peak memory", "api/peak memory"),
-		lab("200 clients, 100 guests: 99th percentile", "clients/99th percentile"),
-		web("UI: keystroke in the filter", "web/list: keystroke"),
-		web("UI: sorting the list", "web/list: sort"),
-		web("UI: scrolling the list", "web/list: scroll jump"),
-		web("UI: scrolling the tree", "web/tree: scroll jump"))
+		r.of("20,000 guests: median latency", "api/median"),
+		r.of("The same just after a change", "api/median after a change"),
+		r.of("Peak memory", "api/peak memory"),
+		r.of("200 clients, 100 guests: 99th percentile", "clients/99th percentile"),
+		r.of("UI: keystroke in the filter", "web/list: keystroke"),
+		r.of("UI: sorting the list", "web/list: sort"),
+		r.of("UI: scrolling the list", "web/list: scroll jump"),
+		r.of("UI: scrolling the tree", "web/tree: scroll jump"))
 }
 
-func (r *results) files() []string {
-	lab := r.in("lab")
+func (r *results) files() table {
 	return list("Measurement",
-		lab("Write and close 1 KiB, median", "files/write and close 1 KiB, p50"),
-		lab("The same, 99th percentile", "files/write and close 1 KiB, p99"),
-		lab("Time per write with eight writers", "files/from one write to the next, 8 writers"),
-		lab("Visible on another node, 99th percentile", "files/visible on another node after that, p99"),
-		lab("Open, read and close, median", "files/read, p50"),
-		lab("The same on a file system that does nothing", "files/a read of a file system that does nothing, p50"),
-		lab("Longest time to refuse a write without quorum", "files/the longest write until there is no quorum"))
+		r.of("Write and close 1 KiB, median", "files/write and close 1 KiB, p50"),
+		r.of("The same, 99th percentile", "files/write and close 1 KiB, p99"),
+		r.of("Time per write with eight writers", "files/from one write to the next, 8 writers"),
+		r.of("Visible on another node, 99th percentile", "files/visible on another node after that, p99"),
+		r.of("Open, read and close, median", "files/read, p50"),
+		r.of("The same on a file system that does nothing", "files/a read of a file system that does nothing, p50"),
+		r.of("Longest time to refuse a write without quorum", "files/the longest write until there is no quorum"))
 }
 
-func (r *results) store() []string {
-	unit := r.in("unit")
+func (r *results) store() table {
 	return list("Longest stall of writes",
-		unit("A switch fails with its links down", "store/links down"),
-		unit("A switch drops all traffic", "store/links up"),
-		unit("Leadership is transferred", "store/leader changed"),
-		unit("The leader is killed", "store/leader killed"))
+		r.of("A switch fails with its links down", "store/links down"),
+		r.of("A switch drops all traffic", "store/links up"),
+		r.of("Leadership is transferred", "store/leader changed"),
+		r.of("The leader is killed", "store/leader killed"))
 }
 
-func (r *results) idle() []string {
-	rows := header("Idle agent", "CPU", "Memory", "Traffic")
+func (r *results) idle() table {
+	t := newTable("Idle agent", "CPU", "Memory", "Traffic")
 	for _, n := range [][2]string{
 		{"Voter of 8 nodes", "8/voter"},
 		{"Non-voter of 8", "8/non-voter"},
 		{"Voter of 32", "32/voter"},
 		{"Non-voter of 32", "32/non-voter"},
 	} {
-		of := func(cost string) string { return marked(r.figure("lab", "size/"+n[1]+"/"+cost)) }
-		rows = append(rows, row(n[0], of("CPU"), of("memory"), of("traffic")))
+		of := func(cost string) cell { return r.figure("size/" + n[1] + "/" + cost).cell() }
+		t = t.with(row(n[0], of("CPU"), of("memory"), of("traffic")))
 	}
-	return rows
+	return t
 }
 
-func (r *results) size() []string {
-	lab := r.in("lab")
-	ratio := func(label, name string) string {
-		f := r.figure("unit", name)
-		f.Value, f.Unit, f.Baseline = f.Value/f.Baseline, "×", 0
+func (r *results) size() table {
+	ratio := func(label, name string) []cell {
+		f := r.figure(name)
+		f.Value, f.Min, f.Max = f.Value/f.Baseline, f.Min/f.Baseline, f.Max/f.Baseline
+		f.Unit, f.Baseline = "×", 0
 		return listed(label, f)
 	}
 	return list("Measurement",
-		lab("CPU of an idle agent and guard with 20 halted guests, three nodes", "idle/CPU"),
-		lab("CPU of an idle agent with 1,000 HA resources and their verdict, against the same guests without HA", "verdict/CPU"),
-		lab("CPU of a non-voter, 32 nodes against 8", "size/growth of CPU"),
-		lab("Creating the last 300 of 3,000 guests, against the first", "creation/elapsed time"),
+		r.of("CPU of an idle agent and guard with 20 halted guests, three nodes", "idle/CPU"),
+		r.of("CPU of an idle agent with 1,000 HA resources and their verdict, against the same guests without HA", "verdict/CPU"),
+		r.of("CPU of a non-voter, 32 nodes against 8", "size/growth of CPU"),
+		r.of("Creating the last 300 of 3,000 guests, against the first", "creation/elapsed time"),
 		ratio("HA: evaluate all guests", "BenchmarkLook/healthy"),
 		ratio("HA: the same with a node in maintenance", "BenchmarkLook/maintenance"),
 		ratio("HA: the same with 1,000 rules and rebalancing", "BenchmarkLook/rules"),
@@ -294,14 +304,13 @@ func (r *results) size() []string {
 		ratio("HA: recover from the loss of 40 nodes", "BenchmarkRackDies"))
 }
 
-func (r *results) ksm() []string {
-	return append(header("Ten identical guests of 256 MiB", "Memory", "Share"),
+func (r *results) ksm() table {
+	return newTable("Ten identical guests of 256 MiB", "Memory", "Share").with(
 		row("Saved by KSM", r.median("ksm", result.SavedMiB), r.median("ksm", result.SavedPct)))
 }
 
-func (r *results) firstRun() []string {
-	stock := r.in("stock")
+func (r *results) firstRun() table {
 	return list("Command",
-		stock("`sudo make up` with only `git` and `make`", "first run/make up"),
-		stock("The first `sudo make test` after it", "first run/make test"))
+		r.of("`sudo make up` with only `git` and `make`", "first run/make up"),
+		r.of("The first `sudo make test` after it", "first run/make test"))
 }

@@ -3,7 +3,6 @@ package main
 import (
 	"path"
 	"slices"
-	"strings"
 )
 
 // labArea is a part of the lab tests that `make test-full AREA=...` selects.
@@ -86,19 +85,6 @@ func coreTests() []string {
 }
 
 const coreWebTest = "TestTheWebUICreatesAndMigratesAGuest"
-
-// measuredArea is the area of `make bench` that a file of measurements belongs to.
-func measuredArea(f testFile) string {
-	switch {
-	case f.dir == "./test/stock":
-		return "stock"
-	case f.name == "measure":
-		return "ha"
-	case strings.HasPrefix(f.name, "web"):
-		return "web"
-	}
-	return "lab"
-}
 
 // isCritical reports whether a data race in the file's package could give a disk two writers or lose its data: leases,
 // fencing, the store, the start path, migration, replication and backup capture. CI runs the race detector on these.

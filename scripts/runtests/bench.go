@@ -8,57 +8,92 @@ import (
 	"os"
 	"path/filepath"
 	"slices"
+	"strings"
+	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/study/journal"
 	"sauh.dev/sauh/internal/testutil/figure"
 )
 
+// benchAreas are sized for the time budgets in docs/testing.md.
 func benchAreas(src source) []area {
-	benchmarks := func(name string, dirs []string, flags ...string) []step {
-		s := goTest(name, dirs, append([]string{"-p", "1", "-timeout", "1h", "-run", "^$", "-bench", "."}, flags...)...)
+	benchmarks := func(name string, dirs []string, pattern, benchtime string) []step {
+		s := goTest(name, dirs, "-p", "1", "-timeout", "1h", "-run", "^$", "-bench", pattern, "-benchtime", benchtime)
 		s.verbose = true
 		return []step{s}
 	}
-	backupDirs := []string{"./test/backup", "./internal/backup/repo"}
-	dirs := src.where(func(f testFile) bool {
-		return isUnitTest(f) && len(f.benchmarks) > 0 && !slices.Contains(backupDirs, f.dir)
-	}).dirs()
-	all := []area{{name: "unit", steps: benchmarks("benchmarks", dirs)}}
-	for _, name := range []string{"lab", "ha", "web", "stock"} {
+	measurements := func(name string, labs int) area {
 		files := src.where(func(f testFile) bool { return f.tagged("measure") && measuredArea(f) == name })
 		without := func(done []string) []step {
 			tests := slices.DeleteFunc(files.tests(), func(test string) bool { return slices.Contains(done, test) })
 			if len(tests) == 0 {
 				return nil
 			}
-			s := labStep("measurements: "+name, files, tests)
+			s := overlapping(labStep("measurements: "+name, files, tests), labs)
 			s.verbose = true
 			return []step{s}
 		}
-		all = append(all, area{name: name, steps: without(nil), without: without})
+		return area{name: name, steps: without(nil), without: without}
 	}
-	for _, name := range []string{"migration", "storage", "containers"} {
+	preset := func(name string, flags ...string) area {
 		argv := []string{"bin/sauh", "bench", name, "--guest-binary", "bin/sauh-guest", "--out", "out/bench-" + name}
-		a := area{name: name}
-		if name == "containers" { // its study.json lacks the targets
-			const keepOutput = `exec "$@" --output json >"$` + figure.FileVariable + rowsSuffix + `"`
-			argv, a.collect = append([]string{"sh", "-c", keepOutput, "sh"}, argv...), collectContainers
-		}
-		a.steps = []step{{name: "sauh bench " + name, argv: argv, verbose: true}}
-		all = append(all, a)
+		return area{name: name, steps: []step{{name: "sauh bench " + name, argv: append(argv, flags...), verbose: true}}}
 	}
-	return append(all, area{name: "backup", steps: benchmarks("backup benchmarks", backupDirs, "-benchtime", "1x")})
+	runs := func(usual int) string { return fmt.Sprint("--runs=", figure.Runs(usual)) }
+	onDemand := func(a area) area {
+		a.onDemand = true
+		return a
+	}
+
+	backupDirs := []string{"./test/backup", "./internal/backup/repo"}
+	unitDirs := src.where(func(f testFile) bool {
+		return isUnitTest(f) && len(f.benchmarks) > 0 && !slices.Contains(backupDirs, f.dir)
+	}).dirs()
+	containers := preset("containers", runs(2)) // its study.json lacks the targets
+	const keepOutput = `exec "$@" --output json >"$` + figure.FileVariable + rowsSuffix + `"`
+	containers.steps[0].argv = append([]string{"sh", "-c", keepOutput, "sh"}, containers.steps[0].argv...)
+	containers.collect = collectContainers
+	long := measurements("long", 1)
+	long.without = nil
+	long.steps = append(long.steps, benchmarks("large backups", backupDirs, "LargeDisk|RestoreOneFile", "1x")...)
+	return []area{
+		{name: "unit", steps: benchmarks("benchmarks", unitDirs, ".", "300ms")},
+		measurements("lab", 1),
+		measurements("ha", busyLabs), // they mostly wait for timers
+		measurements("web", 1),
+		// The study has the long series of migrations. Six pairs are the fewest that give a confidence interval.
+		preset("migration", runs(6), "--only=idle,transfers,dirty-50,dirty-200,drain"),
+		containers,
+		{name: "backup", steps: benchmarks("backup benchmarks", backupDirs[:1], "^BenchmarkBackup$", "1x")},
+		onDemand(preset("storage")), onDemand(long), onDemand(measurements("stock", 1)),
+	}
 }
 
-// measure returns a runSteps that has the steps append to the area's file of figures. A line with the host precedes the
-// figures of each run, because an area may be continued on another machine.
+// measuredArea is the area of `make bench` that a file of measurements belongs to.
+func measuredArea(f testFile) string {
+	if f.dir == "./test/stock" {
+		return "stock"
+	}
+	switch f.name {
+	case "measure", "measure_address", "measure_ceph", "measure_scenarios", "measure_silence":
+		return "ha"
+	case "measure_targets":
+		return "long"
+	case "web_measure":
+		return "web"
+	}
+	return "lab"
+}
+
+// measure returns a runSteps that has the steps append to the area's file of figures. A line with the host and the time
+// precedes the figures of each run, because an area may be continued on another machine.
 func (h history) measure(a area) func(context.Context, []step, *report) []*progress {
 	return func(ctx context.Context, steps []step, r *report) (ran []*progress) {
 		path, err := filepath.Abs(h.path(a.name, ".figures"))
 		if err == nil {
 			host := journal.DescribeHost(model.Version{Commit: h.revision})
-			err = figure.Append(path, map[string]journal.Host{"host": host})
+			err = figure.Append(path, map[string]any{"host": host, "began": time.Now()})
 		}
 		if err == nil {
 			steps = slices.Clone(steps)
@@ -87,6 +122,10 @@ func collectContainers(figures string, out io.Writer) error {
 			Sauh                         *float64
 			Hand                         float64
 			Pass                         bool
+			Stats                        struct {
+				N        int
+				Min, Max float64
+			}
 		}
 		Failures []journal.Failure
 	}
@@ -100,7 +139,11 @@ func collectContainers(figures string, out io.Writer) error {
 	for _, row := range output.Rows {
 		f := figure.Figure{
 			Name: "containers/" + row.Workload + "/" + row.What, Unit: row.Unit, Baseline: row.Hand, Target: row.Target,
-			Missed: !row.Pass, What: row.What, Unmeasured: row.Sauh == nil,
+			Missed: !row.Pass, Unmeasured: row.Sauh == nil,
+			Statistic: "median", N: row.Stats.N, Min: row.Stats.Min, Max: row.Stats.Max,
+		}
+		if strings.HasSuffix(row.What, "slowest") {
+			f = f.Highest()
 		}
 		if row.Sauh != nil {
 			f.Value = *row.Sauh

@@ -38,7 +38,8 @@ func TestTheRowsOfTheContainerBenchmarkAreRecordedAfterTheHost(t *testing.T) {
 	p := mustPlan(t, repository(t), "bench", "containers")
 	t.Chdir(t.TempDir())
 	const sauh = `#!/bin/sh
-echo '{"rows": [{"workload": "start", "what": "ping", "unit": "ms", "sauh": 900, "hand": 50, "target": "less"},
+echo '{"rows": [{"workload": "start", "what": "ping", "unit": "ms", "sauh": 900, "hand": 50, "target": "less",
+	"stats": {"n": 2, "min": 800, "max": 1000}},
 	{"workload": "disk", "what": "read"}]}'; exit 1`
 	testutil.Must(t, os.Mkdir("bin", 0o755))
 	testutil.Must(t, os.WriteFile(filepath.Join("bin", "sauh"), []byte(sauh), 0o755))
@@ -46,8 +47,8 @@ echo '{"rows": [{"workload": "start", "what": "ping", "unit": "ms", "sauh": 900,
 	testutil.Must(t, h.run(t.Context(), p.areas, false, newReport(io.Discard, io.Discard)))
 	host, got, _ := strings.Cut(string(testutil.Value(os.ReadFile(h.path("containers", ".figures")))(t)), "\n")
 	want := `{"name":"containers/start/ping","value":900,"unit":"ms","baseline":50,` +
-		`"target":"less","missed":true,"what":"ping"}
-{"name":"containers/disk/read","value":0,"missed":true,"what":"read","unmeasured":true}
+		`"target":"less","missed":true,"statistic":"median","n":2,"min":800,"max":1000}
+{"name":"containers/disk/read","value":0,"missed":true,"statistic":"median","unmeasured":true}
 `
 	if rec := h.read("containers"); !strings.Contains(host, `"commit":"one"`) || got != want || rec.Outcome != failed {
 		t.Errorf("got %+v and the lines\n%s\n%swant a failure, a host and\n%s", rec, host, got, want)

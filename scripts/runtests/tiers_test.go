@@ -52,7 +52,7 @@ func runs(p plan, f testFile, test string) int {
 
 func TestEveryTestRunsOnceInTheFullTierOrInTheBenchmarks(t *testing.T) {
 	src := repository(t)
-	full, bench := plan{areas: fullAreas(src)}, mustPlan(t, src, "bench")
+	full, bench := plan{areas: fullAreas(src)}, plan{areas: benchAreas(src)}
 	for _, f := range src {
 		if f.tagged("vm") {
 			continue // the tests in test/vm build these and run them inside a virtual machine
@@ -193,7 +193,7 @@ func TestWrongTiersAndAreasAreRefusedWithTheChoices(t *testing.T) {
 	src := repository(t)
 	for line, want := range map[string]string{
 		"full ha cpeh": `unknown area "cpeh": use one or more of unit,sim,cluster,`,
-		"bench ceph":   `unknown area "ceph": use one or more of unit,lab,ha,web,stock,migration,storage,containers`,
+		"bench ceph":   `unknown area "ceph": use one or more of unit,lab,ha,web,migration,containers,backup`,
 		"test ceph":    "use make test-full AREA=ceph",
 		"all":          tierNames,
 	} {

@@ -3,7 +3,6 @@ package backupbench
 import (
 	"flag"
 	"fmt"
-	"math"
 	"os"
 	"path/filepath"
 	"slices"
@@ -25,7 +24,7 @@ const (
 
 const (
 	// rounds alternate between Sauh and its baseline. The fastest of each counts.
-	rounds   = 3
+	rounds   = 2
 	device   = "drive-scsi0"
 	password = "benchmark"
 )
@@ -82,27 +81,27 @@ func newPlace(b *testing.B, d *disk, repository bool) *place {
 	return p
 }
 
-func timed(f func()) float64 {
+func timed(f func()) time.Duration {
 	start := time.Now()
 	f()
-	return time.Since(start).Seconds()
+	return time.Since(start)
 }
 
-// measure returns the seconds that an operation of the worker takes, and checks its memory.
-func (p *place) measure(what string, operation func() error) float64 {
+// measure returns the time that an operation of the worker takes, and checks its memory.
+func (p *place) measure(what string, operation func() error) time.Duration {
 	var err error
 	stop := watchMemory()
-	seconds := timed(func() { err = operation() })
+	took := timed(func() { err = operation() })
 	peak := stop()
 	testutil.Must(p.b, err)
-	p.b.Logf("%s of %d MiB: %.2f s, %.0f MiB of memory", what, p.disk.sizeMiB, seconds, peak)
+	p.b.Logf("%s of %d MiB: %.2f s, %.0f MiB of memory", what, p.disk.sizeMiB, took.Seconds(), peak)
 	if peak == 0 || peak >= maxMemoryMiB {
 		p.b.Errorf("the %s has used %.0f MiB; the target is less than %d MiB", what, peak, maxMemoryMiB)
 	}
 	p.peakMiB = max(p.peakMiB, peak)
 	p.b.ReportMetric(p.peakMiB, "peak-MiB")
 	p.b.ReportMetric(0, "ns/op") // it would include the preparation
-	return seconds
+	return took
 }
 
 func (p *place) reportMemory(kind string) {
@@ -110,13 +109,9 @@ func (p *place) reportMemory(kind string) {
 	figure.Of("backup/memory/"+kind, p.peakMiB, "MiB").Want(target, !p.b.Failed()).Report(p.b)
 }
 
-func inSeconds(name string, seconds float64) figure.Figure {
-	return figure.Of(name, 1000*seconds, "ms")
-}
-
 func mark(n int) string { return fmt.Sprint("backup-", n) }
 
-func (p *place) backup(what string, e backup.Export) float64 {
+func (p *place) backup(what string, e backup.Export) time.Duration {
 	p.backups++
 	r := backup.Request{
 		Manifest: backup.Manifest{
@@ -134,20 +129,20 @@ func (p *place) backup(what string, e backup.Export) float64 {
 }
 
 // full reads the disk as that of a stopped VM, through a qemu-nbd that counts as part of the worker.
-func (p *place) full() float64 {
+func (p *place) full() time.Duration {
 	return p.backup("full backup", backup.Export{Path: p.disk.raw, Format: "raw"})
 }
 
 // incremental changes the disk first.
-func (p *place) incremental() float64 {
+func (p *place) incremental() time.Duration {
 	p.disk.change(p.b)
 	e, stop := p.disk.serve(p.b, mark(p.backups))
-	seconds := p.backup("incremental backup", e)
+	took := p.backup("incremental backup", e)
 	stop()
 	if !slices.Contains(p.latest.Incremental, device) {
 		p.b.Fatal("the dirty bitmap was not used")
 	}
-	return seconds
+	return took
 }
 
 func (p *place) verify() {
@@ -160,30 +155,28 @@ func (p *place) verify() {
 func (p *place) restore(kind string) {
 	path := filepath.Join(p.b.TempDir(), "restored.raw")
 	run(p.b, "qemu-img", "create", "-f", "raw", path, fmt.Sprint(p.disk.sizeMiB, "M"))
-	seconds := p.measure("restore", func() error {
+	took := p.measure("restore", func() error {
 		return p.engine.Restore(p.b.Context(), p.at, p.latest.Info.Name, backup.RestoreRequest{
 			Volumes: map[string]backup.Volume{device: {Path: path, Format: "raw"}},
 		})
 	})
 	run(p.b, "cmp", path, p.disk.raw)
-	inSeconds("backup/restore/"+kind, seconds).Report(p.b)
+	figure.Time("backup/restore/"+kind, took).Report(p.b)
 }
 
 func (p *place) compareWithZstd() {
 	b, compressed := p.b, filepath.Join(p.b.TempDir(), "disk.zst")
-	ours, theirs := math.Inf(1), math.Inf(1)
-	for range rounds {
-		theirs = min(theirs, timed(func() { run(b, "zstd", "-1", p.disk.raw, "-o", compressed) }))
+	var ours, theirs []time.Duration
+	for range figure.Runs(rounds) {
+		theirs = append(theirs, timed(func() { run(b, "zstd", "-1", p.disk.raw, "-o", compressed) }))
 		b.ReportMetric(float64(testutil.Value(os.Stat(compressed))(b).Size())/mib, "zstd-MiB")
 		testutil.Must(b, os.Remove(compressed)) // zstd does not flush it, and that must not delay the backup
-		ours = min(ours, p.full())
+		ours = append(ours, p.full())
 	}
 	p.restore("archive")
 	b.ReportMetric(float64(p.latest.Stored)/mib, "sauh-MiB")
-	b.ReportMetric(ours, "sauh-s")
-	b.ReportMetric(theirs, "zstd-s")
-	b.ReportMetric(ours/theirs, "x-zstd")
-	inSeconds("backup/archive", ours).Against(1000 * theirs).AtMost(maxTimesZstd).Report(b)
+	figure.Times("backup/archive", ours).Lowest().Against(figure.MS(slices.Min(theirs))).
+		AtMost(maxTimesZstd).Report(b)
 }
 
 func (p *place) compareWithRestic() {
@@ -194,17 +187,15 @@ func (p *place) compareWithRestic() {
 	run(b, "restic", "init")
 	restic := func() { run(b, "restic", "backup", p.disk.raw) }
 	theirFirst := timed(restic)
-	inSeconds("backup/first", p.full()).Against(1000 * theirFirst).Report(b)
-	ours, theirs := math.Inf(1), math.Inf(1)
-	for range rounds {
-		ours = min(ours, p.incremental())
-		theirs = min(theirs, timed(restic))
+	figure.Time("backup/first", p.full()).Against(figure.MS(theirFirst)).Report(b)
+	var ours, theirs []time.Duration
+	for range figure.Runs(rounds) {
+		ours = append(ours, p.incremental())
+		theirs = append(theirs, timed(restic))
 	}
 	p.restore("repository")
 	b.ReportMetric(float64(p.latest.Read)/mib, "read-MiB")
 	b.ReportMetric(float64(p.latest.Stored)/mib, "stored-MiB")
-	b.ReportMetric(ours, "sauh-s")
-	b.ReportMetric(theirs, "restic-s")
-	b.ReportMetric(theirs/ours, "x-faster")
-	inSeconds("backup/incremental", ours).Against(1000 * theirs).AtMost(1.0 / minFasterThanRestic).Report(b)
+	figure.Times("backup/incremental", ours).Lowest().Against(figure.MS(slices.Min(theirs))).
+		AtMost(1.0 / minFasterThanRestic).Report(b)
 }

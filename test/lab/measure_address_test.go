@@ -4,7 +4,6 @@ package labtest
 
 import (
 	"errors"
-	"fmt"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -17,53 +16,49 @@ import (
 
 // After a power cut, the cluster address must answer again no later than an HA guest of the same node.
 func TestMeasureMovingTheClusterAddress(t *testing.T) {
-	const runs = 3
+	r := open(t)
+	r.Must("n1", "cluster address set "+lab.FloatingAddress)
+	f := r.useAddress()
+	g := r.Guest(100).On("n1").Protected()
 	for _, fencing := range []string{"lease", "BMC"} {
-		t.Run(fencing, func(t *testing.T) {
-			r := open(t)
-			if fencing == "BMC" {
-				r.Fenced()
-			}
-			r.Must("n1", "cluster address set "+lab.FloatingAddress)
-			f := r.useAddress()
-			g := r.Guest(100).On("n1").Protected()
-			var addressTimes, guestTimes Timing
-			for range runs {
-				holder := f.movesFrom("", "the last run")
-				if row, _ := g.Find(); row.Node != holder {
-					g.Migrate(row.Node, holder, true)
-				}
-				g.AwaitProtected()
-				answered := make(chan time.Time)
-				cut := r.PowerOff(holder)
-				go func() { answered <- f.firstAnswer() }()
-				started := g.MustStartElsewhere(holder, cut).started.Sub(cut)
-				g.MustAnswer(patience)
-				guest, address := time.Since(cut), (<-answered).Sub(cut)
-				fmt.Printf("%s: the address answers after %v; QEMU starts after %v, and its guest answers after %v\n", fencing,
-					address.Round(10*time.Millisecond), started.Round(10*time.Millisecond), guest.Round(10*time.Millisecond))
-				addressTimes.Values = append(addressTimes.Values, address)
-				guestTimes.Values = append(guestTimes.Values, guest)
-				if address > guest {
-					t.Errorf("the address answers %v after the guest", address-guest)
-				}
-				r.PowerOn(holder)
-				r.AllWell()
-				r.Eventually(holder+" accepts guests", patience, func() error {
-					row, _ := g.Find()
-					check, err := r.API("n1").CheckMigration(r.ctx(attempt), row.Node, g.id, api.MigrateRequest{Target: holder})
-					if err == nil && !check.Targets[0].Eligible {
-						err = errors.New("not yet")
-					}
-					return err
-				})
-			}
-			address, _ := addressTimes.Median()
-			guest, _ := guestTimes.Median()
-			figure.Time("address/"+fencing, address).Against(figure.MS(guest)).
-				Want("≤ 1 × in each run", !t.Failed()).Report(t)
-		})
+		if fencing == "BMC" {
+			r.Fenced()
+		}
+		var addressTimes, guestTimes []time.Duration
+		met := true
+		for range figure.Runs(1) {
+			address, guest := f.powerCut(g)
+			addressTimes, guestTimes = append(addressTimes, address), append(guestTimes, guest)
+			met = met && address <= guest
+		}
+		figure.Times("address/"+fencing, addressTimes).Against(figure.Times("", guestTimes).Value).
+			Want("≤ 1 × in each run", met).Report(t)
 	}
+}
+
+// powerCut cuts the power of the node with the address and the guest, and returns when each of them answers again.
+func (f floating) powerCut(g *guest) (address, guest time.Duration) {
+	r, holder := f.r, f.movesFrom("", "the last run")
+	if row, _ := g.Find(); row.Node != holder {
+		r.Eventually(holder+" accepts guests", patience, func() error {
+			check, err := r.API("n1").CheckMigration(r.ctx(attempt), row.Node, g.id, api.MigrateRequest{Target: holder})
+			if err == nil && !check.Targets[0].Eligible {
+				err = errors.New("not yet")
+			}
+			return err
+		})
+		g.Migrate(row.Node, holder, true)
+	}
+	g.AwaitProtected()
+	answered := make(chan time.Time, 1)
+	cut := r.PowerOff(holder)
+	go func() { answered <- f.firstAnswer() }()
+	g.MustStartElsewhere(holder, cut)
+	g.MustAnswer(patience)
+	guest, address = time.Since(cut), (<-answered).Sub(cut)
+	r.PowerOn(holder)
+	r.AllWell()
+	return address, guest
 }
 
 // firstAnswer starts a request every 50 ms, because one whose SYN is lost waits for a second.

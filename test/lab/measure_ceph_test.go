@@ -5,16 +5,43 @@ package labtest
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"math/rand/v2"
 	"strings"
+	"testing"
 	"time"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil/figure"
 )
 
-// factors are the targets of the rows that may take a multiple of their base's time.
-func factors() map[string]float64 { return map[string]float64{"container-ceph": 2, "ceph": 0.7} }
+// The scenarios on Ceph keep both cores busy, so no other lab may run beside them.
+func TestMeasureRecoveryOnCeph(t *testing.T) {
+	alone(t)
+	var container figure.Figure
+	t.Run("without Ceph", func(t *testing.T) {
+		alone(t)
+		r := open(t)
+		r.Fenced()
+		container = r.recovery("container", 1, containerPowerCut("nas"))
+		container.Report(t)
+	})
+	report := func(f figure.Figure, factor float64, base figure.Figure) {
+		f.Want(fmt.Sprintf("≤ %g times %s", factor, scenarioOf(base)), f.Value <= factor*base.Value).Report(t)
+	}
+	r := open(t)
+	r.Must("n1", setUpCeph+"fast")
+	r.Rehearsed()
+	blocklist := r.recovery("ceph", 1, powerCutOnCeph)
+	r.recoversWithin(time.Minute, "ceph-unreachable", cephUnreachable)
+	r.Must("n1", "ha fence remove blocklist")
+	report(blocklist, 0.7, r.recoversWithin(13*time.Second, "ceph-lease", powerCutOnCeph))
+	r.Must("n1", "ha remove vm:100")
+	r.Must("n1", "vm stop 100")
+	r.Fenced()
+	report(r.recovery("container-ceph", 1, containerPowerCut("fast")), 2, container)
+}
 
 func (r *room) awaitCeph() {
 	r.t.Helper()
@@ -47,7 +74,7 @@ func cephUnreachable(r *room) time.Duration {
 }
 
 // containerPowerCut is the time from a power cut until a container on the storage accepts connections again.
-func containerPowerCut(storage string) func(r *room) time.Duration {
+func containerPowerCut(storage string) scenario {
 	return func(r *room) time.Duration {
 		if storage != "nas" {
 			r.awaitCeph()

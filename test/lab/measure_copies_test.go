@@ -6,7 +6,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -56,9 +55,9 @@ func (w *deviceWriter) MiB(ctx context.Context) error {
 // How long a copy of an image in a directory takes, and how old it gets while the guest writes.
 func TestMeasureCopiesOfImages(t *testing.T) {
 	const (
-		cycles = 11
+		cycles = 5
 		most   = time.Second
-		span   = 30 * time.Second
+		span   = 10 * time.Second
 		rate   = 5 // MiB a second
 		oldest = 5 * time.Second
 	)
@@ -74,26 +73,21 @@ func TestMeasureCopiesOfImages(t *testing.T) {
 	}
 	r.SyncedAfter("149-0", 0)
 
-	var took, commands []time.Duration
-	for range cycles {
+	var took []time.Duration
+	for range figure.Runs(cycles) {
 		if err := w.MiB(r.ctx(patience)); err != nil {
 			t.Fatal(err)
 		}
-		began := time.Now()
 		g.task(func(ctx context.Context, c *client.Client) (string, error) {
 			return c.RunReplication(ctx, "n1", "149-0")
 		})
-		commands = append(commands, time.Since(began))
 		j, err := r.job("149-0")
 		if err != nil || j.State.Bytes > 2<<20 {
 			t.Fatalf("%+v, %v", j.State, err)
 		}
 		took = append(took, time.Duration(j.State.Seconds*float64(time.Second)))
 	}
-	slices.Sort(took)
-	slices.Sort(commands)
-	t.Logf("1 MiB of 1 GiB: a cycle takes %v (%v to %v), the command %v; target %v", took[cycles/2], took[0], took[cycles-1], commands[cycles/2].Round(time.Millisecond), most)
-	figure.Time("replica/sync", took[cycles/2]).Within(most).Report(t)
+	figure.Times("replica/sync", took).Within(most).Report(t)
 
 	r.Must("n1", "replication remove 149-0 --keep")
 	r.Eventually("the job is removed", patience, func() error {
@@ -107,13 +101,8 @@ func TestMeasureCopiesOfImages(t *testing.T) {
 	}
 	r.SyncedAfter("149-0", r.SyncedAfter("149-0", 0).Sync)
 	ages, synced := r.age(w, rate, span)
-	slices.Sort(ages)
-	t.Logf("%d MiB/s: the copy is %v old at the median, %v at most; %d cycles in %v; target %v",
-		rate, ages[len(ages)/2].Round(time.Millisecond), ages[len(ages)-1].Round(time.Millisecond), synced, span, oldest)
-	figure.Time("replica/age", ages[len(ages)-1]).Within(oldest).Report(t)
-	r.Must("n1", "replication remove 149-0 --force")
-	r.Must("n1", "vm stop 149")
-	r.Must("n1", "vm destroy 149")
+	t.Logf("%d syncs in %v at %d MiB/s", synced, span, rate)
+	figure.Times("replica/age", ages).Highest().Within(oldest).Report(t)
 }
 
 // age writes rate MiB a second for a while and looks with each how old the copy is of which the cluster knows.

@@ -59,9 +59,9 @@ func createSmall(ctx context.Context, c *client.Client, node string, id model.VM
 // CPU time on the node that creates them and on the others. Every request must end in a guest that all nodes list.
 // A batch takes about a second and its time varies, so the target applies to the median of several new clusters.
 func TestMeasureCreatingManyGuests(t *testing.T) {
-	const runs, most = 5, 1.5
+	const runs, most = 3, 1.5
 	ratios := map[string][]float64{}
-	for run := range runs {
+	for run := range figure.Runs(runs) {
 		t.Run(strconv.Itoa(run+1), func(t *testing.T) {
 			for name, ratio := range creationGrowth(t) {
 				ratios[name] = append(ratios[name], ratio)
@@ -69,10 +69,7 @@ func TestMeasureCreatingManyGuests(t *testing.T) {
 		})
 	}
 	for _, name := range slices.Sorted(maps.Keys(ratios)) {
-		all := slices.Sorted(slices.Values(ratios[name]))
-		median := all[len(all)/2]
-		fmt.Printf("%s: the last 300 guests cost %.2f times as much as the first; all runs: %.2f\n", name, median, all)
-		figure.Of("creation/"+name, median, "×").AtMost(most).Report(t)
+		figure.Median("creation/"+name, ratios[name], "×").AtMost(most).Report(t)
 	}
 }
 
@@ -100,8 +97,7 @@ func creationGrowth(t *testing.T) map[string]float64 {
 		}
 		return used
 	}
-	var costs [][]time.Duration
-	for part := range slices.Chunk(all, batch) {
+	cost := func(part []creation) []time.Duration {
 		before, start := cpuTimes(), time.Now()
 		r.createAll("n1", part)
 		cost := []time.Duration{time.Since(start).Round(time.Millisecond)}
@@ -109,13 +105,19 @@ func creationGrowth(t *testing.T) map[string]float64 {
 		for i, after := range cpuTimes() {
 			cost = append(cost, (after - before[i]).Round(time.Millisecond))
 		}
-		costs = append(costs, cost)
 		t.Logf("guests %s to %s: %v elapsed, CPU time by node %v", part[0].id, part[len(part)-1].id, cost[0], cost[1:])
+		return cost
 	}
+	first := cost(all[:batch])
+	for part := range slices.Chunk(all[batch:guests-batch], batch) {
+		r.createAll("n1", part)
+	}
+	r.waitOut(deferred)
+	last := cost(all[guests-batch:])
 	r.accountFor(all)
 	ratios := map[string]float64{}
 	for i, name := range columns {
-		ratios[name] = float64(costs[len(costs)-1][i]) / float64(costs[0][i])
+		ratios[name] = float64(last[i]) / float64(first[i])
 	}
 	return ratios
 }

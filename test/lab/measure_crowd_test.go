@@ -8,10 +8,6 @@ import (
 	"fmt"
 	"io"
 	"net/http"
-	"os"
-	"regexp"
-	"slices"
-	"strconv"
 	"sync"
 	"testing"
 	"time"
@@ -70,23 +66,11 @@ func (r *room) watchers(n int) (all []watcher) {
 	return all
 }
 
-// peakMiB is the most memory that a node's agent had so far, with its store.
-func (r *room) peakMiB(node string) float64 {
-	r.t.Helper()
-	text, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", r.PID(node, agentUnit)))
-	m := regexp.MustCompile(`VmHWM:\s+(\d+) kB`).FindSubmatch(text)
-	if err != nil || m == nil {
-		r.t.Fatalf("%s's agent has no memory: %v", node, err)
-	}
-	kib, _ := strconv.ParseFloat(string(m[1]), 64)
-	return kib / 1024
-}
-
 // Two hundred programs ask three real nodes with 100 guests, some of which run, for all resources each second.
 func TestMeasureManyClients(t *testing.T) {
 	const (
 		clients, guests, running = 200, 100, 9
-		span                     = 30 // seconds
+		span                     = 10 // seconds
 		limit                    = 200 * time.Millisecond
 	)
 	r := open(t)
@@ -104,7 +88,7 @@ func TestMeasureManyClients(t *testing.T) {
 			t.Fatal(err)
 		}
 	}
-	r.waitOut(10 * time.Second) // until the guests that run have halted
+	r.waitOut(5 * time.Second) // until the guests that run have halted
 
 	var mu sync.Mutex
 	var times []time.Duration
@@ -125,18 +109,10 @@ func TestMeasureManyClients(t *testing.T) {
 		})
 	}
 	wg.Wait()
-	slices.Sort(times)
-	at := func(part float64) time.Duration {
-		return times[int(part*float64(len(times)-1))].Round(10 * time.Microsecond)
-	}
-	fmt.Printf("%d answers to %d clients of %d nodes in %v: p50 %v, p99 %v, longest %v, %d errors\n",
-		len(times), clients, len(r.names), time.Since(begun).Round(time.Second), at(0.5), at(0.99), at(1), len(failed))
-	for _, n := range r.names {
-		fmt.Printf("most memory of %s's agent with its store: %.0f MiB\n", n, r.peakMiB(n))
-	}
 	if len(failed) > 0 {
 		t.Errorf("requests failed: %v", failed[:min(3, len(failed))])
 	}
 	target := "≤ " + figure.Format(figure.MS(limit), "ms") + ", no error"
-	figure.Time("clients/99th percentile", at(0.99)).Want(target, at(0.99) <= limit && len(failed) == 0).Report(t)
+	f := figure.Percentile("clients/99th percentile", times, 99)
+	f.Want(target, f.Value <= figure.MS(limit) && len(failed) == 0).Report(t)
 }

@@ -46,19 +46,25 @@ func (g *sizedGuest) timed(format string, args ...any) time.Duration {
 
 // The time of an operation follows the data on a disk, not its size.
 func TestMeasureDiskSizes(t *testing.T) {
-	for _, format := range []string{"qcow2", "raw"} {
-		t.Run(format, func(t *testing.T) { measureDiskSizes(t, format) })
-	}
-}
-
-func measureDiskSizes(t *testing.T, format string) {
-	const dataMiB, changedMiB, runs, ratioLimit, agentLimitMiB = 256, 32, 3, 2, 256
+	const agentLimitMiB = 256
 	r := open(t)
 	r.ownStorage()
 	r.Shell("n1", "echo correct-horse | sauh storage add kopia repo --path /srv/nas/repo --shared")
+	r.compareDiskSizes("qcow2", 100)
+	r.compareDiskSizes("raw", 110)
+	for _, node := range r.names {
+		mib := int(r.agentCounters(node, "status", "VmHWM:")[0] / 1024)
+		if t.Logf("peak memory of the agent on %s: %d MiB", node, mib); mib >= agentLimitMiB {
+			t.Errorf("the agent on %s exceeds %d MiB", node, agentLimitMiB)
+		}
+	}
+}
+
+func (r *room) compareDiskSizes(format string, firstID int) {
+	const dataMiB, changedMiB, runs, ratioLimit = 256, 32, 2, 2
 	var guests []*sizedGuest
 	for i, gib := range []int{100, 1024} {
-		g := &sizedGuest{guest: r.Guest(model.VMID(100 + i)), node: "n1", other: "n2"}
+		g := &sizedGuest{guest: r.Guest(model.VMID(firstID + i)), node: "n1", other: "n2"}
 		g.storage, g.diskOptions = "own", "format="+format+","
 		disk := fmt.Sprintf("own:%d,format=%s,discard=on", gib, format)
 		g.params = map[string]string{"boot": "order=virtio0", "virtio1": disk}
@@ -105,16 +111,13 @@ func measureDiskSizes(t *testing.T, format string) {
 			}
 		}
 		var small, large []time.Duration
-		for range runs {
+		for range figure.Runs(runs) {
 			small, large = append(small, op.run(guests[0])), append(large, op.run(guests[1]))
 		}
-		figure.Time("disk size/"+format+"/"+op.name, slices.Min(large)).Against(figure.MS(slices.Min(small))).
-			AtMost(ratioLimit).Report(t)
+		figure.Times("disk size/"+format+"/"+op.name, large).Lowest().Against(figure.MS(slices.Min(small))).
+			AtMost(ratioLimit).Report(r.t)
 	}
-	for _, node := range r.names {
-		mib := int(r.agentCounters(node, "status", "VmHWM:")[0] / 1024)
-		if t.Logf("peak memory of the agent on %s: %d MiB", node, mib); mib >= agentLimitMiB {
-			t.Errorf("the agent on %s exceeds %d MiB", node, agentLimitMiB)
-		}
+	for _, g := range guests {
+		r.Must(g.node, "vm stop "+g.id.String())
 	}
 }

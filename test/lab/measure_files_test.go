@@ -7,7 +7,6 @@ import (
 	"net"
 	"os"
 	"path/filepath"
-	"slices"
 	"testing"
 	"time"
 
@@ -33,33 +32,26 @@ func TestMeasureFiles(t *testing.T) {
 		}
 		if err != nil {
 			t.Errorf("%s on %s: %v", what, node, err)
-			return []time.Duration{0}
 		}
 		return took
 	}
-	row := func(what string, took, limit time.Duration) {
-		f := figure.Time("files/"+what, took)
+	row := func(what string, times []time.Duration, percent int, limit time.Duration) {
+		f := figure.Percentile("files/"+what, times, percent)
 		if limit > 0 {
 			f = f.Within(limit)
 		}
-		if took == 0 {
-			f.Unmeasured, f.Missed = true, limit > 0
-		}
 		f.Report(t)
 	}
-	at := func(of []time.Duration, q float64) time.Duration {
-		return slices.Sorted(slices.Values(of))[int(q*float64(len(of)-1))]
-	}
 
-	row("fdatasync of 1 KiB, p50", at(do("n1", "fdatasync"), 0.5), 0)
-	row("a TCP connection to another node, p50", at(do("n1", "connect"), 0.5), 0)
+	row("fdatasync of 1 KiB, p50", do("n1", "fdatasync"), 50, 0)
+	row("a TCP connection to another node, p50", do("n1", "connect"), 50, 0)
 	write := do("n1", "write")
-	row("write and close 1 KiB, p50", at(write, 0.5), 4*time.Millisecond)
-	row("write and close 1 KiB, p99", at(write, 0.99), 25*time.Millisecond)
-	row("write another file and rename it, p50", at(do("n1", "rename"), 0.5), 6*time.Millisecond)
-	row("a read of a file system that does nothing, p50", at(do("n1", "floor"), 0.5), 0)
-	row("read, p50", at(do("n1", "read"), 0.5), 50*time.Microsecond)
-	row("from one write to the next, 8 writers", do("n1", "eight")[0], time.Second/900)
+	row("write and close 1 KiB, p50", write, 50, 4*time.Millisecond)
+	row("write and close 1 KiB, p99", write, 99, 25*time.Millisecond)
+	row("write another file and rename it, p50", do("n1", "rename"), 50, 6*time.Millisecond)
+	row("a read of a file system that does nothing, p50", do("n1", "floor"), 50, 0)
+	row("read, p50", do("n1", "read"), 50, 50*time.Microsecond)
+	row("from one write to the next, 8 writers", do("n1", "eight"), 50, time.Second/900)
 
 	r.Shell("n1", "echo 0 >"+measured)
 	seen := make(chan []time.Duration)
@@ -69,9 +61,9 @@ func TestMeasureFiles(t *testing.T) {
 	for i := range min(len(marked), len(followed)) {
 		late = append(late, max(time.Microsecond, followed[i]-marked[i])) // it may be seen before the writer knows
 	}
-	row("visible on another node after that, p99", at(late, 0.99), 10*time.Millisecond)
+	row("visible on another node after that, p99", late, 99, 10*time.Millisecond)
 
 	go func() { seen <- do("n1", "refused") }()
 	r.Cut("n1")
-	row("the longest write until there is no quorum", slices.Max(<-seen), time.Second)
+	figure.Times("files/the longest write until there is no quorum", <-seen).Highest().Within(time.Second).Report(t)
 }

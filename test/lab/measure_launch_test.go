@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"net"
-	"slices"
 	"testing"
 	"time"
 
@@ -18,7 +17,7 @@ import (
 // Launching a cached container until SSH answers may take at most 3 s longer than restarting it. The two alternate,
 // and the medians count. A restart is timed from its start command, so the shutdown does not add to the allowance.
 func TestMeasureLaunchingAContainer(t *testing.T) {
-	const runs, allowance = 5, 3 * time.Second
+	const runs, allowance = 3, 3 * time.Second
 	template := testutil.Value(osimage.DebianTemplate(t.Context(), osimage.Options{}))(t)
 	r := open(t)
 	l := r.Launcher(template)
@@ -32,7 +31,7 @@ func TestMeasureLaunchingAContainer(t *testing.T) {
 	}
 	r.Must("n1", "ct stop "+l.Launch("n1", "sauh launch "+launchTemplate+" first").id) // it fills the cache
 	var launches, restarts []time.Duration
-	for run := range runs {
+	for run := range figure.Runs(runs) {
 		begin := time.Now()
 		g := l.Launch("n1", fmt.Sprintf("sauh launch %s web%d", launchTemplate, run))
 		launches = append(launches, untilSSH(begin, g))
@@ -42,12 +41,9 @@ func TestMeasureLaunchingAContainer(t *testing.T) {
 		restarts = append(restarts, untilSSH(begin, g))
 		r.Must("n1", "ct stop "+g.id)
 	}
-	median := func(all []time.Duration) time.Duration { return slices.Sorted(slices.Values(all))[len(all)/2] }
-	launch, restart := median(launches), median(restarts)
-	fmt.Printf("until SSH answers: launch %v, restart %v; all runs: %v and %v\n", launch, restart, launches, restarts)
+	launch, restart := figure.Times("launch/container", launches), figure.Times("", restarts).Value
 	target := "≤ " + figure.Format(figure.MS(allowance), "ms") + " more"
-	figure.Time("launch/container", launch).Against(figure.MS(restart)).
-		Want(target, launch <= restart+allowance).Report(t)
+	launch.Against(restart).Want(target, launch.Value <= restart+figure.MS(allowance)).Report(t)
 }
 
 // answers reports whether the guest's port forward leads to an SSH server now.

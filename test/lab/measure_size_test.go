@@ -21,59 +21,38 @@ type idleCost struct {
 	traffic float64 // KiB/s, sent and received on both networks
 }
 
-// What an idle agent costs in clusters of 3, 8 and 32 nodes: the medians of the voters and of the other nodes.
+// What an idle agent costs in clusters of 8 and 32 nodes: the medians of the voters and of the other nodes.
 func TestMeasureIdleNodesByClusterSize(t *testing.T) {
-	nonVoter := map[int]idleCost{}
-	for _, name := range []string{"3", "8", "32"} {
+	nonVoterCPU := map[string]float64{}
+	for _, name := range []string{"8", "32"} {
 		t.Run(name, func(t *testing.T) {
 			size, _ := strconv.Atoi(name)
 			r := sized(t, size, "default")
-			r.waitOut(20 * time.Second)
-			costs, voting := r.idleCosts(30*time.Second), r.voters("n1")
-			byRole := map[bool][]idleCost{}
-			for n, c := range costs {
-				byRole[slices.Contains(voting, n)] = append(byRole[slices.Contains(voting, n)], c)
-			}
-			t.Logf("%d nodes, leader: %v", size, costs[r.Cluster("n1").Leader])
-			medianCost(byRole[true]).report(t, "size/"+name+"/voter")
-			if others := byRole[false]; len(others) > 0 {
-				nonVoter[size] = medianCost(others)
-				nonVoter[size].report(t, "size/"+name+"/non-voter")
+			r.waitOut(10 * time.Second)
+			costs, voting := r.idleCosts(10*time.Second), r.voters("n1")
+			for _, role := range []string{"voter", "non-voter"} {
+				var cpu, memory, traffic []float64
+				for n, c := range costs {
+					if slices.Contains(voting, n) == (role == "voter") {
+						cpu, memory, traffic = append(cpu, c.cpu), append(memory, c.memory), append(traffic, c.traffic)
+					}
+				}
+				of := "size/" + name + "/" + role
+				c, m := figure.Median(of+"/CPU", cpu, "%"), figure.Median(of+"/memory", memory, "MiB")
+				if role == "non-voter" {
+					nonVoterCPU[name], m = c.Value, m.AtMost(150)
+				}
+				c.Report(t)
+				m.Report(t)
+				figure.Median(of+"/traffic", traffic, "KiB/s").Report(t)
 			}
 		})
 	}
-	small, large := nonVoter[8], nonVoter[32]
-	if small.cpu == 0 || large.cpu == 0 {
-		t.Fatal("the targets need the non-voters of 8 and of 32 nodes")
+	small, large := nonVoterCPU["8"], nonVoterCPU["32"]
+	if small == 0 || large == 0 {
+		t.Fatal("the target needs the non-voters of 8 and of 32 nodes")
 	}
-	figure.Of("size/growth of CPU", large.cpu/small.cpu, "×").AtMost(3).Report(t)
-	figure.Of("size/32/non-voter/memory", large.memory, "MiB").AtMost(150).Report(t)
-}
-
-func (c idleCost) report(t *testing.T, name string) {
-	t.Helper()
-	figure.Of(name+"/CPU", c.cpu, "%").Report(t)
-	figure.Of(name+"/memory", c.memory, "MiB").Report(t)
-	figure.Of(name+"/traffic", c.traffic, "KiB/s").Report(t)
-}
-
-func (c idleCost) String() string {
-	return fmt.Sprintf("%.2f %% CPU, %.0f MiB, %.1f KiB/s", c.cpu, c.memory, c.traffic)
-}
-
-func medianCost(all []idleCost) idleCost {
-	median := func(of func(idleCost) float64) float64 {
-		values := make([]float64, len(all))
-		for i, c := range all {
-			values[i] = of(c)
-		}
-		slices.Sort(values)
-		return values[len(values)/2]
-	}
-	return idleCost{
-		median(func(c idleCost) float64 { return c.cpu }), median(func(c idleCost) float64 { return c.memory }),
-		median(func(c idleCost) float64 { return c.traffic }),
-	}
+	figure.Of("size/growth of CPU", large/small, "×").AtMost(3).Report(t)
 }
 
 func (r *room) idleCosts(span time.Duration) map[string]idleCost {

@@ -3,7 +3,6 @@
 package labtest
 
 import (
-	"slices"
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -24,25 +23,23 @@ func (r *room) agentMiB() (mib float64) {
 	return mib
 }
 
-// speeds returns the medians of alternating measurements inside each guest.
-func speeds(guests ...*guest) []labguest.DiskSpeed {
-	const rounds = 5
-	all := make([][3][]float64, len(guests))
-	for range rounds {
+// diskSpeeds are the repeated measurements of one disk.
+type diskSpeeds struct{ flushedWriteMS, writeMiBPS, readMiBPS []float64 }
+
+// speeds alternates between measurements inside each guest.
+func speeds(guests ...*guest) []diskSpeeds {
+	all := make([]diskSpeeds, len(guests))
+	for range figure.Runs(3) {
 		for i, g := range guests {
 			var s labguest.DiskSpeed
 			g.r.Eventually("the guest measures its disk", patience, func() error { return g.get("/disk", &s) })
-			for n, value := range []float64{s.SyncWriteMS, s.WriteMiBPS, s.ReadMiBPS} {
-				all[i][n] = append(all[i][n], value)
+			all[i] = diskSpeeds{
+				append(all[i].flushedWriteMS, s.SyncWriteMS), append(all[i].writeMiBPS, s.WriteMiBPS),
+				append(all[i].readMiBPS, s.ReadMiBPS),
 			}
 		}
 	}
-	median := func(values []float64) float64 { return slices.Sorted(slices.Values(values))[rounds/2] }
-	var out []labguest.DiskSpeed
-	for _, s := range all {
-		out = append(out, labguest.DiskSpeed{SyncWriteMS: median(s[0]), WriteMiBPS: median(s[1]), ReadMiBPS: median(s[2])})
-	}
-	return out
+	return all
 }
 
 // The cost of a synchronous replica, against the same disk without one and against Ceph.
@@ -66,11 +63,13 @@ func TestMeasureSynchronousReplication(t *testing.T) {
 	if job := testutil.Value(r.job(syncJob))(t); job.State.Synchronous.Status != model.SyncInSync {
 		t.Fatalf("the job is %+v", job)
 	}
-	t.Logf("local %+v\nreplicated %+v\nreplicated beside Ceph %+v\nCeph %+v", s[0], s[1], c[0], c[1])
-	figure.Of("sync/flushed write", s[1].SyncWriteMS, "ms").Against(s[0].SyncWriteMS).AtMost(2.5).Report(t)
-	figure.Of("sync/read", s[1].ReadMiBPS, "MiB/s").Against(s[0].ReadMiBPS).AtLeast(0.9).Report(t)
-	figure.Of("sync/write", s[1].WriteMiBPS, "MiB/s").Against(s[0].WriteMiBPS).Report(t)
-	figure.Of("sync/write against Ceph", c[0].WriteMiBPS, "MiB/s").Against(c[1].WriteMiBPS).
-		Want("> 1 ×", c[0].WriteMiBPS > c[1].WriteMiBPS).Report(t)
+	compare := func(name, unit string, own, baseline []float64) figure.Figure {
+		return figure.Median(name, own, unit).Against(figure.Median("", baseline, unit).Value)
+	}
+	compare("sync/flushed write", "ms", s[1].flushedWriteMS, s[0].flushedWriteMS).AtMost(2.5).Report(t)
+	compare("sync/read", "MiB/s", s[1].readMiBPS, s[0].readMiBPS).AtLeast(0.9).Report(t)
+	compare("sync/write", "MiB/s", s[1].writeMiBPS, s[0].writeMiBPS).Report(t)
+	ceph := compare("sync/write against Ceph", "MiB/s", c[0].writeMiBPS, c[1].writeMiBPS)
+	ceph.Want("> 1 ×", ceph.Value > ceph.Baseline).Report(t)
 	figure.Of("sync/memory", extra, "MiB").AtMost(50).Report(t)
 }

@@ -58,7 +58,7 @@ func (l limits) mustMeet(t *testing.T, test func(*testing.T)) {
 }
 
 // TestMeasureSpeedTargets has the limits of the durations that the functional tests only record. Each is a configured
-// or documented time plus the baseline of this run. TestMeasureHighAvailability has the failovers by lease and Redfish.
+// or documented time plus the baseline of this run. measure_test.go has the failovers by lease and Redfish.
 func TestMeasureSpeedTargets(t *testing.T) {
 	var b baseline
 	if !t.Run("baseline", func(t *testing.T) { b = measureBaseline(t) }) {
@@ -122,4 +122,9 @@ func TestMeasureSpeedTargets(t *testing.T) {
 	} {
 		t.Run(c.name, func(t *testing.T) { c.want.mustMeet(t, c.test) })
 	}
+}
+
+// In ten minutes, every retry has reached its longest interval.
+func TestMeasureALongNetworkOutage(t *testing.T) {
+	open(t).recoversWithin(resumeLimit, "networks-gone-long", networksGone(10*time.Minute))
 }

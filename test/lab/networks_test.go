@@ -26,7 +26,7 @@ func networkCuts(leader string) []networkCut {
 	}
 }
 
-// TestMeasureWritesWhileANetworkIsCut checks how long the switch to the other network takes.
+// BenchmarkSwitchFailure of the store checks how long the switch to the other network takes.
 func TestTheClusterWorksWithEitherNetworkCut(t *testing.T) {
 	r := open(t)
 	r.Must("n1", "vm create 118 --name idle --memory 64")

@@ -27,7 +27,7 @@ import (
 func TestMeasureAnAgentAtRest(t *testing.T) {
 	const (
 		guests, first = 20, 130
-		span          = 30 * time.Second
+		span          = 15 * time.Second
 		most          = 2.0 // percent of one processor
 	)
 	r := open(t)
@@ -39,7 +39,7 @@ func TestMeasureAnAgentAtRest(t *testing.T) {
 			}})
 		})
 	}
-	r.waitOut(10 * time.Second) // until the last of them has halted, and its start is forgotten
+	r.waitOut(5 * time.Second) // until the last of them has halted, and its start is forgotten
 	begun := map[string]usage{}
 	for _, n := range r.names {
 		for _, unit := range []string{agentUnit, guardUnit} {
@@ -97,7 +97,7 @@ func (r *room) usage(node, unit string) (u usage) {
 func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	const (
 		guests, first = 1000, 1000
-		span          = time.Minute
+		round         = 30 * time.Second // after which the nodes rehearse a start again
 		most          = 2.0
 	)
 	r := open(t)
@@ -118,19 +118,19 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 		})
 		fmt.Fprintf(&resources, "vm: %d\n\tstate stopped\n\n", g.id)
 	}
-	idle := func() map[string]time.Duration {
-		r.waitOut(15 * time.Second) // until the changes have had their effects
+	idle := func(span time.Duration) map[string]time.Duration { // CPU time per second
+		r.waitOut(10 * time.Second) // until the changes have had their effects
 		used := map[string]time.Duration{}
 		for _, n := range r.names {
 			used[n] = -r.usage(n, agentUnit).cpu
 		}
 		r.waitOut(span)
 		for _, n := range r.names {
-			used[n] += r.usage(n, agentUnit).cpu
+			used[n] = (used[n] + r.usage(n, agentUnit).cpu) / (span / time.Second)
 		}
 		return used
 	}
-	before := idle()
+	before := idle(round / 3)
 	testutil.Must(t, os.WriteFile(filepath.Join(r.NAS(), "resources.cfg"), []byte(resources.String()), 0o600))
 	r.Shell("n1", "cat /srv/nas/resources.cfg >/etc/sauh/cluster/ha/resources.cfg")
 	r.Eventually("HA has taken up all guests", 5*patience, func() error {
@@ -143,10 +143,11 @@ func TestMeasureKeepingTheVerdictCurrent(t *testing.T) {
 	began := time.Now()
 	r.Must("n1", "ha check")
 	t.Logf("ha check took %v", time.Since(began))
-	after, worst := idle(), 0.0
+	after := idle(round)
+	var ratios []float64
 	for _, n := range r.names {
-		t.Logf("the agent of %s used %v in %v, and %v without HA", n, after[n], span, before[n])
-		worst = max(worst, float64(after[n])/float64(before[n]))
+		t.Logf("the agent of %s used %v per second, and %v without HA", n, after[n], before[n])
+		ratios = append(ratios, float64(after[n])/float64(before[n]))
 	}
-	figure.Of("verdict/CPU", worst, "×").AtMost(most).Report(t)
+	figure.Median("verdict/CPU", ratios, "×").Highest().AtMost(most).Report(t)
 }

@@ -143,6 +143,7 @@ test(`the list and the tree respond within ${targetMs} ms with ${many} guests`, 
     // The format is that of internal/testutil/figure.
     const figure = {
       ...{ name: "web/" + name, value: median(times), unit: "ms", baseline: median(small.get(name)) },
+      ...{ statistic: "median", n: samples, min: times[0], max: times.at(-1) },
       ...{ target: `90th percentile < ${targetMs} ms`, missed: p90 >= targetMs },
     };
     if (process.env.SAUH_FIGURES) appendFileSync(process.env.SAUH_FIGURES, JSON.stringify(figure) + "\n");

@@ -4,12 +4,8 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"regexp"
-	"slices"
 	"strconv"
-	"strings"
 	"testing"
-	"time"
 
 	"golang.org/x/sys/unix"
 )
@@ -38,47 +34,6 @@ func TestANameThatTheKernelKeepsShowsNothingOld(t *testing.T) {
 		p.sh("echo " + strconv.Itoa(i) + " >x")
 		p.want("x", strconv.Itoa(i)+"\n")
 	}
-}
-
-// BenchmarkRead reads a file of 1 KiB in a process of its own, as programs do: open, read and close.
-func BenchmarkRead(b *testing.B) {
-	if file := os.Getenv("SAUH_READS"); file != "" { // the child
-		buf := make([]byte, 4096)
-		var took []time.Duration
-		for b.Loop() {
-			begin := time.Now()
-			fd, err := unix.Open(file, unix.O_RDONLY|unix.O_CLOEXEC, 0)
-			if err != nil {
-				b.Fatal(err)
-			}
-			if n, err := unix.Read(fd, buf); n != 1024 || err != nil {
-				b.Fatal(n, err)
-			}
-			_ = unix.Close(fd)
-			took = append(took, time.Since(begin))
-		}
-		slices.Sort(took)
-		b.ReportMetric(float64(took[len(took)/2].Nanoseconds())/1000, "µs-p50")
-		return
-	}
-	p := mounting(b)
-	p.set("config/storage.cfg", strings.Repeat("x", 1024))
-	cmd := exec.CommandContext(b.Context(), os.Args[0], "-test.run", "^$", "-test.bench", "^BenchmarkRead$")
-	cmd.Env = append(os.Environ(), "SAUH_READS="+filepath.Join(p.dir, "storage.cfg"))
-	out, err := cmd.CombinedOutput()
-	if err != nil {
-		b.Fatal(err)
-	}
-	m := regexp.MustCompile(`([\d.]+) µs-p50`).FindSubmatch(out)
-	if m == nil {
-		b.Fatalf("the reading process reported no median:\n%s", out)
-	}
-	median, err := strconv.ParseFloat(string(m[1]), 64)
-	if err != nil {
-		b.Fatal(err)
-	}
-	b.ReportMetric(0, "ns/op") // it would be the run time of the whole child process
-	b.ReportMetric(median, "µs-p50")
 }
 
 func chase(t *testing.T, dir string) {

@@ -7,7 +7,6 @@ import (
 	"os/exec"
 	"path/filepath"
 	"regexp"
-	"slices"
 	"strconv"
 	"strings"
 	"syscall"
@@ -57,7 +56,7 @@ func fio(b *testing.B, dir, pattern, size string, depth int) float64 {
 		Jobs []struct{ Read, Write struct{ IOPS float64 } }
 	}
 	text := output(b, "fio", "--name=file", "--directory="+dir, "--size=512M", "--direct=1", "--ioengine=libaio",
-		"--time_based", "--runtime=3", "--output-format=json", "--rw="+pattern, "--bs="+size, fmt.Sprint("--iodepth=", depth))
+		"--time_based", "--runtime=1", "--output-format=json", "--rw="+pattern, "--bs="+size, fmt.Sprint("--iodepth=", depth))
 	testutil.Must(b, json.Unmarshal([]byte(text), &result))
 	return result.Jobs[0].Read.IOPS + result.Jobs[0].Write.IOPS
 }
@@ -82,7 +81,7 @@ func postgres(b *testing.B, dir string) func() float64 {
 	})
 	output(b, argv("pgbench", "-h", data, "-i", "-q", "-s", "10", "postgres")...)
 	return func() float64 {
-		text := output(b, argv("pgbench", "-h", data, "-c", "8", "-T", "8", "postgres")...)
+		text := output(b, argv("pgbench", "-h", data, "-c", "8", "-T", "3", "postgres")...)
 		return testutil.Value(strconv.ParseFloat(regexp.MustCompile(`tps = (\S+)`).FindStringSubmatch(text)[1], 64))(b)
 	}
 }
@@ -91,12 +90,10 @@ func postgres(b *testing.B, dir string) func() float64 {
 func compare(b *testing.B, what string, target float64, own, baseline func() float64) {
 	b.Helper()
 	var owns, baselines []float64
-	for range 3 {
+	for range figure.Runs(2) {
 		owns, baselines = append(owns, own()), append(baselines, baseline())
 	}
-	slices.Sort(owns)
-	slices.Sort(baselines)
-	figure.Of("volume/"+what, owns[1], "").Against(baselines[1]).AtLeast(target).Report(b)
+	figure.Median("volume/"+what, owns, "").Against(figure.Median("", baselines, "").Value).AtLeast(target).Report(b)
 }
 
 // The baseline is ext4 on a loop device with direct I/O, on the same storage. The workloads run outside the container,

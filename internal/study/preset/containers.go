@@ -67,7 +67,7 @@ func containerRows(s *result.Study) (rows []BenchRow) {
 		add := func(what, metric, unit string) *BenchRow {
 			r := BenchRow{Workload: benchmarkOf(e.Spec), What: what, Unit: unit}
 			if own := e.Stats(metric); own.N > 0 {
-				r.Sauh, r.Pass = &own.Median, e.Status() == result.Done
+				r.Sauh, r.Stats, r.Pass = &own.Median, &own, e.Status() == result.Done
 			}
 			if bare := e.Stats(result.Bare(metric)); bare.N > 0 {
 				r.Hand = &bare.Median

@@ -128,6 +128,8 @@ type BenchRow struct {
 	TunedRuns  []int64  `json:"tuned_runs,omitempty"`
 	// Paired compares SauhRuns with TunedRuns pair by pair. The target applies to its interval.
 	Paired *result.Ratio `json:"paired,omitempty"`
+	// Stats describes the trials of a container benchmark.
+	Stats *result.Stats `json:"stats,omitempty"`
 }
 
 // compareRuns compares a metric with bare QMP. The row fails if the interval lies above the target, or a trial failed.

@@ -5,11 +5,14 @@
 package figure
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
+	"log"
 	"math"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"testing"
@@ -30,11 +33,23 @@ type Figure struct {
 	Baseline float64 `json:"baseline,omitempty"`
 	Target   string  `json:"target,omitempty"`
 	Missed   bool    `json:"missed,omitempty"`
-	// What and Runs describe a row of a table that shows whichever rows its benchmark has.
-	What string `json:"what,omitempty"`
-	Runs int    `json:"runs,omitempty"`
-	// Unmeasured marks such a row that has no value.
+	// Statistic says how Value was chosen from N repetitions, which lie between Min and Max. N is 0 for a figure that
+	// is not repeated.
+	Statistic string  `json:"statistic,omitempty"`
+	N         int     `json:"n,omitempty"`
+	Min       float64 `json:"min,omitempty"`
+	Max       float64 `json:"max,omitempty"`
+	// Unmeasured marks a figure that has no value.
 	Unmeasured bool `json:"unmeasured,omitempty"`
+}
+
+// Runs returns how often to repeat a measurement: usual, unless the environment variable SAUH_BENCH_RUNS is larger.
+func Runs(usual int) int {
+	asked, err := strconv.Atoi(cmp.Or(os.Getenv("SAUH_BENCH_RUNS"), "0"))
+	if err != nil {
+		log.Fatal("SAUH_BENCH_RUNS must be a whole number: ", err)
+	}
+	return max(usual, asked)
 }
 
 // Of returns a figure without a target.
@@ -48,6 +63,48 @@ func MS(d time.Duration) float64 { return float64(d) / float64(time.Millisecond)
 // Time returns a figure in milliseconds.
 func Time(name string, d time.Duration) Figure { return Of(name, MS(d), "ms") }
 
+// Median returns the median of repetitions, with their interval. Without any, the figure is unmeasured.
+func Median(name string, values []float64, unit string) Figure {
+	s, n := slices.Sorted(slices.Values(values)), len(values)
+	if n == 0 {
+		return Figure{Name: name, Unit: unit, Unmeasured: true}
+	}
+	f := Of(name, (s[(n-1)/2]+s[n/2])/2, unit)
+	f.Statistic, f.N, f.Min, f.Max = "median", n, s[0], s[n-1]
+	return f
+}
+
+// Times is [Median] for durations.
+func Times(name string, times []time.Duration) Figure {
+	values := make([]float64, len(times))
+	for i, d := range times {
+		values[i] = MS(d)
+	}
+	return Median(name, values, "ms")
+}
+
+// Percentile returns the duration that percent of the times do not exceed, with their interval.
+func Percentile(name string, times []time.Duration, percent int) Figure {
+	f := Times(name, times)
+	if f.N > 0 {
+		rank := (f.N*percent + 99) / 100
+		f.Value, f.Statistic = MS(slices.Sorted(slices.Values(times))[rank-1]), fmt.Sprint("p", percent)
+	}
+	return f
+}
+
+// Lowest replaces a median by the minimum.
+func (f Figure) Lowest() Figure {
+	f.Value, f.Statistic = f.Min, "lowest"
+	return f
+}
+
+// Highest replaces a median by the maximum.
+func (f Figure) Highest() Figure {
+	f.Value, f.Statistic = f.Max, "highest"
+	return f
+}
+
 // Against sets the baseline. The limit of a later AtMost or AtLeast is a multiple of it.
 func (f Figure) Against(baseline float64) Figure {
 	f.Baseline = baseline
@@ -59,7 +116,7 @@ func (f Figure) Against(baseline float64) Figure {
 
 // Want sets a target that the caller has checked.
 func (f Figure) Want(target string, met bool) Figure {
-	f.Target, f.Missed = target, !met
+	f.Target, f.Missed = target, !met || f.Unmeasured
 	return f
 }
 
@@ -110,16 +167,29 @@ func Append(path string, v any) error {
 	return errors.Join(err, file.Close())
 }
 
-// Result is the value with its baseline, as in "5.6 s = 1.14 × 4.9 s".
+// Result is the value with its interval and baseline, as in "5.6 s (5.1–6, median of 3) = 1.14 × 4.9 s".
 func (f Figure) Result() string {
-	switch {
-	case f.Unmeasured:
+	if f.Unmeasured {
 		return "not measured"
-	case f.Baseline == 0:
-		return Format(f.Value, f.Unit)
 	}
-	return fmt.Sprintf("%s = %s %s", Format(f.Value, f.Unit), Format(f.judged()), Format(f.Baseline, f.Unit))
+	text := Format(f.Value, f.Unit)
+	if f.N == 1 {
+		text += " (one run)"
+	} else if f.N > 1 {
+		scale := 1.0 // the interval has the unit of the value
+		if inSeconds(f.Value, f.Unit) {
+			scale = 1000
+		}
+		text += fmt.Sprintf(" (%s–%s, %s of %s)", Number(f.Min/scale), Number(f.Max/scale), f.Statistic,
+			Number(float64(f.N)))
+	}
+	if f.Baseline != 0 {
+		text += fmt.Sprintf(" = %s %s", Format(f.judged()), Format(f.Baseline, f.Unit))
+	}
+	return text
 }
+
+func inSeconds(value float64, unit string) bool { return unit == "ms" && value >= 1000 }
 
 func (f Figure) String() string {
 	text := f.Name + ": " + f.Result()
@@ -134,7 +204,7 @@ func (f Figure) String() string {
 
 // Format prints a value with its unit. It changes 1000 ms or more to seconds.
 func Format(value float64, unit string) string {
-	if unit == "ms" && value >= 1000 {
+	if inSeconds(value, unit) {
 		value, unit = value/1000, "s"
 	}
 	if unit == "1/s" {

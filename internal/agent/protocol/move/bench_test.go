@@ -15,17 +15,13 @@ import (
 // by itself. It compares the fastest of each: a busy machine makes some slower, and none faster.
 func BenchmarkChangeOfOwner(b *testing.B) {
 	var owned, plain []float64
-	for b.Loop() {
-		for range 5 {
-			owned = append(owned, pauseOwned(b))
-			plain = append(plain, pausePlain(b))
-		}
+	for range figure.Runs(3) {
+		owned = append(owned, pauseOwned(b))
+		plain = append(plain, pausePlain(b))
 	}
-	got, baseline := slices.Min(owned), slices.Min(plain)
+	got, baseline := figure.Median("migration/pause", owned, "ms").Lowest(), slices.Min(plain)
 	b.ReportMetric(0, "ns/op") // mostly the start of QEMU
-	b.ReportMetric(got, "downtime-ms")
-	b.ReportMetric(baseline, "baseline-ms")
-	figure.Of("migration/pause", got, "ms").Against(baseline).Want("≤ 100 ms more", got <= baseline+100).Report(b)
+	got.Against(baseline).Want("≤ 100 ms more", got.Value <= baseline+100).Report(b)
 }
 
 // first returns QEMU's time of the first event of that name, as soon as there is one.

@@ -70,10 +70,9 @@ func baseline(b *testing.B) (r *room, slowest time.Duration, rate float64) {
 }
 
 // reportStall replaces the time per iteration, which is mostly waiting, by the stall that the writers saw.
-func reportStall(b *testing.B, name, target string, stall, baseline time.Duration) {
-	figure.Time("store/"+name, stall).Want(target, !b.Failed()).Report(b)
+func reportStall(b *testing.B, name, target string, stalls []time.Duration, baseline time.Duration) {
+	figure.Times("store/"+name, stalls).Highest().Want(target, !b.Failed()).Report(b)
 	b.ReportMetric(0, "ns/op")
-	b.ReportMetric(stall.Seconds()*1000, "stall-ms")
 	b.ReportMetric(baseline.Seconds()*1000, "baseline-ms")
 }
 
@@ -88,8 +87,8 @@ func BenchmarkSwitchFailure(b *testing.B) {
 func breakSwitches(b *testing.B, name string, fault switchFault, mayFail int) {
 	r, base, rate := baseline(b)
 	const d = faultTime + 4*time.Second
-	var stall time.Duration
-	for b.Loop() {
+	var stalls []time.Duration
+	for range figure.Runs(1) {
 		for k := 1; k <= 2; k++ {
 			leader, term := r.quorate(b)
 			var back time.Time
@@ -102,7 +101,7 @@ func breakSwitches(b *testing.B, name string, fault switchFault, mayFail int) {
 			r.report(b, fmt.Sprintf("switch %d broken", k), all, func(start time.Time) bool { return start.Before(back) })
 			r.report(b, fmt.Sprintf("switch %d back", k), all, back.Before)
 			longest, failed, count := worst(all)
-			stall = max(stall, longest)
+			stalls = append(stalls, longest)
 			for _, p := range slices.Concat(slices.Collect(maps.Values(all))...) {
 				if p.Error == "" && p.Took > time.Second+base {
 					failed++
@@ -122,17 +121,18 @@ func breakSwitches(b *testing.B, name string, fault switchFault, mayFail int) {
 	if mayFail > 0 {
 		target += fmt.Sprintf(" for all but %d writes", mayFail)
 	}
-	reportStall(b, name, target, stall, base)
+	reportStall(b, name, target, stalls, base)
 }
 
 // Writes resume within 4 s of the leader's death: one election takes 1 to 2 s, and a split vote needs another.
 // A write in flight waits for the new leader.
 func BenchmarkLeaderFailure(b *testing.B) {
 	r, base, _ := baseline(b)
-	var stall time.Duration
-	for b.Loop() {
+	var stalls []time.Duration
+	for range figure.Runs(1) {
 		leader, followers := r.roles(b)
 		var killed time.Time
+		var stall time.Duration
 		all := puts(b, followers, 5500*time.Millisecond, func() {
 			leader.kill()
 			killed = time.Now()
@@ -144,6 +144,7 @@ func BenchmarkLeaderFailure(b *testing.B) {
 			}
 			stall = max(stall, time.Unix(0, list[i].Start).Add(list[i].Took).Sub(killed))
 		}
+		stalls = append(stalls, stall)
 		if longest, _, _ := worst(all); max(stall, longest) > 4*time.Second+base {
 			b.Errorf("first write after %v, longest call %v; want at most %v", stall, longest, 4*time.Second+base)
 		}
@@ -151,21 +152,21 @@ func BenchmarkLeaderFailure(b *testing.B) {
 		leader.must(b, nodeCommand{Start: &leader.cfg})
 		r.allWrite(b)
 	}
-	reportStall(b, "leader killed", "≤ 4 s", stall, base)
+	reportStall(b, "leader killed", "≤ 4 s", stalls, base)
 }
 
 // A transfer of the leadership fails no write.
 func BenchmarkLeadershipTransfer(b *testing.B) {
 	r, base, _ := baseline(b)
-	var stall time.Duration
-	for b.Loop() {
+	var stalls []time.Duration
+	for range figure.Runs(1) {
 		leader, followers := r.roles(b)
 		all := puts(b, followers, 3*time.Second, func() { leader.must(b, nodeCommand{Transfer: true}) })
 		longest, failed, _ := worst(all)
-		stall = max(stall, longest)
+		stalls = append(stalls, longest)
 		if longest > time.Second+base || failed > 0 {
 			b.Errorf("longest put %v, %d failed; want at most %v and none", longest, failed, time.Second+base)
 		}
 	}
-	reportStall(b, "leader changed", "≤ 1 s", stall, base)
+	reportStall(b, "leader changed", "≤ 1 s", stalls, base)
 }

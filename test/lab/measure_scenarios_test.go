@@ -13,65 +13,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// allRows is the whole table, ordered so that each room is built once.
-func (m *measurement) allRows() []row {
-	plain, fast := setup{nodes: 3}, setup{nodes: 3, profile: "fast"}
-	bmc, bmcFast := setup{nodes: 3, bmc: true}, setup{nodes: 3, profile: "fast", bmc: true}
-	ceph, cephBMC := setup{nodes: 3, ceph: true}, setup{nodes: 3, ceph: true, bmc: true}
-	blocklist := setup{nodes: 3, ceph: true, blocklist: true}
-	const s, whole = time.Second, "no record lost"
-	hold, faults := 10*time.Minute, 20
-	if *measureQuick {
-		hold, faults = time.Minute, 10
-	}
-	nemesis := func(r *room) time.Duration { return r.randomFaults(faults, m.rand.Uint64()) }
-	return []row{
-		// First of their room: a node that was silent three times of late is no place to come home to.
-		{"reboot", "Reboot with migrate, until the guest is back", "no guest restarted", plain, 3, 0, "", rebootByMigration},
-		{"link-down", "Guest network down; live migration", "not restarted", plain, 3, 0, "", guestLinkDown},
-		{"storage-hangs", "Storage hangs on one node", whole, plain, 3, 30 * s, "", storageHangs},
-		{"storage-fails", "Storage fails on one node", whole, plain, 3, 30 * s, "", storageFails},
-		{"agent-silent", "Guest agent unresponsive, until the reset", "by policy", plain, 3, 0, "", agentSilent},
-		{"panicked", "Guest panic, until the reset", "by policy", plain, 3, 0, "", panicked},
-		{"qemu-killed", "QEMU killed", whole, plain, 10, 2 * s, "", qemuKilled},
-		{
-			"networks-gone", "All links back after " + hold.String() + ", until guests resume", "no reset, no restart, " + whole, plain, 1, 5 * s, "",
-			func(r *room) time.Duration { return networksGone(r, hold) },
-		},
-		{"suspicion", "Power cut, until detected", "", plain, 10, 2500 * time.Millisecond, "", suspicion},
-		{"lease", "Power cut, no BMC", whole, plain, 10, 13 * s, "", failoverAfter(powerCut, false)},
-		{"lease-cut-off", "Links down, no BMC", whole, plain, 10, 13 * s, "", failoverAfter(cutOff, false)},
-		{"lease-hung", "Agent and guard stopped, no BMC", whole, plain, 10, 13 * s, "", failoverAfter(hung, false)},
-		{"lease-leader", "Power cut of the manager and leader, no BMC", whole, plain, 10, 2 * s, "lease", failoverAfter(powerCut, true)},
-
-		{"power-off", "Power cut, BMC", whole, bmc, 10, 4 * s, "", failoverAfter(powerCut, false)},
-		{"cut-off", "Links down, BMC", whole, bmc, 10, 8 * s, "", failoverAfter(cutOff, false)},
-		{"hung", "Agent and guard stopped, BMC", whole, bmc, 10, 8 * s, "", failoverAfter(hung, false)},
-		{"hung-agent", "Agent stopped, BMC", whole, bmc, 10, 8 * s, "", failoverAfter(hungAgent, false)},
-		{"power-off-leader", "Power cut of the manager and leader, BMC", whole, bmc, 10, 2 * s, "power-off", failoverAfter(powerCut, true)},
-		{"cut-off-leader", "Links of the manager and leader down, BMC", whole, bmc, 10, 2 * s, "cut-off", failoverAfter(cutOff, true)},
-
-		{"container", "Power cut, BMC, until a container responds", whole, bmc, 5, 0, "", containerPowerCut("nas")},
-		{"container-ceph", "The same on Ceph", whole, cephBMC, 5, 0, "container", containerPowerCut("fast")},
-		{"ceph-lease", "Power cut on Ceph, no BMC", whole, ceph, 5, 13 * s, "", powerCutOnCeph},
-		{"ceph", "Power cut, Ceph blocklist", whole, blocklist, 10, 0, "ceph-lease", powerCutOnCeph},
-		{"ceph-unreachable", "One node loses access to Ceph; time without writes", whole, blocklist, 3, time.Minute, "", cephUnreachable},
-
-		{"suspicion-fast", "Power cut, until detected", "", fast, 10, s, "", suspicion},
-		{"lease-fast", "Power cut, no BMC", whole, fast, 10, 9 * s, "", failoverAfter(powerCut, false)},
-		{"lease-cut-off-fast", "Links down, no BMC", whole, fast, 10, 9 * s, "", failoverAfter(cutOff, false)},
-		{"power-off-fast", "Power cut, BMC", whole, bmcFast, 10, 2 * s, "", failoverAfter(powerCut, false)},
-
-		{
-			"faults", fmt.Sprintf("%d random faults on five nodes; longest wait for the guests after one ends", faults),
-			"one writer, " + whole,
-			setup{nodes: 5},
-			1, 0, "", nemesis,
-		},
-		{"faults-bmc", "The same with BMCs", "one writer, " + whole, setup{nodes: 5, bmc: true}, 1, 0, "", nemesis},
-	}
-}
-
 // anyPhase is the time between two renewals: a fault comes at any moment in it.
 const anyPhase = time.Second
 
@@ -109,7 +50,7 @@ func hung(r *room, node string) time.Time {
 func hungAgent(r *room, node string) time.Time { return r.Signal(node, agentUnit, syscall.SIGSTOP) }
 
 // failoverAfter is the time from a fault of a guest's node until a QEMU of the guest is started again.
-func failoverAfter(strike fault, leader bool) func(r *room) time.Duration {
+func failoverAfter(strike fault, leader bool) scenario {
 	return func(r *room) time.Duration {
 		var lost string
 		if leader {
@@ -160,8 +101,15 @@ func (r *room) nextNode() string {
 	return r.names[0]
 }
 
-// networksGone cuts every node from every other for a time. It returns how long after the last cable is back the last guest is thawed.
-func networksGone(r *room, hold time.Duration) time.Duration {
+// resumeLimit is the target of networksGone.
+const resumeLimit = 5 * time.Second
+
+// networksGone isolates all nodes for a time, and measures how long after their return the last guest resumes.
+func networksGone(hold time.Duration) scenario {
+	return func(r *room) time.Duration { return r.isolateAll(hold) }
+}
+
+func (r *room) isolateAll(hold time.Duration) time.Duration {
 	type before struct {
 		g    *guest
 		l    *ledger
@@ -233,12 +181,4 @@ func (r *room) boots() (text string) {
 		text += fmt.Sprintf("%s %d (%d resets) ", n, st.Boots, len(st.Resets))
 	}
 	return text
-}
-
-func storageHangs(r *room) time.Duration { return storageLost(r, hangs) }
-
-func agentSilent(r *room) time.Duration {
-	g := r.sick()
-	r.waitOut(tellsLoss) // its agent was heard
-	return g.fallIll("/agent?silent=1")
 }
