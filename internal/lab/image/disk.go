@@ -14,9 +14,11 @@ import (
 	"sauh.dev/sauh/internal/lab/guest"
 )
 
-// commandLine of the guest's kernel. The guest's own memory, not the host's, is
-// what an attack on it would read, so mitigations only cost time here.
-const commandLine = "console=ttyS0,115200 quiet loglevel=3 panic=1 mitigations=off no_timer_check rdinit=/init"
+// commandLine turns off the hardening and the self-tests of the guest's kernel, which take a quarter of an emulated boot.
+// The guest has no secrets.
+const commandLine = "console=ttyS0,115200 quiet loglevel=3 panic=1 no_timer_check rdinit=/init mitigations=off " +
+	"cryptomgr.notests rodata=off noreplace-smp init_on_alloc=0 nokaslr audit=0 lsm=capability " +
+	"initcall_blacklist=jent_mod_init,load_system_certificate_list"
 
 // loaderConfig makes the loader start the kernel at once.
 const loaderConfig = "DEFAULT sauh\nPROMPT 0\nTIMEOUT 0\nLABEL sauh\n  LINUX /vmlinuz\n  INITRD /initrd\n  APPEND " + commandLine + "\n"
