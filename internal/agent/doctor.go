@@ -20,6 +20,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/node/doctor"
+	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/ceph"
 	core "sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
@@ -137,7 +138,7 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	n.Settings = append(n.Settings, m.Backups.Complaints()...)
 	n.Networks = m.SDN.Failures()
 	n.Complaints = append(m.Heartbeats.Faults(m.Liveness.Online), m.migrationNetwork().Complaints()...)
-	m.addExposures(&n)
+	m.addQEMUDefects(&n)
 	if err := m.Membership.AwaitsUpgrade(); err != nil {
 		n.Complaints = append(n.Complaints, core.Complaint{Code: core.VersionsDiffer, Text: err.Error()})
 	}
@@ -149,19 +150,15 @@ func (m *Member) examine(ctx context.Context, a *Agent, stores *storages.Service
 	return n
 }
 
-// exposed is a running guest that QEMU serves.
-type exposed interface {
-	Exposures() []qemubug.Exposure
-}
-
-// addExposures records the QEMU defects that concern the running guests.
-func (m *Member) addExposures(n *core.Node) {
+// addQEMUDefects records the running guests that are on an unsupported QEMU, or have an overridden setting.
+func (m *Member) addQEMUDefects(n *core.Node) {
 	running := m.Processes.List()
 	for _, id := range slices.Sorted(maps.Keys(running)) {
-		if g, ok := running[id].Instance.(exposed); ok {
-			for _, e := range g.Exposures() {
-				n.AddExposure(id, e)
-			}
+		if g, ok := running[id].Instance.(interface{ QEMU() qemubug.Version }); ok {
+			n.AddGuestQEMU(id, g.QEMU())
+		}
+		if vm := qemuvm.Of(running[id]); vm != nil && len(vm.Spec().Overrides()) > 0 {
+			n.AddDefect(id, core.QEMUWorkaround, qemu.IOThreadOverride)
 		}
 	}
 }
@@ -245,8 +242,6 @@ func (o Options) machineLooks(found func(context.Context) (version string, accel
 				q.Undecided = true
 			} else if err != nil {
 				q.Reason = err.Error()
-			} else if err := qemu.SupportsMigration(accel.Name, version); err != nil {
-				q.Stays = err.Error()
 			}
 			if q.Accel == qemu.KVM {
 				q.Vhost = &core.Vhost{Regions: qemu.VhostRegions(), Wanted: qemu.VhostRegionsWanted}

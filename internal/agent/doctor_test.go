@@ -32,7 +32,7 @@ func TestAMemberExaminesItself(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n")
 	got := n.Member.Backend.Doctor.Examine(t.Context())
-	if got.Name != "n1" || !got.Agent || !got.Member || got.QEMU == nil || got.QEMU.Version != "10.0.2" || got.Guard == nil || !got.Guard.Answers {
+	if got.Name != "n1" || !got.Agent || !got.Member || got.QEMU == nil || got.QEMU.Version != "10.0.13" || got.Guard == nil || !got.Guard.Answers {
 		t.Errorf("%+v", got)
 	}
 	if len(got.Storages) != 1 || got.Storages[0].Name != "nas" || got.Storages[0].Failed != "" || got.Storages[0].Total == 0 {

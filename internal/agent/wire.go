@@ -313,7 +313,7 @@ func (m *Member) wireGuests(a *Agent) {
 		Node: m.Name, Log: m.Log, Store: m.Store, Host: a.Host, Storages: m.Storages, Volumes: m.Volumes,
 		Processes: m.Processes, RunDir: paths.LXCRun(), Datacenter: m.datacenter, Quotas: m.Quotas,
 		DestroyDir: paths.Destroys(), NewVolumesDir: paths.NewVolumes(), Snippets: m.Snippets,
-		CheckAddresses: m.GuestNetworks.CheckEdit, Nodes: m.Roster.Hosts,
+		CheckAddresses: m.GuestNetworks.CheckEdit,
 	})
 	m.Editor = provision.NewEditor(provision.EditorDeps{
 		Node: m.Name, Log: m.Log, Store: m.Store, Files: m.Guests, Processes: m.Processes, Tasks: m.Tasks,

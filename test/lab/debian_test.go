@@ -12,11 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/lab/image"
-	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/osimage"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // bootPatience is for a whole operating system that is emulated, with cloud-init, on a busy machine.
@@ -88,15 +85,9 @@ func (d debian) givesBackSpace() {
 	full := takes()
 	d.inside("rm /passing")
 	d.inside("sync")
-	version := qemubug.Parse(testutil.Value(qemu.QEMUVersion(d.r.t.Context()))(d.r.t))
-	if qemubug.QCOW2Discard.Affects(version) {
-		d.r.Refused("n1", "vm agent "+d.id+" trim", "would free no space", "--format raw")
-		d.inside("fstrim /")
-	} else {
-		d.r.Must("n1", "vm agent "+d.id+" trim")
-	}
-	if free := full - takes(); (free < size/2) != qemubug.QCOW2Discard.Affects(version) {
-		d.r.t.Errorf("after a file of %d bytes was deleted, the disk takes %d bytes less with QEMU %s", size, free, version)
+	d.r.Must("n1", "vm agent "+d.id+" trim")
+	if free := full - takes(); free < size/2 {
+		d.r.t.Errorf("after a file of %d bytes was deleted, the disk takes %d bytes less", size, free)
 	}
 }
 

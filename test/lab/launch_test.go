@@ -9,11 +9,9 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/osimage"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
@@ -45,12 +43,9 @@ func TestDebianIsLaunchedAsAVMAndAsAContainer(t *testing.T) {
 	if web.password != "" || db.password != "" {
 		t.Error("the key of the user who ran sudo was not found")
 	}
-	version := qemubug.Parse(testutil.Value(qemu.QEMUVersion(t.Context()))(t))
-	for command, linked := range map[string]bool{
-		"vm config " + web.id: !qemubug.QCOW2ZeroLoss.Affects(version), "ct config " + db.id: true,
-	} {
-		if config := r.Must("n1", command).out; strings.Contains(config, "/base-") != linked {
-			t.Errorf("want a linked clone: %v, got:\n%s", linked, config)
+	for _, command := range []string{"vm config " + web.id, "ct config " + db.id} {
+		if config := r.Must("n1", command).out; !strings.Contains(config, "/base-") {
+			t.Errorf("want a linked clone, got:\n%s", config)
 		}
 	}
 	r.Must("n1", "vm migrate "+web.id+" --online --to "+r.otherThan(web.node))

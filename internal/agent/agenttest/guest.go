@@ -1,6 +1,7 @@
 package agenttest
 
 import (
+	"cmp"
 	"context"
 	"encoding/json"
 	"fmt"
@@ -29,7 +30,7 @@ import (
 // AddRunningVM gives the guest a process on this node that was started with spec; it only sleeps.
 func (n *Node) AddRunningVM(spec qemu.Spec) {
 	n.T.Helper()
-	spec = spec.ForQEMU(qemubug.Parse("10.0.13")) // as a start records it
+	spec = spec.ForQEMU(cmp.Or(spec.QEMU, qemubug.Parse("10.0.13"))) // as a start records it
 	sleep := exec.Command("sleep", "600")
 	testutil.Must(n.T, sleep.Start())
 	n.T.Cleanup(func() { _ = sleep.Process.Kill(); _ = sleep.Wait() })
@@ -152,9 +153,7 @@ func (n *Node) Edit(e api.GuestEdit) error {
 func (n *Node) BootVM(conf string) *qemuvm.VM {
 	n.T.Helper()
 	n.RealGuard()
-	if _, err := qemu.QEMUVersion(n.T.Context()); err != nil {
-		n.T.Skip(err)
-	}
+	testutil.NeedQEMU(n.T)
 	n.RenewLease()
 	n.Put(model.GuestConfigKey("n1", 100), conf)
 	testutil.Eventually(n.T, "the lease is valid", func() bool { _, ok := n.Member.Protector.Lease.Valid(); return ok })

@@ -216,7 +216,7 @@ func NewAgentAt(t testing.TB) *agent.Agent {
 	testutil.Must(t, os.WriteFile(p.Config, []byte(`{"node":"n1","mgmt":"10.0.0.1","cluster":"10.0.1.1","bridge":"vmbr0"}`), 0o600))
 	a, err := agent.New(t.Context(), agent.Options{Paths: p, Lease: testLease(), Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	testutil.Must(t, err)
-	a.Host.SetVersion("10.0.2", nil)
+	a.Host.SetVersion("10.0.13", nil)
 	a.Host.SetProbed(qemu.Accel{Name: qemu.TCG}, qemu.Host{}, nil)
 	t.Cleanup(func() { a.Tasks.Stop(errors.New("the test ends")) })
 	return a

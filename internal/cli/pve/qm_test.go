@@ -26,7 +26,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/testutil"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 func TestMain(m *testing.M) { agenttest.Main(m) }
@@ -241,9 +240,7 @@ type shell struct {
 
 func newShell(t *testing.T) *shell {
 	agenttest.RequireQEMUImg(t)
-	if _, err := qemu.QEMUVersion(t.Context()); err != nil {
-		t.Skip("needs QEMU: ", err)
-	}
+	testutil.NeedQEMU(t)
 	n := agenttest.NewNode(t)
 	n.RealGuard()
 	n.RenewLease()

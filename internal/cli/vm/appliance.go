@@ -76,6 +76,9 @@ func vmImport(env noun) *cobra.Command {
 		if err != nil {
 			return command.UsageError(cmd, "%v", err)
 		}
+		for key, value := range params {
+			params[key] = pveconf.WithDefaultDiscard(key, value)
+		}
 		maps.Copy(params, chosen)
 		printImportWarnings(env.Stderr, meta, params)
 		warnOfMissingBridges(ctx, env.Env, c, *node, target.bridges)

@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
+	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // diskCommands are what is done with a guest's disks as a whole.
@@ -217,6 +218,7 @@ func vmDiskImport(env noun) *cobra.Command {
 			if format != "" {
 				value += ",format=" + format
 			}
+			value = pveconf.WithDefaultDiscard(args[0], value)
 			return c.BeginEdit(ctx, node, id, api.GuestEdit{Edit: pending.Edit{Set: map[string]string{args[0]: value}}})
 		})
 }

@@ -19,6 +19,7 @@ import (
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/output"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/units"
 )
 
@@ -132,6 +133,9 @@ func (s *settings) read() (map[string]string, error) {
 		}
 		out[k] = v
 	}
+	for k, v := range out {
+		out[k] = pveconf.WithDefaultDiscard(k, v)
+	}
 	return out, nil
 }
 
@@ -140,7 +144,8 @@ func vmCreate(env noun) *cobra.Command {
 	cmd := &cobra.Command{
 		Use: "create VMID", Short: "Create a guest",
 		Long: "Specify a disk as STORAGE:GIB to allocate a new volume, as STORAGE:0,import-from=FILE to import an\n" +
-			"image, or as an existing volume. Use --set onboot=1 to start the guest whenever its node boots.",
+			"image, or as an existing volume. A new volume gets discard=on unless you add discard=ignore.\n" +
+			"Use --set onboot=1 to start the guest whenever its node boots.",
 		Example: "  sauh vm create 100 --name web --memory 512 --cores 2 --virtio0 nas:4,format=qcow2 --net0 virtio,bridge=vmbr0 --serial0 socket --start",
 		Args:    command.Args("VMID"),
 	}

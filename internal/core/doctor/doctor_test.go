@@ -52,7 +52,7 @@ func machine(name string) Node {
 		},
 		Disks:    []Disk{{Name: "/var/lib/sauh", Took: time.Millisecond, Total: 100 << 30, Available: 50 << 30}},
 		Storages: []Storage{{Name: "nas", Took: time.Millisecond, Total: 100 << 30, Available: 50 << 30}},
-		QEMU:     &QEMU{Version: "10.0", Accel: "kvm"}, Guard: &Guard{Answers: true, Grade: "hardware"}, KSM: &KSM{There: true},
+		QEMU:     &QEMU{Version: "10.0.13", Accel: "kvm"}, Guard: &Guard{Answers: true, Grade: "hardware"}, KSM: &KSM{There: true},
 		Certificates: []Certificate{{Name: "node.pem", Ends: now().Add(agingCertificate)}},
 	}
 }
@@ -340,21 +340,17 @@ func guestSigns() []sign {
 		{GuestsCutOff, first(func(n *Node) { n.CutOff = "vmbr0: no carrier" }), "n1", "vmbr0: no carrier", first(func(*Node) {})},
 		{QEMUMissing, first(func(n *Node) { n.QEMU = &QEMU{Reason: "no such program"} }), "n1", "no such program", first(func(n *Node) { n.QEMU.Accel = "tcg" })},
 		{
-			QEMUDefect, first(exposed(qemubug.SCSICancelHang, qemubug.Open)), "n1",
-			"guest 100: hang when the guest cancels a slow virtio-scsi request (QEMU 10.0.2; fixed in 10.0.7)",
-			first(func(*Node) {}),
+			QEMUDefect, first(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.2")) }), "n1",
+			"guest 100: still on QEMU 10.0.2", first(func(n *Node) { n.AddGuestQEMU(100, qemubug.Parse("10.0.13")) }),
 		},
 		{
-			QEMUMinorDefect, first(exposed(qemubug.PostcopyStuck, qemubug.Open)), "n1",
-			"guest 100: unreported failure when a migration cannot switch to post-copy (QEMU 10.0.2; fixed in 10.0.5)",
-			first(func(*Node) {}),
+			QEMUWorkaround, first(func(n *Node) { n.AddDefect(100, QEMUWorkaround, "no I/O thread") }), "n1",
+			"guest 100: no I/O thread", first(func(*Node) {}),
 		},
 		{
-			QEMUWorkaround, first(exposed(qemubug.GraphHang, qemubug.Avoided)), "n1",
-			"guest 100: Sauh ignores iothread=1 because of a defect in QEMU 10.0.2 (hang; no fix is confirmed for this branch)",
-			first(func(*Node) {}),
+			QEMUOld, first(func(n *Node) { n.QEMU.Version = "10.0.2" }), "n1", qemubug.Parse("10.0.2").Check().Error(),
+			first(func(n *Node) { n.QEMU.Version = "10.0.11" }),
 		},
-		{QEMUOld, first(func(n *Node) { n.QEMU.Stays = "QEMU 7.2 is too old" }), "n1", "QEMU 7.2 is too old", first(func(n *Node) { n.QEMU.Version = "8.0" })},
 		{
 			KVMMissing, first(func(n *Node) { n.QEMU.Accel, n.QEMU.Reason = "tcg", "there is no /dev/kvm" }), "n1", "there is no /dev/kvm",
 			first(func(n *Node) { n.QEMU = nil }),

@@ -258,8 +258,6 @@ type QEMU struct {
 	Reason string `json:"reason,omitempty"`
 	// Undecided says that the accelerator probe is still running.
 	Undecided bool `json:"undecided,omitempty"`
-	// Stays is why guests that run cannot move away, "" if they can.
-	Stays string `json:"stays,omitempty"`
 	// Vhost is nil without KVM.
 	Vhost *Vhost `json:"vhost,omitempty"`
 }

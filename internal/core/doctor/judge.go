@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/core/units"
 )
 
@@ -214,7 +215,9 @@ func (f *findings) latency(node, name string, took time.Duration) {
 
 func (f *findings) guests(n Node) {
 	if q := n.QEMU; q != nil {
-		switch {
+		switch unsupported := qemubug.Parse(q.Version).Check(); {
+		case q.Version != "" && unsupported != nil:
+			f.add(n.Name, QEMUOld, "%v", unsupported)
 		case q.Undecided:
 			f.add(n.Name, KVMUndecided, "%s", q.Reason)
 		case q.Version == "" || q.Accel == "":
@@ -226,9 +229,6 @@ func (f *findings) guests(n Node) {
 			f.add(n.Name, VhostMissing, "")
 		} else if v != nil && v.Regions < v.Wanted {
 			f.add(n.Name, VhostRegions, "max_mem_regions is %d", v.Regions)
-		}
-		if q.Stays != "" {
-			f.add(n.Name, QEMUOld, "%s", q.Stays)
 		}
 	}
 	if n.KSM != nil && !n.KSM.There {

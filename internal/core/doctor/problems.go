@@ -77,7 +77,6 @@ const (
 	QEMUMissing       Code = "qemu-missing"
 	QEMUOld           Code = "qemu-old"
 	QEMUDefect        Code = "qemu-defect"
-	QEMUMinorDefect   Code = "qemu-minor-defect"
 	QEMUWorkaround    Code = "qemu-workaround"
 	QEMUsDiffer       Code = "qemus-differ"
 	KVMMissing        Code = "kvm-missing"
@@ -297,6 +296,11 @@ func Problems() []Problem {
 			"Check the cable of the bridge's NIC and the switch port. HA-managed guests are migrated to other nodes.",
 		},
 		{
+			QEMUOld, Error,
+			"A node starts no guests, because its QEMU version is not supported.",
+			"Upgrade the node to Debian 13 with its own QEMU, 10.0.11 or later, and reboot it.",
+		},
+		{
 			QEMUMissing, Error,
 			"A node cannot start guests.",
 			"Install qemu-system-x86 and restart the agent; the agent log shows what else is missing.",
@@ -501,25 +505,14 @@ func Problems() []Problem {
 		},
 		{
 			QEMUDefect, Warning,
-			"Guests can trigger a QEMU defect that no setting avoids.",
-			"Install a QEMU with the fix (Debian 13 has one; the backport for Debian 12 stays at 10.0.2), " +
-				"then restart or live-migrate the guests. A linked clone's defect does not affect a full clone " +
-				"(`sauh vm clone --full`).",
+			"Running guests still use a QEMU version that can damage a disk or hang them.",
+			"Restart them with `sauh vm reboot` or `sauh ct reboot`, or migrate them. " +
+				"A reboot inside a VM keeps its QEMU.",
 		},
 		{
 			QEMUWorkaround, Note,
 			"Disk settings are overridden to avoid a QEMU defect.",
-			"If the finding names a QEMU version with the fix, install it, then restart or live-migrate the guests.",
-		},
-		{
-			QEMUMinorDefect, Note,
-			"Guests can trigger a QEMU defect in rare circumstances.",
-			"When your distribution has a QEMU with the fix, install it, then restart or live-migrate the guests.",
-		},
-		{
-			QEMUOld, Warning,
-			"Guests cannot be live-migrated from a node.",
-			"Install QEMU 8 or later (on Debian 12, from bookworm-backports).",
+			"No action is needed. To end this note, remove iothread=1 from the disks and restart the guests.",
 		},
 		{
 			GuardWeak, Warning,

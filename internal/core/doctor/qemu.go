@@ -14,16 +14,16 @@ type Defect struct {
 	Guests []model.VMID `json:"guests"`
 }
 
-// AddExposure records that a QEMU defect concerns a guest of the node.
-func (n *Node) AddExposure(id model.VMID, e qemubug.Exposure) {
-	code := QEMUDefect
-	switch {
-	case e.State == qemubug.Avoided:
-		code = QEMUWorkaround
-	case e.Defect.Minor:
-		code = QEMUMinorDefect
+// AddGuestQEMU records the QEMU version of a running guest, if that is not supported.
+func (n *Node) AddGuestQEMU(id model.VMID, v qemubug.Version) {
+	if v.Known() && !v.Supported() {
+		n.AddDefect(id, QEMUDefect, "still on QEMU "+v.String())
 	}
-	n.Defects = merge(n.Defects, Defect{Complaint{code, e.String()}, []model.VMID{id}})
+}
+
+// AddDefect records that a QEMU defect concerns a guest of the node.
+func (n *Node) AddDefect(id model.VMID, code Code, text string) {
+	n.Defects = merge(n.Defects, Defect{Complaint{code, text}, []model.VMID{id}})
 }
 
 func merge(all []Defect, d Defect) []Defect {

@@ -56,7 +56,7 @@ type Stream struct {
 
 // ForQEMU returns s as a source of version v can send it safely.
 func (s Stream) ForQEMU(v qemubug.Version) Stream {
-	if s.Secure && qemubug.ChannelTLSCrash.Affects(v) {
+	if s.Secure && v.CrashesWithEncryptedChannels() {
 		s.Channels, s.Compression = 0, ""
 	}
 	return s

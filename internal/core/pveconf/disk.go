@@ -1,5 +1,10 @@
 package pveconf
 
+import (
+	"slices"
+	"strings"
+)
+
 // Disk is a disk of a guest: virtio[n], scsi[n], sata[n] or ide[n].
 type Disk struct {
 	Key string // "virtio0"
@@ -149,4 +154,20 @@ func (os options) ioLimit(kind string) Limit {
 	return Limit{
 		PerSecond: os.integer("iops" + kind), Burst: os.integer("iops" + kind + "_max"), BurstSeconds: os.integer("iops" + kind + "_max_length"),
 	}
+}
+
+// WithDefaultDiscard adds discard=on to the value of a VM option that creates a disk (STORAGE:GIB), unless it sets
+// discard itself. It returns any other value unchanged. Sauh's own clients call it; the API does not, because Proxmox
+// VE's clients expect the configuration that they sent.
+func WithDefaultDiscard(key, value string) string {
+	if family, _, _ := SplitIndex(key); !slices.Contains([]string{"virtio", "scsi", "sata", "ide"}, family) {
+		return value
+	}
+	d, err := ParseDisk(key, value)
+	_, size, _ := strings.Cut(d.Volume, ":")
+	_, chosen := d.Props.Get("discard")
+	if err != nil || chosen || d.CDROM || d.ReadOnly || size == "" || strings.Trim(size, "0123456789.") != "" {
+		return value
+	}
+	return strings.TrimSuffix(value, ",") + ",discard=on"
 }

@@ -1,70 +1,47 @@
-// Package qemubug is the table of upstream QEMU defects on the paths that Sauh uses, by version. Safe settings,
-// sauh doctor and the manual all derive from it. A branch without a confirmed fix counts as affected.
+// Package qemubug decides on which QEMU versions guests may start. A branch without a confirmed fix counts as affected.
+// docs/reference/qemu-versions.md describes the defects.
 package qemubug
 
-import (
-	"fmt"
-	"slices"
-)
+import "fmt"
 
-// Defect is one upstream defect.
-type Defect struct {
-	// Effect and Trigger form the phrase "EFFECT when TRIGGER".
-	Effect, Trigger string
-	// Since is the first affected version; zero if every supported version before the fix is affected.
-	Since Version
-	// Fixed lists the releases with the fix in ascending order. A stable release covers the rest of its branch, and
-	// an X.Y.0 release covers all later branches too.
-	Fixed []Version
-	// Commit is the hash of the fix in QEMU's repository, or else its subject or the file that it changes.
-	Commit string
-	// Workaround is what Sauh does on an affected version; empty if it can only report the defect.
-	Workaround string
-	// Partial means that the workaround removes only some of the triggers.
-	Partial bool
-	// Minor means that the defect damages no data, and needs a coincidence or another failure.
-	Minor bool
+// Version is a QEMU release. The zero value is an unknown version, which is not supported.
+type Version struct{ Major, Minor, Micro int }
+
+// Parse reads a version such as "10.0.13". Anything else is the unknown version.
+func Parse(text string) Version {
+	var v Version
+	if _, err := fmt.Sscanf(text, "%d.%d.%d", &v.Major, &v.Minor, &v.Micro); err != nil {
+		return Version{}
+	}
+	return v
 }
 
-// Affects reports whether version v has the defect.
-func (d *Defect) Affects(v Version) bool {
-	if !v.Known() {
-		return true
-	}
-	return v.Compare(d.Since) >= 0 && !slices.ContainsFunc(d.Fixed, func(f Version) bool {
-		return v.Compare(f) >= 0 && (f.Micro == 0 || f.Major == v.Major && f.Minor == v.Minor)
-	})
+func (v Version) String() string { return fmt.Sprintf("%d.%d.%d", v.Major, v.Minor, v.Micro) }
+
+// Known reports whether v is not the zero value.
+func (v Version) Known() bool { return v != Version{} }
+
+// Supported reports whether v has QEMU's commits b8bfb1478d and 1d47eb6898. Without them, a discard or a zero write
+// during another write to the same cluster can corrupt a qcow2 image.
+func (v Version) Supported() bool {
+	return v.Major == 10 && v.Minor == 0 && v.Micro >= 11 || v.Major == 11 && v.Minor >= 1 || v.Major > 11
 }
 
-// State says whether a guest is protected from a defect.
-type State int
-
-// The states.
-const (
-	Open    State = iota // there is no safe setting
-	Avoided              // a safe setting replaces the configured one
-)
-
-// Exposure is a defect that concerns a running guest.
-type Exposure struct {
-	Defect *Defect
-	QEMU   Version
-	Disk   string // empty for the whole guest
-	State  State
+// Check says why no new process may run on v, or returns nil.
+func (v Version) Check() error {
+	switch {
+	case v.Supported():
+		return nil
+	case v.Major > 10 || v.Major == 10 && v.Minor > 0:
+		return fmt.Errorf("QEMU %s can corrupt disks, so no guest starts on it: install Debian 13's own QEMU 10.0, "+
+			"or QEMU 11.1 or later, and restart the agent", v)
+	}
+	return fmt.Errorf("QEMU %s can corrupt disks, so no guest starts on it: upgrade the node to Debian 13 with "+
+		"QEMU 10.0.11 or later, and reboot it", v)
 }
 
-// String describes the defect and names the next version with the fix.
-func (e Exposure) String() string {
-	d := e.Defect
-	fix := "no fix is confirmed for this branch"
-	helps := func(f Version) bool { // an upgrade must also end the override
-		return f.Compare(e.QEMU) > 0 && (d.Workaround != noIOThread || !PauseLosesInterrupt.Affects(f))
-	}
-	if i := slices.IndexFunc(d.Fixed, helps); i >= 0 {
-		fix = "fixed in " + d.Fixed[i].String()
-	}
-	if e.State == Avoided {
-		return fmt.Sprintf("Sauh %s because of a defect in QEMU %s (%s; %s)", d.Workaround, e.QEMU, d.Effect, fix)
-	}
-	return fmt.Sprintf("%s when %s (QEMU %s; %s)", d.Effect, d.Trigger, e.QEMU, fix)
+// CrashesWithEncryptedChannels reports whether v can crash when an encrypted migration with several connections fails
+// or is cancelled. Commit 82f038d596 fixed that in 10.2.
+func (v Version) CrashesWithEncryptedChannels() bool {
+	return !v.Known() || v.Major == 10 && v.Minor < 2
 }

@@ -26,7 +26,10 @@ func (p *Process) addVolume(ctx context.Context, m Mount) (mount *os.File, err e
 	}
 	s := p.state.Spec
 	e := s.export(m)
-	e.QEMU = p.state.Exports[0].QEMU
+	if e.QEMU = p.QEMU(); !e.QEMU.Supported() {
+		return nil, model.Errorf(model.ErrInvalid, "container %s still runs on QEMU %s, which can corrupt a volume; "+
+			"restart it with `sauh ct reboot %[1]s`", s.VMID, e.QEMU)
+	}
 	if slices.ContainsFunc(p.exports(), func(o export) bool { return o.Key == e.Key }) {
 		return nil, model.Errorf(model.ErrBusy, "%s is already mounted in container %s", e.Key, s.VMID)
 	}

@@ -104,13 +104,13 @@ func newDaemon(
 		cmd.ExtraFiles = append(cmd.ExtraFiles, f)
 		return inherited(len(cmd.ExtraFiles) - 1), nil
 	}
-	version, err := qemu.ProgramVersion(ctx, DaemonBinary)
+	version, err := qemu.RequireSupported(ctx, DaemonBinary)
 	if err != nil {
 		return nil, err
 	}
 	for i := range exports {
 		e := &exports[i]
-		e.QEMU = qemubug.Parse(version)
+		e.QEMU = version
 		nodes, err := e.blockdevs(ctx, inherit)
 		if err != nil {
 			return nil, fmt.Errorf("%s: %w", e.Key, err)
@@ -291,3 +291,11 @@ func quit(ctx context.Context, conn *qmp.Conn) error {
 }
 
 func noDaemon() error { return notInstalled(DaemonBinary, "the package qemu-system-common") }
+
+// QEMU returns the version of the container's storage daemon.
+func (p *Process) QEMU() qemubug.Version {
+	if all := p.exports(); len(all) > 0 {
+		return all[0].QEMU
+	}
+	return qemubug.Version{}
+}

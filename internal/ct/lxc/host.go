@@ -16,6 +16,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // cgroupRoot is the only place where LXC looks for the hierarchy.
@@ -28,6 +29,9 @@ func CheckHost(s Spec) error {
 	}
 	if _, err := exec.LookPath(DaemonBinary); err != nil {
 		return noDaemon()
+	}
+	if _, err := qemu.RequireSupported(context.Background(), DaemonBinary); err != nil {
+		return err
 	}
 	for _, device := range []string{"/dev/fuse", "/dev/loop-control"} {
 		if _, err := os.Stat(device); err != nil {

@@ -37,34 +37,12 @@ func (e *export) attach(pid int) (*os.File, error) {
 	if err := unix.Fstat(fd, &st); err != nil {
 		return nil, fmt.Errorf("get the size of %s: %w", e.Key, err)
 	}
-	if !e.Served {
-		if err := serializeRequests(st.Dev); err != nil {
-			return nil, fmt.Errorf("configure the export of %s: %w", e.Key, err)
-		}
-	}
 	loop, err := sys.AttachDirectLoop(file)
 	if err != nil {
 		return nil, err
 	}
 	e.Loop = loop.Name()
 	return loop, nil
-}
-
-// serializeRequests lets the kernel send a FUSE export one request at a time. The export of QEMU 10.0 has one
-// buffer, and reads the next request into it while it waits for the storage, which corrupts a write in progress.
-func serializeRequests(device uint64) error {
-	control, err := sys.CreateMount("fusectl", nil, 0)
-	if err != nil {
-		return err
-	}
-	defer control.Close()
-	limit, err := unix.Openat(int(control.Fd()), strconv.Itoa(int(unix.Minor(device)))+"/max_background",
-		unix.O_WRONLY|unix.O_CLOEXEC, 0)
-	if err != nil {
-		return err
-	}
-	_, err = unix.Write(limit, []byte("1"))
-	return errors.Join(err, unix.Close(limit))
 }
 
 // attached reports whether the export still has its loop device.

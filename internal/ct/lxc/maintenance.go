@@ -10,7 +10,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qemu"
@@ -133,24 +132,16 @@ func (v Maintenance) checkDiscards(ctx context.Context, m Mount) error {
 	if v.Running != nil {
 		for _, e := range v.Running.exports() {
 			if e.Key == m.Key {
-				return e.checkDiscards(ctx)
+				return e.disk().CheckDiscards(ctx)
 			}
 		}
 		return nil
 	}
-	version, err := qemu.ProgramVersion(ctx, DaemonBinary)
+	version, err := qemu.RequireSupported(ctx, DaemonBinary)
 	if err != nil {
 		return err
 	}
-	return export{Key: m.Key, Image: m.Image, QEMU: qemubug.Parse(version)}.checkDiscards(ctx)
-}
-
-func (e export) checkDiscards(ctx context.Context) error {
-	err := e.disk().CheckDiscards(ctx)
-	if errors.Is(err, qemu.ErrDiscardUnsafe) && !e.Served && qemubug.FUSEZeroLoss.Affects(e.QEMU) {
-		return nil // see qemu.Blockdevs
-	}
-	return err
+	return export{Key: m.Key, Image: m.Image, QEMU: version}.disk().CheckDiscards(ctx)
 }
 
 // FsckOptions say how thoroughly [Maintenance.Fsck] works.

@@ -10,8 +10,6 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/core/qemubug"
-	"sauh.dev/sauh/internal/ct/volumeserver"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
@@ -49,19 +47,12 @@ func (e export) blockdevs(ctx context.Context, inherit func(*os.File) (string, e
 	case e.Redirectable:
 		disk.ID = imageID(e.Key)
 		top = passThrough(e.Key, disk.Node())
-	case !e.Served && !e.ReadOnly && e.alignsZeroes() && !qemubug.FUSEZeroLoss.Affects(e.QEMU):
-		// This filter refuses zero writes to part of a cluster, so QEMU or the kernel falls back to ordinary writes.
-		// It cannot help a version whose export turns zero writes into discards.
-		disk.ID = imageID(e.Key)
-		top = map[string]any{
-			"driver": "blkdebug", "node-name": nodeName(e.Key), "image": disk.Node(), "opt-write-zero": volumeserver.Cluster,
-		}
 	}
 	if e.socket != nil {
 		top["backing"], err = nbdNode(e.socket, e.remoteName, inherit)
 	} else {
 		disk.Direct = qemu.ProbeDirect(e.Image.Path)
-		nodes, err = qemu.Blockdevs(ctx, disk, !e.Served, inherit)
+		nodes, err = qemu.Blockdevs(ctx, disk, inherit)
 	}
 	if err != nil || top == nil {
 		return nodes, err

@@ -35,7 +35,6 @@ func (e export) name() string { return filepath.Base(e.File) }
 func (s Spec) served(e export) volumeserver.Volume {
 	return volumeserver.Volume{
 		Socket: s.nbdSocket(), Export: e.name(), File: e.File, Status: s.path(socketDir, e.name()),
-		AlignZeroes: e.alignsZeroes(),
 	}
 }
 

@@ -16,7 +16,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/qmp"
@@ -201,13 +200,6 @@ func (l *launch) startDaemon(ctx context.Context) error {
 		return err
 	}
 	defer d.close()
-	for _, e := range l.Exports {
-		for _, x := range e.exposures(s) {
-			if x.State == qemubug.Avoided {
-				l.Logf("NOTE: %s: %s", e.Key, x)
-			}
-		}
-	}
 	err = sys.Confinement{Cgroup: string(l.Cgroup.Child(sys.DiskCgroup)), Prepare: d.prepareThread}.Start(d.cmd)
 	d.closeInherited()
 	if err != nil {

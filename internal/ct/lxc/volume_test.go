@@ -33,9 +33,7 @@ func needVolumes(t testing.TB) {
 			t.Skip(err)
 		}
 	}
-	if _, err := exec.LookPath(DaemonBinary); err != nil {
-		t.Skip(err)
-	}
+	testutil.NeedQEMU(t)
 }
 
 func newImage(t *testing.T, dir string, format storage.Format, size string) Image {

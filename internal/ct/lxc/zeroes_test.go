@@ -12,10 +12,8 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 const raceBlock, raceCluster, raceOffset = 4096, 64 << 10, 24 << 20
@@ -100,10 +98,6 @@ func TestALinkedCloneKeepsAZeroWriteDuringTheFirstWriteToItsCluster(t *testing.T
 		})
 		t.Run("stopped/"+name, func(t *testing.T) {
 			needVolumes(t)
-			v := qemubug.Parse(testutil.Value(qemu.ProgramVersion(t.Context(), DaemonBinary))(t))
-			if qemubug.FUSEZeroLoss.Affects(v) {
-				t.Skipf("the FUSE export of QEMU %s has no safe zero writes", v)
-			}
 			m, store := linkedVolume(t)
 			e := volumeExport(t.TempDir(), m.Key, m.Image, false)
 			testutil.Must(t, withDevice(t.Context(), e, func(e export, _ *os.File) error {

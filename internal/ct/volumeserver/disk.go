@@ -1,7 +1,6 @@
 package volumeserver
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -20,8 +19,8 @@ const (
 	retryInterval = time.Second
 	// redialInterval is short, because the export is replaced whenever a volume grows.
 	redialInterval = 20 * time.Millisecond
-	// Cluster is the unit in which a qcow2 image frees space, in bytes.
-	Cluster = 64 << 10
+	// cluster is the unit in which a qcow2 image frees space, in bytes.
+	cluster = 64 << 10
 )
 
 // disk is an export whose requests succeed or wait. They fail only when their context ends.
@@ -167,13 +166,6 @@ func (d *disk) write(ctx context.Context, data []byte, offset int64) error {
 func (d *disk) flush(ctx context.Context) error { return d.do(ctx, false, (*nbd.Pipeline).Flush) }
 
 func (d *disk) zero(ctx context.Context, offset, end int64, mode nbd.ZeroMode) error {
-	if d.AlignZeroes {
-		first, last := wholeClusters(offset, end)
-		if err := cmp.Or(d.fill(ctx, offset, first), d.fill(ctx, last, end)); err != nil {
-			return err
-		}
-		offset, end = first, last
-	}
 	for ; offset < end; offset += nbd.MaxTrim {
 		length := min(end-offset, nbd.MaxTrim)
 		err := d.do(ctx, mode == nbd.DeallocateOnly, func(c *nbd.Pipeline) error { return c.Zero(offset, length, mode) })
@@ -184,18 +176,10 @@ func (d *disk) zero(ctx context.Context, offset, end int64, mode nbd.ZeroMode) e
 	return nil
 }
 
-// fill writes zeroes to a range that is shorter than a cluster.
-func (d *disk) fill(ctx context.Context, offset, end int64) error {
-	if offset == end {
-		return nil
-	}
-	return d.write(ctx, make([]byte, end-offset), offset)
-}
-
 // wholeClusters returns the part of a range that consists of whole clusters. It may be empty.
 func wholeClusters(offset, end int64) (first, last int64) {
-	first = min((offset+Cluster-1)/Cluster*Cluster, end)
-	return first, max(end/Cluster*Cluster, first)
+	first = min((offset+cluster-1)/cluster*cluster, end)
+	return first, max(end/cluster*cluster, first)
 }
 
 // punch makes a range read as zeroes and frees it. A loop device uses that for discards and for zero writes. It fails

@@ -53,8 +53,6 @@ type Volume struct {
 	File string
 	// Status is where the server keeps a [Failure] while it holds requests.
 	Status string
-	// AlignZeroes makes the server zero a part of a qcow2 cluster with an ordinary write.
-	AlignZeroes bool
 }
 
 type request struct {

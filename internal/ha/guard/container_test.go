@@ -46,7 +46,8 @@ func startIn(t *testing.T, c sys.Cgroup, cmd *exec.Cmd) {
 func startContainer(r *rig) *container {
 	t := r.t
 	t.Helper()
-	for _, program := range []string{"qemu-storage-daemon", "mke2fs", "unshare"} {
+	testutil.NeedQEMU(t)
+	for _, program := range []string{"mke2fs", "unshare"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skip("needs", program)
 		}

@@ -107,9 +107,7 @@ func bootReal(t *testing.T) *real {
 	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
-	if _, err := exec.LookPath(qemu.Binary); err != nil {
-		t.Skip("needs " + qemu.Binary)
-	}
+	testutil.NeedQEMU(t)
 	dir, err := os.MkdirTemp("", "sauh-guest-") // t.TempDir is too long for a socket's path
 	if err != nil {
 		t.Fatal(err)

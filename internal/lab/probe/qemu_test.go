@@ -42,7 +42,8 @@ func inNamespace(t *testing.T) (disk string, inside bool) {
 	if !testutil.Privileged() {
 		t.Skip("needs root for a network namespace")
 	}
-	for _, prog := range []string{"ip", "ping", "qemu-system-x86_64"} {
+	testutil.NeedQEMU(t)
+	for _, prog := range []string{"ip", "ping"} {
 		if _, err := exec.LookPath(prog); err != nil {
 			t.Skipf("needs the program %s", prog)
 		}

@@ -22,8 +22,8 @@ type Image struct {
 	wait func() error
 }
 
-// OpenImage opens an image file or a block device for writing. Discards are safe on every QEMU version here, because
-// the only client sends one request at a time; see qemubug.QCOW2Discard.
+// OpenImage opens an image file or a block device for writing. It needs no check of QEMU's version, because the only
+// client sends one request at a time.
 func OpenImage(ctx context.Context, path, format string) (*Image, error) {
 	return runServer(ctx, path, format, "--discard=unmap", Allocation)
 }

@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -70,9 +69,7 @@ func TestAMigrationKeepsTheClustersThatTheSourceAppends(t *testing.T) {
 
 func startQEMU(t *testing.T, disk qemu.Disk, incoming bool) *qemu.Process {
 	t.Helper()
-	if _, err := exec.LookPath(qemu.Binary); err != nil {
-		t.Skip("needs " + qemu.Binary)
-	}
+	testutil.NeedQEMU(t)
 	root, err := sys.Cgroup2Root()
 	if err != nil {
 		t.Skipf("needs cgroup v2: %v", err)

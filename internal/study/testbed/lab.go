@@ -143,21 +143,8 @@ func CheckHost(ctx context.Context) error {
 	if err := provision.CheckPrograms(provision.LabPrograms()...); err != nil {
 		return err
 	}
-	version, err := qemu.QEMUVersion(ctx)
-	if err != nil || qemu.SupportsMigration(qemu.TCG, version) == nil {
-		return err
-	}
-	dir, err := os.MkdirTemp("", "sauh-study-")
-	if err != nil {
-		return err
-	}
-	defer func() { _ = os.RemoveAll(dir) }()
-	if accel, err := qemu.ProbeAccel(ctx, dir); err != nil || accel.Name != qemu.TCG {
-		return err
-	}
-	return fmt.Errorf("KVM does not work on this machine, and QEMU %s cannot migrate emulated guests; install QEMU 8 or "+
-		"later (on Debian 12, add bookworm-backports to the apt sources and run `apt install -t bookworm-backports "+
-		"qemu-system-x86 qemu-utils`)", version)
+	_, err := qemu.RequireSupported(ctx, qemu.Binary)
+	return err
 }
 
 // Lock keeps a second study from removing this lab. An abstract socket is released with its process.

@@ -22,9 +22,7 @@ type daemon struct {
 }
 
 func startDaemon(t *testing.T) *daemon {
-	if _, err := exec.LookPath("qemu-storage-daemon"); err != nil {
-		t.Skip("needs qemu-storage-daemon")
-	}
+	testutil.NeedQEMU(t)
 	d := &daemon{t: t, dir: testutil.Value(os.MkdirTemp("", "block"))(t)} // t.TempDir is too long for a socket
 	t.Cleanup(func() { _ = os.RemoveAll(d.dir) })
 	// With wait=off, a client that connects during the start can leave the daemon blocked in a second accept.

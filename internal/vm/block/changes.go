@@ -7,12 +7,10 @@ import (
 	"io"
 	"slices"
 	"sync"
-	"time"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/nbd"
-	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 const (
@@ -21,7 +19,7 @@ const (
 	changesTarget = "sauh-changes-target"
 	// copiers is the number of parallel requests, which hides the latency of the disks and the network.
 	copiers = 4
-	// batchBytes take 35 ms at 1 Gbit/s. Before QEMU 8.2, the guest is paused for each batch.
+	// batchBytes take 35 ms at 1 Gbit/s.
 	batchBytes = 4 << 20
 )
 
@@ -33,10 +31,8 @@ type Changes struct {
 	Target string
 	// Socket is the path for [Monitor.Connect].
 	Socket string
-	// Version, Bandwidth and Paused are as in [Mirror].
-	Version   qmp.Version
+	// Bandwidth is as in [Mirror].
 	Bandwidth int64
-	Paused    func(f func() error) error
 }
 
 // CopyChanges copies what the bitmap marks, flushes the target, and reports its progress. It must run as
@@ -53,7 +49,7 @@ func (m Monitor) CopyChanges(ctx context.Context, c Changes) error {
 	}
 	defer CloseAll(conns)
 	defer context.AfterFunc(ctx, func() { CloseAll(conns) })()
-	r := relay{Changes: c, total: total, abort: func() { CloseAll(conns) }}
+	r := relay{Changes: c, total: total}
 	err = m.Export(ctx, Export{ID: changesSource, Node: c.Bitmap.Node, Bitmaps: []Bitmap{c.Bitmap}})
 	if err == nil {
 		err = m.Export(ctx, Export{ID: changesTarget, Node: c.Target, Writable: true})
@@ -115,7 +111,6 @@ type relay struct {
 	Changes
 	copiers     [copiers]copier
 	done, total int64
-	abort       func() // fails all requests
 	batch       []nbd.Extent
 	batched     int64 // bytes
 	pace        io.Writer
@@ -162,12 +157,8 @@ func (r *relay) add(ctx context.Context, e nbd.Extent, limit int64) error {
 	return nil
 }
 
-func (r *relay) send(ctx context.Context) (err error) {
-	if ChangesMode(r.Version) {
-		err = r.copyBatch()
-	} else if len(r.batch) > 0 {
-		err = r.copyPaused(ctx)
-	}
+func (r *relay) send(ctx context.Context) error {
+	err := r.copyBatch()
 	for _, e := range r.batch {
 		if err == nil {
 			_, err = r.pace.Write(r.copiers[0].buffer[:e.Length])
@@ -177,28 +168,6 @@ func (r *relay) send(ctx context.Context) (err error) {
 	r.batch, r.batched = r.batch[:0], 0
 	storage.Progress(ctx, r.done, max(r.done, r.total))
 	return err
-}
-
-// copyPaused keeps the guest from writing a block between its read and its write here: a write-blocking mirror would
-// pass the new data on, and the old data would then overwrite it. The guest then runs for twice as long.
-func (r *relay) copyPaused(ctx context.Context) error {
-	began := time.Now()
-	err := r.Paused(func() error {
-		timeout := time.AfterFunc(commandTimeout, r.abort)
-		if err := r.copyBatch(); timeout.Stop() {
-			return err
-		}
-		return fmt.Errorf("the paused guest waited for %s; check both storages and the network", commandTimeout)
-	})
-	if err != nil {
-		return err
-	}
-	select {
-	case <-ctx.Done():
-		return context.Cause(ctx)
-	case <-time.After(2 * time.Since(began)):
-		return nil
-	}
 }
 
 func (r *relay) copyBatch() error {

@@ -13,7 +13,6 @@ import (
 	"sauh.dev/sauh/internal/storage/nbd"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/block"
-	"sauh.dev/sauh/internal/vm/qmp"
 )
 
 // newReplica gives d a source of 1 TiB, and two connections to an identical image in a second daemon.
@@ -50,67 +49,49 @@ func (d *daemon) plug(node string) *nbd.Conn {
 // The guest keeps rewriting the blocks that are being copied.
 func TestAReplicaCatchesUpWithABusyGuest(t *testing.T) {
 	const clusters, changed = 320, 320*block.Granularity + 1<<20
-	for name, version := range map[string]qmp.Version{"as installed": {}, "as on QEMU 7.2": {Major: 7, Minor: 2}} {
-		t.Run(name, func(t *testing.T) {
-			d, ctx := startDaemon(t), t.Context()
-			if version.Major == 0 {
-				version = d.conn.Version()
-			}
-			m, changes := d.newReplica()
-			var running sync.Mutex
-			m.Version, m.Paused = version, func(f func() error) error {
-				if block.ChangesMode(version) {
-					t.Error("the guest is paused")
-				}
-				running.Lock()
-				defer running.Unlock()
-				return f()
-			}
-			changes.Version, changes.Paused = m.Version, m.Paused
-			m.CatchUp = func(ctx context.Context) error { return d.CopyChanges(ctx, changes) }
-			guest := d.plug("source")
-			testutil.Must(t, d.Apply(ctx, changes.Bitmap.Add()))
-			for i := range int64(clusters) {
-				testutil.Must(t, guest.Write(bytes.Repeat([]byte{1}, 4096), 2*i*block.Granularity))
-			}
-			testutil.Must(t, guest.WriteZeroes(1000<<30, 1<<20))
+	d, ctx := startDaemon(t), t.Context()
+	m, changes := d.newReplica()
+	m.Version = d.conn.Version()
+	m.CatchUp = func(ctx context.Context) error { return d.CopyChanges(ctx, changes) }
+	guest := d.plug("source")
+	testutil.Must(t, d.Apply(ctx, changes.Bitmap.Add()))
+	for i := range int64(clusters) {
+		testutil.Must(t, guest.Write(bytes.Repeat([]byte{1}, 4096), 2*i*block.Granularity))
+	}
+	testutil.Must(t, guest.WriteZeroes(1000<<30, 1<<20))
 
-			writing, stop := context.WithCancel(ctx)
-			var writer sync.WaitGroup
-			defer writer.Wait()
-			defer stop()
-			var copying atomic.Bool
-			random := rand.New(rand.NewPCG(testutil.Seed(t), 0))
-			writer.Go(func() {
-				// Each block is written once, so that no later write repairs a stale one.
-				for _, i := range random.Perm(clusters * 128) {
-					running.Lock()
-					err := guest.Write(bytes.Repeat([]byte{2}, 512), int64(i/128*2)*block.Granularity+int64(i%128)*512)
-					running.Unlock()
-					if err != nil {
-						t.Error(err)
-					}
-					if writing.Err() != nil || copying.Load() && block.ChangesMode(version) {
-						return
-					}
-				}
-			})
-			var sent int64
-			counting := storage.WithProgress(ctx, func(done, _ int64) {
-				sent = done
-				copying.Store(done > changed/2)
-			})
-			testutil.Must(t, d.StartMirrors(counting, m))
-			stop()
-			writer.Wait()
-			testutil.Must(t, d.Detach(ctx, []block.Job{d.awaitJob(block.Ready)}))
-			testutil.Must(t, guest.Flush())
-
-			d.run("qemu-img", "compare", "-U", "source", "replica")
-			if sent != changed {
-				t.Errorf("sent %d bytes, want the %d that changed", sent, changed)
+	writing, stop := context.WithCancel(ctx)
+	var writer sync.WaitGroup
+	defer writer.Wait()
+	defer stop()
+	var copying atomic.Bool
+	random := rand.New(rand.NewPCG(testutil.Seed(t), 0))
+	writer.Go(func() {
+		// Each block is written once, so that no later write repairs a stale one.
+		for _, i := range random.Perm(clusters * 128) {
+			err := guest.Write(bytes.Repeat([]byte{2}, 512), int64(i/128*2)*block.Granularity+int64(i%128)*512)
+			if err != nil {
+				t.Error(err)
 			}
-		})
+			if writing.Err() != nil || copying.Load() {
+				return
+			}
+		}
+	})
+	var sent int64
+	counting := storage.WithProgress(ctx, func(done, _ int64) {
+		sent = done
+		copying.Store(done > changed/2)
+	})
+	testutil.Must(t, d.StartMirrors(counting, m))
+	stop()
+	writer.Wait()
+	testutil.Must(t, d.Detach(ctx, []block.Job{d.awaitJob(block.Ready)}))
+	testutil.Must(t, guest.Flush())
+
+	d.run("qemu-img", "compare", "-U", "source", "replica")
+	if sent != changed {
+		t.Errorf("sent %d bytes, want the %d that changed", sent, changed)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
@@ -36,8 +37,8 @@ type Mirror struct {
 	// HidesBase says that Source is a raw node above an image that may have a backing file. It must be small, because
 	// it is copied while the guest is paused.
 	HidesBase bool
-	// Paused runs f while the guest is paused. It resumes the guest even if the context has ended. Most
-	// mirrors start without it.
+	// Paused runs f while the guest is paused. It resumes the guest even if the context has ended. Only
+	// HidesBase needs it.
 	Paused func(f func() error) error
 
 	large bool // a full mirror of a largeDisk
@@ -49,8 +50,15 @@ func (j Mirror) target(discard, detectZeroes string) map[string]any {
 	return options
 }
 
-// ChangesMode reports whether a mirror can start without making the guest wait for the target.
-func ChangesMode(v qmp.Version) bool { return v.AtLeast(8, 2) }
+// checkVersion refuses a process that an earlier release has started, unless its version always marks the whole disk
+// as dirty in startSlowly. The others can lose writes or crash.
+func (j Mirror) checkVersion() error {
+	if v := qemubug.Version(j.Version); !v.Supported() && (v.Major != 10 || v.Minor != 0) {
+		return model.Errorf(model.ErrInvalid, "the guest still runs on QEMU %s, which cannot copy a disk safely; "+
+			"restart it with `sauh vm reboot`, or shut it down, and retry", v)
+	}
+	return nil
+}
 
 // pause runs f while the guest is paused, and limits how long that takes.
 func (j Mirror) pause(ctx context.Context, f func(context.Context, Mirror) error) error {
@@ -66,21 +74,19 @@ func (j Mirror) pause(ctx context.Context, f func(context.Context, Mirror) error
 }
 
 // StartMirrors starts mirrors, and waits for their targets to take the first data. The guest's writes do not wait for
-// the targets until [Monitor.BlockWrites], except before QEMU 8.2. After an error, the caller drops the jobs. DESIGN.md
-// explains the sequence.
+// the targets until [Monitor.BlockWrites]. After an error, the caller drops the jobs. DESIGN.md explains
+// the sequence.
 func (m Monitor) StartMirrors(ctx context.Context, all ...Mirror) error {
 	var held []string // until all have started: each graph change blocks QEMU while another job has requests in flight
 	for _, j := range all {
-		var err error
+		err := j.checkVersion()
 		switch {
-		case j.CatchUp != nil && ChangesMode(j.Version):
-			held, err = append(held, j.ID), m.startRecording(ctx, j)
+		case err != nil:
+			return err
 		case j.CatchUp != nil:
-			err = j.pause(ctx, m.startNewWrites)
+			held, err = append(held, j.ID), m.startRecording(ctx, j)
 		case j.HidesBase:
 			err = j.pause(ctx, m.copyAndStart)
-		case !ChangesMode(j.Version): // the guest's writes would reach the target while it is being reopened
-			held, err = append(held, j.ID), j.pause(ctx, m.startHeld)
 		default:
 			held, err = append(held, j.ID), m.startHeld(ctx, j)
 		}
@@ -141,15 +147,10 @@ func (m Monitor) startHeld(ctx context.Context, j Mirror) error {
 	if started, err := m.startSparse(ctx, j); started || err != nil {
 		return err
 	}
-	err := m.Reopen(ctx, j.target("ignore", "off"))
-	switch {
-	case err != nil:
-	case j.mayScan() && qemubug.MirrorStartLoss.Affects(qemubug.Version(j.Version)):
-		err = j.pause(ctx, m.startSlowly)
-	default:
-		err = m.startSlowly(ctx, j)
+	if err := m.Reopen(ctx, j.target("ignore", "off")); err != nil {
+		return err
 	}
-	if err != nil {
+	if err := m.startSlowly(ctx, j); err != nil {
 		return err
 	}
 	// A reopen blocks all of QEMU until the target has completed its requests. A paused job has none.
@@ -162,9 +163,6 @@ func (m Monitor) startHeld(ctx context.Context, j Mirror) error {
 	return m.setSpeed(ctx, j.ID, j.Bandwidth)
 }
 
-// mayScan reports whether QEMU may scan the source even if the target cannot unmap.
-func (j Mirror) mayScan() bool { return j.Version.AtLeast(10, 1) }
-
 // startSlowly starts a mirror that stops after one buffer, and returns when it records all writes.
 func (m Monitor) startSlowly(ctx context.Context, j Mirror) error {
 	size, err := m.Size(ctx, j.Source)
@@ -176,7 +174,7 @@ func (m Monitor) startSlowly(ctx context.Context, j Mirror) error {
 		return err
 	}
 	first, err := m.await(ctx, j.ID, recording)
-	if err == nil && first.Total < size && !j.mayScan() {
+	if err == nil && first.Total < size && !qemubug.Version(j.Version).Supported() {
 		return fmt.Errorf("QEMU %s did not mark the whole disk for copying and could lose writes; retry while the "+
 			"guest is stopped", j.Version)
 	}
@@ -187,9 +185,6 @@ func (m Monitor) start(ctx context.Context, j Mirror, sync string, speed int64) 
 	args := map[string]any{
 		"job-id": j.ID, "device": j.Source, "target": j.Target["node-name"], "sync": sync, "speed": speed,
 		"auto-finalize": !j.Switch, "auto-dismiss": false,
-	}
-	if !ChangesMode(j.Version) {
-		args["copy-mode"] = "write-blocking"
 	}
 	if j.Bandwidth > 0 {
 		args["buf-size"] = min(max(j.Bandwidth/4, Granularity), mirrorBuffer) // or a low limit holds only on average
@@ -205,19 +200,13 @@ func (m Monitor) setSpeed(ctx context.Context, id string, speed int64) error {
 
 // BlockWrites makes the guest's writes wait for the target, so that the mirror catches up however busy the guest is. It
 // is idempotent.
-func (m Monitor) BlockWrites(ctx context.Context, id string, v qmp.Version) error {
-	if !ChangesMode(v) {
-		return nil
-	}
+func (m Monitor) BlockWrites(ctx context.Context, id string) error {
 	return m.do(ctx, "block-job-change", map[string]any{"id": id, "type": "mirror", "copy-mode": "write-blocking"}, nil)
 }
 
 // Synchronize is BlockWrites for a ready mirror. It also ends the bandwidth limit, and reports whether
 // source and target are identical yet. It is idempotent.
-func (m Monitor) Synchronize(ctx context.Context, id string, v qmp.Version) (identical bool, err error) {
-	if !ChangesMode(v) {
-		return true, nil
-	}
+func (m Monitor) Synchronize(ctx context.Context, id string) (identical bool, err error) {
 	type state struct {
 		ID        string `json:"device"`
 		Identical bool   `json:"actively-synced"`
@@ -227,7 +216,7 @@ func (m Monitor) Synchronize(ctx context.Context, id string, v qmp.Version) (ide
 		return err == nil, err
 	}
 	if err = m.setSpeed(ctx, id, 0); err == nil {
-		err = m.BlockWrites(ctx, id, v)
+		err = m.BlockWrites(ctx, id)
 	}
 	return false, m.explain(ctx, id, err)
 }

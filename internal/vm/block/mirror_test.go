@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"testing"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/block"
 	"sauh.dev/sauh/internal/vm/qmp"
@@ -43,7 +44,6 @@ func (d *daemon) newMirror(format string, rules ...any) block.Mirror {
 	}
 	return block.Mirror{
 		ID: "job", Source: "source", Target: target, Version: d.conn.Version(),
-		Paused: func(f func() error) error { return f() },
 	}
 }
 
@@ -62,20 +62,13 @@ func TestAMirrorHasTheWritesOfItsStartAndStaysThin(t *testing.T) {
 		change       func(*block.Mirror)
 	}{
 		{"to qcow2", "qcow2", func(*block.Mirror) {}},
-		{"as on QEMU 10.1", "raw", func(m *block.Mirror) { m.Version = qmp.Version{Major: 10, Minor: 1} }},
 		{"with a limit that holes do not count toward", "raw", func(m *block.Mirror) { m.Bandwidth = 64 << 20 }},
-		{"as on QEMU 7.2", "qcow2", func(m *block.Mirror) { m.Version = qmp.Version{Major: 7, Minor: 2} }},
+		{"as on QEMU 10.0.2", "qcow2", func(m *block.Mirror) { m.Version = qmp.Version{Major: 10, Micro: 2} }},
 	} {
 		t.Run(c.name, func(t *testing.T) {
 			d, ctx := startDaemon(t), t.Context()
 			m := d.newMirror(c.format)
 			c.change(&m)
-			var paused sync.Mutex
-			m.Paused = func(f func() error) error {
-				paused.Lock()
-				defer paused.Unlock()
-				return f()
-			}
 			guest := d.open("source")
 			writing, stop := context.WithCancel(ctx)
 			var writer sync.WaitGroup
@@ -85,9 +78,7 @@ func TestAMirrorHasTheWritesOfItsStartAndStaysThin(t *testing.T) {
 			defer stop()
 			writer.Go(func() {
 				for ; writing.Err() == nil && clusters.Load() < most; clusters.Add(1) {
-					err := m.Paused(func() error {
-						return guest.Write(bytes.Repeat([]byte{1}, 4096), clusters.Load()*block.Granularity)
-					})
+					err := guest.Write(bytes.Repeat([]byte{1}, 4096), clusters.Load()*block.Granularity)
 					if err != nil {
 						t.Error(err)
 						return
@@ -139,27 +130,10 @@ func (h hooked) Execute(ctx context.Context, command string, args, out any) erro
 	return h.Executor.Execute(ctx, command, args, out)
 }
 
-func TestATargetIsNotReopenedWhileGuestWritesReachIt(t *testing.T) {
-	d, ctx := startDaemon(t), t.Context()
-	m := d.newMirror("qcow2")
-	for _, m.Version = range []qmp.Version{{Major: 7, Minor: 2}, {Major: 8, Minor: 1}, d.conn.Version()} {
-		paused, synchronous := false, false
-		m.Paused = func(f func() error) error {
-			paused = true
-			defer func() { paused = false }()
-			return f()
-		}
-		testutil.Must(t, block.Of(hooked{d.conn, func(command string, args any) error {
-			synchronous = synchronous || strings.Contains(fmt.Sprint(args), "write-blocking")
-			if command == "blockdev-reopen" && synchronous && !paused {
-				return fmt.Errorf("unsafe reopen on QEMU %s", m.Version)
-			}
-			return nil
-		}}).StartMirrors(ctx, m))
-		if synchronous == block.ChangesMode(m.Version) {
-			t.Errorf("on QEMU %s, writes wait for the target from the start: %v", m.Version, synchronous)
-		}
-		testutil.Must(t, d.Drop(ctx, m.ID))
+func TestNoMirrorStartsOnAVersionThatCanLoseItsFirstWrites(t *testing.T) {
+	for _, v := range []qmp.Version{{Major: 7, Minor: 2}, {Major: 9, Minor: 2}, {Major: 10, Minor: 1}} {
+		err := block.Of(nil).StartMirrors(t.Context(), block.Mirror{Version: v})
+		testutil.WantErrorWith(t, err, model.ErrInvalid, "still runs on QEMU "+v.String())
 	}
 }
 

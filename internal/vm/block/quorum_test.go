@@ -34,9 +34,7 @@ type pair struct {
 }
 
 func startPair(t *testing.T) *pair {
-	if _, err := exec.LookPath(qemu.Binary); err != nil {
-		t.Skip("needs QEMU")
-	}
+	testutil.NeedQEMU(t)
 	ctx := t.Context()
 	p := &pair{daemon: &daemon{t: t, dir: testutil.Value(os.MkdirTemp("", "block"))(t)}, relay: nbd.NewRelay()}
 	t.Cleanup(func() { _ = os.RemoveAll(p.dir) })

@@ -82,7 +82,7 @@ func address(kind, key, value string) map[string]any {
 func (m Monitor) startLocal(ctx context.Context, addr map[string]any) error {
 	args := map[string]any{"addr": addr, "max-connections": 0, "handshake-max-seconds": 0}
 	err := m.do(ctx, "nbd-server-start", args, nil)
-	if refused(err) { // the last option is from QEMU 10.0
+	if refused(err) { // by a process that still runs on QEMU before 10.0
 		delete(args, "handshake-max-seconds")
 		err = m.do(ctx, "nbd-server-start", args, nil)
 	}

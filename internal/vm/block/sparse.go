@@ -5,6 +5,8 @@ import (
 	"context"
 	"slices"
 	"time"
+
+	"sauh.dev/sauh/internal/core/qemubug"
 )
 
 const (
@@ -12,14 +14,12 @@ const (
 	sparseMinimum = 32 << 30
 	// scanNode is the target of a trial scan. It discards what it gets.
 	scanNode = "sauh-scan"
-	// firstScanLimit bounds the scan that loads an image's metadata into QEMU's cache.
-	firstScanLimit = 5 * time.Second
-	// quickScan is the longest trial scan after which the guest is paused for the real one, for at most twice that.
-	quickScan = 100 * time.Millisecond
+	// scanLimit bounds a scan, which reports no progress.
+	scanLimit = 5 * time.Second
 )
 
 // startSparse starts a mirror that skips the unallocated clusters of a large qcow2 image, and leaves the job paused.
-// It reports false, and leaves no job, unless that is safe and pauses the guest only briefly.
+// It reports false, and leaves no job, unless that is safe and the scan is quick.
 func (m Monitor) startSparse(ctx context.Context, j Mirror) (started bool, err error) {
 	if ok, err := m.suitsSparse(ctx, j); !ok || err != nil {
 		return false, err
@@ -27,14 +27,10 @@ func (m Monitor) startSparse(ctx context.Context, j Mirror) (started bool, err e
 	if err := m.Reopen(ctx, j.target("unmap", "unmap")); err != nil {
 		return false, err
 	}
-	err = j.pause(ctx, func(ctx context.Context, j Mirror) (err error) {
-		_, started, err = m.scan(ctx, j, 2*quickScan)
-		return err
-	})
-	if err != nil {
+	if _, started, err = m.scan(ctx, j); err != nil {
 		return false, err
 	}
-	if !started { // the guest writes again, and the scan would miss that
+	if !started {
 		return false, m.Drop(ctx, j.ID)
 	}
 	if _, err := m.advance(ctx, "job-pause", j.ID, "paused", "standby"); err != nil {
@@ -43,10 +39,9 @@ func (m Monitor) startSparse(ctx context.Context, j Mirror) (started bool, err e
 	return true, m.setSpeed(ctx, j.ID, j.Bandwidth)
 }
 
-// suitsSparse reports whether the unallocated clusters of the source are zeroes, the target has no allocated ones, and
-// the source can be scanned quickly.
+// suitsSparse reports whether the unallocated clusters of the source are zeroes, and the target has no allocated ones.
 func (m Monitor) suitsSparse(ctx context.Context, j Mirror) (bool, error) {
-	if !ChangesMode(j.Version) {
+	if !qemubug.Version(j.Version).Supported() { // it could miss a write during the scan
 		return false, nil
 	}
 	type image struct {
@@ -72,33 +67,20 @@ func (m Monitor) suitsSparse(ctx context.Context, j Mirror) (bool, error) {
 	if err := m.AddNode(ctx, null); err != nil {
 		return false, err
 	}
-	trial := func(node string, limit time.Duration) (job Job, ended bool) {
-		if err == nil {
-			job, ended, err = m.scan(ctx, Mirror{ID: j.ID, Source: node, Target: null, Version: j.Version, Bandwidth: 1}, limit)
-			err = cmp.Or(err, m.Drop(ctx, j.ID))
-		}
-		return job, ended && err == nil
-	}
-	job, ok := trial(target, firstScanLimit)
-	ok = ok && job.Total == 0
-	for _, limit := range []time.Duration{firstScanLimit, quickScan} {
-		if ok {
-			_, ok = trial(j.Source, limit)
-		}
-	}
-	return ok, cmp.Or(err, m.RemoveNode(ctx, scanNode))
+	job, ended, err := m.scan(ctx, Mirror{ID: j.ID, Source: target, Target: null, Bandwidth: 1})
+	return ended && job.Total == 0, cmp.Or(err, m.Drop(ctx, j.ID), m.RemoveNode(ctx, scanNode))
 }
 
 // scan starts a mirror of the allocated clusters that stops after one buffer. It reports whether the job has found them
-// all within the limit; from then on, it records every write.
-func (m Monitor) scan(ctx context.Context, j Mirror, limit time.Duration) (job Job, ended bool, err error) {
+// all within scanLimit.
+func (m Monitor) scan(ctx context.Context, j Mirror) (job Job, ended bool, err error) {
 	if err := m.start(ctx, j, "top", 1); err != nil {
 		return Job{}, false, err
 	}
 	began := time.Now()
 	job, err = m.await(ctx, j.ID, func(job Job) bool {
-		ended = job.Total > 0 || job.Status == Ready
-		return ended || time.Since(began) > limit
+		ended = recording(job)
+		return ended || time.Since(began) > scanLimit
 	})
 	return job, ended && err == nil, err
 }

@@ -10,15 +10,17 @@ import (
 
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/block"
+	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// A mirror may skip unallocated clusters only while the guest is paused, and only if they are zeroes on both sides.
+// A mirror may skip unallocated clusters only if they are zeroes on both sides, and QEMU records writes during its scan.
 func TestAMirrorSkipsHolesOnlyIfThatIsSafe(t *testing.T) {
 	for name, c := range map[string]struct {
-		prepare [][]string
-		skips   bool
+		prepare    [][]string
+		old, skips bool
 	}{
 		"a sparse image":     {skips: true},
+		"an old process":     {old: true},
 		"a target with data": {prepare: [][]string{{"qemu-io", "target", "-c", "write -P 9 20G 4k"}}},
 		"a linked clone": {prepare: [][]string{
 			{"qemu-img", "create", "-f", "qcow2", "base", "32G"},
@@ -28,9 +30,6 @@ func TestAMirrorSkipsHolesOnlyIfThatIsSafe(t *testing.T) {
 	} {
 		t.Run(name, func(t *testing.T) {
 			d, ctx := startDaemon(t), t.Context()
-			if !block.ChangesMode(d.conn.Version()) {
-				t.Skip("needs QEMU 8.2")
-			}
 			for _, argv := range append([][]string{
 				{"qemu-img", "create", "-f", "qcow2", "source", "32G"},
 				{"qemu-img", "create", "-f", "qcow2", "target", "32G"},
@@ -44,18 +43,13 @@ func TestAMirrorSkipsHolesOnlyIfThatIsSafe(t *testing.T) {
 				testutil.Must(t, d.AddNode(ctx, file))
 				testutil.Must(t, d.AddNode(ctx, map[string]any{"driver": "qcow2", "node-name": name, "file": name + "-file"}))
 			}
-			var running sync.Mutex
-			paused, skipped := false, false
+			skipped := false
 			m := block.Mirror{
 				ID: "job", Source: "source", Version: d.conn.Version(),
 				Target: map[string]any{"driver": "qcow2", "node-name": "target", "file": "target-file"},
-				Paused: func(f func() error) error {
-					running.Lock()
-					defer running.Unlock()
-					paused = true
-					defer func() { paused = false }()
-					return f()
-				},
+			}
+			if c.old {
+				m.Version = qmp.Version{Major: 10, Micro: 2}
 			}
 			guest := d.open("source")
 			writing, stop := context.WithCancel(ctx)
@@ -64,9 +58,7 @@ func TestAMirrorSkipsHolesOnlyIfThatIsSafe(t *testing.T) {
 			defer stop()
 			writer.Go(func() {
 				for i := int64(0); writing.Err() == nil && i < 4000; i++ {
-					running.Lock()
 					err := guest.Write(bytes.Repeat([]byte{1}, 4096), i*block.Granularity)
-					running.Unlock()
 					if err != nil {
 						t.Error(err)
 						return
@@ -76,7 +68,7 @@ func TestAMirrorSkipsHolesOnlyIfThatIsSafe(t *testing.T) {
 			watched := block.Of(hooked{d.conn, func(command string, args any) error {
 				if text := fmt.Sprint(args); command == "blockdev-mirror" && strings.Contains(text, "target:target") &&
 					strings.Contains(text, "sync:top") {
-					if skipped = true; !paused || !c.skips {
+					if skipped = true; !c.skips {
 						t.Errorf("unsafe mirror: %s", text)
 					}
 				}

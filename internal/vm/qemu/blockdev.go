@@ -4,14 +4,13 @@ import (
 	"context"
 	"os"
 
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/storage"
 )
 
 // Blockdevs returns the values of the --blockdev options with which another QEMU program, running as root, opens d
 // like a guest does. The top node is d.Node(). inherit passes a file to that program, takes ownership of it, and
-// returns the name under which the program opens it. fuse says that the program exports the node through FUSE.
-func Blockdevs(ctx context.Context, d Disk, fuse bool, inherit func(*os.File) (string, error)) ([]string, error) {
+// returns the name under which the program opens it.
+func Blockdevs(ctx context.Context, d Disk, inherit func(*os.File) (string, error)) ([]string, error) {
 	var out []string
 	parts := nodes(d)
 	if d.Format != storage.QCOW2 && !isRemote(d.Path) {
@@ -22,9 +21,6 @@ func Blockdevs(ctx context.Context, d Disk, fuse bool, inherit func(*os.File) (s
 		})
 	}
 	for _, part := range parts {
-		if fuse && d.Discard && qemubug.FUSEZeroLoss.Affects(d.QEMU) {
-			part.Argument.set("discard", "unmap") // ignoring discards would drop every zero write
-		}
 		text, err := lender{0, inherit, inherit}.nodes(ctx, []byte(asJSON(part.Argument)), false)
 		if err != nil {
 			return nil, err

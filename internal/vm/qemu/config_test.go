@@ -13,6 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // node1 resolves what a node would, from nothing but names.
@@ -146,20 +147,6 @@ func TestKVMOffInTheConfigurationMeansTCG(t *testing.T) {
 	}
 }
 
-func TestTCGMigrationIsRefusedBelowQEMU8(t *testing.T) {
-	for _, c := range []struct {
-		accel, version string
-		ok             bool
-	}{
-		{TCG, "7.2.13", false}, {TCG, "8.0.0", true}, {TCG, "10.0.2", true}, {KVM, "7.2.13", true}, {TCG, "x", false},
-	} {
-		err := SupportsMigration(c.accel, c.version)
-		if (err == nil) != c.ok || err != nil && !errors.Is(err, model.ErrInvalid) {
-			t.Errorf("SupportsMigration(%s, %s): %v", c.accel, c.version, err)
-		}
-	}
-}
-
 func TestQEMUsComplaintsBecomeSentences(t *testing.T) {
 	s := diskSpec()
 	for _, c := range []struct {
@@ -239,9 +226,7 @@ Recognized CPUID flags:
 			t.Errorf("%s is known: %t", name, got)
 		}
 	}
-	if _, err := QEMUVersion(t.Context()); err != nil {
-		t.Skip(err)
-	}
+	testutil.NeedQEMU(t)
 	for _, model := range []string{"", "host", "x86-64-v2-AES", "x86-64-v4", "kvm64"} {
 		if err := KnowsCPU(t.Context(), pveconf.CPU{Type: model}); err != nil {
 			t.Error(err)

@@ -3,9 +3,7 @@ package qemu
 import (
 	"context"
 	"errors"
-	"fmt"
 	"slices"
-	"strings"
 
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/qemubug"
@@ -21,52 +19,21 @@ func (s Spec) ForQEMU(v qemubug.Version) Spec {
 	return s
 }
 
-// safe returns d as QEMU gets it. If the version is unknown, only the workarounds for qcow2 apply.
+// safe returns d as QEMU gets it. No version is safe with an I/O thread: a pause waits only for the requests, and can
+// close the notifier of an interrupt that the thread has deferred to the end of its batch.
 func (d Disk) safe() Disk {
-	// qcow2's discard-no-unref is no alternative: it punches holes into clusters that snapshots still use.
-	if d.Format == storage.QCOW2 && qemubug.QCOW2Discard.Affects(d.QEMU) {
-		d.Discard = false
-		if d.DetectZeroes == "unmap" {
-			d.DetectZeroes = "on"
-		}
-	}
-	if d.linkedQCOW2() && qemubug.QCOW2ZeroLoss.Affects(d.QEMU) {
-		d.DetectZeroes = ""
-	}
-	if !d.QEMU.Known() {
+	d.IOThread = d.IOThread && !d.QEMU.Known()
+	if d.QEMU.Supported() {
 		return d
 	}
-	if threadDefect(d.QEMU).Affects(d.QEMU) {
-		d.IOThread = false
+	// The process was started by an earlier release, and a disk that it opens or reopens must stay safe.
+	if d.Format == storage.QCOW2 {
+		d.Discard, d.DetectZeroes = false, ""
 	}
-	if defect := d.aioDefect(); defect != nil && defect.Affects(d.QEMU) {
+	if d.QEMU.Known() {
 		d.AIO = ""
 	}
 	return d
-}
-
-// linkedQCOW2 reports whether d is a qcow2 overlay of a template's volume that can have concurrent writes.
-func (d Disk) linkedQCOW2() bool {
-	return d.Format == storage.QCOW2 && strings.Contains(d.Volume, "/base-") &&
-		!d.ReadOnly && !d.CDROM && d.ID != efiDisk && d.ID != tpmState
-}
-
-// threadDefect returns the defect that decides whether version v can use I/O threads.
-func threadDefect(v qemubug.Version) *qemubug.Defect {
-	for _, defect := range []*qemubug.Defect{qemubug.GraphHang, qemubug.DrainAbort} {
-		if defect.Affects(v) {
-			return defect
-		}
-	}
-	return qemubug.PauseLosesInterrupt
-}
-
-// aioDefect returns the defect of the disk's AIO mode, or nil.
-func (d Disk) aioDefect() *qemubug.Defect {
-	if isRemote(d.Path) {
-		return nil
-	}
-	return map[string]*qemubug.Defect{"native": qemubug.NativeShortRead, "io_uring": qemubug.URingStall}[d.aio()]
 }
 
 // threaded reports whether d asks for an I/O thread on a controller that can have one.
@@ -74,67 +41,27 @@ func (s Spec) threaded(d Disk) bool {
 	return d.IOThread && (family(d) == "virtio" || family(d) == "scsi" && s.SCSIController == scsiSingle)
 }
 
-// Exposures lists the defects of its QEMU that the disks of s can trigger, or could without their workarounds.
-func (s Spec) Exposures() []qemubug.Exposure {
-	v := s.QEMU
-	if !v.Known() {
-		return nil
-	}
-	var all []qemubug.Exposure
-	for _, d := range s.Disks {
-		add := func(applies bool, defect *qemubug.Defect, state qemubug.State) {
-			if applies && defect.Affects(v) {
-				all = append(all, qemubug.Exposure{Defect: defect, QEMU: v, Disk: d.ID, State: state})
-			}
-		}
-		writable := !d.CDROM && !d.ReadOnly
-		add(writable && d.Discard && d.Format == storage.QCOW2, qemubug.QCOW2Discard, qemubug.Avoided)
-		add(d.linkedQCOW2() && d.DetectZeroes != "", qemubug.QCOW2ZeroLoss, qemubug.Avoided)
-		add(s.threaded(d), threadDefect(v), qemubug.Avoided)
-		add(d.aioDefect() != nil, d.aioDefect(), qemubug.Avoided)
-
-		ata := writable && (family(d) == "ide" || family(d) == "sata")       // which offer TRIM even without discard=on
-		zeroes := writable && (family(d) == "virtio" || family(d) == "scsi") // which have a command for zero writes
-		add(zeroes && d.Format == storage.QCOW2, qemubug.QCOW2ZeroUnmap, qemubug.Open)
-		add(d.linkedQCOW2(), qemubug.QCOW2ZeroLoss, qemubug.Open)
-		add(ata, qemubug.IDEReset, qemubug.Open)
-		add(ata, qemubug.TrimHang, qemubug.Open)
-		add(family(d) == "scsi" && strings.HasPrefix(s.SCSIController, "virtio"), qemubug.SCSICancelHang, qemubug.Open)
-		add(isRemote(d.Path) && !isRBD(d.Path), qemubug.NFSHang, qemubug.Open)
-		add(isRBD(d.Path), qemubug.CephQueryHang, qemubug.Open)
-		add(s.threaded(d.safe()), qemubug.MirrorResetAbort, qemubug.Open)
-	}
-	return all
-}
+// IOThreadOverride explains the one setting that Sauh replaces.
+const IOThreadOverride = "Sauh ignores iothread=1, because a defect in QEMU can hang the disk when the guest is paused"
 
 // Overrides returns a line for a task log for each setting that a workaround replaces. Each begins with its disk.
 func (s Spec) Overrides() []string {
 	var lines []string
-	for _, e := range s.Exposures() {
-		if e.State == qemubug.Avoided {
-			lines = append(lines, fmt.Sprintf("%s: %s", e.Disk, e))
+	for _, d := range s.Disks {
+		if s.threaded(d) && !d.safe().IOThread {
+			lines = append(lines, d.ID+": "+IOThreadOverride)
 		}
 	}
 	return lines
 }
 
-// Exposures lists the defects that concern the running guest.
-func (p *Process) Exposures() []qemubug.Exposure {
-	s := p.Spec()
-	all := s.Exposures()
-	if s.QEMU.Known() && qemubug.PostcopyStuck.Affects(s.QEMU) {
-		all = append(all, qemubug.Exposure{Defect: qemubug.PostcopyStuck, QEMU: s.QEMU})
-	}
-	return all
-}
-
-// guardFirstLimit runs change, which gives device id the settings of next. It pauses the guest meanwhile if that could
-// trigger [qemubug.FirstLimitCrash].
+// guardFirstLimit runs change, which gives device id the settings of next. It pauses the guest meanwhile if a disk with an
+// I/O thread gets its first I/O limit, which can crash QEMU before 10.0.15.
 func (p *Process) guardFirstLimit(ctx context.Context, now, next Spec, id string, change func() error) error {
 	from, _ := now.Disk(id)
 	to, _ := next.Disk(id)
 	first := from.Limits == pveconf.Limits{} && to.Limits != pveconf.Limits{}
-	if !first || !next.threaded(to.safe()) || !qemubug.FirstLimitCrash.Affects(next.QEMU) {
+	if !first || !next.threaded(to.safe()) {
 		return change()
 	}
 	if status, err := p.Status(ctx); err != nil {

@@ -12,6 +12,7 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
@@ -20,14 +21,6 @@ import (
 var debian12, debian13 = qemubug.Parse("10.0.2"), qemubug.Parse("10.0.13")
 
 const linkedVolume = "nas:9/base-9-disk-0.raw/100/vm-100-disk-0.qcow2"
-
-func installed(t *testing.T, program string) qemubug.Version {
-	t.Helper()
-	if _, err := exec.LookPath(program); err != nil {
-		t.Skip(err)
-	}
-	return qemubug.Parse(testutil.Value(ProgramVersion(t.Context(), program))(t))
-}
 
 func tool(t *testing.T, name string, args ...string) error {
 	if out, err := exec.CommandContext(t.Context(), name, args...).CombinedOutput(); err != nil {
@@ -40,7 +33,7 @@ func tool(t *testing.T, name string, args ...string) error {
 func qcow2Disk(t *testing.T, dir string, linked bool) Disk {
 	t.Helper()
 	d := extraDisk("virtio1", filepath.Join(dir, "disk.qcow2"))
-	d.Format, d.Discard, d.DetectZeroes = storage.QCOW2, true, "unmap"
+	d.Format, d.Discard, d.DetectZeroes, d.QEMU = storage.QCOW2, true, "unmap", debian13
 	args := []string{"create", "-f", "qcow2"}
 	if linked {
 		base := filepath.Join(dir, "base.raw")
@@ -68,53 +61,35 @@ func qemuIO(t *testing.T, d Disk, commands ...string) error {
 }
 
 func TestQCOW2SurvivesARequestDuringAnAllocatingWrite(t *testing.T) {
-	v := installed(t, "qemu-io")
+	testutil.NeedQEMU(t)
 	for name, c := range map[string]struct {
 		request string
 		linked  bool
 	}{
-		"discard":                  {request: "discard 0 64k"},
 		"zero write":               {request: "aio_write -z -u 0 64k"},
 		"zero write beside it":     {request: "aio_write -z -u 0 4k"},
 		"detected zeroes":          {request: "aio_write -P 0 0 4k"},
 		"zeroes on a linked clone": {request: "aio_write -P 0 0 4k", linked: true},
 	} {
 		t.Run(name, func(t *testing.T) {
-			affected := qemubug.QCOW2Discard.Affects(v)
-			if name == "discard" && !affected {
-				t.Skip("a fixed QEMU makes this synchronous discard wait for the suspended write")
+			var commands []string
+			if !c.linked { // a zero cluster that keeps its allocation
+				commands = []string{"write 0 64k", "write -z 0 64k"}
 			}
-			race := func(assumed qemubug.Version) error {
-				d := qcow2Disk(t, t.TempDir(), c.linked)
-				d.QEMU = assumed
-				var commands []string
-				if !c.linked { // a zero cluster that keeps its allocation
-					commands = []string{"write 0 64k", "write -z 0 64k"}
-				}
-				commands = append(commands, "break write_aio A", "aio_write -P 7 8k 4k", "wait_break A", c.request,
-					"resume A", "aio_flush", "write -P 8 128k 64k", "read -P 0 0 4k", "read -P 8 128k 64k")
-				if strings.HasSuffix(c.request, " 4k") { // the two requests do not overlap
-					commands = append(commands, "read -P 7 8k 4k")
-				}
-				return qemuIO(t, d, commands...)
+			commands = append(commands, "break write_aio A", "aio_write -P 7 8k 4k", "wait_break A", c.request,
+				"resume A", "aio_flush", "write -P 8 128k 64k", "read -P 0 0 4k", "read -P 8 128k 64k")
+			if strings.HasSuffix(c.request, " 4k") { // the two requests do not overlap
+				commands = append(commands, "read -P 7 8k 4k")
 			}
-			if strings.Contains(c.request, "-u") && qemubug.QCOW2ZeroUnmap.Affects(v) {
-				t.Skipf("QEMU %s has no safe setting for this request", v)
-			}
-			testutil.Must(t, race(v))
-			testutil.Must(t, race(qemubug.Version{}))
-			if err := race(debian13); (err != nil) != affected {
-				t.Errorf("QEMU %s without the workaround: %v; the table says affected=%v", v, err, affected)
-			}
+			testutil.Must(t, qemuIO(t, qcow2Disk(t, t.TempDir(), c.linked), commands...))
 		})
 	}
 }
 
-// This fails with discard-no-unref, which would otherwise avoid the defect too.
+// This fails with the option discard-no-unref.
 func TestDiscardsLeaveQCOW2SnapshotsIntact(t *testing.T) {
-	v := installed(t, "qemu-io")
+	testutil.NeedQEMU(t)
 	d := qcow2Disk(t, t.TempDir(), false)
-	d.QEMU = v
 	testutil.Must(t, qemuIO(t, d, "write -P 7 0 128k"))
 	testutil.Must(t, tool(t, "qemu-img", "snapshot", "-c", "before", d.Path))
 	testutil.Must(t, qemuIO(t, d, "discard 0 64k", "write -z -u 64k 64k", "read -P 0 64k 64k"))
@@ -129,8 +104,9 @@ func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
 	}
 	asked := config(",discard=on,iothread=1,aio=native", ",iothread=1,aio=io_uring")
 	old := asked.ForQEMU(debian12)
-	if diff := cmp.Diff(Argv(config("", "").ForQEMU(debian13)), Argv(old)); diff != "" || len(old.Overrides()) != 5 {
-		t.Errorf("overrides %q, arguments (-want +got):\n%s", old.Overrides(), diff)
+	plain := config(",detect_zeroes=0", "").ForQEMU(debian13)
+	if diff := cmp.Diff(Argv(plain), Argv(old)); diff != "" {
+		t.Errorf("arguments (-want +got):\n%s", diff)
 	}
 	for _, d := range asked.Disks {
 		if way := old.WayTo(old.WithDisk(d), d.ID); way != Same {
@@ -151,32 +127,6 @@ func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
 	}
 	if overrides := migrated.Overrides(); mentions(args, "iothread") || len(overrides) != 2 {
 		t.Errorf("want only the I/O threads overridden, got %q: %s", overrides, args)
-	}
-}
-
-func TestOnlyGuestsWithTheTriggerAreAtRisk(t *testing.T) {
-	for _, c := range []struct {
-		config, version string
-		want            []*qemubug.Defect
-	}{
-		{"virtio0: nas:100/a.qcow2,discard=on,iothread=1\nide2: none,media=cdrom", "10.0.2", nil},
-		{"virtio0: nas:100/a.qcow2,discard=on,iothread=1", "10.0.13", nil},
-		{"virtio0: " + linkedVolume, "10.0.2", []*qemubug.Defect{qemubug.QCOW2ZeroLoss}},
-		{"virtio0: nas:100/a.qcow2", "7.2.22", []*qemubug.Defect{qemubug.QCOW2ZeroUnmap}},
-		{"sata0: nas:100/a.raw", "7.2.22", []*qemubug.Defect{qemubug.TrimHang}},
-		{"scsi0: nas:100/a.raw\nscsihw: virtio-scsi-pci", "10.0.2", []*qemubug.Defect{qemubug.SCSICancelHang}},
-		{"scsi0: nas:100/a.raw\nscsihw: lsi", "10.0.2", nil},
-	} {
-		v := qemubug.Parse(c.version)
-		var got []*qemubug.Defect
-		for _, e := range testutil.Value(fromText(t, c.config+"\n"))(t).ForQEMU(v).Exposures() {
-			if e.State != qemubug.Avoided {
-				got = append(got, e.Defect)
-			}
-		}
-		if diff := cmp.Diff(c.want, got); diff != "" {
-			t.Errorf("%q on %s (-want +got):\n%s", c.config, v, diff)
-		}
 	}
 }
 
@@ -214,4 +164,17 @@ func TestOnlyTheFirstIOLimitPausesAGuestWithAnIOThread(t *testing.T) {
 	if !testutil.Value(p.Status(t.Context()))(t).Running {
 		t.Error("the guest stays paused")
 	}
+}
+
+func TestNoProcessStartsOnAnUnsupportedQEMU(t *testing.T) {
+	bin := t.TempDir()
+	for _, program := range []string{Binary, StorageDaemon} {
+		testutil.Must(t, os.WriteFile(filepath.Join(bin, program), []byte("#!/bin/sh\necho version 10.0.2\n"), 0o755))
+	}
+	t.Setenv("PATH", bin)
+	const want = "QEMU 10.0.2 can corrupt disks, so no guest starts on it: upgrade the node to Debian 13"
+	_, err := Start(t.Context(), Spec{RunDir: t.TempDir()}, t.TempDir())
+	testutil.WantErrorWith(t, err, model.ErrUnavailable, want)
+	_, err = ServeImages(t.Context(), nil, filepath.Join(bin, "socket"))
+	testutil.WantErrorWith(t, err, model.ErrUnavailable, want)
 }

@@ -2,21 +2,15 @@ package qemu
 
 import (
 	"context"
-	"errors"
 	"time"
-
-	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// dirtyTime is how long QEMU looks at some of a guest's pages to find out how many it writes to. One before 8.2 knows whole seconds only.
+// dirtyTime is how long QEMU looks at some of a guest's pages to find out how many it writes to.
 const dirtyTime = 250 * time.Millisecond
 
 // DirtyRate measures for a moment how much of its memory the guest writes to, in MiB a second. It costs the guest nothing.
 func (p *Process) DirtyRate(ctx context.Context) (int64, error) {
 	err := p.Execute(ctx, "calc-dirty-rate", map[string]any{"calc-time": dirtyTime.Milliseconds(), "calc-time-unit": "millisecond"}, nil)
-	if refused := (*qmp.Error)(nil); errors.As(err, &refused) {
-		err = p.Execute(ctx, "calc-dirty-rate", map[string]any{"calc-time": 1}, nil)
-	}
 	if err != nil {
 		return 0, err
 	}

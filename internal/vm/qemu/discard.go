@@ -8,13 +8,12 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/storage"
 )
 
 // The reasons why a disk ignores discards even with Disk.Discard.
 var (
-	ErrDiscardUnsafe      = errors.New("discards on qcow2 are ignored, because this QEMU version can corrupt the image")
+	ErrDiscardUnsafe      = errors.New("discards on qcow2 are ignored, because the guest still runs on an older QEMU")
 	ErrDiscardUnsupported = errors.New("discards are ignored, because the storage cannot free parts of a raw file")
 )
 
@@ -22,7 +21,7 @@ var (
 // any storage.
 func (d Disk) CheckDiscards(ctx context.Context) error {
 	if d.Format == storage.QCOW2 {
-		if qemubug.QCOW2Discard.Affects(d.QEMU) {
+		if !d.QEMU.Supported() {
 			return ErrDiscardUnsafe
 		}
 		return nil

@@ -14,7 +14,6 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/block"
@@ -82,15 +81,14 @@ func imageServerArgs(ctx context.Context, disks []Disk) (args []string, err erro
 		return nil, model.Errorf(model.ErrUnavailable, "%s is not installed; install the package qemu-system-common",
 			StorageDaemon)
 	}
-	text, err := ProgramVersion(ctx, StorageDaemon)
+	version, err := RequireSupported(ctx, StorageDaemon)
 	if err != nil {
 		return nil, err
 	}
-	version := qemubug.Parse(text)
 	for _, d := range disks {
 		d = Disk{ID: d.ID, Path: d.Path, Format: d.Format, ReadOnly: d.ReadOnly, Direct: ProbeDirect(d.Path), QEMU: version}
-		d.Discard = d.Format != storage.QCOW2 || !qemubug.QCOW2Discard.Affects(version)
-		nodes, err := Blockdevs(ctx, d, false, func(f *os.File) (string, error) {
+		d.Discard = true
+		nodes, err := Blockdevs(ctx, d, func(f *os.File) (string, error) {
 			return "", errors.Join(fmt.Errorf("%s is not a local image", d.Path), f.Close())
 		})
 		if err != nil {

@@ -118,8 +118,8 @@ func TestADiskMovesToALongerVolume(t *testing.T) {
 		waited = waited || job.Status == Following
 		return err == nil && job.Status == "ready"
 	})
-	if late := p.current().Version().AtLeast(8, 2); waited != late {
-		t.Errorf("the guest waits for the new image only at the end: %v, want %v", waited, late)
+	if !waited {
+		t.Error("the guest waited for the new image from the start")
 	}
 	if err := p.HoldMove(t.Context()); err != nil {
 		t.Fatal(err)

@@ -55,8 +55,9 @@ func (p *Process) noteMove(m *Move) error {
 	return p.write(st)
 }
 
-// BeginMove begins to copy a disk to the image that to, made by Disk.At, names. What the guest writes is copied as well; before QEMU 8.2 the guest waits for the new image from
-// the beginning. After an error, and whatever comes later, DropMove takes it back. One disk moves at a time: model.ErrBusy. Errors otherwise as Execute.
+// BeginMove begins to copy a disk to the image that to, made by Disk.At, names. What the guest writes is copied as well.
+// After an error, and whatever comes later, DropMove takes it back.
+// One disk moves at a time: model.ErrBusy. Errors otherwise as Execute.
 func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 	from, ok := p.Spec().Disk(to.ID)
 	if m := p.Moving(); m != nil || !ok {
@@ -123,11 +124,7 @@ func (p *Process) MoveJob(ctx context.Context) (block.Job, error) {
 	if err != nil || job.Status != block.Ready {
 		return job, err
 	}
-	conn, err := p.QMP(ctx)
-	if err != nil {
-		return block.Job{}, err
-	}
-	identical, err := block.Of(p).Synchronize(ctx, job.ID, conn.Version())
+	identical, err := block.Of(p).Synchronize(ctx, job.ID)
 	if !identical {
 		job.Status = Following
 	}

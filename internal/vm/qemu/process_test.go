@@ -33,9 +33,7 @@ func newBench(t *testing.T) bench {
 	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
-	if _, err := exec.LookPath(Binary); err != nil {
-		t.Skip("needs " + Binary)
-	}
+	testutil.NeedQEMU(t)
 	runDir, err := os.MkdirTemp("", "sauh-qemu-") // t.TempDir is too long for a socket's path
 	if err != nil {
 		t.Fatal(err)

@@ -62,6 +62,9 @@ type state struct {
 func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.StartTimeout())
 	defer cancel()
+	if _, err := RequireSupported(ctx, Binary); err != nil {
+		return nil, err
+	}
 	if err := checkHost(s); err != nil {
 		return nil, err
 	}

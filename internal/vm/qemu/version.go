@@ -7,12 +7,12 @@ import (
 	"os"
 	"os/exec"
 	"regexp"
-	"strconv"
 	"strings"
 	"sync"
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/qemubug"
 )
 
 var (
@@ -21,14 +21,31 @@ var (
 	pveSuffix   = regexp.MustCompile(`\+pve\d+(\.pxe)?$`)
 )
 
-// QEMUVersion returns the version of this node's QEMU, "10.0.2". Without QEMU
+// QEMUVersion returns the version of this node's QEMU, "10.0.13". Without QEMU
 // the error satisfies errors.Is(err, model.ErrUnavailable).
 func QEMUVersion(ctx context.Context) (string, error) { //nolint:revive // qemu.Version would read as this package's
-	return ProgramVersion(ctx, Binary)
+	return programVersion(ctx, Binary)
 }
 
-// ProgramVersion is QEMUVersion for any of QEMU's programs.
-func ProgramVersion(ctx context.Context, program string) (string, error) {
+// RequireSupported returns the version of one of QEMU's programs, before it is started on a guest's disks. If that
+// version is not supported, the error satisfies errors.Is(err, model.ErrUnavailable).
+func RequireSupported(ctx context.Context, program string) (qemubug.Version, error) {
+	text, err := programVersion(ctx, program)
+	if err != nil {
+		return qemubug.Version{}, err
+	}
+	return qemubug.Parse(text), CheckVersion(text)
+}
+
+// CheckVersion is RequireSupported for a result of QEMUVersion.
+func CheckVersion(version string) error {
+	if err := qemubug.Parse(version).Check(); err != nil {
+		return model.Errorf(model.ErrUnavailable, "%v", err)
+	}
+	return nil
+}
+
+func programVersion(ctx context.Context, program string) (string, error) {
 	out, err := askProgram(ctx, program, "--version")
 	if err != nil {
 		return "", err
@@ -101,32 +118,6 @@ func resolveMachine(help, name string) (string, error) {
 		return want, nil
 	}
 	return "", model.Invalidf("machine", "this node's QEMU does not support machine type %q: use pc, q35, or a version listed by `%s -machine help`", name, Binary)
-}
-
-// SupportsMigration returns nil if a guest can be moved while it runs under
-// this accelerator and QEMU version, and the reason why not otherwise.
-func SupportsMigration(accel, version string) error {
-	major, _, _ := strings.Cut(version, ".")
-	n, err := strconv.Atoi(major)
-	if err != nil {
-		return model.Errorf(model.ErrInvalid, "%q is not a valid QEMU version", version)
-	}
-	if accel == TCG && n < 8 {
-		return model.Errorf(model.ErrInvalid, "QEMU %s corrupts guest memory during live migration without KVM: install QEMU 8 or later, or migrate the guest offline", version)
-	}
-	return nil
-}
-
-// postcopyQEMU is the first version whose target leaves the images alone in post-copy until the guest goes on there.
-const postcopyQEMU = 10
-
-// SupportsPostcopy returns nil if a guest can go on elsewhere before its memory is there, and the reason why not otherwise.
-func SupportsPostcopy(version string) error {
-	major, _, _ := strings.Cut(version, ".")
-	if n, err := strconv.Atoi(major); err != nil || n < postcopyQEMU {
-		return model.Errorf(model.ErrInvalid, "post-copy requires QEMU %d or later on both nodes, but one has %s", postcopyQEMU, version)
-	}
-	return nil
 }
 
 // KnowsCPU refuses a CPU model that this node's QEMU does not list. Where it cannot be asked, any name is taken.

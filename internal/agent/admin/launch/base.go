@@ -112,7 +112,7 @@ func (j *job) baseGiB() int64 {
 
 // baseKey returns "" for a guest that gets a full copy.
 func (j *job) baseKey(ctx context.Context) string {
-	if j.Full || !j.Provisioner.Creator.CanLink(j.Storage, j.kind) {
+	if j.Full || !j.Provisioner.Creator.CanLink(j.Storage) {
 		return ""
 	}
 	if j.kind == model.CT {

@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"io"
 	"os"
-	"os/exec"
 	"strings"
 	"testing"
 
@@ -18,8 +17,9 @@ import (
 
 func TestClonedContainersShareNoIdentityOrCredentials(t *testing.T) {
 	_, noLoop := os.Stat("/dev/loop-control")
-	if _, err := exec.LookPath(lxc.DaemonBinary); err != nil || noLoop != nil || !testutil.Privileged() {
-		t.Skip("needs root, loop devices and qemu-storage-daemon")
+	testutil.NeedQEMU(t)
+	if noLoop != nil || !testutil.Privileged() {
+		t.Skip("needs root and loop devices")
 	}
 	f := newFixture(t)
 	var archive bytes.Buffer

@@ -59,7 +59,7 @@ func newFixture(t *testing.T) *fixture {
 		"dir: nas\n\tpath %s\n\tcontent images,rootdir\n\tshared 1\n\ndir: cache\n\tpath %s\n\tcontent import,vztmpl\n",
 		t.TempDir(), f.nas, f.cache))
 	f.addNode("n1", 1)
-	f.Agent.Host.SetVersion("10.0.13", nil) // under 10.0.2, VMs are not linked clones
+
 	f.write("import/debian.raw", make([]byte, 1<<20))
 	f.service = f.Member.Backend.Launcher.(*launch.Service)
 	f.service.Images = catalog{}

@@ -58,20 +58,6 @@ func TestConcurrentLaunchesGetTheirOwnIDsAndShareOneTemplate(t *testing.T) {
 	}
 }
 
-func TestAVMGetsAFullCopyIfQEMUCanLoseWritesOfALinkedClone(t *testing.T) {
-	f := newFixture(t)
-	for _, version := range []string{"7.2.22", "10.0.2"} {
-		f.Agent.Host.SetVersion(version, nil)
-		disk := f.GuestConfig(f.mustLaunch(vm + "network=none").VMID)["virtio0"]
-		if strings.Contains(disk, "base-") || len(f.templates()) > 0 {
-			t.Errorf("QEMU %s: the disk is %s, and there are %d templates", version, disk, len(f.templates()))
-		}
-	}
-	if !f.service.Provisioner.Creator.CanLink("nas", model.CT) {
-		t.Error("a container gets a full copy under QEMU 10.0.2, although its volume server protects it")
-	}
-}
-
 func TestAGuestWithTheIDOfADestroyedTemplateIsNotCloned(t *testing.T) {
 	f := newFixture(t)
 	testutil.Must(t, f.DestroyGuest(f.mustLaunch(vm+"network=none").VMID))

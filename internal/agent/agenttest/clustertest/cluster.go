@@ -14,7 +14,6 @@ import (
 	"context"
 	"fmt"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -74,9 +73,7 @@ type Cluster struct {
 func Run(t *testing.T, machines []Machine, test func(*Cluster)) {
 	t.Helper()
 	agenttest.RequireQEMUImg(t)
-	if _, err := exec.LookPath(qemu.Binary); err != nil {
-		t.Skip("needs QEMU, which is asked for its machine types")
-	}
+	testutil.NeedQEMU(t)
 	sys.SimulateBoot(time.Date(1999, 12, 31, 23, 0, 0, 0, time.UTC)) // an hour before simulated time begins
 	synctest.Test(t, func(t *testing.T) {
 		c := &Cluster{T: t, dir: tempDir(t), data: mem.New()}

@@ -32,7 +32,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-const qemuVersion = "10.0.2"
+const qemuVersion = "10.0.13"
 
 // Node is a machine of a cluster. Its files survive a power cut.
 type Node struct {

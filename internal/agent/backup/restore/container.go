@@ -87,13 +87,11 @@ func (s containers) plan(ctx context.Context, j *job) error {
 // chooseFormats keeps snapshots possible if they were in the container that was backed up.
 func (s containers) chooseFormats(j *job) error {
 	for i, v := range j.volumes {
-		format, note, err := s.Creator.ContainerFormat(v.storage, provision.FormatLike(j.saved.Config, v.key))
+		format, err := s.Creator.ContainerFormat(v.storage, provision.FormatLike(j.saved.Config, v.key))
 		if err != nil {
 			return err
 		}
-		if j.volumes[i].format = format; note != "" && !j.test {
-			j.note("%s: %s", v.key, note)
-		}
+		j.volumes[i].format = format
 	}
 	return nil
 }

@@ -117,6 +117,9 @@ func (h *Host) QEMU() (qemu.Accel, string, error) {
 	if h.version == "" {
 		return h.accel, "", model.Errorf(model.ErrUnavailable, "qemu-system-x86_64 is not installed on this node")
 	}
+	if err := qemu.CheckVersion(h.version); err != nil {
+		return h.accel, h.version, err
+	}
 	if !closed(h.probed) {
 		return h.accel, h.version, fmt.Errorf("%w (%s): retry later", ErrUndecided, h.accel.Reason)
 	}

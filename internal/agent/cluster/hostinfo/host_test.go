@@ -11,7 +11,7 @@ import (
 
 func TestAnOpenVerdictIsReportedWhileStartsWait(t *testing.T) {
 	h := New()
-	h.SetVersion("10.0.2", nil)
+	h.SetVersion("10.0.13", nil)
 	h.SetUndecided("slow")
 	if _, a, err := h.AwaitQEMU(t.Context()); !errors.Is(err, ErrUndecided) || !errors.Is(err, model.ErrUnavailable) || a.Reason != "slow" {
 		t.Errorf("got %+v, %v", a, err)

@@ -205,7 +205,7 @@ func TestAGuestThatOnlyThisNodeCanRunIsNotProtected(t *testing.T) {
 func TestAStartWaitsForTheAccelerator(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Member.Runtime.Host = hostinfo.New()
-	n.Member.Runtime.Host.SetVersion("10.0.2", nil)
+	n.Member.Runtime.Host.SetVersion("10.0.13", nil)
 	ctx, cancel := context.WithTimeout(t.Context(), 50*time.Millisecond)
 	defer cancel()
 	if err := n.Member.Starter.Start(ctx, lifecycle.Request{ID: 100, Log: t.Logf}); !errors.Is(err, context.DeadlineExceeded) || len(d.Take()) > 0 {
@@ -268,9 +268,7 @@ func TestStartAtBootStartsOnceAndOnlyWhatIsToBeStarted(t *testing.T) {
 func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 	n := agenttest.NewNode(t)
 	c := n.RealGuard()
-	if _, err := qemu.QEMUVersion(t.Context()); err != nil {
-		t.Skip(err)
-	}
+	testutil.NeedQEMU(t)
 	n.RenewLease()
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 16\nkvm: 0\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n")
@@ -355,9 +353,7 @@ func TestEveryNodeNameHasAPillOfItsOwn(t *testing.T) {
 func TestAFailedStartLeavesARunningGuestUnderTheGuard(t *testing.T) {
 	n := agenttest.NewNode(t)
 	c := n.RealGuard()
-	if _, err := qemu.QEMUVersion(t.Context()); err != nil {
-		t.Skip(err)
-	}
+	testutil.NeedQEMU(t)
 	n.RenewLease()
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 16\nkvm: 0\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n")

@@ -22,7 +22,6 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/testutil"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 func TestTheViewsHaveWhatTheConfigurationSays(t *testing.T) {
@@ -102,7 +101,7 @@ func TestTheViewsHaveWhatPersonsAndNodesSay(t *testing.T) {
 func TestAGuestSaysWhatKeepsItFromMoving(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(state.StorageCfgKey, n.Get(state.StorageCfgKey)+"\nrbd: fast\n\tpool rbd\n\tcontent images\n")
-	n.Put(model.NodePrefix+"n2", `{"name":"n2","accel":"tcg","qemu":"7.2.5"}`)
+	n.Put(model.NodePrefix+"n2", `{"name":"n2"}`)
 	n.Put(model.GuestConfigKey("n1", 100), "lock: backup\ncores: 2\nsockets: 2\nscsi0: fast:vm-100-disk-0\nscsi1: none,media=cdrom\n")
 	n.Put(model.GuestConfigKey("n2", 200), "scsi0: fast:vm-200-disk-0\nvirtio0: nas:200/a.raw\n")
 	for _, g := range n.Member.Manager.View().Guests {
@@ -112,8 +111,8 @@ func TestAGuestSaysWhatKeepsItFromMoving(t *testing.T) {
 				t.Errorf("%+v", g)
 			}
 		case 200:
-			if want := qemu.SupportsMigration("tcg", "7.2.5"); g.RBD || want == nil || g.NoLive != want.Error() {
-				t.Errorf("%+v, want %v", g, want)
+			if g.RBD {
+				t.Errorf("%+v", g)
 			}
 		default:
 			t.Errorf("guest %s was not put there", g.VMID)

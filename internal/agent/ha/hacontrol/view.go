@@ -1,7 +1,6 @@
 package hacontrol
 
 import (
-	"cmp"
 	"errors"
 	"fmt"
 	"slices"
@@ -20,7 +19,6 @@ import (
 	"sauh.dev/sauh/internal/core/place"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rules"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // ClusterRecords is what both HA views read of the store.
@@ -110,15 +108,6 @@ func Guests(s mirror.Snapshot, c ClusterRecords, node string) []ha.Guest {
 }
 
 func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Guest {
-	noLive := map[string]string{}
-	for name, n := range c.nodes {
-		if n.Value.Accel == "" || n.Value.QEMU == "" {
-			continue
-		}
-		if err := qemu.SupportsMigration(n.Value.Accel, n.Value.QEMU); err != nil {
-			noLive[name] = err.Error()
-		}
-	}
 	jobs, rehearsals := jobsByGuest(s), state.RehearsalsIn(s)
 	var out []ha.Guest
 	for _, f := range files {
@@ -129,9 +118,9 @@ func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Gue
 		if local == "" {
 			_, local = state.VolumesOf(state.RequiredDisks(state.DisksWithPending(f.Config), c.storages), c.storages)
 		}
-		live := noLive[f.Node]
+		live := ""
 		if local != "" && !slices.ContainsFunc(jobs[f.ID], isSynchronous) {
-			live = cmp.Or(live, migration.NoLiveSnapshots(f.Config, c.storages))
+			live = migration.NoLiveSnapshots(f.Config, c.storages)
 		}
 		if migration.TPMInSnapshots(f.Config) {
 			live = migration.NoLiveTPM

@@ -2,7 +2,6 @@ package verdict_test
 
 import (
 	"os"
-	"os/exec"
 	"path/filepath"
 	"slices"
 	"strings"
@@ -18,7 +17,6 @@ import (
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // cluster is the real node n1, the owner n2 of guest 100, and n3, which is in maintenance.
@@ -32,9 +30,7 @@ const disk = "virtio0: nas:100/vm-100-disk-0.raw\n"
 
 func newCluster(t *testing.T, config string) *cluster {
 	t.Helper()
-	if _, err := exec.LookPath(qemu.Binary); err != nil {
-		t.Skip("planning a start needs QEMU")
-	}
+	testutil.NeedQEMU(t)
 	c := &cluster{Node: agenttest.NewAPINode(t), nas: t.TempDir(), now: time.Now()}
 	c.Put(state.StorageCfgKey, "dir: nas\n\tpath "+c.nas+"\n\tcontent images,iso\n\tshared 1\n\n"+
 		"dir: loc\n\tpath "+t.TempDir()+"\n\tcontent images,iso\n\n"+
@@ -107,6 +103,14 @@ func TestTheVerdictNamesWhatAGuestStartsWithoutOrWhyItStaysDown(t *testing.T) {
 			}
 			c.allAgree(got)
 		})
+	}
+}
+
+func TestNoRecoveryIsPromisedOnAnUnsupportedQEMU(t *testing.T) {
+	c := newCluster(t, disk)
+	c.Agent.Host.SetVersion("10.0.2", nil)
+	if got := c.after(0); got.Verdict != api.HAUnprotected || !strings.Contains(got.Reason, "to Debian 13") {
+		t.Errorf("got %+v", got)
 	}
 }
 

@@ -67,7 +67,8 @@ type room struct {
 func (r *room) volumes() []string { return append([]string{r.volume}, r.more...) }
 
 func newRoom(t *testing.T, format storage.Format, size int64) *room {
-	for _, program := range []string{"qemu-system-x86_64", "qemu-img", "qemu-nbd", "qemu-io"} {
+	testutil.NeedQEMU(t)
+	for _, program := range []string{"qemu-img", "qemu-nbd", "qemu-io"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s", program)
 		}

@@ -24,8 +24,9 @@ const trackedSize = 8 << 20
 func servedVolume(t *testing.T) (dirty.Tracker, *os.File) {
 	t.Helper()
 	_, fuse := os.Stat("/dev/fuse")
-	if _, err := exec.LookPath("qemu-storage-daemon"); err != nil || fuse != nil || !testutil.Privileged() {
-		t.Skip("needs root, FUSE and qemu-storage-daemon")
+	testutil.NeedQEMU(t)
+	if fuse != nil || !testutil.Privileged() {
+		t.Skip("needs root and FUSE")
 	}
 	dir := t.TempDir()
 	image, file, monitor := filepath.Join(dir, "image"), filepath.Join(dir, "file"), filepath.Join(dir, "qmp")

@@ -31,7 +31,7 @@ func (b *bench) captureTwoExtents() (*capture.Capture, backup.Request) {
 	b.guestIO("write -P 2 32M 4M")
 	c := b.capture(capture.Request{Fleecing: "fast"})
 	if !c.Exports[firstDisk].Discard {
-		b.t.Skip("needs QEMU 9.1 or later")
+		b.t.Fatal("the export takes no discards")
 	}
 	return c, backup.Request{Exports: c.Exports, Manifest: backup.Manifest{
 		Type: backup.VM, VMID: 100, Time: time.Now(), Disks: c.Disks,

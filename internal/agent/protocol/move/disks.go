@@ -151,7 +151,7 @@ func (s *source) startMirrors(ctx context.Context, bandwidth int64) error {
 			if _, err := s.connectDisk(ctx, changesNode, d); err != nil {
 				return err
 			}
-			job.CatchUp = func(ctx context.Context) error { return s.catchUp(ctx, d, job, bandwidth) }
+			job.CatchUp = func(ctx context.Context) error { return s.catchUp(ctx, d, bandwidth) }
 		}
 		jobs = append(jobs, job)
 	}
@@ -305,9 +305,9 @@ func (s *source) converge(ctx context.Context, jobs []block.Job) (identical bool
 		var same bool
 		var err error
 		if j.Status == block.Ready {
-			same, err = m.block().Synchronize(ctx, j.ID, m.Version())
+			same, err = m.block().Synchronize(ctx, j.ID)
 		} else {
-			err = m.block().BlockWrites(ctx, j.ID, m.Version())
+			err = m.block().BlockWrites(ctx, j.ID)
 		}
 		identical = identical && same && err == nil
 	}

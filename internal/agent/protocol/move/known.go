@@ -39,7 +39,7 @@ func ForgetWrites(ctx context.Context, q QEMU, disks []Disk) error {
 }
 
 // catchUp sends what the guest wrote to a disk between NoteWrites and the start of its mirror.
-func (s *source) catchUp(ctx context.Context, d Disk, job block.Mirror, bandwidth int64) error {
+func (s *source) catchUp(ctx context.Context, d Disk, bandwidth int64) error {
 	storage.Phase(ctx, string(migrate.PhaseDisks))
 	sent := int64(0)
 	counting := storage.WithProgress(ctx, func(done, total int64) {
@@ -47,7 +47,7 @@ func (s *source) catchUp(ctx context.Context, d Disk, job block.Mirror, bandwidt
 		storage.Progress(ctx, done, total)
 	})
 	err := s.qemu.CopyChanges(counting, block.Changes{
-		Bitmap: written(d), Target: changesNode + d.Node, Version: job.Version, Bandwidth: bandwidth, Paused: job.Paused,
+		Bitmap: written(d), Target: changesNode + d.Node, Bandwidth: bandwidth,
 	})
 	if err == nil {
 		s.log(s.VMID, fmt.Sprintf("%s: sent %s that changed since its last sync", d.Volume, units.FormatBytes(sent)))

@@ -108,7 +108,8 @@ type realRoom struct {
 
 func newRealRoom(t testing.TB) *realRoom {
 	t.Helper()
-	for _, program := range []string{"qemu-system-x86_64", "qemu-img"} {
+	testutil.NeedQEMU(t)
+	for _, program := range []string{"qemu-img"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skipf("needs %s", program)
 		}

@@ -132,7 +132,7 @@ func (m monitor) dropKeys(ctx context.Context) error {
 
 // address is the argument of migrate and migrate-incoming for a TCP or MPTCP connection.
 func address(v qmp.Version, host, port string, mptcp bool) map[string]any {
-	if !v.AtLeast(8, 2) { // which introduced channels
+	if !v.AtLeast(8, 2) { // a source that still runs on a version without channels
 		uri := "tcp:" + net.JoinHostPort(host, port)
 		if mptcp {
 			uri += ",mptcp=on"
@@ -181,16 +181,11 @@ func (m monitor) listenAt(ctx context.Context, host string, wanted bool) (mptcp 
 	return false, err
 }
 
-// incoming has QEMU wait for a guest. It stays after a failure, so that it can say why; QEMU before 9.1 does not know how.
+// incoming has QEMU wait for a guest. It stays after a failure, so that it can say why.
 func (m monitor) incoming(ctx context.Context, from map[string]any) error {
-	patient := maps.Clone(from)
-	patient["exit-on-error"] = false
-	err := m.do(ctx, "migrate-incoming", patient, nil)
-	var refusal *qmp.Error
-	if errors.As(err, &refusal) && strings.Contains(refusal.Desc, "exit-on-error") {
-		err = m.do(ctx, "migrate-incoming", from, nil)
-	}
-	return err
+	from = maps.Clone(from)
+	from["exit-on-error"] = false
+	return m.do(ctx, "migrate-incoming", from, nil)
 }
 
 // listen has a process that waits for a guest listen at the first of hosts, in post-copy at all of them, and returns where it does.

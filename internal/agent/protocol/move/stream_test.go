@@ -32,23 +32,6 @@ func fakeTarget(t *testing.T, check func(args string) error) monitor {
 	return monitor{conn}
 }
 
-func TestQEMUWithoutExitOnErrorStillListens(t *testing.T) {
-	accepted := make(chan string, 2)
-	m := fakeTarget(t, func(args string) error {
-		if strings.Contains(args, "exit-on-error") {
-			return errors.New("Parameter 'exit-on-error' is unexpected") // QEMU 7.2's message
-		}
-		accepted <- args
-		return nil
-	})
-	if _, err := m.listenAt(t.Context(), "192.0.2.2", false); err != nil {
-		t.Fatal(err)
-	}
-	if len(accepted) != 1 || !strings.Contains(<-accepted, "192.0.2.2") {
-		t.Error("QEMU did not accept exactly one request with the target's address")
-	}
-}
-
 func TestAFailedMultipathFallbackReportsBothErrors(t *testing.T) {
 	m := fakeTarget(t, func(args string) error {
 		if strings.Contains(args, "mptcp") {

@@ -60,9 +60,7 @@ func TestDevicesAreReadFromSysfs(t *testing.T) {
 
 func TestEverythingThatQEMUOffersIsAccepted(t *testing.T) {
 	ctx := t.Context()
-	if _, err := qemu.QEMUVersion(ctx); err != nil {
-		t.Skipf("needs QEMU: %v", err)
-	}
+	testutil.NeedQEMU(t)
 	s := hardware.New(hardware.Deps{
 		QEMU: func(context.Context) (string, qemu.Accel, error) { return "", qemu.Accel{Name: qemu.TCG}, nil },
 		Nodes: func() []model.Node {

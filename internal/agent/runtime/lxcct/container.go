@@ -72,10 +72,8 @@ func (i instance) Running() bool { return i.c.Running() }
 
 func (i instance) Done() <-chan struct{} { return i.c.Done() }
 
-// Exposures lists the QEMU defects that concern the container's volumes.
-func (i instance) Exposures() []qemubug.Exposure {
-	return i.c.Exposures()
-}
+// QEMU returns the version of the storage daemon.
+func (i instance) QEMU() qemubug.Version { return i.c.QEMU() }
 
 func (i instance) Info() guest.Info {
 	s := i.c.Spec()

@@ -172,8 +172,7 @@ func (s volumeSet) trim(ctx context.Context, id model.VMID, rootOnly bool, logf 
 		move := fmt.Sprintf("stop the container and run `sauh ct move-volume %s %s", id, m.Key)
 		switch n, err := s.Trim(ctx, m); {
 		case errors.Is(err, qemu.ErrDiscardUnsafe):
-			ignored = append(ignored, fmt.Sprintf("%s: %v; install QEMU 10.0.11 or later and restart the container, "+
-				"or give up snapshots: %s --format raw --delete`", m.Key, err, move))
+			ignored = append(ignored, fmt.Sprintf("%s: %v; run `sauh ct reboot %s`", m.Key, err, id))
 		case errors.Is(err, qemu.ErrDiscardUnsupported), errors.Is(err, errors.ErrUnsupported):
 			ignored = append(ignored, fmt.Sprintf("%s: the storage of %s does not support discards; to use another "+
 				"one, %s --storage STORAGE --delete`", m.Key, m.Volume, move))

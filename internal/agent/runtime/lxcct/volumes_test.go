@@ -1,7 +1,6 @@
 package lxcct
 
 import (
-	"os/exec"
 	"testing"
 
 	"sauh.dev/sauh/internal/core/model"
@@ -11,9 +10,7 @@ import (
 )
 
 func TestATrimFailsIfAllVolumesIgnoreDiscards(t *testing.T) {
-	if _, err := exec.LookPath(lxc.DaemonBinary); err != nil {
-		t.Skip(err)
-	}
+	testutil.NeedQEMU(t)
 	s := volumeSet{mounts: []lxc.Mount{
 		{Key: "rootfs", Volume: "nas:200/a.raw", Image: lxc.Image{Path: "nfs://127.0.0.1/a.raw", Format: storage.Raw}},
 	}}

@@ -17,7 +17,6 @@ import (
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/ct/lxc"
 	"sauh.dev/sauh/internal/ct/rootfs"
@@ -254,9 +253,8 @@ func cloneBase(ctx context.Context, drv storage.Driver, v newVolume) (storage.Vo
 }
 
 // CanLink reports whether new guests on a storage should be linked clones. Those on a local storage could be neither
-// migrated nor replicated. On a storage of files they are qcow2 images, which the storage's format may rule out, and
-// in which some releases of QEMU can lose writes.
-func (c *Creator) CanLink(name string, kind model.GuestKind) bool {
+// migrated nor replicated. On a storage of files they are qcow2 images, which the storage's format may rule out.
+func (c *Creator) CanLink(name string) bool {
 	set, err := c.Storages.Cached()
 	if err != nil || !c.Storages.Shared(name) {
 		return false
@@ -265,12 +263,7 @@ func (c *Creator) CanLink(name string, kind model.GuestKind) bool {
 	if _, ok := drv.(storage.Cloner); !ok || !holdsFormat(drv, storage.QCOW2) {
 		return ok
 	}
-	raw := slices.ContainsFunc(set.All, func(s pveconf.Storage) bool {
+	return !slices.ContainsFunc(set.All, func(s pveconf.Storage) bool {
 		return s.ID == name && s.Files.Format == string(storage.Raw)
 	})
-	v := qemubug.Parse(c.Host.QEMUVersion())
-	if kind == model.VM { // a container's volume server avoids this defect
-		return !raw && !qemubug.QCOW2ZeroLoss.Affects(v)
-	}
-	return !raw && !qemubug.QCOW2ZeroUnmap.Affects(v) && !qemubug.FUSEZeroLoss.Affects(v)
 }

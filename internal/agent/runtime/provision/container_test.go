@@ -5,7 +5,6 @@ import (
 	"bytes"
 	"io"
 	"os"
-	"os/exec"
 	"path/filepath"
 	"strings"
 	"testing"
@@ -26,8 +25,9 @@ import (
 func needContainerVolumes(t *testing.T) {
 	t.Helper()
 	_, noLoop := os.Stat("/dev/loop-control")
-	if _, err := exec.LookPath(lxc.DaemonBinary); err != nil || noLoop != nil || !testutil.Privileged() {
-		t.Skip("needs root, loop devices and qemu-storage-daemon")
+	testutil.NeedQEMU(t)
+	if noLoop != nil || !testutil.Privileged() {
+		t.Skip("needs root and loop devices")
 	}
 }
 

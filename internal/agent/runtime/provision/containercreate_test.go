@@ -16,7 +16,6 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/runtime/provision"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/inroot"
 	"sauh.dev/sauh/internal/ct/lxc"
@@ -73,26 +72,19 @@ func TestTheFormatOfAContainersVolume(t *testing.T) {
 	n := agenttest.NewNode(t)
 	creator := n.Member.Editor.Creator
 	for i, c := range []struct {
-		options, requested, qemu string
-		want                     storage.Format
+		options, requested string
+		want               storage.Format
 	}{
-		{"", "", "10.0.2", ""},
-		{"", api.FormatAuto, "10.0.2", storage.QCOW2},
-		{"", api.FormatAuto, "7.2.15", ""},
-		{"\tformat raw\n", api.FormatAuto, "10.0.2", ""},
-		{"\tformat qcow2\n", "raw", "10.0.2", storage.Raw},
+		{"", "", ""},
+		{"", api.FormatAuto, storage.QCOW2},
+		{"\tformat raw\n", api.FormatAuto, ""},
+		{"\tformat qcow2\n", "raw", storage.Raw},
 	} {
 		name := fmt.Sprint("nas", i)
 		n.Storage(name, c.options)
-		creator.Host.SetVersion(c.qemu, nil)
-		got, note, err := creator.ContainerFormat(name, c.requested)
-		if err != nil || got != c.want || (note != "") != (c.qemu == "7.2.15") {
-			t.Errorf("%+v: got %q, %q, %v", c, got, note, err)
+		if got, err := creator.ContainerFormat(name, c.requested); err != nil || got != c.want {
+			t.Errorf("%+v: got %q, %v", c, got, err)
 		}
-	}
-	creator.Nodes = func() []model.Node { return []model.Node{{Name: "n2", QEMU: "7.2.15"}} }
-	if got, note, err := creator.ContainerFormat("nas0", api.FormatAuto); got != "" || !strings.Contains(note, "node n2") {
-		t.Errorf("with an old QEMU on another node: got %q, %q, %v", got, note, err)
 	}
 	const raw, qcow2 = "nas:100/vm-100-disk-0.raw", "nas:100/vm-100-disk-1.qcow2"
 	for file, want := range map[string]string{

@@ -46,8 +46,6 @@ type CreatorDeps struct {
 	DestroyDir string
 	// NewVolumesDir holds a record for each guest with new volumes that its configuration does not name yet.
 	NewVolumesDir string
-	// Nodes returns the cluster's nodes.
-	Nodes func() []model.Node
 	// Datacenter returns the cluster's current options.
 	Datacenter func() pveconf.Datacenter
 	// CheckAddresses refuses a configuration whose NICs cannot have their addresses in a guest network.
@@ -81,7 +79,7 @@ type newVolume struct {
 	alloc     storage.Allocation
 	props     pveconf.Props
 	warning   string // for the task log
-	note      string // like warning, but the task still ends with OK
+
 }
 
 // planGuest checks the parameters of a new guest and finds out what is to be made.
@@ -344,9 +342,6 @@ func (c *Creator) createdAfterAll(ctx context.Context, g state.NewGuest, made []
 func (c *Creator) makeVolume(ctx context.Context, v newVolume, logf func(string, ...any)) (storage.Volume, error) {
 	if v.warning != "" {
 		logf("WARN: %s", v.warning)
-	}
-	if v.note != "" {
-		logf("NOTE: %s: %s", v.key, v.note)
 	}
 	drv, err := c.Storages.Driver(v.storage)
 	if err != nil {

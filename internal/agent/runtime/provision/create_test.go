@@ -65,7 +65,7 @@ func TestAGuestIsCreatedWithItsVolumes(t *testing.T) {
 		"scsi1":   "/dev/zero",
 		"scsi2":   "none,media=cdrom",
 		"net0":    "virtio=MAC,bridge=vmbr0",
-		"smbios1": "UUID", "vmgenid": "UUID", "meta": "creation-qemu=10.0.2,NOW",
+		"smbios1": "UUID", "vmgenid": "UUID", "meta": "creation-qemu=10.0.13,NOW",
 	}
 	if diff := cmp.Diff(want, got); diff != "" {
 		t.Error(diff)
@@ -564,7 +564,7 @@ func TestDestroyDeletesTheGuestsOwnVolumesAlone(t *testing.T) {
 
 // Whether anything can run guests is known some seconds after an agent's start, and QEMU may not be installed at all.
 func TestAGuestIsPlannedWhereNoneCanRunYet(t *testing.T) {
-	for version, want := range map[string]string{"10.0.2": "creation-qemu=10.0.2,ctime=", "": "ctime="} {
+	for version, want := range map[string]string{"10.0.13": "creation-qemu=10.0.13,ctime=", "": "ctime="} {
 		c := provision.NewCreator(provision.CreatorDeps{
 			Host: hostinfo.New(), Datacenter: func() pveconf.Datacenter { return pveconf.Datacenter{} },
 			CheckAddresses: func(model.VMID, *pveconf.Guest) error { return nil },

@@ -2,14 +2,12 @@ package provision
 
 import (
 	"cmp"
-	"fmt"
 	"slices"
 	"strings"
 
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/storage"
 )
 
@@ -28,46 +26,38 @@ func FormatLike(conf *pveconf.Guest, key string) string {
 	return ""
 }
 
-// ContainerFormat resolves a value of [api.CreateGuestRequest.Format] for a storage; "" is the storage's default. note
-// says why the volume may have no snapshots after all. The error is model.ErrInvalid.
-func (c *Creator) ContainerFormat(name, requested string) (f storage.Format, note string, err error) {
+// ContainerFormat resolves a value of [api.CreateGuestRequest.Format] for a storage; "" is the storage's default.
+// The error is model.ErrInvalid.
+func (c *Creator) ContainerFormat(name, requested string) (f storage.Format, err error) {
 	if requested == "" {
-		return "", "", nil
+		return "", nil
 	}
 	set, err := c.Storages.Cached()
 	if err != nil {
-		return "", "", err
+		return "", err
 	}
 	drv, err := set.Driver(name)
 	if err != nil {
-		return "", "", err
+		return "", err
 	}
 	if requested != api.FormatAuto {
 		if f = storage.Format(requested); !holdsFormat(drv, f) {
-			return "", "", model.Invalidf("format", "storage %s does not support format %s; omit the format", name, f)
+			return "", model.Invalidf("format", "storage %s does not support format %s; omit the format", name, f)
 		}
-		return f, "", nil
+		return f, nil
 	}
 	chosen := slices.ContainsFunc(set.All, func(s pveconf.Storage) bool { return s.ID == name && s.Files.Format != "" })
 	if chosen || !holdsFormat(drv, storage.QCOW2) {
-		return "", "", nil
+		return "", nil
 	}
-	// Sauh has no workaround for these, and the guest may move to any node.
-	others := slices.DeleteFunc(c.Nodes(), func(n model.Node) bool { return n.Name == c.Node || n.QEMU == "" })
-	for _, n := range append([]model.Node{{Name: c.Node, QEMU: c.Host.QEMUVersion()}}, others...) {
-		if v := qemubug.Parse(n.QEMU); qemubug.QCOW2ZeroUnmap.Affects(v) || qemubug.FUSEZeroLoss.Affects(v) {
-			return "", fmt.Sprintf("the new volume on storage %s is a raw file, which has no snapshots without reflinks, "+
-				"because the QEMU of node %s can corrupt qcow2 images; install QEMU 10", name, n.Name), nil
-		}
-	}
-	return storage.QCOW2, "", nil
+	return storage.QCOW2, nil
 }
 
 // chooseFormats gives the new volumes of a container their formats.
 func (c *Creator) chooseFormats(volumes []newVolume, requested string) (err error) {
 	for i := range volumes {
 		v := &volumes[i]
-		if v.alloc.Format, v.note, err = c.ContainerFormat(v.storage, requested); err != nil {
+		if v.alloc.Format, err = c.ContainerFormat(v.storage, requested); err != nil {
 			return err
 		}
 	}
@@ -82,7 +72,7 @@ func (c *Creator) chooseDiskFormat(v *newVolume, conf *pveconf.Guest) error {
 	}) {
 		return nil
 	}
-	format, note, err := c.ContainerFormat(v.storage, api.FormatAuto)
-	v.alloc.Format, v.note = cmp.Or(format, v.alloc.Format), note
+	format, err := c.ContainerFormat(v.storage, api.FormatAuto)
+	v.alloc.Format = cmp.Or(format, v.alloc.Format)
 	return err
 }

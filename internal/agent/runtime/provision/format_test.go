@@ -11,25 +11,23 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-func TestANewVMHasSnapshotsUnlessQCOW2IsUnsafeOrUnwanted(t *testing.T) {
+func TestANewVMHasSnapshotsUnlessQCOW2IsUnwanted(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	image := filepath.Join(t.TempDir(), "image")
 	testutil.Must(t, os.WriteFile(image, make([]byte, 1<<20), 0o600))
 	for name, c := range map[string]struct {
-		storage, disk, qemu string
-		want                storage.Format
+		storage, disk string
+		want          storage.Format
 	}{
-		"default":       {"", "nas:1", "10.0.2", storage.QCOW2},
-		"import":        {"", "nas:0,import-from=" + image, "10.0.13", storage.QCOW2},
-		"old QEMU":      {"", "nas:1", "7.2.15", storage.Raw},
-		"raw disk":      {"", "nas:1,format=raw", "10.0.13", storage.Raw},
-		"raw storage":   {"\tformat raw\n", "nas:1", "10.0.13", storage.Raw},
-		"qcow2 storage": {"\tformat qcow2\n", "nas:1", "7.2.15", storage.QCOW2},
+		"default":       {"", "nas:1", storage.QCOW2},
+		"import":        {"", "nas:0,import-from=" + image, storage.QCOW2},
+		"raw disk":      {"", "nas:1,format=raw", storage.Raw},
+		"raw storage":   {"\tformat raw\n", "nas:1", storage.Raw},
+		"qcow2 storage": {"\tformat qcow2\n", "nas:1", storage.QCOW2},
 	} {
 		t.Run(name, func(t *testing.T) {
 			n := agenttest.NewNode(t)
 			n.Storage("nas", c.storage)
-			n.Agent.Host.SetVersion(c.qemu, nil)
 			testutil.Must(t, n.Create(100, "scsi0", c.disk, "tpmstate0", "nas:1", "ide2", "nas:cloudinit"))
 			testutil.Must(t, n.Set("", "", "scsi1", "nas:1"))
 			d := testutil.Value(n.Member.Storages.Driver("nas"))(t).(storage.Snapshotter)

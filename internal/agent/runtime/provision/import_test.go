@@ -14,7 +14,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // importNode is a node with the real QEMU and the storage nas.
@@ -27,9 +26,7 @@ type importNode struct {
 func newImportNode(t *testing.T) importNode {
 	t.Helper()
 	agenttest.RequireQEMUImg(t)
-	if _, err := qemu.ResolveMachine(t.Context(), "pc-q35-9.2"); err != nil {
-		t.Skip("needs QEMU 9.2 or later: ", err)
-	}
+	testutil.NeedQEMU(t)
 	n := agenttest.NewNode(t)
 	return importNode{n, t, n.StorageFor("nas", "images,iso,snippets")}
 }

@@ -6,7 +6,6 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 func TestWindowsGuestsGetAMachineVersionThatAllNodesHave(t *testing.T) {
@@ -37,9 +36,7 @@ func TestWindowsGuestsGetAMachineVersionThatAllNodesHave(t *testing.T) {
 }
 
 func TestAnImportedWindowsGuestKeepsTheMachineVersionOfProxmoxVE(t *testing.T) {
-	if _, err := qemu.ResolveMachine(t.Context(), "pc-i440fx-9.2"); err != nil {
-		t.Skip("needs QEMU 9.2 or later: ", err)
-	}
+	testutil.NeedQEMU(t)
 	n := agenttest.NewNode(t)
 	for id, c := range map[model.VMID][2]string{
 		201: {"8.1.5", "pc-i440fx-5.1"}, 202: {"9.2.0", "pc-i440fx-9.2"}, 203: {"99.0.0", "pc-i440fx-10.0"},

@@ -13,7 +13,5 @@ func forInstalledQEMU(ctx context.Context, spec qemu.Spec) (qemu.Spec, error) {
 	return spec.ForQEMU(qemubug.Parse(version)), err
 }
 
-// Exposures lists the QEMU defects that concern the guest.
-func (i vmInstance) Exposures() []qemubug.Exposure {
-	return i.vm.Exposures()
-}
+// QEMU returns the version of the process.
+func (i vmInstance) QEMU() qemubug.Version { return i.vm.Spec().QEMU }

@@ -85,8 +85,7 @@ func discardProblem(ctx context.Context, id model.VMID, conf *pveconf.Guest, d q
 	}
 	switch err := d.CheckDiscards(ctx); {
 	case errors.Is(err, qemu.ErrDiscardUnsafe):
-		problems = append(problems, fmt.Sprintf("%v; install QEMU 10.0.11 or later and run `sauh vm reboot %s`, or "+
-			"give up snapshots with `sauh vm disk move %[2]s %s --format raw --delete`", err, id, d.ID))
+		problems = append(problems, fmt.Sprintf("%v; run `sauh vm reboot %s`", err, id))
 	case err != nil:
 		problems = append(problems, fmt.Sprintf("%v; move the disk to a storage that can, such as a mount of NFS 4.2, "+
 			"with `sauh vm disk move %s %s --storage STORAGE --delete`", err, id, d.ID))

@@ -84,34 +84,46 @@ func TestPostcopyForAllKeepsNoGuestFromMovingThatCannotDoIt(t *testing.T) {
 	moves, p := n.Member.MigrationSource, qemuvm.Of(n.Member.Processes.Get(100))
 	f, err := moves.Files.Own(100)
 	testutil.Must(t, err)
-	disks, to := []move.Disk{{Volume: "own:100/vm-100-disk-0.raw"}}, model.Node{QEMU: "10.0.2"}
+	disks := []move.Disk{{Volume: "own:100/vm-100-disk-0.raw"}}
 	usual := migrate.Defaults()
 	usual.Stream = usual.Stream.ForQEMU(p.Spec().QEMU)
 	usual.Disks = true
-	got, instead, err := moves.Settings(api.MigrateRequest{}, f, p, to, disks)
+	got, instead, err := moves.Settings(api.MigrateRequest{}, f, p, disks)
 	testutil.Must(t, err)
 	if diff := cmp.Diff(usual, got); diff != "" || !strings.Contains(instead, "using throttling instead of post-copy (set in datacenter.cfg)") {
 		t.Errorf("it is told %q\n%s", instead, diff)
 	}
 	asked := api.MigrateRequest{Convergence: "postcopy"}
-	_, _, err = moves.Settings(asked, f, p, to, disks)
+	_, _, err = moves.Settings(asked, f, p, disks)
 	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy is not supported when migrating local disks; choose throttle or none")
-	if _, _, err := moves.Settings(asked, f, nil, to, disks); err != nil {
+	if _, _, err := moves.Settings(asked, f, nil, disks); err != nil {
 		t.Errorf("while it is off: %v", err)
 	}
-	if got, _, err := moves.Settings(api.MigrateRequest{}, f, p, to, nil); err != nil || got.Converge != migrate.Postcopy {
+	if got, _, err := moves.Settings(api.MigrateRequest{}, f, p, nil); err != nil || got.Converge != migrate.Postcopy {
 		t.Errorf("without such disks it moves by %s: %v", got.Converge, err)
 	}
+}
 
-	to.QEMU = "8.2.1"
-	got, instead, err = moves.Settings(api.MigrateRequest{}, f, p, to, nil)
-	testutil.Must(t, err)
-	usual.Disks = false
-	if diff := cmp.Diff(usual, got); diff != "" || !strings.Contains(instead, "WARN: convergence: using throttling instead of post-copy (set in datacenter.cfg): post-copy requires QEMU 10 or later on both nodes, but one has 8.2.1") {
-		t.Errorf("to an old QEMU; it is told %q\n%s", instead, diff)
+func TestAGuestOnAnOldQEMUMigratesOnlyInSafeWays(t *testing.T) {
+	for _, c := range []struct{ version, accel, convergence, refusal string }{
+		{"10.0.2", "tcg", "", ""},
+		{"7.2.22", "kvm", "", ""},
+		{"7.2.22", "tcg", "", "corrupts memory"},
+		{"10.0.2", "kvm", "postcopy", "still runs on QEMU 10.0.2; choose throttle"},
+	} {
+		n := agenttest.NewNode(t)
+		n.Put(model.GuestConfigKey("n1", 100), "memory: 64\n")
+		spec := agenttest.RunningSpec().ForQEMU(qemubug.Parse(c.version))
+		spec.Accel = c.accel
+		n.AddRunningVM(spec)
+		n.Sync()
+		moves, p := n.Member.MigrationSource, qemuvm.Of(n.Member.Processes.Get(100))
+		f := testutil.Value(moves.Files.Own(100))(t)
+		_, _, err := moves.Settings(api.MigrateRequest{Convergence: c.convergence}, f, p, nil)
+		if (err == nil) != (c.refusal == "") || err != nil && !strings.Contains(err.Error(), c.refusal) {
+			t.Errorf("%+v: got %v", c, err)
+		}
 	}
-	_, _, err = moves.Settings(asked, f, p, to, nil)
-	testutil.WantError(t, err, model.ErrInvalid, "convergence: post-copy requires QEMU 10 or later on both nodes, but one has 8.2.1; choose throttle or none")
 }
 
 func TestEncryptedMemoryUsesOneConnectionWhereSeveralCanCrashQEMU(t *testing.T) {
@@ -139,7 +151,7 @@ func TestEncryptedMemoryUsesOneConnectionWhereSeveralCanCrashQEMU(t *testing.T) 
 		{api.MigrateRequest{Channels: 4}, one, true},
 		{api.MigrateRequest{Channels: 4, Type: "insecure"}, migrate.Stream{Channels: 4}, false},
 	} {
-		got, warning, err := moves.Settings(c.r, f, p, model.Node{QEMU: "10.2.0"}, nil)
+		got, warning, err := moves.Settings(c.r, f, p, nil)
 		if err != nil || got.Stream != c.want || strings.HasPrefix(warning, "WARN: using one connection") != c.warns {
 			t.Errorf("%+v: got %+v, %q, %v", c.r, got.Stream, warning, err)
 		}

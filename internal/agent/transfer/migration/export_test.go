@@ -43,8 +43,8 @@ func (a *Target) StartIncoming(ctx context.Context, r move.StartRequest) (move.Q
 
 var AsLong = asLong
 
-func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to model.Node, along []move.Disk) (migrate.Config, string, error) {
-	return d.config(r, f, p, to, along)
+func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []move.Disk) (migrate.Config, string, error) {
+	return d.config(r, f, p, along)
 }
 
 func (d *Source) DisksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]move.Disk, error) {

@@ -175,7 +175,7 @@ func (pf *preflight) ask(ctx context.Context, to model.Node, t *api.MigrationTar
 	t.Replicated = err == nil && len(along) < len(pf.along)
 	var instead string
 	if err == nil {
-		_, instead, _, err = pf.negotiate(ctx, r, pf.guest, pf.process, to, along)
+		_, instead, _, err = pf.negotiate(ctx, r, pf.guest, pf.process, along)
 	}
 	if err != nil {
 		why := strings.TrimPrefix(err.Error(), refusalPrefix(to.Name, pf.guest.ID))

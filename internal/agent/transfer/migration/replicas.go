@@ -23,7 +23,6 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
-	"sauh.dev/sauh/internal/vm/block"
 )
 
 // A guest that moves to a node which has copies of its disks goes on with these; what it leaves behind becomes the copies. agent/protocol/replicate/DESIGN.md says how.
@@ -219,36 +218,23 @@ func noteWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk) error {
 	return move.NoteWrites(ctx, moveQEMU{VM: p, conn: conn}, disks)
 }
 
-// bring syncs the replicas, if need be until a sync is short. The caller holds the guest's lock and has claimed it.
+// bring syncs the replicas. The caller holds the guest's lock and has claimed it.
 func (d *Source) bring(ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []move.Disk, logf func(string, ...any)) ([]move.Disk, error) {
 	disks = slices.Clone(disks)
 	if limit := storage.Bandwidth(ctx); limit > 0 {
 		job.Rate = float64(pveconf.LowerLimit(int64(job.Rate*1e6), limit)) / 1e6
 	}
-	for range replication.MaxSyncs {
-		began := time.Now()
-		if p != nil {
-			if err := noteWrites(ctx, p, disks); err != nil {
-				return nil, err
-			}
-		}
-		at, err := d.Replication.Sync(ctx, job, true, logf)
-		if err != nil {
+	if p != nil {
+		if err := noteWrites(ctx, p, disks); err != nil {
 			return nil, err
 		}
-		for i := range disks {
-			disks[i].Since = replicate.SnapshotAt(job.ID, at)
-		}
-		if p == nil || time.Since(began) < replication.ShortSync || !pausesToCatchUp(ctx, p) {
-			break
-		}
+	}
+	at, err := d.Replication.Sync(ctx, job, true, logf)
+	if err != nil {
+		return nil, err
+	}
+	for i := range disks {
+		disks[i].Since = replicate.SnapshotAt(job.ID, at)
 	}
 	return disks, nil
-}
-
-// pausesToCatchUp reports whether QEMU is so old that the guest is paused for what a sync leaves over. Otherwise another
-// sync would only send blocks that may have to be sent again.
-func pausesToCatchUp(ctx context.Context, p *qemuvm.VM) bool {
-	conn, err := p.Process.QMP(ctx)
-	return err == nil && !block.ChangesMode(conn.Version())
 }

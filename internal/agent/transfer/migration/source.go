@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"reflect"
 	"slices"
 	"time"
@@ -207,8 +208,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if target == d.Node {
 		return "", model.Invalidf("target", "guest %s is already on %s", id, target)
 	}
-	to, err := d.Roster.Host(target)
-	if err != nil {
+	if _, err := d.Roster.Host(target); err != nil {
 		return "", model.Invalidf("target", "%v", err)
 	}
 	p, err := d.departing(f, r.Online)
@@ -229,7 +229,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 	if err != nil {
 		return "", err
 	}
-	how, instead, check, err := d.negotiate(ctx, r, f, p, to, along)
+	how, instead, check, err := d.negotiate(ctx, r, f, p, along)
 	if err != nil {
 		return "", err
 	}
@@ -317,7 +317,7 @@ func (d *Source) departing(f state.Guest, online bool) (*qemuvm.VM, error) {
 
 // negotiate determines the settings of a migration, as config does, and asks the target whether it accepts them.
 func (d *Source) negotiate(
-	ctx context.Context, r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to model.Node, along []move.Disk,
+	ctx context.Context, r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []move.Disk,
 ) (how migrate.Config, instead string, check CheckRequest, err error) {
 	if err := d.online(r.Target); err != nil {
 		return how, "", check, err
@@ -330,7 +330,7 @@ func (d *Source) negotiate(
 			return how, "", check, err
 		}
 	}
-	if how, instead, err = d.config(r, f, p, to, along); err != nil {
+	if how, instead, err = d.config(r, f, p, along); err != nil {
 		return how, "", check, err
 	}
 	if how.DiskBandwidth, err = d.diskBandwidth(r, f.Config, along); err != nil {
@@ -405,9 +405,9 @@ func sameDisk(a, b move.Disk) bool {
 	return a == b
 }
 
-// config is how the guest is moved to a node, with the disks along, by the process p or, if that is nil, while it is off; instead is moveConfig's.
+// config is how the guest is moved, with the disks along, by the process p or, if that is nil, while it is off; instead is moveConfig's.
 // What cannot be read in datacenter.cfg is said rather than passed over: it may ask for more than is usual.
-func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to model.Node, along []move.Disk) (how migrate.Config, instead string, err error) {
+func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []move.Disk) (how migrate.Config, instead string, err error) {
 	dc, _, err := state.DecodeConfig(d.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
 	if err != nil {
 		return migrate.Config{}, "", err
@@ -419,9 +419,13 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, to mo
 	if p == nil { // its memory does not move
 		return moveConfig(r, f.Config, wanted, false, nil)
 	}
-	old := qemu.SupportsPostcopy(d.Host.QEMUVersion())
-	if old == nil && to.QEMU != "" { // a node without one says so itself when it is asked
-		old = qemu.SupportsPostcopy(to.QEMU)
+	var old error
+	if s := p.Spec(); !s.QEMU.Supported() {
+		old = fmt.Errorf("the guest still runs on QEMU %s", s.QEMU)
+		if s.Accel == qemu.TCG && s.QEMU.Major < 8 {
+			return how, "", model.Errorf(model.ErrInvalid, "%v, which corrupts memory in a live migration without KVM; "+
+				"restart it with `sauh vm reboot`, or migrate it offline", old)
+		}
 	}
 	how, instead, err = moveConfig(r, f.Config, wanted, len(move.Written(along)) > 0, old)
 	var overridden string
@@ -548,7 +552,7 @@ type CheckRequest struct {
 	Running bool            `json:"running"`
 	Machine []byte          `json:"machine,omitempty"` // the running QEMU's own qemu.Spec, in JSON
 	Accel   string          `json:"accel,omitempty"`   // of the running QEMU
-	QEMU    string          `json:"qemu,omitempty"`    // the source's version
+	QEMU    string          `json:"qemu,omitempty"`    // the source's version, which a target with 0.2.0 checks
 	CPU     []string        `json:"cpu,omitempty"`     // what the guest's processors have of cpu.Features
 	Stream  migrate.Stream  `json:"stream"`
 	Disks   []move.Disk     `json:"disks,omitempty"` // that come along
@@ -615,10 +619,6 @@ func (d *Source) AskTarget(ctx context.Context, target string, r CheckRequest) e
 	path := "migrate/check"
 	if r.Kind == model.CT {
 		path = checkContainerPath
-	} else if r.Running {
-		if err := qemu.SupportsMigration(r.Accel, r.QEMU); err != nil {
-			return err
-		}
 	}
 	ctx, cancel := context.WithTimeout(ctx, d.Storages.Timeout())
 	defer cancel()

@@ -360,7 +360,7 @@ func (a *Target) checkArrival(ctx context.Context, peer string, r CheckRequest) 
 	if err != nil {
 		return refuse("%v", err)
 	}
-	if err := a.carries(r, spec.Accel); err != nil {
+	if err := a.carries(r); err != nil {
 		return refuse("%v", err)
 	}
 	if offers := a.Host.CPUFeatures(spec.Accel); offers != nil {
@@ -405,15 +405,8 @@ func (a *Target) wakes(ctx context.Context, peer string, m pveconf.SavedMemory, 
 }
 
 // carries says why the memory cannot come the way that the source wants.
-func (a *Target) carries(r CheckRequest, accel string) error {
-	_, version, err := a.Host.QEMU()
-	if err == nil {
-		err = qemu.SupportsMigration(accel, version)
-	}
-	if err == nil && r.Stream.Postcopy {
-		err = errors.Join(qemu.SupportsPostcopy(r.QEMU), qemu.SupportsPostcopy(version))
-	}
-	if err == nil && r.Stream.Network != "" {
+func (a *Target) carries(r CheckRequest) (err error) {
+	if r.Stream.Network != "" {
 		_, err = addressIn(a.Node, r.Stream.Network)
 	}
 	return err

@@ -33,7 +33,7 @@ import (
 func TestAGuestArrivesAsItRunsAndNotAsItsFileSays(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	bin := filepath.Dir(testutil.Value(exec.LookPath(qemu.Binary))(t))
-	program := "#!/bin/sh\nif [ \"$1\" = --version ]; then echo 'QEMU emulator version 10.0.2'; exit 0; fi\n" +
+	program := "#!/bin/sh\nif [ \"$1\" = --version ]; then echo 'QEMU emulator version 10.0.13'; exit 0; fi\n" +
 		"if [ \"$1\" = -machine ]; then echo 'pc-i440fx-10.0 PC'; exit 0; fi\necho \"$@\" >" + bin + "/args\nexit 1\n"
 	testutil.Must(t, os.WriteFile(filepath.Join(bin, qemu.Binary), []byte(program), 0o700))
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")

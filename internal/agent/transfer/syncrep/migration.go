@@ -236,8 +236,6 @@ func (s *Service) holdArrived(ctx context.Context, e *entry, p process) error {
 		return errors.New("the migration was interrupted")
 	case migration.Status != "completed": // the source's process stays, so its disks cannot be served
 		return errors.New("the migration has switched to post-copy")
-	case !conn.Version().AtLeast(10, 0):
-		return errors.New("that needs QEMU 10.0 or later after a live migration")
 	default:
 		if err := conn.Execute(ctx, "blockdev-set-active", map[string]bool{"active": true}, nil); err != nil {
 			return err

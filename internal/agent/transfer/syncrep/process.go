@@ -11,7 +11,6 @@ import (
 	"sauh.dev/sauh/internal/agent/runtime/lxcct"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/qemubug"
 	"sauh.dev/sauh/internal/ct/lxc"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/storage"
@@ -149,9 +148,8 @@ func (p process) attach(ctx context.Context, d *disk, socket string) (err error)
 		if err != nil {
 			return err
 		}
-		if v := qemubug.Version(conn.Version()); qemubug.FUSEZeroLoss.Affects(v) { // quorum would drop its zero writes
-			return fmt.Errorf("containers need QEMU 8.0 or later for this, but the storage daemon is %s; upgrade QEMU "+
-				"and restart the container, or use a scheduled job", v)
+		if v := conn.Version(); !v.AtLeast(8, 0) { // quorum would drop its zero writes
+			return fmt.Errorf("the container still runs on QEMU %s; restart it with `sauh ct reboot`", v)
 		}
 		d.Punches = d.format == storage.Raw && sys.PunchesHoles(d.path)
 	}

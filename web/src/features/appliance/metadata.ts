@@ -36,7 +36,7 @@ export function disksOf(metadata: Metadata): Disk[] {
 export function deviceParams(metadata: Metadata, storage: string, bridgeOf: (nic: string) => string) {
   const params: Record<string, string> = {};
   for (const { key, size, volid } of disksOf(metadata))
-    params[key] = volid ? `${storage}:0,import-from=${volid}` : `${storage}:${size / 1024 ** 3}`;
+    params[key] = `${storage}:${volid ? `0,import-from=${volid}` : size / 1024 ** 3},discard=on`;
   if (metadata.disks.efidisk0) params.efidisk0 = `${storage}:1,efitype=4m`;
   for (const [key, { model }] of Object.entries(metadata.net))
     if (bridgeOf(key)) params[key] = `${model},bridge=${bridgeOf(key)}`;
