@@ -1,1 +1,0 @@
-export{t as default}from"./AddNodeDialog-e0d7bux8.js";

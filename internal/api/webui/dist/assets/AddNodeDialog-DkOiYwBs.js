@@ -1,0 +1,1 @@
+export{t as default}from"./AddNodeDialog-DTfn2M5V.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./HaResourceDialog-CiHu95JK.js";

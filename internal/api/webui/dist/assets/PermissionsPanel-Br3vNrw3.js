@@ -1,1 +1,0 @@
-export{t as default}from"./PermissionsPanel-DCfWD-D9.js";

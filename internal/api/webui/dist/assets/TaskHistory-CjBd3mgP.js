@@ -1,0 +1,1 @@
+export{t as default}from"./TaskHistory-IT7T4hOV.js";

@@ -1,1 +1,0 @@
-export{t as default}from"./TaskHistory-DnJSS1_R.js";
