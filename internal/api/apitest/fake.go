@@ -163,7 +163,7 @@ func New() *Fake {
 			{Revision: 12, Time: Start + 4, Kind: api.EventTask, ID: "UPID:n1:00000001:00000001:00000001:qmstart:100:joe@pve!tk:", Change: "started", Node: "n1"},
 			{Revision: 13, Time: Start + 5, Kind: api.EventTask, ID: "UPID:n1:00000001:00000001:00000001:qmstart:100:joe@pve!tk:", Change: "ended", Node: "n1", Status: "OK"},
 		},
-		Seen: doctor.Node{Name: "n1", Agent: true, Member: true, QEMU: &doctor.QEMU{Version: "10.0.2", Accel: "kvm"}},
+		Seen: doctor.Node{Name: "n1", Agent: true, Member: true, QEMU: &doctor.QEMU{Version: "10.0.13", Accel: "kvm"}},
 		Fail: map[string]error{}, TaskFails: map[string]string{}, TaskSays: map[string]string{}, Transports: map[string]http.RoundTripper{},
 		Progress: []model.MigrationProgress{
 			{Phase: "prepare"},
