@@ -1,7 +1,6 @@
 package image
 
 import (
-	"bytes"
 	"context"
 	"crypto/sha256"
 	"errors"
@@ -204,10 +203,6 @@ func (k *kernel) modules() ([]file, error) {
 		if err != nil {
 			return nil, fmt.Errorf("read module: %w", err)
 		}
-		// The first module with type information makes the kernel parse all of its own, which takes seconds under
-		// emulation. So that section gets another name, and the signature, which that invalidates, loses its marker.
-		data = bytes.ReplaceAll(data, []byte(".BTF\x00"), []byte(".btf\x00"))
-		data = bytes.TrimSuffix(data, []byte("~Module signature appended~\n"))
 		out = append(out, file{name: filepath.Base(path), data: data})
 	}
 	return out, nil
