@@ -420,7 +420,7 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along
 		return moveConfig(r, f.Config, wanted, false, nil)
 	}
 	var old error
-	if s := p.Spec(); !s.QEMU.Supported() {
+	if s := p.Spec(); s.QEMU.Known() && !s.QEMU.Supported() {
 		old = fmt.Errorf("the guest still runs on QEMU %s", s.QEMU)
 		if s.Accel == qemu.TCG && s.QEMU.Major < 8 {
 			return how, "", model.Errorf(model.ErrInvalid, "%v, which corrupts memory in a live migration without KVM; "+
