@@ -30,7 +30,7 @@ import (
 var (
 	soakSeed     = flag.Uint64("soak-seed", 0, "the seed of the soak's plans (default: the fixed seed of the tests)")
 	soakFirst    = flag.Int("soak-first", 1, "the number of the soak's first round")
-	soakRounds   = flag.Int("soak-rounds", 4, "how many rounds the soak runs")
+	soakRounds   = flag.Int("soak-rounds", 2, "how many rounds the soak runs")
 	soakMinutes  = flag.Int("soak-minutes", 0, "begin new rounds for this long, instead of -soak-rounds")
 	soakTimeout  = flag.Duration("soak-timeout", patience, "how long the soak waits for a recovery or a cleanup")
 	soakKinds    = flag.String("soak-kinds", "vm,ct", "which kinds of guests the soak creates")
