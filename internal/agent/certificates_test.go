@@ -45,7 +45,7 @@ func newCertNode(t *testing.T, number int) *certNode {
 }
 
 func (n *certNode) start() {
-	n.agent = testutil.Value(agent.New(n.t.Context(), n.opts))(n.t)
+	n.agent = emulatingAgent(n.t, n.opts)
 	_, err := os.Stat(n.opts.Paths.Membership())
 	ctx, cancel := context.WithCancel(n.t.Context())
 	ended := make(chan error, 1)

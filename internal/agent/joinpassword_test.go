@@ -30,6 +30,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 const rootPassword = "correct horse&battery"
@@ -65,12 +66,19 @@ type runningAgent struct {
 	agent *agent.Agent
 }
 
+// emulatingAgent returns an agent that skips the probe of KVM, which can take seconds of CPU time.
+func emulatingAgent(t *testing.T, opts agent.Options) *agent.Agent {
+	a := testutil.Value(agent.New(t.Context(), opts))(t)
+	a.Host.SetProbed(qemu.Accel{Name: qemu.TCG}, qemu.Host{}, nil)
+	return a
+}
+
 func runAgent(t *testing.T, number int, log io.Writer) runningAgent {
 	opts := agenttest.NewAgentAt(t).Opts
 	opts.Log = slog.New(slog.NewTextHandler(log, &slog.HandlerOptions{Level: slog.LevelDebug}))
 	config := fmt.Sprintf(`{"node":"n%d","mgmt":"127.0.1.%[1]d","cluster":"127.0.2.%[1]d","bridge":"vmbr0"}`, number)
 	testutil.Must(t, os.WriteFile(opts.Paths.Config, []byte(config), 0o600))
-	a := testutil.Value(agent.New(t.Context(), opts))(t)
+	a := emulatingAgent(t, opts)
 	ended := make(chan error)
 	go func() { ended <- a.Run(t.Context()) }()
 	t.Cleanup(func() { testutil.Must(t, <-ended) })

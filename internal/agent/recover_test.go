@@ -55,7 +55,7 @@ func newMachine(t *testing.T, number int) *machine {
 }
 
 func (m *machine) start() {
-	a := testutil.Value(agent.New(m.t.Context(), m.opts))(m.t)
+	a := emulatingAgent(m.t, m.opts)
 	ctx, cancel := context.WithCancel(m.t.Context())
 	ended := make(chan error)
 	go func() { ended <- a.Run(ctx) }()

@@ -19,7 +19,9 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/lab/watchdog"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // node is one machine. Its goroutine (run) alone switches its power and links;
@@ -405,6 +407,10 @@ func (n *node) plugIn() error {
 func (n *node) prepare() (bootID string, err error) {
 	bootID = newUUID()
 	if err := os.WriteFile(filepath.Join(n.runDir(), "boot_id"), []byte(bootID+"\n"), 0o444); err != nil {
+		return "", err
+	}
+	state := filepath.Join(nodesPath(n.room.config.Dir), n.name, "lib")
+	if err := qemu.ShareAccel(image.DefaultCacheDir, state, bootID); err != nil {
 		return "", err
 	}
 	// Not sys.MakeCgroup: init starts in it, which the kernel refuses once it passes controllers down.

@@ -10,6 +10,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -18,6 +19,8 @@ import (
 
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/lab/image"
+	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // upTimeout bounds how long a room may take to come up: all nodes boot at once, in about a second.
@@ -45,6 +48,9 @@ func Up(ctx context.Context, c Config) (*Room, error) {
 	hadData, err := checkDir(c.Dir)
 	if err != nil {
 		return nil, err
+	}
+	if slices.ContainsFunc(c.Units, func(u Unit) bool { return u.Name == "sauh-agent" }) {
+		_, _ = qemu.ProbeAccel(ctx, image.DefaultCacheDir) // for all nodes; after an error, each agent probes and reports it
 	}
 	if err := r.start(ctx, c); err != nil {
 		if errors.Is(err, model.ErrExists) {

@@ -18,7 +18,6 @@ import (
 	"sauh.dev/sauh/internal/lab"
 	"sauh.dev/sauh/internal/lab/image"
 	"sauh.dev/sauh/internal/lab/probe"
-	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // roomPrefix begins the names of all rooms that these tests build.
@@ -114,14 +113,10 @@ func raise(ctx context.Context, kind string, n int) (*world, error) {
 	if err != nil {
 		return nil, err
 	}
-	units, err := nodeUnits(ctx)
-	if err != nil {
-		return nil, err
-	}
 	// Not in a node's private directories, and short: sockets are below it.
 	name := fmt.Sprintf("%s%d-%s", roomPrefix, os.Getpid(), kind)
 	var r *lab.Room
-	unlessExiting(func() { r, err = lab.Up(ctx, lab.Config{Name: name, Nodes: n, Binary: sauh, Units: units}) })
+	unlessExiting(func() { r, err = lab.Up(ctx, lab.Config{Name: name, Nodes: n, Binary: sauh}) })
 	if err != nil {
 		return nil, err
 	}
@@ -139,22 +134,6 @@ func raise(ctx context.Context, kind string, n int) (*world, error) {
 	}
 	w.sampler = newSampler(r, n)
 	return w, nil
-}
-
-// nodeUnits returns the services of a node. If the host has a /dev/kvm that does not work, the nodes do not get it:
-// otherwise each agent would spend five CPU seconds on finding that out, after every boot of its node.
-func nodeUnits(ctx context.Context) ([]lab.Unit, error) {
-	accel, err := qemu.ProbeAccel(ctx, image.DefaultCacheDir)
-	if err != nil {
-		return nil, err
-	}
-	units := lab.DefaultUnits()
-	for i, u := range units {
-		if u.Name == agentUnit && accel.Name != qemu.KVM {
-			units[i].Argv = append([]string{"sh", "-c", `rm -f /dev/kvm && exec "$@"`, "sh"}, u.Argv...)
-		}
-	}
-	return units, nil
 }
 
 // close ends the sampler and removes the room.

@@ -33,6 +33,7 @@ const (
 const (
 	kvmDevice = "/dev/kvm"
 	noKVM     = kvmDevice + " does not exist"
+	accelFile = "accel.cache"
 )
 
 // Accel is the accelerator that works on this node, and why.
@@ -77,7 +78,7 @@ func WatchAccel(ctx context.Context, runDir string, undecided func(reason string
 		return Accel{}, fmt.Errorf("probe acceleration: %w", err)
 	}
 	want := accelCache{QEMU: version, Kernel: strings.TrimSpace(string(kernel)), BootID: bootID}
-	path := filepath.Join(runDir, "accel.cache")
+	path := filepath.Join(runDir, accelFile)
 	if a, ok := cachedAccel(path, want); ok {
 		return a, nil
 	}
@@ -95,6 +96,25 @@ func WatchAccel(ctx context.Context, runDir string, undecided func(reason string
 		_ = os.WriteFile(path, text, 0o600) // without the cache, the next start probes again
 	}
 	return want.Accel, nil
+}
+
+// ShareAccel copies the verdict that [ProbeAccel] has cached in from during this boot, if any, to the directory to. It
+// is for an agent on this kernel that sees another boot ID, as on a lab node, which then need not probe again.
+func ShareAccel(from, to, bootID string) error {
+	own, err := sys.BootID()
+	if err != nil {
+		return err
+	}
+	var c accelCache
+	if json.Unmarshal([]byte(textOf(filepath.Join(from, accelFile))), &c) != nil || c.BootID != own && c.Accel.Name != KVM {
+		return nil //nolint:nilerr // without a verdict, the agent probes
+	}
+	c.BootID = bootID
+	text, err := json.Marshal(c)
+	if err != nil {
+		return err
+	}
+	return os.WriteFile(filepath.Join(to, accelFile), text, 0o600)
 }
 
 // cachedAccel returns a former answer if it still holds.

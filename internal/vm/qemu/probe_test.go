@@ -2,11 +2,15 @@ package qemu
 
 import (
 	"context"
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"strings"
 	"testing"
 	"time"
+
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestATimeoutIsNoVerdictAgainstKVM(t *testing.T) {
@@ -48,6 +52,23 @@ func TestATimeoutIsNoVerdictAgainstKVM(t *testing.T) {
 		got, conclusive, err := p.run(t.Context())
 		if err != nil || got.Name != c.want || conclusive != c.conclusive || delayed != c.delayed {
 			t.Errorf("%s: got %+v, conclusive %v, delayed %v, %v", c.name, got, conclusive, delayed, err)
+		}
+	}
+}
+
+func TestOnlyAVerdictOfThisBootIsShared(t *testing.T) {
+	reason := "too slow"
+	if _, err := os.Stat(kvmDevice); err != nil {
+		reason = noKVM
+	}
+	for bootID, want := range map[string]bool{testutil.Value(sys.BootID())(t): true, "earlier": false} {
+		host, node := t.TempDir(), t.TempDir()
+		c := accelCache{QEMU: "10", Kernel: "6", BootID: bootID, Accel: Accel{TCG, reason}, Conclusive: true}
+		testutil.Must(t, os.WriteFile(filepath.Join(host, accelFile), testutil.Value(json.Marshal(c))(t), 0o600))
+		testutil.Must(t, ShareAccel(host, node, "node"))
+		c.BootID = "node"
+		if got, ok := cachedAccel(filepath.Join(node, accelFile), c); ok != want || ok && got != c.Accel {
+			t.Errorf("boot %s: got %+v, %v; want it shared: %v", bootID, got, ok, want)
 		}
 	}
 }

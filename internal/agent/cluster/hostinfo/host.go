@@ -33,8 +33,11 @@ type Host struct {
 	busy, waiting float64 // the last measurement of measureCPULocked
 }
 
-// ProbeAccel finds out what accelerator really boots something here.
+// ProbeAccel finds out what accelerator really boots something here, unless SetProbed has been called.
 func (h *Host) ProbeAccel(ctx context.Context, cache string, log *slog.Logger) {
+	if closed(h.probed) {
+		return
+	}
 	can := qemu.ProbeHost()
 	accel, err := qemu.WatchAccel(ctx, cache, func(reason string) {
 		log.Warn("accelerator is undecided, guest starts wait", "reason", reason)
