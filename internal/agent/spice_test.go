@@ -113,6 +113,7 @@ func TestRemoteViewerShowsASPICEDisplayThroughTheAPIPort(t *testing.T) {
 			t.Skipf("needs %s: install %s", program, pkg)
 		}
 	}
+	testutil.NeedQEMU(t)
 	if exec.CommandContext(t.Context(), qemu.Binary, "-spice", "port=0", "-version").Run() != nil {
 		t.Skip("needs QEMU's SPICE module: install qemu-system-modules-spice")
 	}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"os"
 	"os/exec"
+	"sync"
 	"sync/atomic"
 	"syscall"
 	"testing"
@@ -107,4 +108,37 @@ func TestALinkedCloneKeepsAZeroWriteDuringTheFirstWriteToItsCluster(t *testing.T
 			}))
 		})
 	}
+}
+
+// QEMU's FUSE export reads the next request while a write waits for the storage. Before 10.0.9, both shared a buffer.
+func TestConcurrentWritesToAStoppedContainersVolumeKeepTheirData(t *testing.T) {
+	needVolumes(t)
+	const writers, size = 32, 128 << 10
+	e := volumeExport(t.TempDir(), "mp0", newImage(t, t.TempDir(), storage.QCOW2, "64M"), false)
+	testutil.Must(t, withDevice(t.Context(), e, func(e export, _ *os.File) error {
+		device := testutil.Value(os.OpenFile(e.Loop, os.O_RDWR|unix.O_DIRECT, 0))(t)
+		defer device.Close()
+		var wg sync.WaitGroup
+		for n := range writers {
+			memory := testutil.Value(unix.Mmap(-1, 0, size, unix.PROT_READ|unix.PROT_WRITE,
+				unix.MAP_ANON|unix.MAP_PRIVATE))(t)
+			wg.Go(func() {
+				defer func() { _ = unix.Munmap(memory) }()
+				want := bytes.Repeat([]byte{byte(n + 1)}, size)
+				for offset := int64(n) * 2 * size; offset < 64<<20; offset += writers * 2 * size {
+					copy(memory, want)
+					_, err := device.WriteAt(memory, offset)
+					if err == nil {
+						_, err = device.ReadAt(memory, offset)
+					}
+					if err != nil || !bytes.Equal(memory, want) {
+						t.Errorf("the write at %d is damaged: %v", offset, err)
+						return
+					}
+				}
+			})
+		}
+		wg.Wait()
+		return nil
+	}))
 }

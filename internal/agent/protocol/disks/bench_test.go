@@ -56,6 +56,7 @@ func newBench(t *testing.T) *bench {
 	if !testutil.Privileged() {
 		t.Skip("needs root")
 	}
+	testutil.NeedQEMU(t)
 	for _, program := range []string{qemu.Binary, "qemu-img", "qemu-io"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skip("needs " + program)

@@ -29,6 +29,7 @@ type replicaNode struct {
 
 // withEachFormat runs a test with a raw replica, whose snapshots are files, and with a qcow2 one.
 func withEachFormat(t *testing.T, test func(*testing.T, replicaNode)) {
+	testutil.NeedQEMU(t)
 	for _, program := range []string{qemu.StorageDaemon, "qemu-io"} {
 		if _, err := exec.LookPath(program); err != nil {
 			t.Skip("needs " + program)

@@ -30,7 +30,7 @@ type node struct {
 }
 
 func newNode(t *testing.T, owner, target string) node {
-	agenttest.RequireQEMUImg(t)
+	testutil.NeedQEMU(t)
 	base, _, _ := agenttest.NewFailoverNode(t)
 	base.Delete(model.GuestConfigKey("n2", 300))
 	base.Put(state.StorageCfgKey, "dir: local\n\tpath "+t.TempDir()+"\n\tcontent images\n")
