@@ -136,8 +136,12 @@ check_ports() {
 
 check_system
 if [ "$storage" = --install ]; then
-	[ ! -e /etc/sauh/agent.json ] || [ "${ID:-}" != debian ] || ! older "${VERSION_ID:-13}" 13 ||
-		{ echo 'Nodes require Debian 13: upgrade this one first, as docs/how-to/upgrade.md describes.' >&2 && exit 1; }
+	qemu=$(qemu-system-x86_64 --version 2>/dev/null | sed -n 's/^QEMU emulator version \([0-9.]*\).*/\1/p')
+	if [ -e /etc/sauh/agent.json ] && older "${qemu:-10.0.11}" 10.0.11; then
+		echo "This node would start no guests with its QEMU $qemu: first upgrade it to the current Debian 13," \
+			"as docs/how-to/upgrade.md describes." >&2
+		exit 1
+	fi
 	exit 0
 fi
 check_kernel

@@ -34,6 +34,12 @@ lock() {
 older() { [ "$(printf '%s\n' "$1" "$2" | sort -V | head -n 1)" != "$2" ]; }
 privileged() { scripts/prerequisites.sh --lab >/dev/null 2>&1; }
 
+# Set-up replaces and removes directories with common names in the cache, so it must not be a directory of the user's.
+if [ "$(basename "$CACHE")" != sauh ] && [ ! -e "$CACHE/.sauh-cache" ]; then
+	[ -z "$(ls -A "$CACHE" 2>/dev/null)" ] || die "$CACHE has other files: set SAUH_CACHE to a new or empty directory"
+	mkdir -p "$CACHE" && touch "$CACHE/.sauh-cache" || die "cannot write to $CACHE: set SAUH_CACHE to another directory"
+fi
+
 [ ! -r /etc/os-release ] || . /etc/os-release
 . scripts/setup/apt.sh
 . scripts/setup/system.sh
@@ -69,7 +75,10 @@ lab() {
 }
 
 tests() {
-	if privileged; then lab $TESTS "$@"; fi
+	if privileged; then
+		lab $TESTS "$@"
+		modprobe -q dm_thin_pool 2>/dev/null || true # LVM cannot load it in the system, which lacks the host's modules
+	fi
 	install_minio
 	scripts/setup.sh web || say "continuing without the tests of the web UI"
 }
@@ -79,13 +88,18 @@ remove() {
 		[ -z "$(ls /run/sauh-lab 2>/dev/null)" ] ||
 			die "these labs need the system: $(basename -s .json /run/sauh-lab/* | xargs). Remove each with" \
 				"'sudo bin/sauh lab down --name NAME'"
-		(cd ${SYSTEM%/*} 2>/dev/null || exit 0; rm -rf --one-file-system system system.* lab images iso machines openzfs)
+		(
+			cd ${SYSTEM%/*} 2>/dev/null || exit 0
+			# After an interruption, no incomplete system is left under its name.
+			[ ! -d system ] || flock system.lock mv system system.$$
+			rm -rf --one-file-system system.* lab images iso machines openzfs
+		)
 		rmdir ${SYSTEM%/*} /var/lib/sauh-lab 2>/dev/null || true
 	elif [ -e $SYSTEM ]; then
 		die "removing $SYSTEM requires root privileges: use sudo"
 	fi
 	(cd "$CACHE" 2>/dev/null || exit 0; rm -rf go go.part node node.part tools minio opentofu releases apt.log apt.pending \
-		apt.lock go.lock web.lock)
+		apt.lock go.lock web.lock .sauh-cache)
 	rmdir "$CACHE" 2>/dev/null || true
 }
 
@@ -105,7 +119,10 @@ full)
 	;;
 iso) install_in_system $ISO ;;
 node)
-	if [ "${ID:-} ${VERSION_ID:-}" != 'debian 13' ]; then lab; else
+	if [ "${ID:-} ${VERSION_ID:-}" != 'debian 13' ]; then
+		say "nodes require Debian 13, so this machine is prepared for the lab only"
+		lab
+	else
 		install_on_host $QEMU $CONTAINERS $IMAGES nftables dnsmasq-base iproute2 iputils-ping procps xz-utils zstd
 	fi
 	;;

@@ -17,7 +17,7 @@ import (
 func refusedSetup(t *testing.T, command, tool, want string, fakes map[string]string, env ...string) {
 	t.Helper()
 	bin, cache := t.TempDir(), t.TempDir()
-	for _, program := range strings.Fields("dirname sed sort head mkdir chmod touch flock rm mv grep id curl xz tar sha256sum readlink") {
+	for _, program := range strings.Fields("dirname sed sort head mkdir chmod touch flock rm mv grep id curl xz tar sha256sum readlink basename ls") {
 		path, err := exec.LookPath(program)
 		if err != nil {
 			t.Skip("needs " + program)
@@ -57,4 +57,14 @@ func TestSetupReplacesANodeJSThatIsTooOld(t *testing.T) {
 	defer mirror.Close()
 	refusedSetup(t, "web", "node", "install Node.js 26", map[string]string{"node": "echo v24.21.0", "npm": "exit 1"},
 		"NODEJS_ORG_MIRROR="+mirror.URL)
+}
+
+func TestSetupLeavesADirectoryOfTheUserAlone(t *testing.T) {
+	home := t.TempDir()
+	testutil.Must(t, os.Mkdir(filepath.Join(home, "go"), 0o755))
+	cmd := exec.CommandContext(t.Context(), "../setup.sh", "go")
+	cmd.Env = append(os.Environ(), "SAUH_CACHE="+home)
+	if out, err := cmd.CombinedOutput(); err == nil || !strings.Contains(string(out), "has other files") {
+		t.Errorf("got %v, want a refusal:\n%s", err, out)
+	}
 }

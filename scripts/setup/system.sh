@@ -1,6 +1,7 @@
 # Part of setup.sh: builds the Debian 13 system that the lab and the tests run in. internal/lab/system enters it.
 
 SYSTEM=/var/cache/sauh/system
+KEYRING=/usr/share/keyrings/debian-archive-keyring.gpg # apt on Ubuntu does not trust it by itself
 
 # create_system builds a system that has only apt. It appears under its name when it is complete.
 create_system() {
@@ -10,6 +11,7 @@ create_system() {
 	debian=$(mirror Debian debian)
 	# If mmdebstrap is killed, its mounts end with the namespace.
 	logged unshare --mount mmdebstrap --mode=root --variant=apt --include=ca-certificates,tzdata \
+		--keyring=$KEYRING \
 		--skip=cleanup/apt/lists --aptopt='APT::Install-Recommends false; Acquire::Languages none;' --aptopt="$(apt_proxy)" \
 		--dpkgopt=force-unsafe-io --dpkgopt='path-exclude=/usr/share/doc/*/*' --dpkgopt='path-exclude=/usr/share/man/*/*' \
 		--dpkgopt='path-exclude=/usr/share/locale/*/*' trixie $SYSTEM.part "deb $debian trixie main" \

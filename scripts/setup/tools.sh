@@ -146,7 +146,7 @@ install_opentofu() {
 install_packer() {
 	[ ! -x $SYSTEM/usr/bin/packer ] || return 0
 	say "installing Debian 12's Packer into $SYSTEM"
-	mmdebstrap --quiet --variant=extract --include=packer --aptopt="$(apt_proxy)" \
+	mmdebstrap --quiet --variant=extract --include=packer --keyring=$KEYRING --aptopt="$(apt_proxy)" \
 		--extract-hook="cp \"\$1\"/usr/bin/packer $SYSTEM/usr/bin/" bookworm /dev/null "$(mirror Debian debian)"
 }
 

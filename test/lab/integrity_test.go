@@ -105,6 +105,7 @@ var usualOperations = map[string][]string{
 	"ceph":         {"move", "resize", "snapshot", "migrate", "backup", "failover"},
 	"zfs":          {"move", "snapshot", "migrate", "failover"},
 	"ct-local":     {"move", "snapshot", "migrate"},
+	"ct-ceph":      {"failover"},
 	"ct-zfs":       {"snapshot", "replicated", "failover"},
 }
 

@@ -47,9 +47,7 @@ func TestMain(m *testing.M) {
 		os.Exit(1)
 	}
 	_ = os.Setenv("LVM_SYSTEM_DIR", dir)
-	if _, err := os.Stat("/run/udev/control"); err != nil {
-		_ = os.Setenv("DM_DISABLE_UDEV", "1") // then LVM makes the devices by itself
-	}
+	_ = os.Setenv("DM_DISABLE_UDEV", "1") // LVM creates the devices itself: the host's udev may lack its rules
 	code := m.Run()
 	for _, remove := range groups.made {
 		remove()

@@ -28,7 +28,7 @@ func LockZFSPools(t *testing.T, probe string) (unlock func()) {
 	}
 	ctx, disk := context.WithoutCancel(t.Context()), filepath.Join(t.TempDir(), "disk")
 	// udev removes the link of a zvol that it cannot open.
-	check(exec.CommandContext(ctx, "/openzfs/root/bin/udevadm", "settle").Run())
+	check(exec.CommandContext(ctx, "/openzfs/root/usr/bin/udevadm", "settle").Run())
 	check(os.WriteFile(disk, nil, 0o600), os.Truncate(disk, 128*units.MiB),
 		os.WriteFile("/proc/sys/fs/lease-break-time", []byte("3600"), 0))
 	f, err := os.Open(disk)

@@ -1,5 +1,5 @@
-// Package repotest starts real servers for repositories: MinIO for S3, and OpenSSH for SFTP. `scripts/setup.sh
-// storages` installs them, and a test is skipped without them.
+// Package repotest starts real servers for repositories: MinIO for S3, and OpenSSH for SFTP. `sudo make test`
+// installs them, and a test is skipped without them.
 //
 // Only tests import it. Start reading with [StartS3] and [StartSFTP].
 package repotest
