@@ -6,12 +6,12 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/server"
 )
 
 func TestBackupCreateReportsOnceThatItCannotFollowATask(t *testing.T) {
-	h := server.New(apitest.New().Backend(), server.Options{})
+	h := server.New(demotest.New(t).Backend, server.Options{})
 	m, out, errOut := agentOf(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		switch {
 		case strings.HasSuffix(r.URL.Path, "/vzdump"):

@@ -9,7 +9,7 @@ import (
 
 	"golang.org/x/sys/unix"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli/ptytest"
 	"sauh.dev/sauh/internal/testutil"
@@ -26,15 +26,16 @@ func (f fixedFd) Fd() uintptr { return f.fd }
 
 func TestACommandInAContainerFollowsTheTerminalAndRestoresIt(t *testing.T) {
 	master, slave := ptytest.Open(t)
-	fd, f := int(slave.Fd()), apitest.New().AddContainer()
-	m, _, errOut := agentOf(t, server.New(f.Backend(), server.Options{}), 0)
+	fd, n := int(slave.Fd()), demotest.New(t)
+	n.BootContainer()
+	m, _, errOut := agentOf(t, server.New(n.Backend, server.Options{}), 0)
 	m.Env.Stdin, m.Env.Stdout = fixedFd{slave, slave.Fd()}, slave
 	before := testutil.Value(unix.IoctlGetTermios(fd, unix.TCGETS))(t)
 	testutil.Must(t, unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: 100, Row: 30}))
 	status := make(chan int, 1)
 	go func() { status <- m.Run(t.Context(), []string{"ct", "exec", "200", "size"}) }()
 	testutil.Eventually(t, "the command runs", func() bool {
-		return len(status) > 0 || strings.Contains(strings.Join(f.Calls(), "\n"), "terminal true")
+		return len(status) > 0 || strings.Contains(strings.Join(n.Calls(), "\n"), "terminal true")
 	})
 	testutil.Must(t, unix.IoctlSetWinsize(fd, unix.TIOCSWINSZ, &unix.Winsize{Col: 120, Row: 40}))
 	testutil.Must(t, syscall.Kill(os.Getpid(), syscall.SIGWINCH))

@@ -8,13 +8,14 @@ import (
 	"net"
 	"net/http"
 	"net/http/httptest"
+	"net/url"
 	"path/filepath"
 	"strings"
 	"sync"
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli/command"
@@ -23,7 +24,7 @@ import (
 )
 
 func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
-	srv := httptest.NewUnstartedServer(server.New(apitest.New().Backend(), server.Options{}))
+	srv := httptest.NewUnstartedServer(server.New(demotest.New(t).Backend, server.Options{}))
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()
@@ -33,7 +34,7 @@ func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
 		status       int
 	}{
 		{"perhaps\n", "sauh: certificate not trusted; no credentials were sent\n", 1},
-		{"yes\n" + apitest.HostPassword + "\n", "(yes/no): password for root@pam: \n", 0},
+		{"yes\n" + demotest.HostPassword + "\n", "(yes/no): password for root@pam: \n", 0},
 	} {
 		master, slave := ptytest.Open(t)
 		if _, err := master.WriteString(c.typed); err != nil {
@@ -57,7 +58,7 @@ func TestOnATerminalALoginAsksWhetherTheCertificateIsRight(t *testing.T) {
 }
 
 func TestCtrlCEndsALoginThatAsksForSomething(t *testing.T) {
-	srv := httptest.NewUnstartedServer(server.New(apitest.New().Backend(), server.Options{}))
+	srv := httptest.NewUnstartedServer(server.New(demotest.New(t).Backend, server.Options{}))
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()
@@ -113,15 +114,26 @@ func (s *screenText) String() string {
 	return s.b.String()
 }
 
+// joesProvider knows everybody as joe, and sends the browser back at once.
+type joesProvider struct{}
+
+func (joesProvider) AuthURL(_ context.Context, _ access.Realm, back string, l access.OpenIDLogin) (string, error) {
+	return back + "?" + url.Values{"code": {"joe"}, "state": {l.State}}.Encode(), nil
+}
+
+func (joesProvider) Claims(context.Context, access.Realm, string, string, access.OpenIDLogin) (map[string]any, error) {
+	return map[string]any{"sub": "joe"}, nil
+}
+
 func TestWhoLogsInWithABrowserIsLoggedInOnTheCommandLine(t *testing.T) {
-	f := apitest.New()
-	srv := httptest.NewUnstartedServer(server.New(f.Backend(), server.Options{}))
+	n := demotest.New(t)
+	n.Backend.OpenID = joesProvider{}
+	srv := httptest.NewUnstartedServer(server.New(n.Backend, server.Options{}))
 	srv.Config.ErrorLog = log.New(io.Discard, "", 0)
 	srv.StartTLS()
 	defer srv.Close()
-	f.Change(func() {
-		f.Book, _ = access.ReadBook(nil)
-		_ = f.Book.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: map[string]string{"issuer-url": "https://x", "client-id": "y", "autocreate": "1"}})
+	n.ChangeUsers(func(b *access.Book) {
+		_ = b.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: map[string]string{"issuer-url": "https://x", "client-id": "y", "autocreate": "1"}})
 	})
 	shown, err := client.New(client.Options{URL: srv.URL}).Fingerprint(t.Context(), nil)
 	if err != nil {

@@ -4,7 +4,7 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli/ptytest"
 	"sauh.dev/sauh/internal/testutil"
@@ -15,7 +15,7 @@ func TestDisablingYourOwnAccountAsksOnATerminal(t *testing.T) {
 		args, typed string
 		disabled    bool
 	}{{"root@pam", "no\n", false}, {"root@pam", "yes\n", true}, {"root@pam --yes", "", true}} {
-		b := apitest.New().Backend()
+		b := demotest.New(t).Backend
 		m, _, errOut := agentOf(t, server.New(b, server.Options{}), 0)
 		master, slave := ptytest.Open(t)
 		testutil.Value(master.WriteString(c.typed))(t)

@@ -17,8 +17,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 	"golang.org/x/sys/unix"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/cli/ptytest"
@@ -60,7 +60,8 @@ func agentOf(t *testing.T, h http.Handler, delay time.Duration) (m *Program, out
 }
 
 func TestAnAgentThatIsStartingIsWaitedFor(t *testing.T) {
-	m, out, errOut := agentOf(t, server.New(apitest.New().Backend(), server.Options{}), 300*time.Millisecond)
+	n := demotest.New(t)
+	m, out, errOut := agentOf(t, server.New(n.Backend, server.Options{}), 300*time.Millisecond)
 	m.Examine = func(context.Context) doctor.Node { return doctor.Node{Name: "n1"} }
 	if status := m.Run(t.Context(), []string{"doctor"}); status != 3 || strings.Contains(out.String(), "agent-down") {
 		t.Errorf("status %d, %s%s", status, out, errOut)
@@ -68,7 +69,7 @@ func TestAnAgentThatIsStartingIsWaitedFor(t *testing.T) {
 }
 
 func TestAnAgentThatTakesItsPlaceInTheClusterIsWaitedFor(t *testing.T) {
-	b := apitest.New().Backend()
+	b := demotest.New(t).Backend
 	var asked atomic.Int32
 	h := server.New(b, server.Options{})
 	absent := server.New(server.Backend{Cluster: b.Cluster, Tasks: b.Tasks, Doctor: b.Doctor, Absent: func() error {
@@ -87,7 +88,7 @@ func TestAnAgentThatTakesItsPlaceInTheClusterIsWaitedFor(t *testing.T) {
 	}
 }
 
-// quiet has no events, and no end.
+// quiet reports that a stream waits for events.
 type quiet struct {
 	api.Events
 	asked chan struct{}
@@ -101,10 +102,8 @@ func (q quiet) Next() <-chan struct{} {
 	return nil
 }
 
-func (quiet) Done() <-chan struct{} { return nil }
-
 func TestCtrlCIsTheOrdinaryEndOfEvents(t *testing.T) {
-	b, asked := apitest.New().Backend(), make(chan struct{}, 1)
+	b, asked := demotest.New(t).Backend, make(chan struct{}, 1)
 	b.Events = quiet{b.Events, asked}
 	m, _, errOut := agentOf(t, server.New(b, server.Options{}), 0)
 	ctx, interrupt := context.WithCancel(t.Context())
@@ -119,7 +118,7 @@ func TestCtrlCIsTheOrdinaryEndOfEvents(t *testing.T) {
 }
 
 func TestAtATerminalAPersonIsAsked(t *testing.T) {
-	const leave = "Remove node n1 from cluster demo and delete its copy of the cluster configuration? (yes/no): "
+	const leave = "Remove node n1 from cluster test and delete its copy of the cluster configuration? (yes/no): "
 	for _, c := range []struct {
 		args, typed, wants string
 		status             int
@@ -130,8 +129,8 @@ func TestAtATerminalAPersonIsAsked(t *testing.T) {
 		{"cluster leave --yes", "", "", 0, []string{"Cluster.Leave"}},
 		{"cluster join", "KEY\n", "join key from 'sauh cluster key': \n", 0, []string{"Cluster.Join KEY"}},
 	} {
-		f := apitest.New()
-		m, _, errOut := agentOf(t, server.New(f.Backend(), server.Options{}), 0)
+		n := demotest.New(t)
+		m, _, errOut := agentOf(t, server.New(n.Backend, server.Options{}), 0)
 		master, slave := ptytest.Open(t)
 		if _, err := master.WriteString(c.typed); err != nil {
 			t.Fatal(err)
@@ -140,7 +139,7 @@ func TestAtATerminalAPersonIsAsked(t *testing.T) {
 		if status := m.Run(t.Context(), strings.Fields(c.args)); status != c.status || errOut.String() != c.wants {
 			t.Errorf("%s: status %d, %q", c.args, status, errOut)
 		}
-		calls := f.Calls()
+		calls := n.Calls()
 		for i := range calls {
 			calls[i] = strings.TrimSpace(calls[i])
 		}
@@ -151,7 +150,7 @@ func TestAtATerminalAPersonIsAsked(t *testing.T) {
 }
 
 func TestTheListOfRolesFitsOnATerminal(t *testing.T) {
-	m, out, errOut := agentOf(t, server.New(apitest.New().Backend(), server.Options{}), 0)
+	m, out, errOut := agentOf(t, server.New(demotest.New(t).Backend, server.Options{}), 0)
 	if m.Run(t.Context(), []string{"role", "list"}) != 0 {
 		t.Fatal(errOut)
 	}

@@ -11,7 +11,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli"
 	"sauh.dev/sauh/internal/cli/command"
@@ -25,7 +25,7 @@ func TestTheExamplesOfThePvesmManual(t *testing.T) {
 	agenttest.RequireQEMUImg(t)
 	n := agenttest.NewNode(t)
 	backend := n.Member.Backend
-	backend.NodeDisks = apitest.New().Backend().NodeDisks
+	backend.NodeDisks = demotest.New(t).Backend.NodeDisks
 	socket := filepath.Join(filepath.Dir(n.Paths.Run), "pvesm.sock")
 	ln := testutil.Value(net.Listen("unix", socket))(t)
 	srv := &http.Server{Handler: server.New(backend, server.Options{}), ConnContext: server.LocalConnContext}

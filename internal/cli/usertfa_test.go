@@ -10,7 +10,7 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli/command"
 	"sauh.dev/sauh/internal/core/access"
@@ -45,8 +45,8 @@ func TestAnAuthenticatorAppIsAddedByTheCodeThatItShows(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	f := apitest.New()
-	srv := &http.Server{Handler: server.New(f.Backend(), server.Options{}), ConnContext: server.LocalConnContext}
+	n := demotest.New(t)
+	srv := &http.Server{Handler: server.New(n.Backend, server.Options{}), ConnContext: server.LocalConnContext}
 	go func() { _ = srv.Serve(ln) }()
 	defer srv.Close()
 	run := func(args ...string) (int, string) {

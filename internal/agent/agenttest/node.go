@@ -190,6 +190,7 @@ type Node struct {
 	Paths   nodeconfig.Paths
 	Closed  bool
 	Lease   *HeldLease
+	CA      certs.Pair
 }
 
 // otherView is the store as another node has it open.
@@ -240,13 +241,20 @@ func (n *Node) Bootstrap(st membership.Store) {
 	n.T.Helper()
 	ca, err := certs.NewCA("test", time.Now())
 	testutil.Must(n.T, err)
+	n.CA = ca
 	n.Member = NewTestMember(n.Agent, st, certs.Fingerprint(ca.Cert))
 	n.Member.Membership.Responds = func(context.Context, string) bool { return true } // the other nodes are only records
-	n.Lease = &HeldLease{Real: n.Member.Liveness}
-	n.Member.Protector.Lease, n.Member.Worker.Lease, n.Member.MigrationTarget.Lease, n.Member.Failovers.Lease = n.Lease, n.Lease, n.Lease, n.Lease
+	n.HoldLease()
 	n.T.Cleanup(n.Close)
 	testutil.Must(n.T, n.Member.Membership.Bootstrap(n.T.Context(), n.Member.Cluster, model.Node{Name: "n1", ID: 1, Votes: 1, Mgmt: "10.0.0.1", Cluster: "10.0.1.1"}, ca))
 	n.StartCache()
+}
+
+// HoldLease puts n.Lease between the node's components and its lease.
+func (n *Node) HoldLease() {
+	m := n.Member
+	n.Lease = &HeldLease{Real: m.Liveness}
+	m.Protector.Lease, m.Worker.Lease, m.MigrationTarget.Lease, m.Failovers.Lease = n.Lease, n.Lease, n.Lease, n.Lease
 }
 
 // StartCache lets the node see its store, and makes it a member.

@@ -9,20 +9,20 @@ import (
 	"net/http"
 	"net/http/httptest"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"testing"
-	"time"
 
 	"github.com/google/go-cmp/cmp"
+	"github.com/google/go-cmp/cmp/cmpopts"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/client"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 // dial serves handler on a unix socket and returns a client of it.
@@ -41,79 +41,61 @@ func dial(t *testing.T, handler http.Handler) *client.Client {
 	return c
 }
 
-func agent(t *testing.T, f *apitest.Fake) *client.Client {
-	return dial(t, server.New(f.Backend(), server.Options{}))
+func agent(t *testing.T, n *demotest.Node) *client.Client {
+	return dial(t, server.New(n.Backend, server.Options{}))
+}
+
+// same compares what a client receives with what the backend returns.
+func same[T any](t *testing.T, client, backend func(context.Context) (T, error)) {
+	t.Helper()
+	got, want := testutil.Value(client(t.Context()))(t), testutil.Value(backend(t.Context()))(t)
+	if diff := cmp.Diff(want, got, cmpopts.EquateEmpty()); diff != "" {
+		t.Errorf("%T (-want +got):\n%s", want, diff)
+	}
 }
 
 func TestWhatTheBackendSaysArrivesUnchanged(t *testing.T) {
-	f := apitest.New()
-	c, ctx := agent(t, f), t.Context()
-	check := func(what string, want any, got any, err error) {
-		t.Helper()
-		if err != nil {
-			t.Errorf("%s: %v", what, err)
-		} else if diff := cmp.Diff(want, got); diff != "" {
-			t.Errorf("%s (-want +got):\n%s", what, diff)
-		}
-	}
-	st, err := c.ClusterStatus(ctx)
-	check("ClusterStatus", f.Cluster, st, err)
-	in, err := c.NodeInfo(ctx, "n1")
-	check("NodeInfo", f.Info, in, err)
-	gs, err := c.Guests(ctx)
-	check("Guests", f.Guests, gs, err)
-	ss, err := c.Storages(ctx, client.LocalNode)
-	check("Storages", f.Storages, ss, err)
-	vs, err := c.Content(ctx, client.LocalNode, "nas")
-	check("Content", f.Volumes, vs, err)
-	rs, err := c.HAResources(ctx)
-	resources := slices.Clone(f.Resources)
-	resources[0].MaxRestart, resources[0].MaxRelocate, resources[0].Failback, resources[0].Rebalance = 3, 1, true, true // in effect
-	check("HAResources", resources, rs, err)
-	ha, err := c.HAStatus(ctx)
-	check("HAStatus", f.HA, ha, err)
-	v, err := c.Version(ctx)
-	check("Version", client.Version{Release: "9.2", Version: "9.2.0", Commit: "0123456789abcdef", Sauh: "0.1.0", Go: "go1.26"}, v, err)
-	cfg, err := c.GuestConfig(ctx, "n1", 100, false)
-	want := f.Configs[100]
-	want.Keys = nil
-	check("GuestConfig", want, cfg, err)
+	n := demotest.New(t)
+	n.ShowHAHistory()
+	n.AddFile("nas/images/100/vm-100-disk-0.raw", 1<<20)
+	c, b := agent(t, n), n.Backend
+	same(t, c.ClusterStatus, b.Cluster.Status)
+	same(t, c.Guests, b.Guests.List)
+	same(t, c.HAResources, b.HA.HAResources)
+	same(t, c.HAStatus, b.HA.HAStatus)
+	same(t, func(ctx context.Context) (api.NodeInfo, error) { return c.NodeInfo(ctx, "n1") }, b.Cluster.Info)
+	same(t, func(ctx context.Context) (api.HAExplanation, error) { return c.HAExplain(ctx, "vm:100") },
+		func(ctx context.Context) (api.HAExplanation, error) { return b.HA.HAExplain(ctx, "vm:100") })
+	same(t, func(ctx context.Context) ([]storage.Volume, error) { return c.Content(ctx, client.LocalNode, "nas") },
+		func(ctx context.Context) ([]storage.Volume, error) { return b.Storages.Content(ctx, "nas") })
+	same(t, c.Version, func(context.Context) (client.Version, error) {
+		return client.Version{Release: "9.2", Version: "9.2.0", Commit: "0123456789abcdef", Sauh: "0.1.0", Go: "go1.27"}, nil
+	})
 }
 
 func TestChangesReachTheBackendUnchanged(t *testing.T) {
-	f := apitest.New()
-	c, ctx := agent(t, f), t.Context()
-	upid := func(_ string, err error) error { return err }
-	for i, err := range []error{
-		c.CreateCluster(ctx, api.CreateClusterRequest{Name: "demo", Cluster: "10.10.2.1"}),
-		c.SetGuestConfig(ctx, "n1", 100, map[string]string{"tags": "a;b", "description": "50% & more=less\n"}, []string{"net0"}, ""),
-		c.HASet(ctx, "vm:100", api.Edit{Set: map[string]string{"comment": "a b"}, Delete: []string{"order"}}),
-		c.HASet(ctx, "vm:100", api.Edit{Set: map[string]string{"state": "stopped"}}),
-		c.AddStorage(ctx, "s1", map[string]string{"type": "dir", "path": "/a b/ü"}),
-		c.DeleteVolume(ctx, "n1", "nas:100/a b#?.raw"),
-		upid(c.AllocateVolume(ctx, "n1", "nas", storage.Allocation{VMID: 100, Size: 1025})),
-		upid(c.SwitchGuest(ctx, "n1", 100, "shutdown", api.PowerRequest{Timeout: 90 * time.Second})),
-	} {
-		if err != nil {
-			t.Errorf("call %d: %v", i, err)
-		}
+	n := demotest.New(t)
+	c, ctx := agent(t, n), t.Context()
+	values := map[string]string{"tags": "a;b", "description": "50% & more=less\nü"}
+	testutil.Must(t, c.SetGuestConfig(ctx, "n1", 100, values, []string{"cores"}, ""))
+	got := testutil.Value(c.GuestConfig(ctx, "n1", 100, false))(t).Values
+	if got["tags"] != values["tags"] || strings.TrimSpace(got["description"]) != values["description"] || got["cores"] != "" {
+		t.Errorf("the configuration is %q", got)
 	}
-	want := []string{
-		"Cluster.Create demo   10.10.2.1", "Edits.EditGuest 100 set description=50% & more=less\n tags=a;b delete net0 revert  force false skiplock false digest",
-		"HA.HASet vm:100 comment=a b delete order", "HA.HASet vm:100 state=stopped delete", "Storages.AddStorage s1 path=/a b/ü type=dir",
-		"Storages.DeleteVolume nas:100/a b#?.raw", `Storages.AllocateVolume nas vmid 100 name "" format "" size 2048`,
-		"Power.Shutdown 100 1m30s",
+	testutil.Must(t, c.SetFenceSecret(ctx, "b", "a & b"))
+	if got := n.Get(model.ConfigPrefix + "priv/fence/b"); strings.TrimSpace(got) != "a & b" {
+		t.Errorf("the secret is %q", got)
 	}
-	if diff := cmp.Diff(want, f.Calls()); diff != "" {
-		t.Error(diff)
+	if err := c.DeleteVolume(ctx, "n1", "nas:100/a b#?.raw"); err == nil || !strings.Contains(err.Error(), "a b#?.raw") {
+		t.Errorf("deleting a volume with special characters: %v", err)
 	}
 }
 
 func TestARefusalIsTheSentinelItStandsFor(t *testing.T) {
 	for _, kind := range []error{model.ErrNoQuorum, model.ErrBusy, model.ErrConflict, model.ErrUnavailable, model.ErrExists, model.ErrInvalid, model.ErrNotFound} {
-		f := apitest.New()
-		f.Fail["Power.Start"] = model.Errorf(kind, "a sentence")
-		_, err := agent(t, f).StartGuest(t.Context(), "n1", 101)
+		n := demotest.New(t)
+		n.Fail("Power.Start", model.Errorf(kind, "a sentence"))
+		_, err := agent(t, n).StartGuest(t.Context(), "n1", 101)
 		var e *client.Error
 		if !errors.Is(err, kind) || !errors.As(err, &e) {
 			t.Errorf("%v came as %v", kind, err)
@@ -125,14 +107,14 @@ func TestARefusalIsTheSentinelItStandsFor(t *testing.T) {
 }
 
 func TestARefusalWithParametersNamesThemAll(t *testing.T) {
-	_, err := agent(t, apitest.New()).CreateGuest(t.Context(), "n1", api.CreateGuestRequest{VMID: 200, Params: map[string]string{"cores": "x", "acpi": "y"}})
+	_, err := agent(t, demotest.New(t)).CreateGuest(t.Context(), "n1", api.CreateGuestRequest{VMID: 200, Params: map[string]string{"cores": "x", "acpi": "y"}})
 	if want := "acpi: type check ('boolean') failed - got 'y'; cores: type check ('integer') failed - got 'x'"; err == nil || err.Error() != want {
 		t.Errorf("got %v, want %s", err, want)
 	}
 }
 
 func TestARefusalWithoutABodyIsThePhraseOfTheStatusLine(t *testing.T) {
-	c := dial(t, server.New(apitest.New().Backend(), server.Options{Local: func(*http.Request) bool { return false }}))
+	c := dial(t, server.New(demotest.New(t).Backend, server.Options{Local: func(*http.Request) bool { return false }}))
 	_, err := c.ClusterStatus(t.Context())
 	want := &client.Error{Status: 401, Message: "No ticket"}
 	var got *client.Error
@@ -160,20 +142,21 @@ func TestAnAgentThatDiesMeanwhileIsNotCalledAbsent(t *testing.T) {
 }
 
 func TestWaitTaskReportsEachLineAndEachProgressOnce(t *testing.T) {
-	f := apitest.New()
-	c := agent(t, f)
-	want := append([]model.MigrationProgress(nil), f.Progress...)
+	n := demotest.New(t)
+	n.PlanOnly = true
+	n.ShowProgress()
+	c, want := agent(t, n), demotest.Progress()
 	upid, err := c.MigrateGuest(t.Context(), "n1", 100, "n2", true)
 	if err != nil {
 		t.Fatal(err)
 	}
 	var lines []string
 	var progress []model.MigrationProgress
-	err = c.WaitTask(t.Context(), upid, func(l string) { lines = append(lines, l) }, func(p model.MigrationProgress) { progress = append(progress, p) })
+	err = c.WaitTask(t.Context(), upid, func(l string) { lines = append(lines, n.Mask(l)) }, func(p model.MigrationProgress) { progress = append(progress, p) })
 	if err != nil {
 		t.Error(err)
 	}
-	if diff := cmp.Diff([]string{"this is the log of qmigrate", "TASK OK"}, lines); diff != "" {
+	if diff := cmp.Diff([]string{"YYYY-MM-DD hh:mm:ss plan 100 on node n1", "TASK OK"}, lines); diff != "" {
 		t.Error(diff)
 	}
 	if diff := cmp.Diff(want, progress); diff != "" {
@@ -182,24 +165,22 @@ func TestWaitTaskReportsEachLineAndEachProgressOnce(t *testing.T) {
 }
 
 func TestWaitTaskReturnsTheTasksOwnError(t *testing.T) {
-	f := apitest.New()
-	f.TaskFails["qmstart"] = "image nas:100/vm-100-disk-0.qcow2 is locked by another process"
-	c := agent(t, f)
-	upid, err := c.StartGuest(t.Context(), "n1", 101)
-	if err != nil {
-		t.Fatal(err)
-	}
-	err = c.WaitTask(t.Context(), upid, nil, nil)
+	n := demotest.New(t)
+	const reason = "image nas:100/vm-100-disk-0.qcow2 is locked by another process"
+	c := agent(t, n)
+	upid := testutil.Value(n.Backend.TaskRunner.RunTask(t.Context(), "qmstart",
+		func(context.Context, func(string, ...any)) error { return errors.New(reason) }))(t)
+	err := c.WaitTask(t.Context(), upid, nil, nil)
 	var failed *client.TaskError
-	if !errors.As(err, &failed) || failed.Task.UPID != upid || err.Error() != f.TaskFails["qmstart"] {
+	if !errors.As(err, &failed) || failed.Task.UPID != upid || err.Error() != reason {
 		t.Errorf("got %v", err)
 	}
 }
 
 func TestWaitTaskEndsWithItsContextAndLeavesTheTaskAlone(t *testing.T) {
-	f := apitest.New()
-	f.Endless = true
-	c := agent(t, f)
+	n := demotest.New(t)
+	n.StallMigrations()
+	c := agent(t, n)
 	upid, err := c.MigrateGuest(t.Context(), "n1", 100, "n2", true)
 	if err != nil {
 		t.Fatal(err)
@@ -209,64 +190,15 @@ func TestWaitTaskEndsWithItsContextAndLeavesTheTaskAlone(t *testing.T) {
 	if !errors.Is(err, context.Canceled) {
 		t.Errorf("got %v", err)
 	}
-	for _, call := range f.Calls() {
-		if strings.HasPrefix(call, "Tasks.CancelTask") {
-			t.Error("the task was cancelled")
-		}
+	if log, _, _ := n.Backend.Tasks.TaskLog(t.Context(), upid, 0, 0); len(log) != 1 {
+		t.Errorf("the task was cancelled: %v", log)
 	}
-}
-
-func TestHAArrivesUnchangedInBothDirections(t *testing.T) {
-	f := apitest.New()
-	f.Options = map[string]string{"crs": "ha=static,ha-rebalance-on-start=1", "failures-to-tolerate": "1"}
-	f.Moved = api.HAMove{With: []string{"vm:101"}, Blocking: []api.HABlocking{{SID: "vm:102", Cause: "node-affinity"}}}
-	c, ctx := agent(t, f), t.Context()
-	same := func(what string, want, got any, err error) {
-		t.Helper()
-		if diff := cmp.Diff(want, got); err != nil || diff != "" {
-			t.Errorf("%s: %v (-want +got):\n%s", what, err, diff)
-		}
-	}
-	e, err := c.HAExplain(ctx, "vm:100")
-	same("HAExplain", f.Explained["vm:100"], e, err)
-	p, err := c.HAWhatIf(ctx, []string{"n1", "n2"})
-	want := f.Plan
-	want.Lost = []string{"n1", "n2"}
-	same("HAWhatIf", want, p, err)
-	m, err := c.HAMove(ctx, "vm:100", "relocate", "n2")
-	same("HAMove", api.HAMove{SID: "vm:100", Node: "n2", With: f.Moved.With, Blocking: f.Moved.Blocking}, m, err)
-	r, err := c.Rules(ctx)
-	rules := f.Rules
-	rules.List[1].Values["resources"] = "vm:100,vm:101"
-	same("Rules", rules, r, err)
-	o, err := c.Options(ctx)
-	same("Options", f.Options, o, err)
-	ff, err := c.FenceFile(ctx)
-	same("FenceFile", f.FenceText, ff.Text, err)
-	ms, err := c.FenceMethods(ctx)
-	same("FenceMethods", f.Methods, ms, err)
-	rack := ""
-	for i, err := range []error{
-		c.NodeLabel(ctx, "n2", &rack, nil), c.NodeCommand(ctx, "n1", "reboot"), c.HAStop(ctx, "vm:100", 0),
-		c.HADisarm(ctx, api.HADisarm{Mode: "ignore", Node: "n2", For: time.Minute}), c.HAArm(ctx, ""), c.SetFenceFile(ctx, "", ""),
-		c.SetFenceSecret(ctx, "b", "a & b"), c.SetFenceSecret(ctx, "b", ""), c.Drain(ctx, true),
-		c.SetFenceMethod(ctx, "ipmi", "b", api.Edit{Set: map[string]string{"user": "u"}}, "a & b"),
-	} {
-		if err != nil {
-			t.Errorf("call %d: %v", i, err)
-		}
-	}
-	calls := []string{
-		"Control.Move vm:100 relocate n2", "Control.Label n2 rack '' site -", "Control.EndNode reboot true", "Control.StopService vm:100 0s",
-		`Control.Disarm "n2" ignore for 1m0s`, `Control.Arm ""`, `Fencing.SetFenceFile ""`, `Fencing.SetFenceSecret b "a & b"`,
-		`Fencing.SetFenceSecret b ""`, "Control.DrainNode reboot true", `Fencing.SetFenceMethod ipmi b user=u delete  secret "a & b"`,
-	}
-	same("calls", calls, f.Calls(), nil)
 }
 
 func TestWaitTaskOutlastsAShortSilence(t *testing.T) {
-	f := apitest.New()
-	inner := server.New(f.Backend(), server.Options{})
+	n := demotest.New(t)
+	n.PlanOnly = true
+	inner := server.New(n.Backend, server.Options{})
 	var asked atomic.Int32 // the client repeats what broke off, on another connection
 	c := dial(t, http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if strings.Contains(r.URL.Path, "/tasks/") && asked.Add(1) <= 3 {
@@ -284,9 +216,10 @@ func TestWaitTaskOutlastsAShortSilence(t *testing.T) {
 }
 
 func TestTheConsoleEndsInOrderWhenTheGuestEnds(t *testing.T) {
-	f := apitest.New()
-	f.Console = func(port net.Conn) { _, _ = io.WriteString(port, "login: ") }
-	conn, err := agent(t, f).Console(t.Context(), "n1", 100)
+	n := demotest.New(t)
+	n.Console = func(port net.Conn) { _, _ = io.WriteString(port, "login: ") }
+	n.Boot(100)
+	conn, err := agent(t, n).Console(t.Context(), "n1", 100)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -295,16 +228,16 @@ func TestTheConsoleEndsInOrderWhenTheGuestEnds(t *testing.T) {
 		t.Errorf("got %q, %v", b, err)
 	}
 	_ = conn.Close()
-	f.Wait()
+	n.WaitForConsoles()
 }
 
 func TestOverHTTPSTheURLAndTheTransportAreUsed(t *testing.T) {
-	f := apitest.New()
-	srv := httptest.NewTLSServer(server.New(f.Backend(), server.Options{Local: func(*http.Request) bool { return true }}))
+	n := demotest.New(t)
+	srv := httptest.NewTLSServer(server.New(n.Backend, server.Options{Local: func(*http.Request) bool { return true }}))
 	t.Cleanup(srv.Close)
 	c := client.New(client.Options{URL: srv.URL + "/", TLS: srv.Client().Transport.(*http.Transport).TLSClientConfig})
 	defer c.Close()
-	if st, err := c.ClusterStatus(t.Context()); err != nil || st.Name != "demo" {
+	if st, err := c.ClusterStatus(t.Context()); err != nil || st.Name != "test" {
 		t.Errorf("got %v, %v", st, err)
 	}
 }

@@ -16,25 +16,28 @@ import (
 	"testing"
 	"time"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
-	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/storage"
 )
 
 const tokenSecret = "00000000-0000-4000-8000-000000000000"
 
-// office is a server for strangers, over TLS, with a log, and a fake behind it that has these lines in its user.cfg.
-func office(t *testing.T, lines string) (*httptest.Server, *apitest.Fake, *strings.Builder) {
+// office is a server for strangers, over TLS, with a log, and a node that has these lines in its user.cfg. The
+// node only plans changes of guests.
+func office(t *testing.T, lines string) (*httptest.Server, *demotest.Node, *strings.Builder) {
 	t.Helper()
-	f, log := apitest.New(), &strings.Builder{}
-	f.Book = bookOf(t, lines)
+	n, log := demotest.New(t), &strings.Builder{}
+	book := bookOf(t, lines)
+	n.ChangeUsers(func(b *access.Book) { b.Config, b.Passwords, b.Secrets = book.Config, book.Passwords, book.Secrets })
+	n.PlanOnly = true
+	n.EndEvents()
 	opts := server.StopLoginClock(server.Options{Logger: slog.New(slog.NewTextHandler(log, nil))})
-	srv := httptest.NewTLSServer(server.New(f.Backend(), opts))
+	srv := httptest.NewTLSServer(server.New(n.Backend, opts))
 	t.Cleanup(srv.Close)
-	return srv, f, log
+	return srv, n, log
 }
 
 // bookOf has these lines in its user.cfg, joe's password, and the same secret for each token.
@@ -105,7 +108,7 @@ const joe = "user:joe@pve:1:\ntoken:joe@pve!ci:0:1:\ntoken:joe@pve!all:0:0:\nacl
 
 func TestUsersOfBothRealmsLogIn(t *testing.T) {
 	srv, _, log := office(t, joe)
-	for user, password := range map[string]string{"joe@pve": "joes password", "root@pam": apitest.HostPassword, "root&realm=pam": apitest.HostPassword} {
+	for user, password := range map[string]string{"joe@pve": "joes password", "root@pam": demotest.HostPassword, "root&realm=pam": demotest.HostPassword} {
 		r := ask(t, srv, "POST /access/ticket username="+user+"&password="+url.QueryEscape(password))
 		if r.status != "200 OK" || r.data["NeedTFA"] != nil {
 			t.Fatalf("%s: %s %s", user, r.status, r.body)
@@ -123,13 +126,13 @@ func TestUsersOfBothRealmsLogIn(t *testing.T) {
 			t.Errorf("%s: %s %s", wrong, r.status, r.body)
 		}
 	}
-	if strings.Contains(log.String(), "joes password") || strings.Contains(log.String(), apitest.HostPassword) {
+	if strings.Contains(log.String(), "joes password") || strings.Contains(log.String(), demotest.HostPassword) {
 		t.Errorf("a password is in the log:\n%s", log)
 	}
 }
 
 func TestATicketOpensWhatItsUserMay(t *testing.T) {
-	srv, f, log := office(t, joe)
+	srv, n, log := office(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	header := "Authorization: " + strings.TrimPrefix(cookie, "Cookie: ")
 	for _, tc := range []struct {
@@ -157,7 +160,7 @@ func TestATicketOpensWhatItsUserMay(t *testing.T) {
 	if want := `msg=audit user=joe@pve from=127.0.0.1 method=POST path=/api2/json/nodes/n1/qemu/101/status/start result=OK`; !strings.Contains(log.String(), want) {
 		t.Errorf("no %q in\n%s", want, log)
 	}
-	f.Change(func() { f.Book.Users["joe@pve"].Enabled = false })
+	n.ChangeUsers(func(b *access.Book) { b.Users["joe@pve"].Enabled = false })
 	if r := ask(t, srv, "GET /version", cookie); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("a user who was disabled is still in: %s", r.status)
 	}
@@ -176,7 +179,7 @@ func TestAnotherSitesPageCannotUpload(t *testing.T) {
 }
 
 func TestATokenOpensWhatItMay(t *testing.T) {
-	srv, f, _ := office(t, joe)
+	srv, n, _ := office(t, joe)
 	for _, tc := range []struct{ token, line, want string }{
 		{"joe@pve!ci=" + tokenSecret, "GET /nodes/n1/qemu/100/config", "200 OK"},
 		{"joe@pve!ci=" + tokenSecret, "POST /nodes/n1/qemu/100/config cores=2", "403 "}, // joe himself may not
@@ -195,15 +198,17 @@ func TestATokenOpensWhatItMay(t *testing.T) {
 			}
 		}
 	}
-	if calls := f.Calls(); len(calls) > 0 {
+	if calls := n.Calls(); len(calls) > 0 {
 		t.Errorf("changed: %q", calls)
 	}
 }
 
 func TestASecondFactorIsAskedFor(t *testing.T) {
-	srv, f, _ := office(t, joe)
+	srv, n, _ := office(t, joe)
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
-	f.Book.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "a", URI: app.URI("Sauh", "joe@pve")}}}}
+	n.ChangeUsers(func(b *access.Book) {
+		b.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "a", URI: app.URI("Sauh", "joe@pve")}}}}
+	})
 	r := ask(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password")
 	challenge, _ := r.data["ticket"].(string)
 	if r.data["NeedTFA"] != 1.0 || r.data["cap"] != nil {
@@ -226,7 +231,7 @@ func TestASecondFactorIsAskedFor(t *testing.T) {
 }
 
 func TestSecondFactorsAreAddedWithTheOldPassword(t *testing.T) {
-	srv, f, _ := office(t, joe)
+	srv, n, _ := office(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
 	add := "POST /access/tfa/joe@pve type=totp&description=phone&totp=" + url.QueryEscape(app.URI("Sauh", "joe@pve")) + "&value=" + app.Code(time.Now().Unix()/30)
@@ -242,7 +247,7 @@ func TestSecondFactorsAreAddedWithTheOldPassword(t *testing.T) {
 	if keys, _ := r.data["recovery"].([]any); len(keys) != 10 {
 		t.Errorf("recovery keys: %s %s", r.status, r.body)
 	}
-	if r := ask(t, srv, "DELETE /access/tfa/joe@pve/"+id+"?password=joes%20password", cookie, csrf); r.status != "200 OK" || len(f.Book.Factors["joe@pve"].TOTP) > 0 {
+	if r := ask(t, srv, "DELETE /access/tfa/joe@pve/"+id+"?password=joes%20password", cookie, csrf); r.status != "200 OK" || len(n.Users().Factors["joe@pve"].TOTP) > 0 {
 		t.Errorf("not removed: %s", r.status)
 	}
 }
@@ -258,13 +263,13 @@ func TestWhoGuessesHasToWait(t *testing.T) {
 }
 
 func TestARightSecondFactorWithoutAQuorumIsNoGuess(t *testing.T) {
-	srv, f, _ := office(t, joe)
+	srv, n, _ := office(t, joe)
 	login(t, srv, "joe@pve", "joes password")
 	app := access.TOTP{Secret: []byte("12345678901234567890"), Digits: 6, Period: 30, Algorithm: "SHA1"}
-	f.Change(func() {
-		f.Book.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "a", URI: app.URI("Sauh", "joe@pve")}}}}
-		f.Fail["Access.ChangeBook"] = model.ErrNoQuorum
+	n.ChangeUsers(func(b *access.Book) {
+		b.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "a", URI: app.URI("Sauh", "joe@pve")}}}}
 	})
+	n.Store.SetQuorate(false)
 	logIn := func() string {
 		return ask(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password&otp="+app.Code(time.Now().Unix()/30)).status
 	}
@@ -273,7 +278,7 @@ func TestARightSecondFactorWithoutAQuorumIsNoGuess(t *testing.T) {
 			t.Fatalf("without a quorum: %s", status)
 		}
 	}
-	f.Change(func() { delete(f.Fail, "Access.ChangeBook") })
+	n.Store.SetQuorate(true)
 	if status := logIn(); status != "200 OK" {
 		t.Errorf("with one again: %s", status)
 	}
@@ -292,8 +297,8 @@ func (h slowHost) HostPassword(ctx context.Context, name, password string) error
 }
 
 func TestWhoGivesUpWaitingForHisTurnHasNotGuessed(t *testing.T) {
-	_, f, _ := office(t, joe)
-	b := f.Backend()
+	_, n, _ := office(t, joe)
+	b := n.Backend
 	host := slowHost{b.Access, make(chan struct{}), make(chan struct{})}
 	b.Access = host
 	srv := server.New(b, server.StopLoginClock(server.Options{}))
@@ -305,7 +310,7 @@ func TestWhoGivesUpWaitingForHisTurnHasNotGuessed(t *testing.T) {
 	}
 	var others sync.WaitGroup
 	for range 2 { // as many as are looked at at once
-		others.Go(func() { logIn(t.Context(), "root@pam", apitest.HostPassword) })
+		others.Go(func() { logIn(t.Context(), "root@pam", demotest.HostPassword) })
 		<-host.busy
 	}
 	gone, leave := context.WithCancel(t.Context())
@@ -328,7 +333,7 @@ func TestAnothersLoginForgivesNoGuesses(t *testing.T) {
 			t.Fatalf("joe: %s", r.status)
 		}
 	}
-	if r := ask(t, srv, "POST /access/ticket username=root@pam&password="+url.QueryEscape(apitest.HostPassword)); !strings.HasPrefix(r.status, "401") {
+	if r := ask(t, srv, "POST /access/ticket username=root@pam&password="+url.QueryEscape(demotest.HostPassword)); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("the sixth guess at once: %s", r.status)
 	}
 }
@@ -379,7 +384,7 @@ func TestWhatARequestDoesBesidesTakesItsOwnRight(t *testing.T) {
 }
 
 func TestWhereTheFilesOfAStorageAreIsRootsToSay(t *testing.T) {
-	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/:joe@pve:PVEAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreAdmin:\n")
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/:joe@pve:PVEAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreAdmin:\n")
 	for line, want := range map[string]string{
 		"POST /storage storage=mine&type=nfs&server=192.0.2.1&export=/x&path=/root/.ssh": "403 Permission check failed (only root can set 'path' of a storage)",
 		"POST /storage storage=mine&type=nfs&server=192.0.2.1&export=/x":                 "403 Permission check failed (only root can set 'server' of a storage)",
@@ -387,25 +392,23 @@ func TestWhereTheFilesOfAStorageAreIsRootsToSay(t *testing.T) {
 		"PUT /storage/nas server=192.0.2.1":                                              "403 Permission check failed (only root can set 'server' of a storage)",
 		"PUT /storage/nas options=addr%3D192.0.2.1":                                      "403 Permission check failed (only root can set 'options' of a storage)",
 		"PUT /storage/nas delete=content,options":                                        "403 Permission check failed (only root can set 'options' of a storage)",
-		"POST /storage storage=fast&type=zfspool&pool=tank":                              "200 OK",
+		"POST /storage storage=fast&type=zfspool&pool=tank&nodes=n2":                     "200 OK",
 		"PUT /storage/nas content=images,iso":                                            "200 OK",
 	} {
 		if r := ask(t, srv, line, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret); !strings.HasPrefix(r.status, want) {
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
 		}
 	}
-	if calls := strings.Join(f.Calls(), "\n"); strings.Contains(calls, "192.0.2.1") || strings.Contains(calls, "/tmp/mine") {
-		t.Errorf("carried out:\n%s", calls)
+	if file := n.Get(state.StorageCfgKey); strings.Contains(file, "192.0.2.1") || strings.Contains(file, "/tmp/mine") {
+		t.Errorf("carried out:\n%s", file)
 	}
 }
 
 func TestWhoLooksAfterAPoolMakesGuestsInIt(t *testing.T) {
-	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs:::\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\n"+
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs:::\nacl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\n"+
 		"acl:1:/vms/250:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
-	f.Change(func() {
-		f.Storages = append(f.Storages, api.StorageInfo{Storage: "old", Type: "dir", Skipped: true})
-		f.Volumes = append(f.Volumes, storage.Volume{ID: "nas:500/vm-500-disk-0.raw", VMID: 500})
-	})
+	n.Storage("old", "\tdisable 1\n")
+	n.AddFile("nas/images/500/vm-500-disk-0.raw", 1<<20)
 	for _, tc := range []struct{ line, want string }{
 		{" vmid=200&cores=2&scsi0=nas:1&net0=virtio,bridge=vmbr0", "403 Permission check failed"},
 		{" vmid=200&pool=mine&cores=2&scsi0=nas:1&net0=virtio,bridge=vmbr0", "200 OK"},
@@ -424,13 +427,13 @@ func TestWhoLooksAfterAPoolMakesGuestsInIt(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", tc.line, r.status, tc.want)
 		}
 	}
-	if calls := strings.Join(f.Calls(), "\n"); strings.Count(calls, "ool:mine") != 2 {
+	if calls := strings.Join(n.Calls(), "\n"); strings.Count(calls, "ool:mine") != 2 {
 		t.Errorf("not in the pool:\n%s", calls)
 	}
 }
 
 func TestAPoolTakesInWhatOneMayGiveAway(t *testing.T) {
-	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs::102::\nacl:1:/pool/mine:joe@pve:PVEPoolAdmin:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\n")
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\npool:theirs::102::\nacl:1:/pool/mine:joe@pve:PVEPoolAdmin:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/vms/102:joe@pve:PVEVMAdmin:\n")
 	for _, tc := range []struct{ form, want string }{
 		{"vms=100", "200 OK"},
 		{"vms=101", "403 Permission check failed (/vms/101, "},
@@ -442,7 +445,7 @@ func TestAPoolTakesInWhatOneMayGiveAway(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", tc.form, r.status, tc.want)
 		}
 	}
-	if guests := f.Book.Pools["mine"].Guests; len(guests) != 1 {
+	if guests := n.Users().Pools["mine"].Guests; len(guests) != 1 {
 		t.Errorf("in the pool: %v", guests)
 	}
 }
@@ -475,17 +478,17 @@ func TestListsShowWhatOneMaySee(t *testing.T) {
 
 // Each of these lists has something of joe's and something that is not his to see.
 func TestListsShowNothingOfOthers(t *testing.T) {
-	srv, f, _ := office(t, "user:joe@pve:1:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\npool:mine:::\npool:theirs:::\n"+
+	srv, n, _ := office(t, "user:joe@pve:1:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\npool:mine:::\npool:theirs:::\n"+
 		"acl:1:/pool/mine:joe@pve:PVEPoolUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	joe, _ := login(t, srv, "joe@pve", "joes password")
-	f.Change(func() {
-		f.Book.Factors = access.Factors{
+	n.ChangeUsers(func(b *access.Book) {
+		b.Factors = access.Factors{
 			"joe@pve": {TOTP: []access.TOTPEntry{{ID: "joes-app"}}}, "ann@pve": {TOTP: []access.TOTPEntry{{ID: "anns-app"}}},
 		}
-		for _, user := range []string{"joe@pve", "ann@pve"} {
-			f.Tasks = append(f.Tasks, model.Task{UPID: "UPID:n1:00000001:00000001:00000001:qmstart:100:" + user + ":", Node: "n1", Type: "qmstart", ID: "100", User: user, Start: 1})
-		}
 	})
+	for _, user := range []string{"joe@pve", "ann@pve"} {
+		startTask(t, n, user, "qmstart", 100, nil)
+	}
 	for line, want := range map[string][2]string{
 		"GET /pools":            {`"mine"`, `"theirs"`},
 		"GET /access/tfa":       {`"joes-app"`, `"anns-app"`},
@@ -550,8 +553,8 @@ func TestAGuestsConfigurationReachesNothingElse(t *testing.T) {
 }
 
 func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
-	srv, f, log := office(t, joe)
-	cookie, csrf := login(t, srv, "root@pam", apitest.HostPassword)
+	srv, n, log := office(t, joe)
+	cookie, csrf := login(t, srv, "root@pam", demotest.HostPassword)
 	do := func(line, want string) reply {
 		t.Helper()
 		r := ask(t, srv, line, cookie, csrf)
@@ -594,8 +597,8 @@ func TestUsersAreManagedAsInProxmoxVE(t *testing.T) {
 	if r := ask(t, srv, "GET /version", token); !strings.HasPrefix(r.status, "401") {
 		t.Errorf("a token outlives its user: %s", r.status)
 	}
-	if _, left := f.Book.Passwords["ann"]; left || len(f.Book.Secrets) != 2 {
-		t.Errorf("left: %v", slices.Collect(maps.Keys(f.Book.Secrets)))
+	if _, left := n.Users().Passwords["ann"]; left || len(n.Users().Secrets) != 2 {
+		t.Errorf("left: %v", slices.Collect(maps.Keys(n.Users().Secrets)))
 	}
 	for _, secret := range []string{"anns-password", "another-one", r.data["value"].(string)} {
 		if strings.Contains(log.String(), secret) {

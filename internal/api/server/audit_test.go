@@ -57,7 +57,7 @@ func TestTheParametersThatTheLogHasAreKnown(t *testing.T) {
 }
 
 func TestTheLogOfChangesHasWhatWasRefused(t *testing.T) {
-	srv, f, log := office(t, joe)
+	srv, n, log := office(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	const start = "POST /nodes/n1/qemu/101/status/start"
 	ask(t, srv, start)
@@ -76,7 +76,7 @@ func TestTheLogOfChangesHasWhatWasRefused(t *testing.T) {
 		{"POST /nodes/n1/qemu/101/status/stop a=%zz", `status/stop result="the parameters are not form-encoded: `, []string{cookie, csrf}, nil},
 		{"POST /nodes/n1/qemu/101/status/reset a=1", `status/reset result="Parameter verification failed."`, []string{cookie, csrf}, nil},
 	} {
-		f.Change(func() { f.Fail["Power.Start"] = tc.fails })
+		n.Fail("Power.Start", tc.fails)
 		ask(t, srv, tc.line, tc.headers...)
 		if want := "msg=audit user=joe@pve from=127.0.0.1 method=POST path=/api2/json/"; !strings.Contains(log.String(), want) || !strings.Contains(log.String(), tc.want) {
 			t.Errorf("%s: no %q in\n%s", tc.line, tc.want, log)

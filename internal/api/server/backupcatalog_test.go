@@ -80,9 +80,16 @@ func TestConfigurationBackupsAreOnlyForRoot(t *testing.T) {
 	}
 }
 
-// This test uses the fake, because a node would connect to the repository.
+// anyStorage accepts each storage, where a node would connect to the repository.
+type anyStorage struct{ api.Storages }
+
+func (anyStorage) AddStorage(context.Context, string, map[string]string) error    { return nil }
+func (anyStorage) ChangeStorage(context.Context, string, api.StorageChange) error { return nil }
+
 func TestRepositoryLocationsAreOnlyForRoot(t *testing.T) {
-	b := newContainerBench()
+	n := demotest.New(t)
+	n.Backend.Storages = anyStorage{n.Backend.Storages}
+	b := newBench(n.Backend, n.Fingerprint)
 	b.grant(t, []string{""})
 	for _, line := range []string{
 		"POST /storage storage=vault&type=kopia&backend=s3",

@@ -7,7 +7,6 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/agent/backup/backupjobs"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/vzdump"
 )
@@ -19,11 +18,11 @@ func TestBackupJobEndpoints(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "name: web\nscsi0: tank:vm-100-disk-0\nscsi1: tank:scratch,backup=0\n")
 	n.Put(backupjobs.JobsKey, "vzdump: failing\n\tschedule 2060-01-01\n\tvmid 101\n\tstorage gone\n")
 	n.Put(model.BackupJobPrefix+"plan/failing", string(state.MustJSON(vzdump.Plan{
-		Start: apitest.Start, LastSuccess: apitest.Start - 86400,
+		Start: demotest.Start, LastSuccess: demotest.Start - 86400,
 		Problems: []string{"node n2: guest 101: no space left on device"},
 	})))
 	n.RunBackupJobs()
-	nodeTranscript(t, "backupjobs", n, `
+	transcript(t, "backupjobs", n, `
 POST /cluster/backup id=nightly&schedule=2060-01-01 21:00&storage=nas&vmid=100,999&prune-backups=keep-last=3,keep-daily=7&fleecing=1,storage=tank&exclude-path=/a&exclude-path=/b&bwlimit=100&compress=0&comment=100%25
 POST /cluster/backup id=nightly&schedule=2060-01-01 21:00&all=1
 POST /cluster/backup id=old&starttime=2:30&dow=mon,fri&pool=web&enabled=0

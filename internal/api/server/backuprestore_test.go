@@ -16,7 +16,7 @@ func TestRestoreEndpoints(t *testing.T) {
 	n.NeedQEMU()
 	n.AddArchive("a.vma")
 	n.AddArchive("a.tar")
-	nodeTranscript(t, "backuprestore", n, `
+	transcript(t, "backuprestore", n, `
 POST /nodes/n1/qemu vmid=200&archive=nas:backup/a.vma&storage=ssd&unique=1&start=1&bwlimit=100&memory=64
 POST /nodes/n1/qemu vmid=100&archive=$DIR/nas/dump/a.vma&force=1&live-restore=1
 POST /nodes/n1/qemu vmid=100&archive=nas:backup/a.vma

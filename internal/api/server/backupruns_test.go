@@ -18,7 +18,7 @@ acl:1:/storage/nas:ann@pve:PVEDatastoreUser:
 			t.Errorf("%s: got %s, want %s", selection, r.status, want)
 		}
 	}
-	if calls := n.Fake.Calls(); len(calls) != 1 || !strings.HasPrefix(calls[0], "BackupRuns.Run [100] ") {
+	if calls := n.Calls(); len(calls) != 1 || !strings.HasPrefix(calls[0], "BackupRuns.Run [100] ") {
 		t.Errorf("want one run of guest 100, got %q", calls)
 	}
 }

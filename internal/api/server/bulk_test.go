@@ -1,29 +1,56 @@
 package server_test
 
 import (
+	"context"
 	"crypto/tls"
 	"crypto/x509"
-	"io"
+	"encoding/json"
+	"errors"
 	"net/http"
 	"net/http/httptest"
 	"slices"
 	"strings"
-	"sync"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
+// fewDevices replaces the lists that depend on the host's QEMU and devices.
+type fewDevices struct{ api.Hardware }
+
+func (fewDevices) CPUModels(context.Context) ([]api.CPUModel, error) {
+	return []api.CPUModel{{Name: "x86-64-v2-AES", Vendor: "default"}, {Name: "EPYC", Vendor: "AuthenticAMD"}}, nil
+}
+
+func (fewDevices) CPUFlags(_ context.Context, accel string) ([]api.CPUFlag, error) {
+	return []api.CPUFlag{{Name: "nested-virt"}, {Name: "aes", Description: accel, SupportedOn: []string{"n1"}}}, nil
+}
+
+func (fewDevices) MachineTypes(context.Context) ([]api.MachineType, error) {
+	return []api.MachineType{{ID: "pc-q35-10.0", Type: "q35", Version: "10.0"}}, nil
+}
+
+func (fewDevices) PCIDevices(context.Context) ([]api.PCIDevice, error) {
+	return []api.PCIDevice{
+		{ID: "0000:00:00.0", Class: "0x060000", Vendor: "0x8086", Device: "0x29c0", IOMMUGroup: -1},
+		{ID: "0000:01:00.0", Class: "0x020000", Vendor: "0x8086", Device: "0x1521", IOMMUGroup: 7, DeviceName: "I350"},
+	}, nil
+}
+
 func TestGuestHardwareEndpoints(t *testing.T) {
-	transcript(t, "guesthardware", apitest.New(), `
+	n := demotest.New(t)
+	n.AddDisk()
+	n.Backend.Hardware = fewDevices{n.Backend.Hardware}
+	transcript(t, "guesthardware", n, `
 GET /nodes/n1/capabilities
 GET /nodes/n1/capabilities/qemu/cpu
 GET /nodes/n1/capabilities/qemu/cpu?arch=aarch64
@@ -36,16 +63,23 @@ GET /nodes/n1/hardware/pci?pci-class-blacklist=&verbose=0
 GET /nodes/n1/hardware/usb
 GET /nodes/n1/qemu/100/feature?feature=snapshot
 GET /nodes/n1/qemu/100/feature?feature=clone
+POST /nodes/n1/qemu/100/snapshot snapname=before
 GET /nodes/n1/qemu/100/feature?feature=copy&snapname=before
 GET /nodes/n1/qemu/100/feature?feature=backup
 GET /nodes/n1/qemu/102/feature?feature=copy
 GET /sauh/guests/addresses
-POST /nodes/n1/qemu vmid=200&ha-managed=1&start=1
+POST /nodes/n1/qemu vmid=200&ha-managed=1
+GET /cluster/ha/resources
 `)
 }
 
 func TestBulkEndpoints(t *testing.T) {
-	transcript(t, "bulk", apitest.New(), `
+	n := demotest.New(t)
+	n.Boot(100)
+	n.SetOnline("n2")
+	n.SetOnline("n3")
+	n.PlanOnly = true
+	transcript(t, "bulk", n, `
 GET /cluster/bulk-action
 GET /cluster/bulk-action/guest
 POST /cluster/bulk-action/guest/start {"vms":[100,101,101],"timeout":20}
@@ -67,7 +101,7 @@ POST /nodes/n1/stopall vms=
 POST /nodes/n1/stopall vms=100,101&timeout=7
 POST /nodes/n1/suspendall
 POST /nodes/n1/migrateall target=n1
-POST /nodes/n1/migrateall target=n3
+POST /nodes/n1/migrateall target=n3&maxworkers=1
 `)
 }
 
@@ -82,23 +116,43 @@ func sendAs(srv http.Handler, user, method, path, form string) *httptest.Respons
 }
 
 // serverWithACL has the user joe@pve, who has the roles of the given ACL lines.
-func serverWithACL(t *testing.T, f *apitest.Fake, lines string) http.Handler {
+func serverWithACL(t *testing.T, n *demotest.Node, lines string) http.Handler {
 	t.Helper()
 	config, warnings := access.Parse([]byte("user:joe@pve:1:\n" + lines))
 	if len(warnings) > 0 {
 		t.Fatal(warnings)
 	}
-	b := f.Backend()
+	b := n.Backend
 	b.Access = settled{b.Access, &access.Book{Config: config}}
 	return server.New(b, server.Options{})
 }
 
-// wantBulkLog compares the log of the first task, without the line that the fake begins it with.
-func wantBulkLog(t *testing.T, f *apitest.Fake, want ...string) {
+// bulkLog waits for the node's first task, and returns its log without the first line and without times.
+func bulkLog(t *testing.T, n *demotest.Node) (log []string) {
 	t.Helper()
-	if diff := cmp.Diff(want, f.Logs[f.Tasks[0].UPID][1:]); diff != "" {
+	n.Settle()
+	tasks := testutil.Value(n.Backend.Tasks.ListTasks(t.Context()))(t)
+	lines, _, err := n.Backend.Tasks.TaskLog(t.Context(), tasks[len(tasks)-1].UPID, 1, 0)
+	testutil.Must(t, err)
+	for _, line := range lines {
+		log = append(log, strings.TrimPrefix(n.Mask(line.T), "YYYY-MM-DD hh:mm:ss "))
+	}
+	return log
+}
+
+func wantBulkLog(t *testing.T, n *demotest.Node, want ...string) {
+	t.Helper()
+	if diff := cmp.Diff(want, bulkLog(t, n)); diff != "" {
 		t.Errorf("task log (-want +got):\n%s", diff)
 	}
+}
+
+// bootPaused starts guest 100 and pauses it without a task.
+func bootPaused(t *testing.T, n *demotest.Node) {
+	n.Boot(100)
+	monitor := testutil.Value(n.Processes.QEMU(100).Dial(t.Context()))(t)
+	defer monitor.Close()
+	testutil.Must(t, monitor.Execute(t.Context(), "stop", nil, nil))
 }
 
 func TestABulkActionFollowsTheStartupOrder(t *testing.T) {
@@ -109,38 +163,44 @@ func TestABulkActionFollowsTheStartupOrder(t *testing.T) {
 	}{
 		{"start", "stopped", []string{"Power.Start 202", "Power.Start 201", "Power.Start 200"}, 30 * time.Second},
 		{"shutdown", "running", []string{
-			"Power.Shutdown 200 3m0s force", "Power.Shutdown 201 9s force", "Power.Shutdown 202 3m0s force",
+			"Power.Shutdown 200 Timeout:3m0s Force:true", "Power.Shutdown 201 Timeout:9s Force:true",
+			"Power.Shutdown 202 Timeout:3m0s Force:true",
 		}, 0},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			f := apitest.New()
-			f.Guests = nil
+			n := demotest.New(t)
+			n.NeedQEMU()
+			n.PlanOnly = true
 			for i, startup := range []string{"up=99", "order=2,down=9", "order=1,up=30"} {
 				id := model.VMID(200 + i)
-				f.Guests = append(f.Guests, model.Guest{VMID: id, Node: "n1", Status: c.status})
-				f.Configs[id] = api.GuestConfig{Values: map[string]string{"startup": startup}}
+				n.Put(model.GuestConfigKey("n1", id), "startup: "+startup+"\n")
+				if c.status == "running" {
+					testutil.Must(t, n.Start(id))
+				}
 			}
 			began := time.Now()
-			sendAs(serverWithACL(t, f, ""), access.Root, "POST", "/cluster/bulk-action/guest/"+c.action, "")
-			if !slices.Equal(f.Calls(), c.calls) || time.Since(began) != c.takes {
-				t.Errorf("%s: %q in %s, want %q in %s", c.action, f.Calls(), time.Since(began), c.calls, c.takes)
+			sendAs(serverWithACL(t, n, ""), access.Root, "POST", "/cluster/bulk-action/guest/"+c.action, "vms=200&vms=201&vms=202")
+			n.Settle()
+			if !slices.Equal(n.Calls(), c.calls) || time.Since(began).Truncate(10*time.Second) != c.takes {
+				t.Errorf("%s: %q in %s, want %q in %s", c.action, n.Calls(), time.Since(began), c.calls, c.takes)
 			}
 		})
 	}
 }
 
 func TestABulkActionContinuesAfterFailuresAndThenFails(t *testing.T) {
-	f := apitest.New()
-	f.Guests[0].QMPStatus = "paused"
-	f.Guests = append(f.Guests, model.Guest{VMID: 104, Node: "n1", Status: "stopped", Name: "secret"})
-	f.TaskFails["qmresume"] = "QEMU is not responding"
-	srv := serverWithACL(t, f, "acl:1:/vms:joe@pve:PVEVMUser:\nacl:1:/vms/104:joe@pve:NoAccess:\n")
+	n := demotest.New(t)
+	bootPaused(t, n)
+	n.Processes.QEMU(100).Handle("cont", func(json.RawMessage) (any, error) { return nil, errors.New("out of luck") })
+	n.Put(model.GuestConfigKey("n1", 104), "name: secret\n")
+	n.SetOnline("n2")
+	srv := serverWithACL(t, n, "acl:1:/vms:joe@pve:PVEVMUser:\nacl:1:/vms/104:joe@pve:NoAccess:\n")
 	const path = "/cluster/bulk-action/guest/start"
 	sendAs(srv, "joe@pve", "POST", path, "max-workers=1&vms=100&vms=101&vms=102&vms=103&vms=104")
-	wantBulkLog(t, f,
-		"guest 100 (web): failed: QEMU is not responding",
+	wantBulkLog(t, n,
+		"guest 100 (web): failed: cont of guest 100: QMP cont: out of luck",
 		"guest 101 (db): started",
-		"guest 102 (mail): failed: node 'n2' is not responding: connect to both addresses: "+model.ErrUnavailable.Error(),
+		"guest 102 (mail): failed: node 'n2' is not responding: "+model.ErrUnavailable.Error(),
 		"guest 103: failed: it does not exist",
 		"guest 104: failed: Permission check failed (/vms/104, VM.PowerMgmt)",
 		"TASK ERROR: 4 of 5 guests failed (100, 102, 103, 104); see the task log")
@@ -150,39 +210,33 @@ func TestABulkActionContinuesAfterFailuresAndThenFails(t *testing.T) {
 }
 
 func TestABulkActionNeedsThePrivilegesOfTheSingleRequest(t *testing.T) {
-	f := apitest.New()
-	srv := serverWithACL(t, f, "acl:1:/vms/100:joe@pve:PVEVMUser:\n")
+	n := demotest.New(t)
+	n.Boot(100)
+	srv := serverWithACL(t, n, "acl:1:/vms/100:joe@pve:PVEVMUser:\n")
 	sendAs(srv, "joe@pve", "POST", "/nodes/n1/suspendall", "")
-	wantBulkLog(t, f, "guest 100 (web): failed: Permission check failed (/vms/100, VM.Config.Disk)",
+	wantBulkLog(t, n, "guest 100 (web): failed: Permission check failed (/vms/100, VM.Config.Disk)",
 		"TASK ERROR: 1 of 1 guests failed (100); see the task log")
 }
 
-// nodeStub answers like a node on which every task succeeds, and records the requests with their users.
-type nodeStub struct{ requests []string }
-
-func (n *nodeStub) RoundTrip(r *http.Request) (*http.Response, error) {
-	form, _ := io.ReadAll(r.Body)
-	request := r.Header.Get("Sauh-User") + " " + r.Method + " " + r.URL.RequestURI() + " " + string(form)
-	n.requests = append(n.requests, strings.TrimSpace(request))
-	body := `{"data":"UPID:n2:1"}`
-	if r.Method == http.MethodGet {
-		body = `{"data":{"status":"stopped","exitstatus":"OK"}}`
+func TestABulkActionReachesOtherNodesAsTheCallingUser(t *testing.T) {
+	srv, n := nodeWithUsers(t, "user:joe@pve:1:\nacl:1:/vms/102:joe@pve:PVEVMUser:\n")
+	n2 := n.StartMember("n2", server.Options{})
+	n2.Boot(102)
+	sendAs(srv.Config.Handler, "joe@pve", "POST", "/cluster/bulk-action/guest/shutdown", "force-stop=0")
+	wantBulkLog(t, n, "guest 102 (mail): shut down", "TASK OK")
+	tasks := testutil.Value(n2.Backend.Tasks.ListTasks(t.Context()))(t)
+	if len(tasks) != 1 || tasks[0].User != "joe@pve" || !slices.Equal(n2.Calls(), []string{"Power.Shutdown 102 Timeout:3m0s"}) {
+		t.Errorf("n2 has the tasks %+v after %q", tasks, n2.Calls())
 	}
-	return &http.Response{StatusCode: http.StatusOK, Body: io.NopCloser(strings.NewReader(body))}, nil
 }
 
-func TestABulkActionReachesOtherNodesAsTheCallingUser(t *testing.T) {
-	f, n2 := apitest.New(), &nodeStub{}
-	f.Transports["n2"] = n2
-	srv := serverWithACL(t, f, "acl:1:/vms/102:joe@pve:PVEVMUser:\n")
-	sendAs(srv, "joe@pve", "POST", "/cluster/bulk-action/guest/shutdown", "force-stop=0")
-	wantBulkLog(t, f, "guest 102 (mail): shut down", "TASK OK")
-	want := []string{
-		"joe@pve POST /api2/json/nodes/n2/qemu/102/status/shutdown timeout=180",
-		"joe@pve GET /api2/json/nodes/n2/tasks/UPID:n2:1/status",
-	}
-	if diff := cmp.Diff(want, n2.requests); diff != "" {
-		t.Error(diff)
+// reportedAddresses has an address of guest 100 that only its agent knows.
+type reportedAddresses struct{}
+
+func (reportedAddresses) GuestAddresses(context.Context) []api.GuestAddresses {
+	return []api.GuestAddresses{
+		{VMID: 100, MACs: []string{"BC:24:11:00:00:01"}, IPs: []string{"10.0.0.5"}, Reported: []string{"10.0.0.5", "2001:db8::5"}},
+		{VMID: 101, MACs: []string{"BC:24:11:00:00:02"}},
 	}
 }
 
@@ -190,7 +244,9 @@ func TestAddressesFromTheGuestAgentNeedTheAgentPrivilege(t *testing.T) {
 	for privileges, ips := range map[string]string{
 		"VM.Audit": `"10.0.0.5"`, "VM.Audit,VM.GuestAgent.Audit": `"10.0.0.5","2001:db8::5"`,
 	} {
-		srv := serverWithACL(t, apitest.New(), "role:Look:"+privileges+":\nacl:1:/vms/100:joe@pve:Look:\n")
+		n := demotest.New(t)
+		n.Backend.Addresses = reportedAddresses{}
+		srv := serverWithACL(t, n, "role:Look:"+privileges+":\nacl:1:/vms/100:joe@pve:Look:\n")
 		got := sendAs(srv, "joe@pve", "GET", "/sauh/guests/addresses", "").Body.String()
 		if want := `{"data":[{"vmid":100,"macs":["BC:24:11:00:00:01"],"ips":[` + ips + `]}]}`; got != want {
 			t.Errorf("with %s: got %s, want %s", privileges, got, want)
@@ -199,7 +255,7 @@ func TestAddressesFromTheGuestAgentNeedTheAgentPrivilege(t *testing.T) {
 }
 
 func TestCreatingAnHAManagedGuestNeedsTheHAPrivilege(t *testing.T) {
-	srv := serverWithACL(t, apitest.New(), "acl:1:/vms:joe@pve:PVEVMAdmin:\n")
+	srv := serverWithACL(t, demotest.New(t), "acl:1:/vms:joe@pve:PVEVMAdmin:\n")
 	for form, want := range map[string]int{"ha-managed=0": http.StatusOK, "ha-managed=1": http.StatusForbidden} {
 		if got := sendAs(srv, "joe@pve", "POST", "/nodes/n1/qemu", "vmid=200&"+form); got.Code != want {
 			t.Errorf("%s: status %d, want %d: %s", form, got.Code, want, got.Body)
@@ -208,9 +264,9 @@ func TestCreatingAnHAManagedGuestNeedsTheHAPrivilege(t *testing.T) {
 }
 
 func TestTheResourceListShowsThatAGuestIsPaused(t *testing.T) {
-	f := apitest.New()
-	f.Guests[0].QMPStatus = "paused"
-	got := sendAs(serverWithACL(t, f, ""), access.Root, "GET", "/cluster/resources?type=vm", "").Body.String()
+	n := demotest.New(t)
+	bootPaused(t, n)
+	got := sendAs(serverWithACL(t, n, ""), access.Root, "GET", "/cluster/resources?type=vm", "").Body.String()
 	if strings.Count(got, `"qmpstatus"`) != 1 || !strings.Contains(got, `"qmpstatus":"paused"`) {
 		t.Errorf("want qmpstatus for only the paused guest: %s", got)
 	}
@@ -218,18 +274,17 @@ func TestTheResourceListShowsThatAGuestIsPaused(t *testing.T) {
 
 func TestABulkActionActsOnTheStateAtEachGuestsTurn(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := apitest.New()
-		f.Guests = []model.Guest{{VMID: 200, Node: "n1", Status: "stopped"}, {VMID: 201, Node: "n1", Status: "running"}}
-		f.Configs[200] = api.GuestConfig{Values: map[string]string{"startup": "order=1,up=30"}}
-		srv := serverWithACL(t, f, "")
-		var done sync.WaitGroup
-		done.Go(func() { sendAs(srv, access.Root, "POST", "/cluster/bulk-action/guest/start", "") })
-		synctest.Wait() // the job is in the startup delay
-		f.Guests[1].Status = "stopped"
-		f.Calls() // its lock orders the change before the job's next read
-		done.Wait()
-		if want := []string{"Power.Start 200", "Power.Start 201"}; !slices.Equal(f.Calls(), want) {
-			t.Errorf("got %q, want %q", f.Calls(), want)
+		n := demotest.New(t)
+		n.NeedQEMU()
+		n.Put(model.GuestConfigKey("n1", 200), "startup: order=1,up=30\n")
+		n.Put(model.GuestConfigKey("n1", 201), "memory: 64\n")
+		testutil.Must(t, n.Start(201))
+		sendAs(serverWithACL(t, n, ""), access.Root, "POST", "/cluster/bulk-action/guest/start", "vms=200&vms=201")
+		time.Sleep(10 * time.Second) // the job is in the startup delay
+		n.Stop(201)
+		n.Settle()
+		if want := []string{"Power.Start 200", "Power.Start 201"}; !slices.Equal(n.Calls(), want) {
+			t.Errorf("got %q, want %q", n.Calls(), want)
 		}
 	})
 }

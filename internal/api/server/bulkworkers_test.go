@@ -7,7 +7,8 @@ import (
 	"sync"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -17,7 +18,7 @@ type meetingNode struct{ arrivals sync.WaitGroup }
 
 func (n *meetingNode) RoundTrip(r *http.Request) (*http.Response, error) {
 	body := `{"data":{"status":"stopped","exitstatus":"OK"}}`
-	if r.Method == http.MethodPost {
+	if strings.HasSuffix(r.URL.Path, "/status/shutdown") {
 		body = `{"data":"UPID:n2:1"}`
 		n.arrivals.Done()
 		n.arrivals.Wait()
@@ -27,14 +28,16 @@ func (n *meetingNode) RoundTrip(r *http.Request) (*http.Response, error) {
 
 func TestMaxWorkersOfTheClusterAppliesToBulkActions(t *testing.T) {
 	const workers = 6 // more than the default
-	f, n2 := apitest.New(), &meetingNode{}
-	f.Transports["n2"], f.Options, f.Guests = n2, map[string]string{"max_workers": "6"}, nil
-	for i := range model.VMID(workers) {
-		f.Guests = append(f.Guests, model.Guest{VMID: 200 + i, Node: "n2", Status: "running"})
+	n, n2 := demotest.New(t), &meetingNode{}
+	n.SetOnline("n2")
+	n.Connect("n2", n2)
+	n.Put(state.DatacenterKey, "max_workers: 6\n")
+	for i := range model.VMID(workers - 1) { // and guest 102
+		n.Put(model.GuestConfigKey("n2", 200+i), "memory: 64\n")
 	}
 	n2.arrivals.Add(workers)
-	sendAs(serverWithACL(t, f, ""), access.Root, "POST", "/cluster/bulk-action/guest/shutdown", "")
-	if log := f.Logs[f.Tasks[0].UPID]; strings.Count(strings.Join(log, "\n"), ": shut down") != workers {
+	sendAs(serverWithACL(t, n, ""), access.Root, "POST", "/cluster/bulk-action/guest/shutdown", "")
+	if log := bulkLog(t, n); strings.Count(strings.Join(log, "\n"), ": shut down") != workers {
 		t.Errorf("task log: %q", log)
 	}
 }

@@ -3,12 +3,12 @@ package server_test
 import (
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 func TestTheStatusOfCephIsWhatCephSays(t *testing.T) {
-	transcript(t, "ceph", apitest.New(), `
+	transcript(t, "ceph", demotest.New(t), `
 GET /cluster/ceph/status
 GET /nodes/n1/ceph/status
 GET /nodes/n1/ceph/osd
@@ -20,13 +20,13 @@ GET /sauh/ceph/where?volume=vms:vm-100-disk-0`)
 }
 
 func TestACephThatDoesNotAnswerIsAnErrorWithItsReason(t *testing.T) {
-	f := apitest.New()
-	f.Fail["Ceph.AskCeph"] = model.Errorf(model.ErrUnavailable, "get Ceph status: no monitor is responding")
-	transcript(t, "cephaway", f, "GET /nodes/n1/ceph/status")
+	n := demotest.New(t)
+	n.Fail("Ceph.AskCeph", model.Errorf(model.ErrUnavailable, "get Ceph status: no monitor is responding"))
+	transcript(t, "cephaway", n, "GET /nodes/n1/ceph/status")
 }
 
 func TestTheStepsOfACephAreThoseOfProxmoxVE(t *testing.T) {
-	transcript(t, "cephsteps", apitest.New(), `
+	transcript(t, "cephsteps", demotest.New(t), `
 POST /nodes/n1/ceph/init network=10.10.2.0/24
 POST /nodes/n1/ceph/mon/n1
 POST /nodes/n1/ceph/mon/n2
@@ -50,7 +50,7 @@ DELETE /nodes/n1/ceph/mon/n1`)
 }
 
 func TestCephReportsItsDaemonsPoolsAndRules(t *testing.T) {
-	transcript(t, "cephreports", apitest.New(), `
+	transcript(t, "cephreports", demotest.New(t), `
 GET /cluster/ceph
 GET /cluster/ceph/metadata
 GET /cluster/ceph/metadata?scope=versions
@@ -72,7 +72,7 @@ GET /nodes/n1/ceph/log?tail=1&start=1`)
 }
 
 func TestCephMaintenanceRequestsReachTheBackend(t *testing.T) {
-	transcript(t, "cephmaintenance", apitest.New(), `
+	transcript(t, "cephmaintenance", demotest.New(t), `
 GET /cluster/ceph/flags
 GET /cluster/ceph/flags/pause
 GET /cluster/ceph/flags/noin

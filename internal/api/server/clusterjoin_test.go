@@ -4,12 +4,12 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 )
 
 func TestJoinEndpoint(t *testing.T) {
 	join := "POST /cluster/config/join fingerprint=" + strings.Repeat("AB:", 31) + "AB&password=secret&hostname="
-	transcript(t, "clusterjoin", apitest.New(), strings.Join([]string{
+	transcript(t, "clusterjoin", demotest.New(t), strings.Join([]string{
 		join + "n1.example.org",
 		join + "2001:db8::1&link0=10.10.1.4&link1=address=10.10.2.4&votes=1&force=0",
 		join + "https://n1:8006",

@@ -1,26 +1,37 @@
 package server_test
 
 import (
+	"context"
 	"encoding/json"
+	"slices"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 )
+
+// pastTasks lists tasks with fixed times.
+type pastTasks struct {
+	api.Tasks
+	list []model.Task
+}
+
+func (p pastTasks) ListTasks(context.Context) ([]model.Task, error) { return slices.Clone(p.list), nil }
 
 func TestTheClustersLogTellsWhenTasksBeganAndEnded(t *testing.T) {
 	const good, bad, runs = "UPID:n1:00000001:00000001:00000001:qmstart:100:root@pam:", "UPID:n1:00000001:00000002:00000002:qmstop:101:joe@pve:",
 		"UPID:n1:00000001:00000003:00000005:qmigrate:100:root@pam:"
-	f := apitest.New()
-	f.Tasks = []model.Task{
+	n := demotest.New(t)
+	n.Backend.Tasks = pastTasks{n.Backend.Tasks, []model.Task{
 		{UPID: good, Node: "n1", Type: "qmstart", ID: "100", User: "root@pam", Start: 1, End: 4, ExitStatus: "OK"},
 		{UPID: bad, Node: "n1", Type: "qmstop", ID: "101", User: "joe@pve", Start: 2, End: 3, ExitStatus: "it burns"},
 		{UPID: runs, Node: "n1", Type: "qmigrate", ID: "100", User: "root@pam", Start: 5},
-	}
-	srv := serve(t, f)
+	}}
+	srv := serve(t, n)
 	type line struct {
 		UID            uint32
 		Time, Pri, PID int64
@@ -56,11 +67,8 @@ func TestTheClustersLogTellsWhenTasksBeganAndEnded(t *testing.T) {
 }
 
 func TestWhoMayAuditNothingListsHisOwnTasks(t *testing.T) {
-	const his, others = "UPID:n1:00000001:00000001:00000001:qmstart:100:joe@pve!tk:", "UPID:n1:00000001:00000002:00000002:qmstop:101:root@pam:"
-	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\n")
-	f.Change(func() {
-		f.Tasks = []model.Task{{UPID: his, Node: "n1", Start: 1}, {UPID: others, Node: "n1", Start: 2}}
-	})
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\n")
+	his, others := startTask(t, n, "joe@pve!tk", "qmstart", 100, nil), startTask(t, n, "root@pam", "qmstop", 101, nil)
 	for _, path := range []string{"/sauh/tasks", "/sauh/nodes/n1/tasks"} {
 		r := ask(t, srv, "GET "+path, "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
 		if !strings.Contains(r.body, his) || strings.Contains(r.body, others) {

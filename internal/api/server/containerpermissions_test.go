@@ -2,19 +2,18 @@ package server_test
 
 import (
 	"fmt"
-	"maps"
 	"net/http"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/core/pending"
-	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 const (
@@ -31,8 +30,7 @@ const (
 // containerBench is one server with container 200, a plain container 201 and a privileged one, 202.
 type containerBench struct {
 	*bench
-	f    *apitest.Fake
-	base map[string]string
+	n *demotest.Node
 }
 
 // bench is a server whose user joe@pve has the privileges that a test grants.
@@ -49,36 +47,34 @@ func newBench(backend server.Backend, changes func() string) *bench {
 	return &bench{srv: server.New(backend, server.Options{}), book: book, changes: changes}
 }
 
-func newContainerBench() *containerBench {
-	b := &containerBench{f: apitest.New().AddContainer()}
-	b.base, b.f.OS.Files["/a"] = b.f.Configs[200].Values, "text"
-	for id, unprivileged := range map[model.VMID]string{201: "1", 202: "0"} {
-		b.f.Guests = append(b.f.Guests, model.Guest{VMID: id, Type: "lxc", Node: "n1", Status: "stopped"})
-		b.f.Configs[id] = api.GuestConfig{Kind: model.CT, Values: map[string]string{"unprivileged": unprivileged}}
-	}
-	b.bench = newBench(b.f.Backend(), func() string { return fmt.Sprint(b.f.CallCount()) })
-	return b
+func newContainerBench(t *testing.T) *containerBench {
+	n := demotest.New(t)
+	n.BootContainer()
+	n.PlanOnly = true
+	n.Put(model.CT.ConfigKey("n1", 201), "unprivileged: 1\n")
+	n.Put(model.CT.ConfigKey("n1", 202), "unprivileged: 0\n")
+	testutil.Must(t, n.Backend.Containers.Push(t.Context(), 200, api.ContainerFile{Path: "/a"}, strings.NewReader("text")))
+	return &containerBench{newBench(n.Backend, n.Fingerprint), n}
 }
 
 // configure resets container 200 and adds settings, separated by spaces: KEY=VALUE, pending:KEY=VALUE (an empty value
 // is a pending deletion), or snapshot:KEY=VALUE for its snapshot only.
 func (b *containerBench) configure(settings string) {
-	conf := api.GuestConfig{Kind: model.CT, Values: maps.Clone(b.base)}
-	b.f.SnapshotValues = maps.Clone(b.base)
+	sections := map[string]string{"": demotest.ContainerConfig, "snapshot": demotest.ContainerConfig}
 	for setting := range strings.FieldsSeq(settings) {
 		key, value, _ := strings.Cut(setting, "=")
-		switch where, name, _ := strings.Cut(key, ":"); {
-		case where == "snapshot":
-			b.f.SnapshotValues[name] = value
-		case where == "pending":
-			conf.Rows = append(conf.Rows, pending.Row{Key: name, Pending: value, Delete: value == ""})
-		case strings.HasPrefix(key, "lxc."):
-			conf.Raw = append(conf.Raw, pveconf.Prop{Key: key, Value: value})
-		default:
-			conf.Values[key] = value
+		section, name, found := strings.Cut(key, ":")
+		if !found {
+			section, name = "", key
 		}
+		if section == "pending" && value == "" {
+			name, value = "delete", name
+		}
+		sections[section] = regexp.MustCompile("(?m)^"+name+": .*\n").ReplaceAllString(sections[section], "") +
+			name + ": " + value + "\n"
 	}
-	b.f.Configs[200] = conf
+	b.n.Put(model.CT.ConfigKey("n1", 200),
+		sections[""]+"\n[pve:pending]\n"+sections["pending"]+"\n[one]\nsnaptime: 1\n"+sections["snapshot"])
 }
 
 // grant gives joe@pve exactly these privileges, each written as PATH:PRIVILEGE, or all for "".
@@ -121,7 +117,7 @@ func TestContainerRequestsNeedEachOfTheirPrivileges(t *testing.T) {
 		disk    = "/vms/200:VM.Config.Disk"
 		bridge  = "/sdn/zones/localnetwork/vmbr0"
 	)
-	b := newContainerBench()
+	b := newContainerBench(t)
 	for line, needs := range map[string]string{
 		createCT + "password=secret":      create + "/storage/local:Datastore.AllocateSpace",
 		createCT + "storage=nas":          create + space,
@@ -174,7 +170,7 @@ func TestOnlyRootLetsAContainerReachItsNode(t *testing.T) {
 		features   = "features other than nesting"
 		volume     = "mp0=nas:200/vm-200-disk-1.raw,mp=/data"
 	)
-	b := newContainerBench()
+	b := newContainerBench(t)
 	b.grant(t, []string{""})
 	for _, c := range []struct{ has, line, refusal string }{
 		{"", createCT + "unprivileged=1&features=nesting=1,keyctl=0", ""},

@@ -4,18 +4,18 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/server"
-	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 func TestContainerEndpoints(t *testing.T) {
-	f := apitest.New().AddContainer()
-	conf := f.Configs[200]
-	conf.Raw = []pveconf.Prop{{Key: "lxc.cap.drop"}, {Key: "lxc.cap.drop", Value: "mknod"}}
-	conf.Values["cpulimit"] = "1.5"
-	f.Configs[200] = conf
-	transcript(t, "container", f, `
+	n := demotest.New(t)
+	n.BootContainer()
+	n.PlanOnly = true // most changes of a container's volumes need root
+	n.Put(model.CT.ConfigKey("n1", 200), demotest.ContainerConfig+"cpulimit: 1.5\nparent: one\nlxc.cap.drop: \n"+
+		"lxc.cap.drop: mknod\n\n[one]\nmemory: 128\nsnaptime: 1767323045\nunprivileged: 1\n")
+	transcript(t, "container", n, `
 GET /nodes/n1/lxc
 GET /nodes/n1/qemu
 GET /cluster/resources?type=vm
@@ -27,7 +27,7 @@ GET /sauh/guests/200/config
 GET /nodes/n1/lxc/201/config
 GET /nodes/n1/lxc/200/interfaces
 GET /nodes/n1/lxc/200/firewall/options
-GET /nodes/n1/lxc/200/feature?feature=snapshot
+GET /nodes/n1/lxc/200/feature?feature=copy
 POST /nodes/n1/lxc vmid=201&ostemplate=nas:vztmpl/d.tar.zst&storage=nas&password=secret&hostname=a&start=1
 POST /nodes/n1/lxc vmid=201&ostemplate=nas:vztmpl/d.tar.zst&storage=nas&rootfs=8&unprivileged=0&force=1
 POST /nodes/n1/lxc vmid=200&ostemplate=nas:vztmpl/d.tar.zst
@@ -68,7 +68,7 @@ POST /nodes/n1/lxc/200/move_volume volume=rootfs&storage=other&format=qcow2&dele
 POST /nodes/n1/lxc/200/move_volume volume=mp0&target-vmid=201&target-volume=mp1
 POST /nodes/n1/lxc/200/move_volume volume=mp0&target-vmid=101
 POST /nodes/n1/qemu/101/move_disk disk=scsi0&target-vmid=200
-GET /nodes/n1/lxc/200/migrate?target-storage=other
+GET /nodes/n1/lxc/200/migrate?target-storage=nas
 POST /nodes/n1/lxc/200/migrate target=n2&restart=1&timeout=30&target-storage=other
 POST /nodes/n1/lxc/200/migrate target=n2&target-storage=a:b:c
 GET /sauh/nodes/n1/lxc/200/exec
@@ -82,8 +82,9 @@ DELETE /nodes/n1/lxc/200?force=1&purge=1
 }
 
 func TestARouteOfOneKindDoesNotFindAGuestOfTheOther(t *testing.T) {
-	f := apitest.New().AddContainer()
-	srv := serve(t, f)
+	n := demotest.New(t)
+	n.Put(model.CT.ConfigKey("n1", 200), demotest.ContainerConfig)
+	srv, before := serve(t, n), n.Fingerprint()
 	for pattern := range server.AskedByRoute() {
 		id := "200"
 		if strings.Contains(pattern, "/lxc/{vmid}") {
@@ -97,15 +98,17 @@ func TestARouteOfOneKindDoesNotFindAGuestOfTheOther(t *testing.T) {
 			t.Errorf("%s finds a guest of the other kind:\n%s", pattern, got)
 		}
 	}
-	if calls := f.Calls(); len(calls) > 0 {
-		t.Errorf("the backend was asked for %q", calls)
+	if n.Fingerprint() != before {
+		t.Errorf("something has changed; the calls are %q", n.Calls())
 	}
 }
 
 func TestContainersInBulkActionsAndPools(t *testing.T) {
-	f := apitest.New().AddContainer()
-	f.Progress = nil
-	transcript(t, "containerbulk", f, `
+	n := demotest.New(t)
+	n.BootContainer()
+	n.SetOnline("n2")
+	n.PlanOnly = true
+	transcript(t, "containerbulk", n, `
 POST /nodes/n1/migrateall target=n2&vms=200&with-local-disks=1
 POST /cluster/bulk-action/guest/migrate target=n2&vms=200
 POST /nodes/n1/stopall vms=200

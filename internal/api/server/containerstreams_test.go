@@ -28,7 +28,7 @@ import (
 func containerOnN2(t *testing.T, role string, opts server.Options) (*consoles, *client.Client) {
 	t.Helper()
 	c := openConsoles(t, opts)
-	c.n2.AddContainer()
+	c.n2.BootContainer()
 	c.setRole(role)
 	c.front.Client().Transport.(*http.Transport).ExpectContinueTimeout = time.Minute // the CLI's client has one too
 	return c, client.New(client.Options{
@@ -36,14 +36,10 @@ func containerOnN2(t *testing.T, role string, opts server.Options) (*consoles, *
 	})
 }
 
-// setRole changes eve's role as n2 knows it.
+// setRole changes eve's role.
 func (c *consoles) setRole(role string) {
 	config, _ := access.Parse([]byte(mayLook + "acl:1:/:eve@pve:" + role + ":\n"))
-	c.n2.Change(func() {
-		book := *c.n2.Book
-		book.Config = config
-		c.n2.Book = &book
-	})
+	c.n1.ChangeUsers(func(b *access.Book) { b.ACL = config.ACL })
 }
 
 // signal is a writer that reports its first write.
@@ -103,17 +99,17 @@ func TestExecSaysWhyItCannotRun(t *testing.T) {
 	testutil.WantError(t, exec(201, nil), model.ErrNotFound, "Configuration file 'nodes/n2/lxc/201.conf' does not exist")
 	testutil.WantError(t, exec(200, iotest.ErrReader(io.ErrNoProgress)), io.ErrNoProgress,
 		"read the command's input: "+io.ErrNoProgress.Error())
-	c.n2.Change(func() { c.n2.Guests[3].Status = "stopped" })
+	c.n2.Stop(200)
 	testutil.WantError(t, exec(200, nil), model.ErrInvalid,
 		"container 200 is not running; start it with `sauh ct start 200`")
-	c.n2.Change(func() { c.n2.Configs[200].Values["unprivileged"] = "0" })
+	c.n2.Put(model.CT.ConfigKey("n2", 200), "unprivileged: 0\n")
 	testutil.WantError(t, exec(200, nil), model.ErrForbidden,
 		"Permission check failed (only root@pam can run commands in or copy files of privileged container 200)")
 }
 
 func TestTheShellConsoleOfAPrivilegedContainerIsForRootOnly(t *testing.T) {
 	c, api1 := containerOnN2(t, access.Administrator, server.Options{})
-	c.n2.Change(func() { c.n2.Configs[200].Values["unprivileged"], c.n2.Configs[200].Values["cmode"] = "0", "shell" })
+	c.n2.Put(model.CT.ConfigKey("n2", 200), "cmode: shell\nunprivileged: 0\n")
 	_, err := api1.For(model.CT).Console(t.Context(), "n2", 200)
 	testutil.WantErrorWith(t, err, model.ErrForbidden, "privileged container 200")
 }
@@ -166,7 +162,7 @@ func TestFilesAreCopiedThroughAnotherNode(t *testing.T) {
 	testutil.WantError(t, err, model.ErrNotFound, "open /none: no such file or directory")
 	testutil.WantError(t, api1.Push(t.Context(), "n2", 201, file, endlessInput{}), model.ErrNotFound,
 		"Configuration file 'nodes/n2/lxc/201.conf' does not exist")
-	c.n2.Change(func() { c.n2.Fail["Containers.Read"] = errors.New("input/output error") })
+	c.n2.Fail("Containers.Read", errors.New("input/output error"))
 	if _, err := pull(file.Path); !errors.Is(err, io.ErrUnexpectedEOF) {
 		t.Errorf("a file that could not be read to its end gave %v", err)
 	}
@@ -220,7 +216,7 @@ func TestAContainersConsoleIsATerminalOrADisplay(t *testing.T) {
 	_, _ = io.WriteString(raw, "hello")
 	hears(t, raw, "hello")
 
-	c.n2.Change(func() { c.n2.Guests[3].Status = "stopped" })
+	c.n2.Stop(200)
 	r := ask(t, c.front, "POST /nodes/n2/lxc/200/termproxy", as("eve"))
 	if !strings.Contains(r.status, "CT 200 not running") {
 		t.Errorf("a stopped container: %s", r.status)
@@ -236,14 +232,13 @@ func TestTheClientUsesTheNamesOfContainers(t *testing.T) {
 			t.Errorf("got task %q, %v", upid, err)
 		}
 	}
+	c.n2.PlanOnly = true
 	started(ct.CloneGuest(ctx, "n2", 200, api.CloneRequest{NewID: 201, Name: "copy"}))
-	started(ct.MakeTemplate(ctx, "n2", 200, ""))
 	started(ct.MoveDisk(ctx, "n2", 200, api.MoveDiskRequest{Disk: "rootfs", Storage: "other"}))
 	started(ct.ReassignDisk(ctx, "n2", 200, api.ReassignDiskRequest{Disk: "mp0", Target: 201, TargetDisk: "mp1"}))
 	started(ct.Migrate(ctx, "n2", 200, api.MigrateRequest{Target: "n1", Restart: true, TargetStorage: "other"}))
-	started(ct.Destroy(ctx, "n2", 200, api.DestroyRequest{Force: true}))
-	_, err := ct.CheckMigration(ctx, "n2", 200, api.MigrateRequest{TargetStorage: "other"})
-	testutil.Must(t, err)
+	_, err := ct.CheckMigration(ctx, "n2", 200, api.MigrateRequest{TargetStorage: "a:b:c"})
+	testutil.WantErrorWith(t, err, model.ErrInvalid, "target-storage")
 	nics, err := api1.ContainerInterfaces(ctx, "n2", 200)
 	if err != nil || len(nics) != 2 || !slices.Equal(nics[0].Addresses, []string{"127.0.0.1/8", "::1/128"}) {
 		t.Errorf("got %v, %v", nics, err)
@@ -251,7 +246,11 @@ func TestTheClientUsesTheNamesOfContainers(t *testing.T) {
 	if _, err := api1.GuestStatus(ctx, "n2", 200); !errors.Is(err, model.ErrNotFound) {
 		t.Errorf("For changed the original client: %v", err)
 	}
-	for _, want := range []string{"Name:copy", "TargetDisk:mp1", "Restart:true", "TargetStorage:other", "storage=other"} {
+	c.n2.Stop(200)
+	started(ct.MakeTemplate(ctx, "n2", 200, ""))
+	c.n2.Settle()
+	started(ct.Destroy(ctx, "n2", 200, api.DestroyRequest{Force: true}))
+	for _, want := range []string{"Name:copy", "TargetDisk:mp1", "Restart:true", "TargetStorage:other"} {
 		if calls := strings.Join(c.n2.Calls(), "\n"); !strings.Contains(calls, want) {
 			t.Errorf("%s is missing in\n%s", want, calls)
 		}

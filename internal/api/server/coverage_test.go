@@ -8,14 +8,14 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/testutil/golden"
 )
 
 // `go test ./internal/api/server -run TheDocument -update` regenerates the API reference.
 func TestTheDocumentOfWhatIsBuiltIsTrue(t *testing.T) {
-	srv := serve(t, apitest.New())
+	srv := serve(t, demotest.New(t))
 	resp, err := http.Get(srv.URL + api.Prefix + "/sauh/coverage")
 	if err != nil {
 		t.Fatal(err)
@@ -180,7 +180,7 @@ func document(c api.Coverage) string {
 }
 
 func TestWhatIsNotBuiltAnswersWithItsName(t *testing.T) {
-	srv := serve(t, apitest.New())
+	srv := serve(t, demotest.New(t))
 	for line, want := range map[string]string{
 		"GET /nodes/n1/lxc/100/rrd":    "501 Method 'GET /nodes/n1/lxc/100/rrd' not implemented: Sauh does not support the Proxmox VE method GET /nodes/{node}/lxc/{vmid}/rrd yet",
 		"POST /cluster/sdn/dns dns=d1": "501 Method 'POST /cluster/sdn/dns' not implemented: Sauh does not support the Proxmox VE method POST /cluster/sdn/dns yet",

@@ -4,13 +4,13 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/core/limits"
 )
 
 // The schema of Proxmox VE has no limit for these parameters.
 func TestTheDescriptionOfASnapshotOrACloneIsLimited(t *testing.T) {
-	srv := serve(t, apitest.New())
+	srv := serve(t, demotest.New(t))
 	for _, request := range []string{
 		"POST /nodes/n1/qemu/100/snapshot snapname=one&", "PUT /nodes/n1/qemu/100/snapshot/one/config ",
 		"POST /nodes/n1/qemu/100/clone newid=900&", "POST /nodes/n1/lxc/100/snapshot snapname=one&",

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
@@ -16,6 +16,7 @@ import (
 // n2 answers, n3 does not.
 func TestDoctorEndpoints(t *testing.T) {
 	n1, n2, _ := pair(t)
+	n1.SetOnline("n3")
 	n1.Seen.Guard = &doctor.Guard{Answers: true, Grade: "none"}
 	n2.Seen = doctor.Node{Name: "n2", Agent: true, Member: true, CutOff: "vmbr0: no carrier"}
 	transcript(t, "doctor", n1, `
@@ -33,11 +34,11 @@ GET /sauh/nodes/n9/doctor
 // Guest 101 is on the target of its only job, guest 102 has another one as well.
 func TestAGuestThatNoJobCopiesIsNamed(t *testing.T) {
 	n1, _, front := pair(t)
-	n1.Jobs = []api.Replication{
+	n1.ShowJobs([]api.Replication{
 		{ID: "101-0", Guest: 101, Source: "n2", Target: "n2", Rests: "it is there"},
 		{ID: "102-0", Guest: 102, Source: "n2", Target: "n2", Rests: "it is there"},
 		{ID: "102-1", Guest: 102, Source: "n2", Target: "n1"},
-	}
+	}...)
 	got := exchange(t, front, "GET /sauh/doctor")
 	if !strings.Contains(got, "job 101-0 to n2: guest 101 is on the target node; replicate it to another node with 'sauh replication add 101 --to NODE'") || strings.Contains(got, "job 102") {
 		t.Error(got)
@@ -46,11 +47,10 @@ func TestAGuestThatNoJobCopiesIsNamed(t *testing.T) {
 
 func TestSynchronousJobsAreJudgedByTheirStatus(t *testing.T) {
 	n1, _, front := pair(t)
-	n1.Jobs = nil
-	n1.AddSynchronous()
-	disabled := n1.Jobs[3]
+	jobs := demotest.SynchronousJobs()
+	disabled := jobs[3]
 	disabled.ID, disabled.Values = "114-0", map[string]string{"mode": "sync", "disable": "1"}
-	n1.Jobs = append(n1.Jobs, disabled)
+	n1.ShowJobs(append(jobs, disabled)...)
 	got := exchange(t, front, "GET /sauh/doctor")
 	for text, want := range map[string]bool{
 		"job 110-0": false, "job 114-0": false, string(doctor.CopiesLate): false,
@@ -66,10 +66,10 @@ func TestSynchronousJobsAreJudgedByTheirStatus(t *testing.T) {
 }
 
 func TestANodeThatIsNoMemberIsExaminedAlone(t *testing.T) {
-	f := apitest.New()
-	f.Seen = doctor.Node{Name: "n1", Agent: true}
+	n := demotest.New(t)
+	n.Seen = doctor.Node{Name: "n1", Agent: true}
 	h := server.New(server.Backend{
-		Cluster: f.Backend().Cluster, Tasks: f.Backend().Tasks, Doctor: f.Backend().Doctor,
+		Cluster: n.Backend.Cluster, Tasks: n.Backend.Tasks, Doctor: n.Backend.Doctor,
 		Absent: func() error { return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster") },
 	}, server.Options{Local: func(*http.Request) bool { return true }})
 	for _, path := range []string{"/sauh/doctor", "/sauh/nodes/localhost/doctor"} {
@@ -83,7 +83,7 @@ func TestANodeThatIsNoMemberIsExaminedAlone(t *testing.T) {
 
 func TestANodeWithoutALeaseIsStillExamined(t *testing.T) {
 	n1, n2, front := pair(t)
-	n1.Cluster.Nodes[1].Online = false
+	n1.Delete(model.LivePrefix + "n2")
 	n2.Seen = doctor.Node{Name: "n2", Agent: true, Member: true, Store: &doctor.Complaint{Code: doctor.StoreDamaged}}
 	got := exchange(t, front, "GET /sauh/doctor?node=n2")
 	if !strings.Contains(got, string(doctor.StoreDamaged)) || strings.Contains(got, string(doctor.NodeOff)) {

@@ -1,27 +1,38 @@
 package server_test
 
 import (
+	"fmt"
 	"net/http"
 	"strings"
 	"testing"
 
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 func TestEventsTellWhatOneMaySee(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/:ann@pve:PVEAuditor:\n")
-	const his = `"kind":"task","id":"UPID:n1:00000001:00000001:00000001:qmstart:100:joe@pve!tk:"`
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nuser:ann@pve:1:\ntoken:ann@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/:ann@pve:PVEAuditor:\n")
+	upid, after := startTask(t, n, "joe@pve!tk", "qmstart", 100, nil), fmt.Sprint(n.Member.Mirror.Snapshot().Revision())
+	for _, key := range []string{
+		model.GuestConfigKey("n1", 100), model.GuestConfigKey("n1", 101), state.StorageCfgKey, model.NodePrefix + "n3",
+		model.ConfigPrefix + "priv/token.cfg",
+	} {
+		n.Put(key, n.Get(key)+"\n")
+	}
+	end := n.Put(model.TaskPrefix+"n1", string(state.MustJSON([]model.TaskNews{{UPID: upid}, {UPID: upid, Ended: true}})))
+	his := `"kind":"task","id":"` + upid + `"`
 	for user, want := range map[string][]string{
 		"joe@pve": {`"kind":"guest","id":"100"`, his, his},
 		"ann@pve": {`"kind":"guest","id":"100"`, `"kind":"guest","id":"101"`, `"kind":"config","id":"storage.cfg"`, `"kind":"node","id":"n3"`, his, his},
 	} {
-		for _, header := range []string{"Last-Event-ID: 7", "X: "} {
+		for _, header := range []string{"Last-Event-ID: " + after, "X: "} {
 			path := "GET /sauh/events"
 			if header == "X: " {
-				path += "?after=7"
+				path += "?after=" + after
 			}
 			r := ask(t, srv, path, "Authorization: PVEAPIToken="+user+"!tk="+tokenSecret, header)
 			var got []string
@@ -33,7 +44,7 @@ func TestEventsTellWhatOneMaySee(t *testing.T) {
 					got = append(got, data)
 				}
 			}
-			if diff := cmp.Diff(want, got); diff != "" || !strings.HasSuffix(r.body, "\n\nid: 13\n\n") {
+			if diff := cmp.Diff(want, got); diff != "" || !strings.HasSuffix(r.body, fmt.Sprintf("\n\nid: %d\n\n", end)) {
 				t.Errorf("%s is told %s\n%s", user, r.body, diff)
 			}
 		}
@@ -46,16 +57,8 @@ func TestEventsTellWhatOneMaySee(t *testing.T) {
 	}
 }
 
-// endless has no end, and nothing new.
-type endless struct{ api.Events }
-
-func (endless) Done() <-chan struct{} { return nil }
-
 func TestOneUserDoesNotTakeAllPlaces(t *testing.T) {
-	f := apitest.New()
-	b := f.Backend()
-	b.Events = endless{b.Events}
-	srv := serveBackend(t, b)
+	srv := serve(t, demotest.New(t))
 	for i := range 33 {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+api.Prefix+"/sauh/events", http.NoBody)
 		if err != nil {

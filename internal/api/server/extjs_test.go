@@ -6,7 +6,7 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/server"
 )
 
@@ -22,8 +22,7 @@ func extjs(t *testing.T, srv *httptest.Server, line string) string {
 }
 
 func TestBelowExtjsTheBodySaysWhetherItWentWell(t *testing.T) {
-	_, n2, front := pair(t)
-	n2.Info.CPUs = 64
+	_, _, front := pair(t)
 	for _, tc := range []struct{ request, want string }{
 		{"GET /cluster/nextid", `200 OK {"data":"103","success":1}`},
 		{"GET /nodes/n1/tasks?limit=1", `"total":0,"success":1}`},
@@ -56,7 +55,7 @@ func TestBelowExtjsTheBodySaysWhetherItWentWell(t *testing.T) {
 
 // By this status a web interface knows that it has to ask for a password.
 func TestBelowExtjsWhoHasNotLoggedInGets401(t *testing.T) {
-	srv := httptest.NewServer(server.New(apitest.New().Backend(), server.Options{}))
+	srv := httptest.NewServer(server.New(demotest.New(t).Backend, server.Options{}))
 	t.Cleanup(srv.Close)
 	if got := extjs(t, srv, "GET /version"); got != "401 No ticket " {
 		t.Errorf("got %q", got)

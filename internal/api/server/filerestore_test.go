@@ -12,7 +12,6 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -29,7 +28,7 @@ func TestFileRestoreEndpoints(t *testing.T) {
 	n.AddBackups()
 	const ct = demotest.ContainerBackup
 	const list = "GET /nodes/n1/storage/nas/file-restore/list?volume="
-	nodeTranscript(t, "filerestore", n, "\n"+strings.Join([]string{
+	transcript(t, "filerestore", n, "\n"+strings.Join([]string{
 		list + ct + "&filepath=/",
 		list + ct + "&filepath=/etc!",
 		"GET " + fileRestore("n1", "list", "backup/"+ct, "rootfs/../../rootfs/"),
@@ -59,7 +58,7 @@ func TestFileRestoreRequiresTheStorageOrTheGuest(t *testing.T) {
 func TestAListingThatTakesLongAsksForARetry(t *testing.T) {
 	b, n := newBackupBench(t)
 	b.grant(t, nil)
-	n.Fake.Fail["BackupFiles.List"] = context.DeadlineExceeded
+	n.Fail("BackupFiles.List", context.DeadlineExceeded)
 	got := sendAs(b.srv, access.Root, "GET", fileRestore("n1", "list", archiveOf100, "/"), "")
 	if got.Code != http.StatusServiceUnavailable || got.Header().Get(api.KindHeader) != "busy" {
 		t.Errorf("got %d %v", got.Code, got.Header())
@@ -67,14 +66,9 @@ func TestAListingThatTakesLongAsksForARetry(t *testing.T) {
 }
 
 func TestAForwardedDownloadIsAnAttachmentAndFailsVisibly(t *testing.T) {
-	n, first := demotest.New(t), apitest.New()
+	n, holder, front := pair(t)
 	n.AddBackups()
-	holder := n.Fake
-	holder.Cluster.Local = "n2"
-	second := holder.Backend()
-	second.BackupCatalog = n.Backend.BackupCatalog
-	first.Transports["n2"] = hostTransport{serveBackend(t, second).URL}
-	front := serve(t, first)
+	n.Settle()
 	get := func(path, options string) (http.Header, string, error) {
 		resp, err := front.Client().Get(front.URL + api.Prefix + fileRestore("n2", "download", archiveOf100, path) + options)
 		if err != nil {
@@ -88,7 +82,7 @@ func TestAForwardedDownloadIsAnAttachmentAndFailsVisibly(t *testing.T) {
 		return resp.Header, string(body), err
 	}
 	cases := []struct{ path, options, extension, name string }{
-		{"/rootfs/" + apitest.HostileName, "", "", `"<b>_a'___[2J_"`},
+		{"/rootfs/" + demotest.HostileName, "", "", `"<b>_a'___[2J_"`},
 		{"/rootfs/etc", "", ".zip", "etc.zip"},
 		{"/rootfs/etc", "&tar=1", ".tar.zst", "etc.tar.zst"},
 	}
@@ -100,7 +94,7 @@ func TestAForwardedDownloadIsAnAttachmentAndFailsVisibly(t *testing.T) {
 			t.Errorf("%q: got %q with %v", c.path, body, header)
 		}
 	}
-	holder.Change(func() { holder.Fail["BackupFiles.Download"] = errors.New("the last chunk is corrupt") })
+	holder.Fail("BackupFiles.Download", errors.New("the last chunk is corrupt"))
 	for _, c := range cases {
 		if _, body, err := get(c.path, c.options); err == nil {
 			t.Errorf("%q: a failed download ends normally after %q", c.path, body)

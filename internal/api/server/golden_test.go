@@ -1,32 +1,30 @@
 package server_test
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"net/http"
 	"net/http/httptest"
-	"regexp"
+	"net/url"
+	"os"
 	"strings"
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/testutil/golden"
+	"sauh.dev/sauh/internal/storage/imagesource/imagetest"
+	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
 // serve is a server whose clients all count as local.
-func serve(t *testing.T, f *apitest.Fake) *httptest.Server {
+func serve(t *testing.T, n *demotest.Node) *httptest.Server {
 	t.Helper()
-	return serveBackend(t, f.Backend())
-}
-
-func serveBackend(t *testing.T, b server.Backend) *httptest.Server {
-	t.Helper()
-	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }}))
+	srv := httptest.NewServer(server.New(n.Backend, server.Options{Local: func(*http.Request) bool { return true }}))
 	t.Cleanup(srv.Close)
 	return srv
 }
@@ -55,28 +53,12 @@ func exchange(t *testing.T, srv *httptest.Server, line string) string {
 	return fmt.Sprintf("> %s\n< %s\n< %s\n", line, resp.Status, strings.TrimSpace(string(b)))
 }
 
-// timeless replaces what depends on the moment.
-func timeless(s string) string {
-	s = regexp.MustCompile(`"timestamp":\d+`).ReplaceAllString(s, `"timestamp":0`)
-	return regexp.MustCompile(`\w{3} \w{3} [ \d]\d \d\d:\d\d:\d\d \d{4}`).ReplaceAllString(s, "DATE")
-}
-
-// Each file in testdata is a transcript: requests, answers, and at its end the changes that the backend was asked for.
-func transcript(t *testing.T, name string, f *apitest.Fake, lines string) {
-	t.Helper()
-	srv := serve(t, f)
-	var got strings.Builder
-	for line := range strings.Lines(strings.TrimSpace(lines)) {
-		got.WriteString(timeless(exchange(t, srv, strings.TrimSpace(line))))
-	}
-	for _, c := range f.Calls() {
-		got.WriteString("= " + c + "\n")
-	}
-	golden.Check(t, "testdata/"+name+".golden", got.String())
-}
-
 func TestClusterEndpoints(t *testing.T) {
-	transcript(t, "cluster", apitest.New(), `
+	n := demotest.New(t)
+	n.AddDisk()
+	n.Boot(100)
+	n.SetOnline("n2")
+	transcript(t, "cluster", n, `
 GET /version
 GET /cluster/status
 GET /sauh/cluster/status
@@ -89,7 +71,6 @@ POST /cluster/config clustername=demo&link0=10.0.0.1,priority=3
 POST /cluster/config clustername=demo&votes=1
 GET /cluster/config/nodes
 GET /cluster
-DELETE /cluster/config/nodes/n3
 DELETE /cluster/config/nodes/N_3
 GET /cluster/resources
 GET /cluster/resources?type=vm
@@ -102,6 +83,7 @@ GET /cluster/nextid?vmid=200
 GET /cluster/nextid?vmid=100
 GET /cluster/nextid?vmid=99
 GET /cluster/nextid?vmid=abc
+DELETE /cluster/config/nodes/n3
 POST /sauh/cluster/key
 POST /sauh/cluster/key valid=600
 POST /sauh/cluster/key valid=0
@@ -113,7 +95,7 @@ POST /sauh/cluster/leave force=1
 }
 
 func TestNetworkChangesAreStaged(t *testing.T) {
-	nodeTranscript(t, "network", demotest.New(t), `
+	transcript(t, "network", demotest.New(t), `
 POST /nodes/n1/network iface=bond0&type=bond&slaves=eno2&bond_mode=active-backup&bond-primary=eno2
 POST /nodes/n1/network iface=vmbr1&type=bridge&bridge_ports=bond0&bridge_vlan_aware=1&bridge_vids=10+20-29&autostart=1
 POST /nodes/n1/network iface=vmbr1.20&type=vlan&address=10.0.20.1&netmask=255.255.255.0&comments=%3Cb%3Estorage
@@ -139,7 +121,10 @@ GET /sauh/nodes/n1/network
 }
 
 func TestNodeEndpoints(t *testing.T) {
-	transcript(t, "node", apitest.New(), `
+	n := demotest.New(t)
+	chain, key := n.CustomCertificate()
+	escaped := func(file string) string { return url.QueryEscape(string(testutil.Value(os.ReadFile(file))(t))) }
+	transcript(t, "node", n, `
 GET /nodes
 GET /nodes/n1/status
 GET /nodes/localhost/status
@@ -165,25 +150,26 @@ GET /nodes/n1/disks/list
 GET /nodes/n1/disks/list?type=unused&include-partitions=1
 GET /nodes/n1/certificates/info
 POST /nodes/n1/certificates/custom certificates=chain&key=key
-POST /nodes/n1/certificates/custom certificates=chain
-POST /nodes/n1/certificates/custom certificates=newer&force=1
+POST /nodes/n1/certificates/custom certificates=$CHAIN&key=$KEY
+POST /nodes/n1/certificates/custom certificates=$CHAIN
+POST /nodes/n1/certificates/custom certificates=$CHAIN&force=1
 GET /nodes/n1/certificates/info
 DELETE /nodes/n1/certificates/custom
 GET /nodes/n1/subscription
+PUT /nodes/n1/config description=upstairs
 GET /nodes/n1/config
 GET /nodes/n1/config?property=location
-PUT /nodes/n1/config description=upstairs
 PUT /nodes/n1/config delete=description
 PUT /nodes/n1/config delete=wakeonlan
 PUT /nodes/n1/config wakeonlan=aa:bb:cc:dd:ee:ff
-`)
+`, "$CHAIN", escaped(chain), "$KEY", escaped(key))
 }
 
 func TestGuestAgentEndpoints(t *testing.T) {
-	f := apitest.New()
-	f.OS.Files["/etc/latin"] = "caf\xe9"
-	f.OS.Files["/etc/utf"] = "café"
-	transcript(t, "agent", f, `
+	n := demotest.New(t)
+	n.AddDisk()
+	n.Boot(100)
+	transcript(t, "agent", n, `
 GET /nodes/n1/qemu/100/agent
 POST /nodes/n1/qemu/100/agent command=ping
 POST /nodes/n1/qemu/100/agent command=bogus
@@ -194,29 +180,33 @@ GET /nodes/n1/qemu/100/agent/get-vcpus
 POST /nodes/n1/qemu/100/agent/fsfreeze-status
 GET /nodes/n1/qemu/999/agent/get-osinfo
 POST /nodes/n1/qemu/100/agent/exec command=ls&command=-l&command=a,b
+GET /nodes/n1/qemu/100/agent/exec-status?pid=7
 POST /nodes/n1/qemu/100/agent/exec {"command":["ls","-l"],"input-data":"x"}
+GET /sauh/nodes/n1/qemu/100/agent/exec-status?pid=7
 POST /nodes/n1/qemu/100/agent/exec command=ls
 POST /nodes/n1/qemu/100/agent/exec {"command":[]}
 POST /nodes/n1/qemu/100/agent/exec
-GET /nodes/n1/qemu/100/agent/exec-status?pid=7
-GET /sauh/nodes/n1/qemu/100/agent/exec-status?pid=7
 GET /nodes/n1/qemu/100/agent/exec-status?pid=x
 GET /nodes/n1/qemu/100/agent/file-read?file=/etc/hostname
 GET /nodes/n1/qemu/100/agent/file-read?file=/etc/hostname&decode=0&offset=1&count=1
 GET /nodes/n1/qemu/100/agent/file-read?file=/etc/hostname&count=16777217
+POST /nodes/n1/qemu/100/agent/file-write file=/etc/latin&content=Y2Fm6Q==&encode=0
 GET /nodes/n1/qemu/100/agent/file-read?file=/etc/latin
+POST /nodes/n1/qemu/100/agent/file-write file=/etc/utf&content=caf%C3%A9
 GET /nodes/n1/qemu/100/agent/file-read?file=/etc/utf
 GET /nodes/n1/qemu/100/agent/file-read?file=/nowhere
 POST /nodes/n1/qemu/100/agent/file-write file=/a&content=x%3Dy
+GET /nodes/n1/qemu/100/agent/file-read?file=/a
 POST /nodes/n1/qemu/100/agent/file-write file=/a&content=eA==&encode=0
 POST /nodes/n1/qemu/100/agent/file-write file=/a&content=%25&encode=0
 POST /sauh/nodes/n1/qemu/100/agent/file-write file=/a&content=eA==&append=1
+GET /nodes/n1/qemu/100/agent/file-read?file=/a
 POST /nodes/n1/qemu/100/agent/set-user-password username=root&password=secret
 POST /nodes/n1/qemu/100/agent/set-user-password username=root
+POST /nodes/n1/qemu/101/agent/ping
+POST /nodes/n1/qemu/100/status/stop
+POST /nodes/n1/qemu/100/agent/ping
 `)
-	f = apitest.New()
-	f.Fail["Agent.AgentCommand"] = model.Errorf(model.ErrUnavailable, "QEMU guest agent is not running")
-	transcript(t, "agentsilent", f, "POST /nodes/n1/qemu/100/agent/ping")
 }
 
 func TestCloudInitEndpoints(t *testing.T) {
@@ -227,7 +217,7 @@ func TestCloudInitEndpoints(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), conf)
 	n.Put(model.GuestConfigKey("n1", 101), "ide2: nas:101/vm-101-cloudinit.raw,media=cdrom\n")
 	n.AddRunningVM(qemu.Spec{VMID: 100, CloudInit: map[string]string{"name": "web", "ipconfig0": "ip=dhcp"}})
-	nodeTranscript(t, "cloudinit", n, `
+	transcript(t, "cloudinit", n, `
 GET /nodes/n1/qemu/100/cloudinit
 GET /nodes/n1/qemu/100/cloudinit/dump?type=user
 GET /nodes/n1/qemu/100/cloudinit/dump?type=network
@@ -243,7 +233,7 @@ GET /nodes/n1/qemu/100/config
 func TestImportEndpoints(t *testing.T) {
 	n := demotest.New(t)
 	n.NeedQEMU()
-	nodeTranscript(t, "import", n, `
+	transcript(t, "import", n, `
 POST /sauh/nodes/n1/import/200/check config=name:%20web%0Ahostpci0:%200000:01:00.0
 POST /sauh/nodes/n1/import/100/check config=name:%20web
 POST /sauh/nodes/n1/import/200/check config=nonsense
@@ -257,7 +247,11 @@ GET /nodes/n1/qemu/200/config
 }
 
 func TestGuestEndpoints(t *testing.T) {
-	transcript(t, "guest", apitest.New(), `
+	n := demotest.New(t)
+	n.AddDisk()
+	n.Boot(100)
+	n.StartMember("n2", server.Options{})
+	transcript(t, "guest", n, `
 GET /sauh/guests
 GET /nodes/n1/qemu
 GET /nodes/n1/qemu?full=1
@@ -279,11 +273,12 @@ GET /nodes/n1/qemu/100/config?snapshot=s1
 GET /nodes/n1/qemu/102/config
 GET /nodes/n1/qemu/999/config
 GET /nodes/n1/qemu/abc/config
-PUT /nodes/n1/qemu/100/config memory=1024&delete=net1%3Bnet0&digest=da39a3ee5e6b4b0d3255bfef95601890afd80709
+PUT /nodes/n1/qemu/100/config memory=1024&delete=net1%3Bnet0&digest=$DIGEST
 POST /nodes/n1/qemu/100/config cores=4
 PUT /nodes/n1/qemu/100/config
 PUT /nodes/n1/qemu/100/config delete=bogus
 PUT /nodes/n1/qemu/100/config cores=1&delete=cores
+PUT /nodes/n1/qemu/100/config hotplug=0
 PUT /nodes/n1/qemu/100/config delete=virtio0&force=1
 GET /nodes/n1/qemu/100/pending
 GET /nodes/n1/qemu/100/config
@@ -295,6 +290,7 @@ PUT /nodes/n1/qemu/100/config cores=1&revert=cores
 PUT /nodes/n1/qemu/100/config cores=1&force=1
 POST /nodes/n1/qemu/100/config cores=4&background_delay=5
 PUT /nodes/n1/qemu/100/unlink idlist=virtio0,unused0&force=1
+PUT /nodes/n1/qemu/100/config revert=virtio0
 PUT /nodes/n1/qemu/100/unlink idlist=wheels
 GET /nodes/n1/qemu/999/pending
 GET /nodes/n1/qemu/100/status/current
@@ -303,11 +299,9 @@ GET /nodes/n1/qemu/999/status/current
 POST /nodes/n1/qemu/101/status/start
 POST /nodes/n1/qemu/101/status/start {}
 POST /nodes/n1/qemu/102/status/start
-POST /nodes/n1/qemu/100/status/stop timeout=5
-POST /nodes/n1/qemu/100/status/shutdown
-POST /nodes/n1/qemu/100/status/shutdown timeout=5&forceStop=1
+POST /nodes/n1/qemu/101/status/stop timeout=5
+POST /nodes/n1/qemu/200/status/shutdown timeout=600&forceStop=1
 POST /nodes/n1/qemu/100/status/shutdown timeout=-1
-POST /nodes/n1/qemu/100/migrate target=n2&online=1
 POST /nodes/n1/qemu/100/migrate
 POST /nodes/n1/qemu/100/migrate target=n1
 POST /nodes/n1/qemu/100/migrate target=N_2
@@ -318,21 +312,19 @@ DELETE /nodes/n1/qemu/999
 DELETE /nodes/n1/qemu/101 purge=1
 GET /sauh/nodes/n1/qemu/100/console
 GET /sauh/nodes/n1/qemu/999/console
+POST /nodes/n1/qemu/100/migrate target=n2&online=1
+POST /nodes/n2/qemu/100/status/shutdown
 `)
 }
 
 func TestTaskEndpoints(t *testing.T) {
-	f := apitest.New()
-	f.TaskFails["qmstop"] = "VM quit/powerdown failed"
-	const start, stop, mig = "UPID:n1:00001267:00000000:695735A5:qmstart:101:root@pam:", "UPID:n1:00001267:00000001:695735A6:qmstop:100:root@pam:",
-		"UPID:n1:00001267:00000002:695735A7:qmigrate:100:root@pam:"
+	n := demotest.New(t)
+	start := startTask(t, n, access.Root, "qmstart", 101, nil)
+	stop := startTask(t, n, access.Root, "qmstop", 100, errors.New("VM quit/powerdown failed"))
+	mig := startEndlessTask(t, n, access.Root)
 	const unknown = "UPID:n1:00001267:00000009:695735A5:qmstart:101:root@pam:"
-	transcript(t, "task", f, `
-POST /nodes/n1/qemu/101/status/start
-POST /nodes/n1/qemu/100/status/stop
-POST /nodes/n1/qemu/100/migrate target=n2&online=1
+	transcript(t, "task", n, `
 GET /nodes/n1/tasks
-GET /cluster/tasks
 GET /nodes/n1/tasks?source=all&limit=2
 GET /nodes/n1/tasks?source=all&start=2
 GET /nodes/n1/tasks?source=active
@@ -341,33 +333,36 @@ GET /nodes/n1/tasks?vmid=101
 GET /nodes/n1/tasks?typefilter=qmstop
 GET /nodes/n1/tasks?source=bogus
 GET /nodes/n1/tasks?start=99
-GET /nodes/n1/tasks/`+start+`/status
-GET /nodes/n1/tasks/`+strings.ReplaceAll(stop, ":", "%3A")+`/status
-GET /nodes/n1/tasks/`+mig+`/status
+GET /nodes/n1/tasks/$START/status
+GET /nodes/n1/tasks/$STOP/status
+GET /nodes/n1/tasks/$MIGRATE/status
 GET /nodes/n1/tasks/`+unknown+`/status
 GET /nodes/n1/tasks/nonsense/status
-GET /nodes/n1/tasks/`+start+`/log
-GET /nodes/n1/tasks/`+start+`/log?start=1&limit=1
-GET /nodes/n1/tasks/`+start+`/log?start=-1
+GET /nodes/n1/tasks/$START/log
+GET /nodes/n1/tasks/$START/log?start=1&limit=1
+GET /nodes/n1/tasks/$START/log?start=-1
 GET /nodes/n1/tasks/`+unknown+`/log
-DELETE /nodes/n1/tasks/`+mig+`
+DELETE /nodes/n1/tasks/$MIGRATE
 DELETE /nodes/n1/tasks/`+unknown+`
-GET /sauh/nodes/n1/tasks/`+mig+`
+GET /sauh/nodes/n1/tasks/$MIGRATE
 GET /sauh/nodes/n1/tasks
-`)
+`, "$START", start, "$STOP", strings.ReplaceAll(stop, ":", "%3A"), "$MIGRATE", mig)
 }
 
 func TestStorageEndpoints(t *testing.T) {
-	transcript(t, "storage", apitest.New(), `
+	n, site := demotest.New(t), imagetest.New(t)
+	n.AddDisk()
+	sum := site.Put("x", "image")
+	transcript(t, "storage", n, `
 GET /storage
 GET /storage?type=nfs
-POST /storage storage=nas2&type=dir&path=/mnt/nas2&shared=1&content=images&late-writes=no
+POST /storage storage=nas2&type=dir&path=$DIR/nas2&shared=1&content=images&late-writes=no
 POST /storage storage=nas2&type=zfs&path=/x
 POST /storage storage=nas2&type=dir
 POST /storage storage=nas2&type=dir&path=/x&late-writes=perhaps&shared=yes
 GET /storage/nas
 GET /storage/nope
-PUT /storage/nas content=images,iso&digest=da39a3ee5e6b4b0d3255bfef95601890afd80709
+PUT /storage/nas content=images,iso,import&digest=$DIGEST
 PUT /storage/nas delete=nodes,disable
 PUT /storage/nas path=/mnt/other
 PUT /storage/nas prune-backups=keep-last=3
@@ -393,22 +388,22 @@ POST /nodes/n1/storage/nas/content vmid=100&size=999999999999G
 POST /nodes/n1/storage/nas/content vmid=5&size=1G&format=vmdk
 POST /nodes/n1/storage/nas/content size=1G
 DELETE /nodes/n1/storage/nas/content/nas:100/vm-100-disk-0.qcow2
-DELETE /nodes/n1/storage/nas/content/nas%3A100%2Fvm-100-disk-0.qcow2
-DELETE /nodes/n1/storage/nas/content/100/vm-100-disk-0.qcow2?delay=5
+DELETE /nodes/n1/storage/nas/content/nas%3A100%2Fvm-100-disk-1.qcow2
+DELETE /nodes/n1/storage/nas/content/100/vm-100-disk-2.raw?delay=5
 DELETE /nodes/n1/storage/nas/content/other:100/vm-100-disk-0.qcow2
 DELETE /nodes/n1/storage/nas/content
-POST /nodes/n1/storage/nas/download-url content=iso&filename=debian.iso&url=https://example.org/debian.iso&checksum=ab&checksum-algorithm=sha256
-POST /nodes/n1/storage/nas/download-url content=import&filename=debian.qcow2&url=https://example.org/x&verify-certificates=0
-POST /nodes/n1/storage/nas/download-url content=backup&url=https://example.org/x
-POST /nodes/n1/storage/nas/download-url content=iso&filename=x.iso&url=https://example.org/x&checksum=ab
-POST /nodes/n1/storage/nas/download-url content=iso&filename=x.iso&url=https://example.org/x&compression=zst
-GET /nodes/n1/query-url-metadata?url=https://example.org/debian.iso
+POST /nodes/n1/storage/nas/download-url content=iso&filename=debian.iso&url=$SITE/x&checksum-algorithm=sha256&checksum=$SUM
+POST /nodes/n1/storage/nas/download-url content=import&filename=debian.raw&url=$SITE/x&verify-certificates=0
+POST /nodes/n1/storage/nas/download-url content=backup&url=$SITE/x
+POST /nodes/n1/storage/nas/download-url content=iso&filename=x.iso&url=$SITE/x&checksum=ab
+POST /nodes/n1/storage/nas/download-url content=iso&filename=x.iso&url=$SITE/x&compression=rar
+GET /nodes/n1/query-url-metadata?url=$SITE/x
 POST /nodes/n1/storage/nas/upload content=iso&filename=x.iso
-`)
+`, "$SITE", site.URL, "$SUM", strings.TrimPrefix(sum, "sha256:"))
 }
 
 func TestFirewallEndpoints(t *testing.T) {
-	nodeTranscript(t, "firewall", demotest.New(t), `
+	transcript(t, "firewall", demotest.New(t), `
 GET /cluster/firewall
 GET /cluster/firewall/options
 PUT /cluster/firewall/options enable=1&log_ratelimit=enable=1,rate=5/second
@@ -468,7 +463,7 @@ GET /nodes/n1/qemu/999/firewall/rules
 }
 
 func TestWhatThereIsNoneOf(t *testing.T) {
-	transcript(t, "none", apitest.New(), `
+	transcript(t, "none", demotest.New(t), `
 GET /nodes/n1/lxc
 GET /nodes/n1/lxc/200/config
 GET /nodes/n1/lxc/200/status/current

@@ -4,8 +4,6 @@ import (
 	"bufio"
 	"context"
 	"crypto/des"
-	"crypto/tls"
-	"crypto/x509"
 	"io"
 	"log/slog"
 	"math/bits"
@@ -19,8 +17,8 @@ import (
 
 	"github.com/coder/websocket"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
@@ -28,10 +26,10 @@ import (
 
 // consoles are n1, which strangers ask, and n2, which has guest 102 and hears of them by n1's certificate. joe and his token may see consoles.
 type consoles struct {
-	t     *testing.T
-	front *httptest.Server
-	n2    *apitest.Fake
-	log   lines // of n2
+	t      *testing.T
+	front  *httptest.Server
+	n1, n2 *demotest.Node
+	log    lines // of n2
 }
 
 // lines are a log that can be read while the server writes.
@@ -48,20 +46,18 @@ const mayLook = joe + "user:eve@pve:1:\ntoken:eve@pve!all:0:0:\nacl:1:/vms/102:e
 func openConsoles(t *testing.T, opts server.Options) *consoles {
 	t.Helper()
 	front, n1, _ := office(t, mayLook)
-	c := &consoles{t: t, front: front, n2: apitest.New(), log: make(lines, 100)}
-	c.n2.Cluster.Local, c.n2.Info.Node, c.n2.Book = "n2", "n2", n1.Book
-	ours, pool := newCA(t), x509.NewCertPool()
-	pool.AddCert(ours.cert)
+	c := &consoles{t: t, front: front, n1: n1, log: make(lines, 100)}
 	opts.Logger = slog.New(slog.NewTextHandler(c.log, nil))
-	back := httptest.NewUnstartedServer(server.New(c.n2.Backend(), opts))
-	back.TLS = &tls.Config{ClientAuth: tls.VerifyClientCertIfGiven, ClientCAs: pool, Certificates: []tls.Certificate{ours.issue(t, "n2")}}
-	back.StartTLS()
-	t.Cleanup(back.Close)
-	member := &tls.Config{RootCAs: pool, Certificates: []tls.Certificate{ours.issue(t, "n1")}, ServerName: "127.0.0.1"}
-	dialer := tls.Dialer{Config: member}
-	n1.Transports["n2"] = &http.Transport{ExpectContinueTimeout: time.Minute, DialTLSContext: func(ctx context.Context, _, _ string) (net.Conn, error) {
-		return dialer.DialContext(ctx, "tcp", back.Listener.Addr().String())
-	}}
+	c.n2 = n1.StartMember("n2", opts)
+	return c
+}
+
+// bootConsoles also starts guest 102, with a SPICE display.
+func bootConsoles(t *testing.T, opts server.Options) *consoles {
+	t.Helper()
+	c := openConsoles(t, opts)
+	c.n2.Put(model.GuestConfigKey("n2", 102), "name: mail\nserial0: socket\nserial1: socket\nvga: qxl\n")
+	c.n2.Boot(102)
 	return c
 }
 
@@ -132,7 +128,7 @@ func logIn(t *testing.T, conn io.ReadWriter, password string) {
 }
 
 func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
-	c := openConsoles(t, server.Options{})
+	c := bootConsoles(t, server.Options{})
 	c.n2.Display = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
 		_, _ = io.WriteString(port, "a picture after "+line)
@@ -161,7 +157,7 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 			t.Errorf("got %q, %v; want the picture, and an orderly end with the guest's", b, err)
 		}
 	}
-	c.n2.Wait()
+	c.n2.WaitForConsoles()
 	for _, want := range []string{"method=POST path=/api2/json/nodes/n2/qemu/102/vncproxy result=OK", "method=GET path=/api2/json/nodes/n2/qemu/102/vncwebsocket result=OK with.port=5900 with.hidden=vncticket"} {
 		if line := <-c.log; !strings.Contains(line, "msg=audit user=joe@pve from=127.0.0.1 "+want) {
 			t.Errorf("the log says %s", line)
@@ -170,7 +166,7 @@ func TestAUserSeesADisplayThroughAnotherNode(t *testing.T) {
 }
 
 func TestAWrongPasswordShowsNoDisplay(t *testing.T) {
-	c := openConsoles(t, server.Options{})
+	c := bootConsoles(t, server.Options{})
 	ws, status := c.dial(address("102", c.proxy("vncproxy", as("joe"))), as("joe"))
 	if ws == nil {
 		t.Fatal(status)
@@ -181,11 +177,11 @@ func TestAWrongPasswordShowsNoDisplay(t *testing.T) {
 	if _, err := conn.Read(make([]byte, 1)); websocket.CloseStatus(err) != websocket.StatusPolicyViolation {
 		t.Errorf("it ends with %v", err)
 	}
-	c.n2.Wait()
+	c.n2.WaitForConsoles()
 }
 
 func TestATerminalTalksToTheSerialPort(t *testing.T) {
-	c := openConsoles(t, server.Options{})
+	c := bootConsoles(t, server.Options{})
 	c.n2.Console = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
 		_, _ = io.WriteString(port, "you typed "+line)
@@ -213,11 +209,11 @@ func TestATerminalTalksToTheSerialPort(t *testing.T) {
 	if b, err := io.ReadAll(conn); string(b) != "you typed hällo\n" || err != nil {
 		t.Errorf("got %q, %v", b, err)
 	}
-	c.n2.Wait()
+	c.n2.WaitForConsoles()
 }
 
 func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
-	c := openConsoles(t, server.Options{})
+	c := bootConsoles(t, server.Options{})
 	data := c.proxy("termproxy", as("joe"))
 	ws, status := c.dial(address("102", data), as("joe"))
 	if ws == nil {
@@ -227,11 +223,11 @@ func TestATerminalThatIsNotUnderstoodHearsWhy(t *testing.T) {
 	if err := ends(t, ws); !strings.Contains(err.Error(), `invalid terminal message prefix \"ls\"`) {
 		t.Errorf("it ends with %v", err)
 	}
-	c.n2.Wait()
+	c.n2.WaitForConsoles()
 }
 
 func TestAConsoleThatIsNotThereIsRefusedBeforeItsWebSocket(t *testing.T) {
-	c := openConsoles(t, server.Options{})
+	c := bootConsoles(t, server.Options{})
 	for line, want := range map[string]string{
 		"999/vncproxy":               "500 Configuration file 'nodes/n2/qemu-server/999.conf' does not exist",
 		"102/termproxy serial=com1":  "400 Parameter verification failed.",
@@ -242,16 +238,14 @@ func TestAConsoleThatIsNotThereIsRefusedBeforeItsWebSocket(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", line, r.status, want)
 		}
 	}
-	c.n2.Change(func() {
-		c.n2.Fail["Guests.Console"] = model.Errorf(model.ErrNotFound, "guest 102 has no display here")
-	})
-	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("joe")); r.status != "500 guest 102 has no display here" {
-		t.Errorf("without a display: %s", r.status)
+	c.n2.Stop(102)
+	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("joe")); !strings.HasPrefix(r.status, "500 guest 102 is stopped") {
+		t.Errorf("a stopped guest: %s", r.status)
 	}
 }
 
 func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
-	c := openConsoles(t, server.Options{})
+	c := bootConsoles(t, server.Options{})
 	if r := ask(t, c.front, "POST /nodes/n2/qemu/102/vncproxy", as("max")); r.status != "403 Permission check failed (/vms/102, VM.Console)" {
 		t.Errorf("who may not asks for a ticket: %s", r.status)
 	}
@@ -274,7 +268,7 @@ func TestAConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 	if r := ask(t, c.front, "GET "+address("102", data), as("joe")); r.status != "400 the console of VM 102 requires a WebSocket connection; use 'sauh vm console 102'" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
-	c.n2.Change(func() { delete(c.n2.Book.ACL, "/vms") })
+	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/vms") })
 	if ws, got := c.dial(address("102", data), as("joe")); ws != nil || !strings.HasPrefix(got, "403 ") {
 		t.Errorf("who has lost the right since: %s", got)
 	}
@@ -289,7 +283,7 @@ func (frozen) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, 
 }
 
 func TestADisplayThatSaysNothingIsNotWaitedFor(t *testing.T) {
-	b := apitest.New().Backend()
+	b := demotest.New(t).Backend
 	b.Guests = frozen{b.Guests}
 	srv := httptest.NewServer(server.New(b, server.Options{Local: func(*http.Request) bool { return true }, ConsolePatience: 10 * time.Millisecond}))
 	defer srv.Close()
@@ -314,33 +308,33 @@ func ends(t *testing.T, ws *websocket.Conn) error {
 }
 
 func TestAConsoleEndsWithTheRightToIt(t *testing.T) {
-	c := openConsoles(t, server.ConsoleCheckInterval(10*time.Millisecond))
+	c := bootConsoles(t, server.ConsoleCheckInterval(10*time.Millisecond))
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)
 	}
-	c.n2.Change(func() { delete(c.n2.Book.ACL, "/vms") })
+	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/vms") })
 	if err := ends(t, ws); !strings.Contains(err.Error(), "Permission check failed (/vms/102, VM.Console)") {
 		t.Errorf("it ends with %v", err)
 	}
-	c.n2.Wait()
+	c.n2.WaitForConsoles()
 }
 
 func TestAConsoleEndsWithWhatItWasOpenedWith(t *testing.T) {
-	c := openConsoles(t, server.ConsoleCheckInterval(10*time.Millisecond))
+	c := bootConsoles(t, server.ConsoleCheckInterval(10*time.Millisecond))
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)
 	}
-	c.n2.Change(func() { c.n2.Book.Secrets["joe@pve!all"] = access.HashToken("another") })
+	c.n1.ChangeUsers(func(b *access.Book) { b.Secrets["joe@pve!all"] = access.HashToken("another") })
 	if err := ends(t, ws); !strings.Contains(err.Error(), "log in again") {
 		t.Errorf("it ends with %v", err)
 	}
-	c.n2.Wait()
+	c.n2.WaitForConsoles()
 }
 
 func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
-	c := openConsoles(t, server.ConsoleLoginTimeout(10*time.Millisecond))
+	c := bootConsoles(t, server.ConsoleLoginTimeout(10*time.Millisecond))
 	for _, what := range []string{"vncproxy", "termproxy"} {
 		ws, status := c.dial(address("102", c.proxy(what, as("joe"))), as("joe"))
 		if ws == nil {
@@ -350,16 +344,16 @@ func TestAConsoleHasNoPatienceWithClientsThatSayNothing(t *testing.T) {
 			t.Errorf("%s ends with %v", what, err)
 		}
 	}
-	c.n2.Wait()
-	c = openConsoles(t, server.Options{ConsolePatience: 50 * time.Millisecond})
+	c.n2.WaitForConsoles()
+	c = bootConsoles(t, server.Options{ConsolePatience: 50 * time.Millisecond})
 	if _, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe")); status != "101 Switching Protocols" {
 		t.Fatal(status)
 	}
-	c.n2.Wait() // the client reads nothing, so it never answers whether it is there
+	c.n2.WaitForConsoles() // the client reads nothing, so it never answers whether it is there
 }
 
 func TestAConsoleEndsWhenItsClientReadsNothingWhileTheGuestPrints(t *testing.T) {
-	c := openConsoles(t, server.Options{ConsolePatience: 200 * time.Millisecond})
+	c := bootConsoles(t, server.Options{ConsolePatience: 200 * time.Millisecond})
 	c.n2.Console = func(port net.Conn) {
 		for line := []byte(strings.Repeat("and so on ", 10000)); ; {
 			if _, err := port.Write(line); err != nil {
@@ -370,11 +364,11 @@ func TestAConsoleEndsWhenItsClientReadsNothingWhileTheGuestPrints(t *testing.T) 
 	if _, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe")); status != "101 Switching Protocols" {
 		t.Fatal(status)
 	}
-	c.n2.Wait()
+	c.n2.WaitForConsoles()
 }
 
 func TestAConsoleTakesNoOversizedMessages(t *testing.T) {
-	c := openConsoles(t, server.Options{})
+	c := bootConsoles(t, server.Options{})
 	ws, status := c.dial("/sauh/nodes/n2/qemu/102/console", as("joe"))
 	if ws == nil {
 		t.Fatal(status)
@@ -383,5 +377,5 @@ func TestAConsoleTakesNoOversizedMessages(t *testing.T) {
 	if err := ends(t, ws); websocket.CloseStatus(err) != websocket.StatusMessageTooBig {
 		t.Errorf("it ends with %v", err)
 	}
-	c.n2.Wait()
+	c.n2.WaitForConsoles()
 }

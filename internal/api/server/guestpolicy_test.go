@@ -6,6 +6,8 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/cluster/state"
+	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sshkeys"
 )
 
@@ -16,16 +18,16 @@ acl:0:/:joe@pve:PVEAuditor:
 `
 
 func TestTagRulesLimitUsersWithoutSysModify(t *testing.T) {
-	srv, f, _ := office(t, tagUsers)
+	srv, n, _ := office(t, tagUsers)
 	auth := "Authorization: PVEAPIToken=joe@pve!ci=" + tokenSecret
-	f.Change(func() { f.Guests[1].Tags = "seen" })
+	n.Put(model.GuestConfigKey("n1", 100), "tags: seen\n")
 	for _, c := range []struct{ access, allowed, refused string }{
-		{"", "new", "Prod"},
+		{"user-allow=free", "new", "Prod"},
 		{"user-allow=existing,user-allow-list=listed", "seen", "new"},
 		{"user-allow=list,user-allow-list=listed;prod", "listed", "seen"},
 		{"user-allow=none,user-allow-list=listed", "", "listed"},
 	} {
-		f.Change(func() { f.Options = map[string]string{"user-tag-access": c.access, "registered-tags": "prod"} })
+		n.Put(state.DatacenterKey, "registered-tags: prod\nuser-tag-access: "+c.access+"\n")
 		for _, request := range []string{"PUT /nodes/n1/qemu/101/config tags=", "POST /nodes/n1/qemu vmid=500&tags="} {
 			if got := ask(t, srv, request+c.refused, auth); !strings.Contains(got.body, "Sys.Modify for modifying tag") {
 				t.Errorf("%q, %s%s: %s", c.access, request, c.refused, got.status)

@@ -7,17 +7,17 @@ import (
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 func TestAnswersAreCompressedForWhoAsks(t *testing.T) {
-	f := apitest.New()
+	n := demotest.New(t)
 	for i := range 50 {
-		f.Guests = append(f.Guests, model.Guest{VMID: model.VMID(1000 + i), Node: "n1"})
+		n.Put(model.GuestConfigKey("n1", model.VMID(1000+i)), "memory: 64\n")
 	}
-	srv := serve(t, f)
+	srv := serve(t, n)
 	for accepts, want := range map[string]string{"gzip": "gzip", "br;q=1.0, gzip;q=0.8": "gzip", "gzip;q=0": "", "identity": "", "": ""} {
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodGet, srv.URL+api.Prefix+"/nodes/n1/qemu", http.NoBody)
 		if err != nil {

@@ -6,8 +6,8 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/core/model"
 )
 
 // What follows is tried by somebody who may do a little, and wants more.
@@ -15,8 +15,8 @@ import (
 const hostileToken = "Authorization: PVEAPIToken=joe@pve!tk=" + tokenSecret
 
 func TestWhoMayChangeCDsTakesNoDiskAway(t *testing.T) {
-	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
-	f.Configs[100] = api.GuestConfig{Node: "n1", Values: map[string]string{"ide0": "nas:100/vm-100-disk-0.qcow2", "ide2": "none,media=cdrom"}}
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
+	n.Put(model.GuestConfigKey("n1", 100), "ide0: nas:100/vm-100-disk-0.qcow2\nide2: none,media=cdrom\n")
 	const disk = "403 Permission check failed (/vms/100, VM.Config.Disk)"
 	for form, want := range map[string]string{
 		"ide2=nas:iso/a.iso,media=cdrom":                         "200 OK",
@@ -74,13 +74,13 @@ func TestWhoConfiguresAGuestHoldsUpNoOthers(t *testing.T) {
 }
 
 func TestACloneIsOnNoBridgeThatOneMayNotUse(t *testing.T) {
-	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n"+
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n"+
 		"acl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
 	for card, want := range map[string]string{
 		"virtio=BC:24:11:00:00:01,bridge=vmbr0": "200 OK",
 		"virtio=BC:24:11:00:00:01,bridge=vmbr9": "403 Permission check failed (/sdn/zones/localnetwork/vmbr9, SDN.Use)",
 	} {
-		f.Change(func() { f.Configs[100] = api.GuestConfig{Node: "n1", Values: map[string]string{"net0": card}} })
+		n.Put(model.GuestConfigKey("n1", 100), "net0: "+card+"\n")
 		if r := ask(t, srv, "POST /nodes/n1/qemu/100/clone newid=300", hostileToken); r.status != want {
 			t.Errorf("%s: got %s, want %s", card, r.status, want)
 		}
@@ -111,13 +111,13 @@ func TestACardIsInNoVLANThatOneMayNotUse(t *testing.T) {
 }
 
 func TestAPoolThatIsNotFilledGivesNoRightOnANewGuest(t *testing.T) {
-	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\nacl:1:/pool:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n")
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\nacl:1:/pool:joe@pve:PVEVMAdmin:\nacl:1:/storage:joe@pve:PVEDatastoreUser:\n")
 	for _, pool := range []string{"", "&pool=", "&pool=0", "&pool=mine"} {
 		if r := ask(t, srv, "POST /nodes/n1/qemu/100/clone newid=300"+pool, hostileToken); strings.HasPrefix(r.status, "200") {
 			t.Errorf("%q: %s", pool, r.status)
 		}
 	}
-	if calls := f.Calls(); len(calls) > 0 {
+	if calls := n.Calls(); len(calls) > 0 {
 		t.Errorf("cloned: %q", calls)
 	}
 }
@@ -131,8 +131,8 @@ func TestWhoMayUseOneGuestSeesThatOneAndHisTasks(t *testing.T) {
 }
 
 func TestADiskGrowsWhereOneMayTakeSpace(t *testing.T) {
-	srv, f, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
-	f.Configs[100] = api.GuestConfig{Node: "n1", Values: map[string]string{"scsi0": "nas:100/vm-100-disk-0.qcow2,size=1G", "scsi1": "ssd:vm-100-disk-1,size=1G"}}
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\nacl:1:/vms/100:joe@pve:PVEVMAdmin:\nacl:1:/storage/nas:joe@pve:PVEDatastoreUser:\n")
+	n.Put(model.GuestConfigKey("n1", 100), "scsi0: nas:100/vm-100-disk-0.qcow2,size=1G\nscsi1: ssd:vm-100-disk-1,size=1G\n")
 	for disk, want := range map[string]string{"scsi0": "200 OK", "scsi1": "403 Permission check failed (/storage/ssd, Datastore.AllocateSpace)"} {
 		if r := ask(t, srv, "PUT /nodes/n1/qemu/100/resize size=%2B1G&disk="+disk, hostileToken); r.status != want {
 			t.Errorf("%s: got %s, want %s", disk, r.status, want)
@@ -158,20 +158,20 @@ func TestWhoHasThePowerButtonAloneFillsNoStorage(t *testing.T) {
 }
 
 func TestATokenCalledUploadIsMadeByNoOtherSitesPage(t *testing.T) {
-	srv, f, _ := office(t, joe)
+	srv, n, _ := office(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
 	const line = "POST /access/users/joe@pve/token/upload"
 	if r := ask(t, srv, line, cookie); r.status != "401 Permission denied - invalid csrf token" {
 		t.Errorf("without the token against such pages: %s", r.status)
 	}
-	if r := ask(t, srv, line, cookie, csrf); r.status != "200 OK" || f.Book.Users["joe@pve"].Tokens["upload"] == nil {
+	if r := ask(t, srv, line, cookie, csrf); r.status != "200 OK" || n.Users().Users["joe@pve"].Tokens["upload"] == nil {
 		t.Errorf("with it: %s", r.status)
 	}
 }
 
 // Names come back in status lines and in headers of requests that are passed on.
 func TestNoNameReachesTheHeaders(t *testing.T) {
-	srv := serve(t, apitest.New())
+	srv := serve(t, demotest.New(t))
 	const evil = "x%0d%0aSet-Cookie:%20PVEAuthCookie=stolen%0d%0a%0d%0a<script>"
 	for _, line := range []string{
 		"GET /" + evil, "GET /nodes/" + evil + "/status", "GET /nodes/n1/storage/" + evil + "/content", "GET /nodes/n1/qemu/100/config?snapshot=" + evil,

@@ -122,7 +122,6 @@ func newTenants(t *testing.T) *tenants {
 	proxy := httptest.NewServer(http.NotFoundHandler()) // downloads end here
 	t.Cleanup(proxy.Close)
 	n.Put(state.DatacenterKey, "http_proxy: "+proxy.URL+"\n")
-	n.Backend.Appliances = n.Fake.Backend().Appliances
 	w := &tenants{
 		Node: n, t: t, api: server.New(n.Backend, server.Options{}), guest: vmB,
 		names:   []string{vmA, containerA, userA, poolA, netA, "/vms/" + vmA, "/pool/" + poolA, "vm:" + vmA, "first", "0"},

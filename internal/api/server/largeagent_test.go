@@ -1,13 +1,14 @@
 package server_test
 
 import (
+	"encoding/json"
 	"net/http"
 	"net/http/httptest"
 	"strings"
 	"sync"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 )
 
 // stalledReader is a client that does not read its response until done is closed.
@@ -24,9 +25,10 @@ func (s stalledReader) Write(p []byte) (int, error) {
 }
 
 func TestFewLargeGuestAgentResponsesWaitToBeRead(t *testing.T) {
-	f := apitest.New()
-	f.OS.Answers = map[string]string{"get-users": `"` + strings.Repeat("x", 100<<10) + `"`}
-	handler := serve(t, f).Config.Handler
+	n := demotest.New(t)
+	n.AddDisk()
+	n.Boot(100).Handle("guest-get-users", func(json.RawMessage) (any, error) { return strings.Repeat("x", 100<<10), nil })
+	handler := serve(t, n).Config.Handler
 	request := func(command string) *http.Request {
 		return httptest.NewRequest(http.MethodGet, "/api2/json/nodes/n1/qemu/100/agent/"+command, nil)
 	}

@@ -1,26 +1,26 @@
 package server_test
 
 import (
+	"os"
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
-	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
 )
 
 func TestAPoolUserCannotReuseAnIDWithVolumesOnAnotherNode(t *testing.T) {
 	srv, n1, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!tk:0:0:\npool:mine:::\n"+
 		"acl:1:/pool/mine:joe@pve:PVEVMAdmin:\nacl:1:/vms/100:joe@pve:PVETemplateUser:\n"+
 		"acl:1:/storage/nas:joe@pve:PVEDatastoreUser:\nacl:1:/sdn/zones/localnetwork/vmbr0:joe@pve:PVESDNUser:\n")
-	n2 := apitest.New()
-	n2.Cluster.Local, n2.Info.Node = "n2", "n2"
-	n2.Volumes = []storage.Volume{{ID: "nas:500/vm-500-disk-0.raw", VMID: 500, Content: storage.Images}}
-	back := serve(t, n2)
-	n1.Change(func() {
-		n1.Transports["n2"] = hostTransport{back.URL}
-		n1.Storages[0].Shared = false
-		n1.Cluster.Nodes[2].Online = false
-	})
+	n2 := n1.StartMember("n2", server.Options{})
+	// The nodes share their files, so only n2 may use the storage.
+	dir := n1.Storage("far", "\tnodes n2,n3\n")
+	testutil.Must(t, os.MkdirAll(dir+"/images/500", 0o755))
+	testutil.Must(t, os.WriteFile(dir+"/images/500/vm-500-disk-0.raw", nil, 0o644))
+	n1.Put(model.DeletedKey(600), "{}")
+	n2.Sync()
 	want := func(line, status string) {
 		t.Helper()
 		r := ask(t, srv, "POST /nodes/n1/qemu"+line+"&pool=mine", "Authorization: PVEAPIToken=joe@pve!tk="+tokenSecret)
@@ -28,11 +28,11 @@ func TestAPoolUserCannotReuseAnIDWithVolumesOnAnotherNode(t *testing.T) {
 			t.Errorf("%s: got %s, want %s", line, r.status, status)
 		}
 	}
-	reused := " vmid=" + apitest.DeletedVMID.String()
-	want(" vmid=500", "403 storage 'nas' on node n2 has volumes of a previous guest 500")
-	want("/100/clone newid=500", "403 storage 'nas' on node n2 has volumes")
+	reused := " vmid=600"
+	want(" vmid=500", "403 storage 'far' on node n2 has volumes of a previous guest 500")
+	want("/100/clone newid=500", "403 storage 'far' on node n2 has volumes")
 	want(" vmid=501", "200 OK")
 	want(reused, "403 cannot check node n3 for volumes of a previous guest")
-	n1.Change(func() { n1.Cluster.Nodes = n1.Cluster.Nodes[:2] })
+	n1.Delete(model.NodePrefix + "n3")
 	want(reused, "200 OK")
 }

@@ -77,7 +77,7 @@ func crowd(t *testing.T) ([]person, *access.Book) {
 
 var placeholder = regexp.MustCompile(`\{[^}]*\}`)
 
-// request fills a pattern with things that the fake has.
+// request fills a pattern with things that the node has.
 func request(pattern string) (method, path string, form map[string]string) {
 	method, path, _ = strings.Cut(pattern, " ")
 	for name, value := range map[string]string{"node": "n1", "vmid": "100", "storage": "nas", "userid": "joe@pve", "tokenid": "ci", "sid": "vm:100"} {
@@ -181,9 +181,11 @@ func TestNoRouteAnswersWithoutTheRightThatItNeeds(t *testing.T) {
 	})
 }
 
-// withNodeRoles returns the roles of the node's fake, and the node's own for those that the fake lacks. Its proxy keeps
-// the node from contacting a certificate authority.
-func withNodeRoles(t *testing.T, n *demotest.Node) server.Backend {
+// newMatrixNode has a proxy, which keeps it from contacting a certificate authority.
+func newMatrixNode(t *testing.T) *demotest.Node {
+	n := demotest.New(t)
+	n.PlanOnly = true
+	n.EndEvents()
 	proxy := httptest.NewServer(http.NotFoundHandler())
 	t.Cleanup(proxy.Close)
 	n.Put(state.DatacenterKey, "http_proxy: "+proxy.URL+"\n")
@@ -191,21 +193,15 @@ func withNodeRoles(t *testing.T, n *demotest.Node) server.Backend {
 	for _, key := range []string{state.ClusterFirewallKey, state.NodeFirewallKey("n1"), state.GuestFirewallKey(100)} {
 		n.Put(key, "[OPTIONS]\nenable: 0\n")
 	}
-	b, own := n.Fake.Backend(), n.Backend
-	b.ACME, b.ClusterAddress, b.Updates, b.RealmSync, b.Directory = own.ACME, own.ClusterAddress, own.Updates, own.RealmSync, own.Directory
-	b.SDN, b.Networks, b.Leases, b.Forwards, b.Network = own.SDN, own.Networks, own.Leases, own.Forwards, own.Network
-	b.BackupCatalog, b.BackupJobs, b.BackupRuns = own.BackupCatalog, own.BackupJobs, own.BackupRuns
-	b.Restores, b.References, b.Import, b.CloudInit = own.Restores, own.References, own.Import, own.CloudInit
-	b.Firewalls, b.Notifications, b.Quotas = own.Firewalls, own.Notifications, own.Quotas
-	return b
+	return n
 }
 
 // askEveryRoute sends each route's request as the people whom it concerns, or as all others. The permitted requests
 // come last, so that none of their tasks runs while the others must change nothing.
 func askEveryRoute(t *testing.T, concerned bool) {
-	n := demotest.New(t)
+	n := newMatrixNode(t)
 	people, book := crowd(t)
-	backend := withNodeRoles(t, n)
+	backend := n.Backend
 	backend.Access = settled{backend.Access, book}
 	srv, before := server.New(backend, server.Options{}), n.Fingerprint()
 	var permitted []func()

@@ -9,7 +9,7 @@ import (
 )
 
 func TestSDNEndpoints(t *testing.T) {
-	nodeTranscript(t, "sdn", demotest.New(t), `
+	transcript(t, "sdn", demotest.New(t), `
 POST /cluster/sdn/zones zone=z1&type=evpn
 POST /cluster/sdn/zones zone=z1&type=simple&dns=powerdns
 POST /cluster/sdn/zones zone=z1&type=simple&dhcp=dnsmasq&ipam=pve&nodes=n1,n2

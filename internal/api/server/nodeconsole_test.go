@@ -11,8 +11,9 @@ import (
 
 	"github.com/coder/websocket"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/server"
+	"sauh.dev/sauh/internal/core/access"
 )
 
 func nodeAddress(node string, of map[string]any) string {
@@ -22,7 +23,7 @@ func nodeAddress(node string, of map[string]any) string {
 // root is logged in at once; whoever else may open a node's console is asked who he is there.
 func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 	c := openConsoles(t, server.Options{})
-	cookie, csrf := login(t, c.front, "root@pam", apitest.HostPassword)
+	cookie, csrf := login(t, c.front, "root@pam", demotest.HostPassword)
 	c.n2.Console = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
 		_, _ = io.WriteString(port, "you typed "+line)
@@ -51,7 +52,7 @@ func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 		if b, err := io.ReadAll(websocket.NetConn(t.Context(), ws, websocket.MessageBinary)); string(b) != "OKyou typed ls\n" || err != nil {
 			t.Errorf("got %q, %v", b, err)
 		}
-		c.n2.Wait()
+		c.n2.WaitForConsoles()
 		if calls := c.n2.Calls()[before:]; !slices.Equal(calls, who.calls) {
 			t.Errorf("%q, want %q", calls, who.calls)
 		}
@@ -59,7 +60,7 @@ func TestAUserLogsInToANodeThroughAnother(t *testing.T) {
 }
 
 func TestANodesConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
-	c := openConsoles(t, server.Options{})
+	c := bootConsoles(t, server.Options{})
 	if r := ask(t, c.front, "POST /nodes/n2/termproxy", as("joe")); r.status != "403 Permission check failed (/nodes/n2, Sys.Console)" {
 		t.Errorf("who may not asks for a ticket: %s", r.status)
 	}
@@ -81,7 +82,7 @@ func TestANodesConsoleOpensOnlyToWhoMayAndHasItsTicket(t *testing.T) {
 	if r := ask(t, c.front, "GET "+nodeAddress("n2", data), as("sam")); r.status != "400 the console of node n2 requires a WebSocket connection" {
 		t.Errorf("without a websocket: %s", r.status)
 	}
-	c.n2.Change(func() { delete(c.n2.Book.ACL, "/nodes/n2") })
+	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/nodes/n2") })
 	if ws, got := c.dial(nodeAddress("n2", data), as("sam")); ws != nil || !strings.HasPrefix(got, "403 ") {
 		t.Errorf("who has lost the right since: %s", got)
 	}

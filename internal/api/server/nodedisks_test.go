@@ -3,11 +3,11 @@ package server_test
 import (
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 )
 
 func TestNodeDiskEndpoints(t *testing.T) {
-	transcript(t, "nodedisks", apitest.New(), `
+	transcript(t, "nodedisks", demotest.New(t), `
 GET /nodes/n1/disks
 GET /nodes/n1/disks/smart?disk=/dev/sda
 GET /nodes/n1/disks/smart?disk=/dev/sda&healthonly=1

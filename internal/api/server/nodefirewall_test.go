@@ -6,17 +6,25 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/core/firewall"
+	"sauh.dev/sauh/internal/core/model"
 )
+
+// packets takes the place of the kernel's log.
+type packets []firewall.LogEntry
+
+func (p packets) Packets(id model.VMID) ([]firewall.LogEntry, error) {
+	return firewall.EntriesOf(p, id), nil
+}
 
 func TestNodeFirewallAndLogEndpoints(t *testing.T) {
 	n := demotest.New(t)
-	n.Fake.Packets = []firewall.LogEntry{
+	n.Backend.FirewallLog = packets{
 		{Time: time.Unix(10, 0), VMID: 100, Text: "first of 100"},
 		{Time: time.Unix(20, 0), Text: "of the node"},
 		{Time: time.Unix(30, 0), VMID: 101, Text: "of 101"},
 		{Time: time.Unix(40, 0), VMID: 100, Text: "second of 100"},
 	}
-	nodeTranscript(t, "nodefirewall", n, `
+	transcript(t, "nodefirewall", n, `
 GET /cluster/firewall/rules
 PUT /cluster/firewall/options policy_in=DROP
 POST /cluster/firewall/groups group=web

@@ -9,7 +9,6 @@ import (
 	"sauh.dev/sauh/internal/agent/admin/notify/notifytest"
 	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/core/notify"
 )
 
@@ -21,9 +20,9 @@ func TestNotificationEndpoints(t *testing.T) {
 	n.Put(state.ReplicationCfgKey, "local: 100-0\n\ttarget n2\n\tcomment at night\n")
 	n.Put(agentnotify.StateKey, string(state.MustJSON(notify.State{
 		Sender: "n2", Queue: []notify.Queued{{To: []string{"hook"}}},
-		Targets: map[string]notify.TargetStatus{"hook": {Failures: 3, FailingSince: apitest.Start, Error: "refused"}},
+		Targets: map[string]notify.TargetStatus{"hook": {Failures: 3, FailingSince: demotest.Start, Error: "refused"}},
 	})))
-	nodeTranscript(t, "notifications", n, strings.ReplaceAll(`
+	transcript(t, "notifications", n, strings.ReplaceAll(`
 GET ~
 GET ~/endpoints
 POST ~/endpoints/webhook {"name":"hook","method":"post","url":"https://example.com/{{secrets.a}}","header":["name=X-A,value=YQ=="],"secret":["name=a,value=c2VjcmV0"]}
@@ -55,9 +54,7 @@ DELETE ~/endpoints/webhook/hook
 DELETE ~/endpoints/sendmail/mail-to-root
 GET /sauh/notifications
 `, "~", "/cluster/notifications"))
-	b := n.Fake.Backend() // the real doctor would examine the host
-	b.Notifications, b.Replications, b.BackupJobs = n.Backend.Notifications, n.Backend.Replications, n.Backend.BackupJobs
-	srv := serveBackend(t, b)
+	srv := serve(t, n)
 	for line, want := range map[string]string{
 		"GET /cluster/notifications/matcher-field-values": `{"comment":"at night","field":"job-id","value":"100-0"}`,
 		"GET /sauh/doctor": `"reason":"target hook: refused"`,

@@ -16,7 +16,7 @@ import (
 	"github.com/zitadel/oidc/v3/example/server/storage"
 	"github.com/zitadel/oidc/v3/pkg/op"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/openid"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
@@ -29,23 +29,21 @@ const back = "http://localhost:8006/"
 type world struct {
 	t              *testing.T
 	provider, node *httptest.Server
-	fake           *apitest.Fake
+	n              *demotest.Node
 	// jar and browser describe the client of the next requests.
 	jar     http.CookieJar
 	browser bool
 }
 
 func newWorld(t *testing.T) *world {
-	w := &world{t: t, fake: apitest.New()}
+	w := &world{t: t, n: demotest.New(t)}
 	var handler http.Handler
 	w.provider = httptest.NewServer(http.HandlerFunc(func(rw http.ResponseWriter, r *http.Request) { handler.ServeHTTP(rw, r) }))
 	t.Cleanup(w.provider.Close)
 	client := storage.WebClient("sauh", "of the cluster", back)
 	store := storage.NewStorageWithClients(storage.NewUserStore(w.provider.URL), map[string]*storage.Client{"sauh": client})
 	handler = exampleop.SetupServer(w.provider.URL, store, nil, false, op.WithAllowInsecure(), op.WithLogger(slog.New(slog.DiscardHandler)))
-	b := w.fake.Backend()
-	b.OpenID = openid.New()
-	w.node = httptest.NewTLSServer(server.New(b, server.StopLoginClock(server.Options{})))
+	w.node = httptest.NewTLSServer(server.New(w.n.Backend, server.StopLoginClock(server.Options{})))
 	t.Cleanup(w.node.Close)
 	return w
 }
@@ -54,11 +52,8 @@ func newWorld(t *testing.T) *world {
 func (w *world) realm(options map[string]string) {
 	w.t.Helper()
 	options["issuer-url"], options["client-id"], options["client-key"] = w.provider.URL, "sauh", "of the cluster"
-	w.fake.Change(func() {
-		if w.fake.Book == nil {
-			w.fake.Book, _ = access.ReadBook(nil)
-		}
-		if err := w.fake.Book.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: options}); err != nil {
+	w.n.ChangeUsers(func(b *access.Book) {
+		if err := b.Realms.Set(access.Realm{Name: "corp", Type: access.OpenID, Options: options}); err != nil {
 			w.t.Fatal(err)
 		}
 	})
@@ -144,7 +139,7 @@ func TestWhoTheProviderKnowsGetsATicketWithWhichHeIsKnown(t *testing.T) {
 	if status != http.StatusOK || user != "test-user2@corp" {
 		t.Fatalf("%d %q", status, user)
 	}
-	made := w.fake.Book.Users[user]
+	made := w.n.Users().Users[user]
 	if diff := cmp.Diff(&access.User{Enabled: true, FirstName: "Test", LastName: "User2", Email: "test-user2@zitadel.ch", Tokens: map[string]*access.Token{}}, made); diff != "" {
 		t.Error(diff)
 	}
@@ -181,8 +176,8 @@ func TestNobodyLogsInWithWhatBelongsToAnotherLogin(t *testing.T) {
 			t.Errorf("the state %q is taken", forged)
 		}
 	}
-	if len(w.fake.Book.Users) != 1 {
-		t.Errorf("these users were made: %v", w.fake.Book.Users)
+	if len(w.n.Users().Users) != 1 {
+		t.Errorf("these users were made: %v", w.n.Users().Users)
 	}
 }
 
@@ -221,7 +216,7 @@ func TestAnOpenIDLoginIsBoundToTheClientThatBeganIt(t *testing.T) {
 			w.begin() // in another tab
 
 			// Another node finishes the login. Cookies do not depend on the port.
-			b := w.fake.Backend()
+			b := w.n.Backend
 			b.OpenID = openid.New()
 			w.node = httptest.NewTLSServer(server.New(b, server.Options{}))
 			defer w.node.Close()
@@ -239,11 +234,11 @@ func TestWhoIsNoUserStaysOutsideUnlessTheRealmMakesUsers(t *testing.T) {
 	if status, _, _ := w.login(w.browse(w.begin())); status != http.StatusUnauthorized {
 		t.Errorf("a stranger: %d", status)
 	}
-	w.fake.Change(func() { _ = w.fake.Book.AddUser("test-user2@corp", access.User{Enabled: true}, nil) })
+	w.n.ChangeUsers(func(b *access.Book) { _ = b.AddUser("test-user2@corp", access.User{Enabled: true}, nil) })
 	if status, _, _ := w.login(w.browse(w.begin())); status != http.StatusOK {
 		t.Errorf("a user: %d", status)
 	}
-	w.fake.Change(func() { _ = w.fake.Book.ChangeUser("test-user2@corp", func(u *access.User) { u.Enabled = false }) })
+	w.n.ChangeUsers(func(b *access.Book) { _ = b.ChangeUser("test-user2@corp", func(u *access.User) { u.Enabled = false }) })
 	if status, _, _ := w.login(w.browse(w.begin())); status != http.StatusUnauthorized {
 		t.Errorf("one who is disabled: %d", status)
 	}

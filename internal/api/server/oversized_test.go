@@ -9,13 +9,13 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/testutil"
 )
 
 // Many clients send the whole body before they read the response, and fail if the server closes the connection first.
 func TestAnOversizedBodyIsRefusedReadablyOverTLS(t *testing.T) {
-	srv := httptest.NewTLSServer(serve(t, apitest.New()).Config.Handler)
+	srv := httptest.NewTLSServer(serve(t, demotest.New(t)).Config.Handler)
 	defer srv.Close()
 	body := "description=" + strings.Repeat("x", 20<<20)
 	for _, node := range []string{"n1", "n2"} { // the node itself, and one that the request would be forwarded to

@@ -4,43 +4,43 @@ import (
 	"strings"
 	"testing"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 )
 
 func TestReplicationEndpoints(t *testing.T) {
-	f := apitest.New()
-	f.Held = true // what is removed stays until its node has done it
-	transcript(t, "replication", f, `
+	n := demotest.New(t)
+	n.AddReplication()
+	transcript(t, "replication", n, `
 GET /cluster/replication
 GET /cluster/replication/100-0
 GET /cluster/replication/100-7
 POST /cluster/replication id=100-1&type=local&target=n3&schedule=*/15&rate=10&max-loss=60&comment=x
 POST /cluster/replication id=100-0&type=local&target=n3
 POST /cluster/replication id=100-1&type=remote&rate=fast
-PUT /cluster/replication/100-0 disable=1&delete=rate&digest=d1
+PUT /cluster/replication/100-0 disable=1&delete=rate&digest=$DIGEST
 PUT /cluster/replication/100-0 delete=target
-DELETE /cluster/replication/100-0?keep=1
 GET /nodes/n1/replication
 GET /nodes/n1/replication?guest=101
 GET /nodes/n1/replication/100-0
 GET /nodes/n1/replication/100-0/status
 GET /nodes/n1/replication/100-0/log?start=1
 POST /nodes/n1/replication/100-0/schedule_now
+DELETE /cluster/replication/100-0?keep=1
 GET /sauh/replication
 GET /sauh/failovers
-POST /sauh/nodes/n1/qemu/100/failover start=1&accept-loss=1
+POST /sauh/nodes/n1/qemu/102/failover start=1&accept-loss=1
 POST /sauh/nodes/n1/qemu/100/failover node-is-off=maybe`)
 }
 
 func TestSynchronousReplicationEndpoints(t *testing.T) {
-	f := apitest.New()
-	f.Jobs = nil
-	f.AddSynchronous()
-	transcript(t, "replicationsync", f, `
+	n := demotest.New(t)
+	n.AddReplication()
+	n.ShowJobs(demotest.SynchronousJobs()...)
+	transcript(t, "replicationsync", n, `
 POST /cluster/replication id=101-0&type=local&target=n2&mode=sync&strict=1
 POST /cluster/replication id=101-0&type=local&target=n2&mode=async&strict=maybe
-PUT /cluster/replication/112-0 strict=0
-PUT /cluster/replication/112-0 mode=sync&delete=strict
+PUT /cluster/replication/101-0 strict=0
+PUT /cluster/replication/101-0 mode=sync&delete=strict
 GET /cluster/replication/112-0
 GET /nodes/n1/replication?guest=110
 GET /nodes/n1/replication/113-0/status
@@ -49,7 +49,8 @@ POST /sauh/nodes/n1/replication/110-0/verify`)
 }
 
 func TestAReplicationIsSeenByWhoSeesItsGuest(t *testing.T) {
-	srv, _, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nuser:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/vms/101:ann@pve:PVEVMUser:\n")
+	srv, n, _ := office(t, "user:joe@pve:1:\ntoken:joe@pve!all:0:0:\nacl:1:/vms/100:joe@pve:PVEVMUser:\nuser:ann@pve:1:\ntoken:ann@pve!all:0:0:\nacl:1:/vms/101:ann@pve:PVEVMUser:\n")
+	n.AddReplication()
 	for _, path := range []string{"/cluster/replication", "/nodes/n1/replication"} {
 		if r := ask(t, srv, "GET "+path, as("joe")); !strings.Contains(r.body, `"id":"100-0"`) {
 			t.Errorf("%s shows joe %s %s", path, r.status, r.body)

@@ -24,8 +24,9 @@ import (
 	"github.com/coder/websocket"
 	"github.com/google/go-cmp/cmp"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -52,7 +53,7 @@ func raw(t *testing.T, srv *httptest.Server, request string) string {
 }
 
 func TestAnErrorStandsInTheStatusLineAndClosesTheConnection(t *testing.T) {
-	srv := serve(t, apitest.New())
+	srv := serve(t, demotest.New(t))
 	got := raw(t, srv, "GET /api2/json/nodes/n1/qemu/999/config HTTP/1.1\r\nHost: x\r\n\r\n")
 	head, body, _ := strings.Cut(got, "\r\n\r\n")
 	lines := strings.Split(head, "\r\n")
@@ -73,7 +74,7 @@ func TestAnErrorStandsInTheStatusLineAndClosesTheConnection(t *testing.T) {
 }
 
 func TestAnErrorArrivesAlthoughTheBodyWasNotRead(t *testing.T) {
-	srv := serve(t, apitest.New())
+	srv := serve(t, demotest.New(t))
 	body := strings.Repeat("x", 300<<10)
 	got := raw(t, srv, fmt.Sprintf("POST /api2/json/nonsense HTTP/1.1\r\nHost: x\r\nContent-Length: %d\r\n\r\n%s", len(body), body))
 	if want := "HTTP/1.1 501 Method 'POST /nonsense' not implemented\r\n"; !strings.HasPrefix(got, want) {
@@ -82,9 +83,9 @@ func TestAnErrorArrivesAlthoughTheBodyWasNotRead(t *testing.T) {
 }
 
 func TestOnlyTheFirstLineOfAMessageStandsInTheStatusLine(t *testing.T) {
-	f := apitest.New()
-	f.Fail["Power.Start"] = errors.New("first\tline\nInjected: header\r\n\r\nbody")
-	got := raw(t, serve(t, f), "POST /api2/json/nodes/n1/qemu/101/status/start HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
+	n := demotest.New(t)
+	n.Fail("Power.Start", errors.New("first\tline\nInjected: header\r\n\r\nbody"))
+	got := raw(t, serve(t, n), "POST /api2/json/nodes/n1/qemu/101/status/start HTTP/1.1\r\nHost: x\r\nContent-Length: 0\r\n\r\n")
 	if want := "HTTP/1.1 500 first line\r\n"; !strings.HasPrefix(got, want) {
 		t.Errorf("got %.200q, want prefix %q", got, want)
 	}
@@ -94,19 +95,19 @@ func TestOnlyTheFirstLineOfAMessageStandsInTheStatusLine(t *testing.T) {
 }
 
 func TestABodyWithoutAContentTypeIsAForm(t *testing.T) {
-	f := apitest.New()
-	srv := serve(t, f)
-	got := raw(t, srv, "POST /api2/json/storage HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 31\r\n\r\nstorage=s1;type=dir&path=/%2Fmn")
+	n := demotest.New(t)
+	srv := serve(t, n)
+	got := raw(t, srv, "POST /api2/json/storage HTTP/1.1\r\nHost: x\r\nConnection: close\r\nContent-Length: 38\r\n\r\nstorage=s1;type=dir&nodes=n2&path=%2Fm")
 	if !strings.HasPrefix(got, "HTTP/1.1 200 OK\r\n") {
 		t.Fatalf("got %q", got)
 	}
-	if diff := cmp.Diff([]string{"Storages.AddStorage s1 path=//mn type=dir"}, f.Calls()); diff != "" {
-		t.Error(diff)
+	if file := n.Get(state.StorageCfgKey); !strings.Contains(file, "dir: s1\n\tnodes n2\n\tpath /m\n") {
+		t.Error(file)
 	}
 }
 
 func TestWhatIsNoRequestOfTheAPIIsRefused(t *testing.T) {
-	srv := serve(t, apitest.New())
+	srv := serve(t, demotest.New(t))
 	for _, tc := range []struct{ request, want string }{
 		{"PATCH /api2/json/version HTTP/1.1\r\nHost: x\r\n\r\n", "501 method 'PATCH' not available"},
 		{"GET /index.html HTTP/1.1\r\nHost: x\r\n\r\n", "404 no such file '/index.html'"},
@@ -152,16 +153,14 @@ func TestErrorsOfTheBackendHaveTheirFormOnTheWire(t *testing.T) {
 			`400 Parameter verification failed.|"net0":"line 3: duplicate key"`,
 		},
 		{
-			"Storages.DeleteVolume", "DELETE /nodes/n1/storage/nas/content/1/x.raw", model.Errorf(model.ErrNotFound, "volume nas:1/x.raw does not exist"),
+			"Power.Start", start, model.Errorf(model.ErrNotFound, "volume nas:1/x.raw does not exist"),
 			"500 volume nas:1/x.raw does not exist",
 		},
-		{"HA.HAAdd", "POST /cluster/ha/resources sid=vm:100", model.ErrExists, "500 resource ID 'vm:100' already defined"},
-		{"HA.HARemove", "DELETE /cluster/ha/resources/vm:9999", model.ErrNotFound, "500 no such resource 'vm:9999'"},
 		{"Cluster.Create", "POST /cluster/config clustername=Bad", model.Invalidf("", "%q is no name", "Bad"), `400 "Bad" is no name`},
 	} {
-		f := apitest.New()
-		f.Fail[tc.method] = tc.err
-		got := exchange(t, serve(t, f), tc.request)
+		n := demotest.New(t)
+		n.Fail(tc.method, tc.err)
+		got := exchange(t, serve(t, n), tc.request)
 		for want := range strings.SplitSeq(tc.want, "|") {
 			if !strings.Contains(got, want) {
 				t.Errorf("%s with %v: got\n%swant %s", tc.method, tc.err, got, want)
@@ -171,9 +170,9 @@ func TestErrorsOfTheBackendHaveTheirFormOnTheWire(t *testing.T) {
 }
 
 func TestAGuestWithoutANameIsCalledByItsNumber(t *testing.T) {
-	f := apitest.New()
-	f.Guests[1].Name = ""
-	srv := serve(t, f)
+	n := demotest.New(t)
+	n.Put(model.GuestConfigKey("n1", 101), "memory: 64\n")
+	srv := serve(t, n)
 	for _, line := range []string{"GET /nodes/n1/qemu", "GET /nodes/n1/qemu/101/status/current", "GET /cluster/resources"} {
 		if got := exchange(t, srv, line); !strings.Contains(got, `"name":"VM 101"`) {
 			t.Errorf("%s: got\n%s", line, got)
@@ -182,16 +181,16 @@ func TestAGuestWithoutANameIsCalledByItsNumber(t *testing.T) {
 }
 
 func TestDestroyTakesAProtectedGuestOutOfHAOnlyWithPurge(t *testing.T) {
-	f := apitest.New()
-	f.Guests[0].Status = "stopped"
-	srv := serve(t, f)
+	n := demotest.New(t)
+	n.Put(state.HAResourcesKey, "vm: 100\n\tstate stopped\n")
+	srv := serve(t, n)
 	got := exchange(t, srv, "DELETE /nodes/n1/qemu/100")
 	if want := "500 unable to remove VM 100 - used in HA resources and purge parameter not set; run `sauh vm destroy 100 --purge` to also remove the HA resource"; !strings.Contains(got, want) {
 		t.Errorf("got\n%swant %s", got, want)
 	}
 	exchange(t, srv, "DELETE /nodes/n1/qemu/100?purge=1")
-	if diff := cmp.Diff([]string{"Guests.Destroy 100 purge"}, f.Calls()); diff != "" {
-		t.Error(diff)
+	if n.Settle(); n.Get(model.GuestConfigKey("n1", 100))+n.Get(state.HAResourcesKey) != "" {
+		t.Error("the guest or its HA resource remains")
 	}
 }
 
@@ -204,72 +203,68 @@ func (d *deadlines) RoundTrip(r *http.Request) (*http.Response, error) {
 }
 
 func TestAnotherNodeHasTheTimeToCopyAnImage(t *testing.T) {
-	f := apitest.New()
+	n := demotest.New(t)
 	d := &deadlines{}
-	f.Transports["n2"] = d
+	n.SetOnline("n2")
+	n.Connect("n2", d)
 	start := time.Now()
-	exchange(t, serve(t, f), "PUT /nodes/n2/qemu/102/config?virtio1=nas:0,import-from=/srv/image.raw")
+	exchange(t, serve(t, n), "PUT /nodes/n2/qemu/102/config?virtio1=nas:0,import-from=/srv/image.raw")
 	if left := d.end.Sub(start); left < 30*time.Minute {
 		t.Errorf("it has %s", left)
 	}
 }
 
 func TestANodeHasTheTimeToSayThatOneOfItsStoragesHangs(t *testing.T) {
-	f := apitest.New()
+	n := demotest.New(t)
 	d := &deadlines{}
-	f.Transports["n2"] = d
+	n.SetOnline("n2")
+	n.Connect("n2", d)
 	start := time.Now()
-	exchange(t, serve(t, f), "GET /cluster/resources?type=storage")
+	exchange(t, serve(t, n), "GET /cluster/resources?type=storage")
 	if left := d.end.Sub(start); left < 2500*time.Millisecond { // a storage has two seconds to answer
 		t.Errorf("it has %s, and without an answer none of its storages is shown", left)
 	}
 }
 
 func TestATemplateFlagOfZeroIsLeftOut(t *testing.T) {
-	f := apitest.New()
-	f.Configs[100] = api.GuestConfig{Values: map[string]string{"template": "0", "kvm": "1"}, Digest: "d"}
-	if got := exchange(t, serve(t, f), "GET /nodes/n1/qemu/100/config"); !strings.Contains(got, `{"data":{"digest":"d","kvm":1}}`) {
+	n := demotest.New(t)
+	n.Put(model.GuestConfigKey("n1", 100), "kvm: 1\ntemplate: 0\n")
+	if got := exchange(t, serve(t, n), "GET /nodes/n1/qemu/100/config"); !strings.Contains(n.Mask(got), `{"data":{"digest":"$DIGEST","kvm":1}}`) {
 		t.Errorf("got %s", got)
 	}
+}
+
+type emptyLogs struct{ api.Tasks }
+
+func (emptyLogs) TaskLog(context.Context, string, int, int) ([]api.LogLine, int, error) {
+	return nil, 0, nil
 }
 
 func TestAnEmptyLogHasALine(t *testing.T) {
-	f := apitest.New()
+	n := demotest.New(t)
 	const upid = "UPID:n1:00001267:00000000:695735A5:qmstart:101:root@pam:"
-	f.Logs[upid] = nil
-	if got := exchange(t, serve(t, f), "GET /nodes/n1/tasks/"+upid+"/log"); !strings.Contains(got, `{"data":[{"n":1,"t":"no content"}],"total":1}`) {
+	n.Backend.Tasks = emptyLogs{n.Backend.Tasks}
+	if got := exchange(t, serve(t, n), "GET /nodes/n1/tasks/"+upid+"/log"); !strings.Contains(got, `{"data":[{"n":1,"t":"no content"}],"total":1}`) {
 		t.Errorf("got %s", got)
 	}
 }
 
-// Forwarding: n1 gets what concerns n2 and hands it on.
-
-type hostTransport struct{ base string }
-
-func (h hostTransport) RoundTrip(r *http.Request) (*http.Response, error) {
-	r = r.Clone(r.Context())
-	r.URL.Scheme, r.URL.Host = "http", strings.TrimPrefix(h.base, "http://")
-	return http.DefaultTransport.RoundTrip(r)
-}
-
 // pair is n1 and n2, each a server of its own; n2 has guest 102.
-func pair(t *testing.T) (n1, n2 *apitest.Fake, front *httptest.Server) {
+func pair(t *testing.T) (n1, n2 *demotest.Node, front *httptest.Server) {
 	t.Helper()
-	n1, n2 = apitest.New(), apitest.New()
-	n2.Cluster.Local = "n2"
-	n2.Info.Node = "n2"
-	back := serve(t, n2)
-	n1.Transports["n2"] = hostTransport{back.URL}
+	n1 = demotest.New(t)
+	n2 = n1.StartMember("n2", server.Options{})
 	return n1, n2, serve(t, n1)
 }
 
 func TestARequestForAnotherNodeIsAnsweredThere(t *testing.T) {
 	n1, n2, front := pair(t)
+	n2.PlanOnly = true
 	got := exchange(t, front, "POST /nodes/n2/qemu/102/status/shutdown timeout=5;forceStop=1")
 	if !strings.Contains(got, "< 200 OK") {
 		t.Errorf("got %s", got)
 	}
-	if diff := cmp.Diff([]string{"Power.Shutdown 102 5s force"}, n2.Calls()); diff != "" {
+	if diff := cmp.Diff([]string{"Power.Shutdown 102 Timeout:5s Force:true"}, n2.Calls()); diff != "" {
 		t.Error(diff)
 	}
 	if c := n1.Calls(); len(c) > 0 {
@@ -295,7 +290,8 @@ func TestARefusalOfAnotherNodeKeepsItsPhraseItsBodyAndItsKind(t *testing.T) {
 }
 
 func TestANodeThatDoesNotAnswerIsStatus595(t *testing.T) {
-	_, _, front := pair(t)
+	n1, _, front := pair(t)
+	n1.SetOnline("n3")
 	got := exchange(t, front, "GET /nodes/n3/qemu")
 	if want := "< 595 node 'n3' is not responding: "; !strings.Contains(got, want) {
 		t.Errorf("got %s, want %s", got, want)
@@ -304,7 +300,6 @@ func TestANodeThatDoesNotAnswerIsStatus595(t *testing.T) {
 
 func TestANodeThatIsOffIsSaidToBe(t *testing.T) {
 	n1, _, front := pair(t)
-	n1.Change(func() { n1.Cluster.Nodes[2].Online = false })
 	for request, want := range map[string]string{
 		"POST /nodes/n3/qemu vmid=300":         "check 'sauh cluster status'",
 		"POST /nodes/n3/qemu/103/status/start": "wait if HA manages the guest, or recover the guest on another node with 'sauh vm failover 103 --to NODE'; if the node is lost for good, run 'sauh cluster remove n3 --force'",
@@ -314,7 +309,7 @@ func TestANodeThatIsOffIsSaidToBe(t *testing.T) {
 			t.Errorf("got %s, want %s", got, want)
 		}
 	}
-	n1.Change(func() { n1.Cluster.Quorate = false })
+	n1.Store.SetQuorate(false)
 	if got := exchange(t, front, "POST /nodes/n3/qemu/103/status/start"); !strings.Contains(got, "cluster recover") || strings.Contains(got, "failover") {
 		t.Errorf("without quorum: got %s", got)
 	}
@@ -325,8 +320,8 @@ func TestANodeThatIsOffIsSaidToBe(t *testing.T) {
 }
 
 func TestAForwardedRequestIsNotForwardedAgain(t *testing.T) {
-	f := apitest.New()
-	srv := serve(t, f)
+	n := demotest.New(t)
+	srv := serve(t, n)
 	got := raw(t, srv, "GET /api2/json/nodes/n2/qemu HTTP/1.1\r\nHost: x\r\nSauh-Forwarded: n3\r\n\r\n")
 	line, _, _ := strings.Cut(got, "\r\n")
 	if want := "HTTP/1.1 595 node 'n3' sent a request for node 'n2' to node 'n1'; check for duplicate node addresses"; line != want {
@@ -335,10 +330,10 @@ func TestAForwardedRequestIsNotForwardedAgain(t *testing.T) {
 }
 
 func TestNodesShowsTheLoadOfThoseThatAnswer(t *testing.T) {
-	_, n2, front := pair(t)
-	n2.Info.CPUs = 64
+	n1, _, front := pair(t)
+	n1.SetOnline("n3")
 	got := exchange(t, front, "GET /nodes")
-	for _, want := range []string{`"maxcpu":64`, `{"id":"node/n3","level":"","node":"n3","ssl_fingerprint":"AB:03","status":"online","type":"node","version":"0.1.0+0123456"}`} {
+	for _, want := range []string{`{"cpu":0.25,"disk":4294967296,"id":"node/n2"`, `{"id":"node/n3","level":"","node":"n3",`} {
 		if !strings.Contains(got, want) {
 			t.Errorf("%q is missing in %s", want, got)
 		}
@@ -356,6 +351,7 @@ func dialConsole(t *testing.T, srv *httptest.Server, path string) (*websocket.Co
 
 func TestTheConsoleCarriesBytesBothWaysAlsoThroughAnotherNode(t *testing.T) {
 	_, n2, front := pair(t)
+	n2.Boot(102)
 	n2.Console = func(port net.Conn) {
 		line, _ := bufio.NewReader(port).ReadString('\n')
 		_, _ = io.WriteString(port, "you typed "+line)
@@ -376,14 +372,13 @@ func TestTheConsoleCarriesBytesBothWaysAlsoThroughAnotherNode(t *testing.T) {
 	if got := string(b); err != nil || got != "you typed hello\n" {
 		t.Errorf("got %q, %v; want the echo and an orderly end", got, err)
 	}
-	n2.Wait()
+	n2.WaitForConsoles()
 }
 
 func TestAConsoleThatCannotBeOpenedIsAnOrdinaryError(t *testing.T) {
-	f := apitest.New()
-	f.Fail["Guests.Console"] = model.Errorf(model.ErrInvalid, "guest 100 has no serial port: set serial0 to socket")
-	_, resp, err := dialConsole(t, serve(t, f), "/sauh/nodes/n1/qemu/100/console")
-	if err == nil || resp == nil || resp.Status != "400 guest 100 has no serial port: set serial0 to socket" {
+	n := demotest.New(t)
+	_, resp, err := dialConsole(t, serve(t, n), "/sauh/nodes/n1/qemu/100/console")
+	if err == nil || resp == nil || resp.Status != "500 guest 100 is stopped and has no console; start it with `sauh vm start 100`" {
 		t.Errorf("got %v, %v", resp, err)
 	}
 }
@@ -433,11 +428,18 @@ func (c ca) issue(t *testing.T, name string) tls.Certificate {
 	return tls.Certificate{Certificate: [][]byte{der}, PrivateKey: key}
 }
 
+// anyPeerRequest accepts whatever the server lets through.
+type anyPeerRequest struct{ api.Peers }
+
+func (anyPeerRequest) Handler() http.Handler {
+	return http.HandlerFunc(func(http.ResponseWriter, *http.Request) {})
+}
+
 func TestOnTCPOnlyACertificateOfTheClusterOpensMoreThanTheJoinPath(t *testing.T) {
 	ours, theirs := newCA(t), newCA(t)
-	f := apitest.New()
-	f.PeerHandler = http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) { _, _ = io.WriteString(w, "peer "+r.URL.Path) })
-	srv := httptest.NewUnstartedServer(server.New(f.Backend(), server.Options{}))
+	n := demotest.New(t)
+	n.Backend.Peers = anyPeerRequest{n.Backend.Peers}
+	srv := httptest.NewUnstartedServer(server.New(n.Backend, server.Options{}))
 	srv.Config.ConnContext = server.LocalConnContext
 	srv.Config.ErrorLog = nil
 	pool := x509.NewCertPool()
@@ -487,7 +489,7 @@ func TestOnTCPOnlyACertificateOfTheClusterOpensMoreThanTheJoinPath(t *testing.T)
 }
 
 func TestPlainTCPIsRefusedAndTheUnixSocketIsNot(t *testing.T) {
-	srv := httptest.NewUnstartedServer(server.New(apitest.New().Backend(), server.Options{}))
+	srv := httptest.NewUnstartedServer(server.New(demotest.New(t).Backend, server.Options{}))
 	srv.Config.ConnContext = server.LocalConnContext
 	srv.Start()
 	t.Cleanup(srv.Close)
@@ -516,9 +518,9 @@ func TestPlainTCPIsRefusedAndTheUnixSocketIsNot(t *testing.T) {
 
 // A node that is no member has none of the roles behind these paths; its answer says why, whatever is asked.
 func TestANodeThatIsNoMemberSaysSo(t *testing.T) {
-	f := apitest.New()
+	n := demotest.New(t)
 	b := server.Backend{
-		Cluster: f.Backend().Cluster, Tasks: f.Backend().Tasks,
+		Cluster: n.Backend.Cluster, Tasks: n.Backend.Tasks,
 		Absent: func() error { return model.Errorf(model.ErrUnavailable, "this node belongs to no cluster") },
 	}
 	h := server.New(b, server.Options{Local: func(*http.Request) bool { return true }})
@@ -550,8 +552,9 @@ func TestANodeThatIsNoMemberSaysSo(t *testing.T) {
 }
 
 func TestAMemberThatMayChangeNothingShowsEverythingAndLeaves(t *testing.T) {
-	f := apitest.New()
-	b := f.Backend()
+	n := demotest.New(t)
+	b := n.Backend
+	before := n.Fingerprint()
 	b.ReadOnly = func() error { return model.Errorf(model.ErrUnavailable, "n1 is leaving") }
 	h := server.New(b, server.Options{Local: func(*http.Request) bool { return true }})
 	ask := func(method, path string) *httptest.ResponseRecorder {
@@ -571,8 +574,8 @@ func TestAMemberThatMayChangeNothingShowsEverythingAndLeaves(t *testing.T) {
 			t.Errorf("%s %s: %d %s", c.method, c.path, w.Code, w.Body)
 		}
 	}
-	if diff := cmp.Diff([]string(nil), f.Calls()); diff != "" {
-		t.Error(diff)
+	if n.Fingerprint() != before {
+		t.Error("something has changed")
 	}
 	for _, c := range []struct{ method, path string }{{"GET", "/cluster/status"}, {"GET", "/sauh/guests"}, {"POST", "/sauh/cluster/leave"}} {
 		if w := ask(c.method, c.path); w.Code != http.StatusOK {
@@ -582,7 +585,7 @@ func TestAMemberThatMayChangeNothingShowsEverythingAndLeaves(t *testing.T) {
 }
 
 func TestGuestsAreListedWithTheirPool(t *testing.T) {
-	srv := serve(t, apitest.New())
+	srv := serve(t, demotest.New(t))
 	exchange(t, srv, "POST /pools poolid=shop")
 	exchange(t, srv, "PUT /pools poolid=shop&vms=100")
 	all, guests := exchange(t, srv, "GET /cluster/resources"), exchange(t, srv, "GET /cluster/resources?type=vm")

@@ -117,9 +117,11 @@ func TestAdministratorsDrainAndTestFencingButDoNotCutPower(t *testing.T) {
 }
 
 func TestASecondFactorIsAskedForUntilItIsDisabled(t *testing.T) {
-	srv, f, _ := office(t, joe)
+	srv, n, _ := office(t, joe)
 	cookie, csrf := login(t, srv, "joe@pve", "joes password")
-	f.Book.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "app", Description: "phone"}}}}
+	n.ChangeUsers(func(b *access.Book) {
+		b.Factors = access.Factors{"joe@pve": {TOTP: []access.TOTPEntry{{ID: "app", Description: "phone"}}}}
+	})
 	if set, body := changeSession(t, srv, "POST", joesLogin); set != nil || !strings.Contains(body, `"tfa-challenge":"PVE:`) {
 		t.Errorf("the password alone sets the cookie %v: %s", set, body)
 	}

@@ -8,32 +8,32 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
-	"sauh.dev/sauh/internal/core/model"
 )
 
 // aged is a login, and then a key that has signed for a day. It gives the login's headers and the key.
-func aged(t *testing.T, f *apitest.Fake, logIn func() (string, string)) (cookie string, old access.Key) {
+func aged(t *testing.T, n *demotest.Node, logIn func() (string, string)) (cookie string, old access.Key) {
 	t.Helper()
 	cookie, _ = logIn()
-	f.Change(func() {
-		if len(f.Book.Keys) != 1 {
-			t.Fatalf("the first login has made %d keys", len(f.Book.Keys))
+	n.ChangeUsers(func(b *access.Book) {
+		if len(b.Keys) != 1 {
+			t.Fatalf("the first login has made %d keys", len(b.Keys))
 		}
-		f.Book.Keys[0].Created = time.Now().Add(-access.KeyLife).Unix()
-		old = f.Book.Keys[0]
+		b.Keys[0].Created = time.Now().Add(-access.KeyLife).Unix()
+		old = b.Keys[0]
 	})
 	return cookie, old
 }
 
 func TestALoginReplacesAKeyThatHasSignedForADay(t *testing.T) {
-	srv, f, _ := office(t, joe)
+	srv, n, _ := office(t, joe)
 	logIn := func() (string, string) { return login(t, srv, "joe@pve", "joes password") }
-	before, old := aged(t, f, logIn)
+	before, old := aged(t, n, logIn)
 	after, _ := logIn()
 	_, _ = logIn() // which needs no other
-	keys := f.Book.Keys
+	keys := n.Users().Keys
 	if len(keys) != 2 || slices.Equal(keys[0].Secret, old.Secret) || !slices.Equal(keys[1].Secret, old.Secret) {
 		t.Errorf("%d keys, want a new one before the old", len(keys))
 	}
@@ -48,10 +48,10 @@ func TestALoginReplacesAKeyThatHasSignedForADay(t *testing.T) {
 }
 
 func TestWithoutAQuorumTheOldKeySignsOn(t *testing.T) {
-	srv, f, _ := office(t, joe)
+	srv, n, _ := office(t, joe)
 	logIn := func() (string, string) { return login(t, srv, "joe@pve", "joes password") }
-	_, old := aged(t, f, logIn)
-	f.Change(func() { f.Fail["Access.ChangeBook"] = model.ErrNoQuorum })
+	_, old := aged(t, n, logIn)
+	n.Store.SetQuorate(false)
 	cookie, _ := logIn()
 	if r := ask(t, srv, "GET /version", cookie); r.status != "200 OK" {
 		t.Errorf("its ticket: %s", r.status)
@@ -60,10 +60,11 @@ func TestWithoutAQuorumTheOldKeySignsOn(t *testing.T) {
 	if err != nil {
 		t.Fatal(err)
 	}
-	if s, err := (access.Keys{old}).Verify(ticket, f.Book.Password, time.Now()); s.User != "joe@pve" || err != nil {
+	if s, err := (access.Keys{old}).Verify(ticket, n.Users().Password, time.Now()); s.User != "joe@pve" || err != nil {
 		t.Errorf("the old key did not sign it: %q, %v", s.User, err)
 	}
-	f.Change(func() { f.Fail["Access.ChangeBook"] = errors.New("the disk is full") })
+	n.Store.SetQuorate(true)
+	n.Store.OnTxn(func(store.Txn) error { return errors.New("the disk is full") })
 	if r := ask(t, srv, "POST /access/ticket username=joe@pve&password=joes%20password"); r.status != "401 authentication failure" {
 		t.Errorf("the old key signed on although the cluster can write: %s", r.status)
 	}

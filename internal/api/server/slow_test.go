@@ -2,6 +2,7 @@ package server_test
 
 import (
 	"bufio"
+	"context"
 	"fmt"
 	"io"
 	"net"
@@ -11,7 +12,8 @@ import (
 	"testing/synctest"
 	"time"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -29,8 +31,8 @@ func (p pipes) Close() error   { return nil }
 func (p pipes) Addr() net.Addr { return &net.UnixAddr{} }
 
 // client connects to a server that ends with the bubble.
-func (p pipes) client(t *testing.T, f *apitest.Fake) net.Conn {
-	srv := &http.Server{Handler: server.New(f.Backend(), server.Options{Local: func(*http.Request) bool { return true }})}
+func (p pipes) client(t *testing.T, n *demotest.Node) net.Conn {
+	srv := &http.Server{Handler: server.New(n.Backend, server.Options{Local: func(*http.Request) bool { return true }})}
 	go srv.Serve(p)
 	near, far := net.Pipe()
 	p <- far
@@ -44,7 +46,7 @@ func TestWhoSendsSlowlyIsAnsweredAllTheSame(t *testing.T) {
 		{"POST /api2/json/nodes/n1/storage/nas/upload", "--border\r\n", "HTTP/1.1 400 the upload was interrupted: "},
 	} {
 		synctest.Test(t, func(t *testing.T) {
-			conn, begun := make(pipes).client(t, apitest.New()), time.Now()
+			conn, begun := make(pipes).client(t, demotest.New(t)), time.Now()
 			fmt.Fprintf(conn, "%s HTTP/1.1\r\nHost: x\r\nContent-Type: multipart/form-data; boundary=border\r\nContent-Length: 1000\r\n\r\n%s", tc.head, tc.body)
 			line, err := bufio.NewReader(conn).ReadString('\n')
 			if err != nil || !strings.HasPrefix(line, tc.want) {
@@ -57,12 +59,19 @@ func TestWhoSendsSlowlyIsAnsweredAllTheSame(t *testing.T) {
 	}
 }
 
+// zeroFiles is a guest agent without a socket, which would keep the simulated time from passing.
+type zeroFiles struct{ api.GuestAgent }
+
+func (zeroFiles) AgentReadFile(context.Context, model.VMID, string, int64, int) ([]byte, bool, error) {
+	return make([]byte, 10_000), false, nil
+}
+
 func TestWhoReadsNoFilesOfGuestsGetsNoMoreOfThem(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := apitest.New()
-		f.OS.Files["/dev/zero"] = strings.Repeat("\x00", 10_000)
+		n := demotest.New(t)
+		n.Backend.Agent = zeroFiles{}
 		p := make(pipes)
-		conn := p.client(t, f)
+		conn := p.client(t, n)
 		ask := func() {
 			fmt.Fprint(conn, "GET /api2/json/nodes/n1/qemu/100/agent/file-read?file=/dev/zero HTTP/1.1\r\nHost: x\r\n\r\n")
 			synctest.Wait()
@@ -88,11 +97,11 @@ func TestWhoReadsNoFilesOfGuestsGetsNoMoreOfThem(t *testing.T) {
 
 func TestWhoReadsNothingLosesTheConnection(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
-		f := apitest.New()
+		n := demotest.New(t)
 		for i := range 1000 {
-			f.Guests = append(f.Guests, model.Guest{VMID: model.VMID(1000 + i), Node: "n1"})
+			n.Put(model.GuestConfigKey("n1", model.VMID(1000+i)), "memory: 64\n")
 		}
-		conn := make(pipes).client(t, f)
+		conn := make(pipes).client(t, n)
 		fmt.Fprint(conn, "GET /api2/json/nodes/n1/qemu HTTP/1.1\r\nHost: x\r\n\r\n")
 		time.Sleep(5 * time.Minute)
 		if n, err := io.Copy(io.Discard, conn); err != nil || n > 10_000 {

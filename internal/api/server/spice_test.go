@@ -13,7 +13,7 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/testutil"
@@ -22,8 +22,8 @@ import (
 // openSPICE gives both nodes the same signing key, as in a cluster.
 func openSPICE(t *testing.T, opts server.Options) *consoles {
 	t.Helper()
-	c := openConsoles(t, opts)
-	c.n2.Change(func() { c.n2.Book.Keys = c.n2.Book.Keys.Rotate(time.Now(), make([]byte, access.KeySize)) })
+	c := bootConsoles(t, opts)
+	c.n1.ChangeUsers(func(b *access.Book) { b.Keys = b.Keys.Rotate(time.Now(), make([]byte, access.KeySize)) })
 	return c
 }
 
@@ -61,8 +61,9 @@ func (c *consoles) spiceChannel(config map[string]any) net.Conn {
 }
 
 func TestSPICEProxyErrors(t *testing.T) {
-	transcript(t, "spice", apitest.New(), `
+	transcript(t, "spice", demotest.New(t), `
 POST /nodes/n1/qemu/100/spiceproxy?proxy=n1:3128
+POST /nodes/n1/qemu/101/spiceproxy
 POST /nodes/n1/qemu/102/spiceproxy
 POST /nodes/n1/qemu/999/spiceproxy
 `)
@@ -84,8 +85,8 @@ func TestASPICEViewerReachesOnlyItsGuestThroughAnotherNode(t *testing.T) {
 		}
 	}
 	c.spiceChannel(config)
-	want := []string{"SPICE.SetSPICEPassword 102 30s", "SPICE.DialSPICE 102"}
-	if got := c.n2.Calls(); !slices.Equal(got, want) {
+	want := []string{`QMP.expire_password {"protocol":"spice","time":"+30"}`, "SPICE.DialSPICE 102"}
+	if got := c.n2.Calls()[1:]; !slices.Equal(got, want) {
 		t.Errorf("n2 was asked for %q, want %q", got, want)
 	}
 
@@ -115,7 +116,7 @@ func TestASPICESessionEndsWhenThePrivilegeIsRevoked(t *testing.T) {
 	c := openSPICE(t, server.ConsoleCheckInterval(10*time.Millisecond))
 	config := c.proxy("spiceproxy", as("eve"))
 	channel := c.spiceChannel(config)
-	c.n2.Change(func() { delete(c.n2.Book.ACL, "/vms/102") })
+	c.n1.ChangeUsers(func(b *access.Book) { delete(b.ACL, "/vms/102") })
 	if n, err := channel.Read(make([]byte, 1)); err == nil {
 		t.Errorf("read %d bytes from a revoked session", n)
 	}

@@ -2,17 +2,18 @@ package server_test
 
 import (
 	"bytes"
+	"crypto/sha256"
+	"fmt"
 	"io"
 	"net/http"
+	"os"
+	"path/filepath"
 	"strings"
 	"testing"
 	"time"
 
-	"github.com/google/go-cmp/cmp"
-
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
-	"sauh.dev/sauh/internal/core/model"
 )
 
 // form is a body of parts, each "name=value" or "name@filename=content".
@@ -31,8 +32,8 @@ func form(parts ...string) string {
 }
 
 func TestAFileIsUploadedAsItComes(t *testing.T) {
-	f := apitest.New()
-	srv := serve(t, f)
+	n := demotest.New(t)
+	srv := serve(t, n)
 	upload := func(query, body string) string {
 		t.Helper()
 		req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+api.Prefix+"/nodes/n1/storage/nas/upload"+query, strings.NewReader(body))
@@ -49,33 +50,33 @@ func TestAFileIsUploadedAsItComes(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		return resp.Status + " " + string(answer)
+		n.Settle() // once the file is being received, its task reports the errors
+		tasks := raw(t, srv, "GET "+api.Prefix+"/nodes/n1/tasks HTTP/1.0\r\n\r\n")
+		return resp.Status + " " + string(answer) + tasks
 	}
 	large := strings.Repeat("x", 3<<20) // more than any other body may have
 	for _, c := range []struct{ name, query, body, want string }{
-		{"as Proxmox VE's clients do", "", form("content=iso", "checksum-algorithm=sha256", "checksum=ab", "filename@a.iso="+large), "200 OK {\"data\":\"UPID:n1:"},
+		{"as Proxmox VE's clients do", "", form("content=iso", "checksum-algorithm=sha256", fmt.Sprintf("checksum=%x", sha256.Sum256([]byte(large))), "filename@a.iso="+large), "200 OK {\"data\":\"UPID:n1:"},
 		{"with all in the address", "?content=import&filename=b.raw", form("filename@b.raw=xyz"), "200 OK {\"data\":\"UPID:n1:"},
-		{"two names", "?content=iso&filename=a.iso", form("filename@b.iso=x"), "conflicting values"},
-		{"no content", "", form("filename@a.iso=x"), `"content":"property is missing`},
+		{"two names", "?content=iso&filename=c.iso", form("filename@b.iso=x"), "conflicting values"},
+		{"no content", "", form("filename@c.iso=x"), `"content":"property is missing`},
 		{"another content", "", form("content=backup", "filename@a.iso="+large), `"content":"value 'backup'`},
-		{"an unknown field", "", form("content=iso", "colour=red", "filename@a.iso=x"), `"colour":"property is not defined`},
-		{"half a checksum", "", form("content=iso", "checksum=ab", "filename@a.iso=x"), "requires this property"},
+		{"an unknown field", "", form("content=iso", "colour=red", "filename@c.iso=x"), `"colour":"property is not defined`},
+		{"half a checksum", "", form("content=iso", "checksum=ab", "filename@c.iso=x"), "requires this property"},
 		{"a name that loses letters", "?overwrite=1", form("content=iso", "filename@é.iso=x"), "may be an unrelated file"},
 		{"no file", "", form("content=iso"), "no file was sent"},
-		{"something after the file", "", form("content=iso", "filename@a.iso=x", "checksum=ab"), "send the file last"},
-		{"half a file", "", strings.TrimSuffix(form("content=iso", "filename@a.iso="+large), "\r\n--border--\r\n"), "the upload was interrupted"},
+		{"something after the file", "", form("content=iso", "filename@c.iso=x", "checksum=ab"), "send the file last"},
+		{"half a file", "", strings.TrimSuffix(form("content=iso", "filename@c.iso="+large), "\r\n--border--\r\n"), "the upload was interrupted"},
 		{"not a form", "", "hello", "no file was sent"},
 	} {
 		if got := upload(c.query, c.body); !strings.Contains(got, c.want) {
-			t.Errorf("%s: %.300s", c.name, got)
+			t.Errorf("%s: %.1000s", c.name, got)
 		}
 	}
-	want := []string{
-		"Files.Upload nas iso/a.iso of 3145728 bytes, sha256:ab", "Files.CheckFile nas import/b.raw", "Files.Upload nas import/b.raw of 3 bytes, :",
-		"Files.CheckFile nas iso/a.iso",
-	}
-	if diff := cmp.Diff(want, f.Calls()); diff != "" {
-		t.Error(diff)
+	for name, want := range map[string]string{"template/iso/a.iso": large, "import/b.raw": "xyz", "template/iso/c.iso": ""} {
+		if got, err := os.ReadFile(filepath.Join(n.Dir, "nas", name)); string(got) != want {
+			t.Errorf("%s has %d bytes: %v", name, len(got), err)
+		}
 	}
 }
 
@@ -88,11 +89,9 @@ func (u unread) Read([]byte) (int, error) {
 }
 
 func TestARefusedFileIsNotSentByWhoeverAsksBefore(t *testing.T) {
-	f := apitest.New()
-	f.Fail["Files.CheckFile"] = model.Errorf(model.ErrExists, "nas:iso/a.iso exists already")
-	srv := serve(t, f)
+	srv := serve(t, demotest.New(t))
 	body := io.MultiReader(bytes.NewReader(nil), unread{t})
-	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+api.Prefix+"/nodes/n1/storage/nas/upload?content=iso&filename=a.iso", body)
+	req, err := http.NewRequestWithContext(t.Context(), http.MethodPost, srv.URL+api.Prefix+"/nodes/n1/storage/tank/upload?content=iso&filename=a.iso", body)
 	if err != nil {
 		t.Fatal(err)
 	}
@@ -106,7 +105,7 @@ func TestARefusedFileIsNotSentByWhoeverAsksBefore(t *testing.T) {
 		t.Fatal(err)
 	}
 	defer resp.Body.Close()
-	if resp.Status != "500 nas:iso/a.iso exists already" {
-		t.Error(resp.Status)
+	if answer, err := io.ReadAll(resp.Body); resp.StatusCode == http.StatusOK || !bytes.Contains(answer, []byte("tank")) {
+		t.Errorf("%s: %s, %v", resp.Status, answer, err)
 	}
 }

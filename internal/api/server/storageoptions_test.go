@@ -1,17 +1,19 @@
 package server_test
 
 import (
+	"context"
 	"net/http"
 	"strings"
 	"testing"
 
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 )
 
 // The schedules do not depend on the time zone of the test.
 func TestScheduleEndpoints(t *testing.T) {
-	transcript(t, "schedule", apitest.New(), `
+	transcript(t, "schedule", demotest.New(t), `
 GET /cluster/jobs
 GET /cluster/jobs/schedule-analyze?schedule=*/5&starttime=1200&iterations=3
 GET /cluster/jobs/schedule-analyze?schedule=every+30s&starttime=1200&iterations=2
@@ -22,26 +24,38 @@ GET /cluster/jobs/schedule-analyze`)
 }
 
 func TestATargetNodeLeavesTheStoragesSharedWithIt(t *testing.T) {
-	f := apitest.New()
-	f.Storages = []api.StorageInfo{
-		{Storage: "all", Type: "nfs", Shared: true},
-		{Storage: "local", Type: "dir"},
-		{Storage: "pair", Type: "nfs", Shared: true, Keys: map[string]string{"nodes": "n1,n2"}},
-		{Storage: "there", Type: "nfs", Shared: true, Keys: map[string]string{"nodes": "n2,n3"}},
+	n := demotest.New(t)
+	n.Put(state.StorageCfgKey, "")
+	storages := [][2]string{
+		{"all", "\tshared 1\n"}, {"local", ""}, {"pair", "\tshared 1\n\tnodes n1,n2\n"}, {"there", "\tshared 1\n\tnodes n2,n3\n"},
 	}
-	srv := serve(t, f)
+	for _, s := range storages {
+		n.Storage(s[0], s[1])
+	}
+	srv := serve(t, n)
 	for target, want := range map[string]string{"n1": "all local pair there", "n2": "all pair", "n3": "all"} {
 		body := ask(t, srv, "GET /nodes/n1/storage?target="+target).body
 		var got []string
-		for _, s := range f.Storages {
-			if strings.Contains(body, `"storage":"`+s.Storage+`"`) {
-				got = append(got, s.Storage)
+		for _, s := range storages {
+			if strings.Contains(body, `"storage":"`+s[0]+`"`) {
+				got = append(got, s[0])
 			}
 		}
 		if strings.Join(got, " ") != want {
 			t.Errorf("target %s: got %v, want %s", target, got, want)
 		}
 	}
+}
+
+// copies records copies of volumes on storages that the node lacks.
+type copies struct {
+	api.StorageFiles
+	n *demotest.Node
+}
+
+func (c copies) CopyVolume(_ context.Context, v api.VolumeCopy) (string, error) {
+	c.n.Record("Files.CopyVolume", "%s to %s on %q", v.Volume, v.Target, v.TargetNode)
+	return "UPID:", nil
 }
 
 func TestTheVolumeCopyTakesTheRequestsOfTheCSIDriver(t *testing.T) {
@@ -51,9 +65,10 @@ func TestTheVolumeCopyTakesTheRequestsOfTheCSIDriver(t *testing.T) {
 		"9999/vm-9999-pvc-1.raw target=tank:vm-9999-pvc-1":                   `nas:9999/vm-9999-pvc-1.raw to tank:vm-9999-pvc-1 on ""`,
 		"vm-9999-a node=n1&volume=vm-9999-a&target=vm-9999-a&target_node=n2": `nas:vm-9999-a to nas:vm-9999-a on "n2"`,
 	} {
-		f := apitest.New()
-		r := ask(t, serve(t, f), content+request)
-		if got := strings.Join(f.Calls(), "\n"); got != "Files.CopyVolume "+want || !strings.Contains(r.body, "UPID:") {
+		n := demotest.New(t)
+		n.Backend.Files = copies{n.Backend.Files, n}
+		r := ask(t, serve(t, n), content+request)
+		if got := strings.Join(n.Calls(), "\n"); got != "Files.CopyVolume "+want || !strings.Contains(r.body, "UPID:") {
 			t.Errorf("%s: got %s and the calls %s", request, r.body, got)
 		}
 	}
@@ -91,7 +106,7 @@ func TestUploadingASnippetRequiresDatastoreAllocate(t *testing.T) {
 
 // The transcript hides times.
 func TestEachRunOfAScheduleFollowsThePreviousOne(t *testing.T) {
-	got := ask(t, serve(t, apitest.New()), "GET /cluster/jobs/schedule-analyze?schedule=*/5&starttime=1200&iterations=2")
+	got := ask(t, serve(t, demotest.New(t)), "GET /cluster/jobs/schedule-analyze?schedule=*/5&starttime=1200&iterations=2")
 	const want = `{"data":[{"timestamp":1500,"utc":"Thu Jan  1 00:25:00 1970"},` +
 		`{"timestamp":1800,"utc":"Thu Jan  1 00:30:00 1970"}]}`
 	if got.body != want {

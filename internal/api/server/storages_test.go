@@ -8,24 +8,23 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
+	"sauh.dev/sauh/internal/agent/cluster/state"
 )
 
 func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
-	f := apitest.New()
-	f.Storages = append(f.Storages,
-		api.StorageInfo{Storage: "here", Type: "rbd", Content: "images", Active: true, Keys: map[string]string{"nodes": "n3,n1"}},
-		api.StorageInfo{Storage: "off", Type: "dir", Content: "images", Keys: map[string]string{"disable": ""}}, // as Proxmox VE writes it
-		api.StorageInfo{Storage: "there", Type: "dir", Content: "images", Keys: map[string]string{"nodes": "n2"}},
-	)
-	srv := serve(t, f)
+	n := demotest.New(t)
+	n.StorageFor("nas", "images\n")
+	n.Storage("here", "\tnodes n3,n1\n")
+	n.Storage("off", "\tdisable\n") // as Proxmox VE writes it
+	n.Storage("there", "\tnodes n2\n")
+	srv := serve(t, n)
 	for path, want := range map[string][]string{
 		"/cluster/resources?type=storage":               {"here", "here", "nas", "nas", "nas", "there"}, // n2 and n3 do not answer
 		"/nodes/n1/storage":                             {"here enabled", "nas enabled", "off", "there"},
 		"/nodes/n1/storage?enabled=1":                   {"here enabled", "nas enabled", "there"},
 		"/nodes/n1/storage?content=images":              {"here enabled", "nas enabled"},
-		"/nodes/n1/storage?content=images&format=1":     {"here enabled raw of raw", "nas enabled raw of raw,qcow2"},
+		"/nodes/n1/storage?content=images&format=1":     {"here enabled raw of raw,qcow2", "nas enabled raw of raw,qcow2"},
 		"/nodes/localhost/storage?storage=off&format=1": {"off"},
 	} {
 		var answer struct {
@@ -64,9 +63,9 @@ func TestStoragesOfOtherNodesAndDisabledOnesAreNotOfferedToANode(t *testing.T) {
 
 // Libraries for Python send a list as a parameter that comes again and again.
 func TestListsOfANewStorageMayComeInPieces(t *testing.T) {
-	f := apitest.New()
-	r := ask(t, serve(t, f), "POST /storage storage=s1&type=dir&nodes=n1&nodes=n2&content=images&content=iso&path=/x")
-	if diff := cmp.Diff([]string{"Storages.AddStorage s1 content=images,iso nodes=n1,n2 path=/x type=dir"}, f.Calls()); diff != "" {
-		t.Errorf("%s: (-want +got):\n%s", r.body, diff)
+	n := demotest.New(t)
+	r := ask(t, serve(t, n), "POST /storage storage=s1&type=dir&nodes=n3&nodes=n2&content=images&content=iso&path=/x")
+	if file := n.Get(state.StorageCfgKey); !strings.Contains(file, "\tcontent images,iso\n\tnodes n3,n2\n") {
+		t.Errorf("%s:\n%s", r.body, file)
 	}
 }

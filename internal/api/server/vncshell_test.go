@@ -51,7 +51,7 @@ func TestAUserOpensAVNCShellThroughAnotherNode(t *testing.T) {
 		if got := <-typed; got != "w\r" {
 			t.Errorf("the shell read %q", got)
 		}
-		c.n2.Wait()
+		c.n2.WaitForConsoles()
 		if calls, want := c.n2.Calls()[before:], []string{"Login", tc.resize}; !slices.Equal(calls, want) {
 			t.Errorf("got %q, want %q", calls, want)
 		}
@@ -75,7 +75,7 @@ func TestAVNCShellEndsWithTheReason(t *testing.T) {
 	if _, err := io.ReadAll(conn); err == nil || !strings.Contains(err.Error(), "unknown type 99") {
 		t.Errorf("after an invalid message: %v", err)
 	}
-	c.n2.Wait() // both terminals were closed
+	c.n2.WaitForConsoles() // both terminals were closed
 }
 
 func TestAVNCShellRefusesInvalidRequests(t *testing.T) {

@@ -6,12 +6,12 @@ import (
 
 	"github.com/google/go-cmp/cmp"
 
-	"sauh.dev/sauh/internal/api/apitest"
+	"sauh.dev/sauh/internal/api"
 )
 
 func TestAFailoverIsPrintedWithTheDurationOfEachStep(t *testing.T) {
 	var out strings.Builder
-	for _, f := range apitest.FailoverHistory() {
+	for _, f := range failoverHistory() {
 		printFailover(func(int64) string { return "TIME" }, &out, f)
 	}
 	want := `n3 stopped responding (TIME) and was fenced by redfish: n3-bmc after 2.1s.
@@ -23,5 +23,23 @@ func TestAFailoverIsPrintedWithTheDurationOfEachStep(t *testing.T) {
 		vm:102 n1 after 10.6s stopped after 10.6s -`
 	if diff := cmp.Diff(strings.Fields(want), strings.Fields(out.String())); diff != "" {
 		t.Error(diff)
+	}
+}
+
+// failoverHistory is a failover by a fence device with each kind of recovery, after one by the lease.
+func failoverHistory() []api.HAFailover {
+	const at = 1767323045000
+	return []api.HAFailover{
+		{
+			Node: "n3", Epoch: 2, LastSeenMS: at, FencedMS: at + 2100, Method: "redfish: n3-bmc",
+			Guests: []api.HARecovery{
+				{VMID: 100, To: "n1", RecoveredMS: at + 2150, Outcome: "started", OutcomeMS: at + 2900},
+				{VMID: 101, To: "n2", RecoveredMS: at + 2160, Replica: true, LostSeconds: 42},
+			},
+		},
+		{
+			Node: "n2", Epoch: 4, LastSeenMS: at - 60_000, FencedMS: at - 49_500,
+			Guests: []api.HARecovery{{VMID: 102, To: "n1", RecoveredMS: at - 49_400, Outcome: "stopped", OutcomeMS: at - 49_400}},
+		},
 	}
 }

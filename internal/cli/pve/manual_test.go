@@ -5,8 +5,8 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/cli/clitest"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -134,6 +134,10 @@ func (j finishingJobs) RunReplication(ctx context.Context, _ string) (string, er
 	return j.tasks.RunTask(ctx, "replicate", func(context.Context, func(string, ...any)) error { return nil })
 }
 
+func (finishingJobs) ReplicationLog(context.Context, string) ([]string, error) {
+	return []string{"copied"}, nil
+}
+
 func TestExamplesAndSynopsisOfPvesr(t *testing.T) {
 	n := agenttest.NewAPINode(t)
 	n.Storage("tank", "")
@@ -166,9 +170,11 @@ pvesr delete 100-0 --keep
 ! pvesr prepare-local-job 100-0 --last_sync 1 => internal
 ! pvesr finalize-local-job 100-0 --last_sync 1 => internal
 ! pvesr set-state 100 {} => internal`)
-	fake := apitest.New().Backend()
-	fake.Replications = finishingJobs{fake.Replications, fake.TaskRunner}
-	clitest.Run(t, fake, `
+	demo := demotest.New(t)
+	demo.AddReplication()
+	b := demo.Backend
+	b.Replications = finishingJobs{b.Replications, b.TaskRunner}
+	clitest.Run(t, b, `
 pvesr schedule-now 100-0 => up to date
 pvesr run 100-0 => up to date
 pvesr run --id 100-0 --verbose => up to date\n.+
@@ -215,8 +221,11 @@ ha-manager rules remove keep-together
 ha-manager set vm:100 --state disabled
 ha-manager remove vm:100
 ha-manager remove vm:501 --purge 0`)
-	// These commands need the HA manager and the other nodes, which the fake stands in for.
-	clitest.Run(t, apitest.New().Backend(), `
+	// These commands need the other nodes to be online.
+	demo := demotest.New(t)
+	demo.SetOnline("n2")
+	demo.ShowHAHistory()
+	clitest.Run(t, demo.Backend, `
 ha-manager status => ^quorum OK
 ha-manager status --verbose => full cluster state
 ha-manager migrate vm:100 n2

@@ -17,8 +17,8 @@ import (
 	"github.com/google/go-cmp/cmp"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli"
 	"sauh.dev/sauh/internal/cli/command"
@@ -321,10 +321,9 @@ func run(t *testing.T, socket string, now func() time.Time, args ...string) (sta
 
 func TestUpdateCertsKeepsAValidCertificateUnlessForced(t *testing.T) {
 	socket := filepath.Join(t.TempDir(), "s")
-	serve(t, apitest.New().Backend(), socket)
-	monthBeforeExpiry := func() time.Time { return time.Unix(apitest.Start, 0).AddDate(0, -1, 0) }
+	serve(t, demotest.New(t).Backend, socket)
 	for flag, want := range map[string]string{"--force=0": "is valid until", "-f": "renewed the certificate"} {
-		status, out := run(t, socket, monthBeforeExpiry, "pvecm", "updatecerts", flag)
+		status, out := run(t, socket, time.Now, "pvecm", "updatecerts", flag)
 		if status != 0 || !strings.Contains(out, want) {
 			t.Errorf("%s: exit status %d: %s", flag, status, out)
 		}

@@ -1,7 +1,7 @@
 // Package clustertest runs a cluster of fully wired agents on one store in memory, in simulated time.
 //
 // The agents are real: leases, HA, the start path, planning, migration, failover and the API's backends, on directory
-// storages with real files. Faked are the guests' processes (runtime.go), the guard (guard.go), the network between the
+// storages with real files. Faked are the guests' processes and the guard (package guesttest), the network between the
 // agents (node.go) and the copying of replicas (replicas.go). Nothing needs root or a socket.
 //
 // Time is that of testing/synctest, so production timeouts cost no wall-clock time and never expire because the machine
@@ -25,6 +25,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/agenttest/guesttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -54,18 +55,18 @@ type Machine struct {
 
 // Cluster is a running cluster. Its methods are for the test's goroutine.
 type Cluster struct {
+	*guesttest.Processes
 	T     *testing.T
 	Nodes []*Node
 	// Store is a view that never loses its quorum.
 	Store *mem.Store
 
-	dir       string
-	data      *mem.Cluster
-	identity  model.Cluster
-	ca        certs.Pair
-	log       logBuffer
-	processes processes
-	stalled   sync.Map // the IDs of guests whose replicas are not updated
+	dir      string
+	data     *mem.Cluster
+	identity model.Cluster
+	ca       certs.Pair
+	log      logBuffer
+	stalled  sync.Map // the IDs of guests whose replicas are not updated
 }
 
 // Run calls test with a cluster whose nodes n1, n2 and so on are online. It changes the boot clock of the whole process,
@@ -78,6 +79,7 @@ func Run(t *testing.T, machines []Machine, test func(*Cluster)) {
 	synctest.Test(t, func(t *testing.T) {
 		c := &Cluster{T: t, dir: tempDir(t), data: mem.New()}
 		c.Store = c.data.Open("test")
+		c.Processes = &guesttest.Processes{Store: c.Store}
 		c.bootstrap(machines)
 		ctx, cancel := context.WithCancel(t.Context())
 		var wg sync.WaitGroup
@@ -87,7 +89,7 @@ func Run(t *testing.T, machines []Machine, test func(*Cluster)) {
 			for _, n := range c.Nodes {
 				n.PowerOff()
 			}
-			c.processes.close()
+			c.Close()
 			time.Sleep(time.Hour) // requests that nobody waits for run into their timeouts
 		}()
 		for _, n := range c.Nodes {

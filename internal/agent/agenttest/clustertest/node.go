@@ -13,13 +13,13 @@ import (
 	"net/netip"
 	"os"
 	"path/filepath"
-	"slices"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/agenttest"
+	"sauh.dev/sauh/internal/agent/agenttest/guesttest"
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/api/server"
@@ -27,7 +27,6 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/host/vnet"
 	"sauh.dev/sauh/internal/testutil"
 	"sauh.dev/sauh/internal/vm/qemu"
 )
@@ -116,20 +115,11 @@ func (n *Node) PowerOn() {
 	b := &boot{agent: a, store: agenttest.NewStore(c.data)}
 	b.member = agent.NewMember(id.At(netip.MustParseAddr(n.record.Cluster), netip.MustParseAddr(n.record.Mgmt)), log)
 	b.member.Wire(a, nodeStore{b.store, n.root()}, a.Opts.Lease)
-	n.fakeMachine(b.member)
-	n.fakeRuntimes(b.member)
+	b.member.Peers.Transport = func(to string) http.RoundTripper { return link{n, c.Node(to)} }
+	c.Install(b.member, guesttest.Host{Name: n.Name, MemoryMiB: n.MemoryMiB, Bridges: n.Bridges, IsOn: n.IsOn})
 	n.current.Store(b)
 	run(b.member)
 	a.Current.Store(b.member)
-}
-
-// fakeMachine keeps the agent away from the network and the memory of the machine that runs the test.
-func (n *Node) fakeMachine(m *agent.Member) {
-	m.Liveness.Guard = &fakeGuard{groups: map[string]lease.Group{}}
-	m.Peers.Transport = func(to string) http.RoundTripper { return link{n, n.cluster.Node(to)} }
-	m.GuestNetworks.Set = func(context.Context, vnet.Spec) map[string]error { return nil }
-	m.Bridges.List = func() ([]string, error) { return slices.Sorted(slices.Values(n.Bridges)), nil }
-	m.Memory.Total = func() (total, available int64, err error) { return n.MemoryMiB << 20, n.MemoryMiB << 20, nil }
 }
 
 // run starts the routines that take part in HA and migration, in the order in which the agent does.
@@ -156,12 +146,10 @@ func (n *Node) PowerOff() {
 	}
 	b.store.SetQuorate(false)
 	b.member.Cancel()
-	n.cluster.processes.killAll(n.Name)
-	b.agent.Tasks.Stop(errNoPower)
+	n.cluster.KillAll(n.Name)
+	b.agent.Tasks.Stop(guesttest.ErrNoPower)
 	b.member.Close()
 }
-
-var errNoPower = errors.New("the node has no power")
 
 // link carries the requests of one agent to another.
 type link struct{ from, to *Node }
@@ -173,7 +161,7 @@ func (l link) RoundTrip(r *http.Request) (*http.Response, error) {
 	defer r.Body.Close()
 	b := l.to.current.Load()
 	if b == nil || !l.from.IsOn() {
-		return nil, errNoPower
+		return nil, guesttest.ErrNoPower
 	}
 	ctx, cancel := context.WithCancel(r.Context())
 	defer cancel()
@@ -184,7 +172,7 @@ func (l link) RoundTrip(r *http.Request) (*http.Response, error) {
 	response := httptest.NewRecorder()
 	b.member.Peers.Handler().ServeHTTP(response, r)
 	if l.to.current.Load() != b {
-		return nil, errNoPower
+		return nil, guesttest.ErrNoPower
 	}
 	return response.Result(), nil
 }

@@ -8,9 +8,7 @@ import (
 	"path/filepath"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/backup/archive"
 	"sauh.dev/sauh/internal/backup/backuptest"
@@ -43,7 +41,7 @@ func (n *Node) AddBackups() {
 	n.assign("nas:backup/" + ClusterBackup)
 	n.write(filepath.Join(n.dump(), OldestOf100+".protected"), "")
 	n.write(filepath.Join(n.dump(), OldestOf100+".notes"), "before the upgrade\nof the shop")
-	passed := backup.Verification{State: backup.Passed, Boot: backup.Passed, Time: apitest.Start}
+	passed := backup.Verification{State: backup.Passed, Boot: backup.Passed, Time: Start}
 	testutil.Must(n.T, n.Member.Backups.Annotate(n.T.Context(), "nas:backup/"+NewestOf100,
 		backup.Annotation{Verification: &passed}))
 }
@@ -101,7 +99,7 @@ type runs struct {
 }
 
 func (r runs) Run(ctx context.Context, o vzdump.Options) (string, error) {
-	r.n.Fake.Record("BackupRuns.Run", "%v storage=%s mode=%s compress=%s prune=%s", o.VMIDs, o.Storage, o.Mode,
+	r.n.Record("BackupRuns.Run", "%v storage=%s mode=%s compress=%s prune=%s", o.VMIDs, o.Storage, o.Mode,
 		o.Compression, o.Prune)
 	return r.BackupRuns.Run(ctx, o)
 }
@@ -125,12 +123,8 @@ func stopAfter(f authorize) authorize {
 	}
 }
 
-func (r restores) emptyTask(ctx context.Context, typ string, id model.VMID) (string, error) {
-	return r.n.Agent.Tasks.Start(ctx, typ, id.String(), func(context.Context, *task.Task) error { return nil })
-}
-
 func (r restores) RestoreBackup(ctx context.Context, q api.GuestRestoreRequest) (string, error) {
-	r.n.Fake.Record("Restores.RestoreBackup",
+	r.n.Record("Restores.RestoreBackup",
 		"%s %d from %s %v storage %q pool %q force %t unique %t start %t HA %t limit %d", q.Kind.Noun(), q.VMID,
 		q.Archive, q.Params, q.Storage, q.Pool, q.Force, q.Unique, q.Start, q.HAManaged, q.Bandwidth.KiB)
 	if r.n.PlanOnly || q.Start || q.Kind == model.CT {
@@ -138,17 +132,17 @@ func (r restores) RestoreBackup(ctx context.Context, q api.GuestRestoreRequest) 
 	}
 	upid, err := r.Restores.RestoreBackup(ctx, q)
 	if errors.Is(err, errAuthorized) {
-		return r.emptyTask(ctx, q.Kind.TaskType("restore"), q.VMID)
+		return r.n.emptyTask(ctx, q.Kind.TaskType("restore"), q.VMID)
 	}
 	return upid, err
 }
 
 func (r restores) VerifyBackup(ctx context.Context, q api.VerifyRequest) (string, error) {
-	r.n.Fake.Record("Restores.VerifyBackup", "%s boot %t timeout %s storage %q", q.Volume, q.Boot, q.Timeout, q.Storage)
+	r.n.Record("Restores.VerifyBackup", "%s boot %t timeout %s storage %q", q.Volume, q.Boot, q.Timeout, q.Storage)
 	q.Authorize = stopAfter(q.Authorize) // only a boot test asks
 	upid, err := r.Restores.VerifyBackup(ctx, q)
 	if errors.Is(err, errAuthorized) {
-		return r.emptyTask(ctx, "verify", 100)
+		return r.n.emptyTask(ctx, "verify", 100)
 	}
 	return upid, err
 }

@@ -31,7 +31,7 @@ type network struct {
 
 // ApplyNetwork records the wait and uses the longest, so that a slow machine causes no rollback.
 func (w network) ApplyNetwork(ctx context.Context, wait time.Duration) (string, error) {
-	w.n.Fake.Record("Network.ApplyNetwork", "%v", wait)
+	w.n.Record("Network.ApplyNetwork", "%v", wait)
 	return w.NodeNetwork.ApplyNetwork(ctx, nettrial.MaxWait)
 }
 

@@ -41,7 +41,6 @@ func newFixture(t *testing.T) *fixture {
 		if name != "n1" {
 			f.Put(model.LivePrefix+name, string(state.MustJSON(model.Live{BootID: "b", Epoch: 1, Seq: 1})))
 		}
-		demotest.Disconnect(f.Node.Node, name)
 	}
 	f.Member.ReplicaSetup.FreeSpace = func(context.Context, string, string) (int64, error) { return 1 << 40, nil }
 	f.run("sauh net create priv")

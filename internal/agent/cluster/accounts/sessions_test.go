@@ -22,10 +22,10 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/accounts"
+	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/mirror"
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/apitest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli/clitest"
 	"sauh.dev/sauh/internal/cluster/configfs"
@@ -37,12 +37,19 @@ import (
 // hang ends a test in which a stream stays open.
 const hang = 4 * time.Minute
 
-// pair has the accounts of two nodes on one store. Their guests are fakes, and guest 102 is on n2.
+// pair has the accounts of two nodes on one store. Each console on n2 is that of guest 102.
 type pair struct {
 	*agenttest.Node
 	t      *testing.T
 	n1, n2 *httptest.Server
 	other  *accounts.Service // of n2
+}
+
+type silentConsoles struct{ api.Guests }
+
+func (silentConsoles) Console(context.Context, model.VMID, string) (io.ReadWriteCloser, error) {
+	near, _ := net.Pipe()
+	return near, nil
 }
 
 func newPair(t *testing.T) *pair {
@@ -63,20 +70,22 @@ func newPair(t *testing.T) *pair {
 	})
 	p.other = accounts.New(accounts.Deps{Store: sessions.Guard(p.Other), Mirror: cache, Sessions: sessions})
 
-	f1, f2 := apitest.New(), apitest.New()
-	f2.Cluster.Local, f2.Info.Node = "n2", "n2"
-	f2.Console = func(port net.Conn) { io.Copy(io.Discard, port) }
-	b1, b2 := f1.Backend(), f2.Backend()
-	b1.Access, b2.Access = p.Member.Accounts, p.other
+	b1 := p.Member.Backend
+	b2 := b1
+	b2.Access, b2.Guests = p.other, silentConsoles{b2.Guests}
+	b2.Peers = peer.New(peer.Deps{Node: "n2", Log: log, Mirror: cache, Roster: state.Roster{Mirror: cache}})
+	p.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2})))
+	p.Put(model.GuestConfigKey("n2", 102), "name: mail\n")
 	h2 := server.New(b2, server.Options{})
 	p.n1, p.n2 = httptest.NewTLSServer(server.New(b1, server.Options{})), httptest.NewTLSServer(h2)
 	asMember := httptest.NewServer(http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		r.TLS = &tls.ConnectionState{VerifiedChains: [][]*x509.Certificate{nil}}
 		h2.ServeHTTP(w, r)
 	}))
-	f1.Transports["n2"] = &http.Transport{DialTLSContext: func(context.Context, string, string) (net.Conn, error) {
+	toN2 := &http.Transport{DialTLSContext: func(context.Context, string, string) (net.Conn, error) {
 		return net.Dial("tcp", asMember.Listener.Addr().String())
 	}}
+	p.Member.Peers.Transport = func(string) http.RoundTripper { return toN2 }
 	t.Cleanup(func() { p.n1.Close(); p.n2.Close(); asMember.Close() })
 	return p
 }

@@ -193,7 +193,7 @@ func (l *lastPart) Read(p []byte) (int, error) {
 	}
 	next, err := l.parts.NextPart()
 	if err == nil {
-		err = rest.InvalidParam(next.FormName(), "this field follows the file; send the file last")
+		err = model.Errorf(model.ErrInvalid, "field %q follows the file; send the file last", next.FormName())
 	}
 	if errors.Is(err, io.EOF) {
 		return n, io.EOF

@@ -1,4 +1,4 @@
-package clustertest
+package guesttest
 
 import (
 	"context"
@@ -12,16 +12,40 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/runtime/lxcct"
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/firewall"
+	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/lxc"
 	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/host/vnet"
 	"sauh.dev/sauh/internal/vm/qemu"
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// fakeRuntimes leaves planning and its checks to the real runtimes, and replaces the last step of a start.
-func (n *Node) fakeRuntimes(m *agent.Member) {
+// Host describes the machine of a node.
+type Host struct {
+	Name      string
+	MemoryMiB int64
+	Bridges   []string
+	IsOn      func() bool
+}
+
+type host struct {
+	Host
+	processes *Processes
+}
+
+// Install keeps an agent away from the network and the memory of the machine that runs the test. It leaves planning and
+// its checks to the real runtimes, and replaces the last step of a start.
+func (ps *Processes) Install(m *agent.Member, h Host) {
+	n := host{h, ps}
+	m.Liveness.Guard = &fakeGuard{groups: map[string]lease.Group{}}
+	m.GuestNetworks.Set = func(context.Context, vnet.Spec) map[string]error { return nil }
+	m.Filter.Set = func(context.Context, *firewall.File, []firewall.Guest) error { return nil }
+	m.Bridges.List = func() ([]string, error) { return slices.Sorted(slices.Values(n.Bridges)), nil }
+	m.Memory.Total = func() (total, available int64, err error) { return n.MemoryMiB << 20, n.MemoryMiB << 20, nil }
 	hasBridge := func(_ context.Context, name string) (bool, error) { return slices.Contains(n.Bridges, name), nil }
 	m.Runtime.BridgeExists, m.Runtime.Launch = hasBridge, n.launchVM
 	containers := m.Containers.Runtime
@@ -36,17 +60,17 @@ func (n *Node) fakeRuntimes(m *agent.Member) {
 }
 
 // launchVM returns a QEMU that is only a monitor. It runs at once, even if it is to wait for its replica.
-func (n *Node) launchVM(_ context.Context, spec qemu.Spec, group sys.Cgroup, _ guest.Logf) (*qemu.Process, error) {
+func (n host) launchVM(_ context.Context, spec qemu.Spec, group sys.Cgroup, _ guest.Logf) (*qemu.Process, error) {
 	if err := qemu.CheckFiles(spec); err != nil {
 		return nil, err
 	}
-	c := n.cluster
-	migrating := c.Get(model.IntentPrefix+spec.VMID.String()) != ""
-	p, err := c.processes.start(n, spec.VMID, spec.Incoming && migrating)
+	migrating := len(n.get(model.IntentPrefix+spec.VMID.String())) > 0
+	p, err := n.processes.start(n.Host, spec.VMID, spec.Incoming && migrating)
 	if err != nil {
 		return nil, err
 	}
 	spec.User, spec.NICs = 0, slices.Clone(spec.NICs) // it gets files by name, and has no tap devices to remove
+	spec.ServesSPICE = spec.SPICE                     // whichever modules the host has
 	var devices []map[string]string
 	for i, nic := range spec.NICs {
 		spec.NICs[i].Tap = ""
@@ -61,15 +85,21 @@ func (n *Node) launchVM(_ context.Context, spec qemu.Spec, group sys.Cgroup, _ g
 	if spec.Incoming && !migrating {
 		loadsMemory(p.QEMU)
 	}
-	c.processes.room(spec.VMID).SetHook(func(q *qmptest.QEMU, point string) {
+	n.processes.room(spec.VMID).SetHook(func(q *qmptest.QEMU, point string) {
 		if point != "command migrate" {
 			return
 		}
-		if _, conf := c.Guest(spec.VMID); conf.Lock() == disks.LockSuspending {
+		conf, err := pveconf.ParseGuest(n.get(model.GuestConfigKey(q.Name, spec.VMID)))
+		if err == nil && conf.Lock() == disks.LockSuspending {
 			savesMemory(q)
 		}
 	})
 	return qemu.Simulate(spec, qemu.Facts{PID: p.pid, Cgroup: string(group), Started: p.started}, p), nil
+}
+
+func (n host) get(key string) []byte {
+	kv, _ := n.processes.Store.Get(context.Background(), key, store.Linearizable) // it fails only for a missing key
+	return kv.Value
 }
 
 func answer(v any) qmptest.Handler { return func(json.RawMessage) (any, error) { return v, nil } }
@@ -96,7 +126,7 @@ func loadsMemory(q *qmptest.QEMU) {
 // containerRuntime is the LXC runtime with plans that start no LXC.
 type containerRuntime struct {
 	*lxcct.Runtime
-	node *Node
+	node host
 }
 
 func (r containerRuntime) Plan(
@@ -111,13 +141,13 @@ func (r containerRuntime) Plan(
 
 type containerPlan struct {
 	guest.Plan
-	node   *Node
+	node   host
 	id     model.VMID
 	mounts []pveconf.Mount
 }
 
 func (p containerPlan) Start(context.Context, sys.Cgroup, guest.Logf) (*guest.Process, error) {
-	started, err := p.node.cluster.processes.start(p.node, p.id, false)
+	started, err := p.node.processes.start(p.node.Host, p.id, false)
 	if err != nil {
 		return nil, err
 	}

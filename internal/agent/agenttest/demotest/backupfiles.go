@@ -1,4 +1,4 @@
-package apitest
+package demotest
 
 import (
 	"context"
@@ -9,11 +9,11 @@ import (
 	"sauh.dev/sauh/internal/backup"
 )
 
-// backupFilesRole has the same files in every backup. A file's content is its path, and that of an archive also has its
-// format. A failure of BackupFiles.Download happens after all content.
-type backupFilesRole struct{ f *Fake }
+// backupContent replaces guestfish, and has the same files in every backup. A file's content is its path, and that of
+// an archive also has its format. A failure of BackupFiles.Download happens after all content.
+type backupContent struct{ n *Node }
 
-// HostileName is the name of a file in the directory /rootfs of the fake's backups.
+// HostileName is the name of a file in the directory /rootfs of every backup.
 const HostileName = "<b>\"a'\r\n\x1b[2J\xff"
 
 func backupFiles() map[string][]backup.Entry {
@@ -31,7 +31,7 @@ func backupFiles() map[string][]backup.Entry {
 	}
 }
 
-func (r backupFilesRole) Stat(_ context.Context, _, name string) (backup.Entry, error) {
+func (r backupContent) Stat(_ context.Context, _, name string) (backup.Entry, error) {
 	for _, e := range backupFiles()[path.Dir(name)] {
 		if e.Name == path.Base(name) {
 			return e, nil
@@ -40,8 +40,8 @@ func (r backupFilesRole) Stat(_ context.Context, _, name string) (backup.Entry, 
 	return backup.Entry{}, backup.NoSuchEntry(name)
 }
 
-func (r backupFilesRole) List(ctx context.Context, volid, dir string) ([]backup.Entry, error) {
-	entries, err := read(r.f, "BackupFiles.List", func() []backup.Entry { return backupFiles()[dir] })
+func (r backupContent) List(ctx context.Context, volid, dir string) ([]backup.Entry, error) {
+	entries, err := backupFiles()[dir], r.n.failure("BackupFiles.List")
 	if entries != nil || err != nil {
 		return entries, err
 	}
@@ -50,9 +50,9 @@ func (r backupFilesRole) List(ctx context.Context, volid, dir string) ([]backup.
 	return []backup.Entry{e}, err
 }
 
-func (r backupFilesRole) Download(_ context.Context, volid, name string, format backup.Packing, w io.Writer) error {
+func (r backupContent) Download(_ context.Context, volid, name string, format backup.Packing, w io.Writer) error {
 	if _, err := fmt.Fprint(w, name+string(format)); err != nil {
 		return err
 	}
-	return r.f.call("BackupFiles.Download", "%s %q", volid, name+string(format))
+	return r.n.record("BackupFiles.Download", "%s %q", volid, name+string(format))
 }

@@ -1,0 +1,125 @@
+// Package guesttest replaces the guests' processes and the guard of a wired agent, so that the real start path runs
+// without root. A VM is only a QMP monitor, and a container only a run state. Only tests import it.
+//
+// Invariant: nothing here touches a real process. Start reading with [Processes.Install].
+package guesttest
+
+import (
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"sauh.dev/sauh/internal/cluster/store"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
+)
+
+// ErrNoPower is the error of a node that is off.
+var ErrNoPower = errors.New("the node has no power")
+
+// firstPID is above the kernel's highest process ID, so that nothing is ever done to a real process.
+const firstPID = 1 << 23
+
+// Processes are the fake processes of all guests on all nodes. Each guest has a room, which sees when two of them run.
+type Processes struct {
+	// Store is a view of the store that never loses its quorum.
+	Store store.Store
+
+	mu    sync.Mutex
+	rooms map[model.VMID]*qmptest.Room
+	all   []process
+}
+
+type process struct {
+	*qmptest.QEMU
+	id       model.VMID
+	pid      int
+	started  time.Time
+	incoming bool
+}
+
+// start adds a process that runs, or with incoming one that waits for a live migration.
+func (ps *Processes) start(n Host, id model.VMID, incoming bool) (process, error) {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	if !n.IsOn() {
+		return process{}, ErrNoPower
+	}
+	start := ps.roomLocked(id).Start
+	if incoming {
+		start = ps.roomLocked(id).StartIncoming
+	}
+	p := process{QEMU: start(n.Name), id: id, pid: firstPID + len(ps.all), started: time.Now(), incoming: incoming}
+	ps.all = append(ps.all, p)
+	return p, nil
+}
+
+func (ps *Processes) room(id model.VMID) *qmptest.Room {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return ps.roomLocked(id)
+}
+
+func (ps *Processes) roomLocked(id model.VMID) *qmptest.Room {
+	if ps.rooms == nil {
+		ps.rooms = map[model.VMID]*qmptest.Room{}
+	}
+	if ps.rooms[id] == nil {
+		ps.rooms[id] = qmptest.NewRoom()
+	}
+	return ps.rooms[id]
+}
+
+func (ps *Processes) list() []process {
+	ps.mu.Lock()
+	defer ps.mu.Unlock()
+	return slices.Clone(ps.all)
+}
+
+// KillAll ends the processes of a node.
+func (ps *Processes) KillAll(node string) {
+	for _, p := range ps.list() {
+		if p.Name == node {
+			p.Die()
+		}
+	}
+}
+
+// Close ends all processes.
+func (ps *Processes) Close() {
+	for _, p := range ps.list() {
+		ps.room(p.id).Close()
+	}
+}
+
+// RunsOn returns the node on which a guest runs, or "".
+func (ps *Processes) RunsOn(id model.VMID) string {
+	if nodes := ps.room(id).Running(); len(nodes) > 0 {
+		return nodes[0]
+	}
+	return ""
+}
+
+// Starts lists the nodes on which a guest was started, in order. A live migration is no start.
+func (ps *Processes) Starts(id model.VMID) (nodes []string) {
+	for _, p := range ps.list() {
+		if p.id == id && !p.incoming {
+			nodes = append(nodes, p.Name)
+		}
+	}
+	return nodes
+}
+
+// Violations describes each instant at which a guest ran twice, or with memory that is older than its disks.
+func (ps *Processes) Violations(id model.VMID) []string { return ps.room(id).Violations() }
+
+// QEMU returns the newest process of a guest that was started.
+func (ps *Processes) QEMU(id model.VMID) (newest *qmptest.QEMU) {
+	for _, p := range ps.list() {
+		if p.id == id {
+			newest = p.QEMU
+		}
+	}
+	return newest
+}
