@@ -187,3 +187,7 @@ func setupPath(dir string) string    { return filepath.Join(dir, "setup") }
 func runPath(dir string) string      { return filepath.Join(dir, "run") }
 func cgroupName(name string) string  { return "sauh-lab-" + name }
 func pointerPath(name string) string { return filepath.Join("/run/sauh-lab", name+".json") }
+
+func (c Config) runsAgents() bool {
+	return slices.ContainsFunc(c.Units, func(u Unit) bool { return u.Name == "sauh-agent" })
+}

@@ -409,9 +409,10 @@ func (n *node) prepare() (bootID string, err error) {
 	if err := os.WriteFile(filepath.Join(n.runDir(), "boot_id"), []byte(bootID+"\n"), 0o444); err != nil {
 		return "", err
 	}
-	state := filepath.Join(nodesPath(n.room.config.Dir), n.name, "lib")
-	if err := qemu.ShareAccel(image.DefaultCacheDir, state, bootID); err != nil {
-		return "", err
+	if c := n.room.config; c.runsAgents() {
+		if err := qemu.ShareAccel(image.DefaultCacheDir, filepath.Join(nodesPath(c.Dir), n.name, "lib"), bootID); err != nil {
+			return "", err
+		}
 	}
 	// Not sys.MakeCgroup: init starts in it, which the kernel refuses once it passes controllers down.
 	return bootID, os.Mkdir(n.cgroup(), 0o755)

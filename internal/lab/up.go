@@ -10,7 +10,6 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
-	"slices"
 	"strings"
 	"syscall"
 	"time"
@@ -49,7 +48,7 @@ func Up(ctx context.Context, c Config) (*Room, error) {
 	if err != nil {
 		return nil, err
 	}
-	if slices.ContainsFunc(c.Units, func(u Unit) bool { return u.Name == "sauh-agent" }) {
+	if c.runsAgents() {
 		_, _ = qemu.ProbeAccel(ctx, image.DefaultCacheDir) // for all nodes; after an error, each agent probes and reports it
 	}
 	if err := r.start(ctx, c); err != nil {

@@ -787,7 +787,6 @@ export interface QEMU {
   accel?: string;
   reason?: string;
   undecided?: boolean;
-  stays?: string;
   vhost?: Vhost;
 }
 
