@@ -30,7 +30,7 @@ linters:
         # what runs inside the probe guest stays small
         exec:
           list-mode: lax
-          files: ["**/internal/**", "!**/internal/host/sys/**", "!**/internal/lab/**", "!**/internal/study/testbed/**", "!**/internal/study/report/**", "!**/internal/vm/qemu/**", "!**/internal/ct/lxc/**", "!**/internal/storage/**", "!**/internal/vm/osimage/**", "!**/internal/cli/**", "!**/internal/ha/fence/fencetest/**", "!**/internal/agent/agenttest/**", "!**/internal/storage/nfs3/nfs3test/**", "!**/internal/backup/repo/repotest/**", "!**/internal/api/directory/directorytest/**", "!**/internal/backup/worker/**", "!**/internal/backup/guestfs/**", "!$test"]
+          files: ["**/internal/**", "!**/internal/host/sys/**", "!**/internal/lab/**", "!**/internal/study/testbed/**", "!**/internal/study/report/**", "!**/internal/vm/qemu/**", "!**/internal/ct/lxc/**", "!**/internal/storage/**", "!**/internal/vm/osimage/**", "!**/internal/cli/**", "!**/internal/ha/fence/fencetest/**", "!**/internal/agent/agenttest/**", "!**/internal/storage/nfs3/nfs3test/**", "!**/internal/backup/repo/repotest/**", "!**/internal/api/directory/directorytest/**", "!**/internal/backup/worker/**", "!**/internal/backup/guestfs/**", "!**/internal/testutil/qemu.go", "!$test"]
           deny:
             - {pkg: "os/exec", desc: "programs are started by sys and the drivers"}
     errcheck:

@@ -45,7 +45,6 @@ func TestAGuestWithAnImageInADirectoryGoesOnFromItsCopy(t *testing.T) {
 	}
 	r.Must("n3", remedy)
 	r.SyncNow("n3", "149-0")
-
 }
 
 // cutFromItsCopy cuts off n1, where a protected guest runs that is replicated to n2 and writes a ledger: it lives on, writes until its lease is over, and comes back with a disk of its own.

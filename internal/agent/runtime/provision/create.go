@@ -79,7 +79,6 @@ type newVolume struct {
 	alloc     storage.Allocation
 	props     pveconf.Props
 	warning   string // for the task log
-
 }
 
 // planGuest checks the parameters of a new guest and finds out what is to be made.
