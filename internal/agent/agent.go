@@ -34,7 +34,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/standalone"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cluster/configfs"
@@ -300,8 +300,8 @@ func (a *Agent) refuseWhileStarting() error {
 	return nil
 }
 
-// stoppedError ends the running tasks when the agent stops. To a migration, it is move.ErrAbandoned.
+// stoppedError ends the running tasks when the agent stops. To a migration, it is qemumigrate.ErrAbandoned.
 type stoppedError struct{}
 
 func (stoppedError) Error() string { return "the agent was stopped" }
-func (stoppedError) Unwrap() error { return move.ErrAbandoned }
+func (stoppedError) Unwrap() error { return qemumigrate.ErrAbandoned }

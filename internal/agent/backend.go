@@ -27,7 +27,7 @@ import (
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
 	"sauh.dev/sauh/internal/agent/ha/verdict"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/runtime/addresses"
 	"sauh.dev/sauh/internal/agent/runtime/hardware"
 	"sauh.dev/sauh/internal/agent/runtime/inventory"
@@ -283,7 +283,7 @@ func (m *Member) redirect(node string, addresses []string) error {
 
 // hasCephClients errs on the safe side: any guest counts if the cluster has an RBD storage.
 func (m *Member) hasCephClients(before time.Time) bool {
-	all, err := mirror.Decode(m.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+	all, err := storecache.Decode(m.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 	if err == nil && len(storages.OnRBD(all.Value)) == 0 {
 		return false
 	}

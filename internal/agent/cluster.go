@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/agent/node/banner"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store/hybrid"
@@ -100,7 +100,7 @@ func (a *Agent) Status(ctx context.Context) (api.ClusterStatus, error) {
 		return api.ClusterStatus{}, err
 	}
 	snap := m.Mirror.Snapshot()
-	manager, _ := mirror.Get[model.Manager](snap, model.ManagerKey) // what cannot be read is not shown
+	manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey) // what cannot be read is not shown
 	s := api.ClusterStatus{
 		Name: m.Cluster.Name, UUID: m.Cluster.UUID, Local: m.Name, Quorate: m.Store.Quorate(),
 		Leader: m.Store.LeaderName(), Manager: manager.Value.Node, ConfigVersion: configVersion(snap),
@@ -108,7 +108,7 @@ func (a *Agent) Status(ctx context.Context) (api.ClusterStatus, error) {
 	nodes := m.Roster.Nodes()
 	for _, n := range nodes {
 		row := api.NodeStatus{Node: n}
-		if l, err := mirror.Get[model.Live](snap, model.LivePrefix+n.Name); err == nil && l.Revision != 0 {
+		if l, err := storecache.Get[model.Live](snap, model.LivePrefix+n.Name); err == nil && l.Revision != 0 {
 			row.Epoch, row.Fenced = l.Value.Epoch, l.Value.Fenced
 			row.Online = n.Name == m.Name || m.Liveness.Online(n.Name)
 			if row.Online {
@@ -325,7 +325,7 @@ func (a *Agent) wipeMembership() {
 }
 
 // configVersion is the highest revision of a configuration file.
-func configVersion(s mirror.Snapshot) int64 {
+func configVersion(s storecache.Snapshot) int64 {
 	var v int64
 	for kv := range s.All(model.ConfigPrefix) {
 		v = max(v, kv.ModRevision)

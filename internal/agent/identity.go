@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/trust"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -159,7 +159,7 @@ func (m *Member) publishSelf(ctx context.Context, version, webURL string, host *
 // publishOnce reports whether the record says what it should.
 func (m *Member) publishOnce(ctx context.Context, version, webURL string, host *hostinfo.Host) bool {
 	key := model.NodePrefix + m.Name
-	rec, err := mirror.Read[model.Node](ctx, m.Store, key)
+	rec, err := storecache.Read[model.Node](ctx, m.Store, key)
 	if err != nil || rec.Revision == 0 {
 		return false
 	}

@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/membership"
-	"sauh.dev/sauh/internal/agent/node/mirror"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/node/storecache"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -82,7 +82,7 @@ func TestANodeIsAdmitted(t *testing.T) {
 	}
 	close(n.Store.Promoted)
 	testutil.Eventually(t, "n2 votes", func() bool {
-		rec, err := mirror.Read[model.Node](t.Context(), n.Store, model.NodePrefix+"n2")
+		rec, err := storecache.Read[model.Node](t.Context(), n.Store, model.NodePrefix+"n2")
 		return err == nil && rec.Value.Votes == 1 && rec.Value.MemberID == "2"
 	})
 	second := r
@@ -344,7 +344,7 @@ func TestANodeLeavesOnlyWithoutGuestsAndWithoutWorkInHand(t *testing.T) {
 	}
 	unlock()
 	n.Member.MigrationTarget.Leaving.Store(true)
-	_, err = n.Member.MigrationTarget.Prepare(t.Context(), "n2", move.PrepareRequest{VMID: 200})
+	_, err = n.Member.MigrationTarget.Prepare(t.Context(), "n2", qemumigrate.PrepareRequest{VMID: 200})
 	testutil.WantError(t, err, model.ErrUnavailable, "node n1 is leaving the cluster")
 	testutil.Must(t, leave())
 	n.Closed = true
@@ -403,7 +403,7 @@ func TestAVoteIsRecordedAlthoughTheRecordChangesMeanwhile(t *testing.T) {
 	})
 	close(n.Store.Promoted)
 	testutil.Eventually(t, "n2 votes", func() bool {
-		rec, err := mirror.Read[model.Node](t.Context(), n.Other, key)
+		rec, err := storecache.Read[model.Node](t.Context(), n.Other, key)
 		return err == nil && rec.Value.Votes == 1 && rec.Value.CPUs == 3
 	})
 	if members, _ := n.Store.Members(t.Context()); len(members) != 2 {

@@ -55,7 +55,7 @@ import (
 	"sauh.dev/sauh/internal/agent/node/events"
 	"sauh.dev/sauh/internal/agent/node/history"
 	"sauh.dev/sauh/internal/agent/node/liveness"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/protocol/arbiter"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/runtime/addresses"
@@ -92,7 +92,7 @@ type Member struct {
 	Voting    *voting.Controller
 
 	// The cluster's state.
-	Mirror      *mirror.Mirror
+	Mirror      *storecache.Mirror
 	Roster      state.Roster
 	Guests      state.Guests
 	Liveness    *liveness.Liveness

@@ -16,7 +16,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/guests/membership"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
@@ -63,7 +63,7 @@ func TestAJoinAgainstARealStore(t *testing.T) {
 	})
 	testutil.Must(t, m.Membership.Bootstrap(t.Context(), m.Cluster, self, ca))
 	n.StartCache()
-	if rec, err := mirror.Read[model.Node](t.Context(), st, model.NodePrefix+"n1"); err != nil || rec.Value.MemberID != st.MemberID() {
+	if rec, err := storecache.Read[model.Node](t.Context(), st, model.NodePrefix+"n1"); err != nil || rec.Value.MemberID != st.MemberID() {
 		t.Errorf("the first record is %+v: %v", rec.Value, err)
 	}
 	if err := m.Membership.Bootstrap(t.Context(), m.Cluster, self, ca); !errors.Is(err, store.ErrConflict) {

@@ -11,7 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/ha"
@@ -34,7 +34,7 @@ func stopAsFirstRelease(t *testing.T, nodes []*machine) {
 	for _, n := range nodes {
 		key := model.NodePrefix + n.member().Name
 		testutil.Eventually(t, "the old record is written", func() bool {
-			rec, err := mirror.Read[model.Node](ctx, st, key)
+			rec, err := storecache.Read[model.Node](ctx, st, key)
 			if err != nil {
 				return false
 			}

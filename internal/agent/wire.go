@@ -35,11 +35,11 @@ import (
 	"sauh.dev/sauh/internal/agent/node/events"
 	"sauh.dev/sauh/internal/agent/node/history"
 	"sauh.dev/sauh/internal/agent/node/liveness"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/protocol/arbiter"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
-	"sauh.dev/sauh/internal/agent/protocol/move"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/agent/runtime/addresses"
 	"sauh.dev/sauh/internal/agent/runtime/inventory"
 	"sauh.dev/sauh/internal/agent/runtime/lxcct"
@@ -61,8 +61,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/ct/lxc"
-	"sauh.dev/sauh/internal/ha/beacon"
 	"sauh.dev/sauh/internal/ha/guard"
+	"sauh.dev/sauh/internal/ha/heartbeat"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/host/vnet"
@@ -102,7 +102,7 @@ func (m *Member) Wire(a *Agent, st membership.Store, times lease.Params) {
 // wireState creates the lease, the cache of the store and the components that only read and write the store.
 func (m *Member) wireState(a *Agent, times lease.Params) {
 	m.Journal, m.Events = configfs.NewJournal(time.Now()), events.New(m.Ctx.Done())
-	m.Mirror = mirror.New(m.Store, m.Log, func(batch []store.Event) {
+	m.Mirror = storecache.New(m.Store, m.Log, func(batch []store.Event) {
 		m.Liveness.Observe(batch)
 		m.Journal.Observe(time.Now(), batch)
 		m.Events.Observe(time.Now(), batch)
@@ -298,7 +298,7 @@ func (m *Member) wireGuests(a *Agent) {
 		Log: m.Log, Version: a.Opts.Version.Version, Paths: paths, Files: m.Guests, Processes: m.Processes,
 		Storages: m.Storages, Quorate: m.Store.Quorate, History: m.History,
 		BackupJobs: func() ([]api.BackupJob, error) { return m.BackupJobs.BackupJobs() },
-		Heartbeats: func() *beacon.Beacon { return m.Heartbeats.Beacon() },
+		Heartbeats: func() *heartbeat.Beacon { return m.Heartbeats.Beacon() },
 		HAStatus:   func(ctx context.Context) (api.HAStatus, error) { return m.Backend.HA.HAStatus(ctx) },
 	})
 	m.Balloons = qemuvm.NewBalloons(qemuvm.BalloonsDeps{
@@ -344,7 +344,7 @@ func (m *Member) wireMigration(a *Agent) {
 	m.Queue = migration.NewQueue(migration.QueueDeps{Processes: m.Processes})
 	both := &migration.Shared{
 		Node: m.Name, Dir: paths.QEMURun(), Store: m.Store, Processes: m.Processes, Storages: m.Storages, Host: a.Host,
-		Runtime: m.Runtime, Claims: &move.Claims{}, Leftovers: m.Leftovers,
+		Runtime: m.Runtime, Claims: &qemumigrate.Claims{}, Leftovers: m.Leftovers,
 		Containers: m.containerDisks(), Start: m.startMigrated, Rehearse: m.rehearseArrival, Synchronous: m.Synchronous,
 	}
 	m.MigrationTarget = migration.NewTarget(migration.TargetDeps{
@@ -401,8 +401,8 @@ func (m *Member) wireConfiguration(a *Agent, times lease.Params) {
 	})
 }
 
-func (m *Member) replicaKeeper() replicate.Keeper {
-	return replicate.Keeper{Storages: m.Storages.ReplicaStorages}
+func (m *Member) replicaKeeper() snapsync.Keeper {
+	return snapsync.Keeper{Storages: m.Storages.ReplicaStorages}
 }
 
 // wireNotifications creates the notification service. It runs doctor through m.Backend, which is set afterwards.

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// moveNote is what a node remembers of a migration across a restart of its agent; see internal/agent/protocol/move.
+// moveNote is what a node remembers of a migration across a restart of its agent; see internal/agent/protocol/qemumigrate.
 type moveNote struct {
 	role    migrate.Role
 	task    string
@@ -17,7 +17,7 @@ type moveNote struct {
 	running bool
 }
 
-// Deadlines and paces of a migration; see internal/agent/protocol/move.
+// Deadlines and paces of a migration; see internal/agent/protocol/qemumigrate.
 const (
 	lookEvery      = 100 * time.Millisecond
 	prepareTimeout = 30 * time.Second

@@ -89,7 +89,7 @@ const coreWebTest = "TestTheWebUICreatesAndMigratesAGuest"
 // isCritical reports whether a data race in the file's package could give a disk two writers or lose its data: leases,
 // fencing, the store, the start path, migration, replication and backup capture. CI runs the race detector on these.
 func isCritical(f testFile) bool {
-	return f.in("ha", "cluster", "vm/qmp", "vm/block", "storage/nbd", "agent/protocol", "agent/node/mirror",
+	return f.in("ha", "cluster", "vm/qmp", "vm/block", "storage/nbd", "agent/protocol", "agent/node/storecache",
 		"agent/node/liveness", "agent/node/task", "agent/cluster/voting", "agent/guests/guest", "agent/guests/lifecycle",
 		"agent/ha/fencing", "agent/ha/hacontrol", "agent/ha/failover", "agent/transfer/migration",
 		"agent/transfer/replication", "agent/transfer/syncrep")

@@ -161,9 +161,9 @@ func raceAreas(src source) []area {
 }
 
 func fullAreas(src source) []area {
-	// The complete fault sweeps of agent/protocol/move are too slow for the race detector; make race runs a sample with it.
-	unraced := src.where(func(f testFile) bool { return isPure(f) || isUnitTest(f) && f.in("agent/protocol/move") })
-	raced := src.where(func(f testFile) bool { return isImpure(f) && !f.in("agent/protocol/move") })
+	// The complete fault sweeps of agent/protocol/qemumigrate are too slow for the race detector; make race runs a sample with it.
+	unraced := src.where(func(f testFile) bool { return isPure(f) || isUnitTest(f) && f.in("agent/protocol/qemumigrate") })
+	raced := src.where(func(f testFile) bool { return isImpure(f) && !f.in("agent/protocol/qemumigrate") })
 	unit := []step{
 		unitTests("unit tests without the race detector", unraced.dirs()),
 		withRace(unitTests("unit tests", raced.dirs())), simulatorRace(), webUnitTests(),

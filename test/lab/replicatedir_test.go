@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"testing"
 
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/api"
 )
 
@@ -62,7 +62,7 @@ func (g *guest) cutFromItsCopy(l *ledger) (f api.Failover) {
 		return err
 	})
 	g.MustAnswer(patience)
-	lost, span := l.MustBeWholeUntil(replicate.Moment(f.Snapshot))
+	lost, span := l.MustBeWholeUntil(snapsync.Moment(f.Snapshot))
 	r.t.Logf("%d records of the last %.1f s are lost; Sauh says %.1f s", lost, span.Seconds(), f.Lost)
 
 	after := g.Ledger()

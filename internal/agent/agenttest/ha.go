@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
@@ -96,7 +96,7 @@ func NewFencingNode(t *testing.T) (*Node, *Machine, *bmc.Redfish) {
 
 // AllOnline hears of every node all the time.
 type AllOnline struct {
-	*mirror.Mirror
+	*storecache.Mirror
 	Silent string
 }
 
@@ -105,6 +105,6 @@ func (o AllOnline) Online(node string) bool { return node != o.Silent }
 func (o AllOnline) Valid() (uint64, bool) { return 1, true }
 
 func (o AllOnline) Verdict(node string) (lease.Verdict, time.Duration) {
-	live, _ := mirror.Get[model.Live](o.Snapshot(), model.LivePrefix+node)
+	live, _ := storecache.Get[model.Live](o.Snapshot(), model.LivePrefix+node)
 	return lease.Verdict{Live: live.Value, Revision: live.Revision}, 0
 }

@@ -10,7 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/lease"
 	"sauh.dev/sauh/internal/core/model"
@@ -20,7 +20,7 @@ import (
 
 // ReplicaStorage is a storage that has nothing but the names of volumes and their snapshots.
 type ReplicaStorage struct {
-	replicate.Storage
+	snapsync.Storage
 	Volumes map[string]storage.Lineage
 	Broken  error
 }
@@ -99,7 +99,7 @@ func NewFailoverNode(t *testing.T) (*Node, *LastSeen, *ReplicaStorage) {
 	k := &ReplicaStorage{Volumes: map[string]storage.Lineage{DiskOf300: {Replica: true, Marks: []storage.Mark{{Snapshot: "rep_300-0_1000", ID: "a"}}}}}
 	f := n.Member.Failovers
 	f.Liveness, f.TakeAfter, f.VanishAfter = h, 0, 0
-	f.Keeper.Storages = func() (map[string]replicate.Storage, error) { return map[string]replicate.Storage{"tank": k}, nil }
+	f.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": k}, nil }
 	f.Replicas.Keeper = f.Keeper
 	return n, h, k
 }

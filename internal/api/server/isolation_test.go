@@ -25,7 +25,7 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api/rest"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/core/access"
@@ -279,7 +279,7 @@ func (w *tenants) checkStateOfA(request string) {
 }
 
 // resetGuests takes back what a request has changed in B's guests, so that the next one meets no lock and no quota.
-func (w *tenants) resetGuests(before mirror.Snapshot) {
+func (w *tenants) resetGuests(before storecache.Snapshot) {
 	now := w.Member.Mirror.Snapshot()
 	for _, g := range state.GuestsIn(now) {
 		old, existed := before.Get(g.Key())

@@ -1,7 +1,7 @@
 // Package migrate decides how a running guest moves from one node to another:
 // [Source] and [Target] are the two sides' state machines, [Resolve] says what to do
 // with whatever a crash, a failure or a cancel left behind. It carries nothing out;
-// internal/agent/protocol/move does.
+// internal/agent/protocol/qemumigrate does.
 //
 // Invariants: a side lets its guest run only after the store said that the guest is
 // its own (for the target: after the transaction that moves the guest's file; for

@@ -55,7 +55,7 @@ type SyncState struct {
 }
 
 // Failover says that a guest went on from the copies of its disks on another node, because its own was lost. There is one for each node that a
-// guest was lost with; see agent/protocol/replicate/DESIGN.md.
+// guest was lost with; see agent/protocol/snapsync/DESIGN.md.
 type Failover struct {
 	To      string   `json:"to"`      // the node that had the copies, and has the guest since
 	At      int64    `json:"at"`      // when that was decided, Unix seconds

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Replicas of other nodes' volumes. An image that is one has files beside it which say so, and of which moment it is; agent/protocol/replicate/DESIGN.md tells which they are and what
+// Replicas of other nodes' volumes. An image that is one has files beside it which say so, and of which moment it is; agent/protocol/snapsync/DESIGN.md tells which they are and what
 // is there after a loss of power. Whoever calls sees to it that one thing at a time is done with a replica.
 
 var _ storage.Replicator = (*Driver)(nil)

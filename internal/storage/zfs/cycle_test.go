@@ -11,14 +11,14 @@ import (
 	"testing"
 	"time"
 
-	copies "sauh.dev/sauh/internal/agent/protocol/replicate"
+	copies "sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// Whole cycles of replication between real pools. What a cycle decides is tried in agent/protocol/replicate, with storages that are nothing but lists; here is what ZFS makes of it.
+// Whole cycles of replication between real pools. What a cycle decides is tried in agent/protocol/snapsync, with storages that are nothing but lists; here is what ZFS makes of it.
 
 const replicated = "store:vm-100-disk-0"
 

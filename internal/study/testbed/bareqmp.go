@@ -12,7 +12,7 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/qemubug"
@@ -155,13 +155,13 @@ func (l *Lab) addKey(ctx context.Context, c *qmp.Conn, node, endpoint string) er
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return err
 	}
-	for file, text := range map[string]string{"keys.psk": keyName + ":" + strings.Repeat("5a", 32) + "\n", "dh-params.pem": move.DHParams} {
+	for file, text := range map[string]string{"keys.psk": keyName + ":" + strings.Repeat("5a", 32) + "\n", "dh-params.pem": qemumigrate.DHParams} {
 		if err := os.WriteFile(filepath.Join(dir, file), []byte(text), 0o600); err != nil {
 			return err
 		}
 	}
 	_ = c.Execute(ctx, "object-del", map[string]any{"id": keyName}, nil) // of the previous migration
-	object := map[string]any{"qom-type": "tls-creds-psk", "id": keyName, "dir": keys, "endpoint": endpoint, "priority": move.Ciphers}
+	object := map[string]any{"qom-type": "tls-creds-psk", "id": keyName, "dir": keys, "endpoint": endpoint, "priority": qemumigrate.Ciphers}
 	if endpoint == "client" {
 		object["username"] = keyName
 	}

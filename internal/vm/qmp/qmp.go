@@ -2,7 +2,7 @@
 // which a running QEMU is controlled and tells what happens to it.
 //
 // It knows messages, not their meaning: which commands make up a start or a
-// migration is decided in internal/vm/qemu and internal/agent/protocol/move. Package
+// migration is decided in internal/vm/qemu and internal/agent/protocol/qemumigrate. Package
 // qmptest is a fake QEMU to test them with.
 //
 // Invariants: a message is written whole or the connection is over, so a

@@ -18,7 +18,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
@@ -31,7 +31,7 @@ type Deps struct {
 	Node    string
 	Log     *slog.Logger
 	Store   store.Store
-	Mirror  *mirror.Mirror
+	Mirror  *storecache.Mirror
 	Tasks   *task.List
 	Peers   *peer.Client
 	Own     *certs.Own

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/lease"
@@ -65,7 +65,7 @@ func (c *Service) ReportFailures(ctx context.Context) {
 		log: c.Log, profile: c.Profile, silence: c.Silence, quorum: c.Keeper.Quorum, elect: c.Keeper.Elect,
 		marked: map[string]markDown{},
 		registered: func(node string) int64 {
-			live, _ := mirror.Get[model.Live](c.Mirror.Snapshot(), model.LivePrefix+node) // 0 only limits reports more
+			live, _ := storecache.Get[model.Live](c.Mirror.Snapshot(), model.LivePrefix+node) // 0 only limits reports more
 			return live.Value.Online
 		},
 		ask: askQuickly,

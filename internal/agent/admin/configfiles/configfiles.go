@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/haadmin"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/runtime/provision"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/cluster/configfs"
@@ -35,7 +35,7 @@ type Deps struct {
 	Node        string
 	Log         *slog.Logger
 	Store       store.Store
-	Mirror      *mirror.Mirror
+	Mirror      *storecache.Mirror
 	Roster      state.Roster
 	Peers       *peer.Client
 	Writable    func() error // why nothing is to be changed through this node

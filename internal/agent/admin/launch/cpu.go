@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/cpu"
 	"sauh.dev/sauh/internal/core/model"
@@ -17,7 +17,7 @@ import (
 
 // nodeRecord returns the zero value for a node that has none.
 func (s *Service) nodeRecord(name string) model.Node {
-	record, _ := mirror.Get[model.Node](s.Mirror.Snapshot(), model.NodePrefix+name)
+	record, _ := storecache.Get[model.Node](s.Mirror.Snapshot(), model.NodePrefix+name)
 	return record.Value
 }
 

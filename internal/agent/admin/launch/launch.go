@@ -21,7 +21,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/runtime/provision"
@@ -40,7 +40,7 @@ type Deps struct {
 	Node          string
 	Log           *slog.Logger
 	Store         store.Store
-	Mirror        *mirror.Mirror
+	Mirror        *storecache.Mirror
 	Files         state.Guests
 	Tasks         guest.Tasks
 	Processes     *guest.Table

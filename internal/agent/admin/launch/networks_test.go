@@ -4,7 +4,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/ha"
@@ -16,8 +16,8 @@ func TestTheFirstGuestOfABridgeIsPlacedWhereItExists(t *testing.T) {
 	f := newFixture(t)
 	f.addNode("n2", 2)
 	snap := f.Member.Mirror.Snapshot()
-	live := testutil.Value(mirror.Get[model.Live](snap, model.LivePrefix+"n1"))(t).Value
-	node := testutil.Value(mirror.Get[model.Node](snap, model.NodePrefix+"n1"))(t).Value
+	live := testutil.Value(storecache.Get[model.Live](snap, model.LivePrefix+"n1"))(t).Value
+	node := testutil.Value(storecache.Get[model.Node](snap, model.NodePrefix+"n1"))(t).Value
 	f.Put(model.HABridgesPrefix+"n1", string(state.MustJSON(ha.NodeBridges{BootID: live.BootID, Version: node.Version})))
 	needs := api.NewGuestNeeds{Kind: model.VM, MemoryMiB: 512, Cores: 1, Storage: "nas", Network: "vmbr9"}
 	if got := testutil.Value(f.service.Place(needs))(t); got != "n2" {

@@ -5,13 +5,13 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	core "sauh.dev/sauh/internal/core/notify"
 )
 
 // ValidateFile checks new content for the file at key, which is [ConfigKey] or [SecretsKey].
-func ValidateFile(snap mirror.Snapshot, key string, next []byte) error {
+func ValidateFile(snap storecache.Snapshot, key string, next []byte) error {
 	public, _ := snap.Get(ConfigKey)
 	secrets, _ := snap.Get(SecretsKey)
 	files := map[string][]byte{ConfigKey: public.Value, SecretsKey: secrets.Value}
@@ -31,7 +31,7 @@ func ValidateFile(snap mirror.Snapshot, key string, next []byte) error {
 }
 
 // stored returns an empty configuration if the files cannot be parsed, which the status reports.
-func stored(snap mirror.Snapshot) *core.Config {
+func stored(snap storecache.Snapshot) *core.Config {
 	public, _ := snap.Get(ConfigKey)
 	secrets, _ := snap.Get(SecretsKey)
 	if c, err := core.Parse(public.Value, secrets.Value); err == nil {
@@ -41,7 +41,7 @@ func stored(snap mirror.Snapshot) *core.Config {
 }
 
 // MissingSecrets returns the warnings for a user who has written file, if it is one of the two notification files.
-func MissingSecrets(snap mirror.Snapshot, file string) []string {
+func MissingSecrets(snap storecache.Snapshot, file string) []string {
 	if file != core.ConfigFile && file != core.SecretsFile {
 		return nil
 	}
@@ -49,7 +49,7 @@ func MissingSecrets(snap mirror.Snapshot, file string) []string {
 }
 
 // Ignored returns what has no effect in a stored file with targets or a template, and nothing for other files.
-func Ignored(snap mirror.Snapshot, file string, data []byte) (out []string) {
+func Ignored(snap storecache.Snapshot, file string, data []byte) (out []string) {
 	switch {
 	case file == core.ConfigFile:
 		for _, e := range stored(snap).Entries() {

@@ -21,7 +21,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
@@ -74,7 +74,7 @@ type Deps struct {
 	Node, Cluster string
 	Log           *slog.Logger
 	Store         store.Store
-	Mirror        *mirror.Mirror
+	Mirror        *storecache.Mirror
 	Peers         Peers
 	Quorate       func() bool
 	Online        func(node string) bool
@@ -113,7 +113,7 @@ type configuration struct {
 // New returns a new [Service]. It starts nothing.
 func New(d Deps) *Service { return &Service{Deps: d} }
 
-func (s *Service) configuration(snap mirror.Snapshot) configuration {
+func (s *Service) configuration(snap storecache.Snapshot) configuration {
 	public, _ := snap.Get(ConfigKey)
 	secrets, _ := snap.Get(SecretsKey)
 	revisions := [2]int64{public.ModRevision, secrets.ModRevision}
@@ -156,7 +156,7 @@ func (s *Service) NotificationStatus() api.NotificationStatus {
 		problem := c.err.Error() + "; nothing is sent until the file in /etc/sauh/cluster is corrected"
 		return api.NotificationStatus{Targets: []api.NotificationTarget{}, Problems: []string{problem}}
 	}
-	record, _ := mirror.Get[core.State](snap, StateKey) // a damaged record is replaced within a second
+	record, _ := storecache.Get[core.State](snap, StateKey) // a damaged record is replaced within a second
 	return api.NotificationStatusOf(c.Config, &record.Value)
 }
 

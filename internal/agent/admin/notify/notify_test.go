@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/admin/notify"
 	"sauh.dev/sauh/internal/agent/admin/notify/notifytest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
@@ -77,7 +77,7 @@ func (c *cluster) put(key string, value any) {
 func (c *cluster) node(name string) *node {
 	c.put(model.NodePrefix+name, model.Node{Name: name})
 	log := slog.New(slog.NewTextHandler(c.t.Output(), nil))
-	m := mirror.New(c.store, log, nil)
+	m := storecache.New(c.store, log, nil)
 	var wg sync.WaitGroup
 	wg.Go(func() { m.Run(c.t.Context()) })
 	c.t.Cleanup(wg.Wait)

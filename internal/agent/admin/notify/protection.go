@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/ha"
@@ -15,7 +15,7 @@ import (
 )
 
 // protection evaluates the HA verdict if that is due. Only the sender calls it.
-func (l *loop) protection(ctx context.Context, snap mirror.Snapshot, now time.Time) []core.Report {
+func (l *loop) protection(ctx context.Context, snap storecache.Snapshot, now time.Time) []core.Report {
 	if now.Sub(l.checked) < l.Timing.Verdict {
 		return nil
 	}
@@ -41,7 +41,7 @@ func (l *loop) protection(ctx context.Context, snap mirror.Snapshot, now time.Ti
 
 // followNodes keeps track of planned operations while another node is the sender. After a takeover, a node that was
 // shut down long ago must not count as rebooting.
-func (l *loop) followNodes(snap mirror.Snapshot, now time.Time) {
+func (l *loop) followNodes(snap storecache.Snapshot, now time.Time) {
 	if now.Sub(l.checked) >= l.Timing.Verdict {
 		l.checked = now
 		l.planned.Observe(nodeOperations(snap), now)
@@ -49,7 +49,7 @@ func (l *loop) followNodes(snap mirror.Snapshot, now time.Time) {
 }
 
 // nodeOperations lists the nodes that are in maintenance, or are stopping or have stopped gracefully.
-func nodeOperations(snap mirror.Snapshot) (ops []core.Operation) {
+func nodeOperations(snap storecache.Snapshot) (ops []core.Operation) {
 	requests, modes := values[ha.NodeRequest](snap, model.HARequestPrefix), values[ha.NodeMode](snap, model.HANodePrefix)
 	for node, live := range values[model.Live](snap, model.LivePrefix) {
 		if requests[node].Maintenance {
@@ -63,7 +63,7 @@ func nodeOperations(snap mirror.Snapshot) (ops []core.Operation) {
 }
 
 // guestOperations lists the guests that are starting or migrating, or whose replica is in a planned resync.
-func guestOperations(snap mirror.Snapshot, all []doctor.Verdict, statuses map[string]ha.Status) (ops []core.Operation) {
+func guestOperations(snap storecache.Snapshot, all []doctor.Verdict, statuses map[string]ha.Status) (ops []core.Operation) {
 	resyncs := map[string]bool{}
 	for job, s := range values[model.ReplicationState](snap, model.ReplicationPrefix) {
 		if status := s.Synchronous.Status; status != "" && status != model.SyncInSync && s.Failures == 0 {

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -101,14 +101,14 @@ func (l *loop) step(ctx context.Context, now time.Time) error {
 }
 
 // work is a step with quorum.
-func (l *loop) work(ctx context.Context, snap mirror.Snapshot, c configuration, now time.Time) error {
+func (l *loop) work(ctx context.Context, snap storecache.Snapshot, c configuration, now time.Time) error {
 	if c.err != nil {
 		return nil // doctor reports it, and what is new by then is sent when the file is corrected
 	}
 	if err := l.publishAlarms(ctx, snap, len(c.inUse) > 0); err != nil {
 		return err
 	}
-	record, damaged := mirror.Get[core.State](snap, StateKey)
+	record, damaged := storecache.Get[core.State](snap, StateKey)
 	switch sender := record.Value.Sender; {
 	case len(c.inUse) == 0:
 		l.resign(now)
@@ -148,7 +148,7 @@ func (l *loop) work(ctx context.Context, snap mirror.Snapshot, c configuration, 
 	return nil
 }
 
-func (l *loop) isUp(snap mirror.Snapshot, node string) bool {
+func (l *loop) isUp(snap storecache.Snapshot, node string) bool {
 	_, member := snap.Get(model.NodePrefix + node)
 	return node == l.Node || member && l.Online(node)
 }
@@ -167,7 +167,7 @@ func (l *loop) forgetAttempts() {
 }
 
 // update records the finished attempts and queues what is new.
-func (l *loop) update(ctx context.Context, next *core.State, snap mirror.Snapshot, c configuration, now time.Time) {
+func (l *loop) update(ctx context.Context, next *core.State, snap storecache.Snapshot, c configuration, now time.Time) {
 	for _, a := range l.attempts {
 		next.Record(a)
 	}
@@ -193,8 +193,8 @@ func (l *loop) update(ctx context.Context, next *core.State, snap mirror.Snapsho
 	next.Prune(c.inUse, now)
 }
 
-func haReports(snap mirror.Snapshot, now time.Time) []core.Report {
-	history, _ := mirror.Get[ha.Failovers](snap, ha.FailoversKey) // a damaged history has nothing to report
+func haReports(snap storecache.Snapshot, now time.Time) []core.Report {
+	history, _ := storecache.Get[ha.Failovers](snap, ha.FailoversKey) // a damaged history has nothing to report
 	name := func(id model.VMID) string {
 		for kv := range snap.All(model.NodePrefix) {
 			if g, ok := state.GuestOn(snap, kv.Key[len(model.NodePrefix):], id); ok {
@@ -215,8 +215,8 @@ func haReports(snap mirror.Snapshot, now time.Time) []core.Report {
 }
 
 // values returns the records below prefix that can be decoded.
-func values[T any](snap mirror.Snapshot, prefix string) map[string]T {
-	records, _ := mirror.List[T](snap, prefix) // the mirror logs the others
+func values[T any](snap storecache.Snapshot, prefix string) map[string]T {
+	records, _ := storecache.List[T](snap, prefix) // the mirror logs the others
 	out := make(map[string]T, len(records))
 	for key, r := range records {
 		out[key] = r.Value
@@ -226,7 +226,7 @@ func values[T any](snap mirror.Snapshot, prefix string) map[string]T {
 
 // write stores value, or deletes the key if it is nil, unless the key has changed since snap. It writes nothing if the
 // key has that value.
-func (l *loop) write(ctx context.Context, snap mirror.Snapshot, key string, value []byte) error {
+func (l *loop) write(ctx context.Context, snap storecache.Snapshot, key string, value []byte) error {
 	old, exists := snap.Get(key)
 	if exists == (value != nil) && bytes.Equal(old.Value, value) {
 		return nil
@@ -244,7 +244,7 @@ func (l *loop) write(ctx context.Context, snap mirror.Snapshot, key string, valu
 }
 
 // publishAlarms copies this node's alarms to the store, where the sender finds them.
-func (l *loop) publishAlarms(ctx context.Context, snap mirror.Snapshot, wanted bool) error {
+func (l *loop) publishAlarms(ctx context.Context, snap storecache.Snapshot, wanted bool) error {
 	key := AlarmsPrefix + l.Node
 	if !wanted {
 		return l.write(ctx, snap, key, nil)
@@ -256,7 +256,7 @@ func (l *loop) publishAlarms(ctx context.Context, snap mirror.Snapshot, wanted b
 	if len(raised) == 0 {
 		return l.write(ctx, snap, key, nil)
 	}
-	old, _ := mirror.Get[core.Alarms](snap, key) // a damaged record is replaced
+	old, _ := storecache.Get[core.Alarms](snap, key) // a damaged record is replaced
 	alarms := core.Alarms{}
 	for _, a := range raised {
 		if id, err := pveconf.ParseSID(a.SID); err == nil {
@@ -299,7 +299,7 @@ func (l *loop) examine(ctx context.Context, record *core.State, now time.Time) {
 
 // relay returns the node that makes an attempt after so many failures. Every other retry goes through one of the other
 // nodes, in case only this one cannot reach the target.
-func (l *loop) relay(snap mirror.Snapshot, failures int) string {
+func (l *loop) relay(snap storecache.Snapshot, failures int) string {
 	others := slices.DeleteFunc(members(snap), func(node string) bool { return node == l.Node || !l.Online(node) })
 	if failures%2 == 0 || len(others) == 0 {
 		return l.Node
@@ -307,7 +307,7 @@ func (l *loop) relay(snap mirror.Snapshot, failures int) string {
 	return others[failures/2%len(others)]
 }
 
-func members(snap mirror.Snapshot) []string {
+func members(snap storecache.Snapshot) []string {
 	return slices.Sorted(maps.Keys(values[model.Node](snap, model.NodePrefix)))
 }
 

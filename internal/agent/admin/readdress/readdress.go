@@ -21,7 +21,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
@@ -54,7 +54,7 @@ type Deps struct {
 	Paths  nodeconfig.Paths
 	Log    *slog.Logger
 	Store  Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Online func(node string) bool
 	Tasks  func(ctx context.Context) ([]model.Task, error)
 	// Certify makes the node's certificate valid for the addresses, unless it is already.

@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/agent/admin/readdress"
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -44,7 +44,7 @@ type node struct {
 	*readdress.Service
 	t     *testing.T
 	paths nodeconfig.Paths
-	seen  *mirror.Mirror
+	seen  *storecache.Mirror
 	stop  func()
 
 	mu sync.Mutex
@@ -61,7 +61,7 @@ func newNode(t *testing.T) *node {
 	n.put(model.NodePrefix+"n2", state.MustJSON(model.Node{Name: "n2", Mgmt: "10.0.1.2", Cluster: "10.0.2.2", Aliases: "10.0.1.20"}))
 	n.configure("10.0.1.1", -time.Hour)
 	testutil.Must(t, nodeconfig.SaveJSON(n.paths.Membership(), nodeconfig.Membership{Node: self}))
-	n.seen = mirror.New(n.Store, slog.New(slog.DiscardHandler), func([]store.Event) {})
+	n.seen = storecache.New(n.Store, slog.New(slog.DiscardHandler), func([]store.Event) {})
 	go n.seen.Run(t.Context())
 	<-n.seen.Loaded()
 	t.Cleanup(func() { n.stop() })

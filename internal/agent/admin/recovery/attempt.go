@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/failover"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/dump"
@@ -38,7 +38,7 @@ type Source struct {
 	// factorWarning names the users whose second factors are lost, or is "".
 	factorWarning string
 
-	snap       mirror.Snapshot
+	snap       storecache.Snapshot
 	generation generation.Generation
 }
 
@@ -59,8 +59,8 @@ func NewSource(d dump.Dump) (*Source, error) {
 			return nil, unusable("the cluster CA", err)
 		}
 	}
-	s.snap = mirror.SnapshotOf(s.Dump.KVs, d.Revision)
-	cluster, err := mirror.Get[model.Cluster](s.snap, model.ClusterKey)
+	s.snap = storecache.SnapshotOf(s.Dump.KVs, d.Revision)
+	cluster, err := storecache.Get[model.Cluster](s.snap, model.ClusterKey)
 	if s.Cluster = cluster.Value; err != nil || s.Cluster.UUID == "" {
 		return nil, unusable("the cluster's record", err)
 	}
@@ -69,7 +69,7 @@ func NewSource(d dump.Dump) (*Source, error) {
 	if s.CA, err = certs.ParsePair(cert.Value, key.Value); err != nil {
 		return nil, unusable("the cluster CA", err)
 	}
-	nodes, err := mirror.List[model.Node](s.snap, model.NodePrefix)
+	nodes, err := storecache.List[model.Node](s.snap, model.NodePrefix)
 	if err != nil || len(nodes) == 0 {
 		return nil, unusable("the list of nodes", err)
 	}

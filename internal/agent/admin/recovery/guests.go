@@ -11,7 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/generation"
 	"sauh.dev/sauh/internal/core/model"
@@ -121,7 +121,7 @@ const firstWrite = 15 * time.Second
 func (w *Watcher) setEpoch(ctx context.Context, own generation.Generation, guarded Guarded, fenced uint64, logf guest.Logf) error {
 	key := model.LivePrefix + w.Node
 	return state.RetryNoQuorum(ctx, w.Profile.Stretch(firstWrite), func() error {
-		rec, err := mirror.Read[model.Live](ctx, w.Store, key)
+		rec, err := storecache.Read[model.Live](ctx, w.Store, key)
 		if err != nil || rec.Revision == 0 { // after a restore, the node registers above all earlier epochs
 			return err
 		}

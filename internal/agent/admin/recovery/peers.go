@@ -20,7 +20,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/generation"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -48,7 +48,7 @@ type Status struct {
 }
 
 // statusOf describes a view of the store.
-func statusOf(snap mirror.Snapshot) Status {
+func statusOf(snap storecache.Snapshot) Status {
 	s := Status{Revision: configRevision(snap), StoreRevision: snap.Revision()}
 	sum := sha256.New()
 	for kv := range snap.All("") {
@@ -57,7 +57,7 @@ func statusOf(snap mirror.Snapshot) Status {
 		}
 	}
 	s.Digest = hex.EncodeToString(sum.Sum(nil))
-	nodes, _ := mirror.List[model.Node](snap, model.NodePrefix) // a record that cannot be read has no address
+	nodes, _ := storecache.List[model.Node](snap, model.NodePrefix) // a record that cannot be read has no address
 	for _, name := range slices.Sorted(maps.Keys(nodes)) {
 		s.Nodes = append(s.Nodes, model.Node{Name: name, Mgmt: nodes[name].Value.Mgmt, Cluster: nodes[name].Value.Cluster})
 	}

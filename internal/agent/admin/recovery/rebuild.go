@@ -10,7 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/backup/backupjobs"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/generation"
@@ -26,7 +26,7 @@ func (a *Attempt) next(now time.Time) generation.Generation {
 	if a.newest.After(newest) {
 		newest = a.newest
 	}
-	lives, _ := mirror.List[model.Live](a.snap, model.LivePrefix) // records drops those that cannot be read
+	lives, _ := storecache.List[model.Live](a.snap, model.LivePrefix) // records drops those that cannot be read
 	for _, live := range lives {
 		epoch = max(epoch, live.Value.Epoch)
 	}

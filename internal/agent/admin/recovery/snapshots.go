@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/realmsync"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -62,8 +62,8 @@ func hasPrefix(key string, prefixes ...string) bool {
 }
 
 // dumpOf copies a node's view of the store.
-func dumpOf(snap mirror.Snapshot, node, release string, now time.Time) dump.Dump {
-	cluster, _ := mirror.Get[model.Cluster](snap, model.ClusterKey) // a restore refuses a dump without it
+func dumpOf(snap storecache.Snapshot, node, release string, now time.Time) dump.Dump {
+	cluster, _ := storecache.Get[model.Cluster](snap, model.ClusterKey) // a restore refuses a dump without it
 	d := dump.Dump{Header: dump.Header{
 		Cluster: cluster.Value.Name, UUID: cluster.Value.UUID, Node: node, Release: release, Time: now.Unix(),
 		Revision: snap.Revision(),

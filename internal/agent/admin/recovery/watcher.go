@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/generation"
@@ -31,7 +31,7 @@ type WatcherDeps struct {
 	Paths     nodeconfig.Paths
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Storages  *storages.Service
 	Processes *guest.Table
 	Lease     guest.Lease
@@ -66,8 +66,8 @@ func NewWatcher(d WatcherDeps) *Watcher {
 	}
 }
 
-func generationIn(snap mirror.Snapshot) (generation.Generation, error) {
-	rec, err := mirror.Get[generation.Generation](snap, generation.Key)
+func generationIn(snap storecache.Snapshot) (generation.Generation, error) {
+	rec, err := storecache.Get[generation.Generation](snap, generation.Key)
 	return rec.Value, err
 }
 
@@ -97,7 +97,7 @@ func (w *Watcher) Answer(_ context.Context, _ string, q Question) (*Status, erro
 }
 
 // configRevision is the revision of the last write to a configuration file.
-func configRevision(snap mirror.Snapshot) (revision int64) {
+func configRevision(snap storecache.Snapshot) (revision int64) {
 	for kv := range snap.All(model.ConfigPrefix) {
 		revision = max(revision, kv.ModRevision)
 	}
@@ -169,7 +169,7 @@ func (w *Watcher) pollStorage(ctx context.Context, b board, name string) {
 }
 
 func (w *Watcher) asker() (Asker, error) {
-	ca, err := mirror.Decode(w.Mirror.Snapshot(), state.CACertKey, certs.ParseCert)
+	ca, err := storecache.Decode(w.Mirror.Snapshot(), state.CACertKey, certs.ParseCert)
 	if err == nil && ca.Revision == 0 {
 		err = store.ErrNotFound
 	}

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/agent/admin/cephadmin"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/failover"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -44,10 +44,10 @@ func (s *Service) Orphans(context.Context) ([]api.OrphanedGuest, error) {
 	return out, nil
 }
 
-func describe(snap mirror.Snapshot, g state.Guest) api.OrphanedGuest {
+func describe(snap storecache.Snapshot, g state.Guest) api.OrphanedGuest {
 	row := api.OrphanedGuest{VMID: g.ID, Node: g.Node, LocalDisks: []string{}, SharedDisks: []string{}, Replicas: []string{}}
 	row.Name, _ = g.Config.Get("name")
-	all, _ := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages) // a restore reports an unreadable file
+	all, _ := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages) // a restore reports an unreadable file
 	for _, d := range dataDisks(g.Config) {
 		if isShared(d, all.Value) {
 			row.SharedDisks = append(row.SharedDisks, d.Volume)
@@ -84,7 +84,7 @@ func isShared(d pveconf.Disk, all []pveconf.Storage) bool {
 }
 
 // references lists the settings that name a node. Files that cannot be parsed are reported by the doctor.
-func references(snap mirror.Snapshot, node string) []api.NodeReference {
+func references(snap storecache.Snapshot, node string) []api.NodeReference {
 	out := []api.NodeReference{}
 	add := func(what, command string) { out = append(out, api.NodeReference{What: what, Command: command}) }
 	text := func(key string) []byte { kv, _ := snap.Get(key); return kv.Value }

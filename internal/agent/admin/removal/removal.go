@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/membership"
 	"sauh.dev/sauh/internal/agent/ha/failover"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/fence"
@@ -31,7 +31,7 @@ import (
 type Deps struct {
 	Node      string
 	Store     store.Store
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Storages  *storages.Service
 	Liveness  guest.Observer
 	Signs     func(node string) []fence.Sign
@@ -132,7 +132,7 @@ func (s *Service) orphanGuests(ctx context.Context, node string, logf guest.Logf
 
 // fence waits until the node's lease has expired and HA has had time to recover what it can, and returns the node's
 // liveness record, marked as fenced. If the node renews that record, it first kills its guarded guests.
-func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live mirror.Record[model.Live], err error) {
+func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live storecache.Record[model.Live], err error) {
 	key := model.LivePrefix + node
 	if _, registered := s.Mirror.Snapshot().Get(key); !registered {
 		return live, nil
@@ -163,7 +163,7 @@ func (s *Service) fence(ctx context.Context, node string, logf guest.Logf) (live
 			waiting = true
 			continue
 		}
-		live = mirror.Record[model.Live]{Value: v.Live, Revision: v.Revision}
+		live = storecache.Record[model.Live]{Value: v.Live, Revision: v.Revision}
 		if v.Live.Left || v.Live.Fenced {
 			return live, nil
 		}
@@ -185,18 +185,18 @@ func (s *Service) lastSign(node string) (at time.Duration) {
 	return at
 }
 
-func guardedBy(snap mirror.Snapshot, id model.VMID, node string) bool {
-	protected, _ := mirror.Get[model.Protected](snap, model.ProtectedPrefix+id.String()) // unreadable proves nothing
+func guardedBy(snap storecache.Snapshot, id model.VMID, node string) bool {
+	protected, _ := storecache.Get[model.Protected](snap, model.ProtectedPrefix+id.String()) // unreadable proves nothing
 	return protected.Value.Node == node
 }
 
-func ownsGuarded(snap mirror.Snapshot, node string) bool {
+func ownsGuarded(snap storecache.Snapshot, node string) bool {
 	return slices.ContainsFunc(state.GuestsBelow(snap, node+"/"), func(g state.Guest) bool { return guardedBy(snap, g.ID, node) })
 }
 
 // batch returns the transaction that orphans as many of the node's guests as fit, provided that the node stays fenced.
 // off says that none of its guests runs.
-func batch(snap mirror.Snapshot, node string, live mirror.Record[model.Live], off bool) (txn store.Txn, ids []model.VMID) {
+func batch(snap storecache.Snapshot, node string, live storecache.Record[model.Live], off bool) (txn store.Txn, ids []model.VMID) {
 	txn.If = []store.Cond{{Key: model.LivePrefix + node, Revision: live.Revision}}
 	size, now := 0, time.Now().Unix()
 	for kv := range snap.All(model.ConfigPrefix + "nodes/" + node + "/") {
@@ -221,7 +221,7 @@ func batch(snap mirror.Snapshot, node string, live mirror.Record[model.Live], of
 }
 
 // addChanges adds writes to a transaction, on the condition that their keys are still as in snap.
-func addChanges(txn *store.Txn, snap mirror.Snapshot, changes []model.KeyChange) {
+func addChanges(txn *store.Txn, snap storecache.Snapshot, changes []model.KeyChange) {
 	for _, c := range changes {
 		old, exists := snap.Get(c.Key)
 		txn.If = append(txn.If, store.Cond{Key: c.Key, Revision: old.ModRevision})
@@ -235,7 +235,7 @@ func addChanges(txn *store.Txn, snap mirror.Snapshot, changes []model.KeyChange)
 }
 
 // commit applies the changes that plan derives from the current state of the store, again after a conflict.
-func (s *Service) commit(ctx context.Context, what string, plan func(mirror.Snapshot) ([]model.KeyChange, error)) error {
+func (s *Service) commit(ctx context.Context, what string, plan func(storecache.Snapshot) ([]model.KeyChange, error)) error {
 	for range state.EditTries {
 		if err := state.AwaitCached(ctx, s.Store, s.Mirror, model.ClusterKey); err != nil {
 			return err
@@ -267,14 +267,14 @@ func (s *Service) Tidy(ctx context.Context, node string) error {
 	for _, key := range model.NodeStateKeys(node) {
 		stale = append(stale, model.KeyChange{Key: key})
 	}
-	syncs, _ := mirror.List[model.ReplicationState](s.Mirror.Snapshot(), model.ReplicationPrefix) // unreadable: no replica
+	syncs, _ := storecache.List[model.ReplicationState](s.Mirror.Snapshot(), model.ReplicationPrefix) // unreadable: no replica
 	for job, sync := range syncs {
 		if sync.Value.Target == node {
 			stale = append(stale, model.KeyChange{Key: model.ReplicationPrefix + job})
 		}
 	}
 	for changes := range slices.Chunk(stale, batchKeys) {
-		err := s.commit(ctx, "delete the state of node "+node, func(mirror.Snapshot) ([]model.KeyChange, error) { return changes, nil })
+		err := s.commit(ctx, "delete the state of node "+node, func(storecache.Snapshot) ([]model.KeyChange, error) { return changes, nil })
 		if err != nil {
 			return err
 		}

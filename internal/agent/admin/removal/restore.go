@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/failover"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
@@ -26,8 +26,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-func findOrphan(snap mirror.Snapshot, id model.VMID) (state.Orphan, error) {
-	rec, err := mirror.Decode(snap, model.OrphanKey(id), state.ParseOrphan)
+func findOrphan(snap storecache.Snapshot, id model.VMID) (state.Orphan, error) {
+	rec, err := storecache.Decode(snap, model.OrphanKey(id), state.ParseOrphan)
 	if rec.Revision == 0 {
 		err = model.Errorf(model.ErrNotFound, "guest %s is not orphaned; see `sauh vm orphan list`", id)
 	}
@@ -67,7 +67,7 @@ func (s *Service) restore(ctx context.Context, o state.Orphan, r api.RestoreOrph
 			return fmt.Errorf("restore guest %s: %w", o.ID, err)
 		}
 	}
-	err = s.commit(ctx, "restore guest "+o.ID.String(), func(snap mirror.Snapshot) ([]model.KeyChange, error) {
+	err = s.commit(ctx, "restore guest "+o.ID.String(), func(snap storecache.Snapshot) ([]model.KeyChange, error) {
 		return s.restoreChanges(snap, o, file, found.replicas)
 	})
 	if err != nil {
@@ -112,12 +112,12 @@ func (s *Service) checkRestore(o state.Orphan, found survey, r api.RestoreOrphan
 	return model.Errorf(model.ErrBusy, "cannot restore guest %s on %s: %s", o.ID, s.Node, strings.Join(problems, "; also, "))
 }
 
-func (s *Service) restoreChanges(snap mirror.Snapshot, o state.Orphan, file []byte, replicas *ha.Copy) ([]model.KeyChange, error) {
+func (s *Service) restoreChanges(snap storecache.Snapshot, o state.Orphan, file []byte, replicas *ha.Copy) ([]model.KeyChange, error) {
 	if now, err := findOrphan(snap, o.ID); err != nil || now.Revision != o.Revision {
 		return nil, model.Errorf(model.ErrConflict, "guest %s was restored or discarded meanwhile; see `%s list`",
 			o.ID, o.Record.Kind.Command())
 	}
-	if self, err := mirror.Get[model.Node](snap, model.NodePrefix+s.Node); err != nil || self.Revision == 0 || self.Value.Leaving {
+	if self, err := storecache.Get[model.Node](snap, model.NodePrefix+s.Node); err != nil || self.Revision == 0 || self.Value.Leaving {
 		return nil, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster; choose another node", s.Node)
 	}
 	changes := []model.KeyChange{
@@ -293,7 +293,7 @@ func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 			return err
 		}
 	}
-	jobs, err := mirror.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs, err := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
 		return state.InFile(state.ReplicationCfgKey, err)
 	}
@@ -305,7 +305,7 @@ func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 			return err
 		}
 	}
-	return s.commit(ctx, "discard guest "+id.String(), func(snap mirror.Snapshot) ([]model.KeyChange, error) {
+	return s.commit(ctx, "discard guest "+id.String(), func(snap storecache.Snapshot) ([]model.KeyChange, error) {
 		o, err := findOrphan(snap, id)
 		if errors.Is(err, model.ErrNotFound) {
 			return nil, err
@@ -317,7 +317,7 @@ func (s *Service) DiscardOrphan(ctx context.Context, id model.VMID) error {
 		changes := []model.KeyChange{{Key: model.OrphanKey(id)}, {Key: model.VMIDPrefix + id.String()}, {Key: state.GuestFirewallKey(id)}}
 		changes = append(changes, state.Retirement(snap, id, conf)...)
 		for kv := range snap.All(model.FailoverPrefix + id.String() + "/") {
-			if rec, _ := mirror.Get[model.Failover](snap, kv.Key); rec.Value.Snapshot == "" { // replicas yet to be promoted
+			if rec, _ := storecache.Get[model.Failover](snap, kv.Key); rec.Value.Snapshot == "" { // replicas yet to be promoted
 				changes = append(changes, model.KeyChange{Key: kv.Key})
 			}
 		}

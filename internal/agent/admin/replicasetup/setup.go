@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/haadmin"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
@@ -39,7 +39,7 @@ const (
 // Deps are the dependencies of [Service].
 type Deps struct {
 	Node      string
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Files     state.Guests
 	Storages  *storages.Service
 	Tasks     guest.Tasks

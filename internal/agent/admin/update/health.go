@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -94,8 +94,8 @@ const leastVotes = 3
 func (n *Node) nodesObstacle() string {
 	snap, votes := n.d.Mirror.Snapshot(), 0
 	for _, node := range n.roster().Nodes() {
-		mode, _ := mirror.Get[ha.NodeMode](snap, model.HANodePrefix+node.Name) // a damaged record counts as none
-		live, _ := mirror.Get[model.Live](snap, model.LivePrefix+node.Name)
+		mode, _ := storecache.Get[ha.NodeMode](snap, model.HANodePrefix+node.Name) // a damaged record counts as none
+		live, _ := storecache.Get[model.Live](snap, model.LivePrefix+node.Name)
 		switch votes += node.Votes; {
 		case node.Name == n.d.Node && !n.d.Online(node.Name):
 			return "node " + node.Name + " has not renewed its lease yet"

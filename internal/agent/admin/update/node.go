@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -31,7 +31,7 @@ import (
 type NodeDeps struct {
 	Node   string
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Tasks  *task.List
 	Peers  *peer.Client
 	Online func(node string) bool
@@ -147,7 +147,7 @@ func (n *Node) Apt(ctx context.Context, job string, install bool, logf Logf) err
 
 // Running implements [Machine]. A witness counts as being in maintenance mode, because it never gets guests.
 func (n *Node) Running() ([]model.VMID, bool) {
-	request, _ := mirror.Get[ha.NodeRequest](n.d.Mirror.Snapshot(), model.HARequestPrefix+n.d.Node) // damaged counts as none
+	request, _ := storecache.Get[ha.NodeRequest](n.d.Mirror.Snapshot(), model.HARequestPrefix+n.d.Node) // damaged counts as none
 	return slices.Sorted(maps.Keys(n.d.Processes.List())), request.Value.Maintenance || n.roster().IsWitness(n.d.Node)
 }
 

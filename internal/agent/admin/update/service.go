@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -74,7 +74,7 @@ type Deps struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *mirror.Mirror
+	Mirror       *storecache.Mirror
 	Tasks        *task.List
 	Online       func(node string) bool
 	Post         func(context.Context, notify.Notification) error

@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
@@ -26,7 +26,7 @@ import (
 type cluster struct {
 	t      *testing.T
 	store  store.Store
-	mirror *mirror.Mirror
+	mirror *storecache.Mirror
 	admin  *Service // of n1, so the order is n2, n3, n1
 
 	mu       sync.Mutex
@@ -56,7 +56,7 @@ type machine struct {
 
 func newCluster(t *testing.T) *cluster {
 	st := mem.New().Open("n1")
-	c := &cluster{t: t, store: st, mirror: mirror.New(st, slog.New(slog.DiscardHandler), func([]store.Event) {})}
+	c := &cluster{t: t, store: st, mirror: storecache.New(st, slog.New(slog.DiscardHandler), func([]store.Event) {})}
 	c.machines, c.before = map[string]*machine{}, func(context.Context, string) error { return nil }
 	var wg sync.WaitGroup
 	wg.Go(func() { c.mirror.Run(t.Context()) })

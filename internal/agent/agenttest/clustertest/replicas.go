@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -73,7 +73,7 @@ func (c *Cluster) sync(ctx context.Context, job pveconf.Replication, source, tar
 		r = replica.InSync(r, volumes, keys, now.Unix())
 		r.Synchronous.Paused = false
 	case !job.Synchronous && !(complete && now.Sub(time.Unix(r.Sync, 0)) < syncInterval):
-		if err := copyScheduled(replicate.SnapshotAt(job.ID, now), volumes, source, target); err != nil {
+		if err := copyScheduled(snapsync.SnapshotAt(job.ID, now), volumes, source, target); err != nil {
 			return err
 		}
 		r = model.ReplicationState{

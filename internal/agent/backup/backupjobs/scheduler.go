@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -93,7 +93,7 @@ func (l *scheduler) step(ctx context.Context, now time.Time) error {
 // write stores value, or deletes the key if it is nil, unless the key has changed since snap. It writes nothing if the
 // key has that value.
 func (l *scheduler) write(
-	ctx context.Context, snap mirror.Snapshot, key string, value []byte, more ...store.Cond,
+	ctx context.Context, snap storecache.Snapshot, key string, value []byte, more ...store.Cond,
 ) error {
 	old, exists := snap.Get(key)
 	if exists == (value != nil) && bytes.Equal(old.Value, value) {
@@ -126,7 +126,7 @@ func (l *scheduler) reachable(node string, now time.Time) bool {
 // plan advances a job's plan if this node is its planner, or can become it.
 func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error {
 	snap := l.Mirror.Snapshot()
-	record, _ := mirror.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record is replaced
+	record, _ := storecache.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record is replaced
 	p := record.Value.Clone()
 	// Nodes without leases see each other as offline, so such a node takes over only to start a run.
 	mayTakeOver := !l.online(p.Planner) && (l.Online(l.Node) || p.Next != 0 && now.Unix() >= p.Next)
@@ -168,8 +168,8 @@ func (l *scheduler) plan(ctx context.Context, j vzdump.Job, now time.Time) error
 // startPart starts this node's part of a job's latest run, if it is pending.
 func (l *scheduler) startPart(ctx context.Context, j vzdump.Job) error {
 	snap, key := l.Mirror.Snapshot(), progressKey(j.ID, l.Node)
-	plan, _ := mirror.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record counts as none
-	seen, _ := mirror.Get[vzdump.Progress](snap, key)
+	plan, _ := storecache.Get[vzdump.Plan](snap, planKey(j.ID)) // a damaged record counts as none
+	seen, _ := storecache.Get[vzdump.Progress](snap, key)
 	part, pending := plan.Value.Pending(j, l.Node, seen.Value)
 	if !pending || l.own[j.ID] != nil {
 		return nil
@@ -208,7 +208,7 @@ func (l *scheduler) fail(job, why string) {
 
 // collect takes the reports of the runs that have ended, and ends the own parts that will get none.
 func (l *scheduler) collect(ctx context.Context, now time.Time) {
-	records, _ := mirror.List[vzdump.Progress](l.Mirror.Snapshot(), progressPrefix) // a damaged record counts as none
+	records, _ := storecache.List[vzdump.Progress](l.Mirror.Snapshot(), progressPrefix) // a damaged record counts as none
 	for key, r := range records {
 		if job, node := splitProgressKey(key); node == l.Node && !r.Value.Done && l.own[job] == nil {
 			l.own[job] = &r.Value

@@ -14,7 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/backup/backupjobs"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
@@ -88,7 +88,7 @@ func (c *cluster) start(name string) {
 	var wg sync.WaitGroup
 	n, log := &node{store: c.mem.Open(name)}, slog.New(slog.DiscardHandler)
 	users, _ := access.Parse([]byte("pool:web::100,101::\n"))
-	m := mirror.New(n.store, log, nil)
+	m := storecache.New(n.store, log, nil)
 	n.Service = backupjobs.New(backupjobs.Deps{
 		Node: name, Log: log, Store: n.store, Mirror: m, Quorate: func() bool { return true },
 		Online: func(node string) (online bool) { c.locked(func() { online = !c.offline[node] }); return online },

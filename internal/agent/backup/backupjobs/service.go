@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -47,7 +47,7 @@ type Deps struct {
 	Node    string
 	Log     *slog.Logger
 	Store   store.Store
-	Mirror  *mirror.Mirror
+	Mirror  *storecache.Mirror
 	Quorate func() bool
 	Online  func(node string) bool
 	Users   func() (*access.Book, error)
@@ -112,13 +112,13 @@ func (s *Service) announce(job string, p vzdump.Plan, begun bool, lost []string)
 	}
 }
 
-func jobsIn(snap mirror.Snapshot) (vzdump.JobFile, error) {
-	f, err := mirror.Decode(snap, JobsKey, vzdump.ParseJobs)
+func jobsIn(snap storecache.Snapshot) (vzdump.JobFile, error) {
+	f, err := storecache.Decode(snap, JobsKey, vzdump.ParseJobs)
 	return f.Value, err
 }
 
-func (s *Service) view(snap mirror.Snapshot, job string) vzdump.View {
-	records, _ := mirror.List[vzdump.Progress](snap, progressKey(job, "")) // a damaged record counts as none
+func (s *Service) view(snap storecache.Snapshot, job string) vzdump.View {
+	records, _ := storecache.List[vzdump.Progress](snap, progressKey(job, "")) // a damaged record counts as none
 	v := vzdump.View{Progress: map[string]vzdump.Progress{}, Online: s.online}
 	for node, r := range records {
 		v.Progress[node] = r.Value
@@ -133,7 +133,7 @@ func (s *Service) BackupJobs() (jobs []api.BackupJob, err error) {
 	snap := s.Mirror.Snapshot()
 	f, err := jobsIn(snap)
 	for _, j := range f.Jobs() {
-		record, _ := mirror.Get[vzdump.Plan](snap, planKey(j.ID)) // the planner replaces a damaged record
+		record, _ := storecache.Get[vzdump.Plan](snap, planKey(j.ID)) // the planner replaces a damaged record
 		p := record.Value
 		row := api.BackupJob{
 			Job: j, LastRun: p.Start, LastSuccess: p.LastSuccess,
@@ -150,12 +150,12 @@ func (s *Service) BackupJobs() (jobs []api.BackupJob, err error) {
 }
 
 // settings returns an inventory without guests, pools and nodes.
-func (s *Service) settings(snap mirror.Snapshot) (vzdump.Inventory, error) {
+func (s *Service) settings(snap storecache.Snapshot) (vzdump.Inventory, error) {
 	inv := vzdump.Inventory{Storages: map[string]vzdump.Storage{}}
 	defaults, _ := snap.Get(DefaultsKey)
 	inv.Defaults, _, inv.DefaultsErr = vzdump.ParseDefaults(defaults.Value)
 	inv.Defaults = vzdump.Override(inv.Defaults, s.NodeDefaults().Values)
-	storages, err := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
+	storages, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	for _, st := range storages.Value {
 		retention, _ := st.Section.Get("prune-backups")
 		suits := st.Unsupported == "" && slices.Contains(st.Content, "backup")

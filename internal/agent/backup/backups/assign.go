@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/cluster/dump"
 	"sauh.dev/sauh/internal/core/model"
@@ -20,7 +20,7 @@ import (
 // Identify returns the identity for a new backup of a guest, or of the cluster's configuration if id is 0.
 func (c *Catalog) Identify(ctx context.Context, id model.VMID) (string, error) {
 	if id == 0 {
-		cluster, err := mirror.Get[model.Cluster](c.Mirror.Snapshot(), model.ClusterKey)
+		cluster, err := storecache.Get[model.Cluster](c.Mirror.Snapshot(), model.ClusterKey)
 		return cluster.Value.UUID, err
 	}
 	return state.IdentifyForBackup(ctx, c.Store, c.Mirror, id)
@@ -35,9 +35,9 @@ type holders struct {
 	formers  []state.Former
 }
 
-func holdersIn(snap mirror.Snapshot, id model.VMID) holders {
+func holdersIn(snap storecache.Snapshot, id model.VMID) holders {
 	if id == 0 {
-		cluster, _ := mirror.Get[model.Cluster](snap, model.ClusterKey)
+		cluster, _ := storecache.Get[model.Cluster](snap, model.ClusterKey)
 		return holders{typ: backup.Cluster, identity: model.Identity{
 			UID: cluster.Value.UUID, Since: max(cluster.Value.Created, 1), Assigned: time.Now().Unix(),
 		}}
@@ -46,7 +46,7 @@ func holdersIn(snap mirror.Snapshot, id model.VMID) holders {
 	if g, ok := state.OwnerIn(snap, id); ok {
 		h.typ, h.identity = backup.Type(g.Kind().Type()), state.IdentityOf(snap, id, g.Config)
 		h.traits = g.Config.Traits()
-	} else if o, _ := mirror.Get[model.Orphan](snap, model.OrphanKey(id)); o.Value.Identity.UID != "" {
+	} else if o, _ := storecache.Get[model.Orphan](snap, model.OrphanKey(id)); o.Value.Identity.UID != "" {
 		h.typ, h.identity = backup.Type(o.Value.Kind.Type()), o.Value.Identity
 	}
 	return h
@@ -139,7 +139,7 @@ func (c *Catalog) adopt(ctx context.Context, at backup.Location, all []backup.In
 }
 
 // stamp writes the identity of a guest in snap to a backup.
-func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info, snap mirror.Snapshot) error {
+func (c *Catalog) stamp(ctx context.Context, at backup.Location, b *backup.Info, snap storecache.Snapshot) error {
 	uid, err := c.Identify(ctx, b.VMID)
 	key := model.VMIDPrefix + b.VMID.String()
 	was, reserved := snap.Get(key)

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/agenttest/demotest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/cli/clitest"
@@ -248,7 +248,7 @@ func TestTheRecordOfADestroyedGuestLastsAsLongAsItsBackups(t *testing.T) {
 		n.Sync()
 		n.Member.Backups.ExpireFormers(t.Context(), now)
 		n.Sync()
-		if got := len(mirror.Values[state.Former](n.Member.Mirror.Snapshot(), model.FormerPrefix)); got != want {
+		if got := len(storecache.Values[state.Former](n.Member.Mirror.Snapshot(), model.FormerPrefix)); got != want {
 			t.Errorf("%d records after %d days, want %d", got, days, want)
 		}
 	}

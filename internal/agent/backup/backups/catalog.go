@@ -11,7 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
@@ -28,7 +28,7 @@ type Deps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *mirror.Mirror
+	Mirror   *storecache.Mirror
 	Storages *storages.Service
 	Tasks    *task.List
 	Engine   func() backup.Engine

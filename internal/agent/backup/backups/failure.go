@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/notify"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -35,7 +35,7 @@ func (c *Catalog) notifyFailure(ctx context.Context, id string, failure error) e
 func (c *Catalog) Complaints() (all []doctor.Complaint) {
 	set, _ := c.Storages.Cached() // doctor reports an unreadable storage.cfg
 	for _, st := range set.All {
-		m, _ := mirror.Get[maintenance](c.Mirror.Snapshot(), c.maintenanceKey(st))
+		m, _ := storecache.Get[maintenance](c.Mirror.Snapshot(), c.maintenanceKey(st))
 		if st.Type == pveconf.TypeKopia && !st.Disable && m.Value.Failure != "" {
 			text := fmt.Sprintf("maintenance of storage %s: %s", st.ID, m.Value.Failure)
 			all = append(all, doctor.Complaint{Code: doctor.BackupFails, Text: text})

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -33,7 +33,7 @@ func (c *Catalog) RenewFormers(ctx context.Context, storage string, now time.Tim
 		}
 	}
 	for key := range keys {
-		f, err := mirror.Get[state.Former](c.Mirror.Snapshot(), key)
+		f, err := storecache.Get[state.Former](c.Mirror.Snapshot(), key)
 		if err != nil || f.Revision == 0 || now.Sub(time.Unix(f.Value.Seen, 0)).Abs() < formerRenewal {
 			continue
 		}
@@ -49,7 +49,7 @@ func (c *Catalog) RenewFormers(ctx context.Context, storage string, now time.Tim
 func (c *Catalog) ExpireFormers(ctx context.Context, now time.Time) {
 	snap := c.Mirror.Snapshot()
 	for kv := range snap.All(model.FormerPrefix) {
-		f, _ := mirror.Get[state.Former](snap, kv.Key) // a damaged record has expired
+		f, _ := storecache.Get[state.Former](snap, kv.Key) // a damaged record has expired
 		if now.Sub(time.Unix(f.Value.Seen, 0)) > formerLifetime &&
 			c.changeFormer(ctx, kv.ModRevision, store.Delete(kv.Key)) != nil {
 			return

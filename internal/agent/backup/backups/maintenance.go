@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/backup"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -138,7 +138,7 @@ var errNotDue = errors.New("maintenance is not due")
 // a storage that is unavailable or has no backups. Calls for one storage must not overlap. It delays no backup.
 func (c *Catalog) Maintain(ctx context.Context, id string, now time.Time) error {
 	st, err := c.Storages.BackupStorage(id)
-	seen, _ := mirror.Get[maintenance](c.Mirror.Snapshot(), c.maintenanceKey(st))
+	seen, _ := storecache.Get[maintenance](c.Mirror.Snapshot(), c.maintenanceKey(st))
 	if _, leased := c.Lease.Valid(); err != nil || !leased || !seen.Value.due(now, c.Node, c.isGone) {
 		return nil //nolint:nilerr // see above
 	}

@@ -15,7 +15,7 @@ import (
 	"unicode"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/generation"
@@ -35,7 +35,7 @@ const maxHolders = 100
 type Deps struct {
 	// Cluster is the cluster's UUID.
 	Cluster string
-	Mirror  *mirror.Mirror
+	Mirror  *storecache.Mirror
 	// AwaitCache returns when Mirror has this node's writes.
 	AwaitCache func(ctx context.Context)
 	Users      func() (*access.Book, error)
@@ -160,7 +160,7 @@ func isSole(typ pveconf.RuleType, others int) bool {
 }
 
 func (s *Service) generation() int64 {
-	g, _ := mirror.Get[generation.Generation](s.Mirror.Snapshot(), generation.Key) // the first has no record
+	g, _ := storecache.Get[generation.Generation](s.Mirror.Snapshot(), generation.Key) // the first has no record
 	return g.Value.Number
 }
 
@@ -218,7 +218,7 @@ func (s *Service) forwards(id model.VMID) (found []reference, _ error) {
 }
 
 func (s *Service) backupJobs(id model.VMID) (found []reference, _ error) {
-	file, err := mirror.Decode(s.Mirror.Snapshot(), model.ConfigPrefix+vzdump.JobsFile, vzdump.ParseJobs)
+	file, err := storecache.Decode(s.Mirror.Snapshot(), model.ConfigPrefix+vzdump.JobsFile, vzdump.ParseJobs)
 	for _, j := range file.Value.Jobs() {
 		r := newReference(api.RefBackupJob, j.ID)
 		switch r.Sole = slices.Equal(j.VMIDs, []model.VMID{id}); {
@@ -235,7 +235,7 @@ func (s *Service) backupJobs(id model.VMID) (found []reference, _ error) {
 }
 
 func (s *Service) replications(id model.VMID) (found []reference, _ error) {
-	file, err := mirror.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	file, err := storecache.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	for _, job := range file.Value {
 		if job.Guest == id && job.Remove == "" {
 			r := newReference(api.RefReplication, job.ID)
@@ -266,7 +266,7 @@ func (s *Service) haResource(id model.VMID) (found []reference, _ error) {
 }
 
 func (s *Service) haRules(id model.VMID) (found []reference, _ error) {
-	file, err := mirror.Decode(s.Mirror.Snapshot(), state.HARulesKey, pveconf.ParseHARules)
+	file, err := storecache.Decode(s.Mirror.Snapshot(), state.HARulesKey, pveconf.ParseHARules)
 	for _, rule := range file.Value {
 		others := len(withoutGuest(rule.Resources, id))
 		if others == len(rule.Resources) {

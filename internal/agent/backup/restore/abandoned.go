@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -71,9 +71,9 @@ func (s *Service) setKey(ctx context.Context, rec *record, value []byte) error {
 
 // abandoned returns the keys of restores whose node has been removed from the cluster, and whose guest is on this node
 // or on none. A node that is only offline keeps its restores.
-func (s *Service) abandoned() map[string]mirror.Record[incomplete] {
-	all, _ := mirror.List[incomplete](s.Files.Mirror.Snapshot(), IncompletePrefix) // an unreadable one deletes nothing
-	found := map[string]mirror.Record[incomplete]{}
+func (s *Service) abandoned() map[string]storecache.Record[incomplete] {
+	all, _ := storecache.List[incomplete](s.Files.Mirror.Snapshot(), IncompletePrefix) // an unreadable one deletes nothing
+	found := map[string]storecache.Record[incomplete]{}
 	for token, r := range all {
 		node, err := s.roster().Node(r.Value.Node)
 		gone := errors.Is(err, model.ErrNotFound) || err == nil && node.Joined != r.Value.Joined
@@ -89,7 +89,7 @@ func (s *Service) abandoned() map[string]mirror.Record[incomplete] {
 }
 
 // adopt gives this node a record of an abandoned restore, so that the usual cleanup deletes its volumes.
-func (s *Service) adopt(ctx context.Context, token string, r mirror.Record[incomplete]) error {
+func (s *Service) adopt(ctx context.Context, token string, r storecache.Record[incomplete]) error {
 	if len(token) < minToken || strings.Contains(token, "/") {
 		return errors.New("the key has no valid token")
 	}

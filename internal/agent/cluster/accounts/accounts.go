@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
@@ -21,7 +21,7 @@ import (
 // Deps are the dependencies of [Service].
 type Deps struct {
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	*Sessions
 }
 

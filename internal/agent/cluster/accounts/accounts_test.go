@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/accounts"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/access"
@@ -23,7 +23,7 @@ import (
 func openAccounts(t *testing.T) (*accounts.Service, *agenttest.Store) {
 	t.Helper()
 	st := agenttest.NewStore(mem.New())
-	m := mirror.New(st, slog.New(slog.DiscardHandler), nil)
+	m := storecache.New(st, slog.New(slog.DiscardHandler), nil)
 	ctx, cancel := context.WithCancel(t.Context())
 	done := make(chan struct{})
 	go func() { defer close(done); m.Run(ctx) }()

@@ -24,7 +24,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/accounts"
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/api/server"
 	"sauh.dev/sauh/internal/cli/clitest"
@@ -60,7 +60,7 @@ func newPair(t *testing.T) *pair {
 	p.Member.Sessions.Shadow.Path = filepath.Join(dir, "shadow")
 	p.setRootPassword("first")
 
-	cache := mirror.New(p.Other, log, nil)
+	cache := storecache.New(p.Other, log, nil)
 	var wg sync.WaitGroup
 	wg.Go(func() { cache.Run(t.Context()) })
 	t.Cleanup(wg.Wait)

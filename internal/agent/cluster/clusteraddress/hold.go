@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/ha"
@@ -99,8 +99,8 @@ func (r *runner) step(ctx context.Context) error {
 	if !r.config.Address.IsValid() || (state.Roster{Mirror: r.d.Mirror}).IsWitness(r.d.Node) {
 		return nil
 	}
-	holder, _ := mirror.Get[floating.Holder](snap, floating.HolderKey) // a damaged record is replaced
-	live, _ := mirror.Get[model.Live](snap, model.LivePrefix+holder.Value.Node)
+	holder, _ := storecache.Get[floating.Holder](snap, floating.HolderKey) // a damaged record is replaced
+	live, _ := storecache.Get[model.Live](snap, model.LivePrefix+holder.Value.Node)
 	if now := (sighting{holder.Value.Node, live.Value.BootID, live.Value.Seq}); now != r.watched {
 		r.watched, r.watchedAt = now, r.d.Clock()
 	}
@@ -112,7 +112,7 @@ func (r *runner) step(ctx context.Context) error {
 	if v.Owned { // the mirror may not have the record yet
 		v.Holder, holder.Revision = r.d.Node, r.owned
 	}
-	candidates, _ := mirror.List[floating.Candidate](snap, floating.CandidatePrefix) // a damaged one is replaced by its node
+	candidates, _ := storecache.List[floating.Candidate](snap, floating.CandidatePrefix) // a damaged one is replaced by its node
 	for node, c := range candidates {
 		if node != r.d.Node && r.d.Online(node) {
 			v.Others = append(v.Others, c.Value.Rank)
@@ -138,7 +138,7 @@ func (r *runner) step(ctx context.Context) error {
 	return err
 }
 
-func (r *runner) rank(snap mirror.Snapshot) floating.Candidate {
+func (r *runner) rank(snap storecache.Snapshot) floating.Candidate {
 	now := r.d.Clock()
 	if now >= r.placeDue {
 		place, err := r.place()
@@ -147,9 +147,9 @@ func (r *runner) rank(snap mirror.Snapshot) floating.Candidate {
 		}
 		r.iface, r.placeErr, r.placeDue = place.Interface, err, now+rankInterval
 	}
-	request, _ := mirror.Get[ha.NodeRequest](snap, model.HARequestPrefix+r.d.Node) // a damaged record counts as none
-	mode, _ := mirror.Get[ha.NodeMode](snap, model.HANodePrefix+r.d.Node)
-	live, _ := mirror.Get[model.Live](snap, model.LivePrefix+r.d.Node)
+	request, _ := storecache.Get[ha.NodeRequest](snap, model.HARequestPrefix+r.d.Node) // a damaged record counts as none
+	mode, _ := storecache.Get[ha.NodeMode](snap, model.HANodePrefix+r.d.Node)
+	live, _ := storecache.Get[model.Live](snap, model.LivePrefix+r.d.Node)
 	switch {
 	case r.placeErr != nil:
 		return floating.Candidate{Rank: floating.Unable, Reason: r.placeErr.Error()}

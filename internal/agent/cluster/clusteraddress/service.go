@@ -18,7 +18,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -49,7 +49,7 @@ type Deps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Timing floating.Timing
 	Host   Host
 	// Clock is the lease's clock, and Renewed the time on it at which this node sent its latest committed renewal.
@@ -69,7 +69,7 @@ func New(d Deps) *Service { return &Service{d} }
 
 // Certificate returns the certificate of the address, or nil.
 func (s *Service) Certificate() *tls.Certificate {
-	cert, _ := mirror.Decode(s.d.Mirror.Snapshot(), CertificateKey, certs.ParseWithKey) // the holder replaces an invalid one
+	cert, _ := storecache.Decode(s.d.Mirror.Snapshot(), CertificateKey, certs.ParseWithKey) // the holder replaces an invalid one
 	return cert.Value
 }
 
@@ -82,14 +82,14 @@ func (s *Service) ClusterAddress() (st api.ClusterAddressStatus) {
 	}
 	st = api.ClusterAddressStatus{Address: c.Address.String(), Name: c.Name, Problems: map[string]string{}}
 	st.URL = "https://" + net.JoinHostPort(cmp.Or(c.Name, c.Address.Addr().String()), peer.APIPort) + "/"
-	if holder, _ := mirror.Get[floating.Holder](snap, floating.HolderKey); s.d.Online(holder.Value.Node) {
+	if holder, _ := storecache.Get[floating.Holder](snap, floating.HolderKey); s.d.Online(holder.Value.Node) {
 		st.Holder = holder.Value.Node
 	}
 	if cert := s.Certificate(); cert != nil {
 		st.Fingerprint = strings.ReplaceAll(fmt.Sprintf("% X", sha256.Sum256(cert.Leaf.Raw)), " ", ":")
 	}
 	for _, n := range (state.Roster{Mirror: s.d.Mirror}).Hosts() {
-		switch c, _ := mirror.Get[floating.Candidate](snap, floating.CandidatePrefix+n.Name); {
+		switch c, _ := storecache.Get[floating.Candidate](snap, floating.CandidatePrefix+n.Name); {
 		case !s.d.Online(n.Name):
 			st.Problems[n.Name] = "it is offline"
 		case c.Revision == 0:

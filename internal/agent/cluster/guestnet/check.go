@@ -3,7 +3,7 @@ package guestnet
 import (
 	"slices"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -39,8 +39,8 @@ func (s *Service) CheckEdit(id model.VMID, next *pveconf.Guest) error {
 }
 
 // CheckJoin refuses a node with an address that the members route to guests.
-func CheckJoin(s mirror.Snapshot, node model.Node) error {
-	applied, _ := mirror.Get[sdn.Applied](s, sdn.AppliedKey) // the mirror logs an unreadable record
+func CheckJoin(s storecache.Snapshot, node model.Node) error {
+	applied, _ := storecache.Get[sdn.Applied](s, sdn.AppliedKey) // the mirror logs an unreadable record
 	for _, n := range applied.Value.Networks {
 		for _, subnet := range n.Routed() {
 			if slices.ContainsFunc(parseAll(node.Addresses()...), subnet.Prefix.Contains) {

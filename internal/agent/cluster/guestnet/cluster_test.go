@@ -9,7 +9,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/model"
@@ -38,7 +38,7 @@ func newCluster(t testing.TB, set func(node string) func(context.Context, vnet.S
 		c.put(model.NodePrefix+name, model.Node{Name: name, ID: i, Mgmt: fmt.Sprint("10.10.1.", i), Cluster: fmt.Sprint("10.10.2.", i)})
 		st, log := stores.Open(name), slog.New(slog.NewTextHandler(t.Output(), nil)).With("node", name)
 		s := New(Deps{
-			Node: name, Log: log, Store: st, Mirror: mirror.New(st, log, nil), Running: func(model.VMID) bool { return false },
+			Node: name, Log: log, Store: st, Mirror: storecache.New(st, log, nil), Running: func(model.VMID) bool { return false },
 			Set:            func(context.Context, vnet.Spec) map[string]error { return nil },
 			BridgeOf:       c.bridgeOf,
 			BoundDir:       t.TempDir(),

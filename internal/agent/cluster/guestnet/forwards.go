@@ -7,7 +7,7 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
@@ -18,7 +18,7 @@ const maxForwards = 32
 
 // Forwards returns all port forwards, by port.
 func (s *Service) Forwards() []sdn.Forward {
-	all := mirror.Values[sdn.Forward](s.Mirror.Snapshot(), sdn.ForwardPrefix)
+	all := storecache.Values[sdn.Forward](s.Mirror.Snapshot(), sdn.ForwardPrefix)
 	slices.SortStableFunc(all, func(a, b sdn.Forward) int { return cmp.Compare(a.Port, b.Port) })
 	return all
 }

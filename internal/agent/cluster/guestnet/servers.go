@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/model"
@@ -27,7 +27,7 @@ const (
 	resolveTimeout  = 5 * time.Second
 )
 
-func namesServers(_ mirror.Snapshot, key string) bool {
+func namesServers(_ storecache.Snapshot, key string) bool {
 	return slices.Contains([]string{state.StorageCfgKey, state.FenceCfgKey, state.DatacenterKey, cephKey}, key)
 }
 
@@ -35,7 +35,7 @@ var ipv4 = regexp.MustCompile(`\d+\.\d+\.\d+\.\d+`)
 
 // servers returns the names or addresses of the storage servers and fence devices. S3 services are not among them,
 // because guests may use the same one with keys of their own.
-func servers(s mirror.Snapshot) (hosts []string) {
+func servers(s storecache.Snapshot) (hosts []string) {
 	storages, _ := state.Effective(s, state.StorageCfgKey, pveconf.ParseStorages) // doctor reports unreadable files
 	for _, st := range storages.Value {
 		hosts = append(hosts, st.Server, st.Repository.Server)
@@ -56,7 +56,7 @@ func servers(s mirror.Snapshot) (hosts []string) {
 	return slices.DeleteFunc(slices.Compact(slices.Sorted(slices.Values(hosts))), func(h string) bool { return h == "" })
 }
 
-func serviceNetworks(s mirror.Snapshot) []netip.Prefix {
+func serviceNetworks(s storecache.Snapshot) []netip.Prefix {
 	conf, _ := s.Get(cephKey)
 	networks := ceph.Networks(conf.Value)
 	settings, _ := state.DatacenterIn(s).Migration() // doctor reports an invalid setting
@@ -66,7 +66,7 @@ func serviceNetworks(s mirror.Snapshot) []netip.Prefix {
 	return networks
 }
 
-func (s *Service) serverAddresses(snapshot mirror.Snapshot) (out []netip.Addr) {
+func (s *Service) serverAddresses(snapshot storecache.Snapshot) (out []netip.Addr) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	for _, host := range servers(snapshot) {
@@ -98,7 +98,7 @@ func (s *Service) Servers(ctx context.Context) []netip.Prefix {
 
 // resolveServers looks up the servers' names until ctx is done, so that no start of a guest waits for DNS.
 func (s *Service) resolveServers(ctx context.Context, changed chan<- struct{}) {
-	edited, stop := s.Mirror.SubscribeFunc(func(now mirror.Snapshot, key string) bool {
+	edited, stop := s.Mirror.SubscribeFunc(func(now storecache.Snapshot, key string) bool {
 		return key == sdn.AppliedKey || namesServers(now, key)
 	})
 	defer stop()

@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/model"
@@ -38,7 +38,7 @@ type Deps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	// BoundDir has a file for each guest whose NICs were prepared by a release that binds them. It must be empty after
 	// a boot. Without it, all running guests are bound.
 	BoundDir string
@@ -77,7 +77,7 @@ func New(d Deps) *Service { return &Service{Deps: d, indexed: -1, resolved: map[
 
 // Applied returns the networks in force. The caller must not change them.
 func (s *Service) Applied() (sdn.Applied, error) {
-	r, err := mirror.Get[sdn.Applied](s.Mirror.Snapshot(), sdn.AppliedKey)
+	r, err := storecache.Get[sdn.Applied](s.Mirror.Snapshot(), sdn.AppliedKey)
 	return r.Value, err
 }
 
@@ -122,13 +122,13 @@ func (s *Service) Run(ctx context.Context) {
 	}
 }
 
-func isInput(s mirror.Snapshot, key string) bool {
+func isInput(s storecache.Snapshot, key string) bool {
 	if _, used := s.Get(sdn.AppliedKey); !used {
 		return key == sdn.AppliedKey
 	}
 	_, _, isGuest := model.ParseGuestConfigKey(key)
 	return isGuest || key == sdn.AppliedKey || key == floating.ConfigKey ||
-		mirror.Prefixes(sdn.LeasePrefix, sdn.ForwardPrefix, model.NodePrefix, model.VMIDPrefix, model.IntentPrefix)(s, key) ||
+		storecache.Prefixes(sdn.LeasePrefix, sdn.ForwardPrefix, model.NodePrefix, model.VMIDPrefix, model.IntentPrefix)(s, key) ||
 		namesServers(s, key)
 }
 
@@ -180,7 +180,7 @@ func (s *Service) Apply(ctx context.Context) sdn.Status {
 
 func (s *Service) publish(ctx context.Context, status sdn.Status) error {
 	key := sdn.StatusPrefix + s.Node
-	old, err := mirror.Get[sdn.Status](s.Mirror.Snapshot(), key)
+	old, err := storecache.Get[sdn.Status](s.Mirror.Snapshot(), key)
 	if status.Revision == 0 || err == nil && old.Value.Revision == status.Revision && maps.Equal(old.Value.Problems, status.Problems) {
 		return nil
 	}
@@ -236,7 +236,7 @@ func (s *Service) catchUp(ctx context.Context) error {
 type changes struct {
 	store.Txn
 
-	seen mirror.Snapshot
+	seen storecache.Snapshot
 }
 
 func (c *changes) compare(keys ...string) {

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -16,7 +16,7 @@ import (
 
 // view is the networks and their users at one revision.
 type view struct {
-	mirror.Snapshot
+	storecache.Snapshot
 
 	applied  sdn.Applied
 	revision int64 // of applied
@@ -43,7 +43,7 @@ func (s *Service) view() view {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	v := view{Snapshot: s.Mirror.Snapshot(), guests: map[model.VMID]guest{}, byMAC: map[[2]string]sdn.Lease{}}
-	applied, err := mirror.Get[sdn.Applied](v.Snapshot, sdn.AppliedKey)
+	applied, err := storecache.Get[sdn.Applied](v.Snapshot, sdn.AppliedKey)
 	if v.applied, v.revision, v.err = applied.Value, applied.Revision, err; err != nil || v.revision == 0 {
 		return v
 	}
@@ -55,9 +55,9 @@ func (s *Service) view() view {
 	for _, g := range guests {
 		v.guests[g.id] = g
 	}
-	v.nodes = mirror.Values[model.Node](v.Snapshot, model.NodePrefix)
-	v.forwards = mirror.Values[sdn.Forward](v.Snapshot, sdn.ForwardPrefix)
-	v.leases = mirror.Values[sdn.Lease](v.Snapshot, sdn.LeasePrefix)
+	v.nodes = storecache.Values[model.Node](v.Snapshot, model.NodePrefix)
+	v.forwards = storecache.Values[sdn.Forward](v.Snapshot, sdn.ForwardPrefix)
+	v.leases = storecache.Values[sdn.Lease](v.Snapshot, sdn.LeasePrefix)
 	slices.SortFunc(v.leases, func(a, b sdn.Lease) int {
 		return cmp.Or(cmp.Compare(a.Network, b.Network), a.Address.Compare(b.Address))
 	})

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/acmeconf"
@@ -19,7 +19,7 @@ import (
 type Config struct {
 	Node   string
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 }
 
 func (c Config) key() string { return state.NodesPrefix + c.Node + "/config" }

@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
@@ -36,7 +36,7 @@ type Deps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	// Set is network.Filter.Set.
 	Set func(ctx context.Context, cluster *firewall.File, guests []firewall.Guest) error
 }
@@ -76,7 +76,7 @@ func (f *Filter) Run(ctx context.Context) {
 }
 
 // reads reports whether the rules can depend on a key.
-func (f *Filter) reads(s mirror.Snapshot, key string) bool {
+func (f *Filter) reads(s storecache.Snapshot, key string) bool {
 	if node, id, ok := model.ParseGuestConfigKey(key); ok {
 		_, migrating := s.Get(model.IntentPrefix + id.String())
 		return node == f.Node || migrating
@@ -126,7 +126,7 @@ func (f *Filter) say(wrong error) {
 }
 
 // guests are those that have cards with firewall=1. One whose rules cannot be read is closed, and unreadable says why.
-func (f *Filter) guests(s mirror.Snapshot, cluster *firewall.File) (out []firewall.Guest, unreadable error) {
+func (f *Filter) guests(s storecache.Snapshot, cluster *firewall.File) (out []firewall.Guest, unreadable error) {
 	for _, g := range f.here(s) {
 		next := firewall.Guest{VMID: g.ID, Cards: f.cards[g.ID], Arrived: !f.arrived[g.ID].IsZero()}
 		file, err := guestFirewall(s, g.ID)
@@ -146,7 +146,7 @@ func (f *Filter) guests(s mirror.Snapshot, cluster *firewall.File) (out []firewa
 }
 
 // here returns the guests with filtered NICs that are on this node or on their way to it.
-func (f *Filter) here(s mirror.Snapshot) []state.Guest {
+func (f *Filter) here(s storecache.Snapshot) []state.Guest {
 	local, _ := f.local.At(s)
 	all := slices.SortedFunc(maps.Values(local), func(a, b state.Guest) int { return cmp.Compare(a.ID, b.ID) })
 	arrived := map[model.VMID]time.Time{}
@@ -202,18 +202,18 @@ func staticAddress(n pveconf.Net, option string) netip.Addr {
 }
 
 // clusterFirewall is what cluster.fw says; nobody changes it.
-func clusterFirewall(s mirror.Snapshot) (*firewall.File, error) {
+func clusterFirewall(s storecache.Snapshot) (*firewall.File, error) {
 	return ParseFile(s, state.ClusterFirewallKey, firewall.OfCluster)
 }
 
 // guestFirewall is what a guest's file says; nobody changes it.
-func guestFirewall(s mirror.Snapshot, id model.VMID) (*firewall.File, error) {
+func guestFirewall(s storecache.Snapshot, id model.VMID) (*firewall.File, error) {
 	return ParseFile(s, state.GuestFirewallKey(id), firewall.OfGuest)
 }
 
 // ParseFile parses a firewall file from the store cache.
-func ParseFile(s mirror.Snapshot, key string, kind firewall.Kind) (*firewall.File, error) {
-	r, err := mirror.Decode(s, key, func(data []byte) (*firewall.File, error) { return firewall.Parse(kind, data) })
+func ParseFile(s storecache.Snapshot, key string, kind firewall.Kind) (*firewall.File, error) {
+	r, err := storecache.Decode(s, key, func(data []byte) (*firewall.File, error) { return firewall.Parse(kind, data) })
 	if r.Value == nil {
 		r.Value = &firewall.File{}
 	}

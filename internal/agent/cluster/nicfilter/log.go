@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -19,7 +19,7 @@ const logCapacity = 10000
 // LogDeps are the dependencies of [PacketLog].
 type LogDeps struct {
 	Log    *slog.Logger
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	// Read is network.ReadPacketLog.
 	Read func(ctx context.Context, logged func(firewall.LoggedPacket)) error
 }
@@ -39,7 +39,7 @@ func NewPacketLog(d LogDeps) *PacketLog { return &PacketLog{LogDeps: d} }
 
 // Run collects packets from the time the cluster's firewall is enabled until ctx is done.
 func (l *PacketLog) Run(ctx context.Context) {
-	follow(ctx, l.Mirror, mirror.Prefixes(state.ClusterFirewallKey), func() {
+	follow(ctx, l.Mirror, storecache.Prefixes(state.ClusterFirewallKey), func() {
 		if cluster, _ := clusterFirewall(l.Mirror.Snapshot()); cluster.Options["enable"] != "1" {
 			return
 		}

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/firewall"
@@ -21,7 +21,7 @@ import (
 type NodeDeps struct {
 	Node   string
 	Log    *slog.Logger
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	// Networks is network.LocalNetworks.
 	Networks func(addresses ...string) ([]netip.Prefix, error)
 	// Moved, if not nil, returns addresses of members that their records lack.
@@ -42,7 +42,7 @@ func NewNodeFilter(d NodeDeps) *NodeFilter { return &NodeFilter{NodeDeps: d} }
 
 // Run keeps the kernel's rules current until ctx is done. The rules stay in force afterwards.
 func (f *NodeFilter) Run(ctx context.Context) {
-	inputs := mirror.Prefixes(state.ClusterFirewallKey, state.NodeFirewallKey(f.Node), model.NodePrefix, sdn.AppliedKey,
+	inputs := storecache.Prefixes(state.ClusterFirewallKey, state.NodeFirewallKey(f.Node), model.NodePrefix, sdn.AppliedKey,
 		state.DatacenterKey, state.ReadableKey(state.DatacenterKey), model.ConfigPrefix+daemons.Conf)
 	follow(ctx, f.Mirror, inputs, func() { f.Apply(ctx) })
 }
@@ -82,7 +82,7 @@ func (f *NodeFilter) apply(ctx context.Context) error {
 	if err := firewall.Check(cluster, host); err != nil {
 		return state.InFile(key, err)
 	}
-	members, err := mirror.List[model.Node](s, model.NodePrefix)
+	members, err := storecache.List[model.Node](s, model.NodePrefix)
 	if err != nil {
 		return err // rules without one of the members would cut it off
 	}
@@ -103,13 +103,13 @@ func (f *NodeFilter) apply(ctx context.Context) error {
 		node.Members = append(node.Members, f.Moved()...)
 	}
 	node.Migration, node.Ceph = serviceNetworks(s)
-	applied, _ := mirror.Get[sdn.Applied](s, sdn.AppliedKey) // the mirror logs an unreadable record
+	applied, _ := storecache.Get[sdn.Applied](s, sdn.AppliedKey) // the mirror logs an unreadable record
 	node.Guests = applied.Value.Networks
 	return f.Set(ctx, cluster, node)
 }
 
 // serviceNetworks returns the networks that datacenter.cfg and ceph.conf name. Those that are not set are invalid.
-func serviceNetworks(s mirror.Snapshot) (migration, storage []netip.Prefix) {
+func serviceNetworks(s storecache.Snapshot) (migration, storage []netip.Prefix) {
 	datacenter, _ := state.Effective(s, state.DatacenterKey, pveconf.ParseDatacenter)
 	settings, _ := datacenter.Value.Migration()
 	network, _ := netip.ParsePrefix(settings.Network)
@@ -118,7 +118,7 @@ func serviceNetworks(s mirror.Snapshot) (migration, storage []netip.Prefix) {
 }
 
 // follow calls do now, after each change of its inputs, and every filterPace, until ctx is done.
-func follow(ctx context.Context, m *mirror.Mirror, inputs mirror.Filter, do func()) {
+func follow(ctx context.Context, m *storecache.Mirror, inputs storecache.Filter, do func()) {
 	changed, stop := m.SubscribeFunc(inputs)
 	defer stop()
 	for ctx.Err() == nil {

@@ -4,13 +4,13 @@ import (
 	"path"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/firewall"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // ValidateCluster checks a new cluster.fw. It must keep the names that the rules of guests and nodes refer to.
-func ValidateCluster(s mirror.Snapshot, next []byte) error {
+func ValidateCluster(s storecache.Snapshot, next []byte) error {
 	cluster, err := firewall.Parse(firewall.OfCluster, next)
 	if err == nil {
 		err = firewall.Check(cluster, nil)
@@ -44,18 +44,22 @@ func IsNodeKey(key string) bool {
 	return strings.HasSuffix(key, "/host.fw") && strings.HasPrefix(key, model.ConfigPrefix+"nodes/")
 }
 
-func isMemberKey(s mirror.Snapshot, key string) bool {
+func isMemberKey(s storecache.Snapshot, key string) bool {
 	_, ok := s.Get(model.NodePrefix + path.Base(path.Dir(key)))
 	return ok
 }
 
 // ValidateGuest checks a guest's firewall file against the cluster's.
-func ValidateGuest(s mirror.Snapshot, next []byte) error { return validate(s, firewall.OfGuest, next) }
+func ValidateGuest(s storecache.Snapshot, next []byte) error {
+	return validate(s, firewall.OfGuest, next)
+}
 
 // ValidateNode checks a node's firewall file against the cluster's.
-func ValidateNode(s mirror.Snapshot, next []byte) error { return validate(s, firewall.OfNode, next) }
+func ValidateNode(s storecache.Snapshot, next []byte) error {
+	return validate(s, firewall.OfNode, next)
+}
 
-func validate(s mirror.Snapshot, kind firewall.Kind, next []byte) error {
+func validate(s storecache.Snapshot, kind firewall.Kind, next []byte) error {
 	file, err := firewall.Parse(kind, next)
 	if err != nil || len(next) == 0 {
 		return err

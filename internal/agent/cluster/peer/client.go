@@ -17,7 +17,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
@@ -26,7 +26,7 @@ import (
 // Deps are the dependencies of [Client].
 type Deps struct {
 	Node   string
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Log    *slog.Logger
 	Roster state.Roster
 	TLS    *tls.Config
@@ -241,7 +241,7 @@ func (p *Client) transport(node string) (http.RoundTripper, error) {
 	if p.Transport != nil {
 		return p.Transport(node), nil
 	}
-	live, err := mirror.Get[model.Live](p.Mirror.Snapshot(), model.LivePrefix+node)
+	live, err := storecache.Get[model.Live](p.Mirror.Snapshot(), model.LivePrefix+node)
 	if err != nil {
 		live.Value = model.Live{} // what cannot be read is one life
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/model"
@@ -35,18 +35,18 @@ type claim struct {
 
 // ledger is the usage of all pools at one revision.
 type ledger struct {
-	snap   mirror.Snapshot
+	snap   storecache.Snapshot
 	config *access.Config
 	guests map[model.VMID]state.Guest
 	claims []claim
 }
 
-func newLedger(snap mirror.Snapshot, config *access.Config) *ledger {
+func newLedger(snap storecache.Snapshot, config *access.Config) *ledger {
 	l := &ledger{snap: snap, config: config, guests: map[model.VMID]state.Guest{}}
 	for _, g := range state.GuestsIn(snap) {
 		l.guests[g.ID] = g
 	}
-	claims, _ := mirror.List[claim](snap, claimPrefix) // the mirror logs a record that cannot be read
+	claims, _ := storecache.List[claim](snap, claimPrefix) // the mirror logs a record that cannot be read
 	for key, c := range claims {
 		if isMember(snap, path.Dir(key)) {
 			l.claims = append(l.claims, c.Value)
@@ -55,7 +55,7 @@ func newLedger(snap mirror.Snapshot, config *access.Config) *ledger {
 	return l
 }
 
-func isMember(snap mirror.Snapshot, node string) bool {
+func isMember(snap storecache.Snapshot, node string) bool {
 	_, ok := snap.Get(model.NodePrefix + node)
 	return ok
 }

@@ -19,7 +19,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
@@ -36,7 +36,7 @@ type Deps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *mirror.Mirror
+	Mirror   *storecache.Mirror
 	Storages *storages.Service
 }
 
@@ -54,7 +54,7 @@ type Service struct {
 func New(d Deps) *Service { return &Service{Deps: d, held: map[string]bool{}} }
 
 // configIn returns the pools with their limits. The caller does not change them.
-func (s *Service) configIn(snap mirror.Snapshot) *access.Config {
+func (s *Service) configIn(snap storecache.Snapshot) *access.Config {
 	users, _ := snap.Get(usersKey)
 	pools, _ := snap.Get(poolsKey)
 	s.mu.Lock()
@@ -78,7 +78,7 @@ func (s *Service) inUse() bool {
 }
 
 // current returns a snapshot with all writes that were acknowledged so far.
-func (s *Service) current(ctx context.Context) (mirror.Snapshot, error) {
+func (s *Service) current(ctx context.Context) (storecache.Snapshot, error) {
 	err := state.AwaitCached(ctx, s.Store, s.Mirror, poolsKey)
 	return s.Mirror.Snapshot(), err
 }
@@ -234,7 +234,7 @@ func (l *ledger) check(pool string, r *request, want quota.Usage) error {
 
 // mayCreateOutside repeats the permission check for a new guest without a pool. The API may have seen an earlier guest
 // with this ID, on which its pool gave the user privileges.
-func mayCreateOutside(ctx context.Context, snap mirror.Snapshot, c *access.Config, id model.VMID, pool string) error {
+func mayCreateOutside(ctx context.Context, snap storecache.Snapshot, c *access.Config, id model.VMID, pool string) error {
 	if _, exists := state.OwnerIn(snap, id); exists || pool != "" {
 		return nil
 	}

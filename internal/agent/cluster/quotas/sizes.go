@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -29,8 +29,8 @@ type measurement struct {
 	Of quota.Sizes `json:"of,omitempty"`
 }
 
-func measurementIn(snap mirror.Snapshot, id model.VMID) mirror.Record[measurement] {
-	r, _ := mirror.Get[measurement](snap, sizesPrefix+id.String()) // one that cannot be read is replaced
+func measurementIn(snap storecache.Snapshot, id model.VMID) storecache.Record[measurement] {
+	r, _ := storecache.Get[measurement](snap, sizesPrefix+id.String()) // one that cannot be read is replaced
 	return r
 }
 
@@ -153,7 +153,7 @@ func (s *Service) Sweep(ctx context.Context) (failed error) {
 	return failed
 }
 
-func (s *Service) isObsolete(snap mirror.Snapshot, key string) bool {
+func (s *Service) isObsolete(snap storecache.Snapshot, key string) bool {
 	if rest, ok := strings.CutPrefix(key, claimPrefix); ok {
 		s.mu.Lock()
 		defer s.mu.Unlock()

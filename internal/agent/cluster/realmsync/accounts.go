@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/notify"
 )
@@ -49,7 +49,7 @@ func (s *Service) CheckAccounts(ctx context.Context, now time.Time) error {
 // checkRealm reports a failure unless the previous check failed too. A failure ends no session.
 func (s *Service) checkRealm(ctx context.Context, book *access.Book, d access.Directory, now time.Time) error {
 	key, snap := CheckPrefix+d.Realm, s.d.Mirror.Snapshot()
-	last, _ := mirror.Get[run](snap, key) // a damaged record is replaced
+	last, _ := storecache.Get[run](snap, key) // a damaged record is replaced
 	if now.Sub(time.Unix(last.Value.Since, 0)).Abs() < checkInterval {
 		return nil
 	}

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -86,13 +86,13 @@ func CheckJobs(old, next vzdump.JobFile) error {
 }
 
 // jobs returns all jobs. Those that cannot run have no NextRun.
-func (s *Service) jobs(snap mirror.Snapshot, now time.Time) ([]job, error) {
+func (s *Service) jobs(snap storecache.Snapshot, now time.Time) ([]job, error) {
 	kv, _ := snap.Get(jobsKey)
 	f, err := vzdump.ParseJobs(kv.Value)
 	var all []job
 	for _, section := range f.Sections(vzdump.RealmSyncType) {
 		j, err := parseJob(section)
-		last, _ := mirror.Get[run](snap, RunPrefix+j.ID) // a damaged record is replaced
+		last, _ := storecache.Get[run](snap, RunPrefix+j.ID) // a damaged record is replaced
 		j.LastRun, j.Error = last.Value.Start, last.Value.Error
 		if err != nil {
 			j.Error = err.Error()
@@ -195,7 +195,7 @@ func (s *Service) Step(ctx context.Context, now time.Time) error {
 	for _, j := range jobs {
 		key := RunPrefix + j.ID
 		scheduled[key] = j.NextRun != 0
-		last, _ := mirror.Get[run](snap, key) // a damaged record is replaced
+		last, _ := storecache.Get[run](snap, key) // a damaged record is replaced
 		switch {
 		case j.NextRun == 0:
 		case last.Value.Since == 0:
@@ -219,7 +219,7 @@ func (s *Service) Step(ctx context.Context, now time.Time) error {
 }
 
 // write stores or deletes a record, unless it or the jobs have changed since snap.
-func (s *Service) write(ctx context.Context, snap mirror.Snapshot, key string, r *run) error {
+func (s *Service) write(ctx context.Context, snap storecache.Snapshot, key string, r *run) error {
 	old, _ := snap.Get(key)
 	jobs, _ := snap.Get(jobsKey)
 	op := store.Delete(key)
@@ -243,7 +243,7 @@ func (s *Service) runJob(ctx context.Context, t *task.Task, j job) error {
 		failure = s.sync(ctx, t, r, false)
 	}
 	snap := s.d.Mirror.Snapshot()
-	last, _ := mirror.Get[run](snap, RunPrefix+j.ID) // Step has written it
+	last, _ := storecache.Get[run](snap, RunPrefix+j.ID) // Step has written it
 	next := run{Since: last.Value.Since, Start: last.Value.Start}
 	var err error
 	if failure != nil {

@@ -11,7 +11,7 @@ import (
 	"maps"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -27,7 +27,7 @@ type Deps struct {
 	Node      string
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Tasks     *task.List
 	Accounts  api.Access
 	Directory api.Directory

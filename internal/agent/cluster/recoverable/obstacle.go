@@ -6,8 +6,8 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/node/storecache"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rules"
@@ -15,7 +15,7 @@ import (
 
 // cluster is the configuration that a recovery depends on, before or after a change.
 type cluster struct {
-	snap       mirror.Snapshot
+	snap       storecache.Snapshot
 	replicable func(pveconf.Replication, *pveconf.Guest) error
 	nodes      []string
 	managed    map[model.VMID]bool
@@ -29,7 +29,7 @@ type cluster struct {
 }
 
 // read returns the configuration in a snapshot, with text as the content of the file under key.
-func (k *Checker) read(s mirror.Snapshot, key string, text []byte) cluster {
+func (k *Checker) read(s storecache.Snapshot, key string, text []byte) cluster {
 	c := cluster{snap: s, replicable: k.Replicable, managed: map[model.VMID]bool{}}
 	f := overlay{s, key, text}
 	resources := state.WithoutStaleResources(s, f.parse(state.HAResourcesKey, pveconf.ParseHAResources))
@@ -60,7 +60,7 @@ func (k *Checker) read(s mirror.Snapshot, key string, text []byte) cluster {
 
 // overlay is a snapshot in which one file has another content.
 type overlay struct {
-	snap mirror.Snapshot
+	snap storecache.Snapshot
 	key  string
 	text []byte
 }
@@ -175,9 +175,9 @@ func (c cluster) protects(job pveconf.Replication, g state.Guest, own []pveconf.
 	if !c.needsReplica {
 		return true
 	}
-	last, _ := mirror.Get[model.ReplicationState](c.snap, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
-	target, _ := mirror.Get[model.Live](c.snap, model.LivePrefix+job.Target)
-	return !target.Value.Fenced && replicate.Missing(job, last.Value, g.Node, own) == ""
+	last, _ := storecache.Get[model.ReplicationState](c.snap, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+	target, _ := storecache.Get[model.Live](c.snap, model.LivePrefix+job.Target)
+	return !target.Value.Fenced && snapsync.Missing(job, last.Value, g.Node, own) == ""
 }
 
 // obstacleOn says why a node that has the guest's local disks could not take it over. It is nil if it could.

@@ -14,7 +14,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
@@ -36,7 +36,7 @@ const cacheTimeout = 5 * time.Second
 // Checker checks changes before they are made. It is safe for concurrent use.
 type Checker struct {
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	// Replicable says why a job cannot replicate the disks of a configuration.
 	Replicable func(pveconf.Replication, *pveconf.Guest) error
 }
@@ -44,7 +44,7 @@ type Checker struct {
 // CheckGuest checks the change of a guest's configuration from old to next. What the change leaves pending counts,
 // because the next start applies it. What was pending before does not.
 func (k *Checker) CheckGuest(id model.VMID, old, next *pveconf.Guest) error {
-	return k.confirmed(func(s mirror.Snapshot) error {
+	return k.confirmed(func(s storecache.Snapshot) error {
 		g, found := state.OwnerIn(s, id)
 		c := k.read(s, "", nil)
 		if !found || !c.managed[id] {
@@ -68,7 +68,7 @@ func (k *Checker) CheckFile(key string, next []byte) error {
 	if !isRules && key != state.StorageCfgKey && key != state.ReplicationCfgKey {
 		return nil
 	}
-	return k.confirmed(func(s mirror.Snapshot) error {
+	return k.confirmed(func(s storecache.Snapshot) error {
 		before, after := k.read(s, "", nil), k.read(s, key, next)
 		before.needsReplica = key == state.ReplicationCfgKey // a job that protects nothing can always be removed
 		exempt := func(g state.Guest) bool { return isRules && after.pinned(g) }
@@ -107,8 +107,8 @@ func (k *Checker) CheckBridges(on string, removed []string) error {
 }
 
 func (k *Checker) checkNetwork(object string, next func(applied sdn.Applied, node, bridge, fault string) string) error {
-	return k.confirmed(func(s mirror.Snapshot) error {
-		applied, _ := mirror.Get[sdn.Applied](s, sdn.AppliedKey) // an unreadable record has no networks
+	return k.confirmed(func(s storecache.Snapshot) error {
+		applied, _ := storecache.Get[sdn.Applied](s, sdn.AppliedKey) // an unreadable record has no networks
 		before := k.read(s, "", nil)
 		after := before
 		after.network = func(node, bridge, fault string) string { return next(applied.Value, node, bridge, fault) }
@@ -132,7 +132,7 @@ func compare(before, after cluster, exempt func(state.Guest) bool, remedy func(s
 }
 
 // confirmed repeats a check that fails on the latest configuration: the user may just have followed the remedy.
-func (k *Checker) confirmed(check func(mirror.Snapshot) error) error {
+func (k *Checker) confirmed(check func(storecache.Snapshot) error) error {
 	if check(k.Mirror.Snapshot()) == nil {
 		return nil
 	}

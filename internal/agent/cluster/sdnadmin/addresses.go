@@ -4,7 +4,7 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
@@ -12,7 +12,7 @@ import (
 
 // Addresses implements api.GuestNetworks.
 func (s *Service) Addresses() []api.NetworkAddress {
-	list := api.ListAddresses(s.Applied(), mirror.Values[sdn.Lease](s.Mirror.Snapshot(), sdn.LeasePrefix))
+	list := api.ListAddresses(s.Applied(), storecache.Values[sdn.Lease](s.Mirror.Snapshot(), sdn.LeasePrefix))
 	for i, a := range list {
 		if a.VMID == 0 {
 			continue

@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
@@ -16,14 +16,14 @@ import (
 
 // Applied implements api.GuestNetworks.
 func (s *Service) Applied() sdn.Applied {
-	rec, _ := mirror.Get[sdn.Applied](s.Mirror.Snapshot(), sdn.AppliedKey) // an unreadable record is in the log
+	rec, _ := storecache.Get[sdn.Applied](s.Mirror.Snapshot(), sdn.AppliedKey) // an unreadable record is in the log
 	return rec.Value
 }
 
 // Networks implements api.GuestNetworks.
 func (s *Service) Networks() []api.GuestNetwork {
 	snap, hosts := s.Mirror.Snapshot(), state.Roster{Mirror: s.Mirror}.Hosts()
-	applied, _ := mirror.Get[sdn.Applied](snap, sdn.AppliedKey)
+	applied, _ := storecache.Get[sdn.Applied](snap, sdn.AppliedKey)
 	out := make([]api.GuestNetwork, 0, len(applied.Value.Networks))
 	for _, n := range applied.Value.Networks {
 		row := api.SummarizeNetwork(n)
@@ -72,7 +72,7 @@ func (s *Service) DeleteNetwork(ctx context.Context, name string) error {
 
 // revokeBelow removes the permissions on a path and below it, so that they do not apply to a later network of that
 // name.
-func revokeBelow(snap mirror.Snapshot, path string) []store.Op {
+func revokeBelow(snap storecache.Snapshot, path string) []store.Op {
 	key := state.UserCfgKey
 	file, _ := snap.Get(key)
 	users, _ := access.Parse(file.Value)

@@ -15,7 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -29,7 +29,7 @@ type Deps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Tasks  *task.List
 	Online func(node string) bool
 	// Interfaces lists the network interfaces of an online node.
@@ -51,9 +51,9 @@ func (s *Service) SDNState() (sdn.State, error) { return stateIn(s.Mirror.Snapsh
 
 func fileKey(k sdn.Kind) string { return model.ConfigPrefix + k.File() }
 
-func stateIn(snap mirror.Snapshot) (sdn.State, error) {
-	running, runningErr := mirror.Get[sdn.Files](snap, sdn.RunningKey)
-	applied, appliedErr := mirror.Get[sdn.Applied](snap, sdn.AppliedKey)
+func stateIn(snap storecache.Snapshot) (sdn.State, error) {
+	running, runningErr := storecache.Get[sdn.Files](snap, sdn.RunningKey)
+	applied, appliedErr := storecache.Get[sdn.Applied](snap, sdn.AppliedKey)
 	lock, _ := snap.Get(sdn.LockKey)
 	st := sdn.State{Running: running.Value, Applied: applied.Value, Lock: string(lock.Value)}
 	for _, k := range sdn.Kinds() {
@@ -66,7 +66,7 @@ func stateIn(snap mirror.Snapshot) (sdn.State, error) {
 // update is one attempt at a change.
 type update struct {
 	sdn.State
-	snap mirror.Snapshot
+	snap storecache.Snapshot
 	// apply writes the applied record even if it is unchanged, which makes the nodes try again.
 	apply bool
 	// also are further writes.

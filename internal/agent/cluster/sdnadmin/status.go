@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/sdn"
@@ -23,12 +23,12 @@ const (
 	statusInterval = 20 * time.Millisecond
 )
 
-func statusOf(snap mirror.Snapshot, node string) sdn.Status {
-	rec, _ := mirror.Get[sdn.Status](snap, sdn.StatusPrefix+node) // an unreadable one counts as pending
+func statusOf(snap storecache.Snapshot, node string) sdn.Status {
+	rec, _ := storecache.Get[sdn.Status](snap, sdn.StatusPrefix+node) // an unreadable one counts as pending
 	return rec.Value
 }
 
-func (s *Service) stateOn(snap mirror.Snapshot, node, network string, revision int64) api.NetworkNode {
+func (s *Service) stateOn(snap storecache.Snapshot, node, network string, revision int64) api.NetworkNode {
 	switch status := statusOf(snap, node); {
 	case !s.online(node):
 		return api.NetworkNode{Node: node, Status: api.NetworkOffline}

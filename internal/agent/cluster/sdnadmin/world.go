@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/sdn"
@@ -60,10 +60,10 @@ func knownAddresses(n model.Node) sdn.Interface {
 }
 
 // worldIn returns the world without the nodes' interfaces.
-func (s *Service) worldIn(snap mirror.Snapshot) sdn.World {
+func (s *Service) worldIn(snap storecache.Snapshot) sdn.World {
 	w := sdn.World{
-		Leases:   mirror.Values[sdn.Lease](snap, sdn.LeasePrefix),
-		Forwards: mirror.Values[sdn.Forward](snap, sdn.ForwardPrefix),
+		Leases:   storecache.Values[sdn.Lease](snap, sdn.LeasePrefix),
+		Forwards: storecache.Values[sdn.Forward](snap, sdn.ForwardPrefix),
 	}
 	for _, n := range (state.Roster{Mirror: s.Mirror}).Hosts() {
 		w.Hosts = append(w.Hosts, n.Name)

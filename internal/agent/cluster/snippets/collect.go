@@ -6,7 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -17,7 +17,7 @@ const collectBatch = 100
 // collect deletes the records that no guest needs, and the content that no record names. Every node does so, because
 // a guest's node can be down or gone.
 func (s *Service) collect(ctx context.Context, index *state.GuestIndex[user]) error {
-	return s.transact(ctx, func(snap mirror.Snapshot) (t store.Txn, err error) {
+	return s.transact(ctx, func(snap storecache.Snapshot) (t store.Txn, err error) {
 		set, err := s.Storages.In(snap)
 		if err != nil {
 			return t, err
@@ -49,7 +49,7 @@ func (s *Service) collect(ctx context.Context, index *state.GuestIndex[user]) er
 }
 
 // obsolete returns the key that shows that a guest no longer needs its copy of a volume, or "" if it may need it.
-func obsolete(snap mirror.Snapshot, set storages.Set, users map[string]user, id model.VMID, volume string) string {
+func obsolete(snap storecache.Snapshot, set storages.Set, users map[string]user, id model.VMID, volume string) string {
 	g, exists := state.OwnerIn(snap, id)
 	_, orphaned := snap.Get(model.OrphanKey(id))
 	switch {

@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
@@ -86,20 +86,20 @@ func parseRecordKey(key string) (id model.VMID, volume string) {
 }
 
 // recordIn returns a guest's record. One that cannot be decoded is logged, counts as empty and is then replaced.
-func recordIn(snap mirror.Snapshot, id model.VMID, volume string) mirror.Record[record] {
-	r, err := mirror.Get[record](snap, recordKey(id, volume))
+func recordIn(snap storecache.Snapshot, id model.VMID, volume string) storecache.Record[record] {
+	r, err := storecache.Get[record](snap, recordKey(id, volume))
 	if err != nil {
 		r.Value = record{}
 	}
 	return r
 }
 
-func isStored(snap mirror.Snapshot, c content) bool {
+func isStored(snap storecache.Snapshot, c content) bool {
 	_, ok := snap.Get(dataPrefix + c.Digest)
 	return ok
 }
 
-func usedBytes(snap mirror.Snapshot) (n int64) {
+func usedBytes(snap storecache.Snapshot) (n int64) {
 	for kv := range snap.All(dataPrefix) {
 		n += int64(len(kv.Value))
 	}

@@ -11,7 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -122,12 +122,12 @@ func (s *Service) saveAll(ctx context.Context, index *state.GuestIndex[user]) er
 }
 
 // concerns reports whether this node's file can affect a guest's copy.
-func (s *Service) concerns(snap mirror.Snapshot, set storages.Set, g state.Guest, volume string) bool {
+func (s *Service) concerns(snap storecache.Snapshot, set storages.Set, g state.Guest, volume string) bool {
 	return (g.Node == s.Node || recordIn(snap, g.ID, volume).Value.Source == s.Node) && localPath(set, volume) != ""
 }
 
 // plan returns a guest's next record, whether this node's file is to be stored, and whether anything is to be written.
-func (s *Service) plan(snap mirror.Snapshot, g state.Guest, volume string, here file) (next record, upload, due bool) {
+func (s *Service) plan(snap storecache.Snapshot, g state.Guest, volume string, here file) (next record, upload, due bool) {
 	next = s.advance(snap, g.ID, volume, g.Node == s.Node, here)
 	if here.exists() && here.content == next.content && !here.tooLarge() && !isStored(snap, next.content) {
 		total := usedBytes(snap) + here.Size
@@ -138,7 +138,7 @@ func (s *Service) plan(snap mirror.Snapshot, g state.Guest, volume string, here 
 
 // save updates one record, together with its content.
 func (s *Service) save(ctx context.Context, id model.VMID, volume string) error {
-	return s.transact(ctx, func(snap mirror.Snapshot) (t store.Txn, err error) {
+	return s.transact(ctx, func(snap storecache.Snapshot) (t store.Txn, err error) {
 		g, ok := state.OwnerIn(snap, id)
 		set, err := s.Storages.In(snap)
 		if err != nil || !ok || !slices.Contains(volumesOf(g.Config), volume) || !s.concerns(snap, set, g, volume) {
@@ -172,7 +172,7 @@ func (s *Service) save(ctx context.Context, id model.VMID, volume string) error 
 }
 
 // transact commits what build makes of the mirror, unless that is nothing, and waits until the mirror shows it.
-func (s *Service) transact(ctx context.Context, build func(mirror.Snapshot) (store.Txn, error)) (err error) {
+func (s *Service) transact(ctx context.Context, build func(storecache.Snapshot) (store.Txn, error)) (err error) {
 	for range attempts {
 		var t store.Txn
 		if t, err = build(s.Mirror.Snapshot()); err == nil && len(t.Then) > 0 {
@@ -198,11 +198,11 @@ func (s *Service) commit(ctx context.Context, t store.Txn) error {
 	return err
 }
 
-func unchanged(snap mirror.Snapshot, key string) store.Cond {
+func unchanged(snap storecache.Snapshot, key string) store.Cond {
 	kv, _ := snap.Get(key)
 	return store.Cond{Key: key, Revision: kv.ModRevision}
 }
 
-func write(t *store.Txn, snap mirror.Snapshot, op store.Op) {
+func write(t *store.Txn, snap storecache.Snapshot, op store.Op) {
 	t.If, t.Then = append(t.If, unchanged(snap, op.Key)), append(t.Then, op)
 }

@@ -20,7 +20,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/cloudinit"
 	"sauh.dev/sauh/internal/core/model"
@@ -34,7 +34,7 @@ type Deps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *mirror.Mirror
+	Mirror   *storecache.Mirror
 	Storages *storages.Service
 	Quorate  func() bool
 }
@@ -196,7 +196,7 @@ func (s *Service) Source(id model.VMID, volume string) string {
 }
 
 // advance returns a guest's record for a volume as it should be, given this node's file.
-func (s *Service) advance(snap mirror.Snapshot, id model.VMID, volume string, owner bool, here file) record {
+func (s *Service) advance(snap storecache.Snapshot, id model.VMID, volume string, owner bool, here file) record {
 	r := recordIn(snap, id, volume).Value
 	if r.Source == "" && !here.exists() {
 		r = s.neighbor(snap, volume)
@@ -209,7 +209,7 @@ func (s *Service) advance(snap mirror.Snapshot, id model.VMID, volume string, ow
 
 // neighbor returns the record of some guest that has the volume on this node, or the zero record. It stands in for the
 // file when a guest names the volume for the first time, as the clone of a recovered guest does.
-func (s *Service) neighbor(snap mirror.Snapshot, volume string) record {
+func (s *Service) neighbor(snap storecache.Snapshot, volume string) record {
 	for kv := range snap.All(recordPrefix) {
 		if id, v := parseRecordKey(kv.Key); v == volume {
 			if r := recordIn(snap, id, volume).Value; r.Owner == s.Node {
@@ -221,7 +221,7 @@ func (s *Service) neighbor(snap mirror.Snapshot, volume string) record {
 }
 
 // isResource reports whether a guest is an HA resource, in any requested state.
-func isResource(snap mirror.Snapshot, id model.VMID) bool {
+func isResource(snap storecache.Snapshot, id model.VMID) bool {
 	all, _ := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources) // then HA decides nothing either
 	return slices.ContainsFunc(all.Value, func(r pveconf.HAResource) bool { return r.VMID == id })
 }

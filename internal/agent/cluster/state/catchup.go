@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
@@ -16,7 +16,7 @@ const catchUpTimeout = 5 * time.Second
 // copy of the configuration, and must not get its lease, which lets HA stop guests, while the mirror still shows that.
 type AfterCatchUp struct {
 	store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 
 	caughtUp atomic.Bool
 }

@@ -8,7 +8,7 @@ import (
 	"testing/synctest"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/testutil"
@@ -22,7 +22,7 @@ func TestOnlyTheFirstReadOfTheLeaseWaitsForTheMirror(t *testing.T) {
 			testutil.Value(st.Txn(t.Context(), txn))(t)
 		}
 		put("live/n1")
-		s := &state.AfterCatchUp{Store: st, Mirror: mirror.New(st, slog.New(slog.DiscardHandler), nil)}
+		s := &state.AfterCatchUp{Store: st, Mirror: storecache.New(st, slog.New(slog.DiscardHandler), nil)}
 		if _, err := s.Get(t.Context(), "live/n1", store.Linearizable); !errors.Is(err, store.ErrNoQuorum) {
 			t.Errorf("a read with an outdated mirror: %v", err)
 		}

@@ -5,13 +5,13 @@ import (
 	"fmt"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/floating"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // DatacenterIn returns datacenter.cfg or, if it cannot be parsed, its last valid content.
-func DatacenterIn(s mirror.Snapshot) pveconf.Datacenter {
+func DatacenterIn(s storecache.Snapshot) pveconf.Datacenter {
 	rec, _ := Effective(s, DatacenterKey, pveconf.ParseDatacenter) // without a valid content, the defaults apply
 	return rec.Value
 }
@@ -25,7 +25,7 @@ func RandomMAC(d pveconf.Datacenter) string {
 }
 
 // ClusterAddressIn returns the cluster address. It is the zero value if there is none, or if its record is damaged.
-func ClusterAddressIn(s mirror.Snapshot) floating.Config {
-	c, _ := mirror.Get[floating.Config](s, floating.ConfigKey) // the mirror logs an unreadable record
+func ClusterAddressIn(s storecache.Snapshot) floating.Config {
+	c, _ := storecache.Get[floating.Config](s, floating.ConfigKey) // the mirror logs an unreadable record
 	return c.Value
 }

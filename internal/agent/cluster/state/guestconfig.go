@@ -7,7 +7,7 @@ import (
 	"sort"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
@@ -41,7 +41,7 @@ func (g Guest) Key() string { return g.Kind().ConfigKey(g.Node, g.ID) }
 func (g Guest) SID() string { return g.Kind().SID(g.ID) }
 
 // KindIn returns the kind of a guest of any node, and model.VM for an ID that no node owns.
-func KindIn(s mirror.Snapshot, id model.VMID) model.GuestKind {
+func KindIn(s storecache.Snapshot, id model.VMID) model.GuestKind {
 	g, _ := OwnerIn(s, id)
 	return g.Kind()
 }
@@ -52,7 +52,7 @@ func (f Guests) Kind(id model.VMID) model.GuestKind { return KindIn(f.Mirror.Sna
 // Guests reads the guests' files from the mirror.
 type Guests struct {
 	Node   string // this node
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 }
 
 // List returns all guests' files by id. One that cannot be read still says who owns the guest.
@@ -62,10 +62,10 @@ func (f Guests) List() []Guest { return GuestsIn(f.Mirror.Snapshot()) }
 func (f Guests) Local() []Guest { return GuestsBelow(f.Mirror.Snapshot(), f.Node+"/") }
 
 // GuestsIn returns all guests of the cluster.
-func GuestsIn(s mirror.Snapshot) []Guest { return GuestsBelow(s, "") }
+func GuestsIn(s storecache.Snapshot) []Guest { return GuestsBelow(s, "") }
 
 // GuestsBelow returns the guests whose configuration is below a path.
-func GuestsBelow(s mirror.Snapshot, path string) []Guest {
+func GuestsBelow(s storecache.Snapshot, path string) []Guest {
 	var out []Guest
 	for kv := range s.All(NodesPrefix + path) {
 		if node, id, ok := GuestAt(s, kv.Key); ok {
@@ -77,12 +77,12 @@ func GuestsBelow(s mirror.Snapshot, path string) []Guest {
 }
 
 // GuestOf parses one guest configuration, at most once per revision.
-func GuestOf(s mirror.Snapshot, key string, raw []byte, node string, id model.VMID) Guest {
+func GuestOf(s storecache.Snapshot, key string, raw []byte, node string, id model.VMID) Guest {
 	kind, parse := model.KindOfKey(key), pveconf.ParseGuest
 	if kind == model.CT {
 		parse = pveconf.ParseContainer
 	}
-	r, err := mirror.Decode(s, key, parse)
+	r, err := storecache.Decode(s, key, parse)
 	if err != nil {
 		r.Value = pveconf.NewGuest(kind)
 	}
@@ -99,7 +99,7 @@ func (f Guests) Owner(id model.VMID) (Guest, error) {
 }
 
 // OwnerIn returns a guest of any node.
-func OwnerIn(s mirror.Snapshot, id model.VMID) (Guest, bool) {
+func OwnerIn(s storecache.Snapshot, id model.VMID) (Guest, bool) {
 	for _, kind := range model.GuestKinds() {
 		for node := range s.Dirs(NodesPrefix) {
 			if kv, ok := s.Get(kind.ConfigKey(node, id)); ok && (kind == model.VM || !IsStray(s, kv.Key)) {
@@ -111,7 +111,7 @@ func OwnerIn(s mirror.Snapshot, id model.VMID) (Guest, bool) {
 }
 
 // GuestOn returns a guest if node owns it.
-func GuestOn(s mirror.Snapshot, node string, id model.VMID) (Guest, bool) {
+func GuestOn(s storecache.Snapshot, node string, id model.VMID) (Guest, bool) {
 	for _, kind := range model.GuestKinds() {
 		if kv, ok := s.Get(kind.ConfigKey(node, id)); ok && (kind == model.VM || !IsStray(s, kv.Key)) {
 			return GuestOf(s, kv.Key, kv.Value, node, id), true

@@ -1,7 +1,7 @@
 package state
 
 import (
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -13,13 +13,13 @@ type GuestIndex[T any] struct {
 	// Derive returns a guest's value, or false to leave the guest out.
 	Derive func(Guest) (T, bool)
 
-	seen   mirror.Snapshot
+	seen   storecache.Snapshot
 	values map[string]T
 }
 
 // At returns the values as of s, by store key, and whether any of them may differ from the previous call's. The map is
 // valid until the next call and must not be modified.
-func (x *GuestIndex[T]) At(s mirror.Snapshot) (values map[string]T, changed bool) {
+func (x *GuestIndex[T]) At(s storecache.Snapshot) (values map[string]T, changed bool) {
 	if x.values == nil {
 		x.values = map[string]T{}
 	}

@@ -6,7 +6,7 @@ import (
 	"strings"
 	"sync"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
@@ -38,7 +38,7 @@ type ruleSource struct {
 }
 
 // Read is the policy and the rules in force.
-func (b *RuleCache) Read(s mirror.Snapshot, res []pveconf.HAResource, nodes map[string]mirror.Record[model.Node]) (ha.Policy, *rules.Set, error) {
+func (b *RuleCache) Read(s storecache.Snapshot, res []pveconf.HAResource, nodes map[string]storecache.Record[model.Node]) (ha.Policy, *rules.Set, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	p, err := PolicyIn(s)
@@ -59,7 +59,7 @@ func (b *RuleCache) Read(s mirror.Snapshot, res []pveconf.HAResource, nodes map[
 }
 
 // compile compiles the rules if something that they rest on changed.
-func (b *RuleCache) compile(s mirror.Snapshot, res []pveconf.HAResource, nodes map[string]mirror.Record[model.Node]) error {
+func (b *RuleCache) compile(s storecache.Snapshot, res []pveconf.HAResource, nodes map[string]storecache.Record[model.Node]) error {
 	written, err := Effective(s, HARulesKey, pveconf.ParseHARules)
 	if err != nil {
 		return err
@@ -98,7 +98,7 @@ func (b *RuleCache) compile(s mirror.Snapshot, res []pveconf.HAResource, nodes m
 }
 
 // PolicyIn is what datacenter.cfg says about HA.
-func PolicyIn(s mirror.Snapshot) (ha.Policy, error) {
+func PolicyIn(s storecache.Snapshot) (ha.Policy, error) {
 	p, err := policyOf(s, DatacenterKey)
 	return p.policy, err
 }
@@ -110,8 +110,8 @@ type foundPolicy struct {
 }
 
 // policyOf is what the datacenter.cfg under that key says about HA.
-func policyOf(s mirror.Snapshot, key string) (foundPolicy, error) {
-	d, err := mirror.Decode(s, key, pveconf.ParseDatacenter)
+func policyOf(s storecache.Snapshot, key string) (foundPolicy, error) {
+	d, err := storecache.Decode(s, key, pveconf.ParseDatacenter)
 	if err != nil {
 		return foundPolicy{}, err
 	}

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/access"
 	"sauh.dev/sauh/internal/core/generation"
@@ -32,8 +32,8 @@ type Former struct {
 }
 
 // FormersIn returns the destroyed guests with an ID.
-func FormersIn(s mirror.Snapshot, id model.VMID) []Former {
-	return mirror.Values[Former](s, model.FormerKey(id, ""))
+func FormersIn(s storecache.Snapshot, id model.VMID) []Former {
+	return storecache.Values[Former](s, model.FormerKey(id, ""))
 }
 
 func newIdentity() model.Identity {
@@ -41,14 +41,14 @@ func newIdentity() model.Identity {
 }
 
 // IdentityIn returns the identity that is recorded for an ID, or the zero value.
-func IdentityIn(s mirror.Snapshot, id model.VMID) model.Identity {
+func IdentityIn(s storecache.Snapshot, id model.VMID) model.Identity {
 	record, _ := s.Get(model.VMIDPrefix + id.String())
 	return model.IdentityOfRecord(record.Value)
 }
 
 // IdentityOf returns the identity of an existing guest. For a guest that has none yet, it returns the one that it would
 // get now, without a UID.
-func IdentityOf(s mirror.Snapshot, id model.VMID, conf *pveconf.Guest) model.Identity {
+func IdentityOf(s storecache.Snapshot, id model.VMID, conf *pveconf.Guest) model.Identity {
 	if i := IdentityIn(s, id); i.UID != "" {
 		return i
 	}
@@ -59,7 +59,7 @@ func IdentityOf(s mirror.Snapshot, id model.VMID, conf *pveconf.Guest) model.Ide
 	if restored || anyDeleted && (!reserved || deleted.CreateRevision <= record.CreateRevision) {
 		return i
 	}
-	cluster, _ := mirror.Get[model.Cluster](s, model.ClusterKey)
+	cluster, _ := storecache.Get[model.Cluster](s, model.ClusterKey)
 	i.Since = max(cluster.Value.Created, creationTime(conf), 1)
 	return i
 }
@@ -78,7 +78,7 @@ func creationTime(conf *pveconf.Guest) int64 {
 
 // IdentifyForBackup returns the UID for a guest's backups, which seen knows by then. It records that there may be such
 // backups, and gives a guest of an earlier release its identity. Errors: model.ErrNotFound, model.ErrNoQuorum.
-func IdentifyForBackup(ctx context.Context, st store.Store, seen *mirror.Mirror, id model.VMID) (string, error) {
+func IdentifyForBackup(ctx context.Context, st store.Store, seen *storecache.Mirror, id model.VMID) (string, error) {
 	key := model.VMIDPrefix + id.String()
 	for range EditTries {
 		if err := AwaitCached(ctx, st, seen, key); err != nil {
@@ -112,7 +112,7 @@ func IdentifyForBackup(ctx context.Context, st store.Store, seen *mirror.Mirror,
 
 // Retirement returns the writes that must accompany the deletion of a guest: its ID is recorded as used, and its
 // owners keep its backups.
-func Retirement(s mirror.Snapshot, id model.VMID, conf *pveconf.Guest) []model.KeyChange {
+func Retirement(s storecache.Snapshot, id model.VMID, conf *pveconf.Guest) []model.KeyChange {
 	deleted, _ := s.Get(model.DeletedKey(id))
 	changes := []model.KeyChange{{Key: model.DeletedKey(id), Value: model.WithDeleted(deleted.Value, id)}}
 	i := IdentityIn(s, id)
@@ -158,7 +158,7 @@ func Retire(ctx context.Context, st store.Store, id model.VMID, conf *pveconf.Gu
 			kvs = append(kvs, kv)
 		}
 	}
-	s := mirror.SnapshotOf(kvs, 0)
+	s := storecache.SnapshotOf(kvs, 0)
 	for _, c := range Retirement(s, id, conf) {
 		old, _ := s.Get(c.Key)
 		txn.If = append(txn.If, store.Cond{Key: c.Key, Revision: old.ModRevision})

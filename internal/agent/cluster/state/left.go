@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -74,8 +74,8 @@ func LeftVolume(value string) string {
 }
 
 // LeftBy returns the lines that a guest has left behind in recoveries, by node and key.
-func LeftBy(s mirror.Snapshot, id model.VMID) map[string]map[string]string {
-	records, _ := mirror.List[map[string]string](s, model.LeftKey(id, "")) // damaged ones are logged
+func LeftBy(s storecache.Snapshot, id model.VMID) map[string]map[string]string {
+	records, _ := storecache.List[map[string]string](s, model.LeftKey(id, "")) // damaged ones are logged
 	out := map[string]map[string]string{}
 	for node, r := range records {
 		out[node] = r.Value

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -42,7 +42,7 @@ func (l LeftLine) AttachedIn(conf *pveconf.Guest, node string, all []pveconf.Sto
 }
 
 // LeftLines returns what a guest has left behind, by node and key.
-func LeftLines(s mirror.Snapshot, id model.VMID) (out []LeftLine) {
+func LeftLines(s storecache.Snapshot, id model.VMID) (out []LeftLine) {
 	byNode := LeftBy(s, id)
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {
 		for _, key := range slices.Sorted(maps.Keys(byNode[node])) {
@@ -54,7 +54,7 @@ func LeftLines(s mirror.Snapshot, id model.VMID) (out []LeftLine) {
 
 // LeftDiskNumber reports whether a guest has left a volume behind whose name ends in "disk-n". A new volume must not get
 // that name on another node, where it would conflict with the replicas and pass for the old one.
-func LeftDiskNumber(s mirror.Snapshot, id model.VMID, n int) bool {
+func LeftDiskNumber(s storecache.Snapshot, id model.VMID, n int) bool {
 	return slices.ContainsFunc(LeftLines(s, id), func(l LeftLine) bool {
 		return strings.Contains(storage.BaseName(l.Volume())+".", fmt.Sprintf("-%s-disk-%d.", id, n))
 	})

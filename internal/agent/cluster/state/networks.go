@@ -4,7 +4,7 @@ import (
 	"fmt"
 	"slices"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
@@ -14,7 +14,7 @@ import (
 
 // NetworksOf returns the bridges that a node must have to start a guest. A hook script may create a plain bridge, so a
 // guest with one needs only its VNets. Pending changes do not count, because HA starts the guest without them.
-func NetworksOf(s mirror.Snapshot, conf *pveconf.Guest) (bridges []string) {
+func NetworksOf(s storecache.Snapshot, conf *pveconf.Guest) (bridges []string) {
 	for _, nic := range conf.Nets() {
 		if nic.Bridge == "" || slices.Contains(bridges, nic.Bridge) {
 			continue
@@ -26,15 +26,15 @@ func NetworksOf(s mirror.Snapshot, conf *pveconf.Guest) (bridges []string) {
 	return bridges
 }
 
-func isVNet(s mirror.Snapshot, name string) bool {
-	applied, _ := mirror.Get[sdn.Applied](s, sdn.AppliedKey) // an unreadable record has no networks
+func isVNet(s storecache.Snapshot, name string) bool {
+	applied, _ := storecache.Get[sdn.Applied](s, sdn.AppliedKey) // an unreadable record has no networks
 	_, ok := applied.Value.Network(name)
 	return ok
 }
 
 // NetworkFaults returns those of the bridges and VNets that do not work on a node. Records that are absent, unreadable
 // or out of date report no fault, except for a VNet on a node that has never published any.
-func NetworkFaults(s mirror.Snapshot, node string, bridges []string) map[string]place.NetworkFault {
+func NetworkFaults(s storecache.Snapshot, node string, bridges []string) map[string]place.NetworkFault {
 	if len(bridges) == 0 {
 		return nil
 	}
@@ -62,21 +62,21 @@ func NetworkFaults(s mirror.Snapshot, node string, bridges []string) map[string]
 }
 
 // bridgesOn returns the bridges of a node, if its current agent has published them.
-func bridgesOn(s mirror.Snapshot, node string) (bridges []string, known bool) {
-	published, err := mirror.Get[ha.NodeBridges](s, model.HABridgesPrefix+node)
-	live, _ := mirror.Get[model.Live](s, model.LivePrefix+node) // an unreadable record matches no boot
-	member, _ := mirror.Get[model.Node](s, model.NodePrefix+node)
+func bridgesOn(s storecache.Snapshot, node string) (bridges []string, known bool) {
+	published, err := storecache.Get[ha.NodeBridges](s, model.HABridgesPrefix+node)
+	live, _ := storecache.Get[model.Live](s, model.LivePrefix+node) // an unreadable record matches no boot
+	member, _ := storecache.Get[model.Node](s, model.NodePrefix+node)
 	b := published.Value
 	return b.Bridges, err == nil && b.BootID != "" && b.BootID == live.Value.BootID && b.Version == member.Value.Version
 }
 
 // vnetsOn returns the applied VNets, and the problems that a node has with this revision of them.
-func vnetsOn(s mirror.Snapshot, node string) (sdn.Applied, map[string]string) {
-	applied, err := mirror.Get[sdn.Applied](s, sdn.AppliedKey)
+func vnetsOn(s storecache.Snapshot, node string) (sdn.Applied, map[string]string) {
+	applied, err := storecache.Get[sdn.Applied](s, sdn.AppliedKey)
 	if err != nil {
 		return sdn.Applied{}, nil
 	}
-	status, err := mirror.Get[sdn.Status](s, sdn.StatusPrefix+node)
+	status, err := storecache.Get[sdn.Status](s, sdn.StatusPrefix+node)
 	if err != nil || status.Value.Revision != applied.Revision {
 		return applied.Value, nil
 	}

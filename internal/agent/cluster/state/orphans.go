@@ -5,7 +5,7 @@ import (
 	"encoding/json"
 	"slices"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -30,10 +30,10 @@ func ParseOrphan(record []byte) (o Orphan, err error) {
 }
 
 // OrphansIn returns the orphaned guests by ID. A record that cannot be decoded is in the log and not in the list.
-func OrphansIn(s mirror.Snapshot) []Orphan {
+func OrphansIn(s storecache.Snapshot) []Orphan {
 	var out []Orphan
 	for kv := range s.All(model.OrphanPrefix) {
-		if rec, err := mirror.Decode(s, kv.Key, ParseOrphan); err == nil {
+		if rec, err := storecache.Decode(s, kv.Key, ParseOrphan); err == nil {
 			rec.Value.Revision = rec.Revision
 			out = append(out, rec.Value)
 		}
@@ -43,7 +43,7 @@ func OrphansIn(s mirror.Snapshot) []Orphan {
 }
 
 // missingGuest is the error for an ID that no node owns.
-func missingGuest(s mirror.Snapshot, id model.VMID) error {
+func missingGuest(s storecache.Snapshot, id model.VMID) error {
 	if _, orphaned := s.Get(model.OrphanKey(id)); orphaned {
 		return model.OrphanedError(id)
 	}

@@ -3,7 +3,7 @@ package state
 import (
 	"context"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -18,13 +18,13 @@ const readablePrefix = "ha/readable/"
 // ReadableKey is the key of the last valid content of a configuration file.
 func ReadableKey(file string) string { return readablePrefix + file[len(model.ConfigPrefix):] }
 
-// Effective is a file of the mirror as [mirror.Decode] reads it, or, if it cannot be read, what it said before. The error means that nobody knows.
-func Effective[T any](s mirror.Snapshot, key string, parse func([]byte) (T, error)) (mirror.Record[T], error) {
-	rec, err := mirror.Decode(s, key, parse)
+// Effective is a file of the mirror as [storecache.Decode] reads it, or, if it cannot be read, what it said before. The error means that nobody knows.
+func Effective[T any](s storecache.Snapshot, key string, parse func([]byte) (T, error)) (storecache.Record[T], error) {
+	rec, err := storecache.Decode(s, key, parse)
 	if err == nil {
 		return rec, nil
 	}
-	last, lastErr := mirror.Decode(s, ReadableKey(key), parse)
+	last, lastErr := storecache.Decode(s, ReadableKey(key), parse)
 	if lastErr != nil || last.Revision == 0 {
 		return rec, err
 	}
@@ -53,19 +53,19 @@ func ReadEffective[T any](ctx context.Context, st store.Store, key string, parse
 }
 
 // HAInputFiles are those by which HA decides, each with whether it can be read.
-func HAInputFiles() map[string]func(mirror.Snapshot) error {
-	return map[string]func(mirror.Snapshot) error{
+func HAInputFiles() map[string]func(storecache.Snapshot) error {
+	return map[string]func(storecache.Snapshot) error{
 		HAResourcesKey: readableBy(HAResourcesKey, pveconf.ParseHAResources),
 		StorageCfgKey:  readableBy(StorageCfgKey, pveconf.ParseStorages),
 		HARulesKey:     readableBy(HARulesKey, pveconf.ParseHARules),
 		HAGroupsKey:    readableBy(HAGroupsKey, pveconf.ParseHAGroups),
-		DatacenterKey:  func(s mirror.Snapshot) error { _, err := policyOf(s, DatacenterKey); return err },
+		DatacenterKey:  func(s storecache.Snapshot) error { _, err := policyOf(s, DatacenterKey); return err },
 	}
 }
 
-func readableBy[T any](key string, parse func([]byte) (T, error)) func(mirror.Snapshot) error {
-	return func(s mirror.Snapshot) error {
-		_, err := mirror.Decode(s, key, parse)
+func readableBy[T any](key string, parse func([]byte) (T, error)) func(storecache.Snapshot) error {
+	return func(s storecache.Snapshot) error {
+		_, err := storecache.Decode(s, key, parse)
 		return err
 	}
 }

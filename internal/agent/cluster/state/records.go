@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/limits"
 	"sauh.dev/sauh/internal/core/model"
@@ -149,7 +149,7 @@ func EditRecord(ctx context.Context, st store.Store, what, key string, f func(ol
 }
 
 // AwaitCached returns when this node knows what was just written to key, so that whoever asked for it finds it.
-func AwaitCached(ctx context.Context, st store.Store, seen *mirror.Mirror, key string) error {
+func AwaitCached(ctx context.Context, st store.Store, seen *storecache.Mirror, key string) error {
 	_, revision, err := st.List(ctx, key, store.Linearizable)
 	if err != nil {
 		return WriteError("read back "+strings.TrimPrefix(key, model.ConfigPrefix), err)

@@ -3,7 +3,7 @@ package state
 import (
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -20,8 +20,8 @@ type Reservation struct {
 }
 
 // ReservationsIn returns the reservations that have not expired.
-func ReservationsIn(snap mirror.Snapshot, now time.Time) map[model.VMID]Reservation {
-	all, _ := mirror.List[Reservation](snap, ReservationPrefix) // one that cannot be read reserves nothing
+func ReservationsIn(snap storecache.Snapshot, now time.Time) map[model.VMID]Reservation {
+	all, _ := storecache.List[Reservation](snap, ReservationPrefix) // one that cannot be read reserves nothing
 	out := map[model.VMID]Reservation{}
 	for name, r := range all {
 		if id, err := model.ParseVMID(name); err == nil && now.Unix() < r.Value.Until {

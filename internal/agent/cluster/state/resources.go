@@ -3,18 +3,18 @@ package state
 import (
 	"slices"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // WithoutStaleResources leaves out the ct: resources whose ID belongs to a VM. Earlier releases kept and ignored them.
-func WithoutStaleResources(s mirror.Snapshot, all []pveconf.HAResource) []pveconf.HAResource {
+func WithoutStaleResources(s storecache.Snapshot, all []pveconf.HAResource) []pveconf.HAResource {
 	stale := func(r pveconf.HAResource) bool {
 		if r.Kind() != model.CT {
 			return false
 		}
-		protected, _ := mirror.Get[model.Protected](s, model.ProtectedPrefix+r.ID) // it only saves the search
+		protected, _ := storecache.Get[model.Protected](s, model.ProtectedPrefix+r.ID) // it only saves the search
 		g, found := GuestOn(s, protected.Value.Node, r.VMID)
 		if !found {
 			g, found = OwnerIn(s, r.VMID)

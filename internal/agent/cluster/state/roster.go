@@ -5,17 +5,17 @@ import (
 	"sort"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/cpu"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // Roster says who the members are, as the mirror has it.
-type Roster struct{ Mirror *mirror.Mirror }
+type Roster struct{ Mirror *storecache.Mirror }
 
 // Nodes lists the members by number. What cannot be read is in the log and not in the list.
 func (r Roster) Nodes() []model.Node {
-	records, _ := mirror.List[model.Node](r.Mirror.Snapshot(), model.NodePrefix)
+	records, _ := storecache.List[model.Node](r.Mirror.Snapshot(), model.NodePrefix)
 	out := make([]model.Node, 0, len(records))
 	for _, rec := range records {
 		out = append(out, rec.Value)
@@ -40,7 +40,7 @@ func (r Roster) Host(name string) (model.Node, error) {
 
 // IsWitness reports whether the node is a member that only votes.
 func (r Roster) IsWitness(name string) bool {
-	rec, _ := mirror.Get[model.Node](r.Mirror.Snapshot(), model.NodePrefix+name) // an unreadable record is in the log
+	rec, _ := storecache.Get[model.Node](r.Mirror.Snapshot(), model.NodePrefix+name) // an unreadable record is in the log
 	return rec.Value.Witness
 }
 
@@ -60,7 +60,7 @@ func (r Roster) CommonCPU(accel string) []string {
 
 // Node returns a member of the cluster, or model.ErrNotFound.
 func (r Roster) Node(name string) (model.Node, error) {
-	rec, err := mirror.Get[model.Node](r.Mirror.Snapshot(), model.NodePrefix+name)
+	rec, err := storecache.Get[model.Node](r.Mirror.Snapshot(), model.NodePrefix+name)
 	if err != nil {
 		return model.Node{}, err
 	}

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -48,8 +48,8 @@ func (e SectionEdit) Apply(old []byte) ([]byte, error) {
 }
 
 // DecodeConfig is a file of the mirror that was read, and its digest.
-func DecodeConfig[T any](s mirror.Snapshot, key string, parse func([]byte) (T, error)) (value T, digest string, err error) {
-	rec, err := mirror.Decode(s, key, parse)
+func DecodeConfig[T any](s storecache.Snapshot, key string, parse func([]byte) (T, error)) (value T, digest string, err error) {
+	rec, err := storecache.Decode(s, key, parse)
 	kv, _ := s.Get(key)
 	return rec.Value, pveconf.Digest(kv.Value), InFile(key, err)
 }

@@ -3,16 +3,16 @@ package state
 import (
 	"fmt"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // byVMID lists the JSON records under prefix by guest. An error names the records that cannot be read.
-func byVMID[T, U any](s mirror.Snapshot, prefix string, f func(mirror.Record[T]) U) (map[model.VMID]U, error) {
+func byVMID[T, U any](s storecache.Snapshot, prefix string, f func(storecache.Record[T]) U) (map[model.VMID]U, error) {
 	out := map[model.VMID]U{}
-	all, err := mirror.List[T](s, prefix)
+	all, err := storecache.List[T](s, prefix)
 	for key, rec := range all {
 		if id, perr := model.ParseVMID(key); perr == nil {
 			out[id] = f(rec)
@@ -22,36 +22,36 @@ func byVMID[T, U any](s mirror.Snapshot, prefix string, f func(mirror.Record[T])
 }
 
 // IntentsIn returns the migrations in progress.
-func IntentsIn(s mirror.Snapshot) (map[model.VMID]ha.Intent, error) {
-	return byVMID(s, model.IntentPrefix, func(r mirror.Record[model.Intent]) ha.Intent {
+func IntentsIn(s storecache.Snapshot) (map[model.VMID]ha.Intent, error) {
+	return byVMID(s, model.IntentPrefix, func(r storecache.Record[model.Intent]) ha.Intent {
 		return ha.Intent{Intent: r.Value, Revision: r.Revision}
 	})
 }
 
 // ProtectedIn returns, for each guest, the node that has acknowledged its protection.
-func ProtectedIn(s mirror.Snapshot) (map[model.VMID]ha.Protected, error) {
-	return byVMID(s, model.ProtectedPrefix, func(r mirror.Record[model.Protected]) ha.Protected {
+func ProtectedIn(s storecache.Snapshot) (map[model.VMID]ha.Protected, error) {
+	return byVMID(s, model.ProtectedPrefix, func(r storecache.Record[model.Protected]) ha.Protected {
 		return ha.Protected{Protected: r.Value, Revision: r.Revision}
 	})
 }
 
 // StatusesIn lists what HA last said. Nothing is decided by it alone, so one that cannot be read is an empty one: it is written over.
-func StatusesIn(s mirror.Snapshot, resources map[model.VMID]ha.Resource) map[model.VMID]ha.StatusRecord {
-	return bySID(s, model.HAStatusPrefix, resources, func(_ string, r mirror.Record[ha.Status]) ha.StatusRecord {
+func StatusesIn(s storecache.Snapshot, resources map[model.VMID]ha.Resource) map[model.VMID]ha.StatusRecord {
+	return bySID(s, model.HAStatusPrefix, resources, func(_ string, r storecache.Record[ha.Status]) ha.StatusRecord {
 		return ha.StatusRecord{Status: r.Value, Revision: r.Revision}
 	})
 }
 
 // CommandsIn lists what persons want done once. One that cannot be read is one of no known kind, which is refused and deleted.
-func CommandsIn(s mirror.Snapshot, resources map[model.VMID]ha.Resource) map[model.VMID]ha.CommandRecord {
-	return bySID(s, model.HACommandPrefix, resources, func(kind string, r mirror.Record[ha.Command]) ha.CommandRecord {
+func CommandsIn(s storecache.Snapshot, resources map[model.VMID]ha.Resource) map[model.VMID]ha.CommandRecord {
+	return bySID(s, model.HACommandPrefix, resources, func(kind string, r storecache.Record[ha.Command]) ha.CommandRecord {
 		return ha.CommandRecord{Command: r.Value, Revision: r.Revision, ResourceKind: kind}
 	})
 }
 
 // bySID lists the JSON records under prefix by guest, except those that an earlier guest of the other kind has left.
 func bySID[T, U any](
-	s mirror.Snapshot, prefix string, resources map[model.VMID]ha.Resource, f func(kind string, r mirror.Record[T]) U,
+	s storecache.Snapshot, prefix string, resources map[model.VMID]ha.Resource, f func(kind string, r storecache.Record[T]) U,
 ) map[model.VMID]U {
 	out := map[model.VMID]U{}
 	for kv := range s.All(prefix) {
@@ -61,15 +61,15 @@ func bySID[T, U any](
 		if r, managed := resources[id]; err != nil || managed && r.Kind != kind {
 			continue
 		}
-		r, _ := mirror.Get[T](s, kv.Key) // what cannot be read is in the log
+		r, _ := storecache.Get[T](s, kv.Key) // what cannot be read is in the log
 		out[id] = f(kind, r)
 	}
 	return out
 }
 
 // FailoverPending says why nobody may change the copies of a guest here: there are none yet, but what this node had when it was lost.
-func FailoverPending(s mirror.Snapshot, id model.VMID, node string) error {
-	rec, err := mirror.Get[model.Failover](s, model.FailoverKey(id, node))
+func FailoverPending(s storecache.Snapshot, id model.VMID, node string) error {
+	rec, err := storecache.Get[model.Failover](s, model.FailoverKey(id, node))
 	if err != nil || rec.Revision == 0 || rec.Value.Settled {
 		return err
 	}

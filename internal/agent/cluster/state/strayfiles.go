@@ -4,7 +4,7 @@ import (
 	"context"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -14,7 +14,7 @@ import (
 // model.VMIDRecord, and is created only if no stray file has its ID.
 
 // GuestAt is model.ParseGuestConfigKey for a key of s, but ok is false for a stray file.
-func GuestAt(s mirror.Snapshot, key string) (node string, id model.VMID, ok bool) {
+func GuestAt(s storecache.Snapshot, key string) (node string, id model.VMID, ok bool) {
 	node, id, ok = model.ParseGuestConfigKey(key)
 	if ok && model.KindOfKey(key) == model.CT {
 		record, _ := s.Get(model.VMIDPrefix + id.String())
@@ -24,7 +24,7 @@ func GuestAt(s mirror.Snapshot, key string) (node string, id model.VMID, ok bool
 }
 
 // IsStray reports whether s has a file under a container's key that is not a container's.
-func IsStray(s mirror.Snapshot, key string) bool {
+func IsStray(s storecache.Snapshot, key string) bool {
 	_, _, named := model.ParseGuestConfigKey(key)
 	_, _, isGuest := GuestAt(s, key)
 	_, exists := s.Get(key)

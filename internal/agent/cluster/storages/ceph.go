@@ -4,7 +4,7 @@ import (
 	"slices"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/ceph/daemons"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -70,7 +70,7 @@ func fenceNames(file []byte) (names []string) {
 
 // nobodyRefused keeps the last storage of a method by Ceph while a node is lost: Ceph may refuse that node for good, and without the method nobody would take that back.
 func (s *Service) nobodyRefused(storage string) error {
-	lives, _ := mirror.List[model.Live](s.Mirror.Snapshot(), model.LivePrefix)
+	lives, _ := storecache.List[model.Live](s.Mirror.Snapshot(), model.LivePrefix)
 	for node, l := range lives {
 		if l.Value.Fenced {
 			return model.Errorf(model.ErrBusy, "storage '%s' is the last storage of a Ceph fencing method that may have blocklisted node %s; remove "+

@@ -8,7 +8,7 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -44,11 +44,11 @@ func (s *Service) mayChange(ctx context.Context, old pveconf.Storage, next *pvec
 		return err
 	}
 	snap := s.Mirror.Snapshot()
-	jobs, err := mirror.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs, err := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
 		return state.InFile(state.ReplicationCfgKey, err)
 	}
-	resources, err := mirror.Decode(snap, state.HAResourcesKey, pveconf.ParseHAResources)
+	resources, err := storecache.Decode(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
 		return state.InFile(state.HAResourcesKey, err)
 	}

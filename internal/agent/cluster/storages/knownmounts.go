@@ -8,7 +8,7 @@ import (
 	"sync"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -53,7 +53,7 @@ func (l *storageLocal) withMounts(s pveconf.Storage, cfg dir.Config) dir.Config 
 	if l.mirror == nil {
 		return cfg
 	}
-	r, _ := mirror.Get[mountRecord](l.mirror.Snapshot(), mountPrefix+s.ID) // an invalid record is replaced
+	r, _ := storecache.Get[mountRecord](l.mirror.Snapshot(), mountPrefix+s.ID) // an invalid record is replaced
 	if r.Value.Path != s.Path {
 		return cfg
 	}
@@ -76,7 +76,7 @@ func (l *storageLocal) withMounts(s pveconf.Storage, cfg dir.Config) dir.Config 
 // store. It leaves what fails to the next call.
 func (s *Service) RecordMounts(ctx context.Context) {
 	snap := s.Mirror.Snapshot()
-	cfg, err := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
+	cfg, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil {
 		return
 	}
@@ -102,7 +102,7 @@ func (s *Service) recordMount(ctx context.Context, st pveconf.Storage) {
 	ctx, cancel := context.WithTimeout(ctx, s.Timeout())
 	defer cancel()
 	key := mountPrefix + st.ID
-	old, _ := mirror.Get[mountRecord](s.Mirror.Snapshot(), key)
+	old, _ := storecache.Get[mountRecord](s.Mirror.Snapshot(), key)
 	cfg := directoryConfig(st, &s.local, false)
 	cfg.Create = dir.Creation{}
 	d, err := dir.New(cfg)

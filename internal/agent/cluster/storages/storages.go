@@ -12,7 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/backup"
@@ -39,7 +39,7 @@ const (
 type Deps struct {
 	Node    string
 	Store   store.Store
-	Mirror  *mirror.Mirror
+	Mirror  *storecache.Mirror
 	Files   state.Guests
 	Quorate func() bool
 	Tasks   *task.List
@@ -110,8 +110,8 @@ type storageLocal struct {
 	mounts  string // directory with the notes of what was mounted
 	seen    string // see Deps.Seen
 	timeout time.Duration
-	witness func() bool    // whether this node is one; nil means no
-	mirror  *mirror.Mirror // may be nil
+	witness func() bool        // whether this node is one; nil means no
+	mirror  *storecache.Mirror // may be nil
 	nfs     struct {
 		once  sync.Once
 		known bool
@@ -152,7 +152,7 @@ func (s *Service) Activate(ctx context.Context, name string) error {
 
 // Cached is storage.cfg as the mirror has it.
 func (s *Service) Cached() (Set, error) {
-	r, err := mirror.Decode(s.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+	r, err := storecache.Decode(s.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 	return Set{Node: s.Node, All: r.Value, local: &s.local}, err
 }
 
@@ -576,7 +576,7 @@ func (s *Service) RemoveStorage(ctx context.Context, name string) error {
 
 // nothingLost refuses a storage on which a lost node has disks that are yet to be set aside, of a guest that went on elsewhere.
 func (s *Service) nothingLost(name string) error {
-	all, err := mirror.List[model.Failover](s.Mirror.Snapshot(), model.FailoverPrefix)
+	all, err := storecache.List[model.Failover](s.Mirror.Snapshot(), model.FailoverPrefix)
 	for key, rec := range all {
 		for _, volume := range rec.Value.Volumes {
 			if st, _ := state.VolumeStorage(volume); st == name && !rec.Value.Settled {

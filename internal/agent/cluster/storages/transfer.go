@@ -1,23 +1,23 @@
 package storages
 
 import (
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // ReplicaStorages are those of this node that can have replicas.
-func (s *Service) ReplicaStorages() (map[string]replicate.Storage, error) {
+func (s *Service) ReplicaStorages() (map[string]snapsync.Storage, error) {
 	set, err := s.Cached()
 	if err != nil {
 		return nil, err
 	}
-	out := map[string]replicate.Storage{}
+	out := map[string]snapsync.Storage{}
 	for _, x := range set.All {
 		drv, err := set.Driver(x.ID)
 		if err != nil {
 			continue // it is not for this node
 		}
-		if can, ok := drv.(replicate.Storage); ok && !drv.Features().Shared {
+		if can, ok := drv.(snapsync.Storage); ok && !drv.Features().Shared {
 			out[x.ID] = can
 		}
 	}

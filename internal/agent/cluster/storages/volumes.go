@@ -8,9 +8,9 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
@@ -85,7 +85,7 @@ func (s *Service) UserOf(volid string, except model.VMID) string {
 // ReplicationOf is a replication job whose copies HA may use, and that can copy a guest's disks from a storage; "" for none.
 func (s *Service) ReplicationOf(id model.VMID, name string) string {
 	set, err := s.Cached()
-	jobs, err2 := mirror.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs, err2 := storecache.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil || err2 != nil {
 		return ""
 	}
@@ -94,7 +94,7 @@ func (s *Service) ReplicationOf(id model.VMID, name string) string {
 			continue
 		}
 		drv, err := set.On(job.Target).Driver(name)
-		if _, can := drv.(replicate.Storage); err == nil && (can || job.Synchronous) {
+		if _, can := drv.(snapsync.Storage); err == nil && (can || job.Synchronous) {
 			return job.ID
 		}
 	}
@@ -104,7 +104,7 @@ func (s *Service) ReplicationOf(id model.VMID, name string) string {
 // neededElsewhere refuses to delete a volume that a guest of another node needs here: a replica, a disk that is arriving, or one that is yet to be set aside.
 func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid string) error {
 	snap := s.Mirror.Snapshot()
-	jobs, err := mirror.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
+	jobs, err := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
 		return state.InFile(state.ReplicationCfgKey, err)
 	}
@@ -112,7 +112,7 @@ func (s *Service) neededElsewhere(ctx context.Context, d storage.Driver, volid s
 		if j.Target != s.Node || j.Remove != "" || !state.OwnsVolume(j.Guest, volid) {
 			continue
 		}
-		last, _ := mirror.Get[model.ReplicationState](snap, model.ReplicationPrefix+j.ID) // unreadable lists no replica
+		last, _ := storecache.Get[model.ReplicationState](snap, model.ReplicationPrefix+j.ID) // unreadable lists no replica
 		is := last.Value.Synchronous.Status != model.SyncStale && last.Value.Synchronous.Copies[volid] != ""
 		if r, ok := d.(storage.Replicator); ok && !is {
 			l, err := r.Lineage(ctx, volid)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -18,7 +18,7 @@ type Deps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Tasks  *task.List
 }
 
@@ -67,7 +67,7 @@ func (n *Publisher) tell(ctx context.Context) bool {
 		return true
 	}
 	key := model.TaskPrefix + n.Node
-	last, _ := mirror.Get[[]model.TaskNews](n.Mirror.Snapshot(), key) // what cannot be read is replaced as well
+	last, _ := storecache.Get[[]model.TaskNews](n.Mirror.Snapshot(), key) // what cannot be read is replaced as well
 	_, err := n.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: last.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(news))}})
 	if err != nil {
 		n.Log.Debug("cannot publish task events yet", "err", err)

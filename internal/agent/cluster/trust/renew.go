@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -21,7 +21,7 @@ type Renewer struct {
 	Node   string
 	Log    *slog.Logger
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Certs  *certs.Keeper
 	Now    func() time.Time
 }
@@ -97,7 +97,7 @@ func (r Renewer) caDue(ca *x509.Certificate) bool { return ca.NotAfter.Sub(r.Now
 // updateCA takes the CA certificate from the store, or extends it if that one expires soon.
 func (r Renewer) updateCA() error {
 	own := r.Certs.CA()
-	stored, err := mirror.Decode(r.Mirror.Snapshot(), state.CACertKey, certs.ParseCert)
+	stored, err := storecache.Decode(r.Mirror.Snapshot(), state.CACertKey, certs.ParseCert)
 	switch {
 	case err != nil || stored.Revision == 0: // the node is still joining
 		return err
@@ -121,7 +121,7 @@ func (r Renewer) updateCA() error {
 // Publish writes the node's key and certificate to its record, and a renewed CA certificate to the store.
 func (r Renewer) Publish(ctx context.Context) error {
 	snap := r.Mirror.Snapshot()
-	if ca, err := mirror.Decode(snap, state.CACertKey, certs.ParseCert); err == nil && ca.Revision != 0 && r.caDue(ca.Value) {
+	if ca, err := storecache.Decode(snap, state.CACertKey, certs.ParseCert); err == nil && ca.Revision != 0 && r.caDue(ca.Value) {
 		kv, _ := snap.Get(state.CACertKey)
 		if next := certs.EncodeCert(r.Certs.CA()); !bytes.Equal(next, kv.Value) {
 			if err := r.put(ctx, state.CACertKey, ca.Revision, next); err != nil {
@@ -129,7 +129,7 @@ func (r Renewer) Publish(ctx context.Context) error {
 			}
 		}
 	}
-	rec, err := mirror.Get[model.Node](snap, model.NodePrefix+r.Node)
+	rec, err := storecache.Get[model.Node](snap, model.NodePrefix+r.Node)
 	if err != nil || rec.Revision == 0 {
 		return err
 	}

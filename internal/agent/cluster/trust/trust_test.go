@@ -12,7 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/trust"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
@@ -33,7 +33,7 @@ func newCluster(t *testing.T) *cluster {
 	c.ca = testutil.Value(certs.NewCA("test", c.now))(t)
 	st, log := mem.New().Open("n1"), slog.New(slog.DiscardHandler)
 	c.Renewer = trust.Renewer{
-		Node: "n1", Log: log, Store: st, Mirror: mirror.New(st, log, nil), Now: func() time.Time { return c.now },
+		Node: "n1", Log: log, Store: st, Mirror: storecache.New(st, log, nil), Now: func() time.Time { return c.now },
 		Certs: c.keep(c.issue("n1")),
 	}
 	var wg sync.WaitGroup
@@ -73,7 +73,7 @@ func (c *cluster) record(k *certs.Keeper) {
 func (c *cluster) admit(by *certs.Keeper, name string) *certs.Keeper {
 	key, csr, err := certs.NewRequest(name, nil)
 	testutil.Must(c.t, err)
-	rec := testutil.Value(mirror.Get[model.Cluster](c.Mirror.Snapshot(), model.ClusterKey))(c.t)
+	rec := testutil.Value(storecache.Get[model.Cluster](c.Mirror.Snapshot(), model.ClusterKey))(c.t)
 	cert := testutil.Value(by.Admit(c.ca, csr, name, nil, trust.MembershipOf(rec.Value, rec.Revision), c.now))(c.t)
 	return c.keep(certs.Pair{Cert: cert, Key: key})
 }

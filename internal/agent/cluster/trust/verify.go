@@ -12,14 +12,14 @@ import (
 	"strconv"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // Verifier checks certificates, which TLS has verified against the CA, against this node's view of the cluster.
 type Verifier struct {
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	// Own returns this node's certificate.
 	Own func() *x509.Certificate
 }
@@ -30,7 +30,7 @@ func (v Verifier) Member(cert *x509.Certificate) error {
 	if recorded(snap, cert) {
 		return nil
 	}
-	cluster, _ := mirror.Get[model.Cluster](snap, model.ClusterKey) // if unreadable, no endorsement matches
+	cluster, _ := storecache.Get[model.Cluster](snap, model.ClusterKey) // if unreadable, no endorsement matches
 	if certs.AdmittedSince(cert, MembershipOf(cluster.Value, cluster.Revision), func(key string) bool {
 		return slices.ContainsFunc(v.nodes(), func(n model.Node) bool { return n.PublicKey == key })
 	}) {
@@ -62,8 +62,8 @@ func (v Verifier) StorePeer(cert *x509.Certificate, listed bool) error {
 func (v Verifier) nodes() []model.Node { return state.Roster{Mirror: v.Mirror}.Nodes() }
 
 // recorded reports whether the certificate is the one that its node's record describes.
-func recorded(snap mirror.Snapshot, cert *x509.Certificate) bool {
-	rec, err := mirror.Get[model.Node](snap, model.NodePrefix+cert.Subject.CommonName)
+func recorded(snap storecache.Snapshot, cert *x509.Certificate) bool {
+	rec, err := storecache.Get[model.Node](snap, model.NodePrefix+cert.Subject.CommonName)
 	switch n := rec.Value; {
 	case err != nil || rec.Revision == 0:
 		return false

@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/voting"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
@@ -164,8 +164,8 @@ func (n *node) start() {
 	})
 }
 
-func (n *node) mirror() *mirror.Mirror {
-	m, ctx := mirror.New(n.Store, slog.New(slog.DiscardHandler), nil), n.ctx
+func (n *node) mirror() *storecache.Mirror {
+	m, ctx := storecache.New(n.Store, slog.New(slog.DiscardHandler), nil), n.ctx
 	n.wg.Go(func() { m.Run(ctx) })
 	return m
 }

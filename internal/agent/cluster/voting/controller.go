@@ -13,7 +13,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/remote"
@@ -38,7 +38,7 @@ type Deps struct {
 	Node   string
 	Log    *slog.Logger
 	Store  Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Online func(node string) bool
 	// Every is the interval of the checks.
 	Every time.Duration
@@ -97,7 +97,7 @@ func (c *Controller) check(ctx context.Context, now time.Time) error {
 	ctx, cancel := context.WithTimeout(ctx, changeTimeout)
 	defer cancel()
 	// The records are read before the members, so that they are never corrected from an older list.
-	records, err := mirror.List[model.Node](c.Mirror.Snapshot(), model.NodePrefix)
+	records, err := storecache.List[model.Node](c.Mirror.Snapshot(), model.NodePrefix)
 	if _, ok := records[c.Node]; err != nil || !ok {
 		return err
 	}
@@ -118,7 +118,7 @@ func (c *Controller) check(ctx context.Context, now time.Time) error {
 }
 
 // checkMember completes this node's promotion and corrects its record. The leader corrects all records.
-func (c *Controller) checkMember(ctx context.Context, id string, records map[string]mirror.Record[model.Node]) error {
+func (c *Controller) checkMember(ctx context.Context, id string, records map[string]storecache.Record[model.Node]) error {
 	members, err := c.Store.Members(ctx)
 	if err != nil {
 		return err
@@ -139,7 +139,7 @@ func (c *Controller) checkMember(ctx context.Context, id string, records map[str
 	return err
 }
 
-func (c *Controller) recordVote(ctx context.Context, r mirror.Record[model.Node], members []etcd.Member) error {
+func (c *Controller) recordVote(ctx context.Context, r storecache.Record[model.Node], members []etcd.Member) error {
 	n := r.Value
 	m, ok := memberOf(n, members)
 	if n.Votes, n.MemberID = 0, ""; ok && m.Learner {
@@ -151,7 +151,7 @@ func (c *Controller) recordVote(ctx context.Context, r mirror.Record[model.Node]
 }
 
 // update replaces a node's record unless it equals n.
-func (c *Controller) update(ctx context.Context, r mirror.Record[model.Node], n model.Node) error {
+func (c *Controller) update(ctx context.Context, r storecache.Record[model.Node], n model.Node) error {
 	if n == r.Value {
 		return nil
 	}
@@ -175,7 +175,7 @@ func memberOf(n model.Node, members []etcd.Member) (etcd.Member, bool) {
 }
 
 // removeOwnMember removes the member of a client: its data was damaged, or it never caught up.
-func (c *Controller) removeOwnMember(ctx context.Context, self mirror.Record[model.Node]) error {
+func (c *Controller) removeOwnMember(ctx context.Context, self storecache.Record[model.Node]) error {
 	members, err := c.Store.Members(ctx)
 	if err != nil {
 		return err
@@ -190,7 +190,7 @@ func (c *Controller) removeOwnMember(ctx context.Context, self mirror.Record[mod
 }
 
 // checkClient takes a vote if it is this node's turn. It decides from the node records first, which costs no request.
-func (c *Controller) checkClient(ctx context.Context, now time.Time, records map[string]mirror.Record[model.Node]) error {
+func (c *Controller) checkClient(ctx context.Context, now time.Time, records map[string]storecache.Record[model.Node]) error {
 	nodes := c.observe(now, records)
 	d, ok := voters.Decide(c.Node, nodes)
 	if !ok {
@@ -232,7 +232,7 @@ func (c *Controller) checkClient(ctx context.Context, now time.Time, records map
 	return c.checkMember(ctx, c.Store.MemberID(), nil)
 }
 
-func countVoters(records map[string]mirror.Record[model.Node]) (n int) {
+func countVoters(records map[string]storecache.Record[model.Node]) (n int) {
 	for _, r := range records {
 		n += r.Value.Votes
 	}
@@ -252,7 +252,7 @@ func (c *Controller) due(now time.Time, d voters.Decision) bool {
 }
 
 // observe describes the nodes, and notes since when they have been offline.
-func (c *Controller) observe(now time.Time, records map[string]mirror.Record[model.Node]) []voters.Node {
+func (c *Controller) observe(now time.Time, records map[string]storecache.Record[model.Node]) []voters.Node {
 	for name := range c.offline {
 		if _, ok := records[name]; !ok {
 			delete(c.offline, name)

@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/cluster/store/mem"
@@ -57,7 +57,7 @@ func removedBySixthNode(t *testing.T, period time.Duration, edit func(n *model.N
 	ctx, cancel := context.WithTimeout(t.Context(), period)
 	defer cancel()
 	log := slog.New(slog.DiscardHandler)
-	m := mirror.New(records, log, nil)
+	m := storecache.New(records, log, nil)
 	go m.Run(ctx)
 	online := func(string) bool { return true }
 	New(Deps{Node: "n6", Log: log, Store: f, Mirror: m, Online: online, Every: time.Second, ReplaceAfter: time.Minute}).Run(ctx)

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store/remote"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/host/network"
@@ -74,7 +74,7 @@ func NewDirectory(ms *nodeconfig.Membership, file string, config *tls.Config) *D
 }
 
 // Follow keeps the list and its file equal to the node records until ctx is done.
-func (d *Directory) Follow(ctx context.Context, m *mirror.Mirror, log *slog.Logger) {
+func (d *Directory) Follow(ctx context.Context, m *storecache.Mirror, log *slog.Logger) {
 	changed, stop := m.Subscribe(model.NodePrefix)
 	defer stop()
 	var saved []byte

@@ -14,7 +14,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
@@ -45,7 +45,7 @@ func Answer(ctx context.Context, st members, cluster string, q Question) (Standi
 	if q.Cluster != cluster {
 		return Standing{}, model.Invalidf("cluster", "this node is in another cluster")
 	}
-	rec, err := mirror.Read[model.Node](ctx, st, model.NodePrefix+q.Node)
+	rec, err := storecache.Read[model.Node](ctx, st, model.NodePrefix+q.Node)
 	if err != nil {
 		return Standing{}, err
 	}

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -19,7 +19,7 @@ const clearErrorTimeout = 10 * time.Second
 func (h *Resources) CheckNotFailed(ctx context.Context, id model.VMID) error {
 	key := model.HAStatusPrefix + h.SID(id)
 	failed := func() bool {
-		st, _ := mirror.Get[ha.Status](h.Mirror.Snapshot(), key) // a damaged record holds nothing back
+		st, _ := storecache.Get[ha.Status](h.Mirror.Snapshot(), key) // a damaged record holds nothing back
 		return st.Value.State == ha.StatusError
 	}
 	if !failed() {

@@ -3,7 +3,7 @@ package guest
 import (
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -11,8 +11,8 @@ import (
 // CheckNotFrozen refuses what a person asks of a guest of node that is an HA resource while HA is disarmed with freeze: then everything stays as it is.
 func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	s := h.Mirror.Snapshot()
-	mode, _ := mirror.Get[ha.Mode](s, model.HAModeKey)
-	request, _ := mirror.Get[ha.NodeRequest](s, model.HARequestPrefix+node)
+	mode, _ := storecache.Get[ha.Mode](s, model.HAModeKey)
+	request, _ := storecache.Get[ha.NodeRequest](s, model.HARequestPrefix+node)
 	now := time.Now().Unix()
 	what, since, until, of := mode.Value.At(now), mode.Value.Since, mode.Value.Until, ""
 	if what == ha.Armed { // as the manager and the worker see it, the cluster's comes first

@@ -8,7 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	corememory "sauh.dev/sauh/internal/core/memory"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/place"
@@ -24,7 +24,7 @@ type MemoryDeps struct {
 	Node      string
 	Paths     nodeconfig.Paths
 	Log       *slog.Logger
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Processes *Table
 	Total     func() (total, available int64, err error)
 	// FreePages is the number of huge pages of that many bytes that are reserved and free.
@@ -99,7 +99,7 @@ func (n *Memory) CheckFree(memoryMiB, hugePagesMiB, inUse int64) error {
 }
 
 // configuredLocked is the memory that all guests but one may use here.
-func (n *Memory) configuredLocked(snap mirror.Snapshot, but model.VMID) int64 {
+func (n *Memory) configuredLocked(snap storecache.Snapshot, but model.VMID) int64 {
 	guests := map[model.VMID]int64{}
 	for id, mib := range n.coming {
 		guests[id] = mib
@@ -116,7 +116,7 @@ func (n *Memory) configuredLocked(snap mirror.Snapshot, but model.VMID) int64 {
 }
 
 // written is what the file of a guest of this node says, by which HA goes; 0 without one that can be read.
-func (n *Memory) written(snap mirror.Snapshot, id model.VMID) int64 {
+func (n *Memory) written(snap storecache.Snapshot, id model.VMID) int64 {
 	f, ok := state.GuestOn(snap, n.Node, id)
 	if !ok || f.Err != nil {
 		return 0

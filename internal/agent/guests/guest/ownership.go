@@ -5,7 +5,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -14,8 +14,8 @@ import (
 // Ownership is what the store says of a guest, read linearizably.
 type Ownership struct {
 	Config    store.KV // this node's file
-	Protected mirror.Record[model.Protected]
-	Intent    mirror.Record[model.Intent]
+	Protected storecache.Record[model.Protected]
+	Intent    storecache.Record[model.Intent]
 	State     pveconf.HAState // "" for a guest that is no HA resource
 	Storages  storages.Set
 }
@@ -41,10 +41,10 @@ func ReadOwnership(ctx context.Context, st store.Store, stores *storages.Service
 		return o, state.WriteError(what, err)
 	}
 	o.Config = kv
-	if o.Protected, err = mirror.Read[model.Protected](ctx, st, model.ProtectedPrefix+id.String()); err != nil {
+	if o.Protected, err = storecache.Read[model.Protected](ctx, st, model.ProtectedPrefix+id.String()); err != nil {
 		return o, state.WriteError(what, err)
 	}
-	if o.Intent, err = mirror.Read[model.Intent](ctx, st, model.IntentPrefix+id.String()); err != nil {
+	if o.Intent, err = storecache.Read[model.Intent](ctx, st, model.IntentPrefix+id.String()); err != nil {
 		return o, state.WriteError(what, err)
 	}
 	all, err := state.ReadEffective(ctx, st, state.HAResourcesKey, pveconf.ParseHAResources)

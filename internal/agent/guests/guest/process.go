@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/ha"
 	corehealth "sauh.dev/sauh/internal/core/health"
 	"sauh.dev/sauh/internal/core/model"
@@ -129,7 +129,7 @@ func CheckNotMigrating(files state.Guests, id model.VMID, p *Process) error {
 	if _, err := files.Own(id); err != nil {
 		return err
 	}
-	intent, err := mirror.Get[model.Intent](files.Mirror.Snapshot(), model.IntentPrefix+id.String())
+	intent, err := storecache.Get[model.Intent](files.Mirror.Snapshot(), model.IntentPrefix+id.String())
 	if err != nil || intent.Revision != 0 || p.Incoming.Load() {
 		return model.Errorf(model.ErrBusy, "guest %s is being migrated; wait for the migration to finish", id)
 	}

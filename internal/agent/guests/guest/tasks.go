@@ -4,7 +4,7 @@ import (
 	"context"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -15,7 +15,7 @@ type Tasks struct {
 	Locks  *Locks
 	List   *task.List
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 }
 
 // Start runs f as a task that holds the guest's lock.

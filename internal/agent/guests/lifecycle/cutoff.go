@@ -7,7 +7,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/rbd"
@@ -34,7 +34,7 @@ func (o *Power) RestartBlocklisted(ctx context.Context) { (&cutOff{Power: o}).ru
 func (c *cutOff) run(ctx context.Context) {
 	seen := int64(0)
 	for ctx.Err() == nil {
-		rec, err := mirror.Get[int64](c.Mirror.Snapshot(), model.HAServedPrefix+c.Node)
+		rec, err := storecache.Get[int64](c.Mirror.Snapshot(), model.HAServedPrefix+c.Node)
 		if err == nil && rec.Revision != seen && c.Quorate() && c.allWell(ctx) {
 			seen = rec.Revision
 		}

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -27,7 +27,7 @@ type PowerDeps struct {
 	BootID    string // boot id
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Quorate   func() bool
 	Files     state.Guests
 	Resources *guest.Resources

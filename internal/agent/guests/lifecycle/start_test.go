@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -385,7 +385,7 @@ func TestAStartReadsTheStoragesFromTheMajority(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+n.Allocate("nfs", 100)+"\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	n.SetEpoch(7)
-	n.Member.Storages.Mirror = mirror.New(n.Store, n.Agent.Log, nil) // it has seen nothing yet
+	n.Member.Storages.Mirror = storecache.New(n.Store, n.Agent.Log, nil) // it has seen nothing yet
 	_ = n.Start(100)
 	calls := g.Calls("protect")
 	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.Pills) != 1 {

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/guestnet"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/trust"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
@@ -129,12 +129,12 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	return reply, nil
 }
 
-func (m *Service) checkSecret(ctx context.Context, r JoinRequest, now time.Time) (mirror.Record[joinSecret], error) {
+func (m *Service) checkSecret(ctx context.Context, r JoinRequest, now time.Time) (storecache.Record[joinSecret], error) {
 	refuse := func(why string) error {
 		return model.Errorf(model.ErrInvalid, "the join key %s; create a new one on a cluster member "+
 			"(`sauh cluster key`, or Nodes > Add node in the web UI)", why)
 	}
-	s, err := mirror.Read[joinSecret](ctx, m.Store, model.JoinPrefix+r.ID)
+	s, err := storecache.Read[joinSecret](ctx, m.Store, model.JoinPrefix+r.ID)
 	switch {
 	case err != nil:
 		return s, state.WriteError("check the join key", err)
@@ -193,7 +193,7 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 // reserve uses the secret up and records the node, without a vote yet. The
 // cluster's record, read before the nodes were, is compared and written again,
 // so that of two joins at once one starts over and no number is given twice.
-func (m *Service) reserve(ctx context.Context, r JoinRequest, s mirror.Record[joinSecret], cluster store.KV, n model.Node) error {
+func (m *Service) reserve(ctx context.Context, r JoinRequest, s storecache.Record[joinSecret], cluster store.KV, n model.Node) error {
 	vacate, err := m.vacate(ctx, n.Name)
 	if err != nil {
 		return state.WriteError("admit "+n.Name, err)
@@ -241,7 +241,7 @@ func (m *Service) promote(node model.Node, id string) {
 // recordVote writes that a node is a voter, however often its record changes meanwhile: the node itself writes it, too.
 func (m *Service) recordVote(ctx context.Context, name, id string) error {
 	for {
-		n, err := mirror.Read[model.Node](ctx, m.Store, model.NodePrefix+name)
+		n, err := storecache.Read[model.Node](ctx, m.Store, model.NodePrefix+name)
 		if err == nil && n.Revision == 0 {
 			return nil // removed again
 		}
@@ -265,7 +265,7 @@ const takeBackLimit = 10 * time.Second
 
 // takeBack undoes reserve and AddLearner, each until it succeeded or the time is over. id is "" if the answer of AddLearner was
 // lost: the learner may be there all the same, and is known by its addresses alone then.
-func (m *Service) takeBack(node model.Node, id string, secret *mirror.Record[joinSecret], secretID string) {
+func (m *Service) takeBack(node model.Node, id string, secret *storecache.Record[joinSecret], secretID string) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), takeBackLimit)
 	defer cancel()
 	steps := []func() error{

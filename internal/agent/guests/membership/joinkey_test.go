@@ -8,7 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/guests/membership"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -16,7 +16,7 @@ import (
 func TestAKeyEndsAtItsSecond(t *testing.T) {
 	n := agenttest.NewNode(t)
 	r := n.JoinRequest(2, time.Now())
-	rec, err := mirror.Read[membership.JoinSecret](t.Context(), n.Store, model.JoinPrefix+r.ID)
+	rec, err := storecache.Read[membership.JoinSecret](t.Context(), n.Store, model.JoinPrefix+r.ID)
 	testutil.Must(t, err)
 	end := time.Unix(rec.Value.Expires, 0)
 	r.Time = end.UnixNano()

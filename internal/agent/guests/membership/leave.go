@@ -10,7 +10,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/etcd"
 	"sauh.dev/sauh/internal/core/model"
@@ -42,7 +42,7 @@ var ErrStays = errors.New("this node remains a cluster member")
 // Writable says why nothing may be changed through this node, nil while it is a member that stays. It asks the mirror: what a
 // change rests on is compared by its own transaction.
 func (m *Service) Writable() error {
-	rec, err := mirror.Get[model.Node](m.Mirror.Snapshot(), model.NodePrefix+m.Node)
+	rec, err := storecache.Get[model.Node](m.Mirror.Snapshot(), model.NodePrefix+m.Node)
 	switch {
 	case err != nil: // it is in the log, and says nothing of leaving
 		return nil
@@ -130,7 +130,7 @@ func nodeNames(nodes []model.Node) string {
 }
 
 // readNodes reads this node's record and the others', linearizably.
-func (m *Service) readNodes(ctx context.Context) (self mirror.Record[model.Node], others []model.Node, err error) {
+func (m *Service) readNodes(ctx context.Context) (self storecache.Record[model.Node], others []model.Node, err error) {
 	kvs, _, err := m.Store.List(ctx, model.NodePrefix, store.Linearizable)
 	if err != nil {
 		return self, nil, err
@@ -141,7 +141,7 @@ func (m *Service) readNodes(ctx context.Context) (self mirror.Record[model.Node]
 			return self, nil, fmt.Errorf("read %s: %w", kv.Key, err)
 		}
 		if n.Name == m.Node {
-			self = mirror.Record[model.Node]{Value: n, Revision: kv.ModRevision}
+			self = storecache.Record[model.Node]{Value: n, Revision: kv.ModRevision}
 		} else {
 			others = append(others, n)
 		}
@@ -249,7 +249,7 @@ func (m *Service) guestsHere(ctx context.Context, anywhere bool) ([]model.VMID, 
 	return ids, err
 }
 
-func (m *Service) unmark(ctx context.Context, self mirror.Record[model.Node]) error {
+func (m *Service) unmark(ctx context.Context, self storecache.Record[model.Node]) error {
 	self.Value.Leaving = false
 	key := model.NodePrefix + m.Node
 	_, err := m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: self.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(self.Value))}})

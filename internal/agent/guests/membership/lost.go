@@ -5,7 +5,7 @@ import (
 	"errors"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -14,7 +14,7 @@ import (
 // of a lost node. A lost node's liveness record goes too, so that the node registers above the epoch of its guard.
 func (m *Service) vacate(ctx context.Context, name string) (store.Txn, error) {
 	record, live := model.NodePrefix+name, model.LivePrefix+name
-	old, err := mirror.Read[model.Node](ctx, m.Store, record)
+	old, err := storecache.Read[model.Node](ctx, m.Store, record)
 	if err != nil || !old.Value.Lost {
 		return store.Txn{If: []store.Cond{{Key: record}}}, err
 	}
@@ -40,7 +40,7 @@ var errJoined = errors.New("the node has joined")
 // The joining node then considers itself a member, and its records stay: the result is errJoined.
 func (m *Service) withdrawRecords(ctx context.Context, n model.Node, id string) error {
 	op := m.withdraw(n)
-	record, err := mirror.Read[model.Node](ctx, m.Store, op.Key)
+	record, err := storecache.Read[model.Node](ctx, m.Store, op.Key)
 	if err != nil {
 		return err
 	}

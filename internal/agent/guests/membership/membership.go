@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -28,7 +28,7 @@ import (
 // Deps are the dependencies of [Service].
 type Deps struct {
 	Node          string
-	Mirror        *mirror.Mirror
+	Mirror        *storecache.Mirror
 	Cluster       model.Cluster
 	CAFingerprint string // used if Certs is nil
 	Certs         *certs.Keeper

@@ -6,7 +6,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -15,7 +15,7 @@ import (
 func (m *Service) awaitConfirmation(node model.Node) {
 	deadline := time.Now().Add(joinLimit)
 	for m.Ctx.Err() == nil {
-		rec, err := mirror.Read[model.Node](m.Ctx, m.Store, model.NodePrefix+node.Name)
+		rec, err := storecache.Read[model.Node](m.Ctx, m.Store, model.NodePrefix+node.Name)
 		switch {
 		case err != nil:
 		case rec.Revision == 0 || rec.Value.Joined != node.Joined || rec.Value.Lost:
@@ -40,7 +40,7 @@ func (m *Service) Confirm(ctx context.Context) error {
 	defer cancel()
 	key := model.NodePrefix + m.Node
 	for {
-		rec, err := mirror.Read[model.Node](ctx, m.Store, key)
+		rec, err := storecache.Read[model.Node](ctx, m.Store, key)
 		switch {
 		case err != nil:
 		case rec.Revision == 0:

@@ -10,9 +10,9 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/api"
@@ -45,8 +45,8 @@ func (f *Service) vanished(key string, missing bool) bool {
 }
 
 // all are the records of guests that went on from copies, by key.
-func (f *Service) all() map[string]mirror.Record[model.Failover] {
-	out, _ := mirror.List[model.Failover](f.Mirror.Snapshot(), model.FailoverPrefix) // what cannot be read is in the log
+func (f *Service) all() map[string]storecache.Record[model.Failover] {
+	out, _ := storecache.List[model.Failover](f.Mirror.Snapshot(), model.FailoverPrefix) // what cannot be read is in the log
 	return out
 }
 
@@ -77,7 +77,7 @@ func (f *Service) Run(ctx context.Context) {
 }
 
 // follow does what is this node's of one record.
-func (f *Service) follow(ctx context.Context, id model.VMID, lost string, rec mirror.Record[model.Failover]) error {
+func (f *Service) follow(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
 	g, err := f.Files.Owner(id) // nobody's if it was destroyed since: its old disks are kept all the same
 	_, gone := state.Roster{Mirror: f.Mirror}.Node(lost)
 	switch v := rec.Value; {
@@ -101,7 +101,7 @@ func (f *Service) follow(ctx context.Context, id model.VMID, lost string, rec mi
 
 // giveBack returns a guest that cannot go on from its copies here to the node that it was lost with, and that is back: its disks there have everything. Otherwise it would
 // run nowhere, and nobody could move it.
-func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec mirror.Record[model.Failover]) error {
+func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec storecache.Record[model.Failover]) error {
 	useless := f.CheckReplicas(ctx, rec.Value)
 	if useless == nil {
 		return nil // its next start goes on from them
@@ -115,7 +115,7 @@ func (f *Service) giveBack(ctx context.Context, id model.VMID, lost string, rec 
 		if err != nil {
 			return err
 		}
-		live, err := mirror.Read[model.Live](ctx, f.Store, model.LivePrefix+lost)
+		live, err := storecache.Read[model.Live](ctx, f.Store, model.LivePrefix+lost)
 		if err != nil {
 			return err
 		}
@@ -173,7 +173,7 @@ func withLeft(o guest.Ownership, left map[string]string) (*pveconf.Guest, error)
 }
 
 // setAside keeps what this node's disks of a guest have that the guest went on without.
-func (f *Service) setAside(ctx context.Context, id model.VMID, rec mirror.Record[model.Failover]) error {
+func (f *Service) setAside(ctx context.Context, id model.VMID, rec storecache.Record[model.Failover]) error {
 	if f.Processes.CheckAbsent(id) != nil {
 		return nil // it is being ended
 	}
@@ -188,7 +188,7 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec mirror.Record
 			return err
 		}
 		defer free()
-		t.Logf("guest %s failed over to node %s using the replica from %s", id, rec.Value.To, replicate.Moment(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
+		t.Logf("guest %s failed over to node %s using the replica from %s", id, rec.Value.To, snapsync.Moment(rec.Value.Snapshot).UTC().Format("2006-01-02 15:04:05.000"))
 		next := rec.Value
 		working, cancel := storage.WhileAdvancing(ctx, storage.StallTimeout)
 		defer cancel()
@@ -212,7 +212,7 @@ func (f *Service) setAside(ctx context.Context, id model.VMID, rec mirror.Record
 }
 
 // forget ends the report of disks that a person has deleted, or whose storage is none any more.
-func (f *Service) forget(ctx context.Context, id model.VMID, rec mirror.Record[model.Failover]) error {
+func (f *Service) forget(ctx context.Context, id model.VMID, rec storecache.Record[model.Failover]) error {
 	set, err := f.Storages.Read(ctx)
 	if err != nil {
 		return err
@@ -255,7 +255,7 @@ func (f *Service) write(ctx context.Context, id model.VMID, lost string, revisio
 
 // turns says whether the job whose copies the guest went on from is to turn round: its target has the guest now, and no other job copies it to the lost node.
 func (f *Service) turns(id model.VMID, lost string, v model.Failover) bool {
-	jobs, _ := mirror.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // one that cannot be read has none, and stays as it is
+	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // one that cannot be read has none, and stays as it is
 	is := func(j pveconf.Replication) bool { return j.ID == v.Job && j.Target == v.To && j.Remove == "" }
 	taken := func(j pveconf.Replication) bool { return j.Guest == id && j.Target == lost }
 	return slices.ContainsFunc(jobs.Value, is) && !slices.ContainsFunc(jobs.Value, taken)
@@ -263,7 +263,7 @@ func (f *Service) turns(id model.VMID, lost string, v model.Failover) bool {
 
 // receives reports whether a job will replicate a guest to this node, which it failed over from.
 func (f *Service) receives(id model.VMID, v model.Failover) bool {
-	jobs, _ := mirror.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // as in turns
+	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // as in turns
 	return f.turns(id, f.Node, v) || slices.ContainsFunc(jobs.Value, func(j pveconf.Replication) bool {
 		return j.Guest == id && j.Target == f.Node && j.Remove == ""
 	})
@@ -272,7 +272,7 @@ func (f *Service) receives(id model.VMID, v model.Failover) bool {
 // turn makes the lost node the target of that job. The record can predate a migration or another failover that has
 // brought the guest back. That one then reverses the job, and needs the job's state for it.
 func (f *Service) turn(ctx context.Context, lost string, v model.Failover) error {
-	job, _ := mirror.Get[model.ReplicationState](f.Mirror.Snapshot(), model.ReplicationPrefix+v.Job) // or has no sync
+	job, _ := storecache.Get[model.ReplicationState](f.Mirror.Snapshot(), model.ReplicationPrefix+v.Job) // or has no sync
 	fromElsewhere := !slices.Contains([]string{"", lost, f.Node}, job.Value.Source)
 	if fromElsewhere || job.Value.Migrating || job.Value.Synchronous.Status != "" {
 		return nil

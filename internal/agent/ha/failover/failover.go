@@ -16,9 +16,9 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/agent/transfer/syncrep"
 	"sauh.dev/sauh/internal/api"
@@ -34,10 +34,10 @@ import (
 // Deps are the dependencies of [Service].
 type Deps struct {
 	Node      string
-	Keeper    replicate.Keeper
+	Keeper    snapsync.Keeper
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Files     state.Guests
 	Storages  *storages.Service
 	Resources *guest.Resources
@@ -59,7 +59,7 @@ type Deps struct {
 }
 
 // Service bring guests of lost nodes to this one by a person's word, and have those that come by HA's go on from the copies of their disks. The protocol is in
-// agent/protocol/replicate/DESIGN.md.
+// agent/protocol/snapsync/DESIGN.md.
 type Service struct {
 	Deps
 
@@ -240,7 +240,7 @@ func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(
 			return m, state.WriteError("mark node "+g.Node+" as fenced", err)
 		}
 	}
-	prot, err := mirror.Read[model.Protected](ctx, f.Store, model.ProtectedPrefix+g.ID.String())
+	prot, err := storecache.Read[model.Protected](ctx, f.Store, model.ProtectedPrefix+g.ID.String())
 	if err != nil {
 		return m, state.WriteError("look up guest "+g.ID.String(), err)
 	}
@@ -250,7 +250,7 @@ func (f *Service) gone(ctx context.Context, g state.Guest, word bool, logf func(
 			return m, err
 		}
 	}
-	to, err := mirror.Read[model.Node](ctx, f.Store, model.NodePrefix+f.Node)
+	to, err := storecache.Read[model.Node](ctx, f.Store, model.NodePrefix+f.Node)
 	return ha.Move{
 		VMID: g.ID, From: g.Node, To: f.Node, LiveRevision: revision, ConfigRevision: g.Revision, ProtectedRevision: prot.Revision, ToRevision: to.Revision,
 		DropLock: ha.DeadLock(g.Config.Lock()), Kind: ha.KindOf(g.Kind()),
@@ -303,12 +303,12 @@ func LocalDisks(conf *pveconf.Guest, all []pveconf.Storage) []pveconf.Disk {
 // guest could not boot without them, or would have no disk left.
 func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
 	s := f.Mirror.Snapshot()
-	jobs, _ := mirror.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications) // ReplicasOf says what is wrong with it
+	jobs, _ := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications) // ReplicasOf says what is wrong with it
 	copied := map[string]bool{}
 	for _, job := range jobs.Value {
-		state, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
+		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID)
 		for _, d := range own {
-			if job.Guest == g.ID && job.Target == f.Node && replicate.Missing(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
+			if job.Guest == g.ID && job.Target == f.Node && snapsync.Missing(job, state.Value, g.Node, []pveconf.Disk{d}) == "" {
 				copied[d.Key] = true
 			}
 		}
@@ -335,10 +335,10 @@ func (f *Service) uncopied(g state.Guest, own []pveconf.Disk) (keys []string) {
 
 // VerifiedReplicas are copies that a guest can go on from, and the revision of the record that says so.
 type VerifiedReplicas struct {
-	replicate.Copy
+	snapsync.Copy
 	revision int64
 	volumes  []string
-	before   mirror.Record[model.Failover] // of the same node, when it was lost before
+	before   storecache.Record[model.Failover] // of the same node, when it was lost before
 }
 
 // Replicas describes the replicas for the transaction that moves the guest.
@@ -350,13 +350,13 @@ func (c VerifiedReplicas) Replicas() *ha.Copy {
 }
 
 // ReplicasOf lists the jobs whose copies can stand in for disks of a guest that node had, the least loss first; why says what is wrong with the others.
-func ReplicasOf(s mirror.Snapshot, id model.VMID, node string, own []pveconf.Disk, now time.Time) (out []VerifiedReplicas, why string) {
-	jobs, err := mirror.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
+func ReplicasOf(s storecache.Snapshot, id model.VMID, node string, own []pveconf.Disk, now time.Time) (out []VerifiedReplicas, why string) {
+	jobs, err := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
 	if err != nil {
 		return nil, state.InFile(state.ReplicationCfgKey, err).Error()
 	}
-	live, _ := mirror.Get[model.Live](s, model.LivePrefix+node)
-	before, _ := mirror.Get[model.Failover](s, model.FailoverKey(id, node))
+	live, _ := storecache.Get[model.Live](s, model.LivePrefix+node)
+	before, _ := storecache.Get[model.Failover](s, model.FailoverKey(id, node))
 	var volumes []string
 	for _, d := range own {
 		volumes = append(volumes, d.Volume)
@@ -365,12 +365,12 @@ func ReplicasOf(s mirror.Snapshot, id model.VMID, node string, own []pveconf.Dis
 		if job.Guest != id {
 			continue
 		}
-		state, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // one that cannot be read proves nothing
-		if missing := replicate.Missing(job, state.Value, node, own); missing != "" {
+		state, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // one that cannot be read proves nothing
+		if missing := snapsync.Missing(job, state.Value, node, own); missing != "" {
 			why = strings.TrimPrefix(why+"; ", "; ") + job.ID + ": " + missing
 			continue
 		}
-		out = append(out, VerifiedReplicas{replicate.CopyOf(job, state.Value, live.Value, now), state.Revision, volumes, before})
+		out = append(out, VerifiedReplicas{snapsync.CopyOf(job, state.Value, live.Value, now), state.Revision, volumes, before})
 	}
 	slices.SortStableFunc(out, func(a, b VerifiedReplicas) int { return cmp.Compare(a.Lost, b.Lost) })
 	return out, why
@@ -383,7 +383,7 @@ func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ..
 		return state.WriteError("look up guest "+id.String(), err)
 	}
 	for _, kv := range kvs {
-		rec, err := mirror.Read[model.Failover](ctx, f.Store, kv.Key)
+		rec, err := storecache.Read[model.Failover](ctx, f.Store, kv.Key)
 		if err != nil {
 			return state.WriteError("look up guest "+id.String(), err)
 		}
@@ -397,7 +397,7 @@ func (f *Service) Adopt(ctx context.Context, id model.VMID, logf func(string, ..
 	return nil
 }
 
-func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec mirror.Record[model.Failover], logf func(string, ...any)) error {
+func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec storecache.Record[model.Failover], logf func(string, ...any)) error {
 	if rec.Value.Synchronous {
 		return f.Synchronous.Promote(ctx, id)
 	}
@@ -420,7 +420,7 @@ func (f *Service) adoptFrom(ctx context.Context, id model.VMID, key string, rec 
 	}
 	logf("WARN: guest %s starts from its replicas of %s; up to %.1f s of writes are lost, or more if it kept "+
 		"running while its node was unresponsive",
-		id, replicate.Moment(next.Snapshot).UTC().Format("2006-01-02 15:04:05.000"), next.Lost)
+		id, snapsync.Moment(next.Snapshot).UTC().Format("2006-01-02 15:04:05.000"), next.Lost)
 	return nil
 }
 

@@ -18,7 +18,7 @@ import (
 	"sauh.dev/sauh/internal/agent/ha/failover"
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -115,7 +115,7 @@ func TestAGuestStaysWhileItMayRunWhereItWas(t *testing.T) {
 }
 
 // hanging is a storage that never responds.
-type hanging struct{ replicate.Storage }
+type hanging struct{ snapsync.Storage }
 
 func (hanging) Lineage(ctx context.Context, _ string) (storage.Lineage, error) {
 	<-ctx.Done()
@@ -125,8 +125,8 @@ func (hanging) Lineage(ctx context.Context, _ string) (storage.Lineage, error) {
 func TestAFailoverFailsIfTheStorageOfTheReplicasHangs(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n, _, _ := agenttest.NewFailoverNode(t)
-		n.Member.Failovers.Keeper.Storages = func() (map[string]replicate.Storage, error) {
-			return map[string]replicate.Storage{"tank": hanging{}}, nil
+		n.Member.Failovers.Keeper.Storages = func() (map[string]snapsync.Storage, error) {
+			return map[string]snapsync.Storage{"tank": hanging{}}, nil
 		}
 		if err := n.Failover(api.FailoverRequest{AcceptLoss: true, NodeIsOff: true}); !errors.Is(err, context.DeadlineExceeded) {
 			t.Errorf("got %v, want a timeout", err)
@@ -260,7 +260,7 @@ func TestCopiesThatAreAboutToBeWrittenAreNoneToGoOnFrom(t *testing.T) {
 	if all, why := failover.ReplicasOf(n.Member.Mirror.Snapshot(), 300, "n2", []pveconf.Disk{{Key: "virtio0", Volume: agenttest.DiskOf300}}, time.Now()); len(all) != 0 || !strings.Contains(why, "no sync has completed yet") {
 		t.Errorf("%+v: %s", all, why)
 	}
-	if s := n.Member.Replication.State("300-0"); s.Source != "n2" || len(s.Volumes) != 1 || !replicate.Next(jobs[0], s, "n2", time.Now()).Before(time.Now().Add(time.Second)) {
+	if s := n.Member.Replication.State("300-0"); s.Source != "n2" || len(s.Volumes) != 1 || !snapsync.Next(jobs[0], s, "n2", time.Now()).Before(time.Now().Add(time.Second)) {
 		t.Errorf("%+v: the next cycle does not make them anew", s)
 	}
 }
@@ -306,7 +306,7 @@ func TestANodeThatIsBackSetsItsDisksAsideAndThenKeepsCopies(t *testing.T) {
 	there := n.Member.Failovers.Keeper.Storages
 	tasks := func() int { all, _ := n.Agent.Tasks.ListTasks(t.Context()); return len(all) }
 	before := tasks()
-	n.Member.Failovers.Keeper.Storages = func() (map[string]replicate.Storage, error) { return nil, errors.New("no pool") }
+	n.Member.Failovers.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return nil, errors.New("no pool") }
 	if err := n.Member.Failovers.Follow(t.Context(), 300, "n1", n.Member.Failovers.All()["300/n1"]); err == nil || tasks() != before {
 		t.Errorf("%v; a task was started that can only fail", err)
 	}
@@ -425,7 +425,7 @@ func TestPromotedReplicasDoNotCountIfTheGuestReturnsBeforeItsJobReverses(t *test
 	}
 	r := n.Member.Replication
 	job, s := testutil.Value(r.Jobs())(t)[0], r.State("300-0")
-	if s.Source != "n2" || replicate.Next(job, s, "n2", now).After(now) {
+	if s.Source != "n2" || snapsync.Next(job, s, "n2", now).After(now) {
 		t.Errorf("want source n2 and a sync that is due: %+v", s)
 	}
 }

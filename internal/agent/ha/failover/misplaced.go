@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
@@ -95,7 +95,7 @@ func (f *Service) takeMisplaced(ctx context.Context, t *task.Task, g state.Guest
 		t.Logf("WARN: a migration can renumber disks; check in `%s config %s` that each drive has the right volume",
 			g.Kind().Command(), g.ID)
 	}
-	jobs, _ := mirror.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // else none runs
+	jobs, _ := storecache.Decode(f.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // else none runs
 	for _, job := range jobs.Value {
 		if job.Guest != g.ID || job.Target != f.Node {
 			continue

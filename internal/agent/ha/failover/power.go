@@ -8,7 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/fence"
@@ -45,7 +45,7 @@ func (f *Service) queryPower(ctx context.Context, node string, confirmed bool) (
 	requested := sys.BootTime()
 	f.asking.Lock()
 	defer f.asking.Unlock()
-	live, err := mirror.Read[model.Live](ctx, f.Store, model.LivePrefix+node)
+	live, err := storecache.Read[model.Live](ctx, f.Store, model.LivePrefix+node)
 	if err != nil {
 		return fence.Outcome{}, state.WriteError("look up node "+node, err)
 	}

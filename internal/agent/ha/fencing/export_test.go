@@ -6,20 +6,20 @@ import (
 	"sync/atomic"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/ha/beacon"
 	"sauh.dev/sauh/internal/ha/fence"
+	"sauh.dev/sauh/internal/ha/heartbeat"
 )
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
 func (b *Heartbeats) AlarmLog() []api.HAAlarm { return b.alarms() }
 
-func (b *Heartbeats) Begin(ctx context.Context, cfg beacon.Config) bool { return b.begin(ctx, cfg) }
+func (b *Heartbeats) Begin(ctx context.Context, cfg heartbeat.Config) bool { return b.begin(ctx, cfg) }
 
 func (b *Heartbeats) Rest(id model.VMID) { b.rest(id) }
 
@@ -31,7 +31,7 @@ type Entitled = entitled
 
 func (f *Fencer) Active() *atomic.Bool { return &f.active }
 
-func (f *Fencer) Due(snap mirror.Snapshot, node string, now time.Time) []string {
+func (f *Fencer) Due(snap storecache.Snapshot, node string, now time.Time) []string {
 	return f.due(snap, node, now)
 }
 
@@ -55,7 +55,7 @@ func (f *Fencer) Release(ctx context.Context) { f.release(ctx) }
 
 func (f *Fencer) Said() *map[string]saying { return &f.said }
 
-func (f *Fencer) Serve(ctx context.Context, snap mirror.Snapshot, node string, epoch uint64) {
+func (f *Fencer) Serve(ctx context.Context, snap storecache.Snapshot, node string, epoch uint64) {
 	f.serve(ctx, snap, node, epoch)
 }
 

@@ -15,7 +15,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/ha"
@@ -33,7 +33,7 @@ type FencerDeps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *mirror.Mirror
+	Mirror   *storecache.Mirror
 	Liveness entitled
 	// Heartbeat is when the last one of a node arrived.
 	Heartbeat func(node string) (corefence.Sign, bool)
@@ -109,8 +109,8 @@ func (f *Fencer) Wait() {
 }
 
 // methodsFor lists the sections of ha/fence.cfg for a node; a file that cannot be read has none, and the lease goes on.
-func methodsFor(s mirror.Snapshot, node string) ([]pveconf.FenceMethod, int64) {
-	cfg, err := mirror.Decode(s, state.FenceCfgKey, pveconf.ParseFence)
+func methodsFor(s storecache.Snapshot, node string) ([]pveconf.FenceMethod, int64) {
+	cfg, err := storecache.Decode(s, state.FenceCfgKey, pveconf.ParseFence)
 	if err != nil {
 		return nil, 0
 	}
@@ -124,8 +124,8 @@ func methodsFor(s mirror.Snapshot, node string) ([]pveconf.FenceMethod, int64) {
 }
 
 // TestResultsOf are the last rehearsals of a node's methods.
-func TestResultsOf(s mirror.Snapshot, node string) (map[string]corefence.Rehearsal, int64) {
-	rec, _ := mirror.Get[[]corefence.Rehearsal](s, model.HARehearsals+node) // what cannot be read was never made
+func TestResultsOf(s storecache.Snapshot, node string) (map[string]corefence.Rehearsal, int64) {
+	rec, _ := storecache.Get[[]corefence.Rehearsal](s, model.HARehearsals+node) // what cannot be read was never made
 	out := map[string]corefence.Rehearsal{}
 	for _, r := range rec.Value {
 		out[r.Method] = r
@@ -134,11 +134,11 @@ func TestResultsOf(s mirror.Snapshot, node string) (map[string]corefence.Rehears
 }
 
 // Set is the methods of a node, or the one named, for a purpose: built anew when something that it rests on changed.
-func (f *Fencer) Set(snap mirror.Snapshot, key SetKey) *fence.Set {
+func (f *Fencer) Set(snap storecache.Snapshot, key SetKey) *fence.Set {
 	cfg, rev := methodsFor(snap, key.Node)
 	rehearsals, tried := TestResultsOf(snap, key.Node)
-	node, _ := mirror.Get[model.Node](snap, model.NodePrefix+key.Node)
-	storages, _ := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages) // one that cannot be read has none, and nobody is covered
+	node, _ := storecache.Get[model.Node](snap, model.NodePrefix+key.Node)
+	storages, _ := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages) // one that cannot be read has none, and nobody is covered
 	guests := guestsToFence(snap, key.Node, storages.Value)
 	from := fmt.Sprint(rev, tried, node.Revision, storages.Revision, guests, secretsOf(snap))
 	f.mu.Lock()
@@ -173,8 +173,8 @@ func (f *Fencer) Set(snap mirror.Snapshot, key SetKey) *fence.Set {
 }
 
 // memberAddresses are those of all nodes, in both networks.
-func memberAddresses(s mirror.Snapshot) (all []string) {
-	nodes, _ := mirror.List[model.Node](s, model.NodePrefix) // one that cannot be read is no member to Ceph
+func memberAddresses(s storecache.Snapshot) (all []string) {
+	nodes, _ := storecache.List[model.Node](s, model.NodePrefix) // one that cannot be read is no member to Ceph
 	for _, n := range nodes {
 		all = append(all, n.Value.AllAddresses()...)
 	}
@@ -182,7 +182,7 @@ func memberAddresses(s mirror.Snapshot) (all []string) {
 }
 
 // secretsOf tells one state of the passwords from another.
-func secretsOf(s mirror.Snapshot) (newest int64) {
+func secretsOf(s storecache.Snapshot) (newest int64) {
 	for kv := range s.All(model.ConfigPrefix + "priv/fence/") {
 		newest += kv.ModRevision
 	}
@@ -190,7 +190,7 @@ func secretsOf(s mirror.Snapshot) (newest int64) {
 }
 
 // guestsToFence are the guests under a node's path with their disks.
-func guestsToFence(s mirror.Snapshot, node string, storages []pveconf.Storage) []corefence.Guest {
+func guestsToFence(s storecache.Snapshot, node string, storages []pveconf.Storage) []corefence.Guest {
 	var out []corefence.Guest
 	for kv := range s.All(model.ConfigPrefix + "nodes/" + node + "/") {
 		if _, id, ok := state.GuestAt(s, kv.Key); ok {
@@ -230,7 +230,7 @@ func (f *Fencer) Silence(node string) time.Duration {
 }
 
 // Describe fills in what the manager has to know about the ways to prove a member dead.
-func (f *Fencer) Describe(snap mirror.Snapshot, m *ha.Member) {
+func (f *Fencer) Describe(snap storecache.Snapshot, m *ha.Member) {
 	now, heard := sys.BootTime(), time.Duration(-1)
 	for _, s := range f.Signs(m.Name) {
 		heard = max(heard, s.At)
@@ -322,7 +322,7 @@ func (f *Fencer) shoot(ctx context.Context, a ha.Shoot) (ha.Event, error) {
 // signsSince are the node's signs of life for a shot: a record that is another one by now, a renewal or a cut on other proof, is one.
 func (f *Fencer) signsSince(a ha.Shoot) []corefence.Sign {
 	out := f.Signs(a.Node)
-	live, err := mirror.Get[model.Live](f.Mirror.Snapshot(), model.LivePrefix+a.Node)
+	live, err := storecache.Get[model.Live](f.Mirror.Snapshot(), model.LivePrefix+a.Node)
 	if err == nil && live.Revision > a.LiveRevision {
 		out = append(out, corefence.Sign{Kind: corefence.Renewal, At: sys.BootTime()})
 	}
@@ -413,7 +413,7 @@ func (f *Fencer) take(node, method string, out fence.Outcome) (corefence.Proof, 
 // Methods says what is configured for a node and what it is worth.
 func (f *Fencer) Methods(node string) ([]fence.Said, error) {
 	snap := f.Mirror.Snapshot()
-	if _, err := mirror.Decode(snap, state.FenceCfgKey, pveconf.ParseFence); err != nil {
+	if _, err := storecache.Decode(snap, state.FenceCfgKey, pveconf.ParseFence); err != nil {
 		return nil, err
 	}
 	return f.Set(snap, SetKey{Node: node}).Methods(), nil
@@ -449,7 +449,7 @@ func (f *Fencer) whileActive(ctx context.Context, pace time.Duration, do func(co
 
 func (f *Fencer) rehearseDue(ctx context.Context) {
 	snap := f.Mirror.Snapshot()
-	nodes, _ := mirror.List[model.Node](snap, model.NodePrefix)
+	nodes, _ := storecache.List[model.Node](snap, model.NodePrefix)
 	for name := range nodes {
 		if name != f.Node && !f.Liveness.Online(name) {
 			continue
@@ -466,7 +466,7 @@ func (f *Fencer) rehearseDue(ctx context.Context) {
 
 // due lists the methods of a node that were not rehearsed as they are now, or not for long. What cannot be tried without switching
 // is a person's to try.
-func (f *Fencer) due(snap mirror.Snapshot, node string, now time.Time) []string {
+func (f *Fencer) due(snap storecache.Snapshot, node string, now time.Time) []string {
 	cfg, _ := methodsFor(snap, node)
 	if len(cfg) == 0 {
 		return nil
@@ -513,7 +513,7 @@ func (f *Fencer) Test(ctx context.Context, node string, switching bool) ([]coref
 
 // rehearsalOrder names the methods of a node. One by switching ends with the first that switched, so those that nobody saw switching come
 // before those that failed in it, and these before those that passed: each has its turn if the rehearsal is repeated.
-func rehearsalOrder(snap mirror.Snapshot, node string) []string {
+func rehearsalOrder(snap storecache.Snapshot, node string) []string {
 	cfg, _ := methodsFor(snap, node)
 	rehearsals, _ := TestResultsOf(snap, node)
 	rank := func(m pveconf.FenceMethod) int {
@@ -646,7 +646,7 @@ func mergeRehearsals(before, results []corefence.Rehearsal) []corefence.Rehearsa
 // release lets the storage serve nodes again that killed their guests and registered anew.
 func (f *Fencer) release(ctx context.Context) {
 	snap := f.Mirror.Snapshot()
-	lives, _ := mirror.List[model.Live](snap, model.LivePrefix)
+	lives, _ := storecache.List[model.Live](snap, model.LivePrefix)
 	for node, l := range lives {
 		cfg, _ := methodsFor(snap, node)
 		blocklist := slices.ContainsFunc(cfg, func(m pveconf.FenceMethod) bool { return IsBlocklist(m.Name()) })
@@ -684,7 +684,7 @@ func (f *Fencer) noteServed(ctx context.Context, node string) error {
 }
 
 // serve has the storage serve a node of this epoch again, if nobody is shooting it.
-func (f *Fencer) serve(ctx context.Context, snap mirror.Snapshot, node string, epoch uint64) {
+func (f *Fencer) serve(ctx context.Context, snap storecache.Snapshot, node string, epoch uint64) {
 	done, ok := f.occupy(node)
 	if !ok {
 		return

@@ -18,16 +18,16 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
-	"sauh.dev/sauh/internal/ha/beacon"
 	"sauh.dev/sauh/internal/ha/fence"
 	"sauh.dev/sauh/internal/ha/fence/fencetest"
 	"sauh.dev/sauh/internal/ha/fence/fencetest/bmc"
+	"sauh.dev/sauh/internal/ha/heartbeat"
 	"sauh.dev/sauh/internal/host/sys"
 	"sauh.dev/sauh/internal/testutil"
 )
@@ -349,7 +349,7 @@ func TestImagesAreNamedWithTheirPoolAndTheFakeClusterKnowsThem(t *testing.T) {
 	n.Put(model.GuestConfigKey("n2", 200), "scsi0: fast:vm-200-disk-0\nscsi1: slow:vm-200-disk-1\nide2: nas:iso/a.iso,media=cdrom\n")
 	n.Put(model.GuestConfigKey("n2", 201), "scsi0: fast:vm-201-disk-0\nscsi1: nas:201/a.raw\n")
 	snap := n.Member.Mirror.Snapshot()
-	storages, err := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
+	storages, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	testutil.Must(t, err)
 	guests := fencing.GuestsToFence(snap, "n2", storages.Value)
 	c := fencetest.NewCeph(t)
@@ -433,7 +433,7 @@ func TestANodeOfWhichNoBeaconsAreHeardIsAmongTheProblems(t *testing.T) {
 	if got := n.Member.Heartbeats.Problems(func(string) bool { return false }); len(got) != 0 {
 		t.Errorf("of nodes that are not there: %q", got)
 	}
-	if n.Member.Heartbeats.Begin(t.Context(), beacon.Config{}) {
+	if n.Member.Heartbeats.Begin(t.Context(), heartbeat.Config{}) {
 		t.Fatal("it runs without an address")
 	}
 	if got := n.Member.Heartbeats.Problems(online); len(got) != 1 || !strings.HasPrefix(got[0].Text, "heartbeats are not running on n1: start heartbeats: ") {

@@ -7,11 +7,11 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/core/doctor"
-	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/ha/heartbeat"
 )
 
 // Beacon returns the sender and receiver of the heartbeats, or nil while they are not running.
-func (b *Heartbeats) Beacon() *beacon.Beacon { return b.sender.Load() }
+func (b *Heartbeats) Beacon() *heartbeat.Beacon { return b.sender.Load() }
 
 // Faults reports the networks on which heartbeats fail now, and persistent invalid heartbeats. Errors in sending to a
 // node that is not online are expected, and left out.

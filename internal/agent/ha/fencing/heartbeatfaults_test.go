@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/ha/heartbeat"
 	"sauh.dev/sauh/internal/testutil"
 )
 
@@ -24,7 +24,7 @@ func startHeartbeats(t *testing.T, cluster string) (*agenttest.Node, netip.AddrP
 	reserved := testutil.Value(net.ListenPacket("udp", "127.0.0.1:0"))(t)
 	t.Cleanup(func() { reserved.Close() })
 	own := netip.AddrPortFrom(netip.MustParseAddr("127.0.3.1"), uint16(reserved.LocalAddr().(*net.UDPAddr).Port))
-	if !n.Member.Heartbeats.Begin(t.Context(), beacon.Config{
+	if !n.Member.Heartbeats.Begin(t.Context(), heartbeat.Config{
 		Node: "n1", Boot: "b", Addrs: [2]netip.Addr{own.Addr(), netip.MustParseAddr(cluster)}, Port: own.Port(),
 		StateDir: t.TempDir(), Source: n.Member.Heartbeats, Log: n.Member.Log,
 	}) {

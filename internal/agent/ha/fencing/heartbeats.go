@@ -13,13 +13,13 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
-	corebeacon "sauh.dev/sauh/internal/core/beacon"
 	"sauh.dev/sauh/internal/core/doctor"
 	corefence "sauh.dev/sauh/internal/core/fence"
+	coreheartbeat "sauh.dev/sauh/internal/core/heartbeat"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/ha/heartbeat"
 	"sauh.dev/sauh/internal/host/sys"
 )
 
@@ -28,7 +28,7 @@ type HeartbeatsDeps struct {
 	Node      string
 	Locks     *guest.Locks
 	Log       *slog.Logger
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Roster    state.Roster
 	Processes *guest.Table
 	Lease     guest.Lease
@@ -37,12 +37,12 @@ type HeartbeatsDeps struct {
 }
 
 // Heartbeats tells the other members which guests run here and listens to them: for a guest that runs twice, and for how long each
-// member has been silent. It is a beacon.Source.
+// member has been silent. It is a heartbeat.Source.
 type Heartbeats struct {
 	HeartbeatsDeps
 
-	sender atomic.Pointer[beacon.Beacon] // nil until it runs
-	why    atomic.Pointer[string]        // why it does not run, nil if it does
+	sender atomic.Pointer[heartbeat.Beacon] // nil until it runs
+	why    atomic.Pointer[string]           // why it does not run, nil if it does
 	wg     sync.WaitGroup
 
 	mu   sync.Mutex
@@ -68,7 +68,7 @@ const (
 // Start begins to send and to listen until ctx is done. Without beacons the node does everything else, so it goes on trying where it cannot, and
 // says so among the problems.
 func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []netip.Addr) {
-	cfg := beacon.Config{Node: b.Node, Boot: boot, StateDir: dir, Source: b, Log: b.Log.With("part", "beacon"), OnAlarm: func(a beacon.Alarm) {
+	cfg := heartbeat.Config{Node: b.Node, Boot: boot, StateDir: dir, Source: b, Log: b.Log.With("part", "beacon"), OnAlarm: func(a heartbeat.Alarm) {
 		b.Log.Error("GUEST IS RUNNING ON TWO NODES", "vmid", a.VMID, "alarm", a.String())
 	}}
 	if len(addresses) > 0 {
@@ -88,8 +88,8 @@ func (b *Heartbeats) Start(ctx context.Context, boot, dir string, addresses []ne
 }
 
 // begin reports whether the beacons run now; why not is logged once.
-func (b *Heartbeats) begin(ctx context.Context, cfg beacon.Config) bool {
-	s, err := beacon.Start(ctx, cfg)
+func (b *Heartbeats) begin(ctx context.Context, cfg heartbeat.Config) bool {
+	s, err := heartbeat.Start(ctx, cfg)
 	if err != nil {
 		why := err.Error()
 		if old := b.why.Swap(&why); old == nil || *old != why {
@@ -110,7 +110,7 @@ func (b *Heartbeats) ReportStray(id model.VMID, owner string, started time.Time)
 		return // which is among the problems, and this is in the log
 	}
 	since := max(sys.BootTime()-time.Since(started), 0)
-	s.Found(corebeacon.Found{VMID: id, Owner: owner, Epoch: b.Epoch(), Since: since})
+	s.Found(coreheartbeat.Found{VMID: id, Owner: owner, Epoch: b.Epoch(), Since: since})
 }
 
 // Problems say of whom this node hears no beacons: of those the silence is not certain, so this node does not shoot them.
@@ -122,7 +122,7 @@ func (b *Heartbeats) Problems(online func(node string) bool) []doctor.Complaint 
 	var out []doctor.Complaint
 	for _, n := range b.Roster.Nodes() {
 		if _, ok := b.LastSeen(n.Name); n.Name != b.Node && !ok && online(n.Name) {
-			text := fmt.Sprintf("%s receives no heartbeats from %s and would not fence it; allow UDP port %d between the nodes", b.Node, n.Name, beacon.DefaultPort)
+			text := fmt.Sprintf("%s receives no heartbeats from %s and would not fence it; allow UDP port %d between the nodes", b.Node, n.Name, heartbeat.DefaultPort)
 			out = append(out, doctor.Complaint{Code: doctor.BeaconsUnheard, Text: text})
 		}
 	}
@@ -177,16 +177,16 @@ func (b *Heartbeats) alarms() []api.HAAlarm {
 	return out
 }
 
-// Running implements beacon.Source: each QEMU says itself whether it runs its guest, and its word counts for a while (see guest.RunStateCache). One that
+// Running implements heartbeat.Source: each QEMU says itself whether it runs its guest, and its word counts for a while (see guest.RunStateCache). One that
 // is frozen, waits for a migration or does not answer at once is left out.
-func (b *Heartbeats) Running(ctx context.Context) []beacon.Guest {
+func (b *Heartbeats) Running(ctx context.Context) []heartbeat.Guest {
 	ctx, cancel := context.WithTimeout(ctx, b.Timeout)
 	defer cancel()
 	epoch, _ := b.Lease.Valid()
 	snap := b.Mirror.Snapshot()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
-	var out []beacon.Guest
+	var out []heartbeat.Guest
 	claim := func(id model.VMID) {
 		kv, isVM := snap.Get(model.VM.ConfigKey(b.Node, id))
 		if !isVM {
@@ -194,7 +194,7 @@ func (b *Heartbeats) Running(ctx context.Context) []beacon.Guest {
 		}
 		mu.Lock()
 		defer mu.Unlock()
-		out = append(out, beacon.Guest{VMID: id, Epoch: epoch, Revision: kv.CreateRevision})
+		out = append(out, heartbeat.Guest{VMID: id, Epoch: epoch, Revision: kv.CreateRevision})
 	}
 	now := sys.BootTime()
 	mayOverlap := b.mayOverlap(snap, now)
@@ -240,11 +240,11 @@ func (b *Heartbeats) resting(id model.VMID) bool {
 	return ok
 }
 
-// Members implements beacon.Source.
-func (b *Heartbeats) Members() []beacon.Member {
-	var out []beacon.Member
+// Members implements heartbeat.Source.
+func (b *Heartbeats) Members() []heartbeat.Member {
+	var out []heartbeat.Member
 	for _, n := range b.Roster.Nodes() {
-		m := beacon.Member{Name: n.Name}
+		m := heartbeat.Member{Name: n.Name}
 		m.Addrs[0], _ = netip.ParseAddr(n.Mgmt) // one that is none is not used
 		m.Addrs[1], _ = netip.ParseAddr(n.Cluster)
 		out = append(out, m)
@@ -252,7 +252,7 @@ func (b *Heartbeats) Members() []beacon.Member {
 	return out
 }
 
-// Epoch implements beacon.Source.
+// Epoch implements heartbeat.Source.
 func (b *Heartbeats) Epoch() uint64 {
 	epoch, _ := b.Lease.Valid()
 	return epoch
@@ -261,13 +261,13 @@ func (b *Heartbeats) Epoch() uint64 {
 // beaconKeyID is the number of the only key that there is.
 const beaconKeyID = 1
 
-// Keys implements beacon.Source.
-func (b *Heartbeats) Keys() []beacon.Key {
+// Keys implements heartbeat.Source.
+func (b *Heartbeats) Keys() []heartbeat.Key {
 	secret := b.secret()
 	if secret == nil {
 		return nil
 	}
 	mac := hmac.New(sha256.New, secret)
 	mac.Write([]byte("sauh beacon"))
-	return []beacon.Key{{ID: beaconKeyID, Secret: mac.Sum(nil)}}
+	return []heartbeat.Key{{ID: beaconKeyID, Secret: mac.Sum(nil)}}
 }

@@ -10,13 +10,13 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/core/model"
-	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/ha/heartbeat"
 )
 
 func TestBeaconsGoToEveryMemberUnderTheClustersSecret(t *testing.T) {
 	n := agenttest.NewHANode(t)
 	n.Put(model.NodePrefix+"n2", string(state.MustJSON(model.Node{Name: "n2", ID: 2, Mgmt: "10.0.0.2", Cluster: "nowhere"})))
-	want := []beacon.Member{
+	want := []heartbeat.Member{
 		{Name: "n1", Addrs: [2]netip.Addr{netip.MustParseAddr("10.0.0.1"), netip.MustParseAddr("10.0.1.1")}},
 		{Name: "n2", Addrs: [2]netip.Addr{netip.MustParseAddr("10.0.0.2"), {}}},
 	}

@@ -3,7 +3,7 @@ package fencing
 import (
 	"time"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -15,8 +15,8 @@ type blocklisting struct {
 
 // mayOverlap returns a test for the guests that are recovered after a blocklist entry, while their old process may
 // still run. Heartbeats omit them until the old node's lease has expired, so that only a longer overlap raises an alarm.
-func (b *Heartbeats) mayOverlap(snap mirror.Snapshot, now time.Duration) func(model.VMID) bool {
-	records, _ := mirror.List[model.Live](snap, model.LivePrefix) // one that cannot be read exempts no guest
+func (b *Heartbeats) mayOverlap(snap storecache.Snapshot, now time.Duration) func(model.VMID) bool {
+	records, _ := storecache.List[model.Live](snap, model.LivePrefix) // one that cannot be read exempts no guest
 	current := map[string]blocklisting{}
 	b.mu.Lock()
 	defer b.mu.Unlock()

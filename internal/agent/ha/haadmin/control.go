@@ -9,7 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -235,8 +235,8 @@ func (h *Nodes) DrainNode(ctx context.Context, reboot bool) error {
 }
 
 // commandOf is a command that waits, as a sentence; "" for none.
-func commandOf(s mirror.Snapshot, sid string) string {
-	c, err := mirror.Get[ha.Command](s, model.HACommandPrefix+sid)
+func commandOf(s storecache.Snapshot, sid string) string {
+	c, err := storecache.Get[ha.Command](s, model.HACommandPrefix+sid)
 	switch {
 	case err != nil || c.Revision == 0:
 		return ""

@@ -3,14 +3,14 @@ package haadmin
 import (
 	"slices"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/ha"
 )
 
 // failoversIn returns the failover history, newest first. A damaged history is empty until the next failover.
-func failoversIn(s mirror.Snapshot) []api.HAFailover {
-	stored, _ := mirror.Get[ha.Failovers](s, ha.FailoversKey)
+func failoversIn(s storecache.Snapshot) []api.HAFailover {
+	stored, _ := storecache.Get[ha.Failovers](s, ha.FailoversKey)
 	var out []api.HAFailover
 	for _, f := range slices.Backward(stored.Value) {
 		guests := make([]api.HARecovery, 0, len(f.Guests))

@@ -9,7 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/ceph"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -31,7 +31,7 @@ type fenceDrivers interface {
 // FenceDevicesDeps are the dependencies of [FenceDevices].
 type FenceDevicesDeps struct {
 	Store   store.Store
-	Mirror  *mirror.Mirror
+	Mirror  *storecache.Mirror
 	Roster  state.Roster
 	Drivers fenceDrivers
 }
@@ -80,7 +80,7 @@ func (h *FenceDevices) ValidateFile(old, next []byte) error {
 	if err := pveconf.FenceNodes(all, members); err != nil {
 		return err
 	}
-	storages, err := mirror.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+	storages, err := storecache.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil {
 		return err
 	}
@@ -181,7 +181,7 @@ func (h *FenceDevices) usableMethod(s pveconf.Section) (pveconf.FenceMethod, err
 		return m, model.Invalidf("type", "%s", m.Unsupported)
 	}
 	if m.Type == pveconf.FenceCeph {
-		storages, err := mirror.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
+		storages, err := storecache.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages)
 		if err != nil {
 			return m, err
 		}

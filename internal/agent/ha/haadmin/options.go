@@ -7,7 +7,7 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -18,7 +18,7 @@ import (
 // OptionsDeps are the dependencies of [Options].
 type OptionsDeps struct {
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Roster state.Roster
 	// CheckMigrationNetwork refuses a migration network in which a node has no address.
 	CheckMigrationNetwork func(context.Context, pveconf.Datacenter) error

@@ -8,7 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
@@ -38,7 +38,7 @@ func (s laggingStore) List(ctx context.Context, prefix string, r store.Read) ([]
 func lagBehind(t *testing.T, n *agenttest.Node) {
 	s := laggingStore{Store: n.Store}
 	s.read, s.noteRead = context.WithCancel(t.Context())
-	cache := mirror.New(s, n.Member.Log, nil)
+	cache := storecache.New(s, n.Member.Log, nil)
 	var wg sync.WaitGroup
 	wg.Go(func() { cache.Run(t.Context()) })
 	t.Cleanup(wg.Wait)

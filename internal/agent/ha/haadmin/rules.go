@@ -8,7 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/recoverable"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -20,7 +20,7 @@ import (
 // RulesDeps are the dependencies of [Rules].
 type RulesDeps struct {
 	Store  store.Store
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Roster state.Roster
 	// Known are the HA resources.
 	Known func() ([]pveconf.HAResource, error)
@@ -239,7 +239,7 @@ func (h *Rules) conflicts(text []byte) ([]rules.Conflict, error) {
 		return nil, err
 	}
 	s := h.Mirror.Snapshot()
-	groups, err := mirror.Decode(s, state.HAGroupsKey, pveconf.ParseHAGroups)
+	groups, err := storecache.Decode(s, state.HAGroupsKey, pveconf.ParseHAGroups)
 	if err != nil {
 		return nil, err
 	}

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
 	"sauh.dev/sauh/internal/agent/ha/verdict"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/doctor"
 	"sauh.dev/sauh/internal/core/ha"
@@ -24,7 +24,7 @@ import (
 // StatusDeps are the dependencies of [Status].
 type StatusDeps struct {
 	ManagerView
-	Mirror     *mirror.Mirror
+	Mirror     *storecache.Mirror
 	Roster     state.Roster
 	Liveness   witness
 	Quorate    func() bool
@@ -46,7 +46,7 @@ func NewStatus(d StatusDeps) *Status {
 // HAStatus implements api.HA. It answers without quorum, and with files that cannot be read.
 func (h *Status) HAStatus(ctx context.Context) (api.HAStatus, error) {
 	snap, view := h.Mirror.Snapshot(), h.View()
-	manager, _ := mirror.Get[model.Manager](snap, model.ManagerKey) // what cannot be read is not shown
+	manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey) // what cannot be read is not shown
 	out := api.HAStatus{Alarms: []api.HAAlarm{}, Services: []api.HAResource{}, Local: h.Node, Manager: manager.Value.Node, Quorate: h.Quorate(), Problems: problems(snap)}
 	if out.Disarm = string(view.Mode.At(view.Unix)); out.Disarm != "" {
 		out.Until = view.Mode.Until
@@ -93,7 +93,7 @@ func (h *Status) HANodeStates(context.Context) ([]api.HANodeStatus, error) {
 	snap := h.Mirror.Snapshot()
 	for _, n := range h.Roster.Hosts() {
 		s := nodeState(h.Liveness, n.Name)
-		if r, err := mirror.Get[ha.NodeRequest](snap, model.HARequestPrefix+n.Name); err == nil && r.Value.Maintenance {
+		if r, err := storecache.Get[ha.NodeRequest](snap, model.HARequestPrefix+n.Name); err == nil && r.Value.Maintenance {
 			s.Mode = "maintenance"
 		}
 		out = append(out, s)
@@ -113,7 +113,7 @@ func (h *Status) voters() map[string]bool {
 }
 
 // problems are the files by which nothing is decided, because they cannot be read.
-func problems(s mirror.Snapshot) []doctor.Complaint {
+func problems(s storecache.Snapshot) []doctor.Complaint {
 	var out []doctor.Complaint
 	note := func(err error) {
 		if err != nil {
@@ -121,23 +121,23 @@ func problems(s mirror.Snapshot) []doctor.Complaint {
 			out = append(out, doctor.Complaint{Code: doctor.ConfigUnreadable, Text: text})
 		}
 	}
-	_, err := mirror.Decode(s, state.HAResourcesKey, pveconf.ParseHAResources)
+	_, err := storecache.Decode(s, state.HAResourcesKey, pveconf.ParseHAResources)
 	note(err)
-	_, err = mirror.Decode(s, state.HARulesKey, pveconf.ParseHARules)
+	_, err = storecache.Decode(s, state.HARulesKey, pveconf.ParseHARules)
 	note(err)
-	_, err = mirror.Decode(s, state.HAGroupsKey, pveconf.ParseHAGroups)
+	_, err = storecache.Decode(s, state.HAGroupsKey, pveconf.ParseHAGroups)
 	note(err)
 	_, err = state.PolicyIn(s)
 	note(err)
-	_, err = mirror.Decode(s, state.StorageCfgKey, pveconf.ParseStorages)
+	_, err = storecache.Decode(s, state.StorageCfgKey, pveconf.ParseStorages)
 	note(err)
-	_, err = mirror.Decode(s, state.FenceCfgKey, pveconf.ParseFence)
+	_, err = storecache.Decode(s, state.FenceCfgKey, pveconf.ParseFence)
 	note(err)
 	return out
 }
 
 // ownersIn maps each guest's resource ID to its node.
-func ownersIn(s mirror.Snapshot) map[string]string {
+func ownersIn(s storecache.Snapshot) map[string]string {
 	out := map[string]string{}
 	for kv := range s.All(model.ConfigPrefix + "nodes/") {
 		if node, id, ok := state.GuestAt(s, kv.Key); ok {
@@ -186,8 +186,8 @@ func lost(h ha.NodeHealth) string {
 }
 
 // serviceStatus adds to a resource what is.
-func (h *Status) serviceStatus(s mirror.Snapshot, owners map[string]string, r api.HAResource) api.HAResource {
-	if rec, err := mirror.Get[ha.Status](s, model.HAStatusPrefix+r.SID); err == nil && rec.Revision != 0 {
+func (h *Status) serviceStatus(s storecache.Snapshot, owners map[string]string, r api.HAResource) api.HAResource {
+	if rec, err := storecache.Get[ha.Status](s, model.HAStatusPrefix+r.SID); err == nil && rec.Revision != 0 {
 		r.Status, r.Reason, r.Target = string(rec.Value.State), rec.Value.Reason, rec.Value.Target
 		if r.Reason == "" {
 			r.Reason = rec.Value.Hold
@@ -197,7 +197,7 @@ func (h *Status) serviceStatus(s mirror.Snapshot, owners map[string]string, r ap
 	if r.Status == "" && r.Node == "" {
 		r.Reason = "the guest does not exist"
 	}
-	if owner, _ := mirror.Get[model.Node](s, model.NodePrefix+r.Node); owner.Value.Lost && r.Reason == "" {
+	if owner, _ := storecache.Get[model.Node](s, model.NodePrefix+r.Node); owner.Value.Lost && r.Reason == "" {
 		r.Reason = fmt.Sprintf("node %s must join the cluster again; if it will not return, run 'sauh cluster remove %[1]s --force'", r.Node)
 	}
 	return r
@@ -348,7 +348,7 @@ func (h *Status) HAExplain(ctx context.Context, sid string) (api.HAExplanation, 
 }
 
 // rulesAbout are the rules that name a resource, as sentences.
-func rulesAbout(s mirror.Snapshot, sid string) []string {
+func rulesAbout(s storecache.Snapshot, sid string) []string {
 	all, err := state.Effective(s, state.HARulesKey, pveconf.ParseHARules)
 	if err != nil {
 		return nil

@@ -5,7 +5,7 @@ import (
 	"sync"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/ha"
 )
 
@@ -18,7 +18,7 @@ type guestCache struct {
 }
 
 // at returns what [Guests] does for all nodes. The caller may change the elements, but not their slices and maps.
-func (g *guestCache) at(s mirror.Snapshot, c ClusterRecords) []ha.Guest {
+func (g *guestCache) at(s storecache.Snapshot, c ClusterRecords) []ha.Guest {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.changed == 0 || g.changed != s.Changed() {

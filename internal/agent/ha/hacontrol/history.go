@@ -10,7 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -33,7 +33,7 @@ type History struct {
 	node   string
 	log    *slog.Logger
 	store  store.Store
-	mirror *mirror.Mirror
+	mirror *storecache.Mirror
 	noted  chan struct{}
 
 	mu        sync.Mutex
@@ -41,7 +41,7 @@ type History struct {
 }
 
 // NewHistory returns the history recorder of a node. It starts nothing.
-func NewHistory(node string, log *slog.Logger, st store.Store, m *mirror.Mirror) *History {
+func NewHistory(node string, log *slog.Logger, st store.Store, m *storecache.Mirror) *History {
 	return &History{node: node, log: log, store: st, mirror: m, noted: make(chan struct{}, 1)}
 }
 
@@ -65,7 +65,7 @@ func (h *History) Recording(
 			}
 			h.note(func(all *ha.Failovers) { all.Fenced(f) })
 		case ha.Move:
-			live, _ := mirror.Get[model.Live](before, model.LivePrefix+a.From) // the manager has just read it
+			live, _ := storecache.Get[model.Live](before, model.LivePrefix+a.From) // the manager has just read it
 			r := ha.Recovery{VMID: a.VMID, Kind: a.Kind, To: a.To, Revision: revision, RecoveredMS: now}
 			if a.Copy != nil {
 				r.Replica, r.LostSeconds = true, a.Copy.Failover.Lost
@@ -146,10 +146,10 @@ func (h *History) write(ctx context.Context) error {
 // call it regularly.
 func (h *History) observe() {
 	snap := h.mirror.Snapshot()
-	if manager, _ := mirror.Get[model.Manager](snap, model.ManagerKey); manager.Value.Node != h.node {
+	if manager, _ := storecache.Get[model.Manager](snap, model.ManagerKey); manager.Value.Node != h.node {
 		return
 	}
-	stored, _ := mirror.Get[ha.Failovers](snap, ha.FailoversKey) // a damaged history has nothing open
+	stored, _ := storecache.Get[ha.Failovers](snap, ha.FailoversKey) // a damaged history has nothing open
 	all := stored.Value.Clone()
 	for _, apply := range h.pending() {
 		apply(&all)
@@ -159,7 +159,7 @@ func (h *History) observe() {
 }
 
 // requestedStates is nil if the resources cannot be read.
-func requestedStates(snap mirror.Snapshot) map[model.VMID]pveconf.HAState {
+func requestedStates(snap storecache.Snapshot) map[model.VMID]pveconf.HAState {
 	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
 		return nil
@@ -168,17 +168,17 @@ func requestedStates(snap mirror.Snapshot) map[model.VMID]pveconf.HAState {
 }
 
 // noteStranded notes the guests that should run and remain on a fenced node, with the manager's reason.
-func (h *History) noteStranded(snap mirror.Snapshot, all ha.Failovers, now time.Time) {
+func (h *History) noteStranded(snap storecache.Snapshot, all ha.Failovers, now time.Time) {
 	requested := sync.OnceValue(func() map[model.VMID]pveconf.HAState { return requestedStates(snap) })
 	for i := range all {
 		f := &all[i]
-		live, _ := mirror.Get[model.Live](snap, model.LivePrefix+f.Node) // a damaged one is not fenced
+		live, _ := storecache.Get[model.Live](snap, model.LivePrefix+f.Node) // a damaged one is not fenced
 		if !live.Value.Fenced || all.Last(f.Node, live.Value.Epoch) != f || f.Truncated {
 			continue
 		}
 		overdue := live.Value.Covers == "" && f.FencedMS != 0 && now.Sub(time.UnixMilli(f.FencedMS)) > strandedAfter
 		for _, g := range state.GuestsBelow(snap, f.Node+"/") {
-			status, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+g.Kind().SID(g.ID))
+			status, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+g.Kind().SID(g.ID))
 			st := status.Value
 			waits := st.State == ha.StatusRecovery || st.State == ha.StatusFence && overdue
 			if waits && !f.Has(g.ID) && requested()[g.ID] == pveconf.HAStarted {
@@ -191,7 +191,7 @@ func (h *History) noteStranded(snap mirror.Snapshot, all ha.Failovers, now time.
 }
 
 // noteOutcomes notes the outcomes of open recoveries.
-func (h *History) noteOutcomes(snap mirror.Snapshot, all ha.Failovers) {
+func (h *History) noteOutcomes(snap storecache.Snapshot, all ha.Failovers) {
 	var open []ha.Recovery
 	for _, f := range all {
 		for _, r := range f.Guests {
@@ -208,7 +208,7 @@ func (h *History) noteOutcomes(snap mirror.Snapshot, all ha.Failovers) {
 		return
 	}
 	for _, r := range open {
-		status, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+r.SID()) // a damaged one ends nothing
+		status, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+r.SID()) // a damaged one ends nothing
 		if outcome, node, at := outcomeOf(r, requested[r.VMID], status, time.Now()); outcome != "" {
 			h.note(func(all *ha.Failovers) { all.Ended(r.Revision, outcome, node, status.Value.Reason, at.UnixMilli()) })
 		}
@@ -217,7 +217,7 @@ func (h *History) noteOutcomes(snap mirror.Snapshot, all ha.Failovers) {
 
 // outcomeOf says how, where and when a recovery ended. The outcome is "" if it has not.
 func outcomeOf(
-	r ha.Recovery, requested pveconf.HAState, status mirror.Record[ha.Status], now time.Time,
+	r ha.Recovery, requested pveconf.HAState, status storecache.Record[ha.Status], now time.Time,
 ) (ha.Outcome, string, time.Time) {
 	st, at := status.Value, now
 	// Since has whole seconds only. It is the better time if the change was not seen as it happened.

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/failover"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/load"
@@ -29,7 +29,7 @@ type ManagerDeps struct {
 	Log      *slog.Logger
 	Store    store.Store
 	Quorate  func() bool
-	Mirror   *mirror.Mirror
+	Mirror   *storecache.Mirror
 	Liveness watcher
 	Rules    *state.RuleCache
 	Fencing  *fencing.Fencer
@@ -93,7 +93,7 @@ func (m *Manager) View() ha.View { return m.view(true) }
 func (m *Manager) view(complete bool) ha.View {
 	snap := m.Mirror.Snapshot()
 	c, err := ReadCluster(snap, m.Rules)
-	manager, merr := mirror.Get[model.Manager](snap, model.ManagerKey)
+	manager, merr := storecache.Get[model.Manager](snap, model.ManagerKey)
 	readable := errors.Join(err, merr) == nil
 	_, valid := m.Liveness.Valid()
 	v := ha.View{
@@ -132,12 +132,12 @@ func networksOf(guests []ha.Guest) []string {
 }
 
 // member is a member as this node sees it. A history that cannot be read is an empty one: it is written over.
-func (m *Manager) member(snap mirror.Snapshot, c ClusterRecords, name string, n mirror.Record[model.Node]) ha.Member {
+func (m *Manager) member(snap storecache.Snapshot, c ClusterRecords, name string, n storecache.Record[model.Node]) ha.Member {
 	verdict, _ := m.Liveness.Verdict(name)
 	if n.Value.Leaving {
 		verdict.Revision = 0 // it has no guests, and is no place for any
 	}
-	history, _ := mirror.Get[ha.History](snap, model.HAHistoryPrefix+name)
+	history, _ := storecache.Get[ha.History](snap, model.HAHistoryPrefix+name)
 	out := ha.Member{
 		Name: name, Revision: n.Revision, MemoryMiB: n.Value.MemoryMiB, CPUs: n.Value.CPUs, Storages: sharedOn(c.storages, name),
 		Live: verdict.Live, LiveRevision: verdict.Revision, Silence: verdict.Silent, MayTake: verdict.May, Why: verdict.Reason, Wait: verdict.Wait,
@@ -188,8 +188,8 @@ func setStatus(ctx context.Context, st store.Store, a ha.SetStatus) (int64, erro
 }
 
 // idle lists, by node, the guests that do not run as their node says. What a node says counts while it is there, in the boot in which it said it.
-func (m *Manager) idle(snap mirror.Snapshot, c ClusterRecords) map[string][]model.VMID {
-	told, _ := mirror.List[ha.NodeIdle](snap, model.HAIdlePrefix) // of what cannot be read all guests may run
+func (m *Manager) idle(snap storecache.Snapshot, c ClusterRecords) map[string][]model.VMID {
+	told, _ := storecache.List[ha.NodeIdle](snap, model.HAIdlePrefix) // of what cannot be read all guests may run
 	out := map[string][]model.VMID{}
 	for node, r := range told {
 		live := c.live[node].Value
@@ -201,11 +201,11 @@ func (m *Manager) idle(snap mirror.Snapshot, c ClusterRecords) map[string][]mode
 }
 
 // measured is what is known of the nodes' loads, if the guests are placed by it. A node that is silent is not known.
-func (m *Manager) measured(snap mirror.Snapshot, c ClusterRecords, guests []ha.Guest) load.Known {
+func (m *Manager) measured(snap storecache.Snapshot, c ClusterRecords, guests []ha.Guest) load.Known {
 	if c.policy.Placing != place.Dynamic {
 		return load.Known{}
 	}
-	told, _ := mirror.List[load.Record](snap, model.HALoadPrefix) // what cannot be read was not measured
+	told, _ := storecache.List[load.Record](snap, model.HALoadPrefix) // what cannot be read was not measured
 	records := map[string]load.Record{}
 	for node, r := range told {
 		if (node == m.Node || m.Liveness.Online(node)) && r.Value.Counts(c.live[node].Value) {

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -30,7 +30,7 @@ func (m *Manager) KeepReadable(ctx context.Context) {
 
 func (m *Manager) noteReadable(ctx context.Context) {
 	s := m.Mirror.Snapshot()
-	manager, err := mirror.Get[model.Manager](s, model.ManagerKey)
+	manager, err := storecache.Get[model.Manager](s, model.ManagerKey)
 	if err != nil || manager.Value.Node != m.Node || !m.Quorate() {
 		return
 	}

@@ -10,8 +10,8 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/failover"
-	"sauh.dev/sauh/internal/agent/node/mirror"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/node/storecache"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -19,8 +19,8 @@ import (
 )
 
 // jobsByGuest indexes the replication jobs. A file that cannot be read has none, and none of them runs.
-func jobsByGuest(s mirror.Snapshot) map[model.VMID][]pveconf.Replication {
-	all, _ := mirror.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
+func jobsByGuest(s storecache.Snapshot) map[model.VMID][]pveconf.Replication {
+	all, _ := storecache.Decode(s, state.ReplicationCfgKey, pveconf.ParseReplications)
 	jobs := map[model.VMID][]pveconf.Replication{}
 	for _, job := range all.Value {
 		jobs[job.Guest] = append(jobs[job.Guest], job)
@@ -30,7 +30,7 @@ func jobsByGuest(s mirror.Snapshot) map[model.VMID][]pveconf.Replication {
 
 // replicaNodes returns the nodes that a guest with local disks can migrate to by its replicas, or why there are none.
 func replicaNodes(
-	s mirror.Snapshot, c ClusterRecords, f state.Guest, jobs []pveconf.Replication,
+	s storecache.Snapshot, c ClusterRecords, f state.Guest, jobs []pveconf.Replication,
 ) (nodes []string, why string) {
 	own := failover.LocalDisks(f.Config, c.storages)
 	if len(own) == 0 {
@@ -41,8 +41,8 @@ func replicaNodes(
 	}
 	var problems []string
 	for _, job := range jobs {
-		last, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
-		problem := replicate.Missing(job, last.Value, f.Node, own)
+		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+		problem := snapsync.Missing(job, last.Value, f.Node, own)
 		switch {
 		case job.Disable:
 			problem = "the job is disabled"
@@ -81,9 +81,9 @@ func isSynchronous(job pveconf.Replication) bool {
 
 // migrating reports whether a migration is using the replicas of a job that allows automatic failover. The guest stays
 // protected meanwhile, as it does when its replicas are behind.
-func migrating(s mirror.Snapshot, jobs []pveconf.Replication, now time.Time) bool {
+func migrating(s storecache.Snapshot, jobs []pveconf.Replication, now time.Time) bool {
 	return slices.ContainsFunc(jobs, func(job pveconf.Replication) bool {
-		last, _ := mirror.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
+		last, _ := storecache.Get[model.ReplicationState](s, model.ReplicationPrefix+job.ID) // unreadable counts as no sync
 		return last.Value.Migrating && last.Value.Failures == 0 && !job.Disable && job.MayLose(now) != 0
 	})
 }

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -22,7 +22,7 @@ import (
 const capacityInterval = time.Second
 
 // concernsHA selects all keys except those of guests outside HA.
-func concernsHA(s mirror.Snapshot, key string) bool {
+func concernsHA(s storecache.Snapshot, key string) bool {
 	if _, id, ok := model.ParseGuestConfigKey(key); ok {
 		_, hasStatus := s.Get(model.HAStatusPrefix + model.KindOfKey(key).SID(id))
 		_, protected := s.Get(model.ProtectedPrefix + id.String())
@@ -32,7 +32,7 @@ func concernsHA(s mirror.Snapshot, key string) bool {
 }
 
 // reads selects the keys that the worker's view can depend on.
-func (w *Worker) reads(s mirror.Snapshot, key string) bool {
+func (w *Worker) reads(s storecache.Snapshot, key string) bool {
 	if node, _, ok := model.ParseGuestConfigKey(key); ok {
 		return node == w.Node
 	}
@@ -65,7 +65,7 @@ type trackedGuests struct {
 
 // files returns, by ID, the node's guests that are HA resources, are protected, or have or had a process. The worker
 // has nothing to do for any other guest. It kills a process whose guest is missing from the view.
-func (t *trackedGuests) files(s mirror.Snapshot, node string, v ha.LocalView) []state.Guest {
+func (t *trackedGuests) files(s storecache.Snapshot, node string, v ha.LocalView) []state.Guest {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.ran == nil {

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/cluster/store/mem"
 	"sauh.dev/sauh/internal/core/ha"
@@ -16,13 +16,13 @@ import (
 )
 
 // snapshotWith returns a snapshot in which the keys exist.
-func snapshotWith(t *testing.T, keys ...string) mirror.Snapshot {
+func snapshotWith(t *testing.T, keys ...string) storecache.Snapshot {
 	st := mem.New().Open("n1")
 	for _, key := range keys {
 		txn := store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, []byte("\n"))}}
 		testutil.Value(st.Txn(t.Context(), txn))(t)
 	}
-	m := mirror.New(st, slog.New(slog.DiscardHandler), nil)
+	m := storecache.New(st, slog.New(slog.DiscardHandler), nil)
 	var wg sync.WaitGroup
 	t.Cleanup(func() { wg.Wait(); _ = st.Close() })
 	wg.Go(func() { m.Run(t.Context()) })

@@ -5,7 +5,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
@@ -44,6 +44,6 @@ func (w *Worker) whileStopWanted(ctx context.Context, id model.VMID) (while cont
 
 // Requested is the state asked for, "" for a guest that is no HA resource; not ok while that cannot be read.
 func (w *Worker) Requested(id model.VMID) (current pveconf.HAState, ok bool) {
-	all, err := mirror.Decode(w.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
+	all, err := storecache.Decode(w.Mirror.Snapshot(), state.HAResourcesKey, pveconf.ParseHAResources)
 	return guest.StatesOf(all.Value)[id], err == nil
 }

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/failover"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	corefence "sauh.dev/sauh/internal/core/fence"
 	"sauh.dev/sauh/internal/core/ha"
@@ -33,17 +33,17 @@ type ClusterRecords struct {
 	policy    ha.Policy
 	rules     *rules.Set
 	mode      ha.Mode
-	live      map[string]mirror.Record[model.Live]
-	nodes     map[string]mirror.Record[model.Node]
-	requests  map[string]mirror.Record[ha.NodeRequest]
-	modes     map[string]mirror.Record[ha.NodeMode]
-	health    map[string]mirror.Record[ha.NodeHealth]
+	live      map[string]storecache.Record[model.Live]
+	nodes     map[string]storecache.Record[model.Node]
+	requests  map[string]storecache.Record[ha.NodeRequest]
+	modes     map[string]storecache.Record[ha.NodeMode]
+	health    map[string]storecache.Record[ha.NodeHealth]
 	unix      int64
 }
 
 // ReadCluster reads them; with an error nothing may be decided: without one of these records guests would look unprotected,
 // tied to their node, not under way, or armed where a person has disarmed them.
-func ReadCluster(s mirror.Snapshot, book *state.RuleCache) (ClusterRecords, error) {
+func ReadCluster(s storecache.Snapshot, book *state.RuleCache) (ClusterRecords, error) {
 	storages, err1 := state.Effective(s, state.StorageCfgKey, pveconf.ParseStorages)
 	resources, err2 := state.Effective(s, state.HAResourcesKey, pveconf.ParseHAResources)
 	current := state.WithoutStaleResources(s, resources.Value)
@@ -54,13 +54,13 @@ func ReadCluster(s mirror.Snapshot, book *state.RuleCache) (ClusterRecords, erro
 	var err3, err4, err5, err6, err7, err8, err9 error
 	c.protected, err3 = state.ProtectedIn(s)
 	c.intents, err4 = state.IntentsIn(s)
-	c.live, err5 = mirror.List[model.Live](s, model.LivePrefix)
-	c.nodes, err6 = mirror.List[model.Node](s, model.NodePrefix)
-	c.requests, err7 = mirror.List[ha.NodeRequest](s, model.HARequestPrefix)
-	c.modes, err8 = mirror.List[ha.NodeMode](s, model.HANodePrefix)
-	mode, err9 := mirror.Get[ha.Mode](s, model.HAModeKey)
+	c.live, err5 = storecache.List[model.Live](s, model.LivePrefix)
+	c.nodes, err6 = storecache.List[model.Node](s, model.NodePrefix)
+	c.requests, err7 = storecache.List[ha.NodeRequest](s, model.HARequestPrefix)
+	c.modes, err8 = storecache.List[ha.NodeMode](s, model.HANodePrefix)
+	mode, err9 := storecache.Get[ha.Mode](s, model.HAModeKey)
 	c.mode = mode.Value
-	c.health, _ = mirror.List[ha.NodeHealth](s, model.HAHealthPrefix) // what cannot be read has lost nothing
+	c.health, _ = storecache.List[ha.NodeHealth](s, model.HAHealthPrefix) // what cannot be read has lost nothing
 	var err10 error
 	c.policy, c.rules, err10 = book.Read(s, resources.Value, c.nodes)
 	return c, errors.Join(err1, err2, err3, err4, err5, err6, err7, err8, err9, err10)
@@ -100,14 +100,14 @@ func sharedOn(all []pveconf.Storage, node string) []string {
 }
 
 // Guests lists the guests' files as core/ha sees them; node "" means all.
-func Guests(s mirror.Snapshot, c ClusterRecords, node string) []ha.Guest {
+func Guests(s storecache.Snapshot, c ClusterRecords, node string) []ha.Guest {
 	if node != "" {
 		node += "/"
 	}
 	return describe(s, c, state.GuestsBelow(s, node))
 }
 
-func describe(s mirror.Snapshot, c ClusterRecords, files []state.Guest) []ha.Guest {
+func describe(s storecache.Snapshot, c ClusterRecords, files []state.Guest) []ha.Guest {
 	jobs, rehearsals := jobsByGuest(s), state.RehearsalsIn(s)
 	var out []ha.Guest
 	for _, f := range files {
@@ -169,7 +169,7 @@ func refusals(rehearsals map[string]ha.Rehearsals, f state.Guest) (out map[strin
 }
 
 // addCopies says what other nodes have of a guest's disks that only its own has.
-func addCopies(s mirror.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest) {
+func addCopies(s storecache.Snapshot, c ClusterRecords, conf *pveconf.Guest, jobs []pveconf.Replication, g *ha.Guest) {
 	own := failover.LocalDisks(conf, c.storages)
 	if len(own) == 0 {
 		return

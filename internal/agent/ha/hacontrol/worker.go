@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/agent/ha/failover"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/api"
@@ -31,7 +31,7 @@ type WorkerDeps struct {
 	Log        *slog.Logger
 	Store      store.Store
 	Quorate    func() bool
-	Mirror     *mirror.Mirror
+	Mirror     *storecache.Mirror
 	Files      state.Guests
 	Lease      guest.Lease
 	Guard      guest.Guard
@@ -330,7 +330,7 @@ func (w *Worker) checkRelocation(ctx context.Context, a ha.Stop) error {
 
 // checkStatus returns a conflict if the status that asked for a move has changed.
 func (w *Worker) checkStatus(ctx context.Context, g ha.Guest, revision int64) error {
-	rec, err := mirror.Read[ha.Status](ctx, w.Store, model.HAStatusPrefix+g.SID())
+	rec, err := storecache.Read[ha.Status](ctx, w.Store, model.HAStatusPrefix+g.SID())
 	if err == nil && rec.Revision != revision {
 		return store.ErrConflict
 	}
@@ -429,7 +429,7 @@ func (w *Worker) doDiscard(ctx context.Context, a ha.Discard) error {
 	if p == nil {
 		return nil
 	}
-	intent, err := mirror.Read[model.Intent](ctx, w.Store, model.IntentPrefix+a.VMID.String())
+	intent, err := storecache.Read[model.Intent](ctx, w.Store, model.IntentPrefix+a.VMID.String())
 	if err != nil {
 		return err
 	}
@@ -460,7 +460,7 @@ func (w *Worker) judgeStray(ctx context.Context, id model.VMID, p *guest.Process
 	if err != nil || f.Node == w.Node || p.Incoming.Load() || w.Processes.Frozen(id) {
 		return
 	}
-	live, _ := mirror.Get[model.Live](w.Mirror.Snapshot(), model.LivePrefix+w.Node) // if unreadable, it exempts no guest
+	live, _ := storecache.Get[model.Live](w.Mirror.Snapshot(), model.LivePrefix+w.Node) // if unreadable, it exempts no guest
 	if live.Value.Blocklists(id) || w.holds(ctx, id) {
 		return
 	}
@@ -479,7 +479,7 @@ func (w *Worker) judgeStray(ctx context.Context, id model.VMID, p *guest.Process
 func (w *Worker) holds(ctx context.Context, id model.VMID) bool {
 	ctx, cancel := context.WithTimeout(ctx, strayLimit)
 	defer cancel()
-	held, err := mirror.Read[model.Protected](ctx, w.Store, model.ProtectedPrefix+id.String())
+	held, err := storecache.Read[model.Protected](ctx, w.Store, model.ProtectedPrefix+id.String())
 	return err == nil && held.Value.Node == w.Node
 }
 

@@ -16,9 +16,9 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -28,7 +28,7 @@ import (
 // ShutdownDeps are the dependencies of [Shutdown].
 type ShutdownDeps struct {
 	Ctx       context.Context // the membership's: whatever is under way ends with it
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Node      string
 	BootID    string // boot id
 	Log       *slog.Logger
@@ -176,14 +176,14 @@ func (e *Shutdown) beginTask(ctx context.Context, n endNote) error {
 func (e *Shutdown) run(ctx context.Context, end ha.NodeEnd, t *task.Task) error {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(nil)
-	defer context.AfterFunc(e.Ctx, func() { cancel(move.ErrAbandoned) })()
+	defer context.AfterFunc(e.Ctx, func() { cancel(qemumigrate.ErrAbandoned) })()
 	err := e.drain(ctx, end, t)
 	switch {
 	case err == nil:
 		e.drained(t.UPID())
 		e.wg.Go(func() { e.stand(t.UPID()) })
-	case errors.Is(context.Cause(ctx), move.ErrAbandoned):
-		return move.ErrAbandoned // the agent ends, and perhaps the machine with it
+	case errors.Is(context.Cause(ctx), qemumigrate.ErrAbandoned):
+		return qemumigrate.ErrAbandoned // the agent ends, and perhaps the machine with it
 	default:
 		e.serveAgain(t.UPID()) // a person cancelled it
 	}
@@ -420,7 +420,7 @@ func (e *Shutdown) forget() {
 			state.Sleep(e.Ctx, endPace)
 			continue
 		}
-		rec, err := mirror.Read[ha.NodeMode](e.Ctx, e.Store, key)
+		rec, err := storecache.Read[ha.NodeMode](e.Ctx, e.Store, key)
 		// Whoever has written since then was seen by this look before it wrote, and whoever writes after it changes the revision.
 		if err == nil && (rec.Revision == 0 || !e.isEnd("")) {
 			return
@@ -437,7 +437,7 @@ func (e *Shutdown) forget() {
 
 // registered says whether the node's record is of this boot, and not the one with which it left.
 func (e *Shutdown) registered() bool {
-	live, err := mirror.Read[model.Live](e.Ctx, e.Store, model.LivePrefix+e.Node)
+	live, err := storecache.Read[model.Live](e.Ctx, e.Store, model.LivePrefix+e.Node)
 	return err == nil && live.Value.BootID == e.BootID && !live.Value.Left && !live.Value.Fenced
 }
 

@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/maintenance"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/testutil"
@@ -163,7 +163,7 @@ func TestANodeWhoseMachineDoesNotGoDownServesAgain(t *testing.T) {
 func (n *endingNode) nextAgent(boot string) *maintenance.Shutdown {
 	n.T.Helper()
 	old := n.Member.Shutdown
-	n.Agent.Tasks.Stop(move.ErrAbandoned)
+	n.Agent.Tasks.Stop(qemumigrate.ErrAbandoned)
 	old.Wait()
 	if n.Get(model.HANodePrefix+"n1") == "" || n.Live().Left || len(n.diary()) > 1 {
 		n.T.Errorf("it did %v, the word is %q, left %v", n.diary(), n.Get(model.HANodePrefix+"n1"), n.Live().Left)
@@ -177,7 +177,7 @@ func (n *endingNode) nextAgent(boot string) *maintenance.Shutdown {
 		Starter: old.Starter, Liveness: old.Liveness, RefuseMigrations: old.RefuseMigrations, Wake: old.Wake, Power: old.Power, Rank: old.Rank, Stop: old.Stop,
 		ShuttingDown: old.ShuttingDown, Timeout: old.Timeout, StateFile: old.StateFile,
 	})
-	n.T.Cleanup(func() { cancel(); tasks.Stop(move.ErrAbandoned); next.Wait() })
+	n.T.Cleanup(func() { cancel(); tasks.Stop(qemumigrate.ErrAbandoned); next.Wait() })
 	return next
 }
 

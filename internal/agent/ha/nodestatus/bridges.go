@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -19,7 +19,7 @@ type Bridges struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *mirror.Mirror
+	Mirror       *storecache.Mirror
 	// List returns the names of the bridges, sorted.
 	List func() ([]string, error)
 }
@@ -54,7 +54,7 @@ func (b Bridges) Flush(ctx context.Context) (err error) {
 // counts as having all of them.
 func (b Bridges) Publish(ctx context.Context) error {
 	snap, key := b.Mirror.Snapshot(), model.HABridgesPrefix+b.Node
-	self, _ := mirror.Get[model.Node](snap, model.NodePrefix+b.Node) // readers compare with the same record
+	self, _ := storecache.Get[model.Node](snap, model.NodePrefix+b.Node) // readers compare with the same record
 	if self.Revision == 0 || self.Value.Witness {
 		return nil
 	}

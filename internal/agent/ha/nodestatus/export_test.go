@@ -3,7 +3,7 @@ package nodestatus
 import (
 	"context"
 
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/load"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/ha/health"
@@ -38,7 +38,7 @@ func (l *Load) Failed() *bool { return &l.failed }
 
 func (l *Load) Look(ctx context.Context) { l.look(ctx) }
 
-func (l *Load) Read(snap mirror.Snapshot) (load.Reading, error) { return l.read(snap) }
+func (l *Load) Read(snap storecache.Snapshot) (load.Reading, error) { return l.read(snap) }
 
 func (d PanicRecords) Has(id model.VMID, f qemu.Facts) bool { return d.has(id, f) }
 

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/fencing"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -27,7 +27,7 @@ type HealthDeps struct {
 	Node     string
 	Log      *slog.Logger
 	Store    store.Store
-	Mirror   *mirror.Mirror
+	Mirror   *storecache.Mirror
 	Liveness fencing.Liveness
 	Bridge   string // that of guests whose configuration names none
 	ProbeDir string // directory of the probes' locks
@@ -135,11 +135,11 @@ func (h *Health) sure() bool {
 // here and after the last one left, and the bridges of this node's guests.
 func (h *Health) wanted() (targets []health.Target, bridges []string, err error) {
 	snap := h.Mirror.Snapshot()
-	cfg, err := mirror.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
+	cfg, err := storecache.Decode(snap, state.StorageCfgKey, pveconf.ParseStorages)
 	if err != nil || (state.Roster{Mirror: h.Mirror}).IsWitness(h.Node) {
 		return nil, nil, err
 	}
-	said, _ := mirror.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node) // what cannot be read has lost nothing
+	said, _ := storecache.Get[ha.NodeHealth](snap, model.HAHealthPrefix+h.Node) // what cannot be read has lost nothing
 	used, bridges := h.needs.at(snap)
 	for _, s := range cfg.Value {
 		if h.Command == nil || !used[s.ID] || s.Unsupported != "" || s.Disable || !s.OnNode(h.Node) {
@@ -158,7 +158,7 @@ func (h *Health) wanted() (targets []health.Target, bridges []string, err error)
 // doubt of it. A network is told only if sure.
 func (h *Health) publish(ctx context.Context, sure bool) {
 	key := model.HAHealthPrefix + h.Node
-	rec, err := mirror.Get[ha.NodeHealth](h.Mirror.Snapshot(), key)
+	rec, err := storecache.Get[ha.NodeHealth](h.Mirror.Snapshot(), key)
 	said := rec.Value
 	is, doubts := h.state(), h.doubts()
 	want := ha.NodeHealth{}
@@ -253,7 +253,7 @@ func (h *Health) excuse(id model.VMID) string {
 // ConfirmStorages is [health.Node.Confirm] for the shared storages.
 func (h *Health) ConfirmStorages() map[string]time.Time {
 	probed := h.watch.Confirm()
-	cfg, _ := mirror.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages) // if invalid, all count
+	cfg, _ := storecache.Decode(h.Mirror.Snapshot(), state.StorageCfgKey, pveconf.ParseStorages) // if invalid, all count
 	for _, s := range cfg.Value {
 		if !s.Shared {
 			delete(probed, s.ID)

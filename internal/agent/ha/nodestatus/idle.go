@@ -8,7 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -20,7 +20,7 @@ type IdleDeps struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *mirror.Mirror
+	Mirror       *storecache.Mirror
 	Processes    *guest.Table
 	Locks        *guest.Locks
 }
@@ -53,7 +53,7 @@ func (i *Idle) look(ctx context.Context) {
 		return // who is an HA resource is not known, so the record stays
 	}
 	key := model.HAIdlePrefix + i.Node
-	said, err := mirror.Get[ha.NodeIdle](snap, key)
+	said, err := storecache.Get[ha.NodeIdle](snap, key)
 	is := i.idle(snap, guest.StatesOf(resources.Value))
 	empty := len(is.Guests)+len(is.Managed) == 0
 	same := slices.Equal(said.Value.Guests, is.Guests) && slices.Equal(said.Value.Managed, is.Managed)
@@ -70,7 +70,7 @@ func (i *Idle) look(ctx context.Context) {
 }
 
 // idle lists the guests that are certainly stopped, and that no operation has locked.
-func (i *Idle) idle(snap mirror.Snapshot, resources map[model.VMID]pveconf.HAState) ha.NodeIdle {
+func (i *Idle) idle(snap storecache.Snapshot, resources map[model.VMID]pveconf.HAState) ha.NodeIdle {
 	busy := i.Locks.Holders()
 	out := ha.NodeIdle{BootID: i.BootID}
 	for kv := range snap.All(model.ConfigPrefix + "nodes/" + i.Node + "/") {

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/nodeconfig"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/load"
@@ -23,7 +23,7 @@ type LoadDeps struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *mirror.Mirror
+	Mirror       *storecache.Mirror
 	Paths        nodeconfig.Paths
 	Processes    *guest.Table
 	// Machine is the cgroup of all that runs here.
@@ -83,7 +83,7 @@ func (l *Load) look(ctx context.Context) {
 		return
 	}
 	key := model.HALoadPrefix + l.Node
-	said, _ := mirror.Get[load.Record](snap, key) // one that cannot be read is written over
+	said, _ := storecache.Get[load.Record](snap, key) // one that cannot be read is written over
 	if said.Value.Worth(is) {
 		// What fails is told at the next look.
 		_, err := l.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key, Revision: said.Revision}}, Then: []store.Op{store.Put(key, state.MustJSON(is))}})
@@ -106,7 +106,7 @@ func (l *Load) tellMerging(r load.Reading) {
 
 // read reads all counters. A guest whose cgroup goes at the moment is left out. The memory of a guest is what its process
 // has in RAM: that of the cgroup would count the pages of the images that the kernel keeps and can drop.
-func (l *Load) read(snap mirror.Snapshot) (load.Reading, error) {
+func (l *Load) read(snap storecache.Snapshot) (load.Reading, error) {
 	cpu, err := l.Machine.CPUTime()
 	if err != nil {
 		return load.Reading{}, err
@@ -143,12 +143,12 @@ func (l *Load) read(snap mirror.Snapshot) (load.Reading, error) {
 }
 
 // used is what a guest that comes here uses where it is, as told.
-func used(snap mirror.Snapshot, id model.VMID) (load.Use, bool) {
-	intent, err := mirror.Get[model.Intent](snap, model.IntentPrefix+id.String())
+func used(snap storecache.Snapshot, id model.VMID) (load.Use, bool) {
+	intent, err := storecache.Get[model.Intent](snap, model.IntentPrefix+id.String())
 	if err != nil {
 		return load.Use{}, false
 	}
-	there, _ := mirror.Get[load.Record](snap, model.HALoadPrefix+intent.Value.Source) // a guess at most
+	there, _ := storecache.Get[load.Record](snap, model.HALoadPrefix+intent.Value.Source) // a guess at most
 	u, ok := there.Value.Guests[id]
 	return u, ok
 }

@@ -7,7 +7,7 @@ import (
 	"sync"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 )
 
 // needs tracks the storages that any guest of the cluster uses, and the bridges of this node's guests.
@@ -33,7 +33,7 @@ func newNeeds(node, defaultBridge string) *needs {
 }
 
 // at returns the storages and the sorted bridges as of s. The caller must not modify the map.
-func (n *needs) at(s mirror.Snapshot) (storages map[string]bool, bridges []string) {
+func (n *needs) at(s storecache.Snapshot) (storages map[string]bool, bridges []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if all, changed := n.guests.At(s); changed {

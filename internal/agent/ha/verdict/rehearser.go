@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/lifecycle"
 	"sauh.dev/sauh/internal/agent/ha/failover"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -43,7 +43,7 @@ type RehearserDeps struct {
 	Node, BootID string
 	Log          *slog.Logger
 	Store        store.Store
-	Mirror       *mirror.Mirror
+	Mirror       *storecache.Mirror
 	Storages     *storages.Service
 	Starter      *lifecycle.Starter
 	Failovers    *failover.Service
@@ -151,7 +151,7 @@ func (r *Rehearser) Round(ctx context.Context, now time.Time) error {
 }
 
 // follow brings the candidates up to date with the store.
-func (r *Rehearser) follow(snap mirror.Snapshot, set storages.Set, now time.Time) error {
+func (r *Rehearser) follow(snap storecache.Snapshot, set storages.Set, now time.Time) error {
 	resources, err := state.Effective(snap, state.HAResourcesKey, pveconf.ParseHAResources)
 	if err != nil {
 		return err
@@ -194,7 +194,7 @@ func newCandidate(g state.Guest, set storages.Set) *candidate {
 }
 
 // replicaOf returns this node's replica of a guest's local disks, however old it is, or nil.
-func (r *Rehearser) replicaOf(snap mirror.Snapshot, c *candidate, now time.Time) *model.Failover {
+func (r *Rehearser) replicaOf(snap storecache.Snapshot, c *candidate, now time.Time) *model.Failover {
 	all, _ := failover.ReplicasOf(snap, c.ID, c.Node, c.local, now)
 	for _, replicas := range all {
 		if replicas.Job.Target == r.Node {

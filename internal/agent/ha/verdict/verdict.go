@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/ha/failover"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -28,7 +28,7 @@ const refreshTimeout = 25 * time.Second
 type Deps struct {
 	Node     string
 	Store    store.Store
-	Mirror   *mirror.Mirror
+	Mirror   *storecache.Mirror
 	Liveness guest.Observer
 	Params   ha.Params
 	// View is the cluster as this node's manager sees it.
@@ -202,7 +202,7 @@ func noQuorum(without ...string) string {
 }
 
 // leaves describes what a recovery would leave on the guest's node.
-func leaves(snap mirror.Snapshot, all []pveconf.Storage, f ha.Forecast) []string {
+func leaves(snap storecache.Snapshot, all []pveconf.Storage, f ha.Forecast) []string {
 	g, ok := state.GuestOn(snap, f.Guest.Node, f.Guest.VMID)
 	if !ok || f.Guest.Local == "" && f.Guest.Lock == "" && len(g.Config.Unused()) == 0 {
 		return nil
@@ -211,7 +211,7 @@ func leaves(snap mirror.Snapshot, all []pveconf.Storage, f ha.Forecast) []string
 	return d.Without()
 }
 
-func leftBy(snap mirror.Snapshot, id model.VMID) (out []api.LeftBehind) {
+func leftBy(snap storecache.Snapshot, id model.VMID) (out []api.LeftBehind) {
 	byNode := state.LeftBy(snap, id)
 	for _, node := range slices.Sorted(maps.Keys(byNode)) {
 		for _, key := range slices.Sorted(maps.Keys(byNode[node])) {

@@ -2,7 +2,7 @@
 // backups and clones. QEMU notes that in dirty bitmaps.
 //
 // It does not know where the content goes, and keeps nothing itself: all that there is to know is in the guest's QEMU, so a later agent goes on. Invariants: no write of a guest
-// waits for another node or fails for a copy's sake; what is written after a moment is in the next changes, whatever breaks off. agent/protocol/replicate/DESIGN.md says how.
+// waits for another node or fails for a copy's sake; what is written after a moment is in the next changes, whatever breaks off. agent/protocol/snapsync/DESIGN.md says how.
 //
 // Start reading with [Keep] for replication, and [Open] for backups and clones. [Tracker] is for the volumes of a container that migrates.
 package dirty

@@ -16,7 +16,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/protocol/dirty"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
@@ -180,7 +180,7 @@ func (r *room) diskOf(volume string) dirty.Volume {
 	}}
 }
 
-func (r *room) Storage(volume string) (replicate.Storage, error) { return r.diskOf(volume), nil }
+func (r *room) Storage(volume string) (snapsync.Storage, error) { return r.diskOf(volume), nil }
 
 func (r *room) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name string) error {
 	var all []dirty.Volume
@@ -197,8 +197,8 @@ func (r *room) Snapshot(ctx context.Context, _ model.VMID, volumes []string, nam
 	})
 }
 
-func (r *room) keeper() replicate.Keeper {
-	return replicate.Keeper{Storages: func() (map[string]replicate.Storage, error) { return map[string]replicate.Storage{"local": r.far}, nil }}
+func (r *room) keeper() snapsync.Keeper {
+	return snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"local": r.far}, nil }}
 }
 
 func (r *room) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
@@ -221,7 +221,7 @@ func (c cable) Write(p []byte) (int, error) {
 	return c.to.Write(p)
 }
 
-func (r *room) Take(ctx context.Context, _ model.VMID, v string, x replicate.Transfer, send func(io.Writer) error) error {
+func (r *room) Take(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
 	in, out := io.Pipe()
 	sent := make(chan error, 1)
 	go func() {
@@ -234,13 +234,13 @@ func (r *room) Take(ctx context.Context, _ model.VMID, v string, x replicate.Tra
 	return errors.Join(err, <-sent)
 }
 
-func (r *room) Tidy(ctx context.Context, id model.VMID, keep replicate.Keep) error {
+func (r *room) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
 	return r.keeper().Tidy(ctx, id, keep)
 }
 
-func (r *room) work() replicate.Cycle {
+func (r *room) work() snapsync.Cycle {
 	r.log, r.sent, r.now = nil, 0, r.now.Add(time.Minute)
-	return replicate.Cycle{
+	return snapsync.Cycle{
 		Digests: r.keeper().Digests,
 		Job:     r.job, Guest: 100, Volumes: r.volumes(), Near: r, Far: r, Rate: r.rate,
 		Now:  func() time.Time { return r.now },
@@ -379,10 +379,10 @@ func TestEachTargetHasABitmapOfItsOwn(t *testing.T) {
 
 	// The first job ends, and the other does not notice.
 	r.job, r.far = "100-0", targets["100-0"]
-	if err := errors.Join(r.work().Forget(t.Context()), r.Tidy(t.Context(), 100, replicate.Keep{Job: r.job})); err != nil {
+	if err := errors.Join(r.work().Forget(t.Context()), r.Tidy(t.Context(), 100, snapsync.Keep{Job: r.job})); err != nil {
 		t.Fatal(err)
 	}
-	if marks, err := r.disk().Marks(t.Context()); err != nil || len(marks) != 1 || !strings.HasPrefix(marks[0].Snapshot, replicate.Prefix("100-1")) {
+	if marks, err := r.disk().Marks(t.Context()); err != nil || len(marks) != 1 || !strings.HasPrefix(marks[0].Snapshot, snapsync.Prefix("100-1")) {
 		t.Errorf("QEMU notes what was written since %v: %v", marks, err)
 	}
 	r.io("write -P 5 3M 1M")
@@ -476,7 +476,7 @@ func TestWhatAGuestWritesWhileItIsReadIsInTheNextCopy(t *testing.T) {
 	r.io("write -P 3 7M 64k")
 	take := func(from, to string) {
 		t.Helper()
-		err := r.Take(t.Context(), 100, r.volume, replicate.Transfer{}, func(w io.Writer) error { return d.Send(t.Context(), from, to, w) })
+		err := r.Take(t.Context(), 100, r.volume, snapsync.Transfer{}, func(w io.Writer) error { return d.Send(t.Context(), from, to, w) })
 		if err != nil {
 			t.Fatal(err)
 		}
@@ -541,8 +541,8 @@ func TestTheImageOfALostNodeIsSetAsideAsItIs(t *testing.T) {
 		r := newRoom(t, format, 16<<20)
 		r.io("write -f -P 1 0 1M")
 		r.guest.kill()
-		k := replicate.Keeper{Storages: func() (map[string]replicate.Storage, error) {
-			return map[string]replicate.Storage{"local": r.near}, nil
+		k := snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) {
+			return map[string]snapsync.Storage{"local": r.near}, nil
 		}}
 		for range 2 { // the node's agent may end before it has noted that
 			kept, err := k.SetAside(t.Context(), model.Failover{At: 7, Snapshot: "rep_100-0_1", Volumes: []string{r.volume}}, false, t.Logf)

@@ -7,7 +7,7 @@ import (
 	"fmt"
 	"slices"
 
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/units"
 	"sauh.dev/sauh/internal/storage"
@@ -15,7 +15,7 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-var _ replicate.Segmenter = Volume{}
+var _ snapsync.Segmenter = Volume{}
 
 // maxRanges bounds the ranges of a segment, and so the memory for a fragmented disk.
 const maxRanges = 8192
@@ -24,7 +24,7 @@ const maxRanges = 8192
 // attempt, and then the rest.
 type transfer struct {
 	disk    Disk
-	target  replicate.Target
+	target  snapsync.Target
 	changes storage.Changes
 	segment storage.Segment // without its range
 	passes  []pass
@@ -38,8 +38,8 @@ type pass struct {
 	since      storage.Mark
 }
 
-// SendSegments implements replicate.Segmenter.
-func (v Volume) SendSegments(ctx context.Context, to string, target replicate.Target) error {
+// SendSegments implements snapsync.Segmenter.
+func (v Volume) SendSegments(ctx context.Context, to string, target snapsync.Target) error {
 	t := transfer{disk: v.Disk, target: target}
 	if err := t.plan(ctx, to); err != nil {
 		return err

@@ -14,7 +14,7 @@ import (
 	"syscall"
 	"testing"
 
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/storage/dir"
@@ -142,7 +142,7 @@ func TestTheJobsRemovalDeletesAPartialTransfer(t *testing.T) {
 	r.io("write -P 1 0 4M")
 	r.interrupt(2<<20 + overhead)
 	for _, keep := range [][]string{r.volumes(), nil} {
-		testutil.Must(t, r.Tidy(t.Context(), 100, replicate.Keep{Job: r.job, Volumes: keep}))
+		testutil.Must(t, r.Tidy(t.Context(), 100, snapsync.Keep{Job: r.job, Volumes: keep}))
 		if got := testutil.Value(r.far.Staging(t.Context(), r.volume))(t).Partial; (got.Offset > 0) != (keep != nil) {
 			t.Errorf("keeping %q leaves %+v", keep, got)
 		}
@@ -260,7 +260,7 @@ type killed struct {
 }
 
 func (k killed) Take(
-	ctx context.Context, id model.VMID, v string, x replicate.Transfer, send func(io.Writer) error,
+	ctx context.Context, id model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error,
 ) error {
 	before, _ := filepath.Glob(filepath.Join(k.at, "partial.*"))
 	err := k.room.Take(ctx, id, v, x, send)

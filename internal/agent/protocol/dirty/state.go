@@ -6,15 +6,15 @@ import (
 	"crypto/rand"
 	"io"
 
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// State is a small volume for replicate.Cycle that another program than QEMU writes, as a TPM does: nobody knows what has changed in it, so each cycle sends all. [Keep] reads it.
+// State is a small volume for snapsync.Cycle that another program than QEMU writes, as a TPM does: nobody knows what has changed in it, so each cycle sends all. [Keep] reads it.
 type State struct {
-	replicate.Storage
+	snapsync.Storage
 	// Read returns all that is in the volume.
 	Read func(ctx context.Context) ([]byte, error)
 
@@ -22,7 +22,7 @@ type State struct {
 	content []byte
 }
 
-var _ replicate.Storage = (*State)(nil)
+var _ snapsync.Storage = (*State)(nil)
 
 func (s *State) keep(ctx context.Context, snapshot string) (err error) {
 	ctx, cancel := context.WithTimeout(ctx, quick) // the guest stands still

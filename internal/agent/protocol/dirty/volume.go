@@ -4,17 +4,17 @@ import (
 	"context"
 	"io"
 
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Volume is that of a disk for replicate.Cycle: what its storage does not know, the guest's QEMU does.
+// Volume is that of a disk for snapsync.Cycle: what its storage does not know, the guest's QEMU does.
 type Volume struct {
-	replicate.Storage
+	snapsync.Storage
 	Disk
 }
 
-var _ replicate.Storage = Volume{}
+var _ snapsync.Storage = Volume{}
 
 // Lineage implements storage.Replicator.
 func (v Volume) Lineage(ctx context.Context, _ string) (storage.Lineage, error) {

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -183,7 +183,7 @@ func (s *Service) hasReplicationSnapshots(ctx context.Context, volume string) (b
 	}
 	names, err := ownSnapshots(ctx, keeper, volume, "")
 	for _, name := range names {
-		if !strings.HasPrefix(name, "_") && !replicate.Made(name) {
+		if !strings.HasPrefix(name, "_") && !snapsync.Made(name) {
 			return false, model.Invalidf("disk", "%s has the snapshot %q, which is not in the guest's configuration; "+
 				"delete it on the storage first", volume, name)
 		}

@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
@@ -95,7 +95,7 @@ func makeWay(ctx context.Context, snaps storage.Snapshotter, volume, name string
 		return noSnapshot(volume, name)
 	}
 	for _, later := range all[at+1:] {
-		if replicate.Made(later) {
+		if snapsync.Made(later) {
 			if err := snaps.DeleteSnapshot(ctx, volume, later); err != nil {
 				return err
 			}
@@ -139,7 +139,7 @@ func (s *Service) noSnapshots(ctx context.Context, id model.VMID, volume string)
 		return nil // it became a base before this was cut short
 	case err != nil || len(have) == 0:
 		return err
-	case slices.ContainsFunc(have, replicate.Made):
+	case slices.ContainsFunc(have, snapsync.Made):
 		return model.Errorf(model.ErrBusy, "guest %s is replicated; run `sauh replication remove` first", id)
 	}
 	return model.Errorf(model.ErrInvalid, "unable to create template, because volume %s has snapshots that do not belong to the guest; delete %s on the storage first", volume, strings.Join(have, ", "))

@@ -7,7 +7,7 @@ import (
 	"slices"
 	"strings"
 
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/storage"
@@ -218,7 +218,7 @@ func (s *Service) dropCloudInit(ctx context.Context, conf, snap *pveconf.Guest, 
 // nothingLater refuses, before the guest is ended for it, to go back to a snapshot that is not the newest where the storage cannot do that. What
 // replication has made does not count: see makeWay.
 func nothingLater(snaps storage.Snapshotter, volume string, later []string) error {
-	later = slices.DeleteFunc(slices.Clone(later), replicate.Made)
+	later = slices.DeleteFunc(slices.Clone(later), snapsync.Made)
 	if _, only := snaps.(storage.NewestOnly); !only || len(later) == 0 {
 		return nil
 	}

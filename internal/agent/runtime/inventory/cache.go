@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/ha"
 	"sauh.dev/sauh/internal/core/model"
@@ -83,7 +83,7 @@ func (v *Inventory) haStates() map[model.VMID]haState {
 	snap, requested := v.Mirror.Snapshot(), v.Resources.States()
 	states := make(map[model.VMID]haState, len(requested))
 	for id, want := range requested {
-		record, _ := mirror.Get[ha.Status](snap, model.HAStatusPrefix+state.KindIn(snap, id).SID(id)) // what cannot be read is not shown
+		record, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+state.KindIn(snap, id).SID(id)) // what cannot be read is not shown
 		states[id] = haState{string(want), string(record.Value.State)}
 	}
 	return states

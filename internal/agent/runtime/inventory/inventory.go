@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -30,7 +30,7 @@ import (
 // Deps are the dependencies of [Inventory].
 type Deps struct {
 	Node      string
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Paths     nodeconfig.Paths
 	Log       *slog.Logger
 	Files     state.Guests

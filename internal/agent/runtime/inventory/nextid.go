@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 )
 
@@ -35,7 +35,7 @@ func (v *Inventory) NextID(ctx context.Context) (model.VMID, error) {
 		"widen it with `sauh config set next-id=lower=ID,upper=ID`, or choose an ID yourself", lower, upper)
 }
 
-func recorded(snap mirror.Snapshot, id model.VMID) (listed, unnamed bool) {
+func recorded(snap storecache.Snapshot, id model.VMID) (listed, unnamed bool) {
 	kv, _ := snap.Get(model.DeletedKey(id))
 	return model.ListsDeleted(kv.Value, id)
 }

@@ -24,7 +24,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/rrd"
 	"sauh.dev/sauh/internal/core/units"
-	"sauh.dev/sauh/internal/ha/beacon"
+	"sauh.dev/sauh/internal/ha/heartbeat"
 	"sauh.dev/sauh/internal/host/network"
 	"sauh.dev/sauh/internal/host/sys"
 )
@@ -58,7 +58,7 @@ type Deps struct {
 	Quorate    func() bool
 	History    *history.Book
 	BackupJobs func() ([]api.BackupJob, error)
-	Heartbeats func() *beacon.Beacon // returns nil while they are not running
+	Heartbeats func() *heartbeat.Beacon // returns nil while they are not running
 	HAStatus   func(context.Context) (api.HAStatus, error)
 }
 

@@ -4,7 +4,7 @@ import (
 	"github.com/prometheus/client_golang/prometheus"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/core/replica"
@@ -13,13 +13,13 @@ import (
 // collectReplicas reports the enabled synchronous jobs of this node's guests.
 func (m *Collector) collectReplicas(out chan<- prometheus.Metric) {
 	snap, is := m.Files.Mirror.Snapshot(), map[bool]float64{true: 1}
-	jobs, _ := mirror.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications) // doctor reports the error
+	jobs, _ := storecache.Decode(snap, state.ReplicationCfgKey, pveconf.ParseReplications) // doctor reports the error
 	for _, job := range jobs.Value {
 		_, own := state.GuestOn(snap, m.Files.Node, job.Guest)
 		if !own || !job.Synchronous || job.Disable || job.Remove != "" {
 			continue
 		}
-		record, _ := mirror.Get[replica.Record](snap, model.ReplicationPrefix+job.ID) // without one, it is not in sync
+		record, _ := storecache.Get[replica.Record](snap, model.ReplicationPrefix+job.ID) // without one, it is not in sync
 		send := func(name, help string, v float64) {
 			desc := prometheus.NewDesc(name, help, []string{"id", "vmid"}, nil)
 			out <- prometheus.MustNewConstMetric(desc, prometheus.GaugeValue, v, job.ID, job.Guest.String())

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/core/cloudinit"
 	"sauh.dev/sauh/internal/core/crypt"
 	"sauh.dev/sauh/internal/core/iso9660"
@@ -114,7 +114,7 @@ func (s *Runtime) cloudInitImage(
 }
 
 // ReadMedia reads what a guest that runs finds on the disks that it only reads, by their volumes. What its configuration says by now may be something else.
-func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []move.Disk, set storages.Set) (map[string][]byte, error) {
+func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []qemumigrate.Disk, set storages.Set) (map[string][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
 	out := map[string][]byte{}

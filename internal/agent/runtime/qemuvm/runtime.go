@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 	"sauh.dev/sauh/internal/host/network"
@@ -183,7 +183,7 @@ func (s *Runtime) bridgeThere(ctx context.Context, key, bridge string) error {
 // NeverRan reports whether an incoming QEMU still waits for its guest, or has it
 // and no agent has settled yet whose it is: then the migration's note is there.
 func (s *Runtime) NeverRan(ctx context.Context, id model.VMID, p *qemu.Process) bool {
-	if _, err := (move.DirNotes{Dir: s.Paths.QEMURun()}).Load(id); err == nil {
+	if _, err := (qemumigrate.DirNotes{Dir: s.Paths.QEMURun()}).Load(id); err == nil {
 		return true
 	}
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)

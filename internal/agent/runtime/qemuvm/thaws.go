@@ -10,7 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/vm/qga"
@@ -28,7 +28,7 @@ type ThawsDeps struct {
 	Node      string
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Processes *guest.Table
 }
 
@@ -95,7 +95,7 @@ func (t *Thaws) Run(ctx context.Context) {
 	}
 }
 
-func (t *Thaws) retry(ctx context.Context, snap mirror.Snapshot, id model.VMID) {
+func (t *Thaws) retry(ctx context.Context, snap storecache.Snapshot, id model.VMID) {
 	turn := t.turn(id)
 	if !turn.TryLock() {
 		return
@@ -123,7 +123,7 @@ func (t *Thaws) retry(ctx context.Context, snap mirror.Snapshot, id model.VMID) 
 }
 
 // thawed tries to thaw a guest of this node, and reports whether nothing more can be done.
-func (t *Thaws) thawed(ctx context.Context, snap mirror.Snapshot, g state.Guest) bool {
+func (t *Thaws) thawed(ctx context.Context, snap storecache.Snapshot, g state.Guest) bool {
 	vm := Of(t.Processes.Get(g.ID))
 	if vm == nil {
 		_, migrating := snap.Get(model.IntentPrefix + g.ID.String())

@@ -10,7 +10,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -46,7 +46,7 @@ func (a *Target) receiveChanges(r *http.Request) (string, error) {
 	if volume == "" {
 		want := storage.Allocation{VMID: id, Format: storage.FormatOn(drv, storage.Format(q.Get("format"))), Size: changes.Size}
 		want.Data, _ = strconv.ParseInt(q.Get("used"), 10, 64) // only a hint
-		v, err := a.Leftovers.create(ctx, id, drv, move.Disk{Storage: q.Get("storage")},
+		v, err := a.Leftovers.create(ctx, id, drv, qemumigrate.Disk{Storage: q.Get("storage")},
 			func(ctx context.Context) (storage.Volume, error) { return drv.Allocate(ctx, want) })
 		if err != nil {
 			return "", fmt.Errorf("allocate a volume on node %s: %w", a.Node, err)

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/migrate"
 	"sauh.dev/sauh/internal/core/model"
@@ -101,7 +101,7 @@ func withGuestLimit(limit int64, guest *pveconf.Guest) int64 {
 }
 
 // diskBandwidth returns the limit for the disks that move with a guest, in bytes per second; 0 is none.
-func (d *Source) diskBandwidth(r api.MigrateRequest, guest *pveconf.Guest, along []move.Disk) (int64, error) {
+func (d *Source) diskBandwidth(r api.MigrateRequest, guest *pveconf.Guest, along []qemumigrate.Disk) (int64, error) {
 	if len(along) == 0 {
 		return 0, nil
 	}

@@ -9,7 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/api"
@@ -84,7 +84,7 @@ func TestPostcopyForAllKeepsNoGuestFromMovingThatCannotDoIt(t *testing.T) {
 	moves, p := n.Member.MigrationSource, qemuvm.Of(n.Member.Processes.Get(100))
 	f, err := moves.Files.Own(100)
 	testutil.Must(t, err)
-	disks := []move.Disk{{Volume: "own:100/vm-100-disk-0.raw"}}
+	disks := []qemumigrate.Disk{{Volume: "own:100/vm-100-disk-0.raw"}}
 	usual := migrate.Defaults()
 	usual.Stream = usual.Stream.ForQEMU(p.Spec().QEMU)
 	usual.Disks = true

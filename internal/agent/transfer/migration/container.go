@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pending"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -61,19 +61,19 @@ func isBindMount(d pveconf.Disk) bool {
 // those that can be copied while they are in use.
 func (d *Source) containerDisks(
 	ctx context.Context, f state.Guest, set storages.Set, to pveconf.StorageMap,
-) ([]move.Disk, error) {
+) ([]qemumigrate.Disk, error) {
 	var served []disks.ServedVolume
 	if c := d.container(f.ID); c != nil {
 		served = c.Volumes()
 	}
 	kept := f.Config.KeptVolumes()
-	var out []move.Disk
+	var out []qemumigrate.Disk
 	for _, x := range append(state.DisksWithPending(f.Config), storages.SnapshotDisks(f.Config)...) {
-		listed := slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == x.Volume })
+		listed := slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == x.Volume })
 		if listed || isBindMount(x) || !isLocal(set)(x) {
 			continue
 		}
-		var one move.Disk
+		var one qemumigrate.Disk
 		var err error
 		i := slices.IndexFunc(served, func(v disks.ServedVolume) bool { return v.Volume == x.Volume })
 		if i >= 0 && !slices.Contains(kept, x.Volume) {
@@ -90,9 +90,9 @@ func (d *Source) containerDisks(
 }
 
 // tracked describes a volume that is copied in passes. Its target storage may be of any type.
-func tracked(ctx context.Context, v disks.ServedVolume, set storages.Set, to pveconf.StorageMap) (move.Disk, error) {
+func tracked(ctx context.Context, v disks.ServedVolume, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(v.Volume)
-	out := move.Disk{
+	out := qemumigrate.Disk{
 		Node: v.Node, Volume: v.Volume, Storage: to.Target(name), Format: strings.TrimPrefix(path.Ext(v.Volume), "."),
 	}
 	if err := ownStorage(set, out.Storage, model.CT, v.Key); err != nil {

@@ -5,7 +5,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/migrate"
@@ -15,11 +15,11 @@ import (
 
 // These give the package's external tests, which use the agenttest fixture, access to its internals.
 
-func (a *Target) Allocate(ctx context.Context, id model.VMID, disks []move.Disk, content map[string][]byte) (map[string]string, error) {
+func (a *Target) Allocate(ctx context.Context, id model.VMID, disks []qemumigrate.Disk, content map[string][]byte) (map[string]string, error) {
 	return a.allocate(ctx, id, disks, content)
 }
 
-func (a *Target) AdoptCopy(ctx context.Context, id model.VMID, x move.Disk) (string, error) {
+func (a *Target) AdoptCopy(ctx context.Context, id model.VMID, x qemumigrate.Disk) (string, error) {
 	return a.adoptCopy(ctx, id, x)
 }
 
@@ -37,17 +37,17 @@ func (a *Target) ProtectIncoming(ctx context.Context, id model.VMID) error {
 	return a.protectIncoming(ctx, id)
 }
 
-func (a *Target) StartIncoming(ctx context.Context, r move.StartRequest) (move.QEMU, error) {
+func (a *Target) StartIncoming(ctx context.Context, r qemumigrate.StartRequest) (qemumigrate.QEMU, error) {
 	return a.startIncoming(ctx, r)
 }
 
 var AsLong = asLong
 
-func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []move.Disk) (migrate.Config, string, error) {
+func (d *Source) Settings(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk) (migrate.Config, string, error) {
 	return d.config(r, f, p, along)
 }
 
-func (d *Source) DisksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]move.Disk, error) {
+func (d *Source) DisksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, to string) ([]qemumigrate.Disk, error) {
 	return d.disksAlong(ctx, f, p, set, to)
 }
 
@@ -55,11 +55,11 @@ func (d *Source) HandOver(ctx context.Context, id model.VMID, p *qemuvm.VM, targ
 	d.handOver(ctx, id, p, target, say)
 }
 
-func (d *Source) Leave(id model.VMID, disks []move.Disk, left bool) error {
+func (d *Source) Leave(id model.VMID, disks []qemumigrate.Disk, left bool) error {
 	return d.leave(id, disks, left)
 }
 
-func (d *Source) StillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []move.Disk) (state.Guest, error) {
+func (d *Source) StillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, to string, along []qemumigrate.Disk) (state.Guest, error) {
 	return d.stillAlong(ctx, f, p, api.MigrateRequest{TargetStorage: to}, along)
 }
 
@@ -77,13 +77,15 @@ var LengthOf = lengthOf
 
 var MoveConfig = moveConfig
 
-func (m *Shared) Find(ctx context.Context, id model.VMID) (move.QEMU, error) { return m.find(ctx, id) }
+func (m *Shared) Find(ctx context.Context, id model.VMID) (qemumigrate.QEMU, error) {
+	return m.find(ctx, id)
+}
 
 type PanickedRequest = panickedRequest
 
 const VolumePath = volumePath
 
-func (d *Source) CheckSnapshots(f state.Guest, target string, disks []move.Disk) error {
+func (d *Source) CheckSnapshots(f state.Guest, target string, disks []qemumigrate.Disk) error {
 	return d.checkSnapshots(f, target, disks)
 }
 
@@ -91,12 +93,12 @@ func (l *Leftovers) Create(
 	ctx context.Context, id model.VMID, drv storage.Driver, on string,
 	build func(context.Context) (storage.Volume, error),
 ) (storage.Volume, error) {
-	return l.create(ctx, id, drv, move.Disk{Storage: on}, build)
+	return l.create(ctx, id, drv, qemumigrate.Disk{Storage: on}, build)
 }
 
 func (l *Leftovers) LeftAt(noted string, at storage.Mark) { l.leftAt(noted, at) }
 
-func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []move.Disk) error {
+func (l *Leftovers) Reattached(ctx context.Context, id model.VMID, disks []qemumigrate.Disk) error {
 	return l.reattached(ctx, id, disks)
 }
 

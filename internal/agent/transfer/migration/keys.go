@@ -8,7 +8,7 @@ import (
 	"os"
 	"path/filepath"
 
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
@@ -27,12 +27,12 @@ func (q moveQEMU) keysDir(label string) string {
 	return filepath.Join(s.RunDir, s.VMID.String()+".keys")
 }
 
-// PutKeys implements move.QEMU. The directory is below one that is closed to guests, so QEMU gets it open.
+// PutKeys implements qemumigrate.QEMU. The directory is below one that is closed to guests, so QEMU gets it open.
 func (q moveQEMU) PutKeys(ctx context.Context, text string) (string, error) {
 	return q.putKeys(ctx, keysLabel, text)
 }
 
-// PutDiskKeys implements move.QEMU.
+// PutDiskKeys implements qemumigrate.QEMU.
 func (q moveQEMU) PutDiskKeys(ctx context.Context, text string) (string, error) {
 	return q.putKeys(ctx, diskKeysLabel, text)
 }
@@ -43,7 +43,7 @@ func (q moveQEMU) putKeys(ctx context.Context, label, text string) (string, erro
 	}
 	dir, user := q.keysDir(label), int(q.Spec().User)
 	err := os.Mkdir(dir, 0o700)
-	for name, content := range map[string]string{"keys.psk": text, "dh-params.pem": move.DHParams} {
+	for name, content := range map[string]string{"keys.psk": text, "dh-params.pem": qemumigrate.DHParams} {
 		file := filepath.Join(dir, name)
 		if err == nil {
 			err = os.WriteFile(file, []byte(content), 0o400)
@@ -66,7 +66,7 @@ func (q moveQEMU) putKeys(ctx context.Context, label, text string) (string, erro
 	return q.GiveDirectory(ctx, f, label)
 }
 
-// DropKeys implements move.QEMU.
+// DropKeys implements qemumigrate.QEMU.
 func (q moveQEMU) DropKeys(ctx context.Context) error {
 	return errors.Join(q.dropKeys(ctx, keysLabel), q.dropKeys(ctx, diskKeysLabel))
 }
@@ -84,7 +84,7 @@ func (q moveQEMU) dropKeys(ctx context.Context, label string) error {
 	return nil
 }
 
-// Listen implements move.QEMU.
+// Listen implements qemumigrate.QEMU.
 func (q moveQEMU) Listen(ctx context.Context, host, name string) (port string, err error) {
 	var lc net.ListenConfig
 	l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, "0"))

@@ -18,9 +18,9 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
-	"sauh.dev/sauh/internal/agent/protocol/move"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/node/storecache"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -173,11 +173,11 @@ func (l *Leftovers) clear(ctx context.Context, id model.VMID, logf func(string, 
 	if err != nil && !errors.Is(err, model.ErrNotFound) {
 		return err
 	}
-	lost, err := mirror.Read[model.Failover](ctx, l.Store, model.FailoverKey(id, l.Node))
+	lost, err := storecache.Read[model.Failover](ctx, l.Store, model.FailoverKey(id, l.Node))
 	if err != nil {
 		return err
 	}
-	left, err := mirror.Read[map[string]string](ctx, l.Store, model.LeftKey(id, l.Node))
+	left, err := storecache.Read[map[string]string](ctx, l.Store, model.LeftKey(id, l.Node))
 	if err != nil {
 		return err
 	}
@@ -290,17 +290,17 @@ func (l *Leftovers) keepAsReplica(
 		}
 		logf("NOTE: the next sync is a full one, because %v", err)
 	}
-	return replicate.Keeper{Storages: l.Storages.ReplicaStorages}.Return(ctx, volume, moment)
+	return snapsync.Keeper{Storages: l.Storages.ReplicaStorages}.Return(ctx, volume, moment)
 }
 
 // reattached removes volumes that a guest on this node has again from the records of what it once left here. Those
 // would keep them after its migration.
-func (l *Leftovers) reattached(ctx context.Context, id model.VMID, disks []move.Disk) error {
+func (l *Leftovers) reattached(ctx context.Context, id model.VMID, disks []qemumigrate.Disk) error {
 	along := func(line string) bool {
-		return slices.ContainsFunc(disks, func(d move.Disk) bool { return d.Volume == state.LeftVolume(line) })
+		return slices.ContainsFunc(disks, func(d qemumigrate.Disk) bool { return d.Volume == state.LeftVolume(line) })
 	}
 	key := model.FailoverKey(id, l.Node)
-	lost, err := mirror.Read[model.Failover](ctx, l.Store, key)
+	lost, err := storecache.Read[model.Failover](ctx, l.Store, key)
 	if err != nil {
 		return err
 	}

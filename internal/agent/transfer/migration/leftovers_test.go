@@ -12,7 +12,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -143,7 +143,7 @@ func TestAReattachedDiskLeavesWithItsGuest(t *testing.T) {
 	l, line := n.Member.Leftovers, `{"virtio1":"`+volume+`,size=1G"}`
 	n.Put(model.LeftKey(100, "n1"), line)
 	n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","settled":true,"left":`+line+`}`)
-	testutil.Must(t, l.Reattached(t.Context(), 100, []move.Disk{{Volume: volume}}))
+	testutil.Must(t, l.Reattached(t.Context(), 100, []qemumigrate.Disk{{Volume: volume}}))
 	testutil.Must(t, l.Add(100, volume))
 	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 	if all := testutil.Value(drv.List(t.Context()))(t); len(all) != 0 {
@@ -184,7 +184,7 @@ func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
 			n.Put(model.FailoverKey(100, "n1"), `{"to":"n2","volumes":["`+volume+`"]}`)
 		}
 		l, noted, at := n.Member.Leftovers, volume+"@rep_100-0_1", storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
-		testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
+		testutil.Must(t, n.Member.MigrationSource.Leave(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
 		l.LeftAt(noted, at)
 		testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
 		got := testutil.Value(drv.(storage.Replicator).Lineage(t.Context(), volume))(t)
@@ -195,10 +195,10 @@ func TestAnImageBecomesAReplicaOnlyIfItsGuestLeftWithIt(t *testing.T) {
 }
 
 func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
-	leave := func(x move.Disk) func(*agenttest.Node) string {
+	leave := func(x qemumigrate.Disk) func(*agenttest.Node) string {
 		return func(n *agenttest.Node) string {
 			x.Volume = n.Allocate("all", 100)
-			testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{x}, false))
+			testutil.Must(t, n.Member.MigrationSource.Leave(100, []qemumigrate.Disk{x}, false))
 			return x.Volume
 		}
 	}
@@ -213,10 +213,10 @@ func TestAVolumeThatReusesTheNameOfALeftoverIsKept(t *testing.T) {
 		options string
 		note    func(*agenttest.Node) string
 	}{
-		"shared TPM state": {"\tshared 1\n", leave(move.Disk{State: true})},
-		"local TPM state":  {"", leave(move.Disk{State: true})},
-		"source disk":      {"", leave(move.Disk{})},
-		"replicated disk":  {"", leave(move.Disk{Since: "rep_100-0_1"})},
+		"shared TPM state": {"\tshared 1\n", leave(qemumigrate.Disk{State: true})},
+		"local TPM state":  {"", leave(qemumigrate.Disk{State: true})},
+		"source disk":      {"", leave(qemumigrate.Disk{})},
+		"replicated disk":  {"", leave(qemumigrate.Disk{Since: "rep_100-0_1"})},
 		"target disk":      {"", arrive},
 	} {
 		for _, reused := range []bool{false, true} {
@@ -252,7 +252,7 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 	const volume = "own:100/vm-100-disk-0.raw"
 	n := agenttest.NewNode(t)
 	n.Storage("own", "")
-	testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{{Volume: volume}}, false)) // it does not exist yet
+	testutil.Must(t, n.Member.MigrationSource.Leave(100, []qemumigrate.Disk{{Volume: volume}}, false)) // it does not exist yet
 	n.Allocate("own", 100)
 	log := ""
 	logf := func(format string, args ...any) { log += fmt.Sprintf(format, args...) }
@@ -263,13 +263,13 @@ func TestALocalVolumeIsKeptIfTheLookupOfItsIdentityFailed(t *testing.T) {
 }
 
 // withReplica is withVolume with a replica, which is at the sync that the disk names.
-func withReplica(t *testing.T) (n *agenttest.Node, drv storage.Driver, disk move.Disk) {
+func withReplica(t *testing.T) (n *agenttest.Node, drv storage.Driver, disk qemumigrate.Disk) {
 	n, drv, volume := withVolume(t)
 	l, at := n.Member.Leftovers, storage.Mark{Snapshot: "rep_100-0_2", ID: "B"}
-	testutil.Must(t, n.Member.MigrationSource.Leave(100, []move.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
+	testutil.Must(t, n.Member.MigrationSource.Leave(100, []qemumigrate.Disk{{Volume: volume, Since: "rep_100-0_1"}}, false))
 	l.LeftAt(volume+"@rep_100-0_1", at)
 	testutil.Must(t, l.Clear(t.Context(), 100, t.Logf))
-	return n, drv, move.Disk{Volume: volume, Since: at.Snapshot}
+	return n, drv, qemumigrate.Disk{Volume: volume, Since: at.Snapshot}
 }
 
 func TestAVolumeThatReusesTheNameOfAPromotedReplicaIsKept(t *testing.T) {

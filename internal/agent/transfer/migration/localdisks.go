@@ -9,7 +9,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -19,14 +19,14 @@ import (
 
 // travelling lists the disks of a guest that runs which only this node has, each with the storage that it goes to.
 // What ties the guest to this node is an error. The file may say something else than the process: both must come along whole.
-func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set storages.Set, to pveconf.StorageMap) ([]move.Disk, error) {
+func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set storages.Set, to pveconf.StorageMap) ([]qemumigrate.Disk, error) {
 	stays := func(key, volume, todo string) error {
 		return model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s (%s) is on a storage that is not shared: %s", s.VMID, key, volume, todo)
 	}
 	local := func(key, volume string) bool {
 		return set.LocalReason([]pveconf.Disk{{Key: key, Volume: volume}}) != ""
 	}
-	var out []move.Disk
+	var out []qemumigrate.Disk
 	for _, d := range s.Disks {
 		if !local(d.ID, d.Volume) && d.TPM == "" {
 			continue
@@ -62,12 +62,12 @@ func travelling(ctx context.Context, conf *pveconf.Guest, s qemu.Spec, set stora
 		out = append(out, one)
 	}
 	for _, d := range state.DisksWithPending(conf) {
-		if local(d.Key, d.Volume) && !slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+		if local(d.Key, d.Volume) && !slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			return nil, stays(d.Key, d.Volume, "it is a pending change; stop and start the guest first")
 		}
 	}
 	for _, d := range storages.SnapshotDisks(conf) { // saved memory and detached disks; for the rest see checkSnapshots
-		if !local(d.Key, d.Volume) || slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+		if !local(d.Key, d.Volume) || slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
 		one, err := parcel(model.VM, s.VMID, d, set, to)
@@ -105,9 +105,9 @@ func cdStays(id model.VMID, disks []pveconf.Disk, set storages.Set) error {
 }
 
 // travellingTPM is the state of a TPM on its way. Two TPMs never write one volume, so it gets a new one wherever it lies; a shared storage keeps it.
-func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (move.Disk, error) {
+func travellingTPM(conf *pveconf.Guest, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(d.Volume)
-	out := move.Disk{Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(storage.Raw), Size: qemu.TPMStateSize, State: true}
+	out := qemumigrate.Disk{Node: d.Node(), Volume: d.Volume, Storage: name, Format: string(storage.Raw), Size: qemu.TPMStateSize, State: true}
 	if TPMInSnapshots(conf) {
 		return out, model.Errorf(model.ErrBusy, "%s; delete the snapshots, or shut down the guest and migrate it offline", NoLiveTPM)
 	}
@@ -139,9 +139,9 @@ func ownStorage(set storages.Set, name string, kind model.GuestKind, key string)
 	return nil
 }
 
-func travels(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (move.Disk, error) {
+func travels(ctx context.Context, d qemu.Disk, set storages.Set, to pveconf.StorageMap) (qemumigrate.Disk, error) {
 	name, _ := state.VolumeStorage(d.Volume)
-	out := move.Disk{Node: d.Node(), Volume: d.Volume, Storage: to.Target(name), Format: string(d.Format)}
+	out := qemumigrate.Disk{Node: d.Node(), Volume: d.Volume, Storage: to.Target(name), Format: string(d.Format)}
 	if err := ownStorage(set, out.Storage, model.VM, d.ID); err != nil {
 		return out, err
 	}
@@ -180,8 +180,8 @@ func sourceOf(ctx context.Context, d qemu.Disk, set storages.Set) (src storage.S
 
 // asLong has a guest that arrives see no more of its new volumes than it had at the source: QEMU copies only to a disk of the same length, and LVM makes whole extents. From its next
 // start on the guest sees all.
-func asLong(ctx context.Context, s qemu.Spec, r move.StartRequest, set storages.Set) error {
-	for _, x := range move.Written(r.Disks) {
+func asLong(ctx context.Context, s qemu.Spec, r qemumigrate.StartRequest, set storages.Set) error {
+	for _, x := range qemumigrate.Written(r.Disks) {
 		i := slices.IndexFunc(s.Disks, func(d qemu.Disk) bool { return d.Volume == r.Volumes[x.Volume] })
 		if i < 0 || s.Disks[i].Bytes != 0 {
 			continue
@@ -210,10 +210,10 @@ func withVolumes(machine []byte, volumes map[string]string) ([]byte, error) {
 }
 
 // withoutDisks is a machine without the disks that are copied, which the target does not have yet.
-func withoutDisks(machine []byte, disks []move.Disk) ([]byte, error) {
+func withoutDisks(machine []byte, disks []qemumigrate.Disk) ([]byte, error) {
 	return editMachine(machine, func(s *qemu.Spec) {
 		s.Disks = slices.DeleteFunc(s.Disks, func(d qemu.Disk) bool {
-			return slices.ContainsFunc(disks, func(o move.Disk) bool { return o.Volume == d.Volume })
+			return slices.ContainsFunc(disks, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume })
 		})
 	})
 }
@@ -228,7 +228,7 @@ func editMachine(machine []byte, f func(*qemu.Spec)) ([]byte, error) {
 }
 
 // checkDisks says why disks cannot come here.
-func (a *Target) checkDisks(disks []move.Disk, set storages.Set) error {
+func (a *Target) checkDisks(disks []qemumigrate.Disk, set storages.Set) error {
 	for _, d := range disks {
 		drv, err := set.Driver(d.Storage)
 		if err != nil {
@@ -247,7 +247,7 @@ func (a *Target) checkDisks(disks []move.Disk, set storages.Set) error {
 }
 
 // allocate makes the volumes for the disks of a guest that arrives.
-func (a *Target) allocate(ctx context.Context, id model.VMID, disks []move.Disk, content map[string][]byte) (map[string]string, error) {
+func (a *Target) allocate(ctx context.Context, id model.VMID, disks []qemumigrate.Disk, content map[string][]byte) (map[string]string, error) {
 	set, err := a.Storages.Read(ctx)
 	if err != nil {
 		return nil, err
@@ -267,7 +267,7 @@ func (a *Target) allocate(ctx context.Context, id model.VMID, disks []move.Disk,
 	return made, nil
 }
 
-func (a *Target) allocateOne(ctx context.Context, id model.VMID, d move.Disk, set storages.Set, content []byte) (string, error) {
+func (a *Target) allocateOne(ctx context.Context, id model.VMID, d qemumigrate.Disk, set storages.Set, content []byte) (string, error) {
 	drv, err := set.Driver(d.Storage)
 	if err != nil {
 		return "", err
@@ -302,7 +302,7 @@ func (a *Target) allocateOne(ctx context.Context, id model.VMID, d move.Disk, se
 
 // leave notes the disks that leave with a guest, for whoever clears up after it. It is called before the move, and once more when the guest has left: unused volumes are noted only then, because a guest that
 // comes back elsewhere when this node is lost in between has no other ones.
-func (d *Source) leave(id model.VMID, disks []move.Disk, left bool) error {
+func (d *Source) leave(id model.VMID, disks []qemumigrate.Disk, left bool) error {
 	var errs []error
 	for _, x := range disks {
 		if x.Idle == left {

@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/ha/hacontrol"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/api"
@@ -54,8 +54,8 @@ func TestAGuestThatRunsTakesAlongWhatItsCloudInitWasTold(t *testing.T) {
 	set := testutil.Value(d.Storages.Cached())(t)
 	along, err := d.DisksAlong(t.Context(), f, qemuvm.Of(n.Member.Processes.Get(100)), set, "")
 	testutil.Must(t, err)
-	want := []move.Disk{{Node: along[0].Node, Volume: volume, Storage: "own", Format: "qcow2", Size: cloudinit.DriveSize, Medium: true}}
-	if diff := cmp.Diff(want, along); diff != "" || len(move.Written(along)) > 0 {
+	want := []qemumigrate.Disk{{Node: along[0].Node, Volume: volume, Storage: "own", Format: "qcow2", Size: cloudinit.DriveSize, Medium: true}}
+	if diff := cmp.Diff(want, along); diff != "" || len(qemumigrate.Written(along)) > 0 {
 		t.Fatal(diff)
 	}
 	content, err := d.Runtime.ReadMedia(t.Context(), 100, along, set)
@@ -92,8 +92,8 @@ func TestATPMGetsAVolumeOfItsOwnWhereverItsGuestGoes(t *testing.T) {
 	set := testutil.Value(d.Storages.Cached())(t)
 	along, err := d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), set, "")
 	testutil.Must(t, err)
-	want := []move.Disk{{Node: along[0].Node, Volume: volume, Storage: "nas", Format: "raw", Size: qemu.TPMStateSize, State: true}}
-	if diff := cmp.Diff(want, along); diff != "" || len(move.Written(along)) > 0 {
+	want := []qemumigrate.Disk{{Node: along[0].Node, Volume: volume, Storage: "nas", Format: "raw", Size: qemu.TPMStateSize, State: true}}
+	if diff := cmp.Diff(want, along); diff != "" || len(qemumigrate.Written(along)) > 0 {
 		t.Fatal(diff)
 	}
 
@@ -136,20 +136,20 @@ func TestAGuestTakesAlongTheUnusedVolumesThatOnlyItsNodeHas(t *testing.T) {
 	disk, unused := n.Allocate("own", 100), n.Allocate("own", 100)
 	shared := "scsi0: nas:100/vm-100-disk-0.raw\nunused0: " + unused + "\nunused1: nas:100/vm-100-disk-1.raw\nunused2: " + n.Allocate("own", 101) + "\n"
 	d := n.Member.MigrationSource
-	along := func(file string) []move.Disk {
+	along := func(file string) []qemumigrate.Disk {
 		t.Helper()
 		n.Put(model.GuestConfigKey("n1", 100), file)
 		return testutil.Value(d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), ""))(t)
 	}
-	idle := move.Disk{Volume: unused, Storage: "own", Format: "raw", Idle: true}
-	if diff := cmp.Diff([]move.Disk{{Volume: disk, Storage: "own", Format: "raw"}, idle}, along("scsi1: "+disk+"\n"+shared)); diff != "" {
+	idle := qemumigrate.Disk{Volume: unused, Storage: "own", Format: "raw", Idle: true}
+	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: disk, Storage: "own", Format: "raw"}, idle}, along("scsi1: "+disk+"\n"+shared)); diff != "" {
 		t.Errorf("while it is off: %s", diff)
 	}
 	if got := along(shared); got != nil {
 		t.Errorf("it waits for %+v, and its disks stay where they are", got)
 	}
 	n.AddRunningVM(agenttest.RunningSpec(qemu.Disk{ID: "scsi1", Volume: disk, Format: storage.Raw}))
-	if got := along("scsi1: " + disk + "\n" + shared); len(got) != 2 || len(move.Written(got)) != 1 || got[1] != idle {
+	if got := along("scsi1: " + disk + "\n" + shared); len(got) != 2 || len(qemumigrate.Written(got)) != 1 || got[1] != idle {
 		t.Errorf("while it runs: %+v", got)
 	}
 }
@@ -208,10 +208,10 @@ func TestADiskThatWaitsForTheNextStartIsNotForgottenElsewhere(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), shared+"\n\n[PENDING]\nsata1: "+waits+"\nide2: own:100/vm-100-cloudinit.qcow2,media=cdrom\n")
 	n.Sync()
 	d := n.Member.MigrationSource
-	along := func() ([]move.Disk, error) {
+	along := func() ([]qemumigrate.Disk, error) {
 		return d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t), qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "")
 	}
-	if diff := cmp.Diff([]move.Disk{{Volume: waits, Storage: "own", Format: "raw"}}, testutil.Value(along())(t)); diff != "" {
+	if diff := cmp.Diff([]qemumigrate.Disk{{Volume: waits, Storage: "own", Format: "raw"}}, testutil.Value(along())(t)); diff != "" {
 		t.Errorf("while it is off: %s", diff)
 	}
 	const why = "sata1 is on storage own, which is not shared"
@@ -229,7 +229,7 @@ func TestAnUnusedVolumeStaysUntilItsGuestHasLeftWithACopy(t *testing.T) {
 	n.Storage("own", "")
 	unused := n.Allocate("own", 100)
 	n.Put(model.GuestConfigKey("n3", 100), "unused0: "+unused+"\n")
-	d, along := n.Member.MigrationSource, []move.Disk{{Volume: unused, Storage: "own", Format: "raw", Idle: true}}
+	d, along := n.Member.MigrationSource, []qemumigrate.Disk{{Volume: unused, Storage: "own", Format: "raw", Idle: true}}
 	testutil.Must(t, d.Leave(100, along, false))
 	testutil.Must(t, d.Leftovers.Clear(t.Context(), 100, t.Logf))
 	if got := n.Volumes("own"); len(got) != 1 {
@@ -271,7 +271,7 @@ func TestAGuestSeesNoMoreOfALongerVolumeThanItHad(t *testing.T) {
 	length := testutil.Value(migration.LengthOf(t.Context(), disk, set))(t)
 	for had, want := range map[int64]int64{length: 0, length - 512: length - 512} {
 		s := qemu.Spec{Disks: []qemu.Disk{disk}}
-		r := move.StartRequest{Volumes: map[string]string{"other:a": volume}, Disks: []move.Disk{{Volume: "other:a", Size: had}}}
+		r := qemumigrate.StartRequest{Volumes: map[string]string{"other:a": volume}, Disks: []qemumigrate.Disk{{Volume: "other:a", Size: had}}}
 		testutil.Must(t, migration.AsLong(t.Context(), s, r, set))
 		if got := s.Disks[0].Bytes; got != want {
 			t.Errorf("of %d bytes a guest that had %d sees %d, want %d", length, had, got, want)

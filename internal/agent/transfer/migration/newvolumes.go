@@ -11,7 +11,7 @@ import (
 	"golang.org/x/sys/unix"
 
 	"sauh.dev/sauh/internal/agent/cluster/storages"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
 )
@@ -25,7 +25,7 @@ const (
 // create makes the volume for an arriving disk with build, and notes it. Its notes precede what they describe, so an
 // agent that is killed leaves nothing behind. Only Storage and State of the disk are used.
 func (l *Leftovers) create(
-	ctx context.Context, id model.VMID, drv storage.Driver, d move.Disk,
+	ctx context.Context, id model.VMID, drv storage.Driver, d qemumigrate.Disk,
 	build func(context.Context) (storage.Volume, error),
 ) (storage.Volume, error) {
 	defer l.receiving(id)()
@@ -43,14 +43,14 @@ func (l *Leftovers) create(
 	}
 	v, err := build(ctx)
 	if err == nil {
-		err = l.replace(id, v.ID+"@"+leftNew, l.noteOf(ctx, move.Disk{Volume: v.ID, State: d.State}))
+		err = l.replace(id, v.ID+"@"+leftNew, l.noteOf(ctx, qemumigrate.Disk{Volume: v.ID, State: d.State}))
 	}
 	return v, errors.Join(err, l.remove(id, parts))
 }
 
 // noteOf is leftCopy with the volume's identity, if it has one: "VOLUME@[MOMENT]=IDENTITY". A user may reuse the name
 // before the cleanup runs. If the lookup fails, IDENTITY is empty, and the volume is kept.
-func (l *Leftovers) noteOf(ctx context.Context, x move.Disk) string {
+func (l *Leftovers) noteOf(ctx context.Context, x qemumigrate.Disk) string {
 	identity, err := l.Storages.Identity(context.WithoutCancel(ctx), x.Volume)
 	if identity == "" && err == nil {
 		return leftCopy(x)

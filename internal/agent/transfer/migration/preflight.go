@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/runtime/provision"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/api"
@@ -25,8 +25,8 @@ type preflight struct {
 	guest   state.Guest
 	process *qemuvm.VM // nil unless the guest is a running VM
 	set     storages.Set
-	storage string      // the targetstorage parameter
-	along   []move.Disk // the disks that would be copied
+	storage string             // the targetstorage parameter
+	along   []qemumigrate.Disk // the disks that would be copied
 	// misplaced is why the local disks cannot go to the target storage.
 	misplaced error
 	// blocked is set if no node can take the guest. The targets are not contacted then, because their answers would
@@ -134,7 +134,7 @@ func (pf *preflight) checkNode(ctx context.Context, to model.Node, rules haRules
 	job, replicated := pf.replicasOn(pf.guest, to.Name, pf.along)
 	last := pf.Replication.State(job.ID)
 	t.Replicated = t.Replicated || len(replicated) > 0 && last.Source == pf.Node && last.Sync != 0 &&
-		!slices.ContainsFunc(move.Written(pf.along), func(x move.Disk) bool {
+		!slices.ContainsFunc(qemumigrate.Written(pf.along), func(x qemumigrate.Disk) bool {
 			unsent := !slices.Contains(replicated, x) || !slices.Contains(last.Volumes, x.Volume)
 			own := func(d pveconf.Prop) bool { return d.Value == x.Volume }
 			return unsent && slices.ContainsFunc(pf.guest.Config.OwnDisks(), own)

@@ -6,7 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -30,7 +30,7 @@ func (d *Source) rulesOf(id model.VMID) haRules {
 	if _, managed := states[id]; !managed {
 		return haRules{}
 	}
-	nodes, _ := mirror.List[model.Node](s, model.NodePrefix)
+	nodes, _ := storecache.List[model.Node](s, model.NodePrefix)
 	_, set, err := new(state.RuleCache).Read(s, resources.Value, nodes)
 	sid := d.Files.Kind(id).SID(id)
 	if err != nil || set == nil || set.Of(sid) == nil {

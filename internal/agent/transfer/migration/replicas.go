@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/dirty"
-	"sauh.dev/sauh/internal/agent/protocol/move"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/cluster/store"
@@ -25,14 +25,14 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// A guest that moves to a node which has copies of its disks goes on with these; what it leaves behind becomes the copies. agent/protocol/replicate/DESIGN.md says how.
+// A guest that moves to a node which has copies of its disks goes on with these; what it leaves behind becomes the copies. agent/protocol/snapsync/DESIGN.md says how.
 
 // bringCopies updates the replicas that target has of a guest's disks, and returns the disks with the snapshot that it
 // has of each. p is the guest's process or nil. No other sync touches the replicas until free is called, which the
 // caller must do also after an error. Disks without a usable replica are sent in full, unless that loses snapshots.
 func (d *Source) bringCopies(
-	ctx context.Context, f state.Guest, p *qemuvm.VM, target string, disks []move.Disk, t *task.Task,
-) (with []move.Disk, free func(), err error) {
+	ctx context.Context, f state.Guest, p *qemuvm.VM, target string, disks []qemumigrate.Disk, t *task.Task,
+) (with []qemumigrate.Disk, free func(), err error) {
 	free = func() {}
 	if p != nil { // a snapshot may have been taken before the guest was locked
 		if err := d.checkSnapshots(f, target, disks); err != nil {
@@ -59,7 +59,7 @@ func (d *Source) bringCopies(
 		d.track(job, with)
 	}
 	if err == nil {
-		others := slices.DeleteFunc(slices.Clone(disks), func(x move.Disk) bool { return slices.Contains(replicated, x) })
+		others := slices.DeleteFunc(slices.Clone(disks), func(x qemumigrate.Disk) bool { return slices.Contains(replicated, x) })
 		return append(with, others...), free, nil
 	}
 	if p != nil {
@@ -80,7 +80,7 @@ func (d *Source) bringCopies(
 }
 
 // explainFullCopies logs why disks do not continue from the replicas of job.
-func (d *Source) explainFullCopies(job pveconf.Replication, disks, replicated []move.Disk, logf func(string, ...any)) {
+func (d *Source) explainFullCopies(job pveconf.Replication, disks, replicated []qemumigrate.Disk, logf func(string, ...any)) {
 	for _, x := range disks {
 		if !x.Medium && !x.State && !slices.Contains(replicated, x) {
 			why := cmp.Or(d.Replication.WhyNoReplica(job, x),
@@ -92,8 +92,8 @@ func (d *Source) explainFullCopies(job pveconf.Replication, disks, replicated []
 
 // track prepares the first sync after a live migration for storages that do not know their changes. The volumes here
 // become replicas as they are at the switchover, and the target's QEMU records the writes from then on.
-func (d *Source) track(job pveconf.Replication, disks []move.Disk) {
-	snapshot := replicate.SnapshotAt(job.ID, time.Now().Add(time.Millisecond)) // not the name of the last sync
+func (d *Source) track(job pveconf.Replication, disks []qemumigrate.Disk) {
+	snapshot := snapsync.SnapshotAt(job.ID, time.Now().Add(time.Millisecond)) // not the name of the last sync
 	for i, x := range disks {
 		drv, _ := d.Storages.Driver(x.Storage) // it has just been synced
 		if _, ok := drv.(retirer); ok {
@@ -104,7 +104,7 @@ func (d *Source) track(job pveconf.Replication, disks []move.Disk) {
 }
 
 // retire is the other half of track, for a guest that has left.
-func (d *Source) retire(disks []move.Disk) {
+func (d *Source) retire(disks []qemumigrate.Disk) {
 	for _, x := range disks {
 		if x.Track != "" {
 			d.Leftovers.leftAt(leftCopy(x), x.Final)
@@ -113,21 +113,21 @@ func (d *Source) retire(disks []move.Disk) {
 }
 
 // replicasOn returns the job to target and the disks that can continue from its replicas, with all their snapshots.
-func (d *Source) replicasOn(f state.Guest, target string, disks []move.Disk) (pveconf.Replication, []move.Disk) {
+func (d *Source) replicasOn(f state.Guest, target string, disks []qemumigrate.Disk) (pveconf.Replication, []qemumigrate.Disk) {
 	job, replicated := d.Replication.JobFor(f, target, disks)
 	kept := f.Config.KeptVolumes()
-	return job, slices.DeleteFunc(replicated, func(x move.Disk) bool {
+	return job, slices.DeleteFunc(replicated, func(x qemumigrate.Disk) bool {
 		return slices.Contains(kept, x.Volume) && d.Replication.WhyNoSnapshots(x.Volume) != ""
 	})
 }
 
 // forgetWrites ends what noteWrites began, in a guest that has stayed.
-func forgetWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk, logf func(string, ...any)) {
+func forgetWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.Disk, logf func(string, ...any)) {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), storages.Timeout)
 	defer cancel()
 	conn, err := p.Process.QMP(ctx)
 	if err == nil {
-		err = move.ForgetWrites(ctx, moveQEMU{VM: p, conn: conn}, disks)
+		err = qemumigrate.ForgetWrites(ctx, moveQEMU{VM: p, conn: conn}, disks)
 	}
 	if err != nil {
 		logf("WARN: cannot stop dirty block tracking in QEMU: %v", err)
@@ -135,7 +135,7 @@ func forgetWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk, logf fun
 }
 
 // leftCopy is how a volume is noted that becomes a copy again, or stays one, if it is not its guest's own: with the moment to which it goes back.
-func leftCopy(x move.Disk) string {
+func leftCopy(x qemumigrate.Disk) string {
 	if x.State {
 		return x.Volume + "@" + leftState
 	}
@@ -149,7 +149,7 @@ func leftCopy(x move.Disk) string {
 const leftState = "!tpm"
 
 // adoptCopy makes a guest's disk of the copy that is here.
-func (a *Target) adoptCopy(ctx context.Context, id model.VMID, x move.Disk) (string, error) {
+func (a *Target) adoptCopy(ctx context.Context, id model.VMID, x qemumigrate.Disk) (string, error) {
 	defer a.Leftovers.receiving(id)()
 	free, err := a.Replicas.Claim(ctx, id)
 	if err != nil {
@@ -171,8 +171,8 @@ func (a *Target) adoptCopy(ctx context.Context, id model.VMID, x move.Disk) (str
 
 // copyRequest has a target take the copy of a disk for a guest that is off.
 type copyRequest struct {
-	VMID model.VMID `json:"vmid"`
-	Disk move.Disk  `json:"disk"`
+	VMID model.VMID       `json:"vmid"`
+	Disk qemumigrate.Disk `json:"disk"`
 }
 
 const adoptPath = "migrate/copy"
@@ -199,7 +199,7 @@ func (a *Target) expects(ctx context.Context, peer string, id model.VMID) error 
 }
 
 // hand gives a volume of a guest that is off to the target, which may have a copy of it, and returns its id there.
-func (d *Source) hand(ctx context.Context, id model.VMID, target string, x move.Disk, bandwidth int64, t *task.Task) (string, error) {
+func (d *Source) hand(ctx context.Context, id model.VMID, target string, x qemumigrate.Disk, bandwidth int64, t *task.Task) (string, error) {
 	if x.Since == "" {
 		t.Logf("copying %s to storage %s on %s", x.Volume, x.Storage, target)
 		return d.send(ctx, id, target, x, bandwidth)
@@ -210,16 +210,16 @@ func (d *Source) hand(ctx context.Context, id model.VMID, target string, x move.
 	return peer.Call[string](ctx, d.Peers, target, adoptPath, copyRequest{id, x})
 }
 
-func noteWrites(ctx context.Context, p *qemuvm.VM, disks []move.Disk) error {
+func noteWrites(ctx context.Context, p *qemuvm.VM, disks []qemumigrate.Disk) error {
 	conn, err := p.Process.QMP(ctx)
 	if err != nil {
 		return err
 	}
-	return move.NoteWrites(ctx, moveQEMU{VM: p, conn: conn}, disks)
+	return qemumigrate.NoteWrites(ctx, moveQEMU{VM: p, conn: conn}, disks)
 }
 
 // bring syncs the replicas. The caller holds the guest's lock and has claimed it.
-func (d *Source) bring(ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []move.Disk, logf func(string, ...any)) ([]move.Disk, error) {
+func (d *Source) bring(ctx context.Context, job pveconf.Replication, p *qemuvm.VM, disks []qemumigrate.Disk, logf func(string, ...any)) ([]qemumigrate.Disk, error) {
 	disks = slices.Clone(disks)
 	if limit := storage.Bandwidth(ctx); limit > 0 {
 		job.Rate = float64(pveconf.LowerLimit(int64(job.Rate*1e6), limit)) / 1e6
@@ -234,7 +234,7 @@ func (d *Source) bring(ctx context.Context, job pveconf.Replication, p *qemuvm.V
 		return nil, err
 	}
 	for i := range disks {
-		disks[i].Since = replicate.SnapshotAt(job.ID, at)
+		disks[i].Since = snapsync.SnapshotAt(job.ID, at)
 	}
 	return disks, nil
 }

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/dirty"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/migrate"
@@ -35,7 +35,7 @@ type restart struct {
 	container disks.Container
 	note      restartNote
 	// disks move with the container. Those with Since continue from the replicas of job.
-	disks []move.Disk
+	disks []qemumigrate.Disk
 	job   pveconf.Replication
 	// inSync are the volumes of which the target has a synchronous replica.
 	inSync []string
@@ -104,14 +104,14 @@ func (m *restart) finish(ctx context.Context, failure error) error {
 	return errors.Join(failure, err)
 }
 
-func (m *restart) tracked() []move.Disk {
-	return slices.DeleteFunc(slices.Clone(m.disks), func(x move.Disk) bool { return x.Node == "" || x.Since != "" })
+func (m *restart) tracked() []qemumigrate.Disk {
+	return slices.DeleteFunc(slices.Clone(m.disks), func(x qemumigrate.Disk) bool { return x.Node == "" || x.Since != "" })
 }
 
 // copyAhead copies all that can be copied while the container runs, and repeats until a pass is short. The first sync
 // of the replicas began at began.
 func (m *restart) copyAhead(ctx context.Context, began time.Time) error {
-	var closed []move.Disk
+	var closed []qemumigrate.Disk
 	for _, x := range m.disks {
 		switch {
 		case x.Since != "" || x.Node != "":
@@ -179,7 +179,7 @@ func (m *restart) switchOver(ctx context.Context) error {
 	if err := m.syncReplicas(ctx); err != nil {
 		return err
 	}
-	if slices.ContainsFunc(m.disks, func(x move.Disk) bool { return x.Since != "" }) {
+	if slices.ContainsFunc(m.disks, func(x qemumigrate.Disk) bool { return x.Since != "" }) {
 		if err := m.Replication.BeginMigration(ctx, m.job); err != nil {
 			return err
 		}
@@ -189,7 +189,7 @@ func (m *restart) switchOver(ctx context.Context) error {
 
 // syncReplicas brings the target's replicas up to date, if the container continues from any.
 func (m *restart) syncReplicas(ctx context.Context) error {
-	isReplicated := func(x move.Disk) bool { return x.Since != "" }
+	isReplicated := func(x qemumigrate.Disk) bool { return x.Since != "" }
 	i := slices.IndexFunc(m.disks, isReplicated)
 	if i < 0 {
 		return nil

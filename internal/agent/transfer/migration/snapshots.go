@@ -6,20 +6,20 @@ import (
 	"strings"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
 // withSnapshots returns the disks that QEMU would copy although they have snapshots. QEMU copies only the current
 // content, so their snapshots must reach the target by replication.
-func withSnapshots(conf *pveconf.Guest, disks []move.Disk) []move.Disk {
+func withSnapshots(conf *pveconf.Guest, disks []qemumigrate.Disk) []qemumigrate.Disk {
 	kept := conf.KeptVolumes()
-	return slices.DeleteFunc(move.Written(disks), func(x move.Disk) bool { return !slices.Contains(kept, x.Volume) })
+	return slices.DeleteFunc(qemumigrate.Written(disks), func(x qemumigrate.Disk) bool { return !slices.Contains(kept, x.Volume) })
 }
 
 // checkSnapshots refuses the live migration of a guest whose snapshots would not arrive on target.
-func (d *Source) checkSnapshots(f state.Guest, target string, disks []move.Disk) error {
+func (d *Source) checkSnapshots(f state.Guest, target string, disks []qemumigrate.Disk) error {
 	job, replicated := d.Replication.JobFor(f, target, disks)
 	for _, x := range withSnapshots(f.Config, disks) {
 		why := d.Replication.WhyNoSnapshots(x.Volume)

@@ -8,7 +8,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/storage"
@@ -34,7 +34,7 @@ func TestSnapshotsMigrateOnlineOnlyToAZFSReplica(t *testing.T) {
 			n.Put(state.ReplicationCfgKey, tt.jobs)
 			n.Put(model.GuestConfigKey("n1", 100), "scsi0: "+tt.volume+"\n\n[one]\nsnaptime: 1\nscsi0: "+tt.volume+"\n")
 			d := n.Member.MigrationSource
-			err := d.CheckSnapshots(testutil.Value(d.Files.Readable(100))(t), "n2", []move.Disk{{Volume: tt.volume, Storage: tt.to}})
+			err := d.CheckSnapshots(testutil.Value(d.Files.Readable(100))(t), "n2", []qemumigrate.Disk{{Volume: tt.volume, Storage: tt.to}})
 			if (err == nil) != (tt.want == "") || err != nil && !strings.Contains(err.Error(), tt.want) {
 				t.Errorf("got %v, want %q", err, tt.want)
 			}
@@ -51,7 +51,7 @@ func TestEachVolumeFollowsTheStorageMap(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100),
 		"scsi0: "+first+"\nscsi1: "+second+"\n\n[saved]\nsnaptime: 1\nvmstate: "+memory+"\n")
 	d := n.Member.MigrationSource
-	check := func(when string) []move.Disk {
+	check := func(when string) []qemumigrate.Disk {
 		along := testutil.Value(d.DisksAlong(t.Context(), testutil.Value(d.Files.Readable(100))(t),
 			qemuvm.Of(n.Member.Processes.Get(100)), testutil.Value(d.Storages.Cached())(t), "one:two,two:one"))(t)
 		got := map[string]string{}
@@ -66,7 +66,7 @@ func TestEachVolumeFollowsTheStorageMap(t *testing.T) {
 	check("stopped")
 	n.AddRunningVM(agenttest.RunningSpec(
 		qemu.Disk{ID: "scsi0", Volume: first, Format: storage.Raw}, qemu.Disk{ID: "scsi1", Volume: second, Format: storage.Raw}))
-	if written := move.Written(check("running")); len(written) != 2 {
+	if written := qemumigrate.Written(check("running")); len(written) != 2 {
 		t.Errorf("QEMU is to copy %+v", written)
 	}
 }

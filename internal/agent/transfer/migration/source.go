@@ -15,10 +15,10 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/node/history"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/node/task"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/agent/transfer/syncrep"
@@ -45,7 +45,7 @@ type Shared struct {
 	Storages  *storages.Service
 	Host      *hostinfo.Host
 	Runtime   *qemuvm.Runtime
-	Claims    *move.Claims
+	Claims    *qemumigrate.Claims
 	// Leftovers are the volumes of guests that move with their disks.
 	Leftovers *Leftovers
 	// Synchronous has the replicas that need no copy.
@@ -65,16 +65,16 @@ type moveQEMU struct {
 	synchronous *syncrep.Service
 }
 
-// QMP implements move.QEMU.
+// QMP implements qemumigrate.QEMU.
 func (q moveQEMU) QMP() *qmp.Conn { return q.conn }
 
-// CopyChanges implements move.QEMU.
+// CopyChanges implements qemumigrate.QEMU.
 func (q moveQEMU) CopyChanges(ctx context.Context, c block.Changes) error {
 	c.Socket = q.Spec().NBDSocket()
 	return block.Of(q.VM).CopyChanges(ctx, c)
 }
 
-// Destroy implements move.QEMU. What ends here must not take the processors from what goes on: the memory of a guest takes a while to be given back.
+// Destroy implements qemumigrate.QEMU. What ends here must not take the processors from what goes on: the memory of a guest takes a while to be given back.
 func (q moveQEMU) Destroy(ctx context.Context) error {
 	_ = q.SetPrecedence(qemu.Last) // it ends all the same
 	if err := q.Kill(ctx); err != nil {
@@ -87,14 +87,14 @@ func (q moveQEMU) Destroy(ctx context.Context) error {
 }
 
 // deps is what both sides of a migration on this node need.
-func (m *Shared) deps(log func(model.VMID, string)) move.Deps {
-	return move.Deps{
-		Node: m.Node, Store: m.Store, Notes: move.DirNotes{Dir: m.Dir}, Claims: m.Claims, Config: migrate.Defaults(),
+func (m *Shared) deps(log func(model.VMID, string)) qemumigrate.Deps {
+	return qemumigrate.Deps{
+		Node: m.Node, Store: m.Store, Notes: qemumigrate.DirNotes{Dir: m.Dir}, Claims: m.Claims, Config: migrate.Defaults(),
 		Log: log, Find: m.find, CheckMultipath: network.CheckMultipath,
 	}
 }
 
-func (m *Shared) find(ctx context.Context, id model.VMID) (move.QEMU, error) {
+func (m *Shared) find(ctx context.Context, id model.VMID) (qemumigrate.QEMU, error) {
 	if err := m.Processes.Unknown(id); err != nil {
 		return nil, err
 	}
@@ -115,7 +115,7 @@ type SourceDeps struct {
 	Files    state.Guests
 	Roster   state.Roster
 	Quorate  func() bool
-	Mirror   *mirror.Mirror
+	Mirror   *storecache.Mirror
 	Liveness guest.Observer
 	Tasks    guest.Tasks
 	Peers    *peer.Client
@@ -147,25 +147,25 @@ type movePeer struct {
 	node  string
 }
 
-// Prepare implements move.Peer.
-func (p movePeer) Prepare(ctx context.Context, r move.PrepareRequest) (move.PrepareAnswer, error) {
-	return peer.Call[move.PrepareAnswer](ctx, p.peers, p.node, "migrate/prepare", r)
+// Prepare implements qemumigrate.Peer.
+func (p movePeer) Prepare(ctx context.Context, r qemumigrate.PrepareRequest) (qemumigrate.PrepareAnswer, error) {
+	return peer.Call[qemumigrate.PrepareAnswer](ctx, p.peers, p.node, "migrate/prepare", r)
 }
 
-// Abort implements move.Peer.
-func (p movePeer) Abort(ctx context.Context, r move.AbortRequest) error {
+// Abort implements qemumigrate.Peer.
+func (p movePeer) Abort(ctx context.Context, r qemumigrate.AbortRequest) error {
 	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/abort", r)
 	return err
 }
 
-// Confirm implements move.Peer.
-func (p movePeer) Confirm(ctx context.Context, r move.ConfirmRequest) error {
+// Confirm implements qemumigrate.Peer.
+func (p movePeer) Confirm(ctx context.Context, r qemumigrate.ConfirmRequest) error {
 	_, err := peer.Call[struct{}](ctx, p.peers, p.node, "migrate/confirm", r)
 	return err
 }
 
-// Busy implements move.Peer.
-func (p movePeer) Busy(ctx context.Context, r move.BusyRequest) (bool, error) {
+// Busy implements qemumigrate.Peer.
+func (p movePeer) Busy(ctx context.Context, r qemumigrate.BusyRequest) (bool, error) {
 	return peer.Call[bool](ctx, p.peers, p.node, "migrate/busy", r)
 }
 
@@ -188,7 +188,7 @@ func (d *Source) CheckTarget(target string) error {
 	if d.Roster.IsWitness(target) {
 		return state.WitnessError(target)
 	}
-	asked, err := mirror.Get[ha.NodeRequest](d.Mirror.Snapshot(), model.HARequestPrefix+target)
+	asked, err := storecache.Get[ha.NodeRequest](d.Mirror.Snapshot(), model.HARequestPrefix+target)
 	if err == nil && asked.Value.Maintenance {
 		return model.Errorf(model.ErrBusy, "node %s is in maintenance mode and does not accept guests; choose another node, or run `sauh ha maintenance off %s`", target, target)
 	}
@@ -271,7 +271,7 @@ func (d *Source) Begin(ctx context.Context, id model.VMID, r api.MigrateRequest,
 		if err == nil {
 			d.handHistory(ctx, id, target, t.Logf)
 		}
-		if len(along) > 0 && !errors.Is(err, move.ErrAbandoned) {
+		if len(along) > 0 && !errors.Is(err, qemumigrate.ErrAbandoned) {
 			d.Replication.EndMigration(ctx, id, target)
 		}
 		return err
@@ -317,7 +317,7 @@ func (d *Source) departing(f state.Guest, online bool) (*qemuvm.VM, error) {
 
 // negotiate determines the settings of a migration, as config does, and asks the target whether it accepts them.
 func (d *Source) negotiate(
-	ctx context.Context, r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []move.Disk,
+	ctx context.Context, r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk,
 ) (how migrate.Config, instead string, check CheckRequest, err error) {
 	if err := d.online(r.Target); err != nil {
 		return how, "", check, err
@@ -344,7 +344,7 @@ func (d *Source) negotiate(
 }
 
 // disksAlong are the disks that only this node has and that move with the guest; see travelling. Unused volumes keep no guest waiting whose other disks stay where they are.
-func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, targets string) ([]move.Disk, error) {
+func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, set storages.Set, targets string) ([]qemumigrate.Disk, error) {
 	to, err := pveconf.ParseStorageMap(targets)
 	if err != nil {
 		return nil, err
@@ -360,7 +360,7 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 	if set.LocalReason(all) == "" && !tpm {
 		return nil, nil
 	}
-	var along []move.Disk
+	var along []qemumigrate.Disk
 	switch {
 	case f.Kind() == model.CT:
 		along, err = d.containerDisks(ctx, f, set, to)
@@ -379,7 +379,7 @@ func (d *Source) disksAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, se
 
 // stillAlong returns a guest's file as it is now that its lock is held: somebody may have made a snapshot since f was read. It refuses to go on with along if the guest's disks are
 // others by now.
-func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, along []move.Disk) (state.Guest, error) {
+func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, r api.MigrateRequest, along []qemumigrate.Disk) (state.Guest, error) {
 	conf, err := state.GuestEditor{Node: d.Node, Store: d.Store}.Read(ctx, f.ID)
 	if err != nil {
 		return f, err
@@ -400,14 +400,14 @@ func (d *Source) stillAlong(ctx context.Context, f state.Guest, p *qemuvm.VM, r 
 }
 
 // sameDisk ignores the amount of data, which changes while the guest writes.
-func sameDisk(a, b move.Disk) bool {
+func sameDisk(a, b qemumigrate.Disk) bool {
 	a.Used = b.Used
 	return a == b
 }
 
 // config is how the guest is moved, with the disks along, by the process p or, if that is nil, while it is off; instead is moveConfig's.
 // What cannot be read in datacenter.cfg is said rather than passed over: it may ask for more than is usual.
-func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []move.Disk) (how migrate.Config, instead string, err error) {
+func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along []qemumigrate.Disk) (how migrate.Config, instead string, err error) {
 	dc, _, err := state.DecodeConfig(d.Mirror.Snapshot(), state.DatacenterKey, pveconf.ParseDatacenter)
 	if err != nil {
 		return migrate.Config{}, "", err
@@ -427,7 +427,7 @@ func (d *Source) config(r api.MigrateRequest, f state.Guest, p *qemuvm.VM, along
 				"restart it with `sauh vm reboot`, or migrate it offline", old)
 		}
 	}
-	how, instead, err = moveConfig(r, f.Config, wanted, len(move.Written(along)) > 0, old)
+	how, instead, err = moveConfig(r, f.Config, wanted, len(qemumigrate.Written(along)) > 0, old)
 	var overridden string
 	how.Stream, overridden = streamFor(how.Stream, r, p.Spec().QEMU)
 	return how, cmp.Or(overridden, instead), err // a request for channels rules out post-copy, so only one is set
@@ -462,26 +462,26 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 	if err := d.leave(id, check.Disks, false); err != nil {
 		return err
 	}
-	err = move.Source(ctx, move.SourceDeps{
+	err = qemumigrate.Source(ctx, qemumigrate.SourceDeps{
 		Deps:     deps,
 		Peer:     movePeer{d.Peers, target},
 		Stopping: t.Stopping(),
-		Check: func(ctx context.Context, _ move.Request) error {
+		Check: func(ctx context.Context, _ qemumigrate.Request) error {
 			if accepted.covers(check, time.Now()) {
 				return nil
 			}
 			return d.AskTarget(ctx, target, check)
 		},
-		Send: func(ctx context.Context, x move.Disk) (string, error) {
+		Send: func(ctx context.Context, x qemumigrate.Disk) (string, error) {
 			return d.hand(ctx, id, target, x, deps.Config.DiskBandwidth, t)
 		},
 		PID:      p.PID(),
 		Progress: t.Progress,
-	}, move.Request{
+	}, qemumigrate.Request{
 		VMID: id, Target: target, Task: t.UPID(), Machine: check.Machine, Disks: check.Disks, Content: content,
 		StartTimeout: p.Spec().StartTimeout(),
 	})
-	if err != nil && slices.ContainsFunc(check.Disks, func(x move.Disk) bool { return x.Since != "" }) {
+	if err != nil && slices.ContainsFunc(check.Disks, func(x qemumigrate.Disk) bool { return x.Since != "" }) {
 		forgetWrites(ctx, p, check.Disks, t.Logf)
 	}
 	if err == nil {
@@ -490,7 +490,7 @@ func (d *Source) migrateOnline(ctx context.Context, f state.Guest, p *qemuvm.VM,
 			t.Logf("WARN: unused volumes also remain on this node: %v", left)
 		}
 	}
-	if !errors.Is(err, move.ErrAbandoned) {
+	if !errors.Is(err, qemumigrate.ErrAbandoned) {
 		if left := d.Leftovers.clear(ctx, id, t.Logf); left != nil {
 			t.Logf("NOTE: %v; will retry", left)
 		}
@@ -546,16 +546,16 @@ func (d *Source) moveFile(ctx context.Context, id model.VMID, target string, int
 
 // CheckRequest asks a target whether it can take a guest.
 type CheckRequest struct {
-	VMID    model.VMID      `json:"vmid"`
-	Kind    model.GuestKind `json:"kind,omitempty"` // "" is a VM
-	Config  []byte          `json:"config"`
-	Running bool            `json:"running"`
-	Machine []byte          `json:"machine,omitempty"` // the running QEMU's own qemu.Spec, in JSON
-	Accel   string          `json:"accel,omitempty"`   // of the running QEMU
-	QEMU    string          `json:"qemu,omitempty"`    // the source's version, which a target with 0.2.0 checks
-	CPU     []string        `json:"cpu,omitempty"`     // what the guest's processors have of cpu.Features
-	Stream  migrate.Stream  `json:"stream"`
-	Disks   []move.Disk     `json:"disks,omitempty"` // that come along
+	VMID    model.VMID         `json:"vmid"`
+	Kind    model.GuestKind    `json:"kind,omitempty"` // "" is a VM
+	Config  []byte             `json:"config"`
+	Running bool               `json:"running"`
+	Machine []byte             `json:"machine,omitempty"` // the running QEMU's own qemu.Spec, in JSON
+	Accel   string             `json:"accel,omitempty"`   // of the running QEMU
+	QEMU    string             `json:"qemu,omitempty"`    // the source's version, which a target with 0.2.0 checks
+	CPU     []string           `json:"cpu,omitempty"`     // what the guest's processors have of cpu.Features
+	Stream  migrate.Stream     `json:"stream"`
+	Disks   []qemumigrate.Disk `json:"disks,omitempty"` // that come along
 	// InUse is what the guest's process has of the source's memory and swap space, in bytes; 0 if that is not known. Huge pages do not count.
 	InUse int64 `json:"in_use,omitempty"`
 	// Clone means that the guest is yet to be created, and will have other volumes than those in Config.

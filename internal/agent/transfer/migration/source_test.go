@@ -4,14 +4,14 @@ import (
 	"testing"
 	"time"
 
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 )
 
 func TestTheTargetIsAskedAgainUnlessItHasJustAcceptedTheSame(t *testing.T) {
 	shared := CheckRequest{VMID: 100, Running: true, Machine: []byte(`{"memory":512}`)}
 	hotplugged, local := shared, shared
 	hotplugged.Machine = []byte(`{"memory":1024}`)
-	local.Disks = []move.Disk{{Volume: "local:100/vm-100-disk-0.raw"}}
+	local.Disks = []qemumigrate.Disk{{Volume: "local:100/vm-100-disk-0.raw"}}
 	for name, c := range map[string]struct {
 		accepted, asked CheckRequest
 		after           time.Duration

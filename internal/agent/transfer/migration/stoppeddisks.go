@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/runtime/provision"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
@@ -30,10 +30,10 @@ import (
 )
 
 // resting lists the volumes of a guest that does not run which only this node has, each with the storage that it goes to.
-func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap) ([]move.Disk, error) {
-	var out []move.Disk
+func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap) ([]qemumigrate.Disk, error) {
+	var out []qemumigrate.Disk
 	for _, d := range append(state.DisksWithPending(conf), storages.SnapshotDisks(conf)...) {
-		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(out, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(out, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
 		one, err := parcel(conf.Kind(), id, d, set, to)
@@ -46,11 +46,11 @@ func resting(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.St
 }
 
 // withUnused adds the guest's own unused volumes that only this node has to the disks that move with it.
-func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, along []move.Disk) ([]move.Disk, error) {
+func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf.StorageMap, along []qemumigrate.Disk) ([]qemumigrate.Disk, error) {
 	conf = conf.Clone()
 	pending.KeepOwn(conf, id, nil)
 	for _, d := range provision.UnusedDisks(conf) {
-		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(along, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+		if set.LocalReason([]pveconf.Disk{d}) == "" || slices.ContainsFunc(along, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			continue
 		}
 		one, err := parcel(conf.Kind(), id, d, set, to)
@@ -64,16 +64,16 @@ func withUnused(id model.VMID, conf *pveconf.Guest, set storages.Set, to pveconf
 }
 
 // parcel is a volume that no process has open on its way to its target storage.
-func parcel(kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap) (move.Disk, error) {
+func parcel(kind model.GuestKind, id model.VMID, d pveconf.Disk, set storages.Set, targets pveconf.StorageMap) (qemumigrate.Disk, error) {
 	name, ok := state.VolumeStorage(d.Volume)
 	if !ok || storage.IsBase(d.Volume) || !strings.HasPrefix(storage.BaseName(d.Volume), "vm-") {
-		return move.Disk{}, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
+		return qemumigrate.Disk{}, model.Errorf(model.ErrBusy, "cannot migrate guest %s: %s is %s, which cannot be transferred", id, d.Key, d.Volume)
 	}
 	to := targets.Target(name)
 	if err := cmp.Or(ownStorage(set, to, kind, d.Key), sameStream(set, name, to, kind, id, d)); err != nil {
-		return move.Disk{}, err
+		return qemumigrate.Disk{}, err
 	}
-	return move.Disk{Volume: d.Volume, Storage: to, Format: strings.TrimPrefix(path.Ext(d.Volume), ".")}, nil
+	return qemumigrate.Disk{Volume: d.Volume, Storage: to, Format: strings.TrimPrefix(path.Ext(d.Volume), ".")}, nil
 }
 
 // sameStream refuses a volume the way to a storage that does not understand what its own one sends.
@@ -95,10 +95,10 @@ func sameStream(set storages.Set, from, to string, kind model.GuestKind, id mode
 }
 
 // confWithout is a configuration without the disks given, which the target does not have yet.
-func confWithout(conf *pveconf.Guest, disks []move.Disk) *pveconf.Guest {
+func confWithout(conf *pveconf.Guest, disks []qemumigrate.Disk) *pveconf.Guest {
 	conf = conf.Clone()
 	for _, d := range conf.Disks() {
-		if slices.ContainsFunc(disks, func(o move.Disk) bool { return o.Volume == d.Volume }) {
+		if slices.ContainsFunc(disks, func(o qemumigrate.Disk) bool { return o.Volume == d.Volume }) {
 			conf.Delete(d.Key)
 		}
 	}
@@ -106,7 +106,7 @@ func confWithout(conf *pveconf.Guest, disks []move.Disk) *pveconf.Guest {
 }
 
 // migrateStopped moves a guest that does not run with volumes that only this node has.
-func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target string, how migrate.Config, disks []move.Disk, t *task.Task) error {
+func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target string, how migrate.Config, disks []qemumigrate.Disk, t *task.Task) error {
 	id := f.ID
 	set, err := d.Storages.Cached()
 	if err == nil {
@@ -135,7 +135,7 @@ func (d *Source) migrateStopped(ctx context.Context, f state.Guest, target strin
 const volumePath = "migrate/volume"
 
 // send copies a volume to another node and returns its id there.
-func (d *Source) send(ctx context.Context, id model.VMID, target string, x move.Disk, bandwidth int64) (string, error) {
+func (d *Source) send(ctx context.Context, id model.VMID, target string, x qemumigrate.Disk, bandwidth int64) (string, error) {
 	name, _ := state.VolumeStorage(x.Volume)
 	drv, err := d.Storages.Driver(name)
 	if err != nil {
@@ -216,7 +216,7 @@ func (a *Target) receive(r *http.Request) (string, error) {
 	}
 	format := storage.FormatOn(drv, storage.Format(q.Get("format")))
 	want := storage.Allocation{VMID: id, Name: q.Get("name"), Format: format}
-	v, err := a.Leftovers.create(r.Context(), id, drv, move.Disk{Storage: q.Get("storage")},
+	v, err := a.Leftovers.create(r.Context(), id, drv, qemumigrate.Disk{Storage: q.Get("storage")},
 		func(ctx context.Context) (storage.Volume, error) { return into.Receive(ctx, want, r.Body) })
 	if err != nil {
 		return "", fmt.Errorf("receive a volume of guest %s: %w", id, err)

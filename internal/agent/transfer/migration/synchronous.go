@@ -5,20 +5,20 @@ import (
 	"slices"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/core/model"
 )
 
 // withoutReplicated leaves out the disks of which target has a synchronous replica. To a migration, they are like disks
 // on a shared storage.
 func (d *Source) withoutReplicated(
-	ctx context.Context, id model.VMID, target string, along []move.Disk,
-) ([]move.Disk, error) {
+	ctx context.Context, id model.VMID, target string, along []qemumigrate.Disk,
+) ([]qemumigrate.Disk, error) {
 	replicated, err := d.Synchronous.Replicated(ctx, id, target)
 	if err != nil || len(replicated) == 0 {
 		return along, err
 	}
-	var rest []move.Disk
+	var rest []qemumigrate.Disk
 	for _, x := range along {
 		switch name, _ := state.VolumeStorage(x.Volume); {
 		case !slices.Contains(replicated, x.Volume) || x.State: // a running TPM gets a new volume
@@ -31,7 +31,7 @@ func (d *Source) withoutReplicated(
 	return rest, nil
 }
 
-// RefreshImages implements move.QEMU. It comes directly before the guest takes its disks, so it also prepares them if
+// RefreshImages implements qemumigrate.QEMU. It comes directly before the guest takes its disks, so it also prepares them if
 // they are replicas.
 func (q moveQEMU) RefreshImages(ctx context.Context) error {
 	if err := q.VM.RefreshImages(ctx); err != nil {

@@ -16,9 +16,9 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
-	"sauh.dev/sauh/internal/agent/protocol/move"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/node/storecache"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/core/cpu"
@@ -36,12 +36,12 @@ const recoverAgain = 2 * time.Second
 // TargetDeps are the dependencies of [Target].
 type TargetDeps struct {
 	*Shared
-	Keeper    replicate.Keeper
+	Keeper    snapsync.Keeper
 	Log       *slog.Logger
 	Addresses []netip.Addr // this node's addresses, that in the cluster network first
 	Peers     *peer.Client
 	Files     state.Guests
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Quorate   func() bool
 	Locks     *guest.Locks
 	Paths     nodeconfig.Paths
@@ -58,7 +58,7 @@ type TargetDeps struct {
 type Target struct {
 	TargetDeps
 
-	moves *move.Target
+	moves *qemumigrate.Target
 	wg    sync.WaitGroup
 
 	mu       sync.Mutex
@@ -68,7 +68,7 @@ type Target struct {
 // NewTarget returns a new [Target]. It starts nothing.
 func NewTarget(d TargetDeps) *Target {
 	a := &Target{TargetDeps: d, arriving: map[model.VMID]func(){}}
-	a.moves = move.NewTarget(a.targetDeps())
+	a.moves = qemumigrate.NewTarget(a.targetDeps())
 	return a
 }
 
@@ -78,18 +78,18 @@ func (a *Target) Wait() {
 	a.wg.Wait()
 }
 
-func (a *Target) targetDeps() move.TargetDeps {
+func (a *Target) targetDeps() qemumigrate.TargetDeps {
 	var listen []string
 	for _, addr := range a.Addresses {
 		listen = append(listen, addr.String())
 	}
-	return move.TargetDeps{
+	return qemumigrate.TargetDeps{
 		Deps: a.deps(func(id model.VMID, line string) {
 			a.Log.Info("migration: "+line, "vmid", id)
 		}),
 		Listen:  listen,
 		Address: func(network string) (string, error) { return addressIn(a.Node, network) },
-		Peer:    func(node string) move.Peer { return movePeer{a.Peers, node} },
+		Peer:    func(node string) qemumigrate.Peer { return movePeer{a.Peers, node} },
 		BreakConnections: func(id model.VMID, peers []netip.AddrPort) error {
 			if p := qemuvm.Of(a.Processes.Get(id)); p != nil {
 				return p.Process.BreakConnections(peers)
@@ -107,7 +107,7 @@ func (a *Target) targetDeps() move.TargetDeps {
 }
 
 // startIncoming starts the QEMU that waits for a guest's memory.
-func (a *Target) startIncoming(ctx context.Context, r move.StartRequest) (move.QEMU, error) {
+func (a *Target) startIncoming(ctx context.Context, r qemumigrate.StartRequest) (qemumigrate.QEMU, error) {
 	conf, err := pveconf.ParseGuest(r.Config)
 	if err != nil {
 		return nil, fmt.Errorf("configuration of guest %s: %w", r.VMID, err)
@@ -145,7 +145,7 @@ func (a *Target) startIncoming(ctx context.Context, r move.StartRequest) (move.Q
 		return nil, err
 	}
 	a.Processes.Add(r.VMID, p)
-	var q move.QEMU
+	var q qemumigrate.QEMU
 	if err = a.Synchronous.Admit(ctx, qemuvm.Of(p)); err == nil {
 		q, err = a.find(ctx, r.VMID)
 	}
@@ -230,13 +230,13 @@ func (a *Target) prefer(p *qemu.Process, to qemu.Precedence) {
 }
 
 // Prepare is the target's answer to a source; the guest's lock is held until the migration ended here.
-func (a *Target) Prepare(ctx context.Context, peer string, r move.PrepareRequest) (move.PrepareAnswer, error) {
+func (a *Target) Prepare(ctx context.Context, peer string, r qemumigrate.PrepareRequest) (qemumigrate.PrepareAnswer, error) {
 	if a.Leaving.Load() {
-		return move.PrepareAnswer{}, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster", a.Node)
+		return qemumigrate.PrepareAnswer{}, model.Errorf(model.ErrUnavailable, "node %s is leaving the cluster", a.Node)
 	}
 	unlock, err := a.Locks.TryLock(r.VMID, "incoming migration from "+peer)
 	if err != nil {
-		return move.PrepareAnswer{}, err
+		return qemumigrate.PrepareAnswer{}, err
 	}
 	a.mu.Lock()
 	a.arriving[r.VMID] = unlock
@@ -248,15 +248,15 @@ func (a *Target) Prepare(ctx context.Context, peer string, r move.PrepareRequest
 	return answer, err
 }
 
-func (a *Target) abort(ctx context.Context, _ string, r move.AbortRequest) (struct{}, error) {
+func (a *Target) abort(ctx context.Context, _ string, r qemumigrate.AbortRequest) (struct{}, error) {
 	return struct{}{}, a.moves.Abort(ctx, r)
 }
 
-func (a *Target) busy(ctx context.Context, _ string, r move.BusyRequest) (bool, error) {
+func (a *Target) busy(ctx context.Context, _ string, r qemumigrate.BusyRequest) (bool, error) {
 	return a.moves.Busy(ctx, r)
 }
 
-func (a *Target) confirm(ctx context.Context, _ string, r move.ConfirmRequest) (struct{}, error) {
+func (a *Target) confirm(ctx context.Context, _ string, r qemumigrate.ConfirmRequest) (struct{}, error) {
 	return struct{}{}, a.moves.Confirm(ctx, r)
 }
 
@@ -418,7 +418,7 @@ func (a *Target) carries(r CheckRequest) (err error) {
 // an intent of this node as the source whose guest nobody holds was left by somebody dead. A guest whose process could not be adopted is
 // held the same way until it is.
 func (a *Target) ResolveInterrupted(ctx context.Context) {
-	notes := move.DirNotes{Dir: a.Dir}
+	notes := qemumigrate.DirNotes{Dir: a.Dir}
 	for id := range a.Processes.List() {
 		if _, err := notes.Load(id); err == nil {
 			a.settle(ctx, id)

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/agent/agenttest"
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/agent/transfer/migration"
 	"sauh.dev/sauh/internal/api"
@@ -44,7 +44,7 @@ func TestAGuestArrivesAsItRunsAndNotAsItsFileSays(t *testing.T) {
 
 	_, err := n.Member.MigrationTarget.Check(t.Context(), "n2", migration.CheckRequest{VMID: 100, Config: file, Running: true, Machine: state.MustJSON(runs)})
 	testutil.Must(t, err)
-	_, err = n.Member.MigrationTarget.StartIncoming(t.Context(), move.StartRequest{VMID: 100, Config: file, Machine: state.MustJSON(runs)})
+	_, err = n.Member.MigrationTarget.StartIncoming(t.Context(), qemumigrate.StartRequest{VMID: 100, Config: file, Machine: state.MustJSON(runs)})
 	if err == nil {
 		t.Fatal("the program that only writes its arguments down became a guest")
 	}

@@ -6,7 +6,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/move"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 )
@@ -29,18 +29,18 @@ func (d *Source) newTransfer(id model.VMID, target string, bandwidth int64, t *t
 	return &transfer{Source: d, id: id, target: target, task: t, bandwidth: bandwidth, volumes: map[string]string{}}
 }
 
-func (x *transfer) moves() move.Deps { return x.deps(func(model.VMID, string) {}) }
+func (x *transfer) moves() qemumigrate.Deps { return x.deps(func(model.VMID, string) {}) }
 
 // announce writes the intent, without which the target accepts no volume. It is idempotent.
 func (x *transfer) announce(ctx context.Context) (err error) {
 	if x.intent == 0 {
-		x.intent, err = x.moves().Announce(ctx, move.Request{VMID: x.id, Target: x.target, Task: x.task.UPID()})
+		x.intent, err = x.moves().Announce(ctx, qemumigrate.Request{VMID: x.id, Target: x.target, Task: x.task.UPID()})
 	}
 	return err
 }
 
 // handAll gives the target the volumes that it does not have yet. No process may have them open.
-func (x *transfer) handAll(ctx context.Context, disks []move.Disk) error {
+func (x *transfer) handAll(ctx context.Context, disks []qemumigrate.Disk) error {
 	for _, d := range disks {
 		if x.volumes[d.Volume] != "" {
 			continue
@@ -61,7 +61,7 @@ func (x *transfer) handAll(ctx context.Context, disks []move.Disk) error {
 }
 
 // commit hands over the remaining volumes of the stopped guest, and then its ownership.
-func (x *transfer) commit(ctx context.Context, disks []move.Disk) error {
+func (x *transfer) commit(ctx context.Context, disks []qemumigrate.Disk) error {
 	if err := x.leave(x.id, disks, false); err != nil {
 		return err
 	}

@@ -12,7 +12,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/node/task"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -42,7 +42,7 @@ func (r *Scheduler) Replications(context.Context) ([]api.Replication, string, er
 		if f, err := r.Files.Owner(job.Guest); err == nil {
 			row.Source = f.Node
 		}
-		if next := replicate.Next(job, row.State, row.Source, now); row.Rests == "" && !next.IsZero() {
+		if next := snapsync.Next(job, row.State, row.Source, now); row.Rests == "" && !next.IsZero() {
 			row.Next = next.Unix()
 		}
 		r.mu.Lock()

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/guests/guest"
 	"sauh.dev/sauh/internal/agent/protocol/dirty"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/agent/runtime/qemuvm"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -27,7 +27,7 @@ type scratcher interface {
 const viewPatience = 10 * time.Second
 
 // live is a volume as the guest's QEMU knows it, or what its TPM keeps. model.ErrBusy while the guest is off.
-func (s *replicaSource) live(volume string, on replicate.Storage, beside scratcher) (replicate.Storage, error) {
+func (s *replicaSource) live(volume string, on snapsync.Storage, beside scratcher) (snapsync.Storage, error) {
 	if err := s.Processes.Unknown(s.guest); err != nil {
 		s.busy = true
 		return nil, err

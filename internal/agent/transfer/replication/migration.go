@@ -10,9 +10,9 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
-	"sauh.dev/sauh/internal/agent/protocol/move"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/node/storecache"
+	"sauh.dev/sauh/internal/agent/protocol/qemumigrate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -21,7 +21,7 @@ import (
 )
 
 // JobFor returns the guest's scheduled job to target, if it has one, and the disks whose replicas a migration can use.
-func (r *Scheduler) JobFor(f state.Guest, target string, disks []move.Disk) (pveconf.Replication, []move.Disk) {
+func (r *Scheduler) JobFor(f state.Guest, target string, disks []qemumigrate.Disk) (pveconf.Replication, []qemumigrate.Disk) {
 	jobs, _ := r.Jobs() // jobs that cannot be read do not run
 	i := slices.IndexFunc(jobs, func(j pveconf.Replication) bool {
 		return j.Guest == f.ID && j.Target == target && !j.Synchronous
@@ -29,13 +29,13 @@ func (r *Scheduler) JobFor(f state.Guest, target string, disks []move.Disk) (pve
 	if i < 0 {
 		return pveconf.Replication{}, nil
 	}
-	return jobs[i], slices.DeleteFunc(slices.Clone(disks), func(x move.Disk) bool {
+	return jobs[i], slices.DeleteFunc(slices.Clone(disks), func(x qemumigrate.Disk) bool {
 		return r.WhyNoReplica(jobs[i], x) != ""
 	})
 }
 
 // WhyNoReplica says why a migration cannot use a job's replica for a disk, or returns "".
-func (r *Scheduler) WhyNoReplica(job pveconf.Replication, x move.Disk) string {
+func (r *Scheduler) WhyNoReplica(job pveconf.Replication, x qemumigrate.Disk) string {
 	if why := r.rests(job); why != "" {
 		return why
 	}
@@ -60,7 +60,7 @@ func (r *Scheduler) WhyNoSnapshots(volume string) string {
 	if err != nil {
 		return err.Error()
 	}
-	_, replicates := drv.(replicate.Storage)
+	_, replicates := drv.(snapsync.Storage)
 	if _, byQEMU := drv.(scratcher); byQEMU || !replicates {
 		return "storage " + name + " cannot replicate them"
 	}
@@ -156,7 +156,7 @@ func (r *Scheduler) startReversal(ctx context.Context, job pveconf.Replication) 
 	if s.Source == "" || s.Source == r.Node {
 		return
 	}
-	f, err := mirror.Get[model.Failover](r.Mirror.Snapshot(), model.FailoverKey(job.Guest, s.Source))
+	f, err := storecache.Get[model.Failover](r.Mirror.Snapshot(), model.FailoverKey(job.Guest, s.Source))
 	byFailover := f.Value.To == r.Node && f.Value.Job == job.ID && !s.Migrating // the record can predate a migration
 	if err != nil || f.Revision != 0 && (!f.Value.Settled || byFailover) {
 		r.endMigrating(ctx, job)
@@ -228,7 +228,7 @@ func (r *Scheduler) commonSync(
 			return at, false
 		}
 		newest := marks[len(marks)-1]
-		moment := replicate.Moment(newest.Snapshot)
+		moment := snapsync.Moment(newest.Snapshot)
 		on, err := near.Storage(v)
 		if err != nil || moment.IsZero() || newest.ID == "" || i > 0 && !moment.Equal(at) {
 			return at, false
@@ -285,7 +285,7 @@ func (r *Scheduler) dropUnused(ctx context.Context, job pveconf.Replication, rep
 			return nil // the guest did not bring its disks, so the replicas may be all that it has
 		}
 	}
-	return r.Replicas.Keeper.Tidy(ctx, job.Guest, replicate.Keep{Job: job.ID})
+	return r.Replicas.Keeper.Tidy(ctx, job.Guest, snapsync.Keep{Job: job.ID})
 }
 
 // ReverseJob makes a job that copied to one node copy to another.

@@ -12,8 +12,8 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/node/storecache"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/agent/transfer/syncrep"
 	"sauh.dev/sauh/internal/cluster/certs"
 	"sauh.dev/sauh/internal/core/model"
@@ -30,9 +30,9 @@ const (
 )
 
 type replicaRequest struct {
-	VMID    model.VMID     `json:"vmid"`
-	Volumes []string       `json:"volumes,omitempty"`
-	Keep    replicate.Keep `json:"keep"`
+	VMID    model.VMID    `json:"vmid"`
+	Volumes []string      `json:"volumes,omitempty"`
+	Keep    snapsync.Keep `json:"keep"`
 }
 
 type digestsRequest struct {
@@ -45,9 +45,9 @@ type digestsRequest struct {
 // ReplicasDeps are the dependencies of [Replicas].
 type ReplicasDeps struct {
 	Node   string
-	Mirror *mirror.Mirror
+	Mirror *storecache.Mirror
 	Files  state.Guests
-	Keeper replicate.Keeper
+	Keeper snapsync.Keeper
 	// Synchronous has the replicas of jobs that were synchronous before.
 	Synchronous *syncrep.Service
 	Ctx         context.Context //nolint:containedctx // its life, which what a copy is brought up to date with outlasts its request by
@@ -196,11 +196,11 @@ func (r *Replicas) receive(w http.ResponseWriter, req *http.Request, peer string
 		return err
 	}
 	defer free()
-	t := replicate.Transfer{Whole: q.Get("whole") == "1", Base: q.Get("base"), Obsolete: q["obsolete"]}
+	t := snapsync.Transfer{Whole: q.Get("whole") == "1", Base: q.Get("base"), Obsolete: q["obsolete"]}
 	return r.Keeper.Take(req.Context(), q.Get("volume"), t, req.Body)
 }
 
-// replicaTarget implements replicate.Far by another node's replicas.
+// replicaTarget implements snapsync.Far by another node's replicas.
 type replicaTarget struct {
 	Peers *peer.Client
 	Node  string
@@ -212,7 +212,7 @@ type replicaTarget struct {
 // ReplicaTimeout is how long a target is waited for that does something at once, and how long one may take nothing of what is sent to it.
 const ReplicaTimeout = 2 * time.Minute
 
-// Lineages implements replicate.Far.
+// Lineages implements snapsync.Far.
 func (t *replicaTarget) Lineages(
 	ctx context.Context, id model.VMID, volumes []string,
 ) (all map[string]storage.Lineage, err error) {
@@ -224,8 +224,8 @@ func (t *replicaTarget) Lineages(
 	return all, err
 }
 
-// Tidy implements replicate.Far.
-func (t *replicaTarget) Tidy(ctx context.Context, id model.VMID, keep replicate.Keep) error {
+// Tidy implements snapsync.Far.
+func (t *replicaTarget) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
 	return t.call(ctx, func(ctx context.Context) error {
 		_, err := peer.Call[struct{}](ctx, t.Peers, t.Node, replicaTidy, replicaRequest{VMID: id, Keep: keep})
 		if err != nil && errors.Is(ctx.Err(), context.DeadlineExceeded) {
@@ -251,9 +251,9 @@ func (t *replicaTarget) call(ctx context.Context, request func(context.Context) 
 	}
 }
 
-// Take implements replicate.Far.
+// Take implements snapsync.Far.
 func (t *replicaTarget) Take(
-	ctx context.Context, id model.VMID, volume string, x replicate.Transfer, send func(io.Writer) error,
+	ctx context.Context, id model.VMID, volume string, x snapsync.Transfer, send func(io.Writer) error,
 ) error {
 	q := url.Values{"vmid": {id.String()}, "volume": {volume}, "base": {x.Base}, "obsolete": x.Obsolete}
 	if x.Whole {
@@ -276,7 +276,7 @@ func (t *replicaTarget) Take(
 	return err
 }
 
-// digests returns the function for replicate.Cycle.Digests.
+// digests returns the function for snapsync.Cycle.Digests.
 func (t *replicaTarget) digests(id model.VMID) func(context.Context, string, string, []storage.Range) ([]byte, error) {
 	return func(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error) {
 		return peer.Call[[]byte](ctx, t.Peers, t.Node, replicaDigests, digestsRequest{id, volume, base, ranges})

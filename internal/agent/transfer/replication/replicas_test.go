@@ -11,7 +11,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/agenttest"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/agent/transfer/replication"
 	"sauh.dev/sauh/internal/api"
 	"sauh.dev/sauh/internal/core/model"
@@ -42,11 +42,11 @@ func (s slowImage) DeleteSnapshot(ctx context.Context, _, _ string) error {
 func TestWhatHasComeIsPutIntoACopyAlsoWhenNobodyWaitsForIt(t *testing.T) {
 	n, _, k := agenttest.NewFailoverNode(t)
 	r, s := n.Member.Replication.Replicas, slowImage{k, make(chan struct{}), make(chan struct{})}
-	r.Keeper.Storages = func() (map[string]replicate.Storage, error) { return map[string]replicate.Storage{"tank": s}, nil }
+	r.Keeper.Storages = func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": s}, nil }
 	asked, giveUp := context.WithCancel(t.Context())
 	done := make(chan error, 1)
 	go func() {
-		_, err := r.Tidy(asked, "n2", replication.ReplicaRequest{VMID: 300, Keep: replicate.Keep{Job: "300-0", Snapshot: "rep_300-0_2000", Volumes: []string{agenttest.DiskOf300}}})
+		_, err := r.Tidy(asked, "n2", replication.ReplicaRequest{VMID: 300, Keep: snapsync.Keep{Job: "300-0", Snapshot: "rep_300-0_2000", Volumes: []string{agenttest.DiskOf300}}})
 		done <- err
 	}()
 	<-s.begun
@@ -89,7 +89,7 @@ func TestACycleTellsHowMuchItHasSent(t *testing.T) {
 	to := &replication.ReplicaTarget{Peers: p, Node: "n2"}
 	ctx := storage.WithAdvances(t.Context(), func() { told.Add(1) })
 	for range 2 {
-		testutil.Must(t, to.Take(ctx, 100, "tank:vm-100-disk-0", replicate.Transfer{Whole: true}, func(w io.Writer) error {
+		testutil.Must(t, to.Take(ctx, 100, "tank:vm-100-disk-0", snapsync.Transfer{Whole: true}, func(w io.Writer) error {
 			_, err := io.WriteString(w, "12345")
 			return err
 		}))

@@ -15,11 +15,11 @@ import (
 	"sauh.dev/sauh/internal/agent/cluster/state"
 	"sauh.dev/sauh/internal/agent/cluster/storages"
 	"sauh.dev/sauh/internal/agent/guests/guest"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/agent/protocol/arbiter"
 	"sauh.dev/sauh/internal/agent/protocol/dirty"
 	"sauh.dev/sauh/internal/agent/protocol/disks"
-	"sauh.dev/sauh/internal/agent/protocol/replicate"
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
 	"sauh.dev/sauh/internal/agent/transfer/syncrep"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/ha"
@@ -42,7 +42,7 @@ type SchedulerDeps struct {
 	BootID    string // boot id
 	Log       *slog.Logger
 	Store     store.Store
-	Mirror    *mirror.Mirror
+	Mirror    *storecache.Mirror
 	Roster    state.Roster
 	Files     state.Guests
 	Storages  *storages.Service
@@ -80,13 +80,13 @@ func NewScheduler(d SchedulerDeps) *Scheduler {
 
 // Jobs returns the jobs of replication.cfg from the store cache.
 func (r *Scheduler) Jobs() ([]pveconf.Replication, error) {
-	rec, err := mirror.Decode(r.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
+	rec, err := storecache.Decode(r.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications)
 	return rec.Value, err
 }
 
 // State returns what is recorded about a job's last sync.
 func (r *Scheduler) State(id string) model.ReplicationState {
-	rec, _ := mirror.Get[model.ReplicationState](r.Mirror.Snapshot(), model.ReplicationPrefix+id) // one that cannot be read is written anew
+	rec, _ := storecache.Get[model.ReplicationState](r.Mirror.Snapshot(), model.ReplicationPrefix+id) // one that cannot be read is written anew
 	return rec.Value
 }
 
@@ -122,7 +122,7 @@ func (r *Scheduler) startIfDue(ctx context.Context, job pveconf.Replication) {
 	if job.Remove != "" && state.Failures == 0 {
 		state.Try = 0 // it does not wait for its schedule
 	}
-	if next := replicate.Next(job, state, r.Node, now); next.IsZero() || next.After(now) {
+	if next := snapsync.Next(job, state, r.Node, now); next.IsZero() || next.After(now) {
 		return
 	}
 	free, err := r.claim(job)
@@ -174,8 +174,8 @@ func (r *Scheduler) stopped(g state.Guest) bool {
 		return r.Processes.Get(g.ID) == nil
 	}
 	snap := r.Mirror.Snapshot()
-	idle, _ := mirror.Get[ha.NodeIdle](snap, model.HAIdlePrefix+g.Node) // a damaged record lists no guests
-	live, _ := mirror.Get[model.Live](snap, model.LivePrefix+g.Node)
+	idle, _ := storecache.Get[ha.NodeIdle](snap, model.HAIdlePrefix+g.Node) // a damaged record lists no guests
+	live, _ := storecache.Get[model.Live](snap, model.LivePrefix+g.Node)
 	return idle.Value.BootID == live.Value.BootID &&
 		(slices.Contains(idle.Value.Guests, g.ID) || slices.Contains(idle.Value.Managed, g.ID))
 }
@@ -276,7 +276,7 @@ func (r *Scheduler) copyOnce(
 	}
 	defer done()
 	source := &replicaSource{Scheduler: r, guest: job.Guest, locked: locked, end: end, release: func() {}, states: map[string]*dirty.State{}}
-	cycle := replicate.Cycle{
+	cycle := snapsync.Cycle{
 		Job: job.ID, Guest: job.Guest, Volumes: volumes, Near: source, Far: to, Rate: int64(job.Rate * 1e6),
 		Now: time.Now, Logf: logf, Complete: locked,
 		Digests: to.digests(job.Guest), Synced: time.Unix(r.State(job.ID).Sync, 0),
@@ -365,7 +365,7 @@ func (r *Scheduler) forgetSnapshots(ctx context.Context, job pveconf.Replication
 	if err != nil || f.Node != r.Node {
 		return
 	}
-	c := replicate.Cycle{Job: job.ID, Guest: job.Guest, Near: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf}
+	c := snapsync.Cycle{Job: job.ID, Guest: job.Guest, Near: &replicaSource{Scheduler: r, guest: job.Guest}, Logf: logf}
 	for _, d := range f.Config.OwnDisks() {
 		if _, err := c.Near.Storage(d.Value); err == nil {
 			c.Volumes = append(c.Volumes, d.Value)
@@ -386,7 +386,7 @@ func (r *Scheduler) adopted(ctx context.Context, id model.VMID) error {
 		return state.WriteError("look up guest "+id.String(), err)
 	}
 	for _, kv := range kvs {
-		f, err := mirror.Read[model.Failover](ctx, r.Store, kv.Key)
+		f, err := storecache.Read[model.Failover](ctx, r.Store, kv.Key)
 		if err != nil {
 			return state.WriteError("look up guest "+id.String(), err)
 		}
@@ -400,12 +400,12 @@ func (r *Scheduler) adopted(ctx context.Context, id model.VMID) error {
 // discard deletes all replicas of a job's guest on its target. A target that is no node any more has none.
 func (r *Scheduler) discard(ctx context.Context, job pveconf.Replication) error {
 	if job.Target == r.Node {
-		return r.Replicas.Keeper.Tidy(ctx, job.Guest, replicate.Keep{Job: job.ID})
+		return r.Replicas.Keeper.Tidy(ctx, job.Guest, snapsync.Keep{Job: job.ID})
 	}
 	if _, err := r.Roster.Node(job.Target); errors.Is(err, model.ErrNotFound) {
 		return nil
 	}
-	return (&replicaTarget{Peers: r.Peers, Node: job.Target}).Tidy(ctx, job.Guest, replicate.Keep{Job: job.ID})
+	return (&replicaTarget{Peers: r.Peers, Node: job.Target}).Tidy(ctx, job.Guest, snapsync.Keep{Job: job.ID})
 }
 
 // Volumes are those of a job's guest that only its node has, and their keys in its file.
@@ -456,7 +456,7 @@ func replicated(job pveconf.Replication, conf *pveconf.Guest, set storages.Set) 
 			volumes, keys = append(volumes, d.Value), append(keys, d.Key)
 			continue
 		}
-		if _, ok := drv.(replicate.Storage); !ok {
+		if _, ok := drv.(snapsync.Storage); !ok {
 			return nil, nil, cannotReplicate(job, conf, d.Key, "storage "+name+" does not support incremental replication")
 		}
 		_, live := drv.(scratcher)
@@ -518,7 +518,7 @@ func (r *Scheduler) BeforeDestroy(ctx context.Context, id model.VMID, purge bool
 	return nil
 }
 
-// replicaSource implements replicate.Near by this node.
+// replicaSource implements snapsync.Near by this node.
 type replicaSource struct {
 	*Scheduler
 	guest   model.VMID
@@ -529,14 +529,14 @@ type replicaSource struct {
 	states  map[string]*dirty.State // what was read of TPMs, by volume
 }
 
-// Storage implements replicate.Near.
-func (s *replicaSource) Storage(volume string) (replicate.Storage, error) {
+// Storage implements snapsync.Near.
+func (s *replicaSource) Storage(volume string) (snapsync.Storage, error) {
 	name, _ := state.VolumeStorage(volume)
 	drv, err := s.Storages.Driver(name)
 	if err != nil {
 		return nil, err
 	}
-	can, ok := drv.(replicate.Storage)
+	can, ok := drv.(snapsync.Storage)
 	if !ok {
 		return nil, model.Errorf(model.ErrInvalid, "storage %s does not support incremental replication", name)
 	}
@@ -546,7 +546,7 @@ func (s *replicaSource) Storage(volume string) (replicate.Storage, error) {
 	return can, nil
 }
 
-// Snapshot implements replicate.Near.
+// Snapshot implements snapsync.Near.
 func (s *replicaSource) Snapshot(ctx context.Context, id model.VMID, volumes []string, name string) error {
 	if len(volumes) > 1 || s.Live(id) { // otherwise QEMU takes no part
 		if err := s.Disks.CheckResponsive(ctx, id); err != nil {

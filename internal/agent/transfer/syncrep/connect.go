@@ -11,7 +11,7 @@ import (
 
 	"sauh.dev/sauh/internal/agent/cluster/peer"
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/replica"
@@ -71,7 +71,7 @@ func (s *session) connect(ctx context.Context) error {
 func (s *session) rejoin(ctx context.Context) error {
 	request := openRequest{Rejoin: true, Unflushed: !s.starting && !s.link.unwritten}
 	for end := time.Now().Add(s.Timeout); ; state.Sleep(ctx, poll) {
-		live, _ := mirror.Get[model.Live](s.Mirror.Snapshot(), model.LivePrefix+s.job.Target) // or it is waited for
+		live, _ := storecache.Get[model.Live](s.Mirror.Snapshot(), model.LivePrefix+s.job.Target) // or it is waited for
 		switch {
 		case !replica.Current(s.cached(s.id), s.Node):
 			return errChanged

@@ -8,7 +8,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -21,7 +21,7 @@ const commitTimeout = 10 * time.Second
 var errDeposed = model.Errorf(model.ErrConflict, "the guest belongs to another node")
 
 func (s *Service) jobs() []pveconf.Replication {
-	all, _ := mirror.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // or none runs
+	all, _ := storecache.Decode(s.Mirror.Snapshot(), state.ReplicationCfgKey, pveconf.ParseReplications) // or none runs
 	return all.Value
 }
 
@@ -113,7 +113,7 @@ func (s *Service) prepare(
 	ctx context.Context, id model.VMID, job pveconf.Replication, change func(replica.Record) (replica.Record, error),
 ) (txn store.Txn, err error) {
 	// The intent is read first: a migration that commits after the owner was read then fails the comparison.
-	intent, err := mirror.Read[model.Intent](ctx, s.Store, model.IntentPrefix+id.String())
+	intent, err := storecache.Read[model.Intent](ctx, s.Store, model.IntentPrefix+id.String())
 	if err != nil {
 		return txn, err
 	}

@@ -9,7 +9,7 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/agent/cluster/state"
-	"sauh.dev/sauh/internal/agent/node/mirror"
+	"sauh.dev/sauh/internal/agent/node/storecache"
 	"sauh.dev/sauh/internal/cluster/store"
 	"sauh.dev/sauh/internal/core/model"
 	"sauh.dev/sauh/internal/core/pveconf"
@@ -73,7 +73,7 @@ func (s *Service) takeOver(ctx context.Context, e *entry) error {
 		s.logf(e.id, "the guest has moved to this node; its replica is on node %s now", r.Target)
 		return s.unmark(ctx, e, r, conf)
 	}
-	failover, err := mirror.Read[model.Failover](ctx, s.Store, model.FailoverKey(e.id, r.Source))
+	failover, err := storecache.Read[model.Failover](ctx, s.Store, model.FailoverKey(e.id, r.Source))
 	if err != nil {
 		return err
 	}

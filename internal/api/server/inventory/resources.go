@@ -9,8 +9,8 @@ import (
 	"time"
 
 	"sauh.dev/sauh/internal/api"
-	"sauh.dev/sauh/internal/api/recent"
 	"sauh.dev/sauh/internal/api/rest"
+	"sauh.dev/sauh/internal/api/resultcache"
 	"sauh.dev/sauh/internal/core/access"
 )
 
@@ -55,9 +55,9 @@ func (h *Resources) Routes() []rest.Route {
 
 // lookout keeps what there is in the cluster for those who look all the time: what the nodes said last, and answers as they are sent.
 type lookout struct {
-	guests   recent.Answer[func(context.Context) []*api.GuestRows]
-	infos    recent.Answer[map[string]api.NodeInfo]
-	storages recent.Answer[map[string][]api.StorageInfo]
+	guests   resultcache.Answer[func(context.Context) []*api.GuestRows]
+	infos    resultcache.Answer[map[string]api.NodeInfo]
+	storages resultcache.Answer[map[string][]api.StorageInfo]
 	packer   rest.Compressor
 
 	mu      sync.Mutex
@@ -69,7 +69,7 @@ type viewer struct{ who, part string }
 
 // view is a viewer's answer.
 type view struct {
-	recent.Answer[*ready]
+	resultcache.Answer[*ready]
 	asked time.Time // guarded by lookout.mu
 	// seen is what the viewer may see of the guests in his last answer. It belongs to whoever makes the next one: one at a time does.
 	seen map[*guestLines]*rest.Fragment
@@ -88,7 +88,7 @@ func (l *lookout) of(who viewer) *view {
 	now := time.Now()
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	maps.DeleteFunc(l.answers, func(_ viewer, v *view) bool { return now.Sub(v.asked) > recent.Old })
+	maps.DeleteFunc(l.answers, func(_ viewer, v *view) bool { return now.Sub(v.asked) > resultcache.Old })
 	if l.answers == nil {
 		l.answers = map[viewer]*view{}
 	}

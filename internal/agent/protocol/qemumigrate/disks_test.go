@@ -1,0 +1,260 @@
+package qemumigrate
+
+import (
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+// ownDisks is a world in which each node has a disk for itself.
+func ownDisks(f func(w *world)) func(w *world) {
+	return func(w *world) {
+		w.conf = "name: probe\nvirtio0: local:100/vm-100-disk-0.raw,size=1G\n"
+		w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
+		w.disks = []Disk{{Node: "drive-virtio0", Volume: "local:100/vm-100-disk-0.raw", Storage: "fast", Format: "raw", Size: 1 << 30}}
+		w.config.Disks = true
+		w.room.SetLocal()
+		f(w)
+	}
+}
+
+// knownDisks is ownDisks where the target has a copy of the disk that was brought up to date just now.
+func knownDisks(f func(w *world)) func(w *world) {
+	return ownDisks(func(w *world) {
+		w.disks[0].Since = "rep_100-0_1"
+		f(w)
+	})
+}
+
+// idleDisks is a world in which a volume that the guest does not use is its source's alone.
+func idleDisks(f func(w *world)) func(w *world) {
+	return func(w *world) {
+		w.conf = "name: probe\nunused0: local:100/vm-100-disk-0.raw\n"
+		w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
+		w.disks = []Disk{{Volume: "local:100/vm-100-disk-0.raw", Storage: "fast", Format: "raw", Idle: true}}
+		f(w)
+	}
+}
+
+func TestOnlyWhatTheTargetLacksOfADiskIsCopied(t *testing.T) {
+	in(t, knownDisks(func(w *world) {
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil {
+			t.Error(err)
+		}
+		time.Sleep(3 * time.Second)
+		if err := w.verify(false); err != nil {
+			t.Error(err)
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		last := -1
+		for _, p := range []string{
+			"command blockdev-mirror", "command job-pause", "changes copied", "command job-resume", "command migrate",
+		} {
+			at := slices.Index(w.points, "n1 "+p+" #1")
+			if at <= last {
+				t.Errorf("%s is not where it should be in %q", p, w.points)
+			}
+			last = at
+		}
+	}))
+}
+
+func TestTheTargetTracksWritesFromBeforeTheGuestRuns(t *testing.T) {
+	in(t, knownDisks(func(w *world) {
+		w.disks[0].Track = "rep_100-0_2.A"
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil {
+			t.Error(err)
+		}
+		time.Sleep(3 * time.Second)
+		got := strings.Join(w.nodes[nodeB].process().Commands(), " ")
+		if added := strings.Index(got, "block-dirty-bitmap-add"); added < 0 || added > strings.Index(got, " cont") {
+			t.Errorf("the target got %s", got)
+		}
+	}))
+}
+
+func TestAMigrationOutlastsSlowAllocationAndAStalledQEMU(t *testing.T) {
+	for point, delay := range map[string]time.Duration{
+		"n2 allocate #1": 5 * time.Minute, "n1 command block-job-change #1": 30 * time.Second,
+	} {
+		in(t, ownDisks(func(w *world) {
+			began := time.Now()
+			w.strikeAt(point, func() { time.Sleep(delay) })
+			w.migrate(w.ctx)
+			if err := <-w.result; err != nil || time.Since(began) < delay {
+				t.Errorf("%s: after %s: %v", point, time.Since(began), err)
+			}
+			time.Sleep(delay - time.Since(began))
+		}))
+	}
+}
+
+func TestAGuestTakesItsDisksAlong(t *testing.T) {
+	in(t, ownDisks(func(w *world) {
+		w.config.DiskBandwidth = 7 << 20
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil {
+			t.Error(err)
+		}
+		time.Sleep(3 * time.Second)
+		if err := w.verify(false); err != nil {
+			t.Error(err)
+		}
+		if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+			t.Errorf("runs on %q", got)
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		// That the guest stands still before its copy ends is verify's business: else the target would lack what it writes.
+		order := []string{
+			"n2 command nbd-server-start", "n1 command blockdev-mirror", "n1 disk copied", "n1 command migrate", "n1 command block-job-cancel",
+			"n1 command migrate-continue", "n1 received", "n2 txn", "n2 command nbd-server-stop", "n2 command cont",
+		}
+		last := -1
+		for _, p := range order {
+			at := slices.Index(w.points, p+" #1")
+			if at <= last {
+				t.Errorf("%s is not where it should be in %q", p, w.points)
+			}
+			last = at
+		}
+	}))
+}
+
+func TestWhatAGuestOnlyReadsComesWithTheRequest(t *testing.T) {
+	for name, postcopy := range map[string]bool{"pre-copy": false, "post-copy": true} {
+		t.Run(name, func(t *testing.T) {
+			in(t, func(w *world) {
+				const volume = "local:100/vm-100-disk-0.raw"
+				w.conf = "name: probe\nide2: " + volume + ",media=cdrom\n"
+				w.putRaw(model.GuestConfigKey(nodeA, guest), w.conf)
+				w.disks = []Disk{{Node: "drive-ide2", Volume: volume, Storage: "fast", Medium: true}}
+				w.content = map[string][]byte{volume: []byte("user: ann\n")}
+				w.config.Stream.Postcopy = postcopy
+				w.migrate(w.ctx)
+				if err := <-w.result; err != nil {
+					t.Error(err)
+				}
+				time.Sleep(3 * time.Second)
+				if err := w.verify(false); err != nil {
+					t.Error(err)
+				}
+				w.mu.Lock()
+				defer w.mu.Unlock()
+				for _, p := range []string{"n1 command blockdev-mirror #1", "n2 command nbd-server-start #1"} {
+					if slices.Contains(w.points, p) {
+						t.Errorf("%s: QEMU copies nothing that the guest does not write", p)
+					}
+				}
+			})
+		})
+	}
+}
+
+func TestWhatNoProcessHasOpenIsSentFirst(t *testing.T) {
+	in(t, idleDisks(func(w *world) {
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil {
+			t.Error(err)
+		}
+		time.Sleep(3 * time.Second)
+		if err := w.verify(false); err != nil {
+			t.Error(err)
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if sent := slices.Index(w.points, "send #1"); sent < 0 || sent > slices.Index(w.points, "prepare #1") || slices.Contains(w.points, "n2 allocate #1") {
+			t.Errorf("it went by %q", w.points)
+		}
+	}))
+}
+
+func TestNoGuestIsLostWhateverFailsWhereverWhileWhatNoProcessHasOpenMoves(t *testing.T) {
+	strikeAll(t, idleDisks, []string{"send #1", "prepare #1", "prepare answer #1", "n2 start #1", "n1 received #1", "n2 txn #1"})
+}
+
+// Neither may two guests run, nor one on a disk that lacks what the guest was told is written, or that something else writes to. A node that lost its
+// power for good took the guest's disks along, so it is not among the faults.
+func TestNoWriteIsLostWhateverFailsWhereverWhileDisksMove(t *testing.T) {
+	strikeAll(t, ownDisks, journeyOf(t, paces()["target first"], ownDisks))
+}
+
+func TestNoWriteIsLostWhateverFailsWhereverWhileWhatTheTargetLacksMoves(t *testing.T) {
+	pace := paces()["target first"]
+	usual := journeyOf(t, pace, ownDisks) // what fails there fails in the test above
+	strikeAll(t, knownDisks, slices.DeleteFunc(journeyOf(t, pace, knownDisks), func(p string) bool { return slices.Contains(usual, p) }))
+}
+
+func strikeAll(t *testing.T, kind func(f func(w *world)) func(w *world), points []string) {
+	pace := paces()["target first"]
+	t.Logf("%d points: %q", len(points), points)
+	if len(points) < 5 {
+		t.Fatal("these are too few")
+	}
+	full := fault{"the target's storage gets full", func(w *world, _ context.CancelFunc) { w.room.BreakCopies() }, false}
+	all := slices.DeleteFunc(append(faults(), full), func(f fault) bool { return strings.Contains(f.name, "loses power") })
+	sweep(t, pace, all, points, kind)
+}
+
+// Ceph takes a process that was killed for one that still has the image.
+func TestAQEMUWhoseGuestHasLeftEndsByItself(t *testing.T) {
+	in(t, func(w *world) {
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil {
+			t.Error(err)
+		}
+		time.Sleep(3 * time.Second)
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if !slices.Contains(w.points, "n1 command quit #1") {
+			t.Errorf("it was killed: %q", w.points)
+		}
+	})
+}
+
+// The guest is so busy that the copy catches up only when its writes wait for the target.
+func TestWritesWaitForTheTargetOnlyAfterTheFirstPass(t *testing.T) {
+	in(t, ownDisks(func(w *world) {
+		const pass, step = 2 * time.Minute, 30 * time.Second // a slow target reports progress rarely
+		began, source := time.Now(), w.nodes[nodeA].process()
+		busy := func(json.RawMessage) (any, error) {
+			if slices.Contains(source.Commands(), "block-job-change") {
+				source.Handle("query-jobs", nil)
+			}
+			done := 1 + int64(time.Since(began)/step)*w.disks[0].Size/int64(pass/step)
+			job := map[string]any{"id": "copy-drive-virtio0", "status": "running", "current-progress": done}
+			return []any{job}, nil
+		}
+		source.Handle("block-job-set-speed", func(json.RawMessage) (any, error) { // the end of the start
+			source.Handle("block-job-set-speed", nil)
+			source.Handle("query-jobs", busy)
+			return nil, nil
+		})
+		ctx, cancel := context.WithTimeout(w.ctx, pass+step)
+		defer cancel()
+		w.migrate(ctx)
+		if err := <-w.result; err != nil || time.Since(began) < pass {
+			t.Errorf("after %v: %v", time.Since(began), err)
+		}
+	}))
+}
+
+// Whoever waits for the process while its unused disks are sent knows it from the beginning: its connection is the agent's, who may make a new one.
+func TestNothingLooksForTheProcessWhenItsDisksAreSent(t *testing.T) {
+	q := &realQEMU{conn: new(qmp.Conn)}
+	s := &source{user: t.Context(), qemu: q}
+	if _, err := s.sendIdle(); err != nil {
+		t.Fatal(err)
+	}
+	q.conn = nil
+	time.Sleep(time.Millisecond) // it would look now, and the race detector would see it
+}

@@ -1,0 +1,88 @@
+package qemumigrate
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"net/netip"
+	"time"
+
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/host/sys"
+	"sauh.dev/sauh/internal/vm/qmp"
+)
+
+const (
+	// minPace is the lowest rate of a connection in bytes per second. The kernel sends up to 64 KiB at once and then
+	// waits accordingly, and the last such wait adds to the downtime: here up to half a second.
+	minPace = 128 << 10
+	// coarseBelow is the limit below which QEMU's own rate limiting is noticeably exceeded.
+	coarseBelow = 64 << 20
+	// connectPoll is how often QEMU's connections are looked for until it has opened all of them.
+	connectPoll = 10 * time.Millisecond
+)
+
+// pace makes the kernel enforce the bandwidth limit on the memory's connections until the switchover; see DESIGN.md of
+// core/migrate. It must be called before the transfer starts.
+func (s *source) pace(ctx context.Context) {
+	limit, stream := s.Config.Bandwidth, s.Config.Stream
+	if limit == 0 || s.PID == 0 {
+		return
+	}
+	peer, err := netip.ParseAddrPort(net.JoinHostPort(s.to.Host, s.to.Port))
+	if stream.Postcopy || s.to.MPTCP || err != nil {
+		if limit < coarseBelow {
+			s.log(s.VMID, "NOTE: with post-copy or multipath, the bandwidth limit is approximate and can be exceeded")
+		}
+		return
+	}
+	channels := int64(max(stream.Channels, 1)) // beside them, the first connection carries next to nothing
+	if limit < channels*minPace {
+		s.log(s.VMID, fmt.Sprintf("NOTE: memory is sent at up to %d KiB/s, because a lower limit would lengthen "+
+			"the downtime", channels*minPace>>10))
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	events, done := s.qemu.QMP().Subscribe(ctx), make(chan error, 1)
+	// QEMU does not answer the source's loop while it waits for the connections in the switchover.
+	go func() {
+		done <- paceUntilSwitchover(events, s.PID, peer, stream.Channels+1, max(limit/channels, minPace))
+	}()
+	s.endPacing = func() {
+		cancel()
+		if err := <-done; err != nil {
+			s.log(s.VMID, fmt.Sprintf("WARN: the bandwidth limit may have been exceeded: %v", err))
+		}
+	}
+}
+
+// paceUntilSwitchover paces n connections until the guest stops, the migration ends or events is closed.
+func paceUntilSwitchover(events <-chan qmp.Event, pid int, peer netip.AddrPort, n int, rate int64) (err error) {
+	var paced sys.PacedConnections
+	defer func() { _ = paced.Release() }() // the options were accepted before
+	poll := time.NewTicker(connectPoll)
+	defer poll.Stop()
+	for {
+		select {
+		case ev, ok := <-events:
+			if !ok || endsPrecopy(ev) {
+				return nil
+			}
+		case <-poll.C:
+			_ = paced.Release() // they are found again
+			if paced, err = sys.PaceConnections(pid, peer, rate); err != nil {
+				return err
+			}
+			if len(paced) >= n {
+				poll.Stop()
+			}
+		}
+	}
+}
+
+func endsPrecopy(ev qmp.Event) bool {
+	e, ok := translate(ev)
+	if m, isStatus := e.(migrate.Migration); isStatus {
+		return m.Status != "setup" && m.Status != "active"
+	}
+	return ok // the guest has stopped
+}

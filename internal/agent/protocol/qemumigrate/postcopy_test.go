@@ -1,0 +1,141 @@
+package qemumigrate
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
+)
+
+// leaping is the pace of a guest that writes as fast as its memory is copied.
+func leaping() qmptest.Pace {
+	return qmptest.Pace{
+		Round: 700 * time.Millisecond, Rounds: 3, Downtime: time.Minute,
+		Switch: 5 * time.Millisecond, Load: 3 * time.Millisecond, Slack: 2 * time.Millisecond,
+	}
+}
+
+func postcopy(f func(w *world)) func(w *world) {
+	return func(w *world) {
+		w.config.Converge, w.config.Stream.Postcopy = migrate.Postcopy, true
+		f(w)
+	}
+}
+
+func TestAGuestThatWritesTooFastGoesOnAtTheTargetAndFetchesTheRest(t *testing.T) {
+	in(t, postcopy(func(w *world) {
+		w.room.SetPace(leaping())
+		w.strikeAt("n1 page #1", func() {
+			if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+				t.Errorf("runs on %q while its memory is fetched", got)
+			}
+		})
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil {
+			t.Error(err)
+		}
+		time.Sleep(3 * time.Second)
+		if err := w.verify(false); err != nil {
+			t.Error(err)
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		at := func(p string) int { return slices.Index(w.points, p) }
+		if at("n1 command stop #1") < 0 || at("n1 command stop #1") > at("n1 command migrate-start-postcopy #1") {
+			t.Errorf("the guest was not stopped before the switch: %q", w.points)
+		}
+		if !w.struck {
+			t.Error("no memory was fetched")
+		}
+	}))
+}
+
+// With a return path QEMU's source can go on by itself after the target has everything.
+func TestWithAReturnPathTheTargetWaitsForTheSourcesWord(t *testing.T) {
+	in(t, postcopy(func(w *world) {
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil {
+			t.Error(err)
+		}
+		time.Sleep(time.Second) // the source is done as soon as the store says who has the guest
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		word, cont := slices.Index(w.points, "confirm #1"), slices.Index(w.points, "n2 command cont #1")
+		if word < 0 || cont < word {
+			t.Errorf("the guest went on without the word: %q", w.points)
+		}
+	}))
+}
+
+// A guest that stands still writes nothing, so the rest may be copied before QEMU switches.
+func TestAGuestWhoseCopyEndsBeforeTheSwitchGoesOnAtTheTarget(t *testing.T) {
+	in(t, postcopy(func(w *world) {
+		w.room.SetPace(leaping())
+		w.strikeAt("n1 command migrate-start-postcopy #1", func() { time.Sleep(2 * leaping().Round) })
+		began := time.Now()
+		w.migrate(w.ctx)
+		if err := <-w.result; err != nil {
+			t.Error(err)
+		}
+		if spent := time.Since(began); spent > 10*time.Second {
+			t.Errorf("the guest stood still until somebody gave up: %v", spent)
+		}
+		time.Sleep(time.Second) // the source is done as soon as the store says who has the guest
+		if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+			t.Errorf("runs on %q", got)
+		}
+		w.mu.Lock()
+		defer w.mu.Unlock()
+		if !slices.Contains(w.points, "n1 source completed #1") {
+			t.Errorf("the copy did not end by itself: %q", w.points)
+		}
+	}))
+}
+
+func TestAGuestWhoseMemoryIsLostOnTheWayIsStartedAnew(t *testing.T) {
+	in(t, postcopy(func(w *world) {
+		w.room.SetPace(leaping())
+		w.strikeAt("n1 page #1", w.room.Snap)
+		w.migrate(w.ctx)
+		if err := <-w.result; err == nil || !strings.Contains(err.Error(), "the guest is restarted on the target") {
+			t.Error(err)
+		}
+		time.Sleep(3 * time.Second)
+		if err := w.verify(true); err != nil {
+			t.Error(err)
+		}
+		if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+			t.Errorf("runs on %q", got)
+		}
+	}))
+}
+
+// Every fault at every point again, where the guest goes on before its memory is there, and where it might have. Who is
+// lost while the two nodes need one another may cost the guest its memory, and never more.
+func TestAGuestRunsExactlyOnceWhateverFailsInPostcopy(t *testing.T) {
+	for name, pace := range map[string]qmptest.Pace{"leaps": leaping(), "converges": paces()["target first"]} {
+		points := journeyOf(t, pace, postcopy)
+		lost := fault{"an end of the tunnel is lost", func(w *world, _ context.CancelFunc) { w.room.Snap() }, true}
+		t.Run(name, func(t *testing.T) { sweep(t, pace, append(faults(), lost), points, postcopy) })
+	}
+}
+
+func TestACancelComesTooLateOnceTheGuestRunsOnTheTarget(t *testing.T) {
+	in(t, postcopy(func(w *world) {
+		w.room.SetPace(leaping())
+		ctx, cancel := context.WithCancel(w.ctx)
+		w.strikeAt("n1 page #1", cancel)
+		w.migrate(ctx)
+		if err := <-w.result; err != nil && !errors.Is(err, context.Canceled) || err != nil && !strings.Contains(err.Error(), "too late") {
+			t.Errorf("got %v", err)
+		}
+		if got := w.room.Running(); !slices.Equal(got, []string{nodeB}) {
+			t.Errorf("runs on %q", got)
+		}
+	}))
+}

@@ -1,0 +1,289 @@
+package qemumigrate
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/migrate"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/block"
+)
+
+func (q *realQEMU) PutDiskKeys(_ context.Context, text string) (string, error) {
+	dir := q.keys + ".disks"
+	return dir, errors.Join(os.MkdirAll(dir, 0o700), os.WriteFile(filepath.Join(dir, "keys.psk"), []byte(text), 0o600))
+}
+
+func (q *realQEMU) Listen(ctx context.Context, host, name string) (string, error) {
+	l, err := net.Listen("tcp", net.JoinHostPort(host, "0"))
+	if err != nil {
+		return "", err
+	}
+	defer l.Close()
+	f, err := l.(*net.TCPListener).File()
+	if err != nil {
+		return "", err
+	}
+	defer f.Close()
+	_, port, _ := net.SplitHostPort(l.Addr().String())
+	return port, q.conn.ExecuteWith(ctx, f, "getfd", map[string]string{"fdname": name}, nil)
+}
+
+func (q *realQEMU) Execute(ctx context.Context, command string, args, out any) error {
+	return q.conn.Execute(ctx, command, args, out)
+}
+
+func (q *realQEMU) GiveSocket(ctx context.Context, socket *os.File, name string) error {
+	return q.conn.ExecuteWith(ctx, socket, "getfd", map[string]string{"fdname": name}, nil)
+}
+
+func (q *realQEMU) CopyChanges(ctx context.Context, c block.Changes) error {
+	return block.Of(q).CopyChanges(ctx, c)
+}
+
+func (r *realRoom) imageOf(name string) string { return filepath.Join(r.dir, name+".qcow2") }
+
+// write has the guest on q write a byte to a place of its disk.
+func write(t *testing.T, q *realQEMU, value, place int) {
+	t.Helper()
+	writeBytes(t, q, value, place, 64<<10)
+}
+
+func writeBytes(t *testing.T, q *realQEMU, value, place, length int) {
+	t.Helper()
+	var said string
+	command := fmt.Sprintf(`qemu-io -d /machine/peripheral/virtio0/virtio-backend "write -P %d %dM %d"`,
+		value, place, length)
+	err := q.conn.Execute(t.Context(), "human-monitor-command", map[string]string{"command-line": command}, &said)
+	if err != nil || said != "" {
+		t.Errorf("write: %s %v", said, err)
+	}
+}
+
+func (r *realRoom) holds(node string, value, place int) {
+	r.t.Helper()
+	out, err := exec.CommandContext(r.t.Context(), "qemu-io", "-f", "qcow2", "-c", fmt.Sprintf("read -P %d %dM 64k", value, place), r.imageOf(node)).CombinedOutput()
+	if err != nil || strings.Contains(string(out), "failed") {
+		r.t.Errorf("%s at %d MiB: %s %v", node, place, out, err)
+	}
+}
+
+// disks makes an image of that size for each node; what is in the source's has to be copied.
+func (r *realRoom) disks(t *testing.T, size string) {
+	t.Helper()
+	for _, node := range []string{nodeA, nodeB} {
+		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node), size).CombinedOutput(); err != nil {
+			t.Fatalf("qemu-img: %v: %s", err, out)
+		}
+	}
+	if out, err := exec.CommandContext(t.Context(), "qemu-io", "-f", "qcow2", "-c", "write -P 7 0 "+size, r.imageOf(nodeA)).CombinedOutput(); err != nil {
+		t.Fatalf("qemu-io: %v: %s", err, out)
+	}
+}
+
+func TestRealQEMUTakesItsDiskAlong(t *testing.T) {
+	for name, stream := range map[string]migrate.Stream{"encrypted": {Secure: true}, "in the clear": {}} {
+		t.Run(name, func(t *testing.T) {
+			r := newRealRoom(t)
+			r.own = true
+			for _, node := range []string{nodeA, nodeB} {
+				if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node), "64M").CombinedOutput(); err != nil {
+					t.Fatalf("qemu-img: %v: %s", err, out)
+				}
+			}
+			a, d := r.pair(t)
+			write(t, a, 1, 0)
+			d.Config.Stream, d.Config.Disks = stream, true
+			wrote := false
+			d.Progress = func(p model.MigrationProgress, _ []model.MigrationRound) {
+				if p.Phase == string(migrate.PhasePrecopy) && !wrote {
+					wrote = true
+					write(t, a, 2, 8)
+				}
+			}
+			d.Config.Bandwidth = 1 << 20 // or the memory is over before anybody looks
+			err := Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1", Disks: []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2"}}})
+			if err != nil {
+				t.Fatalf("%v\n%s", err, r.log())
+			}
+			b := r.procs[nodeB]
+			testutil.Eventually(t, "the target runs", func() bool { return status(t, b) == "running" })
+			write(t, b, 3, 16)
+			if err := b.Destroy(t.Context()); err != nil {
+				t.Fatal(err)
+			}
+			if !wrote {
+				t.Error("nothing was written while the memory was copied")
+			}
+			r.holds(nodeB, 1, 0)
+			r.holds(nodeB, 2, 8)
+			r.holds(nodeB, 3, 16)
+			r.holds(nodeA, 2, 8)
+			t.Log(r.log())
+		})
+	}
+}
+
+// A target that is silent while its connections stand holds nobody up: neither who cancels nor the guest, whose writes wait for it. Nor does a guest that resets its devices
+// then: QEMU waits for the disk's copy, and hears nothing meanwhile.
+func TestRealQEMUGoesOnWithoutASilentTarget(t *testing.T) {
+	testutil.Slow(t, "waits for migration timeouts of a real QEMU")
+	for name, does := range map[string]func(ctx context.Context, guest monitor, cancel func()) error{
+		"the user cancels": func(_ context.Context, _ monitor, cancel func()) error {
+			cancel()
+			return nil
+		},
+		"the guest resets its devices": func(ctx context.Context, guest monitor, _ func()) error {
+			ctx, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			if err := guest.do(ctx, "system_reset", nil, nil); !errors.Is(err, context.DeadlineExceeded) {
+				return fmt.Errorf("QEMU answers: %w", err)
+			}
+			return nil
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			r := newRealRoom(t)
+			r.own = true
+			r.disks(t, "256M")
+			a, d := r.pair(t)
+			d.Config.Stream, d.Config.Disks, d.Config.Bandwidth = migrate.Stream{}, true, 32<<20
+			d.Config.DiskBandwidth, d.Config.StallLimit = d.Config.Bandwidth, 10*time.Second
+			ctx, cancel := context.WithCancel(t.Context())
+			defer cancel()
+			ended := make(chan error, 1)
+			go func() {
+				ended <- Source(ctx, d, Request{VMID: guest, Target: nodeB, Task: "UPID:1", Disks: []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2"}}})
+			}()
+			testutil.Eventually(t, "a disk is copied", func() bool {
+				all, err := monitor{a.conn}.copies(t.Context())
+				return err == nil && len(all) == 1 && all[0].Done > 0
+			})
+			b := r.procs[nodeB]
+			if err := b.cmd.Process.Signal(syscall.SIGSTOP); err != nil {
+				t.Fatal(err)
+			}
+			defer func() { _ = b.cmd.Process.Signal(syscall.SIGCONT) }()
+			_ = sleep(t.Context(), 2*time.Second) // the connection is full by now
+			if err := does(t.Context(), monitor{a.conn}, cancel); err != nil {
+				t.Fatal(err)
+			}
+			select {
+			case err := <-ended:
+				if err == nil {
+					t.Error("the guest moved")
+				}
+				select {
+				case <-b.gone:
+					t.Error("the source waited until the target's node had ended its process")
+				default:
+				}
+			case <-time.After(time.Minute):
+				t.Error("the source waits for the target")
+				_ = b.cmd.Process.Signal(syscall.SIGCONT)
+				<-ended
+			}
+			if s := status(t, a); s != "running" {
+				t.Errorf("the guest is %s", s)
+			}
+			t.Log(r.log())
+		})
+	}
+}
+
+func TestRealQEMUSendsOnlyWhatTheTargetLacks(t *testing.T) {
+	r := newRealRoom(t)
+	r.own = true
+	for _, node := range []string{nodeA, nodeB} {
+		if out, err := exec.CommandContext(t.Context(), "qemu-img", "create", "-q", "-f", "qcow2", r.imageOf(node), "64M").CombinedOutput(); err != nil {
+			t.Fatalf("qemu-img: %v: %s", err, out)
+		}
+	}
+	// Nobody has asked to send this place, so it stays as it is.
+	if out, err := exec.CommandContext(t.Context(), "qemu-io", "-f", "qcow2", "-c", "write -P 9 40M 64k", r.imageOf(nodeB)).CombinedOutput(); err != nil {
+		t.Fatalf("qemu-io: %v: %s", err, out)
+	}
+	a, d := r.pair(t)
+	disks := []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2", Since: "rep_100-0_1"}}
+	if err := NoteWrites(t.Context(), a, disks); err != nil {
+		t.Fatal(err)
+	}
+	write(t, a, 1, 8)
+	writeBytes(t, a, 4, 17, 20<<20)
+	d.Config.Disks = true
+	wrote := false
+	d.Progress = func(p model.MigrationProgress, _ []model.MigrationRound) {
+		if p.Phase == string(migrate.PhasePrecopy) && !wrote {
+			wrote = true
+			write(t, a, 2, 16)
+		}
+	}
+	d.Config.Bandwidth = 1 << 20 // or the memory is over before anybody looks
+	if err := Source(t.Context(), d, Request{VMID: guest, Target: nodeB, Task: "UPID:1", Disks: disks}); err != nil {
+		t.Fatalf("%v\n%s", err, r.log())
+	}
+	b := r.procs[nodeB]
+	testutil.Eventually(t, "the target runs", func() bool { return status(t, b) == "running" })
+	if err := b.Destroy(t.Context()); err != nil {
+		t.Fatal(err)
+	}
+	if !wrote {
+		t.Error("nothing was written while the memory was copied")
+	}
+	r.holds(nodeB, 1, 8)
+	r.holds(nodeB, 2, 16)
+	r.holds(nodeB, 4, 36)
+	r.holds(nodeB, 9, 40)
+}
+
+func TestRealQEMUCatchesUpAfterAStallAndACancellation(t *testing.T) {
+	testutil.Slow(t, "stops a real QEMU for 30 s")
+	r := newRealRoom(t)
+	r.own = true
+	r.disks(t, "64M")
+	a, d := r.pair(t)
+	d.Config.Disks, d.Config.DiskBandwidth = true, 16<<20
+	disks := []Disk{{Node: "drive-virtio0", Volume: "local:100/a.qcow2", Since: "rep_100-0_1"}}
+	migrateWith := func(task string, then func(cancel func())) error {
+		testutil.Must(t, NoteWrites(t.Context(), a, disks))
+		writeBytes(t, a, 4, 0, 32<<20)
+		ctx, cancel := context.WithCancel(t.Context())
+		defer cancel()
+		stall := sync.OnceFunc(func() {
+			target := r.procs[nodeB].cmd.Process
+			testutil.Must(t, target.Signal(syscall.SIGSTOP))
+			time.AfterFunc(30*time.Second, func() { _ = target.Signal(syscall.SIGCONT) })
+			then(cancel)
+		})
+		ctx = storage.WithProgress(ctx, func(int64, int64) { stall() })
+		return Source(ctx, d, Request{VMID: guest, Target: nodeB, Task: task, Disks: disks})
+	}
+	err := migrateWith("UPID:1", func(cancel func()) { time.AfterFunc(time.Second, cancel) })
+	if !errors.Is(err, context.Canceled) || status(t, a) != "running" {
+		t.Fatalf("%v\n%s", err, r.log())
+	}
+	<-r.procs[nodeB].gone
+	testutil.Eventually(t, "the target is free", func() bool {
+		busy, _ := d.Peer.Busy(t.Context(), BusyRequest{VMID: guest})
+		return !busy
+	})
+	if err := migrateWith("UPID:2", func(func()) {}); err != nil {
+		t.Fatalf("%v\n%s", err, r.log())
+	}
+	b := r.procs[nodeB]
+	testutil.Eventually(t, "the target runs", func() bool { return status(t, b) == "running" })
+	testutil.Must(t, b.Destroy(t.Context()))
+	r.holds(nodeB, 4, 31)
+}

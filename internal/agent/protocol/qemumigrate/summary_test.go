@@ -1,0 +1,46 @@
+package qemumigrate
+
+import (
+	"fmt"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/testutil"
+	"sauh.dev/sauh/internal/vm/qmp/qmptest"
+)
+
+func TestStatusAndLogAccountForEveryRoundAndTheDowntime(t *testing.T) {
+	for name, pace := range map[string]qmptest.Pace{
+		"slow rounds":                {Round: 350 * time.Millisecond, Rounds: 3},
+		"instant rounds":             {Rounds: 5},
+		"store is quicker than QEMU": {Round: time.Millisecond, Rounds: 2, Slack: 100 * time.Millisecond},
+	} {
+		t.Run(name, func(t *testing.T) {
+			in(t, func(w *world) {
+				w.room.SetPace(pace)
+				var last model.MigrationProgress
+				var rounds []model.MigrationRound
+				w.progress = func(p model.MigrationProgress, now []model.MigrationRound) { last, rounds = p, now }
+				w.migrate(w.ctx)
+				testutil.Must(t, <-w.result)
+				next := 1
+				for _, r := range rounds {
+					if r.Round != next {
+						t.Errorf("round %d is missing from %+v", next, rounds)
+					}
+					if !w.said(fmt.Sprintf("round %d", r.Round)) {
+						t.Errorf("round %d is missing from the log", r.Round)
+					}
+					next = max(r.Round, r.LastRound) + 1
+				}
+				if last.Round == 0 || next-1 != last.Round {
+					t.Errorf("the progress shows %d rounds, the status %+v", last.Round, rounds)
+				}
+				if want := fmt.Sprintf("rounds: %d; downtime: %d ms", last.Round, last.DowntimeMS); !w.said(want) {
+					t.Errorf("the log lacks %q", want)
+				}
+			})
+		})
+	}
+}

@@ -1,0 +1,385 @@
+// Package snapsync keeps copies of guests' disks on other nodes: what a job does in a cycle, when the next one is due, and what the target does.
+//
+// It does not know how nodes speak to one another, and not how a guest's disks are kept at one moment. Invariants: the target has each disk as it
+// was at a moment, whatever breaks off when; both sides keep the newest snapshot that they have in common; what belongs together is told by the snapshots' ids,
+// never by names; nothing is deleted on a target that is no replica.
+//
+// Start reading with [Cycle.Run].
+package snapsync
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// Storage is what a storage must be able to do for its volumes to be replicated.
+type Storage interface {
+	storage.Driver
+	storage.Snapshotter
+	storage.Replicator
+}
+
+// Near is the guest's node.
+type Near interface {
+	// Storage returns model.ErrInvalid for a volume that cannot be replicated.
+	Storage(volume string) (Storage, error)
+	// Snapshot keeps volumes of a guest as they are at one moment. model.ErrBusy if something else is being done with the guest.
+	Snapshot(ctx context.Context, id model.VMID, volumes []string, name string) error
+}
+
+// Far is the target. See [Keeper], which does it there.
+type Far interface {
+	// Lineages are those that Keeper.Begun returns.
+	Lineages(ctx context.Context, id model.VMID, volumes []string) (map[string]storage.Lineage, error)
+	// Take has the target receive what send writes.
+	Take(ctx context.Context, id model.VMID, volume string, t Transfer, send func(io.Writer) error) error
+	Tidy(ctx context.Context, id model.VMID, keep Keep) error
+}
+
+// Cycle brings a target up to date.
+type Cycle struct {
+	Job     string // its id
+	Guest   model.VMID
+	Volumes []string
+	Near    Near
+	Far     Far
+	Rate    int64 // bytes a second at most, 0 for no limit
+	Now     func() time.Time
+	Logf    func(format string, args ...any)
+	// Snapshots returns the names of the guest's snapshots, which are replicated too. It is nil for a target that
+	// does not support [Transfer.Base].
+	Snapshots func() []string
+	// Complete also sends the snapshots that are older than the last sync, even if that takes a full sync.
+	Complete bool
+	// Invalidate is called when a replica loses its last sync before the new one arrives. It may be nil.
+	Invalidate func(ctx context.Context) error
+	// Digests calls [Keeper.Digests] on the target. Without it, no volume is sent in segments.
+	Digests func(ctx context.Context, volume, base string, ranges []storage.Range) ([]byte, error)
+	// Synced is the recorded time of the last sync, or zero.
+	Synced time.Time
+}
+
+// Prefix is how the names of a job's snapshots begin.
+func Prefix(job string) string { return "rep_" + job + "_" }
+
+var made = regexp.MustCompile(`^rep_[0-9]+-[0-9]+_[0-9]+$`)
+
+// SnapshotAt is the name of a job's snapshot of the moment that [Cycle.Run] has returned.
+func SnapshotAt(job string, at time.Time) string {
+	return Prefix(job) + strconv.FormatInt(at.UnixMilli(), 10)
+}
+
+// Made reports whether a snapshot of that name is a job's, so that it may go when it is in the way: the next cycle then sends all.
+func Made(snapshot string) bool { return made.MatchString(snapshot) }
+
+// Run returns the moment that the target has afterwards. Everything that it leaves when it breaks off is used or removed by the next one.
+func (c Cycle) Run(ctx context.Context) (at time.Time, err error) {
+	there, err := c.finish(ctx)
+	if err != nil {
+		return at, err
+	}
+	here, err := c.compare(ctx, there)
+	if err != nil {
+		return at, err
+	}
+	storage.Phase(ctx, model.PhaseSnapshot)
+	at = c.Now()
+	name := SnapshotAt(c.Job, at)
+	if err := c.Near.Snapshot(ctx, c.Guest, c.Volumes, name); err != nil {
+		return at, err
+	}
+	routes, err := c.routes(ctx, here, there, name)
+	if err != nil {
+		return at, err
+	}
+	for _, v := range replacingLast(c.Volumes, routes) {
+		if err := c.send(ctx, v, routes[v], name, there); err != nil {
+			return at, fmt.Errorf("%s: %w", v, err)
+		}
+	}
+	storage.Phase(ctx, model.PhaseApplyLog)
+	keep := Keep{Job: c.Job, Snapshot: name, Volumes: c.Volumes}
+	newest := func(_, snapshot string) bool { return snapshot == name }
+	if err := errors.Join(c.Far.Tidy(ctx, c.Guest, keep), c.tidy(ctx, newest)); err != nil {
+		c.Logf("NOTE: cannot delete old snapshots until the next sync: %v", err)
+	}
+	c.bookmark(ctx, name)
+	return at, nil
+}
+
+// finish sends the rest of what was on its way when an earlier cycle broke off, and returns what the target has then.
+func (c Cycle) finish(ctx context.Context) (there map[string]storage.Lineage, err error) {
+	there, err = c.Far.Lineages(ctx, c.Guest, c.Volumes)
+	if err != nil {
+		return nil, err
+	}
+	finished := false
+	for _, v := range c.Volumes {
+		part := there[v].Part
+		if part == "" {
+			continue
+		}
+		s, err := c.Near.Storage(v)
+		if err != nil {
+			return nil, err
+		}
+		r, ok := s.(storage.Resumer)
+		if !ok {
+			continue
+		}
+		here, err := s.Lineage(ctx, v)
+		if err != nil {
+			return nil, err
+		}
+		t, ok := resumption(here, there[v])
+		if !ok {
+			continue
+		}
+		c.Logf("%s: resuming interrupted transfer", v)
+		storage.Phase(ctx, model.PhaseReplicate)
+		err = c.Far.Take(ctx, c.Guest, v, t, func(w io.Writer) error {
+			return r.SendRest(ctx, v, part, c.metered(ctx, w, 0))
+		})
+		if errors.Is(err, storage.ErrNotFound) {
+			c.Logf("%s: the snapshot of the interrupted transfer no longer exists, restarting the transfer: %v", v, err)
+			continue
+		}
+		if err != nil {
+			return nil, fmt.Errorf("%s: %w", v, err)
+		}
+		finished = true
+	}
+	if !finished {
+		return there, nil
+	}
+	return c.Far.Lineages(ctx, c.Guest, c.Volumes)
+}
+
+// bookmark notes what the target has, so that changes can be sent since then also if somebody deletes the snapshot here.
+func (c Cycle) bookmark(ctx context.Context, snapshot string) {
+	for _, v := range c.Volumes {
+		s, err := c.Near.Storage(v)
+		if b, ok := s.(storage.Bookmarker); ok && err == nil {
+			err = b.Bookmark(ctx, v, snapshot, strings.TrimSuffix(Prefix(c.Job), "_"))
+		}
+		if err != nil {
+			c.Logf("WARN: %s: cannot create a bookmark of %s: %v", v, snapshot, err)
+		}
+	}
+}
+
+// compare returns the volumes' lineages, and removes the job's snapshots except for the target's newest
+// one and that of a partial transfer.
+func (c Cycle) compare(ctx context.Context, there map[string]storage.Lineage) (map[string]storage.Lineage, error) {
+	all, needed := map[string]storage.Lineage{}, map[string][]string{}
+	for _, v := range c.Volumes {
+		s, err := c.Near.Storage(v)
+		if err != nil {
+			return nil, err
+		}
+		here, err := s.Lineage(ctx, v)
+		if err != nil {
+			return nil, err
+		}
+		if l, ok := there[v]; ok && !l.Replica { // before anything is removed that the two may have in common
+			return nil, noCopy(v)
+		}
+		all[v], needed[v] = here, []string{common(here, there[v])}
+		if staging := there[v].Staging; staging != nil {
+			if i := indexOf(here.Marks, storage.Mark{ID: staging.Partial.Mark}); i >= 0 {
+				needed[v] = append(needed[v], here.Marks[i].Snapshot)
+			}
+		}
+	}
+	if err := c.tidy(ctx, func(v, name string) bool { return slices.Contains(needed[v], name) }); err != nil {
+		c.Logf("NOTE: cannot delete the snapshot of an earlier sync until the next sync: %v", err)
+	}
+	return all, nil
+}
+
+// routes plans the streams that lead to the snapshot until. here are the lineages from before it was taken.
+func (c Cycle) routes(
+	ctx context.Context, here, there map[string]storage.Lineage, until string,
+) (map[string]route, error) {
+	var snapshots []string
+	if c.Snapshots != nil {
+		snapshots = c.Snapshots()
+	}
+	routes := map[string]route{}
+	for _, v := range c.Volumes {
+		l := here[v]
+		if len(snapshots) > 0 { // one of them may be newer than the lineage
+			var err error
+			if l, err = c.before(ctx, v, until); err != nil {
+				return nil, err
+			}
+		}
+		for _, m := range l.Marks {
+			if c.Complete && m.ID == "" && slices.Contains(snapshots, m.Snapshot) {
+				return nil, model.Errorf(model.ErrInvalid,
+					"snapshot %s of %s was created by another program and cannot be replicated; delete it", m.Snapshot, v)
+			}
+		}
+		r := findRoute(l, there[v], snapshots, c.Complete)
+		if c.Snapshots == nil {
+			r.first = Transfer{Whole: r.first.Whole}
+		}
+		routes[v] = r
+	}
+	return routes, nil
+}
+
+// before returns the lineage of a volume up to, but without, a snapshot.
+func (c Cycle) before(ctx context.Context, volume, snapshot string) (storage.Lineage, error) {
+	s, err := c.Near.Storage(volume)
+	if err != nil {
+		return storage.Lineage{}, err
+	}
+	l, err := s.Lineage(ctx, volume)
+	if i := slices.Index(names(l.Marks), snapshot); i >= 0 {
+		l.Marks = l.Marks[:i]
+	}
+	return l, err
+}
+
+func noCopy(volume string) error {
+	return model.Errorf(model.ErrConflict, "volume %s exists on the target and is not a replica, so it was left "+
+		"unchanged. After a migration or failover, the target converts it and the job retries by itself. If this "+
+		"persists, the volume may have data that the guest lacks; inspect it before you delete it there", volume)
+}
+
+// common is the snapshot here that a replica has as its newest, or a bookmark of it, "" for none.
+func common(here, there storage.Lineage) string {
+	last := lastMade(there.Marks)
+	if !there.Replica || last < 0 {
+		return ""
+	}
+	newest := there.Marks[last].ID
+	for _, m := range slices.Concat(here.Marks, here.Bookmarks) {
+		if m.ID != "" && m.ID == newest {
+			return m.Snapshot
+		}
+	}
+	return ""
+}
+
+// lastMade is where the newest snapshot of a job is, -1 if there is none. Later ones on a replica are from other
+// programs, or guest snapshots that an interrupted cycle has sent.
+func lastMade(marks []storage.Mark) int {
+	for i, m := range slices.Backward(marks) {
+		if Made(m.Snapshot) {
+			return i
+		}
+	}
+	return -1
+}
+
+// replacingLast is the order in which volumes are sent. A replica that receives changes also keeps its previous sync,
+// and one that is replaced or rolled back does not. Sending those last keeps a consistent set for as long as possible.
+func replacingLast(volumes []string, routes map[string]route) []string {
+	var changed, replaced []string
+	for _, v := range volumes {
+		if r := routes[v]; r.first.Whole || r.discards {
+			replaced = append(replaced, v)
+		} else {
+			changed = append(changed, v)
+		}
+	}
+	return append(changed, replaced...)
+}
+
+func (c Cycle) send(ctx context.Context, volume string, r route, until string, there map[string]storage.Lineage) error {
+	s, err := c.Near.Storage(volume)
+	if err != nil {
+		return err
+	}
+	if r.since == "" {
+		c.Logf("%s: full sync", volume)
+	} else {
+		c.Logf("%s: incremental sync since %s", volume, r.since)
+	}
+	if segmenter, ok := s.(Segmenter); ok && there[volume].Staging != nil && c.Digests != nil {
+		storage.Phase(ctx, model.PhaseReplicate)
+		return segmenter.SendSegments(ctx, until, c.target(volume, r, there))
+	}
+	if len(r.via) > 0 {
+		c.Logf("%s: sending snapshots %s", volume, strings.Join(r.via, ", "))
+	}
+	from, t, discards := r.since, r.first, r.discards && c.Invalidate != nil
+	for _, to := range append(r.via, until) {
+		if discards && !t.Whole { // the old replica lasts until a whole one has arrived
+			if err := c.Invalidate(ctx); err != nil {
+				return err
+			}
+			discards = false
+		}
+		storage.Phase(ctx, model.PhaseReplicate)
+		var total int64
+		if e, ok := s.(storage.Estimator); ok {
+			total = e.Estimate(ctx, volume, from, to)
+		}
+		err := c.Far.Take(ctx, c.Guest, volume, t, func(w io.Writer) error {
+			return s.SendSince(ctx, volume, from, to, c.metered(ctx, w, total))
+		})
+		if err != nil {
+			return err
+		}
+		from, t = to, Transfer{Base: to}
+	}
+	return nil
+}
+
+// metered limits the rate of a stream and reports its progress. total is an estimate, or 0.
+func (c Cycle) metered(ctx context.Context, w io.Writer, total int64) io.Writer {
+	return storage.Paced(ctx, storage.CountedWriter(storage.WithProgress(ctx, func(done, _ int64) {
+		if total > 0 {
+			total = max(total, done)
+		}
+		storage.Progress(ctx, done, total)
+	}), w), c.Rate)
+}
+
+// tidy removes the job's snapshots here, except those for which keep returns true.
+func (c Cycle) tidy(ctx context.Context, keep func(volume, snapshot string) bool) error {
+	var errs []error
+	for _, v := range c.Volumes {
+		s, err := c.Near.Storage(v)
+		if err == nil {
+			err = dropSnapshots(ctx, s, v, func(name string) bool {
+				return !keep(v, name) && strings.HasPrefix(name, Prefix(c.Job))
+			})
+		}
+		errs = append(errs, err)
+	}
+	return errors.Join(errs...)
+}
+
+// Forget removes all snapshots of the job here.
+func (c Cycle) Forget(ctx context.Context) error {
+	return c.tidy(ctx, func(_, _ string) bool { return false })
+}
+
+func dropSnapshots(ctx context.Context, s Storage, volume string, drop func(name string) bool) error {
+	all, err := s.Snapshots(ctx, volume)
+	if err != nil {
+		return err
+	}
+	var errs []error
+	for _, name := range all {
+		if drop(name) {
+			errs = append(errs, s.DeleteSnapshot(ctx, volume, name))
+			storage.Advanced(ctx)
+		}
+	}
+	return errors.Join(errs...)
+}

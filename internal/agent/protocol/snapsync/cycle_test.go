@@ -1,0 +1,436 @@
+package snapsync_test
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"testing"
+	"time"
+
+	"sauh.dev/sauh/internal/agent/protocol/snapsync"
+	"sauh.dev/sauh/internal/core/calendar"
+	"sauh.dev/sauh/internal/core/model"
+	"sauh.dev/sauh/internal/core/pveconf"
+	"sauh.dev/sauh/internal/storage"
+)
+
+// pool is a storage whose volumes are nothing but their snapshots; the real one is tried in the machine room.
+type pool struct {
+	snapsync.Storage
+	volumes map[string]storage.Lineage
+	made    *int
+	breaks  string            // the volume at which a promotion breaks off
+	written map[string]bool   // since their newest snapshots
+	forgets bool              // a volume that is no replica does not go back
+	parts   map[string]string // of what broke off on the way, the stream
+}
+
+func (p *pool) Parts(context.Context) (map[string]string, error) { return p.parts, nil }
+
+func (p *pool) SendRest(_ context.Context, v, part string, w io.Writer) error {
+	id := part[strings.LastIndex(part, " ")+1:]
+	if !slices.ContainsFunc(p.volumes[v].Marks, func(m storage.Mark) bool { return m.ID == id }) {
+		return model.Errorf(storage.ErrNotFound, "no %s", id)
+	}
+	_, err := io.WriteString(w, part)
+	return err
+}
+
+func (p *pool) Forget(_ context.Context, v string) error { delete(p.parts, v); return nil }
+
+func (p *pool) Bookmark(_ context.Context, v, snapshot, name string) error {
+	l := p.volumes[v]
+	i := slices.IndexFunc(l.Marks, func(m storage.Mark) bool { return m.Snapshot == snapshot })
+	l.Bookmarks = []storage.Mark{{Snapshot: name, ID: l.Marks[i].ID}}
+	p.volumes[v] = l
+	return nil
+}
+
+func (p *pool) Lineage(_ context.Context, v string) (storage.Lineage, error) {
+	l, ok := p.volumes[v]
+	if !ok {
+		return l, model.Errorf(storage.ErrNotFound, "no %s", v)
+	}
+	return l, nil
+}
+
+func (p *pool) Snapshots(_ context.Context, v string) (names []string, err error) {
+	for _, m := range p.volumes[v].Marks {
+		names = append(names, m.Snapshot)
+	}
+	return names, nil
+}
+
+func (p *pool) DeleteSnapshot(_ context.Context, v, name string) error {
+	l := p.volumes[v]
+	l.Marks = slices.DeleteFunc(slices.Clone(l.Marks), func(m storage.Mark) bool { return m.Snapshot == name })
+	p.volumes[v] = l
+	return nil
+}
+
+func (p *pool) List(context.Context) (all []storage.Volume, err error) {
+	for v := range p.volumes {
+		all = append(all, storage.Volume{ID: v, VMID: 100})
+	}
+	return all, nil
+}
+
+func (p *pool) Delete(_ context.Context, v string) error { delete(p.volumes, v); return nil }
+
+func (p *pool) Snapshot(_ context.Context, v, name string) error {
+	*p.made++
+	l := p.volumes[v]
+	l.Marks = append(slices.Clone(l.Marks), storage.Mark{Snapshot: name, ID: fmt.Sprint("id", *p.made)})
+	p.volumes[v] = l
+	return nil
+}
+
+func (p *pool) Rename(_ context.Context, v, to string) error {
+	p.volumes[to] = p.volumes[v]
+	delete(p.volumes, v)
+	return nil
+}
+
+func (p *pool) Promote(_ context.Context, v string) error {
+	if v == p.breaks {
+		return errors.New("the agent was killed")
+	}
+	l := p.volumes[v]
+	l.Replica = false
+	p.volumes[v] = l
+	return nil
+}
+
+func (p *pool) Demote(_ context.Context, v, snapshot string) error {
+	l := p.volumes[v]
+	if p.forgets && !l.Replica {
+		return model.Errorf(storage.ErrNotFound, "%s does not know what it was", v)
+	}
+	delete(p.written, v)
+	i := slices.IndexFunc(l.Marks, func(m storage.Mark) bool { return m.Snapshot == snapshot })
+	p.volumes[v] = storage.Lineage{Replica: true, Marks: slices.Clone(l.Marks[:i+1])}
+	return nil
+}
+
+func (p *pool) SendSince(_ context.Context, v, from, to string, w io.Writer) error {
+	id := func(name string) string {
+		for _, m := range slices.Concat(p.volumes[v].Marks, p.volumes[v].Bookmarks) {
+			if m.Snapshot == name {
+				return m.ID
+			}
+		}
+		return "-"
+	}
+	_, err := fmt.Fprintln(w, id(from), to, id(to))
+	return err
+}
+
+func (p *pool) ReceiveInto(_ context.Context, v string, r io.Reader) error {
+	var from, to, id string
+	if _, err := fmt.Fscanln(r, &from, &to, &id); err != nil {
+		return err
+	}
+	delete(p.parts, v)
+	l, there := p.volumes[v]
+	if from == "-" { // replaces what is there
+		l = storage.Lineage{}
+	} else if !there || l.Marks[len(l.Marks)-1].ID != from {
+		return model.Errorf(model.ErrConflict, "changes since %s do not belong to %v", from, l)
+	}
+	p.volumes[v] = storage.Lineage{Replica: true, Marks: append(slices.Clone(l.Marks), storage.Mark{Snapshot: to, ID: id})}
+	return nil
+}
+
+// nodes are both: the one with the guest and the target.
+type nodes struct {
+	near, far *pool
+	breaks    string // the volume that does not arrive
+	halves    bool   // but a part of it does
+	log       []string
+	now       time.Time
+	// snapshots, complete and invalidated are for snapsync.Cycle; after is how many streams arrive before breaks.
+	snapshots          func() []string
+	complete           bool
+	invalidated, after int
+}
+
+func (n *nodes) Storage(string) (snapsync.Storage, error) { return n.near, nil }
+
+func (n *nodes) Snapshot(ctx context.Context, _ model.VMID, volumes []string, name string) error {
+	for _, v := range volumes {
+		if err := n.near.Snapshot(ctx, v, name); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (n *nodes) keeper() snapsync.Keeper {
+	return snapsync.Keeper{Storages: func() (map[string]snapsync.Storage, error) { return map[string]snapsync.Storage{"tank": n.far}, nil }}
+}
+
+func (n *nodes) Lineages(ctx context.Context, _ model.VMID, volumes []string) (map[string]storage.Lineage, error) {
+	return n.keeper().Begun(ctx, volumes)
+}
+
+func (n *nodes) Take(ctx context.Context, _ model.VMID, v string, x snapsync.Transfer, send func(io.Writer) error) error {
+	var stream strings.Builder
+	if err := send(&stream); err != nil {
+		return err
+	}
+	if n.after--; v == n.breaks && n.after < 0 {
+		if n.halves {
+			n.far.parts[v] = strings.TrimSpace(stream.String())
+		}
+		return errors.New("the cable was cut")
+	}
+	return n.keeper().Take(ctx, v, x, strings.NewReader(stream.String()))
+}
+
+func (n *nodes) Tidy(ctx context.Context, id model.VMID, keep snapsync.Keep) error {
+	return n.keeper().Tidy(ctx, id, keep)
+}
+
+func (n *nodes) cycle(t *testing.T, volumes ...string) error {
+	n.log, n.now = nil, n.now.Add(time.Minute)
+	_, err := snapsync.Cycle{
+		Job: "100-0", Guest: 100, Volumes: volumes, Near: n, Far: n, Now: func() time.Time { return n.now },
+		Logf:      func(f string, a ...any) { n.log = append(n.log, fmt.Sprintf(f, a...)) },
+		Snapshots: n.snapshots, Complete: n.complete,
+		Invalidate: func(context.Context) error { n.invalidated++; return nil },
+	}.Run(t.Context())
+	return err
+}
+
+func (n *nodes) full() int {
+	return strings.Count(strings.Join(n.log, "\n"), ": full sync")
+}
+
+func newNodes() *nodes {
+	made := 0
+	return &nodes{
+		now:  time.Unix(1e9, 0),
+		near: &pool{made: &made, volumes: map[string]storage.Lineage{"tank:a": {}, "tank:b": {}}},
+		far:  &pool{made: &made, volumes: map[string]storage.Lineage{}, parts: map[string]string{}},
+	}
+}
+
+func TestACycleThatBrokeOffIsMadeGoodByTheNext(t *testing.T) {
+	n := newNodes()
+	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.full() != 2 {
+		t.Fatalf("first cycle: %v: %q", err, n.log)
+	}
+	n.breaks = "tank:b"
+	for range 3 {
+		if err := n.cycle(t, "tank:a", "tank:b"); err == nil {
+			t.Fatal("a volume that did not arrive was not noticed")
+		}
+	}
+	if here := len(n.near.volumes["tank:b"].Marks); here != 2 {
+		t.Errorf("%d snapshots are kept after failures, want the common one and the last", here)
+	}
+	n.breaks = ""
+	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.full() != 0 {
+		t.Fatalf("cycle after failures: %v: %q", err, n.log)
+	}
+	for v := range n.near.volumes {
+		here, there := n.near.volumes[v].Marks, n.far.volumes[v].Marks
+		if len(here) != 1 || !slices.Equal(here, there) {
+			t.Errorf("%s has the snapshots %v here and %v there", v, here, there)
+		}
+	}
+}
+
+func (n *nodes) rests() int {
+	return strings.Count(strings.Join(n.log, "\n"), "resuming interrupted transfer")
+}
+
+func TestACycleFirstSendsTheRestOfWhatBrokeOff(t *testing.T) {
+	n := newNodes()
+	n.breaks, n.halves = "tank:b", true
+	for range 3 { // it breaks off again and again
+		if err := n.cycle(t, "tank:a", "tank:b"); err == nil {
+			t.Fatal("a volume that did not arrive was not noticed")
+		}
+	}
+	if n.rests() != 1 || n.full() != 0 {
+		t.Errorf("after the first time it said %q", n.log)
+	}
+	n.breaks = ""
+	if err := n.cycle(t, "tank:a", "tank:b"); err != nil || n.rests() != 1 || n.full() != 0 {
+		t.Fatalf("%v: %q", err, n.log)
+	}
+	for v := range n.near.volumes {
+		if here, there := n.near.volumes[v].Marks, n.far.volumes[v].Marks; len(here) != 1 || !slices.Equal(here, there) {
+			t.Errorf("%s has the snapshots %v here and %v there", v, here, there)
+		}
+	}
+}
+
+func TestWhatBrokeOffIsSentAnewIfItsSnapshotIsGone(t *testing.T) {
+	n := newNodes()
+	n.breaks, n.halves = "tank:a", true
+	if err := n.cycle(t, "tank:a"); err == nil {
+		t.Fatal("a volume that did not arrive was not noticed")
+	}
+	n.breaks, n.near.volumes["tank:a"] = "", storage.Lineage{}
+	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 1 {
+		t.Fatalf("%v: %q", err, n.log)
+	}
+}
+
+func TestWhatHasComeGoesWithTheCopies(t *testing.T) {
+	n := newNodes()
+	n.breaks, n.halves = "tank:a", true
+	if err := n.cycle(t, "tank:a"); err == nil {
+		t.Fatal("a volume that did not arrive was not noticed")
+	}
+	n.far.parts["tank:vm-101-disk-0"] = "another guest's"
+	n.far.parts["tank:vm-100-disk-0"] = n.far.parts["tank:a"]
+	if err := n.Tidy(t.Context(), 100, snapsync.Keep{Job: "100-0"}); err != nil {
+		t.Fatal(err)
+	}
+	if _, left := n.far.parts["tank:vm-100-disk-0"]; left || n.far.parts["tank:vm-101-disk-0"] == "" {
+		t.Errorf("what is left is %v", n.far.parts)
+	}
+}
+
+func TestABookmarkStandsForASnapshotThatSomebodyHasDeleted(t *testing.T) {
+	n := newNodes()
+	if err := n.cycle(t, "tank:a"); err != nil {
+		t.Fatal(err)
+	}
+	l := n.near.volumes["tank:a"]
+	l.Marks = nil
+	n.near.volumes["tank:a"] = l
+	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 0 {
+		t.Fatalf("%v: %q", err, n.log)
+	}
+	if here, there := n.near.volumes["tank:a"], n.far.volumes["tank:a"]; !slices.Equal(here.Marks, there.Marks) || here.Bookmarks[0].ID != there.Marks[0].ID {
+		t.Errorf("there is %v here and %v there", here, there)
+	}
+}
+
+func TestWhatHasNothingInCommonIsSentInFull(t *testing.T) {
+	n := newNodes()
+	if err := n.cycle(t, "tank:a", "tank:b"); err != nil {
+		t.Fatal(err)
+	}
+	mark := n.near.volumes["tank:a"].Marks[0]
+	mark.ID = "of another life"
+	n.near.volumes["tank:a"] = storage.Lineage{Marks: []storage.Mark{mark}} // the same name
+	if err := n.cycle(t, "tank:a"); err != nil || n.full() != 1 {
+		t.Fatalf("%v: %q", err, n.log)
+	}
+	if _, left := n.far.volumes["tank:b"]; left {
+		t.Error("the copy of a disk that the guest has no more is left")
+	}
+}
+
+func TestACopyStaysUntilTheOneThatReplacesItHasArrived(t *testing.T) {
+	n := newNodes()
+	if err := n.cycle(t, "tank:a"); err != nil {
+		t.Fatal(err)
+	}
+	if err := n.keeper().Take(t.Context(), "tank:a", snapsync.Transfer{Whole: true}, strings.NewReader("")); err == nil {
+		t.Fatal("a volume that did not arrive was not noticed")
+	}
+	if here, there := n.near.volumes["tank:a"].Marks, n.far.volumes["tank:a"].Marks; !slices.Equal(here, there) {
+		t.Errorf("the old copy has the snapshots %v, want %v", there, here)
+	}
+}
+
+// One that is sent in full replaces the old copy, and its moment with it.
+func TestTheTargetHasAMomentOfAllDisksWhileOneOfThemIsReplaced(t *testing.T) {
+	n := newNodes()
+	if err := n.cycle(t, "tank:a", "tank:b"); err != nil {
+		t.Fatal(err)
+	}
+	n.near.volumes["tank:a"] = storage.Lineage{}
+	for _, v := range []string{"tank:b", "tank:a"} {
+		n.breaks = v
+		if err := n.cycle(t, "tank:a", "tank:b"); err == nil {
+			t.Fatal("a volume that did not arrive was not noticed")
+		}
+		if _, err := n.keeper().Common(t.Context(), "100-0", []string{"tank:a", "tank:b"}); err != nil {
+			t.Errorf("after %s did not arrive: %v", v, err)
+		}
+	}
+}
+
+func TestAVolumeThatIsNoReplicaIsNeverReplaced(t *testing.T) {
+	n := newNodes()
+	n.far.volumes["tank:a"] = storage.Lineage{}
+	if err := n.cycle(t, "tank:a"); !errors.Is(err, model.ErrConflict) {
+		t.Errorf("a guest's own volume was taken for a copy: %v", err)
+	}
+	if err := n.Tidy(t.Context(), 100, snapsync.Keep{Job: "100-0"}); err != nil {
+		t.Fatal(err)
+	}
+	if _, left := n.far.volumes["tank:a"]; !left {
+		t.Error("a guest's own volume was deleted with the copies")
+	}
+}
+
+func TestAJobRunsWhenItIsDue(t *testing.T) {
+	event, err := calendar.Parse("*/15")
+	if err != nil {
+		t.Fatal(err)
+	}
+	now, job := time.Date(2026, 1, 1, 10, 20, 0, 0, time.Local), pveconf.Replication{Event: event}
+	for name, tt := range map[string]struct {
+		state model.ReplicationState
+		want  time.Duration // after now
+	}{
+		"new":            {model.ReplicationState{}, 0},
+		"in the future":  {model.ReplicationState{Try: now.Add(time.Hour).Unix()}, 0},
+		"went well":      {model.ReplicationState{Try: now.Unix()}, 10 * time.Minute},
+		"failed once":    {model.ReplicationState{Try: now.Unix(), Failures: 1}, 5 * time.Second},
+		"failed thrice":  {model.ReplicationState{Try: now.Unix(), Failures: 3}, 20 * time.Second},
+		"always failing": {model.ReplicationState{Try: now.Unix(), Failures: 1000}, 30 * time.Minute},
+		"came from n2":   {model.ReplicationState{Source: "n2", Try: now.Unix()}, 0},
+	} {
+		tt.state.Source = cmp.Or(tt.state.Source, "n1")
+		if got := snapsync.Next(job, tt.state, "n1", now).Sub(now); got != tt.want {
+			t.Errorf("%s: runs in %v, want %v", name, got, tt.want)
+		}
+	}
+}
+
+func TestAJobThatRunsAllTheTimeIsRepeatedSoonAfterItsTargetWasAway(t *testing.T) {
+	now := time.Date(2026, 1, 1, 10, 20, 0, 0, time.Local)
+	for schedule, want := range map[string]time.Duration{"every 10s": time.Minute, "every 5m": 5 * time.Minute, "every 2h": 30 * time.Minute} {
+		event, err := calendar.Parse(schedule)
+		if err != nil {
+			t.Fatal(err)
+		}
+		state := model.ReplicationState{Try: now.Unix(), Failures: 1000}
+		if got := snapsync.Next(pveconf.Replication{Event: event}, state, "", now).Sub(now); got != want {
+			t.Errorf("%s: runs in %v, want %v", schedule, got, want)
+		}
+	}
+}
+
+func TestTheCopyOfALinkedCloneStays(t *testing.T) {
+	n := newNodes()
+	if err := n.cycle(t, "tank:a"); err != nil {
+		t.Fatal(err)
+	}
+	keep := snapsync.Keep{Job: "100-0", Snapshot: n.far.volumes["tank:a"].Marks[0].Snapshot, Volumes: []string{"tank:base-900-disk-0/a"}}
+	if err := n.Tidy(t.Context(), 100, keep); err != nil || len(n.far.volumes) != 1 {
+		t.Errorf("%v: %v", err, n.far.volumes)
+	}
+}
+
+func TestThePartOfALinkedCloneIsFoundByItsOtherName(t *testing.T) {
+	n := newNodes()
+	n.far.parts["tank:a"] = "half"
+	const clone = "tank:base-900-disk-0/a"
+	if l, err := n.Lineages(t.Context(), 100, []string{clone}); err != nil || l[clone].Part != "half" {
+		t.Errorf("%v, %v", l, err)
+	}
+}

@@ -1,0 +1,134 @@
+package resultcache
+
+import (
+	"context"
+	"errors"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+)
+
+func always(int) bool { return true }
+
+// counter answers how often it was asked, after a time.
+type counter struct {
+	mu    sync.Mutex
+	asked int
+	takes time.Duration
+	err   error
+}
+
+func (c *counter) ask(context.Context) (int, error) {
+	c.mu.Lock()
+	c.asked++
+	n, takes, err := c.asked, c.takes, c.err
+	c.mu.Unlock()
+	time.Sleep(takes)
+	return n, err
+}
+
+func (c *counter) times() int {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.asked
+}
+
+func (c *counter) take(d time.Duration) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.takes = d
+}
+
+func TestManyWhoAskGetOneAnswer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var a Answer[int]
+		c := counter{takes: 5 * time.Second}
+		var all sync.WaitGroup
+		for range 100 {
+			all.Go(func() {
+				if got, err := a.Get(t.Context(), always, c.ask); got != 1 || err != nil {
+					t.Errorf("got %d, %v", got, err)
+				}
+			})
+		}
+		all.Wait()
+	})
+}
+
+func TestAnAnswerIsAskedForAnewWhenItAges(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var a Answer[int]
+		c := counter{}
+		for i, step := range []struct {
+			rests, takes time.Duration
+			want         int
+		}{
+			{0, 0, 1},
+			{Fresh / 2, 0, 1},
+			{Fresh, 0, 2},                     // at once, so it is worth waiting for
+			{2 * Fresh, 4 * time.Second, 2},   // nobody waits for the third
+			{4*time.Second + Fresh/2, 0, 3},   // that took long, so nobody waits for the fourth
+			{Old + Rest, 4 * time.Second, 5},  // the fourth is old
+			{4 * time.Second, time.Second, 5}, // the fifth is not yet
+		} {
+			time.Sleep(step.rests)
+			c.take(step.takes)
+			if got, _ := a.Get(t.Context(), always, c.ask); got != step.want {
+				t.Errorf("step %d: got %d, want %d", i, got, step.want)
+			}
+			synctest.Wait() // what was asked for without waiting is under way
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
+func TestTheNextQuestionLeavesTheOldAnswerTimeToGoOut(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var a Answer[int]
+		c := counter{takes: Fresh}
+		_, _ = a.Get(t.Context(), always, c.ask)
+		time.Sleep(Fresh)
+		got, _ := a.Get(t.Context(), always, c.ask)
+		if synctest.Wait(); got != 1 || c.times() != 1 {
+			t.Errorf("got %d, asked %d times at once", got, c.times())
+		}
+		time.Sleep(Rest)
+		if synctest.Wait(); c.times() != 2 {
+			t.Errorf("asked %d times a moment later", c.times())
+		}
+		time.Sleep(time.Minute)
+	})
+}
+
+func TestAnAnswerThatDoesNotHoldIsGivenToNobody(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var a Answer[int]
+		c := counter{takes: 3 * time.Second}
+		go func() { _, _ = a.Get(t.Context(), always, c.ask) }()
+		time.Sleep(time.Second)
+		if got, _ := a.Get(t.Context(), func(n int) bool { return n > 1 }, c.ask); got != 2 {
+			t.Errorf("got %d", got)
+		}
+		if got, _ := a.Get(t.Context(), func(int) bool { return false }, c.ask); got != 3 {
+			t.Errorf("what was asked for after the question counts, got %d", got)
+		}
+	})
+}
+
+func TestAnErrorIsNotKeptAndWhoGoesGetsHisOwn(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var a Answer[int]
+		c := counter{err: errors.New("no answer")}
+		if _, err := a.Get(t.Context(), always, c.ask); err == nil {
+			t.Error("no error")
+		}
+		c.err, c.takes = nil, time.Hour
+		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+		defer cancel()
+		if _, err := a.Get(ctx, always, c.ask); !errors.Is(err, context.DeadlineExceeded) {
+			t.Errorf("got %v", err)
+		}
+		time.Sleep(2 * time.Hour)
+	})
+}

@@ -1,0 +1,196 @@
+package heartbeat_test
+
+import (
+	"errors"
+	"math"
+	"testing"
+	"time"
+
+	"github.com/google/go-cmp/cmp"
+
+	"sauh.dev/sauh/internal/core/heartbeat"
+	"sauh.dev/sauh/internal/core/model"
+)
+
+func sample() heartbeat.Message {
+	return heartbeat.Message{
+		Network: heartbeat.Cluster, From: "n1", To: "n2", Boot: "b1", Epoch: 3, Seq: 9, Sent: 5*sec + 1, Sampled: 5 * sec,
+		Echo: heartbeat.Echo{Boot: "b2", Sent: 77, Arrived: 78},
+		Claims: []heartbeat.Claim{
+			{VMID: 100, Epoch: 3, Revision: 41, Since: sec, Until: 5 * sec},
+			{VMID: model.MaxVMID, Epoch: 2, Revision: math.MaxInt64, Since: 2 * sec, Until: 3 * sec, Ended: true},
+		},
+	}
+}
+
+func TestAMessageArrivesAsItWasSent(t *testing.T) {
+	for _, m := range []heartbeat.Message{sample(), {From: "n1", Boot: "b1"}} {
+		got, err := heartbeat.Open(heartbeat.Seal(m, secret(1)), []heartbeat.Key{secret(2), secret(1)})
+		if diff := cmp.Diff(m, got); err != nil || diff != "" {
+			t.Error(err, diff)
+		}
+	}
+}
+
+func TestADatagramThatWasTouchedIsRefused(t *testing.T) {
+	good := heartbeat.Seal(sample(), secret(1))
+	keys := []heartbeat.Key{secret(1), secret(2)}
+	for i := range good {
+		bad := append([]byte(nil), good...)
+		bad[i] ^= 0x40
+		if _, err := heartbeat.Open(bad, keys); err == nil {
+			t.Errorf("byte %d was changed, and nobody noticed", i)
+		}
+		if _, err := heartbeat.Open(good[:i], keys); err == nil {
+			t.Errorf("cut after %d bytes, and nobody noticed", i)
+		}
+	}
+	if _, err := heartbeat.Open(good, []heartbeat.Key{secret(2)}); !errors.Is(err, heartbeat.ErrUnknownKey) {
+		t.Errorf("a key that is not there: %v", err)
+	}
+	if _, err := heartbeat.Open(good, []heartbeat.Key{{ID: 1, Secret: secret(2).Secret}}); !errors.Is(err, heartbeat.ErrForged) {
+		t.Errorf("another secret of the same number: %v", err)
+	}
+	if _, err := heartbeat.Open([]byte("GET / HTTP/1.1"), keys); !errors.Is(err, heartbeat.ErrMalformed) {
+		t.Errorf("something else: %v", err)
+	}
+}
+
+func TestSignedNonsenseIsRefused(t *testing.T) {
+	for name, spoil := range map[string]func(*heartbeat.Message){
+		"no sender":          func(m *heartbeat.Message) { m.From = "" },
+		"no boot":            func(m *heartbeat.Message) { m.Boot = "" },
+		"a third network":    func(m *heartbeat.Message) { m.Network = 2 },
+		"a time before boot": func(m *heartbeat.Message) { m.Sent = -1 },
+		"a time of centuries": func(m *heartbeat.Message) {
+			m.Echo.Arrived = math.MaxInt64
+		},
+		"a look after the message": func(m *heartbeat.Message) { m.Sampled = m.Sent + 1 },
+		"guest 99":                 func(m *heartbeat.Message) { m.Claims[0].VMID = 99 },
+		"ended before boot":        func(m *heartbeat.Message) { m.Claims[0].Until = -sec },
+	} {
+		m := sample()
+		spoil(&m)
+		if _, err := heartbeat.Open(heartbeat.Seal(m, secret(1)), []heartbeat.Key{secret(1)}); !errors.Is(err, heartbeat.ErrMalformed) {
+			t.Errorf("%s: %v", name, err)
+		}
+	}
+}
+
+func FuzzOpenNeverPanics(f *testing.F) {
+	whole := heartbeat.Seal(sample(), secret(1))
+	f.Add(whole[8 : len(whole)-32])
+	f.Fuzz(func(_ *testing.T, body []byte) {
+		_, _ = heartbeat.Open(heartbeat.Sign(append([]byte("SBn1\x00\x00\x00\x01"), body...), secret(1)), []heartbeat.Key{secret(1)})
+	})
+}
+
+func TestNamesThatFitNoDatagramAreRefused(t *testing.T) {
+	long := make([]byte, 64)
+	for i := range long {
+		long[i] = 'n'
+	}
+	for _, tt := range [][2]string{{"", "b"}, {string(long), "b"}, {"n1", ""}, {"n1", string(long)}} {
+		if err := heartbeat.Validate(tt[0], tt[1]); !errors.Is(err, model.ErrInvalid) {
+			t.Errorf("node %q, boot %q: %v", tt[0], tt[1], err)
+		}
+	}
+	if err := heartbeat.Validate("n1", "b1"); err != nil {
+		t.Error(err)
+	}
+}
+
+// guests are n that run since long ago.
+func guests(n int, since time.Duration) []heartbeat.Guest {
+	out := make([]heartbeat.Guest, n)
+	for i := range out {
+		out[i] = heartbeat.Guest{VMID: model.VMID(100 + i), Epoch: 3, Revision: 1_000_000, Since: since}
+	}
+	return out
+}
+
+func TestTheLargestDatagramFits(t *testing.T) {
+	r := &heartbeat.Recorder{}
+	r.Sample(3e7*sec, guests(500, sec))
+	name := "n23456789012345678901234567890123456789012345678901234567890123"
+	boot := "01234567-0123-0123-0123-0123456789ab"
+	m := heartbeat.Message{From: name, To: name, Boot: boot, Echo: heartbeat.Echo{Boot: boot}, Sent: 3e7 * sec, Sampled: r.Sampled(), Claims: r.Beat()}
+	if n := len(heartbeat.Seal(m, secret(1))); n > heartbeat.MaxDatagram || n < heartbeat.MaxDatagram-20 {
+		t.Errorf("%d bytes, want nearly %d", n, heartbeat.MaxDatagram)
+	}
+}
+
+func TestEachGuestHasItsTurnAndChangesComeAtOnce(t *testing.T) {
+	r := &heartbeat.Recorder{}
+	now := 1000 * sec
+	running := guests(1000, 0)
+	look := func() []heartbeat.Claim {
+		now += heartbeat.Beat
+		r.Sample(now, running)
+		return r.Beat()
+	}
+	for range 100 { // the start of all is no news any more
+		look()
+	}
+	said := map[model.VMID]int{}
+	running = append(running, heartbeat.Guest{VMID: 5000, Since: now})
+	running = running[1:] // 100 stops
+	for beat := range 40 {
+		changes := 0
+		for _, c := range look() {
+			said[c.VMID]++
+			if c.VMID == 5000 || c.VMID == 100 && c.Ended {
+				changes++
+			}
+		}
+		if changes != 2 {
+			t.Errorf("beat %d tells %d of the 2 changes", beat, changes)
+		}
+	}
+	if len(said) != 1001 {
+		t.Errorf("%d of 1001 guests had their turn in 20 s", len(said))
+	}
+}
+
+func TestTheUsualNodeIsToldInASecond(t *testing.T) {
+	r := &heartbeat.Recorder{}
+	said := map[model.VMID]bool{}
+	for i := range 60 {
+		r.Sample(1000*sec+time.Duration(i)*heartbeat.Beat, guests(78, sec)) // 20,000 guests on 256 nodes
+		if i >= 58 {
+			for _, c := range r.Beat() {
+				said[c.VMID] = true
+			}
+		}
+	}
+	if len(said) != 78 {
+		t.Errorf("two beats tell of %d of 78 guests", len(said))
+	}
+}
+
+func TestSteadyGuestsHaveTheirTurnHoweverMuchChanges(t *testing.T) {
+	r := &heartbeat.Recorder{}
+	now := 1000 * sec
+	steady := guests(50, sec)
+	said := map[model.VMID]bool{}
+	for beat := range 100 {
+		now += heartbeat.Beat
+		running := steady
+		for i := range 50 { // 100 starts and ends a second
+			running = append(running[:len(running):len(running)], heartbeat.Guest{VMID: model.VMID(10000 + 50*beat + i), Since: now})
+		}
+		r.Sample(now, running)
+		claims := r.Beat()
+		if beat < 90 {
+			continue
+		}
+		for _, c := range claims {
+			said[c.VMID] = said[c.VMID] || c.VMID < 10000
+		}
+	}
+	for _, g := range steady {
+		if !said[g.VMID] {
+			t.Errorf("guest %d was not told in 5 s", g.VMID)
+		}
+	}
+}
