@@ -16,39 +16,39 @@ import (
 	"sauh.dev/sauh/internal/ha/fence/redfish"
 )
 
-// Node is what has to be known of the node that may be shot.
+// Node describes the node to be fenced.
 type Node struct {
 	Name string
-	// UUID is the machine's own, sys.SystemUUID on that machine; "" if it is not known.
+	// UUID is the node's system UUID (sys.SystemUUID), or "" if unknown.
 	UUID string
-	// Addresses are all its IP addresses, for the storage.
+	// Addresses are all of the node's IP addresses, for the Ceph blocklist.
 	Addresses []string
-	// Guests are those under its path, with their disks.
+	// Guests are the guests that the node owns, with their disks.
 	Guests []fence.Guest
-	// RBD are the storages of storage.cfg that are RBD and that guests can use.
+	// RBD lists the RBD storages in storage.cfg that guests can use.
 	RBD []string
 }
 
-// Env is what the methods need of the agent.
+// Env holds the dependencies that the agent provides to fence methods.
 type Env struct {
-	// Secret reads a file of the configuration, "priv/fence/n2".
+	// Secret reads a configuration file such as "priv/fence/n2".
 	Secret func(path string) (string, error)
-	// Rehearsal is the last one of a method by its name; the zero value for none.
+	// LastTest returns the latest fence test of the named method, or the zero value.
 	Rehearsal func(method string) fence.Rehearsal
-	// Members lists the IP addresses of all nodes as they are now; nil for none.
+	// Members returns the current IP addresses of all nodes. It may be nil.
 	Members func() []string
-	// Run runs a program; sys.Output does.
+	// Run runs a program, like sys.Output.
 	Run func(ctx context.Context, argv ...string) ([]byte, error)
-	// Now is CLOCK_BOOTTIME, Wall the date.
+	// Now reads CLOCK_BOOTTIME, and Wall the wall clock.
 	Now  func() time.Duration
 	Wall func() time.Time
 	// Profile is the HA profile of the cluster.
 	Profile lease.Params
 }
 
-// Build makes the set of a node out of ha/fence.cfg. Nothing is sent to anybody. A method that cannot be made, for want of its
-// password for example, is there all the same and says why when it is used. Guests and addresses are those of the
-// moment: build it anew when a node is suspected.
+// Build creates a node's Set from ha/fence.cfg without contacting any device. A method that cannot be created, for
+// example because its password is missing, is still included and returns that error when used. The Set holds the node's
+// current guests and addresses, so rebuild it whenever a node becomes suspect.
 func Build(cfg []pveconf.FenceMethod, n Node, env Env) *Set {
 	var methods []Method
 	for _, c := range cfg {
@@ -87,7 +87,7 @@ func method(c pveconf.FenceMethod, n Node, env Env) (Method, error) {
 	if err != nil {
 		return m, err
 	}
-	// A node with another machine is another method: what was rehearsed was the old one.
+	// The digest includes the UUID, so replacing a node's machine invalidates its fence test.
 	m.Digest = fence.Digest(fmt.Appendf(text, "%s %s", n.Name, m.UUID))
 	if c.Type == pveconf.FenceCeph {
 		m.Kind = fence.Storage
@@ -133,12 +133,12 @@ func NewPowerSwitch(c pveconf.FenceMethod, password string, now func() time.Dura
 	return nil, fmt.Errorf("%s: this version has no driver for this fence method", c.Name())
 }
 
-// NoRBD says of a method by Ceph why it has no effect.
+// NoRBD returns the reason why a Ceph method without a usable RBD storage has no effect.
 func NoRBD(storages []string) string {
 	return fmt.Sprintf("it has no effect because none of its storages (%s) is an rbd storage that guests can use", strings.Join(storages, ", "))
 }
 
-// broken is a method that could not be made.
+// broken is a Fencer that could not be created. Every call returns err.
 type broken struct{ err error }
 
 func (b broken) Ask(context.Context) (fence.Evidence, error)   { return fence.Evidence{}, b.err }

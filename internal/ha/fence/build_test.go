@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/ha/fence/redfish"
 )
 
-// env is what an agent would give.
+// env returns the dependencies that an agent would provide.
 func env(c *fencetest.Ceph) fence.Env {
 	start := time.Now()
 	e := fence.Env{
@@ -37,8 +37,8 @@ func env(c *fencetest.Ceph) fence.Env {
 	return e
 }
 
-// rehearsed is an agent that rehearsed these methods, without switching anything.
-func rehearsed(cfg []pveconf.FenceMethod, n fence.Node) fence.Env {
+// tested returns an Env in which the methods have passed a fence test without a power-off.
+func tested(cfg []pveconf.FenceMethod, n fence.Node) fence.Env {
 	e := env(nil)
 	set := fence.Build(cfg, n, e)
 	defer set.Close()
@@ -89,7 +89,7 @@ func TestTheIPMISimulatorIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 		section    string
 		node       fence.Node
 		ask, shoot error // nil for a proof
-		harmless   bool  // no order may arrive
+		harmless   bool  // the BMC must receive no command
 	}{
 		{name: "healthy, node on", node: n2, ask: core.ErrNotOff},
 		{name: "healthy, node off", node: n2, fault: func(s *fencetest.IPMISim) { s.Set("power", "0") }},
@@ -99,7 +99,7 @@ func TestTheIPMISimulatorIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 		{name: "another machine's", node: fence.Node{Name: "n2", UUID: other}, ask: core.ErrStranger, shoot: core.ErrStranger, harmless: true},
 		{name: "a node without UUID", node: fence.Node{Name: "n2"}, ask: core.ErrUnidentified, shoot: core.ErrUnidentified, harmless: true},
 		{name: "the UUID in the configuration", node: fence.Node{Name: "n2"}, section: "\tuuid " + uuid + "\n", ask: core.ErrNotOff},
-		{name: "any, not rehearsed", node: fence.Node{Name: "n2"}, section: "\tuuid any\n", ask: core.ErrRehearsalFailed, shoot: core.ErrRehearsalFailed, harmless: true},
+		{name: "any, not tested", node: fence.Node{Name: "n2"}, section: "\tuuid any\n", ask: core.ErrRehearsalFailed, shoot: core.ErrRehearsalFailed, harmless: true},
 		{name: "another user", node: n2, section: "\tcipher 3\n\tuser nobody\n", ask: ipmi.ErrAuth, shoot: ipmi.ErrAuth, harmless: true},
 	} {
 		t.Run(c.name, func(t *testing.T) {
@@ -113,10 +113,10 @@ func TestTheIPMISimulatorIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 				text = strings.Replace(text, "\tuser admin\n", "", 1)
 			}
 			cfg := parse(t, text)
-			set := fence.Build(cfg, c.node, rehearsed(cfg, c.node))
+			set := fence.Build(cfg, c.node, tested(cfg, c.node))
 			t.Cleanup(set.Close)
-			judge(t, "ask", set.Ask(t.Context(), silent), c.ask)
-			judge(t, "shoot", set.Shoot(t.Context(), time.Hour, silent, nil), c.shoot)
+			judge(t, "query", set.Ask(t.Context(), noSigns), c.ask)
+			judge(t, "fence", set.Shoot(t.Context(), time.Hour, noSigns, nil), c.shoot)
 			if c.harmless && sim.Orders() != "" {
 				t.Errorf("orders: %s", sim.Orders())
 			}
@@ -127,7 +127,7 @@ func TestTheIPMISimulatorIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 	}
 }
 
-// judge wants a proof, or the error.
+// judge checks that the outcome is a proof, or the wanted error.
 func judge(t *testing.T, what string, got fence.Outcome, want error) {
 	t.Helper()
 	if want == nil && got.Proof == nil || want != nil && (got.Proof != nil || !errors.Is(got.Said[0].Err, want)) {
@@ -140,7 +140,7 @@ func TestTheRedfishBMCIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 		fault      bmc.Fault
 		off        bool
 		ask, shoot error
-		orders     int // that reach the neighbour
+		orders     int // commands that reach the other machine
 	}{
 		{fault: bmc.Healthy, ask: core.ErrNotOff},
 		{fault: bmc.Healthy, off: true},
@@ -161,10 +161,10 @@ func TestTheRedfishBMCIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 			}
 			address, pin := fencetest.StartRedfish(t, b)
 			cfg := parse(t, expiring(redfishSection(address, pin, ""), c.ask, c.shoot))
-			set := fence.Build(cfg, n2, rehearsed(cfg, n2))
+			set := fence.Build(cfg, n2, tested(cfg, n2))
 			t.Cleanup(set.Close)
-			judge(t, "ask", set.Ask(t.Context(), silent), c.ask)
-			judge(t, "shoot", set.Shoot(t.Context(), time.Hour, silent, nil), c.shoot)
+			judge(t, "query", set.Ask(t.Context(), noSigns), c.ask)
+			judge(t, "fence", set.Shoot(t.Context(), time.Hour, noSigns, nil), c.shoot)
 			if next.Orders() != 0 {
 				t.Error("the neighbour was switched")
 			}
@@ -175,17 +175,17 @@ func TestTheRedfishBMCIsAskedAndShotAndItsFaultsProveNothing(t *testing.T) {
 	}
 }
 
-// A BMC that lies as long as it is read is found by a rehearsal, and by whatever is heard of the node.
+// A BMC that always reports off is exposed by a fence test, and by any sign of life from the node.
 func TestALiarIsFoundByItsRehearsalAndByWhatIsHeardOfTheNode(t *testing.T) {
 	b := &bmc.Redfish{User: "sauh", Password: "secret", Controller: bmc.Controller{Machine: &fencetest.Box{ID: uuid}}}
 	b.SetFault(bmc.Lie)
 	address, pin := fencetest.StartRedfish(t, b)
 	cfg := parse(t, redfishSection(address, pin, ""))
-	e := rehearsed(cfg, n2)
+	e := tested(cfg, n2)
 	set := fence.Build(cfg, n2, e)
 	defer set.Close()
 	alive := func() []core.Sign { return []core.Sign{{Kind: core.Beacon, At: e.Now()}} }
-	judge(t, "ask", set.Ask(t.Context(), alive), core.ErrAlive)
+	judge(t, "query", set.Ask(t.Context(), alive), core.ErrAlive)
 	last := set.Rehearse(t.Context(), fence.Rehearsing{At: time.Now().Unix(), Signs: alive})[0]
 	if !strings.Contains(last.Failed, "is unreliable") {
 		t.Errorf("%+v", last)
@@ -193,8 +193,8 @@ func TestALiarIsFoundByItsRehearsalAndByWhatIsHeardOfTheNode(t *testing.T) {
 	e.Rehearsal = func(string) core.Rehearsal { return last }
 	after := fence.Build(cfg, n2, e)
 	defer after.Close()
-	judge(t, "ask", after.Ask(t.Context(), silent), core.ErrRehearsalFailed)
-	judge(t, "shoot", after.Shoot(t.Context(), time.Hour, silent, nil), core.ErrRehearsalFailed)
+	judge(t, "query", after.Ask(t.Context(), noSigns), core.ErrRehearsalFailed)
+	judge(t, "fence", after.Shoot(t.Context(), time.Hour, noSigns, nil), core.ErrRehearsalFailed)
 }
 
 func TestARehearsalOfANodeWithoutAUUIDNamesTheOneToWrite(t *testing.T) {
@@ -202,7 +202,7 @@ func TestARehearsalOfANodeWithoutAUUIDNamesTheOneToWrite(t *testing.T) {
 	address, pin := fencetest.StartRedfish(t, b)
 	set := fence.Build(parse(t, redfishSection(address, pin, "")), fence.Node{Name: "n2"}, env(nil))
 	defer set.Close()
-	last := set.Rehearse(t.Context(), fence.Rehearsing{At: time.Now().Unix(), Signs: silent})[0]
+	last := set.Rehearse(t.Context(), fence.Rehearsing{At: time.Now().Unix(), Signs: noSigns})[0]
 	if !strings.Contains(strings.ToLower(last.Failed), "set uuid="+uuid) {
 		t.Errorf("%+v", last)
 	}
@@ -217,7 +217,7 @@ func TestARehearsalBySwitchingMakesAnUnidentifiedBMCCount(t *testing.T) {
 	set := fence.Build(cfg, n2, e)
 	defer set.Close()
 	last := set.Rehearse(t.Context(), fence.Rehearsing{
-		At: time.Now().Unix(), Signs: silent, Switch: func(context.Context) error { return nil },
+		At: time.Now().Unix(), Signs: noSigns, Switch: func(context.Context) error { return nil },
 	})[0]
 	if last.Failed != "" || !last.Switched || box.On() {
 		t.Fatalf("%+v", last)
@@ -225,13 +225,13 @@ func TestARehearsalBySwitchingMakesAnUnidentifiedBMCCount(t *testing.T) {
 	e.Rehearsal = func(string) core.Rehearsal { return last }
 	after := fence.Build(cfg, n2, e)
 	defer after.Close()
-	got := after.Ask(t.Context(), silent)
+	got := after.Ask(t.Context(), noSigns)
 	if got.Proof == nil || got.Proof.Grade != core.Unidentified {
 		t.Errorf("%+v", got)
 	}
 }
 
-func agreed(context.Context) error { return nil }
+func allow(context.Context) error { return nil }
 
 func TestAllMethodsOfANodeRaceAndTheBlocklistIsReleased(t *testing.T) {
 	c := fencetest.NewCeph(t)
@@ -244,7 +244,7 @@ func TestAllMethodsOfANodeRaceAndTheBlocklistIsReleased(t *testing.T) {
 	node.Guests = []core.Guest{{VMID: 100, Disks: []core.Disk{{Storage: "fast", Writable: true, Image: "rbd/vm-100"}}}}
 	set := fence.Build(parse(t, text), node, env(c))
 	defer set.Close()
-	got := set.Shoot(t.Context(), time.Hour, silent, nil)
+	got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
 	if got.Proof == nil || got.Proof.Method != "ceph: rbd" || !got.Proof.Covers(100) || len(got.Said) != 2 {
 		t.Errorf("%+v", got)
 	}
@@ -253,10 +253,10 @@ func TestAllMethodsOfANodeRaceAndTheBlocklistIsReleased(t *testing.T) {
 			t.Errorf("the proof waited for the BMC that does not answer: %+v", said)
 		}
 	}
-	if err := set.Release(t.Context(), core.Dead{Node: "n2"}, agreed); err == nil || len(c.Blocked()) != 1 {
+	if err := set.Release(t.Context(), core.Dead{Node: "n2"}, allow); err == nil || len(c.Blocked()) != 1 {
 		t.Errorf("released without a word: %v", err)
 	}
-	if err := set.Release(t.Context(), core.Dead{Node: "n2", Epoch: 4}, agreed); err != nil || len(c.Blocked()) != 0 {
+	if err := set.Release(t.Context(), core.Dead{Node: "n2", Epoch: 4}, allow); err != nil || len(c.Blocked()) != 0 {
 		t.Errorf("%v, %v", err, c.Blocked())
 	}
 }
@@ -268,14 +268,14 @@ func TestABlocklistWithoutAnRBDStorageIsWorthlessHoweverItsRehearsalWent(t *test
 	text, e := "ceph: rbd\n\tstorages fast\n", env(c)
 	set := fence.Build(parse(t, text), node, e)
 	defer set.Close()
-	last := set.Rehearse(t.Context(), fence.Rehearsing{At: 1, Signs: silent})[0]
+	last := set.Rehearse(t.Context(), fence.Rehearsing{At: 1, Signs: noSigns})[0]
 	e.Rehearsal = func(string) core.Rehearsal { return last }
 	after := fence.Build(parse(t, text), node, e)
 	defer after.Close()
 	if got := after.Methods()[0]; got.Grade != core.Worthless || !strings.Contains(got.Reason, "it has no effect") {
 		t.Errorf("%+v", got)
 	}
-	judge(t, "shoot", after.Shoot(t.Context(), time.Hour, silent, nil), core.ErrNotCovered)
+	judge(t, "fence", after.Shoot(t.Context(), time.Hour, noSigns, nil), core.ErrNotCovered)
 	if blocked := c.Blocked(); len(blocked) != 0 {
 		t.Errorf("blocked %v", blocked)
 	}
@@ -284,9 +284,9 @@ func TestABlocklistWithoutAnRBDStorageIsWorthlessHoweverItsRehearsalWent(t *test
 func TestAMethodThatCannotBeMadeSaysWhy(t *testing.T) {
 	set := fence.Build(parse(t, strings.Replace(ipmiSection("h", ""), "priv/fence/n2", "priv/gone", 1)), n2, env(nil))
 	defer set.Close()
-	judge(t, "ask", set.Ask(t.Context(), silent), os.ErrNotExist)
-	if r := set.Rehearse(t.Context(), fence.Rehearsing{At: 1, Signs: silent})[0]; r.Failed == "" {
-		t.Error("its rehearsal passed")
+	judge(t, "query", set.Ask(t.Context(), noSigns), os.ErrNotExist)
+	if r := set.Rehearse(t.Context(), fence.Rehearsing{At: 1, Signs: noSigns})[0]; r.Failed == "" {
+		t.Error("its fence test passed")
 	}
 }
 

@@ -1,11 +1,11 @@
-// Package fence makes sure that a node is dead, or that its storage refuses it, before its lease is over: the drivers
-// of ha/fence.cfg for one node, asked and fired in a race.
+// Package fence confirms, before a node's lease expires, that the node is powered off or blocklisted by its storage. It
+// runs the node's methods from ha/fence.cfg concurrently, and the first proof wins.
 //
-// It decides neither when a node is asked or shot nor what follows; that is core/ha and the agent. What counts as a
-// proof is core/fence. The lease needs nothing of all this and works always.
+// core/ha and the agent decide when to query or fence a node and what happens next. core/fence decides what counts as a
+// proof. Recovery after the lease expires does not depend on this package.
 //
-// Invariant: every path that is in doubt ends without a proof. DESIGN.md says why no fault of a BMC
-// makes anything worse than the lease. Start reading with [Set].
+// Invariant: any uncertain outcome yields no proof. DESIGN.md explains why a faulty BMC is no worse than waiting for
+// the lease. Start reading at [Set].
 package fence
 
 import (
@@ -17,43 +17,46 @@ import (
 	"sauh.dev/sauh/internal/core/fence"
 )
 
-// Fencer is one configured way to know that a node's guests cannot write. Its calls obey their context, may overlap,
-// and bring evidence, which is not yet a proof.
+// Fencer is a driver that establishes that a node's guests cannot write. Its methods honor their context and may be
+// called concurrently. They return evidence, which core/fence must still accept as a proof.
 type Fencer interface {
-	// Ask looks and changes nothing.
+	// Query reads the current state without changing it.
 	Ask(ctx context.Context) (fence.Evidence, error)
-	// Shoot switches the node off, or has its storage refuse it, and returns when that was verified. Idempotent. It
-	// refuses a BMC that is not the node's with fence.ErrStranger or fence.ErrUnidentified.
+	// Fence powers the node off or blocklists it, and returns once that is verified. It is idempotent. It returns
+	// fence.ErrStranger or fence.ErrUnidentified if the BMC cannot be matched to the node.
 	Shoot(ctx context.Context) (fence.Evidence, error)
-	// Rehearse tries on a node that runs all that can be tried without harming it.
+	// Test checks as much as possible without harming the running node.
 	Rehearse(ctx context.Context) error
 }
 
-// BMC is a machine's power as its management controller has it. ipmi.Client and redfish.Client are ones.
+// BMC controls a machine's power through its baseboard management controller. ipmi.Client and redfish.Client implement
+// it.
 type BMC interface {
-	// Status reads power and identity.
+	// Status reads the power state and the system UUID.
 	Status(ctx context.Context) (fence.Reading, error)
-	// PowerOff orders off if same returns nil for the identity, and otherwise returns what it said.
+	// PowerOff sends the power-off command if same accepts the system UUID. Otherwise it returns the error from same.
 	PowerOff(ctx context.Context, same func(uuid string) error) error
 }
 
 const (
-	// pollEvery is the pace of reading a power that does not go off; most BMCs need one to five seconds for it.
-	pollEvery = 200 * time.Millisecond
-	// orderEvery is when an order that showed no effect is given again: some BMCs forget one.
-	orderEvery = 3 * time.Second
+	// pollInterval is the interval between readings while the power is still on. Most BMCs take one to five seconds to
+	// power off.
+	pollInterval = 200 * time.Millisecond
+	// resendInterval is the time after which an ineffective power-off command is repeated, because some BMCs drop
+	// commands.
+	resendInterval = 3 * time.Second
 )
 
-// power is a Fencer by BMC.
+// power is a Fencer that uses a BMC.
 type power struct {
 	bmc    BMC
 	method fence.Method
 }
 
-// Power makes a Fencer of a BMC.
+// Power returns a Fencer that uses bmc.
 func Power(bmc BMC, m fence.Method) Fencer { return power{bmc, m} }
 
-// Ask reads once, and if that says off as long as it takes to verify it.
+// Query reads the power state once. If it is off, Query keeps reading until that is verified.
 func (p power) Ask(ctx context.Context) (fence.Evidence, error) {
 	var ev fence.Evidence
 	for {
@@ -62,46 +65,46 @@ func (p power) Ask(ctx context.Context) (fence.Evidence, error) {
 			return ev, err
 		}
 		ev.Readings = append(ev.Readings, r)
-		if p.settled(ev) || r.Power != fence.Off {
+		if p.conclusive(ev) || r.Power != fence.Off {
 			return ev, nil
 		}
-		if err := pause(ctx, p.method.OffFor()); err != nil {
+		if err := sleep(ctx, p.method.OffFor()); err != nil {
 			return ev, err
 		}
 	}
 }
 
-// settled: nothing that could still be read would change the judgement.
-func (p power) settled(ev fence.Evidence) bool {
+// conclusive reports whether further readings could no longer change the verdict.
+func (p power) conclusive(ev fence.Evidence) bool {
 	last := ev.Readings[len(ev.Readings)-1]
 	return p.method.Identify(last.UUID) != nil || fence.Verified(p.method, ev.Readings)
 }
 
-// Shoot orders off and reads until off is verified or the context ends. A reading that fails in between, as BMCs do while
-// they switch, is tried again.
+// Fence sends the power-off command and polls until the off state is verified or ctx is done. Failed readings are
+// retried, because BMCs often fail while they switch the power.
 func (p power) Shoot(ctx context.Context) (fence.Evidence, error) {
 	var ev fence.Evidence
 	for {
 		if err := p.bmc.PowerOff(ctx, p.method.Identify); err != nil {
 			return ev, err
 		}
-		settled, err := p.watch(ctx, &ev)
-		if settled || err != nil {
+		conclusive, err := p.poll(ctx, &ev)
+		if conclusive || err != nil {
 			return ev, err
 		}
 	}
 }
 
-// watch reads until off is verified, or until the order is to be given again.
-func (p power) watch(ctx context.Context, ev *fence.Evidence) (settled bool, err error) {
-	again, cancel := context.WithTimeout(ctx, orderEvery)
+// poll reads the power state until the evidence is conclusive or the command is due to be repeated.
+func (p power) poll(ctx context.Context, ev *fence.Evidence) (conclusive bool, err error) {
+	again, cancel := context.WithTimeout(ctx, resendInterval)
 	defer cancel()
 	for {
 		r, err := p.bmc.Status(ctx)
-		wait := pollEvery
+		wait := pollInterval
 		if err == nil {
 			ev.Readings = append(ev.Readings, r)
-			if p.settled(*ev) {
+			if p.conclusive(*ev) {
 				return true, nil
 			}
 		}
@@ -110,13 +113,13 @@ func (p power) watch(ctx context.Context, ev *fence.Evidence) (settled bool, err
 		} else if again.Err() != nil {
 			return false, context.Cause(ctx)
 		}
-		if perr := pause(ctx, wait); perr != nil {
+		if perr := sleep(ctx, wait); perr != nil {
 			return false, errors.Join(perr, err)
 		}
 	}
 }
 
-// Rehearse reads once: a node that runs must be on, and the BMC must be its own.
+// Test reads the power state once, and checks that the BMC belongs to the node and reports it as on.
 func (p power) Rehearse(ctx context.Context) error {
 	r, err := p.bmc.Status(ctx)
 	if err != nil {
@@ -131,8 +134,8 @@ func (p power) Rehearse(ctx context.Context) error {
 	return nil
 }
 
-// pause waits, or returns why the context ended.
-func pause(ctx context.Context, d time.Duration) error {
+// sleep waits for d. If ctx is done first, it returns the cause.
+func sleep(ctx context.Context, d time.Duration) error {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {

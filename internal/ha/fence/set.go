@@ -12,94 +12,94 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Method is a Fencer with all that the race has to know about it.
+// Method is a Fencer with its order and timeouts.
 type Method struct {
 	fence.Method
 	Fencer Fencer
-	// Order: methods with the same number race, those with a higher one follow when all of the lower ones failed.
+	// Order ranks the methods. Those with the same number run concurrently; higher numbers run only after all lower
+	// ones have failed.
 	Order int
-	// Delay is waited before shooting.
+	// Delay is the time to wait before fencing.
 	Delay time.Duration
-	// AskTimeout and Timeout bound asking, and shooting without the delay.
+	// QueryTimeout bounds a query. Timeout bounds fencing, excluding Delay.
 	AskTimeout, Timeout time.Duration
-	// Release takes back what Shoot left behind; nil if that is nothing.
-	Release func(ctx context.Context, dead fence.Dead, still func(context.Context) error) error
+	// Release undoes the lasting effects of Fence. It is nil if there are none.
+	Release func(ctx context.Context, dead fence.Dead, precheck func(context.Context) error) error
 }
 
-// Set is all methods of one node. It is safe for concurrent use. Close it.
+// Set holds all fence methods of one node. It is safe for concurrent use. The caller must close it.
 type Set struct {
 	node    string
 	now     func() time.Duration
 	methods []*entry
-	guests  []model.VMID // of the node; a proof about all of them ends a race
+	guests  []model.VMID // the node's guests; a proof that covers all of them ends a race
 
 	wg sync.WaitGroup
 }
 
-// entry is a method that is used once at a time: a BMC that hangs does not collect questions.
+// entry is a method that allows one call at a time, so that requests do not pile up on a hung BMC.
 type entry struct {
 	Method
-	turn chan struct{} // holds a token while nobody uses it
+	idle chan struct{} // holds a token while the method is idle
 }
 
-// Said is what became of one method.
+// Result is the result of one method.
 type Said struct {
 	Method string `json:"method"`
 	Grade  Grade  `json:"grade"`
-	// Proof is set if it brought one, Reason why not otherwise.
+	// Proof is set if the method succeeded. Otherwise Reason says why it did not.
 	Proof    *fence.Proof   `json:"proof,omitempty"`
 	Reason   string         `json:"reason,omitempty"`
-	Err      error          `json:"-"` // Reason as an error: the sentinels of core/fence
+	Err      error          `json:"-"` // Reason as an error; wraps the sentinels of core/fence
 	Evidence fence.Evidence `json:"evidence"`
 	Took     time.Duration  `json:"took_ns"`
 }
 
-// Grade is core/fence's.
+// Grade is an alias of core/fence.Grade.
 type Grade = fence.Grade
 
-// Outcome is the end of a race.
+// Outcome is the result of a race between methods.
 type Outcome struct {
 	Node string `json:"node"`
-	// Proof is the first one that covers all guests, nil if there was none. Hold it against the newest signs before use.
+	// Proof is the first proof that covers all guests, or nil. Check it against the latest signs of life before using
+	// it.
 	Proof *fence.Proof `json:"proof,omitempty"`
 	// Partial are proofs that cover some of the guests.
 	Partial []fence.Proof `json:"partial,omitempty"`
-	// Said has every method, in the order of ha/fence.cfg.
+	// Results has one entry per method, in the order of ha/fence.cfg.
 	Said []Said `json:"said"`
 }
 
-// Signs tells when the node was last heard of, in each way; it is asked at each judgement.
+// Signs returns the node's latest sign of life of each kind. It is called whenever evidence is judged.
 type Signs func() []fence.Sign
 
-// Why a method brought nothing, beside the sentinels of core/fence.
+// Reasons why a method produced no proof, in addition to the sentinels of core/fence.
 var (
-	// ErrBusy: its last use has not come back.
-	ErrBusy = errors.New("the previous request to this fence method has not finished")
-	// ErrBeaten: another method was first.
+	ErrBusy   = errors.New("the previous request to this fence method has not finished")
 	ErrBeaten = errors.New("another fence method succeeded first")
-	// ErrHeardOf: the node was heard of, or has been cut off by other proof, since the shot was decided.
+	// ErrNodeResponding means that the node has shown a sign of life, or was fenced by another proof, since the
+	// decision to fence it.
 	ErrHeardOf = errors.New("the node is responding again or is already fenced")
-	// ErrTimeout: it did not come back within its time.
 	ErrTimeout = errors.New("the fence method timed out")
 )
 
-// NewSet makes a set; now is the clock of the agent that asks. guests are the node's: without them only a proof about the
-// whole node is complete.
+// NewSet returns a Set that reads the time from now, the local agent's clock. If guests is empty, only a proof about
+// the whole node is complete.
 func NewSet(node string, guests []model.VMID, now func() time.Duration, methods ...Method) *Set {
 	s := &Set{node: node, guests: guests, now: now}
 	for _, m := range methods {
-		e := &entry{Method: m, turn: make(chan struct{}, 1)}
-		e.turn <- struct{}{}
+		e := &entry{Method: m, idle: make(chan struct{}, 1)}
+		e.idle <- struct{}{}
 		s.methods = append(s.methods, e)
 	}
 	return s
 }
 
-// Close waits for methods that were left behind by a race; they end with their own time limits.
+// Close waits for calls that a race has abandoned. They are bounded by their own timeouts.
 func (s *Set) Close() { s.wg.Wait() }
 
-// Ask asks every method at once whether the node is off or refused already. It harms nobody. It returns with the first
-// proof about all guests, or when all have answered or run out of time.
+// Query asks all methods concurrently whether the node is already off or blocklisted, and changes nothing. It returns
+// at the first proof that covers all guests, or when every method has responded or timed out.
 func (s *Set) Ask(ctx context.Context, signs Signs) Outcome {
 	return s.race(ctx, signs, s.methods, func(ctx context.Context, e *entry) (fence.Evidence, error) {
 		ctx, cancel := context.WithTimeoutCause(ctx, e.AskTimeout, ErrTimeout)
@@ -108,29 +108,30 @@ func (s *Set) Ask(ctx context.Context, signs Signs) Outcome {
 	}, func(e *entry) time.Duration { return e.AskTimeout })
 }
 
-// Shoot fires the methods in their order and returns with the first proof about all guests. One does not fire if, when its delay is over, the
-// node was heard of since begun, or if still returns an error, which is asked right before the order; nil for nobody. It gives up, with
-// ErrHeardOf, when the node is heard of while it tries: then nobody knows whether the order arrived.
-func (s *Set) Shoot(ctx context.Context, begun time.Duration, signs Signs, still func(context.Context) error) Outcome {
+// Fence runs the methods in their configured order and returns at the first proof that covers all guests. After its
+// delay, a method is skipped if precheck (which may be nil) returns an error, or if the node has shown a sign of life
+// since begun. A sign of life during the attempt aborts it with ErrNodeResponding; the command may or may not have
+// reached the device.
+func (s *Set) Shoot(ctx context.Context, begun time.Duration, signs Signs, precheck func(context.Context) error) Outcome {
 	fire := func(ctx context.Context, e *entry) (fence.Evidence, error) {
-		if err := pause(ctx, e.Delay); err != nil {
+		if err := sleep(ctx, e.Delay); err != nil {
 			return fence.Evidence{}, err
 		}
-		if still != nil {
-			if err := still(ctx); err != nil {
+		if precheck != nil {
+			if err := precheck(ctx); err != nil {
 				return fence.Evidence{}, err
 			}
 		}
-		if err := heardSince(begun, signs); err != nil {
+		if err := checkNoSignSince(begun, signs); err != nil {
 			return fence.Evidence{}, err
 		}
 		ctx, cancel := context.WithTimeoutCause(ctx, e.Timeout, ErrTimeout)
 		defer cancel()
-		return s.shootUnlessHeard(ctx, e, begun, signs)
+		return s.fenceUnlessResponding(ctx, e, begun, signs)
 	}
-	limit := func(e *entry) time.Duration { return e.Delay + stillLimit + e.Timeout }
+	limit := func(e *entry) time.Duration { return e.Delay + precheckTimeout + e.Timeout }
 	out := Outcome{Node: s.node}
-	for _, group := range s.orders() {
+	for _, group := range s.groupByOrder() {
 		o := s.race(ctx, signs, group, fire, limit)
 		out.Said, out.Partial = append(out.Said, o.Said...), append(out.Partial, o.Partial...)
 		if out.Proof = o.Proof; out.Proof != nil || ctx.Err() != nil {
@@ -140,23 +141,24 @@ func (s *Set) Shoot(ctx context.Context, begun time.Duration, signs Signs, still
 	return out
 }
 
-// heardPace is how often it is looked whether a node that is being shot is heard of.
-const heardPace = 20 * time.Millisecond
+// signPollInterval is how often signs of life are checked while a node is being fenced.
+const signPollInterval = 20 * time.Millisecond
 
-// shootUnlessHeard fires, and stops trying when the node is heard of: a BMC that was silent may answer again with the node's own return.
-func (s *Set) shootUnlessHeard(ctx context.Context, e *entry, begun time.Duration, signs Signs) (fence.Evidence, error) {
+// fenceUnlessResponding runs one method and aborts it if the node shows a sign of life. An unreachable BMC can become
+// reachable just as the node returns.
+func (s *Set) fenceUnlessResponding(ctx context.Context, e *entry, begun time.Duration, signs Signs) (fence.Evidence, error) {
 	ctx, stop := context.WithCancelCause(ctx)
 	watched := make(chan struct{})
 	s.wg.Go(func() {
 		defer close(watched)
-		look := time.NewTicker(heardPace)
-		defer look.Stop()
+		ticker := time.NewTicker(signPollInterval)
+		defer ticker.Stop()
 		for {
 			select {
 			case <-ctx.Done():
 				return
-			case <-look.C:
-				if err := heardSince(begun, signs); err != nil {
+			case <-ticker.C:
+				if err := checkNoSignSince(begun, signs); err != nil {
 					stop(err)
 				}
 			}
@@ -171,8 +173,8 @@ func (s *Set) shootUnlessHeard(ctx context.Context, e *entry, begun time.Duratio
 	return evidence, err
 }
 
-// heardSince is ErrHeardOf if there was a sign of life after begun.
-func heardSince(begun time.Duration, signs Signs) error {
+// checkNoSignSince returns ErrNodeResponding if there was a sign of life at or after begun.
+func checkNoSignSince(begun time.Duration, signs Signs) error {
 	for _, sign := range signs() {
 		if sign.At >= begun {
 			return fmt.Errorf("%w: activity detected (%s)", ErrHeardOf, sign.Kind)
@@ -181,11 +183,11 @@ func heardSince(begun time.Duration, signs Signs) error {
 	return nil
 }
 
-// stillLimit is what Shoot's still may take beside a method's own time.
-const stillLimit = 2 * time.Second
+// precheckTimeout is the time allowed for the precheck of Fence, in addition to a method's own timeout.
+const precheckTimeout = 2 * time.Second
 
-// orders groups the methods by their order, the lowest first.
-func (s *Set) orders() [][]*entry {
+// groupByOrder groups the methods by their order, the lowest first.
+func (s *Set) groupByOrder() [][]*entry {
 	sorted := slices.Clone(s.methods)
 	slices.SortStableFunc(sorted, func(a, b *entry) int { return a.Order - b.Order })
 	var out [][]*entry
@@ -198,51 +200,52 @@ func (s *Set) orders() [][]*entry {
 	return out
 }
 
-// grace is given to a method beyond its time before it is left behind.
+// grace is how long a race waits past a method's timeout before abandoning it.
 const grace = 250 * time.Millisecond
 
-// use is what a race does with each method.
-type use func(context.Context, *entry) (fence.Evidence, error)
+// operation is the call that a race makes on each method.
+type operation func(context.Context, *entry) (fence.Evidence, error)
 
-// race runs what for each method at once. It never waits longer for one than its limit, whatever that one does.
-func (s *Set) race(ctx context.Context, signs Signs, methods []*entry, what use, limit func(*entry) time.Duration) Outcome {
+// race runs op on all methods concurrently. It returns at most grace after the longest limit, even if a method hangs.
+func (s *Set) race(ctx context.Context, signs Signs, methods []*entry, op operation, limit func(*entry) time.Duration) Outcome {
 	ctx, cancel := context.WithCancelCause(ctx)
 	defer cancel(ErrBeaten)
 	out := Outcome{Node: s.node, Said: make([]Said, len(methods))}
-	results := make(chan result, len(methods))
+	results := make(chan indexedResult, len(methods))
 	var longest time.Duration
 	start := s.now()
 	for i, e := range methods {
 		out.Said[i] = Said{Method: e.Name}
 		out.Said[i].Grade, _ = e.Grade()
 		longest = max(longest, limit(e))
-		s.wg.Go(func() { results <- result{i, s.try(ctx, e, signs, what)} })
+		s.wg.Go(func() { results <- indexedResult{i, s.try(ctx, e, signs, op)} })
 	}
 	late := time.NewTimer(longest + grace)
 	defer late.Stop()
 	why := s.collect(ctx, &out, results, late.C)
 	for i := range out.Said {
-		if sd := &out.Said[i]; sd.Proof == nil && sd.Err == nil {
-			sd.fail(why)
-			sd.Took = s.now() - start
+		if res := &out.Said[i]; res.Proof == nil && res.Err == nil {
+			res.fail(why)
+			res.Took = s.now() - start
 		}
 	}
 	return out
 }
 
-// result is what method i of a race said.
-type result struct {
-	i    int
-	said Said
+// indexedResult is the result of method i of a race.
+type indexedResult struct {
+	i      int
+	result Said
 }
 
-// collect takes results until one is a complete proof or there are no more to come, and says why those that are missing are.
-func (s *Set) collect(ctx context.Context, out *Outcome, results <-chan result, late <-chan time.Time) error {
+// collect gathers results until one is a complete proof or no more can arrive. It returns the error to record for the
+// methods without a result.
+func (s *Set) collect(ctx context.Context, out *Outcome, results <-chan indexedResult, late <-chan time.Time) error {
 	for range out.Said {
 		select {
 		case r := <-results:
-			out.Said[r.i] = r.said
-			p := r.said.Proof
+			out.Said[r.i] = r.result
+			p := r.result.Proof
 			if p == nil {
 				continue
 			}
@@ -260,77 +263,78 @@ func (s *Set) collect(ctx context.Context, out *Outcome, results <-chan result, 
 	return nil
 }
 
-// complete says whether a proof covers every guest of the node.
+// complete reports whether a proof covers every guest of the node.
 func (s *Set) complete(p fence.Proof) bool {
 	left := slices.ContainsFunc(s.guests, func(id model.VMID) bool { return !p.Covers(id) })
 	return p.Kind == fence.Power || len(s.guests) > 0 && !left
 }
 
-func (sd *Said) fail(err error) { sd.Err, sd.Reason = err, err.Error() }
+func (res *Said) fail(err error) { res.Err, res.Reason = err, err.Error() }
 
-// try uses one method and judges what it brought.
-func (s *Set) try(ctx context.Context, e *entry, signs Signs, what use) (said Said) {
+// try runs op on one method and judges the evidence.
+func (s *Set) try(ctx context.Context, e *entry, signs Signs, op operation) (res Said) {
 	start := s.now()
-	said.Method = e.Name
-	defer func() { said.Took = s.now() - start }()
+	res.Method = e.Name
+	defer func() { res.Took = s.now() - start }()
 	var err error
-	if said.Grade, err = e.Grade(); err != nil {
-		said.fail(err) // it is not even asked: it could be another machine's
-		return said
+	if res.Grade, err = e.Grade(); err != nil {
+		res.fail(err) // do not contact it: it could be another machine's BMC
+		return res
 	}
 	select {
-	case <-e.turn:
+	case <-e.idle:
 	default:
-		said.fail(ErrBusy)
-		return said
+		res.fail(ErrBusy)
+		return res
 	}
-	defer func() { e.turn <- struct{}{} }()
-	said.Evidence, err = what(ctx, e)
-	proof, judged := fence.Judge(e.Method.Method, said.Evidence, signs())
+	defer func() { e.idle <- struct{}{} }()
+	res.Evidence, err = op(ctx, e)
+	proof, judged := fence.Judge(e.Method.Method, res.Evidence, signs())
 	switch {
-	case err != nil: // what it brought before that is no proof: it did not say that it is done
-		said.fail(err)
+	case err != nil: // evidence from a call that failed is incomplete, and never a proof
+		res.fail(err)
 	case judged != nil:
-		said.fail(judged)
+		res.fail(judged)
 	default:
-		said.Proof = &proof
+		res.Proof = &proof
 	}
-	return said
+	return res
 }
 
-// Release takes back what the methods left behind, once the node's guests are dead, and as long as still, asked right before each step, returns nil.
-func (s *Set) Release(ctx context.Context, dead fence.Dead, still func(context.Context) error) error {
+// Release undoes the lasting effects of fencing once the node's guests are dead. precheck is called right before each
+// step, and an error from it skips that step.
+func (s *Set) Release(ctx context.Context, dead fence.Dead, precheck func(context.Context) error) error {
 	var errs []error
 	for _, e := range s.methods {
 		if e.Release != nil {
-			errs = append(errs, e.Release(ctx, dead, still))
+			errs = append(errs, e.Release(ctx, dead, precheck))
 		}
 	}
 	return errors.Join(errs...)
 }
 
-// Rehearsing says how methods are rehearsed.
+// TestOptions configures a fence test.
 type Rehearsing struct {
-	// At is the date, in Unix seconds.
+	// At is the time of the test, in Unix seconds.
 	At int64
-	// Signs tell when the node is heard of.
+	// Signs returns the node's signs of life.
 	Signs Signs
-	// Switch is nil to harm nobody. Else the node is really switched off, by one method; Switch is called right before the order, and the
-	// order is not given if it returns an error: the node must be empty of guests.
+	// Switch is nil for a harmless test. Otherwise one method really powers the node off. Switch is called right before
+	// the command, and prevents it by returning an error: the node must have no guests.
 	Switch func(context.Context) error
-	// Names are the methods to try, in this order; none means all.
+	// Names lists the methods to test, in order. Empty means all.
 	Names []string
 }
 
-// Rehearse tries methods on a node that runs, one after the other, and says how it went. With switching it ends with the first method that
-// gave the order, because the node is off from then on and the others would seem to lie about it; a method that switches nothing is
-// tried as always. Keep the results where Build reads them.
-func (s *Set) Rehearse(ctx context.Context, how Rehearsing) []fence.Rehearsal {
+// Test tests methods one at a time on a running node. With Switch, it stops after the first method that sent the
+// power-off command, because the remaining ones would find the node off and seem faulty. Methods that do not control
+// the power are tested as usual. The caller stores the results for Env.LastTest.
+func (s *Set) Rehearse(ctx context.Context, opts Rehearsing) []fence.Rehearsal {
 	var out []fence.Rehearsal
-	for _, e := range s.named(how.Names) {
-		r := fence.Rehearsal{Method: e.Name, Digest: e.Digest, At: how.At}
+	for _, e := range s.named(opts.Names) {
+		r := fence.Rehearsal{Method: e.Name, Digest: e.Digest, At: opts.At}
 		start := s.now()
-		ordered, err := s.rehearse(ctx, e, how, &r)
+		ordered, err := s.testMethod(ctx, e, opts, &r)
 		if err != nil {
 			r.Failed, r.Refuted = err.Error(), ordered
 		}
@@ -343,7 +347,7 @@ func (s *Set) Rehearse(ctx context.Context, how Rehearsing) []fence.Rehearsal {
 	return out
 }
 
-// named are the methods of these names in their order, or all.
+// named returns the methods with the given names in that order, or all methods if names is empty.
 func (s *Set) named(names []string) []*entry {
 	if len(names) == 0 {
 		return s.methods
@@ -357,54 +361,54 @@ func (s *Set) named(names []string) []*entry {
 	return out
 }
 
-// rehearse tries one method. ordered: it was told to switch the node off, whatever came of it.
-func (s *Set) rehearse(ctx context.Context, e *entry, how Rehearsing, r *fence.Rehearsal) (ordered bool, err error) {
+// testMethod tests one method. ordered reports whether it attempted to power the node off, successfully or not.
+func (s *Set) testMethod(ctx context.Context, e *entry, opts Rehearsing, r *fence.Rehearsal) (ordered bool, err error) {
 	select {
-	case <-e.turn:
+	case <-e.idle:
 	default:
 		return false, ErrBusy
 	}
-	defer func() { e.turn <- struct{}{} }()
+	defer func() { e.idle <- struct{}{} }()
 	ask, cancel := context.WithTimeoutCause(ctx, e.AskTimeout, ErrTimeout)
 	defer cancel()
-	if err := e.Fencer.Rehearse(ask); err != nil || how.Switch == nil || e.Kind == fence.Storage {
+	if err := e.Fencer.Rehearse(ask); err != nil || opts.Switch == nil || e.Kind == fence.Storage {
 		return false, err
 	}
-	if err := how.Switch(ctx); err != nil {
+	if err := opts.Switch(ctx); err != nil {
 		return false, err
 	}
-	if err := s.switchOff(ctx, e, how, r); err != nil {
+	if err := s.switchOff(ctx, e, opts, r); err != nil {
 		return true, err
 	}
 	r.Switched = true
 	return true, nil
 }
 
-// switchOff shoots and looks whether what the method says of it is true.
-func (s *Set) switchOff(ctx context.Context, e *entry, how Rehearsing, r *fence.Rehearsal) error {
+// switchOff powers the node off and checks the method's report against the node's signs of life.
+func (s *Set) switchOff(ctx context.Context, e *entry, opts Rehearsing, r *fence.Rehearsal) error {
 	shot, cancel := context.WithTimeoutCause(ctx, e.Timeout, ErrTimeout)
 	defer cancel()
 	ev, err := e.Fencer.Shoot(shot)
 	if err != nil {
 		return err
 	}
-	// What the rehearsal is to find out must not be demanded of it.
+	// Judge the evidence as if the test had passed, since that is what is being established.
 	m := e.Method.Method
 	m.Rehearsal = fence.Rehearsal{Digest: m.Digest, At: r.At, Switched: true}
 	proof, err := fence.Judge(m, ev, nil)
 	if err != nil {
 		return err
 	}
-	// What the node still says now shows a BMC that says off too early, or that does not switch it at all.
+	// Later signs of life reveal a BMC that reports off too early, or that does not control this node.
 	verified := s.now()
-	if err := pause(ctx, 2*afterwards); err != nil {
+	if err := sleep(ctx, 2*lateSignWindow); err != nil {
 		return err
 	}
-	for _, sign := range how.Signs() {
+	for _, sign := range opts.Signs() {
 		if !proof.VoidedBy(sign) {
 			continue
 		}
-		if sign.At > verified+afterwards {
+		if sign.At > verified+lateSignWindow {
 			return fmt.Errorf("%w: activity (%s) was detected %v after the node was reported off: the fence device is unreliable", fence.ErrAlive, sign.Kind, sign.At-proof.Since)
 		}
 		r.Early = max(r.Early, sign.At-proof.Since)
@@ -412,25 +416,25 @@ func (s *Set) switchOff(ctx context.Context, e *entry, how Rehearsing, r *fence.
 	return nil
 }
 
-// afterwards is how long after its verified end a node may be heard of in a rehearsal, for what was under way; as long
-// again nothing may come, which is two renewals.
-const afterwards = 2500 * time.Millisecond
+// lateSignWindow is how long after a verified power-off a fence test accepts signs of life that were in flight. The
+// node must then be quiet for the same time again, which spans two lease renewals.
+const lateSignWindow = 2500 * time.Millisecond
 
-// Methods says what is configured and what it is worth, for `sauh ha status`.
+// Methods returns the configured methods and their grades, for `sauh ha status`.
 func (s *Set) Methods() []Said {
 	var out []Said
 	for _, e := range s.methods {
-		sd := Said{Method: e.Name}
+		res := Said{Method: e.Name}
 		var err error
-		if sd.Grade, err = e.Grade(); err != nil {
-			sd.fail(err)
+		if res.Grade, err = e.Grade(); err != nil {
+			res.fail(err)
 		}
-		out = append(out, sd)
+		out = append(out, res)
 	}
 	return out
 }
 
-// Digests names the configuration of each method, by its name.
+// Digests returns the digest of each method's configuration, by method name.
 func (s *Set) Digests() map[string]string {
 	out := map[string]string{}
 	for _, e := range s.methods {

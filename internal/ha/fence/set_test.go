@@ -22,15 +22,15 @@ const (
 
 var errBroken = errors.New("broken")
 
-// fake is a BMC of a test in a bubble: it answers after delay what power says.
+// fake is a BMC for synctest. It reports power after delay.
 type fake struct {
 	delay, offAfter time.Duration
 	id              string
-	deaf, forgets   bool // it ignores its context; it forgets the first order
-	fails           int  // status questions that fail
+	deaf, forgets   bool // it ignores its context; it drops the first command
+	fails           int  // number of status requests that fail
 
 	power  core.PowerState
-	offAt  time.Time // when an order takes effect
+	offAt  time.Time // when a command takes effect
 	orders int
 	asked  int
 }
@@ -81,7 +81,7 @@ func (b timed) PowerOff(ctx context.Context, same func(string) error) error {
 	return nil
 }
 
-// method is a BMC in a race, rehearsed.
+// method returns a Method for b that has passed its fence test.
 func method(name string, b *fake, now func() time.Duration) fence.Method {
 	m := core.Method{
 		Name: name, Node: "n2", Kind: core.Power, UUID: uuid, Gap: 400 * time.Millisecond, Digest: "d", Rehearsal: core.Rehearsal{Digest: "d", At: 1},
@@ -89,9 +89,9 @@ func method(name string, b *fake, now func() time.Duration) fence.Method {
 	return fence.Method{Method: m, Fencer: fence.Power(timed{b, now}, m), AskTimeout: 2 * time.Second, Timeout: 10 * time.Second}
 }
 
-func silent() []core.Sign { return nil }
+func noSigns() []core.Sign { return nil }
 
-// reasons maps the methods to what became of them, "proof" for one.
+// reasons maps each method to its failure reason, or to "proof".
 func reasons(o fence.Outcome) map[string]string {
 	out := map[string]string{}
 	for _, s := range o.Said {
@@ -109,7 +109,7 @@ func TestAskingANodeThatIsOffIsAProofAfterTheGapAndHarmsNobody(t *testing.T) {
 		b := &fake{id: uuid, power: core.Off, delay: 5 * time.Millisecond}
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
 		defer set.Close()
-		got := set.Ask(t.Context(), silent)
+		got := set.Ask(t.Context(), noSigns)
 		want := &core.Proof{Node: "n2", Method: "a", Kind: core.Power, Grade: core.Rehearsed, Since: time.Hour, Lasted: 400 * time.Millisecond}
 		if diff := cmp.Diff(want, got.Proof); diff != "" {
 			t.Errorf("%+v (-want +got):\n%s", got.Said, diff)
@@ -126,7 +126,7 @@ func TestAskingANodeThatIsOnAsksOnce(t *testing.T) {
 		b := &fake{id: uuid, power: core.On}
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
 		defer set.Close()
-		got := set.Ask(t.Context(), silent)
+		got := set.Ask(t.Context(), noSigns)
 		if got.Proof != nil || !errors.Is(got.Said[0].Err, core.ErrNotOff) || b.asked != 1 || b.orders != 0 {
 			t.Errorf("%+v, %d questions, %d orders", got, b.asked, b.orders)
 		}
@@ -140,7 +140,7 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 			method("hangs", &fake{id: uuid, power: core.On, delay: time.Hour}, now),
 			method("slow", &fake{id: uuid, power: core.On, offAfter: 5 * time.Second}, now),
 			method("fast", &fake{id: uuid, power: core.On, offAfter: time.Second}, now))
-		got := set.Shoot(t.Context(), time.Hour, silent, nil)
+		got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
 		want := map[string]string{"hangs": fence.ErrBeaten.Error(), "slow": fence.ErrBeaten.Error(), "fast": "proof"}
 		if diff := cmp.Diff(want, reasons(got)); diff != "" {
 			t.Errorf("(-want +got):\n%s", diff)
@@ -148,7 +148,7 @@ func TestTheFirstProofWinsAndTheOthersAreCancelled(t *testing.T) {
 		if took := time.Since(start); took > 1700*time.Millisecond {
 			t.Errorf("it took %v", took)
 		}
-		set.Close() // all others end at once
+		set.Close() // the other methods are cancelled at once
 		if took := time.Since(start); took > 1700*time.Millisecond {
 			t.Errorf("the others ended after %v", took)
 		}
@@ -159,11 +159,11 @@ func TestAMethodThatIgnoresItsDeadlineCostsNothingBeyondIt(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		set := fence.NewSet("n2", nil, now, method("deaf", &fake{id: uuid, power: core.Off, delay: time.Hour, deaf: true}, now))
-		got := set.Ask(t.Context(), silent)
+		got := set.Ask(t.Context(), noSigns)
 		if took := time.Since(start); got.Proof != nil || !errors.Is(got.Said[0].Err, fence.ErrTimeout) || took > 2500*time.Millisecond {
 			t.Errorf("%+v after %v", got, took)
 		}
-		if again := set.Ask(t.Context(), silent); !errors.Is(again.Said[0].Err, fence.ErrBusy) {
+		if again := set.Ask(t.Context(), noSigns); !errors.Is(again.Said[0].Err, fence.ErrBusy) {
 			t.Errorf("while it hangs: %+v", again)
 		}
 		set.Close()
@@ -179,7 +179,7 @@ func TestMethodsOfAHigherOrderFollowWhenTheLowerOnesFailed(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, second, method("first", first, now))
 		defer set.Close()
 		start := time.Now()
-		got := set.Shoot(t.Context(), time.Hour, silent, nil)
+		got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
 		if got.Proof == nil || got.Proof.Method != "second" || time.Since(start) < 10*time.Second || time.Since(start) > 11*time.Second {
 			t.Errorf("%+v after %v", got, time.Since(start))
 		}
@@ -224,7 +224,7 @@ func TestABMCOfAnotherMachineIsNeitherBelievedNorOrdered(t *testing.T) {
 		b := &fake{id: other, power: core.Off}
 		set := fence.NewSet("n2", nil, now, method("stranger", b, now))
 		defer set.Close()
-		for _, got := range []fence.Outcome{set.Ask(t.Context(), silent), set.Shoot(t.Context(), time.Hour, silent, nil)} {
+		for _, got := range []fence.Outcome{set.Ask(t.Context(), noSigns), set.Shoot(t.Context(), time.Hour, noSigns, nil)} {
 			if got.Proof != nil || !errors.Is(got.Said[0].Err, core.ErrStranger) || b.orders != 0 {
 				t.Errorf("%+v, %d orders", got, b.orders)
 			}
@@ -240,7 +240,7 @@ func TestAMethodWhoseRehearsalFailedIsNotEvenAsked(t *testing.T) {
 		m.Rehearsal = core.Rehearsal{At: 1, Digest: "d", Failed: "it was on fire"}
 		set := fence.NewSet("n2", nil, now, m)
 		defer set.Close()
-		for _, got := range []fence.Outcome{set.Ask(t.Context(), silent), set.Shoot(t.Context(), time.Hour, silent, nil)} {
+		for _, got := range []fence.Outcome{set.Ask(t.Context(), noSigns), set.Shoot(t.Context(), time.Hour, noSigns, nil)} {
 			if got.Proof != nil || !errors.Is(got.Said[0].Err, core.ErrRehearsalFailed) || b.asked+b.orders != 0 {
 				t.Errorf("%+v", got)
 			}
@@ -257,7 +257,7 @@ func TestAnOrderWithoutEffectIsGivenAgainAndAReadingThatFailsIsRepeated(t *testi
 		b := &fake{id: uuid, power: core.On, forgets: true, fails: 3}
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
 		defer set.Close()
-		got := set.Shoot(t.Context(), time.Hour, silent, nil)
+		got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
 		if got.Proof == nil || b.orders != 2 || time.Since(start) > 4*time.Second {
 			t.Errorf("%+v, %d orders after %v", got, b.orders, time.Since(start))
 		}
@@ -269,7 +269,7 @@ func TestANodeThatDoesNotGoOffIsNoProofAtTheEndOfItsTime(t *testing.T) {
 		now, start := clock(time.Now()), time.Now()
 		b := &fake{id: uuid, power: core.On, offAfter: time.Hour}
 		set := fence.NewSet("n2", nil, now, method("a", b, now))
-		got := set.Shoot(t.Context(), time.Hour, silent, nil)
+		got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
 		if got.Proof != nil || got.Said[0].Err == nil || time.Since(start) > 10*time.Second+time.Second {
 			t.Errorf("%+v after %v", got, time.Since(start))
 		}
@@ -310,7 +310,7 @@ func TestAfterAProofAboutSomeGuestsTheRaceGoesOn(t *testing.T) {
 				Fencer: storage{after: time.Second, guests: []model.VMID{100}, now: now},
 			}
 			set := fence.NewSet("n2", c.guests, now, method("bmc", &fake{id: uuid, power: core.On, offAfter: 3 * time.Second}, now), ceph)
-			got := set.Shoot(t.Context(), time.Hour, silent, nil)
+			got := set.Shoot(t.Context(), time.Hour, noSigns, nil)
 			if got.Proof == nil || got.Proof.Method != c.winner || len(got.Partial) != c.partial {
 				t.Errorf("%v: %+v", c.guests, got)
 			}
@@ -325,18 +325,18 @@ func TestRehearsals(t *testing.T) {
 		name      string
 		bmc       fake
 		switching bool
-		// lives is how long after the beginning beacons come every 200 ms; 0 for not at all.
+		// lives is how long heartbeats keep arriving every 200 ms; 0 for none.
 		lives  time.Duration
 		failed error
 		early  bool
 	}{
 		{name: "a node that is on", bmc: fake{id: uuid, power: core.On}, lives: time.Hour},
-		{name: "a BMC that says off of a node that runs", bmc: fake{id: uuid, power: core.Off}, lives: time.Hour, failed: errBroken},
+		{name: "a BMC that reports a running node as off", bmc: fake{id: uuid, power: core.Off}, lives: time.Hour, failed: errBroken},
 		{name: "another machine's", bmc: fake{id: other, power: core.On}, lives: time.Hour, failed: core.ErrStranger},
 		{name: "one that hangs", bmc: fake{id: uuid, power: core.On, delay: time.Hour}, failed: fence.ErrTimeout},
 		{name: "switched", bmc: fake{id: uuid, power: core.On, offAfter: 2 * s}, switching: true, lives: 2 * s},
 		{name: "switched, early", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, lives: 2 * s, early: true},
-		{name: "said off, and goes on", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, lives: time.Hour, failed: core.ErrAlive},
+		{name: "reported off, but keeps running", bmc: fake{id: uuid, power: core.On, offAfter: s}, switching: true, lives: time.Hour, failed: core.ErrAlive},
 		{name: "does not go off", bmc: fake{id: uuid, power: core.On, offAfter: time.Hour}, switching: true, lives: time.Hour, failed: fence.ErrTimeout},
 	} {
 		synctest.Test(t, func(t *testing.T) {
@@ -348,11 +348,11 @@ func TestRehearsals(t *testing.T) {
 			b := c.bmc
 			set := fence.NewSet("n2", nil, now, method("a", &b, now))
 			defer set.Close()
-			how := fence.Rehearsing{At: 7, Signs: signs}
+			opts := fence.Rehearsing{At: 7, Signs: signs}
 			if c.switching {
-				how.Switch = func(context.Context) error { return nil }
+				opts.Switch = func(context.Context) error { return nil }
 			}
-			got := set.Rehearse(t.Context(), how)[0]
+			got := set.Rehearse(t.Context(), opts)[0]
 			passed := c.failed == nil
 			if (got.Failed == "") != passed || got.Switched != (c.switching && passed) || got.Refuted != (c.switching && !passed) || got.Digest != "d" || got.At != 7 {
 				t.Errorf("%s: %+v", c.name, got)
@@ -375,9 +375,9 @@ func TestARehearsalBySwitchingEndsWithTheFirstMethodThatSwitched(t *testing.T) {
 		set := fence.NewSet("n2", nil, now, method("stranger", failing, now), method("bmc", b, now), ceph, method("pdu", b, now))
 		defer set.Close()
 		try := func(names ...string) (out []string) {
-			b.offAt = time.Time{} // somebody switched it on
-			how := fence.Rehearsing{At: 7, Signs: silent, Switch: func(context.Context) error { return nil }, Names: names}
-			for _, r := range set.Rehearse(t.Context(), how) {
+			b.offAt = time.Time{} // powered on again
+			opts := fence.Rehearsing{At: 7, Signs: noSigns, Switch: func(context.Context) error { return nil }, Names: names}
+			for _, r := range set.Rehearse(t.Context(), opts) {
 				out = append(out, fmt.Sprint(r.Method, " ", r.Switched, " ", r.Failed == ""))
 			}
 			return out
@@ -397,7 +397,7 @@ func TestARehearsalSwitchesNothingThatMustNotBeSwitchedAtThatMoment(t *testing.T
 		b := &fake{id: uuid, power: core.On}
 		set := fence.NewSet("n2", nil, now, method("bmc", b, now))
 		defer set.Close()
-		got := set.Rehearse(t.Context(), fence.Rehearsing{At: 7, Signs: silent, Switch: func(context.Context) error { return errBroken }})
+		got := set.Rehearse(t.Context(), fence.Rehearsing{At: 7, Signs: noSigns, Switch: func(context.Context) error { return errBroken }})
 		if len(got) != 1 || got[0].Failed != errBroken.Error() || got[0].Switched || got[0].Refuted || b.orders != 0 {
 			t.Errorf("%+v, %d orders", got, b.orders)
 		}

@@ -17,7 +17,7 @@ type blocker interface {
 	Close() error
 }
 
-// openBlocker returns a blocker that has worked on a cgroup beside those of the guests.
+// openBlocker returns a blocker after testing it on a scratch cgroup next to the guests' directory.
 func openBlocker(cgroupRoot string) (blocker, error) {
 	b, err := network.NewEgressBlocker()
 	if err != nil {
@@ -30,13 +30,13 @@ func openBlocker(cgroupRoot string) (blocker, error) {
 	return b, nil
 }
 
-// supported returns the group as this guard can protect it.
+// supported returns g without BlockNetwork if this guard cannot block connections.
 func (l *loop) supported(g lease.Group) lease.Group {
 	g.BlockNetwork = g.BlockNetwork && l.blocker != nil
 	return g
 }
 
-// block blocks the connections of a group that asks for it.
+// block blocks the connections of a group with BlockNetwork.
 func (l *loop) block(g lease.Group) error {
 	if !g.BlockNetwork {
 		return nil
@@ -46,13 +46,13 @@ func (l *loop) block(g lease.Group) error {
 	}
 	select {
 	case l.blocked <- struct{}{}:
-	default: // a request is pending, and it is carried out after this block
+	default: // a pending request runs after this block, and covers it
 	}
 	return nil
 }
 
-// dropUnresolved discards, after each block, the packets that have passed it and wait for address resolution. It runs
-// beside the loop, because a NIC driver that resets its device can make it wait for seconds.
+// dropUnresolved discards, after each block, the packets that have already passed the filter and wait for address
+// resolution. It runs outside the loop, because a NIC driver that resets its device can block it for seconds.
 func (l *loop) dropUnresolved(done <-chan struct{}) {
 	for {
 		select {
@@ -66,9 +66,9 @@ func (l *loop) dropUnresolved(done <-chan struct{}) {
 	}
 }
 
-// unblock lifts the block of a group that is about to be thawed. If its process has exited, what that process left in
-// its sockets must not reach the disk after the next one has started: the sockets stay behind in the blocked cgroup,
-// and the group gets a new one.
+// unblock lifts the block of a group that is about to be thawed. If the group's process has exited, data left in its
+// sockets must not reach the disk after the next process has started. Those sockets stay in the blocked cgroup, and the
+// group gets a new one.
 func (l *loop) unblock(g lease.Group) error {
 	if !g.BlockNetwork {
 		return nil
@@ -91,7 +91,8 @@ func (l *loop) retire(g lease.Group) bool {
 	return c.Remove() == nil
 }
 
-// release ends the guard's care for the connections of a group that is no longer protected.
+// release handles the connections of a group that is no longer protected: it retires an empty cgroup, and unblocks any
+// other.
 func (l *loop) release(g lease.Group) error {
 	if !g.BlockNetwork || l.retire(g) {
 		return nil

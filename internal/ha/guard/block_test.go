@@ -38,7 +38,7 @@ func startBlockingRig(t *testing.T, changes ...func(*Config)) *rig {
 	return r
 }
 
-// storageClient is a process in the group's cgroup that writes to a server on the loopback interface without end.
+// storageClient is a process in the group's cgroup that continuously writes to a server on the loopback interface.
 type storageClient struct {
 	t      *testing.T
 	cmd    *exec.Cmd
@@ -100,7 +100,7 @@ func (c *storageClient) mustNotDeliver() {
 	}
 }
 
-// crash ends the process without the guard.
+// crash kills the process without involving the guard.
 func (c *storageClient) crash() {
 	c.t.Helper()
 	must(c.t, c.cmd.Process.Kill())
@@ -197,7 +197,7 @@ func TestABlockOutlastsItsGuardAndTheNextGuardLiftsIt(t *testing.T) {
 	must(t, b.Block(filepath.Join(GuestsDir(first.root), "100")))
 	must(t, b.Close())
 	c.mustNotDeliver()
-	// The first guard has a clock that stands still, so it does nothing from here on.
+	// The first guard's clock is stopped, so it does nothing from here on.
 	next := startRig(t, func(c *Config) { c.CgroupRoot = first.root })
 	testutil.Eventually(t, "frozen", func() bool { return next.state("100") == lease.Frozen })
 	next.keepsFeeding()

@@ -15,12 +15,12 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Client talks to the guard of this node. Each call opens a connection of its
-// own, so that neither a call that waits nor a guard that was restarted disturbs another. It is
-// safe for concurrent use. Every method returns when ctx is done; model.ErrUnavailable means that no guard answers.
+// Client talks to this node's guard. Each call opens its own connection, so a blocked call or a guard restart does not
+// affect other calls. It is safe for concurrent use. Every method returns when ctx is done, and returns
+// model.ErrUnavailable if the guard does not respond.
 type Client struct{ socket, profile string }
 
-// New makes a client of the guard at socket. It connects to nothing.
+// New returns a client for the guard at socket, without connecting.
 func New(socket string) *Client { return &Client{socket: socket} }
 
 // ForProfile returns the client of an agent whose cluster has the named HA profile; "" is the default. Renew and Status
@@ -29,7 +29,7 @@ func (c *Client) ForProfile(name string) *Client {
 	return &Client{socket: c.socket, profile: cmp.Or(name, lease.ProfileDefault)}
 }
 
-// Dial makes a client and checks that a guard answers at socket.
+// Dial returns a client after checking that a guard responds at socket.
 func Dial(ctx context.Context, socket string) (*Client, error) {
 	c := New(socket)
 	if _, err := c.Status(ctx); err != nil {
@@ -38,38 +38,39 @@ func Dial(ctx context.Context, socket string) (*Client, error) {
 	return c, nil
 }
 
-// Renew says that protected guests of epoch may run until deadline on CLOCK_BOOTTIME.
-// An earlier deadline than the one known changes nothing. Errors: model.ErrConflict for an epoch that is over.
+// Renew allows the protected guests of epoch to run until deadline on CLOCK_BOOTTIME. It never shortens the lease. It
+// returns model.ErrConflict for an outdated epoch.
 func (c *Client) Renew(ctx context.Context, epoch uint64, deadline time.Duration) error {
 	_, err := c.call(ctx, request{Op: "renew", Epoch: epoch, DeadlineNS: int64(deadline), Profile: c.profile})
 	return err
 }
 
-// Protect puts a group under the guard and makes its cgroup if it is missing; an empty Cgroup is
-// the one in GuestsDir with the group's name. When it returned nil, and only then, a process may be started
-// in that cgroup. It is idempotent. Errors: model.ErrUnavailable without a valid lease, ErrConflict for
-// another epoch than the lease's, ErrBusy while the group is being killed, ErrInvalid.
+// Protect registers a group with the guard and creates its cgroup if necessary. An empty Cgroup means the group's name
+// in GuestsDir. A process may be started in that cgroup only after Protect has returned nil. It is idempotent.
+//
+// It returns model.ErrUnavailable without a valid lease, ErrConflict if the epoch is not the lease's, ErrBusy while the
+// group is being killed, and ErrInvalid for an invalid group.
 func (c *Client) Protect(ctx context.Context, g lease.Group) error {
 	_, err := c.call(ctx, request{Op: "protect", Group: &g})
 	return err
 }
 
-// Unprotect takes a group out of the guard's hands; its processes and its cgroup stay as they are, except that
-// the empty cgroup of a group with BlockNetwork is blocked and removed. A name that is not there is no error.
-// model.ErrBusy while the group is frozen or being killed.
+// Unprotect unregisters a group. Its processes and cgroup are left alone, except that the empty cgroup of a group with
+// BlockNetwork is blocked and removed. An unknown name is not an error. It returns model.ErrBusy while the group is
+// frozen or being killed.
 func (c *Client) Unprotect(ctx context.Context, name string) error {
 	_, err := c.call(ctx, request{Op: "unprotect", Name: name})
 	return err
 }
 
-// Fence kills every group of an epoch before the one given and ends their lease.
-// It returns nil when each is confirmed dead and its cgroup removed. It is idempotent.
+// Fence kills all groups of epochs before the given one and revokes their lease. It returns nil once each is confirmed
+// dead and its cgroup is removed. It is idempotent.
 func (c *Client) Fence(ctx context.Context, epoch uint64) error {
 	_, err := c.call(ctx, request{Op: "fence", Epoch: epoch})
 	return err
 }
 
-// Status asks the guard what it knows.
+// Status returns the guard's state.
 func (c *Client) Status(ctx context.Context) (Status, error) {
 	r, err := c.call(ctx, request{Op: "status", Profile: c.profile})
 	if err != nil {

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Where things are unless a Config says otherwise.
+// Defaults and special values for Config.
 const (
 	DefaultSocket     = "/run/sauh/guard.sock"
 	DefaultCgroupRoot = "/sys/fs/cgroup"
@@ -23,10 +23,10 @@ const (
 	NoWatchdog = "none"
 )
 
-// GuestsDir is the directory of the guests' cgroups: each guest has one, named by its id.
+// GuestsDir returns the directory that holds one cgroup per guest, named by the guest's ID.
 func GuestsDir(cgroupRoot string) string { return filepath.Join(cgroupRoot, "sauh", "guests") }
 
-// Config is what a guard needs to run.
+// Config configures a guard.
 type Config struct {
 	// Socket is the path of the unix socket; only root may use it.
 	Socket string
@@ -36,17 +36,18 @@ type Config struct {
 	CgroupRoot string
 	// Params fixes the timings, for tests. With the zero value the guard follows the HA profile that the agent names.
 	Params lease.Params
-	// Holder is the command, program first, that calls Hold with Socket: it keeps the watchdog open
-	// beside the guard, so that the guard's death does not feed it. Empty for none; Status says so.
+	// Holder is the command line of a process that calls Hold with Socket. That process keeps the watchdog open, so
+	// that the guard's death does not feed it. If Holder is empty, Status reports a weakness.
 	Holder []string
-	// Reset resets the machine. It has no default, lest a test resets the machine that it runs on; see WithMachineReset.
+	// Reset resets the machine. It has no default, so that a test cannot reset its host by accident; see
+	// WithMachineReset.
 	Reset func() error
 	Log   *slog.Logger
 
-	weak []string // what Main could not get for this process
-	now  func() time.Duration
-	open func(path string) (watchdog, error)
-	root string // contains dev and sys
+	weaknesses []string // hardening measures that failed
+	now        func() time.Duration
+	open       func(path string) (watchdog, error)
+	root       string // contains dev and sys
 
 	openBlocker    func(cgroupRoot string) (blocker, error)
 	dropUnresolved func() error
@@ -74,7 +75,7 @@ func openDevice(path string) (watchdog, error) {
 	return w, nil
 }
 
-// withDefaults fills what is empty.
+// withDefaults fills in the unset fields.
 func (c Config) withDefaults() Config {
 	set := func(s *string, value string) {
 		if *s == "" {

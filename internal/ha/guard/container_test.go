@@ -80,7 +80,7 @@ func startContainer(r *rig) *container {
 	defer loop.Close()
 	startIn(t, c.group.Child("ct"), exec.CommandContext(t.Context(),
 		"unshare", "-m", "sh", "-c", payloadScript, "sh", device, root, c.acks))
-	grows(t, c.acks)
+	mustGrow(t, c.acks)
 	return c
 }
 
@@ -118,7 +118,7 @@ func TestAContainerThatWaitsForItsStorageIsFrozenAndThawedWithoutAReset(t *testi
 	must(t, c.daemon.Process.Signal(syscall.SIGCONT))
 	before := c.contents()
 	r.keepsFeeding()
-	rests(t, c.acks)
+	mustNotGrow(t, c.acks)
 	if !bytes.Equal(before, c.contents()) {
 		t.Error("the image of a frozen container changed")
 	}
@@ -126,7 +126,7 @@ func TestAContainerThatWaitsForItsStorageIsFrozenAndThawedWithoutAReset(t *testi
 		t.Error("the frozen container was not muted")
 	}
 	r.renew(1)
-	grows(t, c.acks)
+	mustGrow(t, c.acks)
 	testutil.Eventually(t, "the container is unmuted", func() bool { return len(muted) > 0 && !<-muted })
 	r.mustNotReset()
 }
@@ -150,12 +150,12 @@ func TestARestartedGuardFreezesAndThawsAContainerUnderLoad(t *testing.T) {
 	first := startRig(t)
 	c := startContainer(first)
 	c.stall()
-	// The first guard has a clock that stands still, so it does nothing from here on.
+	// The first guard's clock is stopped, so it does nothing from here on.
 	next := startRig(t, func(c *Config) { c.CgroupRoot = first.root })
 	testutil.Eventually(t, "frozen", func() bool { return next.state("100") == lease.Frozen })
 	must(t, c.daemon.Process.Signal(syscall.SIGCONT))
 	next.renew(1)
-	grows(t, c.acks)
+	mustGrow(t, c.acks)
 	next.mustNotReset()
 }
 
@@ -184,7 +184,7 @@ func TestAContainersOwnCgroupsCannotKeepItAliveOrRunning(t *testing.T) {
 	r.freeze()
 	must(t, inner.Thaw())
 	testutil.Eventually(t, "the container is frozen", func() bool { return testutil.Value(inner.Frozen())(t) })
-	rests(t, file)
+	mustNotGrow(t, file)
 	must(t, r.client.Fence(t.Context(), 2))
 	r.mustNotReset()
 }

@@ -18,7 +18,7 @@ import (
 // many boards reset only at the end of a second one.
 const iTCOIdentity = "iTCO_wdt"
 
-// candidate is a watchdog device with what sysfs tells about it. Reading that does not arm the device; opening it does.
+// candidate is a watchdog device as sysfs describes it. Reading sysfs does not arm the device; opening the device does.
 type candidate struct {
 	path     string
 	identity string        // empty if unknown
@@ -52,7 +52,7 @@ func describe(root, path string) candidate {
 	}
 	c := candidate{path: path}
 	if info, err := os.Stat(path); err != nil || info.Mode()&os.ModeDevice == 0 {
-		return c // such as the lab's watchdog, of which sysfs knows nothing
+		return c // such as the lab's watchdog, which is not in sysfs
 	}
 	name := filepath.Base(path)
 	if name == "watchdog" && !exists(path+"0") {
@@ -74,7 +74,7 @@ func exists(path string) bool {
 	return err == nil
 }
 
-// rank prefers hardware with an exact timeout to iTCO, and iTCO to a timer of the kernel.
+// rank prefers hardware with an exact timeout to iTCO, and iTCO to softdog.
 func (c candidate) rank() int {
 	switch {
 	case isSoftware(c.identity):
@@ -107,7 +107,7 @@ func needsFallback(all []candidate) bool {
 	})
 }
 
-// fit sets the shortest timeout from p.Watchdog on that the device accepts, and returns the timings that result.
+// fit sets the shortest timeout of at least p.Watchdog that the device accepts, and returns the resulting timings.
 func fit(w watchdog, p lease.Params) (lease.Params, error) {
 	countdowns := time.Duration(1)
 	if w.Identity() == iTCOIdentity && w.Version() != 1 {

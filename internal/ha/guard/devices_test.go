@@ -16,11 +16,11 @@ import (
 type machine struct {
 	t       *testing.T
 	root    string
-	devices map[string]*fakeDog
+	devices map[string]*fakeWatchdog
 }
 
 func newMachine(t *testing.T) *machine {
-	return &machine{t: t, root: t.TempDir(), devices: map[string]*fakeDog{}}
+	return &machine{t: t, root: t.TempDir(), devices: map[string]*fakeWatchdog{}}
 }
 
 func (m *machine) write(path, text string) {
@@ -36,7 +36,7 @@ func (m *machine) plug(name string) {
 }
 
 // add adds a device; attributes are pairs of a file in sysfs and its content.
-func (m *machine) add(name string, w *fakeDog, attributes ...string) *fakeDog {
+func (m *machine) add(name string, w *fakeWatchdog, attributes ...string) *fakeWatchdog {
 	m.plug(name)
 	m.devices[name] = w
 	if name == "watchdog0" {
@@ -58,10 +58,10 @@ func (m *machine) configure(c *Config) {
 	}
 }
 
-func (m *machine) dog() *dog {
+func (m *machine) newManager() *watchdogManager {
 	cfg := Config{Socket: filepath.Join(m.root, "g.sock"), Log: slog.New(slog.DiscardHandler)}
 	m.configure(&cfg)
-	d := new(dog)
+	d := new(watchdogManager)
 	d.init(cfg)
 	return d
 }
@@ -77,22 +77,22 @@ func TestTheGuardCountsWithTheTimeAfterWhichADeviceReallyResets(t *testing.T) {
 	const s = time.Second
 	for _, tt := range []struct {
 		profile        string
-		device         *fakeDog
+		device         *fakeWatchdog
 		latest, spread time.Duration // latest is 0 for a device that is refused
 	}{
-		{"default", &fakeDog{identity: "IPMI"}, 3 * s, 0},
-		{"default", &fakeDog{identity: iTCOIdentity, version: 2}, 6 * s, 3 * s},
-		{"slow", &fakeDog{identity: iTCOIdentity, version: 2}, 24 * s, 12 * s},
-		{"fast", &fakeDog{identity: iTCOIdentity, version: 2}, 0, 0},
-		{"default", &fakeDog{identity: iTCOIdentity, version: 1, minimum: 5 * s}, 5 * s, 0},
-		{"default", &fakeDog{identity: iTCOIdentity, version: 3, minimum: 4 * s}, 0, 0},
-		{"default", &fakeDog{identity: "wdat_wdt", minimum: 7 * s}, 7 * s, 0},
-		{"default", &fakeDog{identity: "wdat_wdt", minimum: 8 * s}, 0, 0},
-		{"slow", &fakeDog{identity: "wdat_wdt", minimum: 30 * s}, 30 * s, 0},
+		{"default", &fakeWatchdog{identity: "IPMI"}, 3 * s, 0},
+		{"default", &fakeWatchdog{identity: iTCOIdentity, version: 2}, 6 * s, 3 * s},
+		{"slow", &fakeWatchdog{identity: iTCOIdentity, version: 2}, 24 * s, 12 * s},
+		{"fast", &fakeWatchdog{identity: iTCOIdentity, version: 2}, 0, 0},
+		{"default", &fakeWatchdog{identity: iTCOIdentity, version: 1, minimum: 5 * s}, 5 * s, 0},
+		{"default", &fakeWatchdog{identity: iTCOIdentity, version: 3, minimum: 4 * s}, 0, 0},
+		{"default", &fakeWatchdog{identity: "wdat_wdt", minimum: 7 * s}, 7 * s, 0},
+		{"default", &fakeWatchdog{identity: "wdat_wdt", minimum: 8 * s}, 0, 0},
+		{"slow", &fakeWatchdog{identity: "wdat_wdt", minimum: 30 * s}, 30 * s, 0},
 	} {
 		m := newMachine(t)
 		m.add("watchdog0", tt.device)
-		p, err := m.dog().arm(profileOf(t, tt.profile))
+		p, err := m.newManager().arm(profileOf(t, tt.profile))
 		if tt.latest == 0 {
 			if err == nil || !strings.Contains(err.Error(), "modprobe softdog") || !tt.device.disarmed {
 				t.Errorf("%s with %+v: %v", tt.profile, tt.device, err)
@@ -105,12 +105,12 @@ func TestTheGuardCountsWithTheTimeAfterWhichADeviceReallyResets(t *testing.T) {
 
 func TestHardwareIsPreferredAndNoOtherDeviceIsLeftArmed(t *testing.T) {
 	m := newMachine(t)
-	soft := m.add("watchdog0", &fakeDog{})
-	mei := m.add("watchdog1", &fakeDog{identity: "iamt_wdt"}, "min_timeout", "120")
-	wdat := m.add("watchdog2", &fakeDog{identity: "wdat_wdt", minimum: time.Minute})
-	stuck := m.add("watchdog3", &fakeDog{identity: "wdat_wdt", minimum: time.Minute}, "nowayout", "1")
-	tco := m.add("watchdog4", &fakeDog{identity: iTCOIdentity, version: 2})
-	d := m.dog()
+	soft := m.add("watchdog0", &fakeWatchdog{})
+	mei := m.add("watchdog1", &fakeWatchdog{identity: "iamt_wdt"}, "min_timeout", "120")
+	wdat := m.add("watchdog2", &fakeWatchdog{identity: "wdat_wdt", minimum: time.Minute})
+	stuck := m.add("watchdog3", &fakeWatchdog{identity: "wdat_wdt", minimum: time.Minute}, "nowayout", "1")
+	tco := m.add("watchdog4", &fakeWatchdog{identity: iTCOIdentity, version: 2})
+	d := m.newManager()
 	_, err := d.arm(profileOf(t, "default"))
 	must(t, err)
 	if d.device != tco || soft.feeds+mei.feeds > 0 || !wdat.disarmed {
@@ -131,10 +131,10 @@ func TestHardwareIsPreferredAndNoOtherDeviceIsLeftArmed(t *testing.T) {
 func TestAnIPMIWatchdogIsUsedUnlessItsActionIsNone(t *testing.T) {
 	for action, want := range map[string]string{"reset": "IPMI", "none": "Software Watchdog"} {
 		m := newMachine(t)
-		m.add("watchdog", &fakeDog{identity: "IPMI"})
-		m.add("watchdog1", &fakeDog{})
+		m.add("watchdog", &fakeWatchdog{identity: "IPMI"})
+		m.add("watchdog1", &fakeWatchdog{})
 		m.write("sys/module/ipmi_watchdog/parameters/action", action)
-		d := m.dog()
+		d := m.newManager()
 		if _, err := d.arm(lease.GuardParams()); err != nil || d.device.Identity() != want {
 			t.Errorf("action %s: chose %s, %v", action, d.chosen.path, err)
 		}
@@ -142,7 +142,7 @@ func TestAnIPMIWatchdogIsUsedUnlessItsActionIsNone(t *testing.T) {
 }
 
 func TestAMachineWithoutAWatchdogIsToldHowToGetOne(t *testing.T) {
-	_, err := newMachine(t).dog().arm(lease.GuardParams())
+	_, err := newMachine(t).newManager().arm(lease.GuardParams())
 	if err == nil || !strings.Contains(err.Error(), "modprobe softdog") {
 		t.Errorf("arm() = %v", err)
 	}
@@ -150,8 +150,8 @@ func TestAMachineWithoutAWatchdogIsToldHowToGetOne(t *testing.T) {
 
 func TestADeviceThatFitsOnlyTheSlowProfileRefusesOtherAgentsUntilAnotherAppears(t *testing.T) {
 	m := newMachine(t)
-	m.add("watchdog0", &fakeDog{minimum: 20 * time.Second})
-	m.devices["watchdog1"] = &fakeDog{identity: "hpwdt"}
+	m.add("watchdog0", &fakeWatchdog{minimum: 20 * time.Second})
+	m.devices["watchdog1"] = &fakeWatchdog{identity: "hpwdt"}
 	r := startRig(t, m.configure)
 	_, err := r.client.ForProfile(lease.ProfileSlow).Status(t.Context())
 	must(t, err)
@@ -176,18 +176,18 @@ func TestSoftdogIsLoadedOnlyIfNoDeviceFitsEveryProfile(t *testing.T) {
 		}
 	}
 	want(false)
-	m.add("watchdog0", &fakeDog{identity: iTCOIdentity, version: 2})
+	m.add("watchdog0", &fakeWatchdog{identity: iTCOIdentity, version: 2})
 	want(true)
-	m.add("watchdog1", &fakeDog{identity: "wdat_wdt"}, "min_timeout", "5")
+	m.add("watchdog1", &fakeWatchdog{identity: "wdat_wdt"}, "min_timeout", "5")
 	want(true)
-	m.add("watchdog2", &fakeDog{identity: "HPE iLO2+ HW Watchdog Timer"})
+	m.add("watchdog2", &fakeWatchdog{identity: "HPE iLO2+ HW Watchdog Timer"})
 	want(false)
 }
 
 func TestTheStatusShowsHowMuchEarlierGuestsFreeze(t *testing.T) {
 	m := newMachine(t)
-	m.add("watchdog0", &fakeDog{identity: iTCOIdentity, version: 2})
-	d := m.dog()
+	m.add("watchdog0", &fakeWatchdog{identity: iTCOIdentity, version: 2})
+	d := m.newManager()
 	p, err := d.arm(profileOf(t, "default"))
 	must(t, err)
 	var s Status

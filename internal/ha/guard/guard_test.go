@@ -23,11 +23,11 @@ func TestGuestIsFrozenBeforeTheDeadlineAndThawedWhenTheSameEpochIsRenewed(t *tes
 	file, _ := startGuest(t, r.root, "100")
 	r.clock.toFreeze(t)
 	testutil.Eventually(t, "frozen", func() bool { return r.state("100") == lease.Frozen })
-	rests(t, file)
+	mustNotGrow(t, file)
 	r.keepsFeeding()
-	rests(t, file)
+	mustNotGrow(t, file)
 	r.renew(1)
-	grows(t, file)
+	mustGrow(t, file)
 }
 
 func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
@@ -41,8 +41,8 @@ func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
 		t.Errorf("the cgroup is still there: %v", err)
 	}
 	testutil.Eventually(t, "the process is gone", func() bool { return cmd.Process.Signal(syscall.Signal(0)) != nil })
-	rests(t, file)
-	must(t, r.client.Fence(t.Context(), 2)) // twice is once
+	mustNotGrow(t, file)
+	must(t, r.client.Fence(t.Context(), 2)) // idempotent
 	if err := r.client.Renew(t.Context(), 1, r.clock.now()+time.Second); !errors.Is(err, model.ErrConflict) {
 		t.Errorf("a renewal of the old epoch: %v", err)
 	}
@@ -56,17 +56,17 @@ func TestFenceReturnsWhenTheGuestsAreDeadAndTheirCgroupsGone(t *testing.T) {
 
 func TestAFrozenGuestIsKilledByAPillOnItsStorage(t *testing.T) {
 	r := startRig(t)
-	pill := filepath.Join(t.TempDir(), "pill")
-	must(t, os.WriteFile(pill, lease.FormatPill(1), 0o600))
+	marker := filepath.Join(t.TempDir(), "pill")
+	must(t, os.WriteFile(marker, lease.FormatPill(1), 0o600))
 	r.renew(1)
-	must(t, r.client.Protect(t.Context(), testGroup("100", 1, pill, pill+".missing")))
+	must(t, r.client.Protect(t.Context(), testGroup("100", 1, marker, marker+".missing")))
 	startGuest(t, r.root, "100")
 	r.clock.toFreeze(t)
 	testutil.Eventually(t, "frozen", func() bool { return r.state("100") == lease.Frozen })
-	must(t, os.WriteFile(pill, lease.FormatPill(2), 0o600))
+	must(t, os.WriteFile(marker, lease.FormatPill(2), 0o600))
 	testutil.Eventually(t, "dead", func() bool { return r.state("100") == "" })
 	if s, _ := r.client.Status(t.Context()); s.Epoch != 2 || s.Leased {
-		t.Errorf("status after the pill: %+v", s)
+		t.Errorf("status after the fence marker: %+v", s)
 	}
 }
 
@@ -99,7 +99,7 @@ func TestGuardDoesNotStopWhileAGuestIsProtected(t *testing.T) {
 	case <-time.After(hangTimeout):
 		t.Fatal("it does not stop after the last guest is released")
 	}
-	if !r.dog.disarmed {
+	if !r.watchdog.disarmed {
 		t.Error("the watchdog is still armed")
 	}
 }
@@ -114,7 +114,7 @@ func TestReleasingAGuestLeavesItRunning(t *testing.T) {
 		t.Errorf("the mark of a released guest: %v, %v", ok, err)
 	}
 	must(t, r.client.Fence(t.Context(), 9))
-	grows(t, file)
+	mustGrow(t, file)
 }
 
 func TestAGuestOnAStorageWithLateWritesResetsTheMachine(t *testing.T) {
@@ -130,10 +130,10 @@ func TestAGuestOnAStorageWithLateWritesResetsTheMachine(t *testing.T) {
 	case <-time.After(hangTimeout):
 		t.Fatal("no reset")
 	}
-	feeds := r.dog.count()
+	feeds := r.watchdog.count()
 	r.clock.set(t, r.clock.now()+shortParams().Watchdog)
-	r.renew(1) // the guard does everything that is due before it answers
-	if r.dog.count() != feeds {
+	r.renew(1) // the guard does everything that is due before it responds
+	if r.watchdog.count() != feeds {
 		t.Error("the watchdog is fed after the reset was ordered")
 	}
 }
@@ -181,7 +181,7 @@ func TestGuardRefusesToRunWithoutWhatItNeeds(t *testing.T) {
 	held := errors.New("held by another process")
 	noReset := func() error { return nil }
 	open := func(err error, timeout time.Duration) func(string) (watchdog, error) {
-		return func(string) (watchdog, error) { return &fakeDog{timeout: timeout, fixed: true}, err }
+		return func(string) (watchdog, error) { return &fakeWatchdog{timeout: timeout, fixed: true}, err }
 	}
 	tests := []struct {
 		name string

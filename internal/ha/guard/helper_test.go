@@ -23,10 +23,10 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// roleEnv makes the test binary, started again, a guard, a holder or an agent.
+// roleEnv makes the re-executed test binary act as a guard, a holder or an agent.
 const roleEnv = "SAUH_GUARD_TEST_ROLE"
 
-// roleConfig is what such a process is told, as JSON in roleConfigEnv.
+// roleConfig configures such a process, as JSON in roleConfigEnv.
 type roleConfig struct {
 	Socket, CgroupRoot string
 	Feeds              string // the file that a guard's simulated watchdog writes the times of feedings to
@@ -46,13 +46,13 @@ func TestMain(m *testing.M) {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(2)
 	}
-	if err := play(role, rc); err != nil {
+	if err := runRole(role, rc); err != nil {
 		fmt.Fprintln(os.Stderr, err)
 		os.Exit(1)
 	}
 }
 
-func play(role string, rc roleConfig) error {
+func runRole(role string, rc roleConfig) error {
 	ctx := context.Background()
 	switch role {
 	case "hold":
@@ -82,7 +82,7 @@ func play(role string, rc roleConfig) error {
 	return Main(ctx, cfg)
 }
 
-// feedLog is a watchdog that writes down when it was fed; its file is the end of a pipe.
+// feedLog is a watchdog that logs the time of each feeding. Its file is one end of a pipe.
 type feedLog struct {
 	log, file *os.File
 	timeout   time.Duration
@@ -157,8 +157,8 @@ func shortParams() lease.Params {
 	}
 }
 
-// fakeDog is a watchdog in memory.
-type fakeDog struct {
+// fakeWatchdog is an in-memory watchdog.
+type fakeWatchdog struct {
 	mu       sync.Mutex
 	feeds    int
 	stamped  int // the feedings after which the guard has read the clock
@@ -171,7 +171,7 @@ type fakeDog struct {
 	fixed    bool          // the timeout does not change
 }
 
-func (w *fakeDog) SetTimeout(d time.Duration) error {
+func (w *fakeWatchdog) SetTimeout(d time.Duration) error {
 	if d < w.minimum {
 		return syscall.EINVAL
 	}
@@ -180,35 +180,40 @@ func (w *fakeDog) SetTimeout(d time.Duration) error {
 	}
 	return nil
 }
-func (w *fakeDog) Version() uint32 { return w.version }
+func (w *fakeWatchdog) Version() uint32 { return w.version }
 
-func (w *fakeDog) Feed() error {
+func (w *fakeWatchdog) Feed() error {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.feeds++
 	return nil
 }
-func (w *fakeDog) Timeout() time.Duration { return w.timeout }
-func (w *fakeDog) Identity() string       { return cmp.Or(w.identity, "Software Watchdog") }
-func (w *fakeDog) CardReset() bool        { return true }
-func (w *fakeDog) File() *os.File         { return nil }
-func (w *fakeDog) Disarm() error          { w.mu.Lock(); defer w.mu.Unlock(); w.disarmed = true; return nil }
+func (w *fakeWatchdog) Timeout() time.Duration { return w.timeout }
+func (w *fakeWatchdog) Identity() string       { return cmp.Or(w.identity, "Software Watchdog") }
+func (w *fakeWatchdog) CardReset() bool        { return true }
+func (w *fakeWatchdog) File() *os.File         { return nil }
+func (w *fakeWatchdog) Disarm() error {
+	w.mu.Lock()
+	defer w.mu.Unlock()
+	w.disarmed = true
+	return nil
+}
 
-func (w *fakeDog) Close() error { w.mu.Lock(); defer w.mu.Unlock(); w.closed = true; return nil }
-func (w *fakeDog) count() int   { w.mu.Lock(); defer w.mu.Unlock(); return w.feeds }
+func (w *fakeWatchdog) Close() error { w.mu.Lock(); defer w.mu.Unlock(); w.closed = true; return nil }
+func (w *fakeWatchdog) count() int   { w.mu.Lock(); defer w.mu.Unlock(); return w.feeds }
 
 // recorded counts the feedings whose time the guard has recorded.
-func (w *fakeDog) recorded() int { w.mu.Lock(); defer w.mu.Unlock(); return w.stamped }
+func (w *fakeWatchdog) recorded() int { w.mu.Lock(); defer w.mu.Unlock(); return w.stamped }
 
 // now is the guard's clock. If the test advanced it between a feeding and this reading, no further feeding would be due.
 func (r *rig) now() time.Duration {
-	r.dog.mu.Lock()
-	defer r.dog.mu.Unlock()
-	r.dog.stamped = r.dog.feeds
+	r.watchdog.mu.Lock()
+	defer r.watchdog.mu.Unlock()
+	r.watchdog.stamped = r.watchdog.feeds
 	return r.clock.now()
 }
 
-// testRoot makes a cgroup v2 "root" of its own, which the test's end kills and removes.
+// testRoot creates a private cgroup v2 "root", which is killed and removed when the test ends.
 func testRoot(t *testing.T) string {
 	t.Helper()
 	if !testutil.Privileged() {
@@ -235,19 +240,19 @@ func testRoot(t *testing.T) string {
 
 // rig is a guard in this process with a simulated watchdog.
 type rig struct {
-	t      *testing.T
-	root   string
-	client *Client
-	dog    *fakeDog
-	clock  clock
-	stop   context.CancelFunc
-	ended  chan error
-	resets chan struct{}
+	t        *testing.T
+	root     string
+	client   *Client
+	watchdog *fakeWatchdog
+	clock    clock
+	stop     context.CancelFunc
+	ended    chan error
+	resets   chan struct{}
 }
 
 func startRig(t *testing.T, changes ...func(*Config)) *rig {
 	t.Helper()
-	r := &rig{t: t, root: testRoot(t), dog: &fakeDog{}, ended: make(chan error, 1), resets: make(chan struct{}, 100)}
+	r := &rig{t: t, root: testRoot(t), watchdog: &fakeWatchdog{}, ended: make(chan error, 1), resets: make(chan struct{}, 100)}
 	r.clock = newClock(t)
 	ctx, cancel := context.WithCancel(context.Background())
 	r.stop = cancel
@@ -256,9 +261,9 @@ func startRig(t *testing.T, changes ...func(*Config)) *rig {
 		Socket: socket, CgroupRoot: r.root, Params: shortParams(), Watchdog: "simulated", now: r.now,
 		Reset: func() error { r.resets <- struct{}{}; return nil },
 		Log:   slog.New(slog.NewTextHandler(t.Output(), nil)),
-		open:  func(string) (watchdog, error) { return r.dog, r.dog.Feed() },
+		open:  func(string) (watchdog, error) { return r.watchdog, r.watchdog.Feed() },
 
-		dropUnresolved: func() error { return nil },                // the neighbor table is this machine's
+		dropUnresolved: func() error { return nil },                // the neighbor table is the host's
 		mute:           func(map[string]bool) error { return nil }, // and so are the NICs
 	}
 	for _, change := range changes {
@@ -296,9 +301,9 @@ func (r *rig) renew(epoch uint64) {
 func (r *rig) keepsFeeding() {
 	r.t.Helper()
 	for range 3 {
-		feeds := r.dog.recorded()
+		feeds := r.watchdog.recorded()
 		r.clock.set(r.t, r.clock.now()+shortParams().Watchdog/10)
-		testutil.Eventually(r.t, "the watchdog is fed", func() bool { return r.dog.recorded() > feeds })
+		testutil.Eventually(r.t, "the watchdog is fed", func() bool { return r.watchdog.recorded() > feeds })
 	}
 }
 
@@ -319,7 +324,7 @@ func stateOf(t *testing.T, c *Client, name string) lease.GroupState {
 	return ""
 }
 
-// startGuest starts a process in the cgroup of a protected group that writes to a file without end.
+// startGuest starts a process that continuously writes to a file, in the cgroup of a protected group.
 func startGuest(t *testing.T, root, name string) (file string, cmd *exec.Cmd) {
 	t.Helper()
 	dir, err := os.Open(filepath.Join(GuestsDir(root), name))
@@ -332,12 +337,12 @@ func startGuest(t *testing.T, root, name string) (file string, cmd *exec.Cmd) {
 	done := make(chan struct{})
 	go func() { _ = cmd.Wait(); close(done) }()
 	t.Cleanup(func() { _ = cmd.Process.Kill(); <-done })
-	grows(t, file)
+	mustGrow(t, file)
 	return file, cmd
 }
 
-func testGroup(name string, epoch uint64, pills ...string) lease.Group {
-	return lease.Group{Name: name, Epoch: epoch, OnDeadline: lease.FreezeGroup, Pills: pills}
+func testGroup(name string, epoch uint64, markers ...string) lease.Group {
+	return lease.Group{Name: name, Epoch: epoch, OnDeadline: lease.FreezeGroup, Pills: markers}
 }
 
 func size(file string) int64 {
@@ -348,13 +353,13 @@ func size(file string) int64 {
 	return info.Size()
 }
 
-func grows(t *testing.T, file string) {
+func mustGrow(t *testing.T, file string) {
 	t.Helper()
 	before := size(file)
 	testutil.Eventually(t, "the guest runs", func() bool { return size(file) > before })
 }
 
-func rests(t *testing.T, file string) {
+func mustNotGrow(t *testing.T, file string) {
 	t.Helper()
 	before := size(file)
 	<-time.After(150 * time.Millisecond)
@@ -370,7 +375,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// spawn starts the test binary in a role; the test's end kills it.
+// spawn starts the test binary in a role, and kills it when the test ends.
 func spawn(t *testing.T, role string, rc roleConfig, files ...*os.File) *exec.Cmd {
 	t.Helper()
 	config, err := json.Marshal(rc)

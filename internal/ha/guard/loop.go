@@ -19,13 +19,13 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// mark is the name of the mark on the cgroup of a protected group: its lease.Group as JSON.
-// An earlier guard of this boot tells a later one by it which guests it protected.
+// mark names the extended attribute that holds a protected group's lease.Group as JSON on its cgroup. A restarted guard
+// uses it to find the groups of its predecessor.
 const mark = "sauh.guard"
 
-// Run is the guard. It serves until ctx is done and no group is protected: then it
-// disarms the watchdog and returns nil. While a group is protected it goes on, however often it is told
-// to stop. It returns an error at once if it cannot do its work, such as a watchdog that another process holds.
+// Run runs the guard until ctx is done and no group is protected. It then disarms the watchdog and returns nil. It
+// never stops while a group is protected. It returns an error at once if it cannot operate, for example because another
+// process holds the watchdog.
 func Run(ctx context.Context, cfg Config) error {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -48,30 +48,30 @@ func Run(ctx context.Context, cfg Config) error {
 	}
 	l := &loop{
 		cfg: cfg, log: cfg.Log, calls: calls, epochs: epochs,
-		pills: newPills(epochs, srv.done), profile: profile{name: name, params: params},
+		markers: newMarkerReader(epochs, srv.done), profile: profile{name: name, params: params},
 		blocked: make(chan struct{}, 1), muter: newMuter(cfg),
 	}
-	go l.muter.run(srv.done) // not waited for, like the readers of pills
+	go l.muter.run(srv.done) // not waited for, like the fence marker readers
 	if l.blocker, err = cfg.openBlocker(cfg.CgroupRoot); err != nil {
 		l.cannotBlock = err.Error()
 		l.log.Warn("cannot block guests' connections; guests on Ceph or NFS reset this node when its lease expires", "err", err)
 	} else {
 		defer func() { _ = l.blocker.Close() }()
-		go l.dropUnresolved(srv.done) // not waited for, like the readers of pills
+		go l.dropUnresolved(srv.done) // not waited for, like the fence marker readers
 	}
 	for i, g := range found {
 		found[i] = l.supported(g)
 	}
 	l.state = lease.NewGuard(assumed, cfg.Watchdog != NoWatchdog, cfg.now(), found)
-	l.dog.init(cfg)
-	defer l.dog.end()
+	l.watchdog.init(cfg)
+	defer l.watchdog.close()
 	for _, g := range found {
 		l.log.Warn("found an HA-managed guest left by a previous guard; it stays frozen until the lease is renewed", "guest", g.Name, "epoch", g.Epoch)
 	}
 	return l.run(ctx)
 }
 
-// scan finds the groups that an earlier guard of this boot protected.
+// scan returns the groups that an earlier guard protected during this boot.
 func scan(cfg Config) ([]lease.Group, error) {
 	dir := GuestsDir(cfg.CgroupRoot)
 	if err := sys.Cgroup(dir).Create(); err != nil {
@@ -91,7 +91,7 @@ func scan(cfg Config) ([]lease.Group, error) {
 		if err != nil {
 			return nil, err
 		}
-		// A mark that cannot be read counts as one of the oldest epoch.
+		// An unreadable mark counts as a group of the oldest epoch that requires a reset.
 		g := lease.Group{OnDeadline: lease.FreezeGroup}
 		if err := json.Unmarshal(value, &g); err != nil {
 			g = lease.Group{OnDeadline: lease.ResetMachine}
@@ -102,34 +102,34 @@ func scan(cfg Config) ([]lease.Group, error) {
 	return found, nil
 }
 
-// loop is the guard's only thread of decisions: everything that it does to
-// cgroups and to the watchdog happens here, in order. If any of it hangs, feeding hangs with it.
+// loop is the goroutine that performs all operations on the cgroups and the watchdog, in order. If one of them hangs,
+// feeding stops too.
 type loop struct {
-	cfg     Config
-	log     *slog.Logger
-	state   lease.Guard
-	calls   <-chan call
-	epochs  <-chan uint64
-	pills   *pills
-	dog     dog
-	profile profile
+	cfg      Config
+	log      *slog.Logger
+	state    lease.Guard
+	calls    <-chan call
+	epochs   <-chan uint64
+	markers  *markerReader
+	watchdog watchdogManager
+	profile  profile
 
 	blocker     blocker // nil if the kernel cannot block; cannotBlock then says why
 	cannotBlock string
 	blocked     chan struct{} // wakes dropUnresolved
 	muter       *muter
 
-	// wake is when the machine wants its next step. Only a step moves it, so that no
-	// client, however often it asks, keeps the machine from its work.
+	// wake is when the state machine needs its next step. Only a step changes it, so frequent requests cannot postpone
+	// that step.
 	wake       time.Duration
-	fences     []fence
+	fences     []pendingFence
 	thawFailed []string // reported with the next tick
 	stopping   bool
 	fatal      error
 }
 
-// fence is a Fence request that waits for its groups to die.
-type fence struct {
+// pendingFence is a Fence request that waits for its groups to die.
+type pendingFence struct {
 	epoch uint64
 	reply chan<- response
 }
@@ -146,8 +146,8 @@ func (l *loop) run(ctx context.Context) error {
 			l.handle(c)
 		case epoch := <-l.epochs:
 			_ = l.step(lease.PillRead{Epoch: epoch})
-		case <-l.dog.holderEnded:
-			l.dog.hold()
+		case <-l.watchdog.holderExited:
+			l.watchdog.startHolder()
 		case <-stop:
 			stop = nil
 			l.stop()
@@ -155,11 +155,11 @@ func (l *loop) run(ctx context.Context) error {
 		if l.fatal != nil {
 			return l.fatal
 		}
-		l.answerFences()
+		l.completeFences()
 		if l.stopping && len(l.state.Groups()) == 0 {
-			return l.dog.disarm()
+			return l.watchdog.disarm()
 		}
-		l.pills.poll(l.state.Pills(), time.Now())
+		l.markers.poll(l.state.Pills(), time.Now())
 		timer.Reset(l.wake - l.cfg.now())
 	}
 }
@@ -188,8 +188,8 @@ func (l *loop) stop() {
 		"stopped or migrated, and killing it triggers a watchdog reset", "guests", strings.Join(names, " "))
 }
 
-// step tells the machine ev and does what it says, until there is nothing left to
-// be done now. The error is the machine's refusal of ev.
+// step passes ev to the state machine and performs its actions until none is due or none makes progress. It returns an
+// error if the state machine rejects ev.
 func (l *loop) step(ev lease.GuardEvent) error {
 	before := l.state
 	now := l.cfg.now()
@@ -205,11 +205,11 @@ func (l *loop) step(ev lease.GuardEvent) error {
 	}
 	// A later reading of the clock would postpone a feeding that has become due since the last step.
 	l.wake = l.state.Next(now)
-	l.report(before)
+	l.logChanges(before)
 	return refused
 }
 
-// perform does the actions in order; progress is false if nothing came of them yet.
+// perform executes the actions in order. progress reports whether a feeding, freeze or kill was confirmed.
 func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress bool) {
 	for _, a := range actions {
 		switch a := a.(type) {
@@ -234,7 +234,7 @@ func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress b
 		case lease.Feed:
 			err := l.feed()
 			done.Fed = err == nil
-			if err != nil && !l.dog.isOpen() && len(l.state.Groups()) == 0 && !l.dog.retry() {
+			if err != nil && !l.watchdog.isOpen() && len(l.state.Groups()) == 0 && !l.watchdog.mayRetry() {
 				l.fatal = err
 			} else if err != nil {
 				l.log.Error("cannot feed the watchdog", "err", err)
@@ -244,20 +244,20 @@ func (l *loop) perform(actions []lease.GuardAction) (done lease.Done, progress b
 	return done, done.Fed || len(done.Frozen)+len(done.Dead) > 0
 }
 
-// feed feeds the watchdog, the first time by opening it. Opening is feeding, so it is not done before the state machine
-// said Feed.
+// feed feeds the watchdog, the first time by opening it. Since opening feeds the device, it must wait for the state
+// machine's Feed action.
 func (l *loop) feed() error {
-	if l.dog.isOpen() {
-		return l.dog.feed()
+	if l.watchdog.isOpen() {
+		return l.watchdog.feed()
 	}
-	p, err := l.dog.arm(l.profile.params)
+	p, err := l.watchdog.arm(l.profile.params)
 	if err == nil {
 		l.state = l.state.Retime(l.cfg.now(), p)
 		return nil
 	}
-	if l.profile.name == "" && l.cfg.Params == (lease.Params{}) && len(l.state.Groups()) == 0 && !l.dog.retry() {
-		// The cluster may have the slow profile, which a device with a long minimum timeout fits. If it has not, the
-		// agent is told why the guard cannot follow it.
+	if l.profile.name == "" && l.cfg.Params == (lease.Params{}) && len(l.state.Groups()) == 0 && !l.watchdog.mayRetry() {
+		// The cluster may use the slow profile, which allows a device with a long minimum timeout. If it does not, the
+		// agent's requests fail with the reason.
 		if slow, _ := lease.GuardProfile(lease.ProfileSlow); l.switchTo(lease.ProfileSlow, slow) == nil {
 			return nil
 		}
@@ -265,8 +265,8 @@ func (l *loop) feed() error {
 	return err
 }
 
-// freeze orders a group to freeze, blocks it, and says whether both are confirmed. A cgroup that does not exist runs
-// nothing, but sockets that it left cannot be blocked.
+// freeze starts to freeze a group, blocks its connections, and reports whether both are confirmed. A missing cgroup
+// runs nothing, but the sockets that it left behind cannot be blocked.
 func (l *loop) freeze(g lease.Group) bool {
 	c := sys.Cgroup(g.Cgroup)
 	err := errors.Join(c.Freeze(), l.block(g))
@@ -281,7 +281,7 @@ func (l *loop) freeze(g lease.Group) bool {
 	return frozen || errors.Is(err, fs.ErrNotExist)
 }
 
-// thaw lets a group send and run again.
+// thaw unmutes, unblocks and thaws a group.
 func (l *loop) thaw(g lease.Group) error {
 	l.mute(g, false)
 	if err := l.unblock(g); err != nil {
@@ -300,8 +300,8 @@ func (l *loop) mute(g lease.Group, muted bool) {
 	}
 }
 
-// kill kills a group and says whether it is dead: its processes gone and its cgroup
-// removed, so that none can enter any more. It is frozen first, so that one that enters meanwhile does not run.
+// kill kills a group and reports whether it is dead: its processes are gone and its cgroup is removed, so no process
+// can enter it. The group is frozen first, so that a process that enters in the meantime does not run.
 func (l *loop) kill(g lease.Group) bool {
 	c := sys.Cgroup(g.Cgroup)
 	_ = c.Freeze()
@@ -314,12 +314,12 @@ func (l *loop) kill(g lease.Group) bool {
 	if populated, err := c.Populated(); populated || (err != nil && !errors.Is(err, fs.ErrNotExist)) {
 		return false
 	}
-	l.mute(g, false) // a mute that is still pending must not hit the next container
+	l.mute(g, false) // a pending mute must not affect the next container
 	return c.Remove() == nil
 }
 
-// report logs what changed since before.
-func (l *loop) report(before lease.Guard) {
+// logChanges logs the groups whose state differs from before.
+func (l *loop) logChanges(before lease.Guard) {
 	was := map[string]lease.GroupState{}
 	for _, g := range before.Groups() {
 		was[g.Name] = g.State
@@ -339,7 +339,7 @@ func (l *loop) report(before lease.Guard) {
 	}
 }
 
-func (l *loop) answerFences() {
+func (l *loop) completeFences() {
 	waiting := l.fences[:0]
 	for _, f := range l.fences {
 		if l.state.Clean(f.epoch) {
@@ -354,12 +354,12 @@ func (l *loop) answerFences() {
 // handle carries out one request.
 func (l *loop) handle(c call) {
 	if c.req.NotAfterNS != 0 && int64(l.cfg.now()) > c.req.NotAfterNS {
-		c.reply <- refuse(model.Errorf(model.ErrUnavailable, "the request expired: the caller is no longer waiting"))
+		c.reply <- errorResponse(model.Errorf(model.ErrUnavailable, "the request expired: the caller is no longer waiting"))
 		return
 	}
 	err := l.follow(c.req.Profile)
 	if err != nil {
-		c.reply <- refuse(err)
+		c.reply <- errorResponse(err)
 		return
 	}
 	switch c.req.Op {
@@ -372,7 +372,7 @@ func (l *loop) handle(c call) {
 	case "fence":
 		l.log.Info("notified that this node was fenced", "epoch", c.req.Epoch)
 		_ = l.step(lease.FenceOrder{Epoch: c.req.Epoch})
-		l.fences = append(l.fences, fence{epoch: c.req.Epoch, reply: c.reply})
+		l.fences = append(l.fences, pendingFence{epoch: c.req.Epoch, reply: c.reply})
 		return
 	case "status":
 		s := l.status()
@@ -380,13 +380,13 @@ func (l *loop) handle(c call) {
 		return
 	}
 	if err != nil {
-		c.reply <- refuse(err)
+		c.reply <- errorResponse(err)
 		return
 	}
 	c.reply <- response{OK: true}
 }
 
-// groupName is what a group, and so the directory of a cgroup, may be called.
+// groupName matches the valid names of groups, and thus of their cgroup directories.
 var groupName = regexp.MustCompile(`^[A-Za-z0-9][A-Za-z0-9._-]{0,63}$`)
 
 func (l *loop) protect(g lease.Group) error {
@@ -405,7 +405,7 @@ func (l *loop) protect(g lease.Group) error {
 	}
 	g = l.supported(g)
 	ev := lease.ProtectGroup{Group: g}
-	if _, _, err := l.state.Step(l.cfg.now(), ev); err != nil { // asked first, done below
+	if _, _, err := l.state.Step(l.cfg.now(), ev); err != nil { // a dry run; the real step follows
 		return err
 	}
 	if err := l.markGroup(g); err != nil {
@@ -414,8 +414,8 @@ func (l *loop) protect(g lease.Group) error {
 	return l.step(ev)
 }
 
-// markGroup makes the group's cgroup and leaves the mark for a later guard. The mark
-// comes before the protection: a mark too many costs a pause, one too few a guest that nobody freezes.
+// markGroup creates the group's cgroup and marks it for a later guard. It must precede the registration: a superfluous
+// mark only pauses a guest, but a missing one leaves a guest that no guard freezes.
 func (l *loop) markGroup(g lease.Group) error {
 	value, err := json.Marshal(g)
 	if err != nil {
@@ -454,13 +454,13 @@ func (l *loop) unprotect(name string) error {
 func (l *loop) status() Status {
 	s := Status{
 		PID: os.Getpid(), Epoch: l.state.Epoch(), Groups: l.state.Groups(),
-		Watchdog: l.cfg.Watchdog, Weak: slices.Concat(l.cfg.weak, l.dog.weak()),
+		Watchdog: l.cfg.Watchdog, Weak: slices.Concat(l.cfg.weaknesses, l.watchdog.weaknesses()),
 		Profile: l.profile.name, Stopping: l.stopping, Resetting: l.state.Resetting(),
 		BlocksNetwork: l.blocker != nil, CannotBlock: l.cannotBlock,
 	}
 	if _, deadline, ok := l.state.Lease(); ok {
 		s.Leased, s.LeftMS = true, (deadline - l.cfg.now()).Milliseconds()
 	}
-	l.dog.describe(&s, l.state.Params())
+	l.watchdog.describe(&s, l.state.Params())
 	return s
 }

@@ -10,23 +10,23 @@ import (
 )
 
 const (
-	// priority is the guard's real-time priority: above every ordinary process, below the
-	// kernel's interrupt threads, which have 50 and which its own work depends on.
+	// priority is the guard's real-time priority: above all ordinary processes, but below the kernel's interrupt
+	// threads (50), on which the guard depends.
 	priority = 20
 	// procs bounds the threads that run Go code at once.
 	procs = 2
 )
 
-// WithMachineReset returns c with a Reset that resets this very machine. Only the command `sauh guard` calls it.
+// WithMachineReset returns c with a Reset that really resets this machine. Only the command `sauh guard` calls it.
 //
-// Where an immediate reset is not available, the watchdog does it, by the deadline: reboot(2) would stop the watchdog,
-// and is therefore used only without one.
+// If an immediate reset is unavailable, the watchdog resets the machine by the deadline. reboot(2) would stop the
+// watchdog, so it is used only if there is none.
 func (c Config) WithMachineReset() Config {
 	var err error
 	if c.Reset, err = sys.OpenReset(); err == nil {
 		return c
 	}
-	c.weak = append(c.weak, "the guard cannot reset this node immediately: "+err.Error())
+	c.weaknesses = append(c.weaknesses, "the guard cannot reset this node immediately: "+err.Error())
 	c.Reset = func() error { return err }
 	if c.Watchdog == NoWatchdog {
 		c.Reset = sys.Reboot
@@ -34,8 +34,9 @@ func (c Config) WithMachineReset() Config {
 	return c
 }
 
-// Main is the command `sauh guard`: Run in a process that is made hard to disturb. SIGTERM and
-// SIGINT ask it to stop. What it cannot get is logged and shown in Status, because a guard with less is better than none.
+// Main implements `sauh guard`. It hardens the process (locked memory, OOM protection, real-time priority) and calls
+// Run. SIGTERM and SIGINT request a stop. A hardening measure that fails is only logged and shown in Status, because a
+// weaker guard is better than none.
 func Main(ctx context.Context, cfg Config) error {
 	ctx, stop := signal.NotifyContext(ctx, syscall.SIGTERM, syscall.SIGINT)
 	defer stop()
@@ -52,7 +53,7 @@ func Main(ctx context.Context, cfg Config) error {
 		func() error { return sys.SetRealtime(priority) },
 	} {
 		if err := harden(); err != nil {
-			cfg.weak = append(cfg.weak, "the guard is running without a hardening measure: "+err.Error())
+			cfg.weaknesses = append(cfg.weaknesses, "the guard is running without a hardening measure: "+err.Error())
 			cfg.Log.Warn("the guard is running without a hardening measure", "err", err)
 		}
 	}

@@ -11,8 +11,7 @@ import (
 const muteRetry = time.Second
 
 // muter mutes the NICs of frozen containers, whose network stack would otherwise keep answering for addresses that
-// their successors use. It works beside the loop, because a NIC driver that resets its device can make it wait for
-// seconds.
+// their successors use. It runs outside the loop, because a NIC driver that resets its device can block it for seconds.
 type muter struct {
 	apply func(muted map[string]bool) error
 	log   *slog.Logger

@@ -26,7 +26,7 @@ func suspend(t *testing.T, p *os.Process) {
 	must(t, unix.Waitid(unix.P_PID, p.Pid, new(unix.Siginfo), unix.WSTOPPED, nil))
 }
 
-// startProcess starts the guard as a process of its own and waits until it answers.
+// startProcess starts the guard as a separate process and waits until it responds.
 func startProcess(t *testing.T, rc roleConfig, files ...*os.File) (*Client, *os.Process) {
 	t.Helper()
 	cmd := spawn(t, "guard", rc, files...)
@@ -53,21 +53,21 @@ func TestAnAgentThatStandsStillHasItsGuestsFrozenAndThawedWhenItGoesOn(t *testin
 	suspend(t, agent.Process)
 	rc.Clock.toFreeze(t)
 	testutil.Eventually(t, "frozen", func() bool { return stateOf(t, c, "100") == lease.Frozen })
-	rests(t, file)
+	mustNotGrow(t, file)
 	must(t, agent.Process.Signal(syscall.SIGCONT))
 	testutil.Eventually(t, "thawed", func() bool { return stateOf(t, c, "100") == lease.Running })
-	grows(t, file)
+	mustGrow(t, file)
 
-	// The guard outlives its agent and takes the next one.
+	// The guard outlives its agent and accepts the next one.
 	must(t, agent.Process.Kill())
 	_ = agent.Wait()
 	rc.Clock.toFreeze(t)
 	testutil.Eventually(t, "frozen again", func() bool { return stateOf(t, c, "100") == lease.Frozen })
 	spawn(t, "agent", rc)
-	grows(t, file)
+	mustGrow(t, file)
 }
 
-// pipeHeld says whether somebody has the writing end of the pipe open.
+// pipeHeld reports whether a process has the write end of the pipe open.
 func pipeHeld(t *testing.T, r *os.File) bool {
 	t.Helper()
 	must(t, r.SetReadDeadline(time.Now().Add(50*time.Millisecond)))
@@ -91,7 +91,7 @@ func TestAGuardThatStandsStillHasFedNothingPastTheDeadline(t *testing.T) {
 	testutil.Eventually(t, "the holder listens", func() bool { _, err := os.Stat(holderSocket(rc.Socket)); return err == nil })
 	for now := rc.Clock.now(); now < deadline-shortParams().FreezeMargin; now += 50 * time.Millisecond {
 		rc.Clock.set(t, now)
-		must(t, c.Renew(t.Context(), 7, deadline)) // extends nothing; the guard does what is due before it answers
+		must(t, c.Renew(t.Context(), 7, deadline)) // extends nothing; the guard does what is due before it responds
 	}
 	suspend(t, process)
 	if expires := lastFeed(t, rc.Feeds) + shortParams().Watchdog; expires > deadline {
@@ -126,24 +126,24 @@ func TestAKilledGuardDoesNotCloseTheWatchdogAndTheNextOneFreezesWhatItFinds(t *t
 	defer second.Close()
 	c, next := startProcess(t, rc, second)
 	testutil.Eventually(t, "frozen", func() bool { return stateOf(t, c, "100") == lease.Frozen })
-	rests(t, file)
-	grows(t, free)
+	mustNotGrow(t, file)
+	mustGrow(t, free)
 	testutil.Eventually(t, "the first holder is gone", func() bool { return !pipeHeld(t, reader) })
 	must(t, c.Renew(t.Context(), 7, rc.Clock.now()+shortParams().Lease))
-	grows(t, file)
+	mustGrow(t, file)
 
-	// The guard is told to stop, twice: it refuses, and obeys when the guest is dead.
+	// Signal the guard twice. It must keep running until the guest is dead.
 	must(t, next.Signal(syscall.SIGTERM))
 	testutil.Eventually(t, "stopping", func() bool { s, err := c.Status(t.Context()); return err == nil && s.Stopping })
 	must(t, next.Signal(syscall.SIGTERM))
-	grows(t, free)
+	mustGrow(t, free)
 	must(t, c.Fence(t.Context(), 8))
 	state, err := next.Wait()
 	must(t, err)
 	if state.ExitCode() != 0 {
 		t.Errorf("the guard ended with %v", state)
 	}
-	grows(t, free)
+	mustGrow(t, free)
 }
 
 func TestTheGuardProcessIsHardenedOrSaysThatItIsNot(t *testing.T) {

@@ -76,7 +76,7 @@ func (l *loop) switchTo(name string, p lease.Params) error {
 	wanted := profile{name: name, params: p}
 	if l.cfg.Watchdog != NoWatchdog {
 		var err error
-		if p, err = l.dog.arm(p); err != nil {
+		if p, err = l.watchdog.arm(p); err != nil {
 			return err
 		}
 	}

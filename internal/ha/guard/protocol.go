@@ -11,7 +11,7 @@ import (
 // The protocol: over a unix socket, each line is one JSON request and gets one
 // line with a JSON response, in order.
 
-// maxLine is the longest request in bytes; a group with a dozen pills has about one thousand.
+// maxLine is the maximum size of a request in bytes. A group with a dozen fence markers needs about 1,000.
 const maxLine = 64 << 10
 
 type request struct {
@@ -26,8 +26,8 @@ type request struct {
 	Group *lease.Group `json:"group,omitempty"`
 	// Name is for unprotect.
 	Name string `json:"name,omitempty"`
-	// NotAfterNS is when the caller gives up, on CLOCK_BOOTTIME, 0 for never. A request that is read later is
-	// refused: connections have no order, and a late unprotect must not undo a newer protect.
+	// NotAfterNS is when the caller gives up, on CLOCK_BOOTTIME, or 0 for never. A request that is read later is
+	// rejected: connections are unordered, and a late unprotect must not undo a newer protect.
 	NotAfterNS int64 `json:"not_after_ns,omitempty"`
 }
 
@@ -38,16 +38,16 @@ type response struct {
 	Status *Status `json:"status,omitempty"`
 }
 
-// Status is what a guard says of itself.
+// Status is the state that a guard reports.
 type Status struct {
 	PID int `json:"pid"`
-	// Epoch is the newest epoch that the guard heard of.
+	// Epoch is the newest epoch that the guard knows.
 	Epoch uint64 `json:"epoch"`
 	// Profile is the HA profile that the guard follows; empty until an agent has named one.
 	Profile string `json:"profile,omitempty"`
-	// Leased is false before the first renewal and after a fencing; Left is then 0.
+	// Leased is false before the first renewal and after fencing. LeftMS is then 0.
 	Leased bool `json:"leased"`
-	// LeftMS is the time until the deadline in milliseconds; negative when it passed.
+	// LeftMS is the time until the deadline in milliseconds, negative once it has passed.
 	LeftMS int64               `json:"left_ms"`
 	Groups []lease.GroupStatus `json:"groups"`
 	// Watchdog is the path of the device, or "none".
@@ -57,30 +57,30 @@ type Status struct {
 	TimeoutS float64 `json:"timeout_s"`
 	// SpreadMS is how much earlier than the freeze margin guests are frozen, because the watchdog can fire early.
 	SpreadMS int64 `json:"spread_ms,omitempty"`
-	// Grade says how far a hung guard is covered: GradeHardware, GradeSoftware or GradeNone.
+	// Grade is the kind of watchdog that covers a hung guard: GradeHardware, GradeSoftware or GradeNone.
 	Grade string `json:"grade"`
-	// WatchdogReset: the device says that it reset the machine before this boot. Not every device remembers.
+	// WatchdogReset is set if the device reports that it caused the last reboot. Not every device records this.
 	WatchdogReset bool `json:"watchdog_reset,omitempty"`
-	// Weak lists what the guard should have and has not, as sentences.
+	// Weaknesses describes the safeguards that the guard lacks.
 	Weak []string `json:"weak,omitempty"`
-	// BlocksNetwork: the guard can block a group's connections in place of a reset. If it cannot, CannotBlock has the
-	// reason.
+	// BlocksNetwork is set if the guard can block a group's connections instead of resetting the node. Otherwise
+	// CannotBlock has the reason.
 	BlocksNetwork bool   `json:"blocks_network,omitempty"`
 	CannotBlock   string `json:"cannot_block,omitempty"`
-	// Stopping: the guard was told to stop and does so when the last group is gone.
+	// Stopping is set if the guard will exit once its last group is gone.
 	Stopping bool `json:"stopping,omitempty"`
-	// Resetting is why the machine is being reset.
+	// Resetting is the reason why the machine is being reset.
 	Resetting string `json:"resetting,omitempty"`
 }
 
 // Grades of a watchdog.
 const (
-	GradeHardware = "hardware" // a device of its own
-	GradeSoftware = "software" // a timer of the kernel: covers a hung guard, not a hung kernel
-	GradeNone     = "none"     // a guard that hangs protects nothing
+	GradeHardware = "hardware" // a separate device
+	GradeSoftware = "software" // a kernel timer: covers a hung guard, but not a hung kernel
+	GradeNone     = "none"     // a hung guard protects nothing
 )
 
-func refuse(err error) response { return response{Error: err.Error(), Kind: model.KindOf(err)} }
+func errorResponse(err error) response { return response{Error: err.Error(), Kind: model.KindOf(err)} }
 
 func (r response) err() error {
 	if r.OK {

@@ -24,7 +24,7 @@ import (
 
 func itoa(n int) string { return strconv.Itoa(n) }
 
-// send writes text to the guard's socket and returns the lines of its answer.
+// send writes text to the guard's socket and returns the responses.
 func send(t *testing.T, socket, text string) []response {
 	t.Helper()
 	conn, err := net.Dial("unix", socket)
@@ -77,7 +77,7 @@ func TestBadInputIsRefusedAndDisturbsNothing(t *testing.T) {
 	if got := r.state("100"); got != lease.Running {
 		t.Errorf("the guest is %s", got)
 	}
-	grows(t, file)
+	mustGrow(t, file)
 }
 
 func TestOneConnectionCarriesManyRequests(t *testing.T) {
@@ -124,7 +124,7 @@ func TestOnlyRootMayTalkToTheGuard(t *testing.T) {
 	for dir := filepath.Dir(socket); strings.HasPrefix(dir, os.TempDir()) && dir != os.TempDir(); dir = filepath.Dir(dir) {
 		must(t, os.Chmod(dir, 0o755))
 	}
-	must(t, os.Chmod(socket, 0o666)) // what SO_PEERCRED is for
+	must(t, os.Chmod(socket, 0o666)) // leaves only the SO_PEERCRED check
 	answer := make(chan string)
 	go func() {
 		// Only this thread becomes another user, and it ends with the goroutine, being locked to it.
@@ -156,7 +156,7 @@ func TestOnlyRootMayTalkToTheGuard(t *testing.T) {
 
 func TestErrorsKeepTheirKindAcrossTheSocket(t *testing.T) {
 	for _, kind := range []error{model.ErrExists, model.ErrBusy, model.ErrUnavailable, model.ErrConflict, model.ErrInvalid} {
-		err := refuse(model.Errorf(kind, "a sentence")).err()
+		err := errorResponse(model.Errorf(kind, "a sentence")).err()
 		if !errors.Is(err, kind) || err.Error() != "a sentence" {
 			t.Errorf("%v came back as %v", kind, err)
 		}

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// maxConns bounds the connections; the agent has one per call under way.
+// maxConns bounds the number of connections. The agent opens one per call.
 const maxConns = 64
 
 // call is a request on its way to the loop; reply is buffered, so that the loop never waits for a client.
@@ -26,7 +26,7 @@ type call struct {
 	reply chan response
 }
 
-// server takes requests from the socket and hands them to the loop.
+// server reads requests from the socket and passes them to the loop.
 type server struct {
 	listener *net.UnixListener
 	calls    chan<- call
@@ -64,7 +64,8 @@ func listen(ctx context.Context, path string, calls chan<- call) (*server, error
 	return s, nil
 }
 
-// close ends all connections and waits for their goroutines. An answer that the loop has given is still written.
+// close closes all connections and waits for their goroutines. A response that the loop has already produced is still
+// written.
 func (s *server) close() {
 	s.stop()
 	_ = s.listener.Close()
@@ -101,7 +102,7 @@ func (s *server) accept() {
 func (s *server) admit(conn *net.UnixConn) bool {
 	peer, err := sys.PeerOf(conn)
 	if err != nil || peer.UID != 0 {
-		answer(conn, response{Error: "only root can connect to the guard"})
+		writeResponse(conn, response{Error: "only root can connect to the guard"})
 		return false
 	}
 	s.mu.Lock()
@@ -129,28 +130,28 @@ func (s *server) leave(conn net.Conn) {
 	s.mu.Unlock()
 }
 
-// serve answers the lines of one connection. A line that is no request ends it.
+// serve handles the requests of one connection until it ends or sends an invalid one.
 func (s *server) serve(conn net.Conn) {
 	lines := bufio.NewScanner(conn)
 	lines.Buffer(make([]byte, 0, 1024), maxLine)
 	for lines.Scan() {
 		req, err := parseRequest(lines.Bytes())
 		if err != nil {
-			answer(conn, refuse(err))
+			writeResponse(conn, errorResponse(err))
 			return
 		}
-		r, ok := s.ask(req)
-		if !ok || !answer(conn, r) {
+		r, ok := s.dispatch(req)
+		if !ok || !writeResponse(conn, r) {
 			return
 		}
 	}
 	if errors.Is(lines.Err(), bufio.ErrTooLong) {
-		answer(conn, refuse(model.Invalidf("request", "longer than %d bytes", maxLine)))
+		writeResponse(conn, errorResponse(model.Invalidf("request", "longer than %d bytes", maxLine)))
 	}
 }
 
-// ask hands a request to the loop and waits for its answer; ok is false when the guard stops.
-func (s *server) ask(req request) (r response, ok bool) {
+// dispatch passes a request to the loop and waits for the response. ok is false if the guard stops first.
+func (s *server) dispatch(req request) (r response, ok bool) {
 	c := call{req: req, reply: make(chan response, 1)}
 	select {
 	case s.calls <- c:
@@ -170,7 +171,7 @@ func (s *server) ask(req request) (r response, ok bool) {
 	}
 }
 
-func answer(conn net.Conn, r response) bool {
+func writeResponse(conn net.Conn, r response) bool {
 	line, err := json.Marshal(r)
 	if err != nil {
 		return false

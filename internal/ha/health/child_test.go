@@ -20,16 +20,16 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// childDir, in its environment, makes this test program a child that probes that directory.
+// childDir is the environment variable that makes the test binary a child that probes that directory.
 const childDir = "SAUH_HEALTH_TEST_DIR"
 
-// runs, before the path of a file, makes it one whose probe is a program that hangs and has written its number there.
+// runs, followed by a path, selects a probe that starts a hanging program, which writes its PID to that path.
 const runs = "runs:"
 
 func TestMain(m *testing.M) {
 	if dir := os.Getenv(childDir); dir != "" {
 		probe := func(context.Context) error { return ProbeDir(dir, "test") }
-		if pid, ok := strings.CutPrefix(dir, runs); ok { // as a driver does that asks by a program, which hangs
+		if pid, ok := strings.CutPrefix(dir, runs); ok { // like a driver whose external program hangs
 			probe = func(ctx context.Context) error {
 				return drivers.Run(ctx, nil, nil, "sh", "-c", "echo $$ >"+pid+"; exec sleep 1000")
 			}
@@ -43,7 +43,7 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// child probes dir with a process. lock is its file.
+// child returns a Child that probes dir and uses the given lock file.
 func child(t *testing.T, dir, lock string) *Child {
 	t.Helper()
 	self, err := os.Executable()
@@ -111,8 +111,8 @@ func TestAProbeThatCannotBeStartedSaysSo(t *testing.T) {
 	}
 }
 
-// hang mounts a file system on dir of which nobody answers for: each call on it waits. The function returned makes every call fail,
-// those that wait included.
+// hang mounts a file system on dir on which every call blocks. The returned function makes all calls fail, including
+// the blocked ones.
 func hang(t *testing.T, dir string) (fail func()) {
 	t.Helper()
 	if !testutil.Privileged() {
@@ -151,8 +151,8 @@ func TestAStorageThatHangsHoldsNobodyUp(t *testing.T) {
 		t.Errorf("a second process for one storage: %v", err)
 	}
 	fail()
-	line := <-c.running.answers
-	if err := answered(line); err == nil || !strings.Contains(err.Error(), "not connected") {
+	line := <-c.running.responses
+	if err := parseResponse(line); err == nil || !strings.Contains(err.Error(), "not connected") {
 		t.Errorf("the late answer: %q %v", line, err)
 	}
 	must(t, unix.Unmount(dir, 0))
@@ -164,9 +164,9 @@ func TestAStorageThatHangsHoldsNobodyUp(t *testing.T) {
 func TestAChildEndsWithItsAgent(t *testing.T) {
 	c := child(t, t.TempDir(), filepath.Join(t.TempDir(), "lock"))
 	must(t, c.Probe(t.Context()))
-	must(t, c.running.in.Close()) // as the end of the process that holds it does
-	if !c.running.over(time.Minute) {
-		t.Error("it goes on")
+	must(t, c.running.in.Close()) // as if the agent had exited
+	if !c.running.waitExit(time.Minute) {
+		t.Error("it is still running")
 	}
 }
 
@@ -216,11 +216,11 @@ func TestTheDialogueIsAWordEach(t *testing.T) {
 		"":                        `invalid response from the probe: ""`,
 		strings.Repeat("x", 1000): `invalid response from the probe: "` + strings.Repeat("x", 80) + `"`,
 	} {
-		if got := fmt.Sprint(answered(line)); got != want {
+		if got := fmt.Sprint(parseResponse(line)); got != want {
 			t.Errorf("%q: %s, want %s", line, got, want)
 		}
-		if got := errors.Is(answered(line), core.ErrUntried); got != strings.HasPrefix(line, "untried") {
-			t.Errorf("%q: tells nothing of the storage: %v", line, got)
+		if got := errors.Is(parseResponse(line), core.ErrUntried); got != strings.HasPrefix(line, "untried") {
+			t.Errorf("%q: inconclusive: %v", line, got)
 		}
 	}
 	if err := Serve(strings.NewReader("hello\n"), &out, probe); err == nil {
@@ -228,7 +228,7 @@ func TestTheDialogueIsAWordEach(t *testing.T) {
 	}
 }
 
-// Neither when it is not needed any more nor when the agent is killed.
+// This holds both when the probe is closed and when the agent is killed.
 func TestAProbeLeavesNoProgramBehind(t *testing.T) {
 	for _, killed := range []bool{false, true} {
 		file, lock := filepath.Join(t.TempDir(), "pid"), filepath.Join(t.TempDir(), "lock")
@@ -249,9 +249,9 @@ func TestAProbeLeavesNoProgramBehind(t *testing.T) {
 		cancel()
 		<-asked
 		if killed {
-			must(t, c.running.in.Close()) // as the end of the process that holds it does
-			if !c.running.over(time.Minute) {
-				t.Error("it goes on")
+			must(t, c.running.in.Close()) // as if the agent had exited
+			if !c.running.waitExit(time.Minute) {
+				t.Error("it is still running")
 			}
 		} else {
 			must(t, c.Close())

@@ -1,10 +1,9 @@
-// Package health watches what a node's guests need, and the guests: [Node] probes storages and looks at the way out of the
-// guests' bridges, [Guest] asks guest agents and listens to QEMU. Both tell what core/health makes of it, as a state that
-// holds until the next call and not as events.
+// Package health monitors guests and the resources that they need. [Node] probes storages and checks the uplinks of the
+// guests' bridges. [Guest] pings guest agents and follows QEMU's events. Both report the verdict of core/health as a
+// state that holds until the next report, not as events.
 //
-// It decides nothing about what is done (core/ha does), mounts and repairs nothing, and does not look at clocks.
+// It takes no action (core/ha does), does not mount or repair anything, and does not monitor clocks.
 //
-// Invariants: a storage that hangs holds up nobody, neither this process nor its end, because only a child process ever
-// touches it ([Child]); there is never more than one such child for a storage, across restarts of this process. Start reading
-// with [Node] and DESIGN.md.
+// Invariants: a hung storage never blocks this process or its exit, because only a child process ([Child]) accesses it.
+// There is at most one child per storage, even across restarts of this process. Start reading at [Node] and DESIGN.md.
 package health

@@ -10,30 +10,31 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// Follower tells what happens to a guest; *qemu.Process is one.
+// Follower reports a guest's incidents. *qemu.Process implements it.
 type Follower interface {
-	// Follow calls tell until ctx is done or the guest has ended.
-	Follow(ctx context.Context, tell func(core.Incident))
+	// Follow calls report for each incident until ctx is done or the guest exits.
+	Follow(ctx context.Context, report func(core.Incident))
 }
 
-// Pinger asks a guest's agent; *qga.Client is one.
+// Pinger pings a guest agent. *qga.Client implements it.
 type Pinger interface {
-	// Ping returns an error with qga.ErrSilent in its chain if the guest did not answer in time; other errors say nothing about the guest.
+	// Ping returns an error that wraps qga.ErrSilent if the guest did not respond in time. Other errors imply nothing
+	// about the guest.
 	Ping(ctx context.Context) error
 }
 
-// Guest watches one guest. All fields but Agent and IOError must be set before Run.
+// Guest monitors one guest. All fields except Agent and IOError must be set before Run.
 type Guest struct {
 	Params core.Params
 	QEMU   Follower
-	// Agent is nil for a guest that expects none.
+	// Agent is nil if the guest has no guest agent.
 	Agent Pinger
-	// Held says why the guest's silence does not count at the moment: "frozen", "migrating", "shutting down"; "" if it does. It
-	// is asked before and after each ping.
+	// Held returns the reason why missed pings currently do not count ("frozen", "migrating", "shutting down"), or ""
+	// if they do. It is called before and after each ping.
 	Held func() string
-	// Changed is told each new condition, never twice at a time. The first is not told: it is the zero value.
+	// Changed is called with each new condition, never concurrently. It is not called for the initial zero value.
 	Changed func(core.Condition)
-	// IOError is told each I/O error of one of the guest's disks.
+	// IOError is called for each I/O error on one of the guest's disks.
 	IOError func(core.Incident)
 
 	mu      sync.Mutex
@@ -41,7 +42,8 @@ type Guest struct {
 	last    core.Condition
 }
 
-// Run watches until ctx is done or the guest has ended; nothing of it is left running then. It is called once.
+// Run monitors the guest until ctx is done or the guest exits, and waits for its goroutines. It must be called only
+// once.
 func (g *Guest) Run(ctx context.Context) {
 	g.machine = core.NewGuest(g.Params)
 	ctx, cancel := context.WithCancel(ctx)
@@ -59,14 +61,15 @@ func (g *Guest) Run(ctx context.Context) {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(g.wait()):
+		case <-time.After(g.pingInterval()):
 			g.ping(ctx)
 		}
 	}
 }
 
-// wait is the time until the next ping: short while others may wait for the guest's first answer.
-func (g *Guest) wait() time.Duration {
+// pingInterval returns the time until the next ping. It is short until the guest's first response, which others may be
+// waiting for.
+func (g *Guest) pingInterval() time.Duration {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	if g.last.Answers {
@@ -82,7 +85,7 @@ func (g *Guest) observe(i core.Incident) {
 	}
 }
 
-// step changes the machine and tells of a change of the condition.
+// step applies change to the state machine and reports a new condition.
 func (g *Guest) step(change func(m *core.Guest)) {
 	g.mu.Lock()
 	defer g.mu.Unlock()

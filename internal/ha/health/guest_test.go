@@ -16,17 +16,17 @@ import (
 	"sauh.dev/sauh/internal/vm/qga/qgatest"
 )
 
-// What the agent wires fits.
+// The types that the agent passes implement the interfaces.
 var (
 	_ Follower = (*qemu.Process)(nil)
 	_ Pinger   = (*qga.Client)(nil)
 	_ Prober   = (*Child)(nil)
 )
 
-// fakeQEMU tells what it is told.
+// fakeQEMU reports the incidents that are sent to it.
 type fakeQEMU chan core.Incident
 
-func (q fakeQEMU) Follow(ctx context.Context, tell func(core.Incident)) {
+func (q fakeQEMU) Follow(ctx context.Context, report func(core.Incident)) {
 	for {
 		select {
 		case <-ctx.Done():
@@ -35,39 +35,39 @@ func (q fakeQEMU) Follow(ctx context.Context, tell func(core.Incident)) {
 			if !ok {
 				return
 			}
-			tell(i)
+			report(i)
 		}
 	}
 }
 
-// patient is a guest that is watched.
-type patient struct {
+// monitored is a guest under test.
+type monitored struct {
 	agent *qgatest.Agent
 	qemu  fakeQEMU
 	done  chan struct{}
 
-	mu     sync.Mutex
-	held   string
-	told   []core.Condition
-	errors []core.Incident
+	mu       sync.Mutex
+	held     string
+	reported []core.Condition
+	errors   []core.Incident
 }
 
-func (p *patient) conditions() []core.Condition {
+func (p *monitored) conditions() []core.Condition {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	return append([]core.Condition(nil), p.told...)
+	return append([]core.Condition(nil), p.reported...)
 }
 
-func (p *patient) hold(why string) {
+func (p *monitored) hold(why string) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.held = why
 }
 
-func watch(t *testing.T, f func(t *testing.T, p *patient)) {
+func watch(t *testing.T, f func(t *testing.T, p *monitored)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
-		p := &patient{agent: qgatest.Start(), qemu: make(fakeQEMU), done: make(chan struct{})}
+		p := &monitored{agent: qgatest.Start(), qemu: make(fakeQEMU), done: make(chan struct{})}
 		defer p.agent.Close()
 		g := &Guest{
 			Params: core.DefaultParams(), QEMU: p.qemu, Agent: p.agent.Client(),
@@ -75,7 +75,7 @@ func watch(t *testing.T, f func(t *testing.T, p *patient)) {
 			Changed: func(c core.Condition) {
 				p.mu.Lock()
 				defer p.mu.Unlock()
-				p.told = append(p.told, c)
+				p.reported = append(p.reported, c)
 			},
 			IOError: func(i core.Incident) {
 				p.mu.Lock()
@@ -92,7 +92,7 @@ func watch(t *testing.T, f func(t *testing.T, p *patient)) {
 	})
 }
 
-func (p *patient) want(t *testing.T, want ...core.Condition) {
+func (p *monitored) want(t *testing.T, want ...core.Condition) {
 	t.Helper()
 	synctest.Wait()
 	if diff := cmp.Diff(want, p.conditions()); diff != "" {
@@ -100,18 +100,18 @@ func (p *patient) want(t *testing.T, want ...core.Condition) {
 	}
 }
 
-func silentSince(t *testing.T, p *patient) core.Condition {
+func silentSince(t *testing.T, p *monitored) core.Condition {
 	t.Helper()
 	all := p.conditions()
 	last := all[len(all)-1]
 	if last.Sick != core.SickSilent || !last.Answers || last.Reason == "" {
-		t.Fatalf("it is not silent: %+v", all)
+		t.Fatalf("it is not unresponsive: %+v", all)
 	}
 	return last
 }
 
 func TestAGuestWhoseAgentFallsSilentIsSickAndWellAgain(t *testing.T) {
-	watch(t, func(t *testing.T, p *patient) {
+	watch(t, func(t *testing.T, p *monitored) {
 		time.Sleep(3 * time.Second)
 		p.want(t, core.Condition{Answers: true})
 		time.Sleep(time.Hour)
@@ -126,7 +126,7 @@ func TestAGuestWhoseAgentFallsSilentIsSickAndWellAgain(t *testing.T) {
 }
 
 func TestAFrozenGuestIsNotSilent(t *testing.T) {
-	watch(t, func(t *testing.T, p *patient) {
+	watch(t, func(t *testing.T, p *monitored) {
 		time.Sleep(time.Minute)
 		p.agent.Silence(true)
 		time.Sleep(20 * time.Second)
@@ -141,7 +141,7 @@ func TestAFrozenGuestIsNotSilent(t *testing.T) {
 }
 
 func TestAGuestThatResetsIsAskedAnew(t *testing.T) {
-	watch(t, func(t *testing.T, p *patient) {
+	watch(t, func(t *testing.T, p *monitored) {
 		time.Sleep(time.Minute)
 		p.qemu <- core.Incident{Kind: core.Panicked}
 		p.agent.Silence(true)
@@ -156,16 +156,17 @@ func TestAGuestThatResetsIsAskedAnew(t *testing.T) {
 }
 
 func TestACallThatIsUnderWayIsNoSilence(t *testing.T) {
-	watch(t, func(t *testing.T, p *patient) {
+	watch(t, func(t *testing.T, p *monitored) {
 		time.Sleep(time.Minute)
-		p.agent.Handle("guest-ping", func(json.RawMessage) (any, error) { return nil, context.Canceled }) // it refuses, so it is there
+		// an error response shows that the agent is alive
+		p.agent.Handle("guest-ping", func(json.RawMessage) (any, error) { return nil, context.Canceled })
 		time.Sleep(10 * time.Minute)
 		p.want(t, core.Condition{Answers: true})
 	})
 }
 
 func TestIOErrorsArePassedOn(t *testing.T) {
-	watch(t, func(t *testing.T, p *patient) {
+	watch(t, func(t *testing.T, p *monitored) {
 		i := core.Incident{Kind: core.IOError, Disk: "virtio0", Volume: "nas:100/a", Reason: "Input/output error"}
 		p.qemu <- i
 		synctest.Wait()
@@ -177,12 +178,12 @@ func TestIOErrorsArePassedOn(t *testing.T) {
 }
 
 func TestTheWatchEndsWithTheGuest(t *testing.T) {
-	watch(t, func(t *testing.T, p *patient) {
+	watch(t, func(t *testing.T, p *monitored) {
 		close(p.qemu)
 		select {
 		case <-p.done:
 		case <-time.After(time.Minute):
-			t.Error("it goes on")
+			t.Error("it is still running")
 		}
 	})
 }

@@ -10,13 +10,13 @@ import (
 	core "sauh.dev/sauh/internal/core/health"
 )
 
-// Bridges looks at bridges of this process's network namespace. It returns one answer for each name.
+// Bridges returns the state of each named bridge in this process's network namespace.
 func Bridges(names []string) (map[string]core.Bridge, error) {
 	seen := make(map[string]core.Bridge, len(names))
 	if len(names) == 0 {
 		return seen, nil
 	}
-	// The kernel's answer may be cut short while interfaces come and go: then it is asked again at the next look.
+	// The dump can be interrupted while interfaces change. The next poll retries it.
 	links, err := netlink.LinkList()
 	if err != nil {
 		return nil, fmt.Errorf("list interfaces: %w", err)
@@ -38,15 +38,15 @@ func Bridges(names []string) (map[string]core.Bridge, error) {
 			continue
 		}
 		b := seen[name]
-		b.Cards = append(b.Cards, card(a))
+		b.Cards = append(b.Cards, nicState(a))
 		seen[name] = b
 	}
 	return seen, nil
 }
 
-func card(a *netlink.LinkAttrs) core.Card {
+func nicState(a *netlink.LinkAttrs) core.Card {
 	const up = unix.IFF_UP | unix.IFF_LOWER_UP
-	// Some drivers never say more than "unknown".
+	// Some drivers only ever report "unknown".
 	passes := a.OperState == netlink.OperUp || a.OperState == netlink.OperUnknown
 	c := core.Card{Name: a.Name, Carries: a.RawFlags&up == up && passes, State: a.OperState.String()}
 	if a.RawFlags&unix.IFF_UP == 0 {

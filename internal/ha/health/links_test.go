@@ -18,7 +18,7 @@ func TestTheCardsOfABridgeAreSeenAndGuestsTapsAreNone(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("needs root to make a network namespace")
 	}
-	runtime.LockOSThread() // and never given back, so that nothing else runs in that namespace
+	runtime.LockOSThread() // never unlocked, so that nothing else runs in that namespace
 	ns, err := netns.New()
 	if err != nil {
 		t.Skipf("needs network namespaces: %v", err)
@@ -51,7 +51,7 @@ func TestTheCardsOfABridgeAreSeenAndGuestsTapsAreNone(t *testing.T) {
 		wanted := map[string]core.Bridge{"vmbr0": {There: true, Up: true, Cards: []core.Card{there}}, "vmbr1": {There: true}, "vmbr2": {}}
 		tick := time.NewTicker(20 * time.Millisecond)
 		defer tick.Stop()
-		for late := time.After(time.Minute); ; { // the kernel's word follows the carrier after up to a second
+		for late := time.After(time.Minute); ; { // the operational state lags the carrier by up to a second
 			got, err := Bridges([]string{"vmbr0", "vmbr1", "vmbr2"})
 			diff := cmp.Diff(wanted, got)
 			if diff == "" && err == nil {

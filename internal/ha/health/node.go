@@ -13,46 +13,47 @@ import (
 	core "sauh.dev/sauh/internal/core/health"
 )
 
-// Prober asks a storage for a sign of life.
+// Prober checks whether a storage responds.
 type Prober interface {
-	// Probe returns nil when the storage is well, and core/health.ErrUntried when it learned nothing of it. It may last for ever, and must return soon once ctx is done.
+	// Probe returns nil if the storage is healthy, and core/health.ErrUntried if the probe was inconclusive. It may
+	// block indefinitely, but must return soon after ctx is done.
 	Probe(ctx context.Context) error
-	// Close gives up what Probe needs, after the last Probe has returned.
+	// Close releases the prober's resources. It is called after the last Probe has returned.
 	io.Closer
 }
 
 // Target is a storage to probe.
 type Target struct {
 	Name string
-	// Command is what probes it, program first; see [Serve]. A target whose command changes is begun anew.
+	// Command is the probe's command line; see [Serve]. Changing it restarts the monitoring of the target.
 	Command []string
-	// Lost: it is on record as lost. Who begins to probe it takes it for lost until it is proved to be back.
+	// Lost is set if the storage is recorded as lost. It then counts as lost until probes prove that it is back.
 	Lost bool
 }
 
-// Finding is something that is lost, and why: a part of a sentence.
+// Finding names a lost storage or network. Reason is a sentence fragment.
 type Finding struct{ Name, Reason string }
 
-// State is a node's health. The zero value is well.
+// State is a node's health. The zero value is healthy.
 type State struct {
-	Storages []Finding // lost ones, by name
-	Networks []Finding // bridges without a way out, by name
+	Storages []Finding // lost storages, sorted by name
+	Networks []Finding // bridges without an uplink, sorted by name
 }
 
-// Config is what a Node needs.
+// Config configures a Node.
 type Config struct {
 	Params core.Params
-	// Open makes the prober of a target; [NewChild] with a lock file of the target's name is the real one.
+	// Open creates a target's prober. In production it calls [NewChild] with a lock file named after the target.
 	Open func(Target) Prober
-	// Look looks at bridges; [Bridges] is the real one.
+	// ReadBridges returns the state of bridges. In production it is [Bridges].
 	Look func(names []string) (map[string]core.Bridge, error)
-	// Changed is told each new state: when something is lost or back, not when only a reason is another. It is never called twice at a time,
-	// and what it must not do is wait for the Node.
+	// Changed is called when a storage or network is lost or back, but not when only a reason changes. It is never
+	// called concurrently, and must not wait for the Node.
 	Changed func(State)
 	Log     *slog.Logger
 }
 
-// Node watches one node. Make it with [New], and Run it. Its methods are safe for concurrent use.
+// Node monitors one node. Create it with [New] and call Run. Its methods are safe for concurrent use.
 type Node struct {
 	c    Config
 	wake chan struct{}
@@ -63,31 +64,31 @@ type Node struct {
 	state    State
 }
 
-// storage is a target and what is thought of it.
+// storage is a target with its probe state.
 type storage struct {
-	target  Target
-	machine *core.Storage          // guarded by Node.mu
-	hurry   chan struct{}          // a guest had an error: probe now
-	took    [usualOf]time.Duration // of the last probes that went well, in turn; guarded by Node.mu
-	probes  int
-	good    time.Time // the start of the last successful probe
-	ended   time.Time // the start of the last probe that has ended
-	failed  bool      // that probe failed
-	begun   bool
-	cancel  context.CancelFunc
-	after   <-chan struct{} // the end of the probes by an earlier command, nil if there were none
-	done    chan struct{}   // the end of these
+	target    Target
+	machine   *core.Storage                 // guarded by Node.mu
+	trigger   chan struct{}                 // requests an early probe
+	latencies [latencySamples]time.Duration // ring buffer of the durations of successful probes; guarded by Node.mu
+	probes    int
+	good      time.Time // the start of the last successful probe
+	ended     time.Time // the start of the last probe that has ended
+	failed    bool      // that probe failed
+	started   bool
+	cancel    context.CancelFunc
+	after     <-chan struct{} // closed when the previous command's probes have stopped; nil if there were none
+	done      chan struct{}   // closed when these probes have stopped
 }
 
-// usualOf is of how many probes the usual time is the middle one.
-const usualOf = 9
+// latencySamples is the number of probes over which the median latency is taken.
+const latencySamples = 9
 
-// New watches nothing yet.
+// New returns a Node without any targets.
 func New(c Config) *Node {
 	return &Node{c: c, wake: make(chan struct{}, 1), storages: map[string]*storage{}, links: map[string]*core.Link{}}
 }
 
-// Set says what is to be watched from now on, storages and bridges. What is not named any more counts as well. It is idempotent.
+// Set replaces the monitored storages and bridges. Those that are no longer listed count as healthy. It is idempotent.
 func (n *Node) Set(targets []Target, bridges []string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -103,8 +104,8 @@ func (n *Node) Set(targets []Target, bridges []string) {
 		if t.Lost {
 			machine = core.LostStorage(n.c.Params)
 		}
-		next := &storage{target: t, machine: machine, hurry: make(chan struct{}, 1), done: make(chan struct{})}
-		if old != nil && old.begun {
+		next := &storage{target: t, machine: machine, trigger: make(chan struct{}, 1), done: make(chan struct{})}
+		if old != nil && old.started {
 			next.after = old.done
 			old.stop()
 		}
@@ -130,7 +131,7 @@ func (n *Node) Set(targets []Target, bridges []string) {
 	n.poke()
 }
 
-// stop ends the probes, if they were begun; Node.mu is held.
+// stop cancels the probes if they were started. Node.mu must be held.
 func (s *storage) stop() {
 	if s.cancel != nil {
 		s.cancel()
@@ -144,7 +145,8 @@ func (n *Node) poke() {
 	}
 }
 
-// GuestError counts an I/O error of a guest against its storage, and has that probed at once. An error for want of space must not be told.
+// GuestError counts a guest's I/O error against its storage and triggers a probe. Out-of-space errors must not be
+// reported.
 func (n *Node) GuestError(name, guest, reason string) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -157,27 +159,27 @@ func (n *Node) GuestError(name, guest, reason string) {
 	n.poke()
 }
 
-// State is what was last thought.
+// State returns the latest state.
 func (n *Node) State() State {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.state
 }
 
-// Doubts names the storages that are not known to be well, in order: lost ones, those whose last probe failed or hangs, those that have not answered
-// yet. It is right from [Node.Set] on.
-func (n *Node) Doubts() []string { return n.named((*core.Storage).Doubtful) }
+// Doubtful returns the sorted names of the storages that are not known to be healthy: those that are lost, whose last
+// probe failed or hangs, or that have not responded yet. It reflects a [Node.Set] immediately.
+func (n *Node) Doubts() []string { return n.filter((*core.Storage).Doubtful) }
 
-// Returning names the storages that count as lost and of which nothing speaks for that any more, in order.
-func (n *Node) Returning() []string { return n.named((*core.Storage).Returning) }
+// Returning returns the sorted names of the storages that still count as lost although they show no more failures.
+func (n *Node) Returning() []string { return n.filter((*core.Storage).Returning) }
 
-// named lists the storages of which is holds, in order.
-func (n *Node) named(is func(*core.Storage) bool) []string {
+// filter returns the sorted names of the storages that satisfy match.
+func (n *Node) filter(match func(*core.Storage) bool) []string {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	var out []string
 	for name, s := range n.storages {
-		if is(s.machine) {
+		if match(s.machine) {
 			out = append(out, name)
 		}
 	}
@@ -185,7 +187,7 @@ func (n *Node) named(is func(*core.Storage) bool) []string {
 	return out
 }
 
-// Confirm has all storages probed soon. It returns when the last successful probe of each one started.
+// Confirm triggers a probe of all storages. It returns the start time of each storage's last successful probe.
 func (n *Node) Confirm() map[string]time.Time {
 	n.mu.Lock()
 	defer n.mu.Unlock()
@@ -221,26 +223,28 @@ func (n *Node) Unresponsive(ctx context.Context, names []string) []string {
 
 func (s *storage) probeSoon() {
 	select {
-	case s.hurry <- struct{}{}:
+	case s.trigger <- struct{}{}:
 	default:
 	}
 }
 
-// Usual is how long each storage usually takes to keep a block for good and to give it back. One that was not probed often enough is missing.
+// MedianLatency returns each storage's median time to write a block durably and read it back. Storages with too few
+// probes are omitted.
 func (n *Node) Usual() map[string]time.Duration {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	out := map[string]time.Duration{}
 	for name, s := range n.storages {
-		if s.probes >= usualOf {
-			sorted := slices.Sorted(slices.Values(s.took[:]))
-			out[name] = sorted[usualOf/2]
+		if s.probes >= latencySamples {
+			sorted := slices.Sorted(slices.Values(s.latencies[:]))
+			out[name] = sorted[latencySamples/2]
 		}
 	}
 	return out
 }
 
-// Run watches until ctx is done. Nothing of it is left running then, but for a child that hangs on its storage. It is called once.
+// Run monitors the node until ctx is done. It leaves nothing running except children that are blocked on their storage.
+// It must be called only once.
 func (n *Node) Run(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -249,8 +253,8 @@ func (n *Node) Run(ctx context.Context) {
 	tick := time.NewTicker(n.c.Params.Tick)
 	defer tick.Stop()
 	for {
-		n.begin(ctx, &wg)
-		n.look()
+		n.startProbes(ctx, &wg)
+		n.evaluate()
 		select {
 		case <-tick.C:
 		case <-n.wake:
@@ -260,16 +264,16 @@ func (n *Node) Run(ctx context.Context) {
 	}
 }
 
-// begin starts the probes of storages that nobody probes yet.
-func (n *Node) begin(ctx context.Context, wg *sync.WaitGroup) {
+// startProbes starts a probe loop for each storage that has none.
+func (n *Node) startProbes(ctx context.Context, wg *sync.WaitGroup) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	for _, s := range n.storages {
-		if s.begun {
+		if s.started {
 			continue
 		}
 		own, cancel := context.WithCancel(ctx)
-		s.begun, s.cancel = true, cancel
+		s.started, s.cancel = true, cancel
 		wg.Go(func() {
 			defer cancel()
 			n.probe(own, s)
@@ -284,9 +288,9 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		<-s.after
 	}
 	prober := n.c.Open(s.target)
-	defer n.end(s.target, prober)
+	defer n.closeProber(s.target, prober)
 	for ctx.Err() == nil {
-		n.note(s.machine.Asked)
+		n.update(s.machine.Asked)
 		began := time.Now()
 		err := prober.Probe(ctx)
 		if ctx.Err() != nil {
@@ -294,7 +298,7 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 		}
 		if errors.Is(err, core.ErrUntried) {
 			n.c.Log.Warn("cannot probe storage", "storage", s.target.Name, "err", err)
-			n.note(func() { s.machine.Untried(); s.ended, s.failed = began, false })
+			n.update(func() { s.machine.Untried(); s.ended, s.failed = began, false })
 			wait(ctx, n.c.Params.ProbeEvery, nil)
 			continue
 		}
@@ -304,22 +308,23 @@ func (n *Node) probe(ctx context.Context, s *storage) {
 			failure = err.Error()
 			n.c.Log.Warn("storage probe failed", "storage", s.target.Name, "err", err)
 		}
-		n.note(func() {
+		n.update(func() {
 			s.machine.Answered(failure)
 			s.ended, s.failed = began, err != nil
 			if err == nil {
-				s.took[s.probes%usualOf] = took
+				s.latencies[s.probes%latencySamples] = took
 				s.probes++
 				s.good = began
 			}
 		})
-		// A guest's error hastens the next probe, but many at once are not many probes: one blip is one failure.
+		// A guest's error triggers the next probe early, but probes stay a tick apart, so that one glitch counts as one
+		// failure.
 		wait(ctx, n.c.Params.Tick, nil)
-		wait(ctx, n.c.Params.ProbeEvery-n.c.Params.Tick, s.hurry)
+		wait(ctx, n.c.Params.ProbeEvery-n.c.Params.Tick, s.trigger)
 	}
 }
 
-// wait lasts d, or until wake has something or ctx is done.
+// wait returns after d, when wake receives a value, or when ctx is done.
 func wait(ctx context.Context, d time.Duration, wake <-chan struct{}) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -330,24 +335,24 @@ func wait(ctx context.Context, d time.Duration, wake <-chan struct{}) {
 	}
 }
 
-// end closes a prober that is not needed any more. One that hangs is left to its storage: the lock that it holds keeps
-// a second one from joining it.
-func (n *Node) end(t Target, p Prober) {
+// closeProber closes a prober that is no longer needed. A hung one is abandoned; its lock prevents a second one from
+// starting.
+func (n *Node) closeProber(t Target, p Prober) {
 	if err := p.Close(); err != nil {
 		n.c.Log.Warn("cannot stop storage probe", "storage", t.Name, "err", err)
 	}
 }
 
-// note changes a machine and has the verdict looked at.
-func (n *Node) note(change func()) {
+// update runs change under the lock and wakes Run to evaluate the result.
+func (n *Node) update(change func()) {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	change()
 	n.poke()
 }
 
-// look brings the state up to date and tells of a change. Only Run calls it.
-func (n *Node) look() {
+// evaluate updates the state and reports a change. Only Run calls it.
+func (n *Node) evaluate() {
 	n.mu.Lock()
 	var bridges []string
 	for name := range n.links {
@@ -356,7 +361,7 @@ func (n *Node) look() {
 	n.mu.Unlock()
 	seen, err := n.c.Look(bridges)
 	if err != nil {
-		n.c.Log.Warn("cannot read the link state of the guest networks", "err", err) // and stay what they were
+		n.c.Log.Warn("cannot read the link state of the guest networks", "err", err) // the networks keep their state
 	}
 	now := time.Now()
 	n.mu.Lock()

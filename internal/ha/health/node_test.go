@@ -17,7 +17,7 @@ import (
 	core "sauh.dev/sauh/internal/core/health"
 )
 
-// world is the storages and bridges of a test.
+// world holds the storages and bridges of a test.
 type world struct {
 	mu      sync.Mutex
 	result  map[string]error
@@ -71,8 +71,8 @@ func (p fakeProber) Probe(ctx context.Context) error {
 	}
 }
 
-// live runs a Node on simulated time.
-func live(t *testing.T, f func(w *world, n *Node)) {
+// runNode runs a Node on simulated time.
+func runNode(t *testing.T, f func(w *world, n *Node)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {
 		w := newWorld()
@@ -115,7 +115,7 @@ func wantState(t *testing.T, n *Node, want State) {
 }
 
 func TestAStorageThatHangsIsLostInTimeAndComesBack(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}, {Name: "ceph"}}, nil)
 		time.Sleep(time.Minute + time.Second) // between two probes
 		wantState(t, n, State{})
@@ -136,7 +136,7 @@ func TestAStorageThatHangsIsLostInTimeAndComesBack(t *testing.T) {
 }
 
 func TestConfirmReportsOnlyProbesThatSucceeded(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}, {Name: "ceph"}}, nil)
 		time.Sleep(time.Minute + time.Second/2)
 		w.do(func() { w.hangs["nas"] = true })
@@ -150,14 +150,14 @@ func TestConfirmReportsOnlyProbesThatSucceeded(t *testing.T) {
 }
 
 func TestHowLongAStorageUsuallyTakesIsKnownAfterSomeProbes(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}}, nil)
 		time.Sleep(time.Second)
 		if got := n.Usual(); len(got) > 0 {
 			t.Errorf("after a second: %v", got)
 		}
 		time.Sleep(time.Minute)
-		w.do(func() { w.hangs["nas"] = true }) // one that takes long does not count for much
+		w.do(func() { w.hangs["nas"] = true }) // one slow probe barely affects the median
 		time.Sleep(6 * time.Second)
 		w.do(func() { w.hangs["nas"] = false })
 		time.Sleep(time.Minute)
@@ -168,12 +168,12 @@ func TestHowLongAStorageUsuallyTakesIsKnownAfterSomeProbes(t *testing.T) {
 }
 
 func TestAStorageThatFailsIsLost(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}}, nil)
 		time.Sleep(time.Minute + time.Second) // between two probes
 		w.do(func() { w.result["nas"] = errors.New("input/output error") })
 		time.Sleep(16 * time.Second)
-		// Probes begin at any moment, so it was four of them or five.
+		// Depending on when they began, there were four or five probes.
 		st := n.State()
 		if len(st.Storages) != 1 || st.Storages[0].Name != "nas" ||
 			strings.TrimLeft(st.Storages[0].Reason, "45") != " consecutive probes failed: input/output error" {
@@ -183,7 +183,7 @@ func TestAStorageThatFailsIsLost(t *testing.T) {
 }
 
 func TestAStorageThatCannotBeTriedIsInDoubtAndNotLost(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		w.result["nas"] = fmt.Errorf("%w: no memory", core.ErrUntried)
 		n.Set([]Target{{Name: "nas"}}, nil)
 		time.Sleep(time.Minute)
@@ -200,7 +200,7 @@ func TestAStorageThatCannotBeTriedIsInDoubtAndNotLost(t *testing.T) {
 }
 
 func TestAnErrorOfAGuestHasItsStorageProbedAtOnce(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas"}}, nil)
 		time.Sleep(time.Minute + 1500*time.Millisecond)
 		before := 0
@@ -218,7 +218,7 @@ func TestAnErrorOfAGuestHasItsStorageProbedAtOnce(t *testing.T) {
 }
 
 func TestSetTwiceIsOnceAndWhatIsNotNamedIsForgotten(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		for range 2 {
 			n.Set([]Target{{Name: "a"}, {Name: "b", Command: []string{"x"}}}, nil)
 			time.Sleep(time.Second)
@@ -233,7 +233,7 @@ func TestSetTwiceIsOnceAndWhatIsNotNamedIsForgotten(t *testing.T) {
 		if len(n.State().Storages) != 2 {
 			t.Errorf("%+v", n.State())
 		}
-		n.Set([]Target{{Name: "b", Command: []string{"y"}}}, nil) // b begins anew
+		n.Set([]Target{{Name: "b", Command: []string{"y"}}}, nil) // b is restarted
 		time.Sleep(time.Second)
 		wantState(t, n, State{})
 		w.do(func() {
@@ -246,7 +246,7 @@ func TestSetTwiceIsOnceAndWhatIsNotNamedIsForgotten(t *testing.T) {
 }
 
 func TestWhatIsSetAgainWakesNobody(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		time.Sleep(time.Second / 2)
 		for range 10 {
 			n.Set(nil, []string{"vmbr0"})
@@ -261,7 +261,7 @@ func TestWhatIsSetAgainWakesNobody(t *testing.T) {
 }
 
 func TestAStorageThatIsOnRecordAsLostBeginsAsThat(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		n.Set([]Target{{Name: "nas", Lost: true}}, nil)
 		for range 10 {
 			time.Sleep(2 * time.Second)
@@ -276,7 +276,7 @@ func TestAStorageThatIsOnRecordAsLostBeginsAsThat(t *testing.T) {
 }
 
 func TestALinkThatGoesDownIsTold(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		carries := func(yes bool) {
 			w.do(func() {
 				w.bridges["vmbr0"] = core.Bridge{There: true, Up: true, Cards: []core.Card{{Name: "eth0", Carries: yes, State: "down"}}}

@@ -21,57 +21,59 @@ import (
 )
 
 const (
-	question = "probe"
-	goodWord = "ok"
-	badWord  = "error "
-	// untriedWord comes before the text of a core.ErrUntried.
-	untriedWord = "untried "
-	// probeSize is what a probe writes: O_DIRECT wants whole blocks of the storage, and none has larger ones.
+	probeRequest = "probe"
+	okResponse   = "ok"
+	errorPrefix  = "error "
+	// inconclusivePrefix precedes the text of a core.ErrUntried.
+	inconclusivePrefix = "untried "
+	// probeSize is the number of bytes that a probe writes. O_DIRECT requires whole blocks, and no storage has larger
+	// ones.
 	probeSize = 4096
 )
 
-// Serve is a child's whole life: it carries out one probe for each question that it reads from in, until that ends. The end of in ends the context of the probe that is
-// under way, too, so that the programs which it runs do not outlive the child.
+// Serve is the main loop of a child. It runs one probe for each request on in, until EOF. EOF also cancels the probe in
+// progress, so that the programs that it runs do not outlive the child.
 func Serve(in io.Reader, out io.Writer, probe func(context.Context) error) error {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
-	questions := bufio.NewScanner(in)
+	requests := bufio.NewScanner(in)
 	lines := make(chan string)
-	go func() { // until in ends, or the process
+	go func() { // runs until EOF or process exit
 		defer close(lines)
 		defer cancel()
-		for questions.Scan() {
+		for requests.Scan() {
 			select {
-			case lines <- questions.Text():
+			case lines <- requests.Text():
 			case <-ctx.Done():
 				return
 			}
 		}
 	}()
 	for line := range lines {
-		if line != question {
-			return fmt.Errorf("unknown request %.40q: only %q is supported", line, question)
+		if line != probeRequest {
+			return fmt.Errorf("unknown request %.40q: only %q is supported", line, probeRequest)
 		}
-		answer := goodWord
+		response := okResponse
 		if err := probe(ctx); errors.Is(err, core.ErrUntried) {
-			answer = untriedWord + strconv.Quote(err.Error())
+			response = inconclusivePrefix + strconv.Quote(err.Error())
 		} else if err != nil {
-			answer = badWord + strconv.Quote(err.Error())
+			response = errorPrefix + strconv.Quote(err.Error())
 		}
-		if _, err := fmt.Fprintln(out, answer); err != nil {
+		if _, err := fmt.Fprintln(out, response); err != nil {
 			return fmt.Errorf("write response: %w", err)
 		}
 	}
-	return questions.Err()
+	return requests.Err()
 }
 
-// ProbeDir tries the storage in the directory dir: it writes a block into a file of its own and reads it back, both past
-// the page cache, so that it is the storage that answers. name tells the file from those of all other nodes that have this storage, those
-// of other clusters included. A full storage passes. It may hang for ever: call it in a child.
+// ProbeDir writes a block to its own file in dir and reads it back, bypassing the page cache so that the storage itself
+// must respond. name must be unique among all nodes that use the storage, including those of other clusters. A full
+// storage passes. ProbeDir can hang indefinitely, so call it in a child process.
 //
-// dir must be there: an empty mount point that nothing is mounted on is the caller's to tell.
+// dir must exist. The caller must check that it is not an empty mount point.
 func ProbeDir(dir, name string) error {
-	buf, err := unix.Mmap(-1, 0, 2*probeSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON) // O_DIRECT wants it aligned
+	// O_DIRECT requires alignment
+	buf, err := unix.Mmap(-1, 0, 2*probeSize, unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
 	if err != nil {
 		return fmt.Errorf("allocate memory: %w", err)
 	}
@@ -103,7 +105,7 @@ func ProbeDir(dir, name string) error {
 	return nil
 }
 
-// transfer opens path past the page cache, where the file system can do that, and moves b.
+// transfer opens path, with O_DIRECT if the file system supports it, and reads or writes b.
 func transfer(path string, flags int, b []byte, move func(fd int, p []byte, off int64) (int, error)) (err error) {
 	f, err := os.OpenFile(path, flags|unix.O_DIRECT, 0o600)
 	if errors.Is(err, unix.EINVAL) {
@@ -113,7 +115,7 @@ func transfer(path string, flags int, b []byte, move func(fd int, p []byte, off 
 		return err
 	}
 	defer func() { err = errors.Join(err, f.Close()) }()
-	// Harmless with O_DIRECT, and without it what makes a read go to the storage.
+	// Without O_DIRECT, this forces the read to reach the storage. With it, it is harmless.
 	_ = unix.Fadvise(int(f.Fd()), 0, 0, unix.FADV_DONTNEED)
 	n, err := move(int(f.Fd()), b, 0)
 	if err == nil && n != len(b) {
@@ -125,18 +127,18 @@ func transfer(path string, flags int, b []byte, move func(fd int, p []byte, off 
 	return nil
 }
 
-// answered turns a child's line into the probe's result.
-func answered(line string) error {
-	if line == goodWord {
+// parseResponse converts a line from the child into the probe's result.
+func parseResponse(line string) error {
+	if line == okResponse {
 		return nil
 	}
 	word, text, _ := strings.Cut(line, " ")
 	text, err := strconv.Unquote(text)
 	switch {
 	case err != nil:
-	case word+" " == badWord:
+	case word+" " == errorPrefix:
 		return errors.New(text)
-	case word+" " == untriedWord:
+	case word+" " == inconclusivePrefix:
 		return model.Errorf(core.ErrUntried, "%s", text)
 	}
 	return fmt.Errorf("invalid response from the probe: %.80q", line)

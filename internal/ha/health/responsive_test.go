@@ -10,7 +10,7 @@ import (
 )
 
 func TestOnlyANewProbeShowsThatAStorageResponds(t *testing.T) {
-	live(t, func(w *world, n *Node) {
+	runNode(t, func(w *world, n *Node) {
 		w.do(func() { w.result["iso"] = errors.New("read-only file system") })
 		n.Set([]Target{{Name: "nas"}, {Name: "ceph"}, {Name: "tank"}, {Name: "iso"}}, nil)
 		time.Sleep(time.Minute + time.Second)

@@ -14,22 +14,22 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Alarm is a double run, as this node saw it. Its durations are on the clock of the boot that raised it.
+// Alarm is a double run that this node detected. Its durations refer to the boot clock at the time it was raised.
 type Alarm struct {
 	core.Alarm
-	// Observer is the node that raised it, At when, for people.
+	// Observer is the node that raised the alarm. At is the wall-clock time, for display.
 	Observer string    `json:"observer"`
 	At       time.Time `json:"at"`
 }
 
-// Alarms returns those that nobody acknowledged, with the newest evidence.
+// Alarms returns the unacknowledged alarms, with their latest evidence.
 func (b *Beacon) Alarms() []Alarm {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return b.alarms()
 }
 
-// alarms is Alarms; b.mu is held.
+// alarms implements Alarms. b.mu must be held.
 func (b *Beacon) alarms() []Alarm {
 	var out []Alarm
 	for _, a := range b.detector.Alarms() {
@@ -38,8 +38,8 @@ func (b *Beacon) alarms() []Alarm {
 	return out
 }
 
-// Acknowledge ends an alarm: a person has seen it. If the guest goes on running twice, another is raised within seconds. Errors:
-// model.ErrNotFound, and that the file cannot be written; then the alarm stays.
+// Acknowledge clears an alarm. If the guest keeps running twice, a new one is raised within seconds. It returns
+// model.ErrNotFound for an unknown ID. If the alarm file cannot be written, the alarm stays.
 func (b *Beacon) Acknowledge(id string) error {
 	b.saving.Lock()
 	defer b.saving.Unlock()
@@ -59,7 +59,7 @@ func (b *Beacon) Acknowledge(id string) error {
 	return nil
 }
 
-// Found raises the alarm that this node came upon a QEMU that runs a guest of another's; the caller ends it.
+// Found raises an alarm for a local QEMU that runs another node's guest. The caller kills that process.
 func (b *Beacon) Found(f core.Found) {
 	b.mu.Lock()
 	raised := b.detector.Step(sys.BootTime(), f)
@@ -67,7 +67,7 @@ func (b *Beacon) Found(f core.Found) {
 	b.raise(raised)
 }
 
-// raise keeps new alarms and tells of them.
+// raise saves and reports new alarms.
 func (b *Beacon) raise(raised []core.Alarm) {
 	if len(raised) == 0 {
 		return
@@ -80,18 +80,18 @@ func (b *Beacon) raise(raised []core.Alarm) {
 	b.mu.Unlock()
 	b.save()
 	for _, a := range raised {
-		b.tell(Alarm{Alarm: a, Observer: b.cfg.Node, At: now})
+		b.report(Alarm{Alarm: a, Observer: b.cfg.Node, At: now})
 	}
 }
 
-func (b *Beacon) tell(a Alarm) {
+func (b *Beacon) report(a Alarm) {
 	b.cfg.Log.Error("DOUBLE RUN: "+a.String(), "alarm", a.ID, "vmid", int(a.VMID))
 	if b.cfg.OnAlarm != nil {
 		b.cfg.OnAlarm(a)
 	}
 }
 
-// save writes the file; if that is not possible, the alarms are in memory and saveAgain tries.
+// save writes the alarm file. If that fails, the alarms stay in memory and retrySave tries again.
 func (b *Beacon) save() {
 	b.saving.Lock()
 	defer b.saving.Unlock()
@@ -104,7 +104,7 @@ func (b *Beacon) save() {
 	b.mu.Unlock()
 }
 
-func (b *Beacon) saveAgain() {
+func (b *Beacon) retrySave() {
 	b.mu.Lock()
 	unsaved := b.unsaved
 	b.mu.Unlock()
@@ -128,7 +128,7 @@ func loadAlarms(file string) ([]Alarm, error) {
 	return alarms, nil
 }
 
-// saveAlarms replaces the file so that after a crash it is either the old or the new one.
+// saveAlarms replaces the file atomically.
 func saveAlarms(file string, alarms []Alarm) error {
 	data, err := json.MarshalIndent(alarms, "", "  ")
 	if err != nil {

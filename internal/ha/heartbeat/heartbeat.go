@@ -15,56 +15,57 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// DefaultPort is the UDP port of both networks: the next after the API's, which TCP alone uses.
+// DefaultPort is the UDP port on both networks. It follows the API's TCP port.
 const DefaultPort = 8007
 
-// linkEvery is how many looks pass between two looks at the networks' addresses: 2 s.
-const linkEvery = 8
+// samplesPerLinkCheck is the number of samples between two checks of the networks' addresses (2 s).
+const samplesPerLinkCheck = 8
 
-// What the pure half thinks with, for callers.
+// Aliases of core/heartbeat's types, for callers.
 type (
-	// Guest is a guest that runs here now.
+	// Guest is a guest that is running on this node.
 	Guest = core.Guest
-	// Key is a secret of the cluster's, at least core's MinSecret bytes, and its number.
+	// Key is a cluster secret of at least MinSecret bytes, with its ID.
 	Key = core.Key
-	// Silence says how long a member was not heard of.
+	// Silence is the time since a member's last heartbeat.
 	Silence = core.Silence
 )
 
-// Member is a member of the cluster and its addresses, by core.Network. An address that is not valid, or that is the same as the
-// first, is not used.
+// Member is a cluster member with its addresses, indexed by core.Network. An invalid address, or a second address that
+// equals the first, is not used.
 type Member struct {
 	Name  string
 	Addrs [2]netip.Addr
 }
 
-// Source is what a node says of itself. All methods answer from memory: they are called up to four times a second, and
-// while one blocks the node is silent.
+// Source provides the local state for heartbeats. Its methods must not block: they are called up to four times a
+// second, and no heartbeat is sent during a call.
 type Source interface {
-	// Running are the guests whose QEMU runs the guest at this moment: not frozen, not paused, not one that waits for a
-	// migration or was never continued, not the source of one that completes. What is not certain is left out.
+	// Running returns the guests that are certainly executing now. That excludes frozen and paused guests, those that
+	// were never resumed, migration targets that are still waiting, and sources of migrations that are completing.
 	Running(ctx context.Context) []Guest
-	// Members are all members; this node may be among them.
+	// Members returns all members, with or without this node.
 	Members() []Member
-	// Epoch is that of this node's lease.
+	// Epoch returns the epoch of this node's lease.
 	Epoch() uint64
-	// Keys are the secrets that are accepted, two at most. The first signs, so a new one is accepted everywhere before it is put first.
+	// Keys returns the accepted secrets, at most two. The first one signs, so all nodes must accept a new key before it
+	// is put first.
 	Keys() []Key
 }
 
-// Config says who beacons. All fields without another word are needed.
+// Config configures a Service. Fields are required unless noted.
 type Config struct {
 	Node string
 	Boot string // boot id of the machine
-	// Addrs are this node's addresses by core.Network. The second may be the same as the first; then there is one network.
+	// Addrs are this node's addresses, indexed by core.Network. They are equal if there is only one network.
 	Addrs [2]netip.Addr
-	// Port is that of all members; 0 means DefaultPort.
+	// Port is the port of all members. 0 means DefaultPort.
 	Port uint16
 	// StateDir is where alarms are kept, in double-runs.json.
 	StateDir string
 	Source   Source
-	// OnAlarm is called once for each alarm, also, before Start returns, for those that an earlier life of the agent left
-	// unacknowledged. It returns soon and calls nothing of the Beacon. It may be nil.
+	// OnAlarm, if not nil, is called once for each alarm. Start also calls it for the unacknowledged alarms from before
+	// a restart. It must return quickly and must not call the Service.
 	OnAlarm func(Alarm)
 	Log     *slog.Logger
 }
@@ -84,23 +85,23 @@ func (c Config) validate() error {
 	return nil
 }
 
-// Counters count datagrams and what became of them. They only rise.
+// Counters counts datagrams by outcome. The values only increase.
 type Counters struct {
 	core.Counters
-	// Sent and SendErrors are datagrams that the kernel took and refused.
+	// Sent and SendErrors count the datagrams that the kernel accepted and rejected.
 	Sent, SendErrors uint64
-	// Malformed, UnknownKey and Forged were not even read.
+	// Malformed, UnknownKey and Forged count datagrams that never reached the detector.
 	Malformed, UnknownKey, Forged uint64
 }
 
-// Beacon is a node's beacon. It is safe for concurrent use.
+// Service sends and receives a node's heartbeats. It is safe for concurrent use.
 type Beacon struct {
 	cfg   Config
 	file  string
 	links [2]*link
 	wg    sync.WaitGroup
 
-	saving sync.Mutex // held while the file is written, before mu
+	saving sync.Mutex // held while the file is written; acquired before mu
 
 	mu       sync.Mutex
 	detector *core.Detector
@@ -115,9 +116,9 @@ type Beacon struct {
 	rejections Rejections // guarded by mu
 }
 
-// Start begins to beacon and to listen, until ctx is done. An address that no interface has yet is waited
-// for. Errors: model.ErrInvalid for the configuration, model.ErrBusy if another program has the port, what the
-// file of alarms says if it cannot be read. After an error nothing is left.
+// Start sends and receives heartbeats until ctx is done. If no interface has an address yet, it keeps retrying in the
+// background. It returns model.ErrInvalid for a bad configuration, model.ErrBusy if the port is in use, or the error
+// from reading the alarm file. After an error, nothing is left running.
 func Start(ctx context.Context, cfg Config) (*Beacon, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, fmt.Errorf("start heartbeats: %w", err)
@@ -131,7 +132,7 @@ func Start(ctx context.Context, cfg Config) (*Beacon, error) {
 		return nil, fmt.Errorf("start heartbeats: %w", err)
 	}
 	now := sys.BootTime()
-	b.seq = uint64(now.Microseconds()) // above all that an earlier life of the agent used in this boot
+	b.seq = uint64(now.Microseconds()) // higher than any number that an earlier agent used during this boot
 	latched := make([]core.Alarm, len(alarms))
 	for i, a := range alarms {
 		latched[i], b.at[a.ID] = a.Alarm, a.At
@@ -143,7 +144,7 @@ func Start(ctx context.Context, cfg Config) (*Beacon, error) {
 			b.links[n].addr = netip.Addr{}
 		}
 	}
-	b.look(ctx) // whose datagrams with which keys are read from the first one on
+	b.sample(ctx) // load the members and keys before the first datagram arrives
 	for _, l := range b.links {
 		if err := l.ensure(ctx); errors.Is(err, model.ErrBusy) {
 			b.close()
@@ -151,19 +152,19 @@ func Start(ctx context.Context, cfg Config) (*Beacon, error) {
 		}
 	}
 	for _, a := range alarms {
-		b.tell(a)
+		b.report(a)
 	}
 	b.wg.Go(func() { b.loop(ctx) })
 	return b, nil
 }
 
-// Wait returns when everything has ended, which takes Start's context to be done.
+// Wait blocks until Start's context is done and all goroutines have exited.
 func (b *Beacon) Wait() { b.wg.Wait() }
 
-// close ends the sockets and waits for their readers.
+// close closes the sockets and waits for their readers.
 func (b *Beacon) close() {
 	for _, l := range b.links {
-		l.shut()
+		l.close()
 	}
 }
 
@@ -172,15 +173,15 @@ func (b *Beacon) loop(ctx context.Context) {
 	ticker := time.NewTicker(core.SampleEvery)
 	defer ticker.Stop()
 	for n := 0; ; n++ {
-		b.look(ctx)
+		b.sample(ctx)
 		if n%2 == 0 {
-			b.beat()
+			b.broadcast()
 		}
-		if n%linkEvery == linkEvery-1 {
+		if n%samplesPerLinkCheck == samplesPerLinkCheck-1 {
 			for _, l := range b.links {
-				_ = l.ensure(ctx) // it is kept in the link's status, and tried again
+				_ = l.ensure(ctx) // the error is kept in the link's status
 			}
-			b.saveAgain()
+			b.retrySave()
 		}
 		select {
 		case <-ctx.Done():
@@ -190,9 +191,9 @@ func (b *Beacon) loop(ctx context.Context) {
 	}
 }
 
-// look asks the source. The time is read before: what the answer says was true then or later, however long this process
-// is kept from running in between.
-func (b *Beacon) look(ctx context.Context) {
+// sample queries the source. It reads the clock first, so the result was true at that time or later, however long this
+// process is descheduled in between.
+func (b *Beacon) sample(ctx context.Context) {
 	at := sys.BootTime()
 	running, members, keys := b.cfg.Source.Running(ctx), b.cfg.Source.Members(), b.cfg.Source.Keys()
 	names := make([]string, len(members))
@@ -210,7 +211,7 @@ func (b *Beacon) look(ctx context.Context) {
 	b.raise(raised)
 }
 
-// setKeys takes over the keys that are good; b.mu is held.
+// setKeys adopts the keys that are long enough. b.mu must be held.
 func (b *Beacon) setKeys(keys []Key) {
 	var good []Key
 	for _, k := range keys[:min(2, len(keys))] {
@@ -221,8 +222,8 @@ func (b *Beacon) setKeys(keys []Key) {
 	b.keys = good
 }
 
-// beat sends one datagram to each member on each network.
-func (b *Beacon) beat() {
+// broadcast sends one datagram to each member on each network.
+func (b *Beacon) broadcast() {
 	b.mu.Lock()
 	b.seq++
 	keys, members := b.keys, b.members
@@ -240,8 +241,8 @@ func (b *Beacon) beat() {
 	}
 }
 
-// take reads a datagram that arrived.
-func (b *Beacon) take(n core.Network, from netip.Addr, data []byte) {
+// receive processes an incoming datagram.
+func (b *Beacon) receive(n core.Network, from netip.Addr, data []byte) {
 	b.mu.Lock()
 	keys := b.keys
 	b.mu.Unlock()
@@ -270,8 +271,8 @@ func (b *Beacon) take(n core.Network, from netip.Addr, data []byte) {
 	b.raise(raised)
 }
 
-// Heard is the time since the last authentic datagram of a member arrived, as long as this process was awake to hear it; ok is
-// false for this node and for whoever is no member.
+// Heard returns the time since a member's last authentic datagram, excluding time in which this process was suspended.
+// ok is false for this node and for non-members.
 func (b *Beacon) Heard(node string) (s Silence, ok bool) {
 	b.mu.Lock()
 	defer b.mu.Unlock()

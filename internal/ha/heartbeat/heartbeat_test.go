@@ -22,7 +22,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// source is what a node in a test says of itself.
+// source is the Source of a test node.
 type source struct {
 	mu      sync.Mutex
 	running []heartbeat.Guest
@@ -68,7 +68,7 @@ func key(id uint32) heartbeat.Key {
 	return heartbeat.Key{ID: id, Secret: []byte(fmt.Sprintf("%032d", id))}
 }
 
-// node is a beacon on loopback addresses of its own.
+// node is a Service on its own loopback addresses.
 type node struct {
 	*heartbeat.Beacon
 	*source
@@ -79,7 +79,7 @@ type node struct {
 	alarms []heartbeat.Alarm
 }
 
-func (n *node) told() []heartbeat.Alarm {
+func (n *node) reported() []heartbeat.Alarm {
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	return n.alarms
@@ -118,7 +118,7 @@ func member(i int) heartbeat.Member {
 	}}
 }
 
-// cluster makes nodes that are not yet started.
+// cluster creates nodes without starting them.
 func cluster(t *testing.T, count int) []*node {
 	t.Helper()
 	port := freePort(t)
@@ -159,11 +159,11 @@ func TestADoubleRunIsToldKeptAndAcknowledged(t *testing.T) {
 	testutil.Eventually(t, "n3 hears n2 on both networks", hears(nodes[2], "n2"))
 	nodes[0].run(100, 101)
 	nodes[1].run(100, 102)
-	for _, n := range nodes { // who takes part, and who only hears of it
-		testutil.Eventually(t, n.cfg.Node+" tells of the double run", func() bool { return len(n.told()) == 1 })
+	for _, n := range nodes { // both participants and observers
+		testutil.Eventually(t, n.cfg.Node+" reports the double run", func() bool { return len(n.reported()) == 1 })
 	}
 	n3 := nodes[2]
-	a := n3.told()[0]
+	a := n3.reported()[0]
 	if a.VMID != 100 || a.Runs[0].Node != "n1" || a.Runs[1].Node != "n2" || a.Runs[1].Epoch != 3 || a.Runs[1].Revision != 7 || a.Observer != "n3" || a.At.IsZero() {
 		t.Errorf("alarm: %+v", a)
 	}
@@ -172,8 +172,8 @@ func TestADoubleRunIsToldKeptAndAcknowledged(t *testing.T) {
 	n3.stop()
 	n3.alarms = nil
 	n3.start(t)
-	if told := n3.told(); len(told) != 1 || told[0].ID != a.ID || !told[0].At.Equal(a.At) {
-		t.Fatalf("told after a restart: %+v", told)
+	if reported := n3.reported(); len(reported) != 1 || reported[0].ID != a.ID || !reported[0].At.Equal(a.At) {
+		t.Fatalf("reported after a restart: %+v", reported)
 	}
 	testutil.Eventually(t, "n3 hears n1 after its restart", hears(n3, "n1"))
 	testutil.Eventually(t, "n1 hears n3 after its restart", hears(nodes[0], "n3"))
@@ -186,8 +186,8 @@ func TestADoubleRunIsToldKeptAndAcknowledged(t *testing.T) {
 	n3.stop()
 	n3.alarms = nil
 	n3.start(t)
-	if told := n3.told(); len(told) != 0 || len(n3.Alarms()) != 0 {
-		t.Errorf("told after the acknowledgement and a restart: %+v", told)
+	if reported := n3.reported(); len(reported) != 0 || len(n3.Alarms()) != 0 {
+		t.Errorf("reported after the acknowledgement and a restart: %+v", reported)
 	}
 }
 
@@ -195,14 +195,14 @@ func TestWhatWasFoundIsToldAndKept(t *testing.T) {
 	n := cluster(t, 2)[0]
 	n.start(t)
 	n.Found(core.Found{VMID: 100, Owner: "n2", Epoch: 3, Since: sys.BootTime()})
-	told := n.told()
-	if len(told) != 1 || !told[0].Found || told[0].At.IsZero() {
-		t.Fatalf("told %+v", told)
+	reported := n.reported()
+	if len(reported) != 1 || !reported[0].Found || reported[0].At.IsZero() {
+		t.Fatalf("reported %+v", reported)
 	}
 	n.stop()
 	n.alarms = nil
 	n.start(t)
-	if again := n.told(); len(again) != 1 || again[0].ID != told[0].ID || !again[0].Found {
+	if again := n.reported(); len(again) != 1 || again[0].ID != reported[0].ID || !again[0].Found {
 		t.Errorf("after a restart %+v", again)
 	}
 }
@@ -214,7 +214,7 @@ func TestAnAlarmThatCannotBeWrittenStays(t *testing.T) {
 	if err := os.WriteFile(n1.cfg.StateDir, []byte("no directory"), 0o600); err != nil {
 		t.Fatal(err)
 	}
-	// The file cannot even be looked for.
+	// The path of the file cannot be resolved.
 	if _, err := heartbeat.Start(t.Context(), n1.cfg); err == nil || !strings.Contains(err.Error(), "read alarms") {
 		t.Fatalf("started with an unreadable state: %v", err)
 	}
@@ -231,9 +231,9 @@ func TestAnAlarmThatCannotBeWrittenStays(t *testing.T) {
 	for _, n := range nodes {
 		n.run(100)
 	}
-	testutil.Eventually(t, "n1 tells of the double run though it cannot write", func() bool { return len(n1.told()) == 1 })
+	testutil.Eventually(t, "n1 reports the double run though it cannot write", func() bool { return len(n1.reported()) == 1 })
 	nodes[1].run()
-	if err := n1.Acknowledge(n1.told()[0].ID); err == nil || len(n1.Alarms()) != 1 {
+	if err := n1.Acknowledge(n1.reported()[0].ID); err == nil || len(n1.Alarms()) != 1 {
 		t.Errorf("acknowledged with %v; %d alarms stay", err, len(n1.Alarms()))
 	}
 	if err := os.Remove(n1.cfg.StateDir); err != nil {
@@ -310,7 +310,7 @@ func TestAPortThatIsTakenIsRefusedByName(t *testing.T) {
 	if _, err := heartbeat.Start(t.Context(), n.cfg); !errors.Is(err, model.ErrBusy) || !strings.Contains(err.Error(), at) {
 		t.Errorf("error %v, want that %s is taken", err, at)
 	}
-	// Nothing is left of the socket that could be opened.
+	// The socket that could be opened was closed again.
 	free, err := net.ListenPacket("udp", netip.AddrPortFrom(n.cfg.Addrs[0], n.cfg.Port).String())
 	if err != nil {
 		t.Fatal(err)

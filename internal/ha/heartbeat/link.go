@@ -19,20 +19,21 @@ import (
 )
 
 const (
-	// receiveBuffer holds a second of what 255 members send, with the kernel's overhead of 1.1 KB each; the kernel may grant less.
+	// receiveBuffer holds one second of datagrams from 255 members, including the kernel's overhead of 1.1 KB each. The
+	// kernel may grant less.
 	receiveBuffer = 2 << 20
-	// sendWithin bounds how long a beat may wait for a full send buffer.
-	sendWithin = core.SampleEvery / 2
+	// sendTimeout bounds how long a heartbeat may block on a full send buffer.
+	sendTimeout = core.SampleEvery / 2
 )
 
-// link is a network: the socket bound to its address and to the interface that has it.
+// link is the socket for one network, bound to its address and to the interface that has that address.
 type link struct {
 	b       *Beacon
 	network core.Network
 	addr    netip.Addr
 
 	mu    sync.Mutex
-	conn  *net.UDPConn // nil while there is none
+	conn  *net.UDPConn // nil without a socket
 	index int          // of the interface
 	ended chan struct{}
 	err   error
@@ -40,7 +41,8 @@ type link struct {
 	unsent map[string]string
 }
 
-// ensure has a socket on the interface that has the address now. It returns, and keeps for the status, why there is none.
+// ensure opens a socket on the interface that currently has the address, unless there is one. It records any error for
+// the status and returns it.
 func (l *link) ensure(ctx context.Context) error {
 	if !l.addr.IsValid() {
 		return nil
@@ -52,7 +54,7 @@ func (l *link) ensure(ctx context.Context) error {
 	if have && err == nil && index == old {
 		return nil
 	}
-	l.shut()
+	l.close()
 	if err == nil {
 		err = l.open(ctx, index)
 	}
@@ -60,7 +62,7 @@ func (l *link) ensure(ctx context.Context) error {
 	return err
 }
 
-// open makes the socket and starts its reader.
+// open creates the socket and starts its reader.
 func (l *link) open(ctx context.Context, index int) error {
 	at := netip.AddrPortFrom(l.addr, l.b.cfg.Port)
 	lc := net.ListenConfig{Control: func(_, _ string, c syscall.RawConn) error {
@@ -80,7 +82,7 @@ func (l *link) open(ctx context.Context, index int) error {
 		return fmt.Errorf("listen for heartbeats on %s/udp: %w", at, err)
 	}
 	conn := pc.(*net.UDPConn)
-	_ = conn.SetReadBuffer(receiveBuffer) // a smaller one loses datagrams only when the agent is kept from running
+	_ = conn.SetReadBuffer(receiveBuffer) // a smaller buffer loses datagrams only if the agent is starved of CPU
 	ended := make(chan struct{})
 	l.mu.Lock()
 	l.conn, l.index, l.ended = conn, index, ended
@@ -92,7 +94,7 @@ func (l *link) open(ctx context.Context, index int) error {
 	return nil
 }
 
-// read takes datagrams until the socket is closed or broken.
+// read receives datagrams until the socket is closed or fails.
 func (l *link) read(conn *net.UDPConn) {
 	buf := make([]byte, core.MaxDatagram+1)
 	for {
@@ -102,20 +104,20 @@ func (l *link) read(conn *net.UDPConn) {
 		}
 		if err != nil {
 			l.setErr(fmt.Errorf("receive heartbeats on %s: %w", l.addr, err))
-			return // ensure makes a new one
+			return // ensure opens a new socket
 		}
-		l.b.take(l.network, from.Addr(), buf[:n])
+		l.b.receive(l.network, from.Addr(), buf[:n])
 	}
 }
 
-// shut closes the socket and waits for its reader.
-func (l *link) shut() {
+// close closes the socket and waits for its reader.
+func (l *link) close() {
 	l.mu.Lock()
 	conn, ended := l.conn, l.ended
 	l.conn = nil
 	l.mu.Unlock()
 	if conn != nil {
-		_ = conn.Close() // nothing is buffered; the reader ends
+		_ = conn.Close() // nothing is buffered; the reader exits
 		<-ended
 	}
 }
@@ -129,7 +131,7 @@ func (l *link) sendAll(m core.Message, members []Member, key Key) {
 		return
 	}
 	m.Network = l.network
-	err := conn.SetWriteDeadline(time.Now().Add(sendWithin))
+	err := conn.SetWriteDeadline(time.Now().Add(sendTimeout))
 	var sent uint64
 	unsent := map[string]string{}
 	for _, to := range members {
@@ -149,12 +151,12 @@ func (l *link) sendAll(m core.Message, members []Member, key Key) {
 	l.b.counters.SendErrors += uint64(len(unsent))
 	l.b.mu.Unlock()
 	if sent > 0 {
-		err = nil // some member may have an address that cannot be reached
+		err = nil // an unreachable member is not a link failure
 	}
 	l.setState(err, unsent)
 }
 
-// send completes and signs m at the last moment.
+// send timestamps and signs m immediately before sending it.
 func (l *link) send(conn *net.UDPConn, m core.Message, addr netip.Addr, key Key) error {
 	l.b.mu.Lock()
 	m.Echo = l.b.detector.Echo(m.To)
@@ -169,7 +171,7 @@ func (l *link) send(conn *net.UDPConn, m core.Message, addr netip.Addr, key Key)
 // setErr records the state of a link that has not tried to send.
 func (l *link) setErr(err error) { l.setState(err, nil) }
 
-// setState keeps what is wrong with the network and logs it when it begins and ends.
+// setState records the link's error, and logs when the link goes down or comes back.
 func (l *link) setState(err error, unsent map[string]string) {
 	l.mu.Lock()
 	was := l.err
@@ -192,7 +194,7 @@ func isClosed(ch <-chan struct{}) bool {
 	}
 }
 
-// interfaceOf finds the interface that has addr. All of 127.0.0.0/8 is the loopback's.
+// interfaceOf returns the index of the interface that has addr. All of 127.0.0.0/8 belongs to the loopback interface.
 func interfaceOf(addr netip.Addr) (int, error) {
 	addrs, err := netlink.AddrList(nil, netlink.FAMILY_ALL)
 	if err != nil {

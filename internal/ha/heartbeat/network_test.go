@@ -26,7 +26,7 @@ import (
 
 const childVariable = "SAUH_BEACON_TEST_NODE"
 
-// TestMain is also the node in a network namespace of its own that TestACutNetworkShows starts.
+// TestMain also runs the child nodes, which the network tests start in their own network namespaces.
 func TestMain(m *testing.M) {
 	if name := os.Getenv(childVariable); name != "" {
 		if err := child(name); err != nil {
@@ -38,16 +38,16 @@ func TestMain(m *testing.M) {
 	os.Exit(m.Run())
 }
 
-// report is what a child says of itself.
+// report is the state that a child reports.
 type report struct {
 	Heard    heartbeat.Silence
 	Networks [2]heartbeat.NetworkStatus
 }
 
-// child beacons until its input ends. Each line of input makes it report.
+// child sends heartbeats until EOF on its input, and prints a report for each input line.
 func child(name string) error {
 	in := bufio.NewScanner(os.Stdin)
-	in.Scan() // the cables are there
+	in.Scan() // wait for the interfaces
 	cfg := heartbeat.Config{
 		Node: name, Boot: "boot of " + name, Log: slog.New(slog.DiscardHandler), StateDir: os.Args[len(os.Args)-1],
 		Source: &source{members: []heartbeat.Member{wired(1), wired(2)}, keys: []heartbeat.Key{key(1)}},
@@ -120,7 +120,7 @@ func check(t *testing.T, err error) {
 	}
 }
 
-// ask has the child report.
+// ask requests a report from the child.
 func (p *process) ask(t *testing.T) report {
 	t.Helper()
 	var r report
@@ -130,7 +130,7 @@ func (p *process) ask(t *testing.T) report {
 	return r
 }
 
-// cable lays one between two children and gives both ends an address.
+// cable connects two children and gives both ends an address.
 func cable(t *testing.T, dev string, network int, a, b *process) {
 	t.Helper()
 	far := "x" + dev
@@ -183,7 +183,7 @@ func TestACutNetworkShowsAndComesBack(t *testing.T) {
 	check(t, n2.ns.LinkSetUp(ring))
 	testutil.Eventually(t, "n1 hears n2 on cluster again", fresh(1))
 
-	// The whole interface goes, and with it the address; another one comes.
+	// Replace the interface that has the address.
 	check(t, n2.ns.LinkDel(ring))
 	testutil.Eventually(t, "both say that their address is gone", func() bool {
 		a, b := n1.ask(t).Networks[1], n2.ask(t).Networks[1]
@@ -206,7 +206,7 @@ func TestADatagramThatTakesTheOtherNetworksInterfaceIsNotHeard(t *testing.T) {
 	n1, n2 := startChild(t, "n1"), startChild(t, "n2")
 	cable(t, "mgmt", 0, n1, n2)
 	cable(t, "ring", 1, n1, n2)
-	// The cluster's addresses are routed over the management network, as a clever router would after a cut.
+	// Route the cluster addresses over the management network, as a router might after a link failure.
 	for i, p := range []*process{n1, n2} {
 		link, err := p.ns.LinkByName([]string{"mgmt", "xmgmt"}[i])
 		check(t, err)

@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Counters returns what was counted so far.
+// Counters returns the current counters.
 func (b *Beacon) Counters() Counters {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -21,7 +21,7 @@ func (b *Beacon) Counters() Counters {
 type NetworkStatus struct {
 	Network core.Network
 	Addr    netip.Addr // not valid if the network is not used
-	// Listening says that there is a socket. Err says why not, or why nothing can be sent.
+	// Listening is set if the socket is open. Err says why it is not, or why nothing can be sent.
 	Listening bool
 	Err       string
 	// Unsent has the error for each member to which the latest heartbeat could not be sent. It must not be changed.

@@ -1,11 +1,11 @@
-// Package ceph has a Ceph cluster refuse a node's writes (its OSD blocklist), for the
-// guests whose writable disks are all RBD images there.
+// Package ceph fences a node with Ceph's OSD blocklist. This covers the guests whose writable disks are all RBD images
+// in that Ceph cluster.
 //
-// It drives the programs ceph and rbd and is no client library. It starts and stops no guest.
+// It runs the ceph and rbd programs, and is not a client library. It does not start or stop guests.
 //
-// Invariants: an entry is made for ten years, because one that expires lets a QEMU that hung overwrite its
-// successor's blocks; it is taken back only on the word that the node's guests are dead; a guest
-// counts as covered only if every client that has its images open is refused. Start reading with [Blocklist].
+// Invariants: entries last ten years, because an expired entry would let a hung QEMU overwrite its successor's blocks.
+// An entry is removed only once the node's guests are confirmed dead. A guest is covered only if every client that has
+// its images open is blocklisted. Start reading at [Blocklist].
 package ceph
 
 import (
@@ -27,89 +27,89 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Expiry is how long an entry lasts, in seconds: ten years, longer than anything hangs.
+// Expiry is the lifetime of an entry in seconds: ten years, longer than any hang.
 const Expiry = 315360000
 
-// lasting is how long an entry must still last to count as one of ours.
-const lasting = 5 * 365 * 24 * time.Hour
+// minRemaining is the remaining lifetime that identifies an entry as Sauh's.
+const minRemaining = 5 * 365 * 24 * time.Hour
 
-// parallel is how many rbd processes run at once; each takes some 60 ms.
+// parallel is the number of concurrent rbd processes. Each takes about 60 ms.
 const parallel = 8
 
-// ErrAddress means that a node has no address that could be refused.
+// ErrAddress means that a node has no address that can be blocklisted.
 var ErrAddress = errors.New("the node has no address to blocklist")
 
-// ErrElsewhere means that a node speaks to Ceph from an address that nobody would refuse.
+// ErrUnlistedAddress means that a node connects to Ceph from an address that fencing would not blocklist.
 var ErrElsewhere = errors.New("Ceph cannot blocklist the node")
 
-// Config says whom to refuse, and how the cluster is reached.
+// Config specifies the node to blocklist and how to reach Ceph.
 type Config struct {
 	Node string
-	// Addresses are all IP addresses of the node from which it may speak to Ceph.
+	// Addresses are all IP addresses from which the node can connect to Ceph.
 	Addresses []string
 	Guests    []fence.Guest
-	// Members lists the IP addresses of all nodes of the cluster, for a rehearsal; nil for none.
+	// Members returns the IP addresses of all nodes, for Test. It may be nil.
 	Members func() []string
-	// Storages are those of storage.cfg that are on this Ceph.
+	// Storages are the storages in storage.cfg that use this Ceph cluster.
 	Storages []string
 	Conf     string // configuration file
 	User     string // without "client."
-	// Run runs a program to its end and returns its standard output; it obeys its context. sys.Output does.
+	// Run runs a program and returns its standard output, like sys.Output. It must honor its context.
 	Run func(ctx context.Context, argv ...string) ([]byte, error)
-	// Now is the clock of the evidence, Wall the date.
+	// Now is the clock for evidence, and Wall the wall clock.
 	Now  func() time.Duration
 	Wall func() time.Time
-	// Profile has the timings from which takeBackLimit is derived; the zero value is the default profile.
+	// Profile has the timings from which removeTimeout is derived. The zero value is the default profile.
 	Profile lease.Params
 }
 
-// Blocklist is the blocklist as far as it concerns one node. Its calls may overlap.
+// Blocklist manages the blocklist entries of one node. It is safe for concurrent use.
 type Blocklist struct{ cfg Config }
 
-// New makes one; nothing is run yet.
+// New returns a Blocklist without contacting Ceph.
 func New(cfg Config) *Blocklist { return &Blocklist{cfg: cfg} }
 
-// Ask looks whether the node is refused already. No refusal in the evidence means that it is not.
+// Query checks whether the node is already blocklisted. If it is not, the evidence is empty.
 func (b *Blocklist) Ask(ctx context.Context) (fence.Evidence, error) {
-	refused, err := b.refused(ctx)
-	if err != nil || !refused {
+	listed, err := b.blocklisted(ctx)
+	if err != nil || !listed {
 		return fence.Evidence{}, err
 	}
 	return b.evidence(ctx)
 }
 
-// Shoot has the node refused by all its addresses, waits until the cluster lists that, and then looks who has the
-// guests' images open. Idempotent.
+// Fence blocklists all of the node's addresses, verifies that Ceph lists the entries, and then checks which clients
+// have the guests' images open. It is idempotent.
 func (b *Blocklist) Shoot(ctx context.Context) (fence.Evidence, error) {
 	addresses, err := b.addresses()
 	if err != nil {
 		return fence.Evidence{}, err
 	}
-	refused, err := b.refuse(ctx, addresses)
-	if err == nil && !refused { // an entry that is there already, and shorter, is not lengthened
+	listed, err := b.add(ctx, addresses)
+	if err == nil && !listed { // Ceph does not extend an existing, shorter entry
 		if err := b.forAll(ctx, addresses, "rm"); err != nil {
 			return fence.Evidence{}, err
 		}
-		refused, err = b.refuse(ctx, addresses)
+		listed, err = b.add(ctx, addresses)
 	}
 	if err != nil {
 		return fence.Evidence{}, err
 	}
-	if !refused {
+	if !listed {
 		return fence.Evidence{}, fmt.Errorf("blocklist %s: %w: the entry was accepted but is not listed", b.cfg.Node, fence.ErrNotVerified)
 	}
 	return b.evidence(ctx)
 }
 
-// refuse makes the entries, and says whether the cluster lists them.
-func (b *Blocklist) refuse(ctx context.Context, addresses []netip.Addr) (bool, error) {
+// add adds the entries and reports whether Ceph lists them.
+func (b *Blocklist) add(ctx context.Context, addresses []netip.Addr) (bool, error) {
 	if err := b.forAll(ctx, addresses, "add", strconv.Itoa(Expiry)); err != nil {
 		return false, err
 	}
-	return b.refused(ctx)
+	return b.blocklisted(ctx)
 }
 
-// forAll does one thing with the entry of each address, at once.
+// forAll runs a blocklist command for all addresses concurrently.
 func (b *Blocklist) forAll(ctx context.Context, addresses []netip.Addr, verb string, args ...string) error {
 	errs := make([]error, len(addresses))
 	var wg sync.WaitGroup
@@ -125,15 +125,15 @@ func (b *Blocklist) forAll(ctx context.Context, addresses []netip.Addr, verb str
 	return nil
 }
 
-// Rehearse tries reading and writing the list with an address of no machine (RFC 5737), for a minute, and looks whether the node's guests speak to Ceph
-// from where it would be refused: ErrElsewhere.
+// Test adds, lists and removes a one-minute entry for a documentation address (RFC 5737). It returns ErrUnlistedAddress
+// if the node's guests connect to Ceph from an address that Fence would not blocklist.
 func (b *Blocklist) Rehearse(ctx context.Context) error {
-	const nobody = "192.0.2.254:0/1"
+	const testAddress = "192.0.2.254:0/1"
 	addresses, err := b.addresses()
 	if err != nil {
 		return err
 	}
-	if _, err := b.ceph(ctx, "osd", "blocklist", "add", nobody, "60"); err != nil {
+	if _, err := b.ceph(ctx, "osd", "blocklist", "add", testAddress, "60"); err != nil {
 		return err
 	}
 	entries, err := b.list(ctx)
@@ -143,18 +143,19 @@ func (b *Blocklist) Rehearse(ctx context.Context) error {
 	if !slices.ContainsFunc(entries, func(e entry) bool { return e.client == "192.0.2.254:0/1" }) {
 		return fmt.Errorf("%w: an entry was accepted but is not listed", fence.ErrNotVerified)
 	}
-	if _, err := b.ceph(ctx, "osd", "blocklist", "rm", nobody); err != nil {
+	if _, err := b.ceph(ctx, "osd", "blocklist", "rm", testAddress); err != nil {
 		return err
 	}
-	return b.recognize(ctx, addresses)
+	return b.checkClientAddresses(ctx, addresses)
 }
 
-// sure is how many guests must have their images open from elsewhere alone to be believed without a look at the others: each look costs a program or two.
-const sure = 3
+// sampleSize is the number of guests with only unknown client addresses after which checkClientAddresses stops. Each
+// check runs a program or two.
+const sampleSize = 3
 
-// recognize returns ErrElsewhere if guests have their images open, and none from the node's addresses. Other members do not count: a guest may just have come
-// from one.
-func (b *Blocklist) recognize(ctx context.Context, addresses []netip.Addr) error {
+// checkClientAddresses returns ErrUnlistedAddress if guests have their images open, but none from the node's addresses.
+// Addresses of other members are ignored, because a guest may just have migrated from one.
+func (b *Blocklist) checkClientAddresses(ctx context.Context, addresses []netip.Addr) error {
 	var members []string
 	if b.cfg.Members != nil {
 		members = b.cfg.Members()
@@ -169,7 +170,7 @@ func (b *Blocklist) recognize(ctx context.Context, addresses []netip.Addr) error
 		if i := slices.IndexFunc(clients, func(ip netip.Addr) bool { return !slices.Contains(members, ip.String()) }); i >= 0 {
 			elsewhere = append(elsewhere, clients[i])
 		}
-		if !recognized && len(elsewhere) == sure {
+		if !recognized && len(elsewhere) == sampleSize {
 			break
 		}
 	}
@@ -181,9 +182,10 @@ func (b *Blocklist) recognize(ctx context.Context, addresses []netip.Addr) error
 		ErrElsewhere, b.cfg.Node, elsewhere[0], strings.Join(b.cfg.Addresses, " and "))
 }
 
-// Release takes the lasting entries of the node back. dead must be of this node. still is asked right before each is taken back, and none is once it
-// returns an error: an entry has no owner, and a newer one has the same name.
-func (b *Blocklist) Release(ctx context.Context, dead fence.Dead, still func(context.Context) error) error {
+// Release removes the node's long-lived entries. dead must refer to this node. precheck is called right before each
+// removal and prevents it by returning an error. This is needed because an entry has no owner: one from a later fencing
+// has the same name.
+func (b *Blocklist) Release(ctx context.Context, dead fence.Dead, precheck func(context.Context) error) error {
 	if dead.Node != b.cfg.Node || dead.Epoch == 0 {
 		return fmt.Errorf("release %s: its guests are not confirmed to be stopped", b.cfg.Node)
 	}
@@ -195,27 +197,29 @@ func (b *Blocklist) Release(ctx context.Context, dead fence.Dead, still func(con
 	if err != nil {
 		return err
 	}
-	ours := slices.DeleteFunc(entries, func(e entry) bool { return !slices.Contains(addresses, e.ip) || e.until.Sub(b.cfg.Wall()) <= lasting })
+	ours := slices.DeleteFunc(entries, func(e entry) bool {
+		return !slices.Contains(addresses, e.ip) || e.until.Sub(b.cfg.Wall()) <= minRemaining
+	})
 	errs := make([]error, len(ours))
 	var wg sync.WaitGroup
-	for i, e := range ours { // at once: each takes a second on a busy machine
-		wg.Go(func() { errs[i] = b.takeBack(ctx, e, still) })
+	for i, e := range ours { // concurrently: each takes a second on a busy machine
+		wg.Go(func() { errs[i] = b.remove(ctx, e, precheck) })
 	}
 	wg.Wait()
 	return errors.Join(errs...)
 }
 
-// takeBackLimit bounds the time from the check that an entry may be removed to the end of its removal. A node that
-// passes the check is not suspect yet, so the removal ends before any manager can fence that node again.
-func takeBackLimit(p lease.Params) time.Duration {
+// removeTimeout bounds the time from the precheck to the end of an entry's removal. A node that passes the precheck is
+// not suspect yet, so the removal ends before any manager can fence that node again.
+func removeTimeout(p lease.Params) time.Duration {
 	const margin = 250 * time.Millisecond
 	return min(p.Stretch(3*time.Second), p.FenceDelay()-p.SuspectAfter()-margin)
 }
 
-func (b *Blocklist) takeBack(ctx context.Context, e entry, still func(context.Context) error) error {
-	ctx, cancel := context.WithTimeout(ctx, takeBackLimit(cmp.Or(b.cfg.Profile, lease.DefaultParams())))
+func (b *Blocklist) remove(ctx context.Context, e entry, precheck func(context.Context) error) error {
+	ctx, cancel := context.WithTimeout(ctx, removeTimeout(cmp.Or(b.cfg.Profile, lease.DefaultParams())))
 	defer cancel()
-	err := still(ctx)
+	err := precheck(ctx)
 	if err == nil {
 		_, err = b.ceph(ctx, "osd", "blocklist", "rm", e.client)
 	}
@@ -225,8 +229,8 @@ func (b *Blocklist) takeBack(ctx context.Context, e entry, still func(context.Co
 	return nil
 }
 
-// refused says whether every address of the node is refused as a whole, for good.
-func (b *Blocklist) refused(ctx context.Context) (bool, error) {
+// blocklisted reports whether every address of the node has a long-lived entry that covers all clients at that address.
+func (b *Blocklist) blocklisted(ctx context.Context) (bool, error) {
 	addresses, err := b.addresses()
 	if err != nil {
 		return false, err
@@ -237,7 +241,7 @@ func (b *Blocklist) refused(ctx context.Context) (bool, error) {
 	}
 	for _, a := range addresses {
 		whole := func(e entry) bool {
-			return e.ip == a && strings.HasSuffix(e.client, ":0/0") && e.until.Sub(b.cfg.Wall()) > lasting
+			return e.ip == a && strings.HasSuffix(e.client, ":0/0") && e.until.Sub(b.cfg.Wall()) > minRemaining
 		}
 		if !slices.ContainsFunc(entries, whole) {
 			return false, nil
@@ -246,7 +250,8 @@ func (b *Blocklist) refused(ctx context.Context) (bool, error) {
 	return true, nil
 }
 
-// evidence expects that the node is refused. Guests of which a client elsewhere has an image open are left out.
+// evidence lists the guests that the blocklist covers. The node must already be blocklisted. A guest is omitted if a
+// client at another address has one of its images open.
 func (b *Blocklist) evidence(ctx context.Context) (fence.Evidence, error) {
 	at := b.cfg.Now()
 	addresses, err := b.addresses()
@@ -281,7 +286,7 @@ func (b *Blocklist) evidence(ctx context.Context) (fence.Evidence, error) {
 	return fence.Evidence{Refusal: &r}, nil
 }
 
-// candidates are the guests that this Ceph alone can keep from writing.
+// candidates returns the guests whose writable disks are all in this Ceph cluster.
 func (b *Blocklist) candidates() []fence.Guest {
 	var out []fence.Guest
 	for _, g := range b.cfg.Guests {
@@ -293,13 +298,13 @@ func (b *Blocklist) candidates() []fence.Guest {
 	return out
 }
 
-// imageName says whether s is "pool/name", and no option.
+// imageName reports whether s has the form "pool/name" and cannot be mistaken for an option.
 func imageName(s string) bool {
 	pool, name, ok := strings.Cut(s, "/")
 	return ok && pool != "" && name != "" && !strings.HasPrefix(s, "-")
 }
 
-// clients are the addresses from which the guest's writable images are locked or watched.
+// clients returns the addresses that lock or watch the guest's writable images.
 func (b *Blocklist) clients(ctx context.Context, g fence.Guest) ([]netip.Addr, error) {
 	var out []netip.Addr
 	for _, d := range g.Disks {
@@ -323,7 +328,7 @@ func (b *Blocklist) clients(ctx context.Context, g fence.Guest) ([]netip.Addr, e
 	return out, nil
 }
 
-// addressesIn reads the addresses out of the answers of rbd lock ls and rbd status.
+// addressesIn extracts the addresses from the output of `rbd lock ls` and `rbd status`.
 func addressesIn(locks, status []byte) ([]netip.Addr, error) {
 	type client struct {
 		Address string `json:"address"`
@@ -365,7 +370,7 @@ func (b *Blocklist) list(ctx context.Context) ([]entry, error) {
 		return nil, err
 	}
 	var raw []struct{ Addr, Until string }
-	// Ceph writes a second list behind this one, of ranges.
+	// Ceph prints a second list, of ranges, after this one.
 	if err := json.NewDecoder(bytes.NewReader(text)).Decode(&raw); err != nil {
 		return nil, fmt.Errorf("read the blocklist: %w", err)
 	}
@@ -373,7 +378,7 @@ func (b *Blocklist) list(ctx context.Context) ([]entry, error) {
 	for _, r := range raw {
 		ip, client, err := parseClient(r.Addr)
 		if err != nil {
-			continue // a range, which is nobody's of ours
+			continue // a range; Sauh never adds those
 		}
 		until, err := time.Parse("2006-01-02T15:04:05.999999-0700", r.Until)
 		if err != nil {
@@ -384,7 +389,7 @@ func (b *Blocklist) list(ctx context.Context) ([]entry, error) {
 	return out, nil
 }
 
-// parseClient reads "10.77.0.11:0/4242", with or without the protocol that newer versions write before it.
+// parseClient parses "10.77.0.11:0/4242", with or without the protocol prefix of newer Ceph versions.
 func parseClient(s string) (netip.Addr, string, error) {
 	for _, protocol := range []string{"v1:", "v2:", "any:"} {
 		s = strings.TrimPrefix(s, protocol)

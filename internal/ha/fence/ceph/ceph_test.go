@@ -21,7 +21,8 @@ import (
 
 func disk(image string) fence.Disk { return fence.Disk{Storage: "fast", Writable: true, Image: image} }
 
-// setUp has four guests on n1: two by the book, one half on another storage, one whose image somebody else has open.
+// setUp puts four guests on n1: two ordinary ones, one partly on another storage, and one whose image another client
+// has open.
 func setUp(t *testing.T) (*fencetest.Ceph, ceph.Config) {
 	c := fencetest.NewCeph(t)
 	c.Image("rbd/vm-100", "10.77.0.11:0/1000")
@@ -75,7 +76,7 @@ func TestAnEntryThatExpiresIsNoRefusal(t *testing.T) {
 	if ev, err := ceph.New(cfg).Ask(t.Context()); err != nil || ev.Refusal != nil {
 		t.Errorf("%+v, %v", ev, err)
 	}
-	if ev, err := ceph.New(cfg).Shoot(t.Context()); err != nil || ev.Refusal == nil { // Ceph does not lengthen it
+	if ev, err := ceph.New(cfg).Shoot(t.Context()); err != nil || ev.Refusal == nil { // Ceph does not extend it
 		t.Errorf("with a short entry: %+v, %v", ev, err)
 	}
 }
@@ -123,7 +124,7 @@ func TestANodeWithoutAddressIsNotRefusedByHalf(t *testing.T) {
 	}
 }
 
-func agreed(context.Context) error { return nil }
+func allow(context.Context) error { return nil }
 
 func TestEntriesAreTakenBackOnlyOnceTheGuestsAreDeadAndOnlyOurs(t *testing.T) {
 	c, cfg := setUp(t)
@@ -135,16 +136,16 @@ func TestEntriesAreTakenBackOnlyOnceTheGuestsAreDeadAndOnlyOurs(t *testing.T) {
 	c.Block("10.77.0.11:0/77", 3600)   // Ceph's own
 	before := c.Blocked()
 	for _, dead := range []fence.Dead{{}, {Node: "n1"}, {Node: "n2", Epoch: 3}} {
-		if err := b.Release(t.Context(), dead, agreed); err == nil || !cmp.Equal(before, c.Blocked()) {
+		if err := b.Release(t.Context(), dead, allow); err == nil || !cmp.Equal(before, c.Blocked()) {
 			t.Errorf("%+v: %v", dead, err)
 		}
 	}
-	shot := errors.New("it was shot again")
-	if err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, func(context.Context) error { return shot }); !errors.Is(err, shot) || !cmp.Equal(before, c.Blocked()) {
-		t.Errorf("a node that was shot meanwhile: %v", err)
+	errFenced := errors.New("it was fenced again")
+	if err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, func(context.Context) error { return errFenced }); !errors.Is(err, errFenced) || !cmp.Equal(before, c.Blocked()) {
+		t.Errorf("a node that was fenced meanwhile: %v", err)
 	}
 	for range 2 {
-		if err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, agreed); err != nil {
+		if err := b.Release(t.Context(), fence.Dead{Node: "n1", Epoch: 3}, allow); err != nil {
 			t.Fatal(err)
 		}
 		if diff := cmp.Diff([]string{"10.77.0.12:0/0", "10.77.0.11:0/77"}, c.Blocked()); diff != "" {
@@ -207,6 +208,6 @@ func TestARehearsalNamesTheAddressFromWhichANodeSpeaksToCephWhereNobodyRefusesIt
 		t.Errorf("guests that just came from another node: %v", err)
 	}
 	if err := open("10.0.3.9", "10.77.0.11"); err != nil {
-		t.Errorf("one image that somebody else has open: %v", err)
+		t.Errorf("one image that another client has open: %v", err)
 	}
 }

@@ -11,14 +11,14 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Ceph is a fake cluster: programs ceph and rbd that keep a blocklist in a file and show the lockers and watchers that a
-// test wrote. Their answers have the form of Ceph 16.2.
+// Ceph is a fake cluster. Its ceph and rbd scripts keep a blocklist in a file and print the lockers and watchers that a
+// test has set, in the format of Ceph 16.2.
 type Ceph struct {
 	dir string
 	t   *testing.T
 }
 
-// NewCeph makes a fake cluster without images.
+// NewCeph creates a fake cluster without images.
 func NewCeph(t *testing.T) *Ceph {
 	t.Helper()
 	c := &Ceph{dir: t.TempDir(), t: t}
@@ -29,8 +29,8 @@ func NewCeph(t *testing.T) *Ceph {
 	return c
 }
 
-// cephScript understands osd blocklist add|rm|ls. A file hang, fail or forget beside it is a fault; forget takes
-// an entry and does not list it. As in Ceph, one that is there already stays as it is.
+// cephScript implements `osd blocklist add|rm|ls`. A file named hang, fail or forget next to it injects a fault; forget
+// accepts an entry but does not list it. As in Ceph, an existing entry is not changed.
 const cephScript = `#!/bin/sh
 cd '%s' || exit 1
 echo "ceph $*" >>calls
@@ -61,7 +61,7 @@ ls)
 esac
 `
 
-// rbdScript shows the files that Image wrote.
+// rbdScript prints the files that Image wrote.
 const rbdScript = `#!/bin/sh
 cd '%s' || exit 1
 echo "rbd $*" >>calls
@@ -80,7 +80,7 @@ func (c *Ceph) write(name, text string) {
 	}
 }
 
-// Image makes an image with clients such as "10.77.0.11:0/4242"; the first one holds the lock, all watch.
+// Image creates an image with clients such as "10.77.0.11:0/4242". All are watchers, and the first holds the lock.
 func (c *Ceph) Image(name string, clients ...string) {
 	c.t.Helper()
 	locks, watchers := []string{}, []string{}
@@ -95,10 +95,10 @@ func (c *Ceph) Image(name string, clients ...string) {
 	c.write(file+".status", `{"watchers":[`+strings.Join(watchers, ",")+"]}\n")
 }
 
-// Fault makes a file beside the programs: hang, fail, forget, rbd-hang.
+// Fault injects a fault: hang, fail, forget or rbd-hang.
 func (c *Ceph) Fault(name string) { c.t.Helper(); c.write(name, "") }
 
-// Blocked is the blocklist, an entry a line without its end.
+// Blocked returns the blocklisted addresses.
 func (c *Ceph) Blocked() []string {
 	c.t.Helper()
 	text, err := os.ReadFile(filepath.Join(c.dir, "blocklist"))
@@ -113,7 +113,7 @@ func (c *Ceph) Blocked() []string {
 	return out
 }
 
-// Block adds an entry by hand, for so many seconds.
+// Block adds an entry that expires after the given number of seconds.
 func (c *Ceph) Block(address string, seconds int) {
 	c.t.Helper()
 	if _, err := c.Run(c.t.Context(), "ceph", "osd", "blocklist", "add", address, fmt.Sprint(seconds)); err != nil {
@@ -121,7 +121,7 @@ func (c *Ceph) Block(address string, seconds int) {
 	}
 }
 
-// Run runs ceph or rbd of this cluster.
+// Run runs this cluster's ceph or rbd.
 func (c *Ceph) Run(ctx context.Context, argv ...string) ([]byte, error) {
 	return sys.Output(ctx, append([]string{filepath.Join(c.dir, argv[0])}, argv[1:]...)...)
 }

@@ -1,6 +1,7 @@
-// Package fencetest has the BMCs that fencing is tried on: Debian's IPMI simulator,
-// with power that the test controls; the Redfish BMC of package bmc on loopback; and a relay that does to datagrams what networks do.
+// Package fencetest provides fence devices for tests: Debian's IPMI simulator with a power state that the test
+// controls, the Redfish BMC of package bmc, a fake Ceph cluster, and a relay that injects network faults into
+// datagrams.
 //
-// It is no part of production. Each BMC hangs on the test that starts it and
-// uses loopback and a directory of its own. Start reading with [StartIPMISim] and [StartRedfish].
+// It is not used in production. Each BMC listens on loopback, has its own directory, and stops when its test ends.
+// Start reading at [StartIPMISim] and [StartRedfish].
 package fencetest

@@ -23,8 +23,8 @@ type IPMISim struct {
 	t              *testing.T
 }
 
-// StartIPMISim starts the IPMI simulator of Debian's package openipmi on a free port of the loopback. It ends with the test,
-// which is skipped if the program is not there. guid is the system's, 32 hexadecimal digits.
+// StartIPMISim runs ipmi_sim from Debian's package openipmi on a free loopback port until the test ends. It skips the
+// test if the program is missing. guid is the system GUID as 32 hexadecimal digits.
 func StartIPMISim(t *testing.T, guid string) *IPMISim {
 	t.Helper()
 	program, err := exec.LookPath(bmc.IPMISimProgram)
@@ -68,8 +68,8 @@ func StartIPMISim(t *testing.T, guid string) *IPMISim {
 	return s
 }
 
-// chassisScript is what ipmi_sim asks and tells about the chassis: "get power" and "set power 0". The file late
-// holds how many seconds an order takes, the file deaf makes it do nothing, the file says replaces the truth.
+// chassisScript handles "get power" and "set power 0" for ipmi_sim. Files inject faults: late delays a command by that
+// many seconds, deaf ignores commands, and says overrides the reported state.
 const chassisScript = `#!/bin/sh
 cd '%s' || exit 1
 case "$1" in
@@ -107,10 +107,10 @@ func (s *IPMISim) write(name, text string) {
 	}
 }
 
-// Set writes one of the files that the chassis obeys: power (1 or 0), says, late, slow, deaf.
+// Set writes one of the files that control the chassis: power (1 or 0), says, late, slow or deaf.
 func (s *IPMISim) Set(name, value string) { s.t.Helper(); s.write(name, value) }
 
-// Power is whether the chassis really has power.
+// Power reports whether the chassis really has power.
 func (s *IPMISim) Power() bool {
 	s.t.Helper()
 	text, err := os.ReadFile(filepath.Join(s.dir, "power"))
@@ -120,7 +120,7 @@ func (s *IPMISim) Power() bool {
 	return strings.TrimSpace(string(text)) == "1"
 }
 
-// Orders is what the BMC was told to do.
+// Commands returns the commands that the chassis has received.
 func (s *IPMISim) Orders() string {
 	s.t.Helper()
 	text, err := os.ReadFile(filepath.Join(s.dir, "orders"))

@@ -35,39 +35,39 @@ func StartHandler(t *testing.T, h http.Handler) (address, fingerprint string) {
 	return l.Addr().String(), fingerprint
 }
 
-// Box is a machine of the tests.
+// FakeMachine is an in-memory bmc.Machine.
 type Box struct {
 	// ID is its system UUID.
 	ID string
 
-	mu     sync.Mutex
-	off    bool // guarded by mu
-	orders int  // guarded by mu
+	mu       sync.Mutex
+	off      bool // guarded by mu
+	commands int  // guarded by mu
 }
 
-// On is whether it has power.
+// On reports whether the machine has power.
 func (b *Box) On() bool { b.mu.Lock(); defer b.mu.Unlock(); return !b.off }
 
-// PowerOff switches it off.
+// PowerOff powers the machine off.
 func (b *Box) PowerOff(context.Context) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.off = true
-	b.orders++
+	b.commands++
 	return nil
 }
 
-// PowerOn switches it on.
+// PowerOn powers the machine on.
 func (b *Box) PowerOn(context.Context) error {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	b.off = false
-	b.orders++
+	b.commands++
 	return nil
 }
 
-// UUID is its system UUID.
+// UUID returns the system UUID.
 func (b *Box) UUID() string { return b.ID }
 
-// Orders is how often it was switched.
-func (b *Box) Orders() int { b.mu.Lock(); defer b.mu.Unlock(); return b.orders }
+// Commands returns the number of power commands received.
+func (b *Box) Orders() int { b.mu.Lock(); defer b.mu.Unlock(); return b.commands }

@@ -7,24 +7,24 @@ import (
 	"testing"
 )
 
-// Relay passes datagrams between clients and a BMC, and lets a test see to what becomes of each answer.
+// Relay forwards datagrams between clients and a BMC, and lets a test drop, duplicate or modify them.
 type Relay struct {
-	// Address is where clients send to.
+	// Address is the address to which clients send.
 	Address string
 
 	conn   *net.UDPConn
 	target string
 
-	mu      sync.Mutex
-	answers filter                  // guarded by mu
-	asked   filter                  // guarded by mu
-	clients map[string]*net.UDPConn // by the client's address; guarded by mu
+	mu        sync.Mutex
+	responses filter                  // guarded by mu
+	requests  filter                  // guarded by mu
+	clients   map[string]*net.UDPConn // by the client's address; guarded by mu
 }
 
-// filter is what becomes of a datagram; the relay's mu is held.
+// filter maps a datagram to those that are forwarded in its place. It is called with the relay's mu held.
 type filter func([]byte) [][]byte
 
-// StartRelay starts a relay to target on loopback; it ends with the test. A target of "" is a black hole.
+// StartRelay runs a relay to target on loopback until the test ends. If target is "", it drops everything.
 func StartRelay(t *testing.T, target string) *Relay {
 	t.Helper()
 	conn, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -46,18 +46,18 @@ func StartRelay(t *testing.T, target string) *Relay {
 	return r
 }
 
-// Answers sets what clients get for each answer of the BMC; nil passes it on.
+// FilterResponses sets the filter for the BMC's datagrams. nil forwards them unchanged.
 func (r *Relay) Answers(f func(answer []byte) [][]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.answers = f
+	r.responses = f
 }
 
-// Asked sets what the BMC gets for each datagram of a client; nil passes it on.
+// FilterRequests sets the filter for the clients' datagrams. nil forwards them unchanged.
 func (r *Relay) Asked(f func(question []byte) [][]byte) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.asked = f
+	r.requests = f
 }
 
 func (r *Relay) forward(wg *sync.WaitGroup) {
@@ -74,13 +74,13 @@ func (r *Relay) forward(wg *sync.WaitGroup) {
 		if err != nil {
 			continue
 		}
-		for _, b := range r.pass(buf[:n], func() filter { return r.asked }) {
+		for _, b := range r.pass(buf[:n], func() filter { return r.requests }) {
 			_, _ = upstream.Write(b)
 		}
 	}
 }
 
-// pass calls one filter at a time, so that a test's filters may share what they know.
+// pass calls one filter at a time, so that a test's filters can share state.
 func (r *Relay) pass(b []byte, chosen func() filter) [][]byte {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -91,7 +91,7 @@ func (r *Relay) pass(b []byte, chosen func() filter) [][]byte {
 	return [][]byte{b}
 }
 
-// upstream is the client's own connection to the BMC.
+// upstream returns the client's own connection to the BMC.
 func (r *Relay) upstream(from net.Addr, wg *sync.WaitGroup) (*net.UDPConn, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -118,7 +118,7 @@ func (r *Relay) back(c *net.UDPConn, to net.Addr) {
 		if err != nil {
 			return
 		}
-		for _, b := range r.pass(buf[:n], func() filter { return r.answers }) {
+		for _, b := range r.pass(buf[:n], func() filter { return r.responses }) {
 			_, _ = r.conn.WriteTo(b, to)
 		}
 	}

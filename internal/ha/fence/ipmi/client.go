@@ -13,9 +13,9 @@ import (
 
 // Errors that a caller can test for.
 var (
-	// ErrAuth: user, password or privilege are wrong.
+	// ErrAuth means that the user, password or privilege level is wrong.
 	ErrAuth = errors.New("the BMC rejected the user name or password")
-	// ErrProtocol: the BMC answers something that IPMI does not allow.
+	// ErrProtocol means that a response violates the IPMI specification.
 	ErrProtocol = errors.New("invalid IPMI 2.0 response from the BMC")
 )
 
@@ -25,25 +25,24 @@ const (
 	CipherSHA256 = 17 // preferred
 )
 
-// Config says where a BMC is and how to speak to it.
+// Config specifies how to reach a BMC.
 type Config struct {
 	// Address is host:port; the port of IPMI is 623.
 	Address        string
 	User, Password string
 	// Cipher is CipherSHA256 or CipherSHA1; 0 tries them in this order.
 	Cipher int
-	// Resend is the time after which an unanswered datagram is sent again, at first; it doubles with each session
-	// that was begun in vain. 0 means 400 ms.
+	// Resend is the initial retransmission timeout. It doubles after each session that times out. 0 means 400 ms.
 	Resend time.Duration
-	// Now is the clock of the readings.
+	// Now is the clock that timestamps readings.
 	Now func() time.Duration
 }
 
-// Client reads and switches a machine's power through its BMC. It keeps no
-// session between calls. Each call ends with its context.
+// Client reads and changes a machine's power state through its BMC. It keeps no session between calls. Every call
+// honors its context.
 type Client struct{ cfg Config }
 
-// New makes a client; nothing is sent yet.
+// New returns a client without contacting the BMC.
 func New(cfg Config) *Client {
 	if cfg.Resend == 0 {
 		cfg.Resend = 400 * time.Millisecond
@@ -68,7 +67,8 @@ const (
 	privilegeOperate = 0x03
 )
 
-// Status reads the system's GUID and then its power, in one session. Asked is when the question about the power was sent.
+// Status reads the system GUID and then the power state, in one session. The reading starts when the power state
+// request is sent.
 func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 	var r fence.Reading
 	err := c.session(ctx, privilegeUser, func(s *session) error {
@@ -88,8 +88,8 @@ func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 	return r, nil
 }
 
-// PowerOff has the BMC cut the power if same says that the GUID is the node's; GUID and order go in one session. The
-// machine may still run when it returns: Status tells. Idempotent.
+// PowerOff sends the power-off command if same accepts the GUID, which is read in the same session. The machine may
+// still be running when it returns; use Status to check. It is idempotent.
 func (c *Client) PowerOff(ctx context.Context, same func(uuid string) error) error {
 	if err := c.setPower(ctx, same, powerDown); err != nil {
 		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
@@ -129,8 +129,8 @@ type CompletionError byte
 // Error names the code.
 func (e CompletionError) Error() string { return fmt.Sprintf("completion code %#02x", byte(e)) }
 
-// session opens a session, raises it to privilege, runs f and closes it. f may be run again in another session if the
-// BMC falls silent.
+// session opens a session, raises it to privilege, runs f and closes it. If the BMC stops responding, f may run again
+// in a new session.
 func (c *Client) session(ctx context.Context, privilege byte, f func(*session) error) error {
 	ciphers := []int{c.cfg.Cipher}
 	if c.cfg.Cipher == 0 {
@@ -143,12 +143,12 @@ func (c *Client) session(ctx context.Context, privilege byte, f func(*session) e
 	for resend := c.cfg.Resend; len(ciphers) > 0; resend *= 2 {
 		var again []int
 		for _, id := range ciphers {
-			err := c.with(ctx, id, privilege, resend, f)
+			err := c.trySuite(ctx, id, privilege, resend, f)
 			if errors.Is(err, errCipher) {
 				failed = append(failed, err)
 				continue
 			}
-			if !errors.Is(err, errSilent) {
+			if !errors.Is(err, errNoResponse) {
 				return err
 			}
 			if !errors.Is(err, errNoSession) { // the BMC has this suite
@@ -162,9 +162,9 @@ func (c *Client) session(ctx context.Context, privilege byte, f func(*session) e
 	return errors.Join(failed...)
 }
 
-// with is one session with one cipher suite. errCipher: the BMC does not have it, and f was not called. errSilent:
-// it may be tried again.
-func (c *Client) with(ctx context.Context, cipher int, privilege byte, resend time.Duration, f func(*session) error) error {
+// trySuite runs one session with one cipher suite. errCipher means that the BMC lacks the suite and f was not called.
+// errNoResponse means that the caller may retry.
+func (c *Client) trySuite(ctx context.Context, cipher int, privilege byte, resend time.Duration, f func(*session) error) error {
 	suite, err := suiteOf(cipher)
 	if err != nil {
 		return err
@@ -175,11 +175,11 @@ func (c *Client) with(ctx context.Context, cipher int, privilege byte, resend ti
 		return err
 	}
 	defer func() { _ = conn.Close() }()
-	// Whoever waits for a datagram is woken when the context ends.
+	// Interrupt a pending read when ctx is done.
 	defer context.AfterFunc(ctx, func() { _ = conn.SetReadDeadline(time.Unix(1, 0)) })()
 	s := &session{ctx: ctx, conn: conn, resend: resend, suite: suite}
 	if err := s.open(c.cfg.User, c.cfg.Password, privilege); err != nil {
-		return ended(ctx, err)
+		return wrapTimeout(ctx, err)
 	}
 	defer s.close()
 	_, err = s.command(netFnApp, cmdPrivilege, privilege)
@@ -189,18 +189,18 @@ func (c *Client) with(ctx context.Context, cipher int, privilege byte, resend ti
 	if err == nil {
 		err = f(s)
 	}
-	return ended(ctx, err)
+	return wrapTimeout(ctx, err)
 }
 
-// ended names the end of the context instead of what followed from it.
-func ended(ctx context.Context, err error) error {
+// wrapTimeout replaces an error that occurred after ctx was done with the context's cause.
+func wrapTimeout(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("timed out waiting for a response: %w", context.Cause(ctx))
 	}
 	return err
 }
 
-// guid asks for the system's GUID; "" if the BMC has none. The bytes are printed in their order.
+// guid returns the system GUID with its bytes in wire order, or "" if the BMC has none.
 func (s *session) guid() (string, error) {
 	b, err := s.command(netFnApp, cmdSystemGUID)
 	var code CompletionError
@@ -217,7 +217,7 @@ func (s *session) guid() (string, error) {
 		hex.EncodeToString(b[6:8]), hex.EncodeToString(b[8:10]), hex.EncodeToString(b[10:])), nil
 }
 
-// power asks for the chassis status. Bit 0 of its first byte says that the system has power.
+// power reads the chassis status. Bit 0 of the first byte is set if the system has power.
 func (s *session) power() (fence.PowerState, error) {
 	b, err := s.command(netFnChassis, cmdChassisStatus)
 	if err != nil {

@@ -25,7 +25,7 @@ func clientOf(s *fencetest.IPMISim, address string, cipher int) *ipmi.Client {
 	return ipmi.New(ipmi.Config{Address: address, User: s.User, Password: s.Password, Cipher: cipher, Now: now, Resend: 100 * time.Millisecond})
 }
 
-func anybody(string) error { return nil }
+func anyUUID(string) error { return nil }
 
 func mustBe(t *testing.T, c *ipmi.Client, want fence.PowerState) {
 	t.Helper()
@@ -42,17 +42,17 @@ func TestTheSimulatorIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	c := clientOf(sim, sim.Address, 0)
 	mustBe(t, c, fence.On)
-	if err := c.PowerOff(testutil.Context(t, time.Minute), anybody); err != nil {
+	if err := c.PowerOff(testutil.Context(t, time.Minute), anyUUID); err != nil {
 		t.Fatal(err)
 	}
 	mustBe(t, c, fence.Off)
 	if sim.Power() {
 		t.Error("the chassis still has power")
 	}
-	if err := c.PowerOff(testutil.Context(t, time.Minute), anybody); err != nil {
+	if err := c.PowerOff(testutil.Context(t, time.Minute), anyUUID); err != nil {
 		t.Errorf("a machine that is off: %v", err)
 	}
-	testutil.Must(t, c.PowerOn(testutil.Context(t, time.Minute), anybody))
+	testutil.Must(t, c.PowerOn(testutil.Context(t, time.Minute), anyUUID))
 	mustBe(t, c, fence.On)
 }
 
@@ -69,7 +69,7 @@ func TestASuiteThatTheBMCDoesNotHaveIsRefusedAndTheOtherTaken(t *testing.T) {
 
 func TestSuite3FollowsSilenceAndAnyRefusal(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
-	for _, status := range []byte{0, 0x01, 0x0a, 0x12} { // 0 stands for silence
+	for _, status := range []byte{0, 0x01, 0x0a, 0x12} { // 0 means no response
 		relay := fencetest.StartRelay(t, sim.Address)
 		relay.Answers(func(b []byte) [][]byte {
 			if b[5] == 0x11 && b[17] != 0 { // the refusal of suite 17
@@ -144,13 +144,13 @@ func TestLostAndDoubledDatagramsDoNoHarm(t *testing.T) {
 	}
 }
 
-// An answer to another question, and one of an earlier time, must never be taken for the state of the power.
+// A response to another or an earlier request must never be taken for the power state.
 func TestAnAnswerThatIsLateIsNotTakenForAnother(t *testing.T) {
 	sim := fencetest.StartIPMISim(t, guid)
 	relay := fencetest.StartRelay(t, sim.Address)
 	var old [][]byte
 	relay.Answers(func(b []byte) [][]byte {
-		out := append(append([][]byte{}, old...), b) // everything that was ever said, then the answer
+		out := append(append([][]byte{}, old...), b) // all earlier responses, then the current one
 		old = append(old, b)
 		return out
 	})
@@ -172,7 +172,7 @@ func TestDatagramsThatAreNotAuthenticAreDropped(t *testing.T) {
 	forging := false
 	relay.Answers(func(b []byte) [][]byte {
 		if b[5]&0xc0 == 0 {
-			if forging { // the client has taken nothing from the first session and opens another
+			if forging { // the client accepted nothing in the first session and opens another
 				cancel()
 			}
 			return [][]byte{b} // the handshake

@@ -1,10 +1,10 @@
-// Package ipmi speaks IPMI 2.0 over the network (RMCP+) with a BMC, as much of it as
-// fencing needs: power state, power off, system GUID.
+// Package ipmi implements the part of IPMI 2.0 over LAN (RMCP+) that fencing needs: power state, power control and the
+// system GUID.
 //
-// It is not a general IPMI client: no IPMI 1.5, no cipher suite without
-// authentication, integrity and encryption, no sensors.
+// It is not a general IPMI client: it has no IPMI 1.5, no sensors, and no cipher suite without authentication,
+// integrity and encryption.
 //
-// Invariant: an answer counts only if it belongs to the question, by session, sequence number and
-// command, and carries the right authentication code. So a datagram that is late, doubled or forged is
-// never a state of the power. docs/adr/0010 says why this is no library. Start reading with [Client].
+// Invariant: a response is accepted only if its session, sequence number and command match the request and its
+// authentication code is valid. A late, duplicated or forged datagram is therefore never taken for the power state.
+// docs/adr/0010 explains why Sauh does not use a library. Start reading at [Client].
 package ipmi

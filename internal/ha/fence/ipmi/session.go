@@ -13,17 +13,17 @@ import (
 	"time"
 )
 
-// errCipher: the BMC does not have the cipher suite.
 var errCipher = errors.New("the BMC does not support the cipher suite")
 
-// errSilent: no answer came. A BMC that lost track of a session never answers in it again, so the whole is begun anew.
-var errSilent = errors.New("the BMC is not responding")
+// errNoResponse means that a request timed out. A BMC that has lost a session never responds in it again, so the caller
+// opens a new one.
+var errNoResponse = errors.New("the BMC is not responding")
 
-// errNoSession is errSilent for the first message of a session.
-var errNoSession = fmt.Errorf("%w to the request for a session", errSilent)
+// errNoSession is errNoResponse for the first message of a session.
+var errNoSession = fmt.Errorf("%w to the request for a session", errNoResponse)
 
-// sends is how often a datagram is sent in one session.
-const sends = 2
+// maxSends is how often a request is sent within one session.
+const maxSends = 2
 
 // Payload types of RMCP+.
 const (
@@ -41,16 +41,16 @@ const (
 	authTypeRMCPPlus = 0x06
 	rmcpClassIPMI    = 0x07
 
-	// byName in RAKP 1's role: the user is found by name alone.
+	// byName in RAKP 1's role selects name-only user lookup.
 	byName = 0x10
 
 	consoleAddress = 0x81
 	bmcAddress     = 0x20
 )
 
-// session is one session with a BMC, from the first datagram to the last. One question is under way at a time.
+// session is a session with a BMC. It has one outstanding request at a time.
 type session struct {
-	ctx    context.Context // of the call that the session lives in
+	ctx    context.Context // of the call that owns the session
 	conn   net.Conn
 	resend time.Duration
 	suite  suite
@@ -58,13 +58,13 @@ type session struct {
 	consoleID, bmcID uint32
 	tag              byte // of the messages that open the session
 	sequence         uint32
-	heard            uint32 // highest sequence number of the BMC
-	question         byte   // sequence number of the IPMI message, 6 bits
+	bmcSequence      uint32 // highest sequence number received from the BMC
+	requestSeq       byte   // sequence number of the IPMI message, 6 bits
 	keys             keys
 }
 
-// open does the three exchanges after which both sides have shown that they know the password. No more
-// than privilege is asked for: the user needs to have no more.
+// open performs the three handshake exchanges in which both sides prove that they know the password. It requests only
+// the given privilege level, so the user needs no higher one.
 func (s *session) open(user, password string, privilege byte) error {
 	if len(user) > 16 || len(password) > 20 {
 		return fmt.Errorf("%w: IPMI allows at most 16 characters for the user name and 20 for the password", ErrAuth)
@@ -75,11 +75,11 @@ func (s *session) open(user, password string, privilege byte) error {
 	h := handshake{password: []byte(password), user: []byte(user), console: random[:16], role: byName | privilege}
 
 	body := slices.Concat([]byte{0, privilege, 0, 0}, le32(s.consoleID), s.suite.proposal())
-	answer, err := s.shake(payloadOpenRequest, payloadOpenResponse, body, 36)
+	answer, err := s.handshakeStep(payloadOpenRequest, payloadOpenResponse, body, 36)
 	switch {
-	case errors.Is(err, errSilent):
+	case errors.Is(err, errNoResponse):
 		return errNoSession
-	case errors.Is(err, ErrAuth), errors.Is(err, ErrProtocol): // BMCs refuse a suite with all kinds of status
+	case errors.Is(err, ErrAuth), errors.Is(err, ErrProtocol): // BMCs reject a suite with various status codes
 		return fmt.Errorf("%w, or %w", err, errCipher)
 	case err != nil:
 		return err
@@ -90,7 +90,7 @@ func (s *session) open(user, password string, privilege byte) error {
 	s.bmcID = binary.LittleEndian.Uint32(answer[8:])
 
 	body = slices.Concat([]byte{0, 0, 0, 0}, le32(s.bmcID), h.console, []byte{h.role, 0, 0, byte(len(user))}, h.user)
-	answer, err = s.shake(payloadRAKP1, payloadRAKP2, body, 40)
+	answer, err = s.handshakeStep(payloadRAKP1, payloadRAKP2, body, 40)
 	if err != nil {
 		return err
 	}
@@ -101,7 +101,7 @@ func (s *session) open(user, password string, privilege byte) error {
 
 	s.keys = h.keys(s.suite)
 	body = slices.Concat([]byte{0, 0, 0, 0}, le32(s.bmcID), h.consoleProof(s.suite, s.consoleID))
-	answer, err = s.shake(payloadRAKP3, payloadRAKP4, body, 8)
+	answer, err = s.handshakeStep(payloadRAKP3, payloadRAKP4, body, 8)
 	if err != nil {
 		return err
 	}
@@ -111,8 +111,8 @@ func (s *session) open(user, password string, privilege byte) error {
 	return nil
 }
 
-// shake is one exchange of the handshake; the answer has at least length bytes and status 0.
-func (s *session) shake(ask, want byte, body []byte, length int) ([]byte, error) {
+// handshakeStep performs one exchange of the handshake. The response has at least length bytes and status 0.
+func (s *session) handshakeStep(ask, want byte, body []byte, length int) ([]byte, error) {
 	s.tag++
 	body[0] = s.tag
 	packet := slices.Concat(rmcpHeader(), []byte{authTypeRMCPPlus, ask}, le32(0), le32(0), le16(len(body)), body)
@@ -122,7 +122,7 @@ func (s *session) shake(ask, want byte, body []byte, length int) ([]byte, error)
 			return false
 		}
 		answer = p.payload
-		refused := answer[1] != 0 // then nothing need follow
+		refused := answer[1] != 0 // a rejection may have no further fields
 		return refused || len(answer) >= 8 && binary.LittleEndian.Uint32(answer[4:]) == s.consoleID
 	})
 	if err != nil {
@@ -150,16 +150,17 @@ func statusError(status byte) error {
 	return fmt.Errorf("%w: the session was refused with status %#02x", ErrProtocol, status)
 }
 
-// command sends one IPMI command and returns the data of its answer. A completion code other than 0 is a CompletionError.
+// command sends one IPMI command and returns the response data. A nonzero completion code is returned as a
+// CompletionError.
 func (s *session) command(netFn, number byte, data ...byte) ([]byte, error) {
-	s.question = (s.question + 1) & 0x3f
+	s.requestSeq = (s.requestSeq + 1) & 0x3f
 	head := []byte{bmcAddress, netFn << 2}
-	rest := append([]byte{consoleAddress, s.question << 2, number}, data...)
+	rest := append([]byte{consoleAddress, s.requestSeq << 2, number}, data...)
 	message := slices.Concat(head, []byte{checksum(head)}, rest, []byte{checksum(rest)})
 	var answer []byte
 	match := func(p datagram) bool {
 		m, ok := s.unseal(p)
-		if !ok || len(m) < 8 || m[1]>>2 != netFn|1 || m[4]>>2 != s.question || m[5] != number {
+		if !ok || len(m) < 8 || m[1]>>2 != netFn|1 || m[4]>>2 != s.requestSeq || m[5] != number {
 			return false
 		}
 		if checksum(m[:2]) != m[2] || checksum(m[3:len(m)-1]) != m[len(m)-1] {
@@ -168,7 +169,7 @@ func (s *session) command(netFn, number byte, data ...byte) ([]byte, error) {
 		answer = m[6 : len(m)-1]
 		return true
 	}
-	// Each time that it is sent it is a new packet with a number of its own: one that arrives twice is dropped by the BMC.
+	// Each retransmission gets a new session sequence number, because the BMC drops duplicates.
 	if err := s.exchangeNew(func() []byte { return s.seal(message) }, match); err != nil {
 		return nil, err
 	}
@@ -178,11 +179,11 @@ func (s *session) command(netFn, number byte, data ...byte) ([]byte, error) {
 	return answer[1:], nil
 }
 
-// close says goodbye and does not wait for an answer: BMCs have few sessions to give.
+// close releases the session, because BMCs have few. It does not wait for the response.
 func (s *session) close() {
 	body := le32(s.bmcID)
 	head := []byte{bmcAddress, netFnApp << 2}
-	rest := append([]byte{consoleAddress, (s.question + 1) << 2, cmdCloseSession}, body...)
+	rest := append([]byte{consoleAddress, (s.requestSeq + 1) << 2, cmdCloseSession}, body...)
 	_ = s.conn.SetWriteDeadline(time.Now().Add(100 * time.Millisecond))
 	_, _ = s.conn.Write(s.seal(slices.Concat(head, []byte{checksum(head)}, rest, []byte{checksum(rest)})))
 }
@@ -191,11 +192,11 @@ func (s *session) exchange(packet []byte, match func(datagram) bool) error {
 	return s.exchangeNew(func() []byte { return packet }, match)
 }
 
-// exchangeNew sends what next makes until a datagram matches, the context ends, or nothing came (errSilent). What
-// does not match is dropped.
+// exchangeNew sends the packets that next returns until a response matches, the context is done, or all attempts time
+// out (errNoResponse). It drops datagrams that do not match.
 func (s *session) exchangeNew(next func() []byte, match func(datagram) bool) error {
 	buf := make([]byte, 1024)
-	for range sends {
+	for range maxSends {
 		if err := s.ctx.Err(); err != nil {
 			return err
 		}
@@ -217,5 +218,5 @@ func (s *session) exchangeNew(next func() []byte, match func(datagram) bool) err
 			}
 		}
 	}
-	return errSilent
+	return errNoResponse
 }

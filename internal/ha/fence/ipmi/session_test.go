@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/fence"
 )
 
-// pair is a session and a BMC's side of it, with keys that nobody had to agree on.
+// pair returns both sides of a session with preset keys.
 func pair(t *testing.T) (console, bmc *session, server *net.UDPConn) {
 	t.Helper()
 	server, err := net.ListenUDP("udp4", &net.UDPAddr{IP: net.IPv4(127, 0, 0, 1)})
@@ -32,7 +32,7 @@ func pair(t *testing.T) (console, bmc *session, server *net.UDPConn) {
 	return console, bmc, server
 }
 
-// answer is an answer to question with a chassis status.
+// answer builds a response with a chassis status.
 func answer(question, netFn, number byte, status ...byte) []byte {
 	head := []byte{consoleAddress, (netFn | 1) << 2}
 	rest := append([]byte{bmcAddress, question << 2, number, 0}, status...)

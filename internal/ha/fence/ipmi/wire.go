@@ -49,14 +49,14 @@ func (s suite) mac(key []byte, parts ...[]byte) []byte {
 	return h.Sum(nil)
 }
 
-// handshake is what both sides tell each other in RAKP messages 1 to 4 (specification, 13.20 to 13.24).
+// handshake holds the values exchanged in RAKP messages 1 to 4 (specification, 13.20 to 13.24).
 type handshake struct {
 	password, user     []byte
 	console, bmc, guid []byte
 	role               byte
 }
 
-// keys of a session: integrity, and encryption. sik is the key that both are made from.
+// keys holds a session's integrity and encryption keys, and the session integrity key (sik) that both derive from.
 type keys struct{ sik, integrity, encryption []byte }
 
 func (h handshake) identity() []byte { return append([]byte{h.role, byte(len(h.user))}, h.user...) }
@@ -83,7 +83,7 @@ func (h handshake) keys(s suite) keys {
 	}
 }
 
-// datagram is an RMCP+ packet taken apart.
+// datagram is a parsed RMCP+ packet.
 type datagram struct {
 	flags    byte // encrypted, authenticated
 	kind     byte // payload type
@@ -101,7 +101,7 @@ const (
 
 func rmcpHeader() []byte { return []byte{0x06, 0x00, 0xff, rmcpClassIPMI} }
 
-// parseDatagram checks the form only. Everything in it is a copy.
+// parseDatagram checks only the syntax. The result does not alias b.
 func parseDatagram(b []byte) (datagram, bool) {
 	if len(b) < rmcpLength+sessionLength || b[0] != 0x06 || b[3] != rmcpClassIPMI || b[4] != authTypeRMCPPlus {
 		return datagram{}, false
@@ -161,15 +161,15 @@ func (s *session) seal(message []byte) []byte {
 	return append(rmcpHeader(), packet...)
 }
 
-// unseal returns the message of a datagram that is this session's, new and authentic.
+// unseal returns the message in a datagram if it is authentic, new and belongs to this session.
 func (s *session) unseal(d datagram) ([]byte, bool) {
-	if d.kind != payloadIPMI || d.flags != encrypted|authenticated || d.session != s.consoleID || d.sequence <= s.heard {
+	if d.kind != payloadIPMI || d.flags != encrypted|authenticated || d.session != s.consoleID || d.sequence <= s.bmcSequence {
 		return nil, false
 	}
 	if !hmac.Equal(d.code, s.suite.mac(s.keys.integrity, d.covered)[:s.suite.truncated]) {
 		return nil, false
 	}
-	s.heard = d.sequence
+	s.bmcSequence = d.sequence
 	if len(d.payload) < 2*aes.BlockSize || len(d.payload)%aes.BlockSize != 0 {
 		return nil, false
 	}

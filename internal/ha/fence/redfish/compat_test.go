@@ -29,7 +29,7 @@ func TestRedirectsToTheFinalSlashAreFollowed(t *testing.T) {
 				req.URL.Path = path
 				r.bmc.ServeHTTP(w, req)
 			})
-			err := redfish.New(r.cfg).PowerOff(t.Context(), anybody)
+			err := redfish.New(r.cfg).PowerOff(t.Context(), anyUUID)
 			if err != nil || r.machine.Orders() != 1 || r.bmc.Sessions() != 0 {
 				t.Errorf("%d, session %v: %v, %d orders, %d sessions", status, session, err, r.machine.Orders(), r.bmc.Sessions())
 			}

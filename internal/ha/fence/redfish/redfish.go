@@ -1,11 +1,10 @@
-// Package redfish reads and switches a machine's power through a BMC that speaks
-// Redfish (DMTF DSP0266), as much of it as fencing needs: one ComputerSystem's
-// PowerState, UUID and ComputerSystem.Reset.
+// Package redfish implements the part of Redfish (DMTF DSP0266) that fencing needs: the PowerState, UUID and Reset
+// action of one ComputerSystem.
 //
-// It is not a general Redfish client, and follows neither redirects nor links to other hosts.
+// It is not a general Redfish client, and never follows a redirect or link to another host.
 //
-// Invariant: nothing is sent to a BMC whose certificate is not the pinned one, not even the
-// user's name. Start reading with [Client].
+// Invariant: nothing, not even the user name, is sent to a BMC that does not present the pinned certificate. Start
+// reading at [Client].
 package redfish
 
 import (
@@ -30,39 +29,39 @@ import (
 
 // Errors that a caller can test for.
 var (
-	// ErrAuth: user or password are wrong, or the user may not do it.
+	// ErrAuth means that the user or password is wrong, or that the user lacks the privilege.
 	ErrAuth = errors.New("the BMC rejected the user name or password")
-	// ErrCertificate: the certificate is not the pinned one.
+	// ErrCertificate means that the certificate is not the pinned one.
 	ErrCertificate = errors.New("the BMC certificate does not match the configured fingerprint")
-	// ErrProtocol: the answer is not what Redfish demands.
+	// ErrProtocol means that a response violates the Redfish specification.
 	ErrProtocol = errors.New("invalid Redfish response from the BMC")
 )
 
-// maxAnswer bounds an answer in bytes; a ComputerSystem has some 10 KiB.
-const maxAnswer = 1 << 20
+// maxResponse bounds a response in bytes. A ComputerSystem has about 10 KiB.
+const maxResponse = 1 << 20
 
-// Config says where a BMC is and how to speak to it.
+// Config specifies how to reach a BMC.
 type Config struct {
 	Address        string // host:port
 	User, Password string
 	Fingerprint    string // SHA-256 of the certificate, in hexadecimal
-	// System is the path of the ComputerSystem; "" takes the only one.
+	// System is the path of the ComputerSystem. "" selects the only one.
 	System string
-	// Session logs in and out for each call; otherwise each request has the password.
+	// Session logs in and out for each call. Otherwise each request uses basic authentication.
 	Session bool
 	// LegacyTLS also offers RSA key exchange, which has no forward secrecy.
 	LegacyTLS bool
-	// Now is the clock of the readings.
+	// Now is the clock that timestamps readings.
 	Now func() time.Duration
 }
 
-// Client speaks to one BMC. It keeps no connection between calls. Each call ends with its context.
+// Client talks to one BMC. It keeps no connection between calls. Every call honors its context.
 type Client struct{ cfg Config }
 
-// New makes a client; nothing is sent yet.
+// New returns a client without contacting the BMC.
 func New(cfg Config) *Client { return &Client{cfg: cfg} }
 
-// Status reads power and UUID in one request. Asked is when it was sent.
+// Status reads the power state and the UUID in one request. The reading starts when that request is sent.
 func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 	var r fence.Reading
 	err := c.call(ctx, func(s *session) error {
@@ -76,8 +75,8 @@ func (c *Client) Status(ctx context.Context) (fence.Reading, error) {
 	return r, nil
 }
 
-// PowerOff has the BMC cut the power if same says that the UUID is the node's. The machine may still run when it
-// returns: Status tells. Idempotent.
+// PowerOff sends the power-off command if same accepts the UUID. The machine may still be running when it returns; use
+// Status to check. It is idempotent.
 func (c *Client) PowerOff(ctx context.Context, same func(uuid string) error) error {
 	if err := c.setPower(ctx, same, fence.Off, "ForceOff"); err != nil {
 		return fmt.Errorf("power off through BMC %s: %w", c.cfg.Address, err)
@@ -99,7 +98,7 @@ func (c *Client) setPower(ctx context.Context, same func(string) error, want fen
 		if err == nil {
 			err = same(r.UUID)
 		}
-		if err != nil || r.Power == want { // several BMCs refuse to switch off what is off
+		if err != nil || r.Power == want { // several BMCs reject a power-off if the machine is already off
 			return err
 		}
 		return s.do(ctx, http.MethodPost, target, map[string]string{"ResetType": resetType}, nil)
@@ -116,7 +115,7 @@ type session struct {
 
 // call opens a connection, runs f and closes everything.
 func (c *Client) call(ctx context.Context, f func(*session) error) error {
-	transport := &http.Transport{ // no proxy: the BMC's network is the node's own
+	transport := &http.Transport{ // no proxy: the node reaches the BMC directly
 		TLSClientConfig: &tls.Config{
 			MinVersion:         tls.VersionTLS12,
 			InsecureSkipVerify: true, //nolint:gosec // the pin below is stricter than any authority
@@ -141,15 +140,15 @@ func (c *Client) call(ctx context.Context, f func(*session) error) error {
 	}}
 	if c.cfg.Session {
 		if err := s.logIn(ctx); err != nil {
-			return ended(ctx, err)
+			return wrapTimeout(ctx, err)
 		}
 		defer s.logOut(ctx)
 	}
-	return ended(ctx, f(s))
+	return wrapTimeout(ctx, f(s))
 }
 
-// ended names the end of the context instead of what followed from it.
-func ended(ctx context.Context, err error) error {
+// wrapTimeout replaces an error that occurred after ctx was done with the context's cause.
+func wrapTimeout(ctx context.Context, err error) error {
 	if err != nil && ctx.Err() != nil {
 		return fmt.Errorf("timed out waiting for a response: %w", context.Cause(ctx))
 	}
@@ -167,7 +166,7 @@ func (c *Client) pinned(cs tls.ConnectionState) error {
 	return nil
 }
 
-// system reads the ComputerSystem, and where its Reset action is posted to.
+// system reads the ComputerSystem, and returns the path of its Reset action.
 func (s *session) system(ctx context.Context) (fence.Reading, string, error) {
 	path, err := s.systemPath(ctx)
 	if err != nil {
@@ -200,7 +199,7 @@ func (s *session) system(ctx context.Context) (fence.Reading, string, error) {
 	return r, target, nil
 }
 
-// systemPath is the configured one, or the only member of the collection.
+// systemPath returns the configured path, or that of the only member of the collection.
 func (s *session) systemPath(ctx context.Context) (string, error) {
 	if s.cfg.System != "" {
 		return s.cfg.System, nil
@@ -235,7 +234,7 @@ func (s *session) logIn(ctx context.Context) error {
 	return nil
 }
 
-// logOut gives the session back; BMCs have few. A second is more than one that lives needs.
+// logOut releases the session, because BMCs have few. A working BMC needs less than a second for that.
 func (s *session) logOut(ctx context.Context) {
 	if s.login == "" {
 		return
@@ -245,14 +244,14 @@ func (s *session) logOut(ctx context.Context) {
 	_ = s.do(ctx, http.MethodDelete, s.login, nil, nil)
 }
 
-// do sends a request and reads the answer into out, if it is not nil.
+// do sends a request and decodes the response into out, unless out is nil.
 func (s *session) do(ctx context.Context, method, path string, body, out any) error {
 	resp, err := s.send(ctx, method, path, body)
 	if err != nil {
 		return err
 	}
 	defer func() { _ = resp.Body.Close() }()
-	text, err := io.ReadAll(io.LimitReader(resp.Body, maxAnswer))
+	text, err := io.ReadAll(io.LimitReader(resp.Body, maxResponse))
 	if err != nil || out == nil {
 		return err
 	}
@@ -265,7 +264,7 @@ func (s *session) do(ctx context.Context, method, path string, body, out any) er
 // maxRedirects bounds the redirects of one request. HPE iLO 4 needs one, to the path with a final slash.
 const maxRedirects = 3
 
-// send returns an answer with a status of success; the caller closes its body.
+// send returns a response with a 2xx status. The caller closes its body.
 func (s *session) send(ctx context.Context, method, path string, body any) (*http.Response, error) {
 	resp, err := s.request(ctx, method, path, body)
 	for redirects := 0; err == nil && redirects < maxRedirects; redirects++ {
@@ -273,7 +272,7 @@ func (s *session) send(ctx context.Context, method, path string, body any) (*htt
 		if !ok {
 			break
 		}
-		_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, maxAnswer)) // keeps the connection
+		_, _ = io.Copy(io.Discard, io.LimitReader(resp.Body, maxResponse)) // keeps the connection
 		_ = resp.Body.Close()
 		resp, err = s.request(ctx, method, next, body)
 	}

@@ -22,7 +22,7 @@ const (
 
 func now() time.Duration { return time.Duration(time.Now().UnixNano()) }
 
-// rig is a BMC with a machine, and a configuration that fits it.
+// rig is a BMC with a machine and a matching configuration.
 type rig struct {
 	bmc           *bmc.Redfish
 	machine, next *fencetest.Box
@@ -37,7 +37,7 @@ func newRig(t *testing.T) rig {
 	return r
 }
 
-func anybody(string) error { return nil }
+func anyUUID(string) error { return nil }
 
 func TestTheMachineIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
 	for _, session := range []bool{false, true} {
@@ -50,14 +50,14 @@ func TestTheMachineIsAskedSwitchedOffAndAskedAgain(t *testing.T) {
 				if err != nil || got.Power != want || got.UUID != uuid || got.Asked == 0 || got.Answered < got.Asked {
 					t.Errorf("got %+v, %v, want %s", got, err, want)
 				}
-				if err := c.PowerOff(testutil.Context(t, time.Minute), anybody); err != nil {
+				if err := c.PowerOff(testutil.Context(t, time.Minute), anyUUID); err != nil {
 					t.Error(err)
 				}
 			}
 			if r.machine.Orders() != 1 {
 				t.Errorf("%d orders: a machine that is off was switched off", r.machine.Orders())
 			}
-			testutil.Must(t, c.PowerOn(testutil.Context(t, time.Minute), anybody))
+			testutil.Must(t, c.PowerOn(testutil.Context(t, time.Minute), anyUUID))
 			if got, err := c.Status(testutil.Context(t, time.Minute)); err != nil || got.Power != fence.On {
 				t.Errorf("after the power-on: %+v, %v", got, err)
 			}
@@ -76,7 +76,7 @@ func TestAWrongPasswordIsErrAuthAndSwitchesNothing(t *testing.T) {
 		if _, err := c.Status(testutil.Context(t, time.Minute)); !errors.Is(err, redfish.ErrAuth) {
 			t.Error(err)
 		}
-		if err := c.PowerOff(testutil.Context(t, time.Minute), anybody); !errors.Is(err, redfish.ErrAuth) || r.machine.Orders() != 0 {
+		if err := c.PowerOff(testutil.Context(t, time.Minute), anyUUID); !errors.Is(err, redfish.ErrAuth) || r.machine.Orders() != 0 {
 			t.Errorf("%v, %d orders", err, r.machine.Orders())
 		}
 	}

@@ -1,9 +1,9 @@
-// Package bmc is a machine's BMC, with all that can be wrong with one, and Redfish as a language that it speaks. The
-// machine room gives one to each of its nodes, and the tests of internal/ha/fence try their drivers on it.
+// Package bmc simulates a BMC with injectable faults, and serves it over Redfish. The lab gives one to each node, and
+// internal/ha/fence tests its drivers against it.
 //
-// It is no production code: it trusts whoever knows the password, and keeps
-// nothing over a restart. Invariant: an order that was taken is carried out, whoever hangs up meanwhile.
-// Start reading with [Controller], which has no language, and [Redfish].
+// It is not production code: it trusts anyone with the password and keeps no state across restarts. Invariant: an
+// accepted command is carried out even if the client disconnects. Start reading at [Controller], which is independent
+// of the protocol, and [Redfish].
 package bmc
 
 import (
@@ -14,39 +14,39 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Machine is what a BMC switches.
+// Machine is the machine whose power a BMC controls.
 type Machine interface {
-	// On is whether it has power.
+	// On reports whether the machine has power.
 	On() bool
-	// PowerOff returns when it has none any more, PowerOn when it is switched on.
+	// PowerOff and PowerOn return once the power state has changed.
 	PowerOff(ctx context.Context) error
 	PowerOn(ctx context.Context) error
-	// UUID is the system UUID.
+	// UUID returns the system UUID.
 	UUID() string
 }
 
-// Fault is what is wrong with a BMC.
+// Fault is an injected BMC fault.
 type Fault string
 
 // The faults of a BMC.
 const (
 	Healthy Fault = "none"
-	Hang    Fault = "hang"  // it takes connections and never answers
-	Lie     Fault = "lie"   // it says off, and switches nothing
-	Wrong   Fault = "wrong" // it is another machine's: it names that one and switches it
-	Dead    Fault = "dead"  // it has no power: nothing answers at all
-	Tied    Fault = "tied"  // it loses its power with its machine
-	Late    Fault = "late"  // it answers, each time after LateBy
-	Early   Fault = "early" // it says off as soon as it was told to switch, EarlyBy before it is
+	Hang    Fault = "hang"  // accepts connections but never responds
+	Lie     Fault = "lie"   // reports off and ignores commands
+	Wrong   Fault = "wrong" // identifies and controls another machine
+	Dead    Fault = "dead"  // has no power and does not respond
+	Tied    Fault = "tied"  // loses power together with its machine
+	Late    Fault = "late"  // delays each response by LateBy
+	Early   Fault = "early" // reports off right after the command, EarlyBy before the power goes off
 )
 
-// LateBy and EarlyBy are the times of the faults Late and Early.
+// LateBy and EarlyBy are the delays of the faults Late and Early.
 const (
 	LateBy  = 3 * time.Second
 	EarlyBy = time.Second
 )
 
-// ParseFault reads the name of a fault.
+// ParseFault parses the name of a fault.
 func ParseFault(s string) (Fault, error) {
 	for _, f := range []Fault{Healthy, Hang, Lie, Wrong, Dead, Tied, Late, Early} {
 		if string(f) == s {
@@ -56,35 +56,35 @@ func ParseFault(s string) (Fault, error) {
 	return "", model.Invalidf("fault", "unknown BMC fault %q: use hang, lie, wrong, dead, tied, late, early or none", s)
 }
 
-// Order is what a BMC can be told to do with the power, in the words of Redfish.
+// Command is a power command, named as Redfish's ResetType.
 type Order string
 
-// The orders that are obeyed.
+// The supported commands.
 const (
 	PowerOn      Order = "On"
 	ForceOff     Order = "ForceOff"
 	ForceRestart Order = "ForceRestart"
 )
 
-// Controller is what a BMC is in every language: what it says of its machine and does to it, as its fault wants
-// it. It is safe for concurrent use; the fields are set before.
+// Controller is the protocol-independent part of a BMC. It reports and changes its machine's power state, subject to
+// the injected fault. It is safe for concurrent use once its fields are set.
 type Controller struct {
-	// Machine is its own, Other the one of the fault Wrong.
+	// Machine is the BMC's own machine. Other is used with the fault Wrong.
 	Machine, Other Machine
 
-	mu    sync.Mutex
-	fault Fault // guarded by mu
-	told  bool  // with Early: it was told to switch off; guarded by mu
+	mu           sync.Mutex
+	fault        Fault // guarded by mu
+	offRequested bool  // for Early: a power-off was requested; guarded by mu
 }
 
-// SetFault breaks or heals the BMC.
+// SetFault injects or clears a fault.
 func (c *Controller) SetFault(f Fault) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	c.fault, c.told = f, false
+	c.fault, c.offRequested = f, false
 }
 
-// Fault is what is wrong with it.
+// Fault returns the current fault.
 func (c *Controller) Fault() Fault {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -94,13 +94,13 @@ func (c *Controller) Fault() Fault {
 	return c.fault
 }
 
-// Silent says whether the BMC has no power itself.
+// Unpowered reports whether the BMC itself has no power.
 func (c *Controller) Silent() bool {
 	f := c.Fault()
 	return f == Dead || f == Tied && !c.Machine.On()
 }
 
-// machine is the one that the BMC is cabled to.
+// machine returns the machine that the BMC is cabled to.
 func (c *Controller) machine() Machine {
 	if c.Fault() == Wrong && c.Other != nil {
 		return c.Other
@@ -108,44 +108,44 @@ func (c *Controller) machine() Machine {
 	return c.Machine
 }
 
-// UUID is what the BMC says that its machine's is.
+// UUID returns the system UUID that the BMC reports.
 func (c *Controller) UUID() string { return c.machine().UUID() }
 
-// On is what the BMC says of its machine's power.
+// On returns the power state that the BMC reports.
 func (c *Controller) On() bool {
 	c.mu.Lock()
-	lies := c.fault == Lie || c.fault == Early && c.told
+	lies := c.fault == Lie || c.fault == Early && c.offRequested
 	c.mu.Unlock()
 	return !lies && c.machine().On()
 }
 
-// Switch carries an order out and returns when that is done. It calls taken, once, when the BMC tells whoever gave the
-// order that it is; with some faults long before it is. model.ErrInvalid: there is no such order.
-func (c *Controller) Switch(ctx context.Context, o Order, taken func()) error {
+// Switch carries out a command and returns when it is done. It calls ack once, when the BMC acknowledges the command;
+// with some faults, that is long before it takes effect. It returns model.ErrInvalid for an unknown command.
+func (c *Controller) Switch(ctx context.Context, o Order, ack func()) error {
 	c.mu.Lock()
 	fault := c.fault
-	c.told = o == ForceOff
+	c.offRequested = o == ForceOff
 	c.mu.Unlock()
 	if fault == Lie {
-		taken()
+		ack()
 		return nil
 	}
 	if fault == Early {
-		taken()
+		ack()
 		select {
 		case <-ctx.Done():
 			return ctx.Err()
 		case <-time.After(EarlyBy):
 		}
 	}
-	err := obey(ctx, c.machine(), o)
+	err := execute(ctx, c.machine(), o)
 	if err == nil && fault != Early {
-		taken()
+		ack()
 	}
 	return err
 }
 
-func obey(ctx context.Context, m Machine, o Order) error {
+func execute(ctx context.Context, m Machine, o Order) error {
 	switch o {
 	case PowerOn:
 		return m.PowerOn(ctx)

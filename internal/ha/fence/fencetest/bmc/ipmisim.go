@@ -15,16 +15,16 @@ type IPMISim struct {
 	Address        string // host:port, an address of this machine
 	User, Password string // an operator, as docs/how-to/fencing.md asks for; at most 16 characters each
 	UUID           string // of the system
-	// Chassis is the shell command that answers for the chassis, in the directory of Write. ipmi_sim appends "get power",
-	// "set power 0" or the like, takes power:1 and power:0 for an answer, and waits for the command's end.
+	// Chassis is the shell command that implements the chassis, run in the directory passed to Write. ipmi_sim appends
+	// arguments such as "get power" or "set power 0", expects the output power:1 or power:0, and waits for it to exit.
 	Chassis string
 }
 
 // IPMISimProgram is the name of the program.
 const IPMISimProgram = "ipmi_sim"
 
-// Write writes the files of ipmi_sim into dir, which must not have those of an earlier one: what that had saved would come
-// before its configuration. It returns the arguments of the program, which has to run in dir.
+// Write writes the files of ipmi_sim into dir and returns the command line, which must run in dir. dir must not hold an
+// earlier simulator's state, which would override the configuration.
 func (s IPMISim) Write(dir string) (argv []string, err error) {
 	host, port, err := net.SplitHostPort(s.Address)
 	if err != nil {
@@ -73,10 +73,10 @@ func PingRMCP(ctx context.Context, address string) error {
 	defer conn.Close()
 	const again = 20 * time.Millisecond
 	ping := []byte{0x06, 0x00, 0xff, 0x06, 0x00, 0x00, 0x11, 0xbe, 0x80, 0x00, 0x00, 0x00}
-	pace := time.NewTicker(again)
-	defer pace.Stop()
+	ticker := time.NewTicker(again)
+	defer ticker.Stop()
 	for {
-		_, _ = conn.Write(ping) // refused as long as nobody listens
+		_, _ = conn.Write(ping) // fails until the simulator listens
 		_ = conn.SetReadDeadline(time.Now().Add(again))
 		if _, err := conn.Read(make([]byte, 100)); err == nil {
 			return nil
@@ -84,7 +84,7 @@ func PingRMCP(ctx context.Context, address string) error {
 		select {
 		case <-ctx.Done():
 			return fmt.Errorf("%s does not respond to ping: %w", address, ctx.Err())
-		case <-pace.C:
+		case <-ticker.C:
 		}
 	}
 }

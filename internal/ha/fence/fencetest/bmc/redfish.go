@@ -31,14 +31,14 @@ type Redfish struct {
 	sessions map[string]bool // tokens; guarded by mu
 }
 
-// Sessions is how many sessions are open.
+// Sessions returns the number of open sessions.
 func (b *Redfish) Sessions() int {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	return len(b.sessions)
 }
 
-// ServeHTTP answers as the fault wants it.
+// ServeHTTP serves Redfish requests, subject to the injected fault.
 func (b *Redfish) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	f := b.Fault()
 	if f == Hang || b.Silent() {
@@ -103,7 +103,7 @@ func (b *Redfish) logOut(w http.ResponseWriter, r *http.Request) {
 }
 
 func (b *Redfish) systems(w http.ResponseWriter, _ *http.Request) {
-	answer(w, map[string]any{"Members@odata.count": 1, "Members": []map[string]string{{"@odata.id": "/redfish/v1/Systems/1"}}})
+	writeJSON(w, map[string]any{"Members@odata.count": 1, "Members": []map[string]string{{"@odata.id": "/redfish/v1/Systems/1"}}})
 }
 
 func (b *Redfish) system(w http.ResponseWriter, _ *http.Request) {
@@ -111,7 +111,7 @@ func (b *Redfish) system(w http.ResponseWriter, _ *http.Request) {
 	if b.On() {
 		state = "On"
 	}
-	answer(w, map[string]any{
+	writeJSON(w, map[string]any{
 		"@odata.id": "/redfish/v1/Systems/1", "Id": "1", "UUID": b.UUID(), "PowerState": state,
 		"Actions": map[string]any{"#ComputerSystem.Reset": map[string]any{
 			"target":                            "/redfish/v1/Systems/1/Actions/ComputerSystem.Reset",
@@ -126,7 +126,7 @@ func (b *Redfish) reset(w http.ResponseWriter, r *http.Request) {
 		http.Error(w, err.Error(), http.StatusBadRequest)
 		return
 	}
-	ctx := context.WithoutCancel(r.Context()) // an order is carried out, also if its sender goes
+	ctx := context.WithoutCancel(r.Context()) // finish the command even if the client disconnects
 	err := b.Switch(ctx, order.ResetType, func() {
 		w.WriteHeader(http.StatusNoContent)
 		_ = http.NewResponseController(w).Flush()
@@ -139,12 +139,12 @@ func (b *Redfish) reset(w http.ResponseWriter, r *http.Request) {
 	}
 }
 
-func answer(w http.ResponseWriter, v any) {
+func writeJSON(w http.ResponseWriter, v any) {
 	w.Header().Set("Content-Type", "application/json")
 	_ = json.NewEncoder(w).Encode(v)
 }
 
-// Certificate makes a self-signed certificate for a BMC, and its fingerprint as ha/fence.cfg wants it.
+// Certificate creates a self-signed certificate for a BMC, and returns its fingerprint in the format of ha/fence.cfg.
 func Certificate(name string, addresses ...net.IP) (tls.Certificate, string, error) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	if err != nil {
@@ -162,7 +162,7 @@ func Certificate(name string, addresses ...net.IP) (tls.Certificate, string, err
 	return tls.Certificate{Certificate: [][]byte{raw}, PrivateKey: key}, hex.EncodeToString(sum[:]), nil
 }
 
-// Serve makes the server that a BMC's listener is given to. Its own complaints, which are those of clients that went, are dropped.
+// Serve returns the HTTPS server for a BMC. Its error log, which reports only disconnected clients, is discarded.
 func Serve(h http.Handler, cert tls.Certificate) *http.Server {
 	return &http.Server{
 		Handler: h, TLSConfig: &tls.Config{Certificates: []tls.Certificate{cert}, MinVersion: tls.VersionTLS12},

@@ -15,46 +15,47 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// dog is the watchdog with its holder: a second process that keeps the device
-// open. Linux feeds a watchdog once more when its last descriptor is closed, so without the
-// holder the death of the guard would be a feeding, and at the worst instant one too many.
-type dog struct {
+// watchdogManager owns the watchdog device and its holder, a second process that keeps the device open. Linux feeds a
+// watchdog when its last descriptor is closed, so without the holder, the guard's death could postpone the reset past
+// the deadline.
+type watchdogManager struct {
 	cfg    Config
 	log    *slog.Logger
 	device watchdog
 	chosen candidate // describes device
 	// unstoppable are the rejected devices that cannot be stopped, by path.
 	unstoppable map[string]watchdog
-	// dismissed is when an earlier guard's holder was sent away; the kernel may take a moment to free the device.
+	// dismissed is when an earlier guard's holder was told to exit. The kernel may take a moment to free the device.
 	dismissed time.Time
 
-	holder      *os.Process
-	holderEnded chan struct{} // gets a value when the holder has ended
-	holderError error
+	holder       *os.Process
+	holderExited chan struct{} // receives a value when the holder has exited
+	holderError  error
 }
 
-func (d *dog) init(cfg Config) {
+func (d *watchdogManager) init(cfg Config) {
 	d.cfg, d.log = cfg, cfg.Log
 	d.unstoppable = map[string]watchdog{}
-	d.holderEnded = make(chan struct{}, 1)
+	d.holderExited = make(chan struct{}, 1)
 }
 
-func (d *dog) isOpen() bool { return d.device != nil }
+func (d *watchdogManager) isOpen() bool { return d.device != nil }
 
-// retry says whether a device that is held may yet become free by itself.
-func (d *dog) retry() bool { return time.Since(d.dismissed) < 2*time.Second }
+// mayRetry reports whether a busy device may still become free, because its holder was dismissed just now.
+func (d *watchdogManager) mayRetry() bool { return time.Since(d.dismissed) < 2*time.Second }
 
 // feed feeds the open watchdog.
-func (d *dog) feed() error {
+func (d *watchdogManager) feed() error {
 	for _, w := range d.unstoppable {
 		_ = w.Feed() // if this fails the machine is reset, which is safe
 	}
 	return d.device.Feed()
 }
 
-// arm finds a device that fits p, sets and feeds it, and returns the timings that the guard must follow with it. After
-// an error, the device in use is unchanged. Opening is feeding, so the caller must be allowed to feed.
-func (d *dog) arm(p lease.Params) (lease.Params, error) {
+// arm finds a device that fits p, configures and feeds it, and returns the timings that the guard must use with it.
+// After an error, the device in use is unchanged. Opening a device feeds it, so arm may be called only when feeding is
+// allowed.
+func (d *watchdogManager) arm(p lease.Params) (lease.Params, error) {
 	if d.device == nil && dismiss(d.cfg.Socket) {
 		d.dismissed = time.Now()
 	}
@@ -65,7 +66,7 @@ func (d *dog) arm(p lease.Params) (lease.Params, error) {
 			d.log.Info("watchdog armed", "device", c.path, "identity", d.device.Identity(), "timeout", fitted.Watchdog)
 			return fitted, nil
 		}
-		if errors.Is(err, sys.ErrWatchdogHeld) && d.retry() {
+		if errors.Is(err, sys.ErrWatchdogHeld) && d.mayRetry() {
 			return p, err // the previous guard's device is still armed, so no other one may take its place
 		}
 		d.log.Warn("cannot use watchdog", "device", c.path, "err", err)
@@ -75,7 +76,7 @@ func (d *dog) arm(p lease.Params) (lease.Params, error) {
 }
 
 // try makes c the device in use if it fits p.
-func (d *dog) try(c candidate, p lease.Params) (lease.Params, error) {
+func (d *watchdogManager) try(c candidate, p lease.Params) (lease.Params, error) {
 	if err := c.check(p); err != nil {
 		return p, err
 	}
@@ -109,12 +110,12 @@ func (d *dog) try(c candidate, p lease.Params) (lease.Params, error) {
 	if w.CardReset() {
 		d.log.Warn("the last reboot was a watchdog reset: the previous guard hung, crashed or could not freeze a guest", "device", c.path)
 	}
-	d.hold()
+	d.startHolder()
 	return fitted, nil
 }
 
 // release stops a device that is not used. One that cannot be stopped is fed along with the device in use.
-func (d *dog) release(c candidate, w watchdog) error {
+func (d *watchdogManager) release(c candidate, w watchdog) error {
 	if c.noWayOut {
 		d.unstoppable[c.path] = w
 		return nil
@@ -122,16 +123,16 @@ func (d *dog) release(c candidate, w watchdog) error {
 	return w.Disarm()
 }
 
-func (d *dog) stopHolder() {
+func (d *watchdogManager) stopHolder() {
 	if d.holder != nil {
 		_ = d.holder.Signal(syscall.SIGKILL)
-		<-d.holderEnded
+		<-d.holderExited
 		d.holder = nil
 	}
 }
 
-// hold starts the holder.
-func (d *dog) hold() {
+// startHolder starts the holder.
+func (d *watchdogManager) startHolder() {
 	d.holder, d.holderError = nil, nil
 	if d.device == nil || len(d.cfg.Holder) == 0 {
 		return
@@ -143,15 +144,15 @@ func (d *dog) hold() {
 		return
 	}
 	d.holder = p
-	go func() { // ends with the holder, which outlives a guard that is killed: nobody waits for it
+	go func() { // not waited for: the holder must outlive a killed guard
 		_, _ = p.Wait()
-		time.Sleep(100 * time.Millisecond) // the pace of restarts of a holder that ends at once
-		d.holderEnded <- struct{}{}
+		time.Sleep(100 * time.Millisecond) // limits the restart rate of a holder that exits at once
+		d.holderExited <- struct{}{}
 	}()
 }
 
-// weak says what the watchdog lacks.
-func (d *dog) weak() []string {
+// weaknesses describes the shortcomings of the watchdog setup.
+func (d *watchdogManager) weaknesses() []string {
 	switch {
 	case d.cfg.Watchdog == NoWatchdog:
 		return []string{"no watchdog: if the guard hangs or crashes, HA-managed guests keep running after the lease expires"}
@@ -165,7 +166,7 @@ func (d *dog) weak() []string {
 	return nil
 }
 
-func (d *dog) grade() string {
+func (d *watchdogManager) grade() string {
 	switch {
 	case d.device == nil:
 		return GradeNone
@@ -175,8 +176,8 @@ func (d *dog) grade() string {
 	return GradeHardware
 }
 
-// describe fills in what a status says of the device.
-func (d *dog) describe(s *Status, p lease.Params) {
+// describe fills in the watchdog fields of s.
+func (d *watchdogManager) describe(s *Status, p lease.Params) {
 	s.Grade, s.SpreadMS = d.grade(), p.WatchdogSpread.Milliseconds()
 	if d.device != nil {
 		s.Watchdog, s.Identity = d.chosen.path, d.device.Identity()
@@ -184,8 +185,8 @@ func (d *dog) describe(s *Status, p lease.Params) {
 	}
 }
 
-// disarm stops the watchdog for good.
-func (d *dog) disarm() error {
+// disarm stops the watchdog permanently.
+func (d *watchdogManager) disarm() error {
 	if d.device == nil {
 		return nil
 	}
@@ -198,18 +199,18 @@ func (d *dog) disarm() error {
 	return err
 }
 
-// end lets go of a watchdog that was not disarmed: it resets the machine when its time is over.
-func (d *dog) end() {
+// close closes a watchdog that was not disarmed. It then resets the machine when it expires.
+func (d *watchdogManager) close() {
 	if d.device != nil {
 		_ = d.device.Close()
 	}
 }
 
-// holderSocket is where the holder can be sent away.
+// holderSocket returns the path of the socket on which the holder waits to be dismissed.
 func holderSocket(socket string) string { return socket + ".holder" }
 
-// dismiss sends the holder of an earlier guard away and waits up to a second
-// until it has closed the watchdog; that closing feeds. It is false if there was none.
+// dismiss tells an earlier guard's holder to exit, and waits up to a second for it to close the watchdog, which feeds
+// it. It reports whether there was a holder.
 func dismiss(socket string) bool {
 	d := net.Dialer{Timeout: time.Second}
 	conn, err := d.DialContext(context.Background(), "unix", holderSocket(socket))
@@ -222,8 +223,8 @@ func dismiss(socket string) bool {
 	return true
 }
 
-// Hold is the holder: it keeps its descriptor 3, the watchdog, open until a later
-// guard with the same socket sends it away. No ordinary signal ends it.
+// Hold runs the holder process. It keeps descriptor 3, the watchdog, open until a later guard with the same socket
+// dismisses it. It ignores ordinary signals.
 func Hold(socket string) error {
 	device := os.NewFile(3, "watchdog")
 	if _, err := device.Stat(); err != nil {
