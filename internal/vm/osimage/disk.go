@@ -12,10 +12,10 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// formatVersion is part of the name of every image; raise it when the disk is laid out anew.
+// formatVersion is part of every image's name. Increment it when the disk layout changes.
 const formatVersion = "1"
 
-// The disk: boot loader, partition with the one for UEFI, and the root, last, so that it can grow.
+// Disk layout: the boot loader, the EFI system partition, and the root partition, which is last so that it can grow.
 const (
 	sector    = 512
 	mib       = 1 << 20
@@ -24,7 +24,7 @@ const (
 	diskSize  = 2048 * mib
 )
 
-// writeDisk makes the raw image of a disk that boots what is installed below root.
+// writeDisk writes a bootable raw image of the system installed in root.
 func writeDisk(ctx context.Context, disk, root, uuid string) error {
 	grub := filepath.Join(root, "boot/grub")
 	mbr, err := os.ReadFile(filepath.Join(grub, "boot.img"))
@@ -62,7 +62,7 @@ func writeDisk(ctx context.Context, disk, root, uuid string) error {
 	return nil
 }
 
-// firstMiB has GRUB's first sector with the partition table, and GRUB's core after it, where boot.img looks for it.
+// firstMiB returns GRUB's boot sector with the partition table, followed by core.img, where boot.img expects it.
 func firstMiB(mbr, core []byte) ([]byte, error) {
 	const codeSize, table = 440, 446
 	if len(mbr) < codeSize || len(core) > efiStart-sector {
@@ -74,7 +74,7 @@ func firstMiB(mbr, core []byte) ([]byte, error) {
 	entry := func(n int, flags, kind byte, from, to int) {
 		e := b[table+16*n:]
 		e[0], e[4] = flags, kind
-		copy(e[1:], "\xfe\xff\xff") // no cylinders: count sectors
+		copy(e[1:], "\xfe\xff\xff") // no CHS address: use LBA
 		copy(e[5:], "\xfe\xff\xff")
 		binary.LittleEndian.PutUint32(e[8:], uint32(from/sector))
 		binary.LittleEndian.PutUint32(e[12:], uint32((to-from)/sector))

@@ -1,9 +1,8 @@
-// Package osimage builds disk images of operating systems from their distribution's packages, for guests that get
-// their identity by cloud-init, and container templates.
-// It knows nothing of a cluster: `sauh image build` and the image catalog call it.
+// Package osimage builds cloud-init disk images and container templates from a distribution's packages. It is
+// independent of the cluster; `sauh image build` and the image catalog call it.
 //
-// Invariant: an image's name in the cache is a hash of the recipe, and a file under its name is complete. The packages are those
-// of the day on which it was built; Options.Fresh builds anew. Start reading with [Debian].
+// Invariant: a cached image is named after a hash of its recipe, and a file with that name is complete. The image has
+// the package versions of the day it was built; Options.Fresh rebuilds it. Start reading with [Debian].
 package osimage
 
 import (
@@ -29,10 +28,10 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// DefaultCacheDir is where images are kept if Options do not say otherwise.
+// DefaultCacheDir is the default for Options.CacheDir.
 const DefaultCacheDir = "/var/cache/sauh/images"
 
-// DefaultRelease is the Debian that is built if Options name none.
+// DefaultRelease is the default for Options.Release.
 const DefaultRelease = "12"
 
 // Releases returns the versions of Debian that can be built, oldest first.
@@ -40,27 +39,27 @@ func Releases() []string { return slices.Sorted(maps.Keys(suites())) }
 
 func suites() map[string]string { return map[string]string{"12": "bookworm", "13": "trixie"} }
 
-// debianScript is run in what was installed.
+// debianScript configures the installed system.
 //
 //go:embed debian.sh
 var debianScript string
 
-// Options of a build.
+// Options configures a build.
 type Options struct {
-	CacheDir string // "" is DefaultCacheDir; it is made
+	CacheDir string // created if missing; "" means DefaultCacheDir
 	// Release is one of [Releases], or "" for DefaultRelease.
 	Release string
-	// Include are further packages.
+	// Include lists additional packages.
 	Include []string
-	// Mirror is where packages come from, "" for this machine's Debian mirror, or else Debian's own servers.
+	// Mirror is the package mirror. The default is this machine's Debian mirror, or else Debian's own servers.
 	Mirror string
 	// Proxy is used to reach the mirror, and does not get into the image. If it is nil, the environment decides.
 	Proxy *url.URL
-	// Fresh builds although the cache has the image.
+	// Fresh rebuilds the image even if it is cached.
 	Fresh bool
 }
 
-// debianPackages is what a machine needs that is reached by SSH, by its serial console and by the guest agent.
+// debianPackages returns the packages for a VM that is reachable by SSH, serial console and guest agent.
 func debianPackages() []string {
 	return []string{
 		"linux-image-cloud-amd64", "initramfs-tools", "grub2-common", "grub-pc-bin", "grub-efi-amd64-bin", "systemd-sysv", "systemd-resolved",
@@ -69,9 +68,9 @@ func debianPackages() []string {
 	}
 }
 
-// Debian returns the path of a qcow2 image of Debian, building it if the cache does not have it: a few minutes. The
-// file belongs to the cache. It needs root, and says which packages of this machine it misses. A second call for the
-// same image, also in another process, waits for the first.
+// Debian returns the path of a cached qcow2 image of Debian. If the image is not cached, Debian builds it, which takes
+// a few minutes and requires root; the error lists any missing host packages. The file belongs to the cache. A
+// concurrent call for the same image, even in another process, waits for the first.
 func Debian(ctx context.Context, o Options) (string, error) {
 	return recipe{
 		packages: debianPackages(), script: debianScript, extension: ".qcow2",
@@ -92,7 +91,7 @@ type recipe struct {
 	// script runs after the installation. Its arguments are the root directory and a new UUID.
 	script    string
 	extension string
-	// programs are what pack runs, with the packages that have them.
+	// programs lists the programs that pack runs, each with its package.
 	programs [][2]string
 	// pack turns the installed root directory into the file out.
 	pack func(ctx context.Context, root, uuid, out string) error
@@ -121,7 +120,7 @@ func (r recipe) build(ctx context.Context, o Options) (string, error) {
 	if cached() {
 		return path, nil
 	}
-	if err := r.ready(); err != nil {
+	if err := r.checkPrerequisites(); err != nil {
 		return "", err
 	}
 	dir := filepath.Join(o.CacheDir, "build-"+name)
@@ -130,7 +129,7 @@ func (r recipe) build(ctx context.Context, o Options) (string, error) {
 		return "", fmt.Errorf("create build directory: %w", err)
 	}
 	defer unlock()
-	if cached() { // by the build that this one has waited for
+	if cached() { // a concurrent build finished while this one waited for the lock
 		return path, nil
 	}
 	sources := []string{o.Mirror}
@@ -151,7 +150,8 @@ func (r recipe) build(ctx context.Context, o Options) (string, error) {
 	return path, os.Rename(built, path)
 }
 
-// claim waits until no other build uses dir, and creates it without what a killed build has left. release removes it.
+// claim waits until no other build uses dir, and recreates it to drop the leftovers of a killed build. release removes
+// it.
 func claim(ctx context.Context, dir string) (release func(), err error) {
 	if err := os.MkdirAll(filepath.Dir(dir), 0o755); err != nil {
 		return nil, err
@@ -188,8 +188,8 @@ func syncFile(path string) error {
 	return f.Sync()
 }
 
-// ready says what a build misses here.
-func (r recipe) ready() error {
+// checkPrerequisites returns an error if this machine lacks privileges or packages for a build.
+func (r recipe) checkPrerequisites() error {
 	if os.Geteuid() != 0 {
 		return errors.New("building an image requires root privileges to install packages into a chroot")
 	}
@@ -217,7 +217,8 @@ func (r recipe) install(
 		return err
 	}
 	argv := []string{
-		// If it is killed, its mounts of /dev, /proc and /sys must not stay in a directory that is then removed.
+		// A private mount namespace: if the build is killed, /dev, /proc and /sys must not stay mounted in a directory
+		// that is then removed.
 		"unshare", "--mount", "--propagation=private",
 		"mmdebstrap", "--quiet", "--mode=root", "--variant=minbase", "--include=" + strings.Join(packages, ","),
 		"--keyring=" + keyring, "--aptopt=Acquire::Languages none", "--dpkgopt=force-unsafe-io",
@@ -237,7 +238,7 @@ func (r recipe) install(
 	return nil
 }
 
-// Convert copies an image, holes and all, into the format that the name of out asks for: qcow2, or raw for all others.
+// Convert copies an image, preserving holes. The result is qcow2 if out ends in .qcow2, and raw otherwise.
 func Convert(ctx context.Context, image, out string) error {
 	format := "raw"
 	if filepath.Ext(out) == ".qcow2" {
@@ -249,7 +250,7 @@ func Convert(ctx context.Context, image, out string) error {
 	return nil
 }
 
-// newUUID names a file system.
+// newUUID returns a random file system UUID.
 func newUUID() string {
 	var b [16]byte
 	_, _ = rand.Read(b[:]) // crypto/rand never fails on Linux

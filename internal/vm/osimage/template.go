@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// TemplateExtension ends the file name of a container template.
+// TemplateExtension is the file name extension of a container template.
 const TemplateExtension = ".tar.zst"
 
 //go:embed template.sh

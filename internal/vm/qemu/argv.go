@@ -8,8 +8,8 @@ import (
 	"strings"
 )
 
-// Argv returns QEMU's arguments, the program's name not included. It is pure:
-// the same Spec gives the same arguments on every node. Start adds how the process is confined.
+// Argv returns QEMU's arguments, without the program name. It is pure: the same Spec gives the same arguments on every
+// node. Start adds the sandbox options.
 func Argv(s Spec) []string {
 	machine, _, _ := splitMachine(s.Machine)
 	a := []string{
@@ -28,7 +28,7 @@ func Argv(s Spec) []string {
 		a = append(a, "-global", g)
 	}
 	if s.Display {
-		a = append(a, "-vnc", "none") // it listens nowhere before it is given a socket
+		a = append(a, "-vnc", "none") // no listener until serveDisplay passes a socket
 		if s.Keyboard != "" {
 			a = append(a, "-k", s.Keyboard)
 		}
@@ -48,7 +48,7 @@ func Argv(s Spec) []string {
 	a = append(a, s.tpm()...)
 	actions := s.Actions
 	if s.hasPanicDevice() {
-		// QEMU would end a guest that says it panicked. A guest that has a plan for that, a reboot or a dump, keeps it.
+		// By default QEMU exits when the guest panics, which would prevent the guest's own reboot or crash dump.
 		actions = append([]string{"panic=none"}, actions...)
 	}
 	if len(actions) > 0 {
@@ -99,7 +99,7 @@ func (s Spec) processors() string {
 	return text
 }
 
-// firmware is the node of the UEFI firmware's code.
+// firmware returns the arguments for the block nodes of the UEFI code.
 func (s Spec) firmware() []string {
 	if s.Firmware == "" {
 		return nil
@@ -156,7 +156,7 @@ func serials(s Spec) []string {
 	return a
 }
 
-// freeSerial is the first serial port that the guest has not got.
+// freeSerial returns the index of the first unused serial port.
 func (s Spec) freeSerial() int {
 	if n := slices.Index(s.Serials, ""); n >= 0 {
 		return n
@@ -168,8 +168,8 @@ func socket(id, path string) string {
 	return "socket,id=" + id + ",path=" + escape(path) + ",server=on,wait=off"
 }
 
-// devices puts what has a fixed PCI slot first, because QEMU gives the others
-// the lowest slot that is free at that moment.
+// devices returns the device arguments. Devices with a fixed PCI slot come first, because QEMU gives each of the others
+// the lowest free slot.
 func devices(s Spec) []string {
 	var fixed, rest []string
 	add := func(parts ...Part) {
@@ -182,7 +182,7 @@ func devices(s Spec) []string {
 			rest = append(rest, argv(parts)...)
 		}
 	}
-	if s.IOMMU != nil { // before all that it is for
+	if s.IOMMU != nil { // must precede the devices behind it
 		fixed = argv([]Part{{KindDevice, s.IOMMU}})
 	}
 	fixed = append(fixed, argv(s.bridges())...)
@@ -190,7 +190,7 @@ func devices(s Spec) []string {
 		add(c...)
 	}
 	if s.hasPanicDevice() {
-		// Bits 0 and 1: panicked, and loads a kernel to write a dump. Newer QEMUs have more by themselves, older ones have not.
+		// Bits 0 and 1: PANICKED and CRASH_LOADED. Newer QEMU versions enable more events by default than older ones.
 		add(Part{KindDevice, append(Argument{{"driver", "pvpanic-pci"}, {"id", "panic0"}, {"events", 3}}, s.at("panic0")...)})
 	}
 	if s.GuestAgent && s.AgentISA {

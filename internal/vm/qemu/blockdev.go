@@ -14,8 +14,8 @@ func Blockdevs(ctx context.Context, d Disk, inherit func(*os.File) (string, erro
 	var out []string
 	parts := nodes(d)
 	if d.Format != storage.QCOW2 && !isRemote(d.Path) {
-		// It is a guest's device that locks a raw image against other writers, and an export does not. This filter does
-		// nothing else.
+		// A guest device locks a raw image against other writers, but an export does not. This filter only takes that
+		// lock.
 		parts[len(parts)-1].Argument.set("file", Argument{
 			{"driver", "blkdebug"}, {"image", d.node("file")}, {"unshare-child-perms", []string{"write"}},
 		})
@@ -30,5 +30,5 @@ func Blockdevs(ctx context.Context, d Disk, inherit func(*os.File) (string, erro
 	return out, nil
 }
 
-// RegularFile reports whether the image is a file of this node, and not a device or on a server.
+// RegularFile reports whether the image is a regular file on this node, rather than a device or a remote image.
 func (d Disk) RegularFile() bool { return !isRemote(d.Path) && fileDriver(d) == "file" }

@@ -14,12 +14,12 @@ import (
 // CPUModel is a value of cputype.
 type CPUModel struct {
 	Name   string
-	Vendor string // "" for a model of no vendor
+	Vendor string // "" for a generic model
 }
 
-// CPUModels returns the models that a guest can have under an accelerator: Sauh's own first, then those of QEMU.
+// CPUModels returns the models available with an accelerator: Sauh's own first, then QEMU's.
 func CPUModels(ctx context.Context, accel string) ([]CPUModel, error) {
-	out, err := ask(ctx, "-cpu", "help")
+	out, err := qemuOutput(ctx, "-cpu", "help")
 	if err != nil {
 		return nil, err
 	}
@@ -51,7 +51,7 @@ func cpuModels(help, accel string) []CPUModel {
 
 // CPUFlags returns the CPU flags that the installed QEMU knows.
 func CPUFlags(ctx context.Context) ([]string, error) {
-	out, err := ask(ctx, "-cpu", "help")
+	out, err := qemuOutput(ctx, "-cpu", "help")
 	_, flags, _ := strings.Cut(string(out), "Recognized CPUID flags:")
 	return strings.Fields(flags), err
 }
@@ -67,7 +67,7 @@ var versionedMachine = regexp.MustCompile(`(?m)^(pc-(i440fx|q35)-(\d+)\.(\d+))\s
 
 // MachineTypes returns the versioned PC machine types of the installed QEMU, newest first.
 func MachineTypes(ctx context.Context) ([]MachineType, error) {
-	out, err := ask(ctx, "-machine", "help")
+	out, err := qemuOutput(ctx, "-machine", "help")
 	return machineTypes(string(out)), err
 }
 

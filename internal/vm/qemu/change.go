@@ -8,26 +8,26 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Way is how a disk or card of a machine that runs becomes another one.
+// ChangeMethod is how a device change is applied to a running VM.
 type Way int
 
-// The ways.
+// Values of ChangeMethod.
 const (
-	// Same: there is nothing to do.
+	// Same means that there is nothing to do.
 	Same Way = iota
-	// InPlace: the guest keeps the device, and what is behind it changes.
+	// InPlace means that the guest keeps the device and only its backend changes.
 	InPlace
-	// Exchange: the device is taken away, or added, or both in this order.
+	// Exchange means that the device is unplugged, plugged, or both in that order.
 	Exchange
-	// Restart: a machine that runs cannot be changed like that.
+	// Restart means that the change cannot be applied to a running VM.
 	Restart
 )
 
-// WithDisk is s with disk d, in the place of the one with its id if there is one.
+// WithDisk returns s with disk d, which replaces any disk with the same ID.
 func (s Spec) WithDisk(d Disk) Spec {
 	s.Disks, d.QEMU = slices.Clone(s.Disks), s.QEMU
 	if i := slices.IndexFunc(s.Disks, func(o Disk) bool { return o.ID == d.ID }); i >= 0 {
-		d.BootIndex = s.Disks[i].BootIndex // the firmware was told at the start
+		d.BootIndex = s.Disks[i].BootIndex // the firmware got the boot order at the start
 		d.Names = s.Disks[i].Names
 		s.Disks[i] = d
 		return s
@@ -37,7 +37,7 @@ func (s Spec) WithDisk(d Disk) Spec {
 	return s
 }
 
-// WithNIC is s with card n, in the place of the one with its id if there is one.
+// WithNIC returns s with NIC n, which replaces any NIC with the same ID.
 func (s Spec) WithNIC(n NIC) Spec {
 	s.NICs = slices.Clone(s.NICs)
 	if i := slices.IndexFunc(s.NICs, func(o NIC) bool { return o.ID == n.ID }); i >= 0 {
@@ -50,7 +50,7 @@ func (s Spec) WithNIC(n NIC) Spec {
 	return s
 }
 
-// freeBootIndex is a new device's place in the boot order, 0 for none if another one has it: QEMU refuses two.
+// freeBootIndex returns n, or 0 if another device has that boot index. QEMU rejects duplicates.
 func (s Spec) freeBootIndex(n int) int {
 	if slices.ContainsFunc(s.Disks, func(d Disk) bool { return d.BootIndex == n }) ||
 		slices.ContainsFunc(s.NICs, func(c NIC) bool { return c.BootIndex == n }) {
@@ -59,7 +59,7 @@ func (s Spec) freeBootIndex(n int) int {
 	return n
 }
 
-// Without is s without the disk, card, processor or module id.
+// Without returns s without the disk, NIC, vCPU or DIMM id.
 func (s Spec) Without(id string) Spec {
 	s = s.withoutSize(id)
 	s.Disks = slices.DeleteFunc(slices.Clone(s.Disks), func(d Disk) bool { return d.ID == id })
@@ -76,7 +76,7 @@ func (s Spec) Disk(id string) (d Disk, ok bool) {
 	return s.Disks[i], true
 }
 
-// NIC returns the card id.
+// NIC returns the NIC with the given ID.
 func (s Spec) NIC(id string) (n NIC, ok bool) {
 	i := slices.IndexFunc(s.NICs, func(n NIC) bool { return n.ID == id })
 	if i < 0 {
@@ -85,7 +85,7 @@ func (s Spec) NIC(id string) (n NIC, ok bool) {
 	return s.NICs[i], true
 }
 
-// partsOf are the parts of the device id, none if s has no such.
+// partsOf returns the parts of device id, or nil if s has no such device.
 func (s Spec) partsOf(id string) []Part {
 	if d, ok := s.Disk(id); ok {
 		return s.DiskParts(d)
@@ -96,25 +96,25 @@ func (s Spec) partsOf(id string) []Part {
 	return s.sizeParts(id)
 }
 
-// WayTo says how the device id of a machine that runs as s becomes that of next, which is like s otherwise.
+// ChangeMethod returns how device id of a VM running as s is changed to match next. The specs must be equal otherwise.
 func (s Spec) WayTo(next Spec, id string) Way {
-	way := Same
+	method := Same
 	if d, has := s.Disk(id); has {
 		to, stays := next.Disk(id)
-		way = s.diskWay(next, d, to, stays)
+		method = s.diskChangeMethod(next, d, to, stays)
 	} else if n, has := s.NIC(id); has {
 		to, stays := next.NIC(id)
-		way = s.nicWay(next, n, to, stays)
+		method = s.nicChangeMethod(next, n, to, stays)
 	} else if (s.partsOf(id) == nil) != (next.partsOf(id) == nil) {
-		way = Exchange
+		method = Exchange
 	}
-	if way == Exchange && !(s.plugs(id) && next.plugs(id)) {
+	if method == Exchange && !(s.hotpluggable(id) && next.hotpluggable(id)) {
 		return Restart
 	}
-	return way
+	return method
 }
 
-func (s Spec) diskWay(next Spec, d, to Disk, stays bool) Way {
+func (s Spec) diskChangeMethod(next Spec, d, to Disk, stays bool) Way {
 	old, now := s.DiskParts(d), next.DiskParts(to)
 	switch {
 	case !stays:
@@ -126,22 +126,22 @@ func (s Spec) diskWay(next Spec, d, to Disk, stays bool) Way {
 	case !d.CDROM && d.Volume != to.Volume:
 		return Exchange
 	case !sameJSON(guestSide(old), guestSide(now)) || d.ReadOnly != to.ReadOnly:
-		return Restart // the guest has it open: to plug it anew would tear it out
+		return Restart // replugging would remove a disk that the guest is using
 	}
 	return InPlace
 }
 
-func (s Spec) nicWay(next Spec, n, to NIC, stays bool) Way {
+func (s Spec) nicChangeMethod(next Spec, n, to NIC, stays bool) Way {
 	switch {
 	case stays && sameJSON(n, to):
 		return Same
-	case stays && sameJSON(s.NICParts(n), next.NICParts(to)): // the bridge, the cable, the rate
+	case stays && sameJSON(s.NICParts(n), next.NICParts(to)): // only the bridge, link state or rate limit differs
 		return InPlace
 	}
 	return Exchange
 }
 
-// guestSide are the parts that a guest sees, or that are fixed with them. Which medium is in a drive is not among them.
+// guestSide returns the parts that the guest sees or that cannot change without them. It omits a drive's medium.
 func guestSide(parts []Part) []Part {
 	var out []Part
 	for _, p := range parts {
@@ -160,17 +160,17 @@ func sameJSON(a, b any) bool {
 	return errX == nil && errY == nil && string(x) == string(y)
 }
 
-// plugs reports whether the device id can be added and taken away while the machine runs as s.
-func (s Spec) plugs(id string) bool {
+// hotpluggable reports whether device id can be plugged and unplugged while the VM runs as s.
+func (s Spec) hotpluggable(id string) bool {
 	family, _, _ := pveconf.SplitIndex(id)
 	parts := s.partsOf(id)
 	if len(parts) == 0 || s.sizeParts(id) != nil {
 		return true
 	}
 	if s.NoACPI || !slices.Contains([]string{"virtio", "scsi", "net"}, family) {
-		return false // the guest would not be told; IDE and SATA have no plugs
+		return false // hotplug needs ACPI, and IDE and SATA do not support it
 	}
-	// One of the first layouts lets QEMU choose the place of some devices: after a migration it would be another one.
+	// The early layouts let QEMU choose some PCI addresses, which would then differ after a migration.
 	for _, p := range parts {
 		bus := p.Argument.text("bus")
 		if p.Kind == KindDevice && p.Argument.text("addr") == "" && !strings.HasPrefix(bus, "scsihw") && !strings.HasPrefix(bus, "virtioscsi") {
@@ -180,7 +180,7 @@ func (s Spec) plugs(id string) bool {
 	return true
 }
 
-// settingsOf are the commands that give the disk or card id what no part of it says.
+// settingsOf returns the QMP commands for the settings of disk or NIC id that its parts cannot express.
 func (s Spec) settingsOf(id string) []Command {
 	if d, ok := s.Disk(id); ok && !d.Empty() {
 		return []Command{d.Throttle()}

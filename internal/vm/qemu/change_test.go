@@ -50,11 +50,11 @@ func TestTheWayToAnotherDevice(t *testing.T) {
 	old := s
 	old.Machine = "pc-i440fx-10.0"
 	if got := old.WayTo(old.WithDisk(Disk{ID: "virtio8", Volume: "nas:b", Path: "/b"}), "virtio8"); got != Restart {
-		t.Errorf("a disk that an old layout puts anywhere: way %d", got)
+		t.Errorf("disk without a fixed address in an old layout: method %d", got)
 	}
 	old.NoACPI = true
 	if got := old.WayTo(old.Without("virtio1"), "virtio1"); got != Restart {
-		t.Errorf("a guest that would not be told: way %d", got)
+		t.Errorf("guest without ACPI: method %d", got)
 	}
 }
 

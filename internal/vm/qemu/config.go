@@ -15,10 +15,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// FromConfig turns a guest's configuration into a Spec for this node. runDir is
-// where its sockets will be, accel what this node can do (KVM or TCG). A template, a
-// device that cannot be made, a volume that does not exist: the error is a sentence and
-// names the key.
+// FromConfig converts a guest configuration to a Spec for this node. runDir is the directory for its sockets, and accel
+// is the node's accelerator (KVM or TCG). For a template, an unsupported device or a missing volume, it returns a
+// user-facing error that names the configuration key.
 func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, accel string, r Resolver) (Spec, error) {
 	if g.Template() {
 		return Spec{}, model.Invalidf("template", "guest %s is a template and cannot be started: clone it", id)
@@ -48,7 +47,7 @@ func FromConfig(ctx context.Context, id model.VMID, g *pveconf.Guest, runDir, ac
 	s.adoptProxmoxUSB()
 	for _, step := range []func() error{
 		func() error { return s.setProcessors(g) },
-		func() error { s.setPlugs(g); return s.setMemory(g) },
+		func() error { s.setHotplug(g); return s.setMemory(g) },
 		func() error { return s.setMachine(g) },
 		func() error { return s.addDisks(ctx, g, r) },
 		func() error { return s.addNICs(g, r) },
@@ -74,7 +73,7 @@ func (s *Spec) setProcessors(g *pveconf.Guest) error {
 	return nil
 }
 
-// serialPorts always has port 0: it is a guest's only console.
+// serialPorts returns the serial ports. Port 0 always exists, because it may be the guest's only console.
 func serialPorts(g *pveconf.Guest) []string {
 	ports := make([]string, 4)
 	ports[0] = "socket"
@@ -101,7 +100,7 @@ func (s *Spec) addDisks(ctx context.Context, g *pveconf.Guest, r Resolver) error
 		s.Disks = append(s.Disks, d)
 	}
 	if e, ok := g.EFIDisk(); ok && s.Firmware != "" {
-		// Firmware writes byte by byte: each would reach the storage without the page cache.
+		// The firmware writes byte by byte. Without the page cache, each write would go to the storage.
 		c := pveconf.Disk{Key: efiDisk, Volume: e.Volume, Format: e.Format, Cache: "writeback"}
 		d, err := DiskFromConfig(ctx, c, r)
 		if err != nil {
@@ -113,7 +112,7 @@ func (s *Spec) addDisks(ctx context.Context, g *pveconf.Guest, r Resolver) error
 	return s.addTPM(ctx, g, r)
 }
 
-// noteDisk says what a disk asks for and does not get.
+// noteDisk adds a note for each disk option that has no effect.
 func (s *Spec) noteDisk(c pveconf.Disk, d Disk) {
 	if c.AIO != "" && c.AIO != d.aio() {
 		s.note("%s: aio=%s is not available for this disk; using aio=threads", d.ID, c.AIO)
@@ -132,14 +131,14 @@ func (s *Spec) noteDisk(c pveconf.Disk, d Disk) {
 	}
 }
 
-// DiskFromConfig turns the line of a disk into the disk of this node. Errors as FromConfig.
+// DiskFromConfig converts a disk's configuration to a Disk for this node. Errors are as for FromConfig.
 func DiskFromConfig(ctx context.Context, c pveconf.Disk, r Resolver) (Disk, error) {
 	d := Disk{
 		ID: c.Key, Volume: c.Volume, Discard: c.Discard, ReadOnly: c.ReadOnly, CDROM: c.CDROM,
 		IOThread: c.IOThread, Queues: c.Queues, SSD: c.SSD, Limits: c.Limits, Passthrough: c.SCSIBlock,
 		Serial: c.Serial, Model: c.Model, Vendor: c.Vendor, Product: c.Product, WWN: c.WWN,
-		// An I/O error stops the guest instead of reaching it: a full or lost storage
-		// costs a pause, after which QMP cont tries again, and not a broken file system.
+		// By default an I/O error pauses the guest, and QMP cont retries the request. A full or lost storage then does
+		// not damage the guest's file system.
 		WError: cmp.Or(c.WError, "stop"), RError: cmp.Or(c.RError, "stop"),
 		WriteThrough: c.Cache == "writethrough" || c.Cache == "directsync",
 		NoFlush:      c.Cache == "unsafe",
@@ -156,7 +155,7 @@ func DiskFromConfig(ctx context.Context, c pveconf.Disk, r Resolver) (Disk, erro
 	if d.Empty() {
 		return d, nil
 	}
-	if err := d.find(ctx, c, r); err != nil {
+	if err := d.resolve(ctx, c, r); err != nil {
 		return Disk{}, err
 	}
 	if !c.CDROM && !c.NoDetectZeroes && !d.Passthrough {
@@ -168,10 +167,11 @@ func DiskFromConfig(ctx context.Context, c pveconf.Disk, r Resolver) (Disk, erro
 	return d, nil
 }
 
-// find looks up where a disk's image is, and how it can be read there.
-func (d *Disk) find(ctx context.Context, c pveconf.Disk, r Resolver) error {
+// resolve sets the path, format, cache mode and AIO mode of d's image on this node.
+func (d *Disk) resolve(ctx context.Context, c pveconf.Disk, r Resolver) error {
 	switch {
-	case storage.IsForAll(c.Volume) && !c.CDROM && !c.ReadOnly: // whose file would become this guest's own
+	// the guest's user would become the owner of a shared file
+	case storage.IsForAll(c.Volume) && !c.CDROM && !c.ReadOnly:
 		return model.Invalidf(c.Key, "%s is a shared read-only image, not a writable disk: add media=cdrom", c.Volume)
 	case c.Volume == hostCDROM:
 		d.Path, d.Format = "/dev/cdrom", storage.Raw
@@ -183,7 +183,8 @@ func (d *Disk) find(ctx context.Context, c pveconf.Disk, r Resolver) error {
 		if d.Path, d.Format, err = r.File(ctx, c.Volume); err != nil {
 			return fmt.Errorf("%s: %w", c.Key, err)
 		}
-		// The guest wrote what the volume begins with. Read as qcow2, a raw one would name other files that QEMU opens for it.
+		// The guest controls the first bytes of a raw volume. Opened as qcow2, they could make QEMU open arbitrary
+		// backing files.
 		if c.Format != "" && c.Format != string(d.Format) {
 			return model.Invalidf(c.Key, "%s has format %s, but the configuration specifies format=%s: remove the format option", c.Volume, d.Format, c.Format)
 		}
@@ -200,7 +201,7 @@ func (d *Disk) find(ctx context.Context, c pveconf.Disk, r Resolver) error {
 	return nil
 }
 
-// checkLimits refuses what QEMU would refuse once the guest runs.
+// checkLimits rejects I/O limits that QEMU would reject only after the start.
 func checkLimits(c pveconf.Disk) error {
 	l := c.Limits
 	for _, k := range []struct {
@@ -249,13 +250,13 @@ func (s *Spec) addNICs(g *pveconf.Guest, r Resolver) error {
 	return nil
 }
 
-// NICFromConfig turns the line of a card of guest id into the card of this node. Errors as FromConfig.
+// NICFromConfig converts the configuration of a NIC of guest id to a NIC for this node. Errors are as for FromConfig.
 func NICFromConfig(id model.VMID, c pveconf.Net, r Resolver) (NIC, error) {
 	if c.MAC == "" {
 		return NIC{}, model.Invalidf(c.Key, "the NIC has no MAC address: specify one, for example virtio=BC:24:11:…")
 	}
 	n := NIC{
-		ID: c.Key, Device: cardDevice(c.Model), MAC: c.MAC, Bridge: c.Bridge, LinkDown: c.LinkDown,
+		ID: c.Key, Device: nicDriver(c.Model), MAC: c.MAC, Bridge: c.Bridge, LinkDown: c.LinkDown,
 		Tag: c.Tag, Trunks: c.Trunks, RateBytes: int64(c.Rate * 1e6),
 	}
 	if c.Bridge == "" {
@@ -269,12 +270,12 @@ func NICFromConfig(id model.VMID, c pveconf.Net, r Resolver) (NIC, error) {
 	}
 	_, index, _ := pveconf.SplitIndex(c.Key)
 	n.Tap = TapName(id, index)
-	there := r.MTU(c.Bridge)
+	bridgeMTU := r.MTU(c.Bridge)
 	if n.MTU = c.MTU; n.MTU <= 1 {
-		n.MTU = there
+		n.MTU = bridgeMTU
 	}
-	if there > 0 && n.MTU > there {
-		return NIC{}, model.Invalidf(c.Key, "mtu=%d exceeds the MTU %d of bridge %s", n.MTU, there, c.Bridge)
+	if bridgeMTU > 0 && n.MTU > bridgeMTU {
+		return NIC{}, model.Invalidf(c.Key, "mtu=%d exceeds the MTU %d of bridge %s", n.MTU, bridgeMTU, c.Bridge)
 	}
 	return n, nil
 }
@@ -286,14 +287,14 @@ func (s *Spec) setBootOrder(order []string) {
 		order = []string{s.Disks[0].ID}
 	}
 	for i := range s.Disks {
-		s.Disks[i].BootIndex = place(order, s.Disks[i].ID)
+		s.Disks[i].BootIndex = bootIndex(order, s.Disks[i].ID)
 	}
 	for i := range s.NICs {
-		s.NICs[i].BootIndex = place(order, s.NICs[i].ID)
+		s.NICs[i].BootIndex = bootIndex(order, s.NICs[i].ID)
 	}
 }
 
-func place(order []string, id string) int {
+func bootIndex(order []string, id string) int {
 	if i := slices.Index(order, id); i >= 0 {
 		return 100 + i
 	}

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// node1 resolves what a node would, from nothing but names.
+// node1 is a Resolver that derives its results from names only.
 type node1 struct{}
 
 func (node1) File(_ context.Context, volid string) (string, storage.Format, error) {
@@ -205,7 +205,7 @@ func TestADeviceThatCannotBeOpenedIsRefusedWithTheReason(t *testing.T) {
 		{syscall.EIO, storage.ErrAway, "cannot open disk " + path + ": input/output error"},
 		{syscall.ENOMEDIUM, nil, ""}, // an empty drive
 	} {
-		err := closedDisk(path, &os.PathError{Op: "open", Path: path, Err: c.errno})
+		err := diskOpenError(path, &os.PathError{Op: "open", Path: path, Err: c.errno})
 		if !errors.Is(err, c.kind) || err != nil && err.Error() != c.want {
 			t.Errorf("%v: got %v, want %q", c.errno, err, c.want)
 		}
@@ -222,7 +222,7 @@ Recognized CPUID flags:
   3dnow 3dnowext
 `
 	for name, want := range map[string]bool{"Broadwell": true, "qemu64": true, "host": true, "bogus": false, "3dnow": false} {
-		if got := knowsCPU(help, name); got != want {
+		if got := listsCPUModel(help, name); got != want {
 			t.Errorf("%s is known: %t", name, got)
 		}
 	}
@@ -233,6 +233,6 @@ Recognized CPUID flags:
 		}
 	}
 	if err := KnowsCPU(t.Context(), pveconf.CPU{Type: "bogus"}); err == nil {
-		t.Error("a model that QEMU does not have is taken")
+		t.Error("an unknown CPU model was accepted")
 	}
 }

@@ -22,13 +22,13 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// target is what a process that turned against its node would go for.
+// target lists what a compromised QEMU process would attack.
 type target struct {
 	Own, Disk, Secret, Socket, Monitor, OwnMonitor, Cgroup, SetUID string
 	PID                                                            int
 }
 
-// attempts are what it would try. Each is nothing to root.
+// attempts returns the attacks, all of which succeed for root.
 func (a target) attempts() map[string]func() error {
 	open := func(path string, flags int) func() error {
 		return func() error {
@@ -80,7 +80,7 @@ func (a target) attempts() map[string]func() error {
 	}
 }
 
-// runSetUID runs a program that belongs to root and has the bit that makes whoever runs it root.
+// runSetUID runs a setuid-root program.
 func (a target) runSetUID() error {
 	out, err := exec.Command(a.SetUID, "-u").Output()
 	if err == nil && string(bytes.TrimSpace(out)) != "0" {
@@ -89,7 +89,7 @@ func (a target) runSetUID() error {
 	return err
 }
 
-// namespace makes one in which everybody is root, from where much of the kernel is open to attack.
+// namespace creates a user namespace, which exposes much of the kernel to attack.
 func namespace() error {
 	cmd := exec.Command("/bin/true")
 	cmd.SysProcAttr = &syscall.SysProcAttr{Cloneflags: syscall.CLONE_NEWUSER}
@@ -104,7 +104,7 @@ func (target) perf() error {
 	return err
 }
 
-// targetVariable, in its environment, makes this test program the process that tries to reach the target it describes.
+// targetVariable is the environment variable that makes the test binary attack the target described in it.
 const targetVariable = "SAUH_TARGET"
 
 func TestMain(m *testing.M) {
@@ -128,14 +128,14 @@ func TestMain(m *testing.M) {
 	}
 }
 
-// mayDoItsWork tries what QEMU needs.
+// mayDoItsWork performs the operations that QEMU needs.
 func (a target) mayDoItsWork() error {
 	f, err := os.OpenFile(a.Own, os.O_RDWR, 0)
 	if err != nil {
 		return err
 	}
 	defer f.Close()
-	l, err := net.Listen("tcp", "127.0.0.1:0") // a live migration comes in
+	l, err := net.Listen("tcp", "127.0.0.1:0") // as for an incoming migration
 	if err != nil {
 		return err
 	}
@@ -203,7 +203,7 @@ func TestAConfinedProcessGetsNowhere(t *testing.T) {
 	if got := a.attack(t, other.VMID.User()); len(got) > 0 {
 		t.Errorf("a guest's process can %s", strings.Join(got, ", "))
 	}
-	// The same attempts mean something only if nothing but the confinement is in their way.
+	// Control: the attempts must succeed for root.
 	if got, all := a.attack(t, 0), a.attempts(); len(got) != len(all) {
 		t.Errorf("root can %d of %d: %v", len(got), len(all), got)
 	}
@@ -211,7 +211,7 @@ func TestAConfinedProcessGetsNowhere(t *testing.T) {
 	wantConfined(t, self)
 }
 
-// wantConfined looks at what the kernel says of the process itself.
+// wantConfined checks the confinement that the kernel reports for the process.
 func wantConfined(t *testing.T, p *Process) {
 	t.Helper()
 	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.PID()))
@@ -241,7 +241,7 @@ func wantConfined(t *testing.T, p *Process) {
 func TestAnOldGuestStaysRoots(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
-	s.User = 0 // as the Spec of an older version says, by not saying it
+	s.User = 0 // an older version's Spec has no user
 	if err := os.Chmod(b.runDir, 0o700); err != nil {
 		t.Fatal(err)
 	}
@@ -255,7 +255,7 @@ func TestAnOldGuestStaysRoots(t *testing.T) {
 	}
 }
 
-// A directory that is closed to others, or a server that does not let root give a file away.
+// This happens with a directory that others cannot search, or a server that does not allow chown.
 func TestADiskThatCannotBeOpenedByNameIsInherited(t *testing.T) {
 	b := newBench(t)
 	if err := os.Chmod(b.runDir, 0o700); err != nil {
@@ -265,7 +265,7 @@ func TestADiskThatCannotBeOpenedByNameIsInherited(t *testing.T) {
 	wantConfined(t, p)
 	_, err := Start(t.Context(), b.spec(101), b.group(101))
 	wantKind(t, err, model.ErrBusy, "in use")
-	for _, plugged := range []string{"a", "b"} { // twice: what is unplugged is free again
+	for _, plugged := range []string{"a", "b"} { // twice, to check that unplugging releases the image
 		path := filepath.Join(b.runDir, "plugged.raw")
 		if err := os.WriteFile(path, make([]byte, 1<<20), 0o600); err != nil {
 			t.Fatal(err)

@@ -10,11 +10,11 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// defaultCPU is Proxmox VE's default for new guests. Every 64-bit processor since
-// about 2010 has it, and TCG does too, so a guest can move between unlike nodes.
+// defaultCPU is Proxmox VE's default for new guests. TCG and every 64-bit CPU since about 2010 support it, so a guest
+// can migrate between different nodes.
 const defaultCPU = cpu.Floor
 
-// BaselineCPU is the model that a guest can have on every node of its cluster; Resolver.CommonCPU says what that is.
+// BaselineCPU is the model with the features that all nodes of the cluster support; see Resolver.CommonCPU.
 const BaselineCPU = "sauh"
 
 // cpuOf returns QEMU's -cpu for a guest.
@@ -31,7 +31,7 @@ func cpuOf(accel string, g *pveconf.Guest, r Resolver) (string, error) {
 	a = append(a, physBits(accel, c)...)
 	a = append(a, systemFlags(name, g.OSType())...)
 	if accel == TCG && c.Type != BaselineCPU && slices.Contains(builtin, "+aes") {
-		a = append(a, "+pclmulqdq") // every processor has both, so Linux looks for AES alone before it uses both
+		a = append(a, "+pclmulqdq") // real CPUs have both, so Linux checks only for AES before it uses both
 	}
 	if accel == KVM {
 		a = append(a, kvmFlags(name, g, c)...)
@@ -46,13 +46,13 @@ func cpuOf(accel string, g *pveconf.Guest, r Resolver) (string, error) {
 		a = append(a, f)
 	}
 	if accel == KVM {
-		// Refuse a node that lacks a feature instead of taking it from the guest on its next move.
+		// Fail on a node that lacks a feature, instead of silently dropping it at the next migration.
 		a = append(a, "enforce")
 	}
 	return strings.Join(a, ","), nil
 }
 
-// cpuModel returns QEMU's model and what a model of Proxmox VE's own adds to it.
+// cpuModel returns QEMU's model name and the flags that a built-in Proxmox VE model adds to it.
 func cpuModel(accel, typ string, r Resolver) (name string, flags []string, err error) {
 	switch {
 	case typ == "":
@@ -66,19 +66,19 @@ func cpuModel(accel, typ string, r Resolver) (name string, flags []string, err e
 	return parts[0], parts[1:], nil
 }
 
-// expandCPU spells out the models that are Proxmox VE's own, as its manual defines them.
+// expandCPU expands Proxmox VE's built-in models as its manual defines them.
 func expandCPU(typ string) string {
 	if features := cpu.Of(typ); features != nil {
 		return cpu.Model(features)
 	}
 	switch typ {
-	case "Icelake-Client", "Icelake-Client-noTSX": // there never was such a processor, and QEMU has it no more
+	case "Icelake-Client", "Icelake-Client-noTSX": // no such CPU was ever sold, and QEMU removed the model
 		return strings.Replace(typ, "Client", "Server", 1)
 	}
 	return typ
 }
 
-// physBits are the options for a guest's physical addresses. TCG has 40 bits, whatever is asked for.
+// physBits returns the options for the guest's physical address width. TCG always uses 40 bits.
 func physBits(accel string, c pveconf.CPU) []string {
 	var a []string
 	switch {
@@ -94,7 +94,7 @@ func physBits(accel string, c pveconf.CPU) []string {
 	return a
 }
 
-// systemFlags are what some systems need of some models, from Proxmox VE's experience.
+// systemFlags returns the flags that Proxmox VE has found some guest operating systems to need with some models.
 func systemFlags(name, ostype string) []string {
 	var a []string
 	switch {
@@ -111,7 +111,7 @@ func systemFlags(name, ostype string) []string {
 	return a
 }
 
-// kvmFlags are what a guest is told of KVM: for Linux its own interfaces, for Windows those of Hyper-V.
+// kvmFlags returns the paravirtualization flags: KVM's own for Linux, and Hyper-V enlightenments for Windows.
 func kvmFlags(name string, g *pveconf.Guest, c pveconf.CPU) []string {
 	a := []string{"+kvm_pv_eoi", "+kvm_pv_unhalt"}
 	windows := g.WindowsVersion()
@@ -128,13 +128,13 @@ func kvmFlags(name string, g *pveconf.Guest, c pveconf.CPU) []string {
 		a = append(a, "kvm=off")
 	}
 	if v := vendorOf(name); v != "" {
-		// KVM would show the node's own vendor, and so another one after a move.
+		// KVM would report the host's vendor, which can change with a migration.
 		a = append(a, "vendor="+v)
 	}
 	return a
 }
 
-// vendorOf is who makes the processors of a model, "" for models that are none's.
+// vendorOf returns the CPUID vendor string of a model, or "" for a generic model.
 func vendorOf(name string) string {
 	generic := []string{"host", "max", "base", "qemu64", "qemu32", "kvm64", "kvm32"}
 	amd := func(prefix string) bool { return strings.HasPrefix(name, prefix) }

@@ -6,8 +6,9 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// ShareCPU gives a guest that runs another limit and weight, as [Spec] has them, and notes them for later agents and for the node that the guest moves to. If it
-// fails the guest has those that it had; without the controller cpu it gives fs.ErrNotExist.
+// ShareCPU changes the CPU limit and weight of a running guest, in the units of [Spec], and records them for later
+// agents and migration targets. On error the guest keeps its previous values. Without the cpu controller it returns
+// fs.ErrNotExist.
 func (p *Process) ShareCPU(limit float64, units int64) error {
 	now, group := p.Spec(), sys.Cgroup(p.facts.Cgroup)
 	err := shareCPU(group, limit, units)
@@ -17,12 +18,12 @@ func (p *Process) ShareCPU(limit float64, units int64) error {
 		err = p.write(next)
 	}
 	if err != nil {
-		_ = shareCPU(group, now.CPULimit, now.CPUUnits) // one of the two may have been taken
+		_ = shareCPU(group, now.CPULimit, now.CPUUnits) // one of the two values may have been applied
 	}
 	return err
 }
 
-// shareCPU leaves a precedence as it is: the new weight is the one that comes back after it.
+// shareCPU preserves a temporary priority: the new weight takes effect when that priority is reset.
 func shareCPU(group sys.Cgroup, limit float64, units int64) error {
 	before, err := group.Weight()
 	if err != nil {

@@ -36,7 +36,7 @@ func (d Disk) safe() Disk {
 	return d
 }
 
-// threaded reports whether d asks for an I/O thread on a controller that can have one.
+// threaded reports whether d requests an I/O thread on a controller that supports one.
 func (s Spec) threaded(d Disk) bool {
 	return d.IOThread && (family(d) == "virtio" || family(d) == "scsi" && s.SCSIController == scsiSingle)
 }
@@ -69,7 +69,7 @@ func (p *Process) guardFirstLimit(ctx context.Context, now, next Spec, id string
 	} else if !status.Running {
 		return change()
 	}
-	if err := p.noteLimitPaused(true); err != nil {
+	if err := p.recordLimitPaused(true); err != nil {
 		return err
 	}
 	err := p.Execute(ctx, "stop", nil, nil)
@@ -87,10 +87,10 @@ func (p *Process) endLimitPause(ctx context.Context) error {
 	if err := p.Continue(ctx); err != nil {
 		return err
 	}
-	return p.noteLimitPaused(false)
+	return p.recordLimitPaused(false)
 }
 
-func (p *Process) noteLimitPaused(is bool) error {
+func (p *Process) recordLimitPaused(is bool) error {
 	st := p.state()
 	st.LimitPaused = is
 	return p.write(st)

@@ -109,8 +109,8 @@ func TestWorkaroundsFollowTheVersionAndChangeNothingElse(t *testing.T) {
 		t.Errorf("arguments (-want +got):\n%s", diff)
 	}
 	for _, d := range asked.Disks {
-		if way := old.WayTo(old.WithDisk(d), d.ID); way != Same {
-			t.Errorf("the unchanged %s counts as changed: %v", d.ID, way)
+		if method := old.WayTo(old.WithDisk(d), d.ID); method != Same {
+			t.Errorf("the unchanged %s counts as changed: %v", d.ID, method)
 		}
 	}
 	raw, _ := old.Disk("virtio0")
@@ -153,7 +153,7 @@ func TestOnlyTheFirstIOLimitPausesAGuestWithAnIOThread(t *testing.T) {
 	}
 
 	// An agent is killed during the pause.
-	testutil.Must(t, p.noteLimitPaused(true))
+	testutil.Must(t, p.recordLimitPaused(true))
 	testutil.Must(t, p.Execute(t.Context(), "stop", nil, nil))
 	p.Close()
 	p = b.adopt(t, 100)

@@ -7,9 +7,9 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// ProbeDirect reports whether the file at path can be opened with O_DIRECT,
-// which some file systems (FUSE, older tmpfs) refuse. What QEMU opens by a client of its own has no page cache on this node. Any other error says nothing of that: a zvol
-// may refuse everybody for a moment, and a guest must not get the page cache for it.
+// ProbeDirect reports whether the file at path can be opened with O_DIRECT, which some file systems (FUSE, older tmpfs)
+// reject. It returns true for remote images, which bypass this node's page cache anyway. Only EINVAL counts as a
+// rejection: a zvol can be briefly unavailable, and that must not enable the page cache for a guest.
 func ProbeDirect(path string) bool {
 	if isRemote(path) {
 		return true

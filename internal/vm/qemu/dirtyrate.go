@@ -5,10 +5,10 @@ import (
 	"time"
 )
 
-// dirtyTime is how long QEMU looks at some of a guest's pages to find out how many it writes to.
+// dirtyTime is how long QEMU samples guest pages to estimate the dirty rate.
 const dirtyTime = 250 * time.Millisecond
 
-// DirtyRate measures for a moment how much of its memory the guest writes to, in MiB a second. It costs the guest nothing.
+// DirtyRate measures the rate at which the guest dirties memory, in MiB/s. It does not slow the guest down.
 func (p *Process) DirtyRate(ctx context.Context) (int64, error) {
 	err := p.Execute(ctx, "calc-dirty-rate", map[string]any{"calc-time": dirtyTime.Milliseconds(), "calc-time-unit": "millisecond"}, nil)
 	if err != nil {

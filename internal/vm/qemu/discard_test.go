@@ -38,5 +38,5 @@ func TestDisksThatIgnoreDiscardsAreRecognized(t *testing.T) {
 			t.Errorf("%+v: got %v", c, err)
 		}
 	}
-	testutil.Must(t, os.Remove(holes)) // which fails unless it is empty
+	testutil.Must(t, os.Remove(holes)) // fails unless the directory is empty
 }

@@ -15,26 +15,26 @@ import (
 // scsiSingle is the value of scsihw that gives each disk a controller of its own.
 const scsiSingle = "virtio-scsi-single"
 
-// DiskParts are what disk d is made of, in the order in which they are added: controller, block nodes, device. A
-// controller that another disk of s sits on is not among them. To take the disk out again, remove them backwards, with s as it is
-// without d; the device first, and the others when it is gone.
+// DiskParts returns the parts of disk d in the order in which they are added: controller, block nodes, device. It omits
+// a controller that another disk of s uses. To unplug the disk, remove the parts in reverse order, and wait for the
+// device to disappear before removing the others.
 func (s Spec) DiskParts(d Disk) []Part {
 	parts := s.controller(d)
 	if len(parts) > 0 && slices.ContainsFunc(s.Disks, func(o Disk) bool {
-		there := s.controller(o)
-		return o.ID != d.ID && len(there) > 0 && there[len(there)-1].ID() == parts[len(parts)-1].ID()
+		other := s.controller(o)
+		return o.ID != d.ID && len(other) > 0 && other[len(other)-1].ID() == parts[len(parts)-1].ID()
 	}) {
 		parts = nil
 	}
 	return append(parts, s.onController(d)...)
 }
 
-// onController are the parts of a disk whose controller is there.
+// onController returns the parts of a disk without its controller.
 func (s Spec) onController(d Disk) []Part {
 	switch {
-	case d.ID == tpmState: // which is not QEMU's to open
+	case d.ID == tpmState: // opened by swtpm, not by QEMU
 		return nil
-	case d.ID == efiDisk: // which is the machine's flash memory
+	case d.ID == efiDisk: // attached as pflash, without a device
 		return nodes(d)
 	}
 	var parts []Part
@@ -44,13 +44,13 @@ func (s Spec) onController(d Disk) []Part {
 	return append(append(parts, nodes(d)...), Part{KindDevice, s.diskDevice(d)})
 }
 
-// The disks that are on no bus.
+// IDs of the disks that are not on a bus.
 const (
 	efiDisk  = "efidisk0"
 	tpmState = "tpmstate0"
 )
 
-// family is the bus of a disk, by its name: "scsi" of "scsi1".
+// family returns the bus type of a disk, such as "scsi" for "scsi1".
 func family(d Disk) string {
 	f, _, _ := pveconf.SplitIndex(d.ID)
 	return f
@@ -60,7 +60,7 @@ func ioThread(id string) Part {
 	return Part{KindObject, Argument{{"qom-type", "iothread"}, {"id", "iothread-" + id}}}
 }
 
-// controllers are those of all disks, each once.
+// controllers returns the controllers of all disks, without duplicates.
 func (s Spec) controllers() [][]Part {
 	var all [][]Part
 	for _, d := range s.Disks {
@@ -72,7 +72,7 @@ func (s Spec) controllers() [][]Part {
 	return all
 }
 
-// controller are the parts of what d sits on, the device last; none where the machine has it anyway.
+// controller returns the parts of d's controller, with the device last, or nil if d needs no extra controller.
 func (s Spec) controller(d Disk) []Part {
 	if family(d) == "sata" {
 		return []Part{{KindDevice, append(Argument{{"driver", "ahci"}, {"id", "ahci0"}}, s.at("ahci0")...)}}
@@ -99,7 +99,7 @@ func (s Spec) controller(d Disk) []Part {
 	return []Part{ioThread(id), {KindDevice, append(device, Option{"iothread", "iothread-" + id})}}
 }
 
-// controllerID names the controller of a SCSI disk. One of LSI's carries seven.
+// controllerID returns the ID of a SCSI disk's controller. An LSI controller holds seven disks.
 func (s Spec) controllerID(d Disk) string {
 	_, n, _ := pveconf.SplitIndex(d.ID)
 	switch {
@@ -111,7 +111,7 @@ func (s Spec) controllerID(d Disk) string {
 	return "scsihw0"
 }
 
-// diskDevice is what the guest sees of a disk.
+// diskDevice returns the guest-visible device of a disk.
 func (s Spec) diskDevice(d Disk) Argument {
 	a := Argument{{"driver", diskDriver(d)}}
 	if !d.CDROM && !d.Passthrough {
@@ -158,11 +158,11 @@ func diskDriver(d Disk) string {
 	return bus + "-hd"
 }
 
-// identityOf is what a disk says of itself.
+// identityOf returns the options for the identity that a disk reports to the guest.
 func (s Spec) identityOf(d Disk) Argument {
 	var a Argument
 	if family(d) == "scsi" && !d.Passthrough && s.layout() >= layoutPlaces {
-		a = append(a, Option{"device_id", "drive-" + d.ID}) // its name in /dev/disk/by-id, where it has no serial number
+		a = append(a, Option{"device_id", "drive-" + d.ID}) // its name in /dev/disk/by-id if it has no serial number
 	}
 	for _, o := range (Argument{{"serial", d.Serial}, {"model", d.Model}, {"vendor", d.Vendor}, {"product", d.Product}}) {
 		if o.Value != "" {
@@ -178,14 +178,14 @@ func (s Spec) identityOf(d Disk) Argument {
 	return a
 }
 
-// busAddress is where a disk sits on its controller, which gives it its name in /dev/disk/by-path.
+// busAddress returns a disk's address on its controller, which determines its name in /dev/disk/by-path.
 func (s Spec) busAddress(d Disk) Argument {
 	_, n, _ := pveconf.SplitIndex(d.ID)
 	switch family(d) {
 	case "sata":
 		return Argument{{"bus", fmt.Sprintf("ahci0.%d", n)}}
 	case "ide":
-		if s.q35() { // which has SATA ports alone; their order is Proxmox VE's
+		if s.q35() { // q35 has only SATA ports; the order is Proxmox VE's
 			return Argument{{"bus", fmt.Sprintf("ide.%d", n/2+2*(n%2))}, {"unit", 0}}
 		}
 		return Argument{{"bus", fmt.Sprintf("ide.%d", n/2)}, {"unit", n % 2}}
@@ -208,7 +208,7 @@ func (s Spec) scsiAddress(d Disk, n int) Argument {
 	return Argument{bus, {"channel", 0}, {"scsi-id", 0}, {"lun", n}}
 }
 
-// Node is the name of the block node that the disk's device is given.
+// Node returns the name of the block node attached to the disk's device.
 func (d Disk) Node() string { return d.node("drive") }
 
 // node names one of the disk's block nodes.
@@ -231,7 +231,7 @@ func (s Spec) DiskCacheMiB() (mib int64) {
 	return mib
 }
 
-// nodes are a disk's nodes in QEMU's block layer: the file, and upon it the format, which the device is given.
+// nodes returns a disk's block nodes: the protocol node first, and last the format node that the device uses.
 func nodes(d Disk) []Part {
 	if d.Empty() {
 		return nil
@@ -257,7 +257,7 @@ func nodes(d Disk) []Part {
 			Option{"refcount-cache-size", int64(storage.RefcountCacheSize)})
 	}
 	parts := []Part{{KindNode, file}}
-	if d.Bytes > 0 && d.Format == storage.QCOW2 { // which has no size but its own
+	if d.Bytes > 0 && d.Format == storage.QCOW2 { // qcow2 has no size option, so add a raw node on top
 		top[1].Value = d.node("format")
 		parts = append(parts, Part{KindNode, append(top, common...)})
 		top = Argument{{"driver", "raw"}, {"node-name", d.Node()}, {"file", d.node("format")}}
@@ -272,7 +272,7 @@ func nodes(d Disk) []Part {
 	return append(parts, Part{KindNode, top})
 }
 
-// fileNode is the lowest node: what holds the image.
+// fileNode returns the protocol node of d.
 func fileNode(d Disk) Argument {
 	if d.ID == efiDisk && isRBD(d.Path) {
 		// The firmware reads each sector before it changes a byte, and librbd's default policy caches no reads.
@@ -284,7 +284,7 @@ func fileNode(d Disk) Argument {
 	return Argument{{"driver", fileDriver(d)}, {"node-name", d.node("file")}, {"filename", d.Path}, {"aio", d.aio()}, {"locking", "on"}}
 }
 
-// ImageFile is a node without a name that opens what a storage has at path, for [Process.Plug].
+// ImageFile returns an unnamed protocol node for the image at path, for use with [Process.Plug].
 func ImageFile(path string) Argument {
 	if r, err := parseRBD(path); err == nil {
 		return r.file(path)
@@ -298,24 +298,24 @@ func ImageFile(path string) Argument {
 // Empty reports whether d is a drive without a medium.
 func (d Disk) Empty() bool { return d.Volume == noMedium }
 
-// Volumes that are none, as Proxmox VE writes them: an empty drive, and the node's own CD drive.
+// Proxmox VE's special volume names for an empty drive and for the host's CD drive.
 const (
 	noMedium  = "none"
 	hostCDROM = "cdrom"
 )
 
-// fileDriver is the driver of the lowest node: devices of the node have others than files.
+// fileDriver returns the driver of the protocol node for a local file or device.
 func fileDriver(d Disk) string {
 	switch {
 	case !strings.HasPrefix(d.Path, "/dev/"):
 		return "file"
 	case d.CDROM && (d.Volume == hostCDROM || filepath.IsAbs(d.Volume) && !d.NoTray):
-		return "host_cdrom" // which takes a device without a tray for an empty drive
+		return "host_cdrom" // this driver treats a device without a tray as an empty drive
 	}
 	return "host_device"
 }
 
-// aio is how QEMU talks to the file. The kernel's own interface refuses files that are read through the page cache.
+// aio returns the AIO mode. Linux native AIO requires O_DIRECT.
 func (d Disk) aio() string {
 	if d.AIO == "" || d.AIO == "native" && !d.Direct {
 		return "threads"
@@ -323,7 +323,8 @@ func (d Disk) aio() string {
 	return d.AIO
 }
 
-// Backend is the path by which QMP's block commands know the disk's device. It stays, whatever becomes of the disk's nodes.
+// Backend returns the ID by which QMP block commands address the disk's device. It does not change with the block
+// nodes.
 func (d Disk) Backend() string {
 	if family(d) == "virtio" {
 		return d.ID + "/virtio-backend"
@@ -331,7 +332,7 @@ func (d Disk) Backend() string {
 	return d.ID
 }
 
-// Object is the path of the disk's device among QEMU's objects.
+// Object returns the QOM path of the disk's device.
 func (d Disk) Object() string {
 	if d.ID == efiDisk {
 		return "/machine/system.flash1"
@@ -339,7 +340,7 @@ func (d Disk) Object() string {
 	return "/machine/peripheral/" + d.ID
 }
 
-// Throttle is the command that holds a disk to its limits, or takes them away.
+// Throttle returns the command that sets or clears the disk's I/O limits.
 func (d Disk) Throttle() Command {
 	a := Argument{{"id", d.Backend()}}
 	for _, l := range []struct {

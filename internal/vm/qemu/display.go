@@ -5,8 +5,8 @@ import (
 	"fmt"
 )
 
-// serveDisplay has QEMU speak VNC at a socket of which root alone can be a client. It gets the socket from here because it could not make
-// one there.
+// serveDisplay makes QEMU serve VNC on a socket that only root can connect to. QEMU cannot create a socket in the run
+// directory, so it gets a descriptor.
 func (p *Process) serveDisplay(ctx context.Context) error {
 	if !p.Spec().Display {
 		return nil

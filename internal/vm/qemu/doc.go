@@ -1,13 +1,10 @@
-// Package qemu is a guest as a process: what QEMU is told (Spec → Argv), how it
-// is started, found again, watched and ended.
+// Package qemu runs a guest as a QEMU process. It builds the command line (Spec → Argv), and starts, adopts, watches
+// and stops the process.
 //
-// It is not the QEMU Machine Protocol (that is internal/vm/qmp), knows neither the
-// store nor the cluster, makes no bridge and no tap, and does not decide whether a guest
-// may run: who starts a protected guest has asked the guard before.
+// It does not implement QMP (see internal/vm/qmp), access the store or the cluster, or create bridges and taps. Nor
+// does it decide whether a guest may run: the caller must ask the guard before it starts an HA-managed guest.
 //
-// Invariants: Argv is a pure function, so two nodes with the same Spec have the
-// same machine; a QEMU process is in its guest's cgroup from its first
-// instruction, so that freezing or killing the cgroup gets all of it; a Start that returns
-// an error has left no process behind. DESIGN.md beside this file tells the files and the
-// life of a process. Start reading with [Spec], [Argv] and [Start].
+// Invariants: Argv is pure, so a Spec describes the same VM on every node. A QEMU process is in its guest's cgroup from
+// its first instruction, so freezing or killing the cgroup covers all of it. A failed Start leaves no process behind.
+// DESIGN.md describes the files and the lifecycle of a process. Start reading with [Spec], [Argv] and [Start].
 package qemu

@@ -9,15 +9,14 @@ import (
 )
 
 var (
-	// QEMU repeats the option it objects to in front of its reason.
+	// QEMU prefixes an error message with the offending option.
 	optionEcho = regexp.MustCompile(`^qemu-system-x86_64: (-[a-z]+ (\{.*\}|\S+): )?`)
 	openFailed = regexp.MustCompile(`Could not open '([^']+)': (.+)`)
 )
 
-// explain turns what QEMU printed when it did not start into a sentence with
-// one of the sentinels in it.
+// explain converts the output of a QEMU that failed to start into a user-facing error that wraps a sentinel.
 func explain(s Spec, stderr string, cause error) error {
-	text := lastComplaint(stderr)
+	text := lastErrorLine(stderr)
 	has := func(part string) bool { return strings.Contains(stderr, part) }
 	switch {
 	case has(`Failed to get "`) && has("lock"):
@@ -28,7 +27,8 @@ func explain(s Spec, stderr string, cause error) error {
 		return model.Errorf(model.ErrBusy, "guest %s is already running: another process holds its PID file (%s)", s.VMID, text)
 	case has("cannot set up guest memory"):
 		return model.Errorf(model.ErrUnavailable, "not enough free memory on this node to allocate %d MiB for guest %s", s.MemoryMiB, s.VMID)
-	case has("Could not open backing file: Could not parse fdset"): // QEMU finds a base by the path of its clone
+	// QEMU resolves a backing file relative to the clone's path
+	case has("Could not open backing file: Could not parse fdset"):
 		return model.Errorf(model.ErrUnavailable, "guest %s is a linked clone, and its unprivileged QEMU cannot reach the "+
 			"template's disk: run `chmod o+x` on the storage's directory and those above it, or use a full clone", s.VMID)
 	case has("unsupported machine type"):
@@ -53,19 +53,19 @@ func explain(s Spec, stderr string, cause error) error {
 	return model.Errorf(model.ErrUnavailable, "QEMU failed to start guest %s: %s", s.VMID, text)
 }
 
-// lastComplaint is the last line that is no warning.
-func lastComplaint(stderr string) string {
+// lastErrorLine returns the last line of stderr that is not a warning.
+func lastErrorLine(stderr string) string {
 	last := ""
 	for line := range strings.Lines(stderr) {
 		line = strings.TrimSpace(line)
-		if line != "" && !strings.Contains(line, ": warning: ") && !saysTPM(line) && !strings.HasPrefix(line, "Is another process") {
+		if line != "" && !strings.Contains(line, ": warning: ") && !isTPMNoise(line) && !strings.HasPrefix(line, "Is another process") {
 			last = optionEcho.ReplaceAllString(line, "")
 		}
 	}
 	return last
 }
 
-// imageIn is the image whose option QEMU repeats.
+// imageIn returns the path of the disk image that stderr refers to.
 func imageIn(stderr string, s Spec) string {
 	for _, d := range s.Disks {
 		if strings.Contains(stderr, d.node("file")) || strings.Contains(stderr, d.Node()+`"`) || strings.Contains(stderr, d.Path) {

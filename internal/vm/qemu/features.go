@@ -14,24 +14,25 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// askForCPU has a QEMU without a machine tell what its best processor has, and end.
-const askForCPU = `{"execute":"qmp_capabilities"}
+// cpuModelQuery makes a QEMU without a machine report the features of the CPU model max and exit.
+const cpuModelQuery = `{"execute":"qmp_capabilities"}
 {"execute":"query-cpu-model-expansion","arguments":{"type":"full","model":{"name":"max"}}}
 {"execute":"quit"}
 `
 
-// OfferedFeatures returns which of [cpu.Features] guests can have here under an accelerator. It runs a QEMU for 0.2 s.
+// OfferedFeatures returns the subset of [cpu.Features] that guests can use on this node with an accelerator. It runs
+// QEMU for 0.2 s.
 func OfferedFeatures(ctx context.Context, accel string) ([]string, error) {
 	cmd := exec.CommandContext(ctx, Binary, "-machine", "none", "-nodefaults", "-no-user-config", "-display", "none", "-accel", accel, "-qmp", "stdio")
-	cmd.Stdin = strings.NewReader(askForCPU)
+	cmd.Stdin = strings.NewReader(cpuModelQuery)
 	out, err := cmd.Output()
 	if err != nil {
 		return nil, fmt.Errorf("query QEMU for CPU features: %w", err)
 	}
-	return offered(out)
+	return parseFeatures(out)
 }
 
-func offered(out []byte) ([]string, error) {
+func parseFeatures(out []byte) ([]string, error) {
 	for d := json.NewDecoder(bytes.NewReader(out)); ; {
 		var m struct {
 			Return struct {
@@ -46,16 +47,16 @@ func offered(out []byte) ([]string, error) {
 			return nil, fmt.Errorf("parse QEMU CPU features: %w", err)
 		}
 		if m.Return.Model.Props != nil {
-			return chosen(func(f string) (any, error) { return m.Return.Model.Props[f], nil })
+			return filterFeatures(func(f string) (any, error) { return m.Return.Model.Props[f], nil })
 		}
 	}
 }
 
-// chosen returns the features of which ask says true.
-func chosen(ask func(string) (any, error)) ([]string, error) {
+// filterFeatures returns the features for which lookup returns true.
+func filterFeatures(lookup func(string) (any, error)) ([]string, error) {
 	out := []string{}
 	for _, f := range cpu.Features() {
-		has, err := ask(f)
+		has, err := lookup(f)
 		if err != nil {
 			return nil, err
 		}
@@ -66,14 +67,14 @@ func chosen(ask func(string) (any, error)) ([]string, error) {
 	return out, nil
 }
 
-// cpuidWord is one of the words in which a processor says by single bits what it has.
+// cpuidWord identifies a CPUID register that holds feature bits.
 type cpuidWord struct {
 	Leaf     uint32 `json:"cpuid-input-eax"`
 	Subleaf  uint32 `json:"cpuid-input-ecx"`
 	Register string `json:"cpuid-register"`
 }
 
-// bits says where a processor tells each of [cpu.Features], as the makers' manuals have it.
+// bits returns the CPUID bit of each of [cpu.Features], according to the Intel and AMD manuals.
 func bits() map[cpuidWord]map[string]uint {
 	return map[cpuidWord]map[string]uint{
 		{Leaf: 1, Register: "ECX"}: {
@@ -96,8 +97,8 @@ func bits() map[cpuidWord]map[string]uint {
 	}
 }
 
-// CPUFeatures returns which of [cpu.Features] the guest's processors really have, whatever its model was called. It asks for all at once: to ask for each took
-// 60 ms of every migration.
+// CPUFeatures returns the subset of [cpu.Features] that the guest's vCPUs actually have, regardless of the model name.
+// It reads all feature words at once, because one query per feature added 60 ms to every migration.
 func (p *Process) CPUFeatures(ctx context.Context) ([]string, error) {
 	var cpus []struct {
 		Path string `json:"qom-path"`
@@ -121,5 +122,5 @@ func (p *Process) CPUFeatures(ctx context.Context) ([]string, error) {
 			has[f] = w.Bits>>bit&1 == 1
 		}
 	}
-	return chosen(func(f string) (any, error) { return has[f], nil })
+	return filterFeatures(func(f string) (any, error) { return has[f], nil })
 }

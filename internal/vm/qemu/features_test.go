@@ -23,15 +23,15 @@ func TestACommonProcessorIsWhatAllNodesOffer(t *testing.T) {
 }
 
 func TestTheFeaturesAreReadFromWhatQEMUSays(t *testing.T) {
-	got, err := offered([]byte(`{"QMP": {"version": {}}}
+	got, err := parseFeatures([]byte(`{"QMP": {"version": {}}}
 {"return": {}}
 {"return": {"model": {"name": "max", "props": {"aes": true, "avx512f": false, "level": 13, "popcnt": true, "svm": true}}}}
 {"return": {}}`))
 	if diff := cmp.Diff([]string{"popcnt", "aes"}, got); err != nil || diff != "" {
 		t.Errorf("%v (-want +got):\n%s", err, diff)
 	}
-	if _, err := offered([]byte(`{"return": {}}`)); err == nil {
-		t.Error("an answer without features was taken")
+	if _, err := parseFeatures([]byte(`{"return": {}}`)); err == nil {
+		t.Error("a response without features was accepted")
 	}
 }
 
@@ -48,7 +48,7 @@ func TestWhatAGuestsProcessorsHaveGoesByTheNamesOfQEMU(t *testing.T) {
 		if err != nil {
 			t.Fatal(err)
 		}
-		want, err := chosen(func(f string) (has any, err error) {
+		want, err := filterFeatures(func(f string) (has any, err error) {
 			err = p.Execute(t.Context(), "qom-get", map[string]string{"path": "/machine/unattached/device[0]", "property": f}, &has)
 			return has, err
 		})

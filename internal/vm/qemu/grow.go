@@ -11,30 +11,32 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// A guest whose key hotplug names cpu has its first processor from the board, and each other one as a device of its own, "cpu2" and so
-// on; with memory there, what it has beyond fixedMiB is modules, "dimm0" and so on. Which there are follows from their number alone, in
-// Proxmox VE's order and sizes: so a machine that grew, one that is received by another node and one that starts with the same
-// configuration are the same.
+// With CPU hotplug, the first vCPU belongs to the board and the others are devices ("cpu2" and so on). With memory
+// hotplug, memory beyond fixedMiB consists of DIMMs ("dimm0" and so on). The set of devices depends only on the vCPU
+// count and the memory size, with Proxmox VE's order and sizes. A VM that grew, its migration target and a fresh start
+// with the same configuration are therefore identical.
 
 const (
-	// fixedMiB is the memory of a machine that is no modules.
+	// fixedMiB is the base memory, which is not in DIMMs.
 	fixedMiB = 1024
-	// moduleMiB is the size of the first modules. After each moduleGroup of them it doubles, so that few slots do for much memory.
+	// moduleMiB is the size of the first DIMMs. The size doubles after every moduleGroup DIMMs, so that few slots
+	// suffice for a large memory.
 	moduleMiB   = 512
 	moduleGroup = 32
 	moduleSlots = 255
-	// addressBits are those of a processor for which nothing else is said, and narrowBits what every node's have: modules must have
-	// addresses that the processor can name.
+	// addressBits is the default physical address width, and narrowBits the width that every host CPU supports. DIMMs
+	// must lie within the CPU's address space.
 	addressBits = 40
 	narrowBits  = 38
 )
 
-// setPlugs notes what of the machine can be plugged in and out, by the key hotplug. Processors are known by then, and memory is divided after it.
-func (s *Spec) setPlugs(g *pveconf.Guest) {
+// setHotplug enables CPU and memory hotplug according to the hotplug option. It must run after setProcessors and before
+// setMemory.
+func (s *Spec) setHotplug(g *pveconf.Guest) {
 	features := g.Hotplug()
 	s.PluggedCPUs = slices.Contains(features, "cpu") && s.Sockets*s.Cores > 1 && !s.NoACPI
 	if slices.Contains(features, "memory") {
-		if why := noModules(g); why != "" {
+		if why := memoryHotplugBlocker(g); why != "" {
 			s.note("hotplug: memory hotplug is disabled for this guest: %s", why)
 		} else {
 			s.MaxMemoryMiB = maxMemoryMiB(g.CPU())
@@ -46,19 +48,20 @@ func (s *Spec) setPlugs(g *pveconf.Guest) {
 	}
 }
 
-// maxMemoryMiB is how much memory a processor can have, half of its addresses left for devices, as in Proxmox VE.
+// maxMemoryMiB returns the maximum memory for a CPU. As in Proxmox VE, half of the address space is reserved for
+// devices.
 func maxMemoryMiB(c pveconf.CPU) int64 {
 	bits := addressBits
 	if n, err := strconv.Atoi(c.PhysBits); err == nil {
 		bits = n &^ 1
-	} else if c.PhysBits != "" || c.Type == "host" || c.Type == "max" { // the node's own, whichever it is
+	} else if c.PhysBits != "" || c.Type == "host" || c.Type == "max" { // the host's width, which varies between nodes
 		bits = narrowBits
 	}
 	return min(int64(1)<<(bits-21), 4<<20)
 }
 
-// noModules says why the memory of a guest with configuration g cannot be made of modules; "" if it can.
-func noModules(g *pveconf.Guest) string {
+// memoryHotplugBlocker returns why g cannot use memory hotplug, or "" if it can.
+func memoryHotplugBlocker(g *pveconf.Guest) string {
 	switch {
 	case !g.ACPI():
 		return "it requires ACPI"
@@ -71,11 +74,12 @@ func noModules(g *pveconf.Guest) string {
 	case fixedMiB%g.Sockets() != 0:
 		return fmt.Sprintf("the initial %d MiB cannot be divided evenly among %d sockets", fixedMiB, g.Sockets())
 	}
-	return notInModules(g.MemoryMiB(), maxMemoryMiB(g.CPU()))
+	return invalidDIMMSize(g.MemoryMiB(), maxMemoryMiB(g.CPU()))
 }
 
-// notInModules says why so much memory cannot be made of modules where it can be most at most; "" if it can.
-func notInModules(mib, most int64) string {
+// invalidDIMMSize returns why mib is not a valid size for hotpluggable memory with the maximum most, or "" if it is
+// valid.
+func invalidDIMMSize(mib, most int64) string {
 	n, size := modulesFor(mib)
 	switch {
 	case mib < fixedMiB:
@@ -88,13 +92,13 @@ func notInModules(mib, most int64) string {
 	return ""
 }
 
-// CheckSizes refuses processors and memory that a guest with configuration g could not have.
+// CheckSizes returns an error if the vCPU count or memory size of g is invalid.
 func CheckSizes(g *pveconf.Guest) error {
 	if n, all := g.VCPUs(), g.Sockets()*g.Cores(); n > all {
 		return tooManyCPUs(n, all)
 	}
 	if slices.Contains(g.Hotplug(), "memory") && g.NUMA() {
-		if why := noModules(g); why != "" {
+		if why := memoryHotplugBlocker(g); why != "" {
 			return model.Invalidf("memory", "memory hotplug is not possible: %s", why)
 		}
 	}
@@ -105,10 +109,10 @@ func tooManyCPUs(n, all int) error {
 	return model.Invalidf("vcpus", "%d vCPUs exceed the maximum of %d (sockets × cores)", n, all)
 }
 
-// sizeOfModule is the size of module n, from 0, in MiB.
+// sizeOfModule returns the size in MiB of DIMM n, counting from 0.
 func sizeOfModule(n int) int64 { return moduleMiB << (n / moduleGroup) }
 
-// modulesFor is how many modules give a machine at least so much memory, and how much it has with them.
+// modulesFor returns the number of DIMMs needed for at least mib of memory, and the resulting total size.
 func modulesFor(mib int64) (n int, size int64) {
 	for size = fixedMiB; size < mib; n++ {
 		size += sizeOfModule(n)
@@ -116,13 +120,13 @@ func modulesFor(mib int64) (n int, size int64) {
 	return n, size
 }
 
-// Grows reports whether processors or memory can be plugged into the machine and out of it.
+// Grows reports whether the VM supports CPU or memory hotplug.
 func (s Spec) Grows() bool { return s.PluggedCPUs || s.MaxMemoryMiB > 0 }
 
-// CPUs is how many processors the machine has.
+// CPUs returns the current number of vCPUs.
 func (s Spec) CPUs() int { return cmp.Or(s.VCPUs, s.Sockets*s.Cores) }
 
-// modules is how many modules the machine has.
+// modules returns the current number of DIMMs.
 func (s Spec) modules() int {
 	if s.MaxMemoryMiB == 0 {
 		return 0
@@ -138,8 +142,8 @@ func (s Spec) withCPUs(n int) Spec {
 	return s
 }
 
-// TowardsCPUs is s with one processor more or less, where it has not got n, and the name of that one; "" if it has. The error says why a
-// machine that runs as s cannot get there.
+// TowardsCPUs takes one step towards n vCPUs. It returns s with one vCPU more or fewer, and the ID of that vCPU, or ""
+// if s already has n. It returns an error if a VM running as s cannot reach n.
 func (s Spec) TowardsCPUs(n int) (next Spec, id string, err error) {
 	has, all := s.CPUs(), s.Sockets*s.Cores
 	switch {
@@ -148,23 +152,23 @@ func (s Spec) TowardsCPUs(n int) (next Spec, id string, err error) {
 	case n > all:
 		return s, "", tooManyCPUs(n, all)
 	case !s.PluggedCPUs:
-		return s, "", fixedMachine("cpu")
+		return s, "", hotplugDisabled("cpu")
 	case n > has:
 		return s.withCPUs(has + 1), cpuName(has + 1), nil
 	}
 	return s.withCPUs(has - 1), cpuName(has), nil
 }
 
-// TowardsMemory is the same for memory, by modules.
+// TowardsMemory is like TowardsCPUs for memory, in steps of one DIMM.
 func (s Spec) TowardsMemory(mib int64) (next Spec, id string, err error) {
 	n := s.modules()
 	switch {
 	case mib == s.MemoryMiB:
 		return s, "", nil
 	case s.MaxMemoryMiB == 0:
-		return s, "", fixedMachine("memory")
-	case notInModules(mib, s.MaxMemoryMiB) != "":
-		return s, "", model.Invalidf("memory", "%s", notInModules(mib, s.MaxMemoryMiB))
+		return s, "", hotplugDisabled("memory")
+	case invalidDIMMSize(mib, s.MaxMemoryMiB) != "":
+		return s, "", model.Invalidf("memory", "%s", invalidDIMMSize(mib, s.MaxMemoryMiB))
 	case mib > s.MemoryMiB:
 		s.MemoryMiB += sizeOfModule(n)
 		return s, moduleName(n), nil
@@ -172,14 +176,15 @@ func (s Spec) TowardsMemory(mib int64) (next Spec, id string, err error) {
 	return s.Without(moduleName(n - 1)), moduleName(n - 1), nil
 }
 
-func fixedMachine(feature string) error {
+func hotplugDisabled(feature string) error {
 	return model.Errorf(model.ErrInvalid, "%s hotplug was not enabled when the guest started", feature)
 }
 
 func cpuName(n int) string    { return "cpu" + strconv.Itoa(n) }
 func moduleName(n int) string { return "dimm" + strconv.Itoa(n) }
 
-// pluggedSizes are the processors and modules that can be plugged out, the last one first: none but that can go.
+// pluggedSizes returns the IDs of the removable vCPUs and DIMMs in reverse order. Only the last of each kind can be
+// unplugged.
 func (s Spec) pluggedSizes() []string {
 	var ids []string
 	for n := s.CPUs(); s.PluggedCPUs && n > 1; n-- {
@@ -191,7 +196,7 @@ func (s Spec) pluggedSizes() []string {
 	return ids
 }
 
-// sizeParts are the parts of a processor or a module, none if s has no such.
+// sizeParts returns the parts of a vCPU or DIMM, or nil if s has no such device.
 func (s Spec) sizeParts(id string) []Part {
 	family, n, _ := pveconf.SplitIndex(id)
 	switch {
@@ -204,9 +209,9 @@ func (s Spec) sizeParts(id string) []Part {
 	return nil
 }
 
-// processor n, from 1, fills the cores of the first socket before the next.
+// processor returns vCPU n, counting from 1. The cores of a socket are filled before the next socket.
 func (s Spec) processor(n int) Part {
-	name, _, _ := strings.Cut(s.CPU, ",") // its options hold for all of that model
+	name, _, _ := strings.Cut(s.CPU, ",") // the -cpu options apply to all vCPUs of that model
 	return Part{KindDevice, Argument{
 		{"driver", name + "-x86_64-cpu"},
 		{"id", cpuName(n)},
@@ -216,7 +221,7 @@ func (s Spec) processor(n int) Part {
 	}}
 }
 
-// withoutSize is s without a processor or module, if it is the last one.
+// withoutSize returns s without vCPU or DIMM id, if that is the last of its kind.
 func (s Spec) withoutSize(id string) Spec {
 	if n := s.CPUs(); s.PluggedCPUs && n > 1 && id == cpuName(n) {
 		return s.withCPUs(n - 1)
@@ -227,8 +232,8 @@ func (s Spec) withoutSize(id string) Spec {
 	return s
 }
 
-// queues is how many queues a disk or its controller has, 0 for as many as QEMU makes: one for each processor that the board brings.
-// That is one where the others are plugged in, and it must not depend on how many there are when a guest arrives.
+// queues returns the queue count of a disk or controller, or 0 for QEMU's default of one per boot vCPU. With CPU
+// hotplug that default would be one, and the count must not depend on how many vCPUs are plugged at a migration.
 func (s Spec) queues() int {
 	if s.PluggedCPUs {
 		return s.Sockets * s.Cores
@@ -236,8 +241,8 @@ func (s Spec) queues() int {
 	return 0
 }
 
-// withoutPlugs is s as versions made it that plugged neither processors nor memory.
-func (s Spec) withoutPlugs() Spec {
+// withoutHotplug returns s as built by versions without CPU and memory hotplug.
+func (s Spec) withoutHotplug() Spec {
 	s.PluggedCPUs = false
 	if s.MaxMemoryMiB > 0 {
 		s.MaxMemoryMiB = 0

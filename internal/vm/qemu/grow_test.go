@@ -29,14 +29,13 @@ func walk(t *testing.T, s Spec, step func(Spec) (Spec, string, error)) (Spec, []
 		if id == "" {
 			return s, ids
 		}
-		if way := s.WayTo(next, id); way != Exchange {
-			t.Fatalf("%s: way %d", id, way)
+		if method := s.WayTo(next, id); method != Exchange {
+			t.Fatalf("%s: way %d", id, method)
 		}
 		s, ids = next, append(ids, id)
 	}
 }
 
-// A machine that grew is the one that starts with the same configuration, whatever it was before.
 func TestAMachineThatGrewIsTheOneThatStartsSo(t *testing.T) {
 	small, err := fromText(t, pluggable+"vcpus: 1\nmemory: 1024\n")
 	if err != nil {
@@ -82,7 +81,7 @@ func TestSizesThatCannotBeAreRefusedWhenTheyAreSet(t *testing.T) {
 		pluggable + "hugepages: 1024\n":           "incompatible with hugepages",
 		pluggable + "acpi: 0\n":                   "requires ACPI",
 		pluggable + "memory: 2048\n":              "",
-		"hotplug: memory\nmemory: 300\n":          "", // without numa nothing is plugged
+		"hotplug: memory\nmemory: 300\n":          "", // memory hotplug needs numa
 		pluggable + "cpu: host\n":                 "512 MiB is below the minimum",
 		pluggable + "cpu: host\nmemory: 262144\n": "at most",
 	} {
@@ -113,7 +112,7 @@ func TestAMachineThatWasNotMadeForItSaysSo(t *testing.T) {
 	}
 }
 
-// A memory that was saved before processors and memory were plugged fits the machine of that time.
+// A memory state saved before CPU and memory hotplug existed needs a machine without them.
 func TestAMemoryOfAnOlderVersionGetsItsMachine(t *testing.T) {
 	const sizes = "machine: pc-i440fx-9.2\ncores: 2\nsockets: 2\nvcpus: 3\nnuma: 1\nmemory: 2048\n"
 	then, err := fromText(t, sizes)
@@ -135,7 +134,7 @@ func TestAMemoryOfAnOlderVersionGetsItsMachine(t *testing.T) {
 	}
 }
 
-// sizesOf is what QEMU says of the machine's processors and modules.
+// sizesOf returns the vCPUs and DIMMs that QEMU reports.
 func sizesOf(t *testing.T, p *Process) string {
 	t.Helper()
 	var cpus []struct {
@@ -148,7 +147,7 @@ func sizesOf(t *testing.T, p *Process) string {
 		t.Fatal(err)
 	}
 	for _, m := range modules {
-		delete(m.Data, "hotplugged") // the one thing that a start does not do
+		delete(m.Data, "hotplugged") // the only difference from a fresh start
 	}
 	text, err := json.Marshal([]any{cpus, modules})
 	if err != nil {
@@ -157,7 +156,7 @@ func sizesOf(t *testing.T, p *Process) string {
 	return string(text)
 }
 
-// A real QEMU, without a system in it: the machine grows, moves as it is then, and shrinks there.
+// Uses a real QEMU without an OS: the VM grows, migrates, and shrinks on the target.
 func TestAMachineGrowsMovesAndShrinks(t *testing.T) {
 	b := newBench(t)
 	g, err := pveconf.ParseGuest([]byte(pluggable + "vcpus: 1\nmemory: 1024\nvirtio0: nas:100/a.raw\nscsi1: nas:100/b.raw\nscsihw: virtio-scsi-pci\nvga: none\n"))
@@ -192,7 +191,7 @@ func TestAMachineGrowsMovesAndShrinks(t *testing.T) {
 	change(p, func(s Spec) (Spec, string, error) { return s.TowardsCPUs(3) })
 	change(p, func(s Spec) (Spec, string, error) { return s.TowardsMemory(2048) })
 	if agrees, err := p.Agrees(t.Context()); !agrees || err != nil {
-		t.Errorf("the machine is not what is noted: %v", err)
+		t.Errorf("the VM does not match its Spec: %v", err)
 	}
 	has := sizesOf(t, p)
 	there := elsewhere(t, b, p.Spec())
@@ -215,15 +214,15 @@ func TestAMachineGrowsMovesAndShrinks(t *testing.T) {
 func TestTheSystemsAnswerToARequestIsUnderstood(t *testing.T) {
 	for _, c := range []struct {
 		name, data string
-		want       answer
+		want       unplugResult
 	}{
-		{"DEVICE_DELETED", `{"device":"dimm0","path":"/machine/peripheral/dimm0"}`, yes},
-		{"DEVICE_DELETED", `{"device":"dimm1"}`, nothing},
-		{"DEVICE_UNPLUG_GUEST_ERROR", `{"device":"dimm0"}`, no},
-		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":1}}`, no},
-		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":132}}`, nothing},
-		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":1,"status":1}}`, nothing},
-		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm1","slot":"0","slot-type":"DIMM","source":3,"status":1}}`, nothing},
+		{"DEVICE_DELETED", `{"device":"dimm0","path":"/machine/peripheral/dimm0"}`, unplugDone},
+		{"DEVICE_DELETED", `{"device":"dimm1"}`, unplugUnknown},
+		{"DEVICE_UNPLUG_GUEST_ERROR", `{"device":"dimm0"}`, unplugRefused},
+		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":1}}`, unplugRefused},
+		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":3,"status":132}}`, unplugUnknown},
+		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm0","slot":"0","slot-type":"DIMM","source":1,"status":1}}`, unplugUnknown},
+		{"ACPI_DEVICE_OST", `{"info":{"device":"dimm1","slot":"0","slot-type":"DIMM","source":3,"status":1}}`, unplugUnknown},
 	} {
 		if got := released(qmp.Event{Name: c.name, Data: json.RawMessage(c.data)}, "dimm0"); got != c.want {
 			t.Errorf("%s %s: %d, want %d", c.name, c.data, got, c.want)

@@ -19,18 +19,19 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// handover is what a QEMU is given because its user has no right to take it. DESIGN.md says what is given in which way, and why.
+// handover collects the descriptors that QEMU inherits because its user may not open the files. DESIGN.md explains how
+// each resource is passed.
 type handover struct {
 	user  uint32
 	files []*os.File // QEMU inherits them as firstInherited and up
-	sets  []string   // -add-fd … for those that it opens by name
+	sets  []string   // -add-fd arguments for the files that QEMU opens by name
 	tpm   *os.File   // the socket to the guest's TPM, if it has one
 }
 
 // firstInherited is the first descriptor after the standard ones.
 const firstInherited = 3
 
-// close lets go of this side's descriptors.
+// close closes the parent's copies of the descriptors.
 func (h *handover) close() {
 	sys.CloseAll(h.files)
 	h.files = nil
@@ -39,7 +40,7 @@ func (h *handover) close() {
 	}
 }
 
-// rewrite returns args with the names of files that QEMU cannot open replaced by what it can.
+// rewrite returns args with the paths that QEMU cannot open replaced by inherited descriptors.
 func (h *handover) rewrite(ctx context.Context, args []string) ([]string, error) {
 	out := slices.Clone(args)
 	for i := 1; i < len(out); i++ {
@@ -50,7 +51,7 @@ func (h *handover) rewrite(ctx context.Context, args []string) ([]string, error)
 		case "-blockdev":
 			out[i], err = lender{h.user, h.inherit, h.plain}.nodes(ctx, []byte(out[i]), false)
 		case "-object":
-			if strings.Contains(out[i], `"rng-random"`) { // /dev/hwrng is root's
+			if strings.Contains(out[i], `"rng-random"`) { // only root can open /dev/hwrng
 				out[i], err = lender{h.user, h.inherit, h.plain}.nodes(ctx, []byte(out[i]), true)
 			}
 		}
@@ -61,27 +62,28 @@ func (h *handover) rewrite(ctx context.Context, args []string) ([]string, error)
 	return append(slices.Clone(h.sets), out...), nil
 }
 
-// inherit gives QEMU a file, and returns the name under which it opens it.
+// inherit passes f to QEMU in a descriptor set, and returns the path by which QEMU opens it.
 func (h *handover) inherit(f *os.File) (string, error) {
 	set := len(h.sets)/2 + 1
 	h.sets = append(h.sets, "-add-fd", fmt.Sprintf("fd=%d,set=%d", h.add(f), set))
 	return fdset(set), nil
 }
 
-// plain is inherit for a file that a library in QEMU opens, which knows nothing of sets.
+// plain is like inherit, for a file opened by one of QEMU's libraries, which do not support descriptor sets.
 func (h *handover) plain(f *os.File) (string, error) { return descriptor(h.add(f)), nil }
 
 func descriptor(n int) string { return fmt.Sprintf("/proc/self/fd/%d", n) }
 
 func fdset(n int) string { return fmt.Sprintf("/dev/fdset/%d", n) }
 
-// add returns the descriptor that f will have.
+// add passes f to QEMU and returns its descriptor number there.
 func (h *handover) add(f *os.File) int {
 	h.files = append(h.files, f)
 	return firstInherited + len(h.files) - 1
 }
 
-// chardev hands over the listening socket, the log and the device of a character device, all of which QEMU would make or open.
+// chardev rewrites a -chardev option so that QEMU inherits its listening socket, log file and device instead of opening
+// them.
 func (h *handover) chardev(ctx context.Context, text string) (string, error) {
 	if h.tpm != nil && text == "socket,id="+tpmSocket {
 		f := h.tpm
@@ -118,7 +120,7 @@ func (h *handover) chardev(ctx context.Context, text string) (string, error) {
 	return strings.Join(options, ","), nil
 }
 
-// splitOptions splits at the commas that are not doubled, and leaves those that are.
+// splitOptions splits text at single commas. Doubled commas are left as they are.
 func splitOptions(text string) []string {
 	var out []string
 	for start, i := 0, 0; i <= len(text); i++ {
@@ -135,7 +137,7 @@ func splitOptions(text string) []string {
 	return out
 }
 
-// listen makes a socket that QEMU serves and this user alone reaches.
+// listen creates a listening socket for QEMU that only the current user can connect to.
 func listen(path string) (*os.File, error) {
 	if err := os.Remove(path); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, fmt.Errorf("replace socket: %w", err)
@@ -152,20 +154,20 @@ func listen(path string) (*os.File, error) {
 	return l.File()
 }
 
-// lender lends a guest's user the files that its disks need, and those that it cannot open itself, QEMU is given: inherit returns
-// the name by which QEMU opens such a file then, and plain the one for libraries in it.
+// lender gives a guest's user access to the files of its disks. Files that the user still cannot open are passed as
+// descriptors: inherit returns the path for QEMU itself, and plain the path for its libraries.
 type lender struct {
 	user           uint32
 	inherit, plain func(*os.File) (string, error)
 }
 
-// nodes lends the files that a description of nodes of the block layer names.
+// nodes lends the files named in a JSON description of block nodes, and returns the rewritten description.
 func (l lender) nodes(ctx context.Context, text []byte, readOnly bool) (string, error) {
 	var node map[string]any
 	d := json.NewDecoder(bytes.NewReader(text))
 	d.UseNumber()
 	if err := d.Decode(&node); err != nil {
-		return string(text), nil //nolint:nilerr // options in another form, from the key args: they stay as they are
+		return string(text), nil //nolint:nilerr // non-JSON options from args are passed unchanged
 	}
 	if err := l.node(ctx, node, readOnly); err != nil {
 		return "", err
@@ -199,7 +201,7 @@ func (l lender) node(ctx context.Context, node map[string]any, readOnly bool) er
 	return nil
 }
 
-// file returns what QEMU is told in place of one of a node's texts.
+// file returns the replacement for the string option key of a node.
 func (l lender) file(ctx context.Context, node map[string]any, key, text string, readOnly bool) (string, error) {
 	switch {
 	case key == "conf" && isRBD(text):
@@ -210,13 +212,13 @@ func (l lender) file(ctx context.Context, node map[string]any, key, text string,
 	return text, nil
 }
 
-// openFlags are those with which QEMU opens a node's file; it takes none that was opened with others.
+// openFlags returns the flags with which QEMU opens a node's file. QEMU rejects a descriptor that has other flags.
 func openFlags(node map[string]any, readOnly bool) int {
 	flags := os.O_RDWR
 	switch {
 	case readOnly:
 		flags = os.O_RDONLY
-	case node["transport"] == "file": // a guest's memory on its way out
+	case node["transport"] == "file": // the destination of a migration to a file
 		flags = os.O_WRONLY
 	}
 	if cache, ok := node["cache"].(map[string]any); ok && cache["direct"] == true {
@@ -225,16 +227,17 @@ func openFlags(node map[string]any, readOnly bool) int {
 	return flags
 }
 
-// lend lets a guest's user have the file at path, and returns what QEMU opens. A regular file that is written becomes the user's
-// own, so QEMU may open it as often as it likes; what it still cannot open it inherits. A disk that is a device and cannot be opened is refused here.
+// lend gives a guest's user access to the file at path, and returns the path for QEMU to open. The user becomes the
+// owner of a writable regular file, so that QEMU can reopen it. A file that the user still cannot open is inherited.
+// lend returns an error for a block device that even the agent cannot open.
 func lend(ctx context.Context, user uint32, path string, flags int, inherit func(*os.File) (string, error)) (string, error) {
 	f, err := sys.OpenDisk(ctx, path, flags)
 	if err != nil {
 		var st unix.Stat_t
 		if unix.Stat(path, &st) == nil && st.Mode&unix.S_IFMT == unix.S_IFBLK {
-			return path, closedDisk(path, err)
+			return path, diskOpenError(path, err)
 		}
-		return path, nil //nolint:nilerr // QEMU will say the same, and its words are explained
+		return path, nil //nolint:nilerr // QEMU reports the same error, which explain translates
 	}
 	if flags&(os.O_RDWR|os.O_WRONLY) != 0 {
 		own(f, user)
@@ -246,8 +249,9 @@ func lend(ctx context.Context, user uint32, path string, flags int, inherit func
 	return inherit(f)
 }
 
-// closedDisk says why a device could not be opened. QEMU's user has no right to it, which is all that QEMU would say. A drive without a medium is no error.
-func closedDisk(path string, err error) error {
+// diskOpenError explains why a device could not be opened. QEMU would only report that its user lacks permission. A
+// drive without a medium is not an error.
+func diskOpenError(path string, err error) error {
 	if errors.Is(err, unix.ENOMEDIUM) {
 		return nil
 	}
@@ -261,7 +265,7 @@ func closedDisk(path string, err error) error {
 	return model.Errorf(model.ErrUnavailable, "cannot open disk %s: %v", path, err)
 }
 
-// own makes a regular file one guest's and nobody else's. Where the storage refuses that, the file is inherited.
+// own makes a regular file private to user. If the storage refuses, the caller falls back to an inherited descriptor.
 func own(f *os.File, user uint32) {
 	var st unix.Stat_t
 	if unix.Fstat(int(f.Fd()), &st) != nil || st.Mode&unix.S_IFMT != unix.S_IFREG {
@@ -275,10 +279,11 @@ func own(f *os.File, user uint32) {
 	}
 }
 
-// sharedDevices are the devices that QEMU opens by name whatever it runs.
+// sharedDevices returns the devices that every QEMU process opens by path.
 func sharedDevices() []string { return []string{"/dev/kvm", "/dev/net/tun", "/dev/vhost-net"} }
 
-// deviceGroups lets guests open the shared devices, and returns the groups that they need for it: the devices' own, or that of all guests.
+// deviceGroups makes the shared devices accessible to guests, and returns the groups required for that: the group of
+// all guests and the devices' own groups.
 func deviceGroups() ([]uint32, error) {
 	groups := []uint32{model.GuestsGroup}
 	for _, path := range sharedDevices() {
@@ -299,8 +304,8 @@ func deviceGroups() ([]uint32, error) {
 	return groups, nil
 }
 
-// Plug executes a QMP command that names files, such as blockdev-add, after it has made them the guest's to use, as Start does
-// with those that it starts with. Errors as Execute.
+// Plug executes a QMP command that names files, such as blockdev-add, after giving the guest access to them as Start
+// does. Errors are as for Execute.
 func (p *Process) Plug(ctx context.Context, command string, args any) error {
 	text, err := json.Marshal(args)
 	if err != nil {
@@ -309,10 +314,10 @@ func (p *Process) Plug(ctx context.Context, command string, args any) error {
 	var sets []int
 	defer func() {
 		for _, set := range sets {
-			_ = p.forget(context.WithoutCancel(ctx), set) // at worst the file's locks outlast its use
+			_ = p.removeFDSet(context.WithoutCancel(ctx), set) // at worst the file stays locked after its last use
 		}
 	}()
-	give := func(name func(sent) string) func(*os.File) (string, error) {
+	give := func(name func(passedFD) string) func(*os.File) (string, error) {
 		return func(f *os.File) (string, error) {
 			defer f.Close()
 			given, err := p.send(ctx, f, nil)
@@ -325,8 +330,8 @@ func (p *Process) Plug(ctx context.Context, command string, args any) error {
 	}
 	l := lender{
 		user:    p.Spec().User,
-		inherit: give(func(s sent) string { return fdset(s.Set) }),
-		plain:   give(func(s sent) string { return descriptor(s.FD) }),
+		inherit: give(func(s passedFD) string { return fdset(s.Set) }),
+		plain:   give(func(s passedFD) string { return descriptor(s.FD) }),
 	}
 	given, err := l.nodes(ctx, text, command == "migrate-incoming")
 	if err != nil {
@@ -335,29 +340,29 @@ func (p *Process) Plug(ctx context.Context, command string, args any) error {
 	return p.Execute(ctx, command, json.RawMessage(given), nil)
 }
 
-// forget has QEMU close its own copy of a file that it was handed. What uses the file keeps it; the copy would keep the file's
-// locks until QEMU ends, also after the disk was taken out.
-func (p *Process) forget(ctx context.Context, set int) error {
+// removeFDSet makes QEMU close the descriptors of a set. Users of the file keep their duplicates. Otherwise the set
+// would hold the file's locks until QEMU exits, even after the disk was unplugged.
+func (p *Process) removeFDSet(ctx context.Context, set int) error {
 	return p.Execute(ctx, "remove-fd", map[string]int{"fdset-id": set}, nil)
 }
 
-// sent is what QEMU calls a file that it was handed: the set that it is in, and its own descriptor.
-type sent struct {
+// passedFD is the result of add-fd: the descriptor set, and the descriptor's number in QEMU.
+type passedFD struct {
 	Set int `json:"fdset-id"`
 	FD  int `json:"fd"`
 }
 
-// send gives QEMU a file while it runs; args are those of add-fd.
-func (p *Process) send(ctx context.Context, f *os.File, args any) (sent, error) {
+// send passes a file to a running QEMU. args are the arguments of add-fd.
+func (p *Process) send(ctx context.Context, f *os.File, args any) (passedFD, error) {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
 	conn, err := p.QMP(ctx)
 	if err != nil {
-		return sent{}, err
+		return passedFD{}, err
 	}
-	var added sent
+	var added passedFD
 	if err := conn.ExecuteWith(ctx, f, "add-fd", args, &added); err != nil {
-		return sent{}, fmt.Errorf("pass %s to guest %s: %w", f.Name(), p.vmid, p.explain(err))
+		return passedFD{}, fmt.Errorf("pass %s to guest %s: %w", f.Name(), p.vmid, p.explain(err))
 	}
 	return added, nil
 }

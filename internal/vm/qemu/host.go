@@ -10,27 +10,27 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Resolver answers what a configuration leaves to the node.
+// Resolver supplies the node-specific information needed to turn a configuration into a Spec.
 type Resolver interface {
 	// File returns the path and the format of a volume; see storage.Driver.File.
 	File(ctx context.Context, volid string) (path string, f storage.Format, err error)
-	// Direct reports whether the file at path can be opened with O_DIRECT; ProbeDirect does it.
+	// Direct reports whether the file at path can be opened with O_DIRECT; see ProbeDirect.
 	Direct(path string) bool
-	// Machine returns the versioned machine type that name means; ResolveMachine does it.
+	// Machine returns the versioned machine type for name; see ResolveMachine.
 	Machine(ctx context.Context, name string) (string, error)
-	// CommonCPU returns what all nodes to which a guest under accel can move offer; cpu.Baseline finds it.
+	// CommonCPU returns the features offered by all nodes to which a guest using accel can migrate; see cpu.Baseline.
 	CommonCPU(accel string) (features []string)
-	// Host tells what the node is able to do; ProbeHost does it.
+	// Host returns the node's capabilities; see ProbeHost.
 	Host() Host
-	// MTU is the longest packet that a bridge takes, 0 if it is not known.
+	// MTU returns the MTU of a bridge, or 0 if it is unknown.
 	MTU(bridge string) int
 }
 
-// Host is what a node can do for its guests. Its zero value can nothing that is not everywhere.
+// Host describes the optional capabilities of a node. The zero value has none.
 type Host struct {
-	// IOURing: the kernel has that interface, and QEMU may use it.
+	// IOURing reports that the kernel has io_uring and QEMU may use it.
 	IOURing bool
-	// Nested is the flag of processors that virtualize, "vmx" or "svm", "" where this one does not.
+	// Nested is the CPU's virtualization flag, "vmx" or "svm", or "" if it has none.
 	Nested string
 	// VhostRegions is the result of [VhostRegions].
 	VhostRegions int
@@ -38,10 +38,10 @@ type Host struct {
 
 const vhostDevice = "/dev/vhost-net"
 
-// VhostRegions returns how many memory regions vhost-net takes from a guest, or 0 if it cannot be opened. The answer
-// changes when the module is loaded again, so it should not be cached.
+// VhostRegions returns how many memory regions vhost-net accepts from a guest, or 0 if it cannot be opened. The result
+// changes when the module is reloaded, so it should not be cached.
 func VhostRegions() int {
-	f, err := os.OpenFile(vhostDevice, os.O_RDWR, 0) // which loads the module
+	f, err := os.OpenFile(vhostDevice, os.O_RDWR, 0) // this loads the module
 	if err != nil {
 		return 0
 	}
@@ -52,7 +52,7 @@ func VhostRegions() int {
 	return 64 // the kernel's default, which QEMU assumes too
 }
 
-// ProbeHost finds out what this node can do.
+// ProbeHost detects the capabilities of this node.
 func ProbeHost() Host {
 	h := Host{IOURing: sys.RingsWork(), VhostRegions: VhostRegions()}
 	info, err := os.ReadFile("/proc/cpuinfo")

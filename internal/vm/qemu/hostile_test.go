@@ -8,8 +8,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// A guest's configuration is written by people who may not start programs on the node. None of them gets an option of their own into QEMU's
-// arguments, which no shell sees.
+// Users who edit a guest's configuration may not run programs on the node, so no value may inject a QEMU option. No
+// shell is involved.
 func TestNoValueBecomesAnOptionOfItsOwn(t *testing.T) {
 	accepted := 0
 	for _, evil := range []string{"x,EVIL=1", "x,,EVIL=1", "x;EVIL", "$(EVIL)", "`EVIL`", "x' EVIL", `x" EVIL`, "x -EVIL", "-EVIL", "x|EVIL", "x&EVIL", "x\\,EVIL", "../EVIL", "%2CEVIL"} {
@@ -35,7 +35,7 @@ func TestNoValueBecomesAnOptionOfItsOwn(t *testing.T) {
 					continue
 				}
 				accepted++
-				options := strings.ReplaceAll(arg, ",,", "") // which is a comma in a value
+				options := strings.ReplaceAll(arg, ",,", "") // an escaped comma
 				if strings.HasPrefix(arg, "-") || !strings.HasPrefix(arg, "{") && strings.Contains(options, ",EVIL") {
 					t.Errorf("%q gives QEMU the argument %q", text, arg)
 				}
@@ -43,6 +43,6 @@ func TestNoValueBecomesAnOptionOfItsOwn(t *testing.T) {
 		}
 	}
 	if accepted == 0 {
-		t.Error("no value was taken at all: the test tries nothing")
+		t.Error("every value was rejected, so nothing was tested")
 	}
 }

@@ -15,15 +15,16 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// releaseTimeout is how long a guest has to release a device: Linux needs under a second where KVM works, and some where every
-// instruction is emulated.
+// releaseTimeout is how long a guest has to release a device. Linux needs less than a second with KVM, and several
+// seconds with TCG.
 const releaseTimeout = 10 * time.Second
 
-// Change makes the device id of the machine, a disk, card, processor or module, as next has it, which is like p.Spec otherwise, and returns when it is. What the
-// node has to have for it, an image or a tap, is there. Whoever calls lets nobody else change the machine meanwhile.
+// Change changes the disk, NIC, vCPU or DIMM id to match next, and waits for the result. next must otherwise equal
+// p.Spec, and any image or tap that the device needs must exist. The caller must serialize changes to the VM.
 //
-// Errors: *qmp.Error if QEMU refuses, and the machine is as it was; *HeldError if the guest does not release the device, which it may
-// still do; model.ErrUnavailable if QEMU does not answer. Look finds out what became of the last two.
+// It returns *qmp.Error if QEMU refuses, in which case the VM is unchanged; *HeldError if the guest has not yet
+// released the device; and model.ErrUnavailable if QEMU does not respond. After the last two, Reconcile determines the
+// outcome.
 func (p *Process) Change(ctx context.Context, next Spec, id string) error {
 	now := p.Spec()
 	switch now.WayTo(next, id) {
@@ -39,7 +40,7 @@ func (p *Process) Change(ctx context.Context, next Spec, id string) error {
 		if err := p.unplug(ctx, now, id); err != nil {
 			return err
 		}
-		if err := p.keep(now.Without(id), ""); err != nil {
+		if err := p.saveSpec(now.Without(id), ""); err != nil {
 			return err
 		}
 	}
@@ -50,27 +51,27 @@ func (p *Process) Change(ctx context.Context, next Spec, id string) error {
 }
 
 func (p *Process) changeInPlace(ctx context.Context, now, next Spec, id string) error {
-	if err := p.keep(next, id); err != nil {
+	if err := p.saveSpec(next, id); err != nil {
 		return err
 	}
 	if err := p.guardFirstLimit(ctx, now, next, id, func() error { return p.set(ctx, next, id) }); err != nil {
 		if !refused(err) {
 			return err
 		}
-		return errors.Join(err, p.set(ctx, now, id), p.keep(now, ""))
+		return errors.Join(err, p.set(ctx, now, id), p.saveSpec(now, ""))
 	}
-	return p.keep(next, "")
+	return p.saveSpec(next, "")
 }
 
-// refused reports whether QEMU itself said no, so that it is known what the machine is.
+// refused reports whether QEMU rejected the command, in which case the VM's state is known.
 func refused(err error) bool {
 	var refusal *qmp.Error
 	return errors.As(err, &refusal)
 }
 
-// plug adds the parts of a device. without is the machine as it is without it.
+// plug adds the parts of a device. without is the Spec before the change.
 func (p *Process) plug(ctx context.Context, without, next Spec, id string) error {
-	if err := p.keep(next, id); err != nil {
+	if err := p.saveSpec(next, id); err != nil {
 		return err
 	}
 	parts := next.partsOf(id)
@@ -85,21 +86,21 @@ func (p *Process) plug(ctx context.Context, without, next Spec, id string) error
 		if undo := p.remove(ctx, parts[:i]); undo != nil {
 			return errors.Join(err, undo)
 		}
-		return errors.Join(err, p.keep(without, ""))
+		return errors.Join(err, p.saveSpec(without, ""))
 	}
 	configure := func() error { return p.apply(ctx, next.settingsOf(id)) }
 	if err := p.guardFirstLimit(ctx, without, next, id, configure); err != nil {
 		return err
 	}
-	return p.keep(next, "")
+	return p.saveSpec(next, "")
 }
 
-// unplug takes a device away, and what it was made of.
+// unplug removes a device and its backends.
 func (p *Process) unplug(ctx context.Context, s Spec, id string) error {
 	return p.remove(ctx, s.partsOf(id))
 }
 
-// remove takes parts out, the last one first. One that is not there is no error.
+// remove removes parts in reverse order. A missing part is not an error.
 func (p *Process) remove(ctx context.Context, parts []Part) error {
 	for _, part := range slices.Backward(parts) {
 		err := error(nil)
@@ -115,10 +116,10 @@ func (p *Process) remove(ctx context.Context, parts []Part) error {
 	return nil
 }
 
-// dropTimeout is how long a device that has gone may hold what it was made of: QEMU frees it when all its threads have passed by.
+// dropTimeout is how long a deleted device may keep its backends in use. QEMU frees it only after an RCU grace period.
 const dropTimeout = 3 * time.Second
 
-// drop takes out what a device was made of.
+// drop removes a backend, retrying while it is in use.
 func (p *Process) drop(ctx context.Context, part Part) error {
 	ctx, cancel := context.WithTimeout(ctx, dropTimeout)
 	defer cancel()
@@ -130,7 +131,7 @@ func (p *Process) drop(ctx context.Context, part Part) error {
 	}
 }
 
-// pause returns false if ctx has ended.
+// pause sleeps for d. It returns false if ctx ends first.
 func pause(ctx context.Context, d time.Duration) bool {
 	select {
 	case <-ctx.Done():
@@ -148,7 +149,7 @@ func (p *Process) do(ctx context.Context, c Command) error {
 	return p.Execute(ctx, c.Name, c.Args, nil)
 }
 
-// absent reports whether QEMU says that there is no such thing.
+// absent reports whether err is QEMU's error for a missing device, object or node.
 func absent(err error) bool {
 	var e *qmp.Error
 	return errors.As(err, &e) && (e.Class == "DeviceNotFound" || strings.Contains(e.Desc, "not found") || strings.HasPrefix(e.Desc, "Failed to find node"))
@@ -157,7 +158,7 @@ func absent(err error) bool {
 // HeldError means that a guest was asked to release a device and has not done so. It may still do it, at any time.
 type HeldError struct {
 	ID string
-	// Refused: the guest said no, and did not just say nothing.
+	// Refused is set if the guest rejected the request, rather than ignoring it.
 	Refused bool
 }
 
@@ -172,7 +173,7 @@ func (e *HeldError) Error() string {
 // Is makes errors.Is(err, model.ErrBusy) true.
 func (e *HeldError) Is(target error) bool { return target == model.ErrBusy }
 
-// release asks the guest to let go of a device, and waits until it has.
+// release asks the guest to release a device, and waits until it has.
 func (p *Process) release(ctx context.Context, device Part) error {
 	conn, err := p.QMP(ctx)
 	if err != nil {
@@ -180,14 +181,14 @@ func (p *Process) release(ctx context.Context, device Part) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, releaseTimeout)
 	defer cancel()
-	events := conn.Subscribe(ctx) // before the request, so that nothing falls between the two
-	// A guest that was asked before is asked already.
+	events := conn.Subscribe(ctx) // before the request, so that no event is missed
+	// It is not an error if an earlier request is still pending.
 	if err := p.do(ctx, device.Remove()); err != nil && !strings.Contains(err.Error(), "in the process of unplug") {
 		return err
 	}
-	var again <-chan time.Time // nil for devices of whose end QEMU always tells
+	var again <-chan time.Time // nil for devices whose removal always causes an event
 	if family, _, _ := pveconf.SplitIndex(device.ID()); family == "cpu" {
-		tick := time.NewTicker(gonePace)
+		tick := time.NewTicker(unplugPollInterval)
 		defer tick.Stop()
 		again = tick.C
 	}
@@ -201,39 +202,39 @@ func (p *Process) release(ctx context.Context, device Part) error {
 				return &HeldError{device.ID(), false}
 			}
 			switch released(ev, device.ID()) {
-			case yes:
+			case unplugDone:
 				return nil
-			case no:
+			case unplugRefused:
 				return &HeldError{device.ID(), true}
-			case nothing:
+			case unplugUnknown:
 			}
 		case <-again:
-			if there, err := p.devices(ctx); err == nil && !slices.Contains(there, device.ID()) {
+			if present, err := p.devices(ctx); err == nil && !slices.Contains(present, device.ID()) {
 				return nil
 			}
 		}
 	}
 }
 
-// gonePace is the time between two looks whether a processor is gone: without KVM QEMU does not tell.
-const gonePace = 200 * time.Millisecond
+// unplugPollInterval is the interval at which a vCPU's removal is checked. Without KVM, QEMU sends no event for it.
+const unplugPollInterval = 200 * time.Millisecond
 
-// answer is what an event says to the question whether a device is released.
-type answer int
+// unplugResult is what an event implies about an unplug request.
+type unplugResult int
 
 const (
-	nothing answer = iota
-	yes
-	no
+	unplugUnknown unplugResult = iota
+	unplugDone
+	unplugRefused
 )
 
-// What a system tells by ACPI's method _OST of a request to release something.
+// Values that the guest reports with ACPI's _OST method.
 const (
-	ostEject      = 3    // what it is about
-	ostInProgress = 0x84 // it goes on trying
+	ostEject      = 3    // source event: eject request
+	ostInProgress = 0x84 // status: ejection in progress
 )
 
-func released(ev qmp.Event, id string) answer {
+func released(ev qmp.Event, id string) unplugResult {
 	var d struct {
 		Device string `json:"device"`
 		Info   struct {
@@ -243,18 +244,18 @@ func released(ev qmp.Event, id string) answer {
 		} `json:"info"`
 	}
 	if json.Unmarshal(ev.Data, &d) != nil {
-		return nothing
+		return unplugUnknown
 	}
 	switch refuses := d.Info.Source == ostEject && d.Info.Status != 0 && d.Info.Status != ostInProgress; {
 	case ev.Name == "DEVICE_DELETED" && d.Device == id:
-		return yes
+		return unplugDone
 	case ev.Name == "DEVICE_UNPLUG_GUEST_ERROR" && d.Device == id, ev.Name == "ACPI_DEVICE_OST" && d.Info.Device == id && refuses:
-		return no
+		return unplugRefused
 	}
-	return nothing
+	return unplugUnknown
 }
 
-// set gives a disk or card what can change while the guest has it. Doing it twice is doing it once.
+// set applies the settings of a disk or NIC that can change while it is attached. It is idempotent.
 func (p *Process) set(ctx context.Context, s Spec, id string) error {
 	if d, ok := s.Disk(id); ok {
 		change := p.reopen
@@ -268,21 +269,22 @@ func (p *Process) set(ctx context.Context, s Spec, id string) error {
 	return p.apply(ctx, s.settingsOf(id))
 }
 
-// reopen opens a disk's image in another way. QEMU takes it only by the name by which it has the file, which may be a set's.
+// reopen reopens a disk's image with new options. QEMU requires the file's current name, which may be that of a
+// descriptor set.
 func (p *Process) reopen(ctx context.Context, d Disk) error {
-	var there []struct {
+	var open []struct {
 		Name string `json:"node-name"`
 		File string `json:"file"`
 		Base string `json:"backing_file"`
 	}
-	if err := p.Execute(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &there); err != nil {
+	if err := p.Execute(ctx, "query-named-block-nodes", map[string]bool{"flat": true}, &open); err != nil {
 		return err
 	}
 	var options []Argument
 	for _, part := range nodes(d) {
 		options = append(options, part.Argument)
 	}
-	for _, n := range there {
+	for _, n := range open {
 		if n.Name == d.node("file") {
 			options[0].set("filename", n.File)
 		}
@@ -318,13 +320,13 @@ func (p *Process) backingNode(ctx context.Context, name string) (string, error) 
 	return "", model.Errorf(model.ErrNotFound, "QEMU reports no backing image for %s", name)
 }
 
-// load puts the medium of d into its drive, whatever is there, and whether or not the guest has locked the tray.
+// load replaces the medium in a drive with that of d, even if the guest has locked the tray.
 func (p *Process) load(ctx context.Context, d Disk) error {
 	err := p.apply(ctx, []Command{
 		{"blockdev-open-tray", Argument{{"id", d.ID}, {"force", true}}}, {"blockdev-remove-medium", Argument{{"id", d.ID}}},
 	})
 	if err == nil {
-		// The nodes of each medium have the same names.
+		// The new medium reuses the node names of the old one.
 		err = p.remove(ctx, []Part{{KindNode, Argument{{"node-name", d.node("file")}}}, {KindNode, Argument{{"node-name", d.Node()}}}})
 	}
 	if err != nil {
@@ -342,17 +344,18 @@ func (p *Process) load(ctx context.Context, d Disk) error {
 	return p.apply(ctx, steps)
 }
 
-// Look compares the machine with the Spec and makes them agree: it ends or takes back what an agent that was killed had begun, and
-// clears away what a device was made of that the guest released late. It plugs nothing in. Errors as Execute, and *HeldError.
+// Reconcile makes the VM and its Spec agree. It finishes or rolls back a change that a killed agent began, and removes
+// the backends of devices that the guest released late. It never plugs a device. It returns *HeldError or the errors of
+// Execute.
 func (p *Process) Look(ctx context.Context) error {
-	there, err := p.devices(ctx)
+	present, err := p.devices(ctx)
 	if err != nil {
 		return err
 	}
-	s, changing := p.Spec(), p.underWay()
+	s, changing := p.Spec(), p.changingDevice()
 	now := s
 	for _, id := range s.plugged() {
-		if slices.Contains(there, id) {
+		if slices.Contains(present, id) {
 			if id == changing {
 				err = errors.Join(err, p.set(ctx, s, id))
 			}
@@ -368,17 +371,18 @@ func (p *Process) Look(ctx context.Context) error {
 	if err != nil || changing == "" && len(now.plugged()) == len(s.plugged()) {
 		return err
 	}
-	return p.keep(now, "")
+	return p.saveSpec(now, "")
 }
 
-// Agrees reports whether the machine has all disks and cards of the Spec, and no change of one is half done. Errors as Execute.
+// MatchesSpec reports whether the VM has all devices of the Spec and no change is in progress. Errors are as for
+// Execute.
 func (p *Process) Agrees(ctx context.Context) (bool, error) {
-	there, err := p.devices(ctx)
-	missing := slices.ContainsFunc(p.Spec().plugged(), func(id string) bool { return !slices.Contains(there, id) })
-	return p.underWay() == "" && !missing && !p.state().LimitPaused, err
+	present, err := p.devices(ctx)
+	missing := slices.ContainsFunc(p.Spec().plugged(), func(id string) bool { return !slices.Contains(present, id) })
+	return p.changingDevice() == "" && !missing && !p.state().LimitPaused, err
 }
 
-// plugged are the disks, cards, processors and modules that are devices of the machine.
+// plugged returns the IDs of the disks, NICs, vCPUs and DIMMs that are QEMU devices.
 func (s Spec) plugged() []string {
 	ids := s.pluggedSizes()
 	for _, d := range s.Disks {
@@ -389,11 +393,11 @@ func (s Spec) plugged() []string {
 	}
 	return slices.DeleteFunc(ids, func(id string) bool {
 		parts := s.partsOf(id)
-		return len(parts) == 0 || parts[len(parts)-1].Kind != KindDevice // the firmware's variables
+		return len(parts) == 0 || parts[len(parts)-1].Kind != KindDevice // such as the EFI disk
 	})
 }
 
-// devices lists the machine's devices that have a name.
+// devices lists the VM's devices that have an ID.
 func (p *Process) devices(ctx context.Context) ([]string, error) {
 	var all []struct {
 		Name string `json:"name"`
@@ -408,7 +412,7 @@ func (p *Process) devices(ctx context.Context) ([]string, error) {
 	return names, nil
 }
 
-// apply executes commands, up to the first error.
+// apply executes commands in order and stops at the first error.
 func (p *Process) apply(ctx context.Context, commands []Command) error {
 	for _, c := range commands {
 		if err := p.Execute(ctx, c.Name, c.Args, nil); err != nil {

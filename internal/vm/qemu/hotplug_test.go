@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// image makes a further disk image.
+// image creates another disk image.
 func (b bench) image(t *testing.T, name string) string {
 	t.Helper()
 	path := filepath.Join(b.runDir, name)
@@ -31,7 +31,7 @@ func extraDisk(id, path string) Disk {
 	return Disk{ID: id, Volume: "nas:" + filepath.Base(path), Path: path, Format: storage.Raw, WError: "stop", RError: "stop"}
 }
 
-// The machine after a change is the one that a start makes, and what was plugged in is known to a later agent.
+// After a change, the VM equals a freshly started one, and a later agent knows the plugged devices.
 func TestADiskAndACardArePluggedInAndOut(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
@@ -83,7 +83,7 @@ func TestWhatQEMURefusesLeavesTheMachineAsItWas(t *testing.T) {
 	if diff := cmp.Diff(before, tree(t, p)); diff != "" {
 		t.Errorf("the machine (-before +after):\n%s", diff)
 	}
-	if diff := cmp.Diff(s, p.Spec()); diff != "" || p.underWay() != "" {
+	if diff := cmp.Diff(s, p.Spec()); diff != "" || p.changingDevice() != "" {
 		t.Errorf("the Spec (-before +after):\n%s", diff)
 	}
 	good := extraDisk("virtio1", b.image(t, "one.raw"))
@@ -102,13 +102,13 @@ func TestADeviceThatIsNotReleasedStaysAndIsClearedAwayLater(t *testing.T) {
 	err := p.Change(t.Context(), s.Without("virtio1"), "virtio1")
 	var held *HeldError
 	if !errors.As(err, &held) || !errors.Is(err, model.ErrBusy) {
-		t.Fatalf("nobody released it: %v", err)
+		t.Fatalf("unreleased device: %v", err)
 	}
 	if err := p.Look(t.Context()); err != nil {
 		t.Error(err)
 	}
 	if _, there := p.Spec().Disk("virtio1"); !there {
-		t.Error("the disk is forgotten while the machine has it")
+		t.Error("the Spec lacks a disk that the VM has")
 	}
 	qmptest.Eject(t, p.Spec().SpareSocket())
 	testutil.Eventually(t, "the device is gone", func() bool {
@@ -119,14 +119,14 @@ func TestADeviceThatIsNotReleasedStaysAndIsClearedAwayLater(t *testing.T) {
 		t.Error(err)
 	}
 	if _, there := p.Spec().Disk("virtio1"); there {
-		t.Error("the disk is still thought to be there")
+		t.Error("the Spec still has the disk")
 	}
 	if diff := cmp.Diff([]string{"drive-virtio0", "file-virtio0"}, blockNodes(t, p)); diff != "" {
 		t.Errorf("the image is still open:\n%s", diff)
 	}
 }
 
-// An agent that dies at any QMP command of a change leaves what the next one's look mends.
+// Reconcile repairs the state left by an agent that died at any QMP command of a change.
 func TestALookMendsWhatAKilledAgentLeft(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
@@ -137,7 +137,7 @@ func TestALookMendsWhatAKilledAgentLeft(t *testing.T) {
 	parts := next.partsOf("scsi1")
 	qmptest.Eject(t, p.Spec().SpareSocket())
 	for n := range len(parts) + 1 {
-		if err := p.keep(next, "scsi1"); err != nil {
+		if err := p.saveSpec(next, "scsi1"); err != nil {
 			t.Fatal(err)
 		}
 		for _, part := range parts[:n] {
@@ -154,7 +154,7 @@ func TestALookMendsWhatAKilledAgentLeft(t *testing.T) {
 		if n == len(parts) {
 			want = next
 		}
-		if diff := cmp.Diff(want, p.Spec()); diff != "" || p.underWay() != "" {
+		if diff := cmp.Diff(want, p.Spec()); diff != "" || p.changingDevice() != "" {
 			t.Errorf("after %d of %d commands (-want +got):\n%s", n, len(parts), diff)
 		}
 		if n < len(parts) {
@@ -193,7 +193,7 @@ func TestADiscIsChangedAndTakenOut(t *testing.T) {
 		d := Disk{ID: "scsi1", Volume: "none", CDROM: true}
 		if name != "" {
 			d.Volume, d.Path, d.Format = "nas:"+name, b.image(t, name), storage.Raw
-			if err := os.Chmod(d.Path, 0o644); err != nil { // QEMU opens by name what everybody may read
+			if err := os.Chmod(d.Path, 0o644); err != nil { // QEMU opens world-readable files by path
 				t.Fatal(err)
 			}
 		}

@@ -14,19 +14,19 @@ import (
 )
 
 const (
-	// followRetry is the wait before a monitor that does not answer, because QEMU is frozen, is dialled again.
+	// followRetry is the delay before redialing an unresponsive monitor, such as that of a frozen QEMU.
 	followRetry = time.Second
-	// resetPoll is how often QEMU is asked whether it has carried a reset out.
+	// resetPoll is the interval at which Reset checks whether QEMU has performed the reset.
 	resetPoll = 10 * time.Millisecond
 )
 
-// Follow calls tell with what happens to the guest, in order, until ctx is done, the process has ended or p is closed. It begins
-// with the guest's status, and tells that again whenever the connection to QEMU was lost meanwhile, because what
-// happened then is not known; a guest that stands still for an I/O error is told of once more too. tell must return soon.
-// Nothing is left running when it returns.
-func (p *Process) Follow(ctx context.Context, tell func(health.Incident)) {
+// Follow calls report for each of the guest's incidents, in order, until ctx is done, the process exits or p is closed.
+// It reports the guest's status first, and again after each reconnection, because events may have been missed. If the
+// guest is paused by an I/O error, it also reports that error again. report must not block for long. Follow leaves no
+// goroutine running.
+func (p *Process) Follow(ctx context.Context, report func(health.Incident)) {
 	for p.Running() && ctx.Err() == nil {
-		if errors.Is(p.follow(ctx, tell), os.ErrClosed) {
+		if errors.Is(p.follow(ctx, report), os.ErrClosed) {
 			return
 		}
 		select {
@@ -38,31 +38,31 @@ func (p *Process) Follow(ctx context.Context, tell func(health.Incident)) {
 }
 
 // follow is Follow over one connection.
-func (p *Process) follow(ctx context.Context, tell func(health.Incident)) error {
+func (p *Process) follow(ctx context.Context, report func(health.Incident)) error {
 	conn, err := p.QMP(ctx)
 	if err != nil {
 		return err
 	}
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	events := conn.Subscribe(ctx) // before the question, so that nothing falls between the two
-	if err := p.tellStatus(ctx, tell); err != nil {
+	events := conn.Subscribe(ctx) // before the status query, so that no event is missed
+	if err := p.reportStatus(ctx, report); err != nil {
 		return err
 	}
 	for ev := range events {
 		if i, ok := p.incident(ev); ok {
-			tell(i)
+			report(i)
 		}
 	}
 	return conn.Err()
 }
 
-func (p *Process) tellStatus(ctx context.Context, tell func(health.Incident)) error {
+func (p *Process) reportStatus(ctx context.Context, report func(health.Incident)) error {
 	s, err := p.Status(ctx)
 	if err != nil {
 		return err
 	}
-	tell(health.Incident{Kind: health.StatusKnown, Status: s.Status, Time: time.Now()})
+	report(health.Incident{Kind: health.StatusKnown, Status: s.Status, Time: time.Now()})
 	if s.Status != "io-error" {
 		return nil
 	}
@@ -77,13 +77,13 @@ func (p *Process) tellStatus(ctx context.Context, tell func(health.Incident)) er
 		if b.IOStatus == "failed" || b.IOStatus == "nospace" {
 			i := p.onDisk(health.Incident{Kind: health.IOError, NoSpace: b.IOStatus == "nospace", Action: "stop", Time: time.Now()}, b.QDev)
 			i.Reason = "paused after an I/O error"
-			tell(i)
+			report(i)
 		}
 	}
 	return nil
 }
 
-// incident translates an event; ok is false for those that tell nothing about the guest's health.
+// incident converts a QMP event. ok is false for events unrelated to the guest's health.
 func (p *Process) incident(ev qmp.Event) (i health.Incident, ok bool) {
 	var d struct {
 		Action    string `json:"action"`
@@ -94,7 +94,7 @@ func (p *Process) incident(ev qmp.Event) (i health.Incident, ok bool) {
 		Reason    string `json:"reason"`
 	}
 	if len(ev.Data) > 0 && json.Unmarshal(ev.Data, &d) != nil {
-		return i, false // QEMU's own events have these fields in these types, whatever else they have
+		return i, false // QEMU's events always use these types for these fields
 	}
 	i.Time, i.Action, i.Reason = ev.Time, d.Action, d.Reason
 	switch ev.Name {
@@ -117,7 +117,8 @@ func (p *Process) incident(ev qmp.Event) (i health.Incident, ok bool) {
 	return i, true
 }
 
-// onDisk names the disk of i, of which QEMU has given the places: "/machine/peripheral/virtio0/virtio-backend", "drive-virtio0".
+// onDisk sets the disk of i from QOM paths or node names, such as "/machine/peripheral/virtio0/virtio-backend" or
+// "drive-virtio0".
 func (p *Process) onDisk(i health.Incident, places ...string) health.Incident {
 	for _, place := range places {
 		for part := range strings.SplitSeq(place, "/") {
@@ -132,9 +133,9 @@ func (p *Process) onDisk(i health.Incident, places ...string) health.Incident {
 	return i
 }
 
-// Reset has the guest boot anew, as the reset button does: what it had not written out is lost. A guest that stands still because
-// something went wrong with it (panic, I/O error, its watchdog) runs afterwards; one that was paused stays paused. model.ErrBusy:
-// it is migrating, or has migrated. Other errors as Execute.
+// Reset performs a hard reset, which loses the guest's unwritten data. A guest that was halted by a panic, an I/O error
+// or its watchdog runs afterwards; a paused guest stays paused. Reset returns model.ErrBusy during and after a
+// migration. Other errors are as for Execute.
 func (p *Process) Reset(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
@@ -152,7 +153,7 @@ func (p *Process) Reset(ctx context.Context) error {
 	if err := p.Execute(ctx, "system_reset", nil, nil); err != nil || !stuck {
 		return err
 	}
-	// QEMU carries it out after it has answered, and cont before that would let the sick guest run on.
+	// QEMU resets after it has responded. An earlier cont would resume the failed guest.
 	for now := was; now.Status == was.Status; {
 		select {
 		case <-ctx.Done():

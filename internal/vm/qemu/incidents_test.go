@@ -19,7 +19,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// fakeProcess is a Process whose monitor is a fake. The process itself is this test, which does not end.
+// fakeProcess returns a Process with a fake monitor. Its PID is that of the test.
 func fakeProcess(t *testing.T) (*Process, *qmptest.QEMU) {
 	t.Helper()
 	dir, err := os.MkdirTemp("", "sauh-qmp-") // t.TempDir is too long for a socket's path
@@ -48,7 +48,7 @@ func fakeProcess(t *testing.T) (*Process, *qmptest.QEMU) {
 	return p, q
 }
 
-// follow collects incidents until the test ends.
+// followed collects incidents until the test ends.
 type followed struct {
 	mu   sync.Mutex
 	seen []health.Incident
@@ -77,7 +77,7 @@ func (f *followed) all() []health.Incident {
 	return slices.Clone(f.seen)
 }
 
-// want waits until exactly these were told.
+// want waits until exactly these incidents were reported.
 func (f *followed) want(t *testing.T, want ...health.Incident) {
 	t.Helper()
 	diff := func() string {
@@ -172,7 +172,7 @@ func TestAResetGuestRunsAgainUnlessItWasPaused(t *testing.T) {
 			p, q := fakeProcess(t)
 			asked := 0
 			q.Handle("query-status", func(json.RawMessage) (any, error) {
-				if asked++; asked > 2 { // QEMU takes its time
+				if asked++; asked > 2 { // QEMU resets with a delay
 					return map[string]any{"status": "prelaunch"}, nil
 				}
 				return map[string]any{"status": status}, nil

@@ -19,21 +19,21 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// maxSaid is how much of what QEMU says is kept.
-const maxSaid = 64 << 10
+// maxOutput is how many bytes of QEMU's output are kept.
+const maxOutput = 64 << 10
 
-// child is a QEMU that this agent has started. It may outlive the agent, which others adopt then.
+// child is a QEMU process that this agent started. If it outlives the agent, the next agent adopts it.
 type child struct {
 	cmd *exec.Cmd
 	tpm *exec.Cmd // nil for a guest without one
-	// said is what it writes to its standard output and error: memory that takes maxSaid and not more, whatever a guest
-	// makes it say in a year, and that needs nobody who reads it.
-	said *os.File
-	// sets is how many sets of files it has inherited.
+	// outputFile receives stdout and stderr. It is an in-memory file limited to maxOutput, so it needs no reader, and a
+	// guest cannot make it grow.
+	outputFile *os.File
+	// sets is the number of inherited descriptor sets.
 	sets int
 }
 
-// reap collects what has ended.
+// reap waits for the child processes.
 func (c *child) reap() {
 	if c.cmd != nil {
 		_ = c.cmd.Wait()
@@ -43,11 +43,11 @@ func (c *child) reap() {
 	}
 }
 
-// abandon ends what was begun for a QEMU that does not come.
+// abandon cleans up after QEMU could not be executed.
 func (c *child) abandon() {
-	c.said.Close()
+	c.outputFile.Close()
 	if c.tpm != nil {
-		_ = c.tpm.Process.Kill() // it may have ended
+		_ = c.tpm.Process.Kill() // it may have exited
 		c.reap()
 	}
 }
@@ -59,7 +59,7 @@ func launch(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
 	}
 	st := state{Spec: s, Facts: Facts{BootID: bootID, Cgroup: cgroupDir, Started: time.Now()}}
-	// Written before QEMU runs, so that an agent which dies now finds the half-made start.
+	// Write the state first, so that the next agent finds the incomplete start if this one dies now.
 	if err := writeState(st); err != nil {
 		return nil, err
 	}
@@ -72,8 +72,9 @@ func launch(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	}
 	p, err := c.await(ctx, st)
 	if err != nil {
-		defer c.said.Close()
-		// Nothing of it may be left, a zombie included. What hangs on its storage is reported by whoever cleans up.
+		defer c.outputFile.Close()
+		// Leave no process behind, not even a zombie. The caller's cleanup reports a process that is blocked on storage
+		// I/O.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 		defer cancel()
 		if killCgroup(ctx, cgroupDir) == nil {
@@ -84,7 +85,7 @@ func launch(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	return p, nil
 }
 
-// execute runs QEMU in its cgroup, confined, with all that it needs and may not take.
+// execute starts QEMU confined in its cgroup, and passes it the files that it cannot open itself.
 func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 	binary, err := exec.LookPath(Binary)
 	if err != nil {
@@ -95,15 +96,15 @@ func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 	if err != nil {
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
 	}
-	said, err := boundedMemory("said", maxSaid)
+	output, err := boundedMemory("said", maxOutput)
 	if err != nil {
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
 	}
 	given := handover{user: s.User}
 	defer given.close()
-	c := &child{said: said}
-	if c.tpm, err = startTPM(ctx, s, cgroupDir, said, &given); err != nil {
-		said.Close()
+	c := &child{outputFile: output}
+	if c.tpm, err = startTPM(ctx, s, cgroupDir, output, &given); err != nil {
+		output.Close()
 		return nil, err
 	}
 	args, err := given.rewrite(ctx, Argv(s))
@@ -111,9 +112,9 @@ func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 		c.abandon()
 		return nil, fmt.Errorf("start guest %s: %w", s.VMID, err)
 	}
-	// The context ends with the start, QEMU does not.
+	// QEMU must outlive ctx.
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), binary, append(args, "-sandbox", sandbox)...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", said, said, given.files
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", output, output, given.files
 	err = sys.Confinement{
 		Cgroup: cgroupDir, User: s.User, Groups: groups, Datagrams: needsDatagrams(args), Rings: mentions(args, "io_uring"),
 	}.Start(cmd)
@@ -125,10 +126,11 @@ func execute(ctx context.Context, s Spec, cgroupDir string) (*child, error) {
 	return c, nil
 }
 
-// sandbox closes the system calls that QEMU itself knows it does not need.
+// sandbox is QEMU's own seccomp policy.
 const sandbox = "on,obsolete=deny,elevateprivileges=deny,spawn=deny,resourcecontrol=deny"
 
-// needsDatagrams reports whether QEMU is the guest's network itself, which then speaks UDP for it.
+// needsDatagrams reports whether a NIC uses a backend other than a tap, such as user networking, for which QEMU needs
+// UDP sockets.
 func needsDatagrams(args []string) bool {
 	for i, a := range args {
 		if i > 0 && (args[i-1] == "-netdev" || args[i-1] == "-nic") && !strings.HasPrefix(a, "tap,") {
@@ -142,7 +144,7 @@ func mentions(args []string, word string) bool {
 	return strings.Contains(strings.Join(args, " "), word)
 }
 
-// boundedMemory is a file in memory that cannot grow beyond size.
+// boundedMemory returns an in-memory file that cannot grow beyond size.
 func boundedMemory(name string, size int64) (*os.File, error) {
 	fd, err := unix.MemfdCreate(name, unix.MFD_CLOEXEC|unix.MFD_ALLOW_SEALING)
 	if err != nil {
@@ -160,7 +162,7 @@ func boundedMemory(name string, size int64) (*os.File, error) {
 	return f, nil
 }
 
-// await returns the process when its monitor answers: QEMU does that once it has made the whole machine.
+// await returns the process once its monitor responds, which happens after QEMU has built the whole machine.
 func (c *child) await(ctx context.Context, st state) (*Process, error) {
 	var err error
 	st.Facts.PID = c.cmd.Process.Pid
@@ -170,7 +172,7 @@ func (c *child) await(ctx context.Context, st state) (*Process, error) {
 	if err := writeState(st); err != nil {
 		return nil, err
 	}
-	// Its end closes the socket, which was there before it was, and so ends the dialogue.
+	// The socket is already listening, and QEMU's exit closes it, so Dial fails if QEMU does.
 	conn, err := qmp.Dial(ctx, st.Spec.QMPSocket())
 	if err != nil {
 		return nil, c.explain(ctx, st.Spec, err)
@@ -181,7 +183,7 @@ func (c *child) await(ctx context.Context, st state) (*Process, error) {
 		return nil, fmt.Errorf("start guest %s: QEMU exited immediately: %w", st.Spec.VMID, err)
 	}
 	for set := range c.sets {
-		if err := p.forget(ctx, set+1); err != nil {
+		if err := p.removeFDSet(ctx, set+1); err != nil {
 			_ = p.Close()
 			return nil, err
 		}
@@ -189,7 +191,7 @@ func (c *child) await(ctx context.Context, st state) (*Process, error) {
 	return p, nil
 }
 
-// explain says why QEMU did not come up.
+// explain returns the reason why QEMU failed to start.
 func (c *child) explain(ctx context.Context, s Spec, cause error) error {
 	if ctx.Err() != nil && s.HugePagesMiB > 0 {
 		return storage.Away("timed out starting QEMU for guest %s: allocating its huge pages took too long, its "+
@@ -206,12 +208,12 @@ func (c *child) explain(ctx context.Context, s Spec, cause error) error {
 }
 
 func (c *child) output() (string, error) {
-	said := make([]byte, maxSaid)
-	_, err := c.said.ReadAt(said, 0)
-	return string(bytes.TrimRight(said, "\x00")), err
+	buf := make([]byte, maxOutput)
+	_, err := c.outputFile.ReadAt(buf, 0)
+	return string(bytes.TrimRight(buf, "\x00")), err
 }
 
-// crash describes the end of a reaped QEMU that has neither quit nor been killed, and is otherwise "".
+// crash describes the exit of a reaped QEMU. It returns "" if QEMU quit normally or was killed.
 func (c *child) crash() string {
 	state := c.cmd.ProcessState
 	if state == nil || state.Success() {
@@ -221,5 +223,5 @@ func (c *child) crash() string {
 		return ""
 	}
 	output, _ := c.output() // the status alone still helps
-	return strings.TrimSuffix(state.String()+": "+lastComplaint(output), ": ")
+	return strings.TrimSuffix(state.String()+": "+lastErrorLine(output), ": ")
 }

@@ -5,29 +5,29 @@ import (
 	"strings"
 )
 
-// The layouts: which devices Argv adds to a machine by itself. A running guest keeps the layout it was started with, through
-// each migration, until it is switched off and on; so an old one stays here as long as guests may run with it.
+// A layout determines which devices Argv adds to a VM implicitly. A guest keeps its layout across migrations until it
+// is stopped and started, so an old layout must stay supported as long as guests may run with it.
 const (
-	layoutPlain   = iota // no mark: what the first version started
-	layoutPanic          // the device through which a guest says that it panicked
-	layoutPlaces         // every device has the place that Proxmox VE gives it
-	layoutPlugs          // the same, and processors or memory are devices; other guests that start now have layoutPlaces
+	layoutPlain   = iota // no suffix; used by the first version
+	layoutPanic          // adds the pvpanic device
+	layoutPlaces         // every device has Proxmox VE's PCI address
+	layoutPlugs          // adds CPU or memory hotplug; other guests still start with layoutPlaces
 	currentLayout = layoutPlugs
 )
 
-// layoutMark stands between QEMU's machine type and the layout's number, "pc-i440fx-10.0+sauh1", as Proxmox VE has its "+pve1".
-// The layout is part of the machine's name because every version of this program compares that before a migration: a device
-// that only one side has would make QEMU's migration neither fail nor work.
+// layoutMark separates QEMU's machine type from the layout number, as in "pc-i440fx-10.0+sauh1", like Proxmox VE's
+// "+pve1". The layout is part of the machine name because every version of Sauh compares that name before a migration.
+// QEMU would not reject a migration in which only one side has such a device, but the device would stop working.
 const layoutMark = "+sauh"
 
-// withLayout marks QEMU's machine type with the layout of guests that start now, unless their processors or memory are plugged in.
+// withLayout appends the layout of newly started guests without CPU or memory hotplug to a machine type.
 func withLayout(machine string) string { return markLayout(machine, layoutPlaces) }
 
 func markLayout(machine string, layout int) string {
 	return machine + layoutMark + strconv.Itoa(layout)
 }
 
-// splitMachine takes a machine's name apart. ok is false if the mark is none that any version writes.
+// splitMachine splits a machine name into type and layout. ok is false if the layout suffix is malformed.
 func splitMachine(name string) (machine string, layout int, ok bool) {
 	machine, mark, marked := strings.Cut(name, layoutMark)
 	if !marked {
@@ -37,7 +37,7 @@ func splitMachine(name string) (machine string, layout int, ok bool) {
 	return machine, layout, err == nil && layout > layoutPlain && mark == strconv.Itoa(layout)
 }
 
-// hasPanicDevice reports whether s has the device through which a guest says that it panicked.
+// hasPanicDevice reports whether s has the pvpanic device.
 func (s Spec) hasPanicDevice() bool {
 	return s.layout() >= layoutPanic
 }

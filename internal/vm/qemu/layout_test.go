@@ -16,7 +16,7 @@ func TestAGuestIsReceivedWithTheDevicesItWasStartedWith(t *testing.T) {
 		machine string
 		panics  bool
 	}{
-		{"pc-i440fx-9.2", false}, // by a program that knew no layouts
+		{"pc-i440fx-9.2", false}, // started by a version without layouts
 		{"pc-i440fx-9.2+sauh1", true},
 	} {
 		there := here
@@ -50,9 +50,9 @@ func TestAMachineThatThisProgramDoesNotKnowIsRefused(t *testing.T) {
 	}
 }
 
-// Two versions of this program compare the names of their machines before a migration, and the first version knew no more than that.
+// The first version compares only the machine names before a migration.
 func TestGuestsOfTwoLayoutsHaveMachinesOfDifferentNames(t *testing.T) {
 	if withLayout("pc-i440fx-9.2") == "pc-i440fx-9.2" {
-		t.Error("a guest with more devices has the machine's name of one without")
+		t.Error("different layouts have the same machine name")
 	}
 }

@@ -7,8 +7,9 @@ import (
 	"strconv"
 )
 
-// GiveDirectory hands QEMU an open directory that its user cannot reach by name, and returns the name by which it opens files in it. It has it until
-// TakeDirectory with the same label, or until it ends; when no agent is connected it may lose it.
+// GiveDirectory passes QEMU an open directory that its user cannot reach by path, and returns the path under which QEMU
+// can open files in it. The path is valid until TakeDirectory is called with the same label. QEMU may also close the
+// directory when no agent is connected.
 func (p *Process) GiveDirectory(ctx context.Context, dir *os.File, label string) (string, error) {
 	given, err := p.send(ctx, dir, map[string]string{"opaque": label})
 	if err != nil {
@@ -17,7 +18,7 @@ func (p *Process) GiveDirectory(ctx context.Context, dir *os.File, label string)
 	return "/proc/self/fd/" + strconv.Itoa(given.FD), nil
 }
 
-// TakeDirectory takes back all that was given with label.
+// TakeDirectory closes all directories that were passed with label.
 func (p *Process) TakeDirectory(ctx context.Context, label string) error {
 	var sets []struct {
 		Set int `json:"fdset-id"`
@@ -30,7 +31,7 @@ func (p *Process) TakeDirectory(ctx context.Context, label string) error {
 	}
 	for _, s := range sets {
 		if len(s.FDs) == 1 && s.FDs[0].Opaque == label {
-			if err := p.forget(ctx, s.Set); err != nil {
+			if err := p.removeFDSet(ctx, s.Set); err != nil {
 				return err
 			}
 		}
@@ -38,7 +39,7 @@ func (p *Process) TakeDirectory(ctx context.Context, label string) error {
 	return nil
 }
 
-// GiveSocket hands QEMU a socket under a name by which one QMP command can use it.
+// GiveSocket passes QEMU a socket under a name that one later QMP command can use.
 func (p *Process) GiveSocket(ctx context.Context, socket *os.File, name string) error {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()

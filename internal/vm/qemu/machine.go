@@ -11,7 +11,7 @@ import (
 // NoMemoryMerging is the machine option that excludes a guest from KSM.
 const NoMemoryMerging = "mem-merge=off"
 
-// setMachine gives s what the keys say of the board: firmware, clock, power states, and what the system inside expects of them.
+// setMachine sets the board's options: firmware, clock, power states, and adjustments for the guest OS.
 func (s *Spec) setMachine(g *pveconf.Guest) error {
 	m := g.MachineOptions()
 	s.setClock(g)
@@ -23,7 +23,7 @@ func (s *Spec) setMachine(g *pveconf.Guest) error {
 		s.MachineOptions = append(s.MachineOptions, "smm=off") // as Proxmox VE does for its serial displays
 	}
 	if s.q35() && g.OSType() == "l26" && g.CreatedWith().Before(pveconf.MachineVersion{Major: 6, Minor: 1}) {
-		// QEMU 6.1 changed how Linux names the cards of a q35 machine; a guest that is older keeps its names.
+		// QEMU 6.1 changed how Linux names the NICs of a q35 machine. Keep the names of older guests.
 		s.Globals = append(s.Globals, "ICH9-LPC.acpi-pci-hotplug-with-bridge-support=off")
 	}
 	if !g.Reboot() {
@@ -52,11 +52,12 @@ func (s *Spec) setClock(g *pveconf.Guest) {
 		s.Globals = append(s.Globals, "kvm-pit.lost_tick_policy=discard")
 	}
 	if windows >= 6 || g.OSType() == "l26" {
-		s.MachineOptions = append(s.MachineOptions, "hpet=off") // they have better clocks, and this one costs the node's time
+		// these guests have better clocks, and the HPET costs host CPU time
+		s.MachineOptions = append(s.MachineOptions, "hpet=off")
 	}
 }
 
-// setPowerStates takes suspending to memory and to disk away, as Proxmox VE does: guests that suspend themselves seldom wake up.
+// setPowerStates disables S3 and S4 by default, as Proxmox VE does. Guests that suspend themselves rarely wake up.
 func (s *Spec) setPowerStates(m pveconf.Machine) {
 	chip := "PIIX4_PM"
 	if s.q35() {
@@ -115,7 +116,7 @@ func (s Spec) missingFirmware() error {
 		"`sauh vm set %[1]s --efidisk0 STORAGE:1,efitype=4m`, which resets the UEFI boot entries", s.VMID, s.Firmware)
 }
 
-// setFirmware chooses the UEFI firmware whose variables efidisk0 has room for.
+// setFirmware selects the UEFI firmware that matches the size of efidisk0.
 func (s *Spec) setFirmware(g *pveconf.Guest) error {
 	if g.BIOS() != "ovmf" {
 		return nil
@@ -127,7 +128,7 @@ func (s *Spec) setFirmware(g *pveconf.Guest) error {
 		s.note("no efidisk0 is configured: UEFI settings are lost when the guest stops")
 	case d.Type != "4m":
 		s.Firmware = firmware2M
-	case s.q35(): // Secure Boot needs a mode of the processor that the older board has not
+	case s.q35(): // Secure Boot needs SMM, which this firmware supports only on q35
 		s.Firmware = firmwareDir + "OVMF_CODE_4M.secboot.fd"
 		// Only the firmware may write its variables, or the guest's kernel could replace the keys.
 		s.Globals = append(s.Globals, secureFlash)
@@ -137,7 +138,7 @@ func (s *Spec) setFirmware(g *pveconf.Guest) error {
 	return nil
 }
 
-// VariablesTemplate is the file that a new efidisk0 is a copy of.
+// VariablesTemplate returns the path of the file from which a new efidisk0 is initialized.
 func VariablesTemplate(d pveconf.EFIDisk) string {
 	name := "OVMF_VARS"
 	if d.Type == "4m" {
@@ -157,7 +158,7 @@ func variablesBytes(d pveconf.EFIDisk) int64 {
 	return 128 << 10
 }
 
-// note keeps a sentence for whoever starts the guest.
+// note adds a line to s.Notes.
 func (s *Spec) note(format string, args ...any) {
 	s.Notes = append(s.Notes, fmt.Sprintf(format, args...))
 }

@@ -69,7 +69,7 @@ func TestConfigurationsBecomeTheCommandLinesOfTheGoldenFiles(t *testing.T) {
 					t.Fatal(err)
 				}
 				if diff := cmp.Diff(s, back); diff != "" {
-					t.Errorf("the Spec is another one after it was written down:\n%s", diff)
+					t.Errorf("the Spec changed in a JSON round trip:\n%s", diff)
 				}
 			})
 		}
@@ -125,8 +125,8 @@ func (thisNode) Machine(ctx context.Context, name string) (string, error) {
 	return ResolveMachine(ctx, name)
 }
 
-// QEMU takes each argument of the golden files, and each command that follows the start; and what it makes of them on another
-// node takes the machine's state.
+// QEMU accepts all arguments and settings in the golden files, and the relocated Spec accepts the VM's migration
+// stream.
 func TestEachConfigurationStartsAndMoves(t *testing.T) {
 	testutil.Slow(t, "starts and migrates a virtual machine for each golden configuration")
 	if !inNetwork(t) {
@@ -144,7 +144,7 @@ func TestEachConfigurationStartsAndMoves(t *testing.T) {
 					t.Skip("needs the package ovmf: ", err)
 				}
 			}
-			// Less than they ask for: nothing runs in it.
+			// Use less memory than configured, because no OS runs.
 			if len(s.NUMA) == 0 {
 				s.MemoryMiB = 128
 			}
@@ -169,7 +169,7 @@ func TestEachConfigurationStartsAndMoves(t *testing.T) {
 	}
 }
 
-// elsewhere is the process that waits for the guest that runs as s, as on another node.
+// elsewhere starts a migration target for s, as another node would.
 func elsewhere(t *testing.T, b bench, s Spec) *Process {
 	t.Helper()
 	dir := filepath.Join(b.runDir, "there")
@@ -196,7 +196,7 @@ func elsewhere(t *testing.T, b bench, s Spec) *Process {
 	return p
 }
 
-// kill leaves nothing of a process that a test may have left.
+// kill kills and cleans up a process that a test may have left.
 func kill(t *testing.T, p *Process) {
 	t.Helper()
 	if err := errors.Join(p.Kill(context.WithoutCancel(t.Context())), p.Cleanup(), p.Close()); err != nil {
@@ -204,7 +204,7 @@ func kill(t *testing.T, p *Process) {
 	}
 }
 
-// greets tries that a VNC server is behind a socket.
+// greets checks that a VNC server listens on the display socket.
 func greets(t *testing.T, s Spec) {
 	t.Helper()
 	conn, err := Console(t.Context(), s.RunDir, s.VMID, "display")
@@ -221,7 +221,7 @@ func greets(t *testing.T, s Spec) {
 // ownNetwork is set in the environment of a test that has its own network namespace.
 const ownNetwork = "SAUH_TEST_NETWORK"
 
-// inNetwork runs the test once more, in a process with a network of its own, and returns true there.
+// inNetwork reruns the test in a new network namespace, and returns true there.
 func inNetwork(t *testing.T) bool {
 	t.Helper()
 	if os.Getenv(ownNetwork) != "" {
@@ -229,7 +229,7 @@ func inNetwork(t *testing.T) bool {
 		return true
 	}
 	if !testutil.Privileged() {
-		t.Skip("needs root to make a network")
+		t.Skip("needs root to create a network")
 	}
 	again := exec.Command(os.Args[0], "-test.run=^"+t.Name()+"$", "-test.v")
 	again.Env = append(os.Environ(), ownNetwork+"=1")
@@ -241,7 +241,7 @@ func inNetwork(t *testing.T) bool {
 	return false
 }
 
-// networkOf makes what the cards of s are connected to.
+// networkOf creates the bridges and taps for the NICs of s.
 func networkOf(t *testing.T, s Spec) {
 	t.Helper()
 	if !slices.ContainsFunc(s.NICs, func(n NIC) bool { return n.Tap != "" }) {

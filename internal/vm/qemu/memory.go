@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// setMemory gives s its memory, and divides it and the processors into NUMA nodes.
+// setMemory sets the memory size and huge pages, and assigns memory and vCPUs to NUMA nodes.
 func (s *Spec) setMemory(g *pveconf.Guest) error {
 	s.MemoryMiB = g.MemoryMiB()
 	switch size := g.HugePages(); size {
@@ -64,7 +64,7 @@ func (s *Spec) setNUMANodes(custom []pveconf.NUMANode) error {
 	return nil
 }
 
-// numbersOf are the numbers in ranges, nil for none.
+// numbersOf expands ranges to a list of numbers, which is nil if there are none.
 func numbersOf(ranges []pveconf.Range) []int {
 	var all []int
 	for _, r := range ranges {
@@ -82,7 +82,7 @@ func printRange(r pveconf.Range) string {
 	return fmt.Sprintf("%d-%d", r.First, r.Last)
 }
 
-// memory returns the arguments for memory that is not simply there: of large pages, or divided.
+// memory returns the arguments for huge pages and NUMA nodes.
 func (s Spec) memory() []string {
 	if len(s.NUMA) == 0 && s.HugePagesMiB == 0 {
 		return nil
@@ -99,7 +99,7 @@ func (s Spec) memory() []string {
 	return a
 }
 
-// fixedMemory is the memory in MiB that is no modules.
+// fixedMemory returns the memory in MiB that is not in DIMMs.
 func (s Spec) fixedMemory() int64 {
 	if s.MaxMemoryMiB > 0 {
 		return fixedMiB
@@ -107,7 +107,7 @@ func (s Spec) fixedMemory() int64 {
 	return s.MemoryMiB
 }
 
-// memorySize is QEMU's -m.
+// memorySize returns the value of QEMU's -m.
 func (s Spec) memorySize() string {
 	size := fmt.Sprintf("size=%dM", s.fixedMemory())
 	if s.MaxMemoryMiB > 0 {

@@ -14,8 +14,7 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// The image's lock goes with the guest: both processes have it open, and only
-// the one that runs holds it.
+// Both processes have the image open, and only the one that runs the guest holds its lock.
 func TestAGuestMovesBetweenTwoProcessesWithOneImage(t *testing.T) {
 	t.Run("opened by name", func(t *testing.T) { moveOneImage(t, 0o711) })
 	t.Run("inherited", func(t *testing.T) { moveOneImage(t, 0o700) })
@@ -60,7 +59,7 @@ func moveOneImage(t *testing.T, mode os.FileMode) {
 	wantKind(t, err, model.ErrBusy, "in use")
 }
 
-// move sends a guest's memory to the process that waits for it.
+// move migrates a guest from source to target.
 func move(t *testing.T, source, target *Process) {
 	t.Helper()
 	l, err := net.Listen("tcp", "127.0.0.1:0")

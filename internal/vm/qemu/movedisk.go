@@ -11,19 +11,20 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// Move is a disk on its way to another image while the guest writes to it. The process's record keeps it, so that a later agent knows.
+// Move is a live move of a disk to another image. It is stored in the state file, so that a later agent can finish or
+// undo it.
 type Move struct {
-	// To is the disk as it is to be.
+	// To is the disk after the move.
 	To Disk `json:"to"`
-	// Held: the guest stands still because of it.
+	// Held is set while the guest is paused for the move.
 	Held bool `json:"held,omitempty"`
 }
 
-// Following is the status of a move between block.Running and block.Ready: the guest's writes wait for the new image
-// too, until both images are identical.
+// Following is the status of a move between block.Running and block.Ready: the mirror is write-blocking, but the images
+// are not yet identical.
 const Following = "following"
 
-// At is d on another image.
+// At returns d with another image, and with node names that do not collide with d's.
 func (d Disk) At(volume, path string, format storage.Format) Disk {
 	d.Volume, d.Path, d.Format = volume, path, format
 	d.Direct = d.Direct && ProbeDirect(path)
@@ -39,38 +40,37 @@ func (d Disk) At(volume, path string, format storage.Format) Disk {
 // which has no backing file.
 func (d Disk) HidesBase() bool { return d.ID == efiDisk && d.Format == storage.QCOW2 }
 
-// moveJob names the block job of a move.
+// moveJob returns the ID of the block job that moves d.
 func moveJob(d Disk) string { return "move-" + d.ID }
 
-// Moving is the disk that is on its way, nil for none.
+// Moving returns the disk move in progress, or nil.
 func (p *Process) Moving() *Move {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.move
 }
 
-func (p *Process) noteMove(m *Move) error {
+func (p *Process) recordMove(m *Move) error {
 	st := p.state()
 	st.Move = m
 	return p.write(st)
 }
 
-// BeginMove begins to copy a disk to the image that to, made by Disk.At, names. What the guest writes is copied as well.
-// After an error, and whatever comes later, DropMove takes it back.
-// One disk moves at a time: model.ErrBusy. Errors otherwise as Execute.
+// BeginMove starts mirroring a disk to the image of to, which must come from Disk.At. DropMove undoes it, also after an
+// error. Only one disk can move at a time; otherwise BeginMove returns model.ErrBusy. Other errors are as for Execute.
 func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 	from, ok := p.Spec().Disk(to.ID)
 	if m := p.Moving(); m != nil || !ok {
 		return model.Errorf(model.ErrBusy, "%s cannot be moved at the moment", to.ID)
 	}
-	if err := p.noteMove(&Move{To: to}); err != nil {
+	if err := p.recordMove(&Move{To: to}); err != nil {
 		return err
 	}
-	begun, err := p.begun(ctx, to, from.Node())
+	target, err := p.mirrorTarget(ctx, to, from.Node())
 	if err != nil {
 		return err
 	}
-	for _, part := range nodes(begun) {
+	for _, part := range nodes(target) {
 		if err := p.do(ctx, part.Add()); err != nil {
 			return err
 		}
@@ -80,7 +80,7 @@ func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 		return err
 	}
 	return block.Of(conn).StartMirrors(ctx, block.Mirror{
-		ID: moveJob(to), Source: from.Node(), Target: topNode(begun), Version: conn.Version(),
+		ID: moveJob(to), Source: from.Node(), Target: topNode(target), Version: conn.Version(),
 		Bandwidth: storage.Bandwidth(ctx), Switch: true, HidesBase: from.HidesBase(),
 		Paused: func(f func() error) error {
 			if err := p.hold(ctx, to); err != nil {
@@ -89,7 +89,7 @@ func (p *Process) BeginMove(ctx context.Context, to Disk) error {
 			if err := errors.Join(f(), p.unhold(context.WithoutCancel(ctx), *p.Moving())); err != nil {
 				return err
 			}
-			return p.noteMove(&Move{To: to})
+			return p.recordMove(&Move{To: to})
 		},
 	})
 }
@@ -103,9 +103,9 @@ func topNode(d Disk) map[string]any {
 	return options
 }
 
-// begun is to as BeginMove opens it. like is a block node of the disk's length.
-func (p *Process) begun(ctx context.Context, to Disk, like string) (Disk, error) {
-	to.Discard = true // without it QEMU would fill what is empty
+// mirrorTarget returns to with the options that BeginMove opens it with. like is a block node of the disk's size.
+func (p *Process) mirrorTarget(ctx context.Context, to Disk, like string) (Disk, error) {
+	to.Discard = true // otherwise QEMU would allocate the holes
 	if to.Format != storage.Raw || to.Bytes > 0 {
 		return to, nil
 	}
@@ -114,7 +114,8 @@ func (p *Process) begun(ctx context.Context, to Disk, like string) (Disk, error)
 	return to, err
 }
 
-// MoveJob says how far the move is, and has the guest wait for the new image as soon as that has caught up. Errors as Execute.
+// MoveJob returns the progress of the move, and makes the mirror write-blocking once the target has caught up. Errors
+// are as for Execute.
 func (p *Process) MoveJob(ctx context.Context) (block.Job, error) {
 	m := p.Moving()
 	if m == nil {
@@ -131,13 +132,13 @@ func (p *Process) MoveJob(ctx context.Context) (block.Job, error) {
 	return job, err
 }
 
-// HoldMove has the guest stand still and returns when both images are the same, on their storages, too. The job is ready before.
+// HoldMove pauses the guest and returns when both images are identical and flushed. The job must be ready.
 func (p *Process) HoldMove(ctx context.Context) error {
 	m := p.Moving()
 	if m == nil {
 		return model.Errorf(model.ErrNotFound, "guest %s has no disk move in progress", p.vmid)
 	}
-	begun, err := p.begun(ctx, m.To, m.To.Node())
+	target, err := p.mirrorTarget(ctx, m.To, m.To.Node())
 	if err != nil {
 		return err
 	}
@@ -147,7 +148,7 @@ func (p *Process) HoldMove(ctx context.Context) error {
 	if err := block.Of(p).Complete(ctx, moveJob(m.To)); err != nil {
 		return err
 	}
-	return block.Of(p).Reopen(ctx, topNode(begun))
+	return block.Of(p).Reopen(ctx, topNode(target))
 }
 
 // hold pauses a running guest for a move. It records that first, so that the next agent resumes the guest.
@@ -156,14 +157,15 @@ func (p *Process) hold(ctx context.Context, to Disk) error {
 	if err != nil || !status.Running {
 		return err
 	}
-	if err := p.noteMove(&Move{To: to, Held: true}); err != nil {
+	if err := p.recordMove(&Move{To: to, Held: true}); err != nil {
 		return err
 	}
 	return p.Execute(ctx, "stop", nil, nil)
 }
 
-// EndMove gives the device the new image and lets the guest go on. HoldMove was done, by this process or an earlier one; what was done already
-// is not done again. false: QEMU did not exchange them, and the guest stands still and has the old image.
+// EndMove switches the device to the new image and resumes the guest. HoldMove must have succeeded, possibly in an
+// earlier agent; steps that are already done are skipped. If exchanged is false, QEMU did not switch, and the guest is
+// still paused with the old image.
 func (p *Process) EndMove(ctx context.Context) (exchanged bool, err error) {
 	m := p.Moving()
 	if m == nil {
@@ -182,15 +184,15 @@ func (p *Process) EndMove(ctx context.Context) (exchanged bool, err error) {
 	if err := p.unhold(ctx, *m); err != nil {
 		return true, err
 	}
-	return true, p.settleMoved(ctx, m.To)
+	return true, p.finishMove(ctx, m.To)
 }
 
-// settleMoved clears the old image away, once the device has the new one.
-func (p *Process) settleMoved(ctx context.Context, to Disk) error {
+// finishMove closes the old image and records the new one, after the device has switched to it.
+func (p *Process) finishMove(ctx context.Context, to Disk) error {
 	s := p.Spec()
 	i := slices.IndexFunc(s.Disks, func(d Disk) bool { return d.ID == to.ID })
 	if i < 0 {
-		return p.noteMove(nil)
+		return p.recordMove(nil)
 	}
 	if s.Disks[i].Names != to.Names {
 		if err := p.remove(ctx, nodes(s.Disks[i])); err != nil {
@@ -202,7 +204,7 @@ func (p *Process) settleMoved(ctx context.Context, to Disk) error {
 		err = block.Of(p).Reopen(ctx, topNode(to))
 	}
 	if refused(err) {
-		to, err = p.begun(ctx, to, to.Node())
+		to, err = p.mirrorTarget(ctx, to, to.Node())
 	}
 	if err != nil {
 		return err
@@ -217,7 +219,8 @@ func (p *Process) settleMoved(ctx context.Context, to Disk) error {
 	return p.write(st)
 }
 
-// DropMove ends the copy, closes the new image and lets the guest go on with the old one. Where nothing moves it does nothing.
+// DropMove cancels the mirror, closes the new image and resumes the guest on the old one. It does nothing if no move is
+// in progress.
 func (p *Process) DropMove(ctx context.Context) error {
 	m := p.Moving()
 	if m == nil {
@@ -232,10 +235,10 @@ func (p *Process) DropMove(ctx context.Context) error {
 	if err := p.remove(ctx, nodes(m.To)); err != nil {
 		return err
 	}
-	return p.noteMove(nil)
+	return p.recordMove(nil)
 }
 
-// unhold lets a guest go on that hold has paused.
+// unhold resumes a guest that hold has paused.
 func (p *Process) unhold(ctx context.Context, m Move) error {
 	if !m.Held {
 		return nil

@@ -12,15 +12,16 @@ import (
 	"sauh.dev/sauh/internal/vm/block"
 )
 
-// nfsPrefix begins the path of an image on an NFS server that this node does not mount: "nfs://server/path?uid=0&gid=0", as qemu-img takes it.
+// nfsPrefix starts the URL of an image on an NFS export that this node does not mount, in qemu-img's syntax:
+// "nfs://server/path?uid=0&gid=0".
 const nfsPrefix = "nfs://"
 
-// isRemote reports whether QEMU opens an image by a client of its own, so that the node has no file of it.
+// isRemote reports whether QEMU opens an image with a built-in network client rather than as a local file.
 func isRemote(path string) bool { return isRBD(path) || isNFS(path) }
 
 func isNFS(path string) bool { return strings.HasPrefix(path, nfsPrefix) }
 
-// nfsFile is such an image as QEMU's block layer opens it. The server takes the guest's QEMU for root, whose the images are.
+// nfsFile returns the protocol node for an NFS URL. QEMU presents itself to the server as root, which owns the images.
 func nfsFile(path string) (Argument, error) {
 	u, err := url.Parse(path)
 	if err != nil || !isNFS(path) || u.Host == "" || !strings.HasPrefix(u.Path, "/") {
@@ -30,7 +31,7 @@ func nfsFile(path string) (Argument, error) {
 }
 
 // GrowsOnNFS reports whether the guest's writes extend a file that QEMU's NFS client has open. That client reads the
-// length only when it opens the file, so another process takes everything beyond it for zeroes.
+// length only when it opens the file, so another process treats everything beyond it as zeroes.
 func (d Disk) GrowsOnNFS() bool { return d.Grows() && isNFS(d.Path) }
 
 // Grows reports whether the guest's writes can extend the image's file.
@@ -68,5 +69,5 @@ func (p *Process) RefreshImages(ctx context.Context) error {
 			return fmt.Errorf("reopen the image of %s: %w", d.ID, err)
 		}
 	}
-	return p.keep(s, p.underWay())
+	return p.saveSpec(s, p.changingDevice())
 }

@@ -8,10 +8,10 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// virtioNet is the device of the card model "virtio".
+// virtioNet is the QEMU device for the NIC model "virtio".
 const virtioNet = "virtio-net-pci"
 
-// NICParts are what card n is made of, in the order in which they are added: the node's end, then the device.
+// NICParts returns the parts of NIC n in the order in which they are added: the netdev backend, then the device.
 func (s Spec) NICParts(n NIC) []Part {
 	if n.Isolated {
 		device := slices.DeleteFunc(s.nicDevice(n), func(o Option) bool { return o.Name == "netdev" })
@@ -88,7 +88,8 @@ func (s Spec) nicDevice(n NIC) Argument {
 		if n.MTU > 0 {
 			a = append(a, Option{"host_mtu", n.MTU})
 		}
-		if n.Queues > 1 { // an interrupt for each direction of each queue, one for the control queue, one for changes
+		// one vector per direction of each queue, one for the control queue and one for configuration changes
+		if n.Queues > 1 {
 			a = append(a, Option{"mq", true}, Option{"packed", true}, Option{"vectors", 2*n.Queues + 2})
 		}
 		if s.layout() >= layoutPlaces {
@@ -98,25 +99,25 @@ func (s Spec) nicDevice(n NIC) Argument {
 	switch {
 	case n.BootIndex != 0:
 		a = append(a, Option{"bootindex", n.BootIndex})
-	case n.Device != isaCard:
-		a = append(a, Option{"romfile", ""}) // the boot ROM is of no use to a card that nothing boots from
+	case n.Device != isaNIC:
+		a = append(a, Option{"romfile", ""}) // a NIC that is not in the boot order needs no option ROM
 	}
-	if n.Device == isaCard {
+	if n.Device == isaNIC {
 		return a
 	}
 	return append(a, s.at(n.ID)...)
 }
 
-// isaCard is the one card that is on no PCI bus.
-const isaCard = "ne2k_isa"
+// isaNIC is the only NIC model that is not a PCI device.
+const isaNIC = "ne2k_isa"
 
-// Link is the command that plugs a card's cable in, or out.
+// Link returns the command that sets the NIC's link state.
 func (n NIC) Link() Command {
 	return Command{"set_link", Argument{{"name", n.ID}, {"up", !n.LinkDown}}}
 }
 
-// cardDevice is QEMU's device for a card's model.
-func cardDevice(model string) string {
+// nicDriver returns the QEMU device for a NIC model.
+func nicDriver(model string) string {
 	switch model {
 	case "virtio":
 		return virtioNet

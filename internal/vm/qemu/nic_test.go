@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// vhostNode is a node whose vhost-net has so many regions.
+// vhostNode is a node with a given vhost-net region limit.
 type vhostNode struct {
 	node1
 	regions int
@@ -48,7 +48,7 @@ func TestUSOIsOffUnlessASavedGuestMayUseIt(t *testing.T) {
 	testutil.Must(t, err)
 	resumed, err := s.ForMemory(t.Context(), "pc-i440fx-9.2+sauh2", "", node1{})
 	testutil.Must(t, err)
-	old := Spec{Machine: "pc-q35-7.2+sauh2"} // whose QEMU may not know the properties
+	old := Spec{Machine: "pc-q35-7.2+sauh2"} // that QEMU may not know the properties
 	old.disableUSO()
 	if off := usoGlobals()[0]; !slices.Contains(s.Globals, off) || slices.Contains(resumed.Globals, off) || old.Globals != nil {
 		t.Errorf("booted with %q, resumed with %q, version 7.2 with %q", s.Globals, resumed.Globals, old.Globals)

@@ -9,18 +9,18 @@ import (
 	"strings"
 )
 
-// Option is one pair of an Argument. Value is a string, a bool, a whole number or an Argument.
+// Option is a name-value pair of an Argument. Value is a string, a bool, an integer or an Argument.
 type Option struct {
 	Name  string
 	Value any
 }
 
-// Argument describes one thing to QEMU, in the order in which the command line has it. The same pairs, as a JSON
-// object, are the arguments of the QMP command that adds the thing to a machine that runs. Types matter there: QEMU takes
-// a number or a bool only where the property is one, and "on" where it is an OnOffAuto.
+// Argument is the ordered list of options of one QEMU device, backend or object. As a JSON object, the same options are
+// the arguments of the QMP command that hotplugs it. Types matter in QMP: QEMU accepts a number or bool only for a
+// property of that type, and needs "on" for an OnOffAuto.
 type Argument []Option
 
-// String prints a as the command line has it, "virtio-blk-pci,id=virtio0,addr=0xa": the first pair without its name.
+// String formats a for the command line, omitting the first option's name: "virtio-blk-pci,id=virtio0,addr=0xa".
 func (a Argument) String() string {
 	var b strings.Builder
 	for i, o := range a {
@@ -93,7 +93,7 @@ func (a *Argument) UnmarshalJSON(text []byte) error {
 	return nil
 }
 
-// text returns the value of a pair that is a text, "" without one.
+// text returns the value of a string option, or "" if there is none.
 func (a Argument) text(name string) string {
 	for _, o := range a {
 		if v, ok := o.Value.(string); ok && o.Name == name {
@@ -103,7 +103,7 @@ func (a Argument) text(name string) string {
 	return ""
 }
 
-// set gives a pair that is there another value.
+// set changes the value of an existing option.
 func (a Argument) set(name string, value any) {
 	for i := range a {
 		if a[i].Name == name {
@@ -112,19 +112,19 @@ func (a Argument) set(name string, value any) {
 	}
 }
 
-// Kind is what a Part is, by the name of its option on the command line.
+// Kind is the type of a Part. Its value is the name of the command-line option.
 type Kind string
 
-// The kinds.
+// Values of Kind.
 const (
-	KindObject  Kind = "object"   // an iothread, a piece of memory
-	KindNode    Kind = "blockdev" // a node of the block layer
-	KindBackend Kind = "netdev"   // the node's end of a network card
-	KindDevice  Kind = "device"   // what the guest sees
-	KindAudio   Kind = "audiodev" // where sound goes; not to be added later
+	KindObject  Kind = "object"   // an I/O thread or a memory backend
+	KindNode    Kind = "blockdev" // a block node
+	KindBackend Kind = "netdev"   // the host side of a NIC
+	KindDevice  Kind = "device"   // a guest-visible device
+	KindAudio   Kind = "audiodev" // an audio backend; cannot be hotplugged
 )
 
-// Part is one of the things that a disk or a card is made of.
+// Part is one QEMU object, block node, backend or device. A disk or NIC consists of several parts.
 type Part struct {
 	Kind     Kind     `json:"kind"`
 	Argument Argument `json:"argument"`
@@ -144,14 +144,14 @@ func (p Part) ID() string {
 	return p.Argument.text("id")
 }
 
-// Add is the command that adds the part to a machine that runs.
+// Add returns the command that adds the part to a running VM.
 func (p Part) Add() Command {
 	name := map[Kind]string{KindObject: "object-add", KindNode: "blockdev-add", KindBackend: "netdev_add", KindDevice: "device_add"}[p.Kind]
 	return Command{name, p.Argument}
 }
 
-// Remove is the command that takes the part out again. For a device it only asks the guest to let go: the event
-// DEVICE_DELETED tells when it has, and what the device was made of stays in use until then.
+// Remove returns the command that removes the part. For a device, the command only asks the guest to release it. The
+// device's backends stay in use until the DEVICE_DELETED event.
 func (p Part) Remove() Command {
 	name := map[Kind]string{KindObject: "object-del", KindNode: "blockdev-del", KindBackend: "netdev_del", KindDevice: "device_del"}[p.Kind]
 	if p.Kind == KindNode {
@@ -160,8 +160,8 @@ func (p Part) Remove() Command {
 	return Command{name, Argument{{"id", p.ID()}}}
 }
 
-// argv prints parts as arguments. Nodes are written in JSON, where a path needs no quoting, and objects, whose lists
-// have no other form.
+// argv formats parts as command-line arguments. It uses JSON for block nodes, so that paths need no quoting, and for
+// objects, whose lists have no other syntax.
 func argv(parts []Part) []string {
 	var a []string
 	for _, p := range parts {
@@ -177,7 +177,7 @@ func argv(parts []Part) []string {
 func asJSON(a Argument) string {
 	text, err := json.Marshal(a)
 	if err != nil {
-		panic(err) // texts, numbers and booleans always have a JSON form
+		panic(err) // strings, numbers and booleans always marshal
 	}
 	return string(text)
 }

@@ -22,7 +22,7 @@ func TestAnArgumentIsTheSameAsTextAndAsJSON(t *testing.T) {
 	}
 }
 
-// A guest that got a device while it ran can only migrate if its device is where one that starts with it has it.
+// Migration requires that a hotplugged device has the same address as at a start.
 func TestWhatIsPluggedInIsWhereAStartPutsIt(t *testing.T) {
 	b := newBench(t)
 	for _, c := range []struct{ machine, scsihw string }{{"pc", scsiSingle}, {"pc", "lsi"}, {"q35", "virtio-scsi-pci"}} {
@@ -55,7 +55,7 @@ func TestWhatIsPluggedInIsWhereAStartPutsIt(t *testing.T) {
 	}
 }
 
-// tree is what QEMU says of its devices and where they are, sorted: it lists them in the order in which they came.
+// tree returns QEMU's devices with their addresses. It sorts them, because QEMU lists them in creation order.
 func tree(t *testing.T, p *Process) []string {
 	t.Helper()
 	var out string

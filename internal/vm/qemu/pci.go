@@ -7,11 +7,10 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// placeOf is where device id sits since layoutPlaces: the bus pci.0 to pci.3 and the slot, those of Proxmox VE. A guest that
-// comes from there finds its disks and cards where they were, by the same names; and a device that was plugged into a machine
-// that runs is where a machine that starts with it has it, so that the guest can migrate. ok is false for a
-// device without a place.
-func placeOf(id string) (bus, slot int, ok bool) {
+// pciAddress returns the bus (pci.0 to pci.3) and slot of device id from layoutPlaces on. The addresses are Proxmox
+// VE's, so an imported guest finds its disks and NICs under the same names. A hotplugged device gets the same address
+// as at a start, which migration requires. ok is false for a device without a fixed address.
+func pciAddress(id string) (bus, slot int, ok bool) {
 	switch id {
 	case "vga":
 		return 0, 2, true
@@ -27,7 +26,7 @@ func placeOf(id string) (bus, slot int, ok bool) {
 		return 0, 7, true
 	case "qga0":
 		return 0, 8, true
-	case "panic0": // ours; Proxmox VE has USB there, which is elsewhere here
+	case "panic0": // specific to Sauh; Proxmox VE has USB controllers in this slot
 		return 0, 0x1d, true
 	case "pci.1":
 		return 0, 0x1e, true
@@ -39,7 +38,7 @@ func placeOf(id string) (bus, slot int, ok bool) {
 		return 1, 0x1d, true
 	case "audio0":
 		return 2, 0xc, true
-	case "scsihw2", "scsihw3", "scsihw4": // ours: Proxmox VE has another bridge for them
+	case "scsihw2", "scsihw3", "scsihw4": // specific to Sauh; Proxmox VE uses another bridge for these
 		return 2, 0x19 + int(id[6]-'2'), true
 	}
 	family, n, numbered := pveconf.SplitIndex(id)
@@ -59,7 +58,7 @@ func placeOf(id string) (bus, slot int, ok bool) {
 	return 0, 0, false
 }
 
-// at returns the options that put device id into its place, none where QEMU chooses it.
+// at returns the PCI address options of device id, or nil if QEMU chooses the address.
 func (s Spec) at(id string) Argument {
 	if s.layout() < layoutPlaces {
 		if slot := oldSlot(id); slot > 0 {
@@ -67,26 +66,27 @@ func (s Spec) at(id string) Argument {
 		}
 		return nil
 	}
-	bus, slot, ok := placeOf(id)
+	bus, slot, ok := pciAddress(id)
 	if !ok {
 		return nil
 	}
 	return Argument{{"bus", fmt.Sprintf("pci.%d", bus)}, {"addr", fmt.Sprintf("0x%x", slot)}}
 }
 
-// oldSlot is the slot of a device in the first layouts, in which the first six disks and cards had one.
+// oldSlot returns a device's slot in the early layouts, which fixed the slots of only the first six disks and NICs. It
+// returns 0 if there is none.
 func oldSlot(id string) int {
 	if id == "panic0" {
 		return 9
 	}
-	if bus, slot, ok := placeOf(id); ok && bus == 0 && id != "vga" {
+	if bus, slot, ok := pciAddress(id); ok && bus == 0 && id != "vga" {
 		return slot
 	}
 	return 0
 }
 
-// bridges are the PCI bridges that the places are on. A q35 machine has none of them by itself: its own bus takes no
-// conventional device that is plugged in later.
+// bridges returns the PCI bridges that pciAddress refers to. On q35 they include pci.0, because the root bus does not
+// support hotplug of conventional PCI devices.
 func (s Spec) bridges() []Part {
 	if s.layout() < layoutPlaces {
 		return nil

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// setPeripherals gives s the devices that need nothing of the node.
+// setPeripherals adds the devices that need no host resources.
 func (s *Spec) setPeripherals(g *pveconf.Guest) {
 	if mib, set := g.BalloonMiB(); !set || mib > 0 {
 		s.device("balloon0", "virtio-balloon-pci", Option{"free-page-reporting", true})
@@ -27,13 +27,14 @@ func (s *Spec) setPeripherals(g *pveconf.Guest) {
 	}
 }
 
-// device adds a device in its place.
+// device adds a device at its fixed PCI address.
 func (s *Spec) device(id, driver string, options ...Option) {
 	a := append(Argument{{"driver", driver}, {"id", id}}, options...)
 	s.Devices = append(s.Devices, Part{KindDevice, append(a, s.at(id)...)})
 }
 
-// setDisplay adds the display and, for its console, a pointer that can be placed: a mouse that only moves is never where the person's is.
+// setDisplay adds the display and a USB tablet. With a relative mouse, the guest's pointer would drift away from the
+// console user's.
 func (s *Spec) setDisplay(g *pveconf.Guest) {
 	v := g.VGA()
 	if v.Type == "none" || strings.HasPrefix(v.Type, "serial") {
@@ -45,7 +46,7 @@ func (s *Spec) setDisplay(g *pveconf.Guest) {
 		"cirrus": "cirrus-vga", "vmware": "vmware-svga", "virtio": "virtio-vga", "virtio-gl": "virtio-vga",
 	}[v.Type]
 	if _, set := g.Get("vga"); !set && g.WindowsVersion() == 5 {
-		driver = "cirrus-vga" // which Windows XP has a driver for
+		driver = "cirrus-vga" // Windows XP has a driver for it
 	}
 	a := Argument{{"driver", cmp.Or(driver, "VGA")}, {"id", "vga"}}
 	switch {
@@ -61,7 +62,7 @@ func (s *Spec) setDisplay(g *pveconf.Guest) {
 		a = append(a, Option{"vgamem_mb", v.MemoryMiB})
 	}
 	if driver == "" && g.WindowsVersion() > 0 && g.BIOS() == "seabios" {
-		a = append(a, Option{"edid", false}) // Windows would offer one size of the picture alone
+		a = append(a, Option{"edid", false}) // otherwise Windows offers only one resolution
 	}
 	if s.q35() {
 		a = append(a, Option{"bus", "pcie.0"}, Option{"addr", "0x1"})
@@ -87,7 +88,7 @@ func (s *Spec) setTablet() {
 }
 
 func (s *Spec) setWatchdog(w pveconf.Watchdog) {
-	if w.Model == "ib700" { // on the old bus, which has no places
+	if w.Model == "ib700" { // an ISA device, without a PCI address
 		s.Devices = append(s.Devices, Part{KindDevice, Argument{{"driver", "ib700"}, {"id", "watchdog0"}}})
 	} else {
 		s.device("watchdog0", "i6300esb")
@@ -106,7 +107,7 @@ func (s *Spec) setRNG(r pveconf.RNG) {
 	s.device("rng0", "virtio-rng-pci", options...)
 }
 
-// setAudio adds a sound card that nobody hears, for programs that do not start without one.
+// setAudio adds a sound card whose output is discarded, for programs that do not start without one.
 func (s *Spec) setAudio(a pveconf.Audio) {
 	if a.Driver != "none" {
 		s.note("audio0: driver=%s is not supported by this version; the guest's audio output is discarded", a.Driver)

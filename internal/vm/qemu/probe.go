@@ -39,10 +39,10 @@ const (
 // Accel is the accelerator that works on this node, and why.
 type Accel struct {
 	Name   string `json:"name"`   // KVM or TCG
-	Reason string `json:"reason"` // a sentence
+	Reason string `json:"reason"` // for the user
 }
 
-// accelCache is what a probe found, and for what.
+// accelCache is the result of a probe, with the versions and the boot that it applies to.
 type accelCache struct {
 	QEMU   string `json:"qemu"`
 	Kernel string `json:"kernel"`
@@ -117,7 +117,7 @@ func ShareAccel(from, to, bootID string) error {
 	return os.WriteFile(filepath.Join(to, accelFile), text, 0o600)
 }
 
-// cachedAccel returns a former answer if it still holds.
+// cachedAccel returns the cached result if it is still valid.
 func cachedAccel(path string, want accelCache) (Accel, bool) {
 	var have accelCache
 	text, err := os.ReadFile(path)

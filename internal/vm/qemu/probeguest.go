@@ -16,8 +16,8 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// probeDisk boots, does what a kernel does in its first tenth of a second and
-// ends QEMU; its source is probe/boot.asm.
+// probeDisk is a boot image that imitates the first 100 ms of a kernel and then makes QEMU exit. Its source is
+// probe/boot.asm.
 //
 //go:embed probe/boot.bin
 var probeDisk []byte
@@ -107,7 +107,7 @@ func (g probeGuest) boot(
 		r.reason = how + " before it was killed"
 		<-ctx.Done() // probably for lack of memory, so do not retry at once
 	default:
-		r.outcome, r.reason = bootFailed, fmt.Sprintf("%s: %v %s", how, err, lastComplaint(textOf(stderr)))
+		r.outcome, r.reason = bootFailed, fmt.Sprintf("%s: %v %s", how, err, lastErrorLine(textOf(stderr)))
 	}
 	return r
 }
@@ -168,7 +168,7 @@ func kvmFault(stderr string) string {
 	return ""
 }
 
-// reached says in words how far the probe's disk got.
+// reached describes how far the probe guest got.
 func reached(steps string) string {
 	switch {
 	case strings.Contains(steps, "W"):

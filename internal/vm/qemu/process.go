@@ -16,34 +16,34 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// qmpTimeout bounds every dialogue with a monitor whose caller set no shorter
-// deadline. A healthy QEMU answers in milliseconds; the one that does not is frozen, or hangs on its storage.
+// qmpTimeout is the default limit for a QMP exchange. A healthy QEMU responds in milliseconds; otherwise it is frozen
+// or blocked on storage I/O.
 const qmpTimeout = 3 * time.Second
 
-// killTimeout bounds the wait for the end of a killed process. A process in an
-// uninterruptible wait for its storage ends only when that answers.
+// killTimeout bounds the wait for a killed process. A process in uninterruptible I/O exits only when its storage
+// responds.
 const killTimeout = 10 * time.Second
 
-// Process is a QEMU process of a guest. It is safe for concurrent use. Close
-// forgets the process and leaves it running; its end is told by Done.
+// Process is a guest's QEMU process. It is safe for concurrent use. Close releases the handle and leaves the process
+// running; Done signals its exit.
 type Process struct {
 	vmid  model.VMID
 	facts Facts
 
 	pidfd *sys.PidFD
-	done  <-chan struct{} // closed when the process ended
+	done  <-chan struct{} // closed when the process has exited
 	wg    sync.WaitGroup
 	crash string // set before done is closed
 
-	// dialing is a lock that a context can give up waiting for. Its holder may dial and set conn.
+	// dialing is a mutex whose wait can be cancelled. Its holder may dial and set conn.
 	dialing chan struct{}
 	mu      sync.Mutex
 	conn    *qmp.Conn
 	closed  bool
 	spec    Spec
-	// changing is the device of which it is not known whether the machine has what spec says; "" for none.
+	// changing is the ID of the device whose actual state may differ from spec, or "".
 	changing string
-	// move is the disk that is on its way to another image, nil for none.
+	// move is the disk move in progress, or nil.
 	move        *Move
 	capture     Capture
 	limitPaused bool
@@ -54,25 +54,25 @@ type Process struct {
 	standIn StandIn
 }
 
-// Facts are what is known of a process since its start.
+// Facts describes a process. It does not change after the start.
 type Facts struct {
 	PID int `json:"pid"`
-	// StartTicks and BootID tell the process from a later one with the same number.
+	// StartTicks and BootID distinguish the process from a later one with the same PID.
 	StartTicks uint64    `json:"start_ticks"`
 	BootID     string    `json:"boot_id"`
 	Cgroup     string    `json:"cgroup"`
 	Started    time.Time `json:"started"`
 }
 
-// watch refers to the process that st names. conn is a connection to its monitor, nil for none yet, and c is nil unless
-// this process is its parent.
+// watch returns a Process for the process that st names. conn is its monitor connection, or nil if there is none yet. c
+// is nil unless this agent is the parent.
 func watch(st state, conn *qmp.Conn, c *child) (*Process, error) {
 	facts := st.Facts
 	pidfd, err := sys.OpenPidFD(facts.PID)
 	if err != nil {
 		return nil, err
 	}
-	// The number may have changed hands before it was opened; not after.
+	// The PID may have been reused before the pidfd was opened, but not afterwards.
 	if ticks, err := sys.ProcessStart(facts.PID); err != nil || ticks != facts.StartTicks {
 		_ = pidfd.Close()
 		return nil, fmt.Errorf("process %d: %w", facts.PID, os.ErrProcessDone)
@@ -82,11 +82,11 @@ func watch(st state, conn *qmp.Conn, c *child) (*Process, error) {
 	p.limitPaused = st.LimitPaused
 	p.wg.Go(func() {
 		if pidfd.Wait() == nil {
-			p.endOthers()
+			p.stopHelpers()
 			if c != nil {
 				c.reap()
 				p.crash = c.crash()
-				c.said.Close()
+				c.outputFile.Close()
 			}
 			close(done)
 		}
@@ -94,42 +94,43 @@ func watch(st state, conn *qmp.Conn, c *child) (*Process, error) {
 	return p, nil
 }
 
-// PID is the process id in this node.
+// PID returns the process ID on this node.
 func (p *Process) PID() int { return p.facts.PID }
 
-// Spec is what the process was started with, and what was changed since. While a device is plugged in or out it is there.
+// Spec returns the start Spec with all later changes. It includes a device that is being plugged or unplugged.
 func (p *Process) Spec() Spec {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.spec
 }
 
-func (p *Process) underWay() string {
+func (p *Process) changingDevice() string {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.changing
 }
 
-// keep notes what the machine is from now on, for later agents too. changing is the device that is being made so.
-func (p *Process) keep(s Spec, changing string) error {
+// saveSpec records s as the VM's current Spec, also for later agents. changing is the device that is still being
+// changed to match it.
+func (p *Process) saveSpec(s Spec, changing string) error {
 	st := p.state()
 	st.Spec, st.Changing = s, changing
 	return p.write(st)
 }
 
-// Capture is what a backup or a clone may have done to the guest, and must undo.
+// Capture records what a backup or clone may have done to the guest and must undo.
 type Capture struct {
 	// Active means that QEMU may have views of the disks.
 	Active bool `json:"active,omitempty"`
-	// Frozen is about the guest's file systems.
+	// Frozen means that the guest's file systems may be frozen.
 	Frozen bool `json:"frozen,omitempty"`
 	Paused bool `json:"paused,omitempty"`
 }
 
-// Capture returns what NoteCapture has recorded last.
+// Capture returns the value last passed to RecordCapture.
 func (p *Process) Capture() Capture { return p.state().Capture }
 
-// NoteCapture records c, for later agents too.
+// RecordCapture records c, also for later agents.
 func (p *Process) NoteCapture(c Capture) error {
 	st := p.state()
 	st.Capture = c
@@ -153,11 +154,11 @@ func (p *Process) write(st state) error {
 	return nil
 }
 
-// Facts tells where and when the process started.
+// Facts returns where and when the process started.
 func (p *Process) Facts() Facts { return p.facts }
 
-// Done is closed when the process has ended, whoever ended it. It stays open
-// after Close.
+// Done returns a channel that is closed when the process exits for any reason. After Close, the channel is no longer
+// closed.
 func (p *Process) Done() <-chan struct{} { return p.done }
 
 // Crash returns the exit status and the last message of a QEMU that has crashed. It is "" for any other, and for one
@@ -171,7 +172,7 @@ func (p *Process) Crash() string {
 	}
 }
 
-// Running reports whether the process has not ended.
+// Running reports whether the process is still alive.
 func (p *Process) Running() bool {
 	if p.standIn != nil {
 		return p.standIn.Status() != ""
@@ -179,7 +180,8 @@ func (p *Process) Running() bool {
 	return !p.pidfd.Ended()
 }
 
-// Close drops the connection and the watch. The process goes on; Adopt finds it again.
+// Close closes the monitor connection and stops watching the process. The process keeps running and can be adopted
+// again.
 func (p *Process) Close() error {
 	p.mu.Lock()
 	conn := p.conn
@@ -197,9 +199,8 @@ func (p *Process) Close() error {
 	return err
 }
 
-// QMP returns the connection to the process's monitor, and dials it if there
-// is none. The connection belongs to p. It returns within three seconds: a QEMU that is frozen
-// gives model.ErrUnavailable, one that has ended model.ErrNotFound.
+// QMP returns the monitor connection, which belongs to p, and dials it if necessary. It returns within three seconds,
+// with model.ErrUnavailable if QEMU is frozen and model.ErrNotFound if it has exited.
 func (p *Process) QMP(ctx context.Context) (*qmp.Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, qmpTimeout)
 	defer cancel()
@@ -233,7 +234,7 @@ func (p *Process) dial(ctx context.Context) (*qmp.Conn, error) {
 	return qmp.Dial(ctx, p.Spec().QMPSocket())
 }
 
-// current returns the connection unless it is over.
+// current returns the connection, or nil if there is no usable one.
 func (p *Process) current() *qmp.Conn {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -249,8 +250,9 @@ func (p *Process) current() *qmp.Conn {
 	return p.conn
 }
 
-// Execute runs one QMP command within three seconds, or ctx's shorter deadline; see also qmp.WithCommandTimeout.
-// Errors: model.ErrUnavailable if QEMU does not answer, model.ErrNotFound if it has ended, *qmp.Error if it refuses.
+// Execute runs one QMP command within three seconds, or ctx's shorter deadline; see also qmp.WithCommandTimeout. It
+// returns model.ErrUnavailable if QEMU does not respond, model.ErrNotFound if it has exited, and *qmp.Error if it
+// rejects the command.
 func (p *Process) Execute(ctx context.Context, command string, args, out any) error {
 	ctx, cancel := qmp.CommandContext(ctx, qmpTimeout)
 	defer cancel()
@@ -264,7 +266,7 @@ func (p *Process) Execute(ctx context.Context, command string, args, out any) er
 	return nil
 }
 
-// explain turns an error of the connection into a sentence; QEMU's own refusals stay.
+// explain converts a connection error to a user-facing error. QMP errors are returned unchanged.
 func (p *Process) explain(err error) error {
 	var refusal *qmp.Error
 	switch {
@@ -278,37 +280,37 @@ func (p *Process) explain(err error) error {
 	return model.Errorf(model.ErrUnavailable, "QEMU for guest %s (process %d) is not responding: it is frozen or blocked on storage I/O (%v)", p.vmid, p.facts.PID, err)
 }
 
-// Status is the answer to QMP's query-status.
+// Status is the result of query-status.
 type Status struct {
 	Status  string `json:"status"` // "running", "paused", "inmigrate", "io-error", "postmigrate" …
 	Running bool   `json:"running"`
 }
 
-// Status asks QEMU for the guest's state. Errors as Execute.
+// Status returns the guest's run state. Errors are as for Execute.
 func (p *Process) Status(ctx context.Context) (Status, error) {
 	var s Status
 	err := p.Execute(ctx, "query-status", nil, &s)
 	return s, err
 }
 
-// Continue runs a paused guest.
+// Continue resumes a paused guest.
 func (p *Process) Continue(ctx context.Context) error { return p.Execute(ctx, "cont", nil, nil) }
 
-// Powerdown presses the guest's ACPI power button and returns at once; Done tells when it is off.
+// Powerdown presses the guest's ACPI power button and returns immediately. Done signals when the guest is off.
 func (p *Process) Powerdown(ctx context.Context) error {
 	return p.Execute(ctx, "system_powerdown", nil, nil)
 }
 
-// Quit tells QEMU to end, disks flushed, and waits for it until ctx is done.
+// Quit makes QEMU flush its disks and exit, and waits for the exit until ctx is done.
 func (p *Process) Quit(ctx context.Context) error {
-	// QEMU may be gone before its answer is: then there is nothing left to ask for.
+	// QEMU may exit before it responds.
 	if err := p.Execute(ctx, "quit", nil, nil); err != nil && p.Running() && !errors.Is(err, qmp.ErrClosed) {
 		return err
 	}
 	return p.Wait(ctx)
 }
 
-// Wait returns nil when the process has ended.
+// Wait waits until the process has exited or ctx is done.
 func (p *Process) Wait(ctx context.Context) error {
 	select {
 	case <-p.done:
@@ -318,7 +320,8 @@ func (p *Process) Wait(ctx context.Context) error {
 	}
 }
 
-// BreakConnections ends the process's TCP connections to peers, also while QEMU hears nothing because it waits for one of them. Twice is once.
+// BreakConnections aborts the process's TCP connections to peers. It works even while QEMU is blocked on one of them
+// and ignores its monitor. It is idempotent.
 func (p *Process) BreakConnections(peers []netip.AddrPort) error {
 	if p.standIn != nil {
 		return nil
@@ -329,10 +332,10 @@ func (p *Process) BreakConnections(peers []netip.AddrPort) error {
 	return nil
 }
 
-// Kill ends everything in the guest's cgroup at one stroke, frozen or not, and
-// waits for its end, at most ten seconds. nil means that nothing of it runs any more. What QEMU had written to a storage by itself, without the kernel's
-// file systems, is not sent after its end: another node may open the disks. If that cannot be arranged it is killed all the same, and the error says so once.
-// This does not cover a process that had begun to exit before the call.
+// Kill kills all processes in the guest's cgroup at once, frozen or not, and waits up to ten seconds for them to exit.
+// If it returns nil, none is left, and writes that QEMU's own storage clients had queued in their sockets are never
+// sent, so another node may open the disks. If those writes cannot be discarded, Kill still kills the guest, and only
+// that call returns an error. The guarantee does not cover a process that had begun to exit before the call.
 func (p *Process) Kill(ctx context.Context) error {
 	if p.standIn != nil {
 		p.standIn.Die()
@@ -340,17 +343,17 @@ func (p *Process) Kill(ctx context.Context) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, killTimeout)
 	defer cancel()
-	kept := p.pidfd.ForgetConnections(p.facts.PID)
+	discardErr := p.pidfd.ForgetConnections(p.facts.PID)
 	if !p.Running() {
-		kept = nil
+		discardErr = nil
 	}
-	if err := errors.Join(killCgroup(ctx, p.facts.Cgroup), kept); err != nil {
+	if err := errors.Join(killCgroup(ctx, p.facts.Cgroup), discardErr); err != nil {
 		return fmt.Errorf("kill guest %s: %w", p.vmid, err)
 	}
 	return p.Wait(ctx)
 }
 
-// killCgroup kills what is in a cgroup and waits until it is empty; a cgroup that is not there is empty.
+// killCgroup kills all processes in a cgroup and waits until it is empty. A missing cgroup counts as empty.
 func killCgroup(ctx context.Context, dir string) error {
 	group := sys.Cgroup(dir)
 	if err := group.Kill(); err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -359,9 +362,8 @@ func killCgroup(ctx context.Context, dir string) error {
 	return group.WaitEmpty(ctx)
 }
 
-// Cleanup removes the files and the cgroup that an ended process has left. It is
-// idempotent, and refuses with model.ErrBusy while the process runs. Whoever protected the cgroup takes
-// the protection away before.
+// Cleanup removes the files and the cgroup of an exited process. It is idempotent, and returns model.ErrBusy while the
+// process runs. The caller must first remove the guard's protection from the cgroup.
 func (p *Process) Cleanup() error {
 	if p.Running() {
 		return model.Errorf(model.ErrBusy, "guest %s is still running as process %d", p.vmid, p.facts.PID)
@@ -369,8 +371,8 @@ func (p *Process) Cleanup() error {
 	return errors.Join(removeFiles(p.Spec().RunDir, p.vmid), sys.Cgroup(p.facts.Cgroup).Remove())
 }
 
-// removeFiles removes what a process left, the state file last, so that a
-// clean-up that is cut short is found again. Logs of the serial port stay: they tell why a guest ended.
+// removeFiles removes a process's files. The state file goes last, so that an interrupted cleanup is repeated. The
+// serial logs are kept, because they show why a guest stopped.
 func removeFiles(runDir string, id model.VMID) error {
 	if err := os.RemoveAll(runFile(runDir, id, suffixTPM)); err != nil {
 		return fmt.Errorf("clean up guest %s: %w", id, err)
@@ -384,10 +386,10 @@ func removeFiles(runDir string, id model.VMID) error {
 	return nil
 }
 
-// keptLog is how much of a console's log is kept at least, in bytes.
+// keptLog is the minimum number of bytes kept of a console log.
 const keptLog = 4 << 20
 
-// TrimLogs frees what the guest's consoles have printed long ago: a guest may print for ever, and the run directory is in the node's memory.
+// TrimLogs frees old console output. A guest can print without limit, and the run directory is in memory.
 func (p *Process) TrimLogs() error {
 	s := p.Spec()
 	var errs []error
@@ -402,9 +404,9 @@ func (p *Process) TrimLogs() error {
 	return errors.Join(errs...)
 }
 
-// Console connects to a guest's "display", which speaks RFB, or to "serial0" and so on; the caller closes it. A display has as many
-// who look as want to; of a serial port a second one sees nothing until the first is closed.
-// model.ErrNotFound if the guest does not run here, or without that port.
+// Console connects to a guest's "display" (RFB) or to a serial port such as "serial0". The caller closes the
+// connection. A display accepts any number of clients; a second client of a serial port sees nothing until the first
+// disconnects. Console returns model.ErrNotFound if the guest is not running here or lacks that port.
 func Console(ctx context.Context, runDir string, id model.VMID, port string) (net.Conn, error) {
 	suffix := port
 	if port == "display" {

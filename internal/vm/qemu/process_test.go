@@ -23,7 +23,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// bench is a place for real QEMUs: a run directory, a cgroup, a disk.
+// bench provides a run directory, a cgroup and a disk for real QEMU processes.
 type bench struct {
 	runDir, cgroup, disk string
 }
@@ -40,14 +40,14 @@ func newBench(t *testing.T) bench {
 	}
 	b := bench{runDir: runDir, cgroup: testCgroup(t, filepath.Base(runDir)), disk: filepath.Join(runDir, "disk.raw")}
 	t.Cleanup(func() { os.RemoveAll(runDir) })
-	if err := errors.Join(os.Chmod(runDir, 0o711), // as a storage is
+	if err := errors.Join(os.Chmod(runDir, 0o711), // like a storage directory
 		os.WriteFile(b.disk, nil, 0o600), os.Truncate(b.disk, 16<<20)); err != nil {
 		t.Fatal(err)
 	}
 	return b
 }
 
-// testCgroup makes a cgroup, and ends what is in it after the test.
+// testCgroup creates a cgroup, and kills its processes after the test.
 func testCgroup(t *testing.T, name string) string {
 	t.Helper()
 	root, err := sys.Cgroup2Root()
@@ -56,7 +56,7 @@ func testCgroup(t *testing.T, name string) string {
 	}
 	group := sys.Cgroup(filepath.Join(root, name))
 	if err := group.Create(); err != nil {
-		t.Skipf("needs to make cgroups: %v", err)
+		t.Skipf("needs to create cgroups: %v", err)
 	}
 	t.Cleanup(func() {
 		ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
@@ -77,7 +77,7 @@ func (b bench) spec(id model.VMID) Spec {
 	}
 }
 
-// group is a guest's cgroup, made as whoever starts it must.
+// group creates a guest's cgroup, as the caller of Start must.
 func (b bench) group(id model.VMID) string {
 	dir := filepath.Join(b.cgroup, id.String())
 	if err := sys.Cgroup(dir).Create(); err != nil {
@@ -106,7 +106,7 @@ func (b bench) adopt(t *testing.T, id model.VMID) *Process {
 	return p
 }
 
-// files lists what is in the run directory, the disk, locks and logs left out.
+// files lists the run directory, except for the disk, locks and logs.
 func (b bench) files(t *testing.T) []string {
 	t.Helper()
 	entries, err := os.ReadDir(b.runDir)
@@ -135,7 +135,7 @@ func (b bench) nothingLeft(t *testing.T, id model.VMID) {
 	}
 }
 
-// waitDone waits for the notice of an end that the kernel tells at once; the limit is for a busy machine.
+// waitDone waits for p.Done. The kernel reports an exit immediately; the timeout allows for a busy machine.
 func waitDone(t *testing.T, p *Process) {
 	t.Helper()
 	const limit = time.Minute
@@ -305,7 +305,7 @@ func TestAFrozenGuestHoldsNobodyUp(t *testing.T) {
 	freeze(t, b.group(100))
 	_, err := p.Status(t.Context())
 	wantKind(t, err, model.ErrUnavailable, "is not responding")
-	// An agent that starts now finds it all the same, and can end it.
+	// A new agent can still adopt and kill it.
 	p.Close()
 	fresh := b.adopt(t, 100)
 	if err := fresh.Cleanup(); !errors.Is(err, model.ErrBusy) {
@@ -330,7 +330,7 @@ func TestAFrozenCgroupRefusesAStart(t *testing.T) {
 	_, err := Start(t.Context(), b.spec(100), string(group))
 	wantKind(t, err, model.ErrUnavailable, "its cgroup is frozen")
 	b.nothingLeft(t, 100)
-	// The guard may freeze a moment later, too. Then nothing but this start waits.
+	// The guard may also freeze the cgroup after the check. That must block only this start.
 	_, err = launch(deadline(t, 500*time.Millisecond), b.spec(100), string(group))
 	wantKind(t, err, model.ErrUnavailable, "timed out starting QEMU")
 	if populated, err := group.Populated(); err != nil || populated {
@@ -400,10 +400,10 @@ func TestWhatCannotStartLeavesNothing(t *testing.T) {
 			b.nothingLeft(t, 100)
 		})
 	}
-	b.start(t, b.spec(100)) // and it starts once the fault is mended
+	b.start(t, b.spec(100)) // the guest starts once the fault is fixed
 }
 
-// edit changes a guest's state file, as an agent that died at a bad moment would have left it.
+// edit changes a guest's state file to simulate an agent crash.
 func (b bench) edit(t *testing.T, id model.VMID, change func(*state)) {
 	t.Helper()
 	text, err := os.ReadFile(runFile(b.runDir, id, suffixState))
@@ -530,7 +530,7 @@ func TestTheProbeFindsAnAcceleratorAndRemembersIt(t *testing.T) {
 	if a.Name != KVM && a.Name != TCG || a.Reason == "" {
 		t.Errorf("got %+v", a)
 	}
-	// Only an answer from the cache has this mark.
+	// Only a cached result has this marker.
 	path := filepath.Join(b.runDir, "accel.cache")
 	cache, err := os.ReadFile(path)
 	if a.Name == TCG && errors.Is(err, os.ErrNotExist) && !strings.Contains(a.Reason, noKVM) {
@@ -622,7 +622,7 @@ func TestThisNodesQEMUIsKnown(t *testing.T) {
 	}
 }
 
-// zombies counts the children of this process that have ended and that nobody has collected.
+// zombies counts the unreaped children of this process.
 func zombies(t *testing.T) (count int) {
 	t.Helper()
 	stats, err := filepath.Glob("/proc/[0-9]*/stat")
@@ -647,7 +647,7 @@ func TestAStartThatFailsAfterTheMonitorAnsweredLeavesNothing(t *testing.T) {
 		t.Errorf("limits that exclude each other: %v", err)
 	}
 	if after := zombies(t); after != before {
-		t.Errorf("%d processes are not collected", after-before)
+		t.Errorf("%d processes were not reaped", after-before)
 	}
 	b.nothingLeft(t, 100)
 }

@@ -13,11 +13,12 @@ import (
 	"sauh.dev/sauh/internal/storage/rbd"
 )
 
-// rbdPrefix begins the path of an image that Ceph keeps: "rbd:pool/namespace/image:id=USER:conf=FILE:keyring=FILE:…", as qemu-img takes it. What follows is
-// Ceph's own configuration, and a backslash before a sign takes it as it is.
+// rbdPrefix starts the path of a Ceph image, in qemu-img's syntax:
+// "rbd:pool/namespace/image:id=USER:conf=FILE:keyring=FILE:…". Further fields are Ceph options, and a backslash escapes
+// the next character.
 const rbdPrefix = "rbd:"
 
-// rbdImage is such a path, taken apart.
+// rbdImage is a parsed RBD path.
 type rbdImage struct {
 	pool, namespace, image string
 	user, conf, keyring    string
@@ -80,7 +81,8 @@ func unescaped(text string) string {
 	return b.String()
 }
 
-// file is the image as QEMU's block layer opens it. Its conf is still the whole path: [lender.ceph] makes it a file.
+// file returns the protocol node for the image. Its conf option holds the whole path until [lender.ceph] replaces it
+// with a file name.
 func (r rbdImage) file(path string) Argument {
 	a := Argument{{"driver", "rbd"}, {"pool", r.pool}, {"image", r.image}, {"user", r.user}, {"conf", path}}
 	if r.namespace != "" {
@@ -89,8 +91,8 @@ func (r rbdImage) file(path string) Argument {
 	return a
 }
 
-// ceph hands QEMU, which may not read the node's keys, the configuration and the one key that an image needs, and returns the name of that file.
-// It sets the key's user in the block node.
+// ceph passes QEMU a file with the Ceph configuration and the one key that the image needs, because QEMU may not read
+// the node's keyrings. It returns the file's name, and sets the key's user in node.
 func (l lender) ceph(ctx context.Context, node map[string]any, path string) (string, error) {
 	r, err := parseRBD(path)
 	if err != nil {
@@ -130,7 +132,7 @@ func hideFromOthers(path string) {
 	}
 }
 
-// configuration is the node's, with a key in it.
+// configuration returns the node's Ceph configuration with key appended.
 func (r rbdImage) configuration(key rbd.Key) (string, error) {
 	conf, err := os.ReadFile(r.conf)
 	if err != nil && len(r.options) == 0 {

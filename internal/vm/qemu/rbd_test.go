@@ -31,7 +31,7 @@ func TestAnImageOfCephIsReadFromItsPath(t *testing.T) {
 	}
 	for _, path := range []string{"rbd:disk", "/srv/disk.raw", "rbd:a/b/c/d"} {
 		if _, err := parseRBD(path); err == nil {
-			t.Errorf("%q was taken for an image of Ceph", path)
+			t.Errorf("%q was parsed as an RBD image", path)
 		}
 	}
 }

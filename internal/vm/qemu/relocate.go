@@ -9,10 +9,10 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Relocate turns s, with which a guest runs on another node, into the Spec of the process that takes its memory over
-// here. Everything that the guest sees stays: a configuration that was changed since its start is for the next start. What
-// belongs to the node is this one's: the run directory, the images' paths, whether O_DIRECT works. runDir and accel are as in
-// [FromConfig]. What this node cannot offer, and what ties a guest to its node, is refused by a sentence that names the key.
+// Relocate converts s, the Spec of a guest running on another node, to the Spec of its migration target on this node.
+// The guest-visible hardware stays the same; configuration changes since the start remain pending. The run directory,
+// image paths and O_DIRECT support become this node's. runDir and accel are as for [FromConfig]. If this node lacks a
+// feature, or a device ties the guest to its node, the error names the configuration key.
 func Relocate(ctx context.Context, s Spec, runDir, accel string, r Resolver) (Spec, error) {
 	if s.Accel == KVM && accel != KVM {
 		return Spec{}, model.Errorf(model.ErrUnavailable, "kvm: the guest is running with KVM, which is not available on the target node")
@@ -32,8 +32,8 @@ func Relocate(ctx context.Context, s Spec, runDir, accel string, r Resolver) (Sp
 		return Spec{}, err
 	}
 	for _, n := range s.NICs {
-		if there := r.MTU(n.Bridge); n.Bridge != "" && there > 0 && n.MTU > there {
-			return Spec{}, model.Errorf(model.ErrUnavailable, "%s has MTU %d, but bridge %s has MTU %d", n.ID, n.MTU, n.Bridge, there)
+		if bridgeMTU := r.MTU(n.Bridge); n.Bridge != "" && bridgeMTU > 0 && n.MTU > bridgeMTU {
+			return Spec{}, model.Errorf(model.ErrUnavailable, "%s has MTU %d, but bridge %s has MTU %d", n.ID, n.MTU, n.Bridge, bridgeMTU)
 		}
 	}
 	for n, where := range s.Serials {
@@ -44,7 +44,7 @@ func Relocate(ctx context.Context, s Spec, runDir, accel string, r Resolver) (Sp
 	return s, nil
 }
 
-// relocateDisks finds the images again, and reads them as this node can.
+// relocateDisks resolves the image paths and I/O modes for this node.
 func relocateDisks(ctx context.Context, disks []Disk, r Resolver) ([]Disk, error) {
 	disks = slices.Clone(disks)
 	for i := range disks {

@@ -48,7 +48,7 @@ func TestARunningGuestArrivesAsItRuns(t *testing.T) {
 		t.Error(diff)
 	}
 	if diff := cmp.Diff(running(t), s); diff != "" {
-		t.Errorf("the source's own was changed: %s", diff)
+		t.Errorf("the source's Spec was modified: %s", diff)
 	}
 }
 

@@ -8,12 +8,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// OfProxmoxVE reports whether a machine that ran was one of Proxmox VE's QEMU, by its name: "pc-i440fx-9.2+pve1".
+// OfProxmoxVE reports whether a machine name, such as "pc-i440fx-9.2+pve1", comes from Proxmox VE's QEMU.
 func OfProxmoxVE(machine string) bool { return pveSuffix.MatchString(machine) }
 
-// ForMemory turns s, which was made from a configuration, into the machine that a memory fits that was saved earlier: its type with
-// the layout, and its processor, are those that ran then. The process waits for the memory as for a migration. A type that this node does
-// not have is refused.
+// ForMemory adapts s, which was built from a configuration, to a saved memory state: it uses the machine type, layout
+// and CPU from the time of the save. The process waits for the state as for an incoming migration. ForMemory fails if
+// this node does not support the machine type.
 func (s Spec) ForMemory(ctx context.Context, machine, cpu string, r Resolver) (Spec, error) {
 	if OfProxmoxVE(machine) {
 		return Spec{}, model.Errorf(model.ErrInvalid, "the guest's memory state was saved by Proxmox VE and cannot be restored on this node: run `sauh vm "+
@@ -27,7 +27,7 @@ func (s Spec) ForMemory(ctx context.Context, machine, cpu string, r Resolver) (S
 		return Spec{}, fmt.Errorf("the memory state was saved with machine type %s: %w", typ, err)
 	}
 	if layout < layoutPlugs {
-		s = s.withoutPlugs()
+		s = s.withoutHotplug()
 	}
 	// An older version may have saved a guest that uses the offload. One that does not is unaffected by the offer.
 	s.Globals = slices.DeleteFunc(slices.Clone(s.Globals), func(g string) bool { return slices.Contains(usoGlobals(), g) })

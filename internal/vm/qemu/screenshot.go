@@ -13,11 +13,11 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// maxPicture bounds a picture, in bytes: 4096 × 4096 points that do not compress.
-const maxPicture = 64 << 20
+// maxScreenshot is the maximum size of a screenshot in bytes: 4096 × 4096 incompressible pixels.
+const maxScreenshot = 64 << 20
 
-// Screenshot is what the guest's first display shows, as a PNG. QEMU writes it to a file that only this call has, because it may open none
-// itself. model.ErrInvalid: the guest has no display. Other errors as Execute.
+// Screenshot returns the guest's first display as a PNG. QEMU cannot create files, so it writes to an in-memory file.
+// Screenshot returns model.ErrInvalid if the guest has no display. Other errors are as for Execute.
 func (p *Process) Screenshot(ctx context.Context) ([]byte, error) {
 	fd, err := unix.MemfdCreate("screenshot", unix.MFD_CLOEXEC)
 	if err != nil {
@@ -31,7 +31,7 @@ func (p *Process) Screenshot(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	// QEMU takes a descriptor from a set only if it was opened as QEMU would open the file, which is to write alone.
+	// QEMU takes a descriptor from a set only if its access mode matches, which is write-only here.
 	written, err := os.OpenFile(fmt.Sprintf("/proc/self/fd/%d", fd), os.O_WRONLY, 0)
 	if err != nil {
 		return nil, fmt.Errorf("open screenshot file: %w", err)
@@ -41,7 +41,7 @@ func (p *Process) Screenshot(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, err
 	}
-	defer func() { _ = p.forget(context.WithoutCancel(ctx), given.Set) }()
+	defer func() { _ = p.removeFDSet(context.WithoutCancel(ctx), given.Set) }()
 	args := map[string]any{"filename": fdset(given.Set), "format": "png"}
 	err = conn.Execute(ctx, "screendump", args, nil)
 	var refusal *qmp.Error
@@ -52,5 +52,5 @@ func (p *Process) Screenshot(ctx context.Context) ([]byte, error) {
 	if err != nil {
 		return nil, p.explain(err)
 	}
-	return io.ReadAll(io.NewSectionReader(file, 0, maxPicture))
+	return io.ReadAll(io.NewSectionReader(file, 0, maxScreenshot))
 }

@@ -9,7 +9,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The firmware shows text of 80 × 25 letters, each of 9 × 16 points.
+// The firmware shows 80 × 25 characters of 9 × 16 pixels.
 func TestAPictureIsAsLargeAsTheDisplay(t *testing.T) {
 	b := newBench(t)
 	s := b.spec(100)
@@ -23,7 +23,7 @@ func TestAPictureIsAsLargeAsTheDisplay(t *testing.T) {
 		}
 		seen, err := png.Decode(bytes.NewReader(picture))
 		if err != nil {
-			t.Fatalf("%d bytes are no picture: %v", len(picture), err)
+			t.Fatalf("%d bytes are not a PNG: %v", len(picture), err)
 		}
 		return seen.Bounds() == image.Rect(0, 0, 720, 400)
 	})

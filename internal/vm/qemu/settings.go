@@ -2,7 +2,7 @@ package qemu
 
 import "sauh.dev/sauh/internal/core/pveconf"
 
-// Settings are the commands that give a process what no argument can say. Start executes them.
+// Settings returns the QMP commands for settings that the command line cannot express. Start executes them.
 func (s Spec) Settings() []Command {
 	var all []Command
 	for _, d := range s.Disks {

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Binary is the program that is run, looked up in PATH.
+// Binary is the name of the QEMU executable, which is looked up in PATH.
 const Binary = "qemu-system-x86_64"
 
 // Names of the accelerators.
@@ -19,48 +19,50 @@ const (
 	TCG = "tcg"
 )
 
-// Spec is all that a QEMU process of a guest is made from. It is pure data:
-// paths are absolute, names resolved, nothing is looked up any more.
+// Spec fully describes a guest's QEMU process. It is plain data: paths are absolute and names are resolved.
 type Spec struct {
 	VMID model.VMID `json:"vmid"`
 	Name string     `json:"name"`
 	// RunDir is the directory of sockets, pidfile and logs, "/run/sauh/qemu".
 	RunDir string `json:"run_dir"`
-	// User is the user that the process runs as, model.VMID.User; 0 for root, as whom older versions started guests. Such a
-	// guest stays root's through migrations too, until it is switched off and on: its args may name files that only root can open.
+	// User is the UID of the process, model.VMID.User, or 0 for a guest that an older version started as root. Such a
+	// guest stays root across migrations until it is stopped and started, because its args may name files that only
+	// root can open.
 	User uint32 `json:"user,omitempty"`
 	// Accel is KVM or TCG.
 	Accel string `json:"accel"`
 	// Machine is a versioned machine type and the layout of devices, "pc-i440fx-10.0+sauh1"; see Relocate.
 	Machine string `json:"machine"`
 	NoACPI  bool   `json:"no_acpi,omitempty"`
-	// MachineOptions are further pairs of -machine, "hpet=off".
+	// MachineOptions are additional -machine options, such as "hpet=off".
 	MachineOptions []string `json:"machine_options,omitempty"`
-	// Globals set properties of devices that the machine has by itself, "PIIX4_PM.disable_s3=1".
+	// Globals are -global properties, such as "PIIX4_PM.disable_s3=1".
 	Globals []string `json:"globals,omitempty"`
-	// Firmware is the file of a UEFI firmware's code, "" for the BIOS. Its variables are on the disk efidisk0, and forgotten without one.
+	// Firmware is the path of the UEFI code, or "" for SeaBIOS. The UEFI variables are stored on efidisk0, and are
+	// volatile without it.
 	Firmware string `json:"firmware,omitempty"`
-	// RTC is how the clock starts and runs, "base=localtime"; "" is now in UTC.
+	// RTC is the value of -rtc, such as "base=localtime". The default is UTC.
 	RTC string `json:"rtc,omitempty"`
 	// CPU is QEMU's -cpu, flags included.
 	CPU     string `json:"cpu"`
 	Sockets int    `json:"sockets"`
 	Cores   int    `json:"cores"` // per socket
-	// VCPUs is how many processors are there, 0 for all.
+	// VCPUs is the number of plugged vCPUs, or 0 for all.
 	VCPUs int `json:"vcpus,omitempty"`
-	// PluggedCPUs says that all of them but the first are devices, which can be plugged in and out.
+	// PluggedCPUs means that all vCPUs except the first are hotpluggable devices.
 	PluggedCPUs bool  `json:"plugged_cpus,omitempty"`
 	MemoryMiB   int64 `json:"memory_mib"`
-	// MaxMemoryMiB is how much memory the machine can grow to; 0 says that its memory is not made of modules.
+	// MaxMemoryMiB is the limit for memory hotplug, or 0 without memory hotplug.
 	MaxMemoryMiB int64 `json:"max_memory_mib,omitempty"`
-	// CPULimit is how many processors' time the guest may use, 0 for no limit; CPUUnits its weight against other guests, 0 for the
-	// usual one; Affinity the node's processors that it runs on, nil for all. Whoever starts it gives them to its cgroup and process.
+	// CPULimit limits the guest's CPU time, in CPUs (0: no limit). CPUUnits is its weight relative to other guests (0:
+	// default). Affinity lists the host CPUs that it runs on (nil: all). The caller of Start applies them to the cgroup
+	// and the process.
 	CPULimit float64 `json:"cpu_limit,omitempty"`
 	CPUUnits int64   `json:"cpu_units,omitempty"`
 	Affinity []int   `json:"affinity,omitempty"`
-	// HugePagesMiB is the size of the pages that the memory is made of, 0 for ordinary ones.
+	// HugePagesMiB is the huge page size, or 0 for normal pages.
 	HugePagesMiB int64 `json:"huge_pages_mib,omitempty"`
-	// NUMA are the parts that processors and memory are divided into, none for one.
+	// NUMA lists the guest's NUMA nodes. It is empty without NUMA.
 	NUMA []NUMANode `json:"numa,omitempty"`
 	// UUID is the machine's identity in SMBIOS, "" for none.
 	UUID string `json:"uuid,omitempty"`
@@ -68,7 +70,7 @@ type Spec struct {
 	SMBIOS  []string `json:"smbios,omitempty"`
 	VMGenID string   `json:"vmgenid,omitempty"`
 	Disks   []Disk   `json:"disks,omitempty"`
-	// SCSIController is what carries scsi disks, as scsihw says; "" in the first layouts without any.
+	// SCSIController is the value of scsihw. It is "" in the early layouts if there is no SCSI disk.
 	SCSIController string `json:"scsi_controller,omitempty"`
 	NICs           []NIC  `json:"nics,omitempty"`
 	// NoVhost has QEMU process the packets of virtio NICs under KVM; see fitVhost.
@@ -78,23 +80,23 @@ type Spec struct {
 	// GuestAgent adds the port of the QEMU guest agent; AgentISA makes it a serial port and no virtio device.
 	GuestAgent bool `json:"guest_agent,omitempty"`
 	AgentISA   bool `json:"agent_isa,omitempty"`
-	// IOMMU is the device that translates the others' addresses, nil for none.
+	// IOMMU is the virtual IOMMU device, or nil.
 	IOMMU Argument `json:"iommu,omitempty"`
-	// Devices are those that need nothing of the node: a display, a watchdog. They move with the guest as they are.
+	// Devices are the devices that need no host resources, such as a display or a watchdog. They migrate unchanged.
 	Devices []Part `json:"devices,omitempty"`
-	// Display says that one of them shows a picture.
+	// Display means that Devices includes a display adapter.
 	Display bool `json:"display,omitempty"`
-	// SPICE says that the display is of a type for which SPICE is offered. ServesSPICE says that this process has a
-	// SPICE server; Start decides that on each node. The guest sees neither.
+	// SPICE means that the display type supports SPICE. ServesSPICE means that this process has a SPICE server; Start
+	// decides that on each node. Neither is visible to the guest.
 	SPICE       bool `json:"spice,omitempty"`
 	ServesSPICE bool `json:"serves_spice,omitempty"`
-	// Keyboard is the layout of the display's keyboard, "" for the one of the United States.
+	// Keyboard is the display's keyboard layout, or "" for US English.
 	Keyboard string `json:"keyboard,omitempty"`
-	// Actions are what QEMU does on events, "watchdog=pause", beside what the layout says.
+	// Actions are -action options, such as "watchdog=pause", in addition to those of the layout.
 	Actions []string `json:"actions,omitempty"`
-	// CloudInit is what the guest's cloud-init was told: the keys that its drive was made from. See core/cloudinit.
+	// CloudInit holds the configuration keys from which the guest's cloud-init drive was generated. See core/cloudinit.
 	CloudInit map[string]string `json:"cloud_init,omitempty"`
-	// Extra are further arguments, the key args, appended last.
+	// Extra holds the arguments from the args option, which are appended last.
 	Extra []string `json:"extra,omitempty"`
 	// Booted is when a guest that has migrated live was started, in Unix seconds; 0 for any other.
 	Booted int64 `json:"booted,omitempty"`
@@ -105,15 +107,15 @@ type Spec struct {
 	// QEMU is the version for which workarounds are chosen; see ForQEMU. It is unknown for a process that an earlier
 	// release started.
 	QEMU qemubug.Version `json:"qemu,omitzero"`
-	// Notes are sentences for whoever starts the guest: what it has not got although its configuration asks for it.
+	// Notes are messages for the start task about configured options that have no effect.
 	Notes []string `json:"-"`
 }
 
-// NUMANode is a part of the processors with its memory.
+// NUMANode is a group of vCPUs with their memory.
 type NUMANode struct {
 	CPUs      []string `json:"cpus"` // "0-3"
 	MemoryMiB int64    `json:"memory_mib"`
-	// HostNodes are the node's own parts that the memory is taken from, nil for any, and Policy how strictly.
+	// HostNodes are the host NUMA nodes that provide the memory, or nil for any. Policy is the allocation policy.
 	HostNodes []int  `json:"host_nodes,omitempty"`
 	Policy    string `json:"policy,omitempty"`
 }
@@ -121,46 +123,47 @@ type NUMANode struct {
 // Disk is one disk.
 type Disk struct {
 	ID string `json:"id"` // "virtio0", "scsi1", "efidisk0"
-	// Volume is as it stands in the file; "none" is a CD drive without a medium.
+	// Volume is the volume as written in the configuration. "none" is an empty CD drive.
 	Volume string         `json:"volume"`
 	Path   string         `json:"path"`
 	Format storage.Format `json:"format"`
-	// Names tells the names of the disk's block nodes from those of another image of it that is open, too: "" or "b". See Process.BeginMove.
+	// Names is a suffix, "" or "b", that distinguishes the disk's node names from those of a second open image. See
+	// Process.BeginMove.
 	Names string `json:"names,omitempty"`
 	// StaleLength means that the image was opened while the source of a migration could still extend it. The guest
 	// cannot run before Process.RefreshImages.
 	StaleLength bool `json:"stale_length,omitempty"`
-	// TPM is the version of the TPM whose state the disk tpmstate0 has, "v1.2" or "v2.0"; "" for every other disk.
+	// TPM is the TPM version, "v1.2" or "v2.0", for tpmstate0, and "" for other disks.
 	TPM string `json:"tpm,omitempty"`
-	// Served says that a storage daemon writes that state for the TPM, so that it can be replicated; see [TPMDaemon].
+	// Served means that a storage daemon writes the TPM state, so that it can be replicated; see [TPMDaemon].
 	Served bool `json:"served,omitempty"`
-	// Bytes is the size of what the guest sees of a longer image, 0 for all of it.
+	// Bytes limits the guest-visible size of a larger image. 0 means no limit.
 	Bytes int64 `json:"bytes,omitempty"`
-	// Direct bypasses the page cache of this node (O_DIRECT). Where the file system cannot
-	// do that it is false, and a flush by the guest still reaches the disk.
+	// Direct bypasses the host page cache (O_DIRECT). It is false if the file system does not support that; guest
+	// flushes still reach the disk.
 	Direct bool `json:"direct"`
-	// AIO is how QEMU talks to the file: "native" (with Direct alone), "io_uring", or "" for threads, which work everywhere.
+	// AIO is "native" (requires Direct), "io_uring", or "" for threads, which work everywhere.
 	AIO string `json:"aio,omitempty"`
 	// WriteThrough tells the guest that there is no write cache and flushes after each write.
 	WriteThrough bool `json:"write_through,omitempty"`
-	// NoFlush ignores the guest's flushes: what was written is lost with the node's power.
+	// NoFlush ignores the guest's flushes, so a power loss on the node loses written data.
 	NoFlush bool `json:"no_flush,omitempty"`
 	Discard bool `json:"discard,omitempty"`
-	// DetectZeroes is "on" or "unmap": zeroes that the guest writes take no room.
+	// DetectZeroes is "on" or "unmap" if zeroes written by the guest should use no space.
 	DetectZeroes string `json:"detect_zeroes,omitempty"`
 	ReadOnly     bool   `json:"read_only,omitempty"`
 	CDROM        bool   `json:"cdrom,omitempty"`
-	// NoTray says that a CD given by its path is a block device but no optical drive.
+	// NoTray means that a CD given by path is a block device other than an optical drive.
 	NoTray bool `json:"no_tray,omitempty"`
 	// IOThread gives the disk, or its controller, a thread of its own.
 	IOThread bool `json:"io_thread,omitempty"`
-	// Queues of the disk's own SCSI controller, 0 leaves it to QEMU.
+	// Queues is the queue count of the disk's own SCSI controller, or 0 for QEMU's default.
 	Queues int `json:"queues,omitempty"`
-	// Passthrough hands a SCSI device of the node to the guest as it is.
+	// Passthrough passes a host SCSI device through to the guest.
 	Passthrough bool `json:"passthrough,omitempty"`
-	// SSD shows the guest a disk that does not turn.
+	// SSD presents the disk as non-rotational.
 	SSD bool `json:"ssd,omitempty"`
-	// What the disk says of itself, "" for QEMU's own words. WWN is "0x" and 16 digits.
+	// The identity that the disk reports, or "" for QEMU's defaults. WWN is "0x" and 16 hex digits.
 	Serial  string `json:"serial,omitempty"`
 	Model   string `json:"model,omitempty"`
 	Vendor  string `json:"vendor,omitempty"`
@@ -172,44 +175,44 @@ type Disk struct {
 	// QEMU is Spec.QEMU. The other fields keep what the configuration asks for, so that a migration to a fixed version
 	// restores it.
 	QEMU qemubug.Version `json:"qemu,omitzero"`
-	// Limits hold the disk to a speed; see Throttle.
+	// Limits are the I/O limits; see Throttle.
 	Limits pveconf.Limits `json:"limits,omitzero"`
-	// BootIndex is the place in the boot order, 0 for none.
+	// BootIndex is the position in the boot order, or 0 for none.
 	BootIndex int `json:"boot_index,omitempty"`
 }
 
-// NIC is one network card.
+// NIC is a guest's network interface.
 type NIC struct {
 	ID     string `json:"id"`     // "net0"
 	Device string `json:"device"` // QEMU's device, "virtio-net-pci"
 	MAC    string `json:"mac"`
-	// Bridge is where the tap belongs; "" gives the guest QEMU's own user network.
+	// Bridge is the bridge of the tap, or "" for QEMU's user networking.
 	Bridge string `json:"bridge,omitempty"`
 	// Isolated connects a NIC without a bridge to nothing: its link is up, and QEMU drops what it sends.
 	Isolated bool `json:"isolated,omitempty"`
-	// Tap is the interface, which exists and is a port of Bridge before Start.
+	// Tap is the name of the tap, which must exist and be a port of Bridge before Start.
 	Tap string `json:"tap,omitempty"`
-	// MTU is what a virtio card tells the guest, and the tap's; 0 leaves both alone.
+	// MTU is the MTU of the tap, and the one that a virtio NIC advertises to the guest. 0 keeps the defaults.
 	MTU int `json:"mtu,omitempty"`
-	// Tag is the VLAN that the card is in, 0 for the bridge's untagged network; Trunks are those that pass through with their tags.
+	// Tag is the NIC's VLAN, or 0 for the bridge's untagged network. Trunks are the VLANs that pass through tagged.
 	Tag    int             `json:"tag,omitempty"`
 	Trunks []pveconf.Range `json:"trunks,omitempty"`
-	// RateBytes is how many bytes a second pass in each direction, 0 for no limit.
+	// RateBytes is the rate limit in bytes per second for each direction, or 0 for none.
 	RateBytes int64 `json:"rate_bytes,omitempty"`
-	// Queues of a virtio card, 0 is one.
+	// Queues is the queue count of a virtio NIC. 0 means one.
 	Queues int `json:"queues,omitempty"`
-	// LinkDown has the card's cable unplugged; see Link.
+	// LinkDown disconnects the link; see Link.
 	LinkDown  bool `json:"link_down,omitempty"`
 	BootIndex int  `json:"boot_index,omitempty"`
 }
 
-// TapName names the tap of card net<n>, as Proxmox VE does: "tap100i0".
+// TapName returns the name of the tap of net<n>, as in Proxmox VE: "tap100i0".
 func TapName(id model.VMID, n int) string { return fmt.Sprintf("tap%di%d", id, n) }
 
 // Files below the run directory, each "<vmid>.<suffix>".
 const (
 	suffixQMP   = "qmp"  // the agent's monitor
-	suffixSpare = "qmp2" // a monitor for people
+	suffixSpare = "qmp2" // a monitor for manual use
 	suffixAgent = "qga"
 	suffixNBD   = "nbd"
 	suffixVNC   = "vnc"
@@ -225,7 +228,7 @@ func runFile(runDir string, id model.VMID, suffix string) string {
 // QMPSocket is the path of the monitor that the agent uses.
 func (s Spec) QMPSocket() string { return runFile(s.RunDir, s.VMID, suffixQMP) }
 
-// SpareSocket is the path of a second monitor, for people and tests.
+// SpareSocket returns the path of a second monitor, for manual use and tests.
 func (s Spec) SpareSocket() string { return runFile(s.RunDir, s.VMID, suffixSpare) }
 
 // SerialSocket is the path of the socket of serial port n.
@@ -233,14 +236,14 @@ func (s Spec) SerialSocket(n int) string {
 	return runFile(s.RunDir, s.VMID, fmt.Sprintf("serial%d", n))
 }
 
-// AgentSocket is the path of the guest agent's port, which is there with GuestAgent.
+// AgentSocket returns the path of the guest agent's socket, which exists if GuestAgent is set.
 func (s Spec) AgentSocket() string { return runFile(s.RunDir, s.VMID, suffixAgent) }
 
 // NBDSocket is where QEMU serves the disks during a backup or a clone.
 func (s Spec) NBDSocket() string { return runFile(s.RunDir, s.VMID, suffixNBD) }
 
-// DisplaySocket is where the display speaks VNC, which is there with Display.
+// DisplaySocket returns the path of the VNC socket, which exists if Display is set.
 func (s Spec) DisplaySocket() string { return runFile(s.RunDir, s.VMID, suffixVNC) }
 
-// SerialLog is the file that keeps what serial port n printed since the start, or the end of that: see [Process.TrimLogs].
+// SerialLog returns the path of the output log of serial port n. [Process.TrimLogs] drops its older part.
 func (s Spec) SerialLog(n int) string { return s.SerialSocket(n) + ".log" }

@@ -45,8 +45,8 @@ func (s Spec) checkSPICE() error {
 		"virtio, run `sauh vm set %s --set vga=qxl`; then stop and start the guest", s.VMID, s.VMID)
 }
 
-// SetSPICEPassword replaces the password of the SPICE display by one that expires after life. Connected clients stay.
-func (p *Process) SetSPICEPassword(ctx context.Context, password string, life time.Duration) error {
+// SetSPICEPassword replaces the SPICE password with one that expires after ttl. Connected clients are kept.
+func (p *Process) SetSPICEPassword(ctx context.Context, password string, ttl time.Duration) error {
 	if err := p.Spec().checkSPICE(); err != nil {
 		return err
 	}
@@ -54,7 +54,7 @@ func (p *Process) SetSPICEPassword(ctx context.Context, password string, life ti
 	if err := p.Execute(ctx, "set_password", set, nil); err != nil {
 		return err
 	}
-	expire := map[string]string{"protocol": "spice", "time": fmt.Sprintf("+%.0f", life.Seconds())}
+	expire := map[string]string{"protocol": "spice", "time": fmt.Sprintf("+%.0f", ttl.Seconds())}
 	return p.Execute(ctx, "expire_password", expire, nil)
 }
 

@@ -21,8 +21,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// StartTimeout bounds the time from exec to the answer of QEMU's monitor. QEMU opens images meanwhile, which hangs
-// on a dead storage, and clears huge pages, for which it gets a second per GiB. Each Ceph disk needs its own key first.
+// StartTimeout returns the time allowed from exec until QEMU's monitor responds. In that time QEMU opens the images,
+// which hangs on an unreachable storage, and zeroes huge pages, for which it gets a second per GiB. Each Ceph disk also
+// needs time to fetch its key.
 func (s Spec) StartTimeout() time.Duration {
 	base := 30 * time.Second
 	for _, d := range s.Disks {
@@ -39,11 +40,11 @@ func (s Spec) StartTimeout() time.Duration {
 // maxSocketPath is the kernel's limit for the path of a Unix socket, its final zero included.
 const maxSocketPath = 108
 
-// state is the content of <vmid>.json. PID 0 means that the start is not over.
+// state is the content of <vmid>.json. PID 0 means that the start is incomplete.
 type state struct {
 	Spec  Spec  `json:"spec"`
 	Facts Facts `json:"facts"`
-	// Changing is the device that a QMP command was to change when this was written; see Look.
+	// Changing is the device that was being changed when the state was written; see Reconcile.
 	Changing string  `json:"changing,omitempty"`
 	Move     *Move   `json:"move,omitempty"`
 	Capture  Capture `json:"capture,omitzero"`
@@ -51,14 +52,14 @@ type state struct {
 	LimitPaused bool `json:"limit_paused,omitempty"`
 }
 
-// Start runs QEMU detached: in a session of its own, as the guest's user with no way back, inside
-// cgroupDir from its first instruction. It lives on when this process ends. The cgroup is this guest's alone and must exist: for a protected guest the
-// guard made it, and one that the guard has removed again means that the guest may not run. When it returns,
-// QEMU has opened its disks and its monitor answers; with Spec.Paused or Spec.Incoming the guest does not run yet.
+// Start starts QEMU in its own session, irrevocably as the guest's user, and inside cgroupDir from its first
+// instruction. QEMU outlives the calling process. The cgroup must exist and belong only to this guest. For an
+// HA-managed guest the guard creates it, and its absence means that the guest must not run. When Start returns, QEMU
+// has opened its disks and its monitor responds. With Spec.Paused or Spec.Incoming, the guest is not running yet.
 //
-// The error is a sentence. model.ErrBusy (storage.ErrInUse is the same): the guest runs here
-// already, or an image or interface is in use by another process. model.ErrNotFound: an image, a bridge
-// or a tap does not exist. On every error nothing runs, and no file but the lock and the serial port's log is left.
+// Errors are user-facing. Start returns model.ErrBusy (which equals storage.ErrInUse) if the guest is already running
+// here, or if another process uses an image or interface. It returns model.ErrNotFound if an image, bridge or tap is
+// missing. A failed Start leaves no process, and no file except the lock and the serial logs.
 func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	ctx, cancel := context.WithTimeout(ctx, s.StartTimeout())
 	defer cancel()
@@ -86,7 +87,7 @@ func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	}
 	if err := errors.Join(p.serveDisplay(ctx), p.apply(ctx, s.Settings())); err != nil {
 		err = undo(ctx, s, cgroupDir, err)
-		// Its watch collects it, and must not end before.
+		// Wait before Close, so that the watcher reaps the process.
 		ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 		defer cancel()
 		_ = p.Wait(ctx)
@@ -96,8 +97,7 @@ func Start(ctx context.Context, s Spec, cgroupDir string) (*Process, error) {
 	return p, nil
 }
 
-// undo kills what a start that went wrong has begun. A cgroup that was there
-// before stays: the guard may have put its mark on it.
+// undo cleans up after a failed start. It keeps the cgroup, which may carry the guard's mark.
 func undo(ctx context.Context, s Spec, cgroupDir string, cause error) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), killTimeout)
 	defer cancel()
@@ -110,7 +110,7 @@ func undo(ctx context.Context, s Spec, cgroupDir string, cause error) error {
 	return cause
 }
 
-// checkHost refuses early, and with clearer words than QEMU's, what cannot work.
+// checkHost detects missing host resources early, with clearer errors than QEMU's.
 func checkHost(s Spec) error {
 	if longest := s.SerialSocket(0); len(longest) >= maxSocketPath {
 		return model.Invalidf("run directory", "%s is too long for a socket path: use a shorter directory", s.RunDir)
@@ -132,7 +132,8 @@ func checkHost(s Spec) error {
 	return nil
 }
 
-// CheckFiles says which of the programs, firmware and images that a guest starts with this node lacks. It can be asked while the guest runs.
+// CheckFiles returns an error if this node lacks a program, firmware or image that the guest needs to start. It may be
+// called while the guest is running.
 func CheckFiles(s Spec) error {
 	if _, err := os.Stat(s.Firmware); s.Firmware != "" && err != nil {
 		return s.missingFirmware()
@@ -144,7 +145,7 @@ func CheckFiles(s Spec) error {
 		if isRemote(d.Path) && d.TPM != "" {
 			return model.Errorf(model.ErrUnavailable, "%s: the TPM state must be a file: move it to a storage with file access on this node (not Ceph or an unmounted NFS export)", d.ID)
 		}
-		if d.Empty() || isRemote(d.Path) { // whose driver has just found it
+		if d.Empty() || isRemote(d.Path) { // the storage driver has just found the remote image
 			continue
 		}
 		if _, err := os.Stat(d.Path); errors.Is(err, fs.ErrNotExist) {
@@ -158,7 +159,7 @@ func CheckFiles(s Spec) error {
 	return nil
 }
 
-// lockGuest keeps two starts of one guest on this node apart.
+// lockGuest prevents concurrent starts and adoptions of a guest on this node.
 func lockGuest(runDir string, id model.VMID) (*os.File, error) {
 	lock, err := sys.TryLockFile(runFile(runDir, id, suffixLock))
 	if errors.Is(err, unix.EWOULDBLOCK) {
@@ -169,7 +170,7 @@ func lockGuest(runDir string, id model.VMID) (*os.File, error) {
 	return lock, nil
 }
 
-// clearOld refuses a second process and removes the traces of an ended one.
+// clearOld fails if the guest is already running, and removes the leftovers of an exited process.
 func clearOld(ctx context.Context, runDir string, id model.VMID, cgroupDir string) error {
 	p, _, err := adopt(ctx, runDir, id)
 	if err == nil {
@@ -200,8 +201,8 @@ func writeState(st state) error {
 	return nil
 }
 
-// List returns the guests that have a process here, or the traces of one, by id.
-// A directory that does not exist holds none.
+// List returns the sorted IDs of the guests that have a state file in runDir, whether or not they are still running. A
+// missing directory is not an error.
 func List(runDir string) ([]model.VMID, error) {
 	entries, err := os.ReadDir(runDir)
 	if errors.Is(err, fs.ErrNotExist) {
@@ -221,9 +222,9 @@ func List(runDir string) ([]model.VMID, error) {
 	return ids, nil
 }
 
-// Adopt finds the QEMU process of a guest that an earlier agent started. It does
-// not talk to QEMU, so it works on a frozen one too. A guest that does not run gives
-// model.ErrNotFound; its files and cgroup are removed then, and what a start that was cut short left is killed.
+// Adopt finds the QEMU process of a guest that an earlier agent started. It does not use QMP, so it also works on a
+// frozen guest. If the guest is not running, Adopt kills the leftovers of an interrupted start, removes the files and
+// the cgroup, and returns model.ErrNotFound.
 func Adopt(ctx context.Context, runDir string, id model.VMID) (*Process, error) {
 	if _, err := os.Stat(filepath.Join(runDir, id.String()+"."+suffixState)); errors.Is(err, fs.ErrNotExist) {
 		return nil, notRunning(id)
@@ -247,8 +248,8 @@ func notRunning(id model.VMID) error {
 	return model.Errorf(model.ErrNotFound, "guest %s is not running on this node", id)
 }
 
-// adopt does Adopt's work; the guest's lock is held. group is the cgroup of a
-// guest that does not run any more. It is emptied, and left for the caller to remove.
+// adopt implements Adopt; the caller holds the guest's lock. If the guest is no longer running, group is its emptied
+// cgroup, which the caller may remove.
 func adopt(ctx context.Context, runDir string, id model.VMID) (p *Process, group string, err error) {
 	text, err := os.ReadFile(runFile(runDir, id, suffixState))
 	if errors.Is(err, fs.ErrNotExist) {
@@ -280,8 +281,8 @@ func adopt(ctx context.Context, runDir string, id model.VMID) (p *Process, group
 	return nil, st.Facts.Cgroup, notRunning(id)
 }
 
-// identify reports whether the process of st still runs. Without a pid the agent died at the moment at which it started
-// QEMU, which nobody was told of.
+// identify reports whether the process of st is still running. A state without a PID counts as not running: the agent
+// died while starting QEMU, and never reported success.
 func identify(st state) (bool, error) {
 	bootID, err := sys.BootID()
 	if err != nil || bootID != st.Facts.BootID || st.Facts.PID == 0 {

@@ -19,8 +19,9 @@ const tpmMagic = "nilmptws"
 // variablesMagic is the signature of a UEFI firmware volume.
 const variablesMagic, variablesMagicAt = "_FVH", 40
 
-// CheckState checks that a raw volume is blank or has what its key, tpmstate0 or efidisk0, stands for. Other content
-// is model.ErrInvalid. The size says nothing: swtpm shrinks its file to the length of the state.
+// CheckState checks that a raw volume is blank or has the content expected for its key, tpmstate0 or efidisk0. It
+// returns model.ErrInvalid for other content. The size is no indicator, because swtpm truncates its file to the length
+// of the state.
 func CheckState(ctx context.Context, key, volume, path string) (blank bool, err error) {
 	head, err := storage.Within(ctx, func() ([]byte, error) {
 		f, err := sys.OpenDisk(ctx, path, os.O_RDONLY)

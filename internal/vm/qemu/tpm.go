@@ -20,33 +20,34 @@ import (
 	"sauh.dev/sauh/internal/vm/tpmproxy"
 )
 
-// A guest's TPM is a program of its own, which writes what it keeps into a volume of the guest. It runs in the guest's cgroup, so whoever freezes or
-// kills the guest freezes or kills it too, and as the guest's user.
+// A guest's TPM is a separate swtpm process that stores its state in a volume of the guest. It runs as the guest's user
+// and in its cgroup, so it is frozen and killed with the guest.
 //
-// In a live migration QEMU sends all that the TPM keeps with the memory, and the target's TPM writes it down before the guest changes hands. So that one has a volume of its own: if
-// the guest does not arrive, what the source's TPM wrote since is still there.
+// In a live migration, QEMU sends the TPM state with the memory, and the target's TPM writes it before ownership
+// changes. The target therefore gets a new volume: if the migration fails, the source's later writes are intact.
 
-// Emulator is that program, looked up in PATH.
+// Emulator is the name of the TPM emulator, which is looked up in PATH.
 const Emulator = "swtpm"
 
 const (
 	tpmSocket = "tpm-socket"
 	// TPMStateSize is the size of a TPM's volume in bytes, as in Proxmox VE.
 	TPMStateSize = tpmproxy.MaxState
-	// QEMU's locks of an image are of these bytes (block/file-posix.c).
+	// The byte range of QEMU's image locks (block/file-posix.c).
 	imageLockStart, imageLockBytes = 100, 200
-	// tpmGrace is how long the TPM may take to end after its guest, and othersGrace whatever else belongs to that; they take milliseconds.
-	tpmGrace, othersGrace = 2 * time.Second, 100 * time.Millisecond
+	// tpmGrace is how long the TPM may take to exit after QEMU, and helperGrace the same for other helpers. Both
+	// normally take milliseconds.
+	tpmGrace, helperGrace = 2 * time.Second, 100 * time.Millisecond
 )
 
-// addTPM finds the volume of the TPM.
+// addTPM resolves the TPM's state volume and adds it to the disks.
 func (s *Spec) addTPM(ctx context.Context, g *pveconf.Guest, r Resolver) error {
 	t, ok := g.TPMState()
 	if !ok {
 		return nil
 	}
 	d := Disk{ID: tpmState, Volume: t.Volume, TPM: cmp.Or(t.Version, "v1.2")}
-	if err := d.find(ctx, pveconf.Disk{Key: tpmState, Volume: t.Volume, Format: t.Format, Cache: "writeback"}, r); err != nil {
+	if err := d.resolve(ctx, pveconf.Disk{Key: tpmState, Volume: t.Volume, Format: t.Format, Cache: "writeback"}, r); err != nil {
 		return err
 	}
 	if d.Format != storage.Raw {
@@ -56,7 +57,7 @@ func (s *Spec) addTPM(ctx context.Context, g *pveconf.Guest, r Resolver) error {
 	return nil
 }
 
-// tpm are the arguments for the TPM. Start adds the descriptor of the socket.
+// tpm returns the arguments for the TPM. Start adds the descriptor of the socket.
 func (s Spec) tpm() []string {
 	if !s.hasDisk(tpmState) {
 		return nil
@@ -68,8 +69,9 @@ func (s Spec) tpm() []string {
 	}
 }
 
-// startTPM starts the TPM of s, if it has one. It ends when QEMU's end of their socket is closed; given gets that.
-func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, given *handover) (*exec.Cmd, error) {
+// startTPM starts the TPM of s, if it has one, and stores QEMU's end of the control socket in given. The TPM exits when
+// that end is closed.
+func startTPM(ctx context.Context, s Spec, cgroupDir string, output *os.File, given *handover) (*exec.Cmd, error) {
 	d, ok := s.Disk(tpmState)
 	if !ok {
 		return nil, nil
@@ -89,7 +91,8 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 	if s.User != 0 && !d.Served {
 		own(state, s.User)
 	}
-	// As QEMU locks an image that it writes. The lock is the open file's, which the TPM inherits and keeps until it ends.
+	// Take the locks that QEMU takes on a writable image. They belong to the open file description, which the TPM
+	// inherits and holds until it exits.
 	if err := sys.TryLockRange(state, imageLockStart, imageLockBytes); err != nil {
 		return nil, model.Errorf(storage.ErrInUse, "%s of guest %s is in use by another process: stop that process first (%v)", tpmState, s.VMID, err)
 	}
@@ -104,10 +107,10 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 	path := nameOfState(state, s.User, descriptor(firstInherited+1))
 	var dir *os.File
 	if d.Served {
-		if dir, err = serveTPM(ctx, s, d, state, cgroupDir, said, given); err != nil {
+		if dir, err = serveTPM(ctx, s, d, state, cgroupDir, output, given); err != nil {
 			return nil, fmt.Errorf("%s of guest %s: %w", tpmState, s.VMID, err)
 		}
-		files[1] = nil // the volume is the storage daemon's
+		files[1] = nil // the storage daemon has the volume
 	} else if dir, err = privateDevice(state, s.User); err != nil {
 		return nil, fmt.Errorf("%s of guest %s: create a device node for %s: %w", tpmState, s.VMID, Emulator, err)
 	}
@@ -123,15 +126,15 @@ func startTPM(ctx context.Context, s Spec, cgroupDir string, said *os.File, give
 		args = append(args, "--tpm2")
 	}
 	cmd := exec.CommandContext(context.WithoutCancel(ctx), binary, args...)
-	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", said, said, files
+	cmd.Dir, cmd.Stdout, cmd.Stderr, cmd.ExtraFiles = "/", output, output, files
 	if err := (sys.Confinement{Cgroup: cgroupDir, User: s.User}).Start(cmd); err != nil {
 		return nil, fmt.Errorf("start the TPM of guest %s: %w", s.VMID, err)
 	}
 	return cmd, nil
 }
 
-// nameOfState is the name by which the TPM opens a state file. Newer versions of swtpm refuse a link, which the name
-// of an inherited descriptor is, so that serves only where the real path is closed to user or has a comma.
+// nameOfState returns the path by which the TPM opens a state file. Newer versions of swtpm refuse symbolic links,
+// including /proc/self/fd entries, so inherited is used only if user cannot open the real path or it contains a comma.
 func nameOfState(state *os.File, user uint32, inherited string) string {
 	path, err := filepath.EvalSymlinks(state.Name())
 	if err != nil || strings.Contains(path, ",") {
@@ -180,12 +183,12 @@ const appArmorProfiles = "/sys/kernel/security/apparmor/profiles"
 // explainTPM returns the error for a start that failed because of the TPM, and nil for any other. output is that of
 // QEMU and swtpm, and profiles the content of appArmorProfiles.
 func explainTPM(s Spec, output, profiles string) error {
-	reason := lastComplaint(output)
+	reason := lastErrorLine(output)
 	if !s.hasDisk(tpmState) || !strings.Contains(strings.ToLower(reason), "tpm") {
 		return nil
 	}
 	for line := range strings.Lines(output) {
-		if line = strings.TrimSpace(line); strings.HasPrefix(line, Emulator+": ") && !saysTPM(line) {
+		if line = strings.TrimSpace(line); strings.HasPrefix(line, Emulator+": ") && !isTPMNoise(line) {
 			reason = line // the first is the cause
 			break
 		}
@@ -198,7 +201,7 @@ func explainTPM(s Spec, output, profiles string) error {
 	return model.Errorf(model.ErrUnavailable, "the TPM of guest %s failed to start: %s", s.VMID, reason)
 }
 
-// CheckEmulator says why this node can run no TPM.
+// CheckEmulator returns an error if swtpm is not installed.
 func CheckEmulator() error {
 	if _, err := exec.LookPath(Emulator); err != nil {
 		return model.Errorf(model.ErrUnavailable, "%s, which the guest's TPM requires, is not installed: install the swtpm package on that node", Emulator)
@@ -206,7 +209,8 @@ func CheckEmulator() error {
 	return nil
 }
 
-// CheckStorage refuses a storage for a disk that could not be used there: the state of a TPM is a file that its program opens.
+// CheckStorage returns an error if disk key cannot be used on a storage: swtpm needs its state in a local file or
+// device.
 func CheckStorage(key, name string, d storage.Driver) error {
 	if _, fileless := d.(storage.Fileless); fileless && key == tpmState {
 		return model.Invalidf(key, "the TPM state must be a file, but this node has no file access to storage '%s': choose another storage", name)
@@ -218,10 +222,10 @@ func noEmulator(id model.VMID) error {
 	return model.Errorf(model.ErrUnavailable, "%s, which the TPM of guest %s requires, is not installed on this node: install the swtpm package", Emulator, id)
 }
 
-// endOthers returns when nothing is left of a guest whose QEMU has ended: its TPM writes nothing any more, and nobody carries its memory. What does not end by itself is killed, and gone
-// when its storage answers.
-func (p *Process) endOthers() {
-	grace := othersGrace
+// stopHelpers waits until the helpers of an exited QEMU, such as the TPM and the post-copy tunnel, have exited too. It
+// kills those that do not. A helper blocked on storage I/O exits only when the storage responds.
+func (p *Process) stopHelpers() {
+	grace := helperGrace
 	if p.Spec().hasDisk(tpmState) {
 		grace = tpmGrace
 	}
@@ -234,11 +238,11 @@ func (p *Process) endOthers() {
 	if err := group.WaitEmpty(ctx); errors.Is(err, context.DeadlineExceeded) {
 		ctx, cancel := context.WithTimeout(context.Background(), killTimeout)
 		defer cancel()
-		_ = killCgroup(ctx, p.facts.Cgroup) // Cleanup meets what is left
+		_ = killCgroup(ctx, p.facts.Cgroup) // Cleanup reports any survivor
 	}
 }
 
-// saysTPM reports whether a line is what the TPM says whenever it begins or ends.
-func saysTPM(line string) bool {
+// isTPMNoise reports whether line is one that swtpm prints on a normal start or exit.
+func isTPMNoise(line string) bool {
 	return strings.HasPrefix(line, Emulator+": ") && (strings.HasSuffix(line, "disconnected") || strings.HasSuffix(line, "as new linear NVRAM store"))
 }

@@ -62,7 +62,8 @@ func TestATPMLivesAndEndsWithItsGuest(t *testing.T) {
 	if err := unix.Stat(fmt.Sprintf("/proc/%d", emulator(t, p)), &st); err != nil || st.Uid != s.User {
 		t.Errorf("its TPM runs as %d, %v", st.Uid, err)
 	}
-	if state, err := os.ReadFile(s.Disks[1].Path); err != nil || len(bytes.Trim(state, "\x00")) == 0 { // the TPM cuts the file to what it needs
+	// swtpm truncates the file
+	if state, err := os.ReadFile(s.Disks[1].Path); err != nil || len(bytes.Trim(state, "\x00")) == 0 {
 		t.Errorf("its state is %d bytes with nothing in them: %v", len(state), err)
 	}
 
@@ -78,12 +79,12 @@ func TestATPMLivesAndEndsWithItsGuest(t *testing.T) {
 		t.Fatal(err)
 	}
 	if populated, err := sys.Cgroup(adopted.Facts().Cgroup).Populated(); err != nil || populated {
-		t.Errorf("the guest has ended and something of it runs: %t %v", populated, err)
+		t.Errorf("processes remain after the guest exited: %t %v", populated, err)
 	}
 	if err := adopted.Cleanup(); err != nil {
 		t.Error(err)
 	}
-	again := b.start(t, s) // with the state that there is
+	again := b.start(t, s) // with the existing state
 	if err := again.Kill(t.Context()); err != nil {
 		t.Fatal(err)
 	}

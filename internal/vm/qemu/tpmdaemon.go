@@ -21,10 +21,10 @@ import (
 	"sauh.dev/sauh/internal/vm/tpmproxy"
 )
 
-// The TPM writes its state by itself, past QEMU's block layer. For synchronous replication, package tpmproxy writes it
-// instead, through a storage daemon in the guest's cgroup.
+// swtpm writes its state directly, bypassing QEMU's block layer. For synchronous replication, package tpmproxy writes
+// it instead, through a storage daemon in the guest's cgroup.
 
-// TPMDaemon is that storage daemon.
+// TPMDaemon is the storage daemon that writes a replicated TPM state.
 type TPMDaemon struct {
 	// Dir is a private directory with its sockets.
 	Dir string
@@ -45,7 +45,7 @@ func (p *Process) TPMDaemon() (TPMDaemon, bool) {
 	return tpmDaemonOf(s, &p.tpm), d.Served
 }
 
-// NBDSocket is that of its NBD server.
+// NBDSocket returns the path of the daemon's NBD socket.
 func (d TPMDaemon) NBDSocket() string { return filepath.Join(d.Dir, "nbd") }
 
 func (d TPMDaemon) socket() string { return filepath.Join(d.Dir, "qmp") }
@@ -88,10 +88,10 @@ func (d TPMDaemon) QMP(ctx context.Context) (_ *qmp.Conn, err error) {
 	return m.conn, nil
 }
 
-// quit makes the daemon close its image in order, once it is the last process of the guest.
+// quit shuts the daemon down cleanly, once it is the guest's last process.
 func (d TPMDaemon) quit(ctx context.Context, group sys.Cgroup) {
 	for left, _ := group.Procs(); len(left) > 1 && ctx.Err() == nil; left, _ = group.Procs() {
-		time.Sleep(time.Millisecond) // the TPM exits within a few
+		time.Sleep(time.Millisecond) // the TPM exits within a few milliseconds
 	}
 	if conn, err := d.QMP(ctx); err == nil {
 		_ = conn.Execute(ctx, "quit", nil, nil) // otherwise it is killed
@@ -131,7 +131,7 @@ func serveTPM(
 	given.tpm = os.NewFile(uintptr(ends[1]), tpmSocket)
 	defer qemu.Close()
 	defer tpm.Close()
-	return dir, runBeside(s, cgroupDir, []*os.File{qemu, tpm, export, state}, "agent", "tpm")
+	return dir, runHelper(s, cgroupDir, []*os.File{qemu, tpm, export, state}, "agent", "tpm")
 }
 
 // copyTPMState copies a volume to a file of user in dir. It gives the volume its full size, because swtpm shrinks a file.
@@ -185,10 +185,10 @@ func startTPMDaemon(ctx context.Context, s Spec, d Disk, cgroupDir string, outpu
 	go func() { _ = cmd.Wait() }() // it ends with the guest
 	monitor, err := qmp.Dial(ctx, daemon.socket())
 	if err != nil {
-		text := make([]byte, maxSaid)
+		text := make([]byte, maxOutput)
 		n, _ := output.ReadAt(text, 0) // what cannot be read is left out
 		return nil, model.Errorf(model.ErrUnavailable, "%s cannot serve it: %s (%v)", StorageDaemon,
-			lastComplaint(unix.ByteSliceToString(text[:n])), err)
+			lastErrorLine(unix.ByteSliceToString(text[:n])), err)
 	}
 	defer monitor.Close() //nolint:errcheck // all commands are complete
 	graph := block.Of(monitor)

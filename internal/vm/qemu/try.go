@@ -100,8 +100,8 @@ func build(ctx context.Context, s Spec) (refusal string, err error) {
 	runtime.LockOSThread() // the death signal follows the thread
 	defer runtime.UnlockOSThread()
 	cmd := exec.CommandContext(ctx, Binary, append(Argv(s), "-qmp", "stdio", "-sandbox", sandbox)...)
-	var said bytes.Buffer
-	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = s.RunDir, &said, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	var stderr bytes.Buffer
+	cmd.Dir, cmd.Stderr, cmd.SysProcAttr = s.RunDir, &stderr, &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
 	in, inErr := cmd.StdinPipe()
 	out, outErr := cmd.StdoutPipe()
 	if err := errors.Join(inErr, outErr); err != nil {
@@ -119,7 +119,7 @@ func build(ctx context.Context, s Spec) (refusal string, err error) {
 		_ = cmd.Process.Kill()
 	}
 	err = cmd.Wait()
-	switch refusal = lastComplaint(said.String()); {
+	switch refusal = lastErrorLine(stderr.String()); {
 	case answered:
 		return "", nil
 	case ctx.Err() != nil:

@@ -46,7 +46,7 @@ func CheckVersion(version string) error {
 }
 
 func programVersion(ctx context.Context, program string) (string, error) {
-	out, err := askProgram(ctx, program, "--version")
+	out, err := programOutput(ctx, program, "--version")
 	if err != nil {
 		return "", err
 	}
@@ -57,16 +57,16 @@ func programVersion(ctx context.Context, program string) (string, error) {
 	return string(m[1]), nil
 }
 
-// answers are what ask was told, by question: a string that names the very program and what it was asked.
-var answers sync.Map //nolint:gochecknoglobals // the programs of a node are the same for all who ask
+// outputCache holds the results of qemuOutput, keyed by the executable's path, mtime and size, and the arguments.
+var outputCache sync.Map //nolint:gochecknoglobals // all callers share the node's executables
 
-// ask runs QEMU for what it prints, once for each program: QEMU needs a tenth of a second of a processor to say anything, just when a guest
-// that moves needs it.
-func ask(ctx context.Context, args ...string) ([]byte, error) {
-	return askProgram(ctx, Binary, args...)
+// qemuOutput runs QEMU and returns its output, which is cached per executable. Each run costs 0.1 s of CPU time,
+// typically just when a migrating guest needs it.
+func qemuOutput(ctx context.Context, args ...string) ([]byte, error) {
+	return programOutput(ctx, Binary, args...)
 }
 
-func askProgram(ctx context.Context, name string, args ...string) ([]byte, error) {
+func programOutput(ctx context.Context, name string, args ...string) ([]byte, error) {
 	path, err := exec.LookPath(name)
 	if err != nil {
 		return nil, notInstalled()
@@ -75,8 +75,8 @@ func askProgram(ctx context.Context, name string, args ...string) ([]byte, error
 	if err != nil {
 		return nil, fmt.Errorf("inspect QEMU binary: %w", err)
 	}
-	question := fmt.Sprint(path, program.ModTime().UnixNano(), program.Size(), args)
-	if known, ok := answers.Load(question); ok {
+	key := fmt.Sprint(path, program.ModTime().UnixNano(), program.Size(), args)
+	if known, ok := outputCache.Load(key); ok {
 		return known.([]byte), nil
 	}
 	cmd := exec.CommandContext(ctx, path, args...)
@@ -86,7 +86,7 @@ func askProgram(ctx context.Context, name string, args ...string) ([]byte, error
 	if err != nil {
 		return nil, model.Errorf(model.ErrUnavailable, "%s %s: %v %s", name, strings.Join(args, " "), err, bytes.TrimSpace(stderr.Bytes()))
 	}
-	answers.Store(question, out)
+	outputCache.Store(key, out)
 	return out, nil
 }
 
@@ -94,12 +94,11 @@ func notInstalled() error {
 	return model.Errorf(model.ErrUnavailable, "%s is not installed on this node: install qemu-system-x86", Binary)
 }
 
-// ResolveMachine returns the versioned machine type that name means to this
-// node's QEMU: "pc" is "pc-i440fx-10.0" on QEMU 10.0. A version that this QEMU does not
-// have is refused, so the target of a migration can ask for the source's. Proxmox VE's own
-// suffixes ("+pve1", and ".pxe" for the boot ROMs of very old guests) are dropped.
+// ResolveMachine returns the versioned machine type for name on this node: "pc" is "pc-i440fx-10.0" on QEMU 10.0. It
+// fails for a version that this QEMU lacks, so a migration target can check the source's type. Proxmox VE's suffixes
+// ("+pve1", and ".pxe" for the boot ROMs of very old guests) are dropped.
 func ResolveMachine(ctx context.Context, name string) (string, error) {
-	out, err := ask(ctx, "-machine", "help")
+	out, err := qemuOutput(ctx, "-machine", "help")
 	if err != nil {
 		return "", err
 	}
@@ -120,24 +119,25 @@ func resolveMachine(help, name string) (string, error) {
 	return "", model.Invalidf("machine", "this node's QEMU does not support machine type %q: use pc, q35, or a version listed by `%s -machine help`", name, Binary)
 }
 
-// KnowsCPU refuses a CPU model that this node's QEMU does not list. Where it cannot be asked, any name is taken.
+// CheckCPUModel returns an error if this node's QEMU does not list the CPU model. If QEMU cannot be run, it accepts any
+// name.
 func KnowsCPU(ctx context.Context, c pveconf.CPU) error {
 	if c.Type == BaselineCPU {
 		return nil
 	}
-	out, err := ask(ctx, "-cpu", "help")
+	out, err := qemuOutput(ctx, "-cpu", "help")
 	if err != nil || c.Type == "" {
-		return nil //nolint:nilerr // the start will tell
+		return nil //nolint:nilerr // the start reports an unknown model
 	}
 	name, _, _ := strings.Cut(expandCPU(c.Type), ",")
-	if !knowsCPU(string(out), name) {
+	if !listsCPUModel(string(out), name) {
 		return model.Invalidf("cpu", "this node's QEMU does not support CPU model %q: use %s, sauh, host, max, or a model listed by `%s -cpu help`", c.Type, defaultCPU, Binary)
 	}
 	return nil
 }
 
-// knowsCPU looks a model up in the first of the two lists that QEMU prints; newer versions print no architecture before it.
-func knowsCPU(help, name string) bool {
+// listsCPUModel looks a model up in the first of the two lists that QEMU prints; newer versions print no architecture before it.
+func listsCPUModel(help, name string) bool {
 	models, _, _ := strings.Cut(help, "Recognized CPUID flags")
 	for line := range strings.Lines(models) {
 		fields := strings.Fields(strings.TrimPrefix(strings.TrimSpace(line), "x86 "))

@@ -18,26 +18,27 @@ import (
 )
 
 const (
-	// DefaultTimeout bounds a call whose context has no deadline: an agent that is well answers in milliseconds.
+	// DefaultTimeout bounds a call whose context has no deadline. A healthy agent responds in milliseconds.
 	DefaultTimeout = 5 * time.Second
-	// delimiter goes before a message that the other side must be able to find after any rubbish: no JSON holds this byte.
+	// delimiter precedes a message that the peer must find after any garbage. The byte never occurs in JSON.
 	delimiter = 0xff
-	// maxAnswer bounds one answer in bytes, because what is inside a guest is not to be trusted: the longest is the list of a big
-	// guest's memory blocks. maxOutput is for what a program printed, of which an agent keeps 16 MiB, in base64.
-	maxAnswer = 4 << 20
-	maxOutput = 24 << 20
-	// maxRubbish bounds what is read before the answer to a synchronization, in bytes: a guest that sends without end would
-	// otherwise cost a processor for as long as the call may last.
-	maxRubbish = 4 << 20
-	// maxID keeps a synchronization's number below what every JSON reader keeps exact.
+	// maxResponse bounds a response in bytes, because the guest is untrusted. The longest legitimate one is the list of
+	// a large guest's memory blocks. maxOutput applies to a program's output, of which the agent keeps 16 MiB and which
+	// it encodes in base64.
+	maxResponse = 4 << 20
+	maxOutput   = 24 << 20
+	// maxGarbage bounds the bytes read before the sync response. Otherwise a guest that sends endlessly would keep a
+	// host CPU busy until the call's deadline.
+	maxGarbage = 4 << 20
+	// maxID keeps sync IDs in the range that every JSON parser represents exactly.
 	maxID = 1 << 53
 )
 
-// ErrSilent is in the chain of errors that mean: the port is there, and nobody inside the guest answers in
-// time. No agent may be installed, or it hangs, or the guest does not run. model.ErrUnavailable is true of it as well.
+// ErrUnresponsive means that the port exists but the guest did not respond in time: the agent is not installed or
+// hangs, or the guest is not running. It wraps model.ErrUnavailable.
 var ErrSilent = fmt.Errorf("the guest agent is not responding: %w", model.ErrUnavailable)
 
-// Error is the agent's refusal of a command.
+// Error is an error response of the agent.
 type Error struct {
 	Class string `json:"class"` // "GenericError", "CommandNotFound" …
 	Desc  string `json:"desc"`
@@ -45,8 +46,9 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Desc }
 
-// Client asks the agent of one guest. It keeps no connection: QEMU serves one client of the port at a time, and between
-// two calls others may have it. Safe for concurrent use; calls wait for one another. The zero value is of no use.
+// Client sends commands to the agent of one guest. It connects for each call, because QEMU serves only one client of
+// the port at a time and others may need it. It is safe for concurrent use; calls are serialized. The zero value is not
+// usable.
 type Client struct {
 	// FreezeLimit returns the context of a Freeze, which must have a deadline. If it is nil, a Freeze takes at most a
 	// minute. Set it before the first call.
@@ -56,7 +58,7 @@ type Client struct {
 	busy chan struct{} // holds a token while a call is under way
 }
 
-// Open asks over the unix socket of QEMU's port at path. It does not connect yet, and there is nothing to close.
+// Open returns a client for the port's Unix socket at path. It does not connect yet, and the client needs no closing.
 func Open(path string) *Client {
 	return New(func(ctx context.Context) (net.Conn, error) {
 		var d net.Dialer
@@ -64,33 +66,33 @@ func Open(path string) *Client {
 	})
 }
 
-// New asks over the connections that dial makes.
+// New returns a client that connects with dial.
 func New(dial func(ctx context.Context) (net.Conn, error)) *Client {
 	return &Client{dial: dial, busy: make(chan struct{}, 1)}
 }
 
-// Call has the agent carry one command out and stores what it returns in out unless out is nil. args is anything that
-// marshals to a JSON object, or nil. It lasts as long as ctx; if that has no deadline, at most DefaultTimeout, after at most as long
-// a wait for another call's end.
+// Call executes one command and stores its result in out, unless out is nil. args must marshal to a JSON object, or be
+// nil. If ctx has no deadline, Call waits up to DefaultTimeout for an earlier call to finish, and as long again for the
+// response.
 //
-// Errors: *Error if the agent refuses; ErrSilent if it does not answer, and then the command may still be carried out
-// later; model.ErrNotFound if there is no port, which means that QEMU has ended or was started without one; ctx's
-// own when it was cancelled.
+// It returns *Error if the agent rejects the command; ErrUnresponsive if the agent does not respond, in which case the
+// command may still run later; model.ErrNotFound if there is no port, because QEMU has exited or was started without
+// one; and ctx's error if ctx was cancelled.
 func (c *Client) Call(ctx context.Context, command string, args, out any) error {
-	answer, err := c.exchange(ctx, command, args)
+	response, err := c.exchange(ctx, command, args)
 	if err != nil {
 		return fmt.Errorf("%s: %w", command, err)
 	}
 	if out == nil {
 		return nil
 	}
-	if err := json.Unmarshal(answer, out); err != nil {
+	if err := json.Unmarshal(response, out); err != nil {
 		return fmt.Errorf("%s: unexpected response from the guest agent: %w", command, err)
 	}
 	return nil
 }
 
-// Ask is Call with the type of what is returned.
+// Query is like Call, but returns the result as a T.
 func Ask[T any](ctx context.Context, c *Client, command string, args any) (T, error) {
 	var out T
 	err := c.Call(ctx, command, args, &out)
@@ -102,7 +104,7 @@ func (c *Client) exchange(ctx context.Context, command string, args any) (json.R
 		return nil, err
 	}
 	defer func() { <-c.busy }()
-	ctx, cancel := within(ctx)
+	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
 	conn, err := c.dial(ctx)
 	if errors.Is(err, fs.ErrNotExist) || errors.Is(err, unix.ECONNREFUSED) {
@@ -111,18 +113,18 @@ func (c *Client) exchange(ctx context.Context, command string, args any) (json.R
 		return nil, explain(ctx, err)
 	}
 	defer conn.Close()
-	// A call that ends closes the connection, so no later call can meet the rest of this one's answer on it.
+	// Every call closes its connection, so a later call cannot read the rest of this response from it.
 	defer context.AfterFunc(ctx, func() { _ = conn.SetDeadline(time.Unix(1, 0)) })()
-	answer, err := dialogue(conn, command, args)
+	response, err := roundTrip(conn, command, args)
 	if err != nil {
 		return nil, explain(ctx, err)
 	}
-	return answer, nil
+	return response, nil
 }
 
-// await takes the token.
+// await acquires the busy token.
 func (c *Client) await(ctx context.Context) error {
-	ctx, cancel := within(ctx)
+	ctx, cancel := withDefaultTimeout(ctx)
 	defer cancel()
 	select {
 	case c.busy <- struct{}{}:
@@ -132,23 +134,23 @@ func (c *Client) await(ctx context.Context) error {
 	}
 }
 
-// within gives a context without a deadline one, DefaultTimeout from now.
-func within(ctx context.Context) (context.Context, context.CancelFunc) {
+// withDefaultTimeout applies DefaultTimeout to a context that has no deadline.
+func withDefaultTimeout(ctx context.Context) (context.Context, context.CancelFunc) {
 	if _, ok := ctx.Deadline(); ok {
 		return ctx, func() {}
 	}
 	return context.WithTimeout(ctx, DefaultTimeout)
 }
 
-// longest is how many bytes the answer to a command may have.
-func longest(command string) int64 {
+// responseLimit returns the maximum size in bytes of the response to a command.
+func responseLimit(command string) int64 {
 	if command == "guest-exec-status" {
 		return maxOutput
 	}
-	return maxAnswer
+	return maxResponse
 }
 
-// explain tells a guest that does not answer from a caller that does not want to wait any more.
+// explain distinguishes an unresponsive guest from a cancelled call.
 func explain(ctx context.Context, err error) error {
 	var refusal *Error
 	switch {
@@ -160,7 +162,7 @@ func explain(ctx context.Context, err error) error {
 	return fmt.Errorf("%w (%w)", ErrSilent, err)
 }
 
-// request is a message of the host's.
+// request is a message from the host to the agent.
 type request struct {
 	Execute   string `json:"execute"`
 	Arguments any    `json:"arguments,omitempty"`
@@ -171,9 +173,9 @@ type reply struct {
 	Error  *Error          `json:"error"`
 }
 
-// dialogue synchronizes and then asks. What the port still held from an earlier call, whole messages or halves of them, comes
-// before the delimiter or carries another number.
-func dialogue(conn io.ReadWriter, command string, args any) (json.RawMessage, error) {
+// roundTrip synchronizes with the agent and then executes a command. Complete or partial messages left over from an
+// earlier call either precede the delimiter or have another ID.
+func roundTrip(conn io.ReadWriter, command string, args any) (json.RawMessage, error) {
 	id := rand.Int64N(maxID)
 	hello, err := json.Marshal(request{"guest-sync-delimited", map[string]int64{"id": id}})
 	if err != nil {
@@ -183,7 +185,7 @@ func dialogue(conn io.ReadWriter, command string, args any) (json.RawMessage, er
 	if err != nil {
 		return nil, fmt.Errorf("marshal arguments: %w", err)
 	}
-	// The first byte ends whatever half a request an earlier call left in the agent's ear.
+	// The delimiter makes the agent discard any partial request from an earlier call.
 	if _, err := conn.Write(append(append([]byte{delimiter}, hello...), '\n')); err != nil {
 		return nil, err
 	}
@@ -195,7 +197,7 @@ func dialogue(conn io.ReadWriter, command string, args any) (json.RawMessage, er
 		return nil, err
 	}
 	var r reply
-	if err := json.NewDecoder(io.LimitReader(in, longest(command))).Decode(&r); err != nil {
+	if err := json.NewDecoder(io.LimitReader(in, responseLimit(command))).Decode(&r); err != nil {
 		return nil, err
 	}
 	if r.Error != nil {
@@ -204,14 +206,14 @@ func dialogue(conn io.ReadWriter, command string, args any) (json.RawMessage, er
 	return r.Return, nil
 }
 
-// maxSync is longer than any answer to a synchronization, in bytes.
+// maxSync exceeds the length in bytes of any sync response.
 const maxSync = 64
 
-// awaitSync reads up to the end of the line that answers the synchronization id. It keeps nothing of what comes before.
+// awaitSync reads and discards input up to the end of the sync response with the given id.
 func awaitSync(in io.ByteReader, id int64) error {
 	var line []byte
 	delimited := false
-	for range maxRubbish {
+	for range maxGarbage {
 		b, err := in.ReadByte()
 		switch {
 		case err != nil:

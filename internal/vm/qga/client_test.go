@@ -99,7 +99,7 @@ func TestALateAnswerIsNeverTakenForAnother(t *testing.T) {
 				t.Fatal(err)
 			}
 		}
-		a.Silence(false) // three synchronizations are answered late now
+		a.Silence(false) // three sync responses now arrive late
 		a.Rubbish([]byte("{\"return\": 99}\n\xff{\"return\": 98}\n\xff{\"ret"))
 		got, err := qga.Ask[int](t.Context(), c, "count", nil)
 		if err != nil || got != 1 {
@@ -198,7 +198,7 @@ func TestCallsAtOnceWaitForOneAnother(t *testing.T) {
 		ctx, cancel := context.WithTimeout(t.Context(), time.Second)
 		defer cancel()
 		if err := c.Ping(ctx); !errors.Is(err, context.DeadlineExceeded) || errors.Is(err, qga.ErrSilent) {
-			t.Errorf("a call behind another one says %v, and must not say that the guest is silent", err)
+			t.Errorf("queued call: got %v, which must not report an unresponsive agent", err)
 		}
 		wg.Wait()
 	})
@@ -307,7 +307,7 @@ func TestFilesAreReadAndWrittenInPieces(t *testing.T) {
 			at = end
 			return map[string]any{"count": len(data), "buf-b64": data, "eof": at == len(file)}, nil
 		})
-		want := bytes.Repeat([]byte("0123456789"), 120_000) // a little more than one piece
+		want := bytes.Repeat([]byte("0123456789"), 120_000) // slightly more than one chunk
 		must(t, c.WriteFile(t.Context(), "/f", want[:100_000], false))
 		must(t, c.WriteFile(t.Context(), "/f", want[100_000:], true))
 		if diff := cmp.Diff([]string{"w", "a"}, modes); diff != "" {

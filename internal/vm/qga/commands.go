@@ -9,50 +9,51 @@ import (
 )
 
 const (
-	// freezeTimeout is for what must write out a guest's dirty memory first.
+	// freezeTimeout allows the guest to flush its dirty pages.
 	freezeTimeout = 60 * time.Second
-	// refusalTime is how long a refusal of what is not answered otherwise is waited for.
+	// refusalTime is how long CallNoReply waits for an error response.
 	refusalTime = time.Second
-	// chunk is how much of a file is moved by one command, in bytes.
+	// chunk is the number of bytes of a file that one command transfers.
 	chunk = 1 << 20
 )
 
-// Ping returns nil if the agent answers. Errors as Call.
+// Ping returns nil if the agent responds. Errors are as for Call.
 func (c *Client) Ping(ctx context.Context) error { return c.Call(ctx, "guest-ping", nil, nil) }
 
-// Info is what an agent says of itself.
+// Info is the result of guest-info.
 type Info struct {
 	Version  string    `json:"version"`
 	Commands []Command `json:"supported_commands"`
 }
 
-// Command is one that an agent knows.
+// Command describes a command that the agent supports.
 type Command struct {
 	Name    string `json:"name"`
 	Enabled bool   `json:"enabled"`
-	Answers bool   `json:"success-response"` // or says nothing when it succeeds
+	Answers bool   `json:"success-response"` // false if success has no response
 }
 
 // Info asks the agent for its version and commands.
 func (c *Client) Info(ctx context.Context) (Info, error) { return Ask[Info](ctx, c, "guest-info", nil) }
 
-// ShutdownMode is how a guest ends.
+// ShutdownMode is the mode of guest-shutdown.
 type ShutdownMode string
 
-// The modes.
+// Values of ShutdownMode.
 const (
 	PowerOff ShutdownMode = "powerdown"
 	Halt     ShutdownMode = "halt"
 	Reboot   ShutdownMode = "reboot"
 )
 
-// Shutdown asks the guest to shut down. Errors as Order.
+// Shutdown asks the guest to shut down. Errors are as for CallNoReply.
 func (c *Client) Shutdown(ctx context.Context, mode ShutdownMode) error {
 	return c.Order(ctx, "guest-shutdown", map[string]ShutdownMode{"mode": mode})
 }
 
-// Order is Call for what an agent does not answer when it obeys: guest-shutdown and guest-suspend-…. nil means that it was asked and did
-// not refuse within a second. An agent that does not answer at all gives ErrSilent.
+// CallNoReply is like Call for commands that have no success response: guest-shutdown and guest-suspend-*. It returns
+// nil if the agent does not reject the command within a second, and ErrUnresponsive if the agent does not respond to a
+// preceding ping.
 func (c *Client) Order(ctx context.Context, command string, args any) error {
 	if err := c.Ping(ctx); err != nil {
 		return fmt.Errorf("%s: %w", command, err)
@@ -73,7 +74,7 @@ type Interface struct {
 	Addresses []Address `json:"ip-addresses,omitempty"`
 }
 
-// Address is one of an interface.
+// Address is an IP address of an Interface.
 type Address struct {
 	IP     string `json:"ip-address"`
 	Type   string `json:"ip-address-type"` // "ipv4" or "ipv6"
@@ -91,8 +92,8 @@ const (
 	Frozen = "frozen"
 )
 
-// Freeze writes out and freezes the guest's file systems, and returns how many. It ends with [Client.FreezeLimit],
-// however long ctx lasts. After an error, Thaw: the guest may have frozen them all the same, late.
+// Freeze flushes and freezes the guest's file systems, and returns their number. [Client.FreezeLimit] bounds it
+// regardless of ctx. Call Thaw after an error, because the guest may still complete the freeze.
 func (c *Client) Freeze(ctx context.Context) (int, error) {
 	const command = "guest-fsfreeze-freeze"
 	limit := c.FreezeLimit
@@ -110,35 +111,36 @@ func (c *Client) Freeze(ctx context.Context) (int, error) {
 	return n, err
 }
 
-// Thaw undoes Freeze and returns how many file systems it thawed. What is not frozen is no error. The agent answers
-// only when an abandoned Freeze is complete, so repeat it after ErrSilent.
+// Thaw undoes Freeze and returns the number of thawed file systems. It is not an error if none is frozen. The agent
+// responds only after an abandoned Freeze has completed, so retry after ErrUnresponsive.
 func (c *Client) Thaw(ctx context.Context) (int, error) {
 	return Ask[int](ctx, c, "guest-fsfreeze-thaw", nil)
 }
 
-// Program is what Exec runs inside the guest.
+// Program is a program for Exec to run in the guest.
 type Program struct {
 	Path  string   `json:"path"`
 	Args  []string `json:"arg,omitempty"`
 	Env   []string `json:"env,omitempty"` // NAME=value
 	Input []byte   `json:"input-data,omitempty"`
-	// Capture keeps what it prints for ExecStatus.
+	// Capture keeps the program's output for ExecStatus.
 	Capture bool `json:"capture-output,omitempty"`
 }
 
-// ExecStatus is what became of a program.
+// ExecStatus is the status of a program started by Exec.
 type ExecStatus struct {
 	Exited   bool `json:"exited"`
 	ExitCode int  `json:"exitcode"`
-	Signal   int  `json:"signal"` // 0 if no signal ended it
-	// Out and Err are what it printed, if that was to be captured and it has ended; Cut and ErrCut say that the agent kept only a part.
+	Signal   int  `json:"signal"` // 0 unless killed by a signal
+	// Out and Err are the captured output, available after the exit. OutTruncated and ErrTruncated mean that the agent
+	// kept only part of it.
 	Out    []byte `json:"out-data"`
 	Err    []byte `json:"err-data"`
 	Cut    bool   `json:"out-truncated"`
 	ErrCut bool   `json:"err-truncated"`
 }
 
-// Exec starts a program and returns its number inside the guest.
+// Exec starts a program and returns its PID in the guest.
 func (c *Client) Exec(ctx context.Context, p Program) (int, error) {
 	r, err := Ask[struct {
 		PID int `json:"pid"`
@@ -146,20 +148,20 @@ func (c *Client) Exec(ctx context.Context, p Program) (int, error) {
 	return r.PID, err
 }
 
-// ExecStatus asks what became of the program pid. An agent forgets one that has ended once it has told so.
+// ExecStatus returns the status of program pid. The agent reports an exit only once.
 func (c *Client) ExecStatus(ctx context.Context, pid int) (ExecStatus, error) {
 	return Ask[ExecStatus](ctx, c, "guest-exec-status", map[string]int{"pid": pid})
 }
 
-// SetPassword sets the password of a user of the guest. With crypted it is in the form of crypt(3).
+// SetPassword sets the password of a guest user. If crypted is set, password is a crypt(3) hash.
 func (c *Client) SetPassword(ctx context.Context, user, password string, crypted bool) error {
 	return c.Call(ctx, "guest-set-user-password", map[string]any{
 		"username": user, "password": base64.StdEncoding.EncodeToString([]byte(password)), "crypted": crypted,
 	}, nil)
 }
 
-// ReadFile returns at most limit bytes of a file inside the guest from offset on, and whether there is more. A guest that stops
-// answering is given up soon, however long ctx lasts.
+// ReadFile reads up to limit bytes of a guest file from offset, and reports whether there is more. Each request has its
+// own timeout, so a guest that stops responding fails the call early.
 func (c *Client) ReadFile(ctx context.Context, path string, offset int64, limit int) (data []byte, more bool, err error) {
 	handle, err := c.openFile(ctx, path, "r")
 	if err != nil {
@@ -167,12 +169,12 @@ func (c *Client) ReadFile(ctx context.Context, path string, offset int64, limit 
 	}
 	defer func() { err = errors.Join(err, c.closeFile(ctx, handle)) }()
 	if offset > 0 {
-		if _, err := piece[any](ctx, c, "guest-file-seek", map[string]any{"handle": handle, "offset": offset, "whence": "set"}); err != nil {
+		if _, err := queryStep[any](ctx, c, "guest-file-seek", map[string]any{"handle": handle, "offset": offset, "whence": "set"}); err != nil {
 			return nil, false, err
 		}
 	}
 	for {
-		r, err := piece[struct {
+		r, err := queryStep[struct {
 			Data []byte `json:"buf-b64"`
 			EOF  bool   `json:"eof"`
 		}](ctx, c, "guest-file-read", map[string]int{"handle": handle, "count": min(chunk, limit-len(data)+1)})
@@ -189,7 +191,7 @@ func (c *Client) ReadFile(ctx context.Context, path string, offset int64, limit 
 	}
 }
 
-// WriteFile makes or replaces a file inside the guest, or with add writes to its end.
+// WriteFile creates or replaces a file in the guest. If add is set, it appends instead.
 func (c *Client) WriteFile(ctx context.Context, path string, data []byte, add bool) (err error) {
 	mode := "w"
 	if add {
@@ -201,7 +203,7 @@ func (c *Client) WriteFile(ctx context.Context, path string, data []byte, add bo
 	}
 	defer func() { err = errors.Join(err, c.closeFile(ctx, handle)) }()
 	for len(data) > 0 {
-		r, err := piece[struct {
+		r, err := queryStep[struct {
 			Count int `json:"count"`
 		}](ctx, c, "guest-file-write", map[string]any{"handle": handle, "buf-b64": data[:min(chunk, len(data))]})
 		if err != nil {
@@ -215,18 +217,18 @@ func (c *Client) WriteFile(ctx context.Context, path string, data []byte, add bo
 	return nil
 }
 
-// piece is Ask for a part of something longer: it has no more time than a call by itself.
-func piece[T any](ctx context.Context, c *Client, command string, args any) (T, error) {
-	ctx, cancel := context.WithTimeout(ctx, 2*DefaultTimeout) // others may be asking as well
+// queryStep is Query for one step of a longer operation, with its own timeout.
+func queryStep[T any](ctx context.Context, c *Client, command string, args any) (T, error) {
+	ctx, cancel := context.WithTimeout(ctx, 2*DefaultTimeout) // allow for waiting behind another call
 	defer cancel()
 	return Ask[T](ctx, c, command, args)
 }
 
 func (c *Client) openFile(ctx context.Context, path, mode string) (int, error) {
-	return piece[int](ctx, c, "guest-file-open", map[string]string{"path": path, "mode": mode})
+	return queryStep[int](ctx, c, "guest-file-open", map[string]string{"path": path, "mode": mode})
 }
 
-// closeFile also closes when ctx has ended: what is left open stays so until the agent ends.
+// closeFile closes the handle even if ctx has ended. Otherwise it would stay open until the agent exits.
 func (c *Client) closeFile(ctx context.Context, handle int) error {
 	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), DefaultTimeout)
 	defer cancel()

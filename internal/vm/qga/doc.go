@@ -1,10 +1,9 @@
-// Package qga speaks with the QEMU guest agent, the program inside a guest that answers over a virtio serial port:
-// [Client] is the host's side of the dialogue, [Server] the guest's.
+// Package qga implements the protocol of the QEMU guest agent, which runs in a guest and communicates over a virtio
+// serial port. [Client] is the host side and [Server] the guest side.
 //
-// It is not the monitor of QEMU itself (that is internal/vm/qmp) and decides nothing: whether a guest that does not answer is
-// sick is internal/core/health's business. Package qgatest is an agent with bad manners to test with.
+// It is separate from QEMU's monitor (see internal/vm/qmp) and has no policy: internal/core/health decides whether an
+// unresponsive guest has failed. Package qgatest provides a misbehaving agent for tests.
 //
-// Invariants: what a guest says is never believed to be the answer to another question than the one asked, however late it
-// comes; a guest can make a call fail and nothing else: it cannot hold it beyond its deadline, nor fill the host's
-// memory. Start reading with [Client.Call].
+// Invariants: a response is never attributed to the wrong request, however late it arrives. A guest can make a call
+// fail, but cannot block it beyond its deadline or exhaust the host's memory. Start reading with [Client.Call].
 package qga

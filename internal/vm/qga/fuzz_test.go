@@ -26,7 +26,7 @@ func (a *fixedAgent) Write(b []byte) (int, error) {
 
 func (a *fixedAgent) Read(b []byte) (int, error) { return a.answer.Read(b) }
 
-// What the port held before the synchronization changes no result.
+// Data left in the port before the sync never changes a result.
 func FuzzReplies(f *testing.F) {
 	f.Add([]byte("\xff{\"return\": 1}\n{\"retu"), []byte(`{"return": {"version": "9", "supported_commands": [{"name": "a"}]}}`))
 	f.Add([]byte("\xff"), []byte(`{"return": [{"name": "lo", "ip-addresses": [{"ip-address": "::1", "prefix": 128}]}]}`))

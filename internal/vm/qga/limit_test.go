@@ -12,12 +12,12 @@ import (
 	"time"
 )
 
-// endless says {"return": "xxxx… for ever, once it was synchronized, or with deaf at once.
+// endless sends an unterminated {"return": "xxxx… after the sync, or immediately if deaf is set.
 type endless struct {
 	net.Conn
 	deaf   bool
 	synced int
-	said   int
+	sent   int
 	answer bytes.Buffer
 }
 
@@ -37,7 +37,7 @@ func (e *endless) Read(b []byte) (int, error) {
 	for i := range b {
 		b[i] = 'x'
 	}
-	e.said += len(b)
+	e.sent += len(b)
 	return len(b), nil
 }
 
@@ -50,15 +50,15 @@ func TestAGuestCannotFillTheHostsMemory(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
 	err := c.Call(ctx, "guest-info", nil, nil)
-	if !errors.Is(err, io.ErrUnexpectedEOF) || e.said > maxAnswer+1<<16 {
-		t.Errorf("%v after %d bytes", err, e.said)
+	if !errors.Is(err, io.ErrUnexpectedEOF) || e.sent > maxResponse+1<<16 {
+		t.Errorf("%v after %d bytes", err, e.sent)
 	}
 }
 
 func TestAGuestThatOnlyTalksCostsNoProcessor(t *testing.T) {
 	e := &endless{deaf: true}
 	c := New(func(context.Context) (net.Conn, error) { return e, nil })
-	if err := c.Ping(t.Context()); !errors.Is(err, ErrSilent) || e.said > maxRubbish+1<<16 {
-		t.Errorf("%v after %d bytes", err, e.said)
+	if err := c.Ping(t.Context()); !errors.Is(err, ErrSilent) || e.sent > maxGarbage+1<<16 {
+		t.Errorf("%v after %d bytes", err, e.sent)
 	}
 }

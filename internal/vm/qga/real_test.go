@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// realAgent runs qemu-ga for this machine, as if it was a guest. Nobody may freeze its file systems.
+// realAgent runs qemu-ga on this machine. It must not be allowed to freeze file systems.
 func realAgent(t *testing.T) *qga.Client {
 	t.Helper()
 	program, err := exec.LookPath("qemu-ga")
@@ -59,7 +59,7 @@ func TestTheRealAgentIsUnderstood(t *testing.T) {
 func TestTheRealAgentMovesFiles(t *testing.T) {
 	c := realAgent(t)
 	file := filepath.Join(t.TempDir(), "f")
-	want := bytes.Repeat([]byte("0123456789"), 120_000) // a little more than one piece
+	want := bytes.Repeat([]byte("0123456789"), 120_000) // slightly more than one chunk
 	must(t, c.WriteFile(t.Context(), file, want[:1_100_000], false))
 	must(t, c.WriteFile(t.Context(), file, want[1_100_000:], true))
 	got, more, err := c.ReadFile(t.Context(), file, 0, len(want))

@@ -10,30 +10,31 @@ import (
 	"slices"
 )
 
-// maxRequest bounds one request in bytes; a real agent stops at 64 MiB, and nobody who has this one writes files with it.
+// maxRequest bounds a request in bytes. The real agent allows 64 MiB, but this server is not used to write files.
 const maxRequest = 4 << 20
 
-// Handler carries one command out. nil is answered with an empty object; an error of type *Error as it is, any other as a
-// GenericError with its text. ErrNoAnswer is answered with nothing at all.
+// Handler executes one command. A nil result is sent as an empty object. An *Error is sent unchanged, ErrNoResponse
+// suppresses the response, and any other error is sent as a GenericError.
 type Handler func(args json.RawMessage) (any, error)
 
-// ErrNoAnswer is what the handler of a command returns that says nothing when it succeeds.
+// ErrNoResponse is returned by the handler of a command that has no success response.
 var ErrNoAnswer = errors.New("no response")
 
-// Server is the guest's side: it answers synchronizations, guest-ping and guest-info by itself and everything else by its handlers.
+// Server is the guest side. It implements guest-sync, guest-sync-delimited, guest-ping and guest-info, and passes other
+// commands to Handlers.
 type Server struct {
 	Version  string
 	Handlers map[string]Handler
 }
 
-// Serve answers what it reads from rw until that ends; the error is rw's. The end of the input is nil. It keeps what was read in
-// part nowhere, so each connection of the port begins anew.
+// Serve handles requests from rw until EOF, for which it returns nil, or until an error. It keeps no partial input
+// between calls.
 func (s *Server) Serve(rw io.ReadWriter) error {
 	in := bufio.NewReader(rw)
 	var line []byte
 	for {
 		part, err := in.ReadSlice('\n')
-		// The host's delimiter ends whatever half a request came before it.
+		// The host's delimiter discards any partial request before it.
 		if i := bytes.LastIndexByte(part, delimiter); i >= 0 {
 			line, part = line[:0], part[i+1:]
 		}
@@ -48,8 +49,8 @@ func (s *Server) Serve(rw io.ReadWriter) error {
 		case err != nil:
 			return err
 		}
-		if answer := s.answer(line); answer != nil {
-			if _, err := rw.Write(answer); err != nil {
+		if response := s.respond(line); response != nil {
+			if _, err := rw.Write(response); err != nil {
 				return err
 			}
 		}
@@ -57,8 +58,8 @@ func (s *Server) Serve(rw io.ReadWriter) error {
 	}
 }
 
-// answer is the whole line that a request is answered with, nil for none.
-func (s *Server) answer(line []byte) []byte {
+// respond returns the response line for a request, or nil if there is none.
+func (s *Server) respond(line []byte) []byte {
 	if line = bytes.TrimSpace(line); len(line) == 0 {
 		return nil
 	}
@@ -73,11 +74,11 @@ func (s *Server) answer(line []byte) []byte {
 	if errors.Is(err, ErrNoAnswer) {
 		return nil
 	}
-	answer := encode(value, err)
+	response := encode(value, err)
 	if r.Execute == "guest-sync-delimited" {
-		answer = append([]byte{delimiter}, answer...)
+		response = append([]byte{delimiter}, response...)
 	}
-	return answer
+	return response
 }
 
 func (s *Server) execute(command string, args json.RawMessage) (any, error) {

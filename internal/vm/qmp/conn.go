@@ -17,41 +17,40 @@ import (
 	"golang.org/x/sys/unix"
 )
 
-// Conn is a negotiated connection. Its methods are safe for concurrent use.
-// Three kinds of goroutine serve it, a reader, a writer and one for each
-// subscription; Close waits for all of them.
+// Conn is a negotiated QMP connection. Its methods are safe for concurrent use. It runs a reader, a writer and one
+// goroutine per subscription; Close waits for all of them.
 type Conn struct {
 	rw      io.ReadWriteCloser
 	wg      sync.WaitGroup
-	done    chan struct{} // the connection is over, err says why
+	done    chan struct{} // closed when the connection has ended; see err
 	closed  chan struct{} // Close was called: undelivered events may be dropped
 	wake    chan struct{} // the writer has work
 	greeted chan struct{}
 
-	mu      sync.Mutex
-	version Version
-	oob     bool // QEMU takes commands out of band
-	nextID  uint64
-	pending map[uint64]chan reply // commands that wait for their answer
-	queue   []request             // commands that wait to be written
-	given   map[uint64]bool       // commands that QEMU has and did not answer, those out of band excepted; true for one with a file
-	tail    *node                 // where the next event goes
-	sent    int64                 // bytes of all events
-	// subscriptions are the bytes that each has received, and those before it began.
+	mu       sync.Mutex
+	version  Version
+	oob      bool // QEMU supports out-of-band commands
+	nextID   uint64
+	pending  map[uint64]chan reply // commands whose callers await a response
+	queue    []request             // commands not yet written
+	inFlight map[uint64]bool       // unanswered in-band commands; true if sent with a file
+	tail     *node                 // where the next event goes
+	sent     int64                 // bytes of all events
+	// subscriptions holds each subscriber's position in the event stream, comparable to sent.
 	subscriptions map[*atomic.Int64]struct{}
 	err           error
 	closing       bool
 }
 
-// mostGiven is how many commands QEMU is given before it answers. It carries out one after the other anyway, and reads nothing more, so nothing out of band
-// either, while eight wait there.
-const mostGiven = 4
+// maxInFlight limits the unanswered in-band commands. QEMU executes them sequentially anyway, and once eight are queued
+// it stops reading, even out-of-band commands.
+const maxInFlight = 4
 
 type request struct {
 	id   uint64
-	now  bool // out of band
+	oob  bool
 	line []byte
-	file *os.File // goes along, nil for none
+	file *os.File // sent with the command, or nil
 }
 
 type reply struct {
@@ -59,7 +58,7 @@ type reply struct {
 	err   error
 }
 
-// message is anything QEMU sends; which field is set tells what it is.
+// message is a greeting, response or event, depending on which field is set.
 type message struct {
 	Greeting *struct {
 		Version struct {
@@ -78,26 +77,26 @@ type message struct {
 	} `json:"timestamp"`
 }
 
-// Version returns what the greeting said.
+// Version returns the QEMU version from the greeting.
 func (c *Conn) Version() Version {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.version
 }
 
-// Done is closed when the connection is over, which for a monitor socket means
-// that QEMU ended or that Close was called.
+// Done returns a channel that is closed when the connection ends. For a monitor socket, that means QEMU exited or Close
+// was called.
 func (c *Conn) Done() <-chan struct{} { return c.done }
 
-// Err says why the connection is over; nil while it is not. The error wraps ErrClosed.
+// Err returns why the connection ended, or nil while it is open. The error wraps ErrClosed.
 func (c *Conn) Err() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return c.err
 }
 
-// Close ends the connection and waits for its goroutines. Commands in flight
-// return ErrClosed, subscriptions end. Closing twice is once.
+// Close closes the connection and waits for its goroutines. Pending commands return ErrClosed, and subscriptions end.
+// It is idempotent.
 func (c *Conn) Close() error {
 	c.mu.Lock()
 	first := !c.closing
@@ -111,7 +110,7 @@ func (c *Conn) Close() error {
 	return nil
 }
 
-// fail ends the connection for the reason given, once.
+// fail ends the connection. Only the first reason is kept.
 func (c *Conn) fail(reason error) {
 	c.mu.Lock()
 	if c.err != nil {
@@ -125,36 +124,37 @@ func (c *Conn) fail(reason error) {
 	c.tail.end()
 	close(c.done)
 	c.mu.Unlock()
-	_ = c.rw.Close() // the reason is known already
+	_ = c.rw.Close() // the reason is already recorded
 	for _, ch := range pending {
 		ch <- reply{err: c.err}
 	}
 }
 
-// Execute sends one command and waits for its answer, which it stores in out
-// unless out is nil. args is anything that marshals to a JSON object, or nil. Any
-// number of commands may be in flight.
+// Execute sends a command, waits for the response and stores it in out, unless out is nil. args must marshal to a JSON
+// object, or be nil. Any number of calls may run concurrently.
 //
-// Errors: *Error when QEMU refuses, ErrClosed when the connection is over, and
-// ctx's own. When ctx ends QEMU may still carry the command out; the connection stays usable.
+// It returns *Error if QEMU rejects the command, ErrClosed if the connection has ended, or ctx's error. After ctx ends,
+// QEMU may still execute the command; the connection stays usable.
 func (c *Conn) Execute(ctx context.Context, command string, args, out any) error {
 	return c.ExecuteWith(ctx, nil, command, args, out)
 }
 
-// ExecuteWith is Execute with a file for QEMU, which the commands add-fd and getfd take. The caller keeps f. A second file waits until QEMU has answered the
-// first command, also when nobody waits for that answer any more: QEMU gives a command the file that came last.
+// ExecuteWith is like Execute, but also passes a descriptor, as add-fd and getfd require. The caller still owns f. QEMU
+// gives a command the descriptor that it received last, so a second such command waits for the response to the first,
+// even if the first caller has given up.
 func (c *Conn) ExecuteWith(ctx context.Context, f *os.File, command string, args, out any) error {
 	return c.execute(ctx, f, false, command, args, out)
 }
 
-// ExecuteNow is Execute for a command that QEMU carries out while others wait and it hears nothing else, such as yank. QEMU refuses it for those that cannot be. One that
-// does not know how takes it in its turn.
+// ExecuteOOB is like Execute for an out-of-band command such as yank, which QEMU runs even while its main loop is
+// blocked. QEMU rejects commands that cannot run out of band. If QEMU lacks the capability, the command is sent in
+// band.
 func (c *Conn) ExecuteNow(ctx context.Context, command string, args, out any) error {
 	return c.execute(ctx, nil, true, command, args, out)
 }
 
-func (c *Conn) execute(ctx context.Context, f *os.File, now bool, command string, args, out any) error {
-	id, answer, err := c.send(f, now, command, args)
+func (c *Conn) execute(ctx context.Context, f *os.File, oob bool, command string, args, out any) error {
+	id, answer, err := c.send(f, oob, command, args)
 	if err != nil {
 		return fmt.Errorf("QMP %s: %w", command, err)
 	}
@@ -176,21 +176,21 @@ func (c *Conn) execute(ctx context.Context, f *os.File, now bool, command string
 	}
 }
 
-func (c *Conn) send(f *os.File, now bool, command string, args any) (uint64, <-chan reply, error) {
+func (c *Conn) send(f *os.File, oob bool, command string, args any) (uint64, <-chan reply, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.err != nil {
 		return 0, nil, c.err
 	}
 	c.nextID++
-	now = now && c.oob
+	oob = oob && c.oob
 	message := struct {
 		Execute   string `json:"execute,omitempty"`
 		Now       string `json:"exec-oob,omitempty"`
 		Arguments any    `json:"arguments,omitempty"`
 		ID        uint64 `json:"id"`
 	}{Execute: command, Arguments: args, ID: c.nextID}
-	if now {
+	if oob {
 		message.Execute, message.Now = "", command
 	}
 	line, err := json.Marshal(message)
@@ -202,7 +202,7 @@ func (c *Conn) send(f *os.File, now bool, command string, args any) (uint64, <-c
 	}
 	answer := make(chan reply, 1)
 	c.pending[c.nextID] = answer
-	c.queue = append(c.queue, request{c.nextID, now, append(line, '\n'), f})
+	c.queue = append(c.queue, request{c.nextID, oob, append(line, '\n'), f})
 	c.wakeWriter()
 	return c.nextID, answer, nil
 }
@@ -214,8 +214,8 @@ func (c *Conn) wakeWriter() {
 	}
 }
 
-// dup makes the connection independent of whoever owns f: a command may be written after its caller gave up. One that is never
-// written has its file closed by the collector.
+// dup duplicates f, because a command may be written after its caller has given up. If the command is never written,
+// the garbage collector closes the duplicate.
 func dup(f *os.File) (*os.File, error) {
 	if f == nil {
 		return nil, nil
@@ -227,8 +227,7 @@ func dup(f *os.File) (*os.File, error) {
 	return os.NewFile(uintptr(fd), f.Name()), nil
 }
 
-// forget drops a command whose caller is gone: from the queue if it was not
-// written yet, otherwise its answer will find nobody.
+// forget drops a command whose caller has given up. If the command was already written, its response is discarded.
 func (c *Conn) forget(id uint64) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -258,7 +257,7 @@ func (c *Conn) write() {
 	}
 }
 
-// transmit writes a command; its file travels with the first bytes.
+// transmit writes a command, and sends its file with the first bytes.
 func (c *Conn) transmit(r request) error {
 	if r.file == nil {
 		_, err := c.rw.Write(r.line)
@@ -276,27 +275,30 @@ func (c *Conn) transmit(r request) error {
 	return err
 }
 
-// dequeue takes the next command that QEMU may be given.
+// dequeue removes and returns the next command that may be sent.
 func (c *Conn) dequeue() (request, bool) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	filed := slices.Contains(slices.Collect(maps.Values(c.given)), true)
-	i := slices.IndexFunc(c.queue, func(r request) bool { return r.now || len(c.given) < mostGiven && (r.file == nil || !filed) })
+	fileInFlight := slices.Contains(slices.Collect(maps.Values(c.inFlight)), true)
+	i := slices.IndexFunc(c.queue, func(r request) bool {
+		return r.oob || len(c.inFlight) < maxInFlight && (r.file == nil || !fileInFlight)
+	})
 	if i < 0 {
 		return request{}, false
 	}
 	r := c.queue[i]
 	c.queue = slices.Delete(c.queue, i, i+1)
-	if !r.now {
-		c.given[r.id] = r.file != nil
+	if !r.oob {
+		c.inFlight[r.id] = r.file != nil
 	}
 	return r, true
 }
 
-// maxMessage is far more than QEMU's longest answer has, in bytes. One that its guest has taken over may send a message without an end.
+// maxMessage bounds a message in bytes, far above QEMU's longest response. A compromised QEMU could send an endless
+// message.
 const maxMessage = 4 << 20
 
-// bounded ends where a message is too long.
+// bounded is a reader that fails when a message exceeds maxMessage.
 type bounded struct {
 	r    io.Reader
 	left int
@@ -311,7 +313,7 @@ func (b *bounded) Read(p []byte) (int, error) {
 	return n, err
 }
 
-// read takes messages until the connection ends. A JSON decoder needs no line ends.
+// read dispatches messages until the connection ends. It does not depend on line breaks.
 func (c *Conn) read() {
 	defer c.wg.Done()
 	in := &bounded{r: c.rw}
@@ -340,7 +342,7 @@ func (c *Conn) dispatch(m *message) error {
 		t := time.Unix(m.Timestamp.Seconds, m.Timestamp.Microseconds*1000)
 		return c.publish(Event{Name: m.Event, Data: m.Data, Time: t})
 	case m.ID == nil && m.Error != nil:
-		// QEMU could not read what we sent; nobody can know which command it was.
+		// QEMU could not parse a request, and there is no way to tell which.
 		return fmt.Errorf("QEMU returned an error without a request ID: %w", m.Error)
 	case m.ID == nil:
 		return errors.New("QEMU sent a message that is not a greeting, response or event")
@@ -363,13 +365,13 @@ func (c *Conn) greet(m *message) error {
 }
 
 func (c *Conn) answer(m *message) {
-	if _, ok := c.given[*m.ID]; ok {
-		delete(c.given, *m.ID)
+	if _, ok := c.inFlight[*m.ID]; ok {
+		delete(c.inFlight, *m.ID)
 		c.wakeWriter()
 	}
 	ch := c.pending[*m.ID]
 	if ch == nil {
-		return // its caller went away
+		return // the caller has given up
 	}
 	delete(c.pending, *m.ID)
 	r := reply{value: m.Return}

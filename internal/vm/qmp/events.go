@@ -6,14 +6,14 @@ import (
 	"sync/atomic"
 )
 
-// maxBehind is how much of events may wait for a subscription, in bytes: a QEMU that its guest has taken over could fill the node's memory with them.
+// maxBehind bounds a subscription's backlog in bytes. A compromised QEMU could otherwise fill the node's memory with
+// events.
 const maxBehind = 4 << 20
 
-// node is one event in a list that grows at its tail. A subscription holds the
-// node it has to deliver next, so what everybody has read is garbage, and a slow
-// reader costs memory and nothing else.
+// node is an element of the event list, which grows at its tail. A subscription holds only the node that it delivers
+// next, so events that all have read are garbage collected, and a slow subscriber costs only memory.
 type node struct {
-	ready chan struct{} // closed when event and next are set, or over is
+	ready chan struct{} // closed when event and next, or over, are set
 	event Event
 	next  *node
 	over  bool
@@ -45,12 +45,11 @@ func (c *Conn) publish(ev Event) error {
 	return nil
 }
 
-// Subscribe returns a channel with every event that arrives from now on, in
-// order and without a loss: what is not received yet is kept, and the connection ends if
-// that is more than 4 MiB. The channel is closed when ctx ends, on Close, and after the last event of
-// a connection that is over. End ctx when no longer receiving.
+// Subscribe returns a channel that delivers all future events in order, without loss. Undelivered events are buffered,
+// and the connection fails if they exceed 4 MiB. The channel is closed when ctx ends, on Close, and after the last
+// event of an ended connection. Cancel ctx when you stop receiving.
 //
-// An event says that something changed: subscribe first, then ask for the state.
+// Events report only changes, so subscribe first and then query the state.
 func (c *Conn) Subscribe(ctx context.Context) <-chan Event {
 	out := make(chan Event)
 	c.mu.Lock()

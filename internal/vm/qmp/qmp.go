@@ -1,14 +1,11 @@
-// Package qmp is a client of the QEMU Machine Protocol, the JSON dialogue over
-// which a running QEMU is controlled and tells what happens to it.
+// Package qmp is a client for the QEMU Machine Protocol, the JSON protocol that controls a running QEMU and delivers
+// its events.
 //
-// It knows messages, not their meaning: which commands make up a start or a
-// migration is decided in internal/vm/qemu and internal/agent/protocol/qemumigrate. Package
-// qmptest is a fake QEMU to test them with.
+// It transports messages without interpreting them. The commands for a start or a migration are in internal/vm/qemu and
+// internal/agent/protocol/qemumigrate. Package qmptest provides a fake QEMU for testing those.
 //
-// Invariants: a message is written whole or the connection is over, so a
-// context that ends never damages the connection; the reader never waits for
-// whoever consumes events, and no event that arrives while a subscription
-// exists is lost. Start reading with [Conn].
+// Invariants: a message is written completely or the connection ends, so cancelling a context never corrupts the
+// connection. The reader never blocks on a subscriber, and a subscriber misses no event. Start reading with [Conn].
 package qmp
 
 import (
@@ -22,28 +19,28 @@ import (
 	"time"
 )
 
-// ErrClosed is in the chain of every error that a connection returns after it
-// ended, whoever ended it. Its usual meaning is that QEMU is gone.
+// ErrClosed is wrapped by every error that a connection returns after it has ended for any reason. It usually means
+// that QEMU has exited.
 var ErrClosed = errors.New("QMP connection closed")
 
-// Error is QEMU's refusal of a command; the connection goes on.
+// Error is an error response of QEMU. The connection stays usable.
 type Error struct {
 	Class string `json:"class"` // "GenericError", "CommandNotFound", "DeviceNotFound" …
-	Desc  string `json:"desc"`  // QEMU's sentence
+	Desc  string `json:"desc"`  // human-readable description
 }
 
 func (e *Error) Error() string { return e.Desc }
 
-// Event is something QEMU reports by itself, such as STOP, SHUTDOWN or MIGRATION.
+// Event is an asynchronous QMP event, such as STOP, SHUTDOWN or MIGRATION.
 type Event struct {
 	Name string
 	// Data is the event's JSON object, nil if it has none.
 	Data json.RawMessage
-	// Time is QEMU's own wall clock, in microseconds since 1970 at its finest.
+	// Time is QEMU's wall clock time, with microsecond resolution.
 	Time time.Time
 }
 
-// Version is the version of QEMU that the greeting states.
+// Version is the QEMU version from the greeting.
 type Version struct {
 	Major int `json:"major"`
 	Minor int `json:"minor"`
@@ -58,9 +55,8 @@ func (v Version) AtLeast(major, minor int) bool {
 	return v.Major > major || v.Major == major && v.Minor >= minor
 }
 
-// Dial connects to the monitor socket at path, waits for the greeting and
-// negotiates. QEMU talks to one client at a time: while another one is
-// connected, Dial waits until ctx ends. The caller closes the connection.
+// Dial connects to the monitor socket at path, waits for the greeting and negotiates capabilities. QEMU serves one
+// client at a time, so Dial blocks while another is connected, until ctx ends. The caller closes the connection.
 func Dial(ctx context.Context, path string) (*Conn, error) {
 	var d net.Dialer
 	c, err := d.DialContext(ctx, "unix", path)
@@ -70,18 +66,17 @@ func Dial(ctx context.Context, path string) (*Conn, error) {
 	return NewConn(ctx, c)
 }
 
-// NewConn speaks QMP over rw, which it owns from now on, and closes it when the
-// negotiation does not succeed before ctx ends.
+// NewConn negotiates QMP over rw and takes ownership of it. It closes rw if the negotiation fails or ctx ends first.
 func NewConn(ctx context.Context, rw io.ReadWriteCloser) (*Conn, error) {
 	c := &Conn{
-		rw:      rw,
-		done:    make(chan struct{}),
-		closed:  make(chan struct{}),
-		wake:    make(chan struct{}, 1),
-		greeted: make(chan struct{}),
-		pending: map[uint64]chan reply{},
-		given:   map[uint64]bool{},
-		tail:    newNode(),
+		rw:       rw,
+		done:     make(chan struct{}),
+		closed:   make(chan struct{}),
+		wake:     make(chan struct{}, 1),
+		greeted:  make(chan struct{}),
+		pending:  map[uint64]chan reply{},
+		inFlight: map[uint64]bool{},
+		tail:     newNode(),
 
 		subscriptions: map[*atomic.Int64]struct{}{},
 	}
@@ -105,7 +100,7 @@ func (c *Conn) negotiate(ctx context.Context) error {
 	return c.Execute(ctx, "qmp_capabilities", c.capabilities(), nil)
 }
 
-// outOfBand is the only capability that there is.
+// outOfBand is the only capability that QMP defines.
 const outOfBand = "oob"
 
 func (c *Conn) capabilities() any {

@@ -92,7 +92,7 @@ func TestARefusalIsAnErrorWithItsClass(t *testing.T) {
 
 func TestAnswersFindTheirCommandsWhateverTheOrder(t *testing.T) {
 	ours, theirs := net.Pipe()
-	go func() { // a QEMU that answers twenty commands, each four backwards
+	go func() { // a QEMU that responds to twenty commands, in reverse order in groups of four
 		enc, dec := json.NewEncoder(theirs), json.NewDecoder(theirs)
 		_ = enc.Encode(map[string]any{"QMP": map[string]any{}})
 		var ids []int
@@ -149,13 +149,13 @@ func TestAContextThatEndsLeavesTheConnectionUsable(t *testing.T) {
 	}
 }
 
-// A QEMU that hangs in one command and has many others to answer takes one that is to be carried out at once.
+// An out-of-band command gets through while QEMU is blocked in one command and many others are queued.
 func TestACommandOutOfBandWaitsForNoOther(t *testing.T) {
 	ours, theirs := net.Pipe()
 	go func() {
 		enc, dec := json.NewEncoder(theirs), json.NewDecoder(theirs)
 		_ = enc.Encode(json.RawMessage(`{"QMP":{"capabilities":["oob"]}}`))
-		for waiting := 0; waiting < 8; { // then it would read nothing more
+		for waiting := 0; waiting < 8; { // at eight, QEMU would stop reading
 			var cmd struct {
 				ID      int    `json:"id"`
 				Execute string `json:"execute"`
@@ -206,7 +206,7 @@ func TestNoEventIsLostWhenNobodyReads(t *testing.T) {
 			q.Event("MIGRATION", map[string]int{"n": i})
 		}
 		synctest.Wait()
-		// The reader went on: commands are answered.
+		// The reader is not blocked: commands still complete.
 		if err := c.Execute(ctx, "query-status", nil, nil); err != nil {
 			t.Fatal(err)
 		}
@@ -276,7 +276,7 @@ func TestTheEndOfQEMUEndsEverything(t *testing.T) {
 		t.Errorf("the reason: %v", c.Err())
 	}
 	if _, open := <-events; open {
-		t.Error("the subscription goes on")
+		t.Error("the subscription is still open")
 	}
 }
 
@@ -290,7 +290,7 @@ func TestCloseTwiceIsOnceAndEndsSubscriptions(t *testing.T) {
 	}
 	for _, ch := range []<-chan qmp.Event{before, c.Subscribe(t.Context())} {
 		if _, open := <-ch; open {
-			t.Error("a subscription goes on")
+			t.Error("a subscription is still open")
 		}
 	}
 }
@@ -312,13 +312,12 @@ func TestWhatIsNoQMPEndsTheConnectionWithAReason(t *testing.T) {
 	}
 }
 
-// stream is a recorded QEMU: it returns what QEMU sent in pieces, and never ahead
-// of the commands that were answered.
+// stream replays QEMU's recorded output in pieces, and never sends a response before its command.
 type stream struct {
 	mu     sync.Mutex
 	cond   *sync.Cond
 	data   []byte
-	gates  []gate // from which offset on how many commands must have come
+	gates  []gate // the number of commands required before each offset
 	read   int
 	got    int
 	size   func() int
@@ -377,7 +376,7 @@ func (s *stream) Close() error {
 
 const session = "testdata/session.txt"
 
-// record makes a session of 500 lines with the fake: commands, refusals, events, a migration.
+// record records a 500-line session with the fake: commands, errors, events and a migration.
 func record(t *testing.T) {
 	t.Helper()
 	var b bytes.Buffer
@@ -398,7 +397,7 @@ func record(t *testing.T) {
 		}
 		defer cb.Close()
 		do := func(c *qmp.Conn, command, args string) {
-			_ = c.Execute(t.Context(), command, json.RawMessage(args), nil) // refusals belong to the session
+			_ = c.Execute(t.Context(), command, json.RawMessage(args), nil) // errors are part of the session
 			synctest.Wait()
 		}
 		addr := `{"channels":[{"channel-type":"main","addr":{"transport":"socket","type":"inet","host":"127.0.0.1","port":"40001"}}]}`
@@ -425,7 +424,7 @@ func record(t *testing.T) {
 	}
 }
 
-// parse plays the session to a Conn and returns everything it understood.
+// parse replays the session to a Conn and returns everything that it decoded.
 func parse(t *testing.T, recorded string, size func() int) (transcript []string) {
 	t.Helper()
 	var data []byte
@@ -503,7 +502,7 @@ func TestARecordedSessionParsesTheSameHoweverItIsSplit(t *testing.T) {
 			recorded := renumber(t, recorded, big)
 			whole := parse(t, recorded, func() int { return 1 << 30 })
 			if n := len(whole); n < 290 {
-				t.Fatalf("only %d things understood", n)
+				t.Fatalf("only %d messages decoded", n)
 			}
 			if diff := cmp.Diff(whole, parse(t, recorded, c.size)); diff != "" {
 				t.Error(diff)
@@ -512,7 +511,7 @@ func TestARecordedSessionParsesTheSameHoweverItIsSplit(t *testing.T) {
 	}
 }
 
-// renumber inserts the big answer into the middle of the session and counts the ids anew.
+// renumber inserts the big response in the middle of the session and renumbers the IDs.
 func renumber(t *testing.T, recorded string, big []byte) string {
 	t.Helper()
 	lines := strings.SplitAfter(recorded, "\n")
@@ -564,21 +563,21 @@ func TestAFakeThatSendsByteByByteIsUnderstood(t *testing.T) {
 	}
 }
 
-// heard is a command as QEMU reads it.
-type heard struct {
+// received is a command as QEMU reads it.
+type received struct {
 	Execute string `json:"execute"`
 	ID      uint64 `json:"id"`
 }
 
-// slowQEMU hands on what it hears at path, and answers the commands that it is told to.
-func slowQEMU(t *testing.T, path string) (commands <-chan heard, answer func(heard)) {
+// slowQEMU listens at path, passes on the commands it receives, and responds only when answer is called.
+func slowQEMU(t *testing.T, path string) (commands <-chan received, answer func(received)) {
 	t.Helper()
 	l, err := net.Listen("unix", path)
 	if err != nil {
 		t.Fatal(err)
 	}
 	t.Cleanup(func() { _ = l.Close() })
-	all, conns := make(chan heard, 10), make(chan net.Conn, 1)
+	all, conns := make(chan received, 10), make(chan net.Conn, 1)
 	go func() {
 		conn, err := l.Accept()
 		if err != nil {
@@ -588,7 +587,7 @@ func slowQEMU(t *testing.T, path string) (commands <-chan heard, answer func(hea
 		conns <- conn
 		_, _ = io.WriteString(conn, `{"QMP": {"version": {"qemu": {"major": 10, "minor": 0, "micro": 2}}, "capabilities": []}}`)
 		for in := json.NewDecoder(conn); ; {
-			var c heard
+			var c received
 			if in.Decode(&c) != nil {
 				return
 			}
@@ -599,7 +598,7 @@ func slowQEMU(t *testing.T, path string) (commands <-chan heard, answer func(hea
 			all <- c
 		}
 	}()
-	return all, func(c heard) {
+	return all, func(c received) {
 		conn := <-conns
 		_, _ = fmt.Fprintf(conn, `{"return": {}, "id": %d}`, c.ID)
 		conns <- conn
@@ -614,7 +613,7 @@ func TestASecondFileWaitsForTheAnswerToTheFirstThoughNobodyElseDoes(t *testing.T
 		t.Fatal(err)
 	}
 	defer c.Close()
-	next := func(want string) heard {
+	next := func(want string) received {
 		t.Helper()
 		got := <-commands
 		if got.Execute != want {
@@ -644,7 +643,7 @@ func TestASecondFileWaitsForTheAnswerToTheFirstThoughNobodyElseDoes(t *testing.T
 		t.Errorf("a second file: %v", err)
 	}
 	other := give(t.Context(), nil, "query-status")
-	answer(next("query-status")) // what has no file does not wait
+	answer(next("query-status")) // a command without a file does not wait
 	answer(first)
 	second := give(t.Context(), file, "getfd")
 	answer(next("getfd"))

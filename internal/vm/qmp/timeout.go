@@ -7,8 +7,8 @@ import (
 
 type timeoutKey struct{}
 
-// WithCommandTimeout gives each command below ctx that much time, instead of the few seconds that are usual. It is for
-// long work that should rather wait for a QEMU that is blocked on its storage than start over.
+// WithCommandTimeout raises the timeout of each command under ctx from the usual few seconds. It is for long operations
+// that should wait for a QEMU blocked on storage I/O rather than start over.
 func WithCommandTimeout(ctx context.Context, timeout time.Duration) context.Context {
 	return context.WithValue(ctx, timeoutKey{}, timeout)
 }

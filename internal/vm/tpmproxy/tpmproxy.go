@@ -1,8 +1,8 @@
-// Package tpmproxy sits between QEMU and swtpm, for a TPM whose state is replicated. swtpm keeps its state in memory
-// then, and the proxy writes it to the volume through a storage daemon.
+// Package tpmproxy sits between QEMU and swtpm for a TPM whose state is replicated. swtpm then keeps its state in
+// memory, and the proxy writes it to the volume through a storage daemon.
 //
-// Invariant: no response of the TPM reaches QEMU before the state that it left is durable. swtpm's own flushes would
-// not do, because they can miss the last page of the state. Start reading with [Run].
+// Invariant: a TPM response reaches QEMU only after the resulting state is durable. swtpm's own flushes are not enough,
+// because they can miss the last page of the state. Start reading with [Run].
 package tpmproxy
 
 import (
@@ -91,7 +91,8 @@ type proxy struct {
 	saved []byte
 }
 
-// Run passes messages on until a channel is closed or the volume fails. The process then exits, which ends the others.
+// Run relays messages until a channel is closed or the volume fails. The caller must then exit, which closes the other
+// channels.
 func Run(qemu, tpm *net.UnixConn, state io.ReaderAt, volume Volume) error {
 	p := &proxy{state: state, volume: volume, ended: make(chan error, 1)}
 	p.connect(qemu, tpm)
@@ -134,7 +135,7 @@ func (p *proxy) passRequests(qemu, tpm *net.UnixConn) error {
 	}
 }
 
-// passChannel sends a request with a channel to this proxy in place of the one in rights.
+// passChannel forwards a request, replacing the descriptor in rights with a channel to this proxy.
 func (p *proxy) passChannel(tpm *net.UnixConn, request, rights []byte) error {
 	messages, err := unix.ParseSocketControlMessage(rights)
 	if err != nil || len(messages) != 1 {

@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// gatedVolume reports what it has at each flush, and completes that with the next result.
+// gatedVolume reports its content at each flush, and blocks the flush until it receives a result.
 type gatedVolume struct {
 	content []byte
 	flushes chan []byte

@@ -1,5 +1,5 @@
-// Package qgatest is a guest agent with bad manners, for the tests of those who talk to one: it can be silent, late, talk in single
-// bytes, or say things that nobody asked for. It has no guest behind it. Start with [Start].
+// Package qgatest provides a misbehaving guest agent for tests. It can hang, respond late, send single bytes or send
+// unsolicited data. There is no guest behind it. Start reading with [Start].
 package qgatest
 
 import (
@@ -12,58 +12,58 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// Agent is a fake agent behind a fake port. Like QEMU's port it serves one connection at a time, and what was
-// answered too late stays in it for the next one. Its methods are safe for concurrent use.
+// Agent is a fake agent behind a fake port. Like QEMU's port, it serves one connection at a time and delivers late
+// responses to the next connection. Its methods are safe for concurrent use.
 type Agent struct {
 	wg sync.WaitGroup
 
 	mu       sync.Mutex
 	handlers map[string]qga.Handler
 	commands []string
-	silent   bool
-	held     []byte // what it would have said while it was silent
-	before   []byte // what it says at the beginning of a connection
+	hung     bool
+	held     []byte // responses withheld while hung
+	before   []byte // sent before the next response
 	split    bool
 	conns    map[net.Conn]bool
 	closed   bool
 	listener net.Listener
 }
 
-// Start returns an agent that answers pings, infos and synchronizations.
+// Start returns an agent that responds to ping, info and sync commands.
 func Start() *Agent { return &Agent{handlers: map[string]qga.Handler{}, conns: map[net.Conn]bool{}} }
 
-// Handle sets what a command does.
+// Handle sets the handler of a command.
 func (a *Agent) Handle(command string, h qga.Handler) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.handlers[command] = h
 }
 
-// Silence makes the agent hang, or go on: then the next connection gets all that it did not say.
+// SetUnresponsive makes the agent hang or resume. After it resumes, the next connection gets all withheld responses.
 func (a *Agent) Silence(on bool) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
-	if a.silent && !on {
+	if a.hung && !on {
 		a.before, a.held = append(a.before, a.held...), nil
 	}
-	a.silent = on
+	a.hung = on
 }
 
-// Rubbish is said at the beginning of the next connection.
+// InjectGarbage makes the agent send b at the start of the next connection.
 func (a *Agent) Rubbish(b []byte) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.before = append(a.before, b...)
 }
 
-// Split makes the agent send each byte by itself.
+// Split makes the agent send one byte at a time.
 func (a *Agent) Split() {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	a.split = true
 }
 
-// Commands lists what was asked, synchronizations left out.
+// Commands lists the commands received, except for sync commands.
 func (a *Agent) Commands() []string {
 	a.mu.Lock()
 	defer a.mu.Unlock()
@@ -77,7 +77,7 @@ func (a *Agent) Dial(context.Context) (net.Conn, error) {
 	return theirs, nil
 }
 
-// Client asks this agent over pipes.
+// Client returns a client that connects to this agent over pipes.
 func (a *Agent) Client() *qga.Client { return qga.New(a.Dial) }
 
 // Listen serves a unix socket.
@@ -102,7 +102,7 @@ func (a *Agent) Listen(ctx context.Context, path string) error {
 	return nil
 }
 
-// Close ends everything and waits for it.
+// Close closes the listener and all connections, and waits for their goroutines.
 func (a *Agent) Close() {
 	a.mu.Lock()
 	a.closed = true
@@ -125,7 +125,7 @@ func (a *Agent) serve(c net.Conn) {
 	}
 	a.conns[c] = true
 	a.wg.Go(func() {
-		s := &qga.Server{Version: "fake", Handlers: a.note()}
+		s := &qga.Server{Version: "fake", Handlers: a.recordingHandlers()}
 		_ = s.Serve(port{a, c}) // the client has gone
 		a.mu.Lock()
 		delete(a.conns, c)
@@ -134,8 +134,8 @@ func (a *Agent) serve(c net.Conn) {
 	})
 }
 
-// note wraps the handlers so that what was asked is known.
-func (a *Agent) note() map[string]qga.Handler {
+// recordingHandlers returns the handlers, wrapped to record each command.
+func (a *Agent) recordingHandlers() map[string]qga.Handler {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	all := map[string]qga.Handler{}
@@ -166,7 +166,7 @@ func (p port) Read(b []byte) (int, error) { return p.c.Read(b) }
 
 func (p port) Write(b []byte) (int, error) {
 	p.a.mu.Lock()
-	if p.a.silent {
+	if p.a.hung {
 		p.a.held = append(p.a.held, b...)
 		p.a.mu.Unlock()
 		return len(b), nil

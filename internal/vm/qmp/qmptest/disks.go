@@ -6,23 +6,23 @@ import (
 	"time"
 )
 
-// A disk that each node has for itself, as QEMU 10 copies it to another process over NBD. In the room it is one number: which state of the guest
-// was the last whose writes it has.
+// This file models node-local disks, which QEMU 10 mirrors to another process over NBD. A disk is a single number: the
+// latest guest state whose writes it contains.
 
-// diskCopy is a blockdev-mirror.
-type diskCopy struct {
+// diskMirror is a blockdev-mirror job.
+type diskMirror struct {
 	id     string
 	target *QEMU
-	status string // as query-jobs says
+	status string // as in query-jobs
 	reason string
 	blocks bool // its mode is write-blocking
-	lacks  bool // it copies what is written from now on, and the target lacked something
+	lacks  bool // only new writes are mirrored, and the target lacks older ones
 }
 
-// copyTakes is how long a disk is copied until what is left is what the guest writes.
-const copyTakes = 10 * time.Millisecond
+// mirrorDuration is the duration of a mirror's initial pass.
+const mirrorDuration = 10 * time.Millisecond
 
-// SetLocal gives each node a disk of its own, where there was one for all. All are of the present.
+// SetLocal replaces the shared disk with one up-to-date local disk per node.
 func (r *Room) SetLocal() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -32,23 +32,23 @@ func (r *Room) SetLocal() {
 	}
 }
 
-// BreakCopies ends all copies of disks as a full storage does. What else goes over is not touched.
+// BreakMirrors fails all disk mirrors as a full storage would. The memory stream is not affected.
 func (r *Room) BreakCopies() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, q := range r.qemus {
-		if c := q.copyLocked(); c != nil && c.status != "concluded" {
+		if c := q.mirrorLocked(); c != nil && c.status != "concluded" {
 			c.status, c.reason = "concluded", "No space left on device"
 		}
 	}
 }
 
-// CatchUp gives the target of a mirror of new writes the older ones, and reports whether it could be reached.
+// CatchUp copies the older writes to the target of a sync=none mirror, and reports whether the target was reachable.
 func (q *QEMU) CatchUp() bool {
-	q.room.at(q, "changes copied")
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
-	c := q.copyLocked()
+	q.cluster.at(q, "changes copied")
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
+	c := q.mirrorLocked()
 	if c == nil || c.status == "concluded" {
 		return false
 	}
@@ -56,9 +56,9 @@ func (q *QEMU) CatchUp() bool {
 	return true
 }
 
-// Socket gives the process a socket for disks that come, and returns its port.
+// Socket gives the process a socket for incoming disks, and returns its port.
 func (q *QEMU) Socket() string {
-	r := q.room
+	r := q.cluster
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.nextPort++
@@ -67,21 +67,21 @@ func (q *QEMU) Socket() string {
 	return port
 }
 
-// wroteLocked: the guest has stopped, and its disk has what it wrote; so has the copy, if there is one.
-func (q *QEMU) wroteLocked() {
-	r := q.room
+// flushLocked records that the guest has stopped and its writes are on its disk, and on the target of a ready mirror.
+func (q *QEMU) flushLocked() {
+	r := q.cluster
 	if r.disks == nil {
 		return
 	}
 	r.disks[q.Name] = r.head
-	if c := q.copyLocked(); c != nil && c.status == "ready" && !c.lacks {
+	if c := q.mirrorLocked(); c != nil && c.status == "ready" && !c.lacks {
 		r.disks[c.target.Name] = r.head
 	}
 }
 
-// checkDiskLocked says what is wrong with the disk of a guest that begins to run.
+// checkDiskLocked returns the violation, if any, of running the guest on its disk.
 func (q *QEMU) checkDiskLocked() string {
-	r := q.room
+	r := q.cluster
 	if r.disks == nil {
 		return ""
 	}
@@ -89,23 +89,23 @@ func (q *QEMU) checkDiskLocked() string {
 		return q.Name + " runs on a disk that lacks what the guest wrote"
 	}
 	for _, o := range r.qemus {
-		if c := o.copyLocked(); c != nil && c.status != "concluded" && c.target == q {
+		if c := o.mirrorLocked(); c != nil && c.status != "concluded" && c.target == q {
 			return q.Name + " runs on a disk that " + o.Name + " writes"
 		}
 	}
 	return ""
 }
 
-// copyLocked is the copy of the disk as it is now; it has broken off if nothing can go over any more.
-func (q *QEMU) copyLocked() *diskCopy {
-	c := q.copy
-	if c != nil && c.status != "concluded" && (q.dead || c.target.dead || q.room.cut || !c.target.takes) {
+// mirrorLocked returns the disk mirror, after failing it if its connection is broken.
+func (q *QEMU) mirrorLocked() *diskMirror {
+	c := q.mirror
+	if c != nil && c.status != "concluded" && (q.dead || c.target.dead || q.cluster.partitioned || !c.target.servesNBD) {
 		c.status, c.reason = "concluded", "Input/output error"
 	}
 	return c
 }
 
-// onDisks carries out the commands about disks; ok is false for others.
+// onDisks executes the disk commands. ok is false for other commands.
 func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, err error) {
 	var a struct {
 		ID     string `json:"id"`
@@ -121,24 +121,24 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 	if err := parse(args, &a); err != nil {
 		return nil, true, err
 	}
-	r := q.room
+	r := q.cluster
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch command {
 	case "nbd-server-start":
-		q.takes = true
+		q.servesNBD = true
 	case "nbd-server-stop":
-		if !q.takes {
+		if !q.servesNBD {
 			return nil, true, refuse("NBD server not running")
 		}
-		q.takes = false
+		q.servesNBD = false
 	case "block-export-add":
-		if !q.takes {
+		if !q.servesNBD {
 			return nil, true, refuse("NBD server not running")
 		}
 	case "blockdev-add":
 		target := r.sockets[a.Server.Port]
-		if target == nil || target.dead || !target.takes || r.cut {
+		if target == nil || target.dead || !target.servesNBD || r.partitioned {
 			return nil, true, refuse("Failed to connect: Connection refused")
 		}
 		q.remote = target
@@ -146,7 +146,7 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 		q.remote = nil
 	case "query-named-block-nodes":
 		disk := map[string]any{"node-name": "drive-virtio0"}
-		if q.noting {
+		if q.tracking {
 			disk["dirty-bitmaps"] = []any{map[string]any{"name": "sauh-written", "count": 1 << 20}}
 		}
 		nodes := []any{disk}
@@ -155,31 +155,31 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 		}
 		return nodes, true, nil
 	case "block-dirty-bitmap-add":
-		q.noting = true
+		q.tracking = true
 	case "block-dirty-bitmap-remove":
-		q.noting = false
+		q.tracking = false
 	case "query-block-exports":
 		return []any{}, true, nil
 	case "blockdev-mirror":
-		q.copy = &diskCopy{id: a.JobID, target: q.remote, status: "running"}
+		q.mirror = &diskMirror{id: a.JobID, target: q.remote, status: "running"}
 		if a.Sync == "none" {
-			q.copy.status, q.copy.lacks = "ready", true
+			q.mirror.status, q.mirror.lacks = "ready", true
 			break
 		}
-		if a.Speed != 1 { // which lets nothing through until the job is resumed with another speed
+		if a.Speed != 1 { // speed 1 blocks the job until it is resumed with another speed
 			r.wg.Add(1)
-			go q.fill(q.copy)
+			go q.fill(q.mirror)
 		}
 	case "blockdev-reopen", "block-job-set-speed":
 	case "block-job-change", "query-block-jobs":
-		c := q.copyLocked()
+		c := q.mirrorLocked()
 		if c == nil {
 			return []any{}, true, nil
 		}
 		c.blocks = c.blocks || command == "block-job-change"
 		return []any{map[string]any{"device": c.id, "actively-synced": c.blocks && c.status == "ready"}}, true, nil
 	case "job-pause", "job-resume":
-		c := q.copyLocked()
+		c := q.mirrorLocked()
 		if c == nil || c.status == "concluded" {
 			return nil, true, refuse("Job '%s' cannot accept the command", a.ID)
 		}
@@ -192,11 +192,11 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 	case "query-jobs":
 		return q.jobsLocked(), true, nil
 	case "block-job-cancel":
-		return nil, true, q.endCopyLocked(a.Device, a.Force)
+		return nil, true, q.cancelMirrorLocked(a.Device, a.Force)
 	case "job-dismiss":
-		q.copy = nil
+		q.mirror = nil
 	case "migrate-continue":
-		return nil, true, q.goOnLocked()
+		return nil, true, q.continueLocked()
 	default:
 		return nil, false, nil
 	}
@@ -205,7 +205,7 @@ func (q *QEMU) onDisks(command string, args json.RawMessage) (out any, ok bool, 
 
 func (q *QEMU) jobsLocked() any {
 	jobs := []any{}
-	if c := q.copyLocked(); c != nil {
+	if c := q.mirrorLocked(); c != nil {
 		job := map[string]any{"id": c.id, "type": "mirror", "status": c.status, "current-progress": 1, "total-progress": 2}
 		if c.status == "ready" {
 			job["current-progress"] = 2
@@ -218,8 +218,8 @@ func (q *QEMU) jobsLocked() any {
 	return jobs
 }
 
-func (q *QEMU) endCopyLocked(id string, force bool) error {
-	c := q.copyLocked()
+func (q *QEMU) cancelMirrorLocked(id string, force bool) error {
+	c := q.mirrorLocked()
 	switch {
 	case c == nil || c.id != id || c.status == "concluded":
 		return refuse("Block job '%s' not found", id)
@@ -230,34 +230,34 @@ func (q *QEMU) endCopyLocked(id string, force bool) error {
 	return nil
 }
 
-// fill is the first pass of a copy.
-func (q *QEMU) fill(c *diskCopy) {
-	defer q.room.wg.Done()
-	q.sleep(copyTakes)
-	q.room.mu.Lock()
-	if q.copy == c && q.copyLocked().status == "running" {
+// fill runs the initial pass of a mirror.
+func (q *QEMU) fill(c *diskMirror) {
+	defer q.cluster.wg.Done()
+	q.sleep(mirrorDuration)
+	q.cluster.mu.Lock()
+	if q.mirror == c && q.mirrorLocked().status == "running" {
 		c.status = "ready"
 		if !c.lacks {
-			q.room.disks[c.target.Name] = q.room.disks[q.Name]
+			q.cluster.disks[c.target.Name] = q.cluster.disks[q.Name]
 		}
 	}
-	q.room.mu.Unlock()
-	q.room.at(q, "disk copied")
+	q.cluster.mu.Unlock()
+	q.cluster.at(q, "disk copied")
 }
 
-// awaitWord waits where a source has stopped the guest and is not to send the rest by itself.
-func (q *QEMU) awaitWord() {
-	r := q.room
+// awaitContinue blocks a source in pre-switchover until migrate-continue or migrate_cancel.
+func (q *QEMU) awaitContinue() {
+	r := q.cluster
 	r.mu.Lock()
 	if q.mig.status != "pre-switchover" {
 		r.mu.Unlock()
 		return
 	}
-	word := q.mig.word
+	proceed := q.mig.proceed
 	r.mu.Unlock()
-	if word != nil { // otherwise the command has arrived already
+	if proceed != nil { // otherwise the command has arrived already
 		select {
-		case <-word:
+		case <-proceed:
 		case <-q.quit:
 		}
 	}
@@ -269,18 +269,18 @@ func (q *QEMU) awaitWord() {
 	}
 }
 
-func (q *QEMU) goOnLocked() error {
+func (q *QEMU) continueLocked() error {
 	if q.mig.status != "pre-switchover" || q.mig.cancelled {
 		return refuse("Migration not in expected state: pre-switchover")
 	}
-	q.wordLocked()
+	q.signalContinueLocked()
 	return nil
 }
 
-// wordLocked ends awaitWord.
-func (q *QEMU) wordLocked() {
-	if q.mig.word != nil {
-		close(q.mig.word)
-		q.mig.word = nil
+// signalContinueLocked unblocks awaitContinue.
+func (q *QEMU) signalContinueLocked() {
+	if q.mig.proceed != nil {
+		close(q.mig.proceed)
+		q.mig.proceed = nil
 	}
 }

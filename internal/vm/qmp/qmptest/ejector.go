@@ -10,22 +10,22 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// Ports of the hotplug controllers of QEMU's machine type "pc".
+// I/O ports of the ACPI hotplug controllers of the machine type "pc".
 const (
-	portDown   = 0xae04 // PCI slots that are asked to be released
+	portDown   = 0xae04 // PCI slots with a pending unplug request
 	portEject  = 0xae08
-	portSelect = 0xae10 // the bus that the others speak of
-	// Processors and modules of memory: the first port selects one, and the other says what is to become of it.
+	portSelect = 0xae10 // selects the bus for the other ports
+	// For vCPUs and DIMMs, the first port selects a device and the second holds its status and control bits.
 	portCPU, portCPUState       = 0xaf00, 0xaf04
 	portModule, portModuleState = 0x0a00, 0x0a14
-	// Bits of the states.
-	isThere, isAsked, doEject = 1, 4, 8
-	// sizes is how many processors and modules are looked at.
+	// Status and control bits.
+	statusEnabled, statusRemove, doEject = 1, 4, 8
+	// sizes is the number of vCPUs and DIMMs that are polled.
 	sizes = 8
 )
 
-// Eject has a machine that runs no system release each PCI device, processor and module of memory that it is asked to, as a system's ACPI
-// driver does, until the test ends. socket is a monitor that nobody else uses.
+// Eject acts as the ACPI driver of a VM without an OS: until the test ends, it releases each PCI device, vCPU and DIMM
+// that has an unplug request. socket must be an otherwise unused monitor.
 func Eject(t testing.TB, socket string) {
 	t.Helper()
 	conn, err := qmp.Dial(t.Context(), socket)
@@ -33,13 +33,13 @@ func Eject(t testing.TB, socket string) {
 		t.Fatal(err)
 	}
 	ctx, cancel := context.WithCancel(context.Background())
-	ports{ctx, conn}.monitor("o /w 0x%x 0", portCPU) // as a system does before anything else: until then the board releases no processor
+	ports{ctx, conn}.monitor("o /w 0x%x 0", portCPU) // an OS does this first; until then the board cannot unplug vCPUs
 	done := make(chan struct{})
 	go func() {
 		defer close(done)
 		for ctx.Err() == nil && conn.Err() == nil {
 			for bus := range 4 {
-				ejectAsked(ctx, conn, bus)
+				ejectRequested(ctx, conn, bus)
 			}
 			for n := range sizes {
 				ejectSize(ctx, conn, portCPU, portCPUState, n)
@@ -54,15 +54,15 @@ func Eject(t testing.TB, socket string) {
 	t.Cleanup(func() { cancel(); <-done; _ = conn.Close() })
 }
 
-// ports are the machine's, spoken to by its monitor. What fails reads as 0.
+// ports accesses the VM's I/O ports through its monitor. A failed read returns 0.
 type ports struct {
-	ctx  context.Context //nolint:containedctx // one look's
+	ctx  context.Context //nolint:containedctx // short-lived helper
 	conn *qmp.Conn
 }
 
-func (p ports) monitor(format string, args ...any) (said string) {
-	_ = p.conn.Execute(p.ctx, "human-monitor-command", map[string]string{"command-line": fmt.Sprintf(format, args...)}, &said)
-	return said
+func (p ports) monitor(format string, args ...any) (output string) {
+	_ = p.conn.Execute(p.ctx, "human-monitor-command", map[string]string{"command-line": fmt.Sprintf(format, args...)}, &output)
+	return output
 }
 
 // read reads a port; size is "b" or "w".
@@ -72,7 +72,7 @@ func (p ports) read(size string, port int) (value uint32) {
 	return value
 }
 
-func ejectAsked(ctx context.Context, conn *qmp.Conn, bus int) {
+func ejectRequested(ctx context.Context, conn *qmp.Conn, bus int) {
 	p := ports{ctx, conn}
 	p.monitor("o /w 0x%x %d", portSelect, bus)
 	slots := p.read("w", portDown)
@@ -83,11 +83,11 @@ func ejectAsked(ctx context.Context, conn *qmp.Conn, bus int) {
 	}
 }
 
-// ejectSize releases processor or module n if it is asked to.
+// ejectSize releases vCPU or DIMM n if it has an unplug request.
 func ejectSize(ctx context.Context, conn *qmp.Conn, choose, state, n int) {
 	p := ports{ctx, conn}
 	p.monitor("o /w 0x%x %d", choose, n)
-	if is := p.read("b", state); is&isThere != 0 && is&isAsked != 0 && is != 0xff { // where nothing is all bits are set
+	if is := p.read("b", state); is&statusEnabled != 0 && is&statusRemove != 0 && is != 0xff { // an absent port reads as all ones
 		p.monitor("o /b 0x%x %d", state, doEject)
 	}
 }

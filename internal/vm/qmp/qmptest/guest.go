@@ -9,20 +9,20 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// migration is what query-migrate tells.
+// migration is the state that query-migrate reports.
 type migration struct {
-	status    string
-	reason    string
-	rounds    int
-	remaining int64
-	pages     int64
-	sent      int64
-	cancelled bool
-	leap      bool // the switch to post-copy was asked for
-	leapt     bool // and made
-	snapped   bool // an end of its tunnel is lost
-	// word is closed when a source that waits before it sends the rest may go on.
-	word chan struct{}
+	status            string
+	reason            string
+	rounds            int
+	remaining         int64
+	pages             int64
+	sent              int64
+	cancelled         bool
+	postcopyRequested bool
+	postcopy          bool // the switch to post-copy has happened
+	tunnelBroken      bool // one end of the tunnel is gone
+	// proceed is closed when a source in pre-switchover may continue.
+	proceed chan struct{}
 }
 
 const totalRAM = 256 << 20
@@ -38,8 +38,8 @@ func (q *QEMU) execute(command string, args json.RawMessage) (any, error) {
 	case "migrate-start-postcopy":
 		return nil, q.startPostcopy()
 	case "query-status":
-		q.room.mu.Lock()
-		defer q.room.mu.Unlock()
+		q.cluster.mu.Lock()
+		defer q.cluster.mu.Unlock()
 		return map[string]any{"status": q.status, "running": q.status == "running"}, nil
 	case "query-version":
 		return map[string]any{"qemu": map[string]int{"major": 10, "minor": 0, "micro": 2}, "package": "fake"}, nil
@@ -50,8 +50,8 @@ func (q *QEMU) execute(command string, args json.RawMessage) (any, error) {
 	case "stop":
 		return nil, q.stop()
 	case "blockdev-set-active":
-		q.room.mu.Lock()
-		defer q.room.mu.Unlock()
+		q.cluster.mu.Lock()
+		defer q.cluster.mu.Unlock()
 		return nil, q.activateLocked()
 	case "migrate-set-capabilities":
 		return nil, q.setCapabilities(args)
@@ -64,21 +64,21 @@ func (q *QEMU) execute(command string, args json.RawMessage) (any, error) {
 	case "migrate":
 		return nil, q.migrate(args)
 	case "migrate_cancel":
-		q.room.mu.Lock()
-		defer q.room.mu.Unlock()
-		if q.mig.leapt && q.mig.status != "device" {
+		q.cluster.mu.Lock()
+		defer q.cluster.mu.Unlock()
+		if q.mig.postcopy && q.mig.status != "device" {
 			return nil, refuse("Postcopy migration in progress, cannot cancel.")
 		}
 		q.mig.cancelled = true
-		q.wordLocked()
+		q.signalContinueLocked()
 		return nil, nil
 	}
 	return nil, &qmp.Error{Class: "CommandNotFound", Desc: "The command " + command + " has not been found"}
 }
 
 func (q *QEMU) cont() error {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	switch q.status {
 	case "running":
 		return nil
@@ -88,7 +88,7 @@ func (q *QEMU) cont() error {
 	case "finish-migrate":
 		return refuse("Migration is not finalized yet")
 	}
-	if q.takes {
+	if q.servesNBD {
 		return refuse("Permission conflict on node 'drive-virtio0'")
 	}
 	if err := q.activateLocked(); err != nil {
@@ -101,7 +101,7 @@ func (q *QEMU) cont() error {
 
 // activateLocked takes the image locks, as an activation of the block devices does.
 func (q *QEMU) activateLocked() error {
-	for _, o := range q.room.qemus {
+	for _, o := range q.cluster.qemus {
 		if o != q && o.locked && !o.dead {
 			return refuse("Failed to get \"write\" lock: Is another process using the image?")
 		}
@@ -111,8 +111,8 @@ func (q *QEMU) activateLocked() error {
 }
 
 func (q *QEMU) stop() error {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	if q.status == "running" {
 		q.setLocked("paused")
 		q.eventLocked("STOP", nil)
@@ -130,8 +130,8 @@ func (q *QEMU) setCapabilities(args json.RawMessage) error {
 	if err := parse(args, &a); err != nil {
 		return err
 	}
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	for _, c := range a.Capabilities {
 		q.caps[c.Capability] = c.State
 	}
@@ -143,8 +143,8 @@ func (q *QEMU) setParameters(args json.RawMessage) error {
 	if err := parse(args, &a); err != nil {
 		return err
 	}
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	for k, v := range a {
 		q.params[k] = v
 	}
@@ -153,14 +153,14 @@ func (q *QEMU) setParameters(args json.RawMessage) error {
 
 // Parameter returns a migration parameter as it was last set.
 func (q *QEMU) Parameter(name string) any {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	return q.params[name]
 }
 
 func (q *QEMU) queryMigrate() any {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	m := map[string]any{}
 	if q.mig.status != "" {
 		m["status"] = q.mig.status
@@ -189,7 +189,7 @@ type channels struct {
 		Addr struct {
 			Host  string `json:"host"`
 			Port  string `json:"port"`
-			Name  string `json:"str"` // of a socket that was handed over
+			Name  string `json:"str"` // name of a passed socket
 			MPTCP bool   `json:"mptcp"`
 		} `json:"addr"`
 	} `json:"channels"`
@@ -203,7 +203,7 @@ func (c channels) address(port func() string) (string, error) {
 		return name, nil
 	}
 	if c.Channels[0].Addr.MPTCP {
-		return "", refuse("Parameter 'mptcp' is unexpected") // as of a QEMU that was built without
+		return "", refuse("Parameter 'mptcp' is unexpected") // like a QEMU built without MPTCP
 	}
 	p := c.Channels[0].Addr.Port
 	if p == "0" {
@@ -217,7 +217,7 @@ func (q *QEMU) listen(args json.RawMessage) error {
 	if err := parse(args, &a); err != nil {
 		return err
 	}
-	r := q.room
+	r := q.cluster
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if q.status != "inmigrate" {
@@ -254,7 +254,7 @@ func (q *QEMU) migrate(args json.RawMessage) error {
 	if err != nil {
 		return err
 	}
-	r := q.room
+	r := q.cluster
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if q.mig.status == "active" || q.mig.status == "setup" {
@@ -273,7 +273,7 @@ func (q *QEMU) migrate(args json.RawMessage) error {
 
 // transfer is the source's migration thread.
 func (q *QEMU) transfer(target *QEMU) {
-	r := q.room
+	r := q.cluster
 	defer r.wg.Done()
 	q.sleep(time.Millisecond)
 	if !q.connect(target) {
@@ -282,35 +282,35 @@ func (q *QEMU) transfer(target *QEMU) {
 	r.at(q, "migrating")
 	for {
 		r.mu.Lock()
-		pace := r.pace
+		timing := r.timing
 		r.mu.Unlock()
-		q.sleep(pace.Round)
-		if again := q.round(target, pace); !again {
+		q.sleep(timing.Round)
+		if again := q.round(target, timing); !again {
 			break
 		}
 	}
 	r.at(q, "stopped")
-	q.awaitWord()
+	q.awaitContinue()
 	r.mu.Lock()
-	pace := r.pace
+	timing := r.timing
 	r.mu.Unlock()
-	q.sleep(pace.Switch)
-	if q.leaps() {
-		q.land(target, pace)
+	q.sleep(timing.Switch)
+	if q.inPostcopy() {
+		q.runPostcopy(target, timing)
 		return
 	}
 	if q.lastByte(target) {
-		q.complete(target, pace)
+		q.complete(target, timing)
 	}
 }
 
-func (q *QEMU) leaps() bool {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
-	return q.mig.leapt
+func (q *QEMU) inPostcopy() bool {
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
+	return q.mig.postcopy
 }
 
-// sleep waits, but not longer than the process lives.
+// sleep waits for d, or until the process exits.
 func (q *QEMU) sleep(d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
@@ -321,8 +321,8 @@ func (q *QEMU) sleep(d time.Duration) {
 }
 
 func (q *QEMU) connect(target *QEMU) bool {
-	r := q.room
-	q.outlast(target)
+	r := q.cluster
+	q.waitOutPartition(target)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if target == nil || q.brokenLocked(target) {
@@ -334,13 +334,13 @@ func (q *QEMU) connect(target *QEMU) bool {
 	return true
 }
 
-// brokenLocked reports whether nothing can go over from q any more.
+// brokenLocked reports whether the migration stream from q is broken.
 func (q *QEMU) brokenLocked(target *QEMU) bool {
-	return q.dead || target.dead || q.room.cut || q.mig.cancelled || q.mig.snapped
+	return q.dead || target.dead || q.cluster.partitioned || q.mig.cancelled || q.mig.tunnelBroken
 }
 
-// failLocked ends the migration on both sides. The source resumes by itself if its
-// guest ran, which is what QEMU does and nobody can forbid.
+// failLocked fails the migration on both sides. As in QEMU, the source unconditionally resumes a guest that was
+// running.
 func (q *QEMU) failLocked(target *QEMU, reason string) {
 	if !q.dead {
 		status := "failed"
@@ -364,9 +364,9 @@ func (q *QEMU) failLocked(target *QEMU, reason string) {
 	}
 }
 
-func (q *QEMU) round(target *QEMU, pace Pace) (again bool) {
-	r := q.room
-	q.outlast(target)
+func (q *QEMU) round(target *QEMU, timing Pace) (again bool) {
+	r := q.cluster
+	q.waitOutPartition(target)
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if q.brokenLocked(target) {
@@ -377,19 +377,19 @@ func (q *QEMU) round(target *QEMU, pace Pace) (again bool) {
 	q.mig.pages += q.mig.remaining / 4096
 	q.mig.sent += totalRAM / int64(1+q.mig.rounds)
 	q.mig.remaining = totalRAM / int64(1+q.mig.rounds)
-	still := q.status != "running"
-	if pace.Downtime > 0 && !still { // this guest writes as fast as it is copied
+	paused := q.status != "running"
+	if timing.Downtime > 0 && !paused { // this guest writes as fast as it is copied
 		q.mig.remaining = totalRAM / 2
 	}
 	if q.caps["events"] {
 		q.eventLocked("MIGRATION_PASS", map[string]int{"pass": q.mig.rounds})
 	}
-	if q.mig.leap {
-		q.leapLocked()
+	if q.mig.postcopyRequested {
+		q.switchToPostcopyLocked()
 		return false
 	}
 	limit, _ := q.params["downtime-limit"].(float64)
-	if q.mig.rounds < pace.Rounds || !still && time.Duration(limit)*time.Millisecond < pace.Downtime {
+	if q.mig.rounds < timing.Rounds || !paused && time.Duration(limit)*time.Millisecond < timing.Downtime {
 		return true
 	}
 	q.wasRunning = q.status == "running"
@@ -398,20 +398,19 @@ func (q *QEMU) round(target *QEMU, pace Pace) (again bool) {
 		q.eventLocked("STOP", nil)
 	}
 	if q.caps["pause-before-switchover"] {
-		q.mig.word = make(chan struct{})
+		q.mig.proceed = make(chan struct{})
 		q.migrationLocked("pre-switchover")
 		return false
 	}
 	q.migrationLocked("device")
-	q.locked = false // QEMU gives its images up before the last byte
+	q.locked = false // QEMU releases its images before the last byte
 	return false
 }
 
-// lastByte is the instant at which the last byte is accepted: after it the
-// source cannot fail any more and the target has everything.
+// lastByte delivers the last byte of the stream, after which the target has the complete state.
 func (q *QEMU) lastByte(target *QEMU) bool {
-	r := q.room
-	q.outlast(target)
+	r := q.cluster
+	q.waitOutPartition(target)
 	r.mu.Lock()
 	if q.mig.status != "device" && q.mig.status != "pre-switchover" {
 		r.mu.Unlock()
@@ -428,29 +427,29 @@ func (q *QEMU) lastByte(target *QEMU) bool {
 	return true
 }
 
-func (q *QEMU) complete(target *QEMU, pace Pace) {
-	target.sleep(pace.Load)
-	if pace.Slack < 0 {
+func (q *QEMU) complete(target *QEMU, timing Pace) {
+	target.sleep(timing.Load)
+	if timing.Slack < 0 {
 		q.completeSource(target)
-		q.sleep(-pace.Slack)
+		q.sleep(-timing.Slack)
 		target.completeTarget(q)
 		return
 	}
 	target.completeTarget(q)
-	target.sleep(pace.Slack)
+	target.sleep(timing.Slack)
 	q.completeSource(target)
 }
 
-// completeSource is the end of a source. With a return path it comes only with the target's word: a source that does not get that
-// fails, and goes on by itself, although the target has everything.
+// completeSource finishes the migration on the source. With a return path, the source needs the target's
+// acknowledgement. Without that it fails and resumes, although the target has the complete state.
 func (q *QEMU) completeSource(target *QEMU) {
-	q.outlast(target)
-	q.room.mu.Lock()
+	q.waitOutPartition(target)
+	q.cluster.mu.Lock()
 	if q.dead {
-		q.room.mu.Unlock()
+		q.cluster.mu.Unlock()
 		return
 	}
-	if q.caps["postcopy-ram"] && (q.room.cut || target.dead || q.mig.snapped) {
+	if q.caps["postcopy-ram"] && (q.cluster.partitioned || target.dead || q.mig.tunnelBroken) {
 		q.failLocked(nil, "Unable to read from socket: Connection reset by peer")
 	} else if q.mig.cancelled {
 		// A cancel that comes between the last byte and here makes QEMU resume, although the target has everything.
@@ -460,14 +459,14 @@ func (q *QEMU) completeSource(target *QEMU) {
 		q.mig.remaining = 0
 		q.migrationLocked("completed")
 	}
-	q.room.mu.Unlock()
-	q.room.at(q, "source completed")
+	q.cluster.mu.Unlock()
+	q.cluster.at(q, "source completed")
 }
 
 func (q *QEMU) completeTarget(source *QEMU) {
-	q.room.mu.Lock()
+	q.cluster.mu.Lock()
 	if q.dead {
-		q.room.mu.Unlock()
+		q.cluster.mu.Unlock()
 		return
 	}
 	if !q.caps["late-block-activate"] || q.autostart {
@@ -479,6 +478,6 @@ func (q *QEMU) completeTarget(source *QEMU) {
 		q.setLocked("paused")
 	}
 	q.migrationLocked("completed")
-	q.room.mu.Unlock()
-	q.room.at(q, "target completed")
+	q.cluster.mu.Unlock()
+	q.cluster.at(q, "target completed")
 }

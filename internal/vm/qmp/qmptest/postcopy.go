@@ -2,54 +2,55 @@ package qmptest
 
 import "time"
 
-// Post-copy as QEMU 10 does it: the source stops, the target has the guest at once and stands still because of -S, and the rest of the memory
-// follows. From the switch on the source never goes on again. A process that dies breaks the connection, and so does an end of the tunnel that is lost; a cut network only
-// stalls it.
+// This file models post-copy as in QEMU 10: the source stops, the target takes over the guest immediately and stays
+// paused because of -S, and the remaining memory follows. After the switch, the source never resumes. The death of a
+// process or the loss of a tunnel end breaks the connection; a network partition only stalls it.
 
-// Tunnel is a socket for q that leads to the process which has a port by Socket.
+// Tunnel gives q a socket that leads to the process whose Socket returned port.
 func (q *QEMU) Tunnel(port string) {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
-	q.tunnel = q.room.sockets[port]
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
+	q.tunnel = q.cluster.sockets[port]
 }
 
-// Snap loses an end of each tunnel.
+// BreakTunnels destroys one end of each tunnel.
 func (r *Room) Snap() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, q := range r.qemus {
-		q.mig.snapped = q.tunnel != nil
+		q.mig.tunnelBroken = q.tunnel != nil
 	}
 }
 
-// outlast waits for a network that is cut, where there is a tunnel, which does that for a minute.
-func (q *QEMU) outlast(target *QEMU) {
+// waitOutPartition waits up to a minute for a network partition to heal, as a tunnel does. Without a tunnel it returns
+// immediately.
+func (q *QEMU) waitOutPartition(target *QEMU) {
 	for start := time.Now(); time.Since(start) < time.Minute; q.sleep(time.Second) {
-		q.room.mu.Lock()
-		waits := q.tunnel != nil && q.room.cut && !q.dead && !target.dead && !q.mig.cancelled && !q.mig.snapped
-		q.room.mu.Unlock()
+		q.cluster.mu.Lock()
+		waits := q.tunnel != nil && q.cluster.partitioned && !q.dead && !target.dead && !q.mig.cancelled && !q.mig.tunnelBroken
+		q.cluster.mu.Unlock()
 		if !waits {
 			return
 		}
 	}
 }
 
-// rests is how many steps the rest of the memory takes.
-const rests = 3
+// postcopySteps is the number of steps in which the remaining memory is sent.
+const postcopySteps = 3
 
-// startPostcopy only asks for the switch: a copy that ends before QEMU gets to it ends without one, and nobody says so.
+// startPostcopy only requests the switch. If pre-copy converges first, the migration silently completes without it.
 func (q *QEMU) startPostcopy() error {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	if !q.caps["postcopy-ram"] || q.mig.status == "" || q.mig.status == "none" {
 		return refuse("Start postcopy after migration has been started")
 	}
-	q.mig.leap = true
+	q.mig.postcopyRequested = true
 	return nil
 }
 
-// leapLocked stops the source for the switch.
-func (q *QEMU) leapLocked() {
+// switchToPostcopyLocked stops the source for the switch.
+func (q *QEMU) switchToPostcopyLocked() {
 	q.wasRunning = q.status == "running"
 	q.setLocked("finish-migrate")
 	if q.wasRunning {
@@ -57,13 +58,13 @@ func (q *QEMU) leapLocked() {
 	}
 	q.migrationLocked("device")
 	q.locked = false
-	q.mig.leapt = true
+	q.mig.postcopy = true
 }
 
-// land gives the target the guest, and then its memory.
-func (q *QEMU) land(target *QEMU, pace Pace) {
-	r := q.room
-	q.outlast(target)
+// runPostcopy transfers the device state to the target, and then the remaining memory.
+func (q *QEMU) runPostcopy(target *QEMU, timing Pace) {
+	r := q.cluster
+	q.waitOutPartition(target)
 	r.mu.Lock()
 	if q.brokenLocked(target) {
 		q.failLocked(target, "postcopy_start: Migration stream errored")
@@ -74,18 +75,18 @@ func (q *QEMU) land(target *QEMU, pace Pace) {
 	q.migrationLocked("postcopy-active")
 	r.mu.Unlock()
 	r.at(q, "received")
-	target.sleep(pace.Load)
+	target.sleep(timing.Load)
 	r.mu.Lock()
 	if !target.dead {
 		target.setLocked("paused")
 		target.migrationLocked("postcopy-active")
-		target.hollow = true
+		target.incomplete = true
 	}
 	r.mu.Unlock()
 	r.at(target, "target landed")
-	for sent := 0; sent < rests; {
-		q.sleep(pace.Round)
-		moved, over := q.rest()
+	for sent := 0; sent < postcopySteps; {
+		q.sleep(timing.Round)
+		moved, over := q.sendPages()
 		if over {
 			return
 		}
@@ -94,25 +95,25 @@ func (q *QEMU) land(target *QEMU, pace Pace) {
 			r.at(q, "page")
 		}
 	}
-	q.landed()
+	q.completePostcopy()
 }
 
-// rest sends a part of what is missing, if the two are connected.
-func (q *QEMU) rest() (moved, over bool) {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
-	if q.dead || q.target.dead || q.mig.snapped {
+// sendPages sends part of the remaining memory, if source and target are connected.
+func (q *QEMU) sendPages() (moved, over bool) {
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
+	if q.dead || q.target.dead || q.mig.tunnelBroken {
 		q.pauseLocked()
 		return false, true
 	}
-	if q.room.cut {
+	if q.cluster.partitioned {
 		return false, false
 	}
 	q.mig.sent += totalRAM / 100
 	return true, false
 }
 
-// pauseLocked breaks the connection of a post-copy, on both sides that live.
+// pauseLocked pauses a post-copy migration on each surviving side.
 func (q *QEMU) pauseLocked() {
 	for _, side := range []*QEMU{q, q.source, q.target} {
 		if side != nil && !side.dead && side.mig.status == "postcopy-active" {
@@ -121,21 +122,21 @@ func (q *QEMU) pauseLocked() {
 	}
 }
 
-// landed: the target has everything, and says so on the return path.
-func (q *QEMU) landed() {
-	r, target := q.room, q.target
+// completePostcopy completes the target, which acknowledges that on the return path.
+func (q *QEMU) completePostcopy() {
+	r, target := q.cluster, q.target
 	r.mu.Lock()
 	if !target.dead {
-		target.hollow = false
+		target.incomplete = false
 		target.migrationLocked("completed")
 	}
 	r.mu.Unlock()
 	r.at(target, "target whole")
-	q.outlast(target)
+	q.waitOutPartition(target)
 	r.mu.Lock()
 	switch {
 	case q.dead:
-	case r.cut || target.dead || q.mig.snapped: // what is lost among the last pages is a failure to QEMU, and no pause
+	case r.partitioned || target.dead || q.mig.tunnelBroken: // QEMU treats a loss during the last pages as a failure, not as a pause
 		q.setLocked("paused")
 		q.migrationLocked("failed")
 	default:
@@ -146,13 +147,13 @@ func (q *QEMU) landed() {
 	r.at(q, "source whole")
 }
 
-// Hollow names the living processes whose guest lacks memory that nobody can send any more.
+// MissingMemory returns the names of the live post-copy targets whose source died before sending all memory.
 func (r *Room) Hollow() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	var names []string
 	for _, q := range r.qemus {
-		if !q.dead && q.hollow && q.source.dead {
+		if !q.dead && q.incomplete && q.source.dead {
 			names = append(names, q.Name)
 		}
 	}

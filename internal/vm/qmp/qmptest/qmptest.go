@@ -1,14 +1,13 @@
-// Package qmptest is a fake QEMU: it speaks QMP over a socket or a pipe, keeps
-// the run state of a guest, and migrates between two fakes of one [Room].
+// Package qmptest provides a fake QEMU that speaks QMP over a socket or pipe, tracks a guest's run state, and migrates
+// to other fakes of the same [Cluster].
 //
-// It is for tests and the simulator, and it imitates QEMU 10 where a caller could be
-// hurt: a source whose migration fails resumes by itself, a source that
-// completed does not, a cont during an incoming migration makes the guest run at its end,
-// late-block-activate decides when a target takes the images. It runs no guest.
+// It is for tests and the simulator, and runs no guest. It imitates the behaviour of QEMU 10 that is dangerous for a
+// caller: a source resumes on its own after a failed migration but not after a completed one, a cont during an incoming
+// migration makes the guest run on completion, and late-block-activate decides when a target locks the images.
 //
-// Invariant: the Room sees every change of every run state under one lock, so
-// [Room.Violations] knows of any instant at which two fakes ran, and of any guest that
-// ran on with memory older than its disk. Start reading with [Room] and [QEMU].
+// Invariant: the Cluster observes all run state changes under one lock, so [Cluster.Violations] reports every instant
+// at which two fakes ran, and every guest that ran with memory older than its disk. Start reading with [Cluster] and
+// [QEMU].
 package qmptest
 
 import (
@@ -21,22 +20,21 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// Handler answers one command. An error of type *qmp.Error is sent as it is,
-// any other as a GenericError with its text.
+// Handler executes one command. A *qmp.Error is sent unchanged, and any other error as a GenericError.
 type Handler func(args json.RawMessage) (any, error)
 
 // QEMU is one fake process. Its methods are safe for concurrent use.
 type QEMU struct {
-	Name string
-	room *Room
-	quit chan struct{} // closed when the process ended
+	Name    string
+	cluster *Room
+	quit    chan struct{} // closed when the process has exited
 
-	// Guarded by room.mu.
+	// Guarded by cluster.mu.
 	clients    map[*client]bool
 	handlers   map[string]Handler
 	status     string
-	booted     bool   // not yet run: its memory is that of a machine just switched on
-	memory     int    // which state of the guest its memory holds
+	booted     bool   // freshly booted and not yet run
+	memory     int    // the guest state that its memory holds
 	wasRunning bool   // before the switch-over
 	autostart  bool   // run at the end of an incoming migration
 	address    string // where an incoming migration is expected
@@ -45,52 +43,52 @@ type QEMU struct {
 	params     map[string]any
 	mig        migration
 	dead       bool
-	source     *QEMU // of a post-copy to this one
-	target     *QEMU // of one from here
-	tunnel     *QEMU // to which a socket leads that this one was handed
-	hollow     bool  // some of the memory is still on the source
-	takes      bool  // it has a server for disks that come
-	remote     *QEMU // whose server it is connected to
-	copy       *diskCopy
-	noting     bool // what is written to the disk is noted in a bitmap
+	source     *QEMU // source of an incoming post-copy
+	target     *QEMU // target of an outgoing post-copy
+	tunnel     *QEMU // peer of the socket that this process was passed
+	incomplete bool  // some of the memory is still on the source
+	servesNBD  bool  // its NBD server is running
+	remote     *QEMU // whose NBD server it is connected to
+	mirror     *diskMirror
+	tracking   bool // a dirty bitmap tracks disk writes
 	commands   []string
 	record     io.Writer
 	split      bool
 }
 
-// Handle replaces the answer to a command.
+// Handle overrides the handler of a command.
 func (q *QEMU) Handle(command string, h Handler) {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	q.handlers[command] = h
 }
 
 // Record writes the session to w from now on: "> " before what the fake
 // receives, "< " before what it sends, one message a line.
 func (q *QEMU) Record(w io.Writer) {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	q.record = w
 }
 
-// Split makes the fake send each byte by itself.
+// Split makes the fake send one byte at a time.
 func (q *QEMU) Split() {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	q.split = true
 }
 
 // Commands lists the names of all commands received.
 func (q *QEMU) Commands() []string {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	return append([]string(nil), q.commands...)
 }
 
 // Status is the run state as query-status prints it, "" when the process is gone.
 func (q *QEMU) Status() string {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	if q.dead {
 		return ""
 	}
@@ -99,12 +97,12 @@ func (q *QEMU) Status() string {
 
 // HasImages reports whether the process has its images open for writing.
 func (q *QEMU) HasImages() bool {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	return q.locked
 }
 
-// Gone is closed when the process ended.
+// Gone returns a channel that is closed when the process exits.
 func (q *QEMU) Gone() <-chan struct{} { return q.quit }
 
 // Listen serves QMP on a unix socket until the process ends.
@@ -114,14 +112,14 @@ func (q *QEMU) Listen(ctx context.Context, path string) error {
 	if err != nil {
 		return fmt.Errorf("listen: %w", err)
 	}
-	q.room.wg.Add(2)
+	q.cluster.wg.Add(2)
 	go func() {
-		defer q.room.wg.Done()
+		defer q.cluster.wg.Done()
 		<-q.quit
-		_ = l.Close() // nothing to lose: it only ends Accept
+		_ = l.Close() // only unblocks Accept
 	}()
 	go func() {
-		defer q.room.wg.Done()
+		defer q.cluster.wg.Done()
 		for {
 			c, err := l.Accept()
 			if err != nil {
@@ -143,17 +141,17 @@ func (q *QEMU) Pipe() net.Conn {
 	return theirs
 }
 
-// client is one connection. What is sent to it waits in out.
+// client is one connection. out queues the messages for it.
 type client struct {
 	rw   net.Conn
 	wake chan struct{}
-	out  [][]byte // guarded by room.mu
+	out  [][]byte // guarded by cluster.mu
 }
 
 func (q *QEMU) serve(rw net.Conn) {
 	c := &client{rw: rw, wake: make(chan struct{}, 1)}
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	if q.dead {
 		_ = rw.Close()
 		return
@@ -163,13 +161,13 @@ func (q *QEMU) serve(rw net.Conn) {
 		"version":      map[string]any{"qemu": map[string]int{"major": 10, "minor": 0, "micro": 2}, "package": "fake"},
 		"capabilities": []string{"oob"},
 	}})
-	q.room.wg.Add(2)
+	q.cluster.wg.Add(2)
 	go q.reader(c)
 	go q.writer(c)
 }
 
 func (q *QEMU) reader(c *client) {
-	defer q.room.wg.Done()
+	defer q.cluster.wg.Done()
 	dec := json.NewDecoder(c.rw)
 	for {
 		var raw json.RawMessage
@@ -182,8 +180,8 @@ func (q *QEMU) reader(c *client) {
 }
 
 func (q *QEMU) drop(c *client) {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	q.dropLocked(c)
 }
 
@@ -191,22 +189,22 @@ func (q *QEMU) dropLocked(c *client) {
 	if q.clients[c] {
 		delete(q.clients, c)
 		close(c.wake)
-		_ = c.rw.Close() // the other side sees the end
+		_ = c.rw.Close() // the peer sees EOF
 	}
 }
 
 func (q *QEMU) writer(c *client) {
-	defer q.room.wg.Done()
+	defer q.cluster.wg.Done()
 	for range c.wake {
 		for {
-			q.room.mu.Lock()
+			q.cluster.mu.Lock()
 			if len(c.out) == 0 {
-				q.room.mu.Unlock()
+				q.cluster.mu.Unlock()
 				break
 			}
 			b, split := c.out[0], q.split
 			c.out = c.out[1:]
-			q.room.mu.Unlock()
+			q.cluster.mu.Unlock()
 			if write(c.rw, b, split) != nil {
 				q.drop(c)
 				return
@@ -231,7 +229,7 @@ func write(w io.Writer, b []byte, split bool) error {
 func (q *QEMU) sendLocked(c *client, v any) {
 	b, err := json.Marshal(v)
 	if err != nil {
-		panic(fmt.Sprintf("qmptest: %s sends what is no JSON: %v", q.Name, err))
+		panic(fmt.Sprintf("qmptest: %s cannot marshal a message: %v", q.Name, err))
 	}
 	if q.record != nil {
 		fmt.Fprintf(q.record, "< %s\n", b)
@@ -245,16 +243,16 @@ func (q *QEMU) sendLocked(c *client, v any) {
 
 // Event sends an event to every client.
 func (q *QEMU) Event(name string, data any) {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	q.eventLocked(name, data)
 }
 
 func (q *QEMU) eventLocked(name string, data any) {
-	q.room.ticks++
+	q.cluster.ticks++
 	ev := map[string]any{
 		"event":     name,
-		"timestamp": map[string]int{"seconds": 1700000000 + q.room.ticks/1000, "microseconds": q.room.ticks % 1000 * 1000},
+		"timestamp": map[string]int{"seconds": 1700000000 + q.cluster.ticks/1000, "microseconds": q.cluster.ticks % 1000 * 1000},
 	}
 	if data != nil {
 		ev["data"] = data
@@ -264,7 +262,7 @@ func (q *QEMU) eventLocked(name string, data any) {
 	}
 }
 
-// receive carries one command out and answers it.
+// receive executes one command and responds to it.
 func (q *QEMU) receive(c *client, raw json.RawMessage) {
 	var cmd struct {
 		Execute   string          `json:"execute"`
@@ -273,11 +271,11 @@ func (q *QEMU) receive(c *client, raw json.RawMessage) {
 		ID        json.RawMessage `json:"id"`
 	}
 	err := json.Unmarshal(raw, &cmd)
-	cmd.Execute += cmd.Now // it has but one of them
-	q.room.at(q, "command "+cmd.Execute)
-	q.room.mu.Lock()
+	cmd.Execute += cmd.Now // only one of them is set
+	q.cluster.at(q, "command "+cmd.Execute)
+	q.cluster.mu.Lock()
 	if q.dead {
-		q.room.mu.Unlock()
+		q.cluster.mu.Unlock()
 		return
 	}
 	q.commands = append(q.commands, cmd.Execute)
@@ -285,7 +283,7 @@ func (q *QEMU) receive(c *client, raw json.RawMessage) {
 		fmt.Fprintf(q.record, "> %s\n", raw)
 	}
 	h := q.handlers[cmd.Execute]
-	q.room.mu.Unlock()
+	q.cluster.mu.Unlock()
 	var value any
 	switch {
 	case err != nil:
@@ -294,7 +292,7 @@ func (q *QEMU) receive(c *client, raw json.RawMessage) {
 	default:
 		value, err = q.execute(cmd.Execute, cmd.Arguments)
 	}
-	q.room.at(q, "answer "+cmd.Execute)
+	q.cluster.at(q, "answer "+cmd.Execute)
 	q.reply(c, cmd.ID, value, err)
 	if cmd.Execute == "quit" && err == nil {
 		q.Die()
@@ -302,8 +300,8 @@ func (q *QEMU) receive(c *client, raw json.RawMessage) {
 }
 
 func (q *QEMU) reply(c *client, id json.RawMessage, value any, err error) {
-	q.room.mu.Lock()
-	defer q.room.mu.Unlock()
+	q.cluster.mu.Lock()
+	defer q.cluster.mu.Unlock()
 	if !q.clients[c] {
 		return
 	}

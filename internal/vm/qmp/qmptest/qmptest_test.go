@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// pair migrates from a to b with a target that runs on by itself or stays paused.
+// pair migrates from a to b. The target either resumes automatically or stays paused.
 func pair(t *testing.T, paused bool, then func(ctx context.Context, r *Room, a, b *qmp.Conn)) {
 	t.Helper()
 	synctest.Test(t, func(t *testing.T) {

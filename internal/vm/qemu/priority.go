@@ -9,25 +9,25 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// Precedence is who gets the processors first where there are not enough for all guests of a node.
+// Priority is a guest's CPU scheduling priority relative to the other guests of its node.
 type Precedence int
 
-// The precedences. First is for a guest that stands still while it moves and has to catch up, Last for a process that only
-// has to end.
+// Values of Priority. PriorityHigh is for a guest that is paused for a migration and must catch up, and PriorityLow for
+// a process that only has to exit.
 const (
 	Usual Precedence = iota
 	First
 	Last
 )
 
-// FirstNice is the nice value of the precedence First: behind the agent, which renews the lease of all guests.
+// HighPriorityNice is the nice value of PriorityHigh. It ranks below the agent, which renews the lease for all guests.
 const FirstNice = -15
 
-// usualWeight is the mark of a cgroup that says what its weight was before a precedence changed it. An agent that ends meanwhile leaves it
-// to the next one.
+// usualWeight is the cgroup mark that stores the weight from before a priority change, so that the next agent can
+// restore it.
 const usualWeight = "sauh.weight"
 
-// SetPrecedence has the scheduler prefer the process or put it behind. It is idempotent, and needs no QEMU that answers.
+// SetPriority sets the scheduling priority of the process. It is idempotent and works even if QEMU is unresponsive.
 func (p *Process) SetPrecedence(to Precedence) error {
 	weight, nice := 0, 0
 	switch to {
@@ -44,7 +44,8 @@ func (p *Process) SetPrecedence(to Precedence) error {
 	return nil
 }
 
-// setWeight changes a cgroup's weight, 0 to what it was before the first change. Without the cpu controller it does nothing.
+// setWeight sets a cgroup's CPU weight, or restores the original if weight is 0. Without the cpu controller it does
+// nothing.
 func setWeight(group sys.Cgroup, weight int) error {
 	now, err := group.Weight()
 	if errors.Is(err, fs.ErrNotExist) {

@@ -11,13 +11,12 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// faultDevice lets a process handle faults of its memory that happen in the kernel. QEMU needs that to fetch a guest's
-// memory in post-copy.
+// faultDevice lets a process handle page faults that occur in kernel mode. QEMU needs it for post-copy migration.
 const faultDevice = "/dev/userfaultfd"
 
-// WithFaults lets QEMU open the device for page faults while f runs, and no longer: it makes flaws of the kernel easier
-// to use. QEMU keeps it open. Where the kernel has no such device QEMU tries a system call, and says if that is closed
-// to it.
+// WithUserfaultfd lets QEMU open /dev/userfaultfd only while f runs, because the device makes kernel bugs easier to
+// exploit. QEMU keeps its descriptor. If the kernel has no such device, QEMU tries the system call and reports an error
+// if that is denied.
 func (p *Process) WithFaults(f func() error) error {
 	if user := p.Spec().User; user != 0 {
 		return lendDevice(faultDevice, user, f)
@@ -34,7 +33,7 @@ func lendDevice(path string, user uint32, f func() error) error {
 		return fmt.Errorf("enable post-copy page faults: %w", err)
 	}
 	defer dev.Close()
-	// One at a time: it has one owner.
+	// Serialize the callers, because the device can have only one owner.
 	if err := unix.Flock(int(dev.Fd()), unix.LOCK_EX); err != nil {
 		return fmt.Errorf("lock %s: %w", path, err)
 	}
@@ -57,7 +56,7 @@ func reclaimDevice(path string) {
 	defer dev.Close()
 	var st unix.Stat_t
 	if unix.Flock(int(dev.Fd()), unix.LOCK_EX|unix.LOCK_NB) != nil || unix.Fstat(int(dev.Fd()), &st) != nil {
-		return // it is lent right now
+		return // lendDevice is running
 	}
 	if st.Uid > model.GuestsGroup {
 		_, _ = dev.Chown(0, -1), dev.Chmod(0o600) // root has just opened it, and the next start tries again

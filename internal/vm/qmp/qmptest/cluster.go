@@ -10,58 +10,57 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp"
 )
 
-// Room is what several fakes share: the network between them, the disk of the one
-// guest they run, and the log of everything that happened, in order.
+// Cluster is the environment that several fakes share: their network, the disk of their one guest, and an ordered log.
 type Room struct {
 	wg sync.WaitGroup
 
-	mu         sync.Mutex
-	qemus      []*QEMU
-	listening  map[string]*QEMU // by address
-	nextPort   int
-	cut        bool // the network between the fakes
-	ticks      int  // of the events' clock
-	head       int  // which state of the guest was the last to run
-	states     int
-	running    int
-	log        []string
-	violations []string
-	hook       func(q *QEMU, point string)
-	pace       Pace
-	disks      map[string]int   // by node, nil if there is one for all; see SetLocal
-	sockets    map[string]*QEMU // by port
+	mu          sync.Mutex
+	qemus       []*QEMU
+	listening   map[string]*QEMU // by address
+	nextPort    int
+	partitioned bool // the network between the fakes is partitioned
+	ticks       int  // clock for event timestamps
+	head        int  // the guest state that ran last
+	states      int
+	running     int
+	log         []string
+	violations  []string
+	hook        func(q *QEMU, point string)
+	timing      Pace
+	disks       map[string]int   // by node, or nil with a shared disk; see SetLocal
+	sockets     map[string]*QEMU // by port
 }
 
-// Pace is how migrations go.
+// Timing describes the duration and convergence of migrations.
 type Pace struct {
 	Round    time.Duration // one pre-copy round
-	Rounds   int           // rounds until the rest is small enough, whatever the limit
-	Downtime time.Duration // the rest needs this long: no switch-over below such a downtime limit
+	Rounds   int           // minimum number of rounds, regardless of the downtime limit
+	Downtime time.Duration // minimum downtime limit for a switch-over
 	Switch   time.Duration // from the source's stop to the last byte
-	Load     time.Duration // from the last byte to the first side's noticing completion
-	Slack    time.Duration // between the two sides noticing completion; negative: the source first
+	Load     time.Duration // from the last byte until the first side completes
+	Slack    time.Duration // between the completions of the two sides; if negative, the source is first
 }
 
-// NewRoom returns an empty room whose migrations take three rounds of 20 ms.
+// NewCluster returns an empty Cluster whose migrations take three rounds of 20 ms.
 func NewRoom() *Room {
 	return &Room{
 		listening: map[string]*QEMU{},
 		sockets:   map[string]*QEMU{},
 		nextPort:  40000,
-		pace:      Pace{Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: time.Millisecond, Slack: time.Millisecond},
+		timing:    Pace{Round: 20 * time.Millisecond, Rounds: 3, Switch: 5 * time.Millisecond, Load: time.Millisecond, Slack: time.Millisecond},
 	}
 }
 
-// SetPace changes how migrations go from the next round on.
+// SetTiming changes the timing of migrations from the next round on.
 func (r *Room) SetPace(p Pace) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.pace = p
+	r.timing = p
 }
 
-// SetHook has f called, without a lock held, at every point of every fake:
-// "command NAME" before a command is carried out, "answer NAME" before it is
-// answered, and "migrating", "stopped", "received", "target completed", "source completed".
+// SetHook registers f to be called, with no lock held, at each hook point of each fake: "command NAME" before a command
+// is executed, "answer NAME" before its response, and migration steps such as "migrating", "stopped", "received",
+// "target completed" and "source completed".
 func (r *Room) SetHook(f func(q *QEMU, point string)) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -77,15 +76,15 @@ func (r *Room) at(q *QEMU, point string) {
 	}
 }
 
-// Cut separates the fakes from each other, or joins them again: a migration
-// under way fails, a new one cannot connect.
-func (r *Room) Cut(cut bool) {
+// Partition partitions or heals the network between the fakes. During a partition, running migrations fail and new ones
+// cannot connect.
+func (r *Room) Cut(partitioned bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	r.cut = cut
+	r.partitioned = partitioned
 }
 
-// Start adds a process whose guest runs.
+// Start adds a process with a running guest.
 func (r *Room) Start(name string) *QEMU {
 	q := r.add(name)
 	r.mu.Lock()
@@ -107,7 +106,7 @@ func (r *Room) StartIncoming(name string) *QEMU {
 
 func (r *Room) add(name string) *QEMU {
 	q := &QEMU{
-		Name: name, room: r, quit: make(chan struct{}), clients: map[*client]bool{}, handlers: map[string]Handler{},
+		Name: name, cluster: r, quit: make(chan struct{}), clients: map[*client]bool{}, handlers: map[string]Handler{},
 		caps: map[string]bool{}, params: map[string]any{"downtime-limit": 300.0}, booted: true,
 	}
 	r.mu.Lock()
@@ -116,7 +115,7 @@ func (r *Room) add(name string) *QEMU {
 	return q
 }
 
-// Close ends every process and waits for all that serves them.
+// Close kills all processes and waits for their goroutines.
 func (r *Room) Close() {
 	r.mu.Lock()
 	all := append([]*QEMU(nil), r.qemus...)
@@ -127,22 +126,21 @@ func (r *Room) Close() {
 	r.wg.Wait()
 }
 
-// Log returns what happened, one line a change of a run state.
+// Log returns one line per run state change.
 func (r *Room) Log() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]string(nil), r.log...)
 }
 
-// Violations lists every instant at which two guests ran, or one ran with memory
-// that is older than its disk. Empty is good.
+// Violations lists every instant at which two guests ran, or one ran with memory older than its disk.
 func (r *Room) Violations() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	return append([]string(nil), r.violations...)
 }
 
-// Running names the processes whose guest runs now.
+// Running returns the names of the processes whose guest is running.
 func (r *Room) Running() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -155,7 +153,7 @@ func (r *Room) Running() []string {
 	return names
 }
 
-// Alive names the processes that exist.
+// Alive returns the names of the live processes.
 func (r *Room) Alive() []string {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -168,9 +166,9 @@ func (r *Room) Alive() []string {
 	return names
 }
 
-// setLocked changes the run state and checks what must never be.
+// setLocked changes the run state and checks the invariants.
 func (q *QEMU) setLocked(status string) {
-	r := q.room
+	r := q.cluster
 	was := q.status
 	if q.dead || was == status {
 		return
@@ -181,7 +179,7 @@ func (q *QEMU) setLocked(status string) {
 		r.running--
 		r.states++
 		q.memory, r.head = r.states, r.states
-		q.wroteLocked()
+		q.flushLocked()
 	}
 	if status == "running" {
 		r.running++
@@ -198,9 +196,9 @@ func (q *QEMU) setLocked(status string) {
 	}
 }
 
-// Die ends the process at once, as SIGKILL does.
+// Die kills the process immediately, like SIGKILL.
 func (q *QEMU) Die() {
-	r := q.room
+	r := q.cluster
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	if q.dead {
