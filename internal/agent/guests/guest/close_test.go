@@ -17,7 +17,7 @@ func TestAnAgentThatStopsRenewsItsLeaseToTheEndAndWaitsForNoStorageThatHangs(t *
 	defer func() { close(hangs); <-closed }()
 	n.Member.Protector.Wg().Go(func() { <-hangs })
 	seen := make(chan struct{})
-	n.Member.Routines.Go(func() { <-seen }) // what else there is to end lasts until the renewals are seen
+	n.Member.Routines.Go(func() { <-seen }) // delays the shutdown until the renewals are seen
 	go func() { defer close(closed); n.Member.Close() }()
 	n.Closed = true
 	<-n.Member.Ctx.Done()

@@ -25,23 +25,24 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// These need cgroups with controllers, and a machine of their own with one processor: test/vm boots it. A guest is any process in a guest's cgroup here.
+// These tests need cgroup controllers and a dedicated machine with one CPU, which test/vm boots. Any process in a
+// guest's cgroup stands in for the guest.
 
 const cgroups = "/sys/fs/cgroup"
 
-// heldNode is a node whose guests are weighed, with a cgroup for each of them.
-func heldNode(t *testing.T, guests ...model.VMID) *guest.Memory {
+// weightedNode sets up the CPU weights of a node, and a cgroup for each guest.
+func weightedNode(t *testing.T, guests ...model.VMID) *guest.Memory {
 	t.Helper()
 	n := guest.NewMemory(guest.MemoryDeps{Paths: nodeconfig.Paths{CgroupRoot: cgroups}, Log: slog.New(slog.NewTextHandler(t.Output(), nil))})
 	n.SetupCgroups()
 	for _, id := range guests {
-		held(t, sys.Cgroup(n.Paths.CgroupOf(id.String())))
+		createCgroup(t, sys.Cgroup(n.Paths.CgroupOf(id.String())))
 	}
 	return n
 }
 
-// held makes a cgroup that ends with the test, and with it what runs there.
-func held(t *testing.T, group sys.Cgroup) {
+// createCgroup creates a cgroup that is killed and removed when the test ends.
+func createCgroup(t *testing.T, group sys.Cgroup) {
 	t.Helper()
 	testutil.Must(t, group.Create())
 	t.Cleanup(func() {
@@ -51,7 +52,7 @@ func held(t *testing.T, group sys.Cgroup) {
 	})
 }
 
-// runIn starts a shell's command in a cgroup.
+// runIn starts a shell command in a cgroup.
 func runIn(t *testing.T, group sys.Cgroup, command string) *exec.Cmd {
 	t.Helper()
 	dir, err := os.Open(string(group))
@@ -63,10 +64,10 @@ func runIn(t *testing.T, group sys.Cgroup, command string) *exec.Cmd {
 	return cmd
 }
 
-const always = "while :; do :; done"
+const busyLoop = "while :; do :; done"
 
-// happened is how often something has happened to the memory of a cgroup.
-func happened(t *testing.T, group sys.Cgroup, name string) int {
+// memoryEvents returns a counter from a cgroup's memory.events.
+func memoryEvents(t *testing.T, group sys.Cgroup, name string) int {
 	t.Helper()
 	text := string(testutil.Value(os.ReadFile(filepath.Join(string(group), "memory.events")))(t))
 	_, rest, _ := strings.Cut("\n"+text, "\n"+name+" ")
@@ -74,7 +75,7 @@ func happened(t *testing.T, group sys.Cgroup, name string) int {
 	return testutil.Value(strconv.Atoi(count))(t)
 }
 
-// share is the part of the processor that each cgroup gets over some seconds.
+// share measures each cgroup's share of the CPU over a few seconds.
 func share(t *testing.T, groups ...sys.Cgroup) []float64 {
 	t.Helper()
 	<-time.After(time.Second) // until the scheduler has settled
@@ -100,23 +101,23 @@ func within(t *testing.T, what string, got, low, high float64) {
 }
 
 func TestTheKernelGivesTheNodesOwnProgramsMoreOfTheProcessorsThanGuests(t *testing.T) {
-	n := heldNode(t, 100)
+	n := weightedNode(t, 100)
 	g, own := sys.Cgroup(n.Paths.CgroupOf("100")), sys.Cgroup(filepath.Join(cgroups, "system.slice"))
-	held(t, own)
-	runIn(t, g, always)
+	createCgroup(t, own)
+	runIn(t, g, busyLoop)
 	within(t, "a guest alone", share(t, g)[0], 0.8, 1.05)
-	runIn(t, own, always)
+	runIn(t, own, busyLoop)
 	got := share(t, g, own)
 	within(t, fmt.Sprintf("a guest beside one of the node's programs, as %d to 100", guest.GuestsWeight), got[0]/got[1], 0.1, 0.3)
 }
 
 func TestTheKernelKeepsToTheCPUWeightAndTheLimitOfAGuest(t *testing.T) {
-	n := heldNode(t, 100, 101)
+	n := weightedNode(t, 100, 101)
 	heavy, light := sys.Cgroup(n.Paths.CgroupOf("100")), sys.Cgroup(n.Paths.CgroupOf("101"))
 	testutil.Must(t, heavy.ShareCPU(0, 300))
 	testutil.Must(t, light.ShareCPU(0, 100))
-	runIn(t, heavy, always)
-	runIn(t, light, always)
+	runIn(t, heavy, busyLoop)
+	runIn(t, light, busyLoop)
 	got := share(t, heavy, light)
 	within(t, "cpuunits 300 beside 100", got[0]/got[1], 2.2, 4)
 	testutil.Must(t, heavy.ShareCPU(0.25, 300))
@@ -124,13 +125,13 @@ func TestTheKernelKeepsToTheCPUWeightAndTheLimitOfAGuest(t *testing.T) {
 }
 
 func TestTheKernelSlowsAGuestDownThatTakesTooMuchMemoryAndEndsItIfThatDoesNotHelp(t *testing.T) {
-	n := heldNode(t, 100)
+	n := weightedNode(t, 100)
 	group := sys.Cgroup(n.Paths.CgroupOf("100"))
-	const eats = "exec tail /dev/zero" // looks for the end of a line that has none
+	const eats = "exec tail /dev/zero" // buffers an endless line
 	testutil.Must(t, qemuvm.LimitMemory(group, qemu.Spec{VMID: 100}, 0))
 	want := corememory.BoundOf(0, false)
 	greedy := runIn(t, group, eats)
-	for happened(t, group, "high") == 0 {
+	for memoryEvents(t, group, "high") == 0 {
 		<-time.After(100 * time.Millisecond)
 	}
 	text := testutil.Value(os.ReadFile(filepath.Join(string(group), "memory.current")))(t)
@@ -141,7 +142,7 @@ func TestTheKernelSlowsAGuestDownThatTakesTooMuchMemoryAndEndsItIfThatDoesNotHel
 	_ = greedy.Wait()
 
 	testutil.Must(t, group.BoundMemory(64<<20, 64<<20))
-	if err := runIn(t, group, eats).Wait(); err == nil || happened(t, group, "oom_kill") != 1 {
+	if err := runIn(t, group, eats).Wait(); err == nil || memoryEvents(t, group, "oom_kill") != 1 {
 		t.Errorf("with more than its bound it ended by itself: %v", err)
 	}
 }

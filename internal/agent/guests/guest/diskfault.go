@@ -8,7 +8,7 @@ const (
 	StatusReadOnly = "read-only"
 )
 
-// DiskFault is a problem of a running guest's disk.
+// DiskFault is a fault on a running guest's disk.
 type DiskFault struct {
 	Key, Volume string
 	// ReadOnly means that the kernel has made a container's file system read-only. Otherwise the guest's requests wait
@@ -24,7 +24,7 @@ func (f DiskFault) String() string {
 	return fmt.Sprintf("%s (%s) waits for its storage: %s", f.Key, f.Volume, f.Reason)
 }
 
-// DiskFaults returns what the guest's watcher has found last.
+// DiskFaults returns the faults that the guest's watcher last reported.
 func (p *Process) DiskFaults() []DiskFault {
 	if all := p.diskFaults.Load(); all != nil {
 		return *all
@@ -32,7 +32,7 @@ func (p *Process) DiskFaults() []DiskFault {
 	return nil
 }
 
-// SetDiskFaults is for the guest's watcher.
+// SetDiskFaults replaces the guest's disk faults. The guest's watcher calls it.
 func (p *Process) SetDiskFaults(all ...DiskFault) { p.diskFaults.Store(&all) }
 
 // DiskStatus returns StatusIOError, StatusReadOnly, or "" for a guest without a fault.

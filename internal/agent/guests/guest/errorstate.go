@@ -19,7 +19,7 @@ const clearErrorTimeout = 10 * time.Second
 func (h *Resources) CheckNotFailed(ctx context.Context, id model.VMID) error {
 	key := model.HAStatusPrefix + h.SID(id)
 	failed := func() bool {
-		st, _ := storecache.Get[ha.Status](h.Mirror.Snapshot(), key) // a damaged record holds nothing back
+		st, _ := storecache.Get[ha.Status](h.Mirror.Snapshot(), key) // a damaged record does not block the request
 		return st.Value.State == ha.StatusError
 	}
 	if !failed() {

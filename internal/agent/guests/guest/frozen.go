@@ -8,30 +8,31 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// CheckNotFrozen refuses what a person asks of a guest of node that is an HA resource while HA is disarmed with freeze: then everything stays as it is.
+// CheckNotFrozen refuses a user's request for an HA-managed guest on node while HA is disarmed in freeze mode, in which
+// no guest may change its state.
 func (h *Resources) CheckNotFrozen(node string, id model.VMID) error {
 	s := h.Mirror.Snapshot()
 	mode, _ := storecache.Get[ha.Mode](s, model.HAModeKey)
 	request, _ := storecache.Get[ha.NodeRequest](s, model.HARequestPrefix+node)
 	now := time.Now().Unix()
 	what, since, until, of := mode.Value.At(now), mode.Value.Since, mode.Value.Until, ""
-	if what == ha.Armed { // as the manager and the worker see it, the cluster's comes first
+	if what == ha.Armed { // the cluster's mode takes precedence, as in the manager and the worker
 		what, since, until, of = request.Value.DisarmAt(now), request.Value.Since, request.Value.Until, " --node "+node
 	}
 	if what != ha.DisarmFreeze || !h.IsManaged(id) {
 		return nil
 	}
-	when := onClock(" since ", since) + onClock(" until ", until)
+	when := formatTime(" since ", since) + formatTime(" until ", until)
 	return model.Errorf(model.ErrBusy,
 		"cannot change the state of %s: HA is disarmed (freeze)%s; run `sauh ha arm%s` to rearm it, or `sauh "+
 			"ha disarm --mode ignore%s` to start, stop and migrate guests manually",
 		h.SID(id), when, of, of)
 }
 
-// onClock is a time for people, after a word; "" for 0.
-func onClock(word string, unix int64) string {
+// formatTime formats a Unix time after prefix, or returns "" for 0.
+func formatTime(prefix string, unix int64) string {
 	if unix == 0 {
 		return ""
 	}
-	return word + time.Unix(unix, 0).UTC().Format("2006-01-02 15:04:05 UTC")
+	return prefix + time.Unix(unix, 0).UTC().Format("2006-01-02 15:04:05 UTC")
 }

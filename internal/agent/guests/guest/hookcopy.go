@@ -14,8 +14,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// CheckSnippets says why a start on this node could not run a configuration's hook script, or read its cicustom files.
-// The guest may belong to another node. It runs and changes nothing.
+// CheckSnippets returns an error if a start on this node could not run a configuration's hook script or read its
+// cicustom files. The guest may belong to another node. It runs and changes nothing.
 func (h *Hooks) CheckSnippets(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
 	if volume := conf.HookScript(); volume != "" {
 		if err := h.Check(ctx, id, volume); err != nil {
@@ -36,9 +36,10 @@ func (h *Hooks) CheckSnippets(ctx context.Context, id model.VMID, conf *pveconf.
 	return err
 }
 
-// unpack writes the copy of a hook script to a file that only root can reach. The caller has the guest's turn.
+// unpack writes the copy of a hook script to a file that only root can access. The caller holds the guest's script
+// lock.
 func (h *Hooks) unpack(id model.VMID, volume string, c *snippets.Copy) (file string, remove func(), err error) {
-	h.swept.Do(func() { _ = os.RemoveAll(h.Dir) }) // what an agent left that was killed during a script
+	h.swept.Do(func() { _ = os.RemoveAll(h.Dir) }) // leftovers of an agent that was killed during a script
 	dir := filepath.Join(h.Dir, id.String())
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return "", nil, err

@@ -32,27 +32,27 @@ type HooksDeps struct {
 	Snippets *snippets.Service
 	// Dir holds the copies of scripts from other nodes while they run.
 	Dir string
-	// Usable is executable, which waits as long as the script's storage hangs.
+	// Usable is [Executable], which blocks while the script's storage hangs.
 	Usable func(path string) error
 }
 
-// Hooks run the scripts that guests name in hookscript: on this node, as root, with the guest's number and the phase as arguments, as in
-// Proxmox VE. One script of a guest runs at a time, so what the end of a guest cleans up is clean before it starts again.
+// Hooks runs guests' hook scripts as Proxmox VE does: on this node, as root, with the guest's ID and the phase as
+// arguments. A guest's scripts run one at a time, so post-stop finishes before the next pre-start.
 type Hooks struct {
 	HooksDeps
 
-	swept sync.Once // Dir was emptied
+	swept sync.Once // empties Dir
 
-	mu   sync.Mutex
-	turn map[model.VMID]chan struct{} // holds a token while a script of the guest runs; guarded by mu
+	mu    sync.Mutex
+	locks map[model.VMID]chan struct{} // holds a token while a script of the guest runs; guarded by mu
 }
 
-// NewHooks returns a new [Hooks]. It starts nothing.
+// NewHooks returns a new [Hooks].
 func NewHooks(d HooksDeps) *Hooks {
-	return &Hooks{HooksDeps: d, turn: map[model.VMID]chan struct{}{}}
+	return &Hooks{HooksDeps: d, locks: map[model.VMID]chan struct{}{}}
 }
 
-// The phases.
+// The phases of a hook script.
 const (
 	PreStart  = "pre-start"
 	PostStart = "post-start"
@@ -60,21 +60,21 @@ const (
 	postStop  = "post-stop"
 )
 
-// hookLimit bounds a script: a guest that is to start, or to end, waits for it.
-const hookLimit = 2 * time.Minute
+// hookTimeout bounds a script, because the guest's start or stop waits for it.
+const hookTimeout = 2 * time.Minute
 
-// lookPatience is how long a script's storage has to show it: one that hangs must not keep a guest from being ended.
-const lookPatience = 2 * time.Second
+// lookupTimeout bounds the search for a script, so that a hung storage cannot keep a guest from stopping.
+const lookupTimeout = 2 * time.Second
 
-// Run runs the script of a phase; its lines go to logf. No script is no error.
+// Run runs the guest's script, if it has one, for a phase and passes its output lines to logf.
 func (h *Hooks) Run(ctx context.Context, id model.VMID, conf *pveconf.Guest, phase string, logf func(string, ...any)) error {
 	volume := conf.HookScript()
 	if volume == "" {
 		return nil
 	}
-	ctx, cancel := context.WithTimeout(ctx, hookLimit)
+	ctx, cancel := context.WithTimeout(ctx, hookTimeout)
 	defer cancel()
-	done, err := h.take(ctx, id)
+	done, err := h.lock(ctx, id)
 	if err != nil {
 		return err
 	}
@@ -94,11 +94,12 @@ func (h *Hooks) Run(ctx context.Context, id model.VMID, conf *pveconf.Guest, pha
 	}
 	if err == nil {
 		logf("%s: %s", phase, volume)
-		// By a shell, which becomes the script: until a storage shows the first page of a program, whoever starts that can start nothing else.
+		// Let a shell exec the script. If the agent did it, a hung storage would block the exec, and with it every
+		// other process start.
 		err = sys.Lines(ctx, func(line string) { logf("%s: %s", phase, line) }, "/bin/sh", "-c", `exec "$0" "$@"`, script, id.String(), phase)
 	}
 	if errors.Is(err, context.DeadlineExceeded) {
-		err = fmt.Errorf("killed after timeout of %s", hookLimit)
+		err = fmt.Errorf("killed after timeout of %s", hookTimeout)
 	}
 	if err != nil {
 		return fmt.Errorf("hookscript %s, %s: %w", volume, phase, err)
@@ -106,7 +107,7 @@ func (h *Hooks) Run(ctx context.Context, id model.VMID, conf *pveconf.Guest, pha
 	return nil
 }
 
-// Check says why a start could not run the script in a volume. It does not run it.
+// Check returns an error if a start could not run the script in volume. It does not run the script.
 func (h *Hooks) Check(ctx context.Context, id model.VMID, volume string) error {
 	ctx, cancel := context.WithTimeout(ctx, h.Storages.Timeout())
 	defer cancel()
@@ -114,13 +115,13 @@ func (h *Hooks) Check(ctx context.Context, id model.VMID, volume string) error {
 	return err
 }
 
-// take waits until no script of the guest runs.
-func (h *Hooks) take(ctx context.Context, id model.VMID) (done func(), err error) {
+// lock waits until no other script of the guest is running.
+func (h *Hooks) lock(ctx context.Context, id model.VMID) (done func(), err error) {
 	h.mu.Lock()
-	if h.turn[id] == nil {
-		h.turn[id] = make(chan struct{}, 1)
+	if h.locks[id] == nil {
+		h.locks[id] = make(chan struct{}, 1)
 	}
-	turn := h.turn[id]
+	turn := h.locks[id]
 	h.mu.Unlock()
 	select {
 	case turn <- struct{}{}:
@@ -130,15 +131,15 @@ func (h *Hooks) take(ctx context.Context, id model.VMID) (done func(), err error
 	}
 }
 
-// script finds the file of a volume "local:snippets/hook.sh", or the copy that the guest uses instead.
+// script returns the path of a volume such as "local:snippets/hook.sh", or the copy that the guest uses instead.
 func (h *Hooks) script(ctx context.Context, id model.VMID, volume, phase string) (string, *snippets.Copy, error) {
 	set, err := h.Storages.Cached()
 	if err != nil {
 		return "", nil, err
 	}
-	if phase != PreStart { // a guest that starts can wait for a slow one
+	if phase != PreStart { // a start can wait for a slow storage
 		var cancel context.CancelFunc
-		ctx, cancel = context.WithTimeout(ctx, lookPatience)
+		ctx, cancel = context.WithTimeout(ctx, lookupTimeout)
 		defer cancel()
 	}
 	copied, err := h.Snippets.Substitute(ctx, id, volume, set)
@@ -152,14 +153,14 @@ func (h *Hooks) script(ctx context.Context, id model.VMID, volume, phase string)
 	return path, nil, err
 }
 
-// ownScript finds this node's file of a volume.
+// ownScript returns the path of a script on this node's storage.
 func (h *Hooks) ownScript(ctx context.Context, volume string, set storages.Set) (string, error) {
 	from, name, _ := strings.Cut(volume, ":")
 	name, ok := strings.CutPrefix(name, "snippets/")
 	if !ok || !filepath.IsLocal(name) {
 		return "", model.Invalidf("hookscript", "%s is not a snippet volume; use storage:snippets/name", volume)
 	}
-	if _, err := set.Driver(from); err != nil { // it says why this node may not use it
+	if _, err := set.Driver(from); err != nil { // fails if this node may not use the storage
 		return "", err
 	}
 	i := slices.IndexFunc(set.All, func(s pveconf.Storage) bool { return s.ID == from })
@@ -180,14 +181,14 @@ func Executable(path string) error {
 	case !info.Mode().IsRegular() || info.Mode()&0o111 == 0:
 		return model.Errorf(model.ErrInvalid, "script '%s' is not executable; run chmod +x on it", path)
 	}
-	f, err := os.Open(path) // the kernel may remember the file; for this it asks the storage
+	f, err := os.Open(path) // stat may be served from a cache; open reaches the storage
 	if err != nil {
 		return err
 	}
 	return f.Close()
 }
 
-// PreStop runs the script of a guest that is about to be ended. Nothing in it keeps the guest.
+// PreStop runs the script of a guest that is about to be stopped. A failure is logged and does not prevent the stop.
 func (h *Hooks) PreStop(ctx context.Context, id model.VMID, logf func(string, ...any)) {
 	f, err := h.Files.Own(id)
 	if err != nil {
@@ -198,19 +199,19 @@ func (h *Hooks) PreStop(ctx context.Context, id model.VMID, logf func(string, ..
 	}
 }
 
-// ownerPatience bounds the question whose guest it is that has ended.
-const ownerPatience = 2 * time.Second
+// ownerCheckTimeout bounds the read that checks whether this node still owns a guest that has exited.
+const ownerCheckTimeout = 2 * time.Second
 
-// PostStop runs the script of a guest that has ended here and is still this node's. One that migrated away has not ended, and this node's copy of
-// the store may not know that yet.
+// PostStop runs the script of a guest that has exited, unless it migrated away. It checks ownership in the store,
+// because the cache may not show the migration yet.
 func (h *Hooks) PostStop(ctx context.Context, id model.VMID) {
 	f, err := h.Files.Own(id)
 	if err != nil || f.Config.HookScript() == "" {
 		return
 	}
-	look, cancel := context.WithTimeout(ctx, ownerPatience)
+	readCtx, cancel := context.WithTimeout(ctx, ownerCheckTimeout)
 	defer cancel()
-	if _, err := h.Store.Get(look, f.Key(), store.Linearizable); errors.Is(err, store.ErrNotFound) {
+	if _, err := h.Store.Get(readCtx, f.Key(), store.Linearizable); errors.Is(err, store.ErrNotFound) {
 		return
 	}
 	logf := func(format string, args ...any) { h.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }

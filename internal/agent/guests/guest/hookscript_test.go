@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// script gives guest 100 a hookscript that notes its phases; a phase named in fails ends with status 3.
+// script gives guest 100 a hook script that logs its phases. The phase named in fails exits with status 3.
 func script(n *agenttest.Node, fails string) (dir string, phases func() []string) {
 	n.T.Helper()
 	dir = n.Storage("local", "")
@@ -35,7 +35,7 @@ func script(n *agenttest.Node, fails string) (dir string, phases func() []string
 func TestTheHookscriptRunsAroundAGuestsLife(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, _ := agenttest.NewStartNode(t)
-	_, phases := script(n, "pre-stop") // which keeps no guest
+	_, phases := script(n, "pre-stop") // does not prevent the stop
 	var log []string
 	err := n.Member.Starter.Start(t.Context(), lifecycle.Request{ID: 100, Log: func(f string, args ...any) { log = append(log, fmt.Sprintf(f, args...)) }})
 	if err == nil || !strings.Contains(err.Error(), "out of luck") {

@@ -9,16 +9,16 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// LockBackup holds a guest while it is backed up.
+// LockBackup is held while a guest is backed up.
 const LockBackup = pveconf.LockBackup
 
 // interruptTimeout is how long an interrupted operation may take to release its guest. It covers a few QMP commands
 // and one write to the store.
 const interruptTimeout = 30 * time.Second
 
-// InterruptedError is the cause of the context of an operation that had to give way.
+// InterruptedError is the context cause of an operation that was interrupted by another.
 type InterruptedError struct {
-	// By is what needed the guest, such as "HA: stop".
+	// By is the operation that needed the guest, such as "HA: stop".
 	By string
 }
 
@@ -26,7 +26,7 @@ func (e *InterruptedError) Error() string {
 	return "interrupted because another operation needs the guest (" + e.By + ")"
 }
 
-// interruptible is a lock holder that gives way.
+// interruptible is a lock holder that can be interrupted.
 type interruptible struct {
 	cancel context.CancelCauseFunc
 	// restarting is set while the holder itself stops or starts the guest.
@@ -37,8 +37,8 @@ type interruptible struct {
 	unlocking bool
 }
 
-// TryLockInterruptible is TryLock for a long operation that must never delay HA, a drain or a node shutdown. They end
-// the returned context with an *InterruptedError, and the holder must then clean up and unlock without delay.
+// TryLockInterruptible is TryLock for a long operation that must never delay HA, a drain or a node shutdown. Those
+// cancel the returned context with an *InterruptedError, and the holder must then clean up and unlock without delay.
 func (l *Locks) TryLockInterruptible(ctx context.Context, id model.VMID, what string) (context.Context, func(), error) {
 	unlock, err := l.TryLock(id, what)
 	if err != nil {
@@ -92,8 +92,8 @@ func (l *Locks) Restarting(id model.VMID) (done func()) {
 	return func() { set(false) }
 }
 
-// Cancel tells the guest's lock holder to give way, if it is interruptible. It does not wait: released is closed when
-// the lock is free, and is nil if there is no such holder.
+// Cancel interrupts the guest's lock holder if it is interruptible. It does not wait: released is closed when the lock
+// is free, and is nil if there is no such holder.
 func (l *Locks) Cancel(id model.VMID, by string) (released <-chan struct{}) {
 	l.mu.Lock()
 	defer l.mu.Unlock()

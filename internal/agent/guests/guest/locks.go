@@ -13,27 +13,27 @@ import (
 
 // LocksDeps are the dependencies of [Locks].
 type LocksDeps struct {
-	// Released is told after each unlock.
+	// Released is called after each unlock.
 	Released func()
-	// Before ends what is done beside the guest's operations and would disturb them; nil for nothing.
+	// Before, if not nil, stops background work that would disturb an operation on the guest.
 	Before func(id model.VMID)
-	// Prepare follows Before, and may refuse the operation; nil for nothing.
+	// Prepare, if not nil, runs after Before and may refuse the operation.
 	Prepare func(id model.VMID, what string) error
 }
 
-// Locks serialises the operations on each guest of this node.
+// Locks serializes the operations on each guest of this node.
 type Locks struct {
 	LocksDeps
 
 	mu     sync.Mutex
-	held   map[model.VMID]string        // what holds it; guarded by mu
-	clones map[model.VMID]int           // how many hold it as cloning; guarded by mu
+	held   map[model.VMID]string        // the holder's description; guarded by mu
+	clones map[model.VMID]int           // the number of clones that share the lock; guarded by mu
 	done   map[model.VMID]chan struct{} // closed on release; guarded by mu
 
 	yielding map[model.VMID]*interruptible // guarded by mu
 }
 
-// NewLocks returns a new [Locks]. It starts nothing.
+// NewLocks returns a new [Locks].
 func NewLocks(d LocksDeps) *Locks {
 	return &Locks{
 		LocksDeps: d, held: map[model.VMID]string{}, clones: map[model.VMID]int{}, done: map[model.VMID]chan struct{}{},
@@ -41,7 +41,8 @@ func NewLocks(d LocksDeps) *Locks {
 	}
 }
 
-// What holds a guest for a moment, so that others wait for it: nobody has asked for it, or programs ask for the next thing at once.
+// Short-lived holders, for which TryLock waits up to shortLockWait instead of failing. They are background work that no
+// user requested, or operations that API clients follow immediately with the next one.
 const (
 	LockReplication = "replication"
 	LockDeviceSync  = "recording the running configuration"
@@ -49,7 +50,7 @@ const (
 	LockCleanup     = "migration cleanup"
 	LockConfig      = "configuration update"
 	LockResize      = "disk resize"
-	moment          = 3 * time.Second
+	shortLockWait   = 3 * time.Second
 )
 
 // The locks of a container whose file systems the node uses. A live mount writes through the running container's
@@ -60,19 +61,20 @@ const (
 	LockDiskUsage = "disk usage measurement"
 )
 
-// LockInterrupted holds a guest until the store has decided a migration that an earlier agent left.
+// LockInterrupted is held until the store has decided the outcome of a migration that an earlier agent left unfinished.
 const LockInterrupted = "cleanup of an interrupted migration"
 
 // LockMigration is followed by the name of the target node.
 const LockMigration = "migration to "
 
-// LockClone holds a guest that is off and is cloned. Clones only read it, so any number of them share the lock, and nothing else has it before the last has ended.
+// LockClone is held while a stopped guest is cloned. Clones only read the guest, so they share the lock, and no other
+// operation gets it until the last one has finished.
 const LockClone = "clone"
 
 // TryLock takes the guest's lock for an operation, or returns an *api.GuestBusyError.
 func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
-	for end := time.Now().Add(moment); ; time.Sleep(moment / 200) {
-		unlock, by := l.take(id, what)
+	for end := time.Now().Add(shortLockWait); ; time.Sleep(shortLockWait / 200) {
+		unlock, by := l.acquire(id, what)
 		if unlock != nil {
 			if l.Before != nil && what != LockReplication {
 				l.Before(id)
@@ -91,8 +93,8 @@ func (l *Locks) TryLock(id model.VMID, what string) (unlock func(), err error) {
 	}
 }
 
-// take returns nil and what has the lock if it is not free.
-func (l *Locks) take(id model.VMID, what string) (unlock func(), by *api.GuestOperation) {
+// acquire takes the lock, or returns nil and its current holder.
+func (l *Locks) acquire(id model.VMID, what string) (unlock func(), by *api.GuestOperation) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	switch by := l.operationLocked(id); {
@@ -138,7 +140,7 @@ func (l *Locks) operationLocked(id model.VMID) *api.GuestOperation {
 	return &api.GuestOperation{What: what, Migration: strings.HasPrefix(what, LockMigration), Done: l.done[id]}
 }
 
-// Holders maps each locked guest to what holds it.
+// Holders maps each locked guest to the description of its lock holder.
 func (l *Locks) Holders() map[model.VMID]string {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// guestsWeight is the share of the processors that all guests have together, beside the 100 of systemd's slices: the agent renews the
-// lease and the storage's programs serve the guests, so both go first when everybody wants to run. See also packaging/systemd.
+// guestsWeight is the CPU weight of all guests together, compared with 100 for systemd's slices. The agent renews the
+// lease and the storage daemons serve the guests, so both take precedence under contention. See also packaging/systemd.
 const guestsWeight = 20
 
 // MemoryDeps are the dependencies of [Memory].
@@ -27,29 +27,29 @@ type MemoryDeps struct {
 	Mirror    *storecache.Mirror
 	Processes *Table
 	Total     func() (total, available int64, err error)
-	// FreePages is the number of huge pages of that many bytes that are reserved and free.
+	// FreePages returns the number of reserved, free huge pages of the given size in bytes.
 	FreePages func(size int64) (int64, error)
 	KSM       sys.KSM
 }
 
-// Memory lets guests have this node's memory.
+// Memory admits guests to this node's memory, and tunes KSM.
 type Memory struct {
 	MemoryDeps
 
-	mu     sync.Mutex
-	coming map[model.VMID]int64 // admitted, and perhaps not among the processes yet; guarded by mu
-	merged corememory.Merging   // this and the next: of the goroutine that measures
-	looked bool                 // whether the kernel merged before this agent was there
+	mu       sync.Mutex
+	reserved map[model.VMID]int64 // admitted guests that may not be in the process table yet; guarded by mu
+	ksm      corememory.Merging   // used only by TuneKSM, like ksmRead
+	ksmRead  bool                 // the KSM state left by an earlier agent has been read
 }
 
-// NewMemory returns a new [Memory]. It starts nothing.
+// NewMemory returns a new [Memory].
 func NewMemory(d MemoryDeps) *Memory {
-	return &Memory{MemoryDeps: d, coming: map[model.VMID]int64{}}
+	return &Memory{MemoryDeps: d, reserved: map[model.VMID]int64{}}
 }
 
-// Admit says why a guest must not have so much memory here, beside those that run, or keeps it for the guest until release is called, by when
-// its process must be among procs. It is for a start, for a guest that arrives, and for memory that is plugged in: need is all that
-// the guest will have then. HA places guests by the same numbers.
+// Admit reserves memory for a guest, or returns an error if it does not fit next to the running guests. The guest's
+// process must be in the table before release is called. Starts, incoming migrations and memory hotplug use it; needMiB
+// is the guest's total afterwards. HA placement uses the same numbers.
 func (n *Memory) Admit(id model.VMID, needMiB int64) (release func(), err error) {
 	total, _, err := n.Total()
 	if err != nil {
@@ -57,7 +57,7 @@ func (n *Memory) Admit(id model.VMID, needMiB int64) (release func(), err error)
 	}
 	snap := n.Mirror.Snapshot()
 	policy, err := state.PolicyIn(snap)
-	if err != nil { // HA keeps to what was said before; here the default is good enough, and a guest can be started
+	if err != nil { // HA keeps the last valid policy; here the default suffices, and lets guests start
 		policy.Memory = place.DefaultMemory()
 	}
 	n.mu.Lock()
@@ -67,15 +67,16 @@ func (n *Memory) Admit(id model.VMID, needMiB int64) (release func(), err error)
 		return nil, model.Errorf(model.ErrUnavailable, "%s; stop or migrate another guest, or raise memory-overcommit (see `sauh ha options --help`)",
 			policy.Memory.Refusal(n.Node, total>>20, configured, needMiB))
 	}
-	n.coming[id] = needMiB
+	n.reserved[id] = needMiB
 	return func() {
 		n.mu.Lock()
 		defer n.mu.Unlock()
-		delete(n.coming, id)
+		delete(n.reserved, id)
 	}, nil
 }
 
-// CheckFree says why the memory that a running guest brings along, inUse bytes of it or all if that is 0, has no place here at the moment.
+// CheckFree returns an error if this node currently lacks the free memory for a guest. inUse is the number of bytes
+// that the guest uses, or 0 to assume all of its memory.
 func (n *Memory) CheckFree(memoryMiB, hugePagesMiB, inUse int64) error {
 	if hugePagesMiB > 0 {
 		free, err := n.FreePages(hugePagesMiB << 20)
@@ -98,16 +99,16 @@ func (n *Memory) CheckFree(memoryMiB, hugePagesMiB, inUse int64) error {
 	return nil
 }
 
-// configuredLocked is the memory that all guests but one may use here.
-func (n *Memory) configuredLocked(snap storecache.Snapshot, but model.VMID) int64 {
+// configuredLocked returns the memory in MiB that this node's guests may use, not counting except.
+func (n *Memory) configuredLocked(snap storecache.Snapshot, except model.VMID) int64 {
 	guests := map[model.VMID]int64{}
-	for id, mib := range n.coming {
+	for id, mib := range n.reserved {
 		guests[id] = mib
 	}
 	for id, p := range n.Processes.List() {
-		guests[id] = max(guests[id], p.Info().MemoryMiB, n.written(snap, id))
+		guests[id] = max(guests[id], p.Info().MemoryMiB, n.configuredMiB(snap, id))
 	}
-	delete(guests, but)
+	delete(guests, except)
 	sum := int64(0)
 	for _, mib := range guests {
 		sum += mib
@@ -115,8 +116,9 @@ func (n *Memory) configuredLocked(snap storecache.Snapshot, but model.VMID) int6
 	return sum
 }
 
-// written is what the file of a guest of this node says, by which HA goes; 0 without one that can be read.
-func (n *Memory) written(snap storecache.Snapshot, id model.VMID) int64 {
+// configuredMiB returns the memory in a local guest's configuration, which is what HA counts. It returns 0 if the
+// configuration is missing or invalid.
+func (n *Memory) configuredMiB(snap storecache.Snapshot, id model.VMID) int64 {
 	f, ok := state.GuestOn(snap, n.Node, id)
 	if !ok || f.Err != nil {
 		return 0
@@ -124,8 +126,8 @@ func (n *Memory) written(snap storecache.Snapshot, id model.VMID) int64 {
 	return f.Config.MemoryMiB()
 }
 
-// SetupCgroups has all guests together take less of the processors than the node's own programs. Where cgroups have no such controllers, as in a
-// container, guests are neither weighed nor bounded.
+// SetupCgroups gives all guests together a lower CPU weight than the node's own services. Where the controllers are
+// unavailable, as in a container, guests have neither weights nor limits.
 func (n *Memory) SetupCgroups() {
 	guests := sys.Cgroup(n.Paths.GuestsCgroup())
 	all := sys.Cgroup(filepath.Dir(string(guests)))
@@ -143,16 +145,16 @@ func (n *Memory) SetupCgroups() {
 	}
 }
 
-// TuneKSM has the kernel merge equal pages as hard as the memory that is left asks for.
+// TuneKSM adapts the KSM scan rate to the available memory.
 func (n *Memory) TuneKSM(r corememory.Reading) {
-	if !n.looked {
-		n.looked = true
+	if !n.ksmRead {
+		n.ksmRead = true
 		if c, err := n.KSM.Read(); err == nil && c.Active {
-			n.merged.Pages = 1 // as an earlier agent told it, which is not known: the kernel is told anew
+			n.ksm.Pages = 1 // the earlier agent's value is unknown, so force an update
 		}
 	}
-	next := n.merged.Next(r)
-	if next == n.merged {
+	next := n.ksm.Next(r)
+	if next == n.ksm {
 		return
 	}
 	if err := n.KSM.Set(next.Pages, next.Rest); err != nil {
@@ -160,5 +162,5 @@ func (n *Memory) TuneKSM(r corememory.Reading) {
 	} else {
 		n.Log.Info("KSM settings changed", "pages", next.Pages, "rest", next.Rest, "available_mib", r.AvailableMiB)
 	}
-	n.merged = next // also if it failed: it is tried again when something else is wanted
+	n.ksm = next // even after an error, which is retried only when the wanted settings change
 }

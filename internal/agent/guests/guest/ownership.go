@@ -11,25 +11,25 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Ownership is what the store says of a guest, read linearizably.
+// Ownership holds the records that decide whether a node may start a guest, each read linearizably.
 type Ownership struct {
-	Config    store.KV // this node's file
+	Config    store.KV // the configuration under the owner's path
 	Protected storecache.Record[model.Protected]
 	Intent    storecache.Record[model.Intent]
-	State     pveconf.HAState // "" for a guest that is no HA resource
+	State     pveconf.HAState // "" if the guest is not HA-managed
 	Storages  storages.Set
 }
 
 // Kind returns the guest's kind.
 func (o Ownership) Kind() model.GuestKind { return model.KindOfKey(o.Config.Key) }
 
-// Parse parses the guest's file.
+// Parse parses the guest's configuration.
 func (o Ownership) Parse() (*pveconf.Guest, error) {
 	return pveconf.ParseKind(o.Kind(), o.Config.Value)
 }
 
-// ReadOwnership reads everything that decides whether this node may start a
-// guest. owner is under whose path the file must be.
+// ReadOwnership reads a guest's Ownership. It returns model.ErrNotFound unless the configuration is under the path of
+// owner.
 func ReadOwnership(ctx context.Context, st store.Store, stores *storages.Service, id model.VMID, owner string) (Ownership, error) {
 	var o Ownership
 	what := "look up guest " + id.String()

@@ -27,7 +27,7 @@ type Process struct {
 
 	diskFaults atomic.Pointer[[]DiskFault]
 	cleaned    chan struct{}
-	look       *sys.CgroupLook // at the guest's cgroup; nil if it could not be opened
+	cgroup     *sys.CgroupLook // reads the guest's cgroup; nil if it could not be opened
 }
 
 // NewProcess starts tracking an instance. Only runtimes call it.
@@ -55,7 +55,7 @@ func (p *Process) Control() (Controller, error) {
 // QuitTimeout is how long a guest's process has to exit before it is killed.
 const QuitTimeout = 3 * time.Second
 
-// Health is what is thought of the guest.
+// Health returns the guest's latest condition.
 func (p *Process) Health() corehealth.Condition {
 	if c := p.Condition.Load(); c != nil {
 		return *c
@@ -65,14 +65,14 @@ func (p *Process) Health() corehealth.Condition {
 
 // Awake reports whether the guest has a process that is not frozen. known is false if its cgroup cannot be read.
 func (p *Process) Awake() (awake, known bool) {
-	if p.look == nil {
+	if p.cgroup == nil {
 		return false, false
 	}
-	awake, err := p.look.Awake()
+	awake, err := p.cgroup.Awake()
 	return awake, err == nil
 }
 
-// WaitCleaned returns when the ended guest's network, group and files are gone.
+// WaitCleaned blocks until the guest has exited and its network devices, cgroup and files are removed.
 func (p *Process) WaitCleaned(ctx context.Context) error {
 	select {
 	case <-p.cleaned:
@@ -88,7 +88,7 @@ func (p *Process) Paused(ctx context.Context) bool {
 	return err == nil && s == StatusPaused
 }
 
-// StopForHA ends the guest as HA wants it ended.
+// StopForHA executes an HA stop action: a hard stop, or a shutdown that falls back to one.
 func (p *Process) StopForHA(ctx context.Context, a ha.Stop, logf func(string, ...any)) error {
 	if a.Hard {
 		return p.StopNow(ctx)
@@ -102,17 +102,17 @@ func (p *Process) StopForHA(ctx context.Context, a ha.Stop, logf func(string, ..
 		return nil
 	}
 	if ctx.Err() != nil {
-		return context.Cause(ctx) // nobody wants it any more, or the agent ends: no reason to cut the guest's power
+		return context.Cause(ctx) // a cancelled task or an agent exit is no reason for a hard stop
 	}
 	logf("%v; stopping the guest", err)
 	return p.StopNow(ctx)
 }
 
-// Usage is what the node itself sees of a guest's process, without a word from QEMU.
+// Usage returns the usage of the guest's process as the kernel reports it, without querying QEMU.
 func (p *Process) Usage() model.GuestUse {
-	u := model.GuestUse{CPU: p.CPU.processors()}
+	u := model.GuestUse{CPU: p.CPU.cpus()}
 	info := p.Info()
-	u.Memory, _ = sys.ProcessMemory(info.PID) // it has just ended
+	u.Memory, _ = sys.ProcessMemory(info.PID) // fails if it has just exited
 	for _, name := range info.HostNICs {
 		toGuest, fromGuest := network.Traffic(name)
 		u.NetIn, u.NetOut = u.NetIn+toGuest, u.NetOut+fromGuest
@@ -120,11 +120,11 @@ func (p *Process) Usage() model.GuestUse {
 	return u
 }
 
-// ShutdownTimeout is how long a guest that is asked to shut down has if nobody says otherwise.
+// ShutdownTimeout is the default time that a guest has to shut down.
 const ShutdownTimeout = time.Minute
 
-// CheckNotMigrating refuses a guest of which it is open on which node it goes on: there, and here, two of it could run. Without a quorum
-// nobody can decide that, so what this node knows is enough.
+// CheckNotMigrating refuses a guest whose migration is undecided, because resuming it here could make it run on both
+// nodes. The cache is sufficient for this check: without quorum, no node can decide a migration.
 func CheckNotMigrating(files state.Guests, id model.VMID, p *Process) error {
 	if _, err := files.Own(id); err != nil {
 		return err

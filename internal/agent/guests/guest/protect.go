@@ -42,30 +42,31 @@ type Protector struct {
 	wg sync.WaitGroup // fence markers that a storage has not accepted yet
 }
 
-// NewProtector returns a new [Protector]. It starts nothing.
+// NewProtector returns a new [Protector].
 func NewProtector(d ProtectorDeps) *Protector {
 	return &Protector{ProtectorDeps: d}
 }
 
-// Guards reports whether the guest is under the guard.
+// Guards reports whether the guest is registered with the guard and is not being killed.
 func (s *Protector) Guards(id model.VMID) bool { return s.Guard.Guarded()[id.String()] }
 
-// Lease says whether this node's lease is valid, and its epoch.
+// Lease reports the epoch of this node's lease, and whether the lease is valid.
 type Lease interface {
 	Valid() (epoch uint64, ok bool)
 }
 
-// Term is the node's lease as it was at one moment.
+// Term is the state of the node's lease at one instant.
 type Term struct {
 	Epoch uint64
 	Valid bool
 }
 
-// pillDeadline bounds the writing of all pills: they only hasten the release of an image's lock, so a storage that
-// does not take them must not keep a guest from starting.
-const pillDeadline = 2 * time.Second
+// markerTimeout bounds the wait for all fence markers. They only speed up the release of image locks, so an
+// unresponsive storage must not keep a guest from starting.
+const markerTimeout = 2 * time.Second
 
-// CreateCgroup makes the cgroup of a guest: by the guard, if the guest is protected, and by nobody else then.
+// CreateCgroup creates a guest's cgroup. If protect is set, only the guard may create it, and does so while registering
+// the guest under the epoch of at.
 func (s *Protector) CreateCgroup(ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, protect bool, at Term) error {
 	if protect {
 		return s.protectDisks(ctx, id, disks, set, at)
@@ -76,7 +77,7 @@ func (s *Protector) CreateCgroup(ctx context.Context, id model.VMID, disks []pve
 	return nil
 }
 
-// RemoveCgroup undoes prepareGroup.
+// RemoveCgroup undoes CreateCgroup.
 func (s *Protector) RemoveCgroup(ctx context.Context, id model.VMID, protect bool) {
 	if protect {
 		s.Processes.Unguard(ctx, id)
@@ -86,8 +87,8 @@ func (s *Protector) RemoveCgroup(ctx context.Context, id model.VMID, protect boo
 	}
 }
 
-// Protect puts the cgroup of a guest that may run under the guard, with the storages that its file names and
-// those that its process writes to: the file may have changed since the start.
+// Protect registers the cgroup of a possibly running guest with the guard. It covers the storages in the configuration
+// and those that the process has open, because the configuration may have changed since the start.
 func (s *Protector) Protect(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, at Term) error {
 	disks := conf.Disks()
 	if p := s.Processes.Get(id); p != nil {
@@ -102,7 +103,8 @@ func (s *Protector) Protect(ctx context.Context, id model.VMID, conf *pveconf.Gu
 	return s.protectDisks(ctx, id, disks, set, at)
 }
 
-// protectDisks asks the guard, which refuses without a valid lease and for another epoch than the current one.
+// protectDisks registers a guest with the guard, with the late-write policy and the fence markers of its storages. The
+// guard refuses unless the lease is valid and its epoch is that of at.
 func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pveconf.Disk, set storages.Set, at Term) error {
 	if !at.Valid {
 		return model.Errorf(model.ErrNoQuorum, "guest %s is HA-managed and cannot run on %s until the node renews its lease (see `sauh cluster status`)", id, s.Node)
@@ -112,7 +114,7 @@ func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pve
 	written := set.NamesOf(slices.DeleteFunc(slices.Clone(disks), func(d pveconf.Disk) bool {
 		return (d.ReadOnly || d.CDROM) && !d.CloudInit() // the agent writes a cloud-init drive
 	}))
-	inKernel := false // some late writes do not leave through the guest's own sockets
+	inKernel := false // some late writes come from a kernel client, so blocking the guest's sockets is not enough
 	for _, name := range set.NamesOf(disks) {
 		d, err := set.Driver(name)
 		if err != nil {
@@ -122,8 +124,8 @@ func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pve
 			inKernel = inKernel || !f.UserSpace && slices.Contains(written, name)
 			g.OnDeadline, g.BlockNetwork = lease.ResetMachine, !inKernel
 		}
-		if pill := d.Pill(s.MarkerName(s.Node)); pill != "" {
-			g.Pills = append(g.Pills, pill)
+		if marker := d.Pill(s.MarkerName(s.Node)); marker != "" {
+			g.Pills = append(g.Pills, marker)
 		}
 	}
 	if err := s.Guard.Protect(ctx, g); err != nil {
@@ -132,7 +134,8 @@ func (s *Protector) protectDisks(ctx context.Context, id model.VMID, disks []pve
 	return nil
 }
 
-// Acknowledge writes that every QEMU of the guest on this node is under the guard.
+// Acknowledge writes the protection record, which states that every process of the guest on this node is under the
+// guard. It fails if that record or the configuration has changed since the given revisions.
 func (s *Protector) Acknowledge(ctx context.Context, id model.VMID, protectedRev int64, conf store.KV) (int64, error) {
 	key := model.ProtectedPrefix + id.String()
 	rev, err := s.Store.Txn(ctx, store.Txn{
@@ -142,23 +145,23 @@ func (s *Protector) Acknowledge(ctx context.Context, id model.VMID, protectedRev
 	return rev, state.WriteError("enable HA protection for guest "+id.String(), err)
 }
 
-// MarkerName is a node's name in pills: two clusters may share a storage and the names of their nodes. It is
-// a hash, because both together may be longer than a name can be.
+// MarkerName returns the name of a node's fence marker. It includes the cluster, because two clusters may share a
+// storage and node names, and is hashed to keep it short enough for a file name.
 func (s *Protector) MarkerName(node string) string {
 	sum := sha256.Sum256([]byte(s.Cluster + "/" + node))
 	return hex.EncodeToString(sum[:16])
 }
 
-// WriteMarkers tells the guards of nodes that were fenced, through the guest's
-// shared storages, to kill what they froze: it may hold the image's lock.
-func (s *Protector) WriteMarkers(ctx context.Context, conf *pveconf.Guest, set storages.Set, pills []ha.Pill) {
+// WriteMarkers writes fence markers to the guest's shared storages. They tell the guards of fenced nodes to kill their
+// frozen guests, which may hold image locks. It waits for at most markerTimeout, and only logs failures.
+func (s *Protector) WriteMarkers(ctx context.Context, conf *pveconf.Guest, set storages.Set, markers []ha.Pill) {
 	names := set.NamesOf(conf.Disks())
 	done := make(chan struct{})
 	s.wg.Go(func() {
 		defer close(done)
 		for _, name := range names {
-			for _, p := range pills {
-				if err := s.writePill(set, name, p); err != nil {
+			for _, p := range markers {
+				if err := s.writeMarker(set, name, p); err != nil {
 					s.Log.Warn("cannot write fence marker for a fenced node", "node", p.Node, "storage", name, "err", err)
 				}
 			}
@@ -167,12 +170,12 @@ func (s *Protector) WriteMarkers(ctx context.Context, conf *pveconf.Guest, set s
 	select {
 	case <-done:
 	case <-ctx.Done():
-	case <-time.After(pillDeadline):
+	case <-time.After(markerTimeout):
 		s.Log.Warn("cannot write fence markers to some storages", "storages", names)
 	}
 }
 
-func (s *Protector) writePill(set storages.Set, storageName string, p ha.Pill) error {
+func (s *Protector) writeMarker(set storages.Set, storageName string, p ha.Pill) error {
 	d, err := set.Driver(storageName)
 	if err != nil {
 		return err
@@ -187,18 +190,19 @@ func (s *Protector) writePill(set storages.Set, storageName string, p ha.Pill) e
 	return sys.WriteFile(path, lease.FormatPill(p.Epoch))
 }
 
-// Term is the lease as it is now, for those whose transaction compares the epoch.
+// Term returns the current state of the lease. Read it before the records that a start relies on, or compare its epoch
+// in a transaction.
 func (s *Protector) Term() Term {
 	epoch, ok := s.Lease.Valid()
 	return Term{epoch, ok}
 }
 
-// Wait returns when nothing of the protector runs any more, but does not wait for a storage that hangs.
+// Wait waits for pending fence marker writes, but for at most markerTimeout, since a storage may hang.
 func (s *Protector) Wait() {
 	done := make(chan struct{})
 	go func() { s.wg.Wait(); close(done) }()
 	select {
 	case <-done:
-	case <-time.After(pillDeadline):
+	case <-time.After(markerTimeout):
 	}
 }

@@ -21,15 +21,15 @@ type ResourcesDeps struct {
 	Quorate  func() bool
 }
 
-// Resources are the HA resources as they are configured.
+// Resources reads and changes the configured HA resources.
 type Resources struct{ ResourcesDeps }
 
-// NewResources returns a new [Resources]. It starts nothing.
+// NewResources returns a new [Resources].
 func NewResources(d ResourcesDeps) *Resources {
 	return &Resources{ResourcesDeps: d}
 }
 
-// Observer knows what was heard of the other nodes.
+// Observer reports the liveness of other nodes.
 type Observer interface {
 	Online(node string) bool
 	Verdict(node string) (v lease.Verdict, silence time.Duration)
@@ -41,7 +41,7 @@ func (h *Resources) List() ([]pveconf.HAResource, error) {
 	return r.Value, err
 }
 
-// States maps each guest that is an HA resource to the state asked for; those ignored are none.
+// States maps each HA-managed guest to its requested state. Ignored resources are left out.
 func (h *Resources) States() map[model.VMID]pveconf.HAState {
 	all, _ := h.List() // without a valid version, HA decides nothing either
 	return StatesOf(state.WithoutStaleResources(h.Mirror.Snapshot(), all))
@@ -51,9 +51,9 @@ func (h *Resources) States() map[model.VMID]pveconf.HAState {
 // for the cache to catch up, because another node may just have confirmed the guest's removal from HA.
 func (h *Resources) IsManaged(id model.VMID) bool {
 	if h.States()[id] != "" && h.Quorate() {
-		ctx, cancel := context.WithTimeout(context.Background(), followPatience)
+		ctx, cancel := context.WithTimeout(context.Background(), cacheSyncTimeout)
 		defer cancel()
-		_ = state.AwaitCached(ctx, h.Store, h.Mirror, state.HAResourcesKey) // otherwise the cache decides as it is
+		_ = state.AwaitCached(ctx, h.Store, h.Mirror, state.HAResourcesKey) // on failure, use the cache as it is
 	}
 	return h.States()[id] != ""
 }
@@ -90,7 +90,7 @@ func (h *Resources) edit(ctx context.Context, what string, f func([]pveconf.HARe
 	})
 }
 
-// Request changes the state that is asked of a resource, if it is from.
+// Request changes a resource's requested state from one value to another. It does nothing if the state is not from.
 func (h *Resources) Request(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
 	return h.edit(ctx, "request that "+h.SID(id)+" be "+string(to), func(all []pveconf.HAResource) ([]pveconf.HAResource, error) {
 		if i := FindResource(all, id); i >= 0 && all[i].State == from {
@@ -100,7 +100,7 @@ func (h *Resources) Request(ctx context.Context, id model.VMID, from, to pveconf
 	})
 }
 
-// RequestState changes what is asked of an HA resource, if it is from at present.
+// RequestState is like Request, but does not access the store unless the cached state is from.
 func (h *Resources) RequestState(ctx context.Context, id model.VMID, from, to pveconf.HAState) error {
 	if h.States()[id] != from {
 		return nil

@@ -5,43 +5,44 @@ import (
 	"time"
 )
 
-// wordLasts is how long a QEMU's word that it runs its guest counts, if it tells of nothing else meanwhile. The beacons look four times a second, and to ask
-// each of twenty guests each time was a part of what an agent costs at rest.
-const wordLasts = 5 * time.Second
+// runStateTTL is how long QEMU's report that its guest runs stays valid, unless an event arrives. Heartbeats sample
+// four times a second, and querying twenty guests that often was a notable part of an idle agent's CPU time.
+const runStateTTL = 5 * time.Second
 
-// RunStateCache is what a QEMU said last of whether it runs its guest. It is no proof for a guest with which something is being done: an event
-// that says otherwise may be on its way. The zero value has no word.
+// RunStateCache caches QEMU's last report that its guest is running. It is not reliable during an operation on the
+// guest, because a contradicting event may be in flight. The zero value is empty.
 type RunStateCache struct {
-	mu    sync.Mutex
-	turn  int           // rises with each event; guarded by mu
-	until time.Duration // on the node's boot clock; guarded by mu
+	mu         sync.Mutex
+	generation int           // incremented by each event; guarded by mu
+	until      time.Duration // on the node's boot clock; guarded by mu
 }
 
-// Running reports whether the guest runs by the last word, at now.
+// Running reports whether the cached state is still valid at now.
 func (w *RunStateCache) Running(now time.Duration) bool {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	return now < w.until
 }
 
-// BeginQuery begins a question. heard takes in that the answer was yes, as of when it was asked, unless something happened meanwhile.
-func (w *RunStateCache) BeginQuery() (heard func(at time.Duration)) {
+// BeginQuery is called before QEMU is queried. If the guest is running, call confirm with the time of the query. That
+// has no effect if the cache was invalidated in between.
+func (w *RunStateCache) BeginQuery() (confirm func(at time.Duration)) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	turn := w.turn
+	generation := w.generation
 	return func(at time.Duration) {
 		w.mu.Lock()
 		defer w.mu.Unlock()
-		if w.turn == turn {
-			w.until = at + wordLasts
+		if w.generation == generation {
+			w.until = at + runStateTTL
 		}
 	}
 }
 
-// Invalidate voids the last word.
+// Invalidate empties the cache and voids the queries in progress.
 func (w *RunStateCache) Invalidate() {
 	w.mu.Lock()
 	defer w.mu.Unlock()
-	w.turn++
+	w.generation++
 	w.until = 0
 }

@@ -16,22 +16,22 @@ import (
 func TestAWordThatSomethingCrossedDoesNotCount(t *testing.T) {
 	var w guest.RunStateCache
 	if w.Running(time.Second) {
-		t.Error("there is a word before anybody asked")
+		t.Error("a state is cached before any query")
 	}
 	w.BeginQuery()(time.Second)
 	if !w.Running(5*time.Second) || w.Running(7*time.Second) {
 		t.Error("the word counts for another time than it should")
 	}
-	heard := w.BeginQuery()
+	confirm := w.BeginQuery()
 	w.Invalidate()
-	heard(time.Second)
+	confirm(time.Second)
 	if w.Running(2 * time.Second) {
-		t.Error("it counts although something happened while it was asked for")
+		t.Error("a query that overlapped an event was cached")
 	}
 }
 
-// asks counts how often a QEMU was asked whether its guest runs. Others ask it other things.
-func asks(q *qmptest.QEMU) (n int) {
+// statusQueries counts the run state queries that a QEMU has received.
+func statusQueries(q *qmptest.QEMU) (n int) {
 	for _, c := range q.Commands() {
 		if c == "query-status" {
 			n++
@@ -40,7 +40,8 @@ func asks(q *qmptest.QEMU) (n int) {
 	return n
 }
 
-// A guest of which nothing else was heard is asked now and then; one that may not run any more, or with which something is being done, each time.
+// An idle guest is queried only occasionally. One that may have stopped, or that has an operation in progress, is
+// queried every time.
 func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	const runs = "populated 1\nfrozen 0\n"
@@ -52,11 +53,11 @@ func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
 	looks := func(count int, kernel string) (asked int, claimed bool) {
 		t.Helper()
 		testutil.Must(t, os.WriteFile(events, []byte(kernel), 0o600))
-		before := asks(q)
+		before := statusQueries(q)
 		for range count {
 			claimed = len(n.Member.Heartbeats.Running(t.Context())) == 1
 		}
-		return asks(q) - before, claimed
+		return statusQueries(q) - before, claimed
 	}
 	word := &n.Member.Processes.Get(100).RunState
 	testutil.Eventually(t, "its events are followed", func() bool { word.Mu().Lock(); defer word.Mu().Unlock(); return *word.Turn() > 0 })
@@ -77,13 +78,13 @@ func TestABeaconAsksAQuietGuestOnlyNowAndThen(t *testing.T) {
 	unlock, err := n.Member.Worker.Locks.TryLock(100, "migrate")
 	testutil.Must(t, err)
 	if asked, _ := looks(2, runs); asked != 2 {
-		t.Errorf("something is being done with it, and it was asked %d times", asked)
+		t.Errorf("queried %d times during an operation", asked)
 	}
 	unlock()
 	p := n.Member.Processes.Get(100)
 	testutil.Must(t, qemuvm.Of(p).Execute(t.Context(), "stop", nil, nil))
 	testutil.Eventually(t, "the word does not count any more", func() bool { return !p.RunState.Running(sys.BootTime()) })
 	if _, claimed := looks(1, runs); claimed {
-		t.Error("it stands still and is claimed")
+		t.Error("a stopped guest is claimed")
 	}
 }

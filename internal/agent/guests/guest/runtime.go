@@ -91,7 +91,7 @@ type Disk struct {
 
 // Controller is implemented by instances that can be reset and paused.
 type Controller interface {
-	// Reset also resumes a guest that an error has stopped.
+	// Reset resets the guest, and also resumes it if an error has stopped it.
 	Reset(ctx context.Context) error
 	// PressReset only resets: a guest that an I/O error has stopped stays stopped. HA uses it.
 	PressReset(ctx context.Context) error
@@ -99,5 +99,5 @@ type Controller interface {
 	Resume(ctx context.Context) error
 }
 
-// Logf is told, in the manner of fmt.Printf, what whoever starts a guest should know.
+// Logf logs a message, formatted like fmt.Printf, for the user who starts a guest.
 type Logf func(format string, args ...any)

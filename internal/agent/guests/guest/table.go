@@ -23,38 +23,38 @@ type TableDeps struct {
 	Log      *slog.Logger
 	Guard    Guard
 	Runtimes []Runtime
-	// Changed is told that a process came or went.
+	// Changed is called after a process was added or removed.
 	Changed func()
-	// Watch looks after a process until it ended or ctx is done; nil for nobody.
+	// Watch, if not nil, monitors a process until it exits or ctx is done.
 	Watch func(ctx context.Context, id model.VMID, p *Process)
-	// Busy says whether something of this node has the guest in hand.
+	// Busy reports whether an operation on this node is working on the guest.
 	Busy func(id model.VMID) bool
-	// After is called when a process has ended and is cleaned up, until the agent ends.
+	// After is called once a process has exited and is cleaned up. Its context is cancelled when the agent stops.
 	After func(ctx context.Context, id model.VMID)
 }
 
-// Table is the table of the guests that run on this node.
+// Table tracks the guests that run on this node.
 type Table struct {
 	TableDeps
 
 	wg sync.WaitGroup
 
-	mu   sync.Mutex
-	all  map[model.VMID]*Process // guarded by mu
-	lost map[model.VMID]error    // why a process that may be there was not adopted yet; guarded by mu
-	gone chan ha.ProcessGone     // ends, for the HA worker
-	stop chan struct{}
+	mu      sync.Mutex
+	all     map[model.VMID]*Process // guarded by mu
+	unknown map[model.VMID]error    // why a process that may exist has not been adopted yet; guarded by mu
+	exits   chan ha.ProcessGone     // exits, for the HA worker
+	stop    chan struct{}
 }
 
-// NewTable returns a new [Table]. It starts nothing.
+// NewTable returns an empty [Table].
 func NewTable(d TableDeps) *Table {
 	return &Table{
-		TableDeps: d, all: map[model.VMID]*Process{}, lost: map[model.VMID]error{},
-		gone: make(chan ha.ProcessGone, 64), stop: make(chan struct{}),
+		TableDeps: d, all: map[model.VMID]*Process{}, unknown: map[model.VMID]error{},
+		exits: make(chan ha.ProcessGone, 64), stop: make(chan struct{}),
 	}
 }
 
-// Guard has this node's protected guests in its care; *liveness.Liveness is one, and its methods say what they do.
+// Guard is the agent's view of the guard. See *liveness.Liveness for the methods.
 type Guard interface {
 	Protect(ctx context.Context, g lease.Group) error
 	Unprotect(ctx context.Context, name string) error
@@ -62,7 +62,7 @@ type Guard interface {
 	Refresh(ctx context.Context) error
 }
 
-// AdoptAll takes over the processes that an earlier agent of this boot started.
+// AdoptAll reattaches to the processes that an earlier agent started during this boot.
 func (ps *Table) AdoptAll(ctx context.Context) {
 	var ids []model.VMID
 	for _, rt := range ps.Runtimes {
@@ -90,12 +90,13 @@ func (ps *Table) AdoptAll(ctx context.Context) {
 	wg.Wait()
 	for name := range ps.Guard.Guarded() {
 		if id, err := model.ParseVMID(name); err == nil && ps.Get(id) == nil {
-			ps.Unguard(ctx, id) // it ended while no agent looked; kept, it would freeze or reset for nothing
+			ps.Unguard(ctx, id) // it exited while no agent ran; its group would only cause a needless freeze or reset
 		}
 	}
 }
 
-// Adopt takes over one guest's process, if there is one; true means that it is known now whether there is.
+// Adopt reattaches to a guest's process, if there is one. It reports whether it could determine if the guest is
+// running.
 func (ps *Table) Adopt(ctx context.Context, id model.VMID) bool {
 	var p *Process
 	var err error
@@ -125,9 +126,9 @@ func (ps *Table) Adopt(ctx context.Context, id model.VMID) bool {
 func (ps *Table) SetUnknown(id model.VMID, why error) (was bool) {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	_, was = ps.lost[id]
-	if ps.lost[id] = why; why == nil {
-		delete(ps.lost, id)
+	_, was = ps.unknown[id]
+	if ps.unknown[id] = why; why == nil {
+		delete(ps.unknown, id)
 	}
 	return was
 }
@@ -135,7 +136,7 @@ func (ps *Table) SetUnknown(id model.VMID, why error) (was bool) {
 // Set replaces a guest's entry, or removes it if p is nil. Unlike Add, it does not watch the process.
 func (ps *Table) Set(id model.VMID, p *Process) {
 	if p != nil {
-		p.look, _ = sys.Cgroup(ps.Paths.CgroupOf(id.String())).Look() // without it the guest is asked more often
+		p.cgroup, _ = sys.Cgroup(ps.Paths.CgroupOf(id.String())).Look() // without it, the guest is queried more often
 	}
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
@@ -144,24 +145,24 @@ func (ps *Table) Set(id model.VMID, p *Process) {
 	}
 }
 
-// Unknown says why it is not known whether the guest runs here, nil if it is known.
+// Unknown returns an error if it is not known whether the guest runs here.
 func (ps *Table) Unknown(id model.VMID) error {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	if err := ps.lost[id]; err != nil {
+	if err := ps.unknown[id]; err != nil {
 		return model.Errorf(model.ErrUnavailable, "cannot determine yet whether guest %s is running on this node; the agent keeps retrying: %v", id, err)
 	}
 	return nil
 }
 
-// UnknownIDs are the guests of which it is not known.
+// UnknownIDs returns the guests for which Unknown returns an error.
 func (ps *Table) UnknownIDs() []model.VMID {
 	ps.mu.Lock()
 	defer ps.mu.Unlock()
-	return slices.Sorted(maps.Keys(ps.lost))
+	return slices.Sorted(maps.Keys(ps.unknown))
 }
 
-// Add keeps a process until it ends.
+// Add tracks a process until it exits, and then cleans up after it.
 func (ps *Table) Add(id model.VMID, p *Process) {
 	ps.Set(id, p)
 	ps.Changed()
@@ -176,15 +177,16 @@ func (ps *Table) Add(id model.VMID, p *Process) {
 			return
 		case <-p.Done():
 		}
-		ps.ended(id, p)
+		ps.handleExit(id, p)
 	})
 }
 
-// ended cleans up after a process: network, guard, files.
-func (ps *Table) ended(id model.VMID, p *Process) {
+// handleExit unregisters an exited guest from the guard, removes its network devices and files, and notifies the HA
+// worker.
+func (ps *Table) handleExit(id model.VMID, p *Process) {
 	defer close(p.cleaned)
-	if p.look != nil {
-		p.look.Close()
+	if p.cgroup != nil {
+		p.cgroup.Close()
 	}
 	ps.Log.Info("guest process exited", "vmid", id, "pid", p.Info().PID)
 	const timeout = 5 * time.Second // for each step: a slow guard must not use up the time for the cleanup
@@ -202,23 +204,23 @@ func (ps *Table) ended(id model.VMID, p *Process) {
 	}
 	ps.mu.Unlock()
 	select {
-	case ps.gone <- ha.ProcessGone{VMID: id, Busy: ps.Busy(id)}:
-	default: // the worker looks at everything anyway when it comes to it
+	case ps.exits <- ha.ProcessGone{VMID: id, Busy: ps.Busy(id)}:
+	default: // the worker checks all guests in its next pass anyway
 	}
 	ps.Changed()
-	life, end := context.WithCancel(context.Background())
-	defer end()
+	afterCtx, cancelAfter := context.WithCancel(context.Background())
+	defer cancelAfter()
 	ps.wg.Go(func() {
 		select {
 		case <-ps.stop:
-			end()
-		case <-life.Done():
+			cancelAfter()
+		case <-afterCtx.Done():
 		}
 	})
-	ps.After(life, id)
+	ps.After(afterCtx, id)
 }
 
-// CheckAbsent says what of a guest is still here, or may be.
+// CheckAbsent returns an error if the guest has, or may have, a process or a guard registration on this node.
 func (ps *Table) CheckAbsent(id model.VMID) error {
 	if err := ps.Unknown(id); err != nil {
 		return err
@@ -243,8 +245,8 @@ func (ps *Table) Exited(id model.VMID) bool {
 	return !populated && (err == nil || errors.Is(err, fs.ErrNotExist))
 }
 
-// Unguard takes a group out of the guard's care if nothing runs in it. One that
-// has a process stays, whoever lost sight of that: the guest's protected record promises it.
+// Unguard unregisters a guest from the guard if its cgroup is empty. A cgroup with a process stays registered, even if
+// the table has lost track of that process, because the guest's protection record promises it.
 func (ps *Table) Unguard(ctx context.Context, id model.VMID) {
 	populated, err := sys.Cgroup(ps.Paths.CgroupOf(id.String())).Populated()
 	if populated || err != nil && !errors.Is(err, fs.ErrNotExist) {
@@ -274,13 +276,13 @@ func (ps *Table) List() map[model.VMID]*Process {
 	return out
 }
 
-// Release lets go of all processes; they run on.
+// Release detaches from all processes, which keep running.
 func (ps *Table) Release() {
 	close(ps.stop)
 	ps.wg.Wait()
 	for _, p := range ps.List() {
-		if p.look != nil {
-			p.look.Close()
+		if p.cgroup != nil {
+			p.cgroup.Close()
 		}
 		if err := p.Close(); err != nil {
 			ps.Log.Debug("connection to guest did not close cleanly", "pid", p.Info().PID, "err", err)
@@ -295,4 +297,4 @@ func (ps *Table) Frozen(id model.VMID) bool {
 }
 
 // Exits reports the guests that have exited. It has one reader, the HA worker.
-func (ps *Table) Exits() <-chan ha.ProcessGone { return ps.gone }
+func (ps *Table) Exits() <-chan ha.ProcessGone { return ps.exits }

@@ -10,7 +10,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Tasks are tasks that hold the lock of the guest they work on.
+// Tasks starts tasks that hold their guest's lock.
 type Tasks struct {
 	Locks  *Locks
 	List   *task.List
@@ -35,7 +35,8 @@ func (g Tasks) Start(ctx context.Context, typ string, id model.VMID, what string
 	return upid, err
 }
 
-// Interrupt is Locks.Interrupt, and returns when this node's lists show the guest without the holder's lock.
+// Interrupt is Locks.Interrupt, but also waits until the cache shows what the interrupted holder wrote, such as the
+// removal of its configuration lock.
 func (g Tasks) Interrupt(ctx context.Context, id model.VMID, by string) error {
 	if g.Locks.Cancel(id, by) == nil {
 		return nil
@@ -44,14 +45,16 @@ func (g Tasks) Interrupt(ctx context.Context, id model.VMID, by string) error {
 	return g.Locks.Interrupt(ctx, id, by)
 }
 
-// followPatience is how long a task or an answer waits for this node's copy of the store: it takes milliseconds if the store follows at all.
-const followPatience = time.Second
+// cacheSyncTimeout is how long a task or a response waits for the store cache. A working cache needs milliseconds.
+const cacheSyncTimeout = time.Second
 
-// AwaitCache returns when this node's lists show what a task or a request has written: who sees its end looks there at once.
+// AwaitCache waits until the cache shows what a task or request has written, because clients read it as soon as they
+// see the task end.
 func (g Tasks) AwaitCache(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), followPatience)
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), cacheSyncTimeout)
 	defer cancel()
-	if _, revision, err := g.Store.List(ctx, model.VMIDPrefix+"0", store.Local); err == nil { // there is no such key, the revision counts
-		_ = g.Mirror.Await(ctx, revision) // the lists follow later
+	// matches no key; only the revision is needed
+	if _, revision, err := g.Store.List(ctx, model.VMIDPrefix+"0", store.Local); err == nil {
+		_ = g.Mirror.Await(ctx, revision) // after a timeout, the cache catches up later
 	}
 }

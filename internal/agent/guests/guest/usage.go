@@ -8,14 +8,15 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// CPUMeter is how many processors a guest uses, by the last two readings of its counter. The zero value is ready.
+// CPUMeter computes the number of CPUs that a guest uses from the last two readings of its CPU time. The zero value is
+// ready to use.
 type CPUMeter struct {
 	mu        sync.Mutex
 	at, spent time.Duration // the last reading; guarded by mu
 	rate      float64       // guarded by mu
 }
 
-// Record takes in how much of the processors' time was spent at now, on the node's boot clock.
+// Record adds a reading: the total CPU time spent until now, on the node's boot clock.
 func (m *CPUMeter) Record(now, spent time.Duration) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -25,13 +26,13 @@ func (m *CPUMeter) Record(now, spent time.Duration) {
 	m.at, m.spent = now, spent
 }
 
-func (m *CPUMeter) processors() float64 {
+func (m *CPUMeter) cpus() float64 {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	return m.rate
 }
 
-// BootDiskSize is the size of the first disk in the boot order, or else of the first disk, in bytes.
+// BootDiskSize returns the size in bytes of the first disk in the boot order, or else of the first disk.
 func BootDiskSize(conf *pveconf.Guest) int64 {
 	disks := slices.DeleteFunc(conf.Disks(), func(d pveconf.Disk) bool { return d.CDROM })
 	if len(disks) == 0 {

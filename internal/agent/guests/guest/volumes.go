@@ -26,13 +26,13 @@ type VolumesDeps struct {
 // Volumes deletes the volumes that this node's guests no longer use.
 type Volumes struct{ VolumesDeps }
 
-// NewVolumes returns a new [Volumes]. It starts nothing.
+// NewVolumes returns a new [Volumes].
 func NewVolumes(d VolumesDeps) *Volumes {
 	return &Volumes{VolumesDeps: d}
 }
 
-// Free deletes volumes that a guest's file names as unused[n], then those keys. A volume that something else needs stays, and
-// one that was made for another guest is only forgotten.
+// Free deletes volumes that a guest's configuration lists as unused[n], and then removes those keys. A volume that is
+// in use is an error. One that belongs to another guest is not deleted; only its key is removed.
 func (c *Volumes) Free(ctx context.Context, id model.VMID, volumes []string, logf func(string, ...any)) error {
 	var errs []error
 	for _, volume := range volumes {
@@ -61,7 +61,7 @@ func (c *Volumes) freeVolume(ctx context.Context, id model.VMID, volume string) 
 	if user != "" {
 		return model.Errorf(model.ErrBusy, "it is in use by %s of the guest", user)
 	}
-	if state.OwnsVolume(id, volume) { // another's is only forgotten
+	if state.OwnsVolume(id, volume) { // another guest's volume only loses its key
 		if user := c.UserOf(volume, id); user != "" {
 			return model.Errorf(model.ErrBusy, "it is also in use as %s", user)
 		}
@@ -90,7 +90,8 @@ func (c *Volumes) Delete(ctx context.Context, volume string) error {
 	return storage.UntilStalled(ctx, func(ctx context.Context) error { return drv.Delete(ctx, volume) })
 }
 
-// UserOf says which other guest than id has the volume, by its file or by its process on this node: "virtio0 of guest 101 on n2".
+// UserOf describes a guest other than id that uses the volume, according to its configuration or its process on this
+// node, such as "virtio0 of guest 101 on n2". It returns "" if there is none.
 func (c *Volumes) UserOf(volume string, id model.VMID) string {
 	if user := c.Storages.UserOf(volume, id); user != "" {
 		return user

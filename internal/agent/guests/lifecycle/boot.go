@@ -20,16 +20,16 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// StartOnBoot starts this node's guests with onboot 1 once after each boot of the machine, as soon as there is a
-// quorum, in the order of their lines startup. HA resources are the worker's.
+// StartOnBoot starts this node's guests with `onboot: 1`, once per boot of the machine, as soon as there is quorum. It
+// follows their startup options, and leaves HA resources to the HA worker.
 func (o *Power) StartOnBoot(ctx context.Context) {
-	mark := filepath.Join(o.Paths.Run, "booted") // a boot empties the directory
+	mark := filepath.Join(o.Paths.Run, "booted") // a reboot empties the directory
 	if _, err := os.Stat(mark); err == nil {
 		o.startWhenStoragesReturn(ctx, o.loadWaiting())
 		return
 	}
 	all, err := o.Resources.List()
-	for !o.Quorate() || err != nil { // without its file HA resources would look like any guest
+	for !o.Quorate() || err != nil { // without ha/resources.cfg, HA resources would look like ordinary guests
 		if state.Sleep(ctx, time.Second); ctx.Err() != nil {
 			return
 		}
@@ -37,9 +37,9 @@ func (o *Power) StartOnBoot(ctx context.Context) {
 	}
 	waiting := bootWait{Guests: o.startAllAtBoot(ctx, bootOrder(o.Files.List(), o.Node, o.managed(all)))}
 	if ctx.Err() != nil {
-		return // the next agent goes on
+		return // the next agent continues
 	}
-	waiting.Until = sys.BootTime() + bootPatience
+	waiting.Until = sys.BootTime() + bootStorageTimeout
 	o.saveWaiting(waiting)
 	if err := sys.WriteFile(mark, []byte(o.BootID+"\n")); err != nil {
 		o.Log.Warn("cannot record that guests were started at boot", "err", err)
@@ -47,7 +47,8 @@ func (o *Power) StartOnBoot(ctx context.Context) {
 	o.startWhenStoragesReturn(ctx, waiting)
 }
 
-// bootOrder lists a node's guests that start at its boot: by order, those without one last, and then by number.
+// bootOrder returns a node's guests that start at boot, sorted by startup order (those without one last) and then by
+// ID.
 func bootOrder(files []state.Guest, node string, managed map[model.VMID]pveconf.HAState) []state.Guest {
 	var out []state.Guest
 	for _, f := range files {
@@ -61,7 +62,7 @@ func bootOrder(files []state.Guest, node string, managed map[model.VMID]pveconf.
 	return out
 }
 
-// startRank is a guest's place in the order in which guests start; they end the other way round.
+// startRank returns a guest's position in the start order. Guests are stopped in reverse.
 func startRank(conf *pveconf.Guest) int64 {
 	if s, ok := conf.Startup(); ok && s.Order >= 0 {
 		return s.Order
@@ -69,21 +70,21 @@ func startRank(conf *pveconf.Guest) int64 {
 	return math.MaxInt64
 }
 
-// startInOrder starts guests of one order at the same time, but for those that say how long the next one waits for them. start returns when
-// the guest runs, or does not start.
+// startInOrder starts guests with the same order concurrently, except that a guest with an up delay holds back the
+// following ones. start must return once the guest is running or has failed to start.
 func startInOrder(ctx context.Context, files []state.Guest, start func(context.Context, model.VMID)) {
-	var under sync.WaitGroup
-	defer under.Wait()
+	var wg sync.WaitGroup
+	defer wg.Wait()
 	for i, f := range files {
 		if i > 0 && startRank(files[i-1].Config) != startRank(f.Config) {
-			under.Wait()
+			wg.Wait()
 		}
 		if ctx.Err() != nil {
 			return
 		}
 		s, _ := f.Config.Startup()
 		if s.UpSeconds <= 0 {
-			under.Go(func() { start(ctx, f.ID) })
+			wg.Go(func() { start(ctx, f.ID) })
 			continue
 		}
 		start(ctx, f.ID)
@@ -93,7 +94,7 @@ func startInOrder(ctx context.Context, files []state.Guest, start func(context.C
 	}
 }
 
-// startAtBoot returns when the guest runs, or does not start. It reports whether the start is worth repeating.
+// startAtBoot starts a guest and waits for the result. It reports whether the start should be retried.
 func (o *Power) startAtBoot(ctx context.Context, id model.VMID) bool {
 	if o.hasRun(id) {
 		return false
@@ -102,7 +103,7 @@ func (o *Power) startAtBoot(ctx context.Context, id model.VMID) bool {
 	upid, err := o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("start"), id, "start at boot", func(ctx context.Context, t *task.Task) error {
 		err := o.Starter.Start(ctx, Request{ID: id, Log: t.Logf})
 		if again.Store(isTransient(err)); again.Load() {
-			t.Logf("a start at boot is tried up to %d times within %.0f minutes", maxStarts, bootPatience.Minutes())
+			t.Logf("a start at boot is tried up to %d times within %.0f minutes", maxStarts, bootStorageTimeout.Minutes())
 		}
 		return err
 	})
@@ -117,19 +118,20 @@ func (o *Power) startAtBoot(ctx context.Context, id model.VMID) bool {
 	return again.Load()
 }
 
-// endPatience is how long a guest has to shut down when its node ends, if its line startup does not say, as in Proxmox VE.
-const endPatience = 3 * time.Minute
+// nodeShutdownTimeout is the time that a guest has to shut down with its node, unless its startup option sets one. The
+// value is Proxmox VE's.
+const nodeShutdownTimeout = 3 * time.Minute
 
-// StopForShutdown ends a guest because its node does: by a shutdown and, when that takes too long, hard.
+// StopForShutdown shuts a guest down because its node is shutting down, and stops it hard after the timeout.
 func (o *Power) StopForShutdown(ctx context.Context, id model.VMID, p *guest.Process, logf func(string, ...any)) error {
 	o.Hooks.PreStop(ctx, id, logf)
-	if err := p.StopForHA(ctx, ha.Stop{VMID: id, Timeout: o.patienceFor(id, 0, endPatience)}, logf); err != nil {
+	if err := p.StopForHA(ctx, ha.Stop{VMID: id, Timeout: o.shutdownTimeout(id, 0, nodeShutdownTimeout)}, logf); err != nil {
 		return err
 	}
 	return p.WaitCleaned(ctx)
 }
 
-// StartRank is startRank of a guest of this node; one without a file goes first when guests end.
+// StartRank returns the startRank of a local guest. A guest without a configuration is stopped first.
 func (o *Power) StartRank(id model.VMID) int64 {
 	f, err := o.Files.Own(id)
 	if err != nil {

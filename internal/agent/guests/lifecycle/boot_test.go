@@ -43,9 +43,9 @@ func TestGuestsStartAtBootInTheirOrderAndWaitForOneAnother(t *testing.T) {
 			mu.Lock()
 			got[id] = fmt.Sprint(time.Since(began))
 			mu.Unlock()
-			time.Sleep(time.Second) // a start takes so long
+			time.Sleep(time.Second) // the duration of a start
 		})
-		// 103 and the half minute that it wants for itself, then 104, then 102, then who has no order.
+		// 103 and its up delay of 30 s, then 104, then 102, then the guests without an order.
 		want := map[model.VMID]string{103: "0s", 104: "31s", 102: "32s", 100: "33s", 101: "33s"}
 		if diff := cmp.Diff(want, got); diff != "" {
 			t.Error(diff)
@@ -63,7 +63,7 @@ func TestAGuestStartsAtBootOnceItsStorageReturns(t *testing.T) {
 	config(101, "onboot: 1\nvirtio0: "+n.Allocate("late", 101)+"\n")
 	config(102, "onboot: 1\nstartup: order=2\n")
 	testutil.Must(t, os.Rename(dir, dir+".away"))
-	// starts reports for each attempt whether it reached the fixture's QEMU, which ends at once.
+	// starts reports for each attempt whether it reached the fixture's QEMU, which exits at once.
 	starts := func() map[string][]bool {
 		reachedQEMU := map[string][]bool{}
 		for _, task := range slices.Backward(testutil.Value(n.Agent.Tasks.ListTasks(t.Context()))(t)) {

@@ -17,9 +17,9 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// bootPatience is how long guests wait for their storages. After a power failure, Ceph or a NAS can take minutes longer
-// to start than this node.
-const bootPatience = 30 * time.Minute
+// bootStorageTimeout is how long guests wait for their storages. After a power failure, Ceph or a NAS can take minutes
+// longer to start than this node.
+const bootStorageTimeout = 30 * time.Minute
 
 // maxStarts limits the attempts to start a guest, each of which runs its hook script.
 const maxStarts = 10
@@ -54,7 +54,7 @@ func (o *Power) saveWaiting(w bootWait) {
 	}
 }
 
-// startAllAtBoot returns the guests whose start is worth repeating.
+// startAllAtBoot starts guests in order, and returns those whose start should be retried.
 func (o *Power) startAllAtBoot(ctx context.Context, files []state.Guest) (waiting []model.VMID) {
 	var mu sync.Mutex
 	startInOrder(ctx, files, func(ctx context.Context, id model.VMID) {
@@ -96,13 +96,14 @@ func (o *Power) startWhenStoragesReturn(ctx context.Context, w bootWait) {
 	}
 }
 
-// hasRun reports whether the guest runs, or was started since this agent began.
+// hasRun reports whether the guest is running, or was started by this agent.
 func (o *Power) hasRun(id model.VMID) bool {
 	_, launched := o.Starter.launched.Load(id)
 	return launched || o.Processes.Get(id) != nil
 }
 
-// withReachableStorages asks each storage once, so that waiting does not fill the task list with failed starts.
+// withReachableStorages splits guests by whether all their storages respond, so that waiting does not fill the task
+// list with failed starts. It queries each storage once.
 func (o *Power) withReachableStorages(ctx context.Context, files []state.Guest) (ready []state.Guest, others []model.VMID) {
 	set, _ := o.Storages.Cached() // a start reports an invalid storage.cfg
 	answers := map[string]error{}

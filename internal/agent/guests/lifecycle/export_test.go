@@ -13,13 +13,13 @@ import (
 var BootOrder = bootOrder
 
 const (
-	EndPatience   = endPatience
-	StartDeadline = startDeadline
+	EndPatience   = nodeShutdownTimeout
+	StartDeadline = startTimeout
 	RecheckAfter  = recheckAfter
 )
 
 func (o *Power) PatienceFor(id model.VMID, asked time.Duration, usual time.Duration) time.Duration {
-	return o.patienceFor(id, asked, usual)
+	return o.shutdownTimeout(id, asked, usual)
 }
 
 type Planned = planned

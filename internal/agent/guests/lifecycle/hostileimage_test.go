@@ -14,7 +14,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// pointsTo makes a qcow2 image that has its data in another file: whoever writes the image writes there.
+// pointsTo creates a qcow2 image with an external data file, which receives all writes to the image.
 func pointsTo(t *testing.T, image, other string) {
 	t.Helper()
 	agenttest.RequireQEMUImg(t)
@@ -25,7 +25,7 @@ func pointsTo(t *testing.T, image, other string) {
 	testutil.Must(t, os.WriteFile(other, []byte("ssh-ed25519 AAAA root@n1\n"), 0o600))
 }
 
-// What a guest's cloud-init is told, root writes into an image that has the right name.
+// The agent writes a guest's cloud-init data, as root, into an image that it recognizes by its name.
 func TestRootWritesIntoNoFileThatAnImageNames(t *testing.T) {
 	for name, drive := range map[string]string{
 		"an image that somebody brought":            "nas:import/vm-1-cloudinit.qcow2,media=cdrom",
@@ -53,7 +53,7 @@ func TestRootWritesIntoNoFileThatAnImageNames(t *testing.T) {
 	}
 }
 
-// What may not be a disk may be none by any name of a key, in any order of the steps.
+// A volume that may not be a disk must be refused for every key and in every order of steps.
 func TestAnImageToBeImportedGetsIntoNoDrive(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	dir := n.Storage("nas", "\tshared 1")
@@ -88,7 +88,7 @@ func TestAnImageToBeImportedGetsIntoNoDrive(t *testing.T) {
 	}
 }
 
-// A CD may be called like the drive of cloud-init, which goes when it is taken out.
+// A CD image may be named like a cloud-init volume, which is deleted when it is detached.
 func TestACDIsNotDeletedBecauseOfItsName(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	dir := n.StorageFor("nas", "images,iso")
@@ -104,7 +104,7 @@ func TestACDIsNotDeletedBecauseOfItsName(t *testing.T) {
 	}
 }
 
-// Another storage of that name, from a server of somebody's own, would have another script.
+// A replacement storage of the same name, on a user's own server, could supply another script.
 func TestAStorageWithAHookscriptStays(t *testing.T) {
 	for name, file := range map[string]string{
 		"now":           "hookscript: scripts:snippets/hook.sh\n",
@@ -126,7 +126,7 @@ func TestAStorageWithAHookscriptStays(t *testing.T) {
 	}
 }
 
-// Nobody notices that a guest writes an image on a server that is not mounted, so its content is taken by nothing but a clone or an export of the guest.
+// Writes to an image on an unmounted server cannot be detected, so only a clone or an export of its guest may copy it.
 func TestADiskOnAServerThatIsNotMountedIsNotImported(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1")

@@ -24,7 +24,7 @@ import (
 type PowerDeps struct {
 	Node      string
 	Paths     nodeconfig.Paths
-	BootID    string // boot id
+	BootID    string
 	Log       *slog.Logger
 	Store     store.Store
 	Mirror    *storecache.Mirror
@@ -44,15 +44,15 @@ type PowerDeps struct {
 // Power starts, stops, resets and pauses this node's guests. Each operation holds the guest's lock, most as a task.
 type Power struct{ PowerDeps }
 
-// NewPower returns a new [Power]. It starts nothing.
+// NewPower returns a new [Power].
 func NewPower(d PowerDeps) *Power {
 	return &Power{PowerDeps: d}
 }
 
 var _ api.Power = (*Power)(nil)
 
-// overrulePatience is how long a shutdown that was cancelled has to let go of the guest.
-const overrulePatience = 10 * time.Second
+// overruleTimeout is how long a cancelled shutdown has to release the guest.
+const overruleTimeout = 10 * time.Second
 
 // Start implements api.Power.
 func (o *Power) Start(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
@@ -92,14 +92,14 @@ func (o *Power) Stop(ctx context.Context, id model.VMID, r api.PowerRequest) (st
 			return "", err
 		}
 	}
-	return o.end(ctx, "stop", id, r, func(ctx context.Context, p *guest.Process, _ *task.Task) error {
+	return o.runStop(ctx, "stop", id, r, func(ctx context.Context, p *guest.Process, _ *task.Task) error {
 		return p.Stop(ctx, cmp.Or(r.Timeout, guest.QuitTimeout))
 	})
 }
 
-// overrule ends the shutdowns of a guest that are under way and waits for that.
+// overrule cancels the guest's running shutdown tasks and waits for them.
 func (o *Power) overrule(ctx context.Context, id model.VMID) error {
-	ctx, cancel := context.WithTimeout(ctx, overrulePatience)
+	ctx, cancel := context.WithTimeout(ctx, overruleTimeout)
 	defer cancel()
 	all, err := o.Tasks.List.ListTasks(ctx)
 	if err != nil {
@@ -114,14 +114,15 @@ func (o *Power) overrule(ctx context.Context, id model.VMID) error {
 		if err := o.Tasks.List.CancelTask(ctx, t.UPID); err != nil {
 			return err
 		}
-		_ = o.Tasks.List.Wait(ctx, t.UPID) // how it ends does not matter; if it does not, the guest is still busy
+		_ = o.Tasks.List.Wait(ctx, t.UPID) // the result is irrelevant; after a timeout, the guest is still locked
 	}
 	return nil
 }
 
 // Shutdown implements api.Power.
 func (o *Power) Shutdown(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	if o.Resources.States()[id] == pveconf.HAStarted && !o.Quorate() { // a guest that is frozen for that does not answer
+	// the guard freezes the guest without quorum, so it would not respond
+	if o.Resources.States()[id] == pveconf.HAStarted && !o.Quorate() {
 		return "", state.WriteError("request that "+o.Files.Kind(id).SID(id)+" be stopped", store.ErrNoQuorum)
 	}
 	p := o.Processes.Get(id)
@@ -133,9 +134,9 @@ func (o *Power) Shutdown(ctx context.Context, id model.VMID, r api.PowerRequest)
 		}
 		return o.Stop(ctx, id, api.PowerRequest{SkipLock: r.SkipLock})
 	}
-	patience := o.patienceFor(id, r.Timeout, guest.ShutdownTimeout)
-	return o.end(ctx, "shutdown", id, r, func(ctx context.Context, p *guest.Process, t *task.Task) error {
-		err := p.Shutdown(ctx, patience)
+	timeout := o.shutdownTimeout(id, r.Timeout, guest.ShutdownTimeout)
+	return o.runStop(ctx, "shutdown", id, r, func(ctx context.Context, p *guest.Process, t *task.Task) error {
+		err := p.Shutdown(ctx, timeout)
 		if err != nil && r.Force && ctx.Err() == nil {
 			t.Logf("%v; stopping the guest", err)
 			return p.StopNow(ctx)
@@ -144,22 +145,24 @@ func (o *Power) Shutdown(ctx context.Context, id model.VMID, r api.PowerRequest)
 	})
 }
 
-// patienceFor is how long a guest has to shut down: as asked, or as its line startup says, or as usual.
-func (o *Power) patienceFor(id model.VMID, asked, usual time.Duration) time.Duration {
-	if asked > 0 {
-		return asked
+// shutdownTimeout returns the time that a guest has to shut down: the requested one, else that of its startup option,
+// else fallback.
+func (o *Power) shutdownTimeout(id model.VMID, requested, fallback time.Duration) time.Duration {
+	if requested > 0 {
+		return requested
 	}
 	if f, err := o.Files.Own(id); err == nil {
 		if s, ok := f.Config.Startup(); ok && s.DownSeconds > 0 {
 			return time.Duration(s.DownSeconds) * time.Second
 		}
 	}
-	return usual
+	return fallback
 }
 
 // Reboot implements api.Power. The guest's lock is held from the shutdown to the start, so that HA sees no crash in between.
 func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	if err := o.Files.CheckWritable(id, o.Quorate()); err != nil { // before the guest ends: its start needs the quorum
+	// check before the shutdown, because the start needs quorum
+	if err := o.Files.CheckWritable(id, o.Quorate()); err != nil {
 		return "", err
 	}
 	p, err := o.running(id, r)
@@ -173,10 +176,10 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 	if err := o.Starter.Startable(ctx, id); err != nil {
 		return "", fmt.Errorf("the guest was left running because it would fail to start again: %w", err)
 	}
-	patience := o.patienceFor(id, r.Timeout, guest.ShutdownTimeout)
+	timeout := o.shutdownTimeout(id, r.Timeout, guest.ShutdownTimeout)
 	return o.Tasks.Start(ctx, o.Files.Kind(id).TaskType("reboot"), id, "reboot", func(ctx context.Context, t *task.Task) error {
 		o.Hooks.PreStop(ctx, id, t.Logf)
-		if err := p.Shutdown(ctx, patience); err != nil {
+		if err := p.Shutdown(ctx, timeout); err != nil {
 			return err
 		}
 		if err := p.WaitCleaned(ctx); err != nil {
@@ -191,7 +194,7 @@ func (o *Power) Reboot(ctx context.Context, id model.VMID, r api.PowerRequest) (
 	})
 }
 
-// running is the process of a guest of this node that may be touched now.
+// running returns the process of a local guest, or an error if the guest is not running or may not be changed now.
 func (o *Power) running(id model.VMID, r api.PowerRequest) (*guest.Process, error) {
 	f, err := o.Files.Own(id)
 	if err != nil {
@@ -217,8 +220,8 @@ func notLocked(conf *pveconf.Guest, r api.PowerRequest) error {
 	return nil
 }
 
-// touch runs one of a running guest's reset and pause operations as a task.
-func (o *Power) touch(ctx context.Context, id model.VMID, what string, r api.PowerRequest, f func(context.Context, *guest.Process, guest.Controller) error) (string, error) {
+// control runs a reset, pause or resume of a running guest as a task.
+func (o *Power) control(ctx context.Context, id model.VMID, what string, r api.PowerRequest, f func(context.Context, *guest.Process, guest.Controller) error) (string, error) {
 	p, err := o.running(id, r)
 	if err != nil {
 		return "", err
@@ -232,12 +235,12 @@ func (o *Power) touch(ctx context.Context, id model.VMID, what string, r api.Pow
 
 // Reset implements api.Power.
 func (o *Power) Reset(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	return o.touch(ctx, id, "reset", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Reset(ctx) })
+	return o.control(ctx, id, "reset", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Reset(ctx) })
 }
 
-// Suspend implements api.Power. For HA the guest runs all the time: its process is there, and its silence does not count.
+// Suspend implements api.Power. HA still counts the guest as running: its process exists, and missed pings are ignored.
 func (o *Power) Suspend(ctx context.Context, id model.VMID, r api.PowerRequest) (string, error) {
-	return o.touch(ctx, id, "suspend", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Pause(ctx) })
+	return o.control(ctx, id, "suspend", r, func(ctx context.Context, _ *guest.Process, c guest.Controller) error { return c.Pause(ctx) })
 }
 
 // Resume implements api.Power.
@@ -245,7 +248,7 @@ func (o *Power) Resume(ctx context.Context, id model.VMID, r api.PowerRequest) (
 	if f, err := o.Files.Own(id); err == nil && f.Config.Lock() == pveconf.LockSuspended {
 		return o.Start(ctx, id, r)
 	}
-	return o.touch(ctx, id, "resume", r, func(ctx context.Context, p *guest.Process, c guest.Controller) error {
+	return o.control(ctx, id, "resume", r, func(ctx context.Context, p *guest.Process, c guest.Controller) error {
 		if err := guest.CheckNotMigrating(o.Files, id, p); err != nil {
 			return err
 		}
@@ -253,9 +256,9 @@ func (o *Power) Resume(ctx context.Context, id model.VMID, r api.PowerRequest) (
 	})
 }
 
-// end runs f on a guest that is running; an HA resource is asked to stay stopped first.
-// Ending a guest changes nothing in the store, so an unprotected one can be ended without a quorum.
-func (o *Power) end(ctx context.Context, operation string, id model.VMID, r api.PowerRequest, f func(context.Context, *guest.Process, *task.Task) error) (string, error) {
+// runStop runs f, which stops a running guest, as a task. It first sets an HA resource's requested state to stopped.
+// Other guests need no write to the store, and so can be stopped without quorum.
+func (o *Power) runStop(ctx context.Context, operation string, id model.VMID, r api.PowerRequest, f func(context.Context, *guest.Process, *task.Task) error) (string, error) {
 	file, err := o.Files.Own(id)
 	if err != nil {
 		return "", err
@@ -265,7 +268,7 @@ func (o *Power) end(ctx context.Context, operation string, id model.VMID, r api.
 	}
 	p := o.Processes.Get(id)
 	wanted := o.Resources.States()[id] == pveconf.HAStarted
-	if p == nil && !wanted && operation != "stop" { // to stop is to have it stopped
+	if p == nil && !wanted && operation != "stop" { // stop is idempotent
 		return "", model.Errorf(model.ErrBusy, "%s %s not running", file.Kind().Noun(), id)
 	}
 	if err := notLocked(file.Config, r); err != nil {
@@ -296,25 +299,27 @@ func (o *Power) end(ctx context.Context, operation string, id model.VMID, r api.
 	})
 }
 
-// LeaveStopped runs end, by which a guest ends, after HA was asked not to start it again. A guest that runs on all the same is HA's to keep running again.
-func (o *Power) LeaveStopped(ctx context.Context, id model.VMID, logf func(string, ...any), end func() error) error {
+// LeaveStopped asks HA not to restart the guest, and then calls stop. If that fails and the guest is still running, it
+// restores the requested state.
+func (o *Power) LeaveStopped(ctx context.Context, id model.VMID, logf func(string, ...any), stop func() error) error {
 	wanted := o.Resources.States()[id] == pveconf.HAStarted
 	if err := o.Resources.RequestState(ctx, id, pveconf.HAStarted, pveconf.HAStopped); err != nil {
 		return err
 	}
-	err := end()
+	err := stop()
 	if p := o.Processes.Get(id); err != nil && wanted && p != nil && p.Running() {
-		o.wantedAgain(ctx, id, logf)
+		o.restoreStarted(ctx, id, logf)
 	}
 	return err
 }
 
-// regretLimit bounds wantedAgain.
-const regretLimit = 5 * time.Second
+// restoreTimeout bounds restoreStarted.
+const restoreTimeout = 5 * time.Second
 
-// wantedAgain takes back that an HA resource is to be stopped, because it did not end: HA would end it by force. It returns when the worker sees that.
-func (o *Power) wantedAgain(ctx context.Context, id model.VMID, logf func(string, ...any)) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), regretLimit)
+// restoreStarted sets the requested state back to started after a failed stop, because HA would otherwise stop the
+// guest by force. It waits until the cache, and thus the worker, sees the change.
+func (o *Power) restoreStarted(ctx context.Context, id model.VMID, logf func(string, ...any)) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), restoreTimeout)
 	defer cancel()
 	err := o.Resources.Request(ctx, id, pveconf.HAStopped, pveconf.HAStarted)
 	if err == nil {

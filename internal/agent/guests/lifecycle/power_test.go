@@ -24,14 +24,14 @@ import (
 	"sauh.dev/sauh/internal/vm/qmp/qmptest"
 )
 
-// asked are the commands that concern the guest's life.
-func asked(q *qmptest.QEMU) []string {
+// powerCommands returns the power-related commands that q has received.
+func powerCommands(q *qmptest.QEMU) []string {
 	return slices.DeleteFunc(q.Commands(), func(c string) bool {
 		return !slices.Contains([]string{"system_powerdown", "system_reset", "system_wakeup", "quit", "stop", "cont"}, c)
 	})
 }
 
-// agentIn is a guest agent that answers, and takes the wish to shut down.
+// agentIn installs a guest agent that responds and handles shutdown requests.
 func agentIn(n *agenttest.Node, shutdown qga.Handler) *qgatest.Agent {
 	n.T.Helper()
 	a := qgatest.Start()
@@ -49,8 +49,8 @@ func TestAShutdownAsksTheAgentAndThenTheButton(t *testing.T) {
 		return nil, qga.ErrNoAnswer
 	})
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Shutdown(t.Context(), 100, api.PowerRequest{})))
-	if got := asked(q); len(got) > 0 {
-		t.Errorf("the agent obeyed, and QEMU was told %v", got)
+	if got := powerCommands(q); len(got) > 0 {
+		t.Errorf("the agent obeyed, and QEMU received %v", got)
 	}
 	if n.Member.Processes.Get(100) != nil {
 		t.Error("the guest is still there")
@@ -61,7 +61,7 @@ func TestAShutdownPressesTheButtonOfAGuestWhoseAgentIsSilent(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	q := n.MachineOf(true)
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Shutdown(t.Context(), 100, api.PowerRequest{})))
-	if diff := cmp.Diff([]string{"system_powerdown"}, asked(q)); diff != "" {
+	if diff := cmp.Diff([]string{"system_powerdown"}, powerCommands(q)); diff != "" {
 		t.Error(diff)
 	}
 }
@@ -74,17 +74,18 @@ func TestAGuestThatDoesNotObeyIsStoppedOnlyByForce(t *testing.T) {
 	if err == nil || !strings.Contains(err.Error(), "did not shut down within 50ms") {
 		t.Error(err)
 	}
-	// HA would end it by force if it was still to be stopped, and it knows that before the guest is let go.
+	// If the requested state were still stopped, HA would force a stop. The worker must know before the lock is
+	// released.
 	if state, _ := n.Member.Worker.Requested(100); state != pveconf.HAStarted || n.Member.Processes.Get(100) == nil {
-		t.Errorf("HA is asked for %q", state)
+		t.Errorf("the requested HA state is %q", state)
 	}
 	testutil.Must(t, n.Run(n.Member.Backend.Power.Shutdown(t.Context(), 100, api.PowerRequest{Timeout: 50 * time.Millisecond, Force: true})))
-	if diff := cmp.Diff([]string{"system_powerdown", "system_powerdown", "quit"}, asked(q)); diff != "" {
+	if diff := cmp.Diff([]string{"system_powerdown", "system_powerdown", "quit"}, powerCommands(q)); diff != "" {
 		t.Error(diff)
 	}
 	n.Sync()
 	if state, _ := n.Member.Worker.Requested(100); state != pveconf.HAStopped {
-		t.Errorf("HA is asked for %q", state)
+		t.Errorf("the requested HA state is %q", state)
 	}
 }
 
@@ -115,7 +116,7 @@ func TestASuspendedGuestOfHAStaysSuspendedUntilItIsResumed(t *testing.T) {
 	testutil.WantError(t, err, model.ErrBusy, "VM is paused - cannot shutdown; resume it with `sauh vm resume 100`")
 	testutil.Must(t, n.Run(power.Resume(t.Context(), 100, api.PowerRequest{})))
 	testutil.Must(t, n.Run(power.Resume(t.Context(), 100, api.PowerRequest{})))
-	if diff := cmp.Diff([]string{"stop", "cont"}, asked(q)); diff != "" || q.Status() != "running" {
+	if diff := cmp.Diff([]string{"stop", "cont"}, powerCommands(q)); diff != "" || q.Status() != "running" {
 		t.Errorf("QEMU is %s %s", q.Status(), diff)
 	}
 	testutil.Must(t, n.Run(power.Suspend(t.Context(), 100, api.PowerRequest{})))
@@ -125,7 +126,7 @@ func TestASuspendedGuestOfHAStaysSuspendedUntilItIsResumed(t *testing.T) {
 	}
 }
 
-// Both sides of a migration may stand still, and only the store says which of them goes on.
+// Both sides of a migration may be paused, and only the store decides which one resumes.
 func TestNobodyResumesAGuestThatMigrates(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	q := n.MachineOf(true)
@@ -170,8 +171,8 @@ func TestAGuestThatWouldNotStartAgainIsNotRebooted(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\n\n[PENDING]\nnet0: virtio=BC:24:11:00:00:01,bridge=nobridge9\n")
 	_, err := n.Member.Backend.Power.Reboot(t.Context(), 100, api.PowerRequest{})
 	testutil.WantError(t, err, model.ErrNotFound, "the guest was left running because it would fail to start again: net0: bridge 'nobridge9' does not exist on node n1")
-	if got := asked(q); len(got) > 0 {
-		t.Errorf("QEMU was told %v", got)
+	if got := powerCommands(q); len(got) > 0 {
+		t.Errorf("QEMU received %v", got)
 	}
 }
 
@@ -192,8 +193,8 @@ func TestAGuestIsNotRebootedThatItsNodeCannotHoldAgain(t *testing.T) {
 		if err == nil || !strings.HasPrefix(err.Error(), "the guest was left running because it would fail to start again: "+why) {
 			t.Errorf("with %s: %v", waits, err)
 		}
-		if got := n.Get(model.GuestConfigKey("n1", 100)); got != file || len(asked(q)) > 0 {
-			t.Errorf("QEMU was told %v, and the file is %q", asked(q), got)
+		if got := n.Get(model.GuestConfigKey("n1", 100)); got != file || len(powerCommands(q)) > 0 {
+			t.Errorf("QEMU received %v, and the file is %q", powerCommands(q), got)
 		}
 	}
 }
@@ -224,7 +225,7 @@ func TestALockedGuestIsLeftAloneUnlessSomebodyInsists(t *testing.T) {
 	_, err = power.Stop(t.Context(), 100, api.PowerRequest{})
 	testutil.WantError(t, err, model.ErrBusy, "VM is locked (backup)")
 	testutil.Must(t, n.Run(power.Stop(t.Context(), 100, api.PowerRequest{SkipLock: true})))
-	if diff := cmp.Diff([]string{"quit"}, asked(q)); diff != "" {
+	if diff := cmp.Diff([]string{"quit"}, powerCommands(q)); diff != "" {
 		t.Error(diff)
 	}
 }

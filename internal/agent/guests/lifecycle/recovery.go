@@ -12,12 +12,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// This file has what sets a start by HA or after a failover apart. No user is there to correct the configuration, so
+// unattended reports whether HA or a failover requested the start. No user is there to correct the configuration, so
 // the guest starts without a CD image or pending changes that would keep it down.
 
 func (r Request) unattended() bool { return r.HAOnly || r.Recovered }
 
-// planStart is plan, which an unattended start repeats without the pending changes if they are in its way.
+// planStart calls plan. For an unattended start, it retries without the pending changes if they prevent the start.
 func (s *Starter) planStart(ctx context.Context, rt guest.Runtime, r Request, o guest.Ownership) (planned, error) {
 	p, err := s.plan(ctx, rt, r, o)
 	if !r.unattended() || p.unchanged == nil {
@@ -35,12 +35,13 @@ func (s *Starter) planStart(ctx context.Context, rt guest.Runtime, r Request, o 
 	return p, failed
 }
 
-// checkChanges finds the faults of pending changes that would otherwise show only after they are committed.
+// checkChanges detects problems with pending changes that would otherwise appear only after they are committed.
 func (s *Starter) checkChanges(r Request, p planned, o guest.Ownership) error {
 	if p.Plan.MemoryMiB() > p.unchanged.MemoryMiB() {
 		_, ran := s.launched.Load(r.ID)
-		moved := o.Protected.Revision == o.Config.ModRevision   // a recovery writes both
-		if len(r.Markers) > 0 && moved && !ran || r.rehearsal { // the memory may be meant for another guest of the failed node
+		moved := o.Protected.Revision == o.Config.ModRevision // a recovery writes both
+		// the memory may be reserved for another guest of the failed node
+		if len(r.Markers) > 0 && moved && !ran || r.dryRun {
 			return errors.New("a recovery reserves only the memory that the guest has")
 		}
 		release, err := s.Memory.Admit(r.ID, p.Plan.MemoryMiB())

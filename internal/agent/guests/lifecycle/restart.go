@@ -16,7 +16,7 @@ import (
 // restartPause is the time between attempts to start a guest whose storage is still recovering.
 const restartPause = 10 * time.Second
 
-// RestartForDisks starts a task that kills and restarts a guest whose process has lost its disks for good.
+// RestartForDisks starts a task that kills and restarts a guest whose process has permanently lost its disks.
 func (o *Power) RestartForDisks(ctx context.Context, id model.VMID, p *guest.Process, why string) error {
 	if !o.Quorate() {
 		return state.WriteError("restart the guest", store.ErrNoQuorum)
@@ -37,7 +37,7 @@ func (o *Power) RestartForDisks(ctx context.Context, id model.VMID, p *guest.Pro
 		t.Logf("%s; restarting the guest (equivalent to a power loss)", why)
 		stop := p.Kill
 		if o.Files.Kind(id) == model.CT {
-			stop = p.StopNow // it writes out the volumes that still work
+			stop = p.StopNow // flushes the volumes that still work
 		}
 		if err := stop(ctx); err != nil {
 			return err

@@ -51,7 +51,7 @@ func TestAGuestThatLostItsDisksIsRestartedUnlessHADecides(t *testing.T) {
 			n.KillGuest(100) // as the kernel would
 			task := testutil.Value(n.Agent.Tasks.ListTasks(t.Context()))(t)[0]
 			err := n.Agent.Tasks.Wait(t.Context(), task.UPID)
-			started := err != nil && strings.Contains(err.Error(), "out of luck") // the fixture's QEMU ends at once
+			started := err != nil && strings.Contains(err.Error(), "out of luck") // the fixture's QEMU exits at once
 			if before.Running() || started != c.starts || !started && err != nil {
 				t.Errorf("the old process runs: %t; the task ended with %v; want a start: %t",
 					before.Running(), err, c.starts)

@@ -14,8 +14,9 @@ import (
 	"sauh.dev/sauh/internal/storage/rbd"
 )
 
-// breakStaleLocks takes the RBD locks of a recovered guest from fenced nodes, while the guest starts. Otherwise its first
-// write waits for up to 30 s, which is all that a failure costs. Call it only when the guard has accepted the guest.
+// breakStaleLocks breaks the RBD locks that fenced nodes hold on a recovered guest's images, concurrently with its
+// start. It is only an optimization: if it fails, the guest's first write waits for up to 30 s. Call it only after the
+// guard has accepted the guest.
 func (s *Starter) breakStaleLocks(
 	ctx context.Context, fenced []ha.Pill, conf *pveconf.Guest, set storages.Set,
 ) (wait func() error) {

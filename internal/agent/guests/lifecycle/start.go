@@ -42,7 +42,7 @@ type StarterDeps struct {
 	Admit func(ctx context.Context, conf *pveconf.Guest, set storages.Set, fenced []ha.Pill, logf guest.Logf) error
 	// Adopt turns the replicas of a guest that has failed over to this node into its disks.
 	Adopt func(ctx context.Context, id model.VMID, logf func(string, ...any)) error
-	// Synchronous is told of each start.
+	// Synchronous is notified of each start.
 	Synchronous synchronous
 }
 
@@ -58,19 +58,19 @@ type synchronous interface {
 type Starter struct {
 	StarterDeps
 
-	closed atomic.Bool // the node ends in order and its guests are gone: none starts any more
+	closed atomic.Bool // set once the node is shutting down and has stopped its guests
 	// launched has the IDs of the guests that this agent has started.
 	launched sync.Map
 }
 
-// NewStarter returns a new [Starter]. It starts nothing.
+// NewStarter returns a new [Starter].
 func NewStarter(d StarterDeps) *Starter {
 	return &Starter{StarterDeps: d}
 }
 
 // diskRecovery is what a start needs from the disk operations.
 type diskRecovery interface {
-	// Unsettled reports whether a configuration has something for Settle.
+	// Unsettled reports whether a configuration shows an interrupted disk operation.
 	Unsettled(id model.VMID, conf *pveconf.Guest, running bool) bool
 	// Settle completes or undoes a disk operation that was interrupted.
 	Settle(ctx context.Context, id model.VMID, logf func(string, ...any)) error
@@ -100,7 +100,7 @@ func (s *Starter) runtime(kind model.GuestKind) (guest.Runtime, error) {
 	return nil, model.Errorf(model.ErrInvalid, "node %s cannot run guests of type %s", s.Node, kind.Type())
 }
 
-// CheckOpen says why no guest may start here any more.
+// CheckOpen returns an error if the node is shutting down and refuses starts.
 func (s *Starter) CheckOpen() error {
 	if s.closed.Load() {
 		return &guest.NotReadyError{Err: model.Errorf(model.ErrUnavailable, "node %s is shutting down and cannot start guests", s.Node)}
@@ -108,26 +108,27 @@ func (s *Starter) CheckOpen() error {
 	return nil
 }
 
-// Request says which guest to start and in what way.
+// Request specifies a start.
 type Request struct {
 	ID model.VMID
-	// HAOnly: give up unless the requested state is still started.
+	// HAOnly aborts the start unless the requested HA state is still started.
 	HAOnly bool
 	// Recovered starts the guest without a CD or pending changes that would keep it down. HAOnly implies it.
 	Recovered bool
-	// Paused starts a guest without running it.
+	// Paused starts the guest in the paused state.
 	Paused bool
-	// Markers are written first: the guest was taken over from these nodes.
+	// Markers are the fence markers of the nodes from which the guest was recovered. They are written before its disks
+	// are opened.
 	Markers []ha.Pill
-	// SkipLock goes past the lock in the guest's file.
+	// SkipLock ignores the lock in the guest's configuration.
 	SkipLock bool
 	// Debug copies LXC's whole log of a container's start to Log.
 	Debug bool
-	// admitted is shown the configuration of a guest against whose start nothing speaks; its error ends the start.
+	// admitted is called with the configuration once the guest's records allow the start. Its error aborts the start.
 	admitted func(conf *pveconf.Guest) error
-	// keepPending does not apply the pending changes. rehearsal means that the plan will not be started.
-	keepPending, rehearsal bool
-	// From is the memory that the guest goes on from; nil boots it, unless it is suspended.
+	// keepPending does not apply the pending changes. dryRun means that the plan will not be started.
+	keepPending, dryRun bool
+	// From is the saved memory from which the guest resumes. If it is nil, the guest boots, unless it is hibernated.
 	From *pveconf.SavedMemory
 	Log  func(format string, args ...any)
 }
@@ -135,11 +136,11 @@ type Request struct {
 // ErrNotWanted means that HA no longer requests the start.
 var ErrNotWanted = model.Errorf(model.ErrConflict, "the guest is no longer requested to start on this node")
 
-// errHook ends the first look at a guest that has a script to run before it starts.
+// errHook aborts the first pass of Start for a guest with a hook script.
 var errHook = errors.New("the guest has a hookscript")
 
-// Start is the one way to a running guest: the script that the guest names for it, if any, and startOnce. What speaks against the
-// start is looked for before the script and again after it: it takes time, and may change something. The caller holds the guest's lock.
+// Start boots a guest; no other path does. If the guest has a hook script, the checks of startOnce run both before and
+// after its pre-start phase, because the script takes time and may change the guest. The caller holds the guest's lock.
 func (s *Starter) Start(ctx context.Context, r Request) error {
 	var conf *pveconf.Guest
 	first := r
@@ -166,33 +167,34 @@ func (s *Starter) Start(ctx context.Context, r Request) error {
 	return nil
 }
 
-// startOnce is the last part of start, and nobody else calls it: the guest's file is under this node's
-// path, no migration has it, and if it is protected the guard has it first, which takes a
-// valid lease with the current epoch. The caller holds the guest's lock.
-func (s *Starter) startOnce(whole context.Context, r Request) error {
+// startOnce checks, plans and launches a guest. Only Start calls it, with the guest's lock held. It requires that the
+// configuration is under this node's path and that no migration is in progress. An HA-managed guest is registered with
+// the guard before its process starts, which requires a valid lease whose epoch is still the one from before those
+// checks.
+func (s *Starter) startOnce(parent context.Context, r Request) error {
 	// Outside the deadline: the accelerator probe of a node that has just booted can take longer.
 	for _, rt := range s.Runtimes {
-		if err := rt.Ready(whole); err != nil {
+		if err := rt.Ready(parent); err != nil {
 			return err
 		}
 	}
-	rt, o, at, err := s.prepare(whole, r)
+	rt, o, at, err := s.prepare(parent, r)
 	if err != nil {
 		return err
 	}
-	ctx, cancel := context.WithTimeout(whole, s.Profile.Stretch(startDeadline))
+	ctx, cancel := context.WithTimeout(parent, s.Profile.Stretch(startTimeout))
 	defer cancel()
-	asked := r.Paused
-	r.Paused = asked || s.Synchronous.Replicates(r.ID) // so that its first write is tracked
+	wantPaused := r.Paused
+	r.Paused = wantPaused || s.Synchronous.Replicates(r.ID) // so that its first write is tracked
 	p, err := s.planStart(ctx, rt, r, o)
 	if err != nil {
 		return err
 	}
-	admitted, err := s.Memory.Admit(r.ID, p.Plan.MemoryMiB())
+	release, err := s.Memory.Admit(r.ID, p.Plan.MemoryMiB())
 	if err != nil {
 		return err
 	}
-	defer admitted()
+	defer release()
 	if err := s.commit(ctx, r.ID, p, &o.Config); err != nil {
 		return err
 	}
@@ -200,7 +202,7 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 		r.Log("WARN: the guest starts without %s", what)
 	}
 	defer func() {
-		if err := s.Volumes.Free(whole, r.ID, p.free, r.Log); err != nil {
+		if err := s.Volumes.Free(parent, r.ID, p.free, r.Log); err != nil {
 			r.Log("WARN: %v", err)
 		}
 	}()
@@ -216,25 +218,25 @@ func (s *Starter) startOnce(whole context.Context, r Request) error {
 	if err := s.claimStorages(ctx, r, p.Config, o.Storages); err != nil {
 		return err
 	}
-	if p.Config.HugePages() != "" { // QEMU clears them first, in up to a second per GiB
-		ctx, cancel = context.WithTimeout(whole, s.Profile.Stretch(startDeadline)+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
+	if p.Config.HugePages() != "" { // QEMU zeroes the pages first, which takes up to a second per GiB
+		ctx, cancel = context.WithTimeout(parent, s.Profile.Stretch(startTimeout)+time.Duration(p.Plan.MemoryMiB()>>10)*time.Second)
 		defer cancel()
 	}
-	resume := r.Paused && !asked && p.from == nil && !p.Config.Freeze()
+	resume := r.Paused && !wantPaused && p.from == nil && !p.Config.Freeze()
 	after, err := s.Synchronous.BeforeStart(ctx, r.ID, p.Config, r.Paused, resume)
 	if err != nil {
 		return err
 	}
 	err = s.launch(ctx, r, p, o, at)
-	if late := after(err == nil, r.Log); errors.Is(late, guest.ErrStoppedAtStart) {
-		return late
-	} else if late != nil {
-		r.Log("WARN: %v", late)
+	if afterErr := after(err == nil, r.Log); errors.Is(afterErr, guest.ErrStoppedAtStart) {
+		return afterErr
+	} else if afterErr != nil {
+		r.Log("WARN: %v", afterErr)
 	}
 	if err != nil || p.from == nil {
 		return err
 	}
-	return s.Disks.Restore(whole, r.ID, *p.from, p.asleep, r.Log)
+	return s.Disks.Restore(parent, r.ID, *p.from, p.hibernated, r.Log)
 }
 
 // prepare does the part of a start that takes longer for larger disks, outside the start's time limit.
@@ -245,7 +247,7 @@ func (s *Starter) prepare(ctx context.Context, r Request) (guest.Runtime, guest.
 		err = s.Adopt(ctx, r.ID, r.Log)
 	}
 	if err == nil {
-		o, err = s.settleDisks(ctx, r, o)
+		o, err = s.reconcileDisks(ctx, r, o)
 	}
 	if err == nil && time.Since(began) > recheckAfter {
 		return s.mayStart(ctx, r)
@@ -257,7 +259,7 @@ func (s *Starter) prepare(ctx context.Context, r Request) (guest.Runtime, guest.
 func (s *Starter) mayStart(
 	ctx context.Context, r Request,
 ) (rt guest.Runtime, o guest.Ownership, at guest.Term, err error) {
-	ctx, cancel := context.WithTimeout(ctx, s.Profile.Stretch(startDeadline))
+	ctx, cancel := context.WithTimeout(ctx, s.Profile.Stretch(startTimeout))
 	defer cancel()
 	if err := s.CheckOpen(); err != nil {
 		return rt, o, at, err
@@ -268,8 +270,8 @@ func (s *Starter) mayStart(
 	if err := s.Processes.Unknown(r.ID); err != nil {
 		return rt, o, at, guest.NotReady(err)
 	}
-	// The epoch first: if the node is fenced after this, the guard refuses it, so what is read below still holds
-	// when the guard has taken the guest.
+	// Read the epoch before the records. If the node is fenced after this point, the guard rejects that epoch. So if
+	// the guard accepts the guest, no other node has recovered it since the reads below.
 	at = s.Protector.Term()
 	rt, o, err = s.lookUp(ctx, r.ID)
 	switch in := o.Intent.Value; {
@@ -282,28 +284,30 @@ func (s *Starter) mayStart(
 	return rt, o, at, err
 }
 
-// claimStorages comes before the first write to a guest's disks. A recovery relies on the order of its two steps.
+// claimStorages writes the fence markers, and then waits until no other generation of the cluster can write to the
+// storages. It must precede the first write to the guest's disks. A recovery relies on the order of the two steps.
 func (s *Starter) claimStorages(ctx context.Context, r Request, conf *pveconf.Guest, set storages.Set) error {
 	s.Protector.WriteMarkers(ctx, conf, set, r.Markers)
 	return s.Admit(ctx, conf, set, r.Markers, r.Log)
 }
 
-// planned is what a guest starts as, with all that waited for it applied.
+// planned is a guest's configuration, with its pending changes applied, and its plan.
 type planned struct {
 	Config *pveconf.Guest
 	Plan   guest.Plan
-	free   []string // volumes that are to be deleted
-	// from is the memory that it goes on from, nil if it boots; asleep if it was suspended with it.
-	from   *pveconf.SavedMemory
-	asleep bool
+	free   []string // volumes to delete
+	// from is the saved memory to resume from, or nil to boot. hibernated is set if the configuration has memory saved
+	// by hibernation.
+	from       *pveconf.SavedMemory
+	hibernated bool
 	// unchanged is the configuration before its pending changes were applied, or nil if there were none.
 	unchanged *pveconf.Guest
-	// without describes what an unattended start does without. ejected has the lines of the CD drives among that.
+	// without describes what an unattended start omits. ejected has the configuration lines of the ejected CD drives.
 	without []string
 	ejected map[string]string
 }
 
-// plan finds that out, and refuses what speaks against it.
+// plan applies the pending changes in memory and has the runtime plan the start. It refuses a locked guest.
 func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest.Ownership) (p planned, err error) {
 	if p.Config, err = pveconf.ParseKind(rt.Kind(), o.Config.Value); err != nil {
 		return p, fmt.Errorf("%s: %w", rt.Kind().ConfigPath(s.Node, r.ID), err)
@@ -311,11 +315,11 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 	if err := p.Config.CheckNotDestroyed(); err != nil { // even with SkipLock: what it wrote would be deleted
 		return p, &guest.ConfigLockedError{Err: err}
 	}
-	asleep := p.Config.Suspended()
-	if lock := p.Config.Lock(); lock != "" && asleep == nil && !r.SkipLock {
+	hibernated := p.Config.Suspended()
+	if lock := p.Config.Lock(); lock != "" && hibernated == nil && !r.SkipLock {
 		return p, &guest.ConfigLockedError{Err: model.Errorf(model.ErrBusy, "%s is locked (%s)", rt.Kind().Noun(), lock)}
 	}
-	p.from, p.asleep = cmp.Or(r.From, asleep), asleep != nil
+	p.from, p.hibernated = cmp.Or(r.From, hibernated), hibernated != nil
 	if p.from == nil && !r.keepPending { // saved memory does not fit a changed machine
 		if changes, err := p.Config.Pending(); err != nil || !changes.IsEmpty() {
 			p.unchanged = p.Config.Clone()
@@ -354,7 +358,7 @@ func (s *Starter) plan(ctx context.Context, rt guest.Runtime, r Request, o guest
 	return p, err
 }
 
-// Startable says why a guest that runs could not start again as it is configured now, as far as that can be known.
+// Startable returns an error if a running guest is known to be unable to start again with its current configuration.
 func (s *Starter) Startable(ctx context.Context, id model.VMID) error {
 	if err := s.CheckOpen(); err != nil {
 		return err
@@ -366,8 +370,8 @@ func (s *Starter) Startable(ctx context.Context, id model.VMID) error {
 	return s.check(ctx, rt, id, o)
 }
 
-// Check says why a guest that does not exist yet could not start on this node with conf. Like a start, it creates a
-// missing cloud-init volume.
+// Check returns an error if a guest that does not exist yet could not start on this node with conf. Like a start, it
+// creates a missing cloud-init volume.
 func (s *Starter) Check(ctx context.Context, rt guest.Runtime, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
 	if err := rt.Ready(ctx); err != nil {
 		return err
@@ -381,16 +385,16 @@ func (s *Starter) check(ctx context.Context, rt guest.Runtime, id model.VMID, o 
 	if err != nil {
 		return err
 	}
-	admitted, err := s.Memory.Admit(id, p.Plan.MemoryMiB())
+	release, err := s.Memory.Admit(id, p.Plan.MemoryMiB())
 	if err != nil {
 		return err
 	}
-	admitted() // its start asks again
+	release() // the start reserves it again
 	return p.Plan.Check()
 }
 
-// commit writes the file with what waited for this start, if anything did: from now on it says what the machine has. A configuration
-// with which the guest cannot start never gets here, so that the change can still be reverted.
+// commit stores the configuration with its pending changes applied, if it differs, so that it describes the machine
+// that is about to run. A configuration that fails planning never gets here, so its changes can still be reverted.
 func (s *Starter) commit(ctx context.Context, id model.VMID, p planned, file *store.KV) error {
 	next := p.Config.Bytes()
 	if bytes.Equal(next, file.Value) {
@@ -408,7 +412,9 @@ func (s *Starter) commit(ctx context.Context, id model.VMID, p planned, file *st
 	return nil
 }
 
-// createCgroup creates the guest's cgroup, under the guard if it must be. at is the lease from before o was read.
+// createCgroup creates the guest's cgroup. It has the guard do that if the protection record names this node, or if the
+// guest is HA-managed and not tied to this node; in the latter case, it then writes that record. at is the lease from
+// before o was read.
 func (s *Starter) createCgroup(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, o guest.Ownership, at guest.Term,
 ) (protect bool, err error) {
@@ -453,12 +459,13 @@ func (s *Starter) launch(ctx context.Context, r Request, p planned, o guest.Owne
 	return nil
 }
 
-// settleDisks ends what an operation on the guest's disks has left that broke off, and returns what the store says then. The caller of the
-// start holds the guest's lock, so nobody works on it; a QEMU that a fenced node has frozen may still hold an image.
-func (s *Starter) settleDisks(ctx context.Context, r Request, o guest.Ownership) (guest.Ownership, error) {
+// reconcileDisks completes or undoes an interrupted disk operation, and returns the records as they are afterwards. The
+// caller holds the guest's lock, so no such operation is running. A frozen QEMU on a fenced node may still hold an
+// image.
+func (s *Starter) reconcileDisks(ctx context.Context, r Request, o guest.Ownership) (guest.Ownership, error) {
 	conf, err := o.Parse()
 	if err != nil || !s.Disks.Unsettled(r.ID, conf, false) {
-		return o, nil //nolint:nilerr // the start says it better
+		return o, nil //nolint:nilerr // planning reports the parse error
 	}
 	if err := s.claimStorages(ctx, r, conf, o.Storages); err != nil {
 		return o, err
@@ -474,8 +481,9 @@ func (s *Starter) settleDisks(ctx context.Context, r Request, o guest.Ownership)
 }
 
 const (
-	// startDeadline bounds the checks of a start, and again the rest of it from the prepared disks to QEMU's answer.
-	startDeadline = 40 * time.Second
+	// startTimeout bounds the checks of a start, and separately the part from the prepared disks to QEMU's first
+	// response.
+	startTimeout = 40 * time.Second
 	// recheckAfter is how long the preparation of the disks may take before the checks are repeated.
 	recheckAfter = 500 * time.Millisecond
 )

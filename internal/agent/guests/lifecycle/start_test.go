@@ -30,7 +30,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// Everything speaks against this start; one reason after the other is taken away.
+// Every check fails at first. The test removes one cause at a time.
 func TestAStartIsRefusedForTheFirstReasonThatThereIs(t *testing.T) {
 	testutil.NeedRoot(t)
 	n, _, d := agenttest.NewStartNode(t)
@@ -71,7 +71,7 @@ func TestAStartIsRefusedForTheFirstReasonThatThereIs(t *testing.T) {
 	}
 }
 
-// The mirror may be stale; what decides is read from the majority.
+// The cache may be stale, so the deciding records are read linearizably.
 func TestAStartNeedsAQuorum(t *testing.T) {
 	n, _, d := agenttest.NewStartNode(t)
 	n.Store.SetQuorate(false)
@@ -119,7 +119,7 @@ func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
 	if diff := cmp.Diff(&want, g.Calls("protect")[0].Group); diff != "" {
 		t.Error(diff)
 	}
-	// The acknowledgement stands: no QEMU of this guest runs here outside the guard.
+	// The protection record stays: no QEMU of this guest runs here outside the guard.
 	if got := n.Get(model.ProtectedPrefix + "100"); got != `{"node":"n1"}` {
 		t.Errorf("the record is %q", got)
 	}
@@ -129,7 +129,7 @@ func TestAProtectedGuestIsUnderTheGuardBeforeQEMURuns(t *testing.T) {
 	if diff := cmp.Diff([]string{"guard protect", "qemu", "guard unprotect"}, d.Take()); diff != "" {
 		t.Errorf("with the record there already: %s", diff)
 	}
-	// After a move the record names this node although the guest is no HA resource any more.
+	// After a migration, the record names this node even though the guest is no longer an HA resource.
 	n.Delete(state.HAResourcesKey)
 	_ = n.Start(100)
 	if diff := cmp.Diff([]string{"guard protect", "qemu", "guard unprotect"}, d.Take()); diff != "" {
@@ -168,7 +168,7 @@ func TestWithoutTheGuardsWordNothingIsAcknowledgedAndNothingStarts(t *testing.T)
 	}
 }
 
-// The file moved away, or somebody wrote the record, between the reading and the acknowledgement.
+// The configuration moved away, or the record changed, between the read and the acknowledgement.
 func TestAnAcknowledgementThatFailsStartsNothing(t *testing.T) {
 	for name, key := range map[string]string{"the file": model.GuestConfigKey("n1", 100), "the record": model.ProtectedPrefix + "100"} {
 		t.Run(name, func(t *testing.T) {
@@ -289,7 +289,7 @@ func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 	if row.Status != "running" || row.QMPStatus != "running" || row.PID != p.Info().PID || row.Frozen {
 		t.Errorf("the guest is %+v", row)
 	}
-	cut := n.Fence() // another node cuts this one off: the guest dies before the node lives again
+	cut := n.Fence() // the guest must die before the node registers again
 	testutil.Eventually(t, "the guest is dead", func() bool { return n.Member.Processes.Get(100) == nil })
 	testutil.Eventually(t, "the node lives again", func() bool { return !n.Live().Fenced })
 	if l := n.Live(); l.Epoch != cut.Epoch {
@@ -306,7 +306,7 @@ func TestARealGuestRunsUnderARealGuard(t *testing.T) {
 	}
 }
 
-// A node that is fenced and registers again while a start is under way must not run what it read before.
+// A node that is fenced and registers again during a start must not act on what it read before.
 func TestAStartUsesTheEpochFromBeforeItReadWhoseTheGuestIs(t *testing.T) {
 	n, g, d := agenttest.NewStartNode(t)
 	n.Storage("nas", "\tshared 1\n\tlate-writes no\n")
@@ -340,16 +340,16 @@ func TestEveryNodeNameHasAPillOfItsOwn(t *testing.T) {
 			if model.ValidateNodeName(name) != nil {
 				t.Fatalf("%s is no name", name)
 			}
-			pill, whose := drv.Pill(n.Member.Protector.MarkerName(name)), n.Member.Protector.Cluster+" "+name
-			if pill == "" || seen[pill] != "" {
-				t.Errorf("the pill of %s is %q, which is that of %q too", whose, pill, seen[pill])
+			marker, whose := drv.Pill(n.Member.Protector.MarkerName(name)), n.Member.Protector.Cluster+" "+name
+			if marker == "" || seen[marker] != "" {
+				t.Errorf("the fence marker of %s is %q, which is that of %q too", whose, marker, seen[marker])
 			}
-			seen[pill] = whose
+			seen[marker] = whose
 		}
 	}
 }
 
-// The agent lost sight of a QEMU that runs: a start that fails on it must not take it from the guard.
+// The agent has lost track of a running QEMU. A start that fails because of it must not unregister it from the guard.
 func TestAFailedStartLeavesARunningGuestUnderTheGuard(t *testing.T) {
 	n := agenttest.NewNode(t)
 	c := n.RealGuard()
@@ -378,14 +378,14 @@ func TestAFailedStartLeavesARunningGuestUnderTheGuard(t *testing.T) {
 	testutil.Must(t, p.Close())
 }
 
-// What the guard does at the deadline rests on storage.cfg, so the mirror's copy, which may be stale, must not decide it.
+// The guard's action at the deadline depends on storage.cfg, so that file must not come from the possibly stale cache.
 func TestAStartReadsTheStoragesFromTheMajority(t *testing.T) {
 	n, g, _ := agenttest.NewStartNode(t)
 	n.Storage("nfs", "\tshared 1\n")
 	n.Put(model.GuestConfigKey("n1", 100), "virtio0: "+n.Allocate("nfs", 100)+"\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n")
 	n.SetEpoch(7)
-	n.Member.Storages.Mirror = storecache.New(n.Store, n.Agent.Log, nil) // it has seen nothing yet
+	n.Member.Storages.Mirror = storecache.New(n.Store, n.Agent.Log, nil) // an empty cache
 	_ = n.Start(100)
 	calls := g.Calls("protect")
 	if len(calls) != 1 || calls[0].Group.OnDeadline != lease.ResetMachine || len(calls[0].Group.Pills) != 1 {
@@ -407,7 +407,7 @@ func TestWhatAnOptionAsksForAndTheGuestDoesNotGetIsNamed(t *testing.T) {
 	}
 }
 
-// Its file does not matter to the process that runs.
+// Stopping a process does not need its configuration.
 func TestAGuestWhoseFileCannotBeReadCanBeStopped(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "cores: many\n")

@@ -27,7 +27,7 @@ func (s *Starter) WithDisks(
 	if err := notLocked(conf, api.PowerRequest{}); err != nil {
 		return err
 	}
-	begin, cancel := context.WithTimeout(ctx, s.Profile.Stretch(startDeadline))
+	begin, cancel := context.WithTimeout(ctx, s.Profile.Stretch(startTimeout))
 	defer cancel()
 	if err := s.claimStorages(begin, r, conf, o.Storages); err != nil {
 		return err

@@ -20,10 +20,10 @@ import (
 	"sauh.dev/sauh/internal/core/voters"
 )
 
-// AwaitVote waits until the cluster made this node a voter: this very one, for a store that catches up shows the records of an
-// earlier membership of the same name, too.
+// AwaitVote waits until this node is recorded as a voter. It compares the member ID, because a store that is catching
+// up also replays the records of an earlier member with the same name.
 func (m *Service) AwaitVote(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, joinLimit)
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	for {
 		kv, err := m.Store.Get(ctx, model.NodePrefix+m.Node, store.Local)
@@ -33,7 +33,7 @@ func (m *Service) AwaitVote(ctx context.Context) error {
 		}
 		select {
 		case <-ctx.Done():
-			return fmt.Errorf("node did not become a voting member within %s", joinLimit)
+			return fmt.Errorf("node did not become a voting member within %s", joinTimeout)
 		case <-m.Store.Done():
 			return errors.New("the cluster revoked the membership")
 		case <-time.After(50 * time.Millisecond):
@@ -41,12 +41,12 @@ func (m *Service) AwaitVote(ctx context.Context) error {
 	}
 }
 
-// CatchUp returns when the mirror shows the store as it was when catchUp was called, or later.
+// CatchUp waits until the cache reflects all writes that were committed before the call.
 func (m *Service) CatchUp(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, joinLimit)
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	var rev int64
-	err := state.RetryNoQuorum(ctx, joinLimit, func() (err error) {
+	err := state.RetryNoQuorum(ctx, joinTimeout, func() (err error) {
 		_, rev, err = m.Store.List(ctx, model.NodePrefix, store.Linearizable)
 		return err
 	})
@@ -56,7 +56,7 @@ func (m *Service) CatchUp(ctx context.Context) error {
 	return m.Mirror.Await(ctx, rev)
 }
 
-// Admit is the member's side of a join. Every refusal comes before anything was changed.
+// Admit handles a join request on an existing member. All checks precede the first change.
 func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (JoinReply, error) {
 	if err := m.Writable(); err != nil {
 		return JoinReply{}, err
@@ -116,12 +116,12 @@ func (m *Service) Admit(ctx context.Context, r JoinRequest, now time.Time) (Join
 	}
 	id, err := m.Store.AddLearner(ctx, node.Name, PeerURLs(node))
 	if err != nil {
-		m.takeBack(node, "", &secret, r.ID)
+		m.rollback(node, "", &secret, r.ID)
 		return JoinReply{}, fmt.Errorf("add %s to the configuration store (retry later if another node is joining): %w", node.Name, err)
 	}
 	members, err := m.Store.Members(ctx)
 	if err != nil {
-		m.takeBack(node, id, &secret, r.ID)
+		m.rollback(node, id, &secret, r.ID)
 		return JoinReply{}, state.WriteError("admit "+node.Name, err)
 	}
 	reply.Initial = etcd.InitialMembers(members, node.Name, PeerURLs(node))
@@ -148,7 +148,7 @@ func (m *Service) checkSecret(ctx context.Context, r JoinRequest, now time.Time)
 	return s, nil
 }
 
-// newNode gives the joining node its number, and refuses a name or an address that is taken.
+// newNode assigns the joining node its ID, and refuses a name or address that is in use.
 func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (model.Node, error) {
 	kvs, _, err := m.Store.List(ctx, model.NodePrefix, store.Linearizable)
 	if err != nil {
@@ -162,13 +162,13 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 		}
 		members = append(members, x)
 	}
-	var lost model.Node // whose place it takes
+	var lost model.Node // the node that it replaces
 	if i := slices.IndexFunc(members, func(x model.Node) bool { return x.Lost && x.Name == n.Name }); i >= 0 {
 		lost = members[i]
 		members = slices.Delete(members, i, i+1)
 	}
 	n.ID, n.Votes, n.MemberID, n.Joined, n.Leaving, n.Lost = 1, 0, "", now.Unix(), false, false
-	n.Joining = len(members) >= voters.Max // it takes a vote by itself if one is free
+	n.Joining = len(members) >= voters.Max // it promotes itself later if a vote is free
 	for _, x := range members {
 		switch {
 		case x.Name == n.Name:
@@ -190,9 +190,8 @@ func (m *Service) newNode(ctx context.Context, n model.Node, now time.Time) (mod
 	return n, nil
 }
 
-// reserve uses the secret up and records the node, without a vote yet. The
-// cluster's record, read before the nodes were, is compared and written again,
-// so that of two joins at once one starts over and no number is given twice.
+// reserve consumes the secret and records the node, without a vote. It compares and rewrites the cluster record, which
+// was read before the nodes, so that one of two concurrent joins fails and no ID is assigned twice.
 func (m *Service) reserve(ctx context.Context, r JoinRequest, s storecache.Record[joinSecret], cluster store.KV, n model.Node) error {
 	vacate, err := m.vacate(ctx, n.Name)
 	if err != nil {
@@ -212,11 +211,10 @@ func (m *Service) reserve(ctx context.Context, r JoinRequest, s storecache.Recor
 	return state.WriteError("admit "+n.Name, err)
 }
 
-// promote makes the learner a voter as soon as it has caught up, and takes the
-// join back when that does not happen in time.
+// promote makes the learner a voter once it has caught up, and rolls the join back if that takes too long.
 func (m *Service) promote(node model.Node, id string) {
 	name := node.Name
-	ctx, cancel := context.WithTimeout(m.Ctx, joinLimit)
+	ctx, cancel := context.WithTimeout(m.Ctx, joinTimeout)
 	defer cancel()
 	for {
 		err := m.Store.Promote(ctx, id)
@@ -225,20 +223,20 @@ func (m *Service) promote(node model.Node, id string) {
 		}
 		if ctx.Err() != nil {
 			m.Log.Warn("joining node did not synchronize in time, rolling back the join", "node", name, "err", err)
-			m.takeBack(node, id, nil, "")
+			m.rollback(node, id, nil, "")
 			return
 		}
 		state.Sleep(ctx, 200*time.Millisecond)
 	}
 	if err := m.recordVote(ctx, name, id); err != nil {
 		m.Log.Warn("cannot record the new node as a voting member, rolling back the join", "node", name, "err", err)
-		m.takeBack(node, id, nil, "")
+		m.rollback(node, id, nil, "")
 		return
 	}
 	m.Log.Info("node joined", "node", name)
 }
 
-// recordVote writes that a node is a voter, however often its record changes meanwhile: the node itself writes it, too.
+// recordVote records a node as a voter. It retries on conflicts, because the node writes its own record too.
 func (m *Service) recordVote(ctx context.Context, name, id string) error {
 	for {
 		n, err := storecache.Read[model.Node](ctx, m.Store, model.NodePrefix+name)
@@ -260,13 +258,13 @@ func (m *Service) recordVote(ctx context.Context, name, id string) error {
 	}
 }
 
-// takeBackLimit bounds the undoing of a join: a store that elects a leader answers again within seconds.
-const takeBackLimit = 10 * time.Second
+// rollbackTimeout bounds the rollback of a join. A store that is electing a leader responds again within seconds.
+const rollbackTimeout = 10 * time.Second
 
-// takeBack undoes reserve and AddLearner, each until it succeeded or the time is over. id is "" if the answer of AddLearner was
-// lost: the learner may be there all the same, and is known by its addresses alone then.
-func (m *Service) takeBack(node model.Node, id string, secret *storecache.Record[joinSecret], secretID string) {
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), takeBackLimit)
+// rollback undoes reserve and AddLearner, and retries each step until rollbackTimeout. id is "" if the response to
+// AddLearner was lost. The learner may still exist then, and is identified by its addresses.
+func (m *Service) rollback(node model.Node, id string, secret *storecache.Record[joinSecret], secretID string) {
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(m.Ctx), rollbackTimeout)
 	defer cancel()
 	steps := []func() error{
 		func() error { return m.withdrawRecords(ctx, node, id) },
@@ -276,7 +274,7 @@ func (m *Service) takeBack(node model.Node, id string, secret *storecache.Record
 		key := model.JoinPrefix + secretID
 		steps = append(steps, func() error {
 			if kv, err := m.Store.Get(ctx, key, store.Linearizable); err == nil && kv.ModRevision != 0 {
-				return nil // an earlier attempt whose answer was lost
+				return nil // an earlier attempt succeeded, but its response was lost
 			}
 			_, err := m.Store.Txn(ctx, store.Txn{If: []store.Cond{{Key: key}}, Then: []store.Op{store.Put(key, state.MustJSON(secret.Value))}})
 			return err
@@ -298,7 +296,7 @@ func (m *Service) takeBack(node model.Node, id string, secret *storecache.Record
 	}
 }
 
-// removeLearner takes a joining node out of the store's members; one that is not there is no error.
+// removeLearner removes a joining node from the store's members, if it is one.
 func (m *Service) removeLearner(ctx context.Context, node model.Node, id string) error {
 	members, err := m.Store.Members(ctx)
 	if err != nil {

@@ -11,7 +11,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// joinSecret is the store's side of a key: the secret itself is not kept.
+// joinSecret is the stored part of a join key. It has only a hash of the secret.
 type joinSecret struct {
 	Hash    string `json:"hash"` // SHA-256 of the secret, hexadecimal
 	Expires int64  `json:"expires"`
@@ -34,11 +34,11 @@ func (s joinSecret) matches(secret string) bool {
 	return subtle.ConstantTimeCompare([]byte(s.Hash), []byte(hashSecret(secret))) == 1
 }
 
-// maxClockDifference is how far a joining node's clock may be off: beyond it logs
-// and certificates mislead, though no lease depends on the wall clock.
+// maxClockDifference is the largest clock offset allowed for a joining node. Larger ones make logs and certificate
+// dates misleading; leases do not depend on the wall clock.
 const maxClockDifference = 2 * time.Second
 
-// JoinRequest is what a node sends that wants to become a member.
+// JoinRequest is a node's request to become a member.
 type JoinRequest struct {
 	ID     string     `json:"id"`
 	Secret string     `json:"secret"`
@@ -47,7 +47,7 @@ type JoinRequest struct {
 	Time   int64      `json:"time"` // Unix nanoseconds, read just before sending
 }
 
-// JoinReply is all a node needs to start its store.
+// JoinReply has everything that a node needs to start its store.
 type JoinReply struct {
 	Cluster model.Cluster       `json:"cluster"`
 	Node    model.Node          `json:"node"`

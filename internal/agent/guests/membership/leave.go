@@ -16,35 +16,36 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// How a node leaves. Once the first step is taken the node's own agent takes the others, whatever becomes of who asked for
-// it; an agent that ends in between leaves them to the next one (watchLeaving).
+// A node leaves in six steps. After the first, its own agent continues even if the requester disconnects. If that agent
+// exits, the next one resumes (watchLeaving).
 //
-//  1. Nothing may arrive here, no guest is being worked on, and the remaining voters keep their quorum.
-//  2. The mark: the node's record says Leaving, by a transaction that compares and writes the cluster's record too, so that
-//     two nodes cannot both count on the other to stay. From now on the node's API refuses changes, and whoever would
-//     bring a guest here compares the record and fails.
-//  3. The guests' files are listed. One that came before the mark takes the mark back: the node stays. So does
-//     a voter that has stopped since step 1, if the quorum then depends on this node.
-//  4. The node's records are deleted. It is a member no more; the others refuse its certificate.
-//  5. The store takes it out of its members.
-//  6. What protected guests there are is killed, and the membership is wiped from the disk, its file first.
+//  1. Refuse incoming guests, and check that no guest operation is running and that the remaining voters keep quorum.
+//  2. Mark the node's record as Leaving. The transaction also compares and writes the cluster record, so that two nodes
+//     cannot each rely on the other to stay. From now on, the node's API refuses changes, and any transaction that
+//     would move a guest here compares the record and fails.
+//  3. List the node's guests. If one arrived before the mark, remove the mark and stay. Do the same if a voter has
+//     stopped since step 1 and quorum now depends on this node.
+//  4. Delete the node's records. It is no longer a member, and the others reject its certificate.
+//  5. Remove the node from the store's members.
+//  6. Kill any HA-managed guests, and wipe the membership from the disk, starting with its file.
 //
-// A crash before 2 has changed nothing. After 2 or 4 the next agent finds the record leaving or gone and goes on from there;
-// after 5 its store says that it was removed, and it wipes. The last node of a cluster goes from 3 to 6. If a node cannot
-// take step 5, because it is off or its member is stopped, the leader does; see [Service.Sweep].
+// A crash before step 2 changes nothing. After step 2 or 4, the next agent finds the record marked or deleted, and
+// continues from there. After step 5, its store reports the removal, and it wipes. The last node of a cluster goes from
+// step 3 to 6. If a node cannot perform step 5, because it is off or its store member is stopped, the leader does; see
+// [Service.Sweep].
 
-// LeaveRetry is how long a step that failed rests before it is tried again.
+// LeaveRetry is the delay before a failed step is retried.
 const LeaveRetry = time.Second
 
 // ErrStays means that the node is still a member and is not marked as leaving.
 var ErrStays = errors.New("this node remains a cluster member")
 
-// Writable says why nothing may be changed through this node, nil while it is a member that stays. It asks the mirror: what a
-// change rests on is compared by its own transaction.
+// Writable returns an error if this node is leaving or has left, and so must refuse changes. It reads the cache; each
+// change still compares what it depends on in its own transaction.
 func (m *Service) Writable() error {
 	rec, err := storecache.Get[model.Node](m.Mirror.Snapshot(), model.NodePrefix+m.Node)
 	switch {
-	case err != nil: // it is in the log, and says nothing of leaving
+	case err != nil: // already logged; a damaged record does not mean that the node is leaving
 		return nil
 	case rec.Revision == 0:
 		return model.Errorf(model.ErrUnavailable, "%s is no longer a member of cluster %s and is removing itself; it cannot accept changes", m.Node, m.Cluster.Name)
@@ -54,7 +55,8 @@ func (m *Service) Writable() error {
 	return nil
 }
 
-// MarkLeaving takes the steps 1 and 2. destroy is the name of the cluster if it shall end with this node, else "".
+// MarkLeaving performs steps 1 and 2. destroy is the cluster's name if the cluster is to be deleted with its last node,
+// and "" otherwise.
 func (m *Service) MarkLeaving(ctx context.Context, destroy string) (err error) {
 	m.Leaving.Store(true)
 	defer func() {
@@ -149,39 +151,39 @@ func (m *Service) readNodes(ctx context.Context) (self storecache.Record[model.N
 	return self, others, nil
 }
 
-// CompleteLeave takes the steps 3 to 5, again and again until they are done: nothing but a reason to stay in step 3, or the end
-// of ctx, stops it. ErrStays if there is nothing to do. A node whose store starts can see itself leaving in what was written before it
-// joined again: if it finds no way to leave because the others have removed it, then that is how it ended.
+// CompleteLeave performs steps 3 to 5 and retries until they succeed, step 3 decides to stay, or ctx is done. It
+// returns ErrStays if the node is not marked as leaving. A store that is starting can replay a mark from before the
+// node rejoined. If the node then cannot leave because the others have removed it, the outcome is Removed.
 func (m *Service) CompleteLeave(ctx context.Context) (Outcome, error) {
 	m.Leaving.Store(true)
 	defer m.stall.Store(nil)
-	how, told, began := Removed, false, time.Now()
+	outcome, logged, began := Removed, false, time.Now()
 	for {
-		dropped, err := m.takeOutOnce(ctx)
+		dropped, err := m.leaveOnce(ctx)
 		if dropped {
-			how = hasLeft
+			outcome = hasLeft
 		}
 		switch {
 		case err == nil, errors.Is(err, etcd.ErrRemoved):
-			return how, nil
+			return outcome, nil
 		case errors.Is(err, ErrStays), errors.Is(err, errOwner), errors.As(err, new(neededError)):
 			m.Leaving.Store(false)
 			return "", err
 		case m.removed():
-			return how, nil
+			return outcome, nil
 		case ctx.Err() != nil:
 			return "", fmt.Errorf("leave the cluster: %w", err)
 		}
-		if !told {
+		if !logged {
 			m.Log.Warn("cannot continue leaving the cluster yet", "err", err)
 		}
-		told = true
-		m.noteStall(ctx, began, err)
+		logged = true
+		m.recordStall(ctx, began, err)
 		state.Sleep(ctx, LeaveRetry)
 	}
 }
 
-// removed reports whether the store ended because the others took this node out.
+// removed reports whether the store has stopped because the other members removed this node.
 func (m *Service) removed() bool {
 	select {
 	case <-m.Store.Done():
@@ -191,16 +193,16 @@ func (m *Service) removed() bool {
 	}
 }
 
-// errOwner: a guest is here, so the node stays.
+// errOwner means that the node stays because it owns a guest.
 var errOwner = model.Errorf(model.ErrBusy, "this node received a guest while leaving and remains a cluster member")
 
-// neededError: the quorum depends on this node, so it stays.
+// neededError means that the node stays because quorum depends on it.
 type neededError struct{ error }
 
 func (e neededError) Unwrap() error { return e.error }
 
-// takeOutOnce tries the steps 3 to 5; dropped: it came to the deletion of the records.
-func (m *Service) takeOutOnce(ctx context.Context) (dropped bool, err error) {
+// leaveOnce makes one attempt at steps 3 to 5. dropped reports whether it got past step 3.
+func (m *Service) leaveOnce(ctx context.Context) (dropped bool, err error) {
 	self, others, err := m.readNodes(ctx)
 	if err != nil {
 		return false, err
@@ -233,7 +235,7 @@ func (m *Service) takeOutOnce(ctx context.Context) (dropped bool, err error) {
 	return true, m.dropSelf(ctx)
 }
 
-// guestsHere lists the guests under this node's path, or under any.
+// guestsHere lists the guests under this node's path, or under any node's.
 func (m *Service) guestsHere(ctx context.Context, anywhere bool) ([]model.VMID, error) {
 	prefix := model.ConfigPrefix + "nodes/"
 	if !anywhere {
@@ -256,9 +258,9 @@ func (m *Service) unmark(ctx context.Context, self storecache.Record[model.Node]
 	return err
 }
 
-// dropSelf takes the steps 4 and 5.
+// dropSelf performs steps 4 and 5.
 func (m *Service) dropSelf(ctx context.Context) error {
-	m.Liveness.Pause() // no renewal may cross the transaction below
+	m.Liveness.Pause() // no renewal may race with the transaction below
 	defer m.Liveness.Resume()
 	if m.Store.LeaderName() == m.Node {
 		if err := m.Store.TransferLeadership(ctx); err != nil {

@@ -10,8 +10,8 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// vacate returns the part of a join's transaction that makes room for the node's record: the name must be free, or that
-// of a lost node. A lost node's liveness record goes too, so that the node registers above the epoch of its guard.
+// vacate returns the part of a join's transaction that claims the node's name, which must be unused or belong to a lost
+// node. It also deletes a lost node's liveness record, so that the new node registers above the epoch of its guard.
 func (m *Service) vacate(ctx context.Context, name string) (store.Txn, error) {
 	record, live := model.NodePrefix+name, model.LivePrefix+name
 	old, err := storecache.Read[model.Node](ctx, m.Store, record)
@@ -25,7 +25,8 @@ func (m *Service) vacate(ctx context.Context, name string) (store.Txn, error) {
 	}, err
 }
 
-// withdraw undoes the record of a join that failed. A name that owns guests was a lost node's, and becomes that again.
+// withdraw returns the operation that undoes the node record of a failed join. A name that owns guests belonged to a
+// lost node, and is recorded as lost again.
 func (m *Service) withdraw(n model.Node) store.Op {
 	if len(state.Guests{Mirror: m.Mirror}.Of(n.Name)) > 0 {
 		return store.Put(model.NodePrefix+n.Name, state.MustJSON(n.AsLost()))

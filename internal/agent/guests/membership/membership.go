@@ -39,40 +39,40 @@ type Deps struct {
 	Locks         *guest.Locks
 	Liveness      renewal
 	Quorate       func() bool
-	Leaving       *atomic.Bool    // nothing may come here any more
-	Ctx           context.Context //nolint:containedctx // its life, which a join outlasts its request by
+	Leaving       *atomic.Bool    // set while the node refuses incoming guests
+	Ctx           context.Context //nolint:containedctx // a join outlives its request
 	// Responds reports whether another node's agent answers now.
 	Responds func(ctx context.Context, node string) bool
 }
 
-// Service says who belongs to the cluster and changes it: the first records, join keys, and nodes that come (admit.go) and
-// go (leave.go, which has the order of the steps and what a crash between two of them leaves).
+// Service manages the cluster's membership: the initial records, join keys, joins (admit.go) and departures (leave.go,
+// which describes the steps and the recovery from a crash).
 type Service struct {
 	Deps
 
-	wg        sync.WaitGroup        // joins under way
-	admitting sync.Mutex            // lets nodes that ask at the same time in one after the other
+	wg        sync.WaitGroup        // joins in progress
+	admitting sync.Mutex            // serializes joins
 	stall     atomic.Pointer[error] // see Stalled
 	// upgradeWait is set while the node waits for the upgrade of others.
 	upgradeWait atomic.Pointer[error]
 }
 
-// New returns a new [Service]. It starts nothing.
+// New returns a new [Service].
 func New(d Deps) *Service {
 	return &Service{Deps: d}
 }
 
-// renewal is what writes this node's liveness record and observes the others'.
+// renewal writes this node's liveness record and observes those of the others.
 type renewal interface {
 	Online(node string) bool
 	Pause()
 	Resume()
 }
 
-// Wait returns when no join is under way; they end with ctx.
+// Wait waits for the joins in progress, which stop when Deps.Ctx is done.
 func (m *Service) Wait() { m.wg.Wait() }
 
-// NewJoinKey makes a one-time join key.
+// NewJoinKey creates a one-time join key.
 func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.JoinKey, error) {
 	if valid == 0 {
 		valid = time.Hour
@@ -97,7 +97,7 @@ func (m *Service) NewJoinKey(ctx context.Context, valid time.Duration) (api.Join
 	return api.JoinKey{Key: k.Encode(), Fingerprint: k.Fingerprint, Addresses: k.Addresses, Expires: k.Expires}, nil
 }
 
-// Bootstrap writes what a new cluster begins with. storages are sections of storage.cfg.
+// Bootstrap writes the initial records of a new cluster. storages are sections of storage.cfg.
 func (m *Service) Bootstrap(ctx context.Context, cluster model.Cluster, node model.Node, ca certs.Pair, storages ...string) error {
 	node.MemberID = m.Store.MemberID()
 	keyPEM, err := certs.EncodeKey(ca.Key)
@@ -116,11 +116,11 @@ func (m *Service) Bootstrap(ctx context.Context, cluster model.Cluster, node mod
 		t.If = append(t.If, store.Cond{Key: k})
 		t.Then = append(t.Then, store.Put(k, v))
 	}
-	// A fresh store has to elect itself before it takes a write.
+	// A new store must elect itself before it accepts a write.
 	tried := false
 	return state.RetryNoQuorum(ctx, 15*time.Second, func() error {
 		_, err := m.Store.Txn(ctx, t)
-		if tried && errors.Is(err, store.ErrConflict) { // an attempt whose answer was lost may have written them
+		if tried && errors.Is(err, store.ErrConflict) { // an attempt whose response was lost may have written them
 			have, err := state.Read(ctx, m.Store, model.ClusterKey)
 			if err != nil || bytes.Equal(have.Value, values[model.ClusterKey]) {
 				return err
@@ -131,10 +131,10 @@ func (m *Service) Bootstrap(ctx context.Context, cluster model.Cluster, node mod
 	})
 }
 
-// DropNode takes another node, which is off and has no guests, out of the store's membership and deletes its records.
+// DropNode removes another node, which must be off and own no guests, from the store's members and deletes its records.
 // It also replaces the ticket keys, which that node knows, and so logs out all users.
 func (m *Service) DropNode(ctx context.Context, node string) error {
-	if !m.Quorate() { // what is known here of its guests may be old
+	if !m.Quorate() { // the cached list of its guests may be stale
 		return state.WriteError("remove "+node, store.ErrNoQuorum)
 	}
 	if ids := m.Files.Of(node); len(ids) > 0 {
@@ -166,7 +166,8 @@ func (m *Service) DropNode(ctx context.Context, node string) error {
 	return nil
 }
 
-// deleteRecords deletes what says that node is a member, unless it changes meanwhile, in one transaction with also.
+// deleteRecords deletes a node's member and liveness records in one transaction with also. It fails if they change
+// concurrently.
 func (m *Service) deleteRecords(ctx context.Context, node string, also store.Txn) error {
 	var t store.Txn
 	for _, key := range []string{model.NodePrefix + node, model.LivePrefix + node} {
@@ -206,8 +207,7 @@ func (m *Service) MemberID(ctx context.Context, node string) (string, error) {
 	return "", nil
 }
 
-// Store is this node's store as the membership uses it: the cluster's
-// memory, and the part in keeping it. *etcd.Server is one; its methods say what they do.
+// Store is this node's store with its membership operations. See *etcd.Server for the methods.
 type Store interface {
 	store.Store
 	storeMembers
@@ -219,7 +219,7 @@ type Store interface {
 	Close() error
 }
 
-// storeMembers says and changes who keeps the store.
+// storeMembers lists and changes the store's members.
 type storeMembers interface {
 	MemberID() string
 	Members(ctx context.Context) ([]etcd.Member, error)
@@ -234,15 +234,15 @@ func PeerURLs(n model.Node) []string {
 	return etcd.PeerURLs(n.Addresses(), etcd.DefaultPeerPort)
 }
 
-// joinLimit is how long a node may take from the answer to its request until it
-// is a voter; after it the member that answered takes everything back.
-const joinLimit = 60 * time.Second
+// joinTimeout is how long a node has to become a voter after its request was accepted. After that, the admitting member
+// rolls the join back.
+const joinTimeout = 60 * time.Second
 
 // Outcome says how a membership ended. It begins with one of the constants, and is stored in that form.
 type Outcome string
 
 const (
-	hasLeft    Outcome = "left cluster"             // by itself
+	hasLeft    Outcome = "left cluster"             // at its own request
 	Removed    Outcome = "was removed from cluster" // by another node
 	Superseded Outcome = "must join again"          // by a recovery
 )

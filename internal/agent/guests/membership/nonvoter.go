@@ -13,7 +13,7 @@ import (
 
 // awaitConfirmation rolls back the join of a node without a vote that does not call [Service.Confirm] in time.
 func (m *Service) awaitConfirmation(node model.Node) {
-	deadline := time.Now().Add(joinLimit)
+	deadline := time.Now().Add(joinTimeout)
 	for m.Ctx.Err() == nil {
 		rec, err := storecache.Read[model.Node](m.Ctx, m.Store, model.NodePrefix+node.Name)
 		switch {
@@ -36,7 +36,7 @@ func (m *Service) awaitConfirmation(node model.Node) {
 
 // Confirm completes the join of this node, which has no vote.
 func (m *Service) Confirm(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, joinLimit)
+	ctx, cancel := context.WithTimeout(ctx, joinTimeout)
 	defer cancel()
 	key := model.NodePrefix + m.Node
 	for {

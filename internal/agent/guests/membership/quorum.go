@@ -19,7 +19,7 @@ func missingVoters(ctx context.Context, remaining []model.Node, up func(context.
 	voters := slices.DeleteFunc(slices.Clone(remaining), func(n model.Node) bool { return n.Votes == 0 })
 	leaving := slices.ContainsFunc(voters, func(n model.Node) bool { return n.Leaving })
 	if len(voters)%2 == 1 && !leaving {
-		return nil // any majority of an even number of voters is still one after one of them has gone
+		return nil // a majority of an even number of voters is still a majority after one of them has gone
 	}
 	ctx, cancel := context.WithTimeout(ctx, probeTimeout)
 	defer cancel()
@@ -47,8 +47,8 @@ func missingVoters(ctx context.Context, remaining []model.Node, up func(context.
 	return missing
 }
 
-// checkQuorumWithout refuses to take a node out if the remaining voters would have no quorum. The cluster must have
-// quorum now. The voters are asked, because one that has just stopped still counts as online.
+// checkQuorumWithout refuses to remove a node if the remaining voters would have no quorum. The cluster must have
+// quorum now. The voters are contacted, because one that has just stopped still counts as online.
 func (m *Service) checkQuorumWithout(ctx context.Context, node model.Node, remaining []model.Node) error {
 	if node.Votes == 0 {
 		return nil
@@ -64,13 +64,13 @@ func (m *Service) checkQuorumWithout(ctx context.Context, node model.Node, remai
 		"try again", node.Name, nodeNames(missing))
 }
 
-// leavePatience is how long the steps of a leave may fail for no known reason before [Service.Stalled] reports it.
-const leavePatience = 30 * time.Second
+// stallReportDelay is how long a leave may fail for an unknown reason before [Service.Stalled] reports it.
+const stallReportDelay = 30 * time.Second
 
-// noteStall records why a leave that began at a time does not continue, unless that is likely to pass by itself.
-func (m *Service) noteStall(ctx context.Context, began time.Time, cause error) {
+// recordStall records why a leave is not progressing, unless the cause is likely to be transient.
+func (m *Service) recordStall(ctx context.Context, began time.Time, cause error) {
 	others := slices.DeleteFunc(m.Roster.Nodes(), func(n model.Node) bool { return n.Name == m.Node })
-	// The others no longer answer a node whose record is deleted.
+	// The others no longer respond to a node whose record is deleted.
 	missing := missingVoters(ctx, others, func(_ context.Context, name string) bool { return m.Liveness.Online(name) })
 	var err error
 	switch {
@@ -78,14 +78,14 @@ func (m *Service) noteStall(ctx context.Context, began time.Time, cause error) {
 		err = model.Errorf(model.ErrBusy, "%s has not left yet and must keep running: the cluster needs its vote while "+
 			"other voters are offline (%s); bring them back online, or run `sauh cluster remove NODE` for them on a "+
 			"remaining node; %[1]s then leaves by itself", m.Node, nodeNames(missing))
-	case time.Since(began) >= leavePatience:
+	case time.Since(began) >= stallReportDelay:
 		err = model.Errorf(model.ErrBusy, "%s has not left yet and must keep running: %v; it keeps trying; see `sauh "+
 			"cluster status` on another node", m.Node, cause)
 	}
 	m.stall.Store(&err)
 }
 
-// Stalled says what a leave that is under way waits for, or returns nil.
+// Stalled returns the reason why a leave in progress is blocked, or nil.
 func (m *Service) Stalled() error {
 	if err := m.stall.Load(); err != nil {
 		return *err
@@ -93,12 +93,12 @@ func (m *Service) Stalled() error {
 	return nil
 }
 
-// Departing returns the names of the store's voters that are not among nodes: they were taken out of the records, and
-// still count for the quorum.
+// Departing returns the names of the store's voters that are not in nodes. Their records are deleted, but they still
+// count for quorum.
 func (m *Service) Departing(ctx context.Context, nodes []model.Node) (names []string) {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
-	members, _ := m.Store.Members(ctx) // a node without a vote may get no answer, and then knows of none
+	members, _ := m.Store.Members(ctx) // a node without a vote may get no response, and then reports none
 	for _, x := range members {
 		if !x.Learner && x.Name != "" && !slices.ContainsFunc(nodes, func(n model.Node) bool { return n.Name == x.Name }) {
 			names = append(names, x.Name)

@@ -48,7 +48,7 @@ func (l sniffingListener) Accept() (net.Conn, error) {
 	return &sniffingConn{Conn: c, plain: l.plain}, nil
 }
 
-// sniffingConn hands its connection over if the first byte is that of CONNECT, and then appears to have ended.
+// sniffingConn hands its connection to the plain listener if the first byte is that of CONNECT, and then reports EOF.
 type sniffingConn struct {
 	net.Conn
 	plain      *plainListener

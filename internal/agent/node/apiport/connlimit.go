@@ -8,25 +8,26 @@ import (
 	"sync"
 )
 
-// MostWaiting is how many connections one address of the node keeps that are in the middle of no request. Each costs some 30 KiB; a browser has six.
+// MaxIdle is the number of connections without an active request that one listening address keeps. Each costs about 30
+// KiB, and a browser opens six.
 const MostWaiting = 512
 
-// connLimiter keeps those who connect and send nothing from taking the place of others: the one that has waited longest has to go.
+// connLimiter keeps idle connections from crowding out others, by closing the one that has been idle longest.
 type connLimiter struct {
 	mu      sync.Mutex
 	waiting map[net.Conn]*list.Element // guarded by mu
-	order   *list.List                 // of net.Conn, the oldest first; guarded by mu
+	order   *list.List                 // of net.Conn, oldest first; guarded by mu
 }
 
-// LimitIdle returns the ConnState of an http.Server that keeps at most [MostWaiting] connections without a request.
+// LimitIdle returns the ConnState of an http.Server that keeps at most [MaxIdle] connections without a request.
 func LimitIdle() func(net.Conn, http.ConnState) {
 	return (&connLimiter{waiting: map[net.Conn]*list.Element{}, order: list.New()}).watch
 }
 
-// watch is the ConnState of an http.Server. A connection is new until the whole head of its first request was read.
+// watch is the ConnState of an http.Server. A connection is new until the header of its first request has been read.
 func (d *connLimiter) watch(c net.Conn, state http.ConnState) {
 	if _, local := c.(*net.UnixConn); local {
-		return // the socket that root alone can open
+		return // only root can open this socket
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -43,13 +44,13 @@ func (d *connLimiter) watch(c net.Conn, state http.ConnState) {
 		delete(d.waiting, oldest.Value.(net.Conn))
 		conn := oldest.Value.(net.Conn)
 		if secure, ok := conn.(*tls.Conn); ok {
-			conn = secure.NetConn() // without a goodbye, for which this would wait
+			conn = secure.NetConn() // skip close_notify, which could block
 		}
 		_ = conn.Close()
 	}
 }
 
-// isMember is asked of connections that have carried a request, so their handshake is over.
+// isMember reports whether the peer presented a member's certificate. The TLS handshake must be complete.
 func isMember(c net.Conn) bool {
 	secure, ok := c.(*tls.Conn)
 	return ok && len(secure.ConnectionState().VerifiedChains) > 0

@@ -1,8 +1,8 @@
-// Package doctor looks at a machine for `sauh doctor`: who keeps its clock, where names lead, its addresses and the ways to other nodes, its
-// own disk, its certificate. What that means is judged by core/doctor.
+// Package doctor collects the facts for `sauh doctor`: time synchronization, name resolution, the node's addresses and
+// paths to other nodes, its disk and its certificates. core/doctor evaluates them.
 //
-// It changes nothing but a block in a file of its own on the disk that it tries, and repairs nothing.
+// It repairs nothing, and writes only one block to its own file on the disk that it tests.
 //
-// Invariant: [Examine] returns in time whatever hangs. What touches a disk does so in a child process, because a thread that waits for a disk
-// would keep this process from ending. Start reading with [Look], then [Machine].
+// Invariant: [Examine] returns in time even if a check hangs. Disk writes happen in a child process, because a thread
+// that is blocked on a disk would keep this process from exiting. Start reading at [Check], then [Machine].
 package doctor

@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/ha/health"
 )
 
-// probedDir, in its environment, makes this test program the child that tries that directory.
+// probedDir is the environment variable that makes the test binary a child that probes that directory.
 const probedDir = "SAUH_DOCTOR_TEST_DIR"
 
 func TestMain(m *testing.M) {
@@ -73,14 +73,14 @@ func TestACertificateIsCheckedAsOthersDo(t *testing.T) {
 	m := Machine{Peer: Peer{Name: "n1"}, CA: filepath.Join(dir, "ca.pem"), Cert: filepath.Join(dir, "node.pem"), Key: filepath.Join(dir, "node.key")}
 	seen := func() core.Certificate {
 		t.Helper()
-		note, err := m.certificate(t.Context())
+		record, err := m.certificate(t.Context())
 		must(t, err)
 		var n core.Node
-		note(&n)
+		record(&n)
 		return n.Certificates[0]
 	}
 	if c := seen(); c.Bad == "" {
-		t.Errorf("there is none, and it is said to be well: %+v", c)
+		t.Errorf("a missing certificate is reported as valid: %+v", c)
 	}
 	ca, err := certs.NewCA("demo", time.Now())
 	must(t, err)
@@ -103,14 +103,14 @@ func TestACertificateForBrowsersIsLookedAtWhereThereIsOne(t *testing.T) {
 	m := Machine{Own: filepath.Join(t.TempDir(), "own.pem")}
 	seen := func() []core.Certificate {
 		t.Helper()
-		note, err := m.ownCertificate(t.Context())
+		record, err := m.ownCertificate(t.Context())
 		must(t, err)
 		var n core.Node
-		note(&n)
+		record(&n)
 		return n.Certificates
 	}
 	if got := seen(); got != nil {
-		t.Errorf("nobody gave the node one: %+v", got)
+		t.Errorf("without a custom certificate: %+v", got)
 	}
 	ca, err := certs.NewCA("authority", time.Now())
 	must(t, err)
@@ -135,10 +135,10 @@ func TestADiskIsTriedByAChild(t *testing.T) {
 	m := Machine{State: dir, Probe: []string{"/usr/bin/env", probedDir + "=" + dir, self}, Lock: filepath.Join(t.TempDir(), "lock")}
 	seen := func() core.Disk {
 		t.Helper()
-		note, err := m.disk(t.Context())
+		record, err := m.disk(t.Context())
 		must(t, err)
 		var n core.Node
-		note(&n)
+		record(&n)
 		return n.Disks[0]
 	}
 	if d := seen(); d.Failed != "" || d.Took <= 0 || d.Total <= 0 || d.Name != dir {
@@ -146,6 +146,6 @@ func TestADiskIsTriedByAChild(t *testing.T) {
 	}
 	m.Probe = []string{"/usr/bin/env", "false"}
 	if d := seen(); d.Failed == "" {
-		t.Errorf("the child ended at once, and the disk is said to be well: %+v", d)
+		t.Errorf("the child exited at once, but the disk is reported as healthy: %+v", d)
 	}
 }

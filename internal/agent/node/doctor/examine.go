@@ -10,52 +10,53 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// Limit is how long an examination takes at the most, but for a moment. A node that is well takes a second.
+// Timeout bounds an examination. A healthy node needs about a second.
 const Limit = 6 * time.Second
 
-// starting is how long what does not answer is asked again: on a node that was just switched on it may be about to.
-const starting = 2 * time.Second
+// startupGrace is how long an unresponsive service is retried, since it may still be starting after a boot.
+const startupGrace = 2 * time.Second
 
-// Patiently calls ask until that does not say any more that nobody answers, for two seconds at the most.
-func Patiently(ctx context.Context, ask func() (silent bool)) {
-	for began := time.Now(); ask() && time.Since(began) < starting; {
+// Retry calls try until it gets a response, for at most two seconds.
+func Patiently(ctx context.Context, try func() (noResponse bool)) {
+	for began := time.Now(); try() && time.Since(began) < startupGrace; {
 		select {
 		case <-ctx.Done():
 			return
-		case <-time.After(starting / 20):
+		case <-time.After(startupGrace / 20):
 		}
 	}
 }
 
-// Look is one thing to look at.
+// Check is one part of an examination.
 type Look struct {
 	What string // "the clock"
-	// Do looks and returns what writes down what was seen. It should return when ctx is done, and is left to itself if it does not.
-	Do func(ctx context.Context) (note func(*core.Node), err error)
+	// Do runs the check and returns a function that records the result. It should return when ctx is done, and is
+	// abandoned if it does not.
+	Do func(ctx context.Context) (record func(*core.Node), err error)
 }
 
-// Examine looks at everything at the same time. What fails, or takes longer than limit, is among the Unseen.
-func Examine(ctx context.Context, limit time.Duration, looks []Look) core.Node {
+// Examine runs all checks concurrently. Those that fail or exceed limit are listed in Unseen.
+func Examine(ctx context.Context, limit time.Duration, checks []Look) core.Node {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	notes := make([]func(*core.Node), len(looks))
+	records := make([]func(*core.Node), len(checks))
 	var wg sync.WaitGroup
-	for i, l := range looks {
+	for i, l := range checks {
 		wg.Go(func() {
-			note, err := storage.Within(ctx, func() (func(*core.Node), error) { return l.Do(ctx) }, func(cause error) error { return cause })
+			record, err := storage.Within(ctx, func() (func(*core.Node), error) { return l.Do(ctx) }, func(cause error) error { return cause })
 			if errors.Is(err, context.DeadlineExceeded) {
 				err = errors.New("no response within " + limit.String())
 			}
 			if err != nil {
-				note = func(n *core.Node) { n.Unseen = append(n.Unseen, core.Unseen{What: l.What, Why: err.Error()}) }
+				record = func(n *core.Node) { n.Unseen = append(n.Unseen, core.Unseen{What: l.What, Why: err.Error()}) }
 			}
-			notes[i] = note
+			records[i] = record
 		})
 	}
 	wg.Wait()
 	n := core.Node{}
-	for _, note := range notes {
-		note(&n)
+	for _, record := range records {
+		record(&n)
 	}
 	return n
 }

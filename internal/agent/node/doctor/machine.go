@@ -23,59 +23,60 @@ import (
 // Peer is a node with its addresses in the two networks.
 type Peer struct{ Name, Mgmt, Cluster string }
 
-// Machine is this machine, and the nodes to which it should have a way.
+// Machine describes this machine and the nodes that it should reach.
 type Machine struct {
 	Peer
 	Peers []Peer
-	// State is the directory in which the agent keeps the store. Probe is the command that tries a disk, to which that and a name are added, see
-	// health.Serve; nil tries none. Lock is the file by which there is one such process at the most.
+	// State is the directory of the agent's store. Probe is the command that tests a disk (see health.Serve), to which
+	// the directory and a name are appended; nil skips the test. Lock is the lock file that allows only one such
+	// process.
 	State, Lock string
 	Probe       []string
-	// CA, Cert and Key are the files with the node's certificate; "" if it has none.
+	// CA, Cert and Key are the files of the node's certificate, or "" if it has none.
 	CA, Cert, Key string
-	// Own is the file of a certificate that somebody may have given the node for browsers, as of certs.LoadOwn; "" for none.
+	// Own is the path of the optional custom certificate for browsers (see certs.LoadOwn), or "".
 	Own string
-	// Resolver answers for names; nil is the one that the machine has.
+	// Resolver resolves names. nil means the system's configuration.
 	Resolver *net.Resolver
 }
 
-// Looks are what there is to look at.
+// Checks returns the checks for this machine.
 func (m Machine) Looks() []Look {
-	looks := []Look{
+	checks := []Look{
 		{"clock", clock},
 		{"name servers", m.nameServers},
 		{"names", m.names},
 		{"disk of " + m.State, m.disk},
 	}
 	for _, own := range m.inNetworks() {
-		looks = append(looks, Look{"address " + own.address, own.look})
+		checks = append(checks, Look{"address " + own.address, own.check})
 		for _, p := range m.Peers {
 			to := p.inNetworks()[own.index]
-			looks = append(looks, Look{fmt.Sprintf("connection to %s on the %s network", p.Name, own.network), func(ctx context.Context) (func(*core.Node), error) {
-				return way(ctx, own, to.address, p.Name)
+			checks = append(checks, Look{fmt.Sprintf("connection to %s on the %s network", p.Name, own.network), func(ctx context.Context) (func(*core.Node), error) {
+				return checkPath(ctx, own, to.address, p.Name)
 			}})
 		}
 	}
 	if m.Cert != "" {
-		looks = append(looks, Look{"node certificate", m.certificate})
+		checks = append(checks, Look{"node certificate", m.certificate})
 	}
 	if m.Own != "" {
-		looks = append(looks, Look{"custom certificate", m.ownCertificate})
+		checks = append(checks, Look{"custom certificate", m.ownCertificate})
 	}
-	return looks
+	return checks
 }
 
-// place is an address in one of the networks.
-type place struct {
+// endpoint is an address in one of the networks.
+type endpoint struct {
 	index            int
 	network, address string
 }
 
-func (p Peer) inNetworks() []place {
-	return []place{{0, core.Management, p.Mgmt}, {1, core.ClusterNetwork, p.Cluster}}
+func (p Peer) inNetworks() []endpoint {
+	return []endpoint{{0, core.Management, p.Mgmt}, {1, core.ClusterNetwork, p.Cluster}}
 }
 
-// clock asks chrony, and where there is none the kernel, which every such program tells.
+// clock queries chrony, or without it the kernel, which every NTP daemon updates.
 func clock(ctx context.Context) (func(*core.Node), error) {
 	out, err := sys.Output(ctx, "chronyc", "-c", "-n", "tracking")
 	if err == nil {
@@ -94,25 +95,25 @@ func clock(ctx context.Context) (func(*core.Node), error) {
 	return func(n *core.Node) { n.Clock = &c }, nil
 }
 
-// chrony reads what `chronyc -c tracking` prints: fields of which the last says whether there is a source.
+// chrony parses the output of `chronyc -c tracking`. Its last field says whether there is a time source.
 func chrony(report string) core.Clock {
 	fields := strings.Split(strings.TrimSpace(report), ",")
 	last := fields[len(fields)-1]
 	return core.Clock{By: "chrony", Kept: last != "Not synchronised", Says: strings.ToLower(last)}
 }
 
-// noName is a name that nobody has (RFC 6761), so whoever answers for names says so.
-const noName = "sauh.invalid."
+// invalidName never resolves (RFC 6761), so a working name server responds with NXDOMAIN.
+const invalidName = "sauh.invalid."
 
 func (m Machine) nameServers(ctx context.Context) (func(*core.Node), error) {
-	silence := ""
-	if _, err := m.lookup(ctx, noName); err != nil {
-		silence = err.Error()
+	failure := ""
+	if _, err := m.lookup(ctx, invalidName); err != nil {
+		failure = err.Error()
 	}
-	return func(n *core.Node) { n.NamesSilent = silence }, nil
+	return func(n *core.Node) { n.NamesSilent = failure }, nil
 }
 
-// lookup resolves a name within two seconds. One that nobody has is no error.
+// lookup resolves a name within two seconds. An unknown name is not an error.
 func (m Machine) lookup(ctx context.Context, name string) ([]string, error) {
 	ctx, cancel := context.WithTimeout(ctx, 2*time.Second)
 	defer cancel()
@@ -128,21 +129,21 @@ func (m Machine) lookup(ctx context.Context, name string) ([]string, error) {
 	return addrs, err
 }
 
-// names looks up all nodes. Where name servers are silent, those in the hosts file are found all the same.
+// names resolves the names of all nodes. Those in the hosts file are found even if no name server responds.
 func (m Machine) names(ctx context.Context) (func(*core.Node), error) {
 	var out []core.Name
 	for _, p := range append([]Peer{m.Peer}, m.Peers...) {
-		leads, err := m.lookup(ctx, p.Name)
+		addrs, err := m.lookup(ctx, p.Name)
 		if err != nil {
-			continue // nameServers tells that
+			continue // nameServers reports it
 		}
-		out = append(out, core.Name{Name: p.Name, Leads: leads, Known: []string{p.Mgmt, p.Cluster}})
+		out = append(out, core.Name{Name: p.Name, Leads: addrs, Known: []string{p.Mgmt, p.Cluster}})
 	}
 	return func(n *core.Node) { n.Names = out }, nil
 }
 
-// look finds the interface of an address, and another machine that has it.
-func (p place) look(ctx context.Context) (func(*core.Node), error) {
+// check finds the interface that has the address, and detects an address conflict.
+func (p endpoint) check(ctx context.Context) (func(*core.Node), error) {
 	addr, err := netip.ParseAddr(p.address)
 	if err != nil {
 		return nil, err
@@ -170,17 +171,17 @@ func (p place) look(ctx context.Context) (func(*core.Node), error) {
 }
 
 const (
-	echoes    = 5                      // so many small packets, one after the other
-	echoWait  = 300 * time.Millisecond // a path that takes longer is of no use to the store
+	echoes    = 5                      // number of small packets, sent one at a time
+	echoWait  = 300 * time.Millisecond // a slower path is useless for the store
 	smallEcho = 64                     // bytes
-	longTries = 3                      // a long packet is lost when so many are
+	longTries = 3                      // failures after which a packet size counts as too large
 )
 
-// usualMTUs are lengths that networks have, with jumbo frames, tunnels and the least of IPv6, the longest first.
+// usualMTUs returns common MTUs in descending order, from jumbo frames through tunnels to the IPv6 minimum.
 func usualMTUs() []int { return []int{9000, 8950, 1500, 1450, 1400, 1280} }
 
-// way measures the way from an own address to another node's.
-func way(ctx context.Context, own place, address, node string) (func(*core.Node), error) {
+// checkPath measures the path from a local address to another node's.
+func checkPath(ctx context.Context, own endpoint, address, node string) (func(*core.Node), error) {
 	from, err := netip.ParseAddr(own.address)
 	if err != nil {
 		return nil, err
@@ -191,7 +192,7 @@ func way(ctx context.Context, own place, address, node string) (func(*core.Node)
 	}
 	at, err := network.PlaceOf(from)
 	if err != nil || at.Interface == "" || !at.Up {
-		return func(*core.Node) {}, err // the address itself is told of
+		return func(*core.Node) {}, err // the address check reports it
 	}
 	p := core.Path{To: node, Network: own.network, MTU: at.MTU}
 	var took []time.Duration
@@ -206,14 +207,14 @@ func way(ctx context.Context, own place, address, node string) (func(*core.Node)
 	}
 	if p.RoundTrip = median(took); len(took) == 0 {
 		p.Lost = true
-	} else if p.Passes, err = longest(ctx, from, to, at.MTU); err != nil {
+	} else if p.Passes, err = pathMTU(ctx, from, to, at.MTU); err != nil {
 		return nil, err
 	}
 	return func(n *core.Node) { n.Paths = append(n.Paths, p) }, nil
 }
 
-// longest is the longest packet that comes back: of mtu bytes, or else the next usual length.
-func longest(ctx context.Context, from, to netip.Addr, mtu int) (int, error) {
+// pathMTU returns the largest packet size that is echoed: mtu, or else the next common MTU that works.
+func pathMTU(ctx context.Context, from, to netip.Addr, mtu int) (int, error) {
 	for _, size := range append([]int{mtu}, usualMTUs()...) {
 		for range longTries {
 			if size > mtu {
@@ -227,7 +228,7 @@ func longest(ctx context.Context, from, to netip.Addr, mtu int) (int, error) {
 	return 0, ctx.Err()
 }
 
-// echo is 0 if nothing came back in time, or the way there is none.
+// echo returns the round-trip time, or 0 after a timeout or without a route.
 func echo(ctx context.Context, from, to netip.Addr, size int) (time.Duration, error) {
 	short, cancel := context.WithTimeout(ctx, echoWait)
 	defer cancel()
@@ -243,7 +244,7 @@ func echo(ctx context.Context, from, to netip.Addr, size int) (time.Duration, er
 	return d, nil
 }
 
-// median is 0 of nothing.
+// median returns 0 for an empty slice.
 func median(all []time.Duration) time.Duration {
 	if len(all) == 0 {
 		return 0
@@ -253,11 +254,11 @@ func median(all []time.Duration) time.Duration {
 }
 
 const (
-	diskTries = 9               // blocks written and read, of which the median counts
+	diskTries = 9               // blocks written and read; the median is reported
 	diskWait  = 4 * time.Second // for all of them
 )
 
-// disk asks the kernel for the space, and tries the disk as the store uses it, in a child.
+// disk reads the free space, and tests synchronous writes like the store's in a child process.
 func (m Machine) disk(ctx context.Context) (func(*core.Node), error) {
 	s, err := sys.StatFS(m.State)
 	if err != nil {
@@ -273,12 +274,12 @@ func (m Machine) disk(ctx context.Context) (func(*core.Node), error) {
 	return func(n *core.Node) { n.Disks = append(n.Disks, d) }, nil
 }
 
-// write returns how long blocks took. That time was over before the last one is an error if it was the first one, too.
+// write returns the latency of each block. A timeout is an error only if no block has completed.
 func (m Machine) write(ctx context.Context) (took []time.Duration, err error) {
 	ctx, cancel := context.WithTimeout(ctx, diskWait)
 	defer cancel()
 	child := health.NewChild(append(slices.Clone(m.Probe), m.State, "doctor"), m.Lock)
-	defer func() { _ = child.Close() }() // one that hangs ends when its disk lets it
+	defer func() { _ = child.Close() }() // a hung child exits when its disk responds
 	for range diskTries {
 		began := time.Now()
 		switch err := child.Probe(ctx); {
@@ -291,10 +292,10 @@ func (m Machine) write(ctx context.Context) (took []time.Duration, err error) {
 		}
 		took = append(took, time.Since(began))
 	}
-	return took[1:], nil // the first one started the child
+	return took[1:], nil // the first one includes the child's start
 }
 
-// certificate checks the node's certificate as others do.
+// certificate verifies the node's certificate as its peers do.
 func (m Machine) certificate(context.Context) (func(*core.Node), error) {
 	c := core.Certificate{Name: m.Cert}
 	ends, err := m.verify()
@@ -319,7 +320,7 @@ func (m Machine) verify() (ends time.Time, err error) {
 	return own.Cert.NotAfter, err
 }
 
-// ownCertificate notes nothing where nobody gave the node one.
+// ownCertificate checks the custom certificate, if there is one.
 func (m Machine) ownCertificate(context.Context) (func(*core.Node), error) {
 	c := core.Certificate{Name: m.Own, Own: true}
 	own, err := certs.LoadOwn(m.Own, nil)

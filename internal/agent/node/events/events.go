@@ -1,11 +1,12 @@
-// Package events remembers what changed last in the cluster, for those who follow it over the API.
+// Package events keeps the cluster's recent changes for clients that follow them through the API.
 //
-// It is made of what a node's copy of the store sees, so all nodes tell the same, by the same revisions. It is no log: a few thousand changes
-// are kept, in memory, and what a thing is like now its own route tells.
+// Events are derived from the store cache, so all nodes report the same events with the same revisions. This is not a
+// durable log: only a few thousand events are kept, in memory, and clients read an object's current state from its own
+// route.
 //
-// Invariants: whoever follows the store never waits for those who follow the events; a revision is told as a whole or not at all.
+// Invariants: the store watch never waits for a client. A revision's events are reported completely or not at all.
 //
-// Start reading with [Journal.Observe].
+// Start reading at [Journal.Observe].
 package events
 
 import (
@@ -23,34 +24,34 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// kept is how many events are remembered at least: as many as if each guest of a large cluster moved once.
-const kept = 4096
+// retained is the minimum number of events kept, enough for each guest of a large cluster to migrate once.
+const retained = 4096
 
 // Journal implements api.Events. It is safe for concurrent use.
 type Journal struct {
 	done <-chan struct{}
 	now  atomic.Pointer[state]
 
-	// What Observe alone reads and changes.
-	listed bool                    // the first list was seen, which is no change
-	owners map[model.VMID]string   // the node of each guest
-	types  map[model.VMID]string   // "lxc" for each container
-	idle   map[string][]model.VMID // by node, its guests that do not run
-	lives  map[string]model.Live   // by node, without the number of its renewal
+	// Only Observe accesses the following fields.
+	listed   bool                    // the initial list, which yields no events, has been seen
+	owners   map[model.VMID]string   // the node of each guest
+	types    map[model.VMID]string   // "lxc" for each container
+	idle     map[string][]model.VMID // the stopped guests of each node
+	liveness map[string]model.Live   // the liveness record of each node, without Seq
 }
 
-// state does not change any more once it is published.
+// state is immutable once it is published.
 type state struct {
-	events   []api.Event // what is behind their end belongs to later states
-	from, at int64       // the revisions after which, and up to which, events has all
+	events   []api.Event // the spare capacity belongs to later states
+	from, at int64       // events is complete for the revisions in (from, at]
 	next     chan struct{}
 }
 
-// New returns a journal that ends with done.
+// New returns an empty journal whose Done channel is done.
 func New(done <-chan struct{}) *Journal {
 	j := &Journal{
 		done: done, owners: map[model.VMID]string{}, types: map[model.VMID]string{},
-		idle: map[string][]model.VMID{}, lives: map[string]model.Live{},
+		idle: map[string][]model.VMID{}, liveness: map[string]model.Live{},
 	}
 	j.now.Store(&state{next: make(chan struct{})})
 	return j
@@ -69,18 +70,19 @@ func (j *Journal) Next() <-chan struct{} { return j.now.Load().next }
 // Done implements api.Events.
 func (j *Journal) Done() <-chan struct{} { return j.done }
 
-// Observe takes what the mirror sees: first everything that there is, then each change. Its calls follow one another.
+// Observe consumes a batch from the store cache: first all keys, then each change. Calls must not overlap.
 func (j *Journal) Observe(at time.Time, batch []store.Event) {
 	old := j.now.Load()
 	batch = slices.Clone(batch)
-	slices.SortStableFunc(batch, func(a, b store.Event) int { return cmp.Compare(a.ModRevision, b.ModRevision) }) // they are in another order after a watch broke off
+	// they are in key order after a reload
+	slices.SortStableFunc(batch, func(a, b store.Event) int { return cmp.Compare(a.ModRevision, b.ModRevision) })
 	next := *old
-	var told []api.Event
+	var added []api.Event
 	for _, e := range batch {
 		next.at = max(next.at, e.ModRevision)
-		for _, one := range j.read(e, batch) {
+		for _, one := range j.translate(e, batch) {
 			one.Revision, one.Time = next.at, at.Unix()
-			told = append(told, one)
+			added = append(added, one)
 		}
 	}
 	if !j.listed {
@@ -88,33 +90,33 @@ func (j *Journal) Observe(at time.Time, batch []store.Event) {
 		j.now.Store(&next)
 		return
 	}
-	if len(told) == 0 {
+	if len(added) == 0 {
 		j.now.Store(&next)
 		return
 	}
-	next.add(told)
+	next.add(added)
 	next.next = make(chan struct{})
 	j.now.Store(&next)
 	close(old.next)
 }
 
-// add appends in a place that no reader looks at, and forgets the oldest when there is none.
-func (s *state) add(told []api.Event) {
-	if len(s.events)+len(told) > cap(s.events) {
-		drop := max(0, len(s.events)-kept)
+// add appends into spare capacity, which no reader sees. If there is none, it drops the oldest revisions.
+func (s *state) add(added []api.Event) {
+	if len(s.events)+len(added) > cap(s.events) {
+		drop := max(0, len(s.events)-retained)
 		for drop > 0 && drop < len(s.events) && s.events[drop].Revision == s.events[drop-1].Revision {
 			drop++
 		}
 		if drop > 0 {
 			s.from = s.events[drop-1].Revision
 		}
-		s.events = append(make([]api.Event, 0, 2*kept+len(told)), s.events[drop:]...)
+		s.events = append(make([]api.Event, 0, 2*retained+len(added)), s.events[drop:]...)
 	}
-	s.events = append(s.events, told...)
+	s.events = append(s.events, added...)
 }
 
-// read says what one change of the store means to people, and notes what the next one is compared with.
-func (j *Journal) read(e store.Event, batch []store.Event) []api.Event {
+// translate converts a store change into API events, and updates the state that later changes are compared with.
+func (j *Journal) translate(e store.Event, batch []store.Event) []api.Event {
 	change := "changed"
 	switch {
 	case e.Deleted:
@@ -130,13 +132,13 @@ func (j *Journal) read(e store.Event, batch []store.Event) []api.Event {
 	}
 	if sid, ok := strings.CutPrefix(e.Key, model.HAStatusPrefix); ok {
 		id, err := pveconf.ParseSID(sid)
-		return j.states(err == nil, id)
+		return j.stateEvents(err == nil, id)
 	}
 	if name, ok := strings.CutPrefix(e.Key, model.HAIdlePrefix); ok {
-		return j.rests(name, e)
+		return j.idleChanged(name, e)
 	}
 	if name, ok := strings.CutPrefix(e.Key, model.LivePrefix); ok {
-		return j.lived(name, e)
+		return j.livenessChanged(name, e)
 	}
 	if name, ok := strings.CutPrefix(e.Key, model.NodePrefix); ok {
 		return []api.Event{{Kind: api.EventNode, ID: name, Change: change}}
@@ -161,10 +163,10 @@ func (j *Journal) read(e store.Event, batch []store.Event) []api.Event {
 	return nil
 }
 
-// tasks are what a node told last of its own.
+// tasks returns the events for a node's latest task updates.
 func tasks(node string, e store.Event) (out []api.Event) {
 	var news []model.TaskNews
-	_ = json.Unmarshal(e.Value, &news) // what cannot be read names none
+	_ = json.Unmarshal(e.Value, &news) // an invalid record yields no events
 	for _, t := range news {
 		change := "started"
 		if t.Ended {
@@ -175,12 +177,13 @@ func tasks(node string, e store.Event) (out []api.Event) {
 	return out
 }
 
-// guest: a file that is deleted under one node and made under another is a guest that moved.
+// guest returns the event for a change of a guest's configuration. A deletion under one node and a creation under
+// another are reported as one move.
 func (j *Journal) guest(kind model.GuestKind, node string, id model.VMID, change string, batch []store.Event) []api.Event {
 	was := j.owners[id]
 	switch {
-	case change == "deleted" && (was != node || isMade(id, node, batch)):
-		return nil // it is elsewhere
+	case change == "deleted" && (was != node || createdElsewhere(id, node, batch)):
+		return nil // the guest has moved
 	case change == "deleted":
 		delete(j.owners, id)
 	case was != "" && was != node:
@@ -199,16 +202,16 @@ func (j *Journal) guest(kind model.GuestKind, node string, id model.VMID, change
 	return []api.Event{event}
 }
 
-// isMade reports whether a guest's file is made under another node in the same batch.
-func isMade(id model.VMID, but string, batch []store.Event) bool {
+// createdElsewhere reports whether the batch writes the guest's configuration under another node.
+func createdElsewhere(id model.VMID, except string, batch []store.Event) bool {
 	return slices.ContainsFunc(batch, func(e store.Event) bool {
 		node, other, ok := model.ParseGuestConfigKey(e.Key)
-		return ok && other == id && node != but && !e.Deleted
+		return ok && other == id && node != except && !e.Deleted
 	})
 }
 
-// states are those of guests that are there.
-func (j *Journal) states(changed bool, ids ...model.VMID) (out []api.Event) {
+// stateEvents returns a state event for each existing guest in ids, if changed is set.
+func (j *Journal) stateEvents(changed bool, ids ...model.VMID) (out []api.Event) {
 	for _, id := range ids {
 		if node := j.owners[id]; node != "" && changed {
 			out = append(out, api.Event{Kind: api.EventGuest, ID: id.String(), Change: "state", Node: node, Type: j.types[id]})
@@ -217,10 +220,10 @@ func (j *Journal) states(changed bool, ids ...model.VMID) (out []api.Event) {
 	return out
 }
 
-// rests compares which guests of a node do not run with before.
-func (j *Journal) rests(node string, e store.Event) []api.Event {
+// idleChanged returns events for the guests that entered or left a node's list of stopped guests.
+func (j *Journal) idleChanged(node string, e store.Event) []api.Event {
 	var now ha.NodeIdle
-	_ = json.Unmarshal(e.Value, &now) // what cannot be read, or was deleted, names none
+	_ = json.Unmarshal(e.Value, &now) // an invalid or deleted record lists no guests
 	before := j.idle[node]
 	j.idle[node] = now.Guests
 	count := make(map[model.VMID]int, len(now.Guests))
@@ -229,17 +232,18 @@ func (j *Journal) rests(node string, e store.Event) []api.Event {
 		count[id]++
 	}
 	differ := slices.DeleteFunc(both, func(id model.VMID) bool { return count[id] > 1 })
-	return j.states(true, differ...)
+	return j.stateEvents(true, differ...)
 }
 
-// lived passes over renewals, which come every second.
-func (j *Journal) lived(node string, e store.Event) []api.Event {
+// livenessChanged returns an event for a change of a liveness record, but not for the renewals that arrive every
+// second.
+func (j *Journal) livenessChanged(node string, e store.Event) []api.Event {
 	var now model.Live
-	_ = json.Unmarshal(e.Value, &now) // what cannot be read, or was deleted, is another life
+	_ = json.Unmarshal(e.Value, &now) // an invalid or deleted record counts as a change
 	now.Seq = 0
-	if j.lives[node] == now {
+	if j.liveness[node] == now {
 		return nil
 	}
-	j.lives[node] = now
+	j.liveness[node] = now
 	return []api.Event{{Kind: api.EventNode, ID: node, Change: "state"}}
 }

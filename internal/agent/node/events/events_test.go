@@ -13,7 +13,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// put is a key that was made at revision made and changed at revision at.
+// put returns an event for a key that was created at revision made and changed at revision at.
 func put(key, value string, made, at int64) store.Event {
 	return store.Event{KV: store.KV{Key: key, Value: []byte(value), CreateRevision: made, ModRevision: at}}
 }
@@ -53,14 +53,14 @@ func TestEachChangeIsToldOnceInTheWordsOfPeople(t *testing.T) {
 		{put("ha/service/vm:100", `{}`, 17, 17), put("ha/service/vm:900", `{}`, 17, 17), put("ha/manager", "{}", 1, 17)},
 		{gone(on1, 18), gone("ha/service/vm:100", 18), put("replication/100-0", "{}", 1, 18)},
 		{put("task/n2", `[{"upid":"UPID:a"},{"upid":"UPID:b","ended":true,"exitstatus":"OK"}]`, 1, 18)},
-		{put("node/n2", "{}", 20, 20), put("ha/request/n3", "{}", 19, 19)}, // as a new list has them
+		{put("node/n2", "{}", 20, 20), put("ha/request/n3", "{}", 19, 19)}, // in key order, as after a reload
 	} {
 		j.Observe(time.Now(), batch)
 	}
 	select {
 	case <-next:
 	default:
-		t.Error("nobody is woken")
+		t.Error("readers were not woken")
 	}
 	events, now, lost := j.Since(9)
 	want := strings.TrimSpace(`
@@ -85,7 +85,7 @@ func TestEachChangeIsToldOnceInTheWordsOfPeople(t *testing.T) {
 		t.Errorf("after 17 there are %s", words(events))
 	}
 	if _, _, lost := j.Since(8); !lost {
-		t.Error("what was before the first list is not said to be lost")
+		t.Error("events before the initial list are not reported as lost")
 	}
 }
 
@@ -100,10 +100,10 @@ func TestWhoIsTooSlowHearsOfIt(t *testing.T) {
 		}
 	}
 	if len(early) != 198 || early[0].Revision != 2 || early[197].Revision != 100 {
-		t.Error("what somebody has got has changed")
+		t.Error("events were modified after they were returned")
 	}
 	events, now, lost := j.Since(1)
-	if !lost || now != 19_999 || len(events) < kept || len(events) > 3*kept {
+	if !lost || now != 19_999 || len(events) < retained || len(events) > 3*retained {
 		t.Errorf("%d events up to %d, lost %v", len(events), now, lost)
 	}
 	if _, _, lost := j.Since(events[0].Revision - 1); lost || events[1].Revision != events[0].Revision {

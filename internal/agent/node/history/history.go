@@ -1,8 +1,8 @@
-// Package history keeps what was measured of a node's things in memory and in files, so that it survives the agent. It is told by
-// the agent, and shown through the API; what is measured, and when, it does not know.
+// Package history keeps a node's metric series in memory and in files, so that they survive an agent restart. The agent
+// decides what is measured and when, and the API serves the series.
 //
-// Invariant: a file is written whole or not at all, and rarely: a node that loses its power has lost half an hour of its histories at most
-// ([Book.Save] says when it is more). Start reading with [Book].
+// Invariant: files are written atomically and rarely. A power loss costs at most 30 minutes of history, except as
+// described at [DB.Save]. Start reading at [DB].
 package history
 
 import (
@@ -20,71 +20,72 @@ import (
 )
 
 const (
-	// saveAfter is how long measurements are in memory alone. The files of 20 guests are 7 MB after a month.
+	// saveAfter is how long measurements stay only in memory. The files of 20 guests take 7 MB after a month.
 	saveAfter = 30 * time.Minute
-	// forgetAfter is the age of a file at which it goes, if nobody wants it any more. A guest may come back the same day.
+	// forgetAfter is the age at which an unwanted file is removed. A guest may migrate back on the same day.
 	forgetAfter = 24 * time.Hour
 )
 
-// Book has a history for each thing, by its name: some words with slashes between them, "qemu/100" say, which is also the path of
-// its file. Its methods may be called at the same time.
+// DB holds one history per name. A name, such as "qemu/100", is also the relative path of the file. DB is safe for
+// concurrent use.
 type Book struct {
 	dir string
 	log *slog.Logger
 
 	mu  sync.Mutex
-	all map[string]*history // those that were asked for lately; guarded by mu
+	all map[string]*history // the recently used histories; guarded by mu
 }
 
 type history struct {
 	series rrd.Series
-	fresh  bool      // has what is not in the file
-	saved  time.Time // or read
+	dirty  bool      // has unsaved measurements
+	saved  time.Time // or loaded
 }
 
-// Open returns the book whose files are in dir, which need not exist.
+// Open returns the DB whose files are in dir, which need not exist.
 func Open(dir string, log *slog.Logger) *Book {
 	return &Book{dir: dir, log: log, all: map[string]*history{}}
 }
 
-// Add takes in what was measured of a thing at now; see [rrd.Series.Add].
+// Add records measurements taken at now; see [rrd.Series.Add].
 func (b *Book) Add(now time.Time, name string, values map[string]float64) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	h := b.of(now, name)
+	h := b.load(now, name)
 	h.series.Add(now, values)
-	h.fresh = true
+	h.dirty = true
 }
 
-// Rows shows a thing's history; see [rrd.Series.Rows]. One that was never measured has rows without values.
+// Rows returns a history; see [rrd.Series.Rows]. Without measurements, the rows have no values.
 func (b *Book) Rows(now time.Time, name string, f rrd.Frame, greatest bool) []rrd.Row {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.of(now, name).series.Rows(now, f, greatest)
+	return b.load(now, name).series.Rows(now, f, greatest)
 }
 
-// Copy is a thing's history in the form that [Book.Take] of another book takes.
+// Export serializes a history for [DB.Import].
 func (b *Book) Copy(now time.Time, name string) ([]byte, error) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	return b.of(now, name).series.MarshalBinary()
+	return b.load(now, name).series.MarshalBinary()
 }
 
-// Take goes on with a copy. Of what was known of the thing here, that from before the copy began stays. A damaged copy is refused, and changes nothing.
+// Import replaces a history with an exported one, but keeps the local measurements from before its start. Damaged data
+// is rejected and changes nothing.
 func (b *Book) Take(now time.Time, name string, data []byte) error {
-	h := &history{fresh: true, saved: now}
+	h := &history{dirty: true, saved: now}
 	if err := h.series.UnmarshalBinary(data); err != nil {
 		return fmt.Errorf("metrics history of %s: %w", name, err)
 	}
 	b.mu.Lock()
 	defer b.mu.Unlock()
-	h.series.Follow(&b.of(now, name).series)
+	h.series.Follow(&b.load(now, name).series)
 	b.all[name] = h
 	return nil
 }
 
-// of returns a history that is in memory from now on. b.mu is held.
-func (b *Book) of(now time.Time, name string) *history {
+// load returns a history, reading it from its file if necessary. b.mu must be held.
+func (b *Book) load(now time.Time, name string) *history {
 	if h := b.all[name]; h != nil {
 		return h
 	}
@@ -102,8 +103,9 @@ func (b *Book) of(now time.Time, name string) *history {
 
 func (b *Book) file(name string) string { return filepath.Join(b.dir, filepath.FromSlash(name)) }
 
-// Save writes the history that is in memory alone for longest, if that is half an hour. It is called every few seconds: so the disk has one
-// small file to write at a time, and more than 180 histories wait longer than half an hour when it is called every ten seconds.
+// Save writes the history that has gone longest without being saved, if that is at least 30 minutes. It is called every
+// few seconds, so the disk gets one small file at a time. At one call per ten seconds, more than 180 histories
+// therefore wait longer than 30 minutes.
 func (b *Book) Save(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -116,36 +118,36 @@ func (b *Book) Save(now time.Time) {
 	h := b.all[oldest]
 	switch {
 	case h == nil || now.Sub(h.saved) < saveAfter:
-	case h.fresh:
+	case h.dirty:
 		b.write(now, oldest, h)
-	default: // somebody has looked at it
+	default: // it was only read, so evict it
 		delete(b.all, oldest)
 	}
 }
 
-// Close writes all that is in memory alone.
+// Close saves all unsaved histories.
 func (b *Book) Close(now time.Time) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
 	for name, h := range b.all {
-		if h.fresh {
+		if h.dirty {
 			b.write(now, name, h)
 		}
 	}
 }
 
-// write is called with b.mu held, so that a history that is forgotten meanwhile does not come back.
+// write is called with b.mu held, so that it cannot recreate a history that Forget has removed.
 func (b *Book) write(now time.Time, name string, h *history) {
 	data, err := h.series.MarshalBinary()
 	if err == nil {
 		err = sys.WriteFile(b.file(name), data)
 	}
-	if h.fresh, h.saved = err != nil, now; err != nil {
+	if h.dirty, h.saved = err != nil, now; err != nil {
 		b.log.Warn("cannot save metrics history, keeping it in memory and retrying in 30 minutes", "name", name, "err", err)
 	}
 }
 
-// Forget removes a thing's history.
+// Forget removes a history.
 func (b *Book) Forget(name string) {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -155,7 +157,7 @@ func (b *Book) Forget(name string) {
 	}
 }
 
-// Tidy removes the files of things that are not wanted any more, a day after they were written last.
+// Prune removes the files of unwanted histories a day after their last write.
 func (b *Book) Tidy(now time.Time, wanted func(name string) bool) {
 	err := filepath.WalkDir(b.dir, func(path string, e fs.DirEntry, err error) error {
 		if err != nil || e.IsDir() {

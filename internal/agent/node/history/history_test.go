@@ -15,20 +15,20 @@ import (
 
 var noon = time.Date(2026, 1, 2, 12, 0, 0, 0, time.UTC)
 
-// desk is a directory of books, each opened after the last was closed or lost.
-type desk struct {
-	t    *testing.T
-	dir  string
-	said *strings.Builder
+// fixture is a directory in which a test opens one DB after another.
+type fixture struct {
+	t   *testing.T
+	dir string
+	log *strings.Builder
 }
 
-func newDesk(t *testing.T) desk {
-	return desk{t, filepath.Join(t.TempDir(), "rrd"), &strings.Builder{}}
+func newFixture(t *testing.T) fixture {
+	return fixture{t, filepath.Join(t.TempDir(), "rrd"), &strings.Builder{}}
 }
 
-func (d desk) open() *Book { return Open(d.dir, slog.New(slog.NewTextHandler(d.said, nil))) }
+func (d fixture) open() *Book { return Open(d.dir, slog.New(slog.NewTextHandler(d.log, nil))) }
 
-// minute measures v of a thing for the minute after at, with what the agent does meanwhile.
+// minute records v for the minute after at, and calls Save as the agent does.
 func minute(b *Book, at time.Time, name string, v float64) {
 	for s := 0; s < 60; s += 10 {
 		now := at.Add(time.Duration(s) * time.Second)
@@ -37,7 +37,7 @@ func minute(b *Book, at time.Time, name string, v float64) {
 	}
 }
 
-// last is what the last n minutes before now had.
+// last returns the values of the n minutes before now.
 func last(b *Book, now time.Time, name string, n int) (out []any) {
 	rows := b.Rows(now, name, rrd.Frames()["hour"], false)
 	for _, r := range rows[len(rows)-n:] {
@@ -50,7 +50,7 @@ func last(b *Book, now time.Time, name string, n int) (out []any) {
 	return out
 }
 
-func (d desk) has(want ...string) {
+func (d fixture) has(want ...string) {
 	d.t.Helper()
 	var got []string
 	must(d.t, filepath.WalkDir(d.dir, func(path string, e os.DirEntry, err error) error {
@@ -72,7 +72,7 @@ func must(t *testing.T, err error) {
 }
 
 func TestAHistoryGoesOnAfterTheAgentWasStartedAnew(t *testing.T) {
-	d := newDesk(t)
+	d := newFixture(t)
 	b := d.open()
 	minute(b, noon, "qemu/100", 1)
 	b.Close(noon.Add(time.Minute))
@@ -84,7 +84,7 @@ func TestAHistoryGoesOnAfterTheAgentWasStartedAnew(t *testing.T) {
 }
 
 func TestFilesAreWrittenOneAfterTheOtherAndEachOnceInHalfAnHour(t *testing.T) {
-	d := newDesk(t)
+	d := newFixture(t)
 	b := d.open()
 	writes := map[string]int{}
 	before := map[string]os.FileInfo{}
@@ -106,7 +106,7 @@ func TestFilesAreWrittenOneAfterTheOtherAndEachOnceInHalfAnHour(t *testing.T) {
 }
 
 func TestADamagedFileCostsItsOwnHistoryAlone(t *testing.T) {
-	d := newDesk(t)
+	d := newFixture(t)
 	b := d.open()
 	minute(b, noon, "qemu/100", 1)
 	minute(b, noon, "qemu/101", 1)
@@ -123,14 +123,14 @@ func TestADamagedFileCostsItsOwnHistoryAlone(t *testing.T) {
 			t.Errorf("%s (-want +got):\n%s", name, diff)
 		}
 	}
-	if !strings.Contains(d.said.String(), "qemu/100") {
-		t.Errorf("the log says %q", d.said)
+	if !strings.Contains(d.log.String(), "qemu/100") {
+		t.Errorf("the log says %q", d.log)
 	}
 }
 
-// As when a guest comes back to the node that it was taken from when that one died.
+// As when a guest returns to the failed node from which it was recovered.
 func TestAHistoryGoesOnInAnotherBook(t *testing.T) {
-	from, to := newDesk(t), newDesk(t)
+	from, to := newFixture(t), newFixture(t)
 	a, b := from.open(), to.open()
 	at := func(m int) time.Time { return noon.Add(time.Duration(m) * time.Minute) }
 	minute(b, at(0), "qemu/100", 6)
@@ -150,23 +150,23 @@ func TestAHistoryGoesOnInAnotherBook(t *testing.T) {
 }
 
 func TestWhatIsForgottenBeginsAnew(t *testing.T) {
-	d := newDesk(t)
+	d := newFixture(t)
 	b := d.open()
 	minute(b, noon, "qemu/100", 1)
 	b.Close(noon.Add(time.Minute))
 	b.Forget("qemu/100")
-	b.Forget("qemu/101") // was never there
+	b.Forget("qemu/101") // never existed
 	d.has()
 	if got := last(b, noon.Add(time.Minute), "qemu/100", 1); got[0] != nil {
 		t.Errorf("it still has %v", got)
 	}
-	if d.said.Len() > 0 {
-		t.Errorf("the log says %q", d.said)
+	if d.log.Len() > 0 {
+		t.Errorf("the log says %q", d.log)
 	}
 }
 
 func TestFilesOfWhatIsGoneAreRemovedADayLater(t *testing.T) {
-	d := newDesk(t)
+	d := newFixture(t)
 	b := d.open()
 	for _, name := range []string{"node", "qemu/100", "qemu/101"} {
 		minute(b, noon, name, 1)
@@ -180,13 +180,13 @@ func TestFilesOfWhatIsGoneAreRemovedADayLater(t *testing.T) {
 }
 
 func TestAFullDiskCostsNoMeasurement(t *testing.T) {
-	d := newDesk(t)
+	d := newFixture(t)
 	b := d.open()
-	must(t, os.WriteFile(d.dir, nil, 0o600)) // no directory can be made there
+	must(t, os.WriteFile(d.dir, nil, 0o600)) // the directory cannot be created
 	minute(b, noon, "node", 1)
 	b.Close(noon.Add(time.Minute))
-	if got := last(b, noon.Add(time.Minute), "node", 1); got[0] != 1.0 || d.said.Len() == 0 {
-		t.Errorf("it has %v, the log says %q", got, d.said)
+	if got := last(b, noon.Add(time.Minute), "node", 1); got[0] != 1.0 || d.log.Len() == 0 {
+		t.Errorf("it has %v, the log says %q", got, d.log)
 	}
 	must(t, os.Remove(d.dir))
 	b.Close(noon.Add(2 * time.Minute))

@@ -1,11 +1,10 @@
-// Package liveness is the shell of core/lease: it renews this node's record, passes
-// deadlines on to the guard, and notes when other nodes' renewals arrive.
+// Package liveness runs the lease state machines of core/lease. It renews this node's liveness record, passes deadlines
+// to the guard, and records when other nodes' renewals arrive. It makes no decisions about guests.
 //
-// It decides nothing about guests. Invariants: the record is written only after the guard has answered; what
-// counts as a lease is what the guard has confirmed; no question to the guard is asked under a lock or on behalf of
-// whoever only wants to know what the guard said last.
+// Invariants: the record is written only after the guard has responded. A lease counts only once the guard has accepted
+// it. The guard is never called with a lock held, or on behalf of a caller that only needs its last known state.
 //
-// Start reading with [Liveness.Run].
+// Start reading at [Liveness.Run].
 package liveness
 
 import (
@@ -24,14 +23,14 @@ import (
 	"sauh.dev/sauh/internal/ha/guard"
 )
 
-// guardDeadline bounds one question to the guard, which answers in microseconds
-// unless the machine is in trouble; killing guests may take longer and has killDeadline.
+// guardTimeout bounds a request to the guard, which responds within microseconds on a healthy machine. Killing guests
+// can take longer, and is bounded by killTimeout.
 const (
-	guardDeadline = 500 * time.Millisecond
-	killDeadline  = 5 * time.Second
+	guardTimeout = 500 * time.Millisecond
+	killTimeout  = 5 * time.Second
 )
 
-// Guard is this node's guard; [guard.Client] is one, and its methods say what they do.
+// Guard is this node's guard. See [guard.Client] for the methods.
 type Guard interface {
 	Renew(ctx context.Context, epoch uint64, deadline time.Duration) error
 	Protect(ctx context.Context, g lease.Group) error
@@ -40,55 +39,56 @@ type Guard interface {
 	Status(ctx context.Context) (guard.Status, error)
 }
 
-// Config is what a Liveness needs. All fields must be set.
+// Config configures a Liveness. All fields are required.
 type Config struct {
-	Node   string // whose record is renewed
+	Node   string // the local node
 	BootID string
 	Params lease.Params
 	Store  store.Store
 	Guard  Guard
 	// Clock is CLOCK_BOOTTIME, the guard's clock.
 	Clock func() time.Duration
-	// FirstEpoch is the least epoch for a record that does not exist: above those of an earlier membership of this
-	// name, whose traces may lie on storages.
+	// FirstEpoch returns the minimum epoch for a new record. It must exceed the epochs of any earlier member with this
+	// name, whose fence markers may still be on storages.
 	FirstEpoch func() uint64
-	// Changed is told that the lease began or ended, or that the guard has other groups. It must not block.
+	// Changed is called when the lease begins or ends, or when the guard's groups change. It must not block.
 	Changed func()
 	Log     *slog.Logger
 }
 
-// Liveness is safe for concurrent use.
+// Liveness maintains this node's lease and observes those of other nodes. It is safe for concurrent use.
 type Liveness struct {
 	Config
-	gate   sync.Mutex // held while the record is written; Pause holds it longer
+	gate   sync.Mutex // held while the record is written
 	paused bool       // guarded by gate
 
-	wake chan struct{} // has an element after somebody wants something of Run
+	wake chan struct{} // wakes Run after Leave or Return
 
-	mu        sync.Mutex
-	observer  *lease.Observer          // guarded by mu, as all below
-	renewals  map[string]time.Duration // when each node's last own write arrived
-	sightings map[string]sighting
-	left      chan struct{} // closed when the node has left; nil while nobody wants that
-	epoch     uint64        // of the last renewal
-	deadline  time.Duration
-	last      guard.Status    // the guard's last answer,
-	lastAt    time.Duration   // when it came,
-	lastErr   error           // and why none came since
-	groups    map[string]bool // whom the guard has, as last confirmed; false for one that it kills
-	changes   int             // begun and ended changes of the groups; an answer that crossed one says nothing of them
-	changing  int             // changes under way
+	mu         sync.Mutex
+	observer   *lease.Observer          // guarded by mu, like all fields below
+	renewals   map[string]time.Duration // when each node's last own write arrived
+	lastWrites map[string]lastWrite
+	left       chan struct{} // closed when the node has left; nil unless Leave was called
+	epoch      uint64        // of the last renewal
+	deadline   time.Duration
+	last       guard.Status    // the guard's last status
+	lastAt     time.Duration   // when it arrived
+	lastErr    error           // the error of the latest status request
+	groups     map[string]bool // the guard's groups, as last confirmed; false for one that is being killed
+	// counts starts and ends of group changes; a status that overlaps one has unreliable groups
+	changes  int
+	changing int // group changes in progress
 }
 
-// New makes a Liveness that does nothing yet.
+// New returns a Liveness. Call Run to start it.
 func New(c Config) *Liveness {
 	return &Liveness{
 		Config: c, wake: make(chan struct{}, 1), observer: lease.NewObserver(c.Params, c.Node), renewals: map[string]time.Duration{},
-		sightings: map[string]sighting{}, groups: map[string]bool{}, lastErr: errors.New("the guard has not been contacted yet"),
+		lastWrites: map[string]lastWrite{}, groups: map[string]bool{}, lastErr: errors.New("the guard has not been contacted yet"),
 	}
 }
 
-// Observe takes in the liveness records of a batch from the store's watch.
+// Observe processes the liveness records in a batch from the store's watch.
 func (l *Liveness) Observe(events []store.Event) {
 	now := l.Clock()
 	l.mu.Lock()
@@ -102,24 +102,24 @@ func (l *Liveness) Observe(events []store.Event) {
 		if e.Deleted || json.Unmarshal(e.Value, &live) != nil {
 			l.observer.Forget(node)
 			delete(l.renewals, node)
-			delete(l.sightings, node)
+			delete(l.lastWrites, node)
 			continue
 		}
 		l.observer.Note(node, live, e.ModRevision, now)
-		if !live.Fenced { // a cut is written by others
+		if !live.Fenced { // a fenced record was written by another node
 			l.renewals[node] = now
 		}
-		s, known := l.sightings[node]
+		s, known := l.lastWrites[node]
 		if known && s.revision != e.ModRevision && !live.Fenced {
 			s.at, s.renewed = now, true
 		}
 		s.revision = e.ModRevision
-		l.sightings[node] = s
+		l.lastWrites[node] = s
 	}
 }
 
-// sighting is the last revision of a node's record, and when the node itself last changed it.
-type sighting struct {
+// lastWrite is the last revision of a node's record, and when the node itself last changed it.
+type lastWrite struct {
 	revision int64
 	at       time.Duration
 	renewed  bool
@@ -130,18 +130,18 @@ type sighting struct {
 func (l *Liveness) LastSeen(node string) (at time.Duration, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	s := l.sightings[node]
+	s := l.lastWrites[node]
 	return s.at, s.renewed
 }
 
-// Online says whether node is a living member as far as this node heard.
+// Online reports whether node is a live member, judging by the renewals seen here.
 func (l *Liveness) Online(node string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.observer.Online(node, l.Clock())
 }
 
-// Verdict says whether node's guests may be taken over, and how long it has been silent.
+// Verdict returns whether node's guests may be recovered, and the time since its last renewal.
 func (l *Liveness) Verdict(node string) (lease.Verdict, time.Duration) {
 	now := l.Clock()
 	l.mu.Lock()
@@ -150,7 +150,7 @@ func (l *Liveness) Verdict(node string) (lease.Verdict, time.Duration) {
 	return l.observer.MayTake(node, now), silence
 }
 
-// Renewed is when, on Clock, the last renewal of node arrived here; ok is false for a node that was never heard of.
+// Renewed returns when, on Clock, node's last renewal arrived here. ok is false if none has.
 func (l *Liveness) Renewed(node string) (at time.Duration, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -158,7 +158,7 @@ func (l *Liveness) Renewed(node string) (at time.Duration, ok bool) {
 	return at, ok
 }
 
-// Valid reports whether this node's lease is not over, and its epoch.
+// Valid returns the epoch of this node's lease, and whether the lease is valid.
 func (l *Liveness) Valid() (epoch uint64, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -177,7 +177,7 @@ func (l *Liveness) validLocked() bool {
 	return l.deadline-l.Params.FreezeMargin-time.Duration(l.last.SpreadMS)*time.Millisecond > l.Clock()
 }
 
-// Pause keeps the record from being written until Resume; it waits for a write that is under way.
+// Pause stops writes to the record until Resume. It waits for a write in progress.
 func (l *Liveness) Pause() {
 	l.gate.Lock()
 	defer l.gate.Unlock()
@@ -191,8 +191,8 @@ func (l *Liveness) Resume() {
 	l.paused = false
 }
 
-// Leave has Run write that this node left in good order, and returns when that is committed. No guest may run here, and none
-// can start from now on: the lease is over at once. Return ends it. The error is that of ctx.
+// Leave makes Run record that this node has left gracefully, and waits until that is committed or ctx is done. No guest
+// may be running here. The lease ends at once, so none can start until Return is called.
 func (l *Liveness) Leave(ctx context.Context) error {
 	l.mu.Lock()
 	if l.left == nil {
@@ -210,7 +210,7 @@ func (l *Liveness) Leave(ctx context.Context) error {
 	}
 }
 
-// Return makes a node that left, or was about to, a living member again.
+// Return makes a node that has left, or is leaving, a live member again.
 func (l *Liveness) Return() {
 	l.mu.Lock()
 	l.left = nil
@@ -225,27 +225,27 @@ func (l *Liveness) poke() {
 	}
 }
 
-// leaving is closed when the node has left, nil if it is to stay.
+// leaving returns the channel that is closed when the node has left, or nil if it is staying.
 func (l *Liveness) leaving() chan struct{} {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.left
 }
 
-// Run keeps the record alive until ctx is done. Then the record stands as it is, and the others wait for the lease to
-// end: an agent that ends is no node that left.
+// Run renews the record until ctx is done. It then leaves the record unchanged, so other nodes must wait for the lease
+// to expire: guests can outlive their agent.
 func (l *Liveness) Run(ctx context.Context) {
 	first := l.firstEpoch(ctx)
 	for ctx.Err() == nil {
 		id := lease.Identity{BootID: l.BootID, Online: time.Now().Unix(), OnlineAt: l.Clock(), MinEpoch: first}
-		l.live(ctx, lease.NewRenewer(l.Params, id))
+		l.runRenewer(ctx, lease.NewRenewer(l.Params, id))
 	}
 }
 
-// live keeps the record alive until the node has left and is to return, or ctx is done.
-func (l *Liveness) live(ctx context.Context, r lease.Renewer) {
+// runRenewer drives r until the node has left and Return is called, or until ctx is done.
+func (l *Liveness) runRenewer(ctx context.Context, r lease.Renewer) {
 	var ev lease.Event = lease.Tick{}
-	var leaving chan struct{} // what r was told of
+	var leaving chan struct{} // the Leave request that r has received
 	for ctx.Err() == nil {
 		wanted := l.leaving()
 		if _, tick := ev.(lease.Tick); tick && wanted != nil && leaving == nil {
@@ -260,7 +260,7 @@ func (l *Liveness) live(ctx context.Context, r lease.Renewer) {
 			}
 		}
 		if leaving != nil && wanted != leaving {
-			return // it is to stay after all; another Renewer registers
+			return // Return was called; a new Renewer registers
 		}
 		if _, tick := ev.(lease.Tick); !tick {
 			continue
@@ -279,7 +279,7 @@ func (l *Liveness) live(ctx context.Context, r lease.Renewer) {
 			<-ctx.Done()
 			return
 		}
-		l.rest(ctx, at-l.Clock())
+		l.wait(ctx, at-l.Clock())
 	}
 }
 
@@ -292,8 +292,8 @@ func (l *Liveness) awaitReturn(ctx context.Context, left chan struct{}) {
 	}
 }
 
-// rest sleeps until something is wanted of Run.
-func (l *Liveness) rest(ctx context.Context, d time.Duration) {
+// wait sleeps for d, or until Run is woken or ctx is done.
+func (l *Liveness) wait(ctx context.Context, d time.Duration) {
 	t := time.NewTimer(d)
 	defer t.Stop()
 	select {
@@ -303,7 +303,7 @@ func (l *Liveness) rest(ctx context.Context, d time.Duration) {
 	}
 }
 
-// do carries out one action and returns its outcome, nil if it has none.
+// do executes an action and returns the resulting event, or nil.
 func (l *Liveness) do(ctx context.Context, a lease.Action) lease.Event {
 	switch a := a.(type) {
 	case lease.Read:
@@ -338,8 +338,8 @@ func (l *Liveness) read(ctx context.Context) lease.Event {
 	return lease.ReadBack{Live: live, Revision: kv.ModRevision}
 }
 
-// writeGuarded writes the record if the guard answers. A node without its guard
-// could not keep the promise that the record makes, so it must count as dead.
+// writeGuarded writes the record only if the guard responds. Without its guard, a node could not stop its guests when
+// the lease expires, so it must count as dead.
 func (l *Liveness) writeGuarded(ctx context.Context, live model.Live, rev int64) lease.Event {
 	if err := l.Refresh(ctx); err != nil {
 		l.Log.Warn("guard is not responding, so this node is not considered alive", "err", err)
@@ -371,9 +371,9 @@ func (l *Liveness) write(ctx context.Context, live model.Live, rev int64) lease.
 	return lease.Unknown{}
 }
 
-// extend tells the guard the new deadline. Only what the guard has confirmed counts as a lease.
+// extend passes a new deadline to the guard. The lease counts as extended only if the guard accepts it.
 func (l *Liveness) extend(ctx context.Context, a lease.Extend) {
-	cctx, cancel := context.WithTimeout(ctx, l.Params.Stretch(guardDeadline))
+	cctx, cancel := context.WithTimeout(ctx, l.Params.Stretch(guardTimeout))
 	err := l.Guard.Renew(cctx, a.Epoch, a.Deadline)
 	cancel()
 	if err != nil {
@@ -392,16 +392,17 @@ func (l *Liveness) extend(ctx context.Context, a lease.Extend) {
 	}
 }
 
-// killBefore returns when the guard has confirmed that no protected guest of an earlier epoch lives.
+// killBefore retries until the guard confirms that all HA-managed guests of earlier epochs are dead, or until ctx is
+// done.
 func (l *Liveness) killBefore(ctx context.Context, epoch uint64) {
 	l.mu.Lock()
 	l.deadline = 0
 	l.mu.Unlock()
 	l.Changed()
 	for ctx.Err() == nil {
-		err := l.change(ctx, l.Params.Stretch(killDeadline), func(ctx context.Context) error { return l.Guard.Fence(ctx, epoch) }, func() {})
+		err := l.change(ctx, l.Params.Stretch(killTimeout), func(ctx context.Context) error { return l.Guard.Fence(ctx, epoch) }, func() {})
 		if err == nil {
-			_ = l.Refresh(ctx) // the next renewal asks again
+			_ = l.Refresh(ctx) // the next renewal refreshes again
 			return
 		}
 		l.Log.Error("guard has not killed the HA-managed guests yet", "err", err)
@@ -409,9 +410,10 @@ func (l *Liveness) killBefore(ctx context.Context, epoch uint64) {
 	}
 }
 
-// KillAll ends every protected guest of a node that is no member any more: others may have taken them over.
+// KillAll kills all HA-managed guests of a node that is no longer a member, because other nodes may have recovered
+// them.
 func (l *Liveness) KillAll(ctx context.Context) {
-	ctx, cancel := context.WithTimeout(ctx, 2*l.Params.Stretch(killDeadline))
+	ctx, cancel := context.WithTimeout(ctx, 2*l.Params.Stretch(killTimeout))
 	defer cancel()
 	if err := l.Refresh(ctx); err != nil {
 		l.Log.Error("guard is not responding; it will freeze the remaining guests when the lease expires", "err", err)
@@ -421,8 +423,8 @@ func (l *Liveness) KillAll(ctx context.Context) {
 	l.killBefore(ctx, s.Epoch+1)
 }
 
-// firstEpoch is the epoch for a record that does not exist: above that of every group that the guard
-// still has, and at least Config.FirstEpoch. It waits for the guard.
+// firstEpoch returns the epoch for a new record: higher than that of any group that the guard still has, and at least
+// Config.FirstEpoch. It waits for the guard.
 func (l *Liveness) firstEpoch(ctx context.Context) uint64 {
 	for ctx.Err() == nil {
 		err := l.Refresh(ctx)
@@ -436,9 +438,9 @@ func (l *Liveness) firstEpoch(ctx context.Context) uint64 {
 	return 0
 }
 
-// Refresh asks the guard what it knows, for Status and Guarded. Run does so with each renewal.
+// Refresh queries the guard and caches the result for Status and Guarded. Run calls it for each renewal.
 func (l *Liveness) Refresh(ctx context.Context) error {
-	ctx, cancel := context.WithTimeout(ctx, l.Params.Stretch(guardDeadline))
+	ctx, cancel := context.WithTimeout(ctx, l.Params.Stretch(guardTimeout))
 	defer cancel()
 	l.mu.Lock()
 	before := l.changes
@@ -465,7 +467,7 @@ func (l *Liveness) Refresh(ctx context.Context) error {
 	return err
 }
 
-// Status is the guard's last answer, or why it gave none. It does not ask.
+// Status returns the guard's cached status, and the error of the latest query.
 func (l *Liveness) Status() (guard.Status, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -476,38 +478,38 @@ func (l *Liveness) Status() (guard.Status, error) {
 	return s, l.lastErr
 }
 
-// Guarded lists the groups that the guard has in its care, as it confirmed last; false is one that it is killing. It does not ask.
+// Guarded returns the cached names of the guard's groups. The value is false for a group that is being killed.
 func (l *Liveness) Guarded() map[string]bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return maps.Clone(l.groups)
 }
 
-// Protect has the guard take a group; see [guard.Client.Protect].
+// Protect registers a group with the guard; see [guard.Client.Protect].
 func (l *Liveness) Protect(ctx context.Context, g lease.Group) error {
-	return l.change(ctx, l.Params.Stretch(guardDeadline), func(ctx context.Context) error { return l.Guard.Protect(ctx, g) }, func() { l.groups[g.Name] = true })
+	return l.change(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error { return l.Guard.Protect(ctx, g) }, func() { l.groups[g.Name] = true })
 }
 
-// Unprotect has the guard let go of a group; see [guard.Client.Unprotect].
+// Unprotect unregisters a group; see [guard.Client.Unprotect].
 func (l *Liveness) Unprotect(ctx context.Context, name string) error {
-	return l.change(ctx, l.Params.Stretch(guardDeadline), func(ctx context.Context) error { return l.Guard.Unprotect(ctx, name) }, func() { delete(l.groups, name) })
+	return l.change(ctx, l.Params.Stretch(guardTimeout), func(ctx context.Context) error { return l.Guard.Unprotect(ctx, name) }, func() { delete(l.groups, name) })
 }
 
-// change asks the guard to change its groups, and notes what it confirmed.
-func (l *Liveness) change(ctx context.Context, limit time.Duration, ask func(context.Context) error, note func()) error {
+// change sends a request that changes the guard's groups. If it succeeds, change calls record with l.mu held.
+func (l *Liveness) change(ctx context.Context, limit time.Duration, request func(context.Context) error, record func()) error {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	l.mu.Lock()
 	l.changes++
 	l.changing++
 	l.mu.Unlock()
-	err := ask(ctx)
+	err := request(ctx)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.changes++
 	l.changing--
 	if err == nil {
-		note()
+		record()
 	}
 	return err
 }

@@ -24,7 +24,7 @@ import (
 
 const liveKey = model.LivePrefix + "n1"
 
-// node is n1's liveness on a store in memory and with a guard that writes down what it is asked.
+// node is n1's Liveness, with an in-memory store and a guard that records its calls.
 type node struct {
 	t       *testing.T
 	l       *Liveness
@@ -36,7 +36,7 @@ type node struct {
 	first   uint64
 }
 
-// hookedStore lets a test in before each transaction.
+// hookedStore calls a test's hook before each transaction.
 type hookedStore struct {
 	*mem.Store
 	mu     sync.Mutex
@@ -63,8 +63,8 @@ type guardCall struct {
 
 type fakeGuard struct {
 	mu     sync.Mutex
-	asked  []guardCall             // all but questions for the status
-	answer func(c guardCall) error // nil: yes to everything
+	asked  []guardCall             // all except status requests
+	answer func(c guardCall) error // nil accepts everything
 	status guard.Status
 }
 
@@ -172,7 +172,7 @@ func (n *node) delete(key string) {
 	must(n.t, err)
 }
 
-// seen shows the node a record of n2's, "" for its deletion.
+// seen delivers a record of n2 to the node. "" is a deletion.
 func (n *node) seen(rev int64, value string) {
 	n.l.Observe([]store.Event{{KV: store.KV{Key: model.LivePrefix + "n2", Value: []byte(value), ModRevision: rev}, Deleted: value == ""}})
 }
@@ -184,8 +184,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// lives keeps the node's record alive until the function returned is called, at the latest until the test's end.
-func (n *node) lives() (stop func()) {
+// run renews the node's record until stop is called or the test ends.
+func (n *node) run() (stop func()) {
 	ctx, cancel := context.WithCancel(context.WithoutCancel(n.t.Context()))
 	var wg sync.WaitGroup
 	wg.Go(func() { n.l.Run(ctx) })
@@ -208,7 +208,7 @@ func TestARenewalReachesTheGuardAndMakesTheLeaseValid(t *testing.T) {
 		n := newNode(t)
 		g := n.g
 		before := n.l.Clock()
-		n.lives()
+		n.run()
 		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		testutil.Eventually(t, "it is renewed", func() bool { return len(g.calls("renew")) > 3 })
 		last := time.Duration(0)
@@ -230,7 +230,7 @@ func TestARenewalReachesTheGuardAndMakesTheLeaseValid(t *testing.T) {
 	})
 }
 
-// A node whose guard does not answer could not keep the promise that its record makes.
+// A node whose guard does not respond could not stop its guests when the lease expires.
 func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 	t.Run("none is there", func(t *testing.T) {
 		n := newNode(t)
@@ -246,7 +246,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 		n := newNode(t)
 		socket := filepath.Join(t.TempDir(), "s")
 		n.l.Guard = guard.New(socket)
-		ln, err := net.Listen("unix", socket) // the kernel takes connections, nobody answers
+		ln, err := net.Listen("unix", socket) // the kernel accepts connections, but nothing responds
 		must(t, err)
 		defer ln.Close()
 		if ev := n.l.writeGuarded(t.Context(), model.Live{BootID: "b"}, 0); ev != (lease.Unknown{}) {
@@ -260,7 +260,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) {
 			n := newNode(t)
 			g := n.g
-			n.lives()
+			n.run()
 			testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 			silent := make(chan struct{}, 1)
 			g.answers(func(guardCall) error {
@@ -271,7 +271,7 @@ func TestANodeWithoutAGuardDoesNotCountAsAlive(t *testing.T) {
 				return errors.New("the guard is in trouble")
 			})
 			<-silent
-			<-silent // the write that may have been under way at the first is over
+			<-silent // a write that was in progress at the first failure has finished
 			rev := n.cluster.Revision()
 			for range 5 {
 				<-silent
@@ -295,7 +295,7 @@ func TestALeaseThatTheGuardDidNotTakeIsNone(t *testing.T) {
 			}
 			return nil
 		})
-		n.lives()
+		n.run()
 		testutil.Eventually(t, "the guard refused some renewals", func() bool { return len(g.calls("renew")) > 3 })
 		if _, ok := n.l.Valid(); ok {
 			t.Error("the node believes in a lease that its guard does not know")
@@ -343,7 +343,7 @@ func TestAPausedRecordIsNotWrittenUntilItIsResumed(t *testing.T) {
 	})
 }
 
-// No renewal may cross the transaction that takes the node out: pause waits for the one that is under way.
+// No renewal may race with the transaction that removes the node.
 func TestPauseWaitsForAWriteThatIsUnderWay(t *testing.T) {
 	n := newNode(t)
 	inside, goOn := make(chan struct{}), make(chan struct{})
@@ -360,7 +360,7 @@ func TestPauseWaitsForAWriteThatIsUnderWay(t *testing.T) {
 	wg.Wait()
 }
 
-// fence cuts the node off, as another node's manager does, however often it renews meanwhile.
+// fence fences the node as another node's manager would, retrying if it renews concurrently.
 func (n *node) fence() model.Live {
 	n.t.Helper()
 	for {
@@ -383,7 +383,7 @@ func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		g := n.g
-		n.lives()
+		n.run()
 		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		dead := make(chan struct{})
 		g.answers(func(c guardCall) error {
@@ -397,7 +397,7 @@ func TestAFencedNodeRegistersAgainOnlyWhenItsGuestsAreDead(t *testing.T) {
 			return nil
 		})
 		cut := n.fence()
-		testutil.Eventually(t, "the guard is told to kill, again and again", func() bool { return len(g.calls("fence")) > 1 })
+		testutil.Eventually(t, "the kill request is retried", func() bool { return len(g.calls("fence")) > 1 })
 		if c := g.calls("fence")[0]; c.epoch != cut.Epoch {
 			t.Errorf("the guard kills what is older than epoch %d, want %d", c.epoch, cut.Epoch)
 		}
@@ -422,7 +422,7 @@ func TestANodeWhoseRecordIsGoneKillsItsGuestsAndStaysAway(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
 		g := n.g
-		n.lives()
+		n.run()
 		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		n.l.Pause()
 		n.delete(liveKey)
@@ -454,7 +454,7 @@ func TestOtherNodesRenewalsAreNoted(t *testing.T) {
 	}
 	now += shortLease().SuspectAfter()
 	if n.l.Online("n2") {
-		t.Error("a node that was silent for too long is online")
+		t.Error("a node that stopped renewing is online")
 	}
 	n.seen(2, `{"boot_id":"b","epoch":4,"seq":1,"fenced":true,"by":"n3"}`)
 	if v, _ := n.l.Verdict("n2"); !v.May || n.l.Online("n2") {
@@ -471,7 +471,7 @@ func TestOtherNodesRenewalsAreNoted(t *testing.T) {
 	}
 }
 
-// Groups of an earlier membership may live yet, and pills for it may lie on the storages.
+// Groups of an earlier membership may still exist, and its fence markers may be on the storages.
 func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 	for name, known := range map[string]uint64{"the guard knows none": 0, "the guard knows a later one": 1000} {
 		t.Run(name, func(t *testing.T) {
@@ -481,7 +481,7 @@ func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 			g.status.Epoch = known
 			g.mu.Unlock()
 			n.first = 5
-			n.lives()
+			n.run()
 			testutil.Eventually(t, "the node registered", func() bool { return n.get(liveKey) != "" })
 			if got, want := n.live().Epoch, max(known+1, 5); got != want {
 				t.Errorf("the first epoch is %d, want %d", got, want)
@@ -490,7 +490,7 @@ func TestTheFirstEpochIsAboveEveryEarlierOne(t *testing.T) {
 	}
 }
 
-// A status that was asked for before the guard took a group, and arrives after it, knows nothing of that group.
+// A status that was requested before a group was registered, and arrives afterwards, lacks that group.
 func TestAnAnswerThatCrossedAChangeSaysNothingOfTheGroups(t *testing.T) {
 	n := newNode(t)
 	n.g.has(lease.GroupStatus{Group: lease.Group{Name: "101"}, State: lease.Running}, lease.GroupStatus{Group: lease.Group{Name: "102"}, State: lease.Killing})
@@ -516,7 +516,7 @@ func TestAnAnswerThatCrossedAChangeSaysNothingOfTheGroups(t *testing.T) {
 	}
 }
 
-// Whoever shows or decides goes on with what the guard confirmed last.
+// Callers keep using the guard's last confirmed state.
 func TestWhatTheGuardConfirmedStandsWhileItDoesNotAnswer(t *testing.T) {
 	n := newNode(t)
 	if _, err := n.l.Status(); err == nil {
@@ -539,7 +539,7 @@ func TestWhatTheGuardConfirmedStandsWhileItDoesNotAnswer(t *testing.T) {
 func TestANodeThatLeavesSaysSoAndHasNoLease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
-		n.lives()
+		n.run()
 		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		must(t, n.l.Leave(t.Context()))
 		if live := n.live(); !live.Left || live.Fenced {
@@ -553,7 +553,7 @@ func TestANodeThatLeavesSaysSoAndHasNoLease(t *testing.T) {
 		if n.cluster.Revision() != rev {
 			t.Error("the record of a node that left is renewed")
 		}
-		must(t, n.l.Leave(t.Context())) // a second time is the same
+		must(t, n.l.Leave(t.Context())) // idempotent
 		n.l.Return()
 		testutil.Eventually(t, "the node is back", func() bool { _, ok := n.l.Valid(); return ok })
 		if live := n.live(); live.Left {
@@ -565,7 +565,7 @@ func TestANodeThatLeavesSaysSoAndHasNoLease(t *testing.T) {
 func TestANodeThatCannotSayThatItLeftGivesUpWithItsCaller(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := newNode(t)
-		n.lives()
+		n.run()
 		testutil.Eventually(t, "the lease is valid", func() bool { _, ok := n.l.Valid(); return ok })
 		n.st.SetQuorum(false)
 		ctx, cancel := context.WithTimeout(t.Context(), 5*shortLease().Renew)
@@ -584,14 +584,14 @@ func TestACutIsNoSignOfLife(t *testing.T) {
 	var now time.Duration
 	n.l.Clock = func() time.Duration { return now }
 	if _, ok := n.l.Renewed("n2"); ok {
-		t.Error("a node that was never seen was heard of")
+		t.Error("an unknown node has a renewal")
 	}
 	now = time.Second
 	n.seen(1, `{"boot_id":"b","epoch":3,"seq":1}`)
 	now = time.Minute
 	n.seen(2, `{"boot_id":"b","epoch":4,"seq":1,"fenced":true,"by":"n3"}`)
 	if at, ok := n.l.Renewed("n2"); !ok || at != time.Second {
-		t.Errorf("it was heard of at %v, %v", at, ok)
+		t.Errorf("it renewed at %v, %v", at, ok)
 	}
 }
 

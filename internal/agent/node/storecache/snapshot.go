@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// Snapshot is the store at one revision. It is a value that stands still; the zero value is empty, at revision 0.
+// Snapshot is an immutable view of the store at one revision. The zero value is empty, at revision 0.
 type Snapshot struct {
 	log     *slog.Logger
 	rev     int64
@@ -20,10 +20,11 @@ type Snapshot struct {
 	all     table
 }
 
-// Revision is the store's revision that the snapshot shows.
+// Revision returns the store revision of the snapshot.
 func (s Snapshot) Revision() int64 { return s.rev }
 
-// Changed is the revision of the last change that subscribers are told of. While it is the same nothing differs but renewals and measurements.
+// Changed returns the revision of the last change that wakes subscribers. Snapshots with the same value differ only in
+// routine keys, such as renewals and measurements.
 func (s Snapshot) Changed() int64 { return s.changed }
 
 // Get returns a key as it is in the snapshot.
@@ -95,15 +96,15 @@ func (s Snapshot) Changes(since Snapshot, prefix string) iter.Seq[store.Event] {
 	}
 }
 
-// Record is a decoded value and the revision to compare. Revision 0 means that there is none.
+// Record is a decoded value with its revision, for use in a transaction. Revision 0 means that the key does not exist.
 type Record[T any] struct {
 	Value    T
 	Revision int64
 }
 
-// Decode returns what parse makes of a key's value; no key gives the zero Record and no error. parse
-// runs once a revision of the key, and everybody is given the same value, so nobody may change it. An error of
-// parse is returned to each caller and logged once. All callers of a key must use the same parse.
+// Decode returns a key's value as decoded by parse. A missing key gives the zero Record and no error. The result is
+// cached per revision of the key and shared, so callers must not modify it, and all callers of a key must use the same
+// parse. A parse error is returned to every caller and logged once.
 func Decode[T any](s Snapshot, key string, parse func([]byte) (T, error)) (Record[T], error) {
 	e := s.all.get(key)
 	if e == nil {
@@ -132,8 +133,8 @@ func decode[T any](s Snapshot, e *entry, parse func([]byte) (T, error)) (Record[
 // Get decodes a JSON record as Decode does.
 func Get[T any](s Snapshot, key string) (Record[T], error) { return Decode(s, key, fromJSON[T]) }
 
-// List decodes the JSON records under prefix, by the rest of the key. With an error that names those
-// that cannot be read, it still returns the others.
+// List decodes the JSON records under prefix, keyed by the rest of the key. If some are invalid, it returns the others
+// with an error that names them.
 func List[T any](s Snapshot, prefix string) (map[string]Record[T], error) {
 	out := map[string]Record[T]{}
 	var errs []error
@@ -148,7 +149,7 @@ func List[T any](s Snapshot, prefix string) (map[string]Record[T], error) {
 	return out, errors.Join(errs...)
 }
 
-// Values returns the JSON records under prefix in the order of their keys. Those that cannot be read are only logged.
+// Values returns the JSON records under prefix in key order. Invalid ones are only logged.
 func Values[T any](s Snapshot, prefix string) (out []T) {
 	for e := range s.all.from(prefix) {
 		if r, err := decode(s, e, fromJSON[T]); err == nil {
@@ -158,8 +159,8 @@ func Values[T any](s Snapshot, prefix string) (out []T) {
 	return out
 }
 
-// Read is Get for those who may not trust the copy: it reads st itself, linearizably. Errors: those of store.Get but
-// ErrNotFound, and a record that cannot be decoded.
+// Read is like Get, but bypasses the cache and reads st linearizably. It returns decoding errors, and those of
+// store.Get except ErrNotFound.
 func Read[T any](ctx context.Context, st store.Store, key string) (Record[T], error) {
 	kv, err := st.Get(ctx, key, store.Linearizable)
 	if errors.Is(err, store.ErrNotFound) {

@@ -1,14 +1,14 @@
-// Package storecache is a node's copy of the whole store in memory, kept by one watch.
+// Package storecache keeps a copy of the whole store in a node's memory, updated by one watch.
 //
-// It answers without a quorum and may be stale. It decides nothing, and it is no cache that may be
-// trusted: whoever decides from it compares the revisions that it gives in a transaction.
+// The cache works without quorum and may be stale. A decision based on it must compare the revisions that it used in a
+// transaction.
 //
-// Invariants: a snapshot is the store at exactly one revision and never changes; a change costs a few hundred
-// pointers, not a copy of everything; a value is decoded once a revision, however often it is asked for; a record that
-// cannot be decoded is an error, never an absence.
+// Invariants: a snapshot is the store at exactly one revision, and never changes. A change copies a few hundred
+// pointers, not the whole store. A value is decoded once per revision. A record that cannot be decoded is an error, and
+// never looks like a missing key.
 //
-// Start reading with [Mirror.Snapshot], then [Decode] and [List]. To keep the cost of a change independent of the size
-// of the store, subscribe only to the keys that you read, and follow large key ranges with [Snapshot.Changes].
+// Start reading at [Cache.Snapshot], then [Decode] and [List]. To keep the cost of a change independent of the size of
+// the store, subscribe only to the keys that you read, and follow large key ranges with [Snapshot.Changes].
 package storecache
 
 import (
@@ -25,24 +25,25 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// again is how long a watch that broke off rests before the store is listed anew.
-const again = 200 * time.Millisecond
+// reloadDelay is the pause between a failed watch and the next full list.
+const reloadDelay = 200 * time.Millisecond
 
-// Mirror follows a store. It is safe for concurrent use.
+// Cache follows a store. It is safe for concurrent use.
 type Mirror struct {
 	st      store.Store
 	log     *slog.Logger
 	onBatch func([]store.Event)
 	loaded  chan struct{} // closed after the first list
 
-	// now is changed by Run alone and read without a lock, so that no reader, however many there are, keeps it waiting.
+	// now is written only by Run and read without a lock, so readers never delay Run.
 	now atomic.Pointer[Snapshot]
 
 	mu   sync.RWMutex
 	subs map[*subscriber]bool // guarded by mu
 }
 
-// New makes the copy of st; Run fills it. onBatch, if not nil, sees each batch of changes before any reader does; it must not block.
+// New returns an empty cache of st, which Run fills. onBatch, if not nil, sees each batch of changes before any reader
+// does, and must not block.
 func New(st store.Store, log *slog.Logger, onBatch func([]store.Event)) *Mirror {
 	if onBatch == nil {
 		onBatch = func([]store.Event) {}
@@ -52,17 +53,18 @@ func New(st store.Store, log *slog.Logger, onBatch func([]store.Event)) *Mirror 
 	return m
 }
 
-// Loaded is closed once the store was read for the first time.
+// Loaded returns a channel that is closed after the first full list.
 func (m *Mirror) Loaded() <-chan struct{} { return m.loaded }
 
-// Run keeps the copy until ctx is done. After a watch that broke off it lists anew and tells onBatch what differs, deletions included.
+// Run updates the cache until ctx is done. After a failed watch, it lists the store again and passes the differences,
+// including deletions, to onBatch.
 func (m *Mirror) Run(ctx context.Context) {
 	for ctx.Err() == nil {
 		if err := m.follow(ctx); err != nil && ctx.Err() == nil {
 			m.log.Warn("store watch ended, reloading", "err", err)
 			select {
 			case <-ctx.Done():
-			case <-time.After(again):
+			case <-time.After(reloadDelay):
 			}
 		}
 	}
@@ -83,7 +85,7 @@ func (m *Mirror) follow(ctx context.Context) error {
 	return errors.New("watch closed")
 }
 
-// replace takes a fresh list, and tells onBatch what differs.
+// replace installs a full list, and passes the differences to onBatch.
 func (m *Mirror) replace(kvs []store.KV, rev int64) {
 	old := m.Snapshot()
 	next := Snapshot{log: m.log, rev: rev, changed: rev, all: tableOf(kvs)}
@@ -110,7 +112,7 @@ func (m *Mirror) replace(kvs []store.KV, rev int64) {
 
 func (m *Mirror) apply(b store.Batch) {
 	m.onBatch(b.Events)
-	next := m.Snapshot() // nobody else writes it
+	next := m.Snapshot() // Run is the only writer
 	var announced []string
 	for _, e := range b.Events {
 		if !isRoutine(next, e) {
@@ -135,7 +137,8 @@ func isRoutine(was Snapshot, e store.Event) bool {
 	return hasPrefix(e.Key, model.AppliedPrefix, model.HALoadPrefix, model.TaskPrefix) || isRenewal(was, e)
 }
 
-// isRenewal: the event changes nothing in a liveness record but its number. Whoever counts renewals sees them in onBatch.
+// isRenewal reports whether an event changes only the sequence number of a liveness record. Only onBatch sees such
+// events.
 func isRenewal(was Snapshot, e store.Event) bool {
 	if e.Deleted || !strings.HasPrefix(e.Key, model.LivePrefix) {
 		return false
@@ -149,5 +152,5 @@ func isRenewal(was Snapshot, e store.Event) bool {
 	return live == old.Value
 }
 
-// Snapshot is the copy as it is now. It costs nothing.
+// Snapshot returns the current snapshot without copying or locking.
 func (m *Mirror) Snapshot() Snapshot { return *m.now.Load() }

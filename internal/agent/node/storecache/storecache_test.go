@@ -21,11 +21,11 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// faulty is a store with a place for a broken watch.
+// faulty is a store whose next watch a test can replace.
 type faulty struct {
 	*mem.Store
 	mu    sync.Mutex
-	watch func(context.Context) chan store.Batch // takes the place of the next Watch; guarded by mu
+	watch func(context.Context) chan store.Batch // replaces the next Watch; guarded by mu
 }
 
 func (s *faulty) Watch(ctx context.Context, prefix string, from int64) <-chan store.Batch {
@@ -48,8 +48,8 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// startMirror follows a new cluster; the other view writes to it.
-func startMirror(t *testing.T, onBatch func([]store.Event), prepare ...func(*faulty)) (*Mirror, *faulty, *mem.Store) {
+// startCache follows a new cluster, and returns another view for writing to it.
+func startCache(t *testing.T, onBatch func([]store.Event), prepare ...func(*faulty)) (*Mirror, *faulty, *mem.Store) {
 	t.Helper()
 	c := mem.New()
 	st, other := &faulty{Store: c.Open("n1")}, c.Open("n2")
@@ -84,11 +84,11 @@ func put(t *testing.T, st store.Store, pairs ...string) int64 {
 
 func (m *Mirror) reaches(t *testing.T, rev int64) {
 	t.Helper()
-	testutil.Eventually(t, fmt.Sprintf("the mirror is at revision %d", rev), func() bool { return m.Snapshot().Revision() >= rev })
+	testutil.Eventually(t, fmt.Sprintf("the cache is at revision %d", rev), func() bool { return m.Snapshot().Revision() >= rev })
 }
 
 func TestTheMirrorEqualsTheStoreUnderConcurrentWrites(t *testing.T) {
-	m, _, other := startMirror(t, nil)
+	m, _, other := startCache(t, nil)
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
 	var wg sync.WaitGroup
@@ -114,9 +114,9 @@ func TestTheMirrorEqualsTheStoreUnderConcurrentWrites(t *testing.T) {
 	}
 }
 
-// The writer changes two keys at once, so a snapshot that shows them apart is of no revision.
+// The writer changes two keys atomically, so a snapshot in which they differ matches no revision.
 func TestASnapshotIsOneRevision(t *testing.T) {
-	m, _, other := startMirror(t, nil)
+	m, _, other := startCache(t, nil)
 	put(t, other, "a", "0", "b", "0")
 	var wg sync.WaitGroup
 	wg.Go(func() {
@@ -137,7 +137,7 @@ func TestASnapshotIsOneRevision(t *testing.T) {
 }
 
 func TestASnapshotStandsStill(t *testing.T) {
-	m, _, other := startMirror(t, nil)
+	m, _, other := startCache(t, nil)
 	m.reaches(t, put(t, other, "a", "1"))
 	s := m.Snapshot()
 	m.reaches(t, put(t, other, "a", "", "b", "2"))
@@ -146,12 +146,12 @@ func TestASnapshotStandsStill(t *testing.T) {
 	}
 }
 
-// What happens while no watch runs is found by the next list, deletions included.
+// The next list finds the changes, including deletions, that happened without a watch.
 func TestAListAfterALostWatchTellsWhatChanged(t *testing.T) {
 	var mu sync.Mutex
 	var seen []store.Event
 	broken := make(chan store.Batch)
-	m, _, other := startMirror(t, func(events []store.Event) {
+	m, _, other := startCache(t, func(events []store.Event) {
 		mu.Lock()
 		defer mu.Unlock()
 		seen = events
@@ -189,11 +189,11 @@ func TestAListAfterALostWatchTellsWhatChanged(t *testing.T) {
 	}
 }
 
-// The shell's liveness must hear of a renewal before a reader can see it.
+// Liveness must learn of a renewal before a reader can see it.
 func TestOnBatchSeesAChangeBeforeReadersDo(t *testing.T) {
 	ready := make(chan *Mirror, 1)
 	var early []string
-	m, _, other := startMirror(t, func(events []store.Event) {
+	m, _, other := startCache(t, func(events []store.Event) {
 		if len(events) == 0 {
 			return // the first list
 		}
@@ -215,7 +215,7 @@ func TestOnBatchSeesAChangeBeforeReadersDo(t *testing.T) {
 }
 
 func TestSubscribersAreToldAndNobodyWaitsForThem(t *testing.T) {
-	m, _, other := startMirror(t, nil)
+	m, _, other := startCache(t, nil)
 	idle, stopIdle := m.Subscribe()
 	gone, stopGone := m.Subscribe()
 	stopGone()
@@ -225,22 +225,21 @@ func TestSubscribersAreToldAndNobodyWaitsForThem(t *testing.T) {
 	select {
 	case <-idle:
 	default:
-		t.Error("a subscriber is not told")
+		t.Error("a subscriber was not notified")
 	}
 	select {
 	case <-idle:
-		t.Error("changes that nobody looked at pile up")
+		t.Error("notifications pile up")
 	case <-gone:
-		t.Error("who ended the subscription is told")
+		t.Error("a cancelled subscription was notified")
 	default:
 	}
 	stopIdle()
 }
 
-// A record that cannot be read must not look as if it were not there: whoever decides would decide wrongly.
-// Each node renews every second; whoever counts that sees it in onBatch.
+// Each node renews every second. Only onBatch sees that.
 func TestRenewalsAreNoChange(t *testing.T) {
-	m, _, other := startMirror(t, nil)
+	m, _, other := startCache(t, nil)
 	changes, stop := m.Subscribe()
 	defer stop()
 	told := func(want bool) bool {
@@ -270,13 +269,13 @@ func TestRenewalsAreNoChange(t *testing.T) {
 	} {
 		m.reaches(t, put(t, other, key, c.value))
 		if got := told(c.want); got != c.want {
-			t.Errorf("%s: told %v", c.value, got)
+			t.Errorf("%s: notified %v", c.value, got)
 		}
 	}
 	rev := put(t, other, model.HALoadPrefix+"n1", `{"boot_id":"b","at":1}`)
 	m.reaches(t, rev)
 	if told(false) {
-		t.Error("what a node measured is told")
+		t.Error("a measurement woke a subscriber")
 	}
 	if kv, ok := m.Snapshot().Get(model.HALoadPrefix + "n1"); !ok || kv.ModRevision != rev {
 		t.Error("what a node measured is not there")
@@ -284,7 +283,7 @@ func TestRenewalsAreNoChange(t *testing.T) {
 }
 
 func TestARecordThatCannotBeReadIsAnErrorAndIsLoggedOnce(t *testing.T) {
-	m, _, other := startMirror(t, nil)
+	m, _, other := startCache(t, nil)
 	var log bytes.Buffer
 	m.log = slog.New(slog.NewTextHandler(&log, nil))
 	m.now.Store(&Snapshot{log: m.log, rev: m.Snapshot().rev, all: m.Snapshot().all})
@@ -315,7 +314,7 @@ func TestARecordThatCannotBeReadIsAnErrorAndIsLoggedOnce(t *testing.T) {
 }
 
 func TestAValueIsDecodedOnceARevision(t *testing.T) {
-	m, _, other := startMirror(t, nil)
+	m, _, other := startCache(t, nil)
 	m.reaches(t, put(t, other, "a", "1", "b", "1"))
 	parsed := 0
 	parse := func(data []byte) (string, error) { parsed++; return string(data), nil }
@@ -334,7 +333,7 @@ func TestAValueIsDecodedOnceARevision(t *testing.T) {
 	}
 }
 
-// The table against a map, with old tables kept and looked at again.
+// Compare the table with a map, and recheck old tables.
 func TestATableIsASortedMapThatNeverChanges(t *testing.T) {
 	seed := testutil.Seed(t)
 	t.Logf("seed %d", seed)
@@ -391,7 +390,7 @@ func TestATableIsASortedMapThatNeverChanges(t *testing.T) {
 	for _, k := range old {
 		check(k)
 		for _, c := range k.t.chunks {
-			if len(c) == 0 || len(c) > 2*chunk {
+			if len(c) == 0 || len(c) > 2*chunkSize {
 				t.Errorf("a chunk of %d", len(c))
 			}
 		}
@@ -400,8 +399,8 @@ func TestATableIsASortedMapThatNeverChanges(t *testing.T) {
 
 func TestARevisionIsAwaitedUntilTheCopyShowsIt(t *testing.T) {
 	late := make(chan struct{})
-	m, _, other := startMirror(t, nil, func(st *faulty) {
-		st.watch = func(context.Context) chan store.Batch { // one that sees nothing, and ends when it is told to
+	m, _, other := startCache(t, nil, func(st *faulty) {
+		st.watch = func(context.Context) chan store.Batch { // a watch that delivers nothing until the test ends it
 			c := make(chan store.Batch)
 			go func() { <-late; close(c) }()
 			return c

@@ -28,7 +28,7 @@ func (m *Mirror) Subscribe(prefixes ...string) (changed <-chan struct{}, stop fu
 	return m.SubscribeFunc(Prefixes(prefixes...))
 }
 
-// Filter selects the keys whose changes wake a subscriber. It gets the snapshot after the change. It delays the mirror,
+// Filter selects the keys whose changes wake a subscriber. It gets the snapshot after the change. It delays the cache,
 // so it must do no more than look up a few keys.
 type Filter func(s Snapshot, key string) bool
 
@@ -37,7 +37,7 @@ func Prefixes(prefixes ...string) Filter {
 	return func(_ Snapshot, key string) bool { return len(prefixes) == 0 || hasPrefix(key, prefixes...) }
 }
 
-// SubscribeFunc is [Mirror.Subscribe] for the keys that relevant selects.
+// SubscribeFunc is [Cache.Subscribe] for the keys that relevant selects.
 func (m *Mirror) SubscribeFunc(relevant Filter) (changed <-chan struct{}, stop func()) {
 	s := &subscriber{changed: make(chan struct{}, 1), relevant: relevant}
 	m.mu.Lock()
@@ -64,7 +64,7 @@ func (m *Mirror) notify(wake func(*subscriber) bool) {
 	}
 }
 
-// Await returns when the copy shows revision or a later one, or ctx's error.
+// Await blocks until the cache has reached revision, or ctx is done.
 func (m *Mirror) Await(ctx context.Context, revision int64) error {
 	if m.Snapshot().Revision() >= revision {
 		return nil

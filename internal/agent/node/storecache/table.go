@@ -10,11 +10,11 @@ import (
 	"sauh.dev/sauh/internal/cluster/store"
 )
 
-// chunk is how many entries stand together. A change copies one chunk and the list of them: of 60,000 keys
-// that is about 500 pointers.
-const chunk = 256
+// chunkSize is the target number of entries per chunk. A change copies one chunk and the list of chunks, which is about
+// 500 pointers for 60,000 keys.
+const chunkSize = 256
 
-// entry is one key at one revision, and what was made of its value.
+// entry is one key at one revision, with its decoded value.
 type entry struct {
 	kv      store.KV
 	decoded atomic.Pointer[decoded]
@@ -25,22 +25,22 @@ type decoded struct {
 	err   error
 }
 
-// table is an immutable list of entries sorted by key, in chunks none of which is empty. Changes return another
-// table, which shares all chunks but one. The zero value is empty.
+// table is an immutable list of entries sorted by key, in non-empty chunks. A change returns a new table that shares
+// all chunks but one. The zero value is empty.
 type table struct{ chunks [][]*entry }
 
-// tableOf makes a table of a sorted list.
+// tableOf builds a table from a sorted list.
 func tableOf(kvs []store.KV) table {
 	all := make([]*entry, len(kvs))
 	for i, kv := range kvs {
 		all[i] = &entry{kv: kv}
 	}
-	return table{slices.Collect(slices.Chunk(all, chunk))}
+	return table{slices.Collect(slices.Chunk(all, chunkSize))}
 }
 
-// find says in which chunk a key stands or belongs, and where there.
+// find returns the chunk and index at which a key is, or would be inserted.
 func (t table) find(key string) (c, i int, found bool) {
-	// The last chunk that does not begin behind the key.
+	// The last chunk whose first key is not greater than key.
 	c = max(0, sort.Search(len(t.chunks), func(n int) bool { return t.chunks[n][0].kv.Key > key })-1)
 	if len(t.chunks) == 0 {
 		return 0, 0, false
@@ -67,10 +67,10 @@ func (t table) with(e *entry) table {
 		i++
 	}
 	grown = append(grown, t.chunks[c][i:]...)
-	if len(grown) <= 2*chunk {
+	if len(grown) <= 2*chunkSize {
 		return t.replaced(c, grown)
 	}
-	return t.replaced(c, grown[:chunk:chunk], grown[chunk:])
+	return t.replaced(c, grown[:chunkSize:chunkSize], grown[chunkSize:])
 }
 
 func (t table) without(key string) table {
@@ -85,7 +85,7 @@ func (t table) without(key string) table {
 	return t.replaced(c, shrunk)
 }
 
-// replaced has others in the place of chunk c.
+// replaced returns a table with the given chunks in place of chunk c.
 func (t table) replaced(c int, by ...[]*entry) table {
 	return table{slices.Concat(t.chunks[:c], by, t.chunks[c+1:])}
 }

@@ -6,7 +6,7 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// Identities tell guests from earlier ones with the same ID, and users from earlier ones with the same name.
+// Identities distinguish guests from earlier ones with the same ID, and users from earlier ones with the same name.
 type Identities struct {
 	// Guest returns the zero value if no guest with an identity has the ID.
 	Guest func(model.VMID) model.Identity
@@ -35,7 +35,7 @@ func (ts *List) upidTime(user string, now time.Time) time.Time {
 	return now
 }
 
-// identify records which guest a task is about: the one at its start, or else the one that it has created.
+// identify records which guest a task is about: the one that had the ID at its start, or else the one that it created.
 func (ts *List) identify(t *Task) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -44,8 +44,8 @@ func (ts *List) identify(t *Task) {
 	}
 }
 
-// shown returns a task as the API shows it.
-func (ts *List) shown(t *Task) model.Task {
+// view returns a task as the API shows it.
+func (ts *List) view(t *Task) model.Task {
 	rec := t.record()
 	t.mu.Lock()
 	uid := t.guest

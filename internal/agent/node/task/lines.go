@@ -7,12 +7,12 @@ import (
 	"strings"
 )
 
-// linesFile is where the log of a task is kept while it runs; file is that of its record.
+// linesFile returns the path of a running task's log, given the path of its record.
 func linesFile(file string) string { return strings.TrimSuffix(file, ".json") + ".log" }
 
-// keepLines writes a task's log to disk as it grows, until stop is called, which waits for it. The task itself never waits for the disk. Nothing is synced: the lines outlive the
-// agent, not the loss of the machine's power.
-func (ts *List) keepLines(t *Task) (stop func()) {
+// persistLines appends a task's log to its file in the background until stop is called, which waits for the writer. The
+// task never waits for the disk. Nothing is synced, so the lines survive an agent crash but not a power loss.
+func (ts *List) persistLines(t *Task) (stop func()) {
 	file, end, ended := linesFile(ts.file(t.UPID())), make(chan struct{}), make(chan struct{})
 	go func() {
 		defer close(ended)
@@ -23,7 +23,7 @@ func (ts *List) keepLines(t *Task) (stop func()) {
 			case <-t.more:
 			}
 			t.mu.Lock()
-			fresh := t.lines[written:len(t.lines):len(t.lines)] // lines are only added
+			fresh := t.lines[written:len(t.lines):len(t.lines)] // lines is append-only
 			t.mu.Unlock()
 			if err := appendLines(file, fresh); err != nil {
 				ts.log.Warn("cannot save the log of a running task", "err", err)
@@ -35,13 +35,13 @@ func (ts *List) keepLines(t *Task) (stop func()) {
 	return func() { close(end); <-ended }
 }
 
-// appendLines writes each as a JSON string, since one may hold several lines of text.
+// appendLines writes each entry as a JSON string, because it may contain newlines.
 func appendLines(file string, lines []string) error {
 	f, err := os.OpenFile(file, os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
 	if err != nil {
 		return err
 	}
-	defer func() { _ = f.Close() }() // nothing was synced: this has no error that a write has not
+	defer func() { _ = f.Close() }() // without a sync, Close reports nothing that the writes did not
 	out := json.NewEncoder(f)
 	for _, l := range lines {
 		if err := out.Encode(l); err != nil {
@@ -51,7 +51,8 @@ func appendLines(file string, lines []string) error {
 	return nil
 }
 
-// readLines reads as much as is whole, and when the last line came, in seconds since 1970; nothing and 0 if there is no file.
+// readLines returns the complete entries of a log file and its modification time in Unix seconds, or nil and 0 if there
+// is no file.
 func readLines(file string) (lines []string, last int64) {
 	f, err := os.Open(file)
 	if err != nil {

@@ -98,8 +98,8 @@ func (t *Task) SetSubject(subject string) {
 	t.rec.Subject = subject
 }
 
-// began receives the reports of storage.Phase.
-func (t *Task) began(phase string) {
+// onPhase receives the reports of storage.Phase.
+func (t *Task) onPhase(phase string) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.meter.current.Round == 0 { // the cleanup after a live migration must not replace its figures
@@ -108,8 +108,8 @@ func (t *Task) began(phase string) {
 	}
 }
 
-// copied receives the reports of storage.Progress.
-func (t *Task) copied(done, total int64) {
+// onProgress receives the reports of storage.Progress.
+func (t *Task) onProgress(done, total int64) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if t.meter.current.Round == 0 {

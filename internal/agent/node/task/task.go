@@ -1,10 +1,11 @@
-// Package task is the list of a node's tasks: operations in the background, each with an id in Proxmox VE's form,
-// a log that anyone may follow, and an end that is kept on disk. The log is kept there as it grows, for the agent that comes after one that died.
+// Package task manages a node's tasks: background operations, each with a UPID in Proxmox VE's format, a log that
+// clients can follow, and a result that is kept on disk. The log is written as it grows, so it survives an agent crash.
 //
-// It knows nothing of guests: what a task does is the function it is given, and what a cancel means is that
-// function's business. Invariants: who starts a task gets its id at once; after [List.Stop] none runs and none is started.
+// The package knows nothing about guests: a task runs the function that it is given, and that function decides how to
+// handle cancellation. Invariants: starting a task returns its UPID at once. After [List.Stop], no task is running and
+// none can start.
 //
-// Start reading with [List.Start].
+// Start reading at [List.Start].
 package task
 
 import (
@@ -34,29 +35,28 @@ import (
 )
 
 const (
-	// kept is how many of the last tasks a node remembers; Proxmox VE keeps about as many in its active list.
+	// kept is the number of finished tasks that a node keeps. Proxmox VE's active list has about as many.
 	kept = 500
-	// keptPerUser is how many of a user's last tasks the tasks of others do not displace: one page of the list.
+	// keptPerUser is the number of a user's latest tasks that other users' tasks do not displace: one page of the list.
 	keptPerUser = 50
 	// maxKept bounds the list, however many users there are.
 	maxKept = 2000
 )
 
-// longestName is that of a file, with room for the endings that writing it takes: file systems allow 255 bytes.
-const longestName = 200
+// maxFileName leaves room for suffixes within the 255 bytes that file systems allow.
+const maxFileName = 200
 
-// List runs operations in the background, each with a log that anyone may
-// follow. Ended tasks are kept on disk of the node that ran them.
+// List runs a node's tasks, and keeps the finished ones on its disk.
 type List struct {
 	dir  string
 	boot string // the ID of this boot
 	node func() string
 	log  *slog.Logger
 	ctx  context.Context //nolint:containedctx // tasks outlive the request that starts them
-	// cancel ends all tasks; its cause tells the agent's end from a person's wish.
-	cancel context.CancelCauseFunc
-	wg     sync.WaitGroup
-	news   chan struct{} // has room for one
+	// cancel cancels all tasks. Its cause distinguishes an agent shutdown from a user's request.
+	cancel  context.CancelCauseFunc
+	wg      sync.WaitGroup
+	changes chan struct{} // buffered, capacity 1
 
 	identities atomic.Pointer[Identities]
 
@@ -64,27 +64,28 @@ type List struct {
 	next    uint32           // guarded by mu
 	stopped bool             // guarded by mu
 	all     map[string]*Task // guarded by mu
-	retired []string         // the IDs of the ended tasks, in the order of their ends; guarded by mu
+	retired []string         // the UPIDs of the finished tasks, oldest first; guarded by mu
 }
 
 // Task is one operation, as its function sees it. It is safe for concurrent use.
 type Task struct {
-	mu     sync.Mutex
-	rec    model.Task // guarded by mu
-	lines  []string   // guarded by mu
-	guest  string     // the UID of its guest, or ""; guarded by mu
-	warned int        // how many of them are warnings; guarded by mu
-	err    error      // why it ended; guarded by mu
-	meter  meter      // guarded by mu
-	phase  string     // the last one of storage.Phase; guarded by mu
-	cancel context.CancelFunc
-	stops  context.Context // ends with Stop
-	log    *slog.Logger
-	done   chan struct{}
-	more   chan struct{} // has room for one: there are lines that are not on disk
+	mu       sync.Mutex
+	rec      model.Task // guarded by mu
+	lines    []string   // guarded by mu
+	guest    string     // the UID of its guest, or ""; guarded by mu
+	warnings int        // number of warnings in lines; guarded by mu
+	err      error      // the function's result; guarded by mu
+	meter    meter      // guarded by mu
+	phase    string     // the last one of storage.Phase; guarded by mu
+	cancel   context.CancelFunc
+	stops    context.Context // cancelled by Stop
+	log      *slog.Logger
+	done     chan struct{}
+	more     chan struct{} // signals lines that are not on disk yet; capacity 1
 }
 
-// Open reads the list that dir holds; tasks that an earlier agent did not end are shown as interrupted. node is the name to give new ones.
+// Open loads the tasks in dir, and marks those that an earlier agent did not finish as interrupted. node returns the
+// node name for new tasks.
 func Open(ctx context.Context, dir string, node func() string, log *slog.Logger) (*List, error) {
 	if err := os.MkdirAll(dir, 0o700); err != nil {
 		return nil, fmt.Errorf("task directory: %w", err)
@@ -93,7 +94,7 @@ func Open(ctx context.Context, dir string, node func() string, log *slog.Logger)
 	if err != nil {
 		return nil, err
 	}
-	ts := &List{dir: dir, boot: boot, node: node, log: log, all: map[string]*Task{}, news: make(chan struct{}, 1)}
+	ts := &List{dir: dir, boot: boot, node: node, log: log, all: map[string]*Task{}, changes: make(chan struct{}, 1)}
 	ts.ctx, ts.cancel = context.WithCancelCause(context.WithoutCancel(ctx))
 	files, err := filepath.Glob(filepath.Join(dir, "*.json"))
 	if err != nil {
@@ -148,16 +149,16 @@ func (ts *List) load(file string) *Task {
 	return t
 }
 
-// file is where a task is kept. Its name says nothing: the record itself does.
+// file returns the path of a task's record. The name is never parsed; the record has the UPID.
 func (ts *List) file(upid string) string {
 	name := url.PathEscape(upid)
-	if len(name) > longestName {
+	if len(name) > maxFileName {
 		name = fmt.Sprintf("%x", sha256.Sum256([]byte(upid)))
 	}
 	return filepath.Join(ts.dir, name+".json")
 }
 
-// Stop ends all tasks with cause and waits for them. Afterwards Start refuses.
+// Stop cancels all tasks with cause and waits for them. Afterwards, Start fails.
 func (ts *List) Stop(cause error) {
 	ts.mu.Lock()
 	ts.stopped = true
@@ -166,28 +167,28 @@ func (ts *List) Stop(cause error) {
 	ts.wg.Wait()
 }
 
-// Start runs f in the background and returns the task's id at once. The task is that of the user for whom asked is ([api.UserOf]), and
-// outlives asked; so do tasks that f starts with its own context. That one ends when somebody cancels the task, or with Stop, whose cause it
-// then carries. Errors: model.ErrUnavailable after Stop; f does not run then.
-func (ts *List) Start(asked context.Context, typ, id string, f func(context.Context, *Task) error) (upid string, err error) {
-	ctx, t, err := ts.register(api.UserOf(asked), typ, id)
+// Start runs f in the background and returns the task's UPID at once. The task belongs to the user of reqCtx
+// ([api.UserOf]) and outlives reqCtx, as do the tasks that f starts with its own context. That context is cancelled by
+// CancelTask, or by Stop with its cause. After Stop, Start returns model.ErrUnavailable without running f.
+func (ts *List) Start(reqCtx context.Context, typ, id string, f func(context.Context, *Task) error) (upid string, err error) {
+	ctx, t, err := ts.register(api.UserOf(reqCtx), typ, id)
 	if err != nil {
 		return "", err
 	}
 	ts.identify(t)
 	t.Logf("%s %s on node %s", typ, id, ts.node())
 	ts.save(t)
-	ts.tell()
+	ts.notify()
 	go func() {
 		defer ts.wg.Done()
 		defer t.cancel()
-		stopKeeping := ts.keepLines(t)
-		err := f(storage.WithPhases(storage.WithProgress(ctx, t.copied), t.began), t)
+		stopPersisting := ts.persistLines(t)
+		err := f(storage.WithPhases(storage.WithProgress(ctx, t.onProgress), t.onPhase), t)
 		ts.identify(t)
 		t.finish(ctx, err)
-		stopKeeping()
+		stopPersisting()
 		ts.save(t)
-		ts.tell()
+		ts.notify()
 		ts.remove(linesFile(ts.file(t.UPID())))
 		ts.retire(t.UPID())
 		close(t.done)
@@ -195,17 +196,17 @@ func (ts *List) Start(asked context.Context, typ, id string, f func(context.Cont
 	return t.UPID(), nil
 }
 
-// News has a value when tasks began or ended since somebody took the last one. There can be one reader.
-func (ts *List) News() <-chan struct{} { return ts.news }
+// Changes receives a value when tasks have started or finished since the last receive. It supports one reader.
+func (ts *List) News() <-chan struct{} { return ts.changes }
 
-func (ts *List) tell() {
+func (ts *List) notify() {
 	select {
-	case ts.news <- struct{}{}:
+	case ts.changes <- struct{}{}:
 	default:
 	}
 }
 
-// register makes a task that Stop waits for.
+// register creates a task that Stop waits for.
 func (ts *List) register(user, typ, id string) (context.Context, *Task, error) {
 	now, node := time.Now(), ts.node()
 	stamp := ts.upidTime(user, now)
@@ -228,17 +229,18 @@ func (ts *List) register(user, typ, id string) (context.Context, *Task, error) {
 	return ctx, t, nil
 }
 
-// warning begins the lines that say what somebody should look at although the task did what it was to do.
+// warning is the prefix of log lines that need attention even though the task succeeded.
 const warning = "WARN: "
 
-// Logf adds a line to the log. If it begins with "WARN: ", the task does not end with OK but with the number of such lines, as in Proxmox VE. Some clients take
-// that for a failure, so what merely has no effect, or is tried again by itself, begins with "NOTE: ". People are shown both.
+// Logf adds a line to the log. If lines begin with "WARN: ", the task's exit status is their number instead of OK, as
+// in Proxmox VE. Some clients treat that as a failure, so use "NOTE: " for what merely has no effect or is retried
+// automatically. Users see both.
 func (t *Task) Logf(format string, args ...any) {
 	line := fmt.Sprintf(format, args...)
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	if strings.HasPrefix(line, warning) {
-		t.warned++
+		t.warnings++
 	}
 	t.log.Info(line)
 	t.addLocked(time.Now().UTC().Format("2006-01-02 15:04:05.000 ") + line)
@@ -259,10 +261,10 @@ func (t *Task) addLocked(line string) {
 	}
 }
 
-// Stopping ends when the list stops, also for a task that was cancelled before.
+// Stopping returns a context that only List.Stop cancels, so it outlives the cancellation of the task.
 func (t *Task) Stopping() context.Context { return t.stops }
 
-// UPID is the task's id.
+// UPID returns the task's ID.
 func (t *Task) UPID() string {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -286,8 +288,8 @@ func (t *Task) finish(ctx context.Context, err error) {
 	defer t.mu.Unlock()
 	t.err, t.rec.Progress = err, t.meter.final()
 	t.rec.End, t.rec.ExitStatus = time.Now().Unix(), "OK"
-	if t.warned > 0 {
-		t.rec.ExitStatus = fmt.Sprintf("WARNINGS: %d", t.warned)
+	if t.warnings > 0 {
+		t.rec.ExitStatus = fmt.Sprintf("WARNINGS: %d", t.warnings)
 	}
 	last := "TASK " + t.rec.ExitStatus
 	if err != nil {
@@ -311,8 +313,8 @@ func (ts *List) save(t *Task) {
 	}
 }
 
-// retire records that a task has ended, and forgets those that ended first: whoever waits for a long task asks for it
-// once more when it has ended.
+// retire records that a task has finished, and drops old ones. It orders them by their end, because a client that waits
+// for a long task requests it once more after it has finished.
 func (ts *List) retire(upid string) {
 	ts.mu.Lock()
 	var staying, oldest []string
@@ -331,7 +333,7 @@ func (ts *List) retire(upid string) {
 	ts.mu.Unlock()
 	for _, id := range oldest {
 		ts.remove(ts.file(id))
-		ts.remove(linesFile(ts.file(id))) // that of one that was interrupted
+		ts.remove(linesFile(ts.file(id))) // exists if the task was interrupted
 	}
 }
 
@@ -344,7 +346,7 @@ func (ts *List) remove(file string) {
 func (ts *List) sortedLocked() []model.Task {
 	out := make([]model.Task, 0, len(ts.all))
 	for _, t := range ts.all {
-		out = append(out, ts.shown(t))
+		out = append(out, ts.view(t))
 	}
 	sort.Slice(out, func(i, j int) bool {
 		if out[i].Start != out[j].Start {
@@ -355,7 +357,7 @@ func (ts *List) sortedLocked() []model.Task {
 	return out
 }
 
-// Wait blocks until the task ended and returns what its function returned.
+// Wait blocks until the task has finished, and returns its function's error.
 func (ts *List) Wait(ctx context.Context, upid string) error {
 	t, err := ts.find(upid)
 	if err != nil {
@@ -394,7 +396,7 @@ func (ts *List) Task(_ context.Context, upid string) (model.Task, error) {
 	if err != nil {
 		return model.Task{}, err
 	}
-	return ts.shown(t), nil
+	return ts.view(t), nil
 }
 
 // TaskLog implements api.Tasks; limit 0 means all.
@@ -412,7 +414,7 @@ func (ts *List) TaskLog(_ context.Context, upid string, start, limit int) ([]api
 	return out, len(t.lines), nil
 }
 
-// CancelTask implements api.Tasks: it asks the task to stop; what that means is the task's business. An ended one is left as it is.
+// CancelTask implements api.Tasks. It cancels the task's context, and does nothing for a finished task.
 func (ts *List) CancelTask(_ context.Context, upid string) error {
 	t, err := ts.find(upid)
 	if err != nil {

@@ -41,7 +41,7 @@ func must(t *testing.T, err error) {
 	}
 }
 
-// lines are a task's log without the times.
+// lines returns a task's log without timestamps.
 func lines(t *testing.T, ts *List, upid string) []string {
 	t.Helper()
 	log, total, err := ts.TaskLog(t.Context(), upid, 0, 0)
@@ -184,7 +184,7 @@ func TestATaskThatARestartInterruptedSaysSo(t *testing.T) {
 	ts := openTasks(t, dir)
 	end := make(chan struct{})
 	upid := start(t, ts, "qmstart", "100", func(context.Context, *Task) error { <-end; return nil })
-	again := openTasks(t, dir) // the agent that comes after one that died
+	again := openTasks(t, dir) // the agent that starts after a crash
 	got := again.ended(t, upid)
 	if got.ExitStatus != "interrupted: the agent was restarted" || got.End == 0 {
 		t.Errorf("the task of an agent that died is %+v", got)
@@ -223,7 +223,7 @@ func TestTheLogOfATaskOutlivesAnAgentThatIsKilled(t *testing.T) {
 		t.Error(diff)
 	}
 	if got := again.ended(t, upid); got.End != last.Unix() {
-		t.Errorf("it was heard of last at %d, and is said to have ended at %d", last.Unix(), got.End)
+		t.Errorf("its last line is from %d, but its end is %d", last.Unix(), got.End)
 	}
 	close(end)
 	ts.ended(t, upid)
@@ -349,7 +349,7 @@ func TestAPersonsWishAndTheAgentsEndAreDifferentCauses(t *testing.T) {
 	wait := func(ctx context.Context, _ *Task) error {
 		<-ctx.Done()
 		causes <- context.Cause(ctx)
-		<-time.After(50 * time.Millisecond) // what a task puts in order before it ends
+		<-time.After(50 * time.Millisecond) // the task's cleanup
 		return ctx.Err()
 	}
 	cancelled, abandoned := start(t, ts, "qmigrate", "100", wait), start(t, ts, "qmigrate", "101", wait)
@@ -407,7 +407,7 @@ func TestAfterStopNothingIsStarted(t *testing.T) {
 func TestATaskIsThatOfWhoAsked(t *testing.T) {
 	dir := t.TempDir()
 	ts := openTasks(t, dir)
-	long := strings.Repeat("ж", 30) + "@pve!" + strings.Repeat("t", 200) // more than a file's name holds
+	long := strings.Repeat("ж", 30) + "@pve!" + strings.Repeat("t", 200) // too long for a file name
 	for _, user := range []string{"joe@pve", "joe@pve!ci", long} {
 		var inner string
 		upid, err := ts.Start(api.WithUser(t.Context(), user), "migrateall", "n1", func(ctx context.Context, _ *Task) (err error) {

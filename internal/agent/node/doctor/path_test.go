@@ -12,32 +12,33 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// The loopback interface takes packets longer than IP has, so the longest that passes is the first of the usual lengths.
+// The loopback MTU exceeds the maximum IP packet size, so the result is the first common MTU.
 func TestAWayIsMeasuredAndThatToNobodyIsLost(t *testing.T) {
 	if !testutil.Privileged() {
 		t.Skip("echoes need root")
 	}
-	own := place{1, core.ClusterNetwork, "127.0.0.1"}
-	walk := func(own place, to string) []core.Path {
+	own := endpoint{1, core.ClusterNetwork, "127.0.0.1"}
+	walk := func(own endpoint, to string) []core.Path {
 		t.Helper()
-		note, err := way(t.Context(), own, to, "n2")
+		record, err := checkPath(t.Context(), own, to, "n2")
 		must(t, err)
 		var n core.Node
-		note(&n)
+		record(&n)
 		return n.Paths
 	}
 	got := walk(own, "127.0.0.2")
 	if len(got) != 1 || got[0].To != "n2" || got[0].Network != core.ClusterNetwork || got[0].Lost || got[0].RoundTrip <= 0 || got[0].MTU <= usualMTUs()[0] || got[0].Passes != usualMTUs()[0] {
 		t.Errorf("the way to oneself: %+v", got)
 	}
-	if got := walk(own, "192.0.2.1"); len(got) != 1 || !got[0].Lost || got[0].Passes != 0 { // an address of nobody (RFC 5737)
-		t.Errorf("the way to nobody: %+v", got)
+	// a documentation address (RFC 5737)
+	if got := walk(own, "192.0.2.1"); len(got) != 1 || !got[0].Lost || got[0].Passes != 0 {
+		t.Errorf("the path to an unused address: %+v", got)
 	}
-	if got := walk(place{0, core.Management, "192.0.2.1"}, "127.0.0.1"); got != nil {
+	if got := walk(endpoint{0, core.Management, "192.0.2.1"}, "127.0.0.1"); got != nil {
 		t.Errorf("from an address that this machine does not have: %+v", got)
 	}
-	if _, err := way(t.Context(), own, "n2", "n2"); err == nil {
-		t.Error("a way to what is no address")
+	if _, err := checkPath(t.Context(), own, "n2", "n2"); err == nil {
+		t.Error("a path to an invalid address")
 	}
 }
 
@@ -47,13 +48,13 @@ func TestTheLongestPacketIsNoLongerThanTheInterfaceTakes(t *testing.T) {
 	}
 	home := netip.MustParseAddr("127.0.0.1")
 	for _, mtu := range []int{1500, 1492, 600} {
-		if got, err := longest(t.Context(), home, home, mtu); err != nil || got != mtu {
+		if got, err := pathMTU(t.Context(), home, home, mtu); err != nil || got != mtu {
 			t.Errorf("of %d bytes %d pass: %v", mtu, got, err)
 		}
 	}
 }
 
-// answering is a name server that knows nobody and says so with a code of DNS (RFC 1035).
+// answering is a name server that responds to every query with the given response code (RFC 1035).
 func answering(t *testing.T, code byte) *net.Resolver {
 	t.Helper()
 	server, err := (&net.ListenConfig{}).ListenPacket(t.Context(), "udp", "127.0.0.1:0")
@@ -65,7 +66,7 @@ func answering(t *testing.T, code byte) *net.Resolver {
 			if err != nil {
 				return
 			}
-			msg[2], msg[3] = msg[2]|0x80, code // the question is the answer
+			msg[2], msg[3] = msg[2]|0x80, code // turn the query into the response
 			_, _ = server.WriteTo(msg[:n], from)
 		}
 	}()
@@ -76,26 +77,26 @@ func answering(t *testing.T, code byte) *net.Resolver {
 
 func TestANameServerThatKnowsNobodyIsNotSilent(t *testing.T) {
 	const refuses, unknown = 2, 3
-	for code, silent := range map[byte]bool{unknown: false, refuses: true} {
-		// An address is a name that leads to itself, whoever is asked.
+	for code, noResponse := range map[byte]bool{unknown: false, refuses: true} {
+		// An address resolves to itself without a name server.
 		m := Machine{Peer: Peer{"127.0.0.1", "127.0.0.1", "10.0.1.1"}, Peers: []Peer{{"n2.invalid.", "10.0.0.2", "10.0.1.2"}}, Resolver: answering(t, code)}
 		var n core.Node
 		for _, look := range []func(context.Context) (func(*core.Node), error){m.nameServers, m.names} {
-			note, err := look(t.Context())
+			record, err := look(t.Context())
 			must(t, err)
-			note(&n)
+			record(&n)
 		}
-		if (n.NamesSilent != "") != silent {
-			t.Errorf("code %d: name servers are silent: %q", code, n.NamesSilent)
+		if (n.NamesSilent != "") != noResponse {
+			t.Errorf("code %d: name servers are unresponsive: %q", code, n.NamesSilent)
 		}
-		if want := map[bool]int{false: 2, true: 1}[silent]; len(n.Names) != want {
+		if want := map[bool]int{false: 2, true: 1}[noResponse]; len(n.Names) != want {
 			t.Fatalf("code %d: %+v", code, n.Names)
 		}
 		if own := n.Names[0]; !slices.Equal(own.Leads, []string{"127.0.0.1"}) || !slices.Equal(own.Known, []string{"127.0.0.1", "10.0.1.1"}) {
 			t.Errorf("code %d: %+v", code, own)
 		}
-		if !silent && len(n.Names[1].Leads) > 0 {
-			t.Errorf("nobody knows it: %+v", n.Names[1])
+		if !noResponse && len(n.Names[1].Leads) > 0 {
+			t.Errorf("an unknown name: %+v", n.Names[1])
 		}
 	}
 }

@@ -12,20 +12,20 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// Rehearse says why this node could not start a guest that another node owns. It runs the planning of a start, and
-// changes nothing. Local disks count as present, because a migration or a replica provides them. Memory is left to the
-// placement. storage.ErrAway means that there is no answer.
+// DryRun returns an error if this node could not start a guest that another node owns. It plans a start and changes
+// nothing. Local disks count as present, because a migration or a replica provides them. Memory is left to placement.
+// storage.ErrAway means that the result is unknown.
 func (s *Starter) Rehearse(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
-	_, err := s.rehearse(ctx, Request{ID: id}, conf)
+	_, err := s.dryRun(ctx, Request{ID: id}, conf)
 	return err
 }
 
-// RehearseRecovery is Rehearse for a start by HA. It also returns what the guest would start without.
+// DryRunRecovery is DryRun for a start by HA. It also returns what the guest would start without.
 func (s *Starter) RehearseRecovery(ctx context.Context, id model.VMID, conf *pveconf.Guest) (without []string, err error) {
-	return s.rehearse(ctx, Request{ID: id, Recovered: true}, conf)
+	return s.dryRun(ctx, Request{ID: id, Recovered: true}, conf)
 }
 
-func (s *Starter) rehearse(ctx context.Context, r Request, conf *pveconf.Guest) ([]string, error) {
+func (s *Starter) dryRun(ctx context.Context, r Request, conf *pveconf.Guest) ([]string, error) {
 	rt, err := s.runtime(conf.Kind())
 	if err != nil {
 		return nil, err
@@ -38,10 +38,10 @@ func (s *Starter) rehearse(ctx context.Context, r Request, conf *pveconf.Guest) 
 		return nil, err
 	}
 	conf = conf.Clone()
-	if ha.DeadLock(conf.Lock()) || s.Disks.Unsettled(r.ID, conf, false) { // the move or the start removes it
+	if ha.DeadLock(conf.Lock()) || s.Disks.Unsettled(r.ID, conf, false) { // the recovery or the start removes it
 		conf.Delete("lock")
 	}
-	r.rehearsal = true
+	r.dryRun = true
 	p, err := s.planStart(ctx, rt, r, guest.Ownership{Config: store.KV{Value: conf.Bytes()}, Storages: set.Rehearsing(conf)})
 	if err != nil {
 		return nil, err
