@@ -157,7 +157,7 @@ func TestFollowEndsWithTheProcessThatWasClosed(t *testing.T) {
 	select {
 	case <-done:
 	case <-time.After(time.Minute):
-		t.Error("it goes on")
+		t.Error("Follow did not return")
 	}
 }
 

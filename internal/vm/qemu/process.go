@@ -127,10 +127,10 @@ type Capture struct {
 	Paused bool `json:"paused,omitempty"`
 }
 
-// Capture returns the value last passed to RecordCapture.
+// Capture returns the value last passed to NoteCapture.
 func (p *Process) Capture() Capture { return p.state().Capture }
 
-// RecordCapture records c, also for later agents.
+// NoteCapture records c, also for later agents.
 func (p *Process) NoteCapture(c Capture) error {
 	st := p.state()
 	st.Capture = c

@@ -256,7 +256,7 @@ func TestEventsThatNobodyTakesDoNotFillTheMemory(t *testing.T) {
 	select {
 	case <-c.Done():
 	case <-time.After(time.Minute):
-		t.Error("all of it is kept")
+		t.Error("the connection is still open")
 	}
 }
 

@@ -141,8 +141,8 @@ func staticIPs(conf *pveconf.Guest) []string {
 // maxAddresses bounds what one guest adds to the list from one source.
 const maxAddresses = 16
 
-// usable returns the distinct texts that are addresses under which a guest can be reached, in canonical form and IPv4
-// first. Loopback and link-local addresses are not, and an IPv6 zone would be arbitrary text.
+// usable returns the distinct addresses among texts at which a guest can be reached, in canonical form and IPv4 first.
+// It drops loopback and link-local addresses, and those with an IPv6 zone, which is arbitrary text.
 func usable(texts []string) []string {
 	var v4, v6 []string
 	for _, text := range texts {

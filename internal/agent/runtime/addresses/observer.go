@@ -34,7 +34,7 @@ type Observed struct {
 // Running is a running guest of this node.
 type Running struct {
 	state.Guest
-	// PID tells one run of the guest from the next.
+	// PID distinguishes one run of the guest from the next.
 	PID int
 	// Query is the result of [guest.Addresser], and may be nil.
 	Query func(context.Context) ([]guest.Address, error)

@@ -14,7 +14,8 @@ import (
 // peerPath is where other nodes ask for [Observer.Observed].
 const peerPath = "guest-addresses"
 
-// RunningGuests returns [ObserverDeps.Running] for a node. It leaves the agent of a busy guest to the guest's task.
+// RunningGuests returns [ObserverDeps.Running] for a node. The guest agent of a busy guest is not queried, because the
+// guest's task may need it.
 func RunningGuests(files state.Guests, processes *guest.Table, busy func(model.VMID) bool) func() []Running {
 	return func() []Running {
 		var out []Running

@@ -13,22 +13,24 @@ import (
 	"sauh.dev/sauh/internal/core/model"
 )
 
-// A list of all guests can have many thousands, so it is kept by node: what changed of one node is made anew, and the rest stays.
+// A cluster can have thousands of guests, so the list is cached per node, and only the rows of nodes with changes are
+// rebuilt.
 
-// nodeFiles are the files of one node's guests, and what they say. It never changes.
+// nodeFiles holds the rows derived from the configurations of one node's guests. It is immutable.
 type nodeFiles struct {
 	node string
-	// While the number of files and their newest revision are the same, so is each of them.
+	// If the number of files and their highest revision are unchanged, so are all files.
 	count     int
 	written   int64
 	rows      []model.Guest // by id
-	revisions []int64       // of each one's file
+	revisions []int64       // of each row's configuration
 }
 
-// nodeGuests is what a node said of its guests when it was asked, nil if it did not answer; and what was last made of that and its files.
+// nodeGuests holds the statuses that a node reported (nil if it did not respond), and caches the rows last built from
+// them.
 type nodeGuests struct {
-	said []model.Guest
-	last atomic.Pointer[nodeRows]
+	reported []model.Guest
+	last     atomic.Pointer[nodeRows]
 }
 
 type nodeRows struct {
@@ -42,18 +44,19 @@ func (v *Inventory) Changed() int64 { return v.Mirror.Snapshot().Changed() }
 // Hear implements api.Guests.
 func (v *Inventory) Hear(ctx context.Context) func(context.Context) []*api.GuestRows {
 	revision := v.Mirror.Snapshot().Revision()
-	heard := map[string]*nodeGuests{}
+	statuses := map[string]*nodeGuests{}
 	for _, f := range v.knownFiles() {
-		heard[f.node] = &nodeGuests{}
+		statuses[f.node] = &nodeGuests{}
 	}
-	for node, said := range v.askStatuses(ctx, func(string) bool { return true }) {
-		heard[node] = &nodeGuests{said: said}
+	for node, reported := range v.queryStatuses(ctx, func(string) bool { return true }) {
+		statuses[node] = &nodeGuests{reported: reported}
 	}
-	return func(ctx context.Context) []*api.GuestRows { return v.rows(ctx, heard, revision) }
+	return func(ctx context.Context) []*api.GuestRows { return v.rows(ctx, statuses, revision) }
 }
 
-// rows lists all guests as their files say now. Nodes with files newer than revision, at which heard is from, are asked anew.
-func (v *Inventory) rows(ctx context.Context, heard map[string]*nodeGuests, revision int64) []*api.GuestRows {
+// rows lists all guests with their current configurations. statuses dates from revision; nodes with newer
+// configurations are queried again.
+func (v *Inventory) rows(ctx context.Context, statuses map[string]*nodeGuests, revision int64) []*api.GuestRows {
 	all, newer := v.knownFiles(), map[string]bool{}
 	for _, f := range all {
 		if f.written > revision {
@@ -62,14 +65,14 @@ func (v *Inventory) rows(ctx context.Context, heard map[string]*nodeGuests, revi
 	}
 	var again map[string][]model.Guest
 	if len(newer) > 0 {
-		again = v.askStatuses(ctx, func(node string) bool { return newer[node] })
+		again = v.queryStatuses(ctx, func(node string) bool { return newer[node] })
 	}
 	states := v.haStates()
 	out := make([]*api.GuestRows, 0, len(all))
 	for _, f := range all {
-		n := heard[f.node]
-		if said, ok := again[f.node]; ok || n == nil {
-			n = &nodeGuests{said: said}
+		n := statuses[f.node]
+		if reported, ok := again[f.node]; ok || n == nil {
+			n = &nodeGuests{reported: reported}
 		}
 		out = append(out, n.rows(f, states))
 	}
@@ -83,13 +86,14 @@ func (v *Inventory) haStates() map[model.VMID]haState {
 	snap, requested := v.Mirror.Snapshot(), v.Resources.States()
 	states := make(map[model.VMID]haState, len(requested))
 	for id, want := range requested {
-		record, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+state.KindIn(snap, id).SID(id)) // what cannot be read is not shown
+		// an unreadable record is not shown
+		record, _ := storecache.Get[ha.Status](snap, model.HAStatusPrefix+state.KindIn(snap, id).SID(id))
 		states[id] = haState{string(want), string(record.Value.State)}
 	}
 	return states
 }
 
-// rows completes what files say with what the node said.
+// rows merges the node's reported statuses into the rows from the configurations.
 func (n *nodeGuests) rows(f *nodeFiles, states map[model.VMID]haState) *api.GuestRows {
 	last := n.last.Load()
 	outdated := func(g model.Guest) bool { return haState{g.HA, g.HAStatus} != states[g.VMID] }
@@ -97,7 +101,7 @@ func (n *nodeGuests) rows(f *nodeFiles, states map[model.VMID]haState) *api.Gues
 		return last.rows
 	}
 	rows := slices.Clone(f.rows)
-	for _, g := range n.said {
+	for _, g := range n.reported {
 		if i, ok := slices.BinarySearchFunc(rows, g.VMID, byID); ok {
 			rows[i] = g
 		}
@@ -113,11 +117,12 @@ func (n *nodeGuests) rows(f *nodeFiles, states map[model.VMID]haState) *api.Gues
 
 func byID(g model.Guest, id model.VMID) int { return int(g.VMID) - int(id) }
 
-// knownFiles has each node that has guests. It reads those files alone that changed since it was last asked for.
+// knownFiles returns an entry for each node that has guests. It reads only the configurations that changed since the
+// last call.
 func (v *Inventory) knownFiles() []*nodeFiles {
 	snap := v.Mirror.Snapshot()
 	var now []*nodeFiles
-	for kv := range snap.All(model.ConfigPrefix + "nodes/") { // a node's keys stand together
+	for kv := range snap.All(model.ConfigPrefix + "nodes/") { // a node's keys are contiguous
 		node, _, ok := state.GuestAt(snap, kv.Key)
 		if !ok {
 			continue
@@ -146,7 +151,7 @@ func (v *Inventory) knownFiles() []*nodeFiles {
 	return now
 }
 
-// read fills f. Of files that are as they were the rows are taken from was.
+// read fills f from files, reusing the rows in was for unchanged files.
 func (f *nodeFiles) read(files []state.Guest, was *nodeFiles) {
 	f.rows, f.revisions = make([]model.Guest, 0, len(files)), make([]int64, 0, len(files))
 	for _, file := range files {

@@ -43,15 +43,15 @@ type Deps struct {
 	Storages  *storages.Service
 	// BackupIDs returns the guest IDs of the backups on a storage.
 	BackupIDs func(ctx context.Context, storage string) ([]model.VMID, error)
-	// ContainerPending says why a running container does not take the pending change of a key.
+	// ContainerPending returns why the pending change of a key cannot be applied to a running container.
 	ContainerPending func(id model.VMID, conf *pveconf.Guest, key string) string
 }
 
-// Inventory shows the guests: what their files say, and what the nodes that own them see.
+// Inventory lists guests, combining their configurations with the status that their nodes report.
 type Inventory struct {
 	Deps
 
-	known atomic.Pointer[[]*nodeFiles] // as knownFiles last returned them
+	known atomic.Pointer[[]*nodeFiles] // the last result of knownFiles
 
 	mu    sync.Mutex
 	scans map[string]*scan // by storage
@@ -62,7 +62,7 @@ func New(d Deps) *Inventory {
 	return &Inventory{Deps: d, scans: map[string]*scan{}}
 }
 
-// List implements api.Guests. Nodes that do not answer within a second leave their guests "unknown".
+// List implements api.Guests. The guests of a node that does not respond within a second have the status "unknown".
 func (v *Inventory) List(ctx context.Context) ([]model.Guest, error) {
 	var all []model.Guest
 	for _, rows := range v.Hear(ctx)(ctx) {
@@ -89,15 +89,16 @@ func rowOf(f state.Guest) model.Guest {
 	return row
 }
 
-// askStatuses asks those online nodes that concern for their guests, at the same time. Those that do not answer are missing.
-func (v *Inventory) askStatuses(ctx context.Context, concern func(node string) bool) map[string][]model.Guest {
+// queryStatuses concurrently gets the guest statuses of the online nodes that match include. Nodes that do not respond
+// are omitted.
+func (v *Inventory) queryStatuses(ctx context.Context, include func(node string) bool) map[string][]model.Guest {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
 	var mu sync.Mutex
 	var wg sync.WaitGroup
 	out := map[string][]model.Guest{}
 	for _, n := range v.Roster.Nodes() {
-		if !concern(n.Name) || n.Name != v.Node && !v.Liveness.Online(n.Name) {
+		if !include(n.Name) || n.Name != v.Node && !v.Liveness.Online(n.Name) {
 			continue
 		}
 		wg.Go(func() {
@@ -133,7 +134,7 @@ func (v *Inventory) localGuests(ctx context.Context) []model.Guest {
 	rows := make([]model.Guest, len(files))
 	var wg sync.WaitGroup
 	for i, f := range files {
-		wg.Go(func() { // a QEMU that hangs holds nobody else up
+		wg.Go(func() { // a hung QEMU must not delay the others
 			rows[i] = v.statusOf(ctx, f)
 			rows[i].HA = string(states[f.ID])
 		})

@@ -12,15 +12,17 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// This file finds the IDs that only volumes and backups still have: those of another cluster, and those that a
-// restored configuration does not know. Each node records them in the store, because others cannot see its storages.
+// This file finds the guest IDs that exist only in volumes and backups: those of another cluster, and those missing
+// from a restored configuration. Each node records them in the store, because other nodes cannot see its storages.
 
 const (
-	// scanLifetime is how long a scan answers requests for an ID, and how often new storages are looked for.
+	// scanLifetime is how long a scan's result is reused for ID requests, and the interval of the check for new
+	// storages.
 	scanLifetime = 30 * time.Second
 	// scanRetry is how soon a failed scan is repeated without such a request.
 	scanRetry = 10 * time.Minute
-	// scanWait is how long after its start a scan delays a request. A storage that took longer delays none again.
+	// scanWait is how long after a scan's start requests wait for it. They do not wait for a storage whose last scan
+	// took longer.
 	scanWait = 5 * time.Second
 )
 

@@ -15,8 +15,8 @@ import (
 	"sauh.dev/sauh/internal/ct/lxc"
 )
 
-// Apply gives a running container the pending values that conf has for keys, as far as it can take them without a
-// restart. It returns the keys that are in effect, also together with an error. The caller holds the guest's lock.
+// Apply applies the pending values of keys in conf to a running container, as far as possible without a restart. It
+// returns the applied keys, even with an error. The caller holds the guest's lock.
 func (s *Service) Apply(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, keys []string,
 ) (applied []string, err error) {
@@ -55,8 +55,8 @@ func inOrder(conf *pveconf.Guest, keys []string) []string {
 	return slices.SortedFunc(slices.Values(keys), func(a, b string) int { return cmp.Compare(rank(a), rank(b)) })
 }
 
-// PendingReason says why a running container does not take the pending change of a key. It is "" if the key is read
-// only at the start.
+// PendingReason returns why the pending change of a key cannot be applied to a running container, or "" if the key is
+// read only at the start.
 func (s *Service) PendingReason(id model.VMID, conf *pveconf.Guest, key string) string {
 	c, next := Of(s.Processes.Get(id)), conf.Clone()
 	if _, err := pending.Apply(next, key); c == nil || err != nil {

@@ -66,7 +66,7 @@ func (s *Service) planNIC(c *Container, want lxc.Spec, settings pveconf.Containe
 	}, ""
 }
 
-// prepareNIC makes sure that a NIC can be connected, before it is taken from where it is.
+// prepareNIC checks that a NIC can be connected, before it is disconnected from its current bridge.
 func (s *Service) prepareNIC(ctx context.Context, c *Container, n pveconf.ContainerNIC) error {
 	if err := s.Runtime.checkBridge(ctx, n); err != nil {
 		return err
@@ -106,8 +106,8 @@ func (s *Service) replaceNIC(ctx context.Context, c *Container, nic lxc.NIC, n p
 	return err
 }
 
-// giveLease sets the address that a NIC has in its new network. Many DHCP clients ask only when their lease runs out,
-// and then get the same one.
+// giveLease sets a NIC's address in its new network. Many DHCP clients send a request only when their lease expires,
+// and then get the same address.
 func (s *Service) giveLease(c *Container, n pveconf.ContainerNIC) error {
 	for _, l := range s.Runtime.Networks.AddressesOf(c.Spec().VMID) {
 		for _, subnet := range s.Runtime.Networks.Network(n.Bridge).Routed() {

@@ -232,12 +232,12 @@ func (c Capturer) Release(ctx context.Context, id model.VMID) error {
 func mountView(
 	ctx context.Context, dir string, volumes []lxc.TreeVolume, ids lxc.IDMap,
 ) (root *os.File, unmount func(), err error) {
-	life, kill := context.WithCancel(context.WithoutCancel(ctx))
+	mountCtx, kill := context.WithCancel(context.WithoutCancel(ctx))
 	defer context.AfterFunc(ctx, kill)()
 	mounted, release, ended := make(chan *os.File), make(chan struct{}), make(chan error, 1)
 	go func() {
 		defer kill()
-		ended <- lxc.ViewTree(life, dir, volumes, ids, func(root *os.File) error {
+		ended <- lxc.ViewTree(mountCtx, dir, volumes, ids, func(root *os.File) error {
 			mounted <- root
 			<-release
 			return nil

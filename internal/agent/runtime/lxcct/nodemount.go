@@ -16,8 +16,8 @@ import (
 // lockMounted is the lock in the configuration of a mounted container.
 const lockMounted = "mounted"
 
-// nodeMount is a task that keeps a container mounted on the node. It holds the container's lock and does not give way
-// to HA, which therefore cannot change the container's protection meanwhile.
+// nodeMount is a task that keeps a container mounted on the node. It holds the container's lock and cannot be preempted
+// by HA, which therefore cannot change the container's protection meanwhile.
 type nodeMount struct {
 	upid string
 	// ready is closed when the tree is mounted.

@@ -33,7 +33,7 @@ type RuntimeDeps struct {
 type Runtime struct {
 	RuntimeDeps
 
-	// BridgeExists and CheckHost are what planning asks of the machine. Tests without a guest network or LXC replace them.
+	// BridgeExists and CheckHost query the host during planning. Tests without a guest network or LXC replace them.
 	BridgeExists func(ctx context.Context, name string) (bool, error)
 	CheckHost    func(lxc.Spec) error
 }
@@ -64,13 +64,13 @@ func (r *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 	return newContainer(p, r.Log).Entry, nil
 }
 
-// Validate says why no node could start a container with this configuration.
+// Validate returns an error if no node could start a container with this configuration.
 func Validate(id model.VMID, conf *pveconf.Guest) error {
 	_, err := specOf(id, conf, "/")
 	return err
 }
 
-// CheckNode says why this node could not start the container, whatever its volumes. It creates nothing.
+// CheckNode returns an error if this node could not start the container, ignoring its volumes. It creates nothing.
 func (r *Runtime) CheckNode(ctx context.Context, id model.VMID, conf *pveconf.Guest) error {
 	_, err := r.spec(ctx, id, conf)
 	return err
@@ -183,8 +183,8 @@ func (p plan) Start(ctx context.Context, group sys.Cgroup, logf guest.Logf) (_ *
 	return c.Entry, nil
 }
 
-// announce tells the switches, in the background, where the container's NICs are now. It repeats that, because a new
-// bridge port may drop the first frames.
+// announce advertises the container's NICs to the switches in the background. It repeats the announcement, because a
+// new bridge port may drop the first frames.
 func (c *Container) announce(nics []pveconf.ContainerNIC) {
 	c.announcing.Go(func() {
 		for _, delay := range []time.Duration{0, 50, 150, 300, 500} {

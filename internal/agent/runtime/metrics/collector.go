@@ -30,20 +30,21 @@ import (
 )
 
 const (
-	// measurePace is how often the node and its guests are measured.
-	measurePace = 10 * time.Second
-	// storagePace is how often storages are asked for their space: some answer by a program that takes a third of a second of processor time.
-	storagePace = 5 * time.Minute
+	// sampleInterval is how often the node and its guests are sampled.
+	sampleInterval = 10 * time.Second
+	// storageInterval is how often storage usage is queried. For some storages that runs a program that takes 0.3 s of
+	// CPU time.
+	storageInterval = 5 * time.Minute
 )
 
-// measured is what was read of one thing at one time. Fields have the names that Proxmox VE gives them.
-type measured struct {
-	name   string          // of its history: "node", "qemu/100", "storage/nas"
-	labels []string        // by which Prometheus knows it, see metrics.go
+// sample holds the measurements of one node, guest or storage at one time. The field names are Proxmox VE's.
+type sample struct {
+	name   string          // history name: "node", "qemu/100", "storage/nas"
+	labels []string        // Prometheus label values; see prometheus.go
 	kind   model.GuestKind // of a guest
-	up     bool            // it runs, or answers
+	up     bool            // running or reachable
 	gauges map[string]float64
-	// counters have no end: bytes, and seconds of processor time.
+	// counters are cumulative: bytes and CPU seconds.
 	counters map[string]float64
 }
 
@@ -62,16 +63,17 @@ type Deps struct {
 	HAStatus   func(context.Context) (api.HAStatus, error)
 }
 
-// Collector reads what this node, its guests and its storages use, and keeps it. It implements api.Measurements.
+// Collector samples and stores the resource usage of this node, its guests and its storages. It implements
+// api.Measurements.
 type Collector struct {
 	Deps
 
-	rates map[string]*rrd.Rates // by the names of histories; run's own
+	rates map[string]*rrd.Rates // by history name; used only by Run
 	ha    haCache
 
 	mu    sync.Mutex
-	last  []measured        // guarded by mu
-	space []api.StorageInfo // as the storages said last; guarded by mu
+	last  []sample          // guarded by mu
+	space []api.StorageInfo // latest storage usage; guarded by mu
 }
 
 // New returns a new [Collector]. It starts nothing.
@@ -84,26 +86,26 @@ func (m *Collector) Run(ctx context.Context) {
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for ctx.Err() == nil {
-			m.askStorages(ctx)
+			m.queryStorages(ctx)
 			m.History.Tidy(time.Now(), m.wanted)
-			state.Sleep(ctx, storagePace)
+			state.Sleep(ctx, storageInterval)
 		}
 	})
 	defer wg.Wait()
 	for ctx.Err() == nil {
-		m.look(ctx, time.Now(), sys.BootTime())
+		m.sampleAll(ctx, time.Now(), sys.BootTime())
 		m.History.Save(time.Now())
-		// In the middle of a step of ten seconds, so that each has one.
-		state.Sleep(ctx, measurePace*3/2-time.Duration(time.Now().UnixNano())%measurePace)
+		// Sample in the middle of each 10 s step, so that every step gets one sample.
+		state.Sleep(ctx, sampleInterval*3/2-time.Duration(time.Now().UnixNano())%sampleInterval)
 	}
 	m.History.Close(time.Now())
 }
 
-// askStorages keeps in mind how much space there is.
-func (m *Collector) askStorages(ctx context.Context) {
+// queryStorages refreshes the cached storage usage.
+func (m *Collector) queryStorages(ctx context.Context) {
 	set, err := m.Storages.Cached()
 	if err != nil {
-		return // storage.cfg cannot be read, and what it said before is in force
+		return // storage.cfg is unreadable; keep the previous values
 	}
 	var space []api.StorageInfo
 	for _, s := range set.All {
@@ -116,7 +118,7 @@ func (m *Collector) askStorages(ctx context.Context) {
 	m.space = space
 }
 
-// wanted says whether a history is of something that is here.
+// wanted reports whether a history belongs to this node or to one of its current guests or storages.
 func (m *Collector) wanted(name string) bool {
 	kind, id, _ := strings.Cut(name, "/")
 	if kind == "qemu" {
@@ -141,13 +143,13 @@ func GuestHistory(id model.VMID) string { return "qemu/" + id.String() }
 
 func storageHistory(storage string) string { return "storage/" + storage }
 
-// look measures all once. since is the boot clock, which nobody sets.
-func (m *Collector) look(ctx context.Context, now time.Time, since time.Duration) {
-	cards, err := network.AllTraffic()
+// sampleAll takes one sample of everything. since is the boot clock, which is monotonic.
+func (m *Collector) sampleAll(ctx context.Context, now time.Time, since time.Duration) {
+	nics, err := network.AllTraffic()
 	if err != nil {
 		m.Log.Debug("cannot read network traffic counters", "err", err)
 	}
-	all := append([]measured{measureNode(cards)}, m.guests(ctx, cards)...)
+	all := append([]sample{measureNode(nics)}, m.guests(ctx, nics)...)
 	all = append(all, m.spaces()...)
 	rates := map[string]*rrd.Rates{}
 	for _, x := range all {
@@ -167,8 +169,8 @@ func (m *Collector) look(ctx context.Context, now time.Time, since time.Duration
 	m.mu.Unlock()
 }
 
-// values are what goes into the history: counters by the second, and processor time as a part of what there is.
-func (x measured) values(r *rrd.Rates, since time.Duration) map[string]float64 {
+// values returns the values for the history: counters become rates per second, and CPU time a fraction of the capacity.
+func (x sample) values(r *rrd.Rates, since time.Duration) map[string]float64 {
 	values := r.Next(since, x.counters)
 	for _, key := range []string{"cpu", "iowait"} {
 		if used, ok := values[key]; ok {
@@ -179,9 +181,9 @@ func (x measured) values(r *rrd.Rates, since time.Duration) map[string]float64 {
 	return values
 }
 
-// measureNode reads what the machine uses. What cannot be read is missing.
-func measureNode(cards map[string]network.Bytes) measured {
-	x := measured{name: nodeHistory, up: true, gauges: map[string]float64{"maxcpu": float64(runtime.NumCPU())}, counters: map[string]float64{}}
+// measureNode samples the host. It omits values that cannot be read.
+func measureNode(nics map[string]network.Bytes) sample {
+	x := sample{name: nodeHistory, up: true, gauges: map[string]float64{"maxcpu": float64(runtime.NumCPU())}, counters: map[string]float64{}}
 	if t, err := hostinfo.ReadTicks(); err == nil {
 		x.counters["cpu"], x.counters["iowait"] = float64(t.Busy)/100, float64(t.Waiting)/100
 	}
@@ -199,16 +201,16 @@ func measureNode(cards map[string]network.Bytes) measured {
 	for _, what := range []string{"cpu", "io", "memory"} {
 		text, err := os.ReadFile(filepath.Join("/proc/pressure", what))
 		if err != nil {
-			continue // a kernel without it
+			continue // the kernel lacks PSI
 		}
 		some, full, _ := strings.Cut(string(text), "\n")
 		x.gauge("pressure"+what+"some", some, "some avg10=")
-		if what != "cpu" { // which is never pressed as a whole
+		if what != "cpu" { // "full" is undefined for CPU at the system level
 			x.gauge("pressure"+what+"full", full, "full avg10=")
 		}
 	}
-	for name, b := range cards {
-		if isCard(name) {
+	for name, b := range nics {
+		if isNIC(name) {
 			x.counters["netin"] += float64(b.Received)
 			x.counters["netout"] += float64(b.Sent)
 		}
@@ -216,8 +218,8 @@ func measureNode(cards map[string]network.Bytes) measured {
 	return x
 }
 
-// gauge takes the number that follows prefix in a text of the kernel's.
-func (x measured) gauge(name, text, prefix string) {
+// gauge sets a gauge to the number that follows prefix in text.
+func (x sample) gauge(name, text, prefix string) {
 	var v float64
 	if rest, ok := strings.CutPrefix(text, prefix); ok {
 		if _, err := fmt.Sscan(rest, &v); err == nil {
@@ -226,20 +228,21 @@ func (x measured) gauge(name, text, prefix string) {
 	}
 }
 
-// isCard tells network cards from bridges, taps and the like by the names that the kernel and systemd give them, as Proxmox VE does.
-func isCard(name string) bool {
+// isNIC distinguishes physical NICs from bridges, taps and the like by their kernel or systemd names, as Proxmox VE
+// does.
+func isNIC(name string) bool {
 	return !strings.ContainsAny(name, ".:@") && (strings.HasPrefix(name, "eth") || strings.HasPrefix(name, "en") || strings.HasPrefix(name, "ib"))
 }
 
-// guests measures the guests of this node, each for itself: a QEMU that hangs holds nobody else up.
-func (m *Collector) guests(ctx context.Context, cards map[string]network.Bytes) []measured {
+// guests samples this node's guests concurrently, so that a hung QEMU does not delay the others.
+func (m *Collector) guests(ctx context.Context, nics map[string]network.Bytes) []sample {
 	files := m.Files.Local()
-	out := make([]measured, len(files))
+	out := make([]sample, len(files))
 	var wg sync.WaitGroup
 	for i, f := range files {
-		out[i] = measured{name: GuestHistory(f.ID), labels: []string{f.ID.String(), f.Config.Name()}, kind: f.Kind()}
+		out[i] = sample{name: GuestHistory(f.ID), labels: []string{f.ID.String(), f.Config.Name()}, kind: f.Kind()}
 		if p := m.Processes.Get(f.ID); p != nil {
-			wg.Go(func() { m.measureGuest(ctx, &out[i], f, p, cards) })
+			wg.Go(func() { m.measureGuest(ctx, &out[i], f, p, nics) })
 		}
 	}
 	wg.Wait()
@@ -247,7 +250,7 @@ func (m *Collector) guests(ctx context.Context, cards map[string]network.Bytes) 
 }
 
 func (m *Collector) measureGuest(
-	ctx context.Context, x *measured, f state.Guest, p *guest.Process, cards map[string]network.Bytes,
+	ctx context.Context, x *sample, f state.Guest, p *guest.Process, nics map[string]network.Bytes,
 ) {
 	meter, ok := guest.As[guest.Meter](p)
 	if !ok {
@@ -271,20 +274,20 @@ func (m *Collector) measureGuest(
 		x.counters["diskread"], x.counters["diskwrite"] = float64(r.DiskRead), float64(r.DiskWrite)
 	}
 	for _, name := range info.HostNICs {
-		if b, ok := cards[name]; ok { // of the host's end: what it sends the guest receives
+		if b, ok := nics[name]; ok { // counters of the host side: what it sends, the guest receives
 			x.counters["netin"] += float64(b.Sent)
 			x.counters["netout"] += float64(b.Received)
 		}
 	}
 }
 
-// spaces are the storages as they answered last.
-func (m *Collector) spaces() []measured {
+// spaces returns the latest samples of the storages.
+func (m *Collector) spaces() []sample {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	var out []measured
+	var out []sample
 	for _, s := range m.space {
-		out = append(out, measured{
+		out = append(out, sample{
 			name: storageHistory(s.Storage), labels: []string{s.Storage}, up: s.Active,
 			gauges: map[string]float64{"total": float64(s.Total), "used": float64(s.Used)},
 		})
@@ -317,17 +320,17 @@ func (m *Collector) StorageHistory(storage string, f rrd.Frame, greatest bool) (
 // Forget deletes a guest's history.
 func (m *Collector) Forget(id model.VMID) { m.History.Forget(GuestHistory(id)) }
 
-// HistoryRequest has what was measured of a guest that has moved, as [history.Book.Copy] gives it.
+// HistoryRequest carries the history of a migrated guest, in the format of [history.Book.Copy].
 type HistoryRequest struct {
 	VMID    model.VMID `json:"vmid"`
 	History []byte     `json:"history"`
 }
 
-// maxHistory is three times what a guest's history has when all its steps are full.
+// maxHistory is three times the size of a full guest history.
 const maxHistory = 2 << 20
 
-// ReceiveHistory goes on with what another node has measured of a guest. Whether the guest is here is not asked, because this node may not have heard of it yet: a
-// history that nobody wants goes after a day.
+// ReceiveHistory takes over a guest's history from another node. It does not check that the guest is here, because this
+// node may not know that yet. An unused history is deleted after a day.
 func (m *Collector) ReceiveHistory(_ context.Context, _ string, r HistoryRequest) (struct{}, error) {
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID || len(r.History) > maxHistory {
 		return struct{}{}, model.Invalidf("history", "invalid metrics history (%s) for guest %s", units.FormatBytes(int64(len(r.History))), r.VMID)

@@ -29,7 +29,7 @@ import (
 	"sauh.dev/sauh/internal/testutil"
 )
 
-// meter has the node measured every ten seconds of a clock that the test sets.
+// meter samples the node every ten seconds of a fake clock.
 type meter struct {
 	*agenttest.Node
 	now  time.Time
@@ -40,7 +40,7 @@ func newMeter(n *agenttest.Node) *meter {
 	return &meter{n, time.Now().Truncate(10 * time.Second), time.Hour}
 }
 
-func (m *meter) look() {
+func (m *meter) sample() {
 	m.Member.Metrics.Look(m.T.Context(), m.now, m.boot)
 	m.now, m.boot = m.now.Add(10*time.Second), m.boot+10*time.Second
 }
@@ -51,7 +51,7 @@ func (m *meter) last(name string) map[string]float64 {
 	return rows[len(rows)-1].Values
 }
 
-// frozenGuest runs a guest whose cgroup is a directory of files, and says that it stands still.
+// frozenGuest adds a guest that is reported as frozen and whose cgroup is a plain directory.
 func (m *meter) frozenGuest(id model.VMID) (spend func(time.Duration)) {
 	dir := m.Paths.CgroupOf(id.String())
 	testutil.Must(m.T, os.MkdirAll(dir, 0o700))
@@ -71,14 +71,14 @@ func TestAGuestsProcessorTimeIsAPartOfTheTimeThatPassed(t *testing.T) {
 		spent time.Duration
 		want  any
 	}{
-		{time.Hour, nil}, // nothing to compare it with
+		{time.Hour, nil}, // no previous sample
 		{time.Hour + 5*time.Second, 0.5},
 		{time.Hour + 15*time.Second, 1.0},
-		{time.Second, nil}, // it was switched off and on
+		{time.Second, nil}, // the guest was restarted
 		{3 * time.Second, float64(float32(0.2))},
 	} {
 		spend(step.spent)
-		m.look()
+		m.sample()
 		var got any
 		if v, ok := m.last("qemu/100")["cpu"]; ok {
 			got = v
@@ -92,17 +92,17 @@ func TestAGuestsProcessorTimeIsAPartOfTheTimeThatPassed(t *testing.T) {
 func TestWhileAGuestIsOffItsHistoryHasAGap(t *testing.T) {
 	m := newMeter(agenttest.NewNode(t))
 	m.Put(model.GuestConfigKey("n1", 100), "name: web\nvirtio0: nas:100/vm-100-disk-0.raw,size=2G\n")
-	m.look()
+	m.sample()
 	if got := m.last("qemu/100"); got != nil {
 		t.Errorf("before it ran: %v", got)
 	}
 	m.frozenGuest(100)
-	m.look()
+	m.sample()
 	if got := m.last("qemu/100"); got["maxdisk"] != 2<<30 {
 		t.Errorf("while it runs: %v", got)
 	}
 	m.Member.Processes.Set(100, nil)
-	m.look()
+	m.sample()
 	if got := m.last("qemu/100"); got != nil {
 		t.Errorf("after it ended: %v", got)
 	}
@@ -110,8 +110,8 @@ func TestWhileAGuestIsOffItsHistoryHasAGap(t *testing.T) {
 
 func TestTheNodeMeasuresItself(t *testing.T) {
 	m := newMeter(agenttest.NewNode(t))
-	m.look()
-	m.look()
+	m.sample()
+	m.sample()
 	got := m.last(metrics.NodeHistory)
 	total, _, err := hostinfo.Memory()
 	testutil.Must(t, err)
@@ -134,14 +134,14 @@ func TestAStorageIsMeasuredWhileItAnswers(t *testing.T) {
 	dir := m.Storage("nas", "")
 	m.Put(state.StorageCfgKey, m.Get(state.StorageCfgKey)+"dir: gone\n\tpath "+t.TempDir()+"/gone\n\tcontent images\n")
 	m.Member.Metrics.AskStorages(t.Context())
-	m.look()
+	m.sample()
 	space, err := sys.StatFS(dir)
 	testutil.Must(t, err)
 	if got := m.last("storage/nas"); got["total"] != float64(float32(space.Total)) || got["used"] <= 0 {
 		t.Errorf("it has %v of %d", got, space.Total)
 	}
 	if got := m.last("storage/gone"); got != nil {
-		t.Errorf("one that does not answer has %v", got)
+		t.Errorf("an unreachable storage has %v", got)
 	}
 	_, err = m.Member.Metrics.StorageHistory("none", rrd.Frames()["hour"], false)
 	testutil.WantError(t, err, model.ErrNotFound, "storage 'none' does not exist")
@@ -186,7 +186,7 @@ func TestPrometheusGetsTheSynchronousJobsOfThisNode(t *testing.T) {
 	m.Put(state.ReplicationCfgKey, jobs)
 	m.Put(model.ReplicationPrefix+"100-0", `{"source":"n1","synchronous":{"status":"in-sync"}}`)
 	m.Put(model.ReplicationPrefix+"101-0", `{"source":"n1","failures":2,"synchronous":{"status":"stale","paused":true}}`)
-	m.Put(model.ReplicationPrefix+"102-0", `{"source":"n2","synchronous":{"status":"in-sync"}}`) // it has just moved
+	m.Put(model.ReplicationPrefix+"102-0", `{"source":"n2","synchronous":{"status":"in-sync"}}`) // it has just migrated
 	var got []string
 	for line := range strings.Lines(m.metrics()) {
 		rest, ok := strings.CutPrefix(strings.TrimSpace(line), "sauh_replication_")
@@ -213,7 +213,7 @@ func TestPrometheusGetsWhatWasMeasuredLast(t *testing.T) {
 	m.Put(model.GuestConfigKey("n2", 102), "name: elsewhere\n")
 	m.frozenGuest(100)(90 * time.Second)
 	m.Member.Metrics.AskStorages(t.Context())
-	m.look()
+	m.sample()
 	if _, err := sys.DefaultKSM.Read(); err == nil && !strings.Contains(m.metrics(), "\nsauh_node_merging_saved_bytes ") {
 		t.Error("nothing is told of equal memory")
 	}
@@ -244,8 +244,8 @@ func TestAGuestsDisksAreMeasured(t *testing.T) {
 	p := n.BootVM("memory: 16\nkvm: 0\n")
 	testutil.Must(t, n.Set("", "", "virtio1", "nas:0.25"))
 	m := newMeter(n)
-	m.look()
-	m.look()
+	m.sample()
+	m.sample()
 	got := m.last("qemu/100")
 	for _, name := range []string{"cpu", "diskread", "diskwrite"} {
 		if v, ok := got[name]; !ok || v < 0 {

@@ -22,7 +22,7 @@ type haCache struct {
 func (m *Collector) haStatus() api.HAStatus {
 	m.ha.mu.Lock()
 	defer m.ha.mu.Unlock()
-	if time.Since(m.ha.at) >= measurePace {
+	if time.Since(m.ha.at) >= sampleInterval {
 		m.ha.status, _ = m.HAStatus(context.Background()) // it reads only the store cache; doctor reports an error
 		m.ha.at = time.Now()
 	}

@@ -11,10 +11,10 @@ import (
 	"sauh.dev/sauh/internal/host/sys"
 )
 
-// metric is a field of a reading as Prometheus gets it.
+// metric maps a field of a sample to a Prometheus metric.
 type metric struct{ field, name, help string }
 
-// metricsOf are the metrics of a node, a guest ("qemu") or a storage, and the labels that tell one from another.
+// metricsOf returns the label names and metrics of a node, a guest ("qemu") or a storage.
 func metricsOf(kind string) (labels []string, all []metric) {
 	switch kind {
 	case "qemu":
@@ -50,14 +50,16 @@ func metricsOf(kind string) (labels []string, all []metric) {
 	}
 }
 
-// Metrics implements api.Measurements: the last reading, and what the process tells of itself, its store included.
+// Metrics implements api.Measurements. It serves the latest samples and the process's own metrics, including the
+// store's.
 func (m *Collector) Metrics() http.Handler {
 	own := prometheus.NewRegistry()
 	own.MustRegister(m)
 	return promhttp.HandlerFor(prometheus.Gatherers{own, prometheus.DefaultGatherer}, promhttp.HandlerOpts{ErrorHandling: promhttp.ContinueOnError})
 }
 
-// Describe implements prometheus.Collector. There are as many metrics as guests and storages, so none is promised.
+// Describe implements prometheus.Collector. It sends nothing, because the set of metrics depends on the guests and
+// storages.
 func (m *Collector) Describe(chan<- *prometheus.Desc) {}
 
 // Collect implements prometheus.Collector.

@@ -128,7 +128,8 @@ func (o *Provisioner) bringUp(ctx context.Context, b Blueprint, t *task.Task) er
 		return nil
 	}
 	if err := o.addHAResource(ctx, b.VMID, b.Start, t); err != nil {
-		return fmt.Errorf("add the HA resource: %w", errors.Unwrap(err)) // without the advice for a guest that stays
+		// drop the remedy, because the guest is removed
+		return fmt.Errorf("add the HA resource: %w", errors.Unwrap(err))
 	}
 	return nil
 }
@@ -140,7 +141,7 @@ func (o *Provisioner) discard(
 ) error {
 	c, what, number := o.Creator, "remove guest "+id.String(), model.VMIDPrefix+id.String()
 	if kv, err := state.Read(ctx, c.Store, number); err != nil || kv.CreateRevision != revision {
-		return err // or someone else has destroyed it
+		return err // nil if it was already destroyed
 	}
 	if _, _, err := c.mayDestroy(ctx, id, api.DestroyRequest{Force: true}); err != nil {
 		return err

@@ -33,7 +33,7 @@ type FileWriterDeps struct {
 	Storages  *storages.Service
 }
 
-// FileWriter does what somebody wants who writes the files of this node's guests.
+// FileWriter applies writes to the configuration files of this node's guests.
 type FileWriter struct{ FileWriterDeps }
 
 // NewFileWriter returns a new [FileWriter]. It starts nothing.
@@ -41,27 +41,28 @@ func NewFileWriter(d FileWriterDeps) *FileWriter {
 	return &FileWriter{FileWriterDeps: d}
 }
 
-// FileChange is one change of a guest's file.
+// FileChange is one change to a guest's configuration file.
 type FileChange struct {
 	VMID model.VMID `json:"vmid"`
 	// Kind is that of the file's directory.
 	Kind model.GuestKind `json:"-"`
-	// Data is what the file is to say, made from what it said at revision Over.
+	// Data is the new content, based on revision Over.
 	Data []byte `json:"data,omitempty"`
 	Over int64  `json:"over,omitempty"`
-	// Delete, of the file at revision Over if that is above 0, and To, the node that gets the guest, are wanted instead.
+	// Delete deletes the file instead, at revision Over if that is positive. To migrates the guest to that node
+	// instead.
 	Delete bool   `json:"delete,omitempty"`
 	To     string `json:"to,omitempty"`
 }
 
-// Change returns the revision at which it was done, 0 if nobody knows.
+// Change applies r and returns the resulting revision, or 0 if that is unknown.
 func (w *FileWriter) Change(ctx context.Context, r FileChange) (int64, error) {
 	switch f, err := w.Editor.Files.Owner(r.VMID); {
 	case err == nil && f.Kind().Type() != r.Kind.Type():
 		return 0, model.Errorf(model.ErrExists, "%s %s has that ID; its configuration file is %s", f.Kind().Noun(), f.ID,
 			f.Kind().ConfigPath(f.Node, f.ID))
 	case r.To != "":
-		return 0, w.give(ctx, r.VMID, r.To)
+		return 0, w.migrate(ctx, r.VMID, r.To)
 	case r.Delete:
 		return 0, w.delete(ctx, r.VMID, r.Over)
 	case errors.Is(err, model.ErrNotFound) && r.Over <= 0:
@@ -70,8 +71,8 @@ func (w *FileWriter) Change(ctx context.Context, r FileChange) (int64, error) {
 	return w.write(ctx, r)
 }
 
-// give moves a guest that is off to another node, as a migration does.
-func (w *FileWriter) give(ctx context.Context, id model.VMID, target string) error {
+// migrate migrates a stopped guest to another node.
+func (w *FileWriter) migrate(ctx context.Context, id model.VMID, target string) error {
 	f, err := w.Editor.Files.Readable(id)
 	if err != nil {
 		return err
@@ -97,7 +98,7 @@ func (w *FileWriter) give(ctx context.Context, id model.VMID, target string) err
 	return w.Tasks.Wait(ctx, upid)
 }
 
-// delete forgets a guest that could be destroyed; its volumes stay.
+// delete removes a guest that could be destroyed, but keeps its volumes.
 func (w *FileWriter) delete(ctx context.Context, id model.VMID, over int64) error {
 	if _, err := w.Editor.Files.Own(id); err != nil {
 		return err
@@ -120,12 +121,12 @@ func (w *FileWriter) delete(ctx context.Context, id model.VMID, over int64) erro
 	return err
 }
 
-// write changes the file of a guest that there is.
+// write replaces the configuration of an existing guest.
 func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	x, id := w.Editor, r.VMID
 	what := "write the configuration of guest " + id.String()
 	switch f, err := x.Files.Owner(id); {
-	case err != nil: // it was there when the file was opened
+	case err != nil: // it existed when the file was opened
 		return 0, state.WriteError(what, store.ErrConflict)
 	case f.Node != x.Node:
 		return 0, model.Errorf(model.ErrExists, "guest %s is on node %s; its configuration file is %s", id, f.Node, f.Kind().ConfigPath(f.Node, id))
@@ -145,11 +146,11 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	if model.KindOfKey(old.Key) == model.CT {
 		r.Data = placeAppended(old.Value, r.Data)
 	}
-	j, err := w.judge(ctx, id, old, r.Data)
+	j, err := w.checkFile(ctx, id, old, r.Data)
 	if err != nil {
 		return 0, err
 	}
-	if x.Processes.Get(id) != nil && !j.mends {
+	if x.Processes.Get(id) != nil && !j.repairs {
 		return 0, w.editRunning(ctx, id, j)
 	}
 	next := j.conf.Bytes()
@@ -158,7 +159,7 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 			return 0, err
 		}
 	}
-	if !j.mends { // a repair is never refused
+	if !j.repairs { // a repair is never refused
 		if err := x.CheckAddresses(id, j.conf); err != nil {
 			return 0, err
 		}
@@ -174,7 +175,7 @@ func (w *FileWriter) write(ctx context.Context, r FileChange) (int64, error) {
 	if err != nil || len(j.free) == 0 {
 		return rev, state.WriteError(what, err)
 	}
-	if err := x.Volumes.Free(ctx, id, j.free, w.logf(id)); err != nil { // the file is written, and names them as unused
+	if err := x.Volumes.Free(ctx, id, j.free, w.logf(id)); err != nil { // the written file lists them as unused
 		x.Log.Warn("guest configuration file was written but not fully applied", "vmid", id, "err", err)
 	}
 	return 0, nil
@@ -186,9 +187,9 @@ func (w *FileWriter) logf(id model.VMID) func(format string, args ...any) {
 	}
 }
 
-// editRunning does it as `sauh vm set` would, because the upper part of the file says what the machine has.
-// Raw LXC keys cannot be pending, so they are saved there too, and apply at the next start.
-func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, j judged) error {
+// editRunning applies the change as `sauh vm set` would, because the main section must describe the running guest. Raw
+// LXC keys cannot be pending, so they are saved in the main section and apply at the next start.
+func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, j checkedFile) error {
 	if j.untied != "" {
 		return model.Errorf(model.ErrBusy, "%s cannot be removed while container %s runs, because HA would not know "+
 			"that it still has access to the node; run `sauh ct shutdown %[2]s` first", j.untied, id)
@@ -199,7 +200,7 @@ func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, j judged) e
 			return model.Invalidf(key, "no such option; unknown options can be written only while the guest is stopped")
 		}
 	}
-	if len(e.Set)+len(e.Delete) > 0 { // or else only the order of the lines may differ
+	if len(e.Set)+len(e.Delete) > 0 { // otherwise only the order of the lines can differ
 		if err := w.Editor.EditLocked(ctx, id, e, w.logf(id)); err != nil {
 			return err
 		}
@@ -216,13 +217,13 @@ func (w *FileWriter) editRunning(ctx context.Context, id model.VMID, j judged) e
 	})
 }
 
-// judged is a guest's file that may be written.
-type judged struct {
-	conf *pveconf.Guest // as it is to be while the guest is off
-	edit api.GuestEdit  // what is new in it
-	free []string       // volumes that are to be deleted then
-	// mends: what was there could not be read, so nobody knows what is new.
-	mends bool
+// checkedFile is a configuration file that has passed validation.
+type checkedFile struct {
+	conf *pveconf.Guest // the content to store if the guest is stopped
+	edit api.GuestEdit  // the difference from the old content
+	free []string       // volumes to delete afterwards
+	// repairs is set if the old content was unreadable, so the difference is unknown.
+	repairs bool
 	// changesRaw is set if a container's lxc.* lines differ, which edit cannot express.
 	changesRaw bool
 	// untied is a raw key that prevented the container's recovery by HA and is no longer in the file, or "".
@@ -241,8 +242,9 @@ func removedRawTie(was, conf *pveconf.Guest) string {
 	return ""
 }
 
-// judge refuses what `sauh vm set` would. A file that could not be read before is not compared: whatever can be read is better.
-func (w *FileWriter) judge(ctx context.Context, id model.VMID, old store.KV, next []byte) (j judged, err error) {
+// checkFile rejects what `sauh vm set` would reject. If the old content is unreadable, the new content is not compared
+// with it.
+func (w *FileWriter) checkFile(ctx context.Context, id model.VMID, old store.KV, next []byte) (j checkedFile, err error) {
 	conf, err := pveconf.ParseAt(old.Key, next)
 	if err != nil {
 		return j, err
@@ -252,12 +254,12 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old store.KV, nex
 	}
 	was, err := pveconf.ParseAt(old.Key, old.Value)
 	if err != nil {
-		return judged{conf: conf, mends: true}, errors.Join(w.volumesFree(ctx, id, conf, pveconf.NewGuest(conf.Kind())), w.namesMachine(id, conf))
+		return checkedFile{conf: conf, repairs: true}, errors.Join(w.checkNewVolumes(ctx, id, conf, pveconf.NewGuest(conf.Kind())), w.checkKeepsActiveDisks(id, conf))
 	}
 	if !slices.EqualFunc(was.Sections(), conf.Sections(), sameSection) {
 		return j, model.Invalidf("[…]", "snapshot and pending sections cannot be edited: they must match the disks and the running guest")
 	}
-	if err := w.volumesFree(ctx, id, conf, was); err != nil {
+	if err := w.checkNewVolumes(ctx, id, conf, was); err != nil {
 		return j, err
 	}
 	e := difference(was, conf)
@@ -268,7 +270,7 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old store.KV, nex
 	}
 	known := e
 	known.Delete = slices.DeleteFunc(slices.Clone(e.Delete), func(key string) bool { return !pveconf.KeysOf(conf.Kind()).Known(key) })
-	if _, _, err := noteEdit(ctx, id, old, known); err != nil {
+	if _, _, err := stageEdit(ctx, id, old, known); err != nil {
 		return j, err
 	}
 	if err := w.Editor.Recoverable.CheckGuest(id, was, conf); err != nil {
@@ -277,7 +279,7 @@ func (w *FileWriter) judge(ctx context.Context, id model.VMID, old store.KV, nex
 	if err := w.Editor.checkSnippets(ctx, id, was, conf); err != nil {
 		return j, err
 	}
-	j = judged{conf: conf, edit: e, free: free}
+	j = checkedFile{conf: conf, edit: e, free: free}
 	if conf.Kind() == model.CT {
 		j.changesRaw = !slices.Equal(was.Container().Raw, conf.Container().Raw)
 		j.untied = removedRawTie(was, conf)
@@ -305,8 +307,9 @@ func sameSection(a, b pveconf.GuestSection) bool {
 	return a.Name == b.Name && clean(a.Text) == clean(b.Text)
 }
 
-// namesMachine refuses a file without a disk that the guest runs with: nobody would know whose it is.
-func (w *FileWriter) namesMachine(id model.VMID, conf *pveconf.Guest) error {
+// checkKeepsActiveDisks rejects a configuration that omits a disk of the running guest, because the volume would have
+// no owner.
+func (w *FileWriter) checkKeepsActiveDisks(id model.VMID, conf *pveconf.Guest) error {
 	p := w.Editor.Processes.Get(id)
 	if p == nil {
 		return nil
@@ -319,8 +322,8 @@ func (w *FileWriter) namesMachine(id model.VMID, conf *pveconf.Guest) error {
 	return nil
 }
 
-// volumesFree refuses volumes that are new in a guest's file and do not exist, or are another guest's.
-func (w *FileWriter) volumesFree(ctx context.Context, id model.VMID, conf, was *pveconf.Guest) error {
+// checkNewVolumes rejects newly referenced volumes that do not exist or that another guest uses.
+func (w *FileWriter) checkNewVolumes(ctx context.Context, id model.VMID, conf, was *pveconf.Guest) error {
 	set, err := w.Storages.Cached()
 	if err != nil {
 		return err
@@ -340,11 +343,12 @@ func (w *FileWriter) volumesFree(ctx context.Context, id model.VMID, conf, was *
 	return nil
 }
 
-// keepAsUnused gives the disks that a file names no more a name as unused[n]. To delete that name is to delete the volume, which no file does but for what cloud-init
-// reads: that is free, and would be in the way of the next such drive.
+// keepAsUnused turns the volumes that conf no longer references into unused[n] entries. Removing such an entry means
+// deleting the volume, which a file write may not do. The exception is the cloud-init volume, which would conflict with
+// the next one and is returned in free.
 func keepAsUnused(id model.VMID, conf, was *pveconf.Guest, e api.GuestEdit) (free []string, err error) {
 	had, unused := conf.Unused(), was.Unused()
-	if free, err = forgetWaiting(conf, editedKeys(e)); err != nil {
+	if free, err = revertPending(conf, editedKeys(e)); err != nil {
 		return nil, err
 	}
 	has := pending.Volumes(conf)
@@ -366,17 +370,19 @@ func keepAsUnused(id model.VMID, conf, was *pveconf.Guest, e api.GuestEdit) (fre
 	return free, nil
 }
 
-// forgetWaiting takes back what waits for keys that are edited: the next start would undo the edit, and might delete the disk that it names.
-func forgetWaiting(conf *pveconf.Guest, edited []string) (free []string, err error) {
+// revertPending reverts the pending changes of edited keys. Otherwise the next start would undo the edit, and might
+// delete the disk that it names.
+func revertPending(conf *pveconf.Guest, edited []string) (free []string, err error) {
 	waits, err := pending.Keys(conf)
 	edited = slices.DeleteFunc(edited, func(key string) bool { return !slices.Contains(waits, key) })
 	if err != nil || len(edited) == 0 {
-		return nil, err // the section stays as it was written
+		return nil, err // leave the section unchanged
 	}
 	return pending.Note(conf, pending.Edit{Revert: edited})
 }
 
-// difference is the edit that makes conf of was. Which of the volumes that the guest had are unused follows from the rest.
+// difference returns the edit that turns was into conf. It omits unused[n] entries for the guest's existing volumes,
+// which follow from the other changes.
 func difference(was, conf *pveconf.Guest) (e api.GuestEdit) {
 	had := pending.Volumes(was)
 	isUnused := func(key, _ string) bool { family, _, _ := pveconf.SplitIndex(key); return family == "unused" }
@@ -397,7 +403,7 @@ func difference(was, conf *pveconf.Guest) (e api.GuestEdit) {
 	return e
 }
 
-// complete adds what a person leaves to the API: a card's address, and the hash of a password.
+// complete fills in what the API would: missing MAC addresses and the password hash.
 func complete(d pveconf.Datacenter, conf *pveconf.Guest, e api.GuestEdit) error {
 	for key, value := range e.Set {
 		whole, err := value, error(nil)

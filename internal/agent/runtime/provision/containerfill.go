@@ -49,12 +49,12 @@ func (c *Creator) format(ctx context.Context, v newVolume, vol storage.Volume) e
 // finishNew creates the file systems, and puts each file of the template on the new volume at its path. Existing
 // volumes and bind mounts are not written to.
 func (containerPlanner) finishNew(
-	ctx context.Context, c *Creator, plan *newGuest, made []storage.Volume, logf guest.Logf,
+	ctx context.Context, c *Creator, plan *newGuest, created []storage.Volume, logf guest.Logf,
 ) error {
 	var volumes []lxc.TreeVolume
 	for _, m := range plan.Config.Container().Mounts {
 		if i := slices.IndexFunc(plan.volumes, func(v newVolume) bool { return v.key == m.Key }); i >= 0 {
-			image, err := c.imageOf(ctx, plan.volumes[i], made[i])
+			image, err := c.imageOf(ctx, plan.volumes[i], created[i])
 			if err != nil {
 				return fmt.Errorf("%s: %w", m.Key, err)
 			}

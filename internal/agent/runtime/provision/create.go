@@ -52,7 +52,7 @@ type CreatorDeps struct {
 	CheckAddresses func(model.VMID, *pveconf.Guest) error
 }
 
-// Creator makes guests and destroys them, with their volumes.
+// Creator creates and destroys guests and their volumes.
 type Creator struct{ CreatorDeps }
 
 // NewCreator returns a new [Creator]. It starts nothing.
@@ -60,7 +60,7 @@ func NewCreator(d CreatorDeps) *Creator {
 	return &Creator{CreatorDeps: d}
 }
 
-// newGuest is a configuration and the volumes that are to be made for it.
+// newGuest is a configuration and the volumes to create for it.
 type newGuest struct {
 	Config  *pveconf.Guest
 	volumes []newVolume
@@ -81,7 +81,7 @@ type newVolume struct {
 	warning   string // for the task log
 }
 
-// planGuest checks the parameters of a new guest and finds out what is to be made.
+// planGuest validates the parameters of a new guest and lists the volumes to create.
 func (c *Creator) planGuest(ctx context.Context, r api.CreateGuestRequest) (*newGuest, error) {
 	plan, err := plannerOf(kindOf(r)).planNew(ctx, c, r)
 	if err == nil {
@@ -112,11 +112,11 @@ func (v newVolume) placeholder() string {
 	return v.value(storage.Volume{ID: v.storage + ":" + name})
 }
 
-// maxGiB is where a size in bytes does not fit into 63 bits any more.
+// maxGiB is the size at which the byte count overflows an int64.
 const maxGiB = 1 << 33
 
-// planDisk understands <storage>:<GiB>[,format=…][,import-from=FILE] beside the volumes there are. old is the VM's
-// configuration so far.
+// planDisk plans a disk, which is an existing volume or <storage>:<GiB>[,format=…][,import-from=FILE]. old is the VM's
+// current configuration.
 func (c *Creator) planDisk(
 	ctx context.Context, plan *newGuest, id model.VMID, old *pveconf.Guest, key, value string,
 ) error {
@@ -186,7 +186,7 @@ func (c *Creator) planDisk(
 		}
 	}
 	if key == "efidisk0" && v.file == "" {
-		v.alloc.Size = 0                                // that of the file, whatever was asked for
+		v.alloc.Size = 0                                // use the template's size, regardless of the request
 		if _, named := v.props.Get("efitype"); !named { // a line without it means 2m, which is obsolete
 			v.props = v.props.Set("efitype", "4m")
 		}
@@ -195,7 +195,7 @@ func (c *Creator) planDisk(
 		}
 	}
 	if key == "tpmstate0" && v.file == "" {
-		v.alloc.Size = qemu.TPMStateSize // whatever was asked for
+		v.alloc.Size = qemu.TPMStateSize // regardless of the request
 		if v.alloc.Format == storage.QCOW2 {
 			v.warning = "TPM state is always raw; format=qcow2 has no effect"
 		}
@@ -210,7 +210,8 @@ func (c *Creator) planDisk(
 	return nil
 }
 
-// withSize is the value of a disk or CD that is there, with its size, which programs expect as Proxmox VE writes it. Where its storage does not tell, it is left out.
+// withSize returns the value of an existing disk or CD with its size, which clients of Proxmox VE expect. The size is
+// omitted if the storage does not report it.
 func (c *Creator) withSize(ctx context.Context, disk pveconf.Disk) string {
 	return c.sized(ctx, disk).Print(pveconf.DiskFormat())
 }
@@ -232,8 +233,8 @@ func (c *Creator) sized(ctx context.Context, disk pveconf.Disk) pveconf.Props {
 	return props
 }
 
-// importedAs is the format of a new disk on drv, "" for that of the storage. As in Proxmox VE, an image that a storage has keeps its own if nobody says another, and a file
-// of the node does not.
+// importedAs returns the format of a new disk on drv, or "" for the storage's default. As in Proxmox VE, an image
+// imported from a storage keeps its format by default, and one imported from a host path does not.
 func importedAs(drv storage.Driver, d pveconf.Disk) storage.Format {
 	if d.Key == "tpmstate0" && d.Format == "" {
 		return storage.Raw
@@ -248,7 +249,7 @@ func holdsFormat(drv storage.Driver, f storage.Format) bool {
 	return (f == storage.Raw || f == storage.QCOW2) && storage.FormatOn(drv, f) == f
 }
 
-// firmwareVariables is the file that a new efidisk0 is a copy of.
+// firmwareVariables returns the template file for a new efidisk0.
 func firmwareVariables(value string) (string, error) {
 	d, err := pveconf.ParseEFIDisk(value)
 	if err != nil {
@@ -264,8 +265,8 @@ func firmwareVariables(value string) (string, error) {
 	return file, nil
 }
 
-// value is the disk's value in the configuration when its volume was made. As in Proxmox VE, an empty one has the size there that it was asked to have, in whole
-// KiB: programs compare the two. What its storage made may be a little larger.
+// value returns the configuration value for the created volume. As in Proxmox VE, an empty volume is listed with the
+// requested size, rounded up to KiB, because clients compare the two. The actual volume may be slightly larger.
 func (v newVolume) value(vol storage.Volume) string {
 	size := vol.Size
 	if v.file == "" {
@@ -299,22 +300,22 @@ func (c *Creator) create(ctx context.Context, id model.VMID, plan *newGuest, t *
 			return err
 		}
 	}
-	if err := plannerOf(plan.Config.Kind()).finishNew(ctx, c, plan, batch.made, t.Logf); err != nil {
+	if err := plannerOf(plan.Config.Kind()).finishNew(ctx, c, plan, batch.created, t.Logf); err != nil {
 		return err
 	}
-	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has its volumes
+	ctx = context.WithoutCancel(ctx) // a cancellation now would leave the commit's outcome unknown
 	g := state.NewGuest{Node: c.Node, ID: id, Kind: plan.Config.Kind(), File: plan.Config.Bytes(), Pool: plan.pool}
 	unknown, err := g.Commit(ctx, c.Store)
 	if unknown {
-		return c.createdAfterAll(ctx, g, batch.made, t)
+		return c.resolveCommit(ctx, g, batch.created, t)
 	}
 	return err
 }
 
-// createdAfterAll finds out whether a transaction whose answer was lost was committed, and repeats it if not: at most
+// resolveCommit determines whether a transaction whose response was lost was committed, and repeats it if not; at most
 // one attempt can succeed. While the outcome is unknown, the volumes are kept, because a late commit is possible and a
 // guest without its disks is worse than a volume without a guest.
-func (c *Creator) createdAfterAll(ctx context.Context, g state.NewGuest, made []storage.Volume, t *task.Task) error {
+func (c *Creator) resolveCommit(ctx context.Context, g state.NewGuest, created []storage.Volume, t *task.Task) error {
 	id := g.ID
 	for attempt := 1; ; attempt++ {
 		var kv store.KV
@@ -332,7 +333,7 @@ func (c *Creator) createdAfterAll(ctx context.Context, g state.NewGuest, made []
 			return nil
 		}
 	}
-	for _, v := range made {
+	for _, v := range created {
 		t.Logf("WARN: keeping volume %s until it is known whether guest %s was created", v.ID, id)
 	}
 	return &keepVolumes{state.WriteError("create guest "+id.String(), store.ErrNoQuorum)}

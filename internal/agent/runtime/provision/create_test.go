@@ -107,7 +107,7 @@ func TestWhoSeesTheEndOfATaskFindsWhatItDid(t *testing.T) {
 	for range 20 {
 		testutil.Must(t, n.Run(n.Member.Backend.Guests.Create(t.Context(), api.CreateGuestRequest{VMID: 100})))
 		if all := list(t.Context()); len(all) != 1 {
-			t.Fatalf("after it was made the guests are %v", all)
+			t.Fatalf("after the creation the guests are %v", all)
 		}
 		testutil.Must(t, n.Run(n.Member.Backend.Guests.Destroy(t.Context(), 100, api.DestroyRequest{})))
 		if all := list(t.Context()); len(all) != 0 {
@@ -165,7 +165,7 @@ func TestMalformedValuesOfANewGuestNameTheirKeyAndMakeNothing(t *testing.T) {
 	}
 }
 
-// Some clients always name a network card to boot from, and give it later or never.
+// Some clients always list a NIC in the boot order, and add it later or never.
 func TestWhatANewGuestBootsFromMayComeLater(t *testing.T) {
 	n := agenttest.NewNode(t)
 	testutil.Must(t, n.Create(100, "boot", "order=net0", "tags", ""))
@@ -190,8 +190,8 @@ func TestAGuestWithUEFIGetsADiskForTheVariablesOfItsFirmware(t *testing.T) {
 	testutil.Must(t, err)
 	path, _, err := d.File(t.Context(), "nas:100/vm-100-disk-0.raw")
 	testutil.Must(t, err)
-	if made, err := os.ReadFile(path); err != nil || !bytes.Equal(made, template) {
-		t.Errorf("the variables are %d bytes that are not those of the firmware (%v)", len(made), err)
+	if created, err := os.ReadFile(path); err != nil || !bytes.Equal(created, template) {
+		t.Errorf("the variables are %d bytes that are not those of the firmware (%v)", len(created), err)
 	}
 }
 
@@ -286,11 +286,11 @@ func TestNothingIsCreatedWithoutAQuorum(t *testing.T) {
 		t.Error(err)
 	}
 	if vols := n.Volumes("nas"); len(vols) > 0 {
-		t.Errorf("volumes were made: %v", vols)
+		t.Errorf("volumes were created: %v", vols)
 	}
 }
 
-// Another node has taken the id a moment ago, so this one cannot see it yet.
+// Another node has just taken the ID, and this node's cache does not show that yet.
 func TestTheVolumesGoAgainWhenTheIdIsLostToAnotherNode(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "")
@@ -328,7 +328,7 @@ func TestTheVolumesGoAgainWhenTheTaskIsStopped(t *testing.T) {
 	}
 }
 
-// No quorum may mean that the guest was created all the same, now or a little later: its disks must not be gone then.
+// After a quorum error the guest may still be created, so its disks must be kept.
 func TestVolumesAreKeptWhileItIsNotKnownWhetherTheGuestWasCreated(t *testing.T) {
 	for _, committed := range []bool{true, false} {
 		t.Run(fmt.Sprintf("committed %t", committed), func(t *testing.T) {
@@ -363,7 +363,7 @@ func TestACardWithoutAnAddressGetsOneOfItsOwn(t *testing.T) {
 		seen[got] = true
 	}
 	if len(seen) < 99 {
-		t.Errorf("of 100 cards %d have an address of their own", len(seen))
+		t.Errorf("%d of 100 NICs have a unique address", len(seen))
 	}
 	for _, value := range []string{"virtio=02:00:00:00:00:01,bridge=vmbr0", "model=e1000,macaddr=02:00:00:00:00:01"} {
 		if got, err := provision.WithMAC(pveconf.Datacenter{}, "net0", value); got != value || err != nil {
@@ -453,7 +453,7 @@ func TestDestroyRefusesWhatIsInUse(t *testing.T) {
 	}
 }
 
-// Its volume is another guest's disk, too, as its file says or as it runs.
+// Another guest uses the volume, according to its configuration or its running process.
 func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
@@ -473,7 +473,7 @@ func TestDestroyLeavesNothingHalfDoneWhenAnotherGuestHasTheVolume(t *testing.T) 
 	testutil.Must(t, err)
 	f, err := os.OpenFile(path, os.O_RDWR, 0)
 	testutil.Must(t, err)
-	testutil.Must(t, sys.TryLockRange(f, 100, 200)) // as a QEMU of which nobody knows does
+	testutil.Must(t, sys.TryLockRange(f, 100, 200)) // like an unknown QEMU process
 	testutil.WantError(t, n.DestroyGuest(100), model.ErrBusy, "volume nas:100/vm-100-disk-0.qcow2 is in use: stop the guest or the program that has it open")
 	stays()
 	testutil.Must(t, f.Close())
@@ -500,7 +500,7 @@ func TestDestroyNamesTheVolumesThatStay(t *testing.T) {
 	}
 }
 
-// Between the first look and the lock the guest was started, or became an HA resource or protected from removal.
+// Between the first check and the lock, the guest was started, became an HA resource or got the protection option.
 func TestDestroyLooksAgainUnderTheLock(t *testing.T) {
 	n := agenttest.NewNode(t)
 	key := model.GuestConfigKey("n1", 100)
@@ -562,7 +562,7 @@ func TestDestroyDeletesTheGuestsOwnVolumesAlone(t *testing.T) {
 	testutil.Must(t, n.Create(100)) // the id is free again
 }
 
-// Whether anything can run guests is known some seconds after an agent's start, and QEMU may not be installed at all.
+// The accelerator is known only some seconds after an agent's start, and QEMU may not be installed at all.
 func TestAGuestIsPlannedWhereNoneCanRunYet(t *testing.T) {
 	for version, want := range map[string]string{"10.0.13": "creation-qemu=10.0.13,ctime=", "": "ctime="} {
 		c := provision.NewCreator(provision.CreatorDeps{

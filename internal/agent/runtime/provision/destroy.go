@@ -21,7 +21,8 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// mayDestroy refuses to destroy a guest that runs, is an HA resource and not to be purged, is protected from it, or has a volume that another guest has, too.
+// mayDestroy returns an error if the guest is running (without Force), is an HA resource (without Purge), has the
+// protection option, is locked, or shares a volume with another guest.
 func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRequest) (guest.Ownership, *pveconf.Guest, error) {
 	if err := c.Processes.Unknown(id); err != nil {
 		return guest.Ownership{}, nil, err
@@ -58,7 +59,7 @@ func (c *Creator) mayDestroy(ctx context.Context, id model.VMID, r api.DestroyRe
 			continue
 		}
 		if err := c.checkUnused(ctx, volume); errors.Is(err, storage.ErrInUse) {
-			return o, nil, err // any other error is the volume's own, and must not keep a guest for ever
+			return o, nil, err // other errors concern only the volume, and must not make the guest undeletable
 		}
 	}
 	return o, conf, nil
@@ -79,8 +80,8 @@ func (c *Creator) checkUnused(ctx context.Context, volume string) error {
 	return checker.CheckUnused(ctx, volume)
 }
 
-// Forget deletes a guest's file and what else says that there is the guest, and returns what the file said. Its volumes stay. also are
-// more keys that go with it. The caller holds the guest's lock.
+// Forget deletes a guest's configuration, its other records and the keys in also, and returns the configuration. It
+// keeps the volumes. The caller holds the guest's lock.
 func (c *Creator) Forget(ctx context.Context, id model.VMID, also ...string) (*pveconf.Guest, error) {
 	return c.forget(ctx, id, false, also...)
 }
@@ -103,11 +104,12 @@ func retryConflicts(transact func() error) (err error) {
 	return err
 }
 
-// checkRemoval is mayDestroy, and returns the conditions under which its answer holds.
+// checkRemoval calls mayDestroy, and returns the transaction conditions under which the result stays valid.
 func (c *Creator) checkRemoval(
 	ctx context.Context, id model.VMID, skipLock bool,
 ) (guest.Ownership, *pveconf.Guest, []store.Cond, error) {
-	resources, err := state.Read(ctx, c.Store, state.HAResourcesKey) // first: the guest is none in this file, or the transaction fails
+	// read first, so that the transaction fails if the guest is added later
+	resources, err := state.Read(ctx, c.Store, state.HAResourcesKey)
 	if err != nil {
 		return guest.Ownership{}, nil, nil, state.WriteError("destroy guest "+id.String(), err)
 	}
@@ -157,7 +159,8 @@ func (c *Creator) forgetOnce(ctx context.Context, id model.VMID, skipLock bool, 
 	return conf, state.WriteError("destroy guest "+id.String(), err)
 }
 
-// forgetFailovers deletes what says that a guest is yet to go on from copies: the next one of its number is not.
+// forgetFailovers deletes the guest's pending failover records, so that they do not apply to a later guest with the
+// same ID.
 func forgetFailovers(ctx context.Context, st store.Store, id model.VMID, txn *store.Txn) error {
 	kvs, _, err := st.List(ctx, model.FailoverPrefix+id.String()+"/", store.Linearizable)
 	if err != nil {
@@ -187,14 +190,14 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 			errs = append(errs, fmt.Errorf("guest %s was destroyed, but its volume %s could not be deleted (%w); delete it with `sauh storage free %s`", id, volume, err, volume))
 		}
 	}
-	for _, l := range state.LeftLines(c.Storages.Mirror.Snapshot(), id) { // searchLeft finds those of this node
+	for _, l := range state.LeftLines(c.Storages.Mirror.Snapshot(), id) { // scanUnreferenced finds those of this node
 		name, _ := state.VolumeStorage(l.Volume())
 		if l.Node != c.Node && state.OwnsVolume(id, l.Volume()) && !c.Storages.Shared(name) {
 			t.Logf("WARN: keeping volume %s, which a recovery left on node %s; delete it with `sauh storage free %[1]s "+
 				"--node %[2]s`", l.Volume(), l.Node)
 		}
 	}
-	errs = append(errs, c.searchLeft(ctx, id, r.Lost, t))
+	errs = append(errs, c.scanUnreferenced(ctx, id, r.Lost, t))
 	if err = ctx.Err(); err == nil {
 		_, err = c.forget(ctx, id, true, state.GuestFirewallKey(id))
 	}
@@ -204,11 +207,11 @@ func (c *Creator) destroy(ctx context.Context, id model.VMID, r api.DestroyReque
 	return errors.Join(append(errs, dropRecord(c.DestroyDir, id))...)
 }
 
-// searchLeft names the volumes made for a guest that its file did not name, or deletes them.
-func (c *Creator) searchLeft(ctx context.Context, id model.VMID, remove bool, t *task.Task) error {
+// scanUnreferenced reports or deletes a guest's volumes that its configuration did not reference.
+func (c *Creator) scanUnreferenced(ctx context.Context, id model.VMID, remove bool, t *task.Task) error {
 	set, err := c.Storages.Cached()
 	if err != nil {
-		return nil //nolint:nilerr // nothing is lost by not knowing
+		return nil //nolint:nilerr // the scan is best effort
 	}
 	var errs []error
 	for _, s := range set.All {
@@ -239,7 +242,8 @@ func (c *Creator) searchLeft(ctx context.Context, id model.VMID, remove bool, t 
 	return errors.Join(errs...)
 }
 
-// ownVolumes lists the volumes in a configuration, those of snapshots, waiting and detached ones included, that were made for the guest itself.
+// ownVolumes lists the volumes that the guest owns in a configuration, including those of snapshots, pending changes
+// and unused disks.
 func ownVolumes(id model.VMID, conf *pveconf.Guest) []string {
 	all := append(pending.Volumes(conf), conf.KeptVolumes()...)
 	slices.Sort(all)

@@ -36,9 +36,9 @@ type EditorDeps struct {
 	Storages  *storages.Service
 	Volumes   *guest.Volumes
 	Hotplug   *qemuvm.Hotplug
-	// ApplyToContainer gives a running container the pending values of keys, and returns the keys that it took.
+	// ApplyToContainer applies the pending values of keys to a running container, and returns the applied keys.
 	ApplyToContainer func(ctx context.Context, id model.VMID, conf *pveconf.Guest, keys []string) ([]string, error)
-	// Resources say which guests are HA's.
+	// Resources identifies the HA-managed guests.
 	Resources *guest.Resources
 	// CheckAddresses refuses a configuration whose NICs cannot have their addresses in a guest network.
 	CheckAddresses func(model.VMID, *pveconf.Guest) error
@@ -46,8 +46,8 @@ type EditorDeps struct {
 	Recoverable *recoverable.Checker
 }
 
-// Editor changes the configurations of this node's guests; it implements api.GuestEdits. The order of its steps, and what each
-// crash in between leaves, stands in internal/core/pending/DESIGN.md.
+// Editor changes the configurations of this node's guests. It implements api.GuestEdits.
+// internal/core/pending/DESIGN.md describes the order of its steps and the recovery from a crash between them.
 type Editor struct{ EditorDeps }
 
 // NewEditor returns a new [Editor]. It starts nothing.
@@ -70,7 +70,7 @@ func (x *Editor) EditGuest(ctx context.Context, id model.VMID, e api.GuestEdit) 
 	})
 }
 
-// BeginEdit implements api.GuestEdits. What is wrong with the edit itself is said at once.
+// BeginEdit implements api.GuestEdits. It validates the edit before it starts the task.
 func (x *Editor) BeginEdit(ctx context.Context, id model.VMID, e api.GuestEdit) (string, error) {
 	if _, err := x.Files.Own(id); err != nil {
 		return "", err
@@ -83,7 +83,7 @@ func (x *Editor) BeginEdit(ctx context.Context, id model.VMID, e api.GuestEdit) 
 	})
 }
 
-// EditLocked does it all; the caller holds the guest's lock.
+// EditLocked validates and applies an edit. The caller holds the guest's lock.
 func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit, logf func(string, ...any)) error {
 	next, volumes, err := x.plan(ctx, id, e)
 	if err != nil {
@@ -106,12 +106,12 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 		batch.end(ctx, err)
 		return err
 	}
-	made := batch.made
-	ctx = context.WithoutCancel(ctx) // who gives up now could not tell whether the guest has the volumes
+	created := batch.created
+	ctx = context.WithoutCancel(ctx) // a cancellation now would leave the commit's outcome unknown
 	running := x.Processes.Get(id) != nil || x.Processes.Unknown(id) != nil
 	var free []string
 	err = state.EditFile(ctx, x.Store, "update guest "+id.String(), file.Key, func(old []byte) ([]byte, error) {
-		conf, asked, err := noteEdit(ctx, id, store.KV{Key: file.Key, Value: old}, e)
+		conf, asked, err := stageEdit(ctx, id, store.KV{Key: file.Key, Value: old}, e)
 		if err != nil {
 			return nil, err
 		}
@@ -121,21 +121,21 @@ func (x *Editor) EditLocked(ctx context.Context, id model.VMID, e api.GuestEdit,
 		}
 		return conf.Bytes(), err
 	})
-	if errors.Is(err, model.ErrNoQuorum) && len(made) > 0 { // it may have been written
-		err = &keepVolumes{fmt.Errorf("%w; volume %s is kept until it is known whether the guest has it", err, made[0].ID)}
+	if errors.Is(err, model.ErrNoQuorum) && len(created) > 0 { // it may have been written
+		err = &keepVolumes{fmt.Errorf("%w; volume %s is kept until it is known whether the guest has it", err, created[0].ID)}
 	}
 	if batch.end(ctx, err); err != nil {
 		return err
 	}
 	if running {
 		var more []string
-		more, err = plannerOf(model.KindOfKey(file.Key)).applyLive(ctx, x, id, e, made, logf)
+		more, err = plannerOf(model.KindOfKey(file.Key)).applyLive(ctx, x, id, e, created, logf)
 		free = append(free, more...)
 	}
 	return api.Applied(errors.Join(err, x.Volumes.Free(ctx, id, free, logf)))
 }
 
-// editedKeys are those of which an edit says something about the machine.
+// editedKeys returns the canonical keys that an edit sets or deletes.
 func editedKeys(e api.GuestEdit) []string {
 	keys := make([]string, 0, len(e.Set)+len(e.Delete))
 	for key := range e.Set {
@@ -147,10 +147,10 @@ func editedKeys(e api.GuestEdit) []string {
 	return keys
 }
 
-// orphans are the volumes that were made for a change which was not to be.
-func (x *Editor) orphans(ctx context.Context, id model.VMID, made []storage.Volume) (ids []string) {
+// orphans returns the new volumes that the configuration does not use, because their change was rejected.
+func (x *Editor) orphans(ctx context.Context, id model.VMID, created []storage.Volume) (ids []string) {
 	conf, err := state.ReadGuest(ctx, x.Store, x.Node, id)
-	for _, v := range made {
+	for _, v := range created {
 		if err == nil && pending.UsedBy(conf, v.ID) == "" {
 			ids = append(ids, v.ID)
 		}
@@ -158,8 +158,9 @@ func (x *Editor) orphans(ctx context.Context, id model.VMID, made []storage.Volu
 	return ids
 }
 
-// noteEdit checks an edit against a guest's file and writes it there as what waits. free are volumes to be deleted.
-func noteEdit(ctx context.Context, id model.VMID, file store.KV, e api.GuestEdit) (conf *pveconf.Guest, free []string, err error) {
+// stageEdit validates an edit, and returns the configuration with the edit as pending changes. free lists the volumes
+// to delete.
+func stageEdit(ctx context.Context, id model.VMID, file store.KV, e api.GuestEdit) (conf *pveconf.Guest, free []string, err error) {
 	if err := pveconf.CheckDigest(file.Value, e.Digest); err != nil {
 		return nil, nil, err
 	}
@@ -184,9 +185,9 @@ func noteEdit(ctx context.Context, id model.VMID, file store.KV, e api.GuestEdit
 	return conf, free, refuseValues(ctx, next, e.Set)
 }
 
-// plan finds out which volumes an edit asks for, and refuses what can be refused before one is made. A card of the edit without an
-// address gets one, and keys get the name that files have. It also returns the configuration after the edit, with stand-ins
-// for those volumes.
+// plan validates an edit as far as possible before any volume is created. It canonicalizes the keys of e and adds
+// missing MAC addresses. It returns the resulting configuration, with placeholders for new volumes, and the volumes to
+// create.
 func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pveconf.Guest, []newVolume, error) {
 	kv, err := state.ReadGuestFile(ctx, x.Store, x.Node, id)
 	if err != nil {
@@ -206,7 +207,7 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pve
 	for _, v := range volumes {
 		dry.Set[v.key] = rules.standIn(v)
 	}
-	next, _, err := noteEdit(ctx, id, kv, dry)
+	next, _, err := stageEdit(ctx, id, kv, dry)
 	if err == nil {
 		err = x.checkRecoverable(id, old, next, volumes)
 	}
@@ -222,8 +223,8 @@ func (x *Editor) plan(ctx context.Context, id model.VMID, e api.GuestEdit) (*pve
 	return next, volumes, err
 }
 
-// checkRecoverable refuses a change from old to next, which has stand-ins for new volumes, if it takes away a guest's
-// protection by HA.
+// checkRecoverable rejects a change from old to next after which HA could not recover the guest. next has placeholders
+// for new volumes.
 func (x *Editor) checkRecoverable(id model.VMID, old, next *pveconf.Guest, volumes []newVolume) error {
 	changes, err := next.Pending()
 	if err != nil {
@@ -239,10 +240,9 @@ func (x *Editor) checkRecoverable(id model.VMID, old, next *pveconf.Guest, volum
 	return x.Recoverable.CheckGuest(id, old, next)
 }
 
-// asKept gives keys and values the one spelling that files have, generates a requested vmgenid, and
-// refuses invalid SSH keys.
-func asKept(d pveconf.Datacenter, set map[string]string) error {
-	if err := oneNameEach(set); err != nil {
+// normalize canonicalizes keys and values, generates a requested vmgenid, and rejects invalid SSH keys.
+func normalize(d pveconf.Datacenter, set map[string]string) error {
+	if err := resolveAliases(set); err != nil {
 		return err
 	}
 	for key, value := range set {
@@ -260,8 +260,9 @@ func asKept(d pveconf.Datacenter, set map[string]string) error {
 	return err
 }
 
-// oneNameEach gives keys that have two names, as cdrom is ide2, the one that files have: what is asked of a key must be asked of each name. An image for cdrom need not say that it is one.
-func oneNameEach(set map[string]string) error {
+// resolveAliases replaces alias keys, such as cdrom for ide2, with their canonical names, so that later checks apply to
+// both. For cdrom it also adds media=cdrom.
+func resolveAliases(set map[string]string) error {
 	for _, key := range slices.Collect(maps.Keys(set)) {
 		name := pveconf.Canonical(key)
 		if name == key {
@@ -278,13 +279,14 @@ func oneNameEach(set map[string]string) error {
 	return nil
 }
 
-// names reports whether the value of a disk is a volume that the guest's file names already: its storage need not answer then.
-func names(conf *pveconf.Guest, value string) bool {
+// hasVolume reports whether conf already references the volume in a disk value. Its storage then need not respond.
+func hasVolume(conf *pveconf.Guest, value string) bool {
 	d, err := pveconf.ParseDisk("scsi0", value)
 	return err == nil && slices.Contains(pending.Volumes(conf), d.Volume)
 }
 
-// keepSize is the value of a disk with the size that the guest's file has for its volume, else its storage, if the value names none: clients that change an option leave it out, and read it back.
+// keepSize adds a missing size to a disk value, from the configuration or else from the storage. Clients omit the size
+// when they change an option, but expect to read it back.
 func (x *Editor) keepSize(ctx context.Context, conf *pveconf.Guest, key, value string) string {
 	d, err := pveconf.ParseDisk(key, value)
 	if err != nil || d.Size != 0 {

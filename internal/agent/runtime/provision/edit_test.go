@@ -34,7 +34,8 @@ func TestADiskOfAGuestThatExistsGetsANewVolume(t *testing.T) {
 	if got := n.Get(key); got != "memory: 64\nvirtio0: nas:100/vm-100-disk-0.qcow2,discard=on,size=256M\n" {
 		t.Errorf("the file is\n%s", got)
 	}
-	testutil.Must(t, n.Set("", "", "virtio0", "nas:100/vm-100-disk-0.qcow2,backup=0")) // as clients do that change an option
+	// as clients do when they change an option
+	testutil.Must(t, n.Set("", "", "virtio0", "nas:100/vm-100-disk-0.qcow2,backup=0"))
 	if got := n.GuestConfig(100)["virtio0"]; got != "nas:100/vm-100-disk-0.qcow2,backup=0,size=256M" {
 		t.Errorf("the disk is now %s", got)
 	}
@@ -128,7 +129,7 @@ func TestAStartAppliesWhatWaitsBeforeTheMachineIsMade(t *testing.T) {
 	n.Put(key, "memory: 32\nunused3: "+n.Allocate("nas", 100)+"\n\n[PENDING]\nmemory: 64\nnet0: virtio=BC:24:11:00:00:01,bridge=nowhere\n")
 	before := n.Get(key)
 	if err := n.Start(100); err == nil || !strings.Contains(err.Error(), "nowhere") || n.Get(key) != before {
-		t.Errorf("with a card that cannot be: %v\n%s", err, n.Get(key))
+		t.Errorf("with an invalid NIC: %v\n%s", err, n.Get(key))
 	}
 	n.Put(key, "memory: 32\nvirtio0: "+n.Allocate("nas", 100)+"\nvirtio1: "+n.Allocate("nas", 100)+"\n\n[PENDING]\ndelete: !virtio0,virtio1\nmemory: 64\n")
 	d.Take()
@@ -171,7 +172,7 @@ func TestANewVolumeIsInTheFileThoughWhoeverAskedHasLeft(t *testing.T) {
 	}
 }
 
-// A busy node hears a little later of what it has written.
+// The store cache of a busy node lags behind its own writes.
 func TestWhoeverIsToldOfAChangeFindsIt(t *testing.T) {
 	c := mem.New()
 	st := agenttest.NewStore(c)
@@ -260,7 +261,7 @@ func TestAGenerationIDIsMadeForWhoAsksForOne(t *testing.T) {
 	n := agenttest.NewNode(t)
 	testutil.Must(t, n.Create(100, "vmgenid", "0"))
 	if got := n.GuestConfig(100)["vmgenid"]; got != "0" {
-		t.Errorf("who wants none has %s", got)
+		t.Errorf("a guest that disabled it has %s", got)
 	}
 	testutil.Must(t, n.Set("", "", "vmgenid", "1"))
 	testutil.Must(t, n.Create(101, "vmgenid", "1"))

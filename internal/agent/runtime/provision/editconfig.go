@@ -22,7 +22,8 @@ func diskAt(conf *pveconf.Guest, key string) (pveconf.Disk, bool) {
 	return pveconf.Disk{}, false
 }
 
-// attach refuses a volume that the guest has as another disk already, and takes one that it has now from those that are unused.
+// attach removes the volume of disk key from the unused disks. It fails if the volume is already attached as another
+// disk.
 func attach(conf *pveconf.Guest, key string) error {
 	disk, ok := diskAt(conf, key)
 	if !ok || disk.Volume == "none" {
@@ -41,7 +42,7 @@ func attach(conf *pveconf.Guest, key string) error {
 	return nil
 }
 
-// addMAC gives a network card without an address one with the cluster's prefix.
+// addMAC adds a random MAC address with the cluster's prefix to a NIC that has none.
 func addMAC(d pveconf.Datacenter, key, value string) (string, error) {
 	n, err := pveconf.ParseNet(key, value)
 	if err != nil || n.MAC != "" {

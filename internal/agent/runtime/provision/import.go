@@ -35,7 +35,7 @@ type ImporterDeps struct {
 	Quotas   *quotas.Service
 }
 
-// Importer takes over guests whose files and disks are there already; it implements api.GuestImport.
+// Importer adopts guests whose configuration files and disks already exist. It implements api.GuestImport.
 type Importer struct{ ImporterDeps }
 
 // NewImporter returns a new [Importer]. It starts nothing.

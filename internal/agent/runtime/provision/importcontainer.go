@@ -210,8 +210,8 @@ func readSuperblock(file string) (superblock, error) {
 	return superblock{valid: valid, mounted: features&needsRecovery != 0, bytes: blocks << (10 + shift)}, nil
 }
 
-// rehearse is skipped where the checks of a start cannot pass: they need the root volume, and refuse a template.
-func (containerPlanner) rehearse(ctx context.Context, p *importPlan, next *pveconf.Guest) error {
+// dryRun is skipped where the checks of a start cannot pass: they need the root volume, and refuse a template.
+func (containerPlanner) dryRun(ctx context.Context, p *importPlan, next *pveconf.Guest) error {
 	if next.Template() || slices.Contains(p.broken, "rootfs") {
 		return nil
 	}

@@ -47,7 +47,7 @@ func (p *importPlan) checkSnapshots(ctx context.Context) {
 	}
 }
 
-// restorable says why a rollback would be refused. inventory remembers the snapshots of volumes.
+// restorable returns an error if a rollback to s would fail. inventory caches the snapshots of volumes.
 func (p *importPlan) restorable(ctx context.Context, s pveconf.Snapshot, inventory map[string][]string) error {
 	if s.State != "" {
 		return fmt.Errorf("it is unfinished (snapstate: %s); let its task finish or run `%s delsnapshot %s %s --force` in "+
@@ -109,7 +109,7 @@ func (p *importPlan) checkSnapshot(ctx context.Context, s pveconf.Snapshot, refe
 	}
 }
 
-// repairTree removes the parents that do not exist, or that lead in a circle.
+// repairTree removes parent references that are dangling or form a cycle.
 func (p *importPlan) repairTree() {
 	all, _ := p.conf.Snapshots() // parse has read them
 	parents := map[string]string{}

@@ -17,7 +17,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// keepHardware writes down what Proxmox VE chooses for a guest and Sauh would choose differently.
+// keepHardware pins the Proxmox VE defaults that differ from Sauh's.
 func (p *importPlan) keepHardware(ctx context.Context) {
 	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" {
 		p.refuse("arch: %s guests are not supported; Sauh runs only x86_64 guests", arch)
@@ -53,7 +53,7 @@ func (p *importPlan) keepHardware(ctx context.Context) {
 	}
 }
 
-// checkSettings names what has no effect beside the guest's other settings, on this node or in this cluster.
+// checkSettings reports options that have no effect with the guest's other options, on this node or in this cluster.
 func (p *importPlan) checkSettings() {
 	for _, unmet := range pveconf.Unmet(p.conf) {
 		if unmet.What == "efidisk0: pre-enrolled-keys" { // Proxmox VE has Secure Boot on i440fx too
@@ -114,7 +114,7 @@ func (g *Importer) pinImported(ctx context.Context, conf *pveconf.Guest) (former
 // checkStart reports what a start on this node would refuse or leave out. A template does not start, so that is only
 // a note about its clones.
 func (p *importPlan) checkStart(ctx context.Context) {
-	switch err := p.rehearse(ctx); {
+	switch err := p.dryRun(ctx); {
 	case err == nil:
 	case p.conf.Template():
 		p.note("clones cannot start on this node: %v", err)
@@ -123,15 +123,15 @@ func (p *importPlan) checkStart(ctx context.Context) {
 	}
 }
 
-func (p *importPlan) rehearse(ctx context.Context) error {
+func (p *importPlan) dryRun(ctx context.Context) error {
 	next := p.conf.Clone()
 	if _, err := state.ApplyPending(p.id, next); err != nil {
 		return err
 	}
-	return p.rules().rehearse(ctx, p, next)
+	return p.rules().dryRun(ctx, p, next)
 }
 
-func (vmPlanner) rehearse(ctx context.Context, p *importPlan, next *pveconf.Guest) error {
+func (vmPlanner) dryRun(ctx context.Context, p *importPlan, next *pveconf.Guest) error {
 	if arch, set := p.conf.Get("arch"); set && arch != "x86_64" { // already reported
 		return nil
 	}

@@ -19,7 +19,7 @@ func (vmPlanner) adapt(ctx context.Context, p *importPlan) {
 	p.keepHardware(ctx)
 }
 
-// checkStorage has nothing to add to the rehearsal of a start.
+// checkStorage has nothing to add to the dry run of a start.
 func (vmPlanner) checkStorage(*importPlan, pveimport.Reference, string) error { return nil }
 
 // checkContent accepts everything: only the guest knows what its disks should contain.

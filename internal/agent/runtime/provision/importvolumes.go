@@ -71,12 +71,12 @@ func (p *importPlan) hasCloudInit() bool {
 	})
 }
 
-// isAbsent tells a volume that the guest cannot have from a storage that cannot answer now.
+// isAbsent distinguishes a missing or unusable volume from a temporarily unresponsive storage.
 func isAbsent(err error) bool {
 	return errors.Is(err, model.ErrNotFound) || errors.Is(err, model.ErrInvalid)
 }
 
-// reachable says why the guest could not use what a reference names.
+// reachable returns an error if the guest could not use the target of a reference.
 func (p *importPlan) reachable(ctx context.Context, r pveimport.Reference) error {
 	name, isVolume := state.VolumeStorage(r.Volume)
 	switch {
@@ -143,7 +143,7 @@ func (p *importPlan) userOf(volume string) string {
 	return ""
 }
 
-// checkDisk says why a volume cannot be the complete copy of the guest's disk.
+// checkDisk returns an error if a volume cannot be a complete copy of the guest's disk.
 func (p *importPlan) checkDisk(ctx context.Context, r pveimport.Reference) error {
 	d, err := p.drive(r)
 	if err != nil {

@@ -22,7 +22,7 @@ type newVolumesRecord struct {
 	// Storages may have incomplete images of the guest.
 	Storages []string `json:"storages"`
 	Volumes  []string `json:"volumes,omitempty"`
-	// Identities tell the volumes from later ones of the same names. A volume without one is never deleted.
+	// Identities distinguish the volumes from later ones with the same names. A volume without one is never deleted.
 	Identities map[string]string `json:"identities,omitempty"`
 	// Generation identifies the store's history. A recovered store may lack a transaction that was committed.
 	Generation string `json:"generation"`
@@ -51,7 +51,7 @@ type volumeBatch struct {
 	c       *Creator
 	id      model.VMID
 	release func()
-	made    []storage.Volume
+	created []storage.Volume
 	record  newVolumesRecord
 }
 
@@ -95,7 +95,7 @@ func (c *Creator) beginVolumes(
 // save records the volumes that were created.
 func (b *volumeBatch) save() {
 	b.record.Volumes, b.record.Time = nil, time.Now()
-	for _, v := range b.made {
+	for _, v := range b.created {
 		b.record.Volumes = append(b.record.Volumes, v.ID)
 	}
 	b.c.writeNewVolumes(b.id, &b.record)
@@ -109,7 +109,7 @@ func (b *volumeBatch) create(ctx context.Context, v newVolume, logf guest.Logf) 
 	if b.record.Identities[vol.ID], err = b.c.Storages.Identity(context.WithoutCancel(ctx), vol.ID); err != nil {
 		b.c.Log.Warn("cannot identify a new volume, so it remains if the task is interrupted", "volume", vol.ID, "err", err)
 	}
-	b.made = append(b.made, vol)
+	b.created = append(b.created, vol)
 	b.save()
 	return vol, nil
 }
@@ -122,7 +122,7 @@ func (b *volumeBatch) end(ctx context.Context, err error) {
 		return
 	}
 	if err != nil {
-		b.made = slices.DeleteFunc(b.made, func(v storage.Volume) bool {
+		b.created = slices.DeleteFunc(b.created, func(v storage.Volume) bool {
 			err := b.c.Volumes.Delete(context.WithoutCancel(ctx), v.ID)
 			if err == nil || errors.Is(err, storage.ErrNotFound) {
 				return true
@@ -131,7 +131,7 @@ func (b *volumeBatch) end(ctx context.Context, err error) {
 			return false
 		})
 	}
-	if err != nil && len(b.made) > 0 {
+	if err != nil && len(b.created) > 0 {
 		b.save()
 	} else if err := dropRecord(b.c.NewVolumesDir, b.id); err != nil {
 		b.c.Log.Warn("cannot delete the record of new volumes", "vmid", b.id, "err", err)

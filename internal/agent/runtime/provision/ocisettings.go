@@ -16,8 +16,8 @@ import (
 	"sauh.dev/sauh/internal/ct/template"
 )
 
-// adoptImageSettings adds to conf how an OCI image wants to be run. The user's own values take precedence. The image is
-// untrusted, so only these settings are taken over, and each value is checked.
+// adoptImageSettings adds the runtime settings of an OCI image to conf. The user's own values take precedence. The
+// image is untrusted, so only these settings are taken over, and each value is checked.
 func adoptImageSettings(conf *pveconf.Guest, image template.Info, root *os.File) error {
 	if conf.Container().Entrypoint == "" {
 		line, err := commandLine(image.Entrypoint)
@@ -103,11 +103,11 @@ func processSettings(image template.Info, root inroot.Root) ([]pveconf.Prop, err
 	}
 	raw := []pveconf.Prop{{Key: "lxc.signal.halt", Value: signal}}
 	if dir := path.Clean("/" + image.WorkDir); dir != "/" {
-		made, err := root.MakeDir(dir, 0o755) // an image need not contain it
+		created, err := root.MakeDir(dir, 0o755) // an image need not contain it
 		if err != nil {
 			return nil, fmt.Errorf("the image's working directory: %w", err)
 		}
-		made.Close()
+		created.Close()
 		raw = append(raw, pveconf.Prop{Key: "lxc.init.cwd", Value: dir})
 	}
 	if image.User == "" {

@@ -30,10 +30,10 @@ func plannerOf(kind model.GuestKind) planner {
 type creationRules interface {
 	// planNew checks the parameters of a new guest and lists the volumes to create.
 	planNew(ctx context.Context, c *Creator, r api.CreateGuestRequest) (*newGuest, error)
-	// refuseValue refuses a new value that could have no good effect. conf has the value.
+	// refuseValue rejects a new value that cannot work. conf has the value.
 	refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) error
 	// finishNew completes a new guest whose volumes exist.
-	finishNew(ctx context.Context, c *Creator, plan *newGuest, made []storage.Volume, logf guest.Logf) error
+	finishNew(ctx context.Context, c *Creator, plan *newGuest, created []storage.Volume, logf guest.Logf) error
 }
 
 type editRules interface {
@@ -43,8 +43,8 @@ type editRules interface {
 	standIn(v newVolume) string
 	// checkEdit refuses or completes an edit that turns old into next.
 	checkEdit(ctx context.Context, x *Editor, id model.VMID, old, next *pveconf.Guest, e api.GuestEdit) error
-	// applyLive gives a running guest the saved changes that it can take, and returns the volumes to delete.
-	applyLive(ctx context.Context, x *Editor, id model.VMID, e api.GuestEdit, made []storage.Volume,
+	// applyLive applies as many of the saved changes as possible to a running guest, and returns the volumes to delete.
+	applyLive(ctx context.Context, x *Editor, id model.VMID, e api.GuestEdit, created []storage.Volume,
 		logf guest.Logf) (free []string, err error)
 }
 
@@ -57,8 +57,8 @@ type importRules interface {
 	checkStorage(p *importPlan, r pveimport.Reference, storageName string) error
 	// checkContent checks what a disk contains, after its format and size.
 	checkContent(ctx context.Context, p *importPlan, r pveimport.Reference, src storage.Source) error
-	// rehearse runs the checks of a start on next, which it may change.
-	rehearse(ctx context.Context, p *importPlan, next *pveconf.Guest) error
+	// dryRun runs the checks of a start on next, which it may change.
+	dryRun(ctx context.Context, p *importPlan, next *pveconf.Guest) error
 	// checkFile refuses a file that was written to the configuration mount. It may change next.
 	checkFile(ctx context.Context, g *Importer, id model.VMID, next *pveconf.Guest, set storages.Set) error
 	// completeFile adds to such a file what a creation would have chosen. conf is the parsed file.

@@ -95,7 +95,7 @@ func (o *Provisioner) startDestroy(
 		if err := o.Creator.destroy(ctx, id, r, t); err != nil {
 			return err
 		}
-		o.Forget(id) // the next guest of this number is another one
+		o.Forget(id) // the ID may be reused
 		if r.Purge { // last, so that a guest that is not destroyed is still backed up
 			if err := o.RemoveFromBackupJobs(ctx, id); err != nil {
 				t.Logf("WARN: the guest is still listed in backup jobs (%v); remove it with 'sauh backup job set'", err)
@@ -106,7 +106,8 @@ func (o *Provisioner) startDestroy(
 	})
 }
 
-// purge takes a guest out of replication and high availability if nothing else speaks against its end. The caller holds its lock: what is refused changes nothing.
+// purge removes a guest from HA and replication. It first checks that the guest can be destroyed, and the caller holds
+// the guest's lock, so a refusal changes nothing.
 func (o *Provisioner) purge(ctx context.Context, id model.VMID, r api.DestroyRequest) error {
 	if _, _, err := o.Creator.mayDestroy(ctx, id, r); err != nil {
 		return err
@@ -117,8 +118,8 @@ func (o *Provisioner) purge(ctx context.Context, id model.VMID, r api.DestroyReq
 	return o.RemoveReplication(ctx, id, true) // last, because an HA resource cannot lose its only job
 }
 
-// Create implements api.Guests: everything that can be refused is refused
-// before a volume is made, and the volumes go again when the rest fails.
+// Create implements api.Guests. It validates the request before it creates a volume, and deletes the volumes if the
+// creation fails.
 func (o *Provisioner) Create(ctx context.Context, r api.CreateGuestRequest) (string, error) {
 	if r.VMID < model.MinVMID || r.VMID > model.MaxVMID {
 		return "", model.Invalidf("vmid", "%s is not a valid guest ID; use a number from %d to %d", r.VMID, model.MinVMID, model.MaxVMID)

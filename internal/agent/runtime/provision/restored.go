@@ -15,7 +15,7 @@ import (
 // only value for a drive is an empty CD drive.
 func (c *Creator) OverrideVM(ctx context.Context, conf *pveconf.Guest, params map[string]string) error {
 	set := maps.Clone(params)
-	if err := asKept(c.Datacenter(), set); err != nil {
+	if err := normalize(c.Datacenter(), set); err != nil {
 		return err
 	}
 	for _, key := range slices.Sorted(maps.Keys(set)) {

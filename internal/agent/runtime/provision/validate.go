@@ -17,11 +17,12 @@ import (
 	"sauh.dev/sauh/internal/storage"
 )
 
-// What follows is asked of values that somebody sets now. A file that has others stays readable: it may come from elsewhere.
+// These checks apply only to newly set values. An existing file with other values stays readable, because it may have
+// been imported.
 
 var tag = regexp.MustCompile(`^[a-zA-Z0-9_][a-zA-Z0-9_.+-]*$`)
 
-// refuseValues refuses values that could have no good effect, by the first key. conf is the configuration with them in it.
+// refuseValues returns the error for the first key in set whose value cannot work. conf contains the values.
 func refuseValues(ctx context.Context, conf *pveconf.Guest, set map[string]string) error {
 	for _, key := range slices.Sorted(maps.Keys(set)) {
 		if err := refuseValue(ctx, conf, key, set[key]); err != nil {
@@ -38,7 +39,7 @@ func refuseValue(ctx context.Context, conf *pveconf.Guest, key, value string) er
 			return model.Invalidf(key, "%s is a shared image, not a disk of this guest", value)
 		}
 	case key == "lock":
-		if value == disks.LockRollback { // an order to whoever finds it
+		if value == disks.LockRollback { // crash recovery would perform the rollback
 			return model.Invalidf(key,
 				"changing the parent snapshot requires rolling back the disks; use `%s rollback`",
 				conf.Kind().Command())
@@ -69,12 +70,12 @@ func refuseTags(key, value string) error {
 	return nil
 }
 
-// intendedBytes parses a size with a unit such as G, GB or GiB, to tell it from the name of a volume.
+// intendedBytes parses a size with a unit such as G, GB or GiB, to distinguish it from a volume name.
 func intendedBytes(size string) (int64, error) {
 	return units.ParseBytes(strings.TrimSuffix(strings.TrimSuffix(strings.ToUpper(size), "IB"), "B"))
 }
 
-// sizeRemedy says how to write the size of a new volume, keeping the user's if it only has a unit too many.
+// sizeRemedy suggests how to write the size of a new volume. It keeps the user's size if only the unit is wrong.
 func sizeRemedy(name, size string) string {
 	gib := 4.0
 	if n, err := intendedBytes(size); err == nil && n >= minVolumeBytes && n/units.GiB < maxGiB {

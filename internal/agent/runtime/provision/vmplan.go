@@ -23,7 +23,7 @@ import (
 type vmPlanner struct{}
 
 func (vmPlanner) planNew(ctx context.Context, c *Creator, r api.CreateGuestRequest) (*newGuest, error) {
-	if err := asKept(c.Datacenter(), r.Params); err != nil {
+	if err := normalize(c.Datacenter(), r.Params); err != nil {
 		return nil, err
 	}
 	plan := &newGuest{Config: &pveconf.Guest{}, pool: r.Pool}
@@ -75,7 +75,7 @@ func (vmPlanner) planNew(ctx context.Context, c *Creator, r api.CreateGuestReque
 	}
 	planned := plan.Config.Clone()
 	for _, v := range plan.volumes {
-		if err := planned.Set(v.key, "none"); err != nil { // any value: it will be there
+		if err := planned.Set(v.key, "none"); err != nil { // any value, so that the key exists
 			return nil, err
 		}
 	}
@@ -83,11 +83,12 @@ func (vmPlanner) planNew(ctx context.Context, c *Creator, r api.CreateGuestReque
 		return nil, err
 	}
 	asked := maps.Clone(r.Params)
-	delete(asked, "boot") // as in Proxmox VE, what a new guest boots from may come later; a change of boot looks for it
+	// as in Proxmox VE, a new guest's boot devices may be added later; only edits of boot check them
+	delete(asked, "boot")
 	return plan, refuseValues(ctx, planned, asked)
 }
 
-// finishNew gives a new guest the boot order that Proxmox VE would note, unless it was given one.
+// finishNew gives a new guest Proxmox VE's default boot order, unless it has one.
 func (vmPlanner) finishNew(_ context.Context, _ *Creator, plan *newGuest, _ []storage.Volume, _ guest.Logf) error {
 	conf := plan.Config
 	for _, key := range []string{"boot", "bootdisk"} {
@@ -126,7 +127,7 @@ func (vmPlanner) refuseValue(ctx context.Context, conf *pveconf.Guest, key, valu
 func (vmPlanner) planEdit(
 	ctx context.Context, x *Editor, id model.VMID, old *pveconf.Guest, e api.GuestEdit,
 ) (_ []newVolume, err error) {
-	if err := asKept(x.Creator.Datacenter(), e.Set); err != nil {
+	if err := normalize(x.Creator.Datacenter(), e.Set); err != nil {
 		return nil, err
 	}
 	plan := &newGuest{Config: &pveconf.Guest{}}
@@ -143,7 +144,7 @@ func (vmPlanner) planEdit(
 				ostype = old.OSType()
 			}
 			e.Set[key] = qemuvm.HashPassword(e.Set[key], ostype)
-		case isDiskKey(key) && names(old, e.Set[key]):
+		case isDiskKey(key) && hasVolume(old, e.Set[key]):
 			e.Set[key] = x.keepSize(ctx, old, key, e.Set[key])
 		case isDiskKey(key):
 			if err := x.Creator.planDisk(ctx, plan, id, old, key, e.Set[key]); err != nil {
@@ -166,7 +167,7 @@ func (vmPlanner) checkEdit(
 }
 
 func (vmPlanner) applyLive(
-	ctx context.Context, x *Editor, id model.VMID, e api.GuestEdit, made []storage.Volume, logf guest.Logf,
+	ctx context.Context, x *Editor, id model.VMID, e api.GuestEdit, created []storage.Volume, logf guest.Logf,
 ) ([]string, error) {
 	p := qemuvm.Of(x.Processes.Get(id))
 	if p == nil {
@@ -174,7 +175,7 @@ func (vmPlanner) applyLive(
 	}
 	free, err := x.Hotplug.Apply(ctx, id, p, editedKeys(e), logf)
 	if err != nil {
-		free = append(free, x.orphans(ctx, id, made)...)
+		free = append(free, x.orphans(ctx, id, created)...)
 	}
 	return free, err
 }

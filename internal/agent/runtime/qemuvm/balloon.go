@@ -13,8 +13,8 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// balloonPace is the time between two looks at the guests' balloons: a guest needs some of it to give back what it was asked for.
-const balloonPace = 10 * time.Second
+// balloonInterval is the interval between balloon adjustments. A guest needs part of it to reach its target.
+const balloonInterval = 10 * time.Second
 
 // BalloonsDeps are the dependencies of [Balloons].
 type BalloonsDeps struct {
@@ -24,7 +24,7 @@ type BalloonsDeps struct {
 	Memory    func() (total, available int64, err error)
 }
 
-// Balloons takes memory back from guests while this node is short of it.
+// Balloons reclaims memory from guests while this node is short of memory.
 type Balloons struct{ BalloonsDeps }
 
 // NewBalloons returns a new [Balloons]. It starts nothing.
@@ -32,16 +32,16 @@ func NewBalloons(d BalloonsDeps) *Balloons {
 	return &Balloons{BalloonsDeps: d}
 }
 
-// Run looks until ctx is done.
+// Run adjusts the balloons periodically until ctx is done.
 func (b *Balloons) Run(ctx context.Context) {
 	for ctx.Err() == nil {
-		b.look(ctx)
-		state.Sleep(ctx, balloonPace)
+		b.adjust(ctx)
+		state.Sleep(ctx, balloonInterval)
 	}
 }
 
-// look asks each guest to have what it shall have by now. What fails is tried again at the next look.
-func (b *Balloons) look(ctx context.Context) {
+// adjust sets each guest's balloon target. Failures are retried in the next round.
+func (b *Balloons) adjust(ctx context.Context) {
 	guests := b.lenders(ctx)
 	total, available, err := b.Memory()
 	if err != nil || len(guests) == 0 {
@@ -56,7 +56,7 @@ func (b *Balloons) look(ctx context.Context) {
 	}
 }
 
-// lenders are the guests that run here and have a balloon with a minimum. One whose QEMU does not answer is left out.
+// lenders returns the running guests that have a balloon with a minimum. It omits those whose QEMU does not respond.
 func (b *Balloons) lenders(ctx context.Context) []corememory.Lender {
 	ctx, cancel := context.WithTimeout(ctx, time.Second)
 	defer cancel()
@@ -81,7 +81,8 @@ func (b *Balloons) lenders(ctx context.Context) []corememory.Lender {
 	return all
 }
 
-// lender is what a guest lends by its configuration; lends is false if that is nothing. Errors as [qemu.Process.Execute].
+// lender returns a guest's balloon limits and current size. lends is false if the guest cannot give up memory. Errors
+// are as for [qemu.Process.Execute].
 func lender(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest) (l corememory.Lender, lends bool, err error) {
 	least, _ := conf.BalloonMiB()
 	most := p.Spec().MemoryMiB
@@ -92,13 +93,14 @@ func lender(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest) (l c
 	return corememory.Lender{VMID: id, Min: least, Max: most, Now: now, Shares: conf.Shares()}, true, err
 }
 
-// hasBalloon reports whether conf asks for the device.
+// hasBalloon reports whether conf enables the balloon device.
 func hasBalloon(conf *pveconf.Guest) bool {
 	mib, set := conf.BalloonMiB()
 	return !set || mib > 0
 }
 
-// changeBalloon has a guest that runs have what conf says of its balloon, and reports whether it can: the device is there from the start or not at all.
+// changeBalloon applies the balloon options of conf to a running guest, and reports whether that was possible. The
+// device itself cannot be hotplugged.
 func (x *Hotplug) changeBalloon(ctx context.Context, p *VM, conf *pveconf.Guest) (bool, error) {
 	s := p.Spec()
 	if hasBalloon(conf) != s.HasBalloon() {
@@ -114,7 +116,7 @@ func (x *Hotplug) changeBalloon(ctx context.Context, p *VM, conf *pveconf.Guest)
 	if !lends {
 		return true, p.SetBalloon(ctx, s.MemoryMiB)
 	}
-	// As if the node were neither short of memory nor had room: what that asks for is for the next look.
+	// Apply only the new limits. The next round of Balloons accounts for the node's memory.
 	if mib, changes := corememory.Balloons(corememory.Reading{}, []corememory.Lender{l})[s.VMID]; changes {
 		return true, p.SetBalloon(ctx, mib)
 	}

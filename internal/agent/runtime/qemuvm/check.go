@@ -8,7 +8,7 @@ import (
 	"sauh.dev/sauh/internal/core/pveconf"
 )
 
-// CheckCloudInit says why a start could not generate the guest's cloud-init drive. It writes nothing.
+// CheckCloudInit returns an error if a start could not generate the guest's cloud-init drive. It writes nothing.
 func (s *Runtime) CheckCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
 	d, ok := CloudInitDrive(conf)
 	if !ok {
@@ -20,7 +20,7 @@ func (s *Runtime) CheckCloudInit(ctx context.Context, id model.VMID, conf *pveco
 	return err
 }
 
-// CheckSnippet says why cloud-init could not be given a snippet.
+// CheckSnippet returns an error if a snippet cannot be read for cloud-init.
 func (s *Runtime) CheckSnippet(ctx context.Context, id model.VMID, volume string, set storages.Set) error {
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()

@@ -26,12 +26,12 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// CloudInitVolume asks for the volume that guest id's cloud-init reads.
+// CloudInitVolume returns the allocation request for the cloud-init volume of guest id.
 func CloudInitVolume(id model.VMID, format storage.Format) storage.Allocation {
 	return storage.Allocation{VMID: id, Name: "vm-" + id.String() + "-cloudinit", Format: format, Size: cloudinit.DriveSize}
 }
 
-// CloudInitDrive is the drive of a guest that its cloud-init reads.
+// CloudInitDrive returns a guest's cloud-init drive, if it has one.
 func CloudInitDrive(conf *pveconf.Guest) (pveconf.Disk, bool) {
 	for _, d := range conf.Drives() {
 		if d.CloudInit() {
@@ -41,7 +41,8 @@ func CloudInitDrive(conf *pveconf.Guest) (pveconf.Disk, bool) {
 	return pveconf.Disk{}, false
 }
 
-// EnsureCloudInit makes the volume of a guest's cloud-init anew if it is not there: nothing lies in it that the configuration does not say.
+// EnsureCloudInit creates a guest's cloud-init volume if it is missing. No data is lost, because its content is
+// generated from the configuration.
 func EnsureCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set) error {
 	d, ok := CloudInitDrive(conf)
 	if !ok {
@@ -68,11 +69,12 @@ func EnsureCloudInit(ctx context.Context, id model.VMID, conf *pveconf.Guest, se
 	return err
 }
 
-// writeCloudInit writes what the guest's cloud-init reads into its drive, and returns what it was told. Nobody else may write there: the
-// caller is about to start the guest, or has taken the medium out. storage.ErrInUse while a QEMU elsewhere has it.
+// writeCloudInit generates the guest's cloud-init drive, and returns the settings that it contains. The drive must not
+// be in use: the caller is about to start the guest, or has ejected the medium. It returns storage.ErrInUse if a QEMU
+// on another node has it open.
 func (s *Runtime) writeCloudInit(
 	ctx context.Context, id model.VMID, conf *pveconf.Guest, set storages.Set, logf guest.Logf,
-) (told map[string]string, err error) {
+) (settings map[string]string, err error) {
 	d, ok := CloudInitDrive(conf)
 	if !ok {
 		return nil, nil
@@ -113,7 +115,8 @@ func (s *Runtime) cloudInitImage(
 	return image, nil
 }
 
-// ReadMedia reads what a guest that runs finds on the disks that it only reads, by their volumes. What its configuration says by now may be something else.
+// ReadMedia returns the content of a running guest's cloud-init media, by volume. It may differ from what the current
+// configuration would generate.
 func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []qemumigrate.Disk, set storages.Set) (map[string][]byte, error) {
 	ctx, cancel := context.WithTimeout(ctx, set.Timeout())
 	defer cancel()
@@ -136,13 +139,14 @@ func (s *Runtime) ReadMedia(ctx context.Context, id model.VMID, disks []qemumigr
 	return out, nil
 }
 
-// CloudInitFile is a file for what a guest's cloud-init reads, on its way to or from the drive. Whoever uses it holds the guest's lock.
+// CloudInitFile returns the path of the temporary file for reading or writing a guest's cloud-init drive. Its user must
+// hold the guest's lock.
 func (s *Runtime) CloudInitFile(id model.VMID) string {
 	return filepath.Join(s.Paths.QEMURun(), id.String()+".cloudinit")
 }
 
-// DropCloudInit deletes what a guest that is elsewhere left here for its cloud-init, in the place of which another one comes. storage.ErrInUse if a process has it open, which
-// says that the storage is shared after all.
+// DropCloudInit deletes the stale cloud-init volumes that a guest now on another node left here, before a new one is
+// created. It returns storage.ErrInUse if a process has one open, which means that the storage is in fact shared.
 func DropCloudInit(ctx context.Context, id model.VMID, drv storage.Driver) error {
 	all, err := drv.List(ctx)
 	if err != nil {
@@ -159,7 +163,7 @@ func DropCloudInit(ctx context.Context, id model.VMID, drv storage.Driver) error
 	return nil
 }
 
-// cloudInitOf returns what a guest's cloud-init is told on this node.
+// cloudInitOf returns a guest's cloud-init settings on this node.
 func cloudInitOf(id model.VMID, conf *pveconf.Guest, networks *guestnet.Service) cloudinit.Guest {
 	g := cloudinit.New(id, conf, guestResolvers(os.DirFS("/")))
 	if server, domain, ok := networks.Resolver(conf); ok {
@@ -190,7 +194,7 @@ func readResolvers(root fs.FS, file string) cloudinit.Node {
 		f := strings.Fields(line)
 		switch {
 		case len(f) < 2:
-		case f[0] == "nameserver" && len(n.NameServers) < 3: // as many as the C library asks
+		case f[0] == "nameserver" && len(n.NameServers) < 3: // the C library uses at most three
 			if a, err := netip.ParseAddr(f[1]); err == nil && !a.IsLoopback() && !a.IsUnspecified() && a.Zone() == "" {
 				n.NameServers = append(n.NameServers, f[1])
 			}
@@ -201,7 +205,7 @@ func readResolvers(root fs.FS, file string) cloudinit.Node {
 	return n
 }
 
-// HashPassword is the value of cipassword as it is kept. Windows must be told the password itself.
+// HashPassword returns the stored form of cipassword. Windows guests need the plain text.
 func HashPassword(password, ostype string) string {
 	if crypt.IsHash(password) || strings.HasPrefix(ostype, "w") {
 		return password
@@ -211,5 +215,5 @@ func HashPassword(password, ostype string) string {
 	return crypt.SHA512(password, crypt.Salt(salt[:]))
 }
 
-// EmptyDrive is a drive without a medium, in a guest's file.
+// EmptyDrive is the configuration value of a drive without a medium.
 const EmptyDrive = state.EmptyDrive

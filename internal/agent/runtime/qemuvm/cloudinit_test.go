@@ -49,7 +49,7 @@ func TestAStartTellsTheGuestsCloudInit(t *testing.T) {
 		}
 	}
 
-	// What lies there is made from the configuration, so a drive that is lost is no loss.
+	// The drive is generated from the configuration, so losing it is harmless.
 	testutil.Must(t, os.Remove(drive))
 	testutil.Must(t, n.Set("", "cicustom", "ciuser", "bob"))
 	_ = n.Start(100)
@@ -69,7 +69,7 @@ func TestAStartTellsTheGuestsCloudInit(t *testing.T) {
 	d.Take()
 	testutil.WantError(t, n.Start(100), model.ErrNotFound, "cicustom: volume nas:snippets/none.yaml does not exist")
 	if slices.Contains(d.Take(), "qemu") {
-		t.Error("a guest starts that cannot be told what it should be")
+		t.Error("the guest started without its cloud-init data")
 	}
 }
 
@@ -99,7 +99,7 @@ func TestACloudInitDriveTiesNoGuestToItsNode(t *testing.T) {
 	n.Put(model.GuestConfigKey("n1", 100), "memory: 32\nvirtio0: "+n.Allocate("nas", 100)+"\nscsi9: own:100/vm-100-cloudinit.qcow2,media=cdrom\n")
 	testutil.Must(t, n.Member.Backend.HA.HAAdd(t.Context(), api.HAResource{SID: "vm:100"}))
 	n.SetEpoch(7)
-	_ = n.Start(100) // makes the drive, which this node did not have
+	_ = n.Start(100) // creates the drive, which this node did not have
 	if calls := g.Calls("protect"); len(calls) != 1 || calls[0].Group.OnDeadline != lease.FreezeGroup {
 		t.Errorf("the guard was asked %+v", calls)
 	}

@@ -17,7 +17,7 @@ type CloudInitsDeps struct {
 	Networks  *guestnet.Service
 }
 
-// CloudInits shows what this node's guests are told by their cloud-init drives; it implements api.CloudInit.
+// CloudInits shows the cloud-init data of this node's guests. It implements api.CloudInit.
 type CloudInits struct{ CloudInitsDeps }
 
 // NewCloudInits returns a new [CloudInits]. It starts nothing.
@@ -31,11 +31,11 @@ func (c *CloudInits) CloudInitRows(_ context.Context, id model.VMID) ([]cloudini
 	if err != nil {
 		return nil, err
 	}
-	var told map[string]string
+	var settings map[string]string
 	if p := Of(c.Processes.Get(id)); p != nil {
-		told = p.Spec().CloudInit
+		settings = p.Spec().CloudInit
 	}
-	return cloudinit.Rows(f.Config, told), nil
+	return cloudinit.Rows(f.Config, settings), nil
 }
 
 // CloudInitText implements api.CloudInit.
@@ -59,5 +59,5 @@ func (c *CloudInits) RemakeCloudInit(_ context.Context, id model.VMID) error {
 	if c.Processes.Get(id) != nil || c.Processes.Unknown(id) != nil {
 		return model.Errorf(model.ErrBusy, "guest %s is running; stop and start it to regenerate its cloud-init drive", id)
 	}
-	return nil // its start does it
+	return nil // the next start regenerates it
 }

@@ -98,7 +98,7 @@ type Disks struct {
 	Processes *guest.Table
 }
 
-// Restore has a process that waits take over a memory, and run.
+// Restore loads a saved memory state into a waiting process and resumes the guest.
 func (s Disks) Restore(ctx context.Context, id model.VMID, from pveconf.SavedMemory, suspended bool, logf disks.Logf) error {
 	p := Of(s.Processes.Get(id))
 	if p == nil {

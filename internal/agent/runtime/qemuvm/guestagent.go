@@ -26,8 +26,8 @@ type GuestAgentsDeps struct {
 	Log       *slog.Logger
 }
 
-// GuestAgents speaks with the agents inside this node's guests; it implements api.GuestAgent. Each guest has one client, which everybody
-// shares: calls to one guest wait for one another, and nobody waits for another guest.
+// GuestAgents talks to the guest agents of this node's guests. It implements api.GuestAgent. Each guest has one shared
+// client, so calls are serialized per guest and independent between guests.
 type GuestAgents struct{ GuestAgentsDeps }
 
 // NewGuestAgents returns a new [GuestAgents]. It starts nothing.
@@ -36,13 +36,14 @@ func NewGuestAgents(d GuestAgentsDeps) *GuestAgents {
 }
 
 const (
-	// agentFileLimit bounds the reading or writing of a file as a whole: a guest may answer each piece of it in time and never end.
+	// agentFileLimit bounds a whole file transfer, because a guest could respond to each chunk in time and never
+	// finish.
 	agentFileLimit = 2 * time.Minute
-	// syncLimit is for what writes out the guest's memory first.
+	// syncLimit is the timeout for commands that flush the guest's dirty pages.
 	syncLimit = time.Minute
 )
 
-// agentOf is the client of a guest's agent, which has just answered. The errors are in Proxmox VE's words.
+// agentOf returns the client for a guest's agent after a successful ping. The error messages are Proxmox VE's.
 func (g *GuestAgents) agentOf(ctx context.Context, id model.VMID) (*qga.Client, error) {
 	f, err := g.Files.Readable(id)
 	if err != nil {
@@ -67,7 +68,7 @@ func (g *GuestAgents) agentOf(ctx context.Context, id model.VMID) (*qga.Client, 
 	return p.Agent, nil
 }
 
-// agentError puts what went wrong into Proxmox VE's words.
+// agentError converts err to Proxmox VE's message.
 func agentError(err error) error {
 	var refusal *qga.Error
 	switch {
@@ -95,12 +96,12 @@ func (g *GuestAgents) AgentCommand(ctx context.Context, id model.VMID, command s
 	return answer, agentError(err)
 }
 
-// command is AgentCommand for an agent that is there.
+// command implements AgentCommand for a responsive agent.
 func (g *GuestAgents) command(ctx context.Context, c *qga.Client, id model.VMID, command string) (json.RawMessage, error) {
 	limit := qga.DefaultTimeout
 	switch command {
 	case "ping":
-		return json.RawMessage("{}"), nil // it has just answered one
+		return json.RawMessage("{}"), nil // agentOf has just pinged it
 	case "shutdown", "suspend-disk":
 		logf := func(format string, args ...any) { g.Log.Info(fmt.Sprintf(format, args...), "vmid", id) }
 		return json.RawMessage("{}"), g.LeaveStopped(ctx, id, logf, func() error { return c.Order(ctx, "guest-"+command, nil) })

@@ -17,8 +17,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qga/qgatest"
 )
 
-// inhabited gives guest 100 a process with a port for the guest agent, and an agent in it.
-func inhabited(n *agenttest.Node, disks ...qemu.Disk) *qgatest.Agent {
+// withAgent gives guest 100 a process with a guest agent.
+func withAgent(n *agenttest.Node, disks ...qemu.Disk) *qgatest.Agent {
 	n.T.Helper()
 	spec := qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true, Disks: disks}
 	n.AddRunningVM(spec)
@@ -45,7 +45,7 @@ func TestWhoAsksAGuestWithoutAnAgentLearnsWhatIsMissing(t *testing.T) {
 	_, err = ask(n, "ping")
 	testutil.WantError(t, err, model.ErrUnavailable, "QEMU guest agent is not running: the guest was started without an agent port; run `sauh vm reboot 100` to add it")
 	ended()
-	n.AddRunningVM(qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true}) // nobody listens
+	n.AddRunningVM(qemu.Spec{VMID: 100, RunDir: n.Paths.QEMURun(), GuestAgent: true}) // no listener
 	_, err = ask(n, "ping")
 	testutil.WantError(t, err, model.ErrUnavailable, "QEMU guest agent is not running")
 }
@@ -53,7 +53,7 @@ func TestWhoAsksAGuestWithoutAnAgentLearnsWhatIsMissing(t *testing.T) {
 func TestTheAgentOfAGuestIsAsked(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "agent: 1\n")
-	a := inhabited(n)
+	a := withAgent(n)
 	a.Handle("guest-get-time", func(json.RawMessage) (any, error) { return 12, nil })
 	a.Handle("guest-exec", func(args json.RawMessage) (any, error) {
 		if diff := cmp.Diff(`{"path":"/bin/ls","arg":["-l"],"input-data":"eA==","capture-output":true}`, string(args)); diff != "" {
@@ -77,12 +77,12 @@ func TestTheAgentOfAGuestIsAsked(t *testing.T) {
 	testutil.WantError(t, err, model.ErrInvalid, "Agent error: PID 7 does not exist")
 }
 
-// HA would start it again at once otherwise.
+// Otherwise HA would restart the guest immediately.
 func TestAShutdownByTheAgentIsWantedByHA(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "agent: 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
-	a := inhabited(n)
+	a := withAgent(n)
 	a.Handle("guest-shutdown", func(json.RawMessage) (any, error) {
 		if got := n.Get(state.HAResourcesKey); got != "vm: 100\n\tstate stopped\n" {
 			t.Errorf("asked to end while HA has %q", got)
@@ -101,7 +101,7 @@ func TestHAKeepsAGuestThatRefusesToEnd(t *testing.T) {
 	n, _, _ := agenttest.NewStartNode(t)
 	n.Put(model.GuestConfigKey("n1", 100), "agent: 1\n")
 	n.Put(state.HAResourcesKey, "vm: 100\n\tstate started\n")
-	inhabited(n).Handle("guest-suspend-disk", func(json.RawMessage) (any, error) { return nil, errors.New("hibernation is masked") })
+	withAgent(n).Handle("guest-suspend-disk", func(json.RawMessage) (any, error) { return nil, errors.New("hibernation is masked") })
 	if got, err := ask(n, "suspend-disk"); err != nil || !strings.Contains(got, "hibernation is masked") {
 		t.Errorf("%s %v", got, err)
 	}

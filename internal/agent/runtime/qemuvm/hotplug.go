@@ -47,21 +47,22 @@ func NewHotplug(d HotplugDeps) *Hotplug {
 	return &Hotplug{HotplugDeps: d}
 }
 
-// carryDeadline bounds the time in which a machine that runs takes a change: a guest may release several devices one after the other.
-const carryDeadline = time.Minute
+// applyTimeout bounds the time for applying changes to a running VM. The guest may have to release several devices in
+// turn.
+const applyTimeout = time.Minute
 
-// carried are keys whose change was carried to a machine that runs.
-type carried struct {
-	taken   []string // the machine is so now
-	refused []string // it cannot be: what waited is forgotten
-	resized bool     // the machine has other processors or memory than the file says, and perhaps than anybody wanted
+// applyResult is the outcome of applying pending changes to a running VM.
+type applyResult struct {
+	applied []string // keys now in effect
+	refused []string // keys whose pending change is dropped
+	resized bool     // the vCPUs or memory differ from the configuration, and possibly from the request
 }
 
-// Apply has the machine that runs take what waits for the given keys, as far as it can now, and writes that into the guest's file. The
-// rest goes on waiting. free are volumes to be deleted. The caller holds the guest's lock.
+// Apply applies the pending changes of keys to a running VM where possible, and records that in the configuration. The
+// other changes stay pending. free lists the volumes to delete. The caller holds the guest's lock.
 func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string, logf func(string, ...any)) (free []string, err error) {
-	// Whoever asked may leave; what is begun is brought to an end.
-	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), carryDeadline)
+	// Finish the change even if the caller cancels.
+	ctx, cancel := context.WithTimeout(context.WithoutCancel(ctx), applyTimeout)
 	defer cancel()
 	conf, err := state.ReadGuest(ctx, x.Store, x.Node, id)
 	if err != nil {
@@ -75,7 +76,7 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 	if len(waiting) == 0 {
 		return nil, nil
 	}
-	if i := slices.Index(waiting, "hotplug"); i > 0 { // it says what may be plugged
+	if i := slices.Index(waiting, "hotplug"); i > 0 { // first, because it determines what may be hotplugged
 		waiting = slices.Insert(slices.Delete(waiting, i, i+1), 0, "hotplug")
 	}
 	if slices.ContainsFunc(waiting, func(key string) bool { return isDevice(key) || isPlugged(key) && p.Spec().Grows() }) {
@@ -83,10 +84,10 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 			return nil, fmt.Errorf("the change is pending: %w", err)
 		}
 	}
-	var c carried
+	var c applyResult
 	var errs []error
 	for _, key := range waiting {
-		taken, err := x.change(ctx, id, p, conf, key)
+		applied, err := x.change(ctx, id, p, conf, key)
 		is := "is unchanged"
 		if size, other := sizesOf(conf, p.Spec())[key]; other {
 			is = "is " + size + " now"
@@ -98,8 +99,8 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 		case err != nil:
 			c.refused = append(c.refused, key)
 			errs = append(errs, fmt.Errorf("%s %s: %w", key, is, err))
-		case taken:
-			c.taken = append(c.taken, key)
+		case applied:
+			c.applied = append(c.applied, key)
 			if _, err := pending.Apply(conf, key); err != nil {
 				return nil, err
 			}
@@ -116,25 +117,25 @@ func (x *Hotplug) Apply(ctx context.Context, id model.VMID, p *VM, keys []string
 		}
 	}
 	c.resized = len(sizesOf(conf, p.Spec())) > 0
-	free, err = x.note(ctx, id, p, c)
+	free, err = x.record(ctx, id, p, c)
 	return free, errors.Join(append(errs, err)...)
 }
 
-// isDevice reports whether a key is a disk or a card.
+// isDevice reports whether a key is a disk or a NIC.
 func isDevice(key string) bool {
 	part := pending.PartOf(key)
 	return part == pending.Card || part == pending.Disk
 }
 
-// isPlugged reports whether a key says of which devices a machine is made that can be plugged in and out.
+// isPlugged reports whether a key describes hotpluggable devices: a disk, a NIC, vCPUs or memory.
 func isPlugged(key string) bool {
 	part := pending.PartOf(key)
 	return isDevice(key) || part == pending.CPUs || part == pending.Memory
 }
 
-// note writes into a guest's file what became of its changes.
-func (x *Hotplug) note(ctx context.Context, id model.VMID, p *VM, c carried) (free []string, err error) {
-	if len(c.taken)+len(c.refused) == 0 && !c.resized {
+// record writes the outcome of the changes to the guest's configuration.
+func (x *Hotplug) record(ctx context.Context, id model.VMID, p *VM, c applyResult) (free []string, err error) {
+	if len(c.applied)+len(c.refused) == 0 && !c.resized {
 		return nil, nil
 	}
 	err = state.EditFile(ctx, x.Store, "record applied changes in the guest "+id.String()+" configuration", model.GuestConfigKey(x.Node, id), func(old []byte) ([]byte, error) {
@@ -143,7 +144,7 @@ func (x *Hotplug) note(ctx context.Context, id model.VMID, p *VM, c carried) (fr
 			return nil, err
 		}
 		had := conf.Unused()
-		if free, err = pending.Apply(conf, c.taken...); err != nil {
+		if free, err = pending.Apply(conf, c.applied...); err != nil {
 			return nil, err
 		}
 		for key, value := range sizesOf(conf, p.Spec()) {
@@ -158,8 +159,9 @@ func (x *Hotplug) note(ctx context.Context, id model.VMID, p *VM, c carried) (fr
 	return free, err
 }
 
-// change has a machine that runs take what waits for one key, and reports whether it has it. Errors as [qemu.Process.Change].
-func (x *Hotplug) change(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string) (taken bool, err error) {
+// change applies the pending change of one key to a running VM, and reports whether it is in effect. Errors are as for
+// [qemu.Process.Change].
+func (x *Hotplug) change(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string) (applied bool, err error) {
 	next := conf.Clone()
 	if _, err := pending.Apply(next, key); err != nil {
 		return false, err
@@ -177,7 +179,7 @@ func (x *Hotplug) change(ctx context.Context, id model.VMID, p *VM, conf *pvecon
 	case pending.Share:
 		err := p.ShareCPU(next.CPULimit(), next.CPUUnits())
 		if errors.Is(err, fs.ErrNotExist) {
-			return false, nil // this node's cgroups have no controller cpu; the next start may be elsewhere
+			return false, nil // no cpu controller here; the next start may be on another node
 		}
 		return err == nil, err
 	default:
@@ -185,13 +187,13 @@ func (x *Hotplug) change(ctx context.Context, id model.VMID, p *VM, conf *pvecon
 	}
 }
 
-func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string, pluggable bool) (taken bool, err error) {
+func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *pveconf.Guest, key string, pluggable bool) (applied bool, err error) {
 	set, err := x.Storages.Read(ctx)
 	if err != nil {
 		return false, err
 	}
 	now := p.Spec()
-	next, err := machineWith(ctx, now, conf, key, x.Runtime.Resolver(set))
+	next, err := specWith(ctx, now, conf, key, x.Runtime.Resolver(set))
 	if err != nil {
 		return false, err
 	}
@@ -200,13 +202,13 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 			return false, err
 		}
 	}
-	way := now.WayTo(next, key)
-	if (way == qemu.InPlace || way == qemu.Exchange && pluggable) && (isHardDisk(now, key) || isHardDisk(next, key)) {
+	method := now.WayTo(next, key)
+	if (method == qemu.InPlace || method == qemu.Exchange && pluggable) && (isHardDisk(now, key) || isHardDisk(next, key)) {
 		if err := x.BeforeDiskChange(ctx, id, conf); err != nil {
 			return false, err
 		}
 	}
-	switch way {
+	switch method {
 	case qemu.Same:
 		return true, nil
 	case qemu.Restart:
@@ -215,7 +217,7 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 		if !pluggable {
 			return false, nil
 		}
-		if err := x.takeOut(ctx, p, key); err != nil {
+		if err := x.unplug(ctx, p, key); err != nil {
 			return false, err
 		}
 	case qemu.InPlace:
@@ -224,10 +226,10 @@ func (x *Hotplug) changeDevice(ctx context.Context, id model.VMID, p *VM, conf *
 		}
 	}
 	if err := x.prepare(ctx, id, conf, next, key, set); err != nil {
-		return false, errors.Join(err, x.putBack(ctx, p, now, key))
+		return false, errors.Join(err, x.restoreDevice(ctx, p, now, key))
 	}
 	if err := p.Change(ctx, next, key); err != nil {
-		return false, errors.Join(err, x.putBack(ctx, p, now, key))
+		return false, errors.Join(err, x.restoreDevice(ctx, p, now, key))
 	}
 	return true, nil
 }
@@ -237,8 +239,8 @@ func isHardDisk(s qemu.Spec, key string) bool {
 	return ok && !d.CDROM
 }
 
-// machineWith is the machine now with the disk or card key as conf has it, or without it.
-func machineWith(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string, r qemu.Resolver) (qemu.Spec, error) {
+// specWith returns now with the disk or NIC key as configured in conf, or without it if conf has none.
+func specWith(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string, r qemu.Resolver) (qemu.Spec, error) {
 	for _, c := range conf.Drives() {
 		if c.Key != key {
 			continue
@@ -256,27 +258,27 @@ func machineWith(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key st
 	return now.Without(key), nil
 }
 
-// takeOut takes a device out of the machine, and its tap out of the node.
-func (x *Hotplug) takeOut(ctx context.Context, p *VM, key string) error {
+// unplug removes a device from the VM, and its tap from the node.
+func (x *Hotplug) unplug(ctx context.Context, p *VM, key string) error {
 	now := p.Spec()
 	if err := p.Change(ctx, now.Without(key), key); err != nil {
 		return err
 	}
-	x.forgetTap(ctx, now, key)
+	x.removeTap(ctx, now, key)
 	return nil
 }
 
-func (x *Hotplug) forgetTap(ctx context.Context, s qemu.Spec, key string) {
+func (x *Hotplug) removeTap(ctx context.Context, s qemu.Spec, key string) {
 	if n, ok := s.NIC(key); ok {
 		removeTaps(ctx, x.Log, qemu.Spec{NICs: []qemu.NIC{n}})
 	}
 }
 
-// prepare makes what the node must have for a disk or card of the machine next: the guard knows the storages that the guest writes to, and the
-// card's tap is where it belongs.
+// prepare readies the node for a disk or NIC of next: it registers the guest's storages with the guard, or connects the
+// NIC's tap.
 func (x *Hotplug) prepare(ctx context.Context, id model.VMID, conf *pveconf.Guest, next qemu.Spec, key string, set storages.Set) error {
-	n, isCard := next.NIC(key)
-	if !isCard {
+	n, isNIC := next.NIC(key)
+	if !isNIC {
 		if _, isDisk := next.Disk(key); isDisk {
 			if err := x.Admit(ctx, conf, set); err != nil {
 				return err
@@ -290,15 +292,15 @@ func (x *Hotplug) prepare(ctx context.Context, id model.VMID, conf *pveconf.Gues
 	return x.connect(ctx, next, n)
 }
 
-// putBack gives the machine the device key again that it had as old, if that was taken out for another one.
-func (x *Hotplug) putBack(ctx context.Context, p *VM, old qemu.Spec, key string) error {
+// restoreDevice plugs device key of old in again, if it was unplugged for a replacement that failed.
+func (x *Hotplug) restoreDevice(ctx context.Context, p *VM, old qemu.Spec, key string) error {
 	now := p.Spec()
 	_, hasDisk := now.Disk(key)
-	_, hasCard := now.NIC(key)
-	if hasDisk || hasCard {
+	_, hasNIC := now.NIC(key)
+	if hasDisk || hasNIC {
 		return nil
 	}
-	x.forgetTap(ctx, old, key)
+	x.removeTap(ctx, old, key)
 	if n, ok := old.NIC(key); ok && n.Tap != "" {
 		if err := x.Runtime.makeTap(ctx, old, n); err != nil {
 			return err
@@ -307,8 +309,8 @@ func (x *Hotplug) putBack(ctx context.Context, p *VM, old qemu.Spec, key string)
 	return p.Change(ctx, old, key)
 }
 
-// settle brings the machine that runs, what is known of it and the guest's file into agreement about what has happened. It plugs nothing.
-func (x *Hotplug) settle(ctx context.Context, id model.VMID, p *VM) error {
+// reconcile updates the Spec and the configuration to match the running VM. It plugs nothing.
+func (x *Hotplug) reconcile(ctx context.Context, id model.VMID, p *VM) error {
 	before := p.Spec()
 	if err := p.Look(ctx); err != nil {
 		return err
@@ -316,7 +318,7 @@ func (x *Hotplug) settle(ctx context.Context, id model.VMID, p *VM) error {
 	now := p.Spec()
 	for _, n := range before.NICs {
 		if _, there := now.NIC(n.ID); !there {
-			x.forgetTap(ctx, before, n.ID)
+			x.removeTap(ctx, before, n.ID)
 		}
 	}
 	conf, err := state.ReadGuest(ctx, x.Store, x.Node, id)
@@ -327,15 +329,15 @@ func (x *Hotplug) settle(ctx context.Context, id model.VMID, p *VM) error {
 	if err != nil {
 		return err
 	}
-	c := carried{resized: len(sizesOf(conf, now)) > 0}
+	c := applyResult{resized: len(sizesOf(conf, now)) > 0}
 	for _, key := range waiting {
 		if has, err := x.has(ctx, now, conf, key); err != nil {
 			return err
 		} else if has {
-			c.taken = append(c.taken, key)
+			c.applied = append(c.applied, key)
 		}
 	}
-	free, err := x.note(ctx, id, p, c)
+	free, err := x.record(ctx, id, p, c)
 	if err != nil {
 		return err
 	}
@@ -344,7 +346,7 @@ func (x *Hotplug) settle(ctx context.Context, id model.VMID, p *VM) error {
 	})
 }
 
-// has reports whether the machine now has what waits for a key already.
+// has reports whether the pending change of a key is already in effect in now.
 func (x *Hotplug) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, key string) (bool, error) {
 	next := conf.Clone()
 	_, err := pending.Apply(next, key)
@@ -366,21 +368,23 @@ func (x *Hotplug) has(ctx context.Context, now qemu.Spec, conf *pveconf.Guest, k
 	if err != nil {
 		return false, err
 	}
-	s, err := machineWith(ctx, now, next, key, x.Runtime.Resolver(set))
+	s, err := specWith(ctx, now, next, key, x.Runtime.Resolver(set))
 	return err == nil && now.WayTo(s, key) == qemu.Same, nil
 }
 
-// Follow settles what an earlier agent left, and what the guest does later than it was asked to, until ctx is done.
+// Follow reconciles changes that an earlier agent left unfinished, and devices that the guest releases late, until ctx
+// is done.
 func (x *Hotplug) Follow(ctx context.Context, id model.VMID, p *VM) {
 	f, err := x.Files.Own(id)
-	left := err == nil && len(f.Config.Sections()) > 0 // perhaps changes that the machine has already
+	left := err == nil && len(f.Config.Sections()) > 0 // pending changes may already be in effect
 	for ctx.Err() == nil {
 		if conn, err := p.QMP(ctx); err == nil {
 			events := conn.Subscribe(ctx)
-			left = x.trySettle(ctx, id, p, left)
+			left = x.tryReconcile(ctx, id, p, left)
 			for ev := range events {
-				if ev.Name == "DEVICE_DELETED" || ev.Name == "ACPI_DEVICE_OST" { // the latter alone where a processor goes without KVM
-					left = x.trySettle(ctx, id, p, left)
+				// without KVM, a vCPU unplug causes only the latter
+				if ev.Name == "DEVICE_DELETED" || ev.Name == "ACPI_DEVICE_OST" {
+					left = x.tryReconcile(ctx, id, p, left)
 				}
 			}
 		}
@@ -388,18 +392,19 @@ func (x *Hotplug) Follow(ctx context.Context, id model.VMID, p *VM) {
 	}
 }
 
-// followPause is the time between two tries to reach a monitor, or to get a guest's lock.
+// followPause is the delay between attempts to reach a monitor or take a guest's lock.
 const followPause = time.Second
 
-// trySettle settles if there is a reason to: then alone it takes the guest's lock, which people would find taken.
-func (x *Hotplug) trySettle(ctx context.Context, id model.VMID, p *VM, must bool) (left bool) {
+// tryReconcile reconciles if must is set or the VM differs from its Spec. Only then does it take the guest's lock,
+// which blocks users' operations. It reports whether reconciliation is still needed.
+func (x *Hotplug) tryReconcile(ctx context.Context, id model.VMID, p *VM, must bool) (left bool) {
 	for ctx.Err() == nil {
 		if agrees, err := p.Agrees(ctx); err != nil || agrees && !must {
 			return must
 		}
 		unlock, err := x.Locks.TryLock(id, guest.LockDeviceSync)
 		if err == nil {
-			err = x.settle(ctx, id, p)
+			err = x.reconcile(ctx, id, p)
 			unlock()
 			if err == nil {
 				return false

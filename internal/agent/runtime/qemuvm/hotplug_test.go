@@ -66,7 +66,7 @@ func TestAMachineThatRunsTakesADiskAndReleasesIt(t *testing.T) {
 	}
 }
 
-// A guest that was asked to release a disk may do so when nobody waits for it any more.
+// A guest may release a disk after the request has timed out.
 func TestWhatTheGuestReleasesLateLeavesItsFile(t *testing.T) {
 	n := agenttest.NewNode(t)
 	n.Storage("nas", "\tshared 1\n")
@@ -97,7 +97,7 @@ func TestAMachineThatRunsTakesProcessorsAndMemory(t *testing.T) {
 		t.Errorf("grown, the file is\n%s\nwant\n%s", got, want)
 	}
 	if s := p.Spec(); s.CPUs() != 2 || s.MemoryMiB != 2048 {
-		t.Errorf("the machine has %d processors and %d MiB", s.CPUs(), s.MemoryMiB)
+		t.Errorf("the VM has %d vCPUs and %d MiB", s.CPUs(), s.MemoryMiB)
 	}
 	for set, want := range map[[2]string]string{{"vcpus", "3"}: "exceed the maximum of 2", {"memory", "1100"}: "use 1024 or 1536"} {
 		if err := n.Set("", "", set[0], set[1]); !errors.Is(err, model.ErrInvalid) || !strings.Contains(err.Error(), want) {
@@ -106,7 +106,7 @@ func TestAMachineThatRunsTakesProcessorsAndMemory(t *testing.T) {
 	}
 	n.Member.Memory.Total = func() (int64, int64, error) { return 4 << 30, 4 << 30, nil }
 	other := agenttest.RunningSpec()
-	other.VMID, other.MemoryMiB = 101, 2048 // more than there is, together
+	other.VMID, other.MemoryMiB = 101, 2048 // together more than the node has
 	n.AddRunningVM(other)
 	if err := n.Set("", "", "memory", "4096"); err == nil || !strings.Contains(err.Error(), "memory is unchanged: n1 has 1024 MiB free") {
 		t.Errorf("more than the node has: %v", err)
@@ -115,7 +115,7 @@ func TestAMachineThatRunsTakesProcessorsAndMemory(t *testing.T) {
 		t.Errorf("what was refused left\n%s", got)
 	}
 
-	// A system that releases one module and keeps the next: the file says what is left.
+	// The guest releases one DIMM and keeps the next. The configuration shows the remaining memory.
 	testutil.Must(t, p.Execute(t.Context(), "device_del", map[string]string{"id": "dimm1"}, nil))
 	qmptest.Eject(t, p.Spec().SpareSocket())
 	testutil.Eventually(t, "the file says what the machine has", func() bool { return strings.Contains(n.Get(key), "memory: 1536\n") })
@@ -153,7 +153,7 @@ func TestTheShareOfTheProcessorsChangesWhileAGuestRuns(t *testing.T) {
 
 	testutil.Must(t, n.Set("", "", "cpulimit", "2.5"))
 	if got := n.Get(key); !strings.HasSuffix(got, "[PENDING]\ncpulimit: 2.5\n") || p.Spec().CPULimit != 1 {
-		t.Errorf("without the controller cpu it has %v processors, and the file is\n%s", p.Spec().CPULimit, got)
+		t.Errorf("without the cpu controller the CPU limit is %v, and the file is\n%s", p.Spec().CPULimit, got)
 	}
 	testutil.Must(t, os.MkdirAll(group, 0o700))
 	for file, was := range map[string]string{"cpu.max": "100000 100000\n", "cpu.weight": "100\n"} {
@@ -169,10 +169,11 @@ func TestTheShareOfTheProcessorsChangesWhileAGuestRuns(t *testing.T) {
 		}
 	}
 	if s := p.Spec(); s.CPULimit != 2.5 || s.CPUUnits != 300 {
-		t.Errorf("it would move with %v processors and weight %d", s.CPULimit, s.CPUUnits)
+		t.Errorf("it would migrate with CPU limit %v and weight %d", s.CPULimit, s.CPUUnits)
 	}
 	for line, want := range map[string]bool{"cpulimit: 2.5": true, "cpuunits: 300": true, "cpulimit: 3": false, "delete: cpuunits": false} {
-		left := testutil.Value(pveconf.ParseGuest([]byte(conf + "\n[PENDING]\n" + line + "\n")))(t) // by an agent that ended before it wrote the file
+		// left by an agent that died before it updated the configuration
+		left := testutil.Value(pveconf.ParseGuest([]byte(conf + "\n[PENDING]\n" + line + "\n")))(t)
 		waits := testutil.Value(pending.Keys(left))(t)
 		if has, err := n.Member.Hotplug.Has(t.Context(), p.Spec(), left, waits[0]); has != want || err != nil {
 			t.Errorf("the machine has %s: %v, %v", line, has, err)

@@ -15,7 +15,7 @@ const linkDownTime = 2 * time.Second
 
 // connect puts the tap of a new or changed NIC into its bridge.
 func (x *Hotplug) connect(ctx context.Context, next qemu.Spec, n qemu.NIC) error {
-	if err := x.Runtime.bridgeThere(ctx, n.ID, n.Bridge); err != nil || n.Tap == "" {
+	if err := x.Runtime.checkBridge(ctx, n.ID, n.Bridge); err != nil || n.Tap == "" {
 		return err
 	}
 	if err := x.Runtime.PrepareNICs(ctx, next.VMID); err != nil {
@@ -36,7 +36,7 @@ func (x *Hotplug) changesNetwork(now, next qemu.Spec, key string) bool {
 // with a static address stays where it is until the next start, when cloud-init can change that address.
 func (x *Hotplug) moveNIC(
 	ctx context.Context, p *VM, conf *pveconf.Guest, next qemu.Spec, key string,
-) (taken bool, err error) {
+) (applied bool, err error) {
 	if conf.StaticAddress(key).IsValid() {
 		return false, nil
 	}

@@ -23,7 +23,7 @@ type MonitorsDeps struct {
 	Storages  *storages.Service
 }
 
-// Monitors speak with QEMU in a person's place; it implements api.Monitor.
+// Monitors gives users access to QEMU's monitor. It implements api.Monitor.
 type Monitors struct{ MonitorsDeps }
 
 // NewMonitors returns a new [Monitors]. It starts nothing.
@@ -31,7 +31,7 @@ func NewMonitors(d MonitorsDeps) *Monitors {
 	return &Monitors{MonitorsDeps: d}
 }
 
-// monitorLimit bounds a command of a person's: some write the guest's memory.
+// monitorLimit bounds a user's monitor command. Some commands dump the guest's memory.
 const monitorLimit = 2 * time.Minute
 
 func (m *Monitors) proc(id model.VMID) (*VM, error) { return runningVM(m.Files, m.Processes, id) }
@@ -86,7 +86,8 @@ func (m *Monitors) Screenshot(ctx context.Context, id model.VMID) ([]byte, error
 	return p.Screenshot(ctx)
 }
 
-// Monitor implements api.Monitor, over the monitor that is for people. What may change the guest has its lock, so that it disturbs no migration.
+// Monitor implements api.Monitor, using the spare monitor. A command that may change the guest takes its lock, so that
+// it cannot disturb a migration.
 func (m *Monitors) Monitor(ctx context.Context, id model.VMID, line string) (string, error) {
 	p, err := m.proc(id)
 	if err != nil {
@@ -114,7 +115,7 @@ func (m *Monitors) Monitor(ctx context.Context, id model.VMID, line string) (str
 		return "", model.Errorf(model.ErrUnavailable, "the monitor of guest %s is not responding; another client may be using it (%v)", id, err)
 	}
 	defer func() { _ = conn.Close() }()
-	var said string
-	err = conn.Execute(ctx, "human-monitor-command", map[string]string{"command-line": line}, &said)
-	return said, err
+	var output string
+	err = conn.Execute(ctx, "human-monitor-command", map[string]string{"command-line": line}, &output)
+	return output, err
 }

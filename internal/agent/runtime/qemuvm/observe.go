@@ -24,7 +24,7 @@ const reportTimeout = 500 * time.Millisecond
 func (i vmInstance) Describe(ctx context.Context, row *model.Guest) {
 	p, spec := i.vm, i.vm.Spec()
 	row.Machine, row.SPICE = spec.Machine, spec.ServesSPICE
-	if spec.MemoryMiB > 0 { // what runs, which the file may not say any more
+	if spec.MemoryMiB > 0 { // the running values, which may differ from the configuration
 		row.MemoryMiB, row.CPUs = spec.MemoryMiB, spec.CPUs()
 	}
 	if row.Frozen {
@@ -38,9 +38,9 @@ func (i vmInstance) Describe(ctx context.Context, row *model.Guest) {
 		return
 	}
 	row.QMPStatus = s.Status
-	row.Use.DiskRead, row.Use.DiskWrite, _ = p.diskTraffic(ctx) // 0 if it does not say
+	row.Use.DiskRead, row.Use.DiskWrite, _ = p.diskTraffic(ctx) // 0 on error
 	if spec.HasBalloon() {
-		row.BalloonMiB, _ = p.Balloon(ctx) // 0 if it does not say
+		row.BalloonMiB, _ = p.Balloon(ctx) // 0 on error
 	}
 	if c, err := p.QMP(ctx); err == nil {
 		row.QEMU = c.Version().String()
@@ -60,10 +60,10 @@ func (i vmInstance) Measure(ctx context.Context) guest.Reading {
 	return r
 }
 
-// diskTraffic is what the guest has read and written in all, in bytes.
+// diskTraffic returns the total bytes that the guest has read and written.
 func (p *VM) diskTraffic(ctx context.Context) (read, written int64, err error) {
 	var disks []struct {
-		Device string `json:"qdev"` // "" for what serves no device, such as the target of a copy
+		Device string `json:"qdev"` // "" for a node without a device, such as a mirror target
 		Stats  struct {
 			Read    int64 `json:"rd_bytes"`
 			Written int64 `json:"wr_bytes"`
@@ -80,7 +80,7 @@ func (p *VM) diskTraffic(ctx context.Context) (read, written int64, err error) {
 	return read, written, nil
 }
 
-// AddressQuery leaves the guest agent of a busy guest to the guest's task.
+// AddressQuery returns nil for a busy guest, whose task may need the guest agent.
 func (i vmInstance) AddressQuery(busy bool) func(context.Context) ([]guest.Address, error) {
 	if i.vm.Agent == nil || busy {
 		return nil

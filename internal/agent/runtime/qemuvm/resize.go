@@ -12,8 +12,8 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// towards is the machine s one step nearer to the processors or the memory that conf says, the device by which it differs, "" if there is
-// nothing left to do, and why s cannot get there.
+// towards returns s one step closer to the vCPU count or memory size of conf, and the ID of the device that differs, or
+// "" if s already matches. It returns an error if s cannot reach the target.
 func towards(s qemu.Spec, conf *pveconf.Guest, part pending.Part) (next qemu.Spec, id string, err error) {
 	if part == pending.CPUs {
 		return s.TowardsCPUs(cmp.Or(conf.VCPUs(), s.Sockets*s.Cores))
@@ -21,11 +21,12 @@ func towards(s qemu.Spec, conf *pveconf.Guest, part pending.Part) (next qemu.Spe
 	return s.TowardsMemory(conf.MemoryMiB())
 }
 
-// resize plugs processors or memory in or out, one device after the other, until the machine has what conf says, and reports whether it has. Where that
-// fails the machine keeps what it has by then. More memory is refused as a start would be. Errors as [qemu.Process.Change].
+// resize plugs or unplugs vCPUs or DIMMs one at a time until the VM matches conf, and reports whether it does. After a
+// failure the VM keeps its intermediate size. Additional memory must pass the same admission check as a start. Errors
+// are as for [qemu.Process.Change].
 func (x *Hotplug) resize(ctx context.Context, p *VM, conf *pveconf.Guest, part pending.Part) (done bool, err error) {
 	if _, id, err := towards(p.Spec(), conf, part); err != nil || id == "" {
-		return err == nil, nil //nolint:nilerr // it waits, and PendingReason says why
+		return err == nil, nil //nolint:nilerr // the change stays pending; see PendingReason
 	}
 	if part == pending.Memory {
 		release, err := x.allowMemory(p, conf.MemoryMiB())
@@ -45,14 +46,15 @@ func (x *Hotplug) resize(ctx context.Context, p *VM, conf *pveconf.Guest, part p
 	}
 }
 
-// allowMemory lets the guest's process have so much memory as its machine will have, if the node has it. release ends what was for the change alone.
+// allowMemory reserves mib of memory for the guest and raises its cgroup limit, if the node has enough. release drops
+// the reservation and sets the limit for the VM's actual size.
 func (x *Hotplug) allowMemory(p *VM, mib int64) (release func(), err error) {
 	s := p.Spec()
 	group := sys.Cgroup(x.Runtime.Paths.CgroupOf(s.VMID.String()))
 	admitted := func() {}
 	if mib > s.MemoryMiB {
 		if admitted, err = x.Memory.Admit(s.VMID, mib); err != nil {
-			return nil, model.Errorf(model.ErrBusy, "%v", err) // to let it wait would keep the guest from its next start
+			return nil, model.Errorf(model.ErrBusy, "%v", err) // a pending change would make the next start fail
 		}
 		if err := LimitMemory(group, s, mib); err != nil {
 			admitted()
@@ -67,7 +69,7 @@ func (x *Hotplug) allowMemory(p *VM, mib int64) (release func(), err error) {
 	}, nil
 }
 
-// sizesOf are the keys of which conf says something else than what the machine s came to have by being plugged.
+// sizesOf returns the actual values of vcpus and memory where hotplug has made s differ from conf.
 func sizesOf(conf *pveconf.Guest, s qemu.Spec) map[string]string {
 	sizes := map[string]string{}
 	if s.PluggedCPUs && cmp.Or(conf.VCPUs(), s.Sockets*s.Cores) != s.CPUs() {
@@ -79,7 +81,8 @@ func sizesOf(conf *pveconf.Guest, s qemu.Spec) map[string]string {
 	return sizes
 }
 
-// PendingReason says why a guest that runs as s does not have what waits for a key; "" where the key is for the start alone.
+// PendingReason returns why the pending change of a key is not in effect for a guest running as s, or "" if the key
+// applies only at the start.
 func PendingReason(s qemu.Spec, conf *pveconf.Guest, key string) string {
 	next := conf.Clone()
 	if _, err := pending.Apply(next, key); err != nil {

@@ -12,7 +12,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// Resolver answers qemu.FromConfig's questions from this node's storages and the nodes' records.
+// Resolver implements qemu.Resolver with this node's storages and the nodes' records.
 type Resolver struct {
 	Set    storages.Set
 	Info   *hostinfo.Host

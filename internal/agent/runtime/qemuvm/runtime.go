@@ -44,7 +44,7 @@ type RuntimeDeps struct {
 type Runtime struct {
 	RuntimeDeps
 
-	// BridgeExists and Launch are what a start needs of the machine. Tests without a guest network or QEMU replace them.
+	// BridgeExists and Launch access the host during a start. Tests without a guest network or QEMU replace them.
 	BridgeExists func(ctx context.Context, name string) (bool, error)
 	Launch       func(ctx context.Context, spec qemu.Spec, group sys.Cgroup, log guest.Logf) (*qemu.Process, error)
 
@@ -77,7 +77,8 @@ func (s *Runtime) Adopt(ctx context.Context, id model.VMID) (*guest.Process, err
 		return nil, err
 	}
 	incoming := p.Spec().Incoming && s.NeverRan(ctx, id, p)
-	if err := p.SetPrecedence(qemu.Usual); err != nil && !incoming { // an agent that ended while the guest caught up has left it first
+	// the previous agent may have died while the priority was raised
+	if err := p.SetPrecedence(qemu.Usual); err != nil && !incoming {
 		s.Log.Warn("cannot apply the guest's CPU limit and weight", "err", err)
 	}
 	return NewVM(p, incoming, s.Log).Entry, nil
@@ -144,33 +145,33 @@ func (s *Runtime) Spec(ctx context.Context, id model.VMID, conf *pveconf.Guest, 
 		return qemu.Spec{}, err
 	}
 	for _, n := range conf.Nets() {
-		if err := s.bridgeThere(ctx, n.Key, n.Bridge); err != nil {
+		if err := s.checkBridge(ctx, n.Key, n.Bridge); err != nil {
 			return qemu.Spec{}, err
 		}
 	}
 	return s.withDefaultKeyboard(qemu.FromConfig(ctx, id, conf, s.Paths.QEMURun(), accel.Name, s.Resolver(set)))
 }
 
-// IncomingSpec is the Spec with which a guest that runs elsewhere arrives here; machine is what the source says of it.
+// IncomingSpec returns the Spec for the target of a live migration. machine is the source's Spec in JSON.
 func (s *Runtime) IncomingSpec(ctx context.Context, id model.VMID, machine []byte, set storages.Set) (qemu.Spec, error) {
-	var runs qemu.Spec
-	if err := json.Unmarshal(machine, &runs); err != nil || runs.VMID != id {
-		return runs, model.Errorf(model.ErrInvalid, "the source did not send the running configuration of guest %s; check that both nodes run the same version", id)
+	var source qemu.Spec
+	if err := json.Unmarshal(machine, &source); err != nil || source.VMID != id {
+		return source, model.Errorf(model.ErrInvalid, "the source did not send the running configuration of guest %s; check that both nodes run the same version", id)
 	}
 	accel, _, err := s.Host.QEMU()
 	if err != nil {
-		return runs, err
+		return source, err
 	}
-	for _, n := range runs.NICs {
-		if err := s.bridgeThere(ctx, n.ID, n.Bridge); err != nil {
-			return runs, err
+	for _, n := range source.NICs {
+		if err := s.checkBridge(ctx, n.ID, n.Bridge); err != nil {
+			return source, err
 		}
 	}
-	return qemu.Relocate(ctx, runs, s.Paths.QEMURun(), accel.Name, s.Resolver(set))
+	return qemu.Relocate(ctx, source, s.Paths.QEMURun(), accel.Name, s.Resolver(set))
 }
 
-// bridgeThere refuses a card's bridge that this node does not have; "" is none.
-func (s *Runtime) bridgeThere(ctx context.Context, key, bridge string) error {
+// checkBridge returns an error if this node lacks a NIC's bridge. "" means no bridge.
+func (s *Runtime) checkBridge(ctx context.Context, key, bridge string) error {
 	if bridge == "" {
 		return nil
 	}
@@ -180,8 +181,8 @@ func (s *Runtime) bridgeThere(ctx context.Context, key, bridge string) error {
 	return nil
 }
 
-// NeverRan reports whether an incoming QEMU still waits for its guest, or has it
-// and no agent has settled yet whose it is: then the migration's note is there.
+// NeverRan reports whether an incoming QEMU has not run its guest yet: it is still receiving, or its migration record
+// still exists because ownership is undecided.
 func (s *Runtime) NeverRan(ctx context.Context, id model.VMID, p *qemu.Process) bool {
 	if _, err := (qemumigrate.DirNotes{Dir: s.Paths.QEMURun()}).Load(id); err == nil {
 		return true

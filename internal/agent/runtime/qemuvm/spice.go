@@ -31,7 +31,7 @@ func NewSPICE(d SPICEDeps) *SPICE { return &SPICE{SPICEDeps: d} }
 
 // SetSPICEPassword implements api.SPICE.
 func (s *SPICE) SetSPICEPassword(
-	ctx context.Context, id model.VMID, password string, life time.Duration,
+	ctx context.Context, id model.VMID, password string, ttl time.Duration,
 ) (api.SPICEDisplay, error) {
 	vm, err := runningVM(s.Files, s.Processes, id)
 	if err != nil {
@@ -41,7 +41,7 @@ func (s *SPICE) SetSPICEPassword(
 	if err != nil {
 		return api.SPICEDisplay{}, err
 	}
-	if err := vm.SetSPICEPassword(ctx, password, life); err != nil {
+	if err := vm.SetSPICEPassword(ctx, password, ttl); err != nil {
 		return api.SPICEDisplay{}, err
 	}
 	return api.SPICEDisplay{

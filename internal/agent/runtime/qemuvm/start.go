@@ -15,9 +15,9 @@ import (
 	"sauh.dev/sauh/internal/vm/qemu"
 )
 
-// StartSpec makes the taps, starts the process and gives it its share of the processors; nothing is left when it fails. What the guest asks
-// for and can run without is no error: it is said.
-func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgroup, say guest.Logf) (*guest.Process, error) {
+// StartSpec creates the taps, starts the process and applies its CPU limits. A failure leaves nothing behind. Options
+// that cannot be applied, but that the guest can run without, are logged as warnings.
+func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgroup, logf guest.Logf) (*guest.Process, error) {
 	spec, err := forInstalledQEMU(ctx, spec)
 	if err != nil {
 		return nil, err
@@ -30,17 +30,17 @@ func (s *Runtime) StartSpec(ctx context.Context, spec qemu.Spec, group sys.Cgrou
 		spec.MachineOptions = append(slices.Clone(spec.MachineOptions), qemu.NoMemoryMerging)
 	}
 	for _, line := range spec.Overrides() {
-		say("NOTE: %s", line)
+		logf("NOTE: %s", line)
 	}
-	p, err := s.Launch(ctx, spec, group, say)
+	p, err := s.Launch(ctx, spec, group, logf)
 	if err != nil {
 		return nil, err
 	}
 	return NewVM(p, spec.Incoming, s.Log).Entry, nil
 }
 
-// launch is the part of StartSpec that changes the machine.
-func (s *Runtime) launch(ctx context.Context, spec qemu.Spec, group sys.Cgroup, say guest.Logf) (*qemu.Process, error) {
+// launch is the part of StartSpec that changes the host.
+func (s *Runtime) launch(ctx context.Context, spec qemu.Spec, group sys.Cgroup, logf guest.Logf) (*qemu.Process, error) {
 	if err := LimitMemory(group, spec, spec.MemoryMiB); err != nil {
 		return nil, err
 	}
@@ -50,7 +50,7 @@ func (s *Runtime) launch(ctx context.Context, spec qemu.Spec, group sys.Cgroup, 
 			return nil, fmt.Errorf("%s: %w", n.ID, err)
 		}
 	}
-	shareProcessors(group, spec, say)
+	applyCPULimits(group, spec, logf)
 	p, err := qemu.Start(ctx, spec, string(group))
 	if err != nil {
 		removeTaps(context.WithoutCancel(ctx), s.Log, spec)
@@ -58,13 +58,13 @@ func (s *Runtime) launch(ctx context.Context, spec qemu.Spec, group sys.Cgroup, 
 	}
 	if spec.Affinity != nil {
 		if err := sys.PinProcess(p.PID(), spec.Affinity); err != nil {
-			say("WARN: cannot apply affinity, the guest runs on all CPUs: %v", err)
+			logf("WARN: cannot apply affinity, the guest runs on all CPUs: %v", err)
 		}
 	}
 	return p, nil
 }
 
-// makeTap makes the node's end of a card of the guest's that is on a bridge. What is to be filtered there is, from the first packet on.
+// makeTap creates the tap of a bridged NIC. The firewall rules are in place before the first packet.
 func (s *Runtime) makeTap(ctx context.Context, spec qemu.Spec, n qemu.NIC) error {
 	if n.Tap == "" {
 		return nil
@@ -79,8 +79,8 @@ func (s *Runtime) makeTap(ctx context.Context, spec qemu.Spec, n qemu.NIC) error
 	return network.EnsureTap(ctx, t)
 }
 
-// shareProcessors gives a guest's cgroup its limit and weight.
-func shareProcessors(group sys.Cgroup, spec qemu.Spec, say guest.Logf) {
+// applyCPULimits sets the CPU limit and weight of a guest's cgroup.
+func applyCPULimits(group sys.Cgroup, spec qemu.Spec, logf guest.Logf) {
 	if spec.CPULimit == 0 && spec.CPUUnits == 0 {
 		return
 	}
@@ -89,7 +89,7 @@ func shareProcessors(group sys.Cgroup, spec qemu.Spec, say guest.Logf) {
 		err = errors.New("the cgroup cpu controller is not available on this node")
 	}
 	if err != nil {
-		say("WARN: cpulimit and cpuunits have no effect: %v", err)
+		logf("WARN: cpulimit and cpuunits have no effect: %v", err)
 	}
 }
 
@@ -104,12 +104,13 @@ func removeTaps(ctx context.Context, log *slog.Logger, s qemu.Spec) {
 	}
 }
 
-// LimitMemory keeps a guest's process from taking more memory than it can need. Its cgroup must be there. It is called again when the guest gets more.
+// LimitMemory sets the memory limits of a guest's cgroup, which must exist, for mib of guest memory. It is called again
+// after memory hotplug.
 func LimitMemory(group sys.Cgroup, s qemu.Spec, mib int64) error {
 	b := corememory.BoundOf(mib+s.DiskCacheMiB(), s.Accel == qemu.TCG)
 	err := group.BoundMemory(b.Slowed<<20, b.Ended<<20)
 	if err == nil || errors.Is(err, fs.ErrNotExist) {
-		return nil // weigh has said that there is no such controller
+		return nil // a missing memory controller is not an error
 	}
 	return fmt.Errorf("set the memory limit of guest %s: %w", s.VMID, err)
 }

@@ -37,23 +37,23 @@ type ThawsDeps struct {
 type Thaws struct {
 	ThawsDeps
 
-	turns      sync.Map // by model.VMID: a *sync.Mutex that a freeze or a retry holds
+	locks      sync.Map // by model.VMID: a *sync.Mutex held during a freeze or a retry
 	unrecorded sync.Map // the model.VMID of each guest whose record could not be written yet
 }
 
 // NewThaws returns a new [Thaws]. It starts nothing.
 func NewThaws(d ThawsDeps) *Thaws { return &Thaws{ThawsDeps: d} }
 
-func (t *Thaws) turn(id model.VMID) *sync.Mutex {
-	turn, _ := t.turns.LoadOrStore(id, new(sync.Mutex))
-	return turn.(*sync.Mutex)
+func (t *Thaws) lockOf(id model.VMID) *sync.Mutex {
+	mu, _ := t.locks.LoadOrStore(id, new(sync.Mutex))
+	return mu.(*sync.Mutex)
 }
 
 // suspend waits for a retry in progress, and prevents others until resume is called.
 func (t *Thaws) suspend(id model.VMID) (resume func()) {
-	turn := t.turn(id)
-	turn.Lock()
-	return turn.Unlock
+	mu := t.lockOf(id)
+	mu.Lock()
+	return mu.Unlock
 }
 
 // add requests a thaw. It always writes a new revision, which a retry that has just succeeded does not delete.
@@ -96,11 +96,11 @@ func (t *Thaws) Run(ctx context.Context) {
 }
 
 func (t *Thaws) retry(ctx context.Context, snap storecache.Snapshot, id model.VMID) {
-	turn := t.turn(id)
-	if !turn.TryLock() {
+	mu := t.lockOf(id)
+	if !mu.TryLock() {
 		return
 	}
-	defer turn.Unlock()
+	defer mu.Unlock()
 	g, exists := state.OwnerIn(snap, id)
 	if exists && (g.Node != t.Node || !t.thawed(ctx, snap, g)) {
 		if _, unrecorded := t.unrecorded.Load(id); unrecorded {
@@ -116,7 +116,7 @@ func (t *Thaws) retry(ctx context.Context, snap storecache.Snapshot, id model.VM
 	done := store.Txn{
 		If: []store.Cond{{Key: record.Key, Revision: record.ModRevision}}, Then: []store.Op{store.Delete(record.Key)},
 	}
-	if exists { // or it may just have left
+	if exists { // the guest may have just migrated away
 		done.If = append(done.If, store.Cond{Key: g.Key(), Revision: g.Revision})
 	}
 	_, _ = t.Store.Txn(ctx, done) // the next round tries again

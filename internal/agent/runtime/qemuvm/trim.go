@@ -16,7 +16,7 @@ import (
 	"sauh.dev/sauh/internal/vm/qga"
 )
 
-// trimLimit is for a visit to all of a guest's disks.
+// trimLimit bounds a trim of all of a guest's disks.
 const trimLimit = 10 * time.Minute
 
 // trim has the guest trim its file systems. The guest cannot tell whether its discards are ignored, so trim fails if

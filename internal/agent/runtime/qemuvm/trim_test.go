@@ -29,7 +29,7 @@ func TestATrimReportsTheDisksThatIgnoreDiscards(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			n, _, _ := agenttest.NewStartNode(t)
 			n.Put(model.GuestConfigKey("n1", 100), "agent: 1\nvirtio0: nas:100/a.raw,serial=kept\n")
-			a := inhabited(n, c.disks...)
+			a := withAgent(n, c.disks...)
 			a.Handle("guest-fstrim", func(json.RawMessage) (any, error) { return map[string]any{"paths": []any{}}, nil })
 			got, err := ask(n, "fstrim")
 			if !c.trims {

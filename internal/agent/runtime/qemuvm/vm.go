@@ -25,8 +25,8 @@ type VM struct {
 	// Agent is shared by all users of the guest agent; nil if the guest has no port for one.
 	Agent *qga.Client
 
-	PanickedAtSource chan struct{} // holds one token when the node from which it came says that it has panicked
-	Halted           atomic.Bool   // stands still for an I/O error, of which the log has told
+	PanickedAtSource chan struct{} // holds a token if the migration source reported that the guest had panicked
+	Halted           atomic.Bool   // paused by an I/O error that has been logged
 	// Failure is the last I/O error that paused the guest.
 	Failure atomic.Pointer[corehealth.Incident]
 
@@ -127,7 +127,7 @@ func (i vmInstance) Cleanup(ctx context.Context) error {
 }
 
 func (i vmInstance) Pause(ctx context.Context) error {
-	if s, err := i.vm.Status(ctx); err == nil && s.Status == "io-error" { // QEMU would say yes and forget it
+	if s, err := i.vm.Status(ctx); err == nil && s.Status == "io-error" { // QEMU would accept stop without any effect
 		return model.Errorf(model.ErrBusy, "guest %s is paused by a disk I/O error and resumes automatically when its storage accepts writes again", i.vm.Spec().VMID)
 	}
 	return i.vm.Execute(ctx, "stop", nil, nil)
@@ -141,7 +141,7 @@ func (i vmInstance) Resume(ctx context.Context) error {
 	switch s.Status {
 	case "running":
 		return nil
-	case "suspended": // by itself
+	case "suspended": // the guest suspended itself
 		return i.vm.Execute(ctx, "system_wakeup", nil, nil)
 	case "paused", "prelaunch", "io-error", "watchdog", "debug":
 		return i.vm.Continue(ctx)
@@ -150,11 +150,11 @@ func (i vmInstance) Resume(ctx context.Context) error {
 	return model.Errorf(model.ErrBusy, "cannot resume guest %s: QEMU is in state %q; reset it with `sauh vm reset %s`", id, s.Status, id)
 }
 
-// askPatience is how long a guest agent has to say that it will shut the guest down, and strangerPatience one that has not answered
-// anybody since the guest's start.
-const askPatience, strangerPatience = 5 * time.Second, 2 * time.Second
+// agentTimeout is how long a guest agent has to accept a shutdown request. unprovenAgentTimeout applies instead if it
+// has not responded since the guest started.
+const agentTimeout, unprovenAgentTimeout = 5 * time.Second, 2 * time.Second
 
-// DisksOf are the disks of a machine, as far as they say where it writes.
+// DisksOf returns the disks of s, with only the key, volume and read-only flag set.
 func DisksOf(s qemu.Spec) []pveconf.Disk {
 	out := make([]pveconf.Disk, len(s.Disks))
 	for i, d := range s.Disks {
@@ -163,12 +163,12 @@ func DisksOf(s qemu.Spec) []pveconf.Disk {
 	return out
 }
 
-// shutdown asks the guest to end and waits for that. The agent is asked first, where there is one: a power
-// button may be configured to do something else. When half of the time is over the button is pressed all the same.
+// shutdown asks the guest to shut down and waits for it. It tries the guest agent first, because the power button may
+// be configured to do something else. After half of the timeout it presses the button anyway.
 func (p *VM) shutdown(ctx context.Context, timeout time.Duration) error {
 	wctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	if p.asksAgent(wctx) {
+	if p.shutdownByAgent(wctx) {
 		half, cancel := context.WithTimeout(wctx, timeout/2)
 		err := p.Wait(half)
 		cancel()
@@ -176,7 +176,7 @@ func (p *VM) shutdown(ctx context.Context, timeout time.Duration) error {
 			return nil
 		}
 	}
-	if err := p.Powerdown(ctx); err != nil && !errors.Is(err, model.ErrNotFound) { // it has just ended
+	if err := p.Powerdown(ctx); err != nil && !errors.Is(err, model.ErrNotFound) { // it has just exited
 		return err
 	}
 	if err := p.Wait(wctx); err != nil {
@@ -185,27 +185,27 @@ func (p *VM) shutdown(ctx context.Context, timeout time.Duration) error {
 	return nil
 }
 
-// asksAgent reports whether the guest agent took the wish to shut down.
-func (p *VM) asksAgent(ctx context.Context) bool {
+// shutdownByAgent asks the guest agent to shut down, and reports whether it accepted.
+func (p *VM) shutdownByAgent(ctx context.Context) bool {
 	if p.Agent == nil {
 		return false
 	}
-	patience := strangerPatience
+	timeout := unprovenAgentTimeout
 	if p.Entry.Health().Answers {
-		patience = askPatience
+		timeout = agentTimeout
 	}
-	ctx, cancel := context.WithTimeout(ctx, patience)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
 	return p.Agent.Shutdown(ctx, qga.PowerOff) == nil
 }
 
-// Follower follows a guest, and voids its QEMU's word with everything that happens to it.
+// Follower follows a guest's incidents, and invalidates its cached run state on each one.
 type Follower struct{ *VM }
 
 // Follow implements health.Follower.
-func (s Follower) Follow(ctx context.Context, tell func(corehealth.Incident)) {
+func (s Follower) Follow(ctx context.Context, report func(corehealth.Incident)) {
 	s.Process.Follow(ctx, func(i corehealth.Incident) {
 		s.Entry.RunState.Invalidate()
-		tell(i)
+		report(i)
 	})
 }
